@@ -45,6 +45,16 @@ func TestReportedImagesAreBoundedStableAndIncludeTheNeeded(t *testing.T) {
 	}
 }
 
+func TestASmallImportedImageIsReportedBeforeUnusedOnes(t *testing.T) {
+	images := []container.Image{{Tags: []string{"app"}, ImportedNames: []string{"app"}}}
+	for i := range spec.MaxNodeImages {
+		images = append(images, container.Image{Tags: []string{fmt.Sprint("pulled", i)}, SizeBytes: 1})
+	}
+	if got := reportedImages(images, func(string) bool { return false })[0]; !slices.Equal(got.ImportedNames, []string{"app"}) {
+		t.Errorf("got %+v, want the imported image", got)
+	}
+}
+
 type emptyStore struct{ container.Images }
 
 func (emptyStore) List(context.Context) ([]container.Image, error) { return nil, nil }

@@ -18,8 +18,8 @@ import (
 )
 
 const (
-	// inventoryPause is the minimum time between two updates of the list of stored images. Changes within that time are reported
-	// together, because each report causes a write to etcd.
+	// inventoryPause is the minimum time between two updates of the list of stored images, except for imports. Changes within that time
+	// are reported together, because each report causes a write to etcd.
 	inventoryPause = 250 * time.Millisecond
 	// inventoryInterval is how often the list is updated while it has images or failed pulls. The store does not announce that an image
 	// is now kept for a failover, or that space was freed.
@@ -40,6 +40,8 @@ type inventory struct {
 	changed chan struct{}
 	// pullFailed wakes the method run when noSpace gets an entry.
 	pullFailed chan struct{}
+	// refreshing serializes the calls of refresh, so that an older list never replaces a newer one.
+	refreshing sync.Mutex
 
 	mu      sync.Mutex
 	stored  []spec.NodeImage
@@ -113,6 +115,8 @@ func (v *inventory) run(ctx context.Context, store container.Images, onStandby f
 }
 
 func (v *inventory) refresh(ctx context.Context, store container.Images, onStandby func(name string) bool) {
+	v.refreshing.Lock()
+	defer v.refreshing.Unlock()
 	images, err := store.List(ctx)
 	stored := reportedImages(images, onStandby)
 	v.mu.Lock()
@@ -124,25 +128,28 @@ func (v *inventory) refresh(ctx context.Context, store container.Images, onStand
 	v.forgetLocked(func(f failedPull) bool { return time.Since(f.at) >= noSpaceTime || v.free() >= f.free+freedEnough })
 }
 
-// reportedImages selects the images to list in NodeInfo. It first takes the images that pods need, and then the largest of the
-// other images. It ignores when images were last used, so that the list of an idle node does not change.
+// reportedImages selects the images to list in NodeInfo. It first takes the images that pods need, then the imported ones, and then the
+// largest others. It ignores when images were last used, so that the list of an idle node does not change.
 func reportedImages(images []container.Image, onStandby func(name string) bool) (reported []spec.NodeImage) {
 	slices.SortFunc(images, func(a, b container.Image) int {
 		return cmp.Or(cmp.Compare(b.SizeBytes, a.SizeBytes), cmp.Compare(a.ID, b.ID))
 	})
-	var needed, others []spec.NodeImage
+	var needed, imported, others []spec.NodeImage
 	for _, image := range images {
-		entry := spec.NodeImage{Names: slices.Concat(image.Digests, image.Tags), SizeBytes: image.SizeBytes}
-		if image.InUse || slices.ContainsFunc(entry.Names, onStandby) {
+		entry := spec.NodeImage{Names: slices.Concat(image.Digests, image.Tags), ImportedNames: image.ImportedNames, SizeBytes: image.SizeBytes}
+		switch {
+		case image.InUse || slices.ContainsFunc(entry.Names, onStandby):
 			needed = append(needed, entry)
-		} else {
+		case len(image.ImportedNames) > 0:
+			imported = append(imported, entry)
+		default:
 			others = append(others, entry)
 		}
 	}
 	left := spec.MaxNodeImageBytes
-	for _, entry := range slices.Concat(needed, others) {
+	for _, entry := range slices.Concat(needed, imported, others) {
 		size := 0
-		for _, name := range entry.Names {
+		for _, name := range slices.Concat(entry.Names, entry.ImportedNames) {
 			size += len(name)
 		}
 		if size > 0 && size <= left && len(reported) < spec.MaxNodeImages {

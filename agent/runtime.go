@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -38,10 +39,19 @@ func (a *Agent) dnsProgram() string {
 	return cmp.Or(path, a.cfg.Program)
 }
 
-// observedStore is an image store that reports the result of every pull.
+// observedStore is an image store that reports every import, and the result of every pull.
 type observedStore struct {
 	*image.Store
-	pulled func(ref string, err error)
+	pulled   func(ref string, err error)
+	imported func(context.Context)
+}
+
+// Import updates the inventory before it returns. A script applies its manifests right after an import, and their pods would avoid a
+// node that reports the image later than the others.
+func (s observedStore) Import(ctx context.Context, archive io.Reader) ([]container.Image, error) {
+	images, err := s.Store.Import(ctx, archive)
+	s.imported(ctx)
+	return images, err
 }
 
 func (s observedStore) Pull(
@@ -85,7 +95,8 @@ func (a *Agent) openRuntime(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		cfg.Images = observedStore{store, a.inventory.pulled}
+		refresh := func(ctx context.Context) { a.inventory.refresh(ctx, store, a.standby.Keeps) }
+		cfg.Images = observedStore{Store: store, pulled: a.inventory.pulled, imported: refresh}
 		a.runImageStore = store.Run
 		a.collectImages = store.CollectIfFull
 	}

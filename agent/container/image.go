@@ -59,6 +59,8 @@ type Image struct {
 	// Digests lists the image's full references by digest, such as "docker.io/library/nginx@sha256:…". Find and Pull put the digest
 	// of the requested reference first. An imported image may have no digest.
 	Digests []string
+	// ImportedNames lists the entries of Tags and Digests that came from an archive, sorted.
+	ImportedNames []string
 	// SizeBytes is the disk space of the image's unpacked layers, including those shared with other images.
 	SizeBytes int64
 	// LastUsed is when the image was last pulled or run.

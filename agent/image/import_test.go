@@ -61,6 +61,7 @@ func TestImportReadsEachFormat(t *testing.T) {
 			images, err := s.Import(t.Context(), bytes.NewReader(data))
 			check(t, err)
 			equal(t, "tags", images[0].Tags, []string{"docker.io/library/app:1"})
+			equal(t, "imported names", images[0].ImportedNames, append(images[0].Tags, images[0].Digests...))
 			id := must(s.Find(t.Context(), "app:1", nil)).ID
 			if !testing.Short() { // treeOf starts a process
 				equal(t, "content", treeOf(t, s, id)["f"], "644 same")

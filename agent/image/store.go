@@ -222,12 +222,23 @@ func (s *Store) describeLocked(id string) container.Image {
 	for name, entry := range s.index.Names {
 		switch {
 		case entry.ID != id:
+			continue
 		case strings.Contains(name, "@"):
 			img.Digests = append(img.Digests, name)
 		default:
 			img.Tags = append(img.Tags, name)
 		}
+		if !entry.Imported {
+			continue
+		}
+		img.ImportedNames = append(img.ImportedNames, name)
+		// The name by digest has no mark of its own (see naming.changes).
+		if s.index.Names[entry.Digest].ID == id {
+			img.ImportedNames = append(img.ImportedNames, entry.Digest)
+		}
 	}
+	slices.Sort(img.ImportedNames)
+	img.ImportedNames = slices.Compact(img.ImportedNames)
 	slices.Sort(img.Tags)
 	slices.Sort(img.Digests)
 	return img

@@ -70,7 +70,7 @@ func placementNode(n *fleet.Node, pods []*fleet.Pod) placement.Node {
 	node := placement.Node{
 		Name: n.Name, Labels: n.Meta().Labels, Ready: n.Verdict() == spec.VerdictReady, CannotStart: n.Info.CannotStart,
 		Lacks: placement.MissingFeatures(n.Info), AnyHostPath: n.Info.PrivilegedPods, HostPaths: n.Info.HostPathAllow,
-		NoImages: n.Info.NoImages, Images: n.Info.StoredImages, NoSpaceFor: n.Info.NoSpaceFor,
+		NoImages: n.Info.NoImages, Images: n.Info.StoredImages, ReportsImports: n.Info.ReportsImports, NoSpaceFor: n.Info.NoSpaceFor,
 		HostPolicy: n.Info.HostPolicy, Rights: n.Info.Rights(), ReservedPorts: n.Info.ReservedPorts,
 		LacksNetwork: n.InNetwork() && n.Network == nil, SharesNetwork: !n.InNetwork(),
 		NetworkUnavailable: n.Info.NetworkUnavailable != "", ShuttingDown: n.Info.ShuttingDown,

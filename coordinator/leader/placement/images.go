@@ -22,6 +22,9 @@ func (p *Pod) setImages(s *spec.PodSpec) {
 			continue
 		}
 		p.Images = append(p.Images, spec.NormalizeImage(c.Image))
+		if c.PullPolicy() != spec.PullAlways {
+			p.LocalImages = append(p.LocalImages, spec.NormalizeImage(c.Image))
+		}
 		p.NeverPull = p.NeverPull || c.PullPolicy() == spec.PullNever
 		if len(c.Command) == 0 {
 			p.Needs |= RunImages
@@ -29,6 +32,8 @@ func (p *Pod) setImages(s *spec.PodSpec) {
 	}
 	slices.Sort(p.Images)
 	p.Images = slices.Compact(p.Images)
+	slices.Sort(p.LocalImages)
+	p.LocalImages = slices.Compact(p.LocalImages)
 }
 
 // noSpaceFor checks whether the node recently ran out of disk space while pulling one of the pod's images. It returns that image, or "".
@@ -46,12 +51,17 @@ type imageIndex struct {
 	// nodes maps each image to the sorted indexes of the nodes that store it. It also caches the nodes that store a whole set of
 	// images. The key of such an entry is the image names, joined with spaces.
 	nodes map[string][]int32
+	// imported has the images that some node reports as imported.
+	imported map[string]bool
+	// importers maps each image to the sorted indexes of the nodes that have imported it. An old agent does not report where an image
+	// came from. Its copy counts as imported here, or else all pods would go to the first node that is upgraded.
+	importers map[string][]int32
 	// lowOnSpace marks the nodes where a pull recently failed on a full disk.
 	lowOnSpace []bool
 }
 
 func newImageIndex(nodes []*node, pods []Pod) imageIndex {
-	x := imageIndex{nodes: map[string][]int32{}}
+	x := imageIndex{nodes: map[string][]int32{}, imported: map[string]bool{}, importers: map[string][]int32{}}
 	for i := range pods {
 		for _, image := range pods[i].Images {
 			x.nodes[image] = nil
@@ -65,8 +75,17 @@ func newImageIndex(nodes []*node, pods []Pod) imageIndex {
 		x.lowOnSpace[n.index] = len(n.NoSpaceFor) > 0
 		for _, image := range n.Images {
 			for _, name := range image.Names {
-				if holders, wanted := x.nodes[name]; wanted {
-					x.nodes[name] = append(holders, n.index)
+				holders, wanted := x.nodes[name]
+				if !wanted {
+					continue
+				}
+				x.nodes[name] = append(holders, n.index)
+				imported := slices.Contains(image.ImportedNames, name)
+				if imported {
+					x.imported[name] = true
+				}
+				if imported || !n.ReportsImports {
+					x.importers[name] = append(x.importers[name], n.index)
 				}
 			}
 		}
@@ -86,6 +105,29 @@ func (x *imageIndex) holders(images []string) []int32 {
 		x.nodes[key] = all
 	}
 	return all
+}
+
+// imports has one entry for each image of a pod that some node has imported: the sorted indexes of these nodes. No registry may have
+// such an image, or a registry may have a stranger's image under that name.
+type imports [][]int32
+
+func (x *imageIndex) importsOf(p *Pod) (all imports) {
+	for _, image := range p.LocalImages {
+		if x.imported[image] {
+			all = append(all, x.importers[image])
+		}
+	}
+	return all
+}
+
+// missingOn returns how many of the images the node has not imported.
+func (all imports) missingOn(node int32) (missing int32) {
+	for _, importers := range all {
+		if !contains(importers, node) {
+			missing++
+		}
+	}
+	return missing
 }
 
 func contains(sorted []int32, node int32) bool {
@@ -122,6 +164,7 @@ func (f *scheduler) preferImages(s *search, p *Pod) {
 	if len(p.Images) == 0 {
 		return
 	}
+	s.imports = f.images.importsOf(p)
 	holders := f.images.holders(p.Images)
 	s.images = &imagePenalty{holders: holders, lowOnSpace: f.images.lowOnSpace, neverPull: p.NeverPull, moving: p.Moving}
 	if len(holders) > 0 {

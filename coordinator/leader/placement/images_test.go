@@ -59,6 +59,57 @@ func TestPlacementPrefersNodesWithTheImages(t *testing.T) {
 	}
 }
 
+const appImage = "docker.io/library/app:1"
+
+func withPulledApp(name string) Node {
+	return with(nodeWithImages(name, 0, "", appImage), func(n *Node) { n.ReportsImports = true })
+}
+
+func withImportedApp(name string) Node {
+	return with(withPulledApp(name), func(n *Node) { n.Images[0].ImportedNames = []string{appImage} })
+}
+
+// appReplica returns a pod with appImage, and with a second image that no node has.
+func appReplica(policy spec.PullPolicy) Pod {
+	containers := []spec.Container{{Image: "app:1", ImagePullPolicy: policy}, {Image: "proxy:1"}}
+	return PodOf(&spec.Pod{Meta: spec.Meta{Owner: &spec.OwnerRef{UID: "o"}}, Spec: &spec.PodSpec{Containers: containers}})
+}
+
+func TestAnImportedImageComesBeforeSpreading(t *testing.T) {
+	a, b := ready("a"), withImportedApp("b")
+	for name, tt := range map[string]struct {
+		nodes  []Node
+		policy spec.PullPolicy
+		want   string
+	}{
+		"one importer":             {[]Node{a, b}, "", "bbb"},
+		"two importers":            {[]Node{a, b, withImportedApp("c")}, "", "bcb"},
+		"the importer fills up":    {[]Node{a, with(b, func(n *Node) { n.MaxPods = 2 })}, "", "bba"},
+		"the importer flaps":       {[]Node{a, with(b, func(n *Node) { n.Unreliable = true })}, "", "bbb"},
+		"only pulled":              {[]Node{a, withPulledApp("b")}, "", "aba"},
+		"imported and pulled":      {[]Node{withPulledApp("a"), b}, "", "bbb"},
+		"each node must pull":      {[]Node{a, b}, spec.PullAlways, "aba"},
+		"an old agent has it too":  {[]Node{nodeWithImages("a", 0, "", appImage), b}, "", "aba"},
+		"only an old agent has it": {[]Node{a, nodeWithImages("b", 0, "", appImage)}, "", "aba"},
+	} {
+		p := appReplica(tt.policy)
+		got := ""
+		for _, r := range Place(tt.nodes, []Pod{p, p, p}) {
+			got += r.Node
+		}
+		if got != tt.want {
+			t.Errorf("%s: got %s, want %s", name, got, tt.want)
+		}
+	}
+}
+
+func TestTheStandbyIsANodeThatHasImportedTheImage(t *testing.T) {
+	nodes := []Node{withImportedApp("a"), ready("b"), withImportedApp("c")}
+	if got := Standbys(nodes, []Group{{Pod: appReplica(""), Nodes: []string{"a"}, Standby: "b"}})[0]; got != "c" {
+		t.Errorf("got %q, want c", got)
+	}
+}
+
 func TestPlacementExplainsWhyAnImageFitsNowhere(t *testing.T) {
 	p := PodOf(&spec.Pod{Spec: &spec.PodSpec{Containers: []spec.Container{{Image: "app"}}}})
 	got := Place([]Node{
@@ -79,6 +130,8 @@ func TestIndexAndScanRankImagesLikeAFullSearch(t *testing.T) {
 		images := rapid.SampledFrom([][]string{nil, {"x"}, {"y"}, {"x", "y"}})
 		for i := range nodes {
 			nodes[i].Images = []spec.NodeImage{{Names: images.Draw(t, "stored")}}
+			nodes[i].Images[0].ImportedNames = images.Draw(t, "imported")
+			nodes[i].ReportsImports = true
 			nodes[i].NoSpaceFor = rapid.SampledFrom([][]string{nil, nil, {"y"}}).Draw(t, "no space")
 		}
 		for i := range rapid.SampledFrom([]int{0, 0, 0, maxPreranked + 1}).Draw(t, "more nodes with the image") {
@@ -90,6 +143,7 @@ func TestIndexAndScanRankImagesLikeAFullSearch(t *testing.T) {
 		for i := range pods {
 			p, kind := &pods[i], rapid.IntRange(0, 2).Draw(t, "urgency")
 			p.Images = images.Draw(t, "images")
+			p.LocalImages = p.Images
 			p.Moving = kind == 1
 			p.NeverPull = kind == 2
 			p.Spread = spread

@@ -12,11 +12,12 @@
 // The filters (taints, required affinity and anti-affinity, DoNotSchedule) follow Kubernetes. The tests compare every decision with a
 // naive second implementation. Among the nodes that pass, the preferences are compared in this order:
 //
-//  1. The node is not a last choice, for example because it flaps.
-//  2. The fewest untolerated PreferNoSchedule taints.
-//  3. The highest weight of preferred affinity.
-//  4. The best spread for ScheduleAnyway.
-//  5. muster's defaults: cached images, few replicas (see replicas.go), and low load.
+//  1. The node has the images that it may be unable to pull: those with the policy Never, and then the imported ones.
+//  2. The node is not a last choice, for example because it flaps.
+//  3. The fewest untolerated PreferNoSchedule taints.
+//  4. The highest weight of preferred affinity.
+//  5. The best spread for ScheduleAnyway.
+//  6. muster's defaults: cached images, few replicas (see replicas.go), and low load.
 //
 // Kubernetes adds up weighted scores instead. The defaults could then outweigh the user's preferences, and a choice would be hard to
 // explain.
@@ -112,6 +113,8 @@ type Node struct {
 	NoImages string
 	// Images lists the node's stored images.
 	Images []spec.NodeImage
+	// ReportsImports is false if the node's agent is too old to tell imported images from pulled ones.
+	ReportsImports bool
 	// NoSpaceFor lists the images that recently did not fit on the node's disk.
 	NoSpaceFor []string
 	// AnyHostPath is true if the node allows all hostPath volumes.
@@ -199,6 +202,8 @@ type Pod struct {
 	Spread      []spec.SpreadConstraint
 	// Images contains the sorted, normalized image references.
 	Images []string
+	// LocalImages contains the entries of Images for which a node's copy is enough, because the pull policy is not Always.
+	LocalImages []string
 	// NeverPull is true if any container has the pull policy Never.
 	NeverPull bool
 	// Moving is true if the pod ran on another node before. An image pull would make the downtime of such a pod longer.

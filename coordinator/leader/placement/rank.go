@@ -12,12 +12,13 @@ type rank struct {
 
 // score measures how well a node matches a pod's preferences. A lower score is better. See score.compare for the priority of the fields.
 type score struct {
-	unusable   bool // true if the node lacks an image that the pod must never pull
-	pulls      bool // true if the pod moves from another node, and this node must first pull an image
-	lastChoice bool
-	softTaints int32 // number of untolerated PreferNoSchedule taints
-	weight     int64 // total weight of the matching affinity preferences, negated so that lower is better
-	skew       int64 // for ScheduleAnyway spread constraints: number of matching pods in the node's topology domains
+	unusable    bool // true if the node lacks an image that the pod must never pull
+	pulls       bool // true if the pod moves from another node, and this node must first pull an image
+	lastChoice  bool
+	notImported int32 // number of the pod's images that only other nodes have imported
+	softTaints  int32 // number of untolerated PreferNoSchedule taints
+	weight      int64 // total weight of the matching affinity preferences, negated so that lower is better
+	skew        int64 // for ScheduleAnyway spread constraints: number of matching pods in the node's topology domains
 }
 
 // usage describes how busy a node is, and breaks ties between nodes with equal scores. The node with the fewest replicas
@@ -33,7 +34,7 @@ func (f *scheduler) rank(s *search, n *node) rank {
 
 // nodeScore returns a node's score. It ignores inter-pod preferences.
 func (s *search) nodeScore(node int32, last bool) score {
-	w := score{lastChoice: last}
+	w := score{lastChoice: last, notImported: s.imports.missingOn(node)}
 	if s.preferences != nil {
 		p := s.preferences[node]
 		w.softTaints = p.softTaints
@@ -70,6 +71,8 @@ func (a *score) compare(b *score) int {
 	switch {
 	case a.unusable != b.unusable:
 		return falseFirst(a.unusable, b.unusable)
+	case a.notImported != b.notImported:
+		return cmp.Compare(a.notImported, b.notImported)
 	case a.lastChoice != b.lastChoice:
 		return falseFirst(a.lastChoice, b.lastChoice)
 	case a.softTaints != b.softTaints:

@@ -54,6 +54,7 @@ type search struct {
 	explanations map[string]string // cached results of scheduler.explain, keyed by Pod.ExcludeNode
 	explainedAt  int               // how many pods had been placed when the explanations were cached
 	images       *imagePenalty     // nil for pods without images
+	imports      imports
 	replicaRule
 	interPodRules
 	scanState

@@ -196,6 +196,7 @@ func (w *keyWriter) shape(p *Pod, interPod bool) {
 	}
 	w.list(p.HostPaths)
 	w.list(p.Images)
+	w.list(p.LocalImages)
 	w.bool(p.NeverPull)
 	w.bool(p.Moving)
 	w.affinity(p.Affinity)

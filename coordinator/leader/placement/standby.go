@@ -23,6 +23,7 @@ type Group struct {
 // A node is suitable if it supports images, could run Group.Pod, and does not run a pod of the group yet. Inter-pod rules are
 // ignored, because their effect depends on which node is lost. Each node gets at most spec.MaxStandbyImages images.
 //
+// Nodes that have imported the images come first, as in placement.
 // If several nodes match the pod's preferences equally well, a node that already has the images is chosen. If there is still a
 // tie, the previous standby node is chosen.
 func Standbys(nodes []Node, groups []Group) []string {
@@ -72,13 +73,14 @@ func (s *standbys) choose(g *Group) (best *node) {
 		}
 	}
 	holders := s.images.holders(p.Images)
+	imported := s.images.importsOf(&p)
 	for n := range s.candidates(g, holders) {
 		if n.filterStatic(&p) != fits || n.filterResources(&p) != fits || occupied[n.Name] || s.overLimit(n, p.Images) {
 			continue
 		}
 		preferred := n.preference(&p)
 		w := score{lastChoice: len(n.NoSpaceFor) > 0 && !contains(holders, n.index), softTaints: preferred.softTaints,
-			weight: -int64(preferred.weight)}
+			weight: -int64(preferred.weight), notImported: imported.missingOn(n.index)}
 		if best == nil || w.compare(&bestScore) < 0 {
 			best, bestScore = n, w
 		}

@@ -825,9 +825,11 @@ type NodeInfo struct {
 	// Whether the node traces paths on request. It is false for an older agent, and with --check-trace=false.
 	CheckTrace bool `protobuf:"varint,51,opt,name=check_trace,json=checkTrace,proto3" json:"check_trace,omitempty"`
 	// Whether the agent tests the paths to other nodes on request, and echoes their large datagrams. It is false for an older agent.
-	TestsPaths    bool `protobuf:"varint,52,opt,name=tests_paths,json=testsPaths,proto3" json:"tests_paths,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	TestsPaths bool `protobuf:"varint,52,opt,name=tests_paths,json=testsPaths,proto3" json:"tests_paths,omitempty"`
+	// Whether the agent sets imported_names in stored_images. Agents of version 0.1.0 do not.
+	ReportsImports bool `protobuf:"varint,53,opt,name=reports_imports,json=reportsImports,proto3" json:"reports_imports,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *NodeInfo) Reset() {
@@ -1119,6 +1121,13 @@ func (x *NodeInfo) GetTestsPaths() bool {
 	return false
 }
 
+func (x *NodeInfo) GetReportsImports() bool {
+	if x != nil {
+		return x.ReportsImports
+	}
+	return false
+}
+
 // SharedStorage describes how a node sees the directory of the storage class "shared".
 type SharedStorage struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1326,7 +1335,9 @@ type NodeImage struct {
 	// The image's full references, by digest and by tag.
 	Names []string `protobuf:"bytes,1,rep,name=names,proto3" json:"names,omitempty"`
 	// The disk space of the image's unpacked layers.
-	SizeBytes     int64 `protobuf:"varint,2,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
+	SizeBytes int64 `protobuf:"varint,2,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
+	// The entries of names that came from an archive, so that a registry may not know them.
+	ImportedNames []string `protobuf:"bytes,3,rep,name=imported_names,json=importedNames,proto3" json:"imported_names,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1373,6 +1384,13 @@ func (x *NodeImage) GetSizeBytes() int64 {
 		return x.SizeBytes
 	}
 	return 0
+}
+
+func (x *NodeImage) GetImportedNames() []string {
+	if x != nil {
+		return x.ImportedNames
+	}
+	return nil
 }
 
 // NodeStatus is the leader's record of a node's health.
@@ -2450,7 +2468,7 @@ const file_muster_v1_node_proto_rawDesc = "" +
 	"\x04pods\x18\a \x01(\x05R\x04pods\x12\x19\n" +
 	"\bpod_cidr\x18\b \x01(\tR\apodCidr\x12(\n" +
 	"\x06taints\x18\x14 \x03(\v2\x10.muster.v1.TaintR\x06taints\x12@\n" +
-	"\x0edrain_end_time\x18\x15 \x01(\v2\x1a.google.protobuf.TimestampR\fdrainEndTime\"\xf5\f\n" +
+	"\x0edrain_end_time\x18\x15 \x01(\v2\x1a.google.protobuf.TimestampR\fdrainEndTime\"\x9e\r\n" +
 	"\bNodeInfo\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12#\n" +
 	"\rguard_address\x18\x02 \x01(\tR\fguardAddress\x12%\n" +
@@ -2492,7 +2510,8 @@ const file_muster_v1_node_proto_rawDesc = "" +
 	"\vcheck_trace\x183 \x01(\bR\n" +
 	"checkTrace\x12\x1f\n" +
 	"\vtests_paths\x184 \x01(\bR\n" +
-	"testsPaths\x1a9\n" +
+	"testsPaths\x12'\n" +
+	"\x0freports_imports\x185 \x01(\bR\x0ereportsImports\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a:\n" +
@@ -2513,11 +2532,12 @@ const file_muster_v1_node_proto_rawDesc = "" +
 	"HostPolicy\x12#\n" +
 	"\rrequire_image\x18\x01 \x01(\bR\frequireImage\x12\x14\n" +
 	"\x05users\x18\x02 \x03(\x03R\x05users\x12\x16\n" +
-	"\x06groups\x18\x03 \x03(\x03R\x06groups\"@\n" +
+	"\x06groups\x18\x03 \x03(\x03R\x06groups\"g\n" +
 	"\tNodeImage\x12\x14\n" +
 	"\x05names\x18\x01 \x03(\tR\x05names\x12\x1d\n" +
 	"\n" +
-	"size_bytes\x18\x02 \x01(\x03R\tsizeBytes\"\xce\x03\n" +
+	"size_bytes\x18\x02 \x01(\x03R\tsizeBytes\x12%\n" +
+	"\x0eimported_names\x18\x03 \x03(\tR\rimportedNames\"\xce\x03\n" +
 	"\n" +
 	"NodeStatus\x120\n" +
 	"\averdict\x18\x01 \x01(\x0e2\x16.muster.v1.NodeVerdictR\averdict\x120\n" +

@@ -63,6 +63,8 @@ type NodeInfo struct {
 	NoImages string
 	// StoredImages lists the node's images, sorted by name and limited by MaxNodeImages and MaxNodeImageBytes.
 	StoredImages []NodeImage
+	// ReportsImports is true if the agent sets NodeImage.ImportedNames. Agents of version 0.1.0 do not.
+	ReportsImports bool
 	// NoSpaceFor lists the full references of images that recently could not be pulled because the disk was full. It has at most
 	// MaxNoSpaceFor entries.
 	NoSpaceFor []string
@@ -136,8 +138,10 @@ const (
 // NodeImage is an image that is stored on a node, as in status.images of a Kubernetes node.
 type NodeImage struct {
 	// Names lists the image's full references, by digest and by tag.
-	Names     []string
-	SizeBytes int64
+	Names []string
+	// ImportedNames lists the entries of Names that came from an archive, so that a registry may not know them.
+	ImportedNames []string
+	SizeBytes     int64
 }
 
 // MaxStandbyImages limits the number of images that a node pulls in advance. It is half of MaxNodeImages, which leaves the other

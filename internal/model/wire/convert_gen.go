@@ -608,6 +608,7 @@ func (c *decoding) nodeInfo(context *parser, source *v11.NodeInfo) *spec.NodeInf
 				specNodeInfo.StoredImages[i] = c.pMusterv1NodeImageToSpecNodeImage((*source).StoredImages[i])
 			}
 		}
+		specNodeInfo.ReportsImports = (*source).ReportsImports
 		specNodeInfo.NoSpaceFor = (*source).NoSpaceFor
 		specNodeInfo.PrivilegedPods = (*source).PrivilegedPods
 		specNodeInfo.HostPathAllow = (*source).HostPathAllow
@@ -1546,6 +1547,7 @@ func (c *decoding) pMusterv1NodeImageToSpecNodeImage(source *v11.NodeImage) spec
 	var specNodeImage spec.NodeImage
 	if source != nil {
 		specNodeImage.Names = (*source).Names
+		specNodeImage.ImportedNames = (*source).ImportedNames
 		specNodeImage.SizeBytes = (*source).SizeBytes
 	}
 	return specNodeImage
@@ -3627,6 +3629,7 @@ func (c *encoding) nodeInfo(source *spec.NodeInfo) *v11.NodeInfo {
 		musterv1NodeInfo.CheckVersion = (*source).CheckVersion
 		musterv1NodeInfo.CheckTrace = (*source).CheckTrace
 		musterv1NodeInfo.TestsPaths = (*source).TestsPaths
+		musterv1NodeInfo.ReportsImports = (*source).ReportsImports
 		pMusterv1NodeInfo = &musterv1NodeInfo
 	}
 	return pMusterv1NodeInfo
@@ -4743,6 +4746,7 @@ func (c *encoding) specNodeImageToPMusterv1NodeImage(source spec.NodeImage) *v11
 	var musterv1NodeImage v11.NodeImage
 	musterv1NodeImage.Names = source.Names
 	musterv1NodeImage.SizeBytes = source.SizeBytes
+	musterv1NodeImage.ImportedNames = source.ImportedNames
 	return &musterv1NodeImage
 }
 func (c *encoding) specNodeRequirementToPMusterv1NodeRequirement(source spec.NodeRequirement) *v11.NodeRequirement {
