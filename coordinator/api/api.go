@@ -110,6 +110,8 @@ type Leader interface {
 	DryRun(pod *spec.Pod) (node, why string)
 	// ExplainNodes returns one entry per node. If the pod does not fit on a node, the entry contains the reason.
 	ExplainNodes(pod *spec.Pod) []placement.Refusal
+	// ColocationWarnings describes the workloads whose ready replicas all share a node, although another node could take one.
+	ColocationWarnings() []string
 }
 
 // Tokens manages join and login tokens. It is backed by trust.Authority.

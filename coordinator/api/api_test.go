@@ -135,6 +135,8 @@ func (w *fixture) Forget(_ context.Context, n spec.ObjectName) error {
 	return nil
 }
 
+func (w *fixture) ColocationWarnings() []string { return nil }
+
 func (w *fixture) ExplainMove(*fleet.Pod) string { return w.explainMove }
 
 func (w *fixture) Evict(ctx context.Context, p *fleet.Pod, txn store.Txn) error {

@@ -83,6 +83,10 @@ func (s *clusterService) GetStatus(ctx context.Context, _ *musterv1.GetStatusReq
 		}
 	}
 	resp.Warnings = append(resp.Warnings, dialectWarnings(s.deps.Cache.View())...)
+	for _, w := range s.deps.Leader.ColocationWarnings() {
+		resp.Warnings = append(resp.Warnings, w)
+		explainLast(musterv1.WarningReason_WARNING_REASON_REPLICAS_ON_ONE_NODE)
+	}
 	if err := s.deps.Store.Writable(ctx); err != nil {
 		resp.Writable = false
 		resp.Warnings = append(resp.Warnings, fmt.Sprintf("the store is read-only: %v", err))

@@ -192,11 +192,12 @@ const (
 
 // Leader runs the control loop for one period of leadership (a term). Its methods are safe for concurrent use.
 type Leader struct {
-	cfg    Config
-	deps   Deps
-	wake   Wakeup
-	dryRun dryRunner
-	lag    lagMeter
+	cfg        Config
+	deps       Deps
+	wake       Wakeup
+	dryRun     dryRunner
+	colocation colocationCache
+	lag        lagMeter
 	// lastWrite is the revision of this leader's latest write.
 	lastWrite atomic.Int64
 	// mayStartEmpty has the UIDs of the unbound pods that a user has allowed to start with empty claims. See acceptEmptyClaims.

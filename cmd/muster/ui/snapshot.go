@@ -374,6 +374,10 @@ func (s *snapshot) addProblems(c *copied) {
 			s.NoReceiver = true
 			continue
 		}
+		// Replicas on one node are healthy, and the user may want them there. The overview lists only faults.
+		if reason == musterv1.WarningReason_WARNING_REASON_REPLICAS_ON_ONE_NODE {
+			continue
+		}
 		claim := "the cluster has a warning"
 		if reason == musterv1.WarningReason_WARNING_REASON_RECEIVER_FAILS {
 			claim = "alerts do not reach a receiver"

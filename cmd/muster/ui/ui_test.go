@@ -321,6 +321,20 @@ func TestPageListsAlertsAndReceiversOrWarnsOfNone(t *testing.T) {
 	})
 }
 
+func TestReplicasOnOneNodeAreNoProblemOnThePage(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newCluster(1, "x")
+		f.responses["GetStatus"][0] = &musterv1.GetStatusResponse{
+			Writable: true, Warnings: []string{"colocated", "overheated"},
+			WarningDetails: []*musterv1.WarningDetail{{Reason: musterv1.WarningReason_WARNING_REASON_REPLICAS_ON_ONE_NODE}},
+		}
+		body := get(f.start(t, Config{}), "").Body.String()
+		if strings.Contains(body, "colocated") || !strings.Contains(body, "overheated") {
+			t.Errorf("want only the second warning:\n%s", body)
+		}
+	})
+}
+
 func TestShareOfFailuresFollowsTheUptime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for view, public := range map[string]bool{"": true, "checks": false, "target?namespace=default&name=n000&target=x": false} {
