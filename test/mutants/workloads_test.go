@@ -1,6 +1,6 @@
 package mutants
 
-// The four rules of test/workloads must detect each of these faults, without the help of any other test.
+// The rules of test/workloads must detect each of these faults, without the help of any other test.
 var workloadMutants = []mutant{
 	// A DaemonSet does not count the nodes that it may have killed.
 	{"workloads", "coordinator/leader/workload/daemonset.go", `room -= len(c.failed)`, ``},
@@ -24,4 +24,30 @@ var workloadMutants = []mutant{
 		`if true { return }; if job.Status.Waiting != "" {`},
 	// A CronJob names a command that does not end its wait for a lost node.
 	{"workloads", "coordinator/leader/workload/job.go", `c.waitFor(spec.EventWarning, "PodStuck", p.Stuck)`, `_ = p`},
+	// A ready pod goes before an unready one.
+	{"workloads", "coordinator/leader/workload/deletionorder.go", `cmp.Compare(a.readiness, b.readiness),`, ``},
+	// Old pods decide which new pod goes.
+	{"workloads", "coordinator/leader/workload/deletionorder.go", `cmp.Compare(b.replicas.current, a.replicas.current),`, ``},
+	// Unready replicas count as much as ready ones.
+	{"workloads", "coordinator/leader/workload/deletionorder.go", `cmp.Compare(b.replicas.ready, a.replicas.ready),`, ``},
+	// Unready replicas do not count.
+	{"workloads", "coordinator/leader/workload/deletionorder.go", `cmp.Compare(b.replicas.all, a.replicas.all),`, ``},
+	// The replicas are counted once for several deletions.
+	{"workloads", "coordinator/leader/workload/deletionorder.go", `add(*c.Pod, -1)`, ``},
+	// Scaling down takes any pod.
+	{"workloads", "coordinator/leader/workload/deployment.go", `fresh = r.inDeletionOrder(fresh)`, ``},
+	// A rollout takes any old pod.
+	{"workloads", "coordinator/leader/workload/deployment.go", `r.inDeletionOrder(stale)`, `stale`},
+	// A paused Deployment takes any pod.
+	{"workloads", "coordinator/leader/workload/deployment.go", `r.inDeletionOrder(pods)`, `pods`},
+	// Placement counts terminating pods.
+	{"workloads", "coordinator/leader/placement/scheduler.go", `!b.Terminating && `, ``},
+	// Placement counts the pods that a rollout replaces.
+	{"workloads", "coordinator/leader/placement/replicas.go", `return p.TemplateHash()`, `return ""`},
+	// Placement ignores a StatefulSet's old pods.
+	{"workloads", "coordinator/leader/placement/replicas.go", `p.Owner.Kind != spec.KindDeployment`, `p.Owner.Kind == spec.KindJob`},
+	// A pod that fails over ignores other templates.
+	{"workloads", "coordinator/leader/placement/replicas.go", `p.Moving || `, ``},
+	// A pod of a paused rollout ignores other templates.
+	{"workloads", "coordinator/leader/placement/replicas.go", ` || p.RolloutPaused`, ``},
 }

@@ -32,7 +32,7 @@ func newSituation(name string) situation {
 
 func editOf(kind, path string) situation { return situation("an edit of " + kind + "." + path) }
 
-func TestTheFourRulesHoldInRandomHistories(t *testing.T) {
+func TestTheRulesHoldInRandomHistories(t *testing.T) {
 	exercised := map[situation]int{}
 	if seed, err := strconv.Atoi(os.Getenv("MUSTER_WORKLOAD_SEED")); err == nil {
 		w := runHistory(seed, exercised, &strings.Builder{})
@@ -86,6 +86,7 @@ func runHistory(seed int, exercised map[situation]int, story *strings.Builder) *
 	w.work = workRule{world: w}
 	w.data = dataRule{world: w, hostData: map[string]hostWrite{}}
 	w.waits = waitRule{world: w}
+	w.spread = spreadRule{world: w}
 	w.storage = oneOf(w, noData, inClaim, inHostPath)
 	if w.kind == spec.KindDaemonSet && w.storage == inClaim { // a local claim can serve only one node
 		w.storage = noData
@@ -143,6 +144,7 @@ var disturbances = []func(*world){
 	(*world).editAnyField,
 	(*world).newVersion,
 	(*world).newVersion,
+	(*world).scale,
 	(*world).toggleSuspension,
 	(*world).runManually,
 	(*world).deleteAnyPod,
@@ -227,6 +229,13 @@ func (w *world) newVersion() {
 		w.set("Template", oneOf(w, w.revisions...).Template)
 	default:
 		w.edit("Template")
+	}
+}
+
+// scale gives a Deployment up to twice as many replicas as there can be nodes.
+func (w *world) scale() {
+	if w.kind == spec.KindDeployment {
+		w.set("Replicas", oneOf[int32](w, 2, 3, 5, 8))
 	}
 }
 

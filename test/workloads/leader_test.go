@@ -11,6 +11,7 @@ import (
 	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/leader/claims"
 	"github.com/musterhq/muster/coordinator/leader/failover"
+	"github.com/musterhq/muster/coordinator/leader/placement"
 	"github.com/musterhq/muster/coordinator/leader/workload"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/memory"
@@ -69,6 +70,7 @@ func (l *leader) decide(o spec.Workload, complete bool) bool {
 	for _, r := range out.Forget {
 		l.revisions = without(l.revisions, r)
 	}
+	l.spread.deletes(o, out.Delete)
 	l.writeObjects(o, out, complete)
 	if !complete {
 		return true
@@ -238,7 +240,7 @@ func (l *leader) reconcilePod(p *pod) bool {
 	return true
 }
 
-// bind puts a pod on the node with its hostPath, or else on any node that is allowed, because any of them can be the best choice.
+// bind puts a pod on the node with its hostPath, or else on the best node that is allowed.
 func (l *leader) bind(p *pod) bool {
 	set := l.resolveClaims(p)
 	if why := cmp.Or(set.Blocked, set.Missing); why != "" {
@@ -252,10 +254,12 @@ func (l *leader) bind(p *pod) bool {
 	if len(allowed) == 0 {
 		return false
 	}
-	n := oneOf(l.world, allowed...)
 	if owner, ok := l.app().(*spec.StatefulSet); ok {
-		n = cmp.Or(find(allowed, func(n *node) bool { return n.name == owner.Status.DataNodes[p.Name] }), n)
+		if withData := l.node(owner.Status.DataNodes[p.Name]); slices.Contains(allowed, withData) {
+			allowed = []*node{withData}
+		}
 	}
+	n := l.place(p, allowed)
 	if p.machine != nil {
 		l.rollouts.failsOver(p)
 	}
@@ -273,6 +277,38 @@ func (l *leader) bind(p *pod) bool {
 	}
 	p.riskAccepted = false
 	return true
+}
+
+// place lets the real scheduler choose among the nodes. Other workloads give each node a random load, and some nodes flap. So any
+// node can be the best choice.
+func (l *leader) place(p *pod, allowed []*node) *node {
+	var offers []offer
+	var nodes []placement.Node
+	for _, n := range allowed {
+		o := offer{node: n, milliCPU: oneOf[int64](l.world, 0, 100, 200, 300), flaps: l.chance(20)}
+		bound := []placement.Bound{{Requests: spec.ResourceList{MilliCPU: o.milliCPU}}}
+		for _, other := range l.pods {
+			if other.machine == n.machine && !other.phase.Final() {
+				bound = append(bound, placement.BoundOf(other.Pod))
+			}
+		}
+		offers = append(offers, o)
+		nodes = append(nodes, placement.Node{
+			Name: n.name, Labels: n.labels, Ready: true, Unreliable: o.flaps, AnyHostPath: true, Bound: bound,
+			MaxPods: len(bound) + 1, Allocatable: spec.ResourceList{MilliCPU: 1000},
+		})
+	}
+	request := placement.PodOf(p.Pod)
+	request.Moving = p.machine != nil
+	if d, ok := l.app().(*spec.Deployment); ok {
+		request.RolloutPaused = d.Spec.Paused
+	}
+	result := placement.Place(nodes, []placement.Pod{request})[0]
+	if result.Node == "" {
+		panic(result.Why)
+	}
+	l.spread.places(p, result.Node, offers)
+	return l.node(result.Node)
 }
 
 func (l *leader) resolveClaims(p *pod) claims.Set {

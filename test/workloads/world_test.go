@@ -39,6 +39,7 @@ type world struct {
 	work     workRule
 	data     dataRule
 	waits    waitRule
+	spread   spreadRule
 	// exercised counts the situations that the rules have judged, over all histories.
 	exercised map[situation]int
 	// violation is the first broken rule, or "".
