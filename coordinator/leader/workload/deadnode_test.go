@@ -100,6 +100,20 @@ func TestADeploymentHoldsOnlyTheNewPodsThatItCanSpare(t *testing.T) {
 	}
 }
 
+func TestADeploymentThatDeletesItsHeldPodHoldsAnother(t *testing.T) {
+	w := startRollout(2, spec.Strategy{MaxSurge: &spec.IntOrPercent{Value: 2}, MaxUnavailable: &spec.IntOrPercent{}})
+	w.step()
+	for i := range w.pods {
+		w.pods[i].MayHaveKilledNode = true
+	}
+	// The first new pod is held. With equal ages, it is also the first to be deleted.
+	w.pods[3].CreateTime = w.pods[2].CreateTime
+	w.d.Spec.Strategy.MaxSurge.Value = 1
+	if out := w.step(); len(out.Hold) != 1 || len(out.Delete) != 1 || out.Hold[0] == out.Delete[0] {
+		t.Errorf("got %+v, want one new pod deleted and the other held", out.Decision)
+	}
+}
+
 func TestAStatefulSetStopsAtAFailedNodeWhosePodSeemsReady(t *testing.T) {
 	for _, policy := range []spec.PodManagementPolicy{spec.OrderedReady, spec.Parallel} {
 		w := newSetWorld(t, 3, policy, "a")

@@ -32,6 +32,9 @@ func decideDeployment(d *spec.Deployment, in Input) Decision {
 	default:
 		r.rollingUpdate()
 	}
+	// This decision may have deleted a held pod. Another new pod must then take its place, before that one fails over.
+	r.out.Hold = nil
+	r.holdNewPods()
 	r.waitForPods(r.live)
 	r.setStatus(status)
 	return r.out
@@ -73,7 +76,7 @@ func (r *rollout) holdNewPods() {
 	spare := r.unavailable + min(r.surge, len(r.live)-count(r.live, r.isCurrent))
 	oldest := slices.MinFunc(r.live, func(a, b Pod) int { return a.CreateTime.Compare(b.CreateTime) })
 	for _, p := range r.live {
-		if p.TemplateHash() != oldest.TemplateHash() {
+		if p.TemplateHash() != oldest.TemplateHash() && !r.gone[p.Pod] {
 			r.hold(p, spare)
 		}
 	}
