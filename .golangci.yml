@@ -65,6 +65,7 @@ linters:
             - "${base-path}/coordinator/checks/verdict/*.go"
             - "${base-path}/coordinator/leader/claims/*.go"
             - "${base-path}/coordinator/leader/connectivity/*.go"
+            - "${base-path}/coordinator/leader/departure/*.go"
             - "${base-path}/coordinator/leader/failover/*.go"
             - "${base-path}/coordinator/leader/placement/*.go"
             - "${base-path}/coordinator/network/podnet/*.go"
@@ -249,7 +250,7 @@ linters:
     rules:
       # Only the pure packages are forbidden to read the clock.
       - linters: [forbidigo]
-        path-except: ^(agent/pod|agent/probing/health|coordinator/api/disruption|coordinator/alert/(delivery|rules)|coordinator/checks/(paths|push|report|series|verdict)|coordinator/leader/claims|coordinator/leader/connectivity|coordinator/leader/failover|coordinator/leader/placement|coordinator/network/podnet|coordinator/restarts/restartlimit|coordinator/leader/workload|cmd/muster/client/probelint|cmd/muster/operator/failover/plan|internal/model/(check|schedule|silence|spec|validation)|internal/diagnosis|internal/fence)/
+        path-except: ^(agent/pod|agent/probing/health|coordinator/api/disruption|coordinator/alert/(delivery|rules)|coordinator/checks/(paths|push|report|series|verdict)|coordinator/leader/claims|coordinator/leader/connectivity|coordinator/leader/departure|coordinator/leader/failover|coordinator/leader/placement|coordinator/network/podnet|coordinator/restarts/restartlimit|coordinator/leader/workload|cmd/muster/client/probelint|cmd/muster/operator/failover/plan|internal/model/(check|schedule|silence|spec|validation)|internal/diagnosis|internal/fence)/
       - linters: [forbidigo]
         path: _test\.go$
       # Errors from Close only matter for written files, and that code checks them explicitly.

@@ -304,7 +304,8 @@ func (t *term) buildLeader() {
 		GossipName: t.cfg.Name, GossipAddress: t.gossip.Address(), HasOlderCoordinator: t.followers.HasOlderBuild,
 		Member: func(node string) string { return string(t.gossip.State(node)) }, Certain: t.elected.Certain, QueueBehindAgents: t.gate.Wait,
 		IsLocal: isLocal, Wakeup: wakeup, RestartsDeferred: t.restarts.DeferralReason, StandbyChanged: t.sessions.Wake,
-		Coordinators: t.followers.Reachable, Events: t.recorder, Metrics: t.metrics, Traces: t.traces, Log: t.log,
+		DeparturesChanged: t.sessions.WakeAll,
+		Coordinators:      t.followers.Reachable, Events: t.recorder, Metrics: t.metrics, Traces: t.traces, Log: t.log,
 	})
 }
 
@@ -336,7 +337,8 @@ func (t *term) buildSessions() {
 	}, dispatch.Deps{
 		Store: t.store, Cache: t.cache, Sessions: t.sessions, Leases: t.leases, Authority: t.tokens, Restored: t.restore,
 		Probes: t.probes, Usage: t.usage, Endpoints: t.endpoints, Events: t.events, Restarts: t.restarts,
-		Delivered: t.leader.Delivered, Suspected: t.leader.Suspect, StandbyImages: t.leader.StandbyImages, Log: t.log,
+		Delivered: t.leader.Delivered, Suspected: t.leader.Suspect, StandbyImages: t.leader.StandbyImages, Departures: t.leader.Departures,
+		Log: t.log,
 	})
 }
 

@@ -30,6 +30,9 @@ func (d *Dispatch) sendPods(stream connectStream, s *session, full bool) error {
 	if err := d.sendRestartPermits(stream, s, v, pods); err != nil {
 		return err
 	}
+	if err := d.announceDeadEndpoints(stream, s); err != nil {
+		return err
+	}
 	return d.sendStandbyImages(stream, s)
 }
 

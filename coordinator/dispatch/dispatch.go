@@ -40,6 +40,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/backup/restore"
 	"github.com/musterhq/muster/coordinator/fleet"
+	"github.com/musterhq/muster/coordinator/leader/departure"
 	"github.com/musterhq/muster/coordinator/lease"
 	"github.com/musterhq/muster/coordinator/network/endpoints"
 	"github.com/musterhq/muster/coordinator/results/probes"
@@ -139,6 +140,8 @@ type Deps struct {
 	Restarts RestartLimiter
 	// StandbyImages returns the images that a node should pull in advance. It may be nil. Call Sessions.Wake when its result changes.
 	StandbyImages func(node string) []spec.StandbyImage
+	// Departures returns the pods that have left failed nodes. It may be nil. Call Sessions.WakeAll when it has new records.
+	Departures func() departure.Log
 	// Delivered is called when a session has sent a pod with this epoch to the agent for the first time. It must not block.
 	Delivered func(uid string, epoch int64)
 	// Suspected is called when the node reporter says that the node suspect has not answered its

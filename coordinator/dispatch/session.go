@@ -89,6 +89,8 @@ type session struct {
 	sentRetain     bool
 	sentReleased   []string
 	sentStandby    *agentv1.StandbyImages
+	// sentDeadEndpoints is the revision of the last announcement.
+	sentDeadEndpoints int64
 
 	// reported is true once the agent has sent the verdicts of all its probes, or has confirmed them while it waited for its turn.
 	// Sessions.mu guards it.

@@ -24,6 +24,15 @@ func (all *Sessions) Wake(nodes []string) {
 	}
 }
 
+// WakeAll makes all sessions check for updates to send.
+func (all *Sessions) WakeAll() {
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	for _, s := range all.sessions {
+		s.wake()
+	}
+}
+
 func (all *Sessions) wakeLocked(node string) {
 	if s := all.sessions[node]; s != nil {
 		s.wake()

@@ -91,6 +91,7 @@ func (t *loop) bind(now time.Duration, v *store.View, candidates []candidate) ti
 		for _, uid := range c.claims.Exclusive() {
 			claimed[uid] = true
 		}
+		one.extraTxn = mergeTxns(one.extraTxn, t.departureTxn(c.pod))
 		chosen = append(chosen, one)
 		txns = append(txns, mergeTxns(one.txn(), one.claimsTxn(v)))
 	}

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/musterhq/muster/coordinator/fleet"
+	"github.com/musterhq/muster/coordinator/leader/departure"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/model/spec"
 )
@@ -157,7 +158,7 @@ func (l *Leader) Forget(ctx context.Context, name spec.ObjectName) error {
 		}
 		l.deps.Log.Warn("pod removed without waiting for its fence: a second copy may run",
 			"pod", name.String(), "node", p.Node(), "epoch", p.Epoch)
-		rev, err := l.commit(ctx, removeTxn(&p))
+		rev, err := l.commit(ctx, mergeTxns(removeTxn(&p), recordDeparture(v, &p, departure.Serving, false)))
 		if err != nil {
 			return fmt.Errorf("forget pod %s: %w", name, err)
 		}

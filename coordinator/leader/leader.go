@@ -51,6 +51,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/backup/restore"
 	"github.com/musterhq/muster/coordinator/fleet"
+	"github.com/musterhq/muster/coordinator/leader/departure"
 	"github.com/musterhq/muster/coordinator/leader/failover"
 	"github.com/musterhq/muster/coordinator/lease"
 	"github.com/musterhq/muster/coordinator/store"
@@ -158,6 +159,8 @@ type Deps struct {
 	RestartsDeferred func(uid string) (why string, known bool)
 	// StandbyChanged is called with the nodes for which StandbyImages has a new result. It may be nil, and must not block.
 	StandbyChanged func(nodes []string)
+	// DeparturesChanged is called when Departures has new records. It may be nil, and must not block.
+	DeparturesChanged func()
 	// FenceStorage revokes a lost node's access to the shared directory. It must be idempotent. It is nil if no command for that
 	// is configured.
 	FenceStorage func(ctx context.Context, node, address string) error
@@ -200,6 +203,8 @@ type Leader struct {
 	lag        lagMeter
 	// lastWrite is the revision of this leader's latest write.
 	lastWrite atomic.Int64
+	// departureLog is the result of Departures.
+	departureLog atomic.Pointer[departure.Log]
 	// mayStartEmpty has the UIDs of the unbound pods that a user has allowed to start with empty claims. See acceptEmptyClaims.
 	mayStartEmpty sync.Map
 

@@ -33,6 +33,7 @@ type loop struct {
 	nextPoll     int                       // index of the node at which pollNodes continues
 	index        fleet.Index
 	nodeCache    nodeCache
+	departures   departures
 	// described contains, for each entry of signals, the node records from which the entry was built. An
 	// entry is built again if these records change.
 	// describedUntil is the time at which all entries are built again, even without a change.
@@ -73,6 +74,7 @@ func (l *Leader) newLoop(ctx context.Context) *loop {
 		leaving: map[spec.ObjectName]*failover.Move{}, polls: map[string]*nodePoll{},
 		podCIDRs: map[string]cidrAllocation{}, workloads: map[string]workloadMemo{}, storageFences: map[string]*storageFence{},
 		polling: pollGroup{rate: rate.NewLimiter(pollsPerSecond, pollBurst)}, network: newNetworkTests(&l.deps, l.cfg.Now),
+		departures: departures{view: &store.View{}, records: map[store.Key]storedDeparture{}},
 	}
 }
 
@@ -181,6 +183,7 @@ func (t *loop) reconcile(now time.Duration, v *store.View) {
 			t.restoring = true
 		}
 	}
+	t.due = min(t.due, t.reconcileDepartures(now, v))
 	t.evictStuck(nodes, perNode)
 	t.evictShutDown(nodes, perNode)
 	t.due = min(t.due, t.sealLeases(now, nodes, perNode))

@@ -69,7 +69,7 @@ func (t *loop) reconcilePods(now time.Duration, v *store.View) time.Duration {
 			// The pod's node is lost. Mark the pod as Failed instead of moving it, because restartPolicy Never forbids a second
 			// run. Even a Pending pod may have started since its agent last reported.
 			if !t.restoring {
-				t.failLost(p, extraTxn)
+				t.failLost(p, mergeTxns(extraTxn, t.departureTxn(p)))
 			}
 		default:
 			if t.restoring && waitsForRecovery(p) {
@@ -100,6 +100,9 @@ func (t *loop) reconcilePods(now time.Duration, v *store.View) time.Duration {
 			t.warnOfRepeatedWork(p)
 			candidates = append(candidates, candidate{pod: p, extraTxn: extraTxn, cause: t.plan.Evacuate[p.Node()], from: p.Node(), claims: set})
 		}
+	}
+	for i, p := range ending {
+		ends[i] = mergeTxns(ends[i], t.departureTxn(p))
 	}
 	for i, w := range t.commitAll(ends) {
 		if !t.writeFailed(w.err, "end the binding of pod "+ending[i].Key().String()) {

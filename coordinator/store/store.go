@@ -167,6 +167,19 @@ func (k Key) OldBinding() (pod spec.ObjectName, epoch int64, ok bool) {
 	return spec.ObjectName{Namespace: k.Namespace, Name: name}, epoch, err == nil
 }
 
+const departurePrefix = "departure-"
+
+// DepartureKey returns the key of the record that a pod has left a failed node. It is in Config, because older coordinators refuse a store
+// with an unknown family.
+func DepartureKey(uid string, epoch int64) Key {
+	return Key{Family: Config, Name: departurePrefix + uid + "@" + strconv.FormatInt(epoch, 10)}
+}
+
+// IsDeparture reports whether DepartureKey has made the key.
+func (k Key) IsDeparture() bool {
+	return k.Family == Config && strings.HasPrefix(k.Name, departurePrefix)
+}
+
 // Value is the content of a record. Its Go type depends on Key.Family. It must not be modified after it was written or read.
 type Value any
 

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"log/slog"
 	"os"
+	"path"
 	"path/filepath"
 	"time"
 
@@ -175,6 +176,9 @@ func restoreRecord(r *snapshot.Record, codec wire.Codec, state *restore.State, o
 	case store.Config:
 		if r.Key == trust.SettingsKey.String() {
 			return true, checkSettings(value.(*spec.Blob), codec.Secrets, o)
+		}
+		if key := (store.Key{Family: family, Name: path.Base(r.Key)}); key.IsDeparture() {
+			return false, nil // a new pod may have got the dead address after the snapshot
 		}
 		// Drop the list of the old coordinators, and the state of any earlier restore.
 		return r.Key != restore.Key.String() && r.Key != "config/coordinators", nil

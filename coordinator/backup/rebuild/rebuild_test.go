@@ -89,6 +89,7 @@ func TestRestoreKeepsEpochsAndRaisesRevision(t *testing.T) {
 		},
 	})
 	put(db, store.Write{Key: store.Key{Family: store.Leader, Name: "leader"}, Value: &spec.Leadership{Owner: "o"}})
+	put(db, store.Write{Key: store.DepartureKey("u", 1), Value: &spec.Blob{Data: []byte("{}")}}) // like the leader, it is not restored
 	save(t, db, file)
 	if err := db.Close(); err != nil {
 		t.Fatal(err)

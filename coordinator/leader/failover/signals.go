@@ -1,6 +1,7 @@
 package failover
 
 import (
+	"slices"
 	"time"
 
 	"github.com/musterhq/muster/internal/model/spec"
@@ -137,3 +138,13 @@ type Signals struct {
 func (s *Signals) OnTime(now time.Duration) bool {
 	return s.Connected && s.LastSeen > 0 && now-s.LastSeen <= MaxRenewalAge
 }
+
+// MachineSilent reports whether the node's machine answers neither the leader nor any witness. It is false until a witness has tried, and
+// if a firewall explains the silence.
+func (s *Signals) MachineSilent() bool {
+	answered := slices.ContainsFunc(s.Witnesses, func(w Witness) bool { return !w.Silent() || w.Guard == GuardRefused })
+	return s.Guard == GuardSilent && len(s.Witnesses) > 0 && !answered && !s.SilenceIsVoid
+}
+
+// ServesNothing reports whether the polls show that no pod on the node can serve a client.
+func (s *Signals) ServesNothing() bool { return s.Guard == GuardNothingLeft || s.MachineSilent() }

@@ -1390,6 +1390,7 @@ type ConnectResponse struct {
 	//	*ConnectResponse_Configs
 	//	*ConnectResponse_RestartPermits
 	//	*ConnectResponse_StandbyImages
+	//	*ConnectResponse_DeadEndpointsChanged
 	Message       isConnectResponse_Message `protobuf_oneof:"message"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1513,6 +1514,15 @@ func (x *ConnectResponse) GetStandbyImages() *StandbyImages {
 	return nil
 }
 
+func (x *ConnectResponse) GetDeadEndpointsChanged() *DeadEndpointsChanged {
+	if x != nil {
+		if x, ok := x.Message.(*ConnectResponse_DeadEndpointsChanged); ok {
+			return x.DeadEndpointsChanged
+		}
+	}
+	return nil
+}
+
 type isConnectResponse_Message interface {
 	isConnectResponse_Message()
 }
@@ -1562,6 +1572,11 @@ type ConnectResponse_StandbyImages struct {
 	StandbyImages *StandbyImages `protobuf:"bytes,50,opt,name=standby_images,json=standbyImages,proto3,oneof"`
 }
 
+type ConnectResponse_DeadEndpointsChanged struct {
+	// ListDeadEndpoints has new results.
+	DeadEndpointsChanged *DeadEndpointsChanged `protobuf:"bytes,51,opt,name=dead_endpoints_changed,json=deadEndpointsChanged,proto3,oneof"`
+}
+
 func (*ConnectResponse_Welcome) isConnectResponse_Message() {}
 
 func (*ConnectResponse_Assignments) isConnectResponse_Message() {}
@@ -1579,6 +1594,8 @@ func (*ConnectResponse_Configs) isConnectResponse_Message() {}
 func (*ConnectResponse_RestartPermits) isConnectResponse_Message() {}
 
 func (*ConnectResponse_StandbyImages) isConnectResponse_Message() {}
+
+func (*ConnectResponse_DeadEndpointsChanged) isConnectResponse_Message() {}
 
 // StandbyImages lists all images that a node must pull in advance, to prepare for failovers from other nodes. The list
 // is empty at the start of a session.
@@ -5733,6 +5750,172 @@ func (*ReviewTokenResponse) Descriptor() ([]byte, []int) {
 	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{64}
 }
 
+// DeadEndpointsChanged asks the agent to call ListDeadEndpoints. It has no addresses, because an agent can't tell how
+// long a message has waited in the stream.
+type DeadEndpointsChanged struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The store revision of the latest change.
+	Revision      int64 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DeadEndpointsChanged) Reset() {
+	*x = DeadEndpointsChanged{}
+	mi := &file_muster_agent_v1_session_proto_msgTypes[65]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DeadEndpointsChanged) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DeadEndpointsChanged) ProtoMessage() {}
+
+func (x *DeadEndpointsChanged) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_agent_v1_session_proto_msgTypes[65]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DeadEndpointsChanged.ProtoReflect.Descriptor instead.
+func (*DeadEndpointsChanged) Descriptor() ([]byte, []int) {
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{65}
+}
+
+func (x *DeadEndpointsChanged) GetRevision() int64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+// ListDeadEndpointsRequest is the request of ListDeadEndpoints.
+type ListDeadEndpointsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The revision of the last response that the agent has handled, or 0 for all changes of about the last hour.
+	AfterRevision int64 `protobuf:"varint,1,opt,name=after_revision,json=afterRevision,proto3" json:"after_revision,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListDeadEndpointsRequest) Reset() {
+	*x = ListDeadEndpointsRequest{}
+	mi := &file_muster_agent_v1_session_proto_msgTypes[66]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListDeadEndpointsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListDeadEndpointsRequest) ProtoMessage() {}
+
+func (x *ListDeadEndpointsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_agent_v1_session_proto_msgTypes[66]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListDeadEndpointsRequest.ProtoReflect.Descriptor instead.
+func (*ListDeadEndpointsRequest) Descriptor() ([]byte, []int) {
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{66}
+}
+
+func (x *ListDeadEndpointsRequest) GetAfterRevision() int64 {
+	if x != nil {
+		return x.AfterRevision
+	}
+	return 0
+}
+
+// ListDeadEndpointsResponse has up to about 10,000 TCP addresses, such as 10.0.0.5:5432. The port 0 stands for all ports.
+type ListDeadEndpointsResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The addresses that belong to no other pod. Each connection to them must end.
+	Dead []string `protobuf:"bytes,1,rep,name=dead,proto3" json:"dead,omitempty"`
+	// The addresses that may belong to a new pod by now. An address in both lists is dead.
+	Reusable []string `protobuf:"bytes,2,rep,name=reusable,proto3" json:"reusable,omitempty"`
+	// The store revision up to which the lists are complete.
+	Revision int64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
+	// If true, further addresses follow after that revision.
+	More          bool `protobuf:"varint,4,opt,name=more,proto3" json:"more,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListDeadEndpointsResponse) Reset() {
+	*x = ListDeadEndpointsResponse{}
+	mi := &file_muster_agent_v1_session_proto_msgTypes[67]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListDeadEndpointsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListDeadEndpointsResponse) ProtoMessage() {}
+
+func (x *ListDeadEndpointsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_agent_v1_session_proto_msgTypes[67]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListDeadEndpointsResponse.ProtoReflect.Descriptor instead.
+func (*ListDeadEndpointsResponse) Descriptor() ([]byte, []int) {
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{67}
+}
+
+func (x *ListDeadEndpointsResponse) GetDead() []string {
+	if x != nil {
+		return x.Dead
+	}
+	return nil
+}
+
+func (x *ListDeadEndpointsResponse) GetReusable() []string {
+	if x != nil {
+		return x.Reusable
+	}
+	return nil
+}
+
+func (x *ListDeadEndpointsResponse) GetRevision() int64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+func (x *ListDeadEndpointsResponse) GetMore() bool {
+	if x != nil {
+		return x.More
+	}
+	return false
+}
+
 var File_muster_agent_v1_session_proto protoreflect.FileDescriptor
 
 const file_muster_agent_v1_session_proto_rawDesc = "" +
@@ -5835,7 +6018,7 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\fmemory_bytes\x18\b \x03(\x04R\vmemoryBytes\x120\n" +
 	"\x06probes\x18\t \x01(\v2\x18.muster.v1.ProbeLatenessR\x06probes\":\n" +
 	"\x03Bye\x123\n" +
-	"\arestart\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\arestart\"\xb5\x04\n" +
+	"\arestart\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\arestart\"\x94\x05\n" +
 	"\x0fConnectResponse\x124\n" +
 	"\awelcome\x18\x01 \x01(\v2\x18.muster.agent.v1.WelcomeH\x00R\awelcome\x12@\n" +
 	"\vassignments\x18\x02 \x01(\v2\x1c.muster.agent.v1.AssignmentsH\x00R\vassignments\x12;\n" +
@@ -5846,7 +6029,8 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\bservices\x18\x06 \x01(\v2\x19.muster.agent.v1.ServicesH\x00R\bservices\x124\n" +
 	"\aconfigs\x18\a \x01(\v2\x18.muster.agent.v1.ConfigsH\x00R\aconfigs\x12J\n" +
 	"\x0frestart_permits\x18\x1e \x01(\v2\x1f.muster.agent.v1.RestartPermitsH\x00R\x0erestartPermits\x12G\n" +
-	"\x0estandby_images\x182 \x01(\v2\x1e.muster.agent.v1.StandbyImagesH\x00R\rstandbyImagesB\t\n" +
+	"\x0estandby_images\x182 \x01(\v2\x1e.muster.agent.v1.StandbyImagesH\x00R\rstandbyImages\x12]\n" +
+	"\x16dead_endpoints_changed\x183 \x01(\v2%.muster.agent.v1.DeadEndpointsChangedH\x00R\x14deadEndpointsChangedB\t\n" +
 	"\amessage\"F\n" +
 	"\rStandbyImages\x125\n" +
 	"\x06images\x18\x01 \x03(\v2\x1d.muster.agent.v1.StandbyImageR\x06images\"d\n" +
@@ -6164,12 +6348,21 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\bverdicts\x18\x03 \x01(\v2\x1f.muster.agent.v1.VerdictReceiptR\bverdicts\"*\n" +
 	"\x12ReviewTokenRequest\x12\x14\n" +
 	"\x05token\x18\x01 \x01(\tR\x05token\"\x15\n" +
-	"\x13ReviewTokenResponse*x\n" +
+	"\x13ReviewTokenResponse\"2\n" +
+	"\x14DeadEndpointsChanged\x12\x1a\n" +
+	"\brevision\x18\x01 \x01(\x03R\brevision\"A\n" +
+	"\x18ListDeadEndpointsRequest\x12%\n" +
+	"\x0eafter_revision\x18\x01 \x01(\x03R\rafterRevision\"{\n" +
+	"\x19ListDeadEndpointsResponse\x12\x12\n" +
+	"\x04dead\x18\x01 \x03(\tR\x04dead\x12\x1a\n" +
+	"\breusable\x18\x02 \x03(\tR\breusable\x12\x1a\n" +
+	"\brevision\x18\x03 \x01(\x03R\brevision\x12\x12\n" +
+	"\x04more\x18\x04 \x01(\bR\x04more*x\n" +
 	"\fPathTestMode\x12\x1e\n" +
 	"\x1aPATH_TEST_MODE_UNSPECIFIED\x10\x00\x12\x17\n" +
 	"\x13PATH_TEST_MODE_POLL\x10\x01\x12\x16\n" +
 	"\x12PATH_TEST_MODE_ANY\x10\x02\x12\x17\n" +
-	"\x13PATH_TEST_MODE_EACH\x10\x032\xb7\x05\n" +
+	"\x13PATH_TEST_MODE_EACH\x10\x032\xa3\x06\n" +
 	"\fAgentService\x12C\n" +
 	"\x04Join\x12\x1c.muster.agent.v1.JoinRequest\x1a\x1d.muster.agent.v1.JoinResponse\x12j\n" +
 	"\x11RotateCertificate\x12).muster.agent.v1.RotateCertificateRequest\x1a*.muster.agent.v1.RotateCertificateResponse\x12X\n" +
@@ -6178,7 +6371,8 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\x05Renew\x12\x1d.muster.agent.v1.RenewRequest\x1a\x1e.muster.agent.v1.RenewResponse(\x010\x01\x12\\\n" +
 	"\vResumeLease\x12#.muster.agent.v1.ResumeLeaseRequest\x1a$.muster.agent.v1.ResumeLeaseResponse(\x010\x01\x12K\n" +
 	"\x06Answer\x12\x1e.muster.agent.v1.AnswerRequest\x1a\x1f.muster.agent.v1.AnswerResponse(\x01\x12S\n" +
-	"\bInteract\x12 .muster.agent.v1.InteractRequest\x1a!.muster.agent.v1.InteractResponse(\x010\x01B8Z6github.com/musterhq/muster/gen/muster/agent/v1;agentv1b\x06proto3"
+	"\bInteract\x12 .muster.agent.v1.InteractRequest\x1a!.muster.agent.v1.InteractResponse(\x010\x01\x12j\n" +
+	"\x11ListDeadEndpoints\x12).muster.agent.v1.ListDeadEndpointsRequest\x1a*.muster.agent.v1.ListDeadEndpointsResponseB8Z6github.com/musterhq/muster/gen/muster/agent/v1;agentv1b\x06proto3"
 
 var (
 	file_muster_agent_v1_session_proto_rawDescOnce sync.Once
@@ -6193,7 +6387,7 @@ func file_muster_agent_v1_session_proto_rawDescGZIP() []byte {
 }
 
 var file_muster_agent_v1_session_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_muster_agent_v1_session_proto_msgTypes = make([]protoimpl.MessageInfo, 68)
+var file_muster_agent_v1_session_proto_msgTypes = make([]protoimpl.MessageInfo, 71)
 var file_muster_agent_v1_session_proto_goTypes = []any{
 	(PathTestMode)(0),                 // 0: muster.agent.v1.PathTestMode
 	(*JoinRequest)(nil),               // 1: muster.agent.v1.JoinRequest
@@ -6261,32 +6455,35 @@ var file_muster_agent_v1_session_proto_goTypes = []any{
 	(*ResumeLeaseResponse)(nil),       // 63: muster.agent.v1.ResumeLeaseResponse
 	(*ReviewTokenRequest)(nil),        // 64: muster.agent.v1.ReviewTokenRequest
 	(*ReviewTokenResponse)(nil),       // 65: muster.agent.v1.ReviewTokenResponse
-	nil,                               // 66: muster.agent.v1.Assignment.RestartsEntry
-	nil,                               // 67: muster.agent.v1.ConfigObject.DataEntry
-	nil,                               // 68: muster.agent.v1.RenewResponse.RevokedUsersEntry
-	(*v1.NodeInfo)(nil),               // 69: muster.v1.NodeInfo
-	(*v1.ReportedStatus)(nil),         // 70: muster.v1.ReportedStatus
-	(*timestamppb.Timestamp)(nil),     // 71: google.protobuf.Timestamp
-	(v1.ProbeResult)(0),               // 72: muster.v1.ProbeResult
-	(*v1.ProbeAttempt)(nil),           // 73: muster.v1.ProbeAttempt
-	(v1.VerdictChange_Reason)(0),      // 74: muster.v1.VerdictChange.Reason
-	(*v1.Event)(nil),                  // 75: muster.v1.Event
-	(*durationpb.Duration)(nil),       // 76: google.protobuf.Duration
-	(*v1.Usage)(nil),                  // 77: muster.v1.Usage
-	(*v1.ProbeLateness)(nil),          // 78: muster.v1.ProbeLateness
-	(*v1.Pod)(nil),                    // 79: muster.v1.Pod
-	(v1.FailoverClass)(0),             // 80: muster.v1.FailoverClass
-	(v1.StopReason)(0),                // 81: muster.v1.StopReason
-	(*v1.Endpoint)(nil),               // 82: muster.v1.Endpoint
-	(*v1.EndpointPort)(nil),           // 83: muster.v1.EndpointPort
-	(*v1.ServiceSpec)(nil),            // 84: muster.v1.ServiceSpec
-	(v1.ConfigKind)(0),                // 85: muster.v1.ConfigKind
-	(v1.NodePath)(0),                  // 86: muster.v1.NodePath
-	(v1.PathOutcome)(0),               // 87: muster.v1.PathOutcome
-	(*v1.ContainerTerminated)(nil),    // 88: muster.v1.ContainerTerminated
-	(v1.ProbeKind)(0),                 // 89: muster.v1.ProbeKind
-	(*v1.TerminalSize)(nil),           // 90: muster.v1.TerminalSize
-	(*v1.Image)(nil),                  // 91: muster.v1.Image
+	(*DeadEndpointsChanged)(nil),      // 66: muster.agent.v1.DeadEndpointsChanged
+	(*ListDeadEndpointsRequest)(nil),  // 67: muster.agent.v1.ListDeadEndpointsRequest
+	(*ListDeadEndpointsResponse)(nil), // 68: muster.agent.v1.ListDeadEndpointsResponse
+	nil,                               // 69: muster.agent.v1.Assignment.RestartsEntry
+	nil,                               // 70: muster.agent.v1.ConfigObject.DataEntry
+	nil,                               // 71: muster.agent.v1.RenewResponse.RevokedUsersEntry
+	(*v1.NodeInfo)(nil),               // 72: muster.v1.NodeInfo
+	(*v1.ReportedStatus)(nil),         // 73: muster.v1.ReportedStatus
+	(*timestamppb.Timestamp)(nil),     // 74: google.protobuf.Timestamp
+	(v1.ProbeResult)(0),               // 75: muster.v1.ProbeResult
+	(*v1.ProbeAttempt)(nil),           // 76: muster.v1.ProbeAttempt
+	(v1.VerdictChange_Reason)(0),      // 77: muster.v1.VerdictChange.Reason
+	(*v1.Event)(nil),                  // 78: muster.v1.Event
+	(*durationpb.Duration)(nil),       // 79: google.protobuf.Duration
+	(*v1.Usage)(nil),                  // 80: muster.v1.Usage
+	(*v1.ProbeLateness)(nil),          // 81: muster.v1.ProbeLateness
+	(*v1.Pod)(nil),                    // 82: muster.v1.Pod
+	(v1.FailoverClass)(0),             // 83: muster.v1.FailoverClass
+	(v1.StopReason)(0),                // 84: muster.v1.StopReason
+	(*v1.Endpoint)(nil),               // 85: muster.v1.Endpoint
+	(*v1.EndpointPort)(nil),           // 86: muster.v1.EndpointPort
+	(*v1.ServiceSpec)(nil),            // 87: muster.v1.ServiceSpec
+	(v1.ConfigKind)(0),                // 88: muster.v1.ConfigKind
+	(v1.NodePath)(0),                  // 89: muster.v1.NodePath
+	(v1.PathOutcome)(0),               // 90: muster.v1.PathOutcome
+	(*v1.ContainerTerminated)(nil),    // 91: muster.v1.ContainerTerminated
+	(v1.ProbeKind)(0),                 // 92: muster.v1.ProbeKind
+	(*v1.TerminalSize)(nil),           // 93: muster.v1.TerminalSize
+	(*v1.Image)(nil),                  // 94: muster.v1.Image
 }
 var file_muster_agent_v1_session_proto_depIdxs = []int32{
 	8,   // 0: muster.agent.v1.ConnectRequest.hello:type_name -> muster.agent.v1.Hello
@@ -6297,26 +6494,26 @@ var file_muster_agent_v1_session_proto_depIdxs = []int32{
 	14,  // 5: muster.agent.v1.ConnectRequest.usage:type_name -> muster.agent.v1.UsageBatch
 	25,  // 6: muster.agent.v1.ConnectRequest.restarts:type_name -> muster.agent.v1.RestartBatch
 	6,   // 7: muster.agent.v1.ConnectRequest.local_pods:type_name -> muster.agent.v1.LocalPods
-	69,  // 8: muster.agent.v1.ConnectRequest.info:type_name -> muster.v1.NodeInfo
+	72,  // 8: muster.agent.v1.ConnectRequest.info:type_name -> muster.v1.NodeInfo
 	7,   // 9: muster.agent.v1.LocalPods.pods:type_name -> muster.agent.v1.LocalPod
-	69,  // 10: muster.agent.v1.Hello.info:type_name -> muster.v1.NodeInfo
+	72,  // 10: muster.agent.v1.Hello.info:type_name -> muster.v1.NodeInfo
 	9,   // 11: muster.agent.v1.Hello.known:type_name -> muster.agent.v1.Digests
-	70,  // 12: muster.agent.v1.StatusBatch.statuses:type_name -> muster.v1.ReportedStatus
-	71,  // 13: muster.agent.v1.ResultBatch.base:type_name -> google.protobuf.Timestamp
+	73,  // 12: muster.agent.v1.StatusBatch.statuses:type_name -> muster.v1.ReportedStatus
+	74,  // 13: muster.agent.v1.ResultBatch.base:type_name -> google.protobuf.Timestamp
 	12,  // 14: muster.agent.v1.ResultBatch.changes:type_name -> muster.agent.v1.ProbeChange
-	72,  // 15: muster.agent.v1.ProbeChange.verdict:type_name -> muster.v1.ProbeResult
-	71,  // 16: muster.agent.v1.ProbeChange.since:type_name -> google.protobuf.Timestamp
-	73,  // 17: muster.agent.v1.ProbeChange.last:type_name -> muster.v1.ProbeAttempt
-	74,  // 18: muster.agent.v1.ProbeChange.reason:type_name -> muster.v1.VerdictChange.Reason
-	73,  // 19: muster.agent.v1.ProbeChange.cause:type_name -> muster.v1.ProbeAttempt
-	75,  // 20: muster.agent.v1.EventBatch.events:type_name -> muster.v1.Event
-	76,  // 21: muster.agent.v1.UsageBatch.age:type_name -> google.protobuf.Duration
-	76,  // 22: muster.agent.v1.UsageBatch.window:type_name -> google.protobuf.Duration
-	77,  // 23: muster.agent.v1.UsageBatch.machine:type_name -> muster.v1.Usage
-	77,  // 24: muster.agent.v1.UsageBatch.agent:type_name -> muster.v1.Usage
-	77,  // 25: muster.agent.v1.UsageBatch.supervisors:type_name -> muster.v1.Usage
-	78,  // 26: muster.agent.v1.UsageBatch.probes:type_name -> muster.v1.ProbeLateness
-	76,  // 27: muster.agent.v1.Bye.restart:type_name -> google.protobuf.Duration
+	75,  // 15: muster.agent.v1.ProbeChange.verdict:type_name -> muster.v1.ProbeResult
+	74,  // 16: muster.agent.v1.ProbeChange.since:type_name -> google.protobuf.Timestamp
+	76,  // 17: muster.agent.v1.ProbeChange.last:type_name -> muster.v1.ProbeAttempt
+	77,  // 18: muster.agent.v1.ProbeChange.reason:type_name -> muster.v1.VerdictChange.Reason
+	76,  // 19: muster.agent.v1.ProbeChange.cause:type_name -> muster.v1.ProbeAttempt
+	78,  // 20: muster.agent.v1.EventBatch.events:type_name -> muster.v1.Event
+	79,  // 21: muster.agent.v1.UsageBatch.age:type_name -> google.protobuf.Duration
+	79,  // 22: muster.agent.v1.UsageBatch.window:type_name -> google.protobuf.Duration
+	80,  // 23: muster.agent.v1.UsageBatch.machine:type_name -> muster.v1.Usage
+	80,  // 24: muster.agent.v1.UsageBatch.agent:type_name -> muster.v1.Usage
+	80,  // 25: muster.agent.v1.UsageBatch.supervisors:type_name -> muster.v1.Usage
+	81,  // 26: muster.agent.v1.UsageBatch.probes:type_name -> muster.v1.ProbeLateness
+	79,  // 27: muster.agent.v1.Bye.restart:type_name -> google.protobuf.Duration
 	19,  // 28: muster.agent.v1.ConnectResponse.welcome:type_name -> muster.agent.v1.Welcome
 	20,  // 29: muster.agent.v1.ConnectResponse.assignments:type_name -> muster.agent.v1.Assignments
 	28,  // 30: muster.agent.v1.ConnectResponse.status_ack:type_name -> muster.agent.v1.StatusAck
@@ -6326,110 +6523,113 @@ var file_muster_agent_v1_session_proto_depIdxs = []int32{
 	33,  // 34: muster.agent.v1.ConnectResponse.configs:type_name -> muster.agent.v1.Configs
 	23,  // 35: muster.agent.v1.ConnectResponse.restart_permits:type_name -> muster.agent.v1.RestartPermits
 	17,  // 36: muster.agent.v1.ConnectResponse.standby_images:type_name -> muster.agent.v1.StandbyImages
-	18,  // 37: muster.agent.v1.StandbyImages.images:type_name -> muster.agent.v1.StandbyImage
-	76,  // 38: muster.agent.v1.Welcome.lease_ttl:type_name -> google.protobuf.Duration
-	76,  // 39: muster.agent.v1.Welcome.renew_every:type_name -> google.protobuf.Duration
-	76,  // 40: muster.agent.v1.Welcome.max_reconnect_delay:type_name -> google.protobuf.Duration
-	21,  // 41: muster.agent.v1.Assignments.assignments:type_name -> muster.agent.v1.Assignment
-	27,  // 42: muster.agent.v1.Assignments.removed:type_name -> muster.agent.v1.PodRef
-	79,  // 43: muster.agent.v1.Assignment.pod:type_name -> muster.v1.Pod
-	80,  // 44: muster.agent.v1.Assignment.class:type_name -> muster.v1.FailoverClass
-	81,  // 45: muster.agent.v1.Assignment.stop_reason:type_name -> muster.v1.StopReason
-	66,  // 46: muster.agent.v1.Assignment.restarts:type_name -> muster.agent.v1.Assignment.RestartsEntry
-	71,  // 47: muster.agent.v1.Assignment.start_time:type_name -> google.protobuf.Timestamp
-	22,  // 48: muster.agent.v1.Assignment.volumes:type_name -> muster.agent.v1.AssignedVolume
-	24,  // 49: muster.agent.v1.RestartPermits.pods:type_name -> muster.agent.v1.RestartPermit
-	76,  // 50: muster.agent.v1.RestartPermit.release_after:type_name -> google.protobuf.Duration
-	26,  // 51: muster.agent.v1.RestartBatch.reports:type_name -> muster.agent.v1.RestartReport
-	76,  // 52: muster.agent.v1.RestartReport.restarted_ago:type_name -> google.protobuf.Duration
-	27,  // 53: muster.agent.v1.StatusAck.committed:type_name -> muster.agent.v1.PodRef
-	27,  // 54: muster.agent.v1.StatusAck.not_yours:type_name -> muster.agent.v1.PodRef
-	30,  // 55: muster.agent.v1.Network.nodes:type_name -> muster.agent.v1.NetworkNode
-	32,  // 56: muster.agent.v1.Services.services:type_name -> muster.agent.v1.NamedService
-	36,  // 57: muster.agent.v1.Services.removed:type_name -> muster.agent.v1.ObjectKey
-	36,  // 58: muster.agent.v1.NamedService.key:type_name -> muster.agent.v1.ObjectKey
-	82,  // 59: muster.agent.v1.NamedService.endpoints:type_name -> muster.v1.Endpoint
-	83,  // 60: muster.agent.v1.NamedService.ports:type_name -> muster.v1.EndpointPort
-	84,  // 61: muster.agent.v1.NamedService.spec:type_name -> muster.v1.ServiceSpec
-	82,  // 62: muster.agent.v1.NamedService.terminating:type_name -> muster.v1.Endpoint
-	34,  // 63: muster.agent.v1.Configs.objects:type_name -> muster.agent.v1.ConfigObject
-	35,  // 64: muster.agent.v1.Configs.removed:type_name -> muster.agent.v1.ConfigKey
-	35,  // 65: muster.agent.v1.ConfigObject.key:type_name -> muster.agent.v1.ConfigKey
-	67,  // 66: muster.agent.v1.ConfigObject.data:type_name -> muster.agent.v1.ConfigObject.DataEntry
-	85,  // 67: muster.agent.v1.ConfigKey.kind:type_name -> muster.v1.ConfigKind
-	46,  // 68: muster.agent.v1.Ask.logs:type_name -> muster.agent.v1.LogsAsk
-	47,  // 69: muster.agent.v1.Ask.results:type_name -> muster.agent.v1.ResultsAsk
-	45,  // 70: muster.agent.v1.Ask.exec:type_name -> muster.agent.v1.ExecAsk
-	48,  // 71: muster.agent.v1.Ask.follow:type_name -> muster.agent.v1.FollowAsk
-	44,  // 72: muster.agent.v1.Ask.forward:type_name -> muster.agent.v1.ForwardAsk
-	41,  // 73: muster.agent.v1.Ask.history:type_name -> muster.agent.v1.HistoryAsk
-	40,  // 74: muster.agent.v1.Ask.image:type_name -> muster.agent.v1.ImageAsk
-	38,  // 75: muster.agent.v1.Ask.path_test:type_name -> muster.agent.v1.PathTest
-	0,   // 76: muster.agent.v1.PathTest.mode:type_name -> muster.agent.v1.PathTestMode
-	86,  // 77: muster.agent.v1.PathTest.paths:type_name -> muster.v1.NodePath
-	87,  // 78: muster.agent.v1.PathReport.guard:type_name -> muster.v1.PathOutcome
-	87,  // 79: muster.agent.v1.PathReport.gossip_udp:type_name -> muster.v1.PathOutcome
-	87,  // 80: muster.agent.v1.PathReport.gossip_tcp:type_name -> muster.v1.PathOutcome
-	87,  // 81: muster.agent.v1.PathReport.pod_network:type_name -> muster.v1.PathOutcome
-	43,  // 82: muster.agent.v1.ContainerHistory.terminations:type_name -> muster.agent.v1.TerminationRecord
-	71,  // 83: muster.agent.v1.ContainerHistory.restart_time:type_name -> google.protobuf.Timestamp
-	76,  // 84: muster.agent.v1.ContainerHistory.backoff:type_name -> google.protobuf.Duration
-	73,  // 85: muster.agent.v1.ContainerHistory.results:type_name -> muster.v1.ProbeAttempt
-	88,  // 86: muster.agent.v1.TerminationRecord.terminated:type_name -> muster.v1.ContainerTerminated
-	89,  // 87: muster.agent.v1.TerminationRecord.probe:type_name -> muster.v1.ProbeKind
-	71,  // 88: muster.agent.v1.TerminationRecord.stop_time:type_name -> google.protobuf.Timestamp
-	76,  // 89: muster.agent.v1.TerminationRecord.grace:type_name -> google.protobuf.Duration
-	73,  // 90: muster.agent.v1.TerminationRecord.attempts:type_name -> muster.v1.ProbeAttempt
-	71,  // 91: muster.agent.v1.TerminationRecord.memory_time:type_name -> google.protobuf.Timestamp
-	90,  // 92: muster.agent.v1.ExecAsk.size:type_name -> muster.v1.TerminalSize
-	76,  // 93: muster.agent.v1.LogsAsk.since:type_name -> google.protobuf.Duration
-	89,  // 94: muster.agent.v1.ResultsAsk.kind:type_name -> muster.v1.ProbeKind
-	89,  // 95: muster.agent.v1.FollowAsk.kind:type_name -> muster.v1.ProbeKind
-	51,  // 96: muster.agent.v1.AnswerRequest.results:type_name -> muster.agent.v1.ProbeResults
-	52,  // 97: muster.agent.v1.AnswerRequest.error:type_name -> muster.agent.v1.AnswerError
-	50,  // 98: muster.agent.v1.AnswerRequest.followed:type_name -> muster.agent.v1.FollowedResults
-	42,  // 99: muster.agent.v1.AnswerRequest.history:type_name -> muster.agent.v1.ContainerHistory
-	39,  // 100: muster.agent.v1.AnswerRequest.path_report:type_name -> muster.agent.v1.PathReport
-	73,  // 101: muster.agent.v1.FollowedResults.results:type_name -> muster.v1.ProbeAttempt
-	73,  // 102: muster.agent.v1.ProbeResults.results:type_name -> muster.v1.ProbeAttempt
-	52,  // 103: muster.agent.v1.InteractRequest.error:type_name -> muster.agent.v1.AnswerError
-	91,  // 104: muster.agent.v1.InteractRequest.image:type_name -> muster.v1.Image
-	90,  // 105: muster.agent.v1.InteractResponse.size:type_name -> muster.v1.TerminalSize
-	76,  // 106: muster.agent.v1.RenewRequest.longest:type_name -> google.protobuf.Duration
-	11,  // 107: muster.agent.v1.RenewRequest.results:type_name -> muster.agent.v1.ResultBatch
-	76,  // 108: muster.agent.v1.RenewResponse.ttl:type_name -> google.protobuf.Duration
-	76,  // 109: muster.agent.v1.RenewResponse.max_reconnect_delay:type_name -> google.protobuf.Duration
-	68,  // 110: muster.agent.v1.RenewResponse.revoked_users:type_name -> muster.agent.v1.RenewResponse.RevokedUsersEntry
-	58,  // 111: muster.agent.v1.RenewResponse.followers:type_name -> muster.agent.v1.Followers
-	8,   // 112: muster.agent.v1.ResumeLeaseRequest.hello:type_name -> muster.agent.v1.Hello
-	60,  // 113: muster.agent.v1.ResumeLeaseRequest.verdicts:type_name -> muster.agent.v1.VerdictReport
-	61,  // 114: muster.agent.v1.VerdictReport.changes:type_name -> muster.agent.v1.NamedProbeChange
-	27,  // 115: muster.agent.v1.NamedProbeChange.pod:type_name -> muster.agent.v1.PodRef
-	89,  // 116: muster.agent.v1.NamedProbeChange.kind:type_name -> muster.v1.ProbeKind
-	12,  // 117: muster.agent.v1.NamedProbeChange.state:type_name -> muster.agent.v1.ProbeChange
-	76,  // 118: muster.agent.v1.ResumeLeaseResponse.ttl:type_name -> google.protobuf.Duration
-	62,  // 119: muster.agent.v1.ResumeLeaseResponse.verdicts:type_name -> muster.agent.v1.VerdictReceipt
-	1,   // 120: muster.agent.v1.AgentService.Join:input_type -> muster.agent.v1.JoinRequest
-	3,   // 121: muster.agent.v1.AgentService.RotateCertificate:input_type -> muster.agent.v1.RotateCertificateRequest
-	64,  // 122: muster.agent.v1.AgentService.ReviewToken:input_type -> muster.agent.v1.ReviewTokenRequest
-	5,   // 123: muster.agent.v1.AgentService.Connect:input_type -> muster.agent.v1.ConnectRequest
-	56,  // 124: muster.agent.v1.AgentService.Renew:input_type -> muster.agent.v1.RenewRequest
-	59,  // 125: muster.agent.v1.AgentService.ResumeLease:input_type -> muster.agent.v1.ResumeLeaseRequest
-	49,  // 126: muster.agent.v1.AgentService.Answer:input_type -> muster.agent.v1.AnswerRequest
-	53,  // 127: muster.agent.v1.AgentService.Interact:input_type -> muster.agent.v1.InteractRequest
-	2,   // 128: muster.agent.v1.AgentService.Join:output_type -> muster.agent.v1.JoinResponse
-	4,   // 129: muster.agent.v1.AgentService.RotateCertificate:output_type -> muster.agent.v1.RotateCertificateResponse
-	65,  // 130: muster.agent.v1.AgentService.ReviewToken:output_type -> muster.agent.v1.ReviewTokenResponse
-	16,  // 131: muster.agent.v1.AgentService.Connect:output_type -> muster.agent.v1.ConnectResponse
-	57,  // 132: muster.agent.v1.AgentService.Renew:output_type -> muster.agent.v1.RenewResponse
-	63,  // 133: muster.agent.v1.AgentService.ResumeLease:output_type -> muster.agent.v1.ResumeLeaseResponse
-	55,  // 134: muster.agent.v1.AgentService.Answer:output_type -> muster.agent.v1.AnswerResponse
-	54,  // 135: muster.agent.v1.AgentService.Interact:output_type -> muster.agent.v1.InteractResponse
-	128, // [128:136] is the sub-list for method output_type
-	120, // [120:128] is the sub-list for method input_type
-	120, // [120:120] is the sub-list for extension type_name
-	120, // [120:120] is the sub-list for extension extendee
-	0,   // [0:120] is the sub-list for field type_name
+	66,  // 37: muster.agent.v1.ConnectResponse.dead_endpoints_changed:type_name -> muster.agent.v1.DeadEndpointsChanged
+	18,  // 38: muster.agent.v1.StandbyImages.images:type_name -> muster.agent.v1.StandbyImage
+	79,  // 39: muster.agent.v1.Welcome.lease_ttl:type_name -> google.protobuf.Duration
+	79,  // 40: muster.agent.v1.Welcome.renew_every:type_name -> google.protobuf.Duration
+	79,  // 41: muster.agent.v1.Welcome.max_reconnect_delay:type_name -> google.protobuf.Duration
+	21,  // 42: muster.agent.v1.Assignments.assignments:type_name -> muster.agent.v1.Assignment
+	27,  // 43: muster.agent.v1.Assignments.removed:type_name -> muster.agent.v1.PodRef
+	82,  // 44: muster.agent.v1.Assignment.pod:type_name -> muster.v1.Pod
+	83,  // 45: muster.agent.v1.Assignment.class:type_name -> muster.v1.FailoverClass
+	84,  // 46: muster.agent.v1.Assignment.stop_reason:type_name -> muster.v1.StopReason
+	69,  // 47: muster.agent.v1.Assignment.restarts:type_name -> muster.agent.v1.Assignment.RestartsEntry
+	74,  // 48: muster.agent.v1.Assignment.start_time:type_name -> google.protobuf.Timestamp
+	22,  // 49: muster.agent.v1.Assignment.volumes:type_name -> muster.agent.v1.AssignedVolume
+	24,  // 50: muster.agent.v1.RestartPermits.pods:type_name -> muster.agent.v1.RestartPermit
+	79,  // 51: muster.agent.v1.RestartPermit.release_after:type_name -> google.protobuf.Duration
+	26,  // 52: muster.agent.v1.RestartBatch.reports:type_name -> muster.agent.v1.RestartReport
+	79,  // 53: muster.agent.v1.RestartReport.restarted_ago:type_name -> google.protobuf.Duration
+	27,  // 54: muster.agent.v1.StatusAck.committed:type_name -> muster.agent.v1.PodRef
+	27,  // 55: muster.agent.v1.StatusAck.not_yours:type_name -> muster.agent.v1.PodRef
+	30,  // 56: muster.agent.v1.Network.nodes:type_name -> muster.agent.v1.NetworkNode
+	32,  // 57: muster.agent.v1.Services.services:type_name -> muster.agent.v1.NamedService
+	36,  // 58: muster.agent.v1.Services.removed:type_name -> muster.agent.v1.ObjectKey
+	36,  // 59: muster.agent.v1.NamedService.key:type_name -> muster.agent.v1.ObjectKey
+	85,  // 60: muster.agent.v1.NamedService.endpoints:type_name -> muster.v1.Endpoint
+	86,  // 61: muster.agent.v1.NamedService.ports:type_name -> muster.v1.EndpointPort
+	87,  // 62: muster.agent.v1.NamedService.spec:type_name -> muster.v1.ServiceSpec
+	85,  // 63: muster.agent.v1.NamedService.terminating:type_name -> muster.v1.Endpoint
+	34,  // 64: muster.agent.v1.Configs.objects:type_name -> muster.agent.v1.ConfigObject
+	35,  // 65: muster.agent.v1.Configs.removed:type_name -> muster.agent.v1.ConfigKey
+	35,  // 66: muster.agent.v1.ConfigObject.key:type_name -> muster.agent.v1.ConfigKey
+	70,  // 67: muster.agent.v1.ConfigObject.data:type_name -> muster.agent.v1.ConfigObject.DataEntry
+	88,  // 68: muster.agent.v1.ConfigKey.kind:type_name -> muster.v1.ConfigKind
+	46,  // 69: muster.agent.v1.Ask.logs:type_name -> muster.agent.v1.LogsAsk
+	47,  // 70: muster.agent.v1.Ask.results:type_name -> muster.agent.v1.ResultsAsk
+	45,  // 71: muster.agent.v1.Ask.exec:type_name -> muster.agent.v1.ExecAsk
+	48,  // 72: muster.agent.v1.Ask.follow:type_name -> muster.agent.v1.FollowAsk
+	44,  // 73: muster.agent.v1.Ask.forward:type_name -> muster.agent.v1.ForwardAsk
+	41,  // 74: muster.agent.v1.Ask.history:type_name -> muster.agent.v1.HistoryAsk
+	40,  // 75: muster.agent.v1.Ask.image:type_name -> muster.agent.v1.ImageAsk
+	38,  // 76: muster.agent.v1.Ask.path_test:type_name -> muster.agent.v1.PathTest
+	0,   // 77: muster.agent.v1.PathTest.mode:type_name -> muster.agent.v1.PathTestMode
+	89,  // 78: muster.agent.v1.PathTest.paths:type_name -> muster.v1.NodePath
+	90,  // 79: muster.agent.v1.PathReport.guard:type_name -> muster.v1.PathOutcome
+	90,  // 80: muster.agent.v1.PathReport.gossip_udp:type_name -> muster.v1.PathOutcome
+	90,  // 81: muster.agent.v1.PathReport.gossip_tcp:type_name -> muster.v1.PathOutcome
+	90,  // 82: muster.agent.v1.PathReport.pod_network:type_name -> muster.v1.PathOutcome
+	43,  // 83: muster.agent.v1.ContainerHistory.terminations:type_name -> muster.agent.v1.TerminationRecord
+	74,  // 84: muster.agent.v1.ContainerHistory.restart_time:type_name -> google.protobuf.Timestamp
+	79,  // 85: muster.agent.v1.ContainerHistory.backoff:type_name -> google.protobuf.Duration
+	76,  // 86: muster.agent.v1.ContainerHistory.results:type_name -> muster.v1.ProbeAttempt
+	91,  // 87: muster.agent.v1.TerminationRecord.terminated:type_name -> muster.v1.ContainerTerminated
+	92,  // 88: muster.agent.v1.TerminationRecord.probe:type_name -> muster.v1.ProbeKind
+	74,  // 89: muster.agent.v1.TerminationRecord.stop_time:type_name -> google.protobuf.Timestamp
+	79,  // 90: muster.agent.v1.TerminationRecord.grace:type_name -> google.protobuf.Duration
+	76,  // 91: muster.agent.v1.TerminationRecord.attempts:type_name -> muster.v1.ProbeAttempt
+	74,  // 92: muster.agent.v1.TerminationRecord.memory_time:type_name -> google.protobuf.Timestamp
+	93,  // 93: muster.agent.v1.ExecAsk.size:type_name -> muster.v1.TerminalSize
+	79,  // 94: muster.agent.v1.LogsAsk.since:type_name -> google.protobuf.Duration
+	92,  // 95: muster.agent.v1.ResultsAsk.kind:type_name -> muster.v1.ProbeKind
+	92,  // 96: muster.agent.v1.FollowAsk.kind:type_name -> muster.v1.ProbeKind
+	51,  // 97: muster.agent.v1.AnswerRequest.results:type_name -> muster.agent.v1.ProbeResults
+	52,  // 98: muster.agent.v1.AnswerRequest.error:type_name -> muster.agent.v1.AnswerError
+	50,  // 99: muster.agent.v1.AnswerRequest.followed:type_name -> muster.agent.v1.FollowedResults
+	42,  // 100: muster.agent.v1.AnswerRequest.history:type_name -> muster.agent.v1.ContainerHistory
+	39,  // 101: muster.agent.v1.AnswerRequest.path_report:type_name -> muster.agent.v1.PathReport
+	76,  // 102: muster.agent.v1.FollowedResults.results:type_name -> muster.v1.ProbeAttempt
+	76,  // 103: muster.agent.v1.ProbeResults.results:type_name -> muster.v1.ProbeAttempt
+	52,  // 104: muster.agent.v1.InteractRequest.error:type_name -> muster.agent.v1.AnswerError
+	94,  // 105: muster.agent.v1.InteractRequest.image:type_name -> muster.v1.Image
+	93,  // 106: muster.agent.v1.InteractResponse.size:type_name -> muster.v1.TerminalSize
+	79,  // 107: muster.agent.v1.RenewRequest.longest:type_name -> google.protobuf.Duration
+	11,  // 108: muster.agent.v1.RenewRequest.results:type_name -> muster.agent.v1.ResultBatch
+	79,  // 109: muster.agent.v1.RenewResponse.ttl:type_name -> google.protobuf.Duration
+	79,  // 110: muster.agent.v1.RenewResponse.max_reconnect_delay:type_name -> google.protobuf.Duration
+	71,  // 111: muster.agent.v1.RenewResponse.revoked_users:type_name -> muster.agent.v1.RenewResponse.RevokedUsersEntry
+	58,  // 112: muster.agent.v1.RenewResponse.followers:type_name -> muster.agent.v1.Followers
+	8,   // 113: muster.agent.v1.ResumeLeaseRequest.hello:type_name -> muster.agent.v1.Hello
+	60,  // 114: muster.agent.v1.ResumeLeaseRequest.verdicts:type_name -> muster.agent.v1.VerdictReport
+	61,  // 115: muster.agent.v1.VerdictReport.changes:type_name -> muster.agent.v1.NamedProbeChange
+	27,  // 116: muster.agent.v1.NamedProbeChange.pod:type_name -> muster.agent.v1.PodRef
+	92,  // 117: muster.agent.v1.NamedProbeChange.kind:type_name -> muster.v1.ProbeKind
+	12,  // 118: muster.agent.v1.NamedProbeChange.state:type_name -> muster.agent.v1.ProbeChange
+	79,  // 119: muster.agent.v1.ResumeLeaseResponse.ttl:type_name -> google.protobuf.Duration
+	62,  // 120: muster.agent.v1.ResumeLeaseResponse.verdicts:type_name -> muster.agent.v1.VerdictReceipt
+	1,   // 121: muster.agent.v1.AgentService.Join:input_type -> muster.agent.v1.JoinRequest
+	3,   // 122: muster.agent.v1.AgentService.RotateCertificate:input_type -> muster.agent.v1.RotateCertificateRequest
+	64,  // 123: muster.agent.v1.AgentService.ReviewToken:input_type -> muster.agent.v1.ReviewTokenRequest
+	5,   // 124: muster.agent.v1.AgentService.Connect:input_type -> muster.agent.v1.ConnectRequest
+	56,  // 125: muster.agent.v1.AgentService.Renew:input_type -> muster.agent.v1.RenewRequest
+	59,  // 126: muster.agent.v1.AgentService.ResumeLease:input_type -> muster.agent.v1.ResumeLeaseRequest
+	49,  // 127: muster.agent.v1.AgentService.Answer:input_type -> muster.agent.v1.AnswerRequest
+	53,  // 128: muster.agent.v1.AgentService.Interact:input_type -> muster.agent.v1.InteractRequest
+	67,  // 129: muster.agent.v1.AgentService.ListDeadEndpoints:input_type -> muster.agent.v1.ListDeadEndpointsRequest
+	2,   // 130: muster.agent.v1.AgentService.Join:output_type -> muster.agent.v1.JoinResponse
+	4,   // 131: muster.agent.v1.AgentService.RotateCertificate:output_type -> muster.agent.v1.RotateCertificateResponse
+	65,  // 132: muster.agent.v1.AgentService.ReviewToken:output_type -> muster.agent.v1.ReviewTokenResponse
+	16,  // 133: muster.agent.v1.AgentService.Connect:output_type -> muster.agent.v1.ConnectResponse
+	57,  // 134: muster.agent.v1.AgentService.Renew:output_type -> muster.agent.v1.RenewResponse
+	63,  // 135: muster.agent.v1.AgentService.ResumeLease:output_type -> muster.agent.v1.ResumeLeaseResponse
+	55,  // 136: muster.agent.v1.AgentService.Answer:output_type -> muster.agent.v1.AnswerResponse
+	54,  // 137: muster.agent.v1.AgentService.Interact:output_type -> muster.agent.v1.InteractResponse
+	68,  // 138: muster.agent.v1.AgentService.ListDeadEndpoints:output_type -> muster.agent.v1.ListDeadEndpointsResponse
+	130, // [130:139] is the sub-list for method output_type
+	121, // [121:130] is the sub-list for method input_type
+	121, // [121:121] is the sub-list for extension type_name
+	121, // [121:121] is the sub-list for extension extendee
+	0,   // [0:121] is the sub-list for field type_name
 }
 
 func init() { file_muster_agent_v1_session_proto_init() }
@@ -6458,6 +6658,7 @@ func file_muster_agent_v1_session_proto_init() {
 		(*ConnectResponse_Configs)(nil),
 		(*ConnectResponse_RestartPermits)(nil),
 		(*ConnectResponse_StandbyImages)(nil),
+		(*ConnectResponse_DeadEndpointsChanged)(nil),
 	}
 	file_muster_agent_v1_session_proto_msgTypes[36].OneofWrappers = []any{
 		(*Ask_Logs)(nil),
@@ -6505,7 +6706,7 @@ func file_muster_agent_v1_session_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_muster_agent_v1_session_proto_rawDesc), len(file_muster_agent_v1_session_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   68,
+			NumMessages:   71,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -27,6 +27,7 @@ const (
 	AgentService_ResumeLease_FullMethodName       = "/muster.agent.v1.AgentService/ResumeLease"
 	AgentService_Answer_FullMethodName            = "/muster.agent.v1.AgentService/Answer"
 	AgentService_Interact_FullMethodName          = "/muster.agent.v1.AgentService/Interact"
+	AgentService_ListDeadEndpoints_FullMethodName = "/muster.agent.v1.AgentService/ListDeadEndpoints"
 )
 
 // AgentServiceClient is the client API for AgentService service.
@@ -54,6 +55,9 @@ type AgentServiceClient interface {
 	// Opens a two-way stream in response to an Ask message from the coordinator. It is used for exec, port forwarding and
 	// image operations.
 	Interact(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[InteractRequest, InteractResponse], error)
+	// Lists the addresses of the pods that have left a Lost or Partitioned node. The agent ends the connections to them.
+	// The response is valid for 10s after the request was sent.
+	ListDeadEndpoints(ctx context.Context, in *ListDeadEndpointsRequest, opts ...grpc.CallOption) (*ListDeadEndpointsResponse, error)
 }
 
 type agentServiceClient struct {
@@ -159,6 +163,16 @@ func (c *agentServiceClient) Interact(ctx context.Context, opts ...grpc.CallOpti
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type AgentService_InteractClient = grpc.BidiStreamingClient[InteractRequest, InteractResponse]
 
+func (c *agentServiceClient) ListDeadEndpoints(ctx context.Context, in *ListDeadEndpointsRequest, opts ...grpc.CallOption) (*ListDeadEndpointsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListDeadEndpointsResponse)
+	err := c.cc.Invoke(ctx, AgentService_ListDeadEndpoints_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // AgentServiceServer is the server API for AgentService service.
 // All implementations must embed UnimplementedAgentServiceServer
 // for forward compatibility.
@@ -184,6 +198,9 @@ type AgentServiceServer interface {
 	// Opens a two-way stream in response to an Ask message from the coordinator. It is used for exec, port forwarding and
 	// image operations.
 	Interact(grpc.BidiStreamingServer[InteractRequest, InteractResponse]) error
+	// Lists the addresses of the pods that have left a Lost or Partitioned node. The agent ends the connections to them.
+	// The response is valid for 10s after the request was sent.
+	ListDeadEndpoints(context.Context, *ListDeadEndpointsRequest) (*ListDeadEndpointsResponse, error)
 	mustEmbedUnimplementedAgentServiceServer()
 }
 
@@ -217,6 +234,9 @@ func (UnimplementedAgentServiceServer) Answer(grpc.ClientStreamingServer[AnswerR
 }
 func (UnimplementedAgentServiceServer) Interact(grpc.BidiStreamingServer[InteractRequest, InteractResponse]) error {
 	return status.Error(codes.Unimplemented, "method Interact not implemented")
+}
+func (UnimplementedAgentServiceServer) ListDeadEndpoints(context.Context, *ListDeadEndpointsRequest) (*ListDeadEndpointsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ListDeadEndpoints not implemented")
 }
 func (UnimplementedAgentServiceServer) mustEmbedUnimplementedAgentServiceServer() {}
 func (UnimplementedAgentServiceServer) testEmbeddedByValue()                      {}
@@ -328,6 +348,24 @@ func _AgentService_Interact_Handler(srv interface{}, stream grpc.ServerStream) e
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type AgentService_InteractServer = grpc.BidiStreamingServer[InteractRequest, InteractResponse]
 
+func _AgentService_ListDeadEndpoints_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListDeadEndpointsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AgentServiceServer).ListDeadEndpoints(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AgentService_ListDeadEndpoints_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AgentServiceServer).ListDeadEndpoints(ctx, req.(*ListDeadEndpointsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // AgentService_ServiceDesc is the grpc.ServiceDesc for AgentService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -346,6 +384,10 @@ var AgentService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ReviewToken",
 			Handler:    _AgentService_ReviewToken_Handler,
+		},
+		{
+			MethodName: "ListDeadEndpoints",
+			Handler:    _AgentService_ListDeadEndpoints_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{
