@@ -27,12 +27,14 @@ import (
 	"github.com/musterhq/muster/agent/checks"
 	"github.com/musterhq/muster/agent/checks/handler"
 	"github.com/musterhq/muster/agent/container"
+	"github.com/musterhq/muster/agent/container/process"
 	"github.com/musterhq/muster/agent/dns"
 	"github.com/musterhq/muster/agent/dns/daemon"
 	"github.com/musterhq/muster/agent/guard"
 	"github.com/musterhq/muster/agent/image/prepull"
 	"github.com/musterhq/muster/agent/lease"
 	"github.com/musterhq/muster/agent/network"
+	"github.com/musterhq/muster/agent/network/disconnect"
 	"github.com/musterhq/muster/agent/network/hostgw"
 	"github.com/musterhq/muster/agent/podconfig"
 	"github.com/musterhq/muster/agent/probing/attempt"
@@ -86,13 +88,14 @@ type Agent struct {
 	collectImages  func() bool
 	capacity       resources
 	allocatable    resources // the part of capacity that all pods together may use
-	runtime        container.Runtime
+	runtime        *process.Runtime
 	runtimeInfo    container.Info
 	images         imageMode
 	standby        *prepull.Puller
 	listener       net.Listener
 	metrics        *telemetry.Metrics
 	services       *services
+	closer         *disconnect.Closer // nil if the node cannot end connections
 	dns            *daemon.Client
 	attempter      *attempt.Attempter
 	reports        *runner.ProbeReports
@@ -131,6 +134,7 @@ func (a *Agent) Run(ctx context.Context) error {
 		a.checkRuntime,
 		a.openTelemetry,
 		a.buildServices,
+		a.buildCloser,
 		a.buildProber,
 		a.buildRunner,
 		a.bindGossip,
@@ -366,6 +370,9 @@ func (a *Agent) serve(stop context.Context) error {
 	if a.podNet != nil {
 		start(a.podNet.Run)
 		g.Go(func() error { return a.podNet.RunSelfTest(ctx, func() { wake.Notify(a.infoChanged) }) })
+	}
+	if a.closer != nil {
+		start(a.closer.Run)
 	}
 	start(a.https.Run, a.watchPorts, a.notifySystemd)
 	g.Go(func() error { return a.cert.rotate(ctx, a.cert.dialCurrent) })

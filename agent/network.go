@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"github.com/musterhq/muster/agent/network"
+	"github.com/musterhq/muster/agent/network/disconnect"
 	"github.com/musterhq/muster/agent/network/hostgw"
 	"github.com/musterhq/muster/agent/session"
 	"github.com/musterhq/muster/internal/identity"
@@ -36,6 +37,21 @@ func (a *Agent) openNetwork(context.Context) (err error) {
 		err = hostgw.Clean(cfg)
 	}
 	return err
+}
+
+// buildCloser builds the part that ends connections to dead endpoints. It needs the same rights as the Service proxy. A node on loopback
+// has none, because it forwards nothing to other machines.
+func (a *Agent) buildCloser(context.Context) error {
+	if a.services.proxy == nil || a.services.loopback {
+		return nil
+	}
+	cfg := disconnect.Config{Cluster: identity.ClusterHash(a.cert.creds.Load().CA), OpenPod: a.runtime.OpenNetwork}
+	if a.podNet != nil {
+		cfg.IsPod = a.podNet.Has
+		cfg.Exempt = a.podNet.Transactions()
+	}
+	a.closer = disconnect.New(cfg, a.log)
+	return nil
 }
 
 // updateNetwork configures the pod network with the node addresses and pod CIDRs that the coordinator has sent.

@@ -15,6 +15,7 @@ import (
 	"github.com/musterhq/muster/agent/dns"
 	"github.com/musterhq/muster/agent/dns/daemon"
 	"github.com/musterhq/muster/agent/lease"
+	"github.com/musterhq/muster/agent/network/disconnect"
 	"github.com/musterhq/muster/agent/network/hostgw"
 	"github.com/musterhq/muster/agent/network/proxy"
 	"github.com/musterhq/muster/internal/datadir"
@@ -128,5 +129,6 @@ func CleanNetwork(dataDir string) error {
 		return err
 	}
 	podNet := hostgw.Config{ID: id, Path: filepath.Join(dataDir, "network")}
-	return errors.Join(proxy.Clean(identity.ClusterHash(creds.CA), ""), hostgw.Clean(podNet))
+	cluster := identity.ClusterHash(creds.CA)
+	return errors.Join(proxy.Clean(cluster, ""), disconnect.Clean(cluster), hostgw.Clean(podNet))
 }

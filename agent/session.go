@@ -38,6 +38,9 @@ func (a *Agent) buildSession(context.Context) error {
 	if !a.cfg.NoChecks {
 		cfg.Vote = a.voter.Serve
 	}
+	if a.closer != nil {
+		cfg.DeadEndpoints = a.closer.Announce
+	}
 	if a.podNet != nil {
 		cfg.Network = a.updateNetwork
 		a.gossip.pingPods = a.podNet.PingPods
@@ -54,6 +57,9 @@ func (a *Agent) buildSession(context.Context) error {
 func (a *Agent) dialSession(ctx context.Context, lastErr error) (locator.Conn, error) {
 	if reason.Of(lastErr) == reason.Revoked {
 		a.services.leave()
+		if a.closer != nil {
+			a.closer.Leave()
+		}
 		if a.podNet != nil {
 			a.podNet.Leave()
 		}

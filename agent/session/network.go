@@ -1,11 +1,14 @@
 package session
 
 import (
+	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"maps"
 	"net/netip"
 	"slices"
+	"time"
 
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	"github.com/musterhq/muster/internal/model/spec"
@@ -105,4 +108,27 @@ func (p *networkParts) network() Network {
 		n.Nodes = append(n.Nodes, p.nodes[name])
 	}
 	return n
+}
+
+// listTimeout limits a request for dead endpoints.
+const listTimeout = 3 * time.Second
+
+// announceDeadEndpoints calls Config.DeadEndpoints. ctx must end with the session.
+func (o *connection) announceDeadEndpoints(ctx context.Context, revision int64) {
+	if o.cfg.DeadEndpoints == nil {
+		return
+	}
+	o.cfg.DeadEndpoints(revision, func(after int64) (spec.DeadEndpoints, error) {
+		limited, cancel := context.WithTimeout(ctx, listTimeout)
+		defer cancel()
+		pb, err := o.client.ListDeadEndpoints(limited, &agentv1.ListDeadEndpointsRequest{AfterRevision: after})
+		if err != nil {
+			return spec.DeadEndpoints{}, cmp.Or(ctx.Err(), err)
+		}
+		endpoints, dropped := wire.DeadEndpointsFromProto(pb)
+		if dropped != nil {
+			o.deps.Log.Warn("an invalid dead endpoint is dropped", "err", dropped)
+		}
+		return endpoints, nil
+	})
 }

@@ -113,6 +113,8 @@ func (o *connection) receive(ctx context.Context, synced chan struct{}, watchdog
 			o.deps.Pods.SetRestartPermits(permits)
 		case *agentv1.ConnectResponse_StandbyImages:
 			o.setStandby(m.StandbyImages)
+		case *agentv1.ConnectResponse_DeadEndpointsChanged:
+			o.announceDeadEndpoints(ctx, m.DeadEndpointsChanged.GetRevision())
 		case *agentv1.ConnectResponse_StatusAck:
 			o.deps.Pods.Acked(podRefs(m.StatusAck.GetCommitted()), podRefs(m.StatusAck.GetNotYours()))
 		case *agentv1.ConnectResponse_Ask:

@@ -172,6 +172,9 @@ type Config struct {
 	// Network receives the full configuration of the pod network at the start of each session and after each change. Calls are
 	// sequential and should return quickly. The field is nil on a node without a pod network.
 	Network func(Network)
+	// DeadEndpoints is called when the leader has dead endpoints up to a revision. The function list requests them, and returns
+	// context.Canceled once the session has ended. DeadEndpoints may be nil, and must not block.
+	DeadEndpoints func(revision int64, list func(after int64) (spec.DeadEndpoints, error))
 	// Vote probes the targets of checks, and reports the results over the given connection. It is called once for each session, and must
 	// return when its context ends. It may be nil.
 	Vote func(context.Context, grpc.ClientConnInterface)

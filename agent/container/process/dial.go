@@ -47,15 +47,11 @@ func (p *pod) dial(ctx context.Context, port int) (container.Conn, error) {
 		}
 		return conn.(*net.TCPConn), nil
 	}
-	ns, err := netns.GetFromPid(p.sup.PID)
+	ns, err := p.openNetwork()
 	if err != nil {
-		return nil, fmt.Errorf("%w: %w", container.ErrNotRunning, err)
+		return nil, err
 	}
 	defer ns.Close()
-	// Check again, now that ns is open. If the supervisor has just died, ns may belong to another process that has reused its PID.
-	if !p.sup.Alive() {
-		return nil, fmt.Errorf("the pod has ended: %w", container.ErrNotRunning)
-	}
 	var lastErr error
 	for _, host := range []string{"127.0.0.1", p.rec.IP} {
 		conn, err := dialInside(ctx, ns, host, port)
@@ -68,6 +64,41 @@ func (p *pod) dial(ctx context.Context, port int) (container.Conn, error) {
 		}
 	}
 	return nil, connectError(lastErr)
+}
+
+// OpenNetwork opens the network namespace of the running pod with the given address. It returns false unless such a pod has its own
+// network. The caller must close the handle.
+func (r *Runtime) OpenNetwork(ip netip.Addr) (netns.NsHandle, bool) {
+	address := ip.String()
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, p := range r.pods {
+		select {
+		case <-p.ready:
+		default:
+			continue
+		}
+		if p.err != nil || !p.rec.OwnNetwork || p.rec.IP != address {
+			continue
+		}
+		if ns, err := p.openNetwork(); err == nil {
+			return ns, true
+		}
+	}
+	return netns.None(), false
+}
+
+func (p *pod) openNetwork() (netns.NsHandle, error) {
+	ns, err := netns.GetFromPid(p.sup.PID)
+	if err != nil {
+		return netns.None(), fmt.Errorf("%w: %w", container.ErrNotRunning, err)
+	}
+	// If the supervisor has died, ns may belong to another process that has reused its PID. So check that after ns is open.
+	if !p.sup.Alive() {
+		ns.Close()
+		return netns.None(), fmt.Errorf("the pod has ended: %w", container.ErrNotRunning)
+	}
+	return ns, nil
 }
 
 // connectError wraps a dial error in ErrCannotConnect.

@@ -1,0 +1,195 @@
+package disconnect
+
+import (
+	"errors"
+	"io"
+	"log/slog"
+	"net"
+	"net/netip"
+	"os"
+	"os/exec"
+	"testing"
+	"time"
+
+	"github.com/vishvananda/netns"
+	"golang.org/x/sys/unix"
+
+	"github.com/musterhq/muster/agent/checks/netnstest"
+	"github.com/musterhq/muster/internal/model/spec"
+)
+
+var (
+	server     = netip.MustParseAddrPort("127.0.0.2:80")
+	neighbor   = netip.MustParseAddrPort("127.0.0.2:81")
+	serverDead = spec.DeadEndpoints{Dead: []netip.AddrPort{server}}
+)
+
+func check(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// start runs the test in its own network namespace with two echo servers. It returns nil in the parent process. If inPod is true, the
+// namespace also counts as that of the client's pod.
+func start(t *testing.T, inPod bool) *Closer {
+	if os.Geteuid() != 0 {
+		t.Skip("conntrack needs root")
+	}
+	if !netnstest.Enter(t) {
+		return nil
+	}
+	check(t, netnstest.SetUp())
+	openPod := func(netip.Addr) (netns.NsHandle, bool) {
+		ns, err := netns.Get()
+		return ns, inPod && err == nil
+	}
+	c := New(Config{OpenPod: openPod, IsPod: netip.Addr.IsValid}, slog.Default())
+	check(t, c.apply(spec.DeadEndpoints{}, later())) // the rules turn conntrack on
+	for _, address := range []netip.AddrPort{server, neighbor} {
+		l, err := net.Listen("tcp4", address.String())
+		check(t, err)
+		go func() {
+			for {
+				conn, err := l.Accept()
+				if err != nil {
+					return
+				}
+				go io.Copy(conn, conn)
+			}
+		}()
+	}
+	return c
+}
+
+func later() time.Time { return time.Now().Add(time.Minute) }
+
+func open(t *testing.T, address netip.AddrPort) net.Conn {
+	t.Helper()
+	conn, err := net.Dial("tcp4", address.String())
+	check(t, err)
+	check(t, echo(conn))
+	return conn
+}
+
+func wait(conn net.Conn) error {
+	conn.SetDeadline(time.Now().Add(10 * time.Second))
+	_, err := conn.Read([]byte{0})
+	return err
+}
+
+func echo(conn net.Conn) error {
+	if _, err := conn.Write([]byte{0}); err != nil {
+		return err
+	}
+	return wait(conn)
+}
+
+func mustFail(t *testing.T, got, want error) {
+	t.Helper()
+	if !errors.Is(got, want) {
+		t.Errorf("got %v, want %v", got, want)
+	}
+}
+
+func firewall(t *testing.T, rules string) {
+	t.Helper()
+	table := "table ip firewall { chain input { type filter hook input priority 0; " + rules + "; }; }"
+	if out, err := exec.Command(netnstest.Program(t, "nft"), table).CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+}
+
+// openMapped begins to connect to the server with an IPv6 socket, as Java does.
+func openMapped(t *testing.T) net.Conn {
+	t.Helper()
+	fd, err := unix.Socket(unix.AF_INET6, unix.SOCK_STREAM|unix.SOCK_NONBLOCK, 0)
+	check(t, err)
+	mustFail(t, unix.Connect(fd, &unix.SockaddrInet6{Addr: server.Addr().As16(), Port: int(server.Port())}), unix.EINPROGRESS)
+	conn, err := net.FileConn(os.NewFile(uintptr(fd), "socket"))
+	check(t, err)
+	return conn
+}
+
+func TestEachKindOfSocketInAPodIsClosed(t *testing.T) {
+	c := start(t, true)
+	if c == nil {
+		return
+	}
+	plain := open(t, server)
+	mapped := openMapped(t)
+	check(t, echo(mapped))
+	other := open(t, neighbor)
+	firewall(t, "tcp dport 80 drop")
+	opening := openMapped(t)
+	check(t, c.apply(serverDead, later()))
+	for _, conn := range []net.Conn{plain, mapped, opening} {
+		mustFail(t, wait(conn), unix.ECONNABORTED)
+	}
+	check(t, echo(other))
+}
+
+func TestAWaitingClientGetsAResetIfItsSocketCannotBeClosed(t *testing.T) {
+	c := start(t, false)
+	if c == nil {
+		return
+	}
+	conn := open(t, server)
+	check(t, c.apply(serverDead, later()))
+	mustFail(t, wait(conn), unix.ECONNRESET)
+}
+
+func TestBehindAStrictFirewallTheNextPacketGetsAResetEvenAfterTheAddressIsReused(t *testing.T) {
+	c := start(t, false)
+	if c == nil {
+		return
+	}
+	check(t, os.WriteFile("/proc/sys/net/netfilter/nf_conntrack_tcp_loose", []byte("0"), 0o644))
+	firewall(t, "ct state invalid drop; tcp flags syn tcp sequence 0 drop")
+	old := open(t, server)
+	check(t, c.apply(serverDead, later()))
+	check(t, c.apply(spec.DeadEndpoints{Reusable: serverDead.Dead}, later()))
+	check(t, forgetResetFlows())
+	fresh := open(t, server)
+	_, err := old.Write([]byte{0})
+	check(t, err)
+	mustFail(t, wait(old), unix.ECONNRESET)
+	check(t, echo(fresh))
+}
+
+func TestADeadAddressIsRefusedOnlyUntilTheDeadline(t *testing.T) {
+	c := start(t, false)
+	if c == nil {
+		return
+	}
+	whole := spec.DeadEndpoints{Dead: []netip.AddrPort{netip.AddrPortFrom(server.Addr(), 0)}}
+	check(t, c.apply(whole, later()))
+	_, err := net.Dial("tcp4", server.String())
+	mustFail(t, err, unix.ECONNREFUSED)
+	c.apply(whole, time.Now().Add(200*time.Millisecond))
+	time.Sleep(500 * time.Millisecond)
+	open(t, server)
+}
+
+func TestALiveConnectionSurvivesAReusableAddressAndAnOutdatedList(t *testing.T) {
+	c := start(t, true)
+	if c == nil {
+		return
+	}
+	conn := open(t, server)
+	check(t, c.apply(spec.DeadEndpoints{Reusable: serverDead.Dead}, later()))
+	mustFail(t, c.apply(serverDead, time.Now()), errOutdated)
+	check(t, echo(conn))
+	open(t, server)
+}
+
+// See findings/sock-destroy-listener.sh.
+func TestAListenerSurvivesOnThePortOfAConnectionThatIsGone(t *testing.T) {
+	c := start(t, true)
+	if c == nil {
+		return
+	}
+	c.closeSockets([]flow{{connection: connection{client: neighbor, dialed: server}}})
+	open(t, neighbor)
+}

@@ -1,0 +1,70 @@
+package disconnect
+
+import (
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+
+	"github.com/vishvananda/netlink"
+	"github.com/vishvananda/netns"
+	"golang.org/x/sys/unix"
+
+	"github.com/musterhq/muster/internal/sys/netdump"
+)
+
+// closeSockets closes the sockets of those flows whose client is a pod of this node. It returns the connections that it has closed.
+func (c *Closer) closeSockets(flows []flow) map[connection]bool {
+	wanted := map[connection]bool{}
+	clients := map[netip.Addr]bool{}
+	for _, f := range flows {
+		wanted[f.connection] = true
+		clients[f.client.Addr()] = true
+	}
+	closed := map[connection]bool{}
+	var failed error
+	for client := range clients {
+		if pod, ok := c.cfg.OpenPod(client); ok {
+			if err := closeIn(pod, wanted, closed); err != nil {
+				failed = fmt.Errorf("pod %s: %w", client, err)
+			}
+			pod.Close()
+		}
+	}
+	if failed != nil {
+		c.log.Warn("cannot close the sockets of pods, which needs CONFIG_INET_DIAG_DESTROY: they get a reset instead", "err", failed)
+	}
+	return closed
+}
+
+// closeIn closes the wanted sockets in a network namespace, and adds them to closed.
+//
+// If the requested connection does not exist, SOCK_DESTROY closes the listener on its local port. A conntrack entry can outlive its socket,
+// so closeIn requests only the sockets that the kernel lists.
+func closeIn(ns netns.NsHandle, wanted, closed map[connection]bool) error {
+	diag, err := netlink.NewHandleAt(ns, unix.NETLINK_INET_DIAG)
+	if err != nil {
+		return err
+	}
+	defer diag.Close()
+	for _, family := range []uint8{unix.AF_INET, unix.AF_INET6} { // Java uses IPv6 sockets for IPv4 too
+		sockets, err := netdump.Complete(func() ([]*netlink.Socket, error) { return diag.SocketDiagTCP(family) })
+		if err != nil {
+			return fmt.Errorf("list sockets: %w", err)
+		}
+		for _, s := range sockets {
+			conn := connection{addrPort(s.ID.Source, s.ID.SourcePort), addrPort(s.ID.Destination, s.ID.DestinationPort)}
+			hasProcess := s.INode != 0
+			if !wanted[conn] || !hasProcess {
+				continue
+			}
+			err := diag.SocketDestroy(net.TCPAddrFromAddrPort(conn.client), net.TCPAddrFromAddrPort(conn.dialed))
+			if err == nil {
+				closed[conn] = true
+			} else if !errors.Is(err, unix.ENOENT) {
+				return fmt.Errorf("close a socket: %w", err)
+			}
+		}
+	}
+	return nil
+}
