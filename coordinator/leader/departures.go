@@ -5,6 +5,7 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/musterhq/muster/coordinator/fleet"
@@ -110,11 +111,14 @@ func (t *loop) reconcileDepartures(now time.Duration, v *store.View) time.Durati
 	if len(t.departures.records) == 0 {
 		return recheck
 	}
-	reusable := t.reusableAddresses()
+	reusable := sync.OnceValue(t.reusableAddresses) // it visits all nodes, which is unnecessary once the lost ones are back
 	var current []*departure.Record
 	var txns []store.Txn
 	for key, r := range t.departures.records {
-		facts := departure.Facts{Reusable: slices.ContainsFunc(r.Addresses, reusable), Frozen: t.plan.Frozen != ""}
+		facts := departure.Facts{Frozen: t.plan.Frozen != ""}
+		if r.State != departure.Reusable {
+			facts.Reusable = slices.ContainsFunc(r.Addresses, reusable())
+		}
 		if r.State == departure.Serving {
 			facts.Gone = t.signalsOf(r.Node).ServesNothing()
 			facts.Replaced = t.replaced(r.Record)

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/leader/departure"
 	"github.com/musterhq/muster/coordinator/leader/failover"
 	"github.com/musterhq/muster/coordinator/store"
@@ -38,7 +39,7 @@ func (w *world) mustPublish(dead, reusable string) {
 	time.Sleep(40 * time.Second)
 	got := w.leader.Departures().After(0)
 	if fmt.Sprint(got.Dead) != "["+dead+"]" || fmt.Sprint(got.Reusable) != "["+reusable+"]" {
-		w.t.Fatalf("%v are dead and %v reusable, want [%s] and [%s]", got.Dead, got.Reusable, dead, reusable)
+		w.t.Errorf("%v are dead and %v reusable, want [%s] and [%s]", got.Dead, got.Reusable, dead, reusable)
 	}
 }
 
@@ -56,7 +57,10 @@ func TestAnAddressIsDeadAtTheMoveOnlyIfTheOldInstanceCannotServe(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			lead(t, 5, func(w *world) {
 				w.pod("web", tc.class)
-				tc.fail(w, w.serveAt("web", "10.77.1.2"))
+				node := w.serveAt("web", "10.77.1.2")
+				tc.fail(w, node)
+				time.Sleep(5 * time.Second)
+				w.put(store.Key{Family: store.NodeLeases, Name: node}, &spec.NodeLease{State: spec.LeaseSealed, Remaining: time.Second})
 				w.mustPublish(tc.dead, "")
 			})
 		})
@@ -76,14 +80,28 @@ func TestAServingInstanceIsDeadOnceAnyLaterInstanceIsReadyAlsoUnderANewLeader(t 
 	})
 }
 
+func TestANewPodOfTheWorkloadReplacesADeletedPod(t *testing.T) {
+	lead(t, 5, func(w *world) {
+		w.put(store.Key{Family: store.Deployments, Namespace: "default", Name: "web"}, w.deployment(1, "x"))
+		time.Sleep(time.Second)
+		old := fleet.Pods(w.cache.View())[0].Clone()
+		w.kill(w.serveAt(old.Name, "10.77.1.2"))
+		old.DeleteTime = time.Now()
+		w.put(store.PodKey(old.Key()), old)
+		w.mustPublish("", "")
+		w.simulateAgents(1)
+		w.mustPublish("10.77.1.2:0", "")
+	})
+}
+
 func TestADeletedPodServesUntilItsMachineIsSilent(t *testing.T) {
 	lead(t, 5, func(w *world) {
 		w.pod("web", spec.Stay)
 		node := w.serveAt("web", "10.77.1.2")
 		w.kill(node)
 		w.mustPublish("", "")
-		if err := w.leader.Forget(t.Context(), w.getPod("web").Key()); err != nil {
-			t.Fatal(err)
+		if err := w.leader.Forget(w.t.Context(), w.getPod("web").Key()); err != nil {
+			w.t.Error(err)
 		}
 		w.mustPublish("", "")
 		w.powerOff(node)
