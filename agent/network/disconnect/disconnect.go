@@ -175,6 +175,9 @@ func (c *Closer) apply(endpoints spec.DeadEndpoints, deadline time.Time) error {
 	if err := prompt(append(marked, doubtful...)); err != nil {
 		c.log.Warn("cannot prompt all clients of dead endpoints: they get a reset at their next packet", "err", err)
 	}
+	if err := closeUnroutable(marked); err != nil {
+		c.log.Warn("cannot close the node's sockets that have lost their route", "err", err)
+	}
 	if len(dead) > 0 && err == nil {
 		c.log.Info("connections to dead endpoints ended", "connections", len(dead), "closed_sockets", len(closed))
 	}

@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/vishvananda/netlink"
 	"github.com/vishvananda/netns"
 	"golang.org/x/sys/unix"
 
@@ -138,6 +139,19 @@ func TestAWaitingClientGetsAResetIfItsSocketCannotBeClosed(t *testing.T) {
 	conn := open(t, server)
 	check(t, c.apply(serverDead, later()))
 	mustFail(t, wait(conn), unix.ECONNRESET)
+}
+
+func TestASocketOfTheNodeIsClosedIfItHasLostItsRoute(t *testing.T) {
+	c := start(t, false)
+	if c == nil {
+		return
+	}
+	conn := open(t, server)
+	check(t, netlink.RouteAdd(&netlink.Route{
+		Dst: netlink.NewIPNet(server.Addr().AsSlice()), Table: unix.RT_TABLE_LOCAL, Type: unix.RTN_UNREACHABLE,
+	}))
+	check(t, c.apply(serverDead, later()))
+	mustFail(t, wait(conn), unix.ECONNABORTED)
 }
 
 func TestBehindAStrictFirewallTheNextPacketGetsAResetEvenAfterTheAddressIsReused(t *testing.T) {

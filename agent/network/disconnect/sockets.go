@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
+	"slices"
 
 	"github.com/vishvananda/netlink"
 	"github.com/vishvananda/netns"
@@ -35,6 +36,30 @@ func (c *Closer) closeSockets(flows []flow) map[connection]bool {
 		c.log.Warn("cannot close the sockets of pods, which needs CONFIG_INET_DIAG_DESTROY: they get a reset instead", "err", failed)
 	}
 	return closed
+}
+
+// closeUnroutable closes the node's own sockets that can't get a reset, because they can't send a packet. That happens if the endpoint's
+// node was deleted, and this node has no default route.
+func closeUnroutable(flows []flow) error {
+	unroutable := map[netip.Addr]bool{}
+	wanted := map[connection]bool{}
+	for _, f := range flows {
+		to := f.dialed.Addr()
+		if _, known := unroutable[to]; !known {
+			_, err := netlink.RouteGet(to.AsSlice())
+			unroutable[to] = err != nil
+		}
+		if unroutable[to] {
+			wanted[f.connection] = true
+		}
+	}
+	if len(wanted) == 0 {
+		return nil
+	}
+	closed := map[connection]bool{}
+	closeErr := closeIn(netns.None(), wanted, closed)
+	_, err := endFlows(slices.DeleteFunc(slices.Clone(flows), func(f flow) bool { return !closed[f.connection] }), closed)
+	return errors.Join(closeErr, err)
 }
 
 // closeIn closes the wanted sockets in a network namespace, and adds them to closed.
