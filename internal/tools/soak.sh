@@ -10,7 +10,7 @@ cd "$(dirname "$0")/../.."
 oldest_supported=9872dbbf
 
 # The cluster tests are divided by the names of their files in test/cluster. The suite "cluster" has all other files.
-failover_files='failover|hosts|outage|agentpause|address|namereuse'
+failover_files='failover|connections|hosts|outage|agentpause|address|namereuse'
 partition_files='partition|blockedports|firewall|coordinatornames'
 takeover_files='takeover'
 forwarding_files='forwarding'
