@@ -27,7 +27,6 @@ import (
 	"github.com/musterhq/muster/agent/checks"
 	"github.com/musterhq/muster/agent/checks/handler"
 	"github.com/musterhq/muster/agent/container"
-	"github.com/musterhq/muster/agent/container/process"
 	"github.com/musterhq/muster/agent/dns"
 	"github.com/musterhq/muster/agent/dns/daemon"
 	"github.com/musterhq/muster/agent/guard"
@@ -88,7 +87,8 @@ type Agent struct {
 	collectImages  func() bool
 	capacity       resources
 	allocatable    resources // the part of capacity that all pods together may use
-	runtime        *process.Runtime
+	runtime        container.Runtime
+	openPodNetwork disconnect.OpenPod
 	runtimeInfo    container.Info
 	images         imageMode
 	standby        *prepull.Puller

@@ -100,10 +100,14 @@ func (a *Agent) openRuntime(ctx context.Context) error {
 		a.runImageStore = store.Run
 		a.collectImages = store.CollectIfFull
 	}
-	if a.runtime, err = process.New(ctx, cfg); err == nil {
-		a.onStop(func() { a.runtime.Close() })
+	runtime, err := process.New(ctx, cfg)
+	if err != nil {
+		return err
 	}
-	return err
+	a.runtime = runtime
+	a.openPodNetwork = runtime.OpenNetwork
+	a.onStop(func() { a.runtime.Close() })
+	return nil
 }
 
 // checkRuntime checks the network and image settings against the features of the runtime.

@@ -50,11 +50,14 @@ type Config struct {
 	Cluster string
 	// IsPod reports whether an address is in the cluster's pod network. It is nil if the node has no pod network.
 	IsPod func(netip.Addr) bool
-	// OpenPod opens the network namespace of this node's pod with the given address. It returns false if there is none.
-	OpenPod func(netip.Addr) (netns.NsHandle, bool)
+	// OpenPod is required.
+	OpenPod OpenPod
 	// Exempt hides this package's nftables transactions from the Service proxy. It may be nil.
 	Exempt *nft.Exempt
 }
+
+// OpenPod opens the network namespace of this node's pod with the given address. It returns false if there is none.
+type OpenPod func(netip.Addr) (netns.NsHandle, bool)
 
 // List asks the leader for the dead endpoints after a revision. It must limit its own time. It returns context.Canceled once its session
 // has ended.
