@@ -10,7 +10,7 @@ cd "$(dirname "$0")/../.."
 oldest_supported=9872dbbf
 
 # The cluster tests are divided by the names of their files in test/cluster. The suite "cluster" has all other files.
-failover_files='failover|connections|hosts|outage|agentpause|address|namereuse'
+failover_files='failover|clients|connections|hosts|outage|agentpause|address|namereuse'
 partition_files='partition|blockedports|firewall|coordinatornames'
 takeover_files='takeover'
 forwarding_files='forwarding'
@@ -96,7 +96,7 @@ step_flaky() { # "make test" four times on the idle machine, and four times on a
 		internal/tools/flaky/summary.sh go test -vet=off -count=1 -timeout 30m $PACKAGES
 }
 
-step_failover() { # as root: 20 rounds of each way to lose a node, with the times that the README gives
+step_failover() { # as root: 20 rounds of each way to lose a node, with the times that the README gives; 10 power losses under real clients
 	soak_cluster -run "$failover_files"
 	MUSTER_ROUNDS=20 go_test -count=1 -v -run NoOrphan ./agent/container/process
 }

@@ -33,17 +33,22 @@ spec:
 `, script)
 }
 
+// postgresPrograms returns the directory of Debian's PostgreSQL programs.
+func postgresPrograms(t *testing.T) string {
+	t.Helper()
+	programs, _ := filepath.Glob("/usr/lib/postgresql/*/bin/initdb")
+	if len(programs) == 0 {
+		skipUnlessCI(t, "PostgreSQL is not installed")
+	}
+	return filepath.Dir(programs[0])
+}
+
 func TestOnHostsPostgreSQLOnASharedClaimMovesAndKeepsEveryCommittedRow(t *testing.T) {
 	onlyInSoak(t)
 	Binary(t)
-	programs, _ := filepath.Glob("/usr/lib/postgresql/*/bin/initdb")
-	if len(programs) == 0 && os.Getenv("CI") != "" {
-		t.Fatal("PostgreSQL is not installed")
-	} else if len(programs) == 0 {
-		t.Skip("PostgreSQL is not installed")
-	}
+	bin := postgresPrograms(t)
 	t.Parallel()
-	bin, dir := filepath.Dir(programs[0]), t.TempDir()
+	dir := t.TempDir()
 	c := Start(t, 3, OnHosts(t, 3), WithLease(10*time.Second, 10*time.Second), func(c *Cluster) {
 		c.agentFlags = []string{"--shared-volume-dir", dir}
 	})
