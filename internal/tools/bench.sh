@@ -9,7 +9,7 @@ step_go() { # the benchmarks of the packages (the default)
 	go test -run '^$' -bench . "$@" $(packages)
 }
 
-step_failover() { # how fast pods leave lost nodes (cutting a node off needs root)
+step_failover() { # how fast pods leave lost nodes, and the outage of their clients (cuts, power losses and clients need root)
 	build_bench
 	bin/bench failover "$@"
 }

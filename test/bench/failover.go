@@ -15,11 +15,12 @@ import (
 	"github.com/musterhq/muster/cmd/muster/dev"
 	"github.com/musterhq/muster/cmd/muster/load"
 	"github.com/musterhq/muster/test/bench/failover"
+	"github.com/musterhq/muster/test/bench/outage"
 	"github.com/musterhq/muster/test/bench/simhost"
 )
 
 func failoverCommand(o *load.Options) *cobra.Command {
-	cfg := failover.Config{Agents: failover.MinAgents, Rounds: 5, Seed: 1}
+	cfg := failover.Config{Agents: failover.MinAgents, Rounds: 10, Seed: 1}
 	cmd := &cobra.Command{
 		Use: "failover", Args: cobra.NoArgs, Short: "Measure how fast pods move off lost nodes",
 		Long: `Measure the downtime of pods whose node is lost. The test starts a temporary cluster like "muster dev" (lease and
@@ -29,10 +30,13 @@ waits until its pods are Ready elsewhere, and restores it. The kinds of loss are
   kill   kill the agent, guard, supervisors and containers; the kernel still responds
   hang   pause all these processes
   cut    disconnect the node; needs root, because each server then runs in separate namespaces
+  power  disconnect the node and kill all its processes; needs root too
 
 Times count from the loss until the API shows the node as not Ready (shown), the new binding (bound) and the pod as
 Ready (ready), and until the new instance writes (started). The pods have no readiness probe, so ready may come first.
 doubled counts old instances that wrote after their replacement (they write every 20ms); if any did, the test fails.
+Power losses also measure the outage of a client in a pod, with a new connection for each request and with an open one.
+It uses a cluster IP, gives up a connect after 1s, and has no other timeout. If it hangs for a minute, the test fails.
 busy is the CPU utilization; near 100%, the figures show the limits of this machine.
 Ctrl-C prints the completed rounds and exits with status 1. The cluster is removed even if the test is killed.`,
 		Example: "  bin/bench failover\n  bin/bench failover --agents 10 --rounds 5 --kinds kill,cut --report report.html",
@@ -47,8 +51,8 @@ Ctrl-C prints the completed rounds and exits with status 1. The cluster is remov
 		fmt.Sprintf("number of Deployment replicas and of single-instance pods, 1 to %d (default: --agents)", failover.MaxPods))
 	f.IntVar(&cfg.Rounds, "rounds", cfg.Rounds, fmt.Sprintf("rounds per kind of loss, 1 to %d", failover.MaxRounds))
 	f.StringSliceVar(&cfg.Kinds, "kinds", cfg.Kinds,
-		"kinds of loss: "+strings.Join(failover.LossKinds, ", ")+" (default: all; cut only as root)")
-	f.BoolVar(&cfg.BlockUDP, "block-udp", false, "drop all UDP packets between the machines (needs the kind cut)")
+		"kinds of loss: "+strings.Join(failover.LossKinds, ", ")+" (default: all; cut and power only as root)")
+	f.BoolVar(&cfg.BlockUDP, "block-udp", false, "drop all UDP packets between the machines (needs the kind cut or power)")
 	f.Uint64Var(&cfg.Seed, "seed", cfg.Seed, "random seed for the choice of nodes and times")
 	f.StringVar(&cfg.Muster, "muster", "bin/muster", "path of the muster binary")
 	o.ReportFlag(cmd)
@@ -65,6 +69,7 @@ func runFailover(cmd *cobra.Command, o *load.Options, cfg failover.Config) error
 		return err
 	}
 	cfg.Argv, cfg.WriterArgv = []string{program, "machines"}, []string{program, "writer"}
+	cfg.ServerArgv, cfg.ClientsArgv = []string{program, "server"}, []string{program, "clients"}
 	cfg.Discard = dev.Discard
 	test, err := failover.New(cfg)
 	if err != nil {
@@ -115,6 +120,26 @@ func hostCommand() *cobra.Command {
 				return cli.ExitCode(status)
 			}
 			return nil
+		},
+	}
+}
+
+// serverCommand returns the hidden command of the pods that answer the clients of the failover test.
+func serverCommand(env cli.Env) *cobra.Command {
+	return &cobra.Command{
+		Use: "server DIR", Hidden: true, Args: cobra.ExactArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return failover.RunServer(cmd.Context(), args[0], env.Getenv("MUSTER_POD_UID"), env.Getenv("MUSTER_EPOCH"))
+		},
+	}
+}
+
+// clientsCommand returns the hidden command that runs the clients of the failover test.
+func clientsCommand() *cobra.Command {
+	return &cobra.Command{
+		Use: "clients LOG CLIENTS", Hidden: true, Args: cobra.ExactArgs(2),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return outage.Run(cmd.Context(), args[0], args[1])
 		},
 	}
 }

@@ -80,7 +80,7 @@ func (m *machines) nodeProcesses(node string) ([]teardown.Process, error) {
 	return teardown.Find(filepath.Join(m.dir, node))
 }
 
-// Kill kills all processes of a node, like a power failure. It calls onFault just before it sends the first signal.
+// Kill kills all processes of a node. Its kernel still responds. It calls onFault just before it sends the first signal.
 func (m *machines) Kill(ctx context.Context, node string, onFault func()) error {
 	delete(m.started, node)
 	n, err := teardown.Kill(ctx, func() ([]teardown.Process, error) {
@@ -151,6 +151,16 @@ func (m *machines) Cut(_ context.Context, node string, onFault func()) error {
 	}
 	onFault()
 	return m.hosts.Cut(node)
+}
+
+// PowerOff calls onFault and then powers a node's host off. No FIN or RST leaves the host.
+func (m *machines) PowerOff(_ context.Context, node string, onFault func()) error {
+	if m.hosts == nil {
+		return fmt.Errorf("%s has no separate network", node)
+	}
+	delete(m.started, node)
+	onFault()
+	return m.hosts.Kill(node)
 }
 
 // Heal reconnects a node that Cut has disconnected.

@@ -37,11 +37,11 @@ func benchFailover(t *testing.T, flags ...string) (cmd *exec.Cmd, dir string) {
 	return cmd, dir
 }
 
-// forEachLossKind runs a test with a killed node and, if simulated hosts are supported, with a partitioned node.
-func forEachLossKind(t *testing.T, test func(t *testing.T, kind string)) {
-	for _, kind := range []string{failover.LossKill, failover.LossCut} {
+// forEachLossKind runs a test for each kind of fault. It skips those that need simulated hosts, if these are not supported.
+func forEachLossKind(t *testing.T, test func(t *testing.T, kind string), kinds ...string) {
+	for _, kind := range kinds {
 		t.Run(kind, func(t *testing.T) {
-			if err := simhost.CheckSupport(); err != nil && kind == failover.LossCut {
+			if err := simhost.CheckSupport(); err != nil && kind != failover.LossKill {
 				t.Skip(err)
 			}
 			test(t, kind)
@@ -68,7 +68,7 @@ func leftoverProcesses(t *testing.T, dir string) (left []string) {
 
 func TestFailoverBenchmarkMeasuresMovesAndCleansUp(t *testing.T) {
 	t.Parallel()
-	forEachLossKind(t, measuresAndLeavesNothing)
+	forEachLossKind(t, measuresAndLeavesNothing, failover.LossKill, failover.LossCut, failover.LossPower)
 }
 
 func measuresAndLeavesNothing(t *testing.T, kind string) {
@@ -93,6 +93,15 @@ func measuresAndLeavesNothing(t *testing.T, kind string) {
 			t.Errorf("implausible move: %+v", m)
 		}
 	}
+	if kind == failover.LossPower && len(r.Clients) != 4 {
+		t.Errorf("want the outages of a new and an open connection for both classes: %s", out)
+	}
+	for _, o := range r.Losses[0].Outages {
+		// No node is Lost within half a second.
+		if o.Duration < 500 || o.AfterReady > pick(t, 15000.0, 3000.0) {
+			t.Errorf("implausible outage: %+v", o)
+		}
+	}
 	if left, err := os.ReadDir(dir); err != nil || len(left) != 0 {
 		t.Errorf("left behind: %v, %v", left, err)
 	}
@@ -103,7 +112,7 @@ func measuresAndLeavesNothing(t *testing.T, kind string) {
 
 // The test is not parallel, because leftoverProcesses would find the simulated hosts of the other load test.
 func TestKilledFailoverBenchmarkCleansUp(t *testing.T) {
-	forEachLossKind(t, killedLeavesNothing)
+	forEachLossKind(t, killedLeavesNothing, failover.LossKill, failover.LossCut)
 }
 
 func killedLeavesNothing(t *testing.T, kind string) {

@@ -25,6 +25,7 @@ import (
 	"github.com/musterhq/muster/internal/model/wire"
 	"github.com/musterhq/muster/internal/wake"
 	"github.com/musterhq/muster/loadtest/harness"
+	"github.com/musterhq/muster/test/bench/outage"
 )
 
 const (
@@ -47,12 +48,13 @@ const (
 type Machines interface {
 	// Start starts the cluster, waits until all nodes are Ready, and returns an admin connection. The Stop method closes the connection.
 	Start(ctx context.Context) (*grpc.ClientConn, error)
-	// Kill, Hang and Cut inject a fault into a node. They call onFault immediately before the fault. Cut requires a network
-	// namespace per node.
+	// Kill, Hang, Cut and PowerOff inject a fault into a node. They call onFault immediately before the fault. Cut and PowerOff
+	// require a network namespace per node.
 	Kill(ctx context.Context, node string, onFault func()) error
 	Hang(ctx context.Context, node string, onFault func()) error
 	Cut(ctx context.Context, node string, onFault func()) error
-	// Boot undoes Kill, Wake undoes Hang, Heal undoes Cut.
+	PowerOff(ctx context.Context, node string, onFault func()) error
+	// Boot undoes Kill and PowerOff, Wake undoes Hang, Heal undoes Cut.
 	Boot(node string) error
 	Wake(node string) error
 	Heal(node string) error
@@ -79,7 +81,9 @@ type message struct {
 }
 
 // needsHosts reports whether any of the faults requires a network namespace per node.
-func needsHosts(kinds []string) bool { return slices.Contains(kinds, LossCut) }
+func needsHosts(kinds []string) bool {
+	return slices.Contains(kinds, LossCut) || slices.Contains(kinds, LossPower)
+}
 
 // RunCluster implements the child process that runs the cluster and injects faults. When the test is complete or the
 // input is closed, it stops the cluster and removes the cluster's directory.
@@ -143,6 +147,10 @@ type failover struct {
 	machines Machines
 	send     func(message) error
 	conn     *grpc.ClientConn
+	// podsPerClass is the number of pods that the test has created in each of the failover classes "fast" and "fenced".
+	podsPerClass int
+	// seen is the log of the clients. It is nil until the first power loss.
+	seen *outage.Log
 
 	mu sync.Mutex
 	// pods is keyed by UID.
@@ -199,25 +207,40 @@ func (f *failover) measure(ctx context.Context) error {
 		if err := f.createPods(ctx, first, n); err != nil {
 			return err
 		}
-		if err := f.waitReady(ctx, n); err != nil {
+		f.podsPerClass = n
+		if err := f.waitReady(ctx); err != nil {
 			return err
 		}
 	}
 	r := rand.New(rand.NewPCG(f.job.Seed, 0)) //nolint:gosec // must be reproducible
-	round := 0
-	for range f.job.Rounds {
-		for _, kind := range f.job.Kinds {
-			round++
-			loss, err := f.round(ctx, r, round, kind)
-			if err != nil {
-				return fmt.Errorf("round %d: %w", round, err)
-			}
-			if err := f.send(message{Loss: loss}); err != nil {
+	for i, kind := range schedule(f.job.Kinds, f.job.Rounds) {
+		if kind == LossPower && f.seen == nil {
+			if err := f.startServersAndClients(ctx); err != nil {
 				return err
 			}
 		}
+		loss, err := f.round(ctx, r, i+1, kind)
+		if err != nil {
+			return fmt.Errorf("round %d: %w", i+1, err)
+		}
+		if err := f.send(message{Loss: loss}); err != nil {
+			return err
+		}
 	}
 	return nil
+}
+
+// schedule returns the fault of each round. The power losses come last, because the other faults could hit the clients' node.
+func schedule(kinds []string, rounds int) []string {
+	var others, power []string
+	for _, kind := range slices.Repeat(kinds, rounds) {
+		if kind == LossPower {
+			power = append(power, kind)
+		} else {
+			others = append(others, kind)
+		}
+	}
+	return append(others, power...)
 }
 
 // podSpec returns the spec that all pods of the test share.
@@ -252,12 +275,18 @@ func (f *failover) createPods(ctx context.Context, first, n int) error {
 	}
 	fenced := map[string]string{spec.AnnotationFailover: string(spec.Fenced)} // the nodes share the hostPath
 	for i := first; i < n; i++ {
-		_, err := musterv1.NewPodServiceClient(f.conn).CreatePod(ctx, &musterv1.CreatePodRequest{Pod: wire.PodToProto(&spec.Pod{
-			Meta: spec.Meta{Namespace: "default", Name: fmt.Sprintf("fenced-%d", i+1), Annotations: fenced}, Spec: new(f.podSpec()),
-		})})
-		if err != nil {
-			return fmt.Errorf("create a pod: %w", err)
+		meta := spec.Meta{Namespace: "default", Name: fmt.Sprintf("fenced-%d", i+1), Annotations: fenced}
+		if err := f.createPod(ctx, meta, f.podSpec()); err != nil {
+			return err
 		}
+	}
+	return nil
+}
+
+func (f *failover) createPod(ctx context.Context, meta spec.Meta, pod spec.PodSpec) error {
+	request := &musterv1.CreatePodRequest{Pod: wire.PodToProto(&spec.Pod{Meta: meta, Spec: &pod})}
+	if _, err := musterv1.NewPodServiceClient(f.conn).CreatePod(ctx, request); err != nil {
+		return fmt.Errorf("create a pod: %w", err)
 	}
 	return nil
 }
@@ -266,7 +295,7 @@ func (f *failover) watchNodes(ctx context.Context) error {
 	stream, err := musterv1.NewNodeServiceClient(f.conn).WatchNodes(ctx, &musterv1.WatchNodesRequest{})
 	return harness.Follow(stream, err, func(r *musterv1.WatchNodesResponse) {
 		if r.GetNode() != nil {
-			f.updateNode(r.GetNode(), monotonic())
+			f.updateNode(r.GetNode(), outage.Now())
 		}
 	})
 }
@@ -274,8 +303,8 @@ func (f *failover) watchNodes(ctx context.Context) error {
 func (f *failover) watchPods(ctx context.Context) error {
 	stream, err := musterv1.NewPodServiceClient(f.conn).WatchPods(ctx, &musterv1.WatchPodsRequest{})
 	return harness.Follow(stream, err, func(r *musterv1.WatchPodsResponse) {
-		if r.GetPod() != nil {
-			f.updatePod(r.GetPod(), r.GetType() == musterv1.ChangeType_CHANGE_TYPE_DELETED, monotonic())
+		if r.GetPod() != nil && r.GetPod().GetMeta().GetName() != clientsPod {
+			f.updatePod(r.GetPod(), r.GetType() == musterv1.ChangeType_CHANGE_TYPE_DELETED, outage.Now())
 		}
 	})
 }
@@ -346,9 +375,9 @@ func (f *failover) waitFor(ctx context.Context, limit time.Duration, what string
 	}
 }
 
-// waitReady waits until all nodes are Ready. It also waits for the given number of Ready pods in each of the failover classes
+// waitReady waits until all nodes are Ready. It also waits for f.podsPerClass Ready pods in each of the failover classes
 // "fast" and "fenced". Every pod must have shown that it is running, by writing to its journal file.
-func (f *failover) waitReady(ctx context.Context, pods int) error {
+func (f *failover) waitReady(ctx context.Context) error {
 	return f.waitFor(ctx, readyTimeout, "all nodes and pods are Ready", func() (string, error) {
 		var pending []string
 		if err := f.machines.RestartExited(); err != nil {
@@ -365,7 +394,7 @@ func (f *failover) waitReady(ctx context.Context, pods int) error {
 		if ready < f.job.Agents {
 			pending = append(pending, fmt.Sprintf("%d of %d nodes are Ready", ready, f.job.Agents))
 		}
-		if len(f.pods) != 2*pods {
+		if len(f.pods) != 2*f.podsPerClass {
 			pending = append(pending, fmt.Sprintf("there are %d pods", len(f.pods)))
 		}
 		for _, p := range f.pods {
@@ -430,6 +459,12 @@ func (f *failover) speedUpWrites(node string) (restore func(), err error) {
 // round injects a fault into one node, measures how its pods move, and then restores the node.
 func (f *failover) round(ctx context.Context, r *rand.Rand, n int, kind string) (*Loss, error) {
 	node := f.pickVictim(r)
+	if kind == LossPower {
+		if err := f.waitForClients(ctx); err != nil {
+			return nil, err
+		}
+		node = f.serversNode()
+	}
 	// Agents renew their lease every second. Inject the fault at a random point between two renewals.
 	if !wake.Sleep(ctx, time.Duration(r.Int64N(int64(time.Second)))) {
 		return nil, ctx.Err()
@@ -457,7 +492,7 @@ func (f *failover) round(ctx context.Context, r *rand.Rand, n int, kind string) 
 		f.lost = node
 		f.detectedAt = 0
 		f.lostAt = 0
-		begun = monotonic()
+		begun = outage.Now()
 	}
 	inject, undo := f.machines.Kill, f.machines.Boot
 	switch kind {
@@ -465,6 +500,8 @@ func (f *failover) round(ctx context.Context, r *rand.Rand, n int, kind string) 
 		inject, undo = f.machines.Hang, f.machines.Wake
 	case LossCut:
 		inject, undo = f.machines.Cut, f.machines.Heal
+	case LossPower:
+		inject = f.machines.PowerOff
 	}
 	restore, err := f.speedUpWrites(node)
 	defer restore()
@@ -517,10 +554,15 @@ func (f *failover) round(ctx context.Context, r *rand.Rand, n int, kind string) 
 		})
 	}
 	f.mu.Unlock()
+	if kind == LossPower { // before the boot, because the new kernel could reset the old connections
+		if loss.Outages, err = f.measureOutages(ctx, begun, loss.Moves); err != nil {
+			return nil, err
+		}
+	}
 	if err := undo(node); err != nil {
 		return nil, fmt.Errorf("restore %s: %w", node, err)
 	}
-	if err := f.waitReady(ctx, f.job.Pods); err != nil {
+	if err := f.waitReady(ctx); err != nil {
 		return nil, err
 	}
 	// Check whether old pod instances still run on the restored node. Every running instance regularly appends a line to a file, so

@@ -8,7 +8,7 @@
 //
 // The child process removes the cluster when its standard input closes, so "kill -9" of the command leaves nothing
 // behind. A parent-death signal would not be enough: it would stop the agents, but pods are designed to outlive them.
-// The fault "cut" needs network namespaces, and therefore root.
+// The faults "cut" and "power" need network namespaces, and therefore root. Power losses also measure the outage of clients (clients.go).
 package failover
 
 import (
@@ -34,8 +34,9 @@ const (
 	MaxRounds = 100
 )
 
-// LossKinds lists the faults that a failover test can inject. LossCut requires network namespaces; see simhost.CheckSupport.
-var LossKinds = []string{LossKill, LossHang, LossCut}
+// LossKinds lists the faults that a failover test can inject. LossCut and LossPower require network namespaces; see
+// simhost.CheckSupport.
+var LossKinds = []string{LossKill, LossHang, LossCut, LossPower}
 
 // Config configures a Test.
 type Config struct {
@@ -48,7 +49,7 @@ type Config struct {
 	Rounds int
 	// Kinds is a subset of LossKinds. It defaults to all faults that the current user can inject.
 	Kinds []string
-	// BlockUDP drops all UDP packets between the machines. It requires LossCut among the Kinds.
+	// BlockUDP drops all UDP packets between the machines. It requires LossCut or LossPower among the Kinds.
 	BlockUDP bool
 	// Seed determines which nodes fail, and when.
 	Seed uint64
@@ -58,8 +59,13 @@ type Config struct {
 	Argv []string
 	// WriterArgv is the command line of the test's pods. That program must call RunWriter.
 	WriterArgv []string
+	// ServerArgv and ClientsArgv are other command lines of the same program. They must call RunServer and outage.Run.
+	ServerArgv, ClientsArgv []string
 	// Discard cleans up the cluster whose data directory is dir, and then removes that directory.
 	Discard func(ctx context.Context, dir string) error `json:"-"`
+
+	// leftOut is the value of Result.LeftOut.
+	leftOut string
 }
 
 // check validates the configuration and fills in defaults.
@@ -72,15 +78,16 @@ func (c *Config) check() error {
 	}
 	impossible := simhost.CheckSupport()
 	switch {
-	case impossible != nil && slices.Contains(c.Kinds, LossCut):
-		return fmt.Errorf("kinds %s: needs a network namespace per node: %w", LossCut, impossible)
+	case impossible != nil && needsHosts(c.Kinds):
+		return fmt.Errorf("kinds %s: needs a network namespace per node: %w", strings.Join(c.Kinds, ","), impossible)
 	case impossible != nil && len(c.Kinds) == 0:
 		c.Kinds = []string{LossKill, LossHang}
+		c.leftOut = fmt.Sprintf("the faults %s and %s, and the client's outage: %v", LossCut, LossPower, impossible)
 	case len(c.Kinds) == 0:
 		c.Kinds = LossKinds
 	}
 	if c.BlockUDP && !needsHosts(c.Kinds) {
-		return fmt.Errorf("block-udp: needs a network namespace per node: run as root, with %s among the kinds", LossCut)
+		return fmt.Errorf("block-udp: needs a network namespace per node: run as root, with %s or %s among the kinds", LossCut, LossPower)
 	}
 	return errors.Join(harness.CheckRange("agents", c.Agents, MinAgents, MaxAgents), harness.CheckRange("pods", c.Pods, 1, MaxPods),
 		harness.CheckRange("rounds", c.Rounds, 1, MaxRounds))
@@ -122,7 +129,7 @@ func (t *Test) Run(ctx context.Context, progress func(Progress)) (result *Result
 	result = &Result{
 		Test: "failover", Version: version.Version, Agents: cfg.Agents, Pods: cfg.Pods,
 		Rounds: cfg.Rounds, Lease: leaseTTL.Seconds(), Seed: cfg.Seed,
-		Hosts: needsHosts(cfg.Kinds), BlockUDP: cfg.BlockUDP,
+		Hosts: needsHosts(cfg.Kinds), BlockUDP: cfg.BlockUDP, LeftOut: cfg.leftOut,
 	}
 	all := cfg.Rounds * len(cfg.Kinds)
 	failed := result.collect(p, all, progress)

@@ -122,6 +122,10 @@ func TestDefaultFaultsDependOnPrivileges(t *testing.T) {
 	if problem := all.check(); problem != nil || needsHosts(all.Kinds) != (err == nil) || !slices.Contains(all.Kinds, LossHang) {
 		t.Errorf("%v, kinds %v, simhost.CheckSupport: %v", problem, all.Kinds, err)
 	}
+	notes := (&Result{LeftOut: all.leftOut}).Notes()
+	if strings.Contains(notes, "left out: the faults cut and power, and the client's outage") != (err != nil) {
+		t.Errorf("simhost.CheckSupport: %v, notes: %s", err, notes)
+	}
 	cfg.Kinds = []string{LossCut}
 	if problem := cfg.check(); !errors.Is(problem, err) {
 		t.Errorf("%v, want it because of %v", problem, err)
@@ -174,6 +178,26 @@ func TestFiguresAreGroupedByFaultAndClass(t *testing.T) {
 	var page strings.Builder
 	if err := r.Report(&page); err != nil || !strings.Contains(page.String(), "two writers") {
 		t.Errorf("%v in\n%s", err, page.String())
+	}
+}
+
+func TestNotesShowTheWorstOutageOfEachClient(t *testing.T) {
+	fresh, open := Client{ClassFast, connectionNew}, Client{ClassFast, connectionOpen}
+	r := &Result{Losses: []Loss{
+		{Kind: LossKill},
+		{Kind: LossPower, Outages: []Outage{{fresh, 2000, 100}, {open, 9000, 7100}}},
+		{Kind: LossPower, Outages: []Outage{{fresh, 3000, 200}, {open, 3100, 300}}},
+	}}
+	r.summarize([]string{LossKill, LossPower})
+	notes := strings.Join(strings.Fields(r.Notes()), " ")
+	for _, want := range []string{
+		"in 2 power losses",
+		"fast server, new connection: 2.00s 3.00s 3.00s; after the replacement was ready: 0.10s 0.20s 0.20s",
+		"fast server, open connection: 3.10s 9.00s 9.00s; after the replacement was ready: 0.30s 7.10s 7.10s",
+	} {
+		if !strings.Contains(notes, want) {
+			t.Errorf("the notes lack %q: %s", want, notes)
+		}
 	}
 }
 

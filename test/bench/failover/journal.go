@@ -13,9 +13,8 @@ import (
 	"strconv"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/musterhq/muster/internal/wake"
+	"github.com/musterhq/muster/test/bench/outage"
 )
 
 // Each pod shows that it is running by appending to its journal file at one of these intervals. The slow interval is the default,
@@ -27,13 +26,6 @@ const (
 	// A pod uses fastWriteInterval while a marker file exists. The marker's path is the path of the pod's journal file plus fastSuffix.
 	fastSuffix = ".often"
 )
-
-// monotonic reads CLOCK_MONOTONIC, which is comparable across the processes of a machine.
-func monotonic() time.Duration {
-	var ts unix.Timespec
-	_ = unix.ClockGettime(unix.CLOCK_MONOTONIC, &ts) // this clock always exists
-	return time.Duration(ts.Nano())
-}
 
 // RunWriter is the program that the pods of a failover test run. It periodically appends a line to the pod's journal, which is
 // the file dir/uid. Each line contains the epoch, a random ID of this instance, and the time. RunWriter returns when ctx is
@@ -53,7 +45,7 @@ func RunWriter(ctx context.Context, dir, uid, epoch string) error {
 	defer f.Close()
 	for instance := rand.Uint64(); ; {
 		// All instances of the pod append to this file. Small appends are atomic, so the lines appear in the order of writing.
-		if _, err := fmt.Fprintf(f, "%d %d %d\n", n, instance, monotonic()); err != nil {
+		if _, err := fmt.Fprintf(f, "%d %d %d\n", n, instance, outage.Now()); err != nil {
 			return err
 		}
 		every := slowWriteInterval

@@ -14,9 +14,10 @@ import (
 
 // Kinds of faults and failover classes, as they appear in results.
 const (
-	LossKill = "kill"
-	LossHang = "hang"
-	LossCut  = "cut"
+	LossKill  = "kill"
+	LossHang  = "hang"
+	LossCut   = "cut"
+	LossPower = "power"
 
 	ClassFast   = "fast"
 	ClassFenced = "fenced"
@@ -51,6 +52,35 @@ type Result struct {
 	Overlapped int      `json:"overlapped_fast"`
 	Figures    []Figure `json:"figures"`
 	Losses     []Loss   `json:"losses"`
+	// Clients summarizes the outages in the power losses.
+	Clients []ClientFigure `json:"clients"`
+	// LeftOut names the default measurements that this user or machine can't take, and the reason.
+	LeftOut string `json:"left_out"`
+}
+
+// Client identifies a client of the power losses.
+type Client struct {
+	// Class is the failover class of its server.
+	Class string `json:"class"`
+	// Connection is "new" if the client connects for each request, and "open" if it keeps its connection.
+	Connection string `json:"connection"`
+}
+
+// Outage is what one client saw of one power loss. It ends with the first answer of the server's replacement.
+type Outage struct {
+	Client
+	// Duration counts from the fault, in ms.
+	Duration float64 `json:"outage_ms"`
+	// AfterReady counts from the time when the API showed the replacement as Ready, in ms. It is negative if the answer came first.
+	AfterReady float64 `json:"after_ready_ms"`
+}
+
+// ClientFigure summarizes the values of Outage for one client.
+type ClientFigure struct {
+	Client
+	Losses     int       `json:"losses"`
+	Duration   Quantiles `json:"outage"`
+	AfterReady Quantiles `json:"after_ready"`
 }
 
 // Figure summarizes the moves for one kind of fault and one failover class. Times are measured from the fault.
@@ -88,6 +118,8 @@ type Loss struct {
 	// Busy is the machine's CPU utilization while the pods moved, from 0 to 1.
 	Busy  float64 `json:"busy"`
 	Moves []Move  `json:"moves"`
+	// Outages is empty unless the fault is LossPower.
+	Outages []Outage `json:"outages"`
 }
 
 // Move describes the failover of one pod. Times are in ms since the fault.
@@ -117,6 +149,7 @@ func (r *Result) summarize(kinds []string) {
 	for _, l := range r.Losses {
 		r.Doubled += l.Doubled
 	}
+	r.summarizeOutages()
 	for _, kind := range kinds {
 		for _, class := range []string{ClassFast, ClassFenced} {
 			var detected, bound, started, ready []float64
@@ -144,6 +177,23 @@ func (r *Result) summarize(kinds []string) {
 			r.Figures = append(r.Figures, Figure{
 				kind, class, len(ready), nearestRanks(detected), nearestRanks(bound), nearestRanks(started), nearestRanks(ready),
 			})
+		}
+	}
+}
+
+func (r *Result) summarizeOutages() {
+	for _, client := range clients {
+		var durations, afterReady []float64
+		for _, l := range r.Losses {
+			for _, o := range l.Outages {
+				if o.Client == client {
+					durations = append(durations, o.Duration)
+					afterReady = append(afterReady, o.AfterReady)
+				}
+			}
+		}
+		if len(durations) > 0 {
+			r.Clients = append(r.Clients, ClientFigure{client, len(durations), nearestRanks(durations), nearestRanks(afterReady)})
 		}
 	}
 }
@@ -181,6 +231,15 @@ func (r *Result) Notes() string {
 		if lost := r.timesUntilLost(kind); len(lost) > 0 {
 			fmt.Fprintf(&b, "%s until Lost (P50 P95 MAX): %s\n", kind, nearestRanks(lost).text())
 		}
+	}
+	if len(r.Clients) > 0 {
+		fmt.Fprintf(&b, "the client's outage in %d power losses (P50 P95 MAX); it is in a pod, and uses the cluster IP:\n", r.Clients[0].Losses)
+	}
+	for _, c := range r.Clients {
+		fmt.Fprintf(&b, "  %-31s %s; after the replacement was ready: %s\n", c.name()+":", c.Duration.text(), c.AfterReady.text())
+	}
+	if r.LeftOut != "" {
+		fmt.Fprintf(&b, "left out: %s\n", r.LeftOut)
 	}
 	busy := 0
 	for _, l := range r.Losses {
