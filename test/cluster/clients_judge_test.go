@@ -105,7 +105,7 @@ func (s *clientScenario) judgeRows() {
 	}
 }
 
-// judgeServerLogs requires that no server has crashed, that each loss has caused one start, and that no two instances have overlapped.
+// judgeServerLogs requires that no server has crashed, that each loss has caused one start, and that a fenced server never ran twice.
 func (s *clientScenario) judgeServerLogs() {
 	for _, server := range debianServers {
 		text, err := os.ReadFile(filepath.Join(s.logs, server.name))
@@ -119,13 +119,28 @@ func (s *clientScenario) judgeServerLogs() {
 			want += len(s.losses)
 		}
 		starts := regexp.MustCompile(`instance \S+ starts`).FindAllString(log, -1)
+		if !server.fenced {
+			starts = withoutReplacedInstances(starts)
+		}
 		if len(starts) != want {
 			s.t.Errorf("%s has started %d times, want %d: %q", server.name, len(starts), want, starts)
 		}
 		// PostgreSQL logs each connection with the name of its instance, also those of the probes. Two instances would take turns.
 		turns := slices.Compact(regexp.MustCompile(`instance node\S+`).FindAllString(log, -1))
-		if len(turns) > len(starts) {
+		if server.fenced && len(turns) > len(starts) {
 			s.t.Errorf("two instances of %s have run at the same time: %q", server.name, turns)
 		}
 	}
+}
+
+// withoutReplacedInstances omits the starts of instances that already had a successor. A rebooted agent starts its fast pods without
+// a coordinator, and stops them when it learns that they have moved. The class fast allows that overlap.
+func withoutReplacedInstances(starts []string) (current []string) {
+	for _, start := range starts {
+		replaced := slices.Contains(current, start) && start != current[len(current)-1]
+		if !replaced {
+			current = append(current, start)
+		}
+	}
+	return current
 }

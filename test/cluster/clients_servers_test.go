@@ -66,10 +66,12 @@ type debianServer struct {
 	serverProgram
 	name     string
 	survives bool
+	// fenced gives the pod that failover class, and a shared claim. The other pods are fast.
+	fenced bool
 }
 
 var debianServers = []debianServer{
-	{serverProgram: postgresProgram, name: "postgres"},
+	{serverProgram: postgresProgram, name: "postgres", fenced: true},
 	{serverProgram: redisProgram, name: "redis"},
 	{serverProgram: nginxProgram, name: "nginx"},
 	{serverProgram: redisProgram, name: "surviving-redis", survives: true},
@@ -123,7 +125,7 @@ func (s *clientScenario) serverManifest(server debianServer) string {
 	}
 	class := "fast"
 	data := "emptyDir: {}"
-	if server.name == "postgres" {
+	if server.fenced {
 		class = "fenced"
 		data = "persistentVolumeClaim: {claimName: postgres}"
 	}
