@@ -36,9 +36,6 @@ func (t *loop) bind(now time.Duration, v *store.View, candidates []candidate) ti
 		p := requestWith(c.pod.Pod, c.claims)
 		p.ExcludeNode = c.from
 		p.Moving = c.from != "" || t.leaving[p.Name] != nil
-		if d, ok := fleet.Owner(v, c.pod.Pod).(*spec.Deployment); ok {
-			p.RolloutPaused = d.Spec.Paused
-		}
 		a, ok := t.avoid[p.Name]
 		a.until = cmp.Or(a.until, now+avoidFor)
 		if ok && a.uid == c.pod.UID && now < a.until {

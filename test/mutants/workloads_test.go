@@ -46,8 +46,6 @@ var workloadMutants = []mutant{
 	{"workloads", "coordinator/leader/placement/replicas.go", `return p.TemplateHash()`, `return ""`},
 	// Placement ignores a StatefulSet's old pods.
 	{"workloads", "coordinator/leader/placement/replicas.go", `p.Owner.Kind != spec.KindDeployment`, `p.Owner.Kind == spec.KindJob`},
-	// A pod that fails over ignores other templates.
-	{"workloads", "coordinator/leader/placement/replicas.go", `p.Moving || `, ``},
-	// A pod of a paused rollout ignores other templates.
-	{"workloads", "coordinator/leader/placement/replicas.go", ` || p.RolloutPaused`, ``},
+	// Other templates break no tie.
+	{"workloads", "coordinator/leader/placement/replicas.go", `otherTemplates += r.pods`, ``},
 }

@@ -300,9 +300,6 @@ func (l *leader) place(p *pod, allowed []*node) *node {
 	}
 	request := placement.PodOf(p.Pod)
 	request.Moving = p.machine != nil
-	if d, ok := l.app().(*spec.Deployment); ok {
-		request.RolloutPaused = d.Spec.Paused
-	}
 	result := placement.Place(nodes, []placement.Pod{request})[0]
 	if result.Node == "" {
 		panic(result.Why)

@@ -75,11 +75,8 @@ type offer struct {
 func (r *spreadRule) places(p *pod, chosen string, offers []offer) {
 	all := filter(r.pods, func(q *pod) bool { return q.Owner.UID == p.Owner.UID && !q.phase.Final() })
 	remaining := filter(all, func(q *pod) bool { return !q.Deleting() })
-	var tieBreakers []*pod
-	if d, ok := r.app().(*spec.Deployment); ok {
-		if d.Spec.Paused || p.machine != nil {
-			tieBreakers = remaining
-		}
+	tieBreakers := remaining
+	if r.kind == spec.KindDeployment {
 		remaining = filter(remaining, func(q *pod) bool { return q.Labels["version"] == p.Labels["version"] })
 	}
 	situation := placesReplica

@@ -171,9 +171,7 @@ type Pod struct {
 	Owner    string
 	// Template is the hash of the template for a Deployment's pod, and otherwise "".
 	Template string
-	// RolloutPaused is true if the pod's Deployment is paused. The function PodOf does not set it.
-	RolloutPaused bool
-	Selector      map[string]string
+	Selector map[string]string
 	// NodeName is the only node that the pod accepts, or "".
 	NodeName string
 	// VolumeNode is the only node that can provide the pod's PersistentVolumeClaims, or "". The function PodOf does not set it.

@@ -22,7 +22,7 @@ type score struct {
 }
 
 // usage describes how busy a node is, and breaks ties between nodes with equal scores. The node with the fewest replicas
-// wins (see replicaRule). After that, the lowest load wins, and then the fewest pods in total.
+// wins (see replicas.go). After that, the lowest load wins, and then the fewest pods in total.
 type usage struct {
 	load                               int64
 	sameTemplate, otherTemplates, pods int32

@@ -5,6 +5,7 @@ import "github.com/musterhq/muster/internal/model/spec"
 // This file decides which pods count when the scheduler keeps a workload's replicas apart.
 //
 // A Deployment's rollout ends with the pods of one template, whether it completes or is undone. So each template is spread by itself.
+// The pods of other templates only break a tie. They still serve, and a rollout can pause or get stuck.
 // A StatefulSet's replicas all remain, because a rollout replaces each of them under its name.
 
 // templateOf returns Pod.Template for a pod that has an owner.
@@ -35,33 +36,16 @@ func (n *node) addReplica(owner int32, template string) {
 	n.replicas = append(n.replicas, replicas{owner: owner, pods: 1, template: template})
 }
 
-// replicaRule selects the replicas that a pod avoids.
-type replicaRule struct {
-	owner    int32
-	template string
-	// avoidsOtherTemplates is true if the pod does not replace the pods of other templates. They may then run together for a long time.
-	avoidsOtherTemplates bool
-}
-
-func (f *scheduler) replicaRuleOf(p *Pod) replicaRule {
-	return replicaRule{owner: f.owner(p.Owner), template: p.Template, avoidsOtherTemplates: p.Moving || p.RolloutPaused}
-}
-
-// countReplicas returns how many replicas on the node the pod avoids.
-func (rule *replicaRule) countReplicas(n *node) (sameTemplate, otherTemplates int32) {
+// countReplicas returns how many replicas of the pod's workload the node has.
+func (s *search) countReplicas(n *node) (sameTemplate, otherTemplates int32) {
 	for _, r := range n.replicas {
 		switch {
-		case r.owner != rule.owner:
-		case r.template == rule.template:
+		case r.owner != s.owner:
+		case r.template == s.template:
 			sameTemplate += r.pods
-		case rule.avoidsOtherTemplates:
+		default:
 			otherTemplates += r.pods
 		}
 	}
 	return sameTemplate, otherTemplates
-}
-
-// unownedSearch returns a search that only serves to rank the nodes for a pod without an owner.
-func unownedSearch(preferences []preference) *search {
-	return &search{replicaRule: replicaRule{owner: none}, preferences: preferences}
 }

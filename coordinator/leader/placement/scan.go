@@ -81,7 +81,7 @@ func (f *scheduler) updateOrder(s *search, p *Pod) {
 		return
 	}
 	if f.all == nil {
-		f.all = &order{usageOf: unownedSearch(nil).usageOf, usages: make([]usage, len(f.nodes)), logged: len(f.log)}
+		f.all = &order{usageOf: (&search{owner: none}).usageOf, usages: make([]usage, len(f.nodes)), logged: len(f.log)}
 		for i, n := range f.nodes {
 			f.all.nodes = append(f.all.nodes, int32(i))
 			f.all.usages[i] = f.all.usageOf(n)

@@ -48,6 +48,8 @@ const rankingTTL = 64
 // Placing a pod can only make a node's rank worse. The queue therefore recomputes a rank only when its node reaches the front. If the rank
 // is unchanged, that node is the best one. If a pod does not fit on a node, the node is removed from the queue permanently.
 type search struct {
+	owner        int32
+	template     string
 	preferences  []preference
 	unvisited    []rank            // the nodes not yet examined, in the order of the initial ranking
 	visited      []rank            // min-heap of the examined nodes on which the pod may still fit
@@ -55,7 +57,6 @@ type search struct {
 	explainedAt  int               // how many pods had been placed when the explanations were cached
 	images       *imagePenalty     // nil for pods without images
 	imports      imports
-	replicaRule
 	interPodRules
 	scanState
 }
@@ -138,7 +139,7 @@ func (f *scheduler) rankingFor(p *Pod) *ranking {
 func (f *scheduler) refresh(st *ranking) {
 	st.ranks = make([]rank, 0, len(f.nodes))
 	st.at = f.placed
-	unowned := unownedSearch(st.preferences)
+	unowned := &search{owner: none, preferences: st.preferences}
 	for _, n := range f.nodes {
 		if n.Ready && (!n.Cordoned || st.toleratesCordon) && n.pods < n.maxPods {
 			st.ranks = append(st.ranks, f.rank(unowned, n))
@@ -153,7 +154,7 @@ func (f *scheduler) search(p *Pod) *search {
 	f.writer.shape(p, f.interPod)
 	s := f.shapes[string(f.writer.b)]
 	if s == nil {
-		s = &search{replicaRule: f.replicaRuleOf(p), explainedAt: -1}
+		s = &search{owner: f.owner(p.Owner), template: p.Template, explainedAt: -1}
 		f.shapes[string(f.writer.b)] = s
 		st := f.rankingFor(p)
 		s.unvisited, s.preferences = st.ranks, st.preferences

@@ -162,7 +162,6 @@ func (w *keyWriter) shape(p *Pod, interPod bool) {
 	w.b = w.b[:0]
 	w.text(p.Owner)
 	w.text(p.Template)
-	w.bool(p.RolloutPaused)
 	w.text(p.NodeName)
 	w.text(p.VolumeNode)
 	w.bool(p.Shared)
