@@ -41,7 +41,7 @@ var workloadMutants = []mutant{
 	// A paused Deployment takes any pod.
 	{"workloads", "coordinator/leader/workload/deployment.go", `r.inDeletionOrder(pods)`, `pods`},
 	// Placement counts terminating pods.
-	{"workloads", "coordinator/leader/placement/scheduler.go", `!b.Terminating && `, ``},
+	{"workloads", "coordinator/leader/placement/scheduler.go", `case b.Terminating:`, `case false:`},
 	// Placement counts the pods that a rollout replaces.
 	{"workloads", "coordinator/leader/placement/replicas.go", `return p.TemplateHash()`, `return ""`},
 	// Placement ignores a StatefulSet's old pods.

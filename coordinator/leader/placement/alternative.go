@@ -53,7 +53,7 @@ func (f *scheduler) getsImages(n *node, p *Pod) bool {
 		return true // the node runs the commands as host programs
 	}
 	for _, image := range p.LocalImages {
-		needsCopy := p.NeverPull || f.images.imported[image]
+		needsCopy := p.NeverPull || len(f.images.importers[image]) > 0
 		if needsCopy && !contains(f.images.nodes[image], n.index) {
 			return false
 		}

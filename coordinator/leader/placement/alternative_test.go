@@ -16,6 +16,7 @@ func TestAPodCanMoveOnlyToANodeThatGetsItsImage(t *testing.T) {
 		"never pulled":     {withPulledApp("a"), ready("b"), spec.PullNever, false},
 		"imported on one":  {withImportedApp("a"), ready("b"), "", false},
 		"imported on both": {withImportedApp("a"), withImportedApp("b"), "", true},
+		"on an old agent":  {nodeWithImages("a", 0, "", appImage), ready("b"), "", false},
 	} {
 		p := appReplica(tt.policy)
 		p.ExcludeNode = "a"

@@ -130,6 +130,23 @@ func (all imports) missingOn(node int32) (missing int32) {
 	return missing
 }
 
+// awaitedImporter returns a node for which the pod should wait instead of going to the node best, or nil.
+//
+// In a rollout, a terminating pod can fill the node with the imported image. Elsewhere, its successor might never start. A pod that
+// moves does not wait, because a failover must not depend on another pod's grace period.
+func (f *scheduler) awaitedImporter(s *search, p *Pod, best *node) *node {
+	missing := s.imports.missingOn(best.index)
+	if missing == 0 || p.Moving {
+		return nil
+	}
+	for _, n := range f.terminating[s.owner] {
+		if s.imports.missingOn(n.index) < missing && n.filterStatic(p) == fits {
+			return n
+		}
+	}
+	return nil
+}
+
 func contains(sorted []int32, node int32) bool {
 	_, found := slices.BinarySearch(sorted, node)
 	return found

@@ -232,3 +232,28 @@ func TestRootInAnImageNeedsANodeThatRunsImagesOrIsPrivileged(t *testing.T) {
 		}
 	}
 }
+
+func TestANewPodWaitsForItsPredecessorOnTheNodeWithTheImportedImage(t *testing.T) {
+	for name, tt := range map[string]struct {
+		change func(importer *Node, p *Pod)
+		want   string
+	}{
+		"the predecessor is terminating": {func(*Node, *Pod) {}, ""},
+		"the predecessor remains":        {func(n *Node, _ *Pod) { n.Bound[0].Terminating = false }, "a"},
+		"the pod of another workload":    {func(n *Node, _ *Pod) { n.Bound[0].Owner = "other" }, "a"},
+		"the importer is cordoned":       {func(n *Node, _ *Pod) { n.Cordoned = true }, "a"},
+		"the importer is not ready":      {func(n *Node, _ *Pod) { n.Ready = false }, "a"},
+		"the image was pulled":           {func(n *Node, _ *Pod) { n.Images[0].ImportedNames = nil }, "a"},
+		"the pod fails over":             {func(_ *Node, p *Pod) { p.Moving = true }, "a"},
+	} {
+		p := appReplica("")
+		importer := withImportedApp("b")
+		importer.MaxPods = 1
+		importer.Bound = []Bound{{Owner: p.Owner, Terminating: true}}
+		tt.change(&importer, &p)
+		got := Place([]Node{ready("a"), importer}, []Pod{p, p})
+		if got[0].Node != tt.want || got[1] != got[0] {
+			t.Errorf("%s: got %+v, want the node %q twice", name, got, tt.want)
+		}
+	}
+}

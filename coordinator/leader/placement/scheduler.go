@@ -22,6 +22,8 @@ type scheduler struct {
 	all      *order  // all nodes, sorted by load and pod count; nil before the first scan
 	writer   keyWriter
 	images   imageIndex
+	// terminating has the nodes with a terminating pod, by the index of its owner.
+	terminating map[int32][]*node
 	// anySoftTaint is true if any node has a PreferNoSchedule taint.
 	anySoftTaint bool
 	// anyLastChoice is true if any node has Unreliable set.
@@ -63,7 +65,7 @@ type search struct {
 
 func newScheduler(nodes []Node, pods []Pod) *scheduler {
 	f := &scheduler{nodes: make([]*node, len(nodes)), owners: map[string]int32{}, shapes: map[string]*search{},
-		rankings: map[string]*ranking{}}
+		rankings: map[string]*ranking{}, terminating: map[int32][]*node{}}
 	for i := range pods {
 		p := &pods[i]
 		if _, ok := f.owners[p.Owner]; !ok && p.Owner != "" {
@@ -81,8 +83,12 @@ func newScheduler(nodes []Node, pods []Pod) *scheduler {
 		for j := range n.Bound {
 			b := &n.Bound[j]
 			n.addPod(b.Requests, b.HostPorts)
-			if !b.Terminating && !b.Leaving {
-				n.addReplica(f.owner(b.Owner), b.Template)
+			switch owner := f.owner(b.Owner); {
+			case owner == none:
+			case b.Terminating:
+				f.terminating[owner] = append(f.terminating[owner], n)
+			case !b.Leaving:
+				n.addReplica(owner, b.Template)
 			}
 			f.interPod = f.interPod || hasInterPodTerms(b.Affinity)
 		}
@@ -190,14 +196,18 @@ func (f *scheduler) place(p *Pod) Result {
 		return Result{Pod: p.Name, Why: f.explain(s, p)}
 	}
 	n := f.nodes[best]
+	if !s.scans() {
+		// findInQueue has removed the node from the queue. It returns with the rank that it has after this call.
+		defer func() { s.push(f.rank(s, n)) }()
+	}
+	if importer := f.awaitedImporter(s, p, n); importer != nil {
+		return Result{Pod: p.Name, Why: "waiting for an old pod to stop on node " + importer.Name + ", which has the imported image"}
+	}
 	n.addPod(p.Requests, p.HostPorts)
 	n.addReplica(s.owner, p.Template)
 	n.updateLoad()
 	f.log = append(f.log, n.index)
 	f.countPlaced(s, n)
-	if !s.scans() {
-		s.push(f.rank(s, n))
-	}
 	f.placed++
 	return Result{Pod: p.Name, Node: n.Name}
 }
