@@ -10,6 +10,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/musterhq/muster/coordinator/store"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
@@ -272,6 +273,16 @@ func TestAServiceAccountAndItsPullSecretStayUntilTheirLastUserGoes(t *testing.T)
 		"secret/key: warning: not pruned", "configmap/key pruned")
 	r.must(os.Remove(filepath.Join(r.dir, "x.yaml")))
 	r.want(r.sync("apply"), 0, "deployment/x pruned\nserviceaccount/default pruned\nsecret/key pruned\n")
+}
+
+func TestATerminatingPodStillUsesItsSecret(t *testing.T) {
+	r := newRepository(t)
+	r.applyElsewhere(ours("Secret", "key"))
+	pod := webPod("old", "", false)
+	pod.Meta.DeleteTime = timestamppb.Now()
+	pod.Spec.ImagePullSecrets = []string{"key"}
+	r.cluster.setPod(pod)
+	r.want(r.sync("apply"), 0, "secret/key: warning: not pruned, because pod/old uses it")
 }
 
 func TestDiffJudgesTheUseOfASecretByTheManifests(t *testing.T) {

@@ -140,7 +140,8 @@ func (f Facts) remaining(deleted []Object) []Object {
 	for _, x := range f.Live {
 		meta := x.Value.GetMeta()
 		owners[meta.GetUid()] = meta.GetOwner().GetUid()
-		if meta.GetDeleteTime() != nil {
+		// The writes may have just begun a rollout. Its terminating pods still count, so that the result does not depend on its speed.
+		if meta.GetDeleteTime() != nil && x.Kind != kind.Pod {
 			ending[meta.GetUid()] = true
 		}
 	}
