@@ -122,7 +122,7 @@ func (t *loop) startPoll(now time.Duration, n *fleet.Node, state *connectivity.N
 	run := pollRun{
 		poll: poll, began: now, wanted: t.plan.Poll[n.Name], frozen: t.plan.Frozen != "", wake: t.wake, now: t.cfg.Now,
 		testPaths: t.deps.TestPaths, askInSession: t.deps.AskInSession, askByGossip: t.deps.AskByGossip,
-		test: pathTest(n, spec.TestPoll, spec.PathGuard, spec.PathGossipUDP, spec.PathGossipTCP),
+		test: pathTest(n, spec.TestPoll, spec.PathGuard, spec.PathGossipUDP, spec.PathGossipTCP, spec.PathPodNetwork),
 	}
 	// Failover is frozen (paused) until other nodes, the witnesses, confirm that this node is lost. The chosen witnesses may be unable to do
 	// so, for example because they are in the wrong zone. So choose new witnesses from time to time.
@@ -202,14 +202,15 @@ func (r *pollRun) askWitness(ctx context.Context, w connectivity.Witness) {
 		ask = r.askInSession
 	}
 	report, err := ask(ctx, w.Name, &r.test)
-	if err != nil || report == (spec.PathReport{}) {
+	testedNoPort := report == spec.PathReport{PodNetwork: report.PodNetwork}
+	if err != nil || testedNoPort {
 		return // a missing response proves nothing about the node
 	}
 	r.record(func(poll *nodePoll) {
 		poll.responders = append(poll.responders, w.Name)
 		poll.witnesses[w.Name] = failover.Witness{
 			Member: w.Name, Domain: w.Zone, Guard: failover.GuardResultOf(&report),
-			AgentAnswered: report.GossipUDP.Reached() || report.GossipTCP.Reached(), At: r.now(),
+			AgentAnswered: report.GossipUDP.Reached() || report.GossipTCP.Reached(), PodsReachable: report.PodNetwork.Reached(), At: r.now(),
 		}
 	})
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/vishvananda/netns"
 
 	"github.com/musterhq/muster/agent/network"
+	"github.com/musterhq/muster/test/bench/simhost"
 )
 
 const (
@@ -296,6 +297,27 @@ func TestOnHostsAnInstanceThatStillServesKeepsItsConnectionsUntilItsReplacementI
 	c.awaitReadyOn("fast", "node-2")
 	c.mustEnd(replaced)
 	c.mustSurvive("the failover of its neighbor", staying)
+}
+
+func TestOnHostsAFirewallThatBlocksOnlyMustersPortsEndsNoConnectionUntilTheReplacementIsReady(t *testing.T) {
+	onlyInSoak(t)
+	s := startSwitched(t, switchedConfig{nodes: 3})
+	c := newConnectionTest(t, s.Cluster, "node-1", "node-2", "coordinator")
+	held := c.connect(c.serve("fast", "fast", "node-3"))
+	c.setReady("fast", "node-2", false)
+	s.awaitTestedPaths()
+	s.net.SetFirewall(
+		dropGuardPort("node-3"),
+		simhost.Rule{From: "node-3", Protocol: syscall.IPPROTO_TCP, Port: apiPort},
+		simhost.Rule{To: "node-3", Protocol: syscall.IPPROTO_TCP, SourcePort: apiPort},
+		simhost.Rule{To: "node-3", Protocol: syscall.IPPROTO_TCP, Port: agentGossipPort},
+		simhost.Rule{To: "node-3", Protocol: syscall.IPPROTO_UDP, Port: agentGossipPort},
+	)
+	c.awaitUnreadyOn("fast", "node-2")
+	c.mustSurvive("a move", held)
+	c.setReady("fast", "node-2", true)
+	c.awaitReadyOn("fast", "node-2")
+	c.mustEnd(held)
 }
 
 // The client's agent misses the failover. When it returns, one address has both dead and live connections.

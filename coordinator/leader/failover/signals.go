@@ -53,6 +53,8 @@ type Witness struct {
 	Guard GuardResult
 	// AgentAnswered is true if the node's agent answered the witness's gossip ping, over UDP or TCP.
 	AgentAnswered bool
+	// PodsReachable is true if the node answered on the path to its pods. It has no effect on the verdict.
+	PodsReachable bool
 	// At is when the report arrived, on the clock of Input.Now.
 	At time.Duration
 }
@@ -142,7 +144,7 @@ func (s *Signals) OnTime(now time.Duration) bool {
 // MachineSilent reports whether the node's machine answers neither the leader nor any witness. It is false until a witness has tried, and
 // if a firewall explains the silence.
 func (s *Signals) MachineSilent() bool {
-	answered := slices.ContainsFunc(s.Witnesses, func(w Witness) bool { return !w.Silent() || w.Guard == GuardRefused })
+	answered := slices.ContainsFunc(s.Witnesses, func(w Witness) bool { return !w.Silent() || w.Guard == GuardRefused || w.PodsReachable })
 	return s.Guard == GuardSilent && len(s.Witnesses) > 0 && !answered && !s.SilenceIsVoid
 }
 
