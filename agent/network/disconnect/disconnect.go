@@ -9,7 +9,7 @@
 //  2. It closes the sockets of this node's pods (sockets.go).
 //  3. It marks the conntrack entries of all other connections, and a rule answers their next packet with a reset. The mark belongs to one
 //     connection, so it never affects a new pod with the same address.
-//  4. It prompts those clients to send that packet now (prompt.go).
+//  4. It prompts those clients to send that packet now (prompt.go), and again later if they have not answered.
 //
 // Each step is idempotent, so the package stores nothing. Until a pod has left a failed node, it has no rules and no timers.
 package disconnect
@@ -21,6 +21,7 @@ import (
 	"log/slog"
 	"maps"
 	"net/netip"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -40,6 +41,8 @@ const (
 	gatherTime = 100 * time.Millisecond
 	// minRetry and maxRetry limit the pause after a failure. The pause doubles each time.
 	minRetry, maxRetry = 500 * time.Millisecond, time.Minute
+	// maxFollowUp limits the pause before a follow-up. The pause doubles each time, so the last one comes after more than an hour.
+	maxFollowUp = time.Hour
 )
 
 var errOutdated = errors.New("the list of dead endpoints is outdated")
@@ -74,6 +77,8 @@ type Closer struct {
 	log    *slog.Logger
 	wake   chan struct{}
 	latest atomic.Pointer[announcement]
+	// left is true from Leave until the next announcement.
+	left atomic.Bool
 
 	// Only Run uses the remaining fields.
 	// done is the revision up to which all dead endpoints are handled.
@@ -92,12 +97,14 @@ func New(cfg Config, log *slog.Logger) *Closer {
 
 // Announce reports that the leader has dead endpoints up to a revision. It does not block, and is safe for concurrent use.
 func (c *Closer) Announce(revision int64, list List) {
+	c.left.Store(false)
 	c.latest.Store(&announcement{revision, list})
 	wake.Notify(c.wake)
 }
 
 // Leave removes the rules, after the node was deleted. It is safe for concurrent use.
 func (c *Closer) Leave() {
+	c.left.Store(true)
 	if err := Clean(c.cfg.Cluster); err != nil {
 		c.log.Warn("cannot remove the rules for dead endpoints", "err", err)
 	}
@@ -105,15 +112,21 @@ func (c *Closer) Leave() {
 
 // Run handles announcements until ctx is done. It leaves its rules in place.
 func (c *Closer) Run(ctx context.Context) error {
-	var retry, cleanup <-chan time.Time
+	var retry, followUp <-chan time.Time
+	var followUpPause time.Duration
 	pause := minRetry
 	for {
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-cleanup:
-			if err := forgetResetFlows(); err != nil {
-				c.log.Warn("cannot delete the conntrack entries of ended connections", "err", err)
+		case <-followUp:
+			finished, err := c.followUp()
+			if err != nil {
+				c.log.Warn("cannot end the remaining connections to dead endpoints", "err", err)
+			}
+			followUpPause *= 2
+			if !finished && followUpPause <= maxFollowUp {
+				followUp = time.After(followUpPause)
 			}
 			continue
 		case <-c.wake:
@@ -124,7 +137,8 @@ func (c *Closer) Run(ctx context.Context) error {
 		}
 		wake.Sleep(ctx, gatherTime)
 		err := c.pass(c.latest.Load().list)
-		cleanup = time.After(closeTimeout)
+		followUpPause = closeTimeout
+		followUp = time.After(followUpPause)
 		if err == nil || errors.Is(err, context.Canceled) { // the next session announces the revision again
 			pause = minRetry
 			continue
@@ -133,6 +147,26 @@ func (c *Closer) Run(ctx context.Context) error {
 		retry = time.After(pause)
 		pause = min(2*pause, maxRetry)
 	}
+}
+
+// followUp forgets the connections that have got their reset, and reports whether no marked connection is left. A prompt can be lost, and
+// a firewall's reload can remove the rules. So followUp repeats both for the remaining connections.
+func (c *Closer) followUp() (finished bool, err error) {
+	if err := forgetResetFlows(); err != nil {
+		return false, fmt.Errorf("delete conntrack entries: %w", err)
+	}
+	flows, err := listFlows()
+	if err != nil {
+		return false, fmt.Errorf("list conntrack entries: %w", err)
+	}
+	waiting := slices.DeleteFunc(flows, func(f flow) bool { return f.entry.Mark != deadMark })
+	if len(waiting) == 0 || c.left.Load() {
+		return true, nil
+	}
+	if err := writeRules(c.cfg.Cluster, c.cfg.Exempt, c.refused); err != nil {
+		return false, fmt.Errorf("write nftables: %w", err)
+	}
+	return false, prompt(waiting)
 }
 
 // pass requests and handles one page of dead endpoints.

@@ -81,6 +81,7 @@ func wait(conn net.Conn) error {
 }
 
 func echo(conn net.Conn) error {
+	conn.SetDeadline(later())
 	if _, err := conn.Write([]byte{0}); err != nil {
 		return err
 	}
@@ -206,4 +207,22 @@ func TestAListenerSurvivesOnThePortOfAConnectionThatIsGone(t *testing.T) {
 	}
 	c.closeSockets([]flow{{connection: connection{client: neighbor, dialed: server}}})
 	open(t, neighbor)
+}
+
+func TestAWaitingClientGetsAResetAlthoughItsPromptAndTheRulesWereLost(t *testing.T) {
+	c := start(t, false)
+	if c == nil {
+		return
+	}
+	conn := open(t, server)
+	other := open(t, neighbor)
+	firewall(t, "tcp flags syn tcp sequence 0 drop")
+	check(t, c.apply(serverDead, later()))
+	go c.Run(t.Context())
+	c.Announce(1, func(int64) (spec.DeadEndpoints, error) { return spec.DeadEndpoints{Revision: 1}, nil })
+	time.Sleep(closeTimeout / 2)
+	check(t, exec.Command(netnstest.Program(t, "nft"), "flush ruleset").Run())
+	time.Sleep(closeTimeout / 2)
+	mustFail(t, wait(conn), unix.ECONNRESET)
+	check(t, echo(other))
 }
