@@ -363,19 +363,26 @@ func TestOnHostsAnAgentThatWasDownEndsTheConnectionsToADeletedNode(t *testing.T)
 	c.mustEnd(dead)
 }
 
-func TestOnHostsConnectionsSurviveAFreeze(t *testing.T) {
+// The client's agent keeps its session, and the replacement is ready. So only the freeze protects the connections.
+func TestOnHostsConnectionsSurviveAFreezeAndEndAfterIt(t *testing.T) {
 	onlyInSoak(t)
-	c := startConnectionTest(t, 3)
+	c := startConnectionTest(t, 5)
 	held := c.connect(c.serve("fast", "fast", "node-3"))
-	c.net.Cut("coordinator")
+	c.serve("stay", "stay", "node-3") // failover freezes only while a lost node has pods
+	c.setReady("fast", "node-2", false)
+	c.crash("node-3")
+	c.awaitUnreadyOn("fast", "node-2")
+	c.crash("node-4")
+	c.crash("node-5")
 	c.await("failover is frozen", func() bool {
 		out, _ := c.Try("status")
 		return strings.Contains(strings.ToLower(out), "frozen")
 	})
-	time.Sleep(15 * time.Second) // all leases expire
-	c.net.Heal("coordinator")
-	c.awaitNodes(3)
+	c.setReady("fast", "node-2", true)
+	c.awaitReadyOn("fast", "node-2")
 	c.mustSurvive("a freeze", held)
+	c.Muster("resume")
+	c.mustEnd(held)
 }
 
 func TestOnHostsTheLossOfTheLeadersMachineEndsOnlyTheConnectionsToIt(t *testing.T) {
