@@ -88,7 +88,7 @@ type Agent struct {
 	capacity       resources
 	allocatable    resources // the part of capacity that all pods together may use
 	runtime        container.Runtime
-	openPodNetwork disconnect.OpenPod
+	podNamespaces  disconnect.Pods
 	runtimeInfo    container.Info
 	images         imageMode
 	standby        *prepull.Puller

@@ -45,7 +45,7 @@ func (a *Agent) buildCloser(context.Context) error {
 	if a.services.proxy == nil || a.services.loopback {
 		return nil
 	}
-	cfg := disconnect.Config{Cluster: identity.ClusterHash(a.cert.creds.Load().CA), OpenPod: a.openPodNetwork}
+	cfg := disconnect.Config{Cluster: identity.ClusterHash(a.cert.creds.Load().CA), Pods: a.podNamespaces}
 	if a.podNet != nil {
 		cfg.IsPod = a.podNet.Has
 		cfg.Exempt = a.podNet.Transactions()

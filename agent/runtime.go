@@ -105,7 +105,7 @@ func (a *Agent) openRuntime(ctx context.Context) error {
 		return err
 	}
 	a.runtime = runtime
-	a.openPodNetwork = runtime.OpenNetwork
+	a.podNamespaces = runtime.Networks
 	a.onStop(func() { a.runtime.Close() })
 	return nil
 }

@@ -66,26 +66,23 @@ func (p *pod) dial(ctx context.Context, port int) (container.Conn, error) {
 	return nil, connectError(lastErr)
 }
 
-// OpenNetwork opens the network namespace of the running pod with the given address. It returns false unless such a pod has its own
-// network. The caller must close the handle.
-func (r *Runtime) OpenNetwork(ip netip.Addr) (netns.NsHandle, bool) {
-	address := ip.String()
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	for _, p := range r.pods {
-		select {
-		case <-p.ready:
-		default:
+// Networks yields the name and the network namespace of each running pod that has its own network. A handle is valid until the next one
+// is yielded.
+func (r *Runtime) Networks(yield func(pod string, ns netns.NsHandle) bool) {
+	for _, p := range r.allPods() {
+		if !p.isReady() || p.err != nil || !p.rec.OwnNetwork {
 			continue
 		}
-		if p.err != nil || !p.rec.OwnNetwork || p.rec.IP != address {
-			continue
+		ns, err := p.openNetwork()
+		if err != nil {
+			continue // the pod has ended
 		}
-		if ns, err := p.openNetwork(); err == nil {
-			return ns, true
+		more := yield(p.rec.Namespace+"/"+p.rec.Name, ns)
+		ns.Close()
+		if !more {
+			return
 		}
 	}
-	return netns.None(), false
 }
 
 func (p *pod) openNetwork() (netns.NsHandle, error) {

@@ -18,6 +18,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"iter"
 	"log/slog"
 	"maps"
 	"net/netip"
@@ -53,14 +54,14 @@ type Config struct {
 	Cluster string
 	// IsPod reports whether an address is in the cluster's pod network. It is nil if the node has no pod network.
 	IsPod func(netip.Addr) bool
-	// OpenPod is required.
-	OpenPod OpenPod
+	// Pods is required.
+	Pods Pods
 	// Exempt hides this package's nftables transactions from the Service proxy. It may be nil.
 	Exempt *nft.Exempt
 }
 
-// OpenPod opens the network namespace of this node's pod with the given address. It returns false if there is none.
-type OpenPod func(netip.Addr) (netns.NsHandle, bool)
+// Pods yields the name and the network namespace of each pod of this node that has its own network.
+type Pods = iter.Seq2[string, netns.NsHandle]
 
 // List asks the leader for the dead endpoints after a revision. It must limit its own time. It returns context.Canceled once its session
 // has ended.
@@ -207,7 +208,7 @@ func (c *Closer) apply(endpoints spec.DeadEndpoints, deadline time.Time) error {
 		return errOutdated
 	}
 	dead, doubtful := choose(flows, endpoints, c.cfg.IsPod)
-	closed := c.closeSockets(dead)
+	closed := c.closeSockets(dead, endpoints.Dead, deadline)
 	marked, err := endFlows(dead, closed)
 	if err := prompt(append(marked, doubtful...)); err != nil {
 		c.log.Warn("cannot prompt all clients of dead endpoints: they get a reset at their next packet", "err", err)
@@ -215,8 +216,8 @@ func (c *Closer) apply(endpoints spec.DeadEndpoints, deadline time.Time) error {
 	if err := closeUnroutable(marked); err != nil {
 		c.log.Warn("cannot close the node's sockets that have lost their route", "err", err)
 	}
-	if len(dead) > 0 && err == nil {
-		c.log.Info("connections to dead endpoints ended", "connections", len(dead), "closed_sockets", len(closed))
+	if len(dead)+len(closed) > 0 && err == nil {
+		c.log.Info("connections to dead endpoints ended", "closed_sockets", len(closed), "resets", len(marked))
 	}
 	return err
 }

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"io"
 	"log/slog"
+	"maps"
 	"net"
 	"net/netip"
 	"os"
@@ -42,11 +43,11 @@ func start(t *testing.T, inPod bool) *Closer {
 		return nil
 	}
 	check(t, netnstest.SetUp())
-	openPod := func(netip.Addr) (netns.NsHandle, bool) {
-		ns, err := netns.Get()
-		return ns, inPod && err == nil
+	pods := map[string]netns.NsHandle{}
+	if inPod {
+		pods["client"] = netns.None() // the current namespace
 	}
-	c := New(Config{OpenPod: openPod, IsPod: netip.Addr.IsValid}, slog.Default())
+	c := New(Config{Pods: maps.All(pods), IsPod: netip.Addr.IsValid}, slog.Default())
 	check(t, c.apply(spec.DeadEndpoints{}, later())) // the rules turn conntrack on
 	for _, address := range []netip.AddrPort{server, neighbor} {
 		l, err := net.Listen("tcp4", address.String())
@@ -132,6 +133,31 @@ func TestEachKindOfSocketInAPodIsClosed(t *testing.T) {
 	check(t, echo(other))
 }
 
+func TestASocketInAPodIsClosedAlthoughConntrackHasForgottenIt(t *testing.T) {
+	c := start(t, true)
+	if c == nil {
+		return
+	}
+	conn := open(t, server)
+	other := open(t, neighbor)
+	c.closeSockets(nil, serverDead.Dead, time.Now())
+	check(t, echo(conn))
+	c.closeSockets(nil, serverDead.Dead, later())
+	mustFail(t, wait(conn), unix.ECONNABORTED)
+	check(t, echo(other))
+}
+
+func TestAConnectionFromADeadAddressStaysOpen(t *testing.T) {
+	c := start(t, true)
+	if c == nil {
+		return
+	}
+	conn := open(t, server)
+	client := netip.MustParseAddrPort(conn.LocalAddr().String())
+	check(t, c.apply(spec.DeadEndpoints{Dead: []netip.AddrPort{client}}, later()))
+	check(t, echo(conn))
+}
+
 func TestAWaitingClientGetsAResetIfItsSocketCannotBeClosed(t *testing.T) {
 	c := start(t, false)
 	if c == nil {
@@ -205,11 +231,14 @@ func TestAListenerSurvivesOnThePortOfAConnectionThatIsGone(t *testing.T) {
 	if c == nil {
 		return
 	}
-	c.closeSockets([]flow{{connection: connection{client: neighbor, dialed: server}}})
+	c.closeSockets([]flow{{connection: connection{client: neighbor, dialed: server}}}, serverDead.Dead, later())
 	open(t, neighbor)
 }
 
 func TestAWaitingClientGetsAResetAlthoughItsPromptAndTheRulesWereLost(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits for the second prompt")
+	}
 	c := start(t, false)
 	if c == nil {
 		return

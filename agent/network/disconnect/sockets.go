@@ -6,6 +6,7 @@ import (
 	"net"
 	"net/netip"
 	"slices"
+	"time"
 
 	"github.com/vishvananda/netlink"
 	"github.com/vishvananda/netns"
@@ -14,22 +15,28 @@ import (
 	"github.com/musterhq/muster/internal/sys/netdump"
 )
 
-// closeSockets closes the sockets of those flows whose client is a pod of this node. It returns the connections that it has closed.
-func (c *Closer) closeSockets(flows []flow) map[connection]bool {
-	wanted := map[connection]bool{}
-	clients := map[netip.Addr]bool{}
+// closeSockets closes the sockets of this node's pods that belong to one of the flows. It returns the connections that it has closed.
+//
+// Conntrack forgets a connection after some idle days, or when it is flushed. So until the deadline, closeSockets also closes each socket
+// that is connected directly to a dead address.
+func (c *Closer) closeSockets(flows []flow, dead []netip.AddrPort, deadline time.Time) map[connection]bool {
+	if len(dead) == 0 {
+		return nil
+	}
+	tracked := map[connection]bool{}
 	for _, f := range flows {
-		wanted[f.connection] = true
-		clients[f.client.Addr()] = true
+		tracked[f.connection] = true
+	}
+	isDead := matcher(dead)
+	wanted := func(conn connection) bool {
+		direct := isDead(conn.dialed) && time.Now().Before(deadline)
+		return direct || tracked[conn]
 	}
 	closed := map[connection]bool{}
 	var failed error
-	for client := range clients {
-		if pod, ok := c.cfg.OpenPod(client); ok {
-			if err := closeIn(pod, wanted, closed); err != nil {
-				failed = fmt.Errorf("pod %s: %w", client, err)
-			}
-			pod.Close()
+	for pod, ns := range c.cfg.Pods {
+		if err := closeIn(ns, wanted, closed); err != nil {
+			failed = fmt.Errorf("pod %s: %w", pod, err)
 		}
 	}
 	if failed != nil {
@@ -57,16 +64,16 @@ func closeUnroutable(flows []flow) error {
 		return nil
 	}
 	closed := map[connection]bool{}
-	closeErr := closeIn(netns.None(), wanted, closed)
+	closeErr := closeIn(netns.None(), func(conn connection) bool { return wanted[conn] }, closed)
 	_, err := endFlows(slices.DeleteFunc(slices.Clone(flows), func(f flow) bool { return !closed[f.connection] }), closed)
 	return errors.Join(closeErr, err)
 }
 
-// closeIn closes the wanted sockets in a network namespace, and adds them to closed.
+// closeIn closes the wanted sockets of clients in a network namespace, and adds them to closed.
 //
 // If the requested connection does not exist, SOCK_DESTROY closes the listener on its local port. A conntrack entry can outlive its socket,
 // so closeIn requests only the sockets that the kernel lists.
-func closeIn(ns netns.NsHandle, wanted, closed map[connection]bool) error {
+func closeIn(ns netns.NsHandle, wanted func(connection) bool, closed map[connection]bool) error {
 	diag, err := netlink.NewHandleAt(ns, unix.NETLINK_INET_DIAG)
 	if err != nil {
 		return err
@@ -77,10 +84,17 @@ func closeIn(ns netns.NsHandle, wanted, closed map[connection]bool) error {
 		if err != nil {
 			return fmt.Errorf("list sockets: %w", err)
 		}
+		listening := map[uint16]bool{}
+		for _, s := range sockets {
+			if s.State == netlink.TCP_LISTEN {
+				listening[s.ID.SourcePort] = true
+			}
+		}
 		for _, s := range sockets {
 			conn := connection{addrPort(s.ID.Source, s.ID.SourcePort), addrPort(s.ID.Destination, s.ID.DestinationPort)}
 			hasProcess := s.INode != 0
-			if !wanted[conn] || !hasProcess {
+			isClient := !listening[s.ID.SourcePort]
+			if !hasProcess || !isClient || !wanted(conn) {
 				continue
 			}
 			err := diag.SocketDestroy(net.TCPAddrFromAddrPort(conn.client), net.TCPAddrFromAddrPort(conn.dialed))
