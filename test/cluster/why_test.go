@@ -104,6 +104,13 @@ spec:
 	}
 	c.Eventually(20*time.Second, "more attempts than are kept in memory", func() bool { return history() > 40 })
 
+	// A new agent counts failures from zero, so an instance that runs during the restart gets more attempts. Restart in a long back-off.
+	c.Eventually(time.Minute, "the second back-off has begun", func() bool {
+		sick := c.Pod("sick")
+		s := why("sick")
+		return sick.Restarts() >= 2 && s.has("backoff", "")
+	})
+
 	// A restarted agent still knows why the containers terminated.
 	p := c.Process("node-1")
 	if err := p.Signal(syscall.SIGKILL); err != nil {
