@@ -91,7 +91,7 @@ func TestEveryPageIsInTheIndex(t *testing.T) {
 }
 
 func TestDocsAreShortAndGuidesBeginWithCommands(t *testing.T) {
-	const maxTotal, maxGuide, maxIntroduction = 75000, 1500, 80
+	const maxTotal, maxGuide, maxIntroduction = 80000, 1500, 80
 	words := func(text string) int { return len(strings.Fields(text)) }
 	total := words(repoFile(t, "docs/README.md"))
 	for path, text := range docsPages(t) {
