@@ -35,7 +35,28 @@ type Cluster struct {
 	// ProbeHosts lists the networks from the coordinator's flag --allow-probe-host. The list is saved on disk with the rest of Cluster, so
 	// that it applies after an agent restart even before the agent has reconnected.
 	ProbeHosts []netip.Prefix `json:"probeHosts,omitempty"`
+	// Tunnel says whether the node has a VXLAN tunnel, and whether the traffic of pods uses it.
+	Tunnel TunnelState `json:"tunnel,omitempty"`
+	// Services is the range of cluster IPs.
+	Services netip.Prefix `json:"services,omitzero"`
+	// Restricted is true if only pods, Nodes and AccessFrom may connect to pods and cluster IPs. Node ports and host ports are always open.
+	Restricted bool `json:"restricted,omitempty"`
+	// AccessFrom has the networks of the setting pod-access-from. It also has the addresses of the coordinators, and of the nodes that
+	// are not part of the pod network. IPv6 networks are ignored.
+	AccessFrom []netip.Prefix `json:"accessFrom,omitempty"`
 }
+
+// TunnelState is the state of the VXLAN tunnel between the nodes.
+type TunnelState string
+
+const (
+	// TunnelOff means that there is no tunnel. The traffic of pods takes direct routes.
+	TunnelOff TunnelState = ""
+	// TunnelStandby means that the tunnel exists and can be tested. The traffic of pods still takes direct routes.
+	TunnelStandby TunnelState = "standby"
+	// TunnelOn means that the traffic of pods takes the tunnel.
+	TunnelOn TunnelState = "on"
+)
 
 // Node is another node and its pod CIDR.
 type Node struct {
