@@ -3,6 +3,7 @@ package spec
 import (
 	"slices"
 	"strings"
+	"time"
 )
 
 // NodePath names one of the network connections through which other machines reach a node, such as the node's UDP port for gossip.
@@ -48,7 +49,7 @@ func (o PathOutcome) Reached() bool { return o == PathAnswered || o == PathSmall
 // PathTestMode selects how long a PathTest keeps trying, and which result ends it early.
 type PathTestMode string
 
-// The modes of a PathTest.
+// The modes of a PathTest. Their times apply to a near target, and grow with the distance: see PathTest.TravelTime.
 const (
 	// TestPoll tests whether a node that has stopped renewing its lease is still reachable. The failover of the node's pods waits for
 	// the result, so the test takes at most 600 ms.
@@ -77,6 +78,18 @@ type PathTest struct {
 	// Echoes is true if the target answers large test datagrams; see NodeInfo.TestsPaths. If it is false, the test sends only small
 	// datagrams over UDP.
 	Echoes bool
+	// RoundTrip is the leader's estimate of the round trip from the testing machine to the target, or 0. The testing machine uses its own
+	// measurement if that is longer.
+	RoundTrip time.Duration
+}
+
+// TravelTime returns how much longer the test may take because of its RoundTrip. An answer over TCP needs two round trips, and TestEach
+// tries two sizes in turn.
+func (t *PathTest) TravelTime() time.Duration {
+	if t.Mode == TestEach {
+		return TravelTime(4, t.RoundTrip)
+	}
+	return TravelTime(2, t.RoundTrip)
 }
 
 // PathReport is the result of a PathTest. In the zero value, all paths are untested.

@@ -2160,6 +2160,7 @@ func (c *decoding) pathTest(context *parser, source *v1.PathTest) *spec.PathTest
 		specPathTest.GossipAddress = (*source).GossipAddress
 		specPathTest.PodCIDR = (*source).PodCidr
 		specPathTest.Echoes = (*source).Echoes
+		specPathTest.RoundTrip = decodeDuration(context, (*source).RoundTrip)
 		pSpecPathTest = &specPathTest
 	}
 	return pSpecPathTest
@@ -4125,6 +4126,7 @@ func (c *encoding) pathTest(source *spec.PathTest) *v1.PathTest {
 		agentv1PathTest.GossipAddress = (*source).GossipAddress
 		agentv1PathTest.PodCidr = (*source).PodCIDR
 		agentv1PathTest.Echoes = (*source).Echoes
+		agentv1PathTest.RoundTrip = durationpb.New((*source).RoundTrip)
 		pAgentv1PathTest = &agentv1PathTest
 	}
 	return pAgentv1PathTest

@@ -3470,7 +3470,9 @@ type PathTest struct {
 	// The target's pod subnet. It is empty if the target is not part of the pod network.
 	PodCidr string `protobuf:"bytes,8,opt,name=pod_cidr,json=podCidr,proto3" json:"pod_cidr,omitempty"`
 	// Whether the target echoes large datagrams. If not, UDP is tested only with small ones.
-	Echoes        bool `protobuf:"varint,9,opt,name=echoes,proto3" json:"echoes,omitempty"`
+	Echoes bool `protobuf:"varint,9,opt,name=echoes,proto3" json:"echoes,omitempty"`
+	// The leader's estimate of the round trip to the target. The waits of the test grow with it, up to a round trip of 1 s.
+	RoundTrip     *durationpb.Duration `protobuf:"bytes,20,opt,name=round_trip,json=roundTrip,proto3" json:"round_trip,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3566,6 +3568,13 @@ func (x *PathTest) GetEchoes() bool {
 		return x.Echoes
 	}
 	return false
+}
+
+func (x *PathTest) GetRoundTrip() *durationpb.Duration {
+	if x != nil {
+		return x.RoundTrip
+	}
+	return nil
 }
 
 // PathReport is the result of a PathTest.
@@ -5121,6 +5130,8 @@ type RenewRequest struct {
 	Results *ResultBatch `protobuf:"bytes,5,opt,name=results,proto3" json:"results,omitempty"`
 	// A member that has missed a gossip probe of this agent since the previous renewal, and has not answered a second test either.
 	Suspect string `protobuf:"bytes,6,opt,name=suspect,proto3" json:"suspect,omitempty"`
+	// The time from an earlier direct renewal to its acknowledgement. It is unset if the agent has no new measurement.
+	RoundTrip *durationpb.Duration `protobuf:"bytes,7,opt,name=round_trip,json=roundTrip,proto3" json:"round_trip,omitempty"`
 	// The ID of the agent's current run in the gossip. It is empty while the agent would not follow RenewResponse.gossip_invitation.
 	GossipRun     string `protobuf:"bytes,60,opt,name=gossip_run,json=gossipRun,proto3" json:"gossip_run,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -5197,6 +5208,13 @@ func (x *RenewRequest) GetSuspect() string {
 		return x.Suspect
 	}
 	return ""
+}
+
+func (x *RenewRequest) GetRoundTrip() *durationpb.Duration {
+	if x != nil {
+		return x.RoundTrip
+	}
+	return nil
 }
 
 func (x *RenewRequest) GetGossipRun() string {
@@ -6180,7 +6198,7 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\x05image\x182 \x01(\v2\x19.muster.agent.v1.ImageAskH\x00R\x05image\x128\n" +
 	"\tpath_test\x183 \x01(\v2\x19.muster.agent.v1.PathTestH\x00R\bpathTestB\n" +
 	"\n" +
-	"\bquestion\"\xb2\x02\n" +
+	"\bquestion\"\xec\x02\n" +
 	"\bPathTest\x121\n" +
 	"\x04mode\x18\x01 \x01(\x0e2\x1d.muster.agent.v1.PathTestModeR\x04mode\x12)\n" +
 	"\x05paths\x18\x02 \x03(\x0e2\x13.muster.v1.NodePathR\x05paths\x12\x16\n" +
@@ -6190,7 +6208,9 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\rguard_address\x18\x06 \x01(\tR\fguardAddress\x12%\n" +
 	"\x0egossip_address\x18\a \x01(\tR\rgossipAddress\x12\x19\n" +
 	"\bpod_cidr\x18\b \x01(\tR\apodCidr\x12\x16\n" +
-	"\x06echoes\x18\t \x01(\bR\x06echoes\"\x9b\x02\n" +
+	"\x06echoes\x18\t \x01(\bR\x06echoes\x128\n" +
+	"\n" +
+	"round_trip\x18\x14 \x01(\v2\x19.google.protobuf.DurationR\troundTrip\"\x9b\x02\n" +
 	"\n" +
 	"PathReport\x12,\n" +
 	"\x05guard\x18\x01 \x01(\x0e2\x16.muster.v1.PathOutcomeR\x05guard\x125\n" +
@@ -6303,14 +6323,16 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\fstdin_closed\x18\x02 \x01(\bH\x00R\vstdinClosed\x12-\n" +
 	"\x04size\x18\x03 \x01(\v2\x17.muster.v1.TerminalSizeH\x00R\x04sizeB\a\n" +
 	"\x05input\"\x10\n" +
-	"\x0eAnswerResponse\"\xfe\x01\n" +
+	"\x0eAnswerResponse\"\xb8\x02\n" +
 	"\fRenewRequest\x12\x18\n" +
 	"\asession\x18\x01 \x01(\x03R\asession\x12\x16\n" +
 	"\x06number\x18\x02 \x01(\x04R\x06number\x12\x16\n" +
 	"\x06synced\x18\x03 \x01(\bR\x06synced\x123\n" +
 	"\alongest\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\alongest\x126\n" +
 	"\aresults\x18\x05 \x01(\v2\x1c.muster.agent.v1.ResultBatchR\aresults\x12\x18\n" +
-	"\asuspect\x18\x06 \x01(\tR\asuspect\x12\x1d\n" +
+	"\asuspect\x18\x06 \x01(\tR\asuspect\x128\n" +
+	"\n" +
+	"round_trip\x18\a \x01(\v2\x19.google.protobuf.DurationR\troundTrip\x12\x1d\n" +
 	"\n" +
 	"gossip_run\x18< \x01(\tR\tgossipRun\"\xc2\x03\n" +
 	"\rRenewResponse\x12\x16\n" +
@@ -6565,71 +6587,73 @@ var file_muster_agent_v1_session_proto_depIdxs = []int32{
 	38,  // 76: muster.agent.v1.Ask.path_test:type_name -> muster.agent.v1.PathTest
 	0,   // 77: muster.agent.v1.PathTest.mode:type_name -> muster.agent.v1.PathTestMode
 	89,  // 78: muster.agent.v1.PathTest.paths:type_name -> muster.v1.NodePath
-	90,  // 79: muster.agent.v1.PathReport.guard:type_name -> muster.v1.PathOutcome
-	90,  // 80: muster.agent.v1.PathReport.gossip_udp:type_name -> muster.v1.PathOutcome
-	90,  // 81: muster.agent.v1.PathReport.gossip_tcp:type_name -> muster.v1.PathOutcome
-	90,  // 82: muster.agent.v1.PathReport.pod_network:type_name -> muster.v1.PathOutcome
-	43,  // 83: muster.agent.v1.ContainerHistory.terminations:type_name -> muster.agent.v1.TerminationRecord
-	74,  // 84: muster.agent.v1.ContainerHistory.restart_time:type_name -> google.protobuf.Timestamp
-	79,  // 85: muster.agent.v1.ContainerHistory.backoff:type_name -> google.protobuf.Duration
-	76,  // 86: muster.agent.v1.ContainerHistory.results:type_name -> muster.v1.ProbeAttempt
-	91,  // 87: muster.agent.v1.TerminationRecord.terminated:type_name -> muster.v1.ContainerTerminated
-	92,  // 88: muster.agent.v1.TerminationRecord.probe:type_name -> muster.v1.ProbeKind
-	74,  // 89: muster.agent.v1.TerminationRecord.stop_time:type_name -> google.protobuf.Timestamp
-	79,  // 90: muster.agent.v1.TerminationRecord.grace:type_name -> google.protobuf.Duration
-	76,  // 91: muster.agent.v1.TerminationRecord.attempts:type_name -> muster.v1.ProbeAttempt
-	74,  // 92: muster.agent.v1.TerminationRecord.memory_time:type_name -> google.protobuf.Timestamp
-	93,  // 93: muster.agent.v1.ExecAsk.size:type_name -> muster.v1.TerminalSize
-	79,  // 94: muster.agent.v1.LogsAsk.since:type_name -> google.protobuf.Duration
-	92,  // 95: muster.agent.v1.ResultsAsk.kind:type_name -> muster.v1.ProbeKind
-	92,  // 96: muster.agent.v1.FollowAsk.kind:type_name -> muster.v1.ProbeKind
-	51,  // 97: muster.agent.v1.AnswerRequest.results:type_name -> muster.agent.v1.ProbeResults
-	52,  // 98: muster.agent.v1.AnswerRequest.error:type_name -> muster.agent.v1.AnswerError
-	50,  // 99: muster.agent.v1.AnswerRequest.followed:type_name -> muster.agent.v1.FollowedResults
-	42,  // 100: muster.agent.v1.AnswerRequest.history:type_name -> muster.agent.v1.ContainerHistory
-	39,  // 101: muster.agent.v1.AnswerRequest.path_report:type_name -> muster.agent.v1.PathReport
-	76,  // 102: muster.agent.v1.FollowedResults.results:type_name -> muster.v1.ProbeAttempt
-	76,  // 103: muster.agent.v1.ProbeResults.results:type_name -> muster.v1.ProbeAttempt
-	52,  // 104: muster.agent.v1.InteractRequest.error:type_name -> muster.agent.v1.AnswerError
-	94,  // 105: muster.agent.v1.InteractRequest.image:type_name -> muster.v1.Image
-	93,  // 106: muster.agent.v1.InteractResponse.size:type_name -> muster.v1.TerminalSize
-	79,  // 107: muster.agent.v1.RenewRequest.longest:type_name -> google.protobuf.Duration
-	11,  // 108: muster.agent.v1.RenewRequest.results:type_name -> muster.agent.v1.ResultBatch
-	79,  // 109: muster.agent.v1.RenewResponse.ttl:type_name -> google.protobuf.Duration
-	79,  // 110: muster.agent.v1.RenewResponse.max_reconnect_delay:type_name -> google.protobuf.Duration
-	71,  // 111: muster.agent.v1.RenewResponse.revoked_users:type_name -> muster.agent.v1.RenewResponse.RevokedUsersEntry
-	58,  // 112: muster.agent.v1.RenewResponse.followers:type_name -> muster.agent.v1.Followers
-	8,   // 113: muster.agent.v1.ResumeLeaseRequest.hello:type_name -> muster.agent.v1.Hello
-	60,  // 114: muster.agent.v1.ResumeLeaseRequest.verdicts:type_name -> muster.agent.v1.VerdictReport
-	61,  // 115: muster.agent.v1.VerdictReport.changes:type_name -> muster.agent.v1.NamedProbeChange
-	27,  // 116: muster.agent.v1.NamedProbeChange.pod:type_name -> muster.agent.v1.PodRef
-	92,  // 117: muster.agent.v1.NamedProbeChange.kind:type_name -> muster.v1.ProbeKind
-	12,  // 118: muster.agent.v1.NamedProbeChange.state:type_name -> muster.agent.v1.ProbeChange
-	79,  // 119: muster.agent.v1.ResumeLeaseResponse.ttl:type_name -> google.protobuf.Duration
-	62,  // 120: muster.agent.v1.ResumeLeaseResponse.verdicts:type_name -> muster.agent.v1.VerdictReceipt
-	1,   // 121: muster.agent.v1.AgentService.Join:input_type -> muster.agent.v1.JoinRequest
-	3,   // 122: muster.agent.v1.AgentService.RotateCertificate:input_type -> muster.agent.v1.RotateCertificateRequest
-	64,  // 123: muster.agent.v1.AgentService.ReviewToken:input_type -> muster.agent.v1.ReviewTokenRequest
-	5,   // 124: muster.agent.v1.AgentService.Connect:input_type -> muster.agent.v1.ConnectRequest
-	56,  // 125: muster.agent.v1.AgentService.Renew:input_type -> muster.agent.v1.RenewRequest
-	59,  // 126: muster.agent.v1.AgentService.ResumeLease:input_type -> muster.agent.v1.ResumeLeaseRequest
-	49,  // 127: muster.agent.v1.AgentService.Answer:input_type -> muster.agent.v1.AnswerRequest
-	53,  // 128: muster.agent.v1.AgentService.Interact:input_type -> muster.agent.v1.InteractRequest
-	67,  // 129: muster.agent.v1.AgentService.ListDeadEndpoints:input_type -> muster.agent.v1.ListDeadEndpointsRequest
-	2,   // 130: muster.agent.v1.AgentService.Join:output_type -> muster.agent.v1.JoinResponse
-	4,   // 131: muster.agent.v1.AgentService.RotateCertificate:output_type -> muster.agent.v1.RotateCertificateResponse
-	65,  // 132: muster.agent.v1.AgentService.ReviewToken:output_type -> muster.agent.v1.ReviewTokenResponse
-	16,  // 133: muster.agent.v1.AgentService.Connect:output_type -> muster.agent.v1.ConnectResponse
-	57,  // 134: muster.agent.v1.AgentService.Renew:output_type -> muster.agent.v1.RenewResponse
-	63,  // 135: muster.agent.v1.AgentService.ResumeLease:output_type -> muster.agent.v1.ResumeLeaseResponse
-	55,  // 136: muster.agent.v1.AgentService.Answer:output_type -> muster.agent.v1.AnswerResponse
-	54,  // 137: muster.agent.v1.AgentService.Interact:output_type -> muster.agent.v1.InteractResponse
-	68,  // 138: muster.agent.v1.AgentService.ListDeadEndpoints:output_type -> muster.agent.v1.ListDeadEndpointsResponse
-	130, // [130:139] is the sub-list for method output_type
-	121, // [121:130] is the sub-list for method input_type
-	121, // [121:121] is the sub-list for extension type_name
-	121, // [121:121] is the sub-list for extension extendee
-	0,   // [0:121] is the sub-list for field type_name
+	79,  // 79: muster.agent.v1.PathTest.round_trip:type_name -> google.protobuf.Duration
+	90,  // 80: muster.agent.v1.PathReport.guard:type_name -> muster.v1.PathOutcome
+	90,  // 81: muster.agent.v1.PathReport.gossip_udp:type_name -> muster.v1.PathOutcome
+	90,  // 82: muster.agent.v1.PathReport.gossip_tcp:type_name -> muster.v1.PathOutcome
+	90,  // 83: muster.agent.v1.PathReport.pod_network:type_name -> muster.v1.PathOutcome
+	43,  // 84: muster.agent.v1.ContainerHistory.terminations:type_name -> muster.agent.v1.TerminationRecord
+	74,  // 85: muster.agent.v1.ContainerHistory.restart_time:type_name -> google.protobuf.Timestamp
+	79,  // 86: muster.agent.v1.ContainerHistory.backoff:type_name -> google.protobuf.Duration
+	76,  // 87: muster.agent.v1.ContainerHistory.results:type_name -> muster.v1.ProbeAttempt
+	91,  // 88: muster.agent.v1.TerminationRecord.terminated:type_name -> muster.v1.ContainerTerminated
+	92,  // 89: muster.agent.v1.TerminationRecord.probe:type_name -> muster.v1.ProbeKind
+	74,  // 90: muster.agent.v1.TerminationRecord.stop_time:type_name -> google.protobuf.Timestamp
+	79,  // 91: muster.agent.v1.TerminationRecord.grace:type_name -> google.protobuf.Duration
+	76,  // 92: muster.agent.v1.TerminationRecord.attempts:type_name -> muster.v1.ProbeAttempt
+	74,  // 93: muster.agent.v1.TerminationRecord.memory_time:type_name -> google.protobuf.Timestamp
+	93,  // 94: muster.agent.v1.ExecAsk.size:type_name -> muster.v1.TerminalSize
+	79,  // 95: muster.agent.v1.LogsAsk.since:type_name -> google.protobuf.Duration
+	92,  // 96: muster.agent.v1.ResultsAsk.kind:type_name -> muster.v1.ProbeKind
+	92,  // 97: muster.agent.v1.FollowAsk.kind:type_name -> muster.v1.ProbeKind
+	51,  // 98: muster.agent.v1.AnswerRequest.results:type_name -> muster.agent.v1.ProbeResults
+	52,  // 99: muster.agent.v1.AnswerRequest.error:type_name -> muster.agent.v1.AnswerError
+	50,  // 100: muster.agent.v1.AnswerRequest.followed:type_name -> muster.agent.v1.FollowedResults
+	42,  // 101: muster.agent.v1.AnswerRequest.history:type_name -> muster.agent.v1.ContainerHistory
+	39,  // 102: muster.agent.v1.AnswerRequest.path_report:type_name -> muster.agent.v1.PathReport
+	76,  // 103: muster.agent.v1.FollowedResults.results:type_name -> muster.v1.ProbeAttempt
+	76,  // 104: muster.agent.v1.ProbeResults.results:type_name -> muster.v1.ProbeAttempt
+	52,  // 105: muster.agent.v1.InteractRequest.error:type_name -> muster.agent.v1.AnswerError
+	94,  // 106: muster.agent.v1.InteractRequest.image:type_name -> muster.v1.Image
+	93,  // 107: muster.agent.v1.InteractResponse.size:type_name -> muster.v1.TerminalSize
+	79,  // 108: muster.agent.v1.RenewRequest.longest:type_name -> google.protobuf.Duration
+	11,  // 109: muster.agent.v1.RenewRequest.results:type_name -> muster.agent.v1.ResultBatch
+	79,  // 110: muster.agent.v1.RenewRequest.round_trip:type_name -> google.protobuf.Duration
+	79,  // 111: muster.agent.v1.RenewResponse.ttl:type_name -> google.protobuf.Duration
+	79,  // 112: muster.agent.v1.RenewResponse.max_reconnect_delay:type_name -> google.protobuf.Duration
+	71,  // 113: muster.agent.v1.RenewResponse.revoked_users:type_name -> muster.agent.v1.RenewResponse.RevokedUsersEntry
+	58,  // 114: muster.agent.v1.RenewResponse.followers:type_name -> muster.agent.v1.Followers
+	8,   // 115: muster.agent.v1.ResumeLeaseRequest.hello:type_name -> muster.agent.v1.Hello
+	60,  // 116: muster.agent.v1.ResumeLeaseRequest.verdicts:type_name -> muster.agent.v1.VerdictReport
+	61,  // 117: muster.agent.v1.VerdictReport.changes:type_name -> muster.agent.v1.NamedProbeChange
+	27,  // 118: muster.agent.v1.NamedProbeChange.pod:type_name -> muster.agent.v1.PodRef
+	92,  // 119: muster.agent.v1.NamedProbeChange.kind:type_name -> muster.v1.ProbeKind
+	12,  // 120: muster.agent.v1.NamedProbeChange.state:type_name -> muster.agent.v1.ProbeChange
+	79,  // 121: muster.agent.v1.ResumeLeaseResponse.ttl:type_name -> google.protobuf.Duration
+	62,  // 122: muster.agent.v1.ResumeLeaseResponse.verdicts:type_name -> muster.agent.v1.VerdictReceipt
+	1,   // 123: muster.agent.v1.AgentService.Join:input_type -> muster.agent.v1.JoinRequest
+	3,   // 124: muster.agent.v1.AgentService.RotateCertificate:input_type -> muster.agent.v1.RotateCertificateRequest
+	64,  // 125: muster.agent.v1.AgentService.ReviewToken:input_type -> muster.agent.v1.ReviewTokenRequest
+	5,   // 126: muster.agent.v1.AgentService.Connect:input_type -> muster.agent.v1.ConnectRequest
+	56,  // 127: muster.agent.v1.AgentService.Renew:input_type -> muster.agent.v1.RenewRequest
+	59,  // 128: muster.agent.v1.AgentService.ResumeLease:input_type -> muster.agent.v1.ResumeLeaseRequest
+	49,  // 129: muster.agent.v1.AgentService.Answer:input_type -> muster.agent.v1.AnswerRequest
+	53,  // 130: muster.agent.v1.AgentService.Interact:input_type -> muster.agent.v1.InteractRequest
+	67,  // 131: muster.agent.v1.AgentService.ListDeadEndpoints:input_type -> muster.agent.v1.ListDeadEndpointsRequest
+	2,   // 132: muster.agent.v1.AgentService.Join:output_type -> muster.agent.v1.JoinResponse
+	4,   // 133: muster.agent.v1.AgentService.RotateCertificate:output_type -> muster.agent.v1.RotateCertificateResponse
+	65,  // 134: muster.agent.v1.AgentService.ReviewToken:output_type -> muster.agent.v1.ReviewTokenResponse
+	16,  // 135: muster.agent.v1.AgentService.Connect:output_type -> muster.agent.v1.ConnectResponse
+	57,  // 136: muster.agent.v1.AgentService.Renew:output_type -> muster.agent.v1.RenewResponse
+	63,  // 137: muster.agent.v1.AgentService.ResumeLease:output_type -> muster.agent.v1.ResumeLeaseResponse
+	55,  // 138: muster.agent.v1.AgentService.Answer:output_type -> muster.agent.v1.AnswerResponse
+	54,  // 139: muster.agent.v1.AgentService.Interact:output_type -> muster.agent.v1.InteractResponse
+	68,  // 140: muster.agent.v1.AgentService.ListDeadEndpoints:output_type -> muster.agent.v1.ListDeadEndpointsResponse
+	132, // [132:141] is the sub-list for method output_type
+	123, // [123:132] is the sub-list for method input_type
+	123, // [123:123] is the sub-list for extension type_name
+	123, // [123:123] is the sub-list for extension extendee
+	0,   // [0:123] is the sub-list for field type_name
 }
 
 func init() { file_muster_agent_v1_session_proto_init() }
