@@ -6,7 +6,7 @@
 # PostgreSQL for shared volumes, PgBouncer and MariaDB for checks of databases,
 # Prometheus for the alert rules, blackbox_exporter, tinyproxy and Squid to compare verdicts,
 # nginx, Postfix, dnsmasq, monitoring plugins, Alertmanager, ntfy, iproute2, traceroute, OpenSSL, curl and borgmatic for checks
-# and alerts,
+# and alerts, WireGuard for simulated networks,
 # Chromium and axe-core for the page and for load tests' reports, grpcurl, Python and protoc for the examples of the API,
 # actionlint for the workflows, and Helm for the chart.
 set -eu
@@ -42,6 +42,8 @@ need tinyproxy tinyproxy-bin
 need /usr/sbin/squid squid
 need prometheus-alertmanager prometheus-alertmanager
 need ss iproute2
+need wireguard-go wireguard-go
+need wg wireguard-tools
 need curl curl
 need traceroute traceroute
 need borgmatic borgmatic

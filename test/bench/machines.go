@@ -44,7 +44,7 @@ func newMachines(cfg dev.Config, initArgv []string, log io.Writer) (_ *machines,
 	}
 	var hosts dev.Hosts
 	if initArgv != nil {
-		if m.hosts, err = simhost.New(initArgv, names...); err != nil {
+		if m.hosts, err = simhost.New(initArgv, simhost.Fabric{Shape: simhost.Flat}, names...); err != nil {
 			return nil, err
 		}
 		hosts = simulatedHosts{m.hosts}

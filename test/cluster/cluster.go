@@ -27,6 +27,7 @@ import (
 
 	"github.com/musterhq/muster/internal/datadir"
 	"github.com/musterhq/muster/internal/sys/proc"
+	"github.com/musterhq/muster/test/bench/simhost"
 	"github.com/musterhq/muster/test/bench/simhost/simhosttest"
 )
 
@@ -98,11 +99,18 @@ func WithEnv(env ...string) Option {
 // OnHosts runs the coordinator and n agents on separate simulated hosts. It skips the test if this machine can't simulate hosts.
 func OnHosts(t testing.TB, n int) Option {
 	t.Helper()
+	return OnFabric(t, n, simhost.Fabric{})
+}
+
+// OnFabric is like OnHosts, on the given fabric. It also boots the hosts in more, which run no server. [Start] makes each server
+// listen on the address at which others reach it, so a test behind NAT must start its own servers.
+func OnFabric(t testing.TB, n int, fabric simhost.Fabric, more ...string) Option {
+	t.Helper()
 	names := []string{"coordinator"}
 	for i := range n {
 		names = append(names, nodeName(i))
 	}
-	net := simhosttest.New(t, names...)
+	net := simhosttest.NewOn(t, fabric, append(names, more...)...)
 	return func(c *Cluster) { c.net = net }
 }
 
@@ -176,7 +184,7 @@ func (c *Cluster) StartCoordinator() *Process {
 	c.t.Helper()
 	listen := c.join // a restart uses the address that the agents know
 	if listen == "" {
-		listen = fmt.Sprint(c.host("coordinator"), ":", unusedPort())
+		listen = net.JoinHostPort(c.host("coordinator"), fmt.Sprint(unusedPort()))
 	}
 	p := c.startCoordinator("coordinator", listen)
 	c.Eventually(20*time.Second, "the coordinator answers", func() bool {
@@ -220,7 +228,7 @@ func unusedPort() int64 {
 // startCoordinator starts a coordinator without waiting for it to serve.
 func (c *Cluster) startCoordinator(name, listen string) *Process {
 	c.t.Helper()
-	anyPort := c.host("coordinator") + ":0"
+	anyPort := net.JoinHostPort(c.host("coordinator"), "0")
 	return c.start(name, append([]string{"coordinator", "--data-dir", c.dataDir(name), "--listen", listen,
 		"--http-listen", anyPort, "--gossip-listen", anyPort,
 		"--lease-ttl", c.LeaseTTL.String(), "--agent-grace", c.AgentGrace.String()}, c.coordinatorFlags...)...)
@@ -229,7 +237,7 @@ func (c *Cluster) startCoordinator(name, listen string) *Process {
 // StartAgent starts an agent without waiting for it to join. It creates a join token if the data directory does not exist yet.
 func (c *Cluster) StartAgent(name string, more ...string) *Process {
 	c.t.Helper()
-	anyPort := c.host(name) + ":0"
+	anyPort := net.JoinHostPort(c.host(name), "0")
 	args := []string{
 		"agent", "--data-dir", c.dataDir(name), "--node", name, "--join", c.join,
 		"--gossip-listen", anyPort, "--http-listen", anyPort, "--guard-listen", anyPort,

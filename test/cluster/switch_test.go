@@ -47,7 +47,8 @@ type switched struct {
 
 // switchedConfig describes a switched cluster.
 type switchedConfig struct {
-	nodes int
+	nodes  int
+	fabric simhost.Fabric
 	// firewall has the rules that apply before the first server starts.
 	firewall []simhost.Rule
 	// older has the nodes that run MUSTER_BASELINE_BIN.
@@ -67,7 +68,7 @@ func startSwitched(t *testing.T, cfg switchedConfig) *switched {
 	if !cfg.alone {
 		t.Parallel()
 	}
-	s := &switched{Cluster: create(t, "", OnHosts(t, cfg.nodes), WithLease(switchedLease, switchedLease))}
+	s := &switched{Cluster: create(t, "", OnFabric(t, cfg.nodes, cfg.fabric), WithLease(switchedLease, switchedLease))}
 	s.net.SetFirewall(cfg.firewall...)
 	s.join = s.address("coordinator", apiPort)
 	s.coordinatorFlags = []string{"--gossip-listen", s.address("coordinator", coordinatorGossipPort)}

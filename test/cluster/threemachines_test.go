@@ -25,6 +25,7 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/clientconfig"
 	"github.com/musterhq/muster/internal/fence"
+	"github.com/musterhq/muster/test/bench/simhost"
 	"github.com/musterhq/muster/test/bench/simhost/simhosttest"
 )
 
@@ -63,6 +64,7 @@ type machines struct {
 
 // machinesConfig describes the machines.
 type machinesConfig struct {
+	fabric simhost.Fabric
 	// spare is the number of further machines, which run nothing at first.
 	spare int
 	// simulated is the number of simulated agents. Each has one pod, and room for no other.
@@ -124,7 +126,7 @@ func startFirstCoordinator(t *testing.T, cfg machinesConfig) *machines {
 			m.disks = append(m.disks, mountSmallDisk(t)) // a host sees only the mounts that exist when it boots
 		}
 	}
-	hosts := simhosttest.New(t, append(names, outsideHost, etcdHost)...)
+	hosts := simhosttest.NewOn(t, cfg.fabric, append(names, outsideHost, etcdHost)...)
 	m.Cluster = create(t, "", append([]Option{WithLease(10*time.Second, 10*time.Second)}, cfg.options...)...)
 	m.net, m.clientAt = hosts, outsideHost
 	if cfg.forwarded {

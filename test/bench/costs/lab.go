@@ -53,7 +53,7 @@ func (s *session) inLab(ctx context.Context, names []string, run func(context.Co
 	if err := os.Chmod(dir, 0o755); err != nil {
 		return err
 	}
-	hosts, err := simhost.New(s.InitArgv, names...)
+	hosts, err := simhost.New(s.InitArgv, simhost.Fabric{Shape: simhost.Flat}, names...)
 	if err != nil {
 		return err
 	}

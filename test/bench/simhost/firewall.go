@@ -25,14 +25,14 @@ type Rule struct {
 	Protocol Protocol
 	// Port is the destination port. Both ports need a Protocol.
 	Port, SourcePort uint16
-	// LargerThan is a packet size in bytes, including the IP header.
+	// LargerThan is the size of an IPv4 packet in bytes, including the IP header.
 	LargerThan uint16
 	// Allow exempts the packets from all later rules.
 	Allow bool
 }
 
-// SetFirewall atomically replaces the rules of the bridge's firewall. The first matching rule decides, and a packet that matches none
-// passes. The firewall is stateless, and no host can see it. Heal does not change it.
+// SetFirewall atomically replaces the rules of the fabric's firewall. The first matching rule decides, and a packet that matches none
+// passes. The firewall is stateless, and no host can see it. Heal does not change it. Of a mesh, it sees only the encrypted packets.
 func (n *Net) SetFirewall(rules ...Rule) error {
 	for _, r := range rules {
 		hasPort := r.Port != 0 || r.SourcePort != 0

@@ -18,54 +18,132 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// createBridge creates the bridge in a new network namespace.
-func (n *Net) createBridge() (err error) {
+// The names of the bridges for eth0 and for pub0.
+const privateBridge, publicBridge = "private", "public"
+
+// createFabric creates the bridges or the router in a new network namespace.
+func (n *Net) createFabric() (err error) {
 	err = onThread(func() (err error) {
 		if err = unix.Unshare(unix.CLONE_NEWNET); err == nil {
-			n.bridgeNS, err = netns.Get()
+			n.fabricNS, err = netns.Get()
 		}
 		return err
 	})
 	if err != nil {
 		return err
 	}
-	bridge := &netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: "bridge"}}
-	if n.links, err = netlink.NewHandleAt(n.bridgeNS); err == nil {
-		if err = n.links.LinkAdd(bridge); err == nil {
-			err = n.links.LinkSetUp(bridge)
-		}
-		if err != nil {
-			n.links.Close()
-		}
+	if n.links, err = netlink.NewHandleAt(n.fabricNS); err != nil {
+		return errors.Join(err, n.fabricNS.Close())
+	}
+	switch {
+	case n.fabric.Shape.hasPublicCard():
+		err = errors.Join(n.addBridge(privateBridge), n.addBridge(publicBridge))
+	case n.fabric.Shape.isSwitched():
+		err = n.addBridge(privateBridge)
+	default:
+		err = n.createRouter()
+	}
+	if err == nil && n.fabric.Shape != Flat {
+		err = n.syncRules()
 	}
 	if err != nil {
-		return errors.Join(err, n.bridgeNS.Close())
+		return errors.Join(err, n.Close())
 	}
-	n.bridge = bridge.Index
 	return nil
 }
 
-// plug connects a newly booted host to the bridge, with the same addresses and link state as before.
+func (n *Net) addBridge(name string) error {
+	return n.links.LinkAdd(&netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: name, HardwareAddr: gatewayMAC, Flags: net.FlagUp}})
+}
+
+// plug connects a newly booted host to the fabric, with the same addresses and link state as before.
 func (n *Net) plug(h *host) error {
-	veth := &netlink.Veth{
-		LinkAttrs: netlink.LinkAttrs{Name: h.port, MasterIndex: n.bridge},
-		PeerName:  "eth0", PeerNamespace: netlink.NsFd(h.net),
-		PeerHardwareAddr: h.mac,
+	if err := n.addLink(h); err != nil {
+		return fmt.Errorf("add eth0: %w", err)
 	}
-	if err := n.links.LinkAdd(veth); err != nil {
-		return fmt.Errorf("add the veth pair: %w", err)
+	if n.fabric.Shape.hasPublicCard() {
+		if err := n.addPublicCard(h); err != nil {
+			return fmt.Errorf("add pub0: %w", err)
+		}
+	}
+	if n.fabric.StrictReversePath {
+		// The kernel uses the larger of the values for all devices and for one, and a device may have inherited the value 2.
+		for _, device := range []string{"all", "default", "eth0"} {
+			if err := enableSysctl(h.net, "ipv4/conf/"+device+"/rp_filter"); err != nil {
+				return err
+			}
+		}
 	}
 	return h.inside(func(in *netlink.Handle, eth0 netlink.Link) error {
 		lo, err := in.LinkByName("lo")
 		if err != nil {
 			return err
 		}
-		return errors.Join(in.LinkSetUp(lo), in.AddrAdd(eth0, inet(h.addr)), in.LinkSetUp(eth0), n.addNeighbours(h, in, eth0), n.syncPort(h))
+		return errors.Join(
+			in.LinkSetUp(lo),
+			in.LinkSetHardwareAddr(eth0, h.mac),
+			in.LinkSetMTU(eth0, n.fabric.mtu(h)),
+			in.AddrAdd(eth0, inet(h.addr)),
+			in.LinkSetUp(eth0),
+			n.addNeighbours(h, in, eth0),
+			n.syncPort(h),
+			n.addDefaultRoute(h))
 	})
 }
 
-// addNeighbours adds an ARP entry to h for every other host.
+// addLink creates a host's eth0 and its port. Both are down.
+func (n *Net) addLink(h *host) (err error) {
+	if n.fabric.Delays {
+		h.cable, err = n.newCable(h)
+	} else {
+		err = n.links.LinkAdd(&netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: h.port}, PeerName: "eth0", PeerNamespace: netlink.NsFd(h.net)})
+	}
+	if err != nil {
+		return err
+	}
+	port, err := n.links.LinkByName(h.port)
+	if err != nil {
+		return err
+	}
+	if err := n.links.LinkSetMTU(port, n.fabric.mtu(h)); err != nil {
+		return err
+	}
+	if !n.fabric.Shape.isSwitched() {
+		return n.links.LinkSetHardwareAddr(port, gatewayMAC)
+	}
+	bridge, err := n.links.LinkByName(privateBridge)
+	if err != nil {
+		return err
+	}
+	return n.links.LinkSetMaster(port, bridge)
+}
+
+// publicPort returns the name of the fabric's end of pub0.
+func (h *host) publicPort() string { return h.port + "-public" }
+
+// forEachPort applies an operation to the fabric's end of each link of a host.
+func (n *Net) forEachPort(h *host, do func(netlink.Link) error) error {
+	names := []string{h.port}
+	if n.fabric.Shape.hasPublicCard() {
+		names = append(names, h.publicPort())
+	}
+	for _, name := range names {
+		link, err := n.links.LinkByName(name)
+		if err != nil {
+			return err
+		}
+		if err := do(link); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// addNeighbours adds an ARP entry to h for every other host on its switch.
 func (n *Net) addNeighbours(h *host, in *netlink.Handle, eth0 netlink.Link) error {
+	if !n.fabric.Shape.isSwitched() {
+		return nil
+	}
 	for _, other := range n.hosts {
 		if other == h {
 			continue
@@ -78,10 +156,15 @@ func (n *Net) addNeighbours(h *host, in *netlink.Handle, eth0 netlink.Link) erro
 }
 
 func inet(p netip.Prefix) *netlink.Addr {
-	return &netlink.Addr{IPNet: &net.IPNet{IP: p.Addr().AsSlice(), Mask: net.CIDRMask(p.Bits(), 32)}}
+	addr := &netlink.Addr{IPNet: &net.IPNet{IP: p.Addr().AsSlice(), Mask: net.CIDRMask(p.Bits(), p.Addr().BitLen())}}
+	if p.Addr().Is6() {
+		addr.Flags = unix.IFA_F_NODAD // the address is usable at once
+	}
+	return addr
 }
 
-// SetAddress changes a host's IP address, like a new DHCP lease. The address must be an unused one in the bridge's subnet.
+// SetAddress changes a host's IP address, like a new DHCP lease. The address must be an unused one in 10.80.0.0/24. It fails
+// on the shapes that give each host a subnet of its own.
 func (n *Net) SetAddress(name, to string) error {
 	addr, err := netip.ParseAddr(to)
 	if err != nil || !network.Contains(addr) {
@@ -89,13 +172,20 @@ func (n *Net) SetAddress(name, to string) error {
 	}
 	return n.withEth0(name, "change the address of", func(in *netlink.Handle, eth0 netlink.Link) error {
 		h := n.host(name)
-		was := n.host(name).addr
+		was := h.addr
+		if !network.Contains(was.Addr()) {
+			return fmt.Errorf("the shape %s has fixed addresses", n.fabric.Shape)
+		}
 		h.addr = netip.PrefixFrom(addr, was.Bits())
 		if err := errors.Join(in.AddrDel(eth0, inet(was)), in.AddrAdd(eth0, inet(h.addr))); err != nil {
 			return err
 		}
-		if err := n.addNeighbours(h, in, eth0); err != nil { // the kernel dropped the ARP entries together with the old address
+		// The kernel has dropped the ARP entries and the routes together with the old address.
+		if err := errors.Join(n.addNeighbours(h, in, eth0), n.addDefaultRoute(h), n.syncRules()); err != nil {
 			return err
+		}
+		if !n.fabric.Shape.isSwitched() {
+			return n.syncPort(h)
 		}
 		for _, other := range n.hosts {
 			if other == h || other.init == nil {
@@ -127,19 +217,10 @@ func neighbour(eth0 netlink.Link, other *host) *netlink.Neigh {
 	}
 }
 
-// unplug deletes the host's veth pair.
-func (n *Net) unplug(h *host) error {
-	link, err := n.links.LinkByName(h.port)
-	if err != nil {
-		return err
-	}
-	return n.links.LinkDel(link)
-}
-
 // carrierTimeout limits the wait for a link to become operational.
 const carrierTimeout = 5 * time.Second
 
-// Cut disconnects a host from the bridge until Heal is called. Traffic inside the host still works.
+// Cut disconnects a host from the fabric until Heal is called. Traffic inside the host still works.
 func (n *Net) Cut(name string) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -164,27 +245,26 @@ func (n *Net) Heal(name string) error {
 	return nil
 }
 
-// syncPort sets the host's bridge port up or down, according to h.cut.
+// syncPort sets the host's ports up or down, according to h.cut.
 func (n *Net) syncPort(h *host) error {
 	if h.init == nil {
-		return nil // the host is off; Net.plug sets its bridge port up or down at boot
-	}
-	link, err := n.links.LinkByName(h.port)
-	if err != nil {
-		return err
+		return nil // the host is off; Net.plug sets its ports up or down at boot
 	}
 	if h.cut {
-		return n.links.LinkSetDown(link)
+		return n.forEachPort(h, n.links.LinkSetDown)
 	}
-	if err := n.links.LinkSetUp(link); err != nil {
+	if err := n.forEachPort(h, n.links.LinkSetUp); err != nil {
 		return err
 	}
-	return n.waitForCarrier(h)
+	return errors.Join(n.waitForCarrier(h), n.routeToHost(h))
 }
 
 // waitForCarrier waits until both ends of a host's link are operational. Packets sent before then would be lost. It returns
 // immediately if either end is administratively down.
 func (n *Net) waitForCarrier(h *host) error {
+	if h.cable != nil {
+		return nil // an open tap device always has a carrier
+	}
 	in, err := netlink.NewHandleAt(h.net)
 	if err != nil {
 		return err
@@ -205,20 +285,24 @@ func (n *Net) waitForCarrier(h *host) error {
 		case a.Flags&b.Flags&net.FlagUp == 0, a.OperState == netlink.OperUp && b.OperState == netlink.OperUp:
 			return nil
 		case time.Now().After(deadline):
-			return fmt.Errorf("after %v the link is %v in the host and %v at the bridge", carrierTimeout, a.OperState, b.OperState)
+			return fmt.Errorf("after %v the link is %v in the host and %v at the fabric", carrierTimeout, a.OperState, b.OperState)
 		}
 		time.Sleep(time.Millisecond)
 	}
 }
 
-// LinkDown sets eth0 down inside a host, so the kernel deletes all routes through it. LinkUp restores only the subnet route.
+// LinkDown sets eth0 down inside a host, so the kernel deletes all routes through it. LinkUp restores only those of the fabric.
 func (n *Net) LinkDown(name string) error {
 	return n.withEth0(name, "take down", (*netlink.Handle).LinkSetDown)
 }
 
 // LinkUp undoes LinkDown.
 func (n *Net) LinkUp(name string) error {
-	return n.withEth0(name, "bring up", (*netlink.Handle).LinkSetUp)
+	return n.withEth0(name, "bring up", func(in *netlink.Handle, eth0 netlink.Link) error {
+		h := n.host(name)
+		// A link that goes down loses its IPv6 addresses.
+		return errors.Join(in.LinkSetUp(eth0), in.AddrReplace(eth0, inet(h.addr)), n.addDefaultRoute(h))
+	})
 }
 
 // withEth0 applies an operation to a host's eth0 while holding n.mu. It then waits until the link is operational. The second
@@ -311,13 +395,17 @@ func (n *Net) CutOneWay(from, to string) error {
 // dropResolution is the range of the random number that decides whether a packet is dropped.
 const dropResolution = 10000
 
-// syncRules atomically replaces the bridge's nftables rules.
+// syncRules atomically replaces the fabric's nftables rules.
 func (n *Net) syncRules() error {
-	conn, err := nftables.New(nftables.WithNetNSFd(int(n.bridgeNS)))
+	conn, err := nftables.New(nftables.WithNetNSFd(int(n.fabricNS)))
 	if err != nil {
 		return err
 	}
-	table := conn.AddTable(&nftables.Table{Family: nftables.TableFamilyBridge, Name: "hosts"})
+	family := nftables.TableFamilyINet
+	if n.fabric.Shape.isSwitched() {
+		family = nftables.TableFamilyBridge
+	}
+	table := conn.AddTable(&nftables.Table{Family: family, Name: "hosts"})
 	conn.FlushTable(table)
 	chain := conn.AddChain(&nftables.Chain{
 		Name: "forward", Table: table, Type: nftables.ChainTypeFilter,
@@ -333,6 +421,14 @@ func (n *Net) syncRules() error {
 		drop(from(n.hosts[way[0]]), to(n.hosts[way[1]]), notARP())
 	}
 	for _, h := range n.hosts {
+		if n.fabric.Shape.filtersEth0() {
+			drop(from(h), foreignSource(h.addr.Addr()))
+			drop(to(h), foreignDestination(h.addr.Addr()))
+		}
+		if n.fabric.Shape == TwoNICs {
+			drop(namePrefix(expr.MetaKeyIIFNAME, h.publicPort()), foreignSource(h.publicAddress()))
+			drop(namePrefix(expr.MetaKeyOIFNAME, h.publicPort()), foreignDestination(h.publicAddress()))
+		}
 		if h.drop > 0 {
 			drop(from(h), random(h.drop))
 			drop(to(h), random(h.drop))
@@ -344,10 +440,30 @@ func (n *Net) syncRules() error {
 	return conn.Flush()
 }
 
-func port(key expr.MetaKey, h *host) []expr.Any {
-	name := make([]byte, unix.IFNAMSIZ)
-	copy(name, h.port)
-	return []expr.Any{&expr.Meta{Key: key, Register: 1}, &expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: name}}
+// port matches all ports of a host.
+func port(key expr.MetaKey, h *host) []expr.Any { return namePrefix(key, h.port) }
+
+// namePrefix matches the devices whose names begin with the prefix.
+func namePrefix(key expr.MetaKey, prefix string) []expr.Any {
+	return []expr.Any{&expr.Meta{Key: key, Register: 1}, &expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: []byte(prefix)}}
+}
+
+func foreignSource(own netip.Addr) []expr.Any { return foreignAddress(own, 12, 8) }
+
+func foreignDestination(own netip.Addr) []expr.Any { return foreignAddress(own, 16, 24) }
+
+// foreignAddress matches the packets of own's IP version that have another address at the given offset of their header.
+func foreignAddress(own netip.Addr, offsetIPv4, offsetIPv6 uint32) []expr.Any {
+	protocol, offset := uint16(unix.ETH_P_IP), offsetIPv4
+	if own.Is6() {
+		protocol, offset = unix.ETH_P_IPV6, offsetIPv6
+	}
+	return []expr.Any{
+		&expr.Meta{Key: expr.MetaKeyPROTOCOL, Register: 1},
+		&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: binaryutil.BigEndian.PutUint16(protocol)},
+		&expr.Payload{DestRegister: 1, Base: expr.PayloadBaseNetworkHeader, Offset: offset, Len: uint32(own.BitLen() / 8)},
+		&expr.Cmp{Op: expr.CmpOpNeq, Register: 1, Data: own.AsSlice()},
+	}
 }
 
 func notARP() []expr.Any {

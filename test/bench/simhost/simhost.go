@@ -1,7 +1,7 @@
 // Package simhost simulates machines for tests and load tests. A host is a set of Linux namespaces, connected to the other hosts by
-// a bridge. Callers can run any program in a host (enter.go), power it off (simhost.go), cut its link or drop its packets
-// (network.go), and block single ports (firewall.go). Hosts share the real machine's clock and file system, except for /run, /proc
-// and parts of /sys. Go tests should use package simhosttest.
+// a model of a network (fabric.go). Callers can run any program in a host (enter.go), power it off (simhost.go), cut its link or drop
+// its packets (network.go), delay them (cable.go), and block single ports (firewall.go). Hosts share the real machine's clock and file
+// system, except for /run, /proc and parts of /sys. Go tests should use package simhosttest.
 //
 // Hosts disappear even if the creating process is killed. Each host's init process then exits, and the kernel removes its
 // processes, mounts and links. Only cgroups remain, until the next call of Sweep.
@@ -28,26 +28,26 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// MaxHosts is the maximum number of hosts in a Net. The hosts share one /24 subnet.
-const MaxHosts = 254
+// MaxHosts is the maximum number of hosts in a Net. The hosts and their gateway share one /24 subnet.
+const MaxHosts = 253
 
-// network is the subnet of the simulated hosts.
+// network is the subnet of the simulated hosts, unless each has its own.
 var network = netip.MustParsePrefix("10.80.0.0/24")
 
 // exitTimeout limits the wait for a host's processes to exit.
 const exitTimeout = 10 * time.Second
 
-// Net is a set of simulated hosts, connected by a Linux bridge. It is safe for concurrent use. Its methods panic if a host name
+// Net is a set of simulated hosts, connected by a Fabric. It is safe for concurrent use. Its methods panic if a host name
 // is unknown.
 type Net struct {
 	// initArgv is the command of a host's init process. The host name is appended to it.
 	initArgv []string
 	// number identifies this Net within the process. It is part of the cgroup names.
 	number int64
-	// bridgeNS is the bridge's network namespace.
-	bridgeNS netns.NsHandle
-	links    *netlink.Handle // a netlink connection in bridgeNS
-	bridge   int
+	fabric Fabric
+	// fabricNS is the network namespace of the bridges or the router.
+	fabricNS netns.NsHandle
+	links    *netlink.Handle // a netlink connection in fabricNS
 
 	mu       sync.Mutex
 	hosts    map[string]*host
@@ -58,15 +58,20 @@ type Net struct {
 // host is one simulated machine. It may be powered off.
 type host struct {
 	name string
+	// number counts the hosts from 1.
+	number  byte
+	gateway netip.Addr
 	// addr and mac are the addresses of eth0. SetAddress changes only addr.
 	addr netip.Prefix
 	mac  net.HardwareAddr
-	// port is the name of the veth interface that connects the host to the bridge. Its peer is eth0 in the host.
+	// port is the name of the fabric's end of eth0. It has the same length for all hosts, so that rules can use it as a prefix.
 	port string
 	// cut is true after Net.Cut has disconnected the host.
 	cut bool
 	// drop is the fraction of the host's packets that are dropped. See Net.Drop.
 	drop float64
+	// delay is never nil. See Net.SetDelay.
+	delay atomic.Pointer[Delay]
 
 	// init is the host's init process, or nil while the host is powered off. The process exits when its stdin is closed. Each
 	// boot sets this field and all fields below it.
@@ -79,6 +84,8 @@ type host struct {
 	pidNS uint64         // the inode of the host's PID namespace
 	// groups is empty if this process is not allowed to create cgroups.
 	groups cgroups
+	// cable is nil without Fabric.Delays. A veth pair then connects eth0 and the port.
+	cable *cable
 }
 
 // nets counts the simulated networks that this process has created.
@@ -98,37 +105,55 @@ func CheckSupport() error {
 	return nil
 }
 
-// New creates a bridge and the named hosts, which get the addresses 10.80.0.1, 10.80.0.2 and so on. Hosts are powered off until
-// Boot is called. The caller must call Close.
+// New creates a fabric and the named hosts, which get the numbers 1, 2 and so on. Hosts are powered off until Boot is called. The
+// caller must call Close.
 //
 // initArgv is the command of each host's init process. The command receives the host name as an extra argument, and must pass it to Init.
-func New(initArgv []string, names ...string) (*Net, error) {
+func New(initArgv []string, fabric Fabric, names ...string) (*Net, error) {
+	if err := fabric.validate(names); err != nil {
+		return nil, err
+	}
 	if len(names) > MaxHosts {
 		return nil, fmt.Errorf("%d hosts: at most %d", len(names), MaxHosts)
 	}
 	if err := Sweep(); err != nil {
 		return nil, fmt.Errorf("remove stale cgroups: %w", err)
 	}
-	n := &Net{initArgv: initArgv, number: nets.Add(1), hosts: map[string]*host{}, oneWay: map[[2]string]bool{}}
-	addr := network.Addr()
+	n := &Net{initArgv: initArgv, fabric: fabric, number: nets.Add(1), hosts: map[string]*host{}, oneWay: map[[2]string]bool{}}
 	for i, name := range names {
 		if n.hosts[name] != nil {
 			return nil, fmt.Errorf("two hosts named %s", name)
 		}
-		addr = addr.Next()
-		n.hosts[name] = &host{
-			name: name, addr: netip.PrefixFrom(addr, network.Bits()), mac: append(net.HardwareAddr{2, 0}, addr.AsSlice()...),
-			port: fmt.Sprintf("port%d", i+1),
-		}
+		h := &host{name: name, number: byte(i + 1)}
+		h.addr, h.gateway = fabric.Shape.addresses(h.number)
+		h.mac = net.HardwareAddr{2, 0, 10, 80, 0, h.number}
+		h.port = fmt.Sprintf("port%03d", h.number)
+		h.delay.Store(&Delay{})
+		n.hosts[name] = h
 	}
-	if err := n.createBridge(); err != nil {
-		return nil, fmt.Errorf("create the bridge: %w", err)
+	if err := n.createFabric(); err != nil {
+		return nil, fmt.Errorf("create the fabric: %w", err)
 	}
 	return n, nil
 }
 
-// Address returns the IP address of a host.
+// Address returns the IP address at which other hosts reach a host: the public one behind NAT, that of the mesh, or else that of eth0.
 func (n *Net) Address(name string) string {
+	switch {
+	case n.fabric.Shape == NAT:
+		return n.PublicAddress(name)
+	case n.fabric.Shape.hasMesh():
+		return n.meshAddress(n.host(name)).String()
+	default:
+		return n.LocalAddress(name)
+	}
+}
+
+// PublicAddress returns the public IP address of a host. It works only on the shapes NAT, TwoNICs and TwoNICsOpen.
+func (n *Net) PublicAddress(name string) string { return n.host(name).publicAddress().String() }
+
+// LocalAddress returns the IP address of a host's eth0.
+func (n *Net) LocalAddress(name string) string {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return n.host(name).addr.Addr().String()
@@ -145,23 +170,34 @@ func (n *Net) host(name string) *host {
 // the faults set by Cut, Drop and CutOneWay.
 func (n *Net) Boot(name string) error {
 	h := n.host(name)
+	wasOff, err := n.powerOn(h)
+	if err == nil && wasOff && n.fabric.Shape.hasMesh() {
+		err = n.joinMesh(h)
+	}
+	if err != nil {
+		return fmt.Errorf("boot %s: %w", name, err)
+	}
+	return nil
+}
+
+func (n *Net) powerOn(h *host) (wasOff bool, err error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if h.init != nil {
-		return nil
+		return false, nil
 	}
-	groups, err := createCgroups(fmt.Sprintf("%s%d-%d-%s", cgroupPrefix, os.Getpid(), n.number, name))
+	groups, err := createCgroups(fmt.Sprintf("%s%d-%d-%s", cgroupPrefix, os.Getpid(), n.number, h.name))
 	if err != nil && !errors.Is(err, unix.EROFS) && !errors.Is(err, unix.EACCES) && !errors.Is(err, unix.EPERM) {
-		return fmt.Errorf("create cgroups for %s: %w", name, err)
+		return true, fmt.Errorf("create cgroups: %w", err)
 	}
 	h.groups = groups
 	if err := h.start(n.initArgv); err != nil {
-		return fmt.Errorf("boot %s: %w", name, errors.Join(err, h.groups.remove()))
+		return true, errors.Join(err, h.groups.remove())
 	}
 	if err := n.plug(h); err != nil {
-		return fmt.Errorf("connect %s to the bridge: %w", name, err)
+		return true, fmt.Errorf("connect to the fabric: %w", err)
 	}
-	return nil
+	return true, nil
 }
 
 // start starts the host's init process in new namespaces and waits until it is ready.
@@ -240,7 +276,7 @@ func (n *Net) Kill(name string) error {
 	if h.init == nil {
 		return nil
 	}
-	if err := errors.Join(n.unplug(h), h.stop()); err != nil {
+	if err := errors.Join(n.forEachPort(h, n.links.LinkDel), h.stop()); err != nil {
 		return fmt.Errorf("kill %s: %w", name, err)
 	}
 	return nil
@@ -248,6 +284,10 @@ func (n *Net) Kill(name string) error {
 
 // stop kills all processes of the host and waits for them to exit.
 func (h *host) stop() error {
+	if h.cable != nil {
+		h.cable.close()
+		h.cable = nil
+	}
 	if err := h.init.Process.Kill(); err != nil && !errors.Is(err, os.ErrProcessDone) {
 		return err
 	}
@@ -264,7 +304,7 @@ func (h *host) stop() error {
 	return groups.remove()
 }
 
-// Close powers off all hosts and removes the bridge. The Net must not be used afterwards.
+// Close powers off all hosts and removes the fabric. The Net must not be used afterwards.
 func (n *Net) Close() error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -281,5 +321,5 @@ func (n *Net) Close() error {
 	}
 	err := all.Wait()
 	n.links.Close()
-	return errors.Join(err, n.bridgeNS.Close())
+	return errors.Join(err, n.fabricNS.Close())
 }

@@ -2,6 +2,8 @@
 package simhosttest
 
 import (
+	"cmp"
+	"errors"
 	"os"
 	"testing"
 
@@ -31,7 +33,14 @@ type Net struct {
 // running as root in CI, it fails the test instead.
 func New(t testing.TB, names ...string) *Net {
 	t.Helper()
-	if err := simhost.CheckSupport(); err != nil {
+	return NewOn(t, simhost.Fabric{}, names...)
+}
+
+// NewOn is like New, on the given fabric. The default shape is Flat.
+func NewOn(t testing.TB, fabric simhost.Fabric, names ...string) *Net {
+	t.Helper()
+	fabric.Shape = cmp.Or(fabric.Shape, simhost.Flat)
+	if err := errors.Join(simhost.CheckSupport(), fabric.CheckPrograms()); err != nil {
 		if os.Geteuid() == 0 && os.Getenv("CI") != "" {
 			t.Fatal(err)
 		}
@@ -41,7 +50,7 @@ func New(t testing.TB, names ...string) *Net {
 	if err != nil {
 		t.Fatal(err)
 	}
-	net, err := simhost.New([]string{program, initArg}, names...)
+	net, err := simhost.New([]string{program, initArg}, fabric, names...)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -94,7 +103,13 @@ func (n *Net) Drop(name string, share float64) {
 	n.check(n.Net.Drop(name, share))
 }
 
-// SetFirewall replaces the rules of the bridge's firewall.
+// SetDelay delays and drops the frames that a host sends.
+func (n *Net) SetDelay(name string, d simhost.Delay) {
+	n.t.Helper()
+	n.check(n.Net.SetDelay(name, d))
+}
+
+// SetFirewall replaces the rules of the fabric's firewall.
 func (n *Net) SetFirewall(rules ...simhost.Rule) {
 	n.t.Helper()
 	n.check(n.Net.SetFirewall(rules...))
