@@ -801,8 +801,10 @@ type NodeInfo struct {
 	// Why the virtual addresses and node ports of Services do not work on the node. It is empty if they work.
 	ServiceProxyUnavailable string `protobuf:"bytes,39,opt,name=service_proxy_unavailable,json=serviceProxyUnavailable,proto3" json:"service_proxy_unavailable,omitempty"`
 	// Why the pod network does not work on the node, and how to fix that. It is normally empty. Such a node gets only pods
-	// with hostNetwork. Running pods are not moved.
+	// with hostNetwork.
 	NetworkUnavailable string `protobuf:"bytes,31,opt,name=network_unavailable,json=networkUnavailable,proto3" json:"network_unavailable,omitempty"`
+	// Whether the cause of network_unavailable is that the node does not forward the packets of pods. Version 0.1.0 does not set it.
+	ForwardingFails bool `protobuf:"varint,60,opt,name=forwarding_fails,json=forwardingFails,proto3" json:"forwarding_fails,omitempty"`
 	// Whether the machine is shutting down. Such a node gets no pods. The value stays true until its next agent connects.
 	ShuttingDown bool `protobuf:"varint,32,opt,name=shutting_down,json=shuttingDown,proto3" json:"shutting_down,omitempty"`
 	// The ports that are not available as host ports or node ports.
@@ -1042,6 +1044,13 @@ func (x *NodeInfo) GetNetworkUnavailable() string {
 		return x.NetworkUnavailable
 	}
 	return ""
+}
+
+func (x *NodeInfo) GetForwardingFails() bool {
+	if x != nil {
+		return x.ForwardingFails
+	}
+	return false
 }
 
 func (x *NodeInfo) GetShuttingDown() bool {
@@ -1414,7 +1423,7 @@ type NodeStatus struct {
 	// What the tests of the node's network paths have found. It is unset until the first test, and for an outpost.
 	Paths *NodePaths `protobuf:"bytes,9,opt,name=paths,proto3" json:"paths,omitempty"`
 	// The evidence for the verdict PARTITIONED. It stays while the node has another verdict because its agent is away, and is
-	// empty once another node has reached it.
+	// empty once other nodes have reached its pods for 15 s.
 	Partition string `protobuf:"bytes,10,opt,name=partition,proto3" json:"partition,omitempty"`
 	// When the node got the verdict PARTITIONED. It is set together with "partition".
 	PartitionTime *timestamppb.Timestamp `protobuf:"bytes,11,opt,name=partition_time,json=partitionTime,proto3" json:"partition_time,omitempty"`
@@ -1604,8 +1613,10 @@ type NodePaths struct {
 	Blocked []*BlockedPath `protobuf:"bytes,2,rep,name=blocked,proto3" json:"blocked,omitempty"`
 	// The condition's message, with the ports and the remedy. It is empty if no path is blocked. The wording may change.
 	Message string `protobuf:"bytes,3,opt,name=message,proto3" json:"message,omitempty"`
-	// Whether the path that the traffic of pods takes has ever worked. Without that, the node can't be PARTITIONED.
-	PodsReached   bool `protobuf:"varint,4,opt,name=pods_reached,json=podsReached,proto3" json:"pods_reached,omitempty"`
+	// Whether the path that the traffic of pods takes has ever worked. Without that, a node outside the pod network can't be PARTITIONED.
+	PodsReached bool `protobuf:"varint,4,opt,name=pods_reached,json=podsReached,proto3" json:"pods_reached,omitempty"`
+	// Whether other nodes still reach the own address of a PARTITIONED node. Its pods with hostNetwork then keep their traffic, and stay.
+	HostReached   bool `protobuf:"varint,5,opt,name=host_reached,json=hostReached,proto3" json:"host_reached,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1664,6 +1675,13 @@ func (x *NodePaths) GetMessage() string {
 func (x *NodePaths) GetPodsReached() bool {
 	if x != nil {
 		return x.PodsReached
+	}
+	return false
+}
+
+func (x *NodePaths) GetHostReached() bool {
+	if x != nil {
+		return x.HostReached
 	}
 	return false
 }
@@ -2468,7 +2486,7 @@ const file_muster_v1_node_proto_rawDesc = "" +
 	"\x04pods\x18\a \x01(\x05R\x04pods\x12\x19\n" +
 	"\bpod_cidr\x18\b \x01(\tR\apodCidr\x12(\n" +
 	"\x06taints\x18\x14 \x03(\v2\x10.muster.v1.TaintR\x06taints\x12@\n" +
-	"\x0edrain_end_time\x18\x15 \x01(\v2\x1a.google.protobuf.TimestampR\fdrainEndTime\"\x9e\r\n" +
+	"\x0edrain_end_time\x18\x15 \x01(\v2\x1a.google.protobuf.TimestampR\fdrainEndTime\"\xc9\r\n" +
 	"\bNodeInfo\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12#\n" +
 	"\rguard_address\x18\x02 \x01(\tR\fguardAddress\x12%\n" +
@@ -2496,7 +2514,8 @@ const file_muster_v1_node_proto_rawDesc = "" +
 	"\fno_space_for\x18\x18 \x03(\tR\n" +
 	"noSpaceFor\x12:\n" +
 	"\x19service_proxy_unavailable\x18' \x01(\tR\x17serviceProxyUnavailable\x12/\n" +
-	"\x13network_unavailable\x18\x1f \x01(\tR\x12networkUnavailable\x12#\n" +
+	"\x13network_unavailable\x18\x1f \x01(\tR\x12networkUnavailable\x12)\n" +
+	"\x10forwarding_fails\x18< \x01(\bR\x0fforwardingFails\x12#\n" +
 	"\rshutting_down\x18  \x01(\bR\fshuttingDown\x12?\n" +
 	"\x0ereserved_ports\x18! \x01(\v2\x18.muster.v1.ReservedPortsR\rreservedPorts\x126\n" +
 	"\vhost_policy\x18\" \x01(\v2\x15.muster.v1.HostPolicyR\n" +
@@ -2555,12 +2574,13 @@ const file_muster_v1_node_proto_rawDesc = "" +
 	"\x04path\x18\x01 \x01(\x0e2\x13.muster.v1.NodePathR\x04path\x126\n" +
 	"\tdirection\x18\x02 \x01(\x0e2\x18.muster.v1.PathDirectionR\tdirection\x120\n" +
 	"\aoutcome\x18\x03 \x01(\x0e2\x16.muster.v1.PathOutcomeR\aoutcome\x12\x1c\n" +
-	"\twitnesses\x18\x04 \x03(\tR\twitnesses\"\x8e\x01\n" +
+	"\twitnesses\x18\x04 \x03(\tR\twitnesses\"\xb1\x01\n" +
 	"\tNodePaths\x12\x12\n" +
 	"\x04mesh\x18\x01 \x01(\tR\x04mesh\x120\n" +
 	"\ablocked\x18\x02 \x03(\v2\x16.muster.v1.BlockedPathR\ablocked\x12\x18\n" +
 	"\amessage\x18\x03 \x01(\tR\amessage\x12!\n" +
-	"\fpods_reached\x18\x04 \x01(\bR\vpodsReached\"$\n" +
+	"\fpods_reached\x18\x04 \x01(\bR\vpodsReached\x12!\n" +
+	"\fhost_reached\x18\x05 \x01(\bR\vhostReached\"$\n" +
 	"\x0eGetNodeRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"6\n" +
 	"\x0fGetNodeResponse\x12#\n" +

@@ -96,6 +96,9 @@ type NodeInfo struct {
 	CannotStart string
 	// NetworkUnavailable is the reason why pods on the node have no working pod network. It is normally empty.
 	NetworkUnavailable string
+	// ForwardingFails is true if the cause of NetworkUnavailable is that the node does not forward the packets of pods. An agent of
+	// version 0.1.0 never sets it.
+	ForwardingFails bool `json:",omitempty"`
 	// ShuttingDown is true once the machine has begun to shut down. It stays true until a newly started agent of this node connects.
 	ShuttingDown bool
 	// PodNet is the loopback /24 subnet from which the node's pods get their addresses, such as 127.77.3.0. It is empty if pods
@@ -210,6 +213,16 @@ type NodeStatus struct {
 	Partition string `json:",omitempty"`
 	// PartitionTime is when the node got the verdict Partitioned. Like Partition, it keeps its value if the agent then disconnects.
 	PartitionTime time.Time `json:",omitzero"`
+}
+
+// ServesHostNetwork reports whether other nodes can't reach the node's pod network, but still reach its own address. Partition and
+// PodsNotReady then don't apply to pods with hostNetwork. It returns false if s is nil.
+func (s *NodeStatus) ServesHostNetwork() bool {
+	if s == nil || s.Partition == "" || s.Paths == nil {
+		return false
+	}
+	machineRuns := s.Verdict == VerdictPartitioned || s.Verdict == VerdictAgentDown
+	return machineRuns && s.Paths.HostReached
 }
 
 // Binding is the record that assigns a pod to a node. Each binding has a version number, its epoch, which is higher than that of the pod's

@@ -54,7 +54,7 @@ const (
 	// TestPoll tests whether a node that has stopped renewing its lease is still reachable. The failover of the node's pods waits for
 	// the result, so the test takes at most 600 ms.
 	TestPoll PathTestMode = "poll"
-	// TestAny ends with the first answer on any path. It takes at most 1 s.
+	// TestAny ends with the first answer on any path. It takes at most 1 s. Only a leader of version 0.1.0 asks for it.
 	TestAny PathTestMode = "any"
 	// TestEach tests each path with packets of full size. It takes at most 2 s.
 	TestEach PathTestMode = "each"
@@ -75,6 +75,8 @@ type PathTest struct {
 	GuardAddress, GossipAddress string
 	// PodCIDR is empty if the target is not part of the pod network.
 	PodCIDR string
+	// PodsListen is true if the target accepts test connections in its PodCIDR. If it is false, a refused connection counts as an answer.
+	PodsListen bool
 	// Echoes is true if the target answers large test datagrams; see NodeInfo.TestsPaths. If it is false, the test sends only small
 	// datagrams over UDP.
 	Echoes bool
@@ -150,6 +152,8 @@ type NodePaths struct {
 	Mesh string
 	// PodsReached is true if a test has ever reached this node through the pod network (PathPodNetwork).
 	PodsReached bool
+	// HostReached is true if the node is Partitioned, but other nodes still reach its own address.
+	HostReached bool `json:",omitempty"`
 	// Blocked lists the network paths that do not work. If the list is not empty, the node has the condition NetworkBlocked.
 	Blocked []BlockedPath
 	// Message describes the blocked paths for the user. It names the ports, and says how to fix the problem.
@@ -164,7 +168,7 @@ func (p *NodePaths) Equal(other *NodePaths) bool {
 	samePath := func(a, b BlockedPath) bool {
 		return a.Path == b.Path && a.Direction == b.Direction && a.Outcome == b.Outcome && slices.Equal(a.Witnesses, b.Witnesses)
 	}
-	sameHistory := p.Mesh == other.Mesh && p.PodsReached == other.PodsReached
+	sameHistory := p.Mesh == other.Mesh && p.PodsReached == other.PodsReached && p.HostReached == other.HostReached
 	return sameHistory && p.Message == other.Message && slices.EqualFunc(p.Blocked, other.Blocked, samePath)
 }
 

@@ -622,6 +622,7 @@ func (c *decoding) nodeInfo(context *parser, source *v11.NodeInfo) *spec.NodeInf
 		specNodeInfo.ReservedPorts = c.pMusterv1ReservedPortsToSpecReservedPorts((*source).ReservedPorts)
 		specNodeInfo.CannotStart = (*source).CannotStart
 		specNodeInfo.NetworkUnavailable = (*source).NetworkUnavailable
+		specNodeInfo.ForwardingFails = (*source).ForwardingFails
 		specNodeInfo.ShuttingDown = (*source).ShuttingDown
 		specNodeInfo.PodNet = (*source).PodNet
 		specNodeInfo.Network = decodeNetworkMode(context, (*source).Network)
@@ -1558,6 +1559,7 @@ func (c *decoding) pMusterv1NodePathsToPSpecNodePaths(source *v11.NodePaths, con
 		var specNodePaths spec.NodePaths
 		specNodePaths.Mesh = (*source).Mesh
 		specNodePaths.PodsReached = (*source).PodsReached
+		specNodePaths.HostReached = (*source).HostReached
 		if (*source).Blocked != nil {
 			specNodePaths.Blocked = make([]spec.BlockedPath, len((*source).Blocked))
 			for i := 0; i < len((*source).Blocked); i++ {
@@ -2159,6 +2161,7 @@ func (c *decoding) pathTest(context *parser, source *v1.PathTest) *spec.PathTest
 		specPathTest.GuardAddress = (*source).GuardAddress
 		specPathTest.GossipAddress = (*source).GossipAddress
 		specPathTest.PodCIDR = (*source).PodCidr
+		specPathTest.PodsListen = (*source).PodsListen
 		specPathTest.Echoes = (*source).Echoes
 		specPathTest.RoundTrip = decodeDuration(context, (*source).RoundTrip)
 		pSpecPathTest = &specPathTest
@@ -3614,6 +3617,7 @@ func (c *encoding) nodeInfo(source *spec.NodeInfo) *v11.NodeInfo {
 		musterv1NodeInfo.NoSpaceFor = (*source).NoSpaceFor
 		musterv1NodeInfo.ServiceProxyUnavailable = (*source).ServiceProxyUnavailable
 		musterv1NodeInfo.NetworkUnavailable = (*source).NetworkUnavailable
+		musterv1NodeInfo.ForwardingFails = (*source).ForwardingFails
 		musterv1NodeInfo.ShuttingDown = (*source).ShuttingDown
 		musterv1NodeInfo.ReservedPorts = c.specReservedPortsToPMusterv1ReservedPorts((*source).ReservedPorts)
 		musterv1NodeInfo.HostPolicy = c.specHostPolicyToPMusterv1HostPolicy((*source).HostPolicy)
@@ -4047,6 +4051,7 @@ func (c *encoding) pSpecNodePathsToPMusterv1NodePaths(source *spec.NodePaths) *v
 		}
 		musterv1NodePaths.Message = (*source).Message
 		musterv1NodePaths.PodsReached = (*source).PodsReached
+		musterv1NodePaths.HostReached = (*source).HostReached
 		pMusterv1NodePaths = &musterv1NodePaths
 	}
 	return pMusterv1NodePaths
@@ -4125,6 +4130,7 @@ func (c *encoding) pathTest(source *spec.PathTest) *v1.PathTest {
 		agentv1PathTest.GuardAddress = (*source).GuardAddress
 		agentv1PathTest.GossipAddress = (*source).GossipAddress
 		agentv1PathTest.PodCidr = (*source).PodCIDR
+		agentv1PathTest.PodsListen = (*source).PodsListen
 		agentv1PathTest.Echoes = (*source).Echoes
 		agentv1PathTest.RoundTrip = durationpb.New((*source).RoundTrip)
 		pAgentv1PathTest = &agentv1PathTest

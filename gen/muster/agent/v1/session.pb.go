@@ -3469,6 +3469,8 @@ type PathTest struct {
 	GossipAddress string `protobuf:"bytes,7,opt,name=gossip_address,json=gossipAddress,proto3" json:"gossip_address,omitempty"`
 	// The target's pod subnet. It is empty if the target is not part of the pod network.
 	PodCidr string `protobuf:"bytes,8,opt,name=pod_cidr,json=podCidr,proto3" json:"pod_cidr,omitempty"`
+	// Whether the target accepts test connections in its pod subnet. If not, a refused connection counts as an answer.
+	PodsListen bool `protobuf:"varint,10,opt,name=pods_listen,json=podsListen,proto3" json:"pods_listen,omitempty"`
 	// Whether the target echoes large datagrams. If not, UDP is tested only with small ones.
 	Echoes bool `protobuf:"varint,9,opt,name=echoes,proto3" json:"echoes,omitempty"`
 	// The leader's estimate of the round trip to the target. The waits of the test grow with it, up to a round trip of 1 s.
@@ -3561,6 +3563,13 @@ func (x *PathTest) GetPodCidr() string {
 		return x.PodCidr
 	}
 	return ""
+}
+
+func (x *PathTest) GetPodsListen() bool {
+	if x != nil {
+		return x.PodsListen
+	}
+	return false
 }
 
 func (x *PathTest) GetEchoes() bool {
@@ -6198,7 +6207,7 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\x05image\x182 \x01(\v2\x19.muster.agent.v1.ImageAskH\x00R\x05image\x128\n" +
 	"\tpath_test\x183 \x01(\v2\x19.muster.agent.v1.PathTestH\x00R\bpathTestB\n" +
 	"\n" +
-	"\bquestion\"\xec\x02\n" +
+	"\bquestion\"\x8d\x03\n" +
 	"\bPathTest\x121\n" +
 	"\x04mode\x18\x01 \x01(\x0e2\x1d.muster.agent.v1.PathTestModeR\x04mode\x12)\n" +
 	"\x05paths\x18\x02 \x03(\x0e2\x13.muster.v1.NodePathR\x05paths\x12\x16\n" +
@@ -6207,7 +6216,10 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\aaddress\x18\x05 \x01(\tR\aaddress\x12#\n" +
 	"\rguard_address\x18\x06 \x01(\tR\fguardAddress\x12%\n" +
 	"\x0egossip_address\x18\a \x01(\tR\rgossipAddress\x12\x19\n" +
-	"\bpod_cidr\x18\b \x01(\tR\apodCidr\x12\x16\n" +
+	"\bpod_cidr\x18\b \x01(\tR\apodCidr\x12\x1f\n" +
+	"\vpods_listen\x18\n" +
+	" \x01(\bR\n" +
+	"podsListen\x12\x16\n" +
 	"\x06echoes\x18\t \x01(\bR\x06echoes\x128\n" +
 	"\n" +
 	"round_trip\x18\x14 \x01(\v2\x19.google.protobuf.DurationR\troundTrip\"\x9b\x02\n" +
