@@ -104,7 +104,7 @@ func (a *Agent) voteAsOutpost(ctx context.Context, lastErr error, opened func())
 	defer conn.Close()
 	info := &spec.NodeInfo{
 		CheckHandlers: a.checkHandlers, CheckVersion: check.Version, CheckTrace: a.cfg.Checks.Trace,
-		Version: version.Version, OS: runtime.GOOS, Arch: arch,
+		Version: version.Version, Capability: spec.OwnCapability, OS: runtime.GOOS, Arch: arch,
 	}
 	var following sync.WaitGroup
 	defer following.Wait()

@@ -22,6 +22,7 @@ import (
 	"github.com/musterhq/muster/internal/dnscache"
 	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/locator"
+	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/reason"
 	"github.com/musterhq/muster/internal/telemetry"
 	"github.com/musterhq/muster/internal/wake"
@@ -125,6 +126,7 @@ func (c *certificate) join(ctx context.Context) error {
 // client certificate.
 func (c *certificate) request(ctx context.Context, cfg *tls.Config, key *ecdsa.PrivateKey, req *agentv1.JoinRequest) (err error) {
 	req.Node = c.cfg.Node
+	req.Capability = int32(spec.OwnCapability)
 	if req.Csr, err = identity.Request(key, c.cfg.Node); err != nil {
 		return err
 	}

@@ -21,6 +21,7 @@ import (
 	"github.com/musterhq/muster/internal/dnscache"
 	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/locator"
+	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/reason"
 	"github.com/musterhq/muster/internal/sys/atomicfile"
 	"github.com/musterhq/muster/internal/telemetry"
@@ -134,7 +135,7 @@ func (r *run) join(ctx context.Context) error {
 	}
 	req := &peerv1.JoinRequest{
 		TokenId: token.ID, Secret: token.Secret, Csr: csr, Name: r.cfg.Name, Address: r.addresses.Listen, Directory: r.directory,
-		ExternalEtcd: r.cfg.Etcd != nil, Replace: r.cfg.Replace,
+		ExternalEtcd: r.cfg.Etcd != nil, Replace: r.cfg.Replace, Capability: int32(spec.OwnCapability),
 	}
 	if !r.cfg.Replace {
 		req.Settings = hashes(r.cfg.Settings.changed())

@@ -33,6 +33,7 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/clientconfig"
 	"github.com/musterhq/muster/internal/identity"
+	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/proto/httpapi"
 )
 
@@ -271,6 +272,7 @@ func (c *rolesCluster) joinRequest(role musterv1.Role, csr []byte) *agentv1.Join
 	c.joined++
 	return &agentv1.JoinRequest{
 		TokenId: token.ID, Secret: token.Secret, Csr: csr, Node: fmt.Sprint("n", c.joined), Outpost: role == musterv1.Role_ROLE_OUTPOST,
+		Capability: int32(spec.OwnCapability),
 	}
 }
 

@@ -90,7 +90,7 @@ func (c *Checks) registerOutpost(call agentv1.VoterService_VoteServer, node stri
 	handlers := slices.Compact(slices.Sorted(slices.Values(given.CheckHandlers)))
 	return c.deps.Register(ctx, node, &spec.NodeInfo{
 		Outpost: true, CheckHandlers: handlers, CheckVersion: given.CheckVersion, CheckTrace: given.CheckTrace,
-		Version: given.Version, OS: given.OS, Arch: given.Arch,
+		Version: given.Version, Capability: given.Capability, OS: given.OS, Arch: given.Arch,
 	})
 }
 

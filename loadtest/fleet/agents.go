@@ -444,7 +444,8 @@ func (f *fleet) joinBatch(ctx context.Context, agents []*simulatedAgent, from in
 		if err != nil {
 			return err
 		}
-		req, resp := &agentv1.JoinRequest{TokenId: token.ID, Secret: token.Secret, Node: node, Csr: csr}, &agentv1.JoinResponse{}
+		req := &agentv1.JoinRequest{TokenId: token.ID, Secret: token.Secret, Node: node, Csr: csr, Capability: int32(spec.OwnCapability)}
+		resp := &agentv1.JoinResponse{}
 		// Each join has its own connection, because the coordinator closes one without a certificate after a minute.
 		err = locator.Join(ctx, f.target.Server, identity.JoinTLS(token), agentv1.AgentService_Join_FullMethodName, req, resp)
 		if err != nil {

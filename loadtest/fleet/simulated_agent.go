@@ -200,7 +200,7 @@ func (f *fleet) newAgent(i int, creds *identity.Credentials) *simulatedAgent {
 	info := spec.NodeInfo{
 		Address: "127.0.0.1", GuardAddress: f.job.Guard, Allocatable: spec.ResourceList{MilliCPU: 1 << 20, MemoryBytes: 1 << 50},
 		Isolation: "full", Images: "ignore", DataDirID: node, Version: version.Version, OS: "linux", Network: spec.NetworkNone,
-		Labels: map[string]string{simulatedLabel: f.label},
+		Labels: map[string]string{simulatedLabel: f.label}, Capability: spec.OwnCapability,
 	}
 	if ports := f.job.Ports; ports != nil {
 		info.BootID = boot

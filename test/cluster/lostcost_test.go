@@ -16,6 +16,7 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/membership/simnode"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // BenchmarkLostNodeCost measures the leader's CPU time for one Lost node without pods, among 5,000 members of the gossip. It runs the
@@ -53,7 +54,7 @@ func lostNodeCost(b *testing.B, bin string) time.Duration {
 	var welcome *agentv1.Welcome
 	for i, name := range names[:lost] {
 		welcome = c.registerNode(name, &musterv1.NodeInfo{
-			Address: simnode.Address(i).String(), BootId: simnode.BootID(i),
+			Address: simnode.Address(i).String(), BootId: simnode.BootID(i), Capability: int32(spec.OwnCapability),
 			GuardAddress: nodes.Ports().GuardAddress(i), GossipAddress: nodes.Ports().GossipAddress(i),
 		})
 	}
@@ -90,7 +91,7 @@ func (c *Cluster) registerNode(name string, info *musterv1.NodeInfo) *agentv1.We
 	joining, err := grpc.NewClient("passthrough:///"+c.join, grpc.WithTransportCredentials(credentials.NewTLS(identity.JoinTLS(token))))
 	c.noError(err)
 	defer joining.Close()
-	request := &agentv1.JoinRequest{TokenId: token.ID, Secret: token.Secret, Node: name, Csr: csr}
+	request := &agentv1.JoinRequest{TokenId: token.ID, Secret: token.Secret, Node: name, Csr: csr, Capability: int32(spec.OwnCapability)}
 	joined, err := agentv1.NewAgentServiceClient(joining).Join(c.t.Context(), request)
 	c.noError(err)
 	creds, err := identity.NewCredentials(key, joined.GetCertificate(), joined.GetCa())

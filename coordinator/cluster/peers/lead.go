@@ -19,6 +19,7 @@ import (
 	peerv1 "github.com/musterhq/muster/gen/muster/peer/v1"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/locator"
+	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/wake"
 )
 
@@ -402,6 +403,19 @@ func (f *Followers) HasOlderBuild() bool {
 		}
 		return s.Version != "" && s.Version != ownVersion
 	})
+}
+
+// Capabilities returns the capability of each coordinator, by name. It lacks those that have not answered this leader yet.
+func (f *Followers) Capabilities() map[string]spec.Capability {
+	all := map[string]spec.Capability{}
+	for _, s := range f.statuses() {
+		if s.self {
+			all[s.Name] = spec.OwnCapability
+		} else if s.HeartbeatResponse != nil {
+			all[s.Name] = spec.Capability(s.GetCapability())
+		}
+	}
+	return all
 }
 
 // supervise promotes learners and hands over, until ctx ends. It sleeps while there is no other coordinator.

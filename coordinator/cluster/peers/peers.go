@@ -36,6 +36,7 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/locator"
+	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/wake"
 )
 
@@ -303,7 +304,7 @@ func (p *Peers) RegisterServices(s grpc.ServiceRegistrar) {
 func (p *Peers) Heartbeat(_ context.Context, req *peerv1.HeartbeatRequest) (*peerv1.HeartbeatResponse, error) {
 	resp := &peerv1.HeartbeatResponse{
 		Id: p.cfg.ID, Revision: p.deps.Cache.View().Revision(), DiskFull: p.deps.Raft != nil && p.deps.Raft.DiskFull(),
-		Time: timestamppb.Now(), CertificateExpiry: p.certificateExpiry(),
+		Time: timestamppb.Now(), CertificateExpiry: p.certificateExpiry(), Capability: int32(spec.OwnCapability),
 		// A leader of an older build stores the verdict Partitioned only if all followers set this field.
 		ReadsPartitioned: true,
 	}

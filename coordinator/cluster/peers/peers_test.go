@@ -94,6 +94,7 @@ func TestAFollowerReportsItsCopyAndItsDisk(t *testing.T) {
 		w.raft.full.Store(true)
 		w.equal("response", w.report(), &peerv1.HeartbeatResponse{
 			Id: "1", Revision: w.deps.Cache.View().Revision(), DiskFull: true, ReadsPartitioned: true, Time: timestamppb.Now(),
+			Capability: int32(spec.OwnCapability),
 		})
 	})
 }

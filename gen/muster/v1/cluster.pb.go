@@ -233,8 +233,10 @@ type GetStatusResponse struct {
 	TargetsWithoutHistory int32 `protobuf:"varint,20,opt,name=targets_without_history,json=targetsWithoutHistory,proto3" json:"targets_without_history,omitempty"`
 	// Facts about the warnings, for programs.
 	WarningDetails []*WarningDetail `protobuf:"bytes,21,rep,name=warning_details,json=warningDetails,proto3" json:"warning_details,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// The mode that the pod network uses now: "vxlan" or "direct". It is empty if no node is part of the pod network.
+	PodNetwork    string `protobuf:"bytes,22,opt,name=pod_network,json=podNetwork,proto3" json:"pod_network,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *GetStatusResponse) Reset() {
@@ -412,6 +414,13 @@ func (x *GetStatusResponse) GetWarningDetails() []*WarningDetail {
 		return x.WarningDetails
 	}
 	return nil
+}
+
+func (x *GetStatusResponse) GetPodNetwork() string {
+	if x != nil {
+		return x.PodNetwork
+	}
+	return ""
 }
 
 // Member is an agent or coordinator that takes part in the gossip protocol.
@@ -1385,8 +1394,7 @@ var File_muster_v1_cluster_proto protoreflect.FileDescriptor
 const file_muster_v1_cluster_proto_rawDesc = "" +
 	"\n" +
 	"\x17muster/v1/cluster.proto\x12\tmuster.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x15muster/v1/alert.proto\x1a\x1bmuster/v1/coordinator.proto\x1a\x14muster/v1/meta.proto\x1a\x14muster/v1/node.proto\x1a\x17muster/v1/records.proto\"\x12\n" +
-	"\x10GetStatusRequest\"\xff\n" +
-	"\n" +
+	"\x10GetStatusRequest\"\xa0\v\n" +
 	"\x11GetStatusResponse\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\tR\aversion\x12\x1d\n" +
 	"\n" +
@@ -1411,7 +1419,9 @@ const file_muster_v1_cluster_proto_rawDesc = "" +
 	"\x12failures_tolerated\x18\x12 \x01(\x05R\x11failuresTolerated\x121\n" +
 	"\treceivers\x18\x13 \x03(\v2\x13.muster.v1.ReceiverR\treceivers\x126\n" +
 	"\x17targets_without_history\x18\x14 \x01(\x05R\x15targetsWithoutHistory\x12A\n" +
-	"\x0fwarning_details\x18\x15 \x03(\v2\x18.muster.v1.WarningDetailR\x0ewarningDetails\x1a8\n" +
+	"\x0fwarning_details\x18\x15 \x03(\v2\x18.muster.v1.WarningDetailR\x0ewarningDetails\x12\x1f\n" +
+	"\vpod_network\x18\x16 \x01(\tR\n" +
+	"podNetwork\x1a8\n" +
 	"\n" +
 	"NodesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +

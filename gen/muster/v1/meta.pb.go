@@ -219,6 +219,8 @@ const (
 	WarningReason_WARNING_REASON_RECEIVER_FAILS WarningReason = 3
 	// All ready replicas of a workload share a node, although another node could take one. Only GetStatus uses this reason.
 	WarningReason_WARNING_REASON_REPLICAS_ON_ONE_NODE WarningReason = 4
+	// The pod network works, but machines outside the cluster may reach it or read its traffic. Only GetStatus uses this reason.
+	WarningReason_WARNING_REASON_POD_NETWORK_EXPOSED WarningReason = 5
 )
 
 // Enum value maps for WarningReason.
@@ -229,6 +231,7 @@ var (
 		2: "WARNING_REASON_NO_RECEIVER",
 		3: "WARNING_REASON_RECEIVER_FAILS",
 		4: "WARNING_REASON_REPLICAS_ON_ONE_NODE",
+		5: "WARNING_REASON_POD_NETWORK_EXPOSED",
 	}
 	WarningReason_value = map[string]int32{
 		"WARNING_REASON_UNSPECIFIED":          0,
@@ -236,6 +239,7 @@ var (
 		"WARNING_REASON_NO_RECEIVER":          2,
 		"WARNING_REASON_RECEIVER_FAILS":       3,
 		"WARNING_REASON_REPLICAS_ON_ONE_NODE": 4,
+		"WARNING_REASON_POD_NETWORK_EXPOSED":  5,
 	}
 )
 
@@ -1013,13 +1017,14 @@ const file_muster_v1_meta_proto_rawDesc = "" +
 	"\x18WRITE_RESULT_UNSPECIFIED\x10\x00\x12\x18\n" +
 	"\x14WRITE_RESULT_CREATED\x10\x01\x12\x1b\n" +
 	"\x17WRITE_RESULT_CONFIGURED\x10\x02\x12\x1a\n" +
-	"\x16WRITE_RESULT_UNCHANGED\x10\x03*\xbe\x01\n" +
+	"\x16WRITE_RESULT_UNCHANGED\x10\x03*\xe6\x01\n" +
 	"\rWarningReason\x12\x1e\n" +
 	"\x1aWARNING_REASON_UNSPECIFIED\x10\x00\x12!\n" +
 	"\x1dWARNING_REASON_MISSING_OBJECT\x10\x01\x12\x1e\n" +
 	"\x1aWARNING_REASON_NO_RECEIVER\x10\x02\x12!\n" +
 	"\x1dWARNING_REASON_RECEIVER_FAILS\x10\x03\x12'\n" +
-	"#WARNING_REASON_REPLICAS_ON_ONE_NODE\x10\x04:7\n" +
+	"#WARNING_REASON_REPLICAS_ON_ONE_NODE\x10\x04\x12&\n" +
+	"\"WARNING_REASON_POD_NETWORK_EXPOSED\x10\x05:7\n" +
 	"\x04text\x12!.google.protobuf.EnumValueOptions\x18І\x03 \x01(\tR\x04textB3Z1github.com/musterhq/muster/gen/muster/v1;musterv1b\x06proto3"
 
 var (

@@ -830,8 +830,10 @@ type NodeInfo struct {
 	TestsPaths bool `protobuf:"varint,52,opt,name=tests_paths,json=testsPaths,proto3" json:"tests_paths,omitempty"`
 	// Whether the agent sets imported_names in stored_images. Agents of version 0.1.0 do not.
 	ReportsImports bool `protobuf:"varint,53,opt,name=reports_imports,json=reportsImports,proto3" json:"reports_imports,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// What the agent's build can do. Each number includes the lower ones. It is 0 for version 0.1.0, and 1 adds the VXLAN tunnel.
+	Capability    int32 `protobuf:"varint,54,opt,name=capability,proto3" json:"capability,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *NodeInfo) Reset() {
@@ -1135,6 +1137,13 @@ func (x *NodeInfo) GetReportsImports() bool {
 		return x.ReportsImports
 	}
 	return false
+}
+
+func (x *NodeInfo) GetCapability() int32 {
+	if x != nil {
+		return x.Capability
+	}
+	return 0
 }
 
 // SharedStorage describes how a node sees the directory of the storage class "shared".
@@ -2486,7 +2495,7 @@ const file_muster_v1_node_proto_rawDesc = "" +
 	"\x04pods\x18\a \x01(\x05R\x04pods\x12\x19\n" +
 	"\bpod_cidr\x18\b \x01(\tR\apodCidr\x12(\n" +
 	"\x06taints\x18\x14 \x03(\v2\x10.muster.v1.TaintR\x06taints\x12@\n" +
-	"\x0edrain_end_time\x18\x15 \x01(\v2\x1a.google.protobuf.TimestampR\fdrainEndTime\"\xc9\r\n" +
+	"\x0edrain_end_time\x18\x15 \x01(\v2\x1a.google.protobuf.TimestampR\fdrainEndTime\"\xe9\r\n" +
 	"\bNodeInfo\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12#\n" +
 	"\rguard_address\x18\x02 \x01(\tR\fguardAddress\x12%\n" +
@@ -2530,7 +2539,10 @@ const file_muster_v1_node_proto_rawDesc = "" +
 	"checkTrace\x12\x1f\n" +
 	"\vtests_paths\x184 \x01(\bR\n" +
 	"testsPaths\x12'\n" +
-	"\x0freports_imports\x185 \x01(\bR\x0ereportsImports\x1a9\n" +
+	"\x0freports_imports\x185 \x01(\bR\x0ereportsImports\x12\x1e\n" +
+	"\n" +
+	"capability\x186 \x01(\x05R\n" +
+	"capability\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a:\n" +

@@ -87,6 +87,8 @@ type NodeInfo struct {
 	// TestsPaths is true if the agent can test the network paths to another machine when the coordinator asks for it; see PathTest. Such an
 	// agent also answers the large datagrams that other nodes send in their tests.
 	TestsPaths bool `json:",omitempty"`
+	// Capability says what the agent's build can do.
+	Capability Capability `json:",omitempty"`
 	// Outpost is true if the node only probes the targets of checks. Such a node runs no pods, and the leader ignores it
 	// when deciding about the failover of other nodes.
 	Outpost bool

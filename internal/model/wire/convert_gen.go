@@ -618,6 +618,7 @@ func (c *decoding) nodeInfo(context *parser, source *v11.NodeInfo) *spec.NodeInf
 		specNodeInfo.CheckVersion = (*source).CheckVersion
 		specNodeInfo.CheckTrace = (*source).CheckTrace
 		specNodeInfo.TestsPaths = (*source).TestsPaths
+		specNodeInfo.Capability = spec.Capability((*source).Capability)
 		specNodeInfo.Outpost = (*source).Outpost
 		specNodeInfo.ReservedPorts = c.pMusterv1ReservedPortsToSpecReservedPorts((*source).ReservedPorts)
 		specNodeInfo.CannotStart = (*source).CannotStart
@@ -3635,6 +3636,7 @@ func (c *encoding) nodeInfo(source *spec.NodeInfo) *v11.NodeInfo {
 		musterv1NodeInfo.CheckTrace = (*source).CheckTrace
 		musterv1NodeInfo.TestsPaths = (*source).TestsPaths
 		musterv1NodeInfo.ReportsImports = (*source).ReportsImports
+		musterv1NodeInfo.Capability = int32((*source).Capability)
 		pMusterv1NodeInfo = &musterv1NodeInfo
 	}
 	return pMusterv1NodeInfo

@@ -33,7 +33,7 @@ type VoteRequest struct {
 	// Up to 1,000 responses to Trial messages. Their vote is MISSING.
 	Trials []*VoteReport `protobuf:"bytes,3,rep,name=trials,proto3" json:"trials,omitempty"`
 	// An outpost describes itself in its first message, because it has no other session. Only the handlers,
-	// check_trace, the version, the operating system and the architecture are used.
+	// check_trace, the capability, the version, the operating system and the architecture are used.
 	Outpost       *v1.NodeInfo `protobuf:"bytes,4,opt,name=outpost,proto3" json:"outpost,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

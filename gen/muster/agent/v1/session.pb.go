@@ -96,7 +96,9 @@ type JoinRequest struct {
 	// expired. The CSR must be signed with the private key of this certificate.
 	Certificate []byte `protobuf:"bytes,5,opt,name=certificate,proto3" json:"certificate,omitempty"`
 	// Whether the node joins as an outpost. A token with the role NODE admits both kinds, and one with the role OUTPOST only outposts.
-	Outpost       bool `protobuf:"varint,6,opt,name=outpost,proto3" json:"outpost,omitempty"`
+	Outpost bool `protobuf:"varint,6,opt,name=outpost,proto3" json:"outpost,omitempty"`
+	// What the agent's build can do, as in muster.v1.NodeInfo.capability.
+	Capability    int32 `protobuf:"varint,7,opt,name=capability,proto3" json:"capability,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -171,6 +173,13 @@ func (x *JoinRequest) GetOutpost() bool {
 		return x.Outpost
 	}
 	return false
+}
+
+func (x *JoinRequest) GetCapability() int32 {
+	if x != nil {
+		return x.Capability
+	}
+	return 0
 }
 
 // JoinResponse is the response of Join.
@@ -2653,7 +2662,10 @@ type Network struct {
 	AllowProbeHosts []string `protobuf:"bytes,7,rep,name=allow_probe_hosts,json=allowProbeHosts,proto3" json:"allow_probe_hosts,omitempty"`
 	// Identifies everything that the agent has after this update. It is 0 if "more" is true. If Hello has this digest, the
 	// session's first update is empty, and "full" is false.
-	Digest        uint64 `protobuf:"fixed64,8,opt,name=digest,proto3" json:"digest,omitempty"`
+	Digest uint64 `protobuf:"fixed64,8,opt,name=digest,proto3" json:"digest,omitempty"`
+	// The cluster's settings. They are in the last message of a session's first update, and of an update that changes them.
+	// Without them, the agent keeps those that it has. A coordinator of version 0.1.0 never sends them.
+	Settings      *NetworkSettings `protobuf:"bytes,9,opt,name=settings,proto3" json:"settings,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2744,6 +2756,95 @@ func (x *Network) GetDigest() uint64 {
 	return 0
 }
 
+func (x *Network) GetSettings() *NetworkSettings {
+	if x != nil {
+		return x.Settings
+	}
+	return nil
+}
+
+// NetworkSettings says how the packets of pods travel, and who may reach pods.
+type NetworkSettings struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Whether the traffic of pods takes the VXLAN tunnel. Otherwise it takes direct routes.
+	Tunnel bool `protobuf:"varint,1,opt,name=tunnel,proto3" json:"tunnel,omitempty"`
+	// Whether the node keeps a tunnel although it uses direct routes. That is so during a change of the mode.
+	Standby bool `protobuf:"varint,2,opt,name=standby,proto3" json:"standby,omitempty"`
+	// Whether only pods, the nodes of the pod network and access_from may reach pods and cluster IPs.
+	Restricted bool `protobuf:"varint,3,opt,name=restricted,proto3" json:"restricted,omitempty"`
+	// The networks of --pod-access-from, and the addresses of the coordinators and of the nodes outside the pod network, as CIDRs.
+	AccessFrom []string `protobuf:"bytes,4,rep,name=access_from,json=accessFrom,proto3" json:"access_from,omitempty"`
+	// The network of all cluster IPs, such as 10.96.0.0/16.
+	ServiceCidr   string `protobuf:"bytes,5,opt,name=service_cidr,json=serviceCidr,proto3" json:"service_cidr,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *NetworkSettings) Reset() {
+	*x = NetworkSettings{}
+	mi := &file_muster_agent_v1_session_proto_msgTypes[29]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *NetworkSettings) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*NetworkSettings) ProtoMessage() {}
+
+func (x *NetworkSettings) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_agent_v1_session_proto_msgTypes[29]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use NetworkSettings.ProtoReflect.Descriptor instead.
+func (*NetworkSettings) Descriptor() ([]byte, []int) {
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{29}
+}
+
+func (x *NetworkSettings) GetTunnel() bool {
+	if x != nil {
+		return x.Tunnel
+	}
+	return false
+}
+
+func (x *NetworkSettings) GetStandby() bool {
+	if x != nil {
+		return x.Standby
+	}
+	return false
+}
+
+func (x *NetworkSettings) GetRestricted() bool {
+	if x != nil {
+		return x.Restricted
+	}
+	return false
+}
+
+func (x *NetworkSettings) GetAccessFrom() []string {
+	if x != nil {
+		return x.AccessFrom
+	}
+	return nil
+}
+
+func (x *NetworkSettings) GetServiceCidr() string {
+	if x != nil {
+		return x.ServiceCidr
+	}
+	return ""
+}
+
 // NetworkNode is the route to the pods of another node.
 type NetworkNode struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2759,7 +2860,7 @@ type NetworkNode struct {
 
 func (x *NetworkNode) Reset() {
 	*x = NetworkNode{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[29]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2771,7 +2872,7 @@ func (x *NetworkNode) String() string {
 func (*NetworkNode) ProtoMessage() {}
 
 func (x *NetworkNode) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[29]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2784,7 +2885,7 @@ func (x *NetworkNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NetworkNode.ProtoReflect.Descriptor instead.
 func (*NetworkNode) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{29}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *NetworkNode) GetNode() string {
@@ -2830,7 +2931,7 @@ type Services struct {
 
 func (x *Services) Reset() {
 	*x = Services{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[30]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2842,7 +2943,7 @@ func (x *Services) String() string {
 func (*Services) ProtoMessage() {}
 
 func (x *Services) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[30]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2855,7 +2956,7 @@ func (x *Services) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Services.ProtoReflect.Descriptor instead.
 func (*Services) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{30}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Services) GetFull() bool {
@@ -2922,7 +3023,7 @@ type NamedService struct {
 
 func (x *NamedService) Reset() {
 	*x = NamedService{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[31]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2934,7 +3035,7 @@ func (x *NamedService) String() string {
 func (*NamedService) ProtoMessage() {}
 
 func (x *NamedService) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[31]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2947,7 +3048,7 @@ func (x *NamedService) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NamedService.ProtoReflect.Descriptor instead.
 func (*NamedService) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{31}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *NamedService) GetKey() *ObjectKey {
@@ -3013,7 +3114,7 @@ type Configs struct {
 
 func (x *Configs) Reset() {
 	*x = Configs{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[32]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3025,7 +3126,7 @@ func (x *Configs) String() string {
 func (*Configs) ProtoMessage() {}
 
 func (x *Configs) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[32]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3038,7 +3139,7 @@ func (x *Configs) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Configs.ProtoReflect.Descriptor instead.
 func (*Configs) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{32}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Configs) GetFull() bool {
@@ -3089,7 +3190,7 @@ type ConfigObject struct {
 
 func (x *ConfigObject) Reset() {
 	*x = ConfigObject{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[33]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3101,7 +3202,7 @@ func (x *ConfigObject) String() string {
 func (*ConfigObject) ProtoMessage() {}
 
 func (x *ConfigObject) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[33]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3114,7 +3215,7 @@ func (x *ConfigObject) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfigObject.ProtoReflect.Descriptor instead.
 func (*ConfigObject) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{33}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *ConfigObject) GetKey() *ConfigKey {
@@ -3146,7 +3247,7 @@ type ConfigKey struct {
 
 func (x *ConfigKey) Reset() {
 	*x = ConfigKey{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[34]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3158,7 +3259,7 @@ func (x *ConfigKey) String() string {
 func (*ConfigKey) ProtoMessage() {}
 
 func (x *ConfigKey) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[34]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3171,7 +3272,7 @@ func (x *ConfigKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfigKey.ProtoReflect.Descriptor instead.
 func (*ConfigKey) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{34}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *ConfigKey) GetKind() v1.ConfigKind {
@@ -3208,7 +3309,7 @@ type ObjectKey struct {
 
 func (x *ObjectKey) Reset() {
 	*x = ObjectKey{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[35]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3220,7 +3321,7 @@ func (x *ObjectKey) String() string {
 func (*ObjectKey) ProtoMessage() {}
 
 func (x *ObjectKey) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[35]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3233,7 +3334,7 @@ func (x *ObjectKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ObjectKey.ProtoReflect.Descriptor instead.
 func (*ObjectKey) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{35}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *ObjectKey) GetNamespace() string {
@@ -3267,6 +3368,7 @@ type Ask struct {
 	//	*Ask_History
 	//	*Ask_Image
 	//	*Ask_PathTest
+	//	*Ask_TunnelTest
 	Question      isAsk_Question `protobuf_oneof:"question"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3274,7 +3376,7 @@ type Ask struct {
 
 func (x *Ask) Reset() {
 	*x = Ask{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[36]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3286,7 +3388,7 @@ func (x *Ask) String() string {
 func (*Ask) ProtoMessage() {}
 
 func (x *Ask) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[36]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3299,7 +3401,7 @@ func (x *Ask) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Ask.ProtoReflect.Descriptor instead.
 func (*Ask) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{36}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Ask) GetId() uint64 {
@@ -3388,6 +3490,15 @@ func (x *Ask) GetPathTest() *PathTest {
 	return nil
 }
 
+func (x *Ask) GetTunnelTest() *TunnelTest {
+	if x != nil {
+		if x, ok := x.Question.(*Ask_TunnelTest); ok {
+			return x.TunnelTest
+		}
+	}
+	return nil
+}
+
 type isAsk_Question interface {
 	isAsk_Question()
 }
@@ -3434,6 +3545,11 @@ type Ask_PathTest struct {
 	PathTest *PathTest `protobuf:"bytes,51,opt,name=path_test,json=pathTest,proto3,oneof"`
 }
 
+type Ask_TunnelTest struct {
+	// Tests the tunnel to another node. Only an agent with a capability of at least 1 gets this request.
+	TunnelTest *TunnelTest `protobuf:"bytes,52,opt,name=tunnel_test,json=tunnelTest,proto3,oneof"`
+}
+
 func (*Ask_Logs) isAsk_Question() {}
 
 func (*Ask_Results) isAsk_Question() {}
@@ -3449,6 +3565,8 @@ func (*Ask_History) isAsk_Question() {}
 func (*Ask_Image) isAsk_Question() {}
 
 func (*Ask_PathTest) isAsk_Question() {}
+
+func (*Ask_TunnelTest) isAsk_Question() {}
 
 // PathTest asks an agent to test the paths to a node or coordinator, the target.
 type PathTest struct {
@@ -3481,7 +3599,7 @@ type PathTest struct {
 
 func (x *PathTest) Reset() {
 	*x = PathTest{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[37]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3493,7 +3611,7 @@ func (x *PathTest) String() string {
 func (*PathTest) ProtoMessage() {}
 
 func (x *PathTest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[37]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3506,7 +3624,7 @@ func (x *PathTest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PathTest.ProtoReflect.Descriptor instead.
 func (*PathTest) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{37}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *PathTest) GetMode() PathTestMode {
@@ -3607,7 +3725,7 @@ type PathReport struct {
 
 func (x *PathReport) Reset() {
 	*x = PathReport{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[38]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3619,7 +3737,7 @@ func (x *PathReport) String() string {
 func (*PathReport) ProtoMessage() {}
 
 func (x *PathReport) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[38]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3632,7 +3750,7 @@ func (x *PathReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PathReport.ProtoReflect.Descriptor instead.
 func (*PathReport) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{38}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *PathReport) GetGuard() v1.PathOutcome {
@@ -3695,7 +3813,7 @@ type ImageAsk struct {
 
 func (x *ImageAsk) Reset() {
 	*x = ImageAsk{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[39]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3707,7 +3825,7 @@ func (x *ImageAsk) String() string {
 func (*ImageAsk) ProtoMessage() {}
 
 func (x *ImageAsk) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[39]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3720,7 +3838,7 @@ func (x *ImageAsk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImageAsk.ProtoReflect.Descriptor instead.
 func (*ImageAsk) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{39}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ImageAsk) GetOperation() isImageAsk_Operation {
@@ -3798,6 +3916,98 @@ func (*ImageAsk_Import) isImageAsk_Operation() {}
 
 func (*ImageAsk_Remove) isImageAsk_Operation() {}
 
+// TunnelTest asks an agent to send packets through the tunnel to a node and back. It takes at most 3s.
+type TunnelTest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// That node's pod subnet. With the agent's own subnet, the test only checks that the tunnel exists.
+	PodCidr       string `protobuf:"bytes,1,opt,name=pod_cidr,json=podCidr,proto3" json:"pod_cidr,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TunnelTest) Reset() {
+	*x = TunnelTest{}
+	mi := &file_muster_agent_v1_session_proto_msgTypes[41]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TunnelTest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TunnelTest) ProtoMessage() {}
+
+func (x *TunnelTest) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_agent_v1_session_proto_msgTypes[41]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TunnelTest.ProtoReflect.Descriptor instead.
+func (*TunnelTest) Descriptor() ([]byte, []int) {
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{41}
+}
+
+func (x *TunnelTest) GetPodCidr() string {
+	if x != nil {
+		return x.PodCidr
+	}
+	return ""
+}
+
+// TunnelReport is the result of a TunnelTest.
+type TunnelReport struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Why the test has failed, for people. It is empty if the tunnel works.
+	Failure       string `protobuf:"bytes,1,opt,name=failure,proto3" json:"failure,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TunnelReport) Reset() {
+	*x = TunnelReport{}
+	mi := &file_muster_agent_v1_session_proto_msgTypes[42]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TunnelReport) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TunnelReport) ProtoMessage() {}
+
+func (x *TunnelReport) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_agent_v1_session_proto_msgTypes[42]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TunnelReport.ProtoReflect.Descriptor instead.
+func (*TunnelReport) Descriptor() ([]byte, []int) {
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{42}
+}
+
+func (x *TunnelReport) GetFailure() string {
+	if x != nil {
+		return x.Failure
+	}
+	return ""
+}
+
 // HistoryAsk requests the recent history of a pod's containers.
 type HistoryAsk struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3811,7 +4021,7 @@ type HistoryAsk struct {
 
 func (x *HistoryAsk) Reset() {
 	*x = HistoryAsk{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[40]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3823,7 +4033,7 @@ func (x *HistoryAsk) String() string {
 func (*HistoryAsk) ProtoMessage() {}
 
 func (x *HistoryAsk) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[40]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3836,7 +4046,7 @@ func (x *HistoryAsk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HistoryAsk.ProtoReflect.Descriptor instead.
 func (*HistoryAsk) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{40}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *HistoryAsk) GetUid() string {
@@ -3874,7 +4084,7 @@ type ContainerHistory struct {
 
 func (x *ContainerHistory) Reset() {
 	*x = ContainerHistory{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[41]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3886,7 +4096,7 @@ func (x *ContainerHistory) String() string {
 func (*ContainerHistory) ProtoMessage() {}
 
 func (x *ContainerHistory) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[41]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3899,7 +4109,7 @@ func (x *ContainerHistory) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContainerHistory.ProtoReflect.Descriptor instead.
 func (*ContainerHistory) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{41}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *ContainerHistory) GetContainer() string {
@@ -3975,7 +4185,7 @@ type TerminationRecord struct {
 
 func (x *TerminationRecord) Reset() {
 	*x = TerminationRecord{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[42]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3987,7 +4197,7 @@ func (x *TerminationRecord) String() string {
 func (*TerminationRecord) ProtoMessage() {}
 
 func (x *TerminationRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[42]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4000,7 +4210,7 @@ func (x *TerminationRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TerminationRecord.ProtoReflect.Descriptor instead.
 func (*TerminationRecord) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{42}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *TerminationRecord) GetAttempt() int32 {
@@ -4093,7 +4303,7 @@ type ForwardAsk struct {
 
 func (x *ForwardAsk) Reset() {
 	*x = ForwardAsk{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[43]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4105,7 +4315,7 @@ func (x *ForwardAsk) String() string {
 func (*ForwardAsk) ProtoMessage() {}
 
 func (x *ForwardAsk) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[43]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4118,7 +4328,7 @@ func (x *ForwardAsk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForwardAsk.ProtoReflect.Descriptor instead.
 func (*ForwardAsk) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{43}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *ForwardAsk) GetUid() string {
@@ -4156,7 +4366,7 @@ type ExecAsk struct {
 
 func (x *ExecAsk) Reset() {
 	*x = ExecAsk{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[44]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4168,7 +4378,7 @@ func (x *ExecAsk) String() string {
 func (*ExecAsk) ProtoMessage() {}
 
 func (x *ExecAsk) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[44]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4181,7 +4391,7 @@ func (x *ExecAsk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExecAsk.ProtoReflect.Descriptor instead.
 func (*ExecAsk) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{44}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *ExecAsk) GetUid() string {
@@ -4249,7 +4459,7 @@ type LogsAsk struct {
 
 func (x *LogsAsk) Reset() {
 	*x = LogsAsk{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[45]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4261,7 +4471,7 @@ func (x *LogsAsk) String() string {
 func (*LogsAsk) ProtoMessage() {}
 
 func (x *LogsAsk) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[45]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4274,7 +4484,7 @@ func (x *LogsAsk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogsAsk.ProtoReflect.Descriptor instead.
 func (*LogsAsk) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{45}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *LogsAsk) GetUid() string {
@@ -4343,7 +4553,7 @@ type ResultsAsk struct {
 
 func (x *ResultsAsk) Reset() {
 	*x = ResultsAsk{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[46]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4355,7 +4565,7 @@ func (x *ResultsAsk) String() string {
 func (*ResultsAsk) ProtoMessage() {}
 
 func (x *ResultsAsk) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[46]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4368,7 +4578,7 @@ func (x *ResultsAsk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResultsAsk.ProtoReflect.Descriptor instead.
 func (*ResultsAsk) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{46}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *ResultsAsk) GetUid() string {
@@ -4414,7 +4624,7 @@ type FollowAsk struct {
 
 func (x *FollowAsk) Reset() {
 	*x = FollowAsk{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[47]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4426,7 +4636,7 @@ func (x *FollowAsk) String() string {
 func (*FollowAsk) ProtoMessage() {}
 
 func (x *FollowAsk) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[47]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4439,7 +4649,7 @@ func (x *FollowAsk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowAsk.ProtoReflect.Descriptor instead.
 func (*FollowAsk) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{47}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *FollowAsk) GetUid() string {
@@ -4478,6 +4688,7 @@ type AnswerRequest struct {
 	//	*AnswerRequest_Followed
 	//	*AnswerRequest_History
 	//	*AnswerRequest_PathReport
+	//	*AnswerRequest_TunnelReport
 	Answer        isAnswerRequest_Answer `protobuf_oneof:"answer"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4485,7 +4696,7 @@ type AnswerRequest struct {
 
 func (x *AnswerRequest) Reset() {
 	*x = AnswerRequest{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[48]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4497,7 +4708,7 @@ func (x *AnswerRequest) String() string {
 func (*AnswerRequest) ProtoMessage() {}
 
 func (x *AnswerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[48]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4510,7 +4721,7 @@ func (x *AnswerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AnswerRequest.ProtoReflect.Descriptor instead.
 func (*AnswerRequest) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{48}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *AnswerRequest) GetId() uint64 {
@@ -4581,6 +4792,15 @@ func (x *AnswerRequest) GetPathReport() *PathReport {
 	return nil
 }
 
+func (x *AnswerRequest) GetTunnelReport() *TunnelReport {
+	if x != nil {
+		if x, ok := x.Answer.(*AnswerRequest_TunnelReport); ok {
+			return x.TunnelReport
+		}
+	}
+	return nil
+}
+
 type isAnswerRequest_Answer interface {
 	isAnswerRequest_Answer()
 }
@@ -4615,6 +4835,11 @@ type AnswerRequest_PathReport struct {
 	PathReport *PathReport `protobuf:"bytes,51,opt,name=path_report,json=pathReport,proto3,oneof"`
 }
 
+type AnswerRequest_TunnelReport struct {
+	// The result of a TunnelTest. This is the only message.
+	TunnelReport *TunnelReport `protobuf:"bytes,52,opt,name=tunnel_report,json=tunnelReport,proto3,oneof"`
+}
+
 func (*AnswerRequest_Data) isAnswerRequest_Answer() {}
 
 func (*AnswerRequest_Results) isAnswerRequest_Answer() {}
@@ -4626,6 +4851,8 @@ func (*AnswerRequest_Followed) isAnswerRequest_Answer() {}
 func (*AnswerRequest_History) isAnswerRequest_Answer() {}
 
 func (*AnswerRequest_PathReport) isAnswerRequest_Answer() {}
+
+func (*AnswerRequest_TunnelReport) isAnswerRequest_Answer() {}
 
 // FollowedResults contains a pod's probe results since the previous message.
 type FollowedResults struct {
@@ -4640,7 +4867,7 @@ type FollowedResults struct {
 
 func (x *FollowedResults) Reset() {
 	*x = FollowedResults{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[49]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4652,7 +4879,7 @@ func (x *FollowedResults) String() string {
 func (*FollowedResults) ProtoMessage() {}
 
 func (x *FollowedResults) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[49]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4665,7 +4892,7 @@ func (x *FollowedResults) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowedResults.ProtoReflect.Descriptor instead.
 func (*FollowedResults) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{49}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *FollowedResults) GetResults() []*v1.ProbeAttempt {
@@ -4693,7 +4920,7 @@ type ProbeResults struct {
 
 func (x *ProbeResults) Reset() {
 	*x = ProbeResults{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[50]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4705,7 +4932,7 @@ func (x *ProbeResults) String() string {
 func (*ProbeResults) ProtoMessage() {}
 
 func (x *ProbeResults) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[50]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4718,7 +4945,7 @@ func (x *ProbeResults) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeResults.ProtoReflect.Descriptor instead.
 func (*ProbeResults) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{50}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *ProbeResults) GetResults() []*v1.ProbeAttempt {
@@ -4741,7 +4968,7 @@ type AnswerError struct {
 
 func (x *AnswerError) Reset() {
 	*x = AnswerError{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[51]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4753,7 +4980,7 @@ func (x *AnswerError) String() string {
 func (*AnswerError) ProtoMessage() {}
 
 func (x *AnswerError) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[51]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4766,7 +4993,7 @@ func (x *AnswerError) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AnswerError.ProtoReflect.Descriptor instead.
 func (*AnswerError) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{51}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *AnswerError) GetReason() string {
@@ -4807,7 +5034,7 @@ type InteractRequest struct {
 
 func (x *InteractRequest) Reset() {
 	*x = InteractRequest{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[52]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4819,7 +5046,7 @@ func (x *InteractRequest) String() string {
 func (*InteractRequest) ProtoMessage() {}
 
 func (x *InteractRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[52]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4832,7 +5059,7 @@ func (x *InteractRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InteractRequest.ProtoReflect.Descriptor instead.
 func (*InteractRequest) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{52}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *InteractRequest) GetId() uint64 {
@@ -5000,7 +5227,7 @@ type InteractResponse struct {
 
 func (x *InteractResponse) Reset() {
 	*x = InteractResponse{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[53]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5012,7 +5239,7 @@ func (x *InteractResponse) String() string {
 func (*InteractResponse) ProtoMessage() {}
 
 func (x *InteractResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[53]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5025,7 +5252,7 @@ func (x *InteractResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InteractResponse.ProtoReflect.Descriptor instead.
 func (*InteractResponse) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{53}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *InteractResponse) GetInput() isInteractResponse_Input {
@@ -5096,7 +5323,7 @@ type AnswerResponse struct {
 
 func (x *AnswerResponse) Reset() {
 	*x = AnswerResponse{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[54]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5108,7 +5335,7 @@ func (x *AnswerResponse) String() string {
 func (*AnswerResponse) ProtoMessage() {}
 
 func (x *AnswerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[54]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5121,7 +5348,7 @@ func (x *AnswerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AnswerResponse.ProtoReflect.Descriptor instead.
 func (*AnswerResponse) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{54}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{57}
 }
 
 // RenewRequest renews a node's lease. It is limited to 4 KiB, including the probe results.
@@ -5149,7 +5376,7 @@ type RenewRequest struct {
 
 func (x *RenewRequest) Reset() {
 	*x = RenewRequest{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[55]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5161,7 +5388,7 @@ func (x *RenewRequest) String() string {
 func (*RenewRequest) ProtoMessage() {}
 
 func (x *RenewRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[55]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5174,7 +5401,7 @@ func (x *RenewRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewRequest.ProtoReflect.Descriptor instead.
 func (*RenewRequest) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{55}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *RenewRequest) GetSession() int64 {
@@ -5257,7 +5484,7 @@ type RenewResponse struct {
 
 func (x *RenewResponse) Reset() {
 	*x = RenewResponse{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[56]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5269,7 +5496,7 @@ func (x *RenewResponse) String() string {
 func (*RenewResponse) ProtoMessage() {}
 
 func (x *RenewResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[56]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5282,7 +5509,7 @@ func (x *RenewResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewResponse.ProtoReflect.Descriptor instead.
 func (*RenewResponse) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{56}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *RenewResponse) GetNumber() uint64 {
@@ -5345,7 +5572,7 @@ type Followers struct {
 
 func (x *Followers) Reset() {
 	*x = Followers{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[57]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5357,7 +5584,7 @@ func (x *Followers) String() string {
 func (*Followers) ProtoMessage() {}
 
 func (x *Followers) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[57]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5370,7 +5597,7 @@ func (x *Followers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Followers.ProtoReflect.Descriptor instead.
 func (*Followers) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{57}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *Followers) GetAddresses() []string {
@@ -5395,7 +5622,7 @@ type ResumeLeaseRequest struct {
 
 func (x *ResumeLeaseRequest) Reset() {
 	*x = ResumeLeaseRequest{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[58]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5407,7 +5634,7 @@ func (x *ResumeLeaseRequest) String() string {
 func (*ResumeLeaseRequest) ProtoMessage() {}
 
 func (x *ResumeLeaseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[58]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5420,7 +5647,7 @@ func (x *ResumeLeaseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeLeaseRequest.ProtoReflect.Descriptor instead.
 func (*ResumeLeaseRequest) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{58}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *ResumeLeaseRequest) GetHello() *Hello {
@@ -5460,7 +5687,7 @@ type VerdictReport struct {
 
 func (x *VerdictReport) Reset() {
 	*x = VerdictReport{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[59]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5472,7 +5699,7 @@ func (x *VerdictReport) String() string {
 func (*VerdictReport) ProtoMessage() {}
 
 func (x *VerdictReport) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[59]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5485,7 +5712,7 @@ func (x *VerdictReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerdictReport.ProtoReflect.Descriptor instead.
 func (*VerdictReport) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{59}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *VerdictReport) GetDigests() []uint64 {
@@ -5526,7 +5753,7 @@ type NamedProbeChange struct {
 
 func (x *NamedProbeChange) Reset() {
 	*x = NamedProbeChange{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[60]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5538,7 +5765,7 @@ func (x *NamedProbeChange) String() string {
 func (*NamedProbeChange) ProtoMessage() {}
 
 func (x *NamedProbeChange) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[60]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5551,7 +5778,7 @@ func (x *NamedProbeChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NamedProbeChange.ProtoReflect.Descriptor instead.
 func (*NamedProbeChange) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{60}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *NamedProbeChange) GetPod() *PodRef {
@@ -5593,7 +5820,7 @@ type VerdictReceipt struct {
 
 func (x *VerdictReceipt) Reset() {
 	*x = VerdictReceipt{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[61]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5605,7 +5832,7 @@ func (x *VerdictReceipt) String() string {
 func (*VerdictReceipt) ProtoMessage() {}
 
 func (x *VerdictReceipt) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[61]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5618,7 +5845,7 @@ func (x *VerdictReceipt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerdictReceipt.ProtoReflect.Descriptor instead.
 func (*VerdictReceipt) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{61}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *VerdictReceipt) GetUnknownDigests() []uint64 {
@@ -5645,7 +5872,7 @@ type ResumeLeaseResponse struct {
 
 func (x *ResumeLeaseResponse) Reset() {
 	*x = ResumeLeaseResponse{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[62]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5657,7 +5884,7 @@ func (x *ResumeLeaseResponse) String() string {
 func (*ResumeLeaseResponse) ProtoMessage() {}
 
 func (x *ResumeLeaseResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[62]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5670,7 +5897,7 @@ func (x *ResumeLeaseResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeLeaseResponse.ProtoReflect.Descriptor instead.
 func (*ResumeLeaseResponse) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{62}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *ResumeLeaseResponse) GetTtl() *durationpb.Duration {
@@ -5705,7 +5932,7 @@ type ReviewTokenRequest struct {
 
 func (x *ReviewTokenRequest) Reset() {
 	*x = ReviewTokenRequest{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[63]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5717,7 +5944,7 @@ func (x *ReviewTokenRequest) String() string {
 func (*ReviewTokenRequest) ProtoMessage() {}
 
 func (x *ReviewTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[63]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5730,7 +5957,7 @@ func (x *ReviewTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReviewTokenRequest.ProtoReflect.Descriptor instead.
 func (*ReviewTokenRequest) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{63}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *ReviewTokenRequest) GetToken() string {
@@ -5749,7 +5976,7 @@ type ReviewTokenResponse struct {
 
 func (x *ReviewTokenResponse) Reset() {
 	*x = ReviewTokenResponse{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[64]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5761,7 +5988,7 @@ func (x *ReviewTokenResponse) String() string {
 func (*ReviewTokenResponse) ProtoMessage() {}
 
 func (x *ReviewTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[64]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5774,7 +6001,7 @@ func (x *ReviewTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReviewTokenResponse.ProtoReflect.Descriptor instead.
 func (*ReviewTokenResponse) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{64}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{67}
 }
 
 // DeadEndpointsChanged asks the agent to call ListDeadEndpoints. It has no addresses, because an agent can't tell how
@@ -5789,7 +6016,7 @@ type DeadEndpointsChanged struct {
 
 func (x *DeadEndpointsChanged) Reset() {
 	*x = DeadEndpointsChanged{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[65]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5801,7 +6028,7 @@ func (x *DeadEndpointsChanged) String() string {
 func (*DeadEndpointsChanged) ProtoMessage() {}
 
 func (x *DeadEndpointsChanged) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[65]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5814,7 +6041,7 @@ func (x *DeadEndpointsChanged) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeadEndpointsChanged.ProtoReflect.Descriptor instead.
 func (*DeadEndpointsChanged) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{65}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *DeadEndpointsChanged) GetRevision() int64 {
@@ -5835,7 +6062,7 @@ type ListDeadEndpointsRequest struct {
 
 func (x *ListDeadEndpointsRequest) Reset() {
 	*x = ListDeadEndpointsRequest{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[66]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5847,7 +6074,7 @@ func (x *ListDeadEndpointsRequest) String() string {
 func (*ListDeadEndpointsRequest) ProtoMessage() {}
 
 func (x *ListDeadEndpointsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[66]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5860,7 +6087,7 @@ func (x *ListDeadEndpointsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListDeadEndpointsRequest.ProtoReflect.Descriptor instead.
 func (*ListDeadEndpointsRequest) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{66}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *ListDeadEndpointsRequest) GetAfterRevision() int64 {
@@ -5887,7 +6114,7 @@ type ListDeadEndpointsResponse struct {
 
 func (x *ListDeadEndpointsResponse) Reset() {
 	*x = ListDeadEndpointsResponse{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[67]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5899,7 +6126,7 @@ func (x *ListDeadEndpointsResponse) String() string {
 func (*ListDeadEndpointsResponse) ProtoMessage() {}
 
 func (x *ListDeadEndpointsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[67]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5912,7 +6139,7 @@ func (x *ListDeadEndpointsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListDeadEndpointsResponse.ProtoReflect.Descriptor instead.
 func (*ListDeadEndpointsResponse) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{67}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *ListDeadEndpointsResponse) GetDead() []string {
@@ -5947,14 +6174,17 @@ var File_muster_agent_v1_session_proto protoreflect.FileDescriptor
 
 const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\n" +
-	"\x1dmuster/agent/v1/session.proto\x12\x0fmuster.agent.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x15muster/v1/event.proto\x1a\x15muster/v1/image.proto\x1a\x14muster/v1/node.proto\x1a\x13muster/v1/pod.proto\x1a\x15muster/v1/probe.proto\x1a\x17muster/v1/service.proto\x1a\x17muster/v1/records.proto\x1a\x15muster/v1/usage.proto\"\xa2\x01\n" +
+	"\x1dmuster/agent/v1/session.proto\x12\x0fmuster.agent.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x15muster/v1/event.proto\x1a\x15muster/v1/image.proto\x1a\x14muster/v1/node.proto\x1a\x13muster/v1/pod.proto\x1a\x15muster/v1/probe.proto\x1a\x17muster/v1/service.proto\x1a\x17muster/v1/records.proto\x1a\x15muster/v1/usage.proto\"\xc2\x01\n" +
 	"\vJoinRequest\x12\x19\n" +
 	"\btoken_id\x18\x01 \x01(\tR\atokenId\x12\x16\n" +
 	"\x06secret\x18\x02 \x01(\tR\x06secret\x12\x12\n" +
 	"\x04node\x18\x03 \x01(\tR\x04node\x12\x10\n" +
 	"\x03csr\x18\x04 \x01(\fR\x03csr\x12 \n" +
 	"\vcertificate\x18\x05 \x01(\fR\vcertificate\x12\x18\n" +
-	"\aoutpost\x18\x06 \x01(\bR\aoutpost\"@\n" +
+	"\aoutpost\x18\x06 \x01(\bR\aoutpost\x12\x1e\n" +
+	"\n" +
+	"capability\x18\a \x01(\x05R\n" +
+	"capability\"@\n" +
 	"\fJoinResponse\x12 \n" +
 	"\vcertificate\x18\x01 \x01(\fR\vcertificate\x12\x0e\n" +
 	"\x02ca\x18\x02 \x01(\fR\x02ca\",\n" +
@@ -6149,7 +6379,7 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\x05epoch\x18\x02 \x01(\x03R\x05epoch\"x\n" +
 	"\tStatusAck\x125\n" +
 	"\tcommitted\x18\x01 \x03(\v2\x17.muster.agent.v1.PodRefR\tcommitted\x124\n" +
-	"\tnot_yours\x18\x02 \x03(\v2\x17.muster.agent.v1.PodRefR\bnotYours\"\x81\x02\n" +
+	"\tnot_yours\x18\x02 \x03(\v2\x17.muster.agent.v1.PodRefR\bnotYours\"\xbf\x02\n" +
 	"\aNetwork\x12\x19\n" +
 	"\bpod_cidr\x18\x01 \x01(\tR\apodCidr\x12!\n" +
 	"\fcluster_cidr\x18\x02 \x01(\tR\vclusterCidr\x12\x12\n" +
@@ -6158,7 +6388,17 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\aremoved\x18\x05 \x03(\tR\aremoved\x12\x12\n" +
 	"\x04more\x18\x06 \x01(\bR\x04more\x12*\n" +
 	"\x11allow_probe_hosts\x18\a \x03(\tR\x0fallowProbeHosts\x12\x16\n" +
-	"\x06digest\x18\b \x01(\x06R\x06digest\"V\n" +
+	"\x06digest\x18\b \x01(\x06R\x06digest\x12<\n" +
+	"\bsettings\x18\t \x01(\v2 .muster.agent.v1.NetworkSettingsR\bsettings\"\xa7\x01\n" +
+	"\x0fNetworkSettings\x12\x16\n" +
+	"\x06tunnel\x18\x01 \x01(\bR\x06tunnel\x12\x18\n" +
+	"\astandby\x18\x02 \x01(\bR\astandby\x12\x1e\n" +
+	"\n" +
+	"restricted\x18\x03 \x01(\bR\n" +
+	"restricted\x12\x1f\n" +
+	"\vaccess_from\x18\x04 \x03(\tR\n" +
+	"accessFrom\x12!\n" +
+	"\fservice_cidr\x18\x05 \x01(\tR\vserviceCidr\"V\n" +
 	"\vNetworkNode\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x19\n" +
@@ -6195,7 +6435,7 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\x04name\x18\x03 \x01(\tR\x04name\"=\n" +
 	"\tObjectKey\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\tR\x04name\"\xcf\x03\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\"\x8f\x04\n" +
 	"\x03Ask\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12.\n" +
 	"\x04logs\x18\x02 \x01(\v2\x18.muster.agent.v1.LogsAskH\x00R\x04logs\x127\n" +
@@ -6205,7 +6445,9 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\aforward\x18\x15 \x01(\v2\x1b.muster.agent.v1.ForwardAskH\x00R\aforward\x127\n" +
 	"\ahistory\x18( \x01(\v2\x1b.muster.agent.v1.HistoryAskH\x00R\ahistory\x121\n" +
 	"\x05image\x182 \x01(\v2\x19.muster.agent.v1.ImageAskH\x00R\x05image\x128\n" +
-	"\tpath_test\x183 \x01(\v2\x19.muster.agent.v1.PathTestH\x00R\bpathTestB\n" +
+	"\tpath_test\x183 \x01(\v2\x19.muster.agent.v1.PathTestH\x00R\bpathTest\x12>\n" +
+	"\vtunnel_test\x184 \x01(\v2\x1b.muster.agent.v1.TunnelTestH\x00R\n" +
+	"tunnelTestB\n" +
 	"\n" +
 	"\bquestion\"\x8d\x03\n" +
 	"\bPathTest\x121\n" +
@@ -6240,7 +6482,12 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\x04pull\x18\x02 \x01(\tH\x00R\x04pull\x12\x18\n" +
 	"\x06import\x18\x03 \x01(\bH\x00R\x06import\x12\x18\n" +
 	"\x06remove\x18\x04 \x01(\tH\x00R\x06removeB\v\n" +
-	"\toperation\"<\n" +
+	"\toperation\"'\n" +
+	"\n" +
+	"TunnelTest\x12\x19\n" +
+	"\bpod_cidr\x18\x01 \x01(\tR\apodCidr\"(\n" +
+	"\fTunnelReport\x12\x18\n" +
+	"\afailure\x18\x01 \x01(\tR\afailure\"<\n" +
 	"\n" +
 	"HistoryAsk\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12\x1c\n" +
@@ -6300,7 +6547,7 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\tFollowAsk\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12\x1c\n" +
 	"\tcontainer\x18\x02 \x01(\tR\tcontainer\x12(\n" +
-	"\x04kind\x18\x03 \x01(\x0e2\x14.muster.v1.ProbeKindR\x04kind\"\xef\x02\n" +
+	"\x04kind\x18\x03 \x01(\x0e2\x14.muster.v1.ProbeKindR\x04kind\"\xb5\x03\n" +
 	"\rAnswerRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x14\n" +
 	"\x04data\x18\x02 \x01(\fH\x00R\x04data\x129\n" +
@@ -6309,7 +6556,8 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\bfollowed\x18\x14 \x01(\v2 .muster.agent.v1.FollowedResultsH\x00R\bfollowed\x12=\n" +
 	"\ahistory\x18( \x01(\v2!.muster.agent.v1.ContainerHistoryH\x00R\ahistory\x12>\n" +
 	"\vpath_report\x183 \x01(\v2\x1b.muster.agent.v1.PathReportH\x00R\n" +
-	"pathReportB\b\n" +
+	"pathReport\x12D\n" +
+	"\rtunnel_report\x184 \x01(\v2\x1d.muster.agent.v1.TunnelReportH\x00R\ftunnelReportB\b\n" +
 	"\x06answer\"^\n" +
 	"\x0fFollowedResults\x121\n" +
 	"\aresults\x18\x01 \x03(\v2\x17.muster.v1.ProbeAttemptR\aresults\x12\x18\n" +
@@ -6421,7 +6669,7 @@ func file_muster_agent_v1_session_proto_rawDescGZIP() []byte {
 }
 
 var file_muster_agent_v1_session_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_muster_agent_v1_session_proto_msgTypes = make([]protoimpl.MessageInfo, 71)
+var file_muster_agent_v1_session_proto_msgTypes = make([]protoimpl.MessageInfo, 74)
 var file_muster_agent_v1_session_proto_goTypes = []any{
 	(PathTestMode)(0),                 // 0: muster.agent.v1.PathTestMode
 	(*JoinRequest)(nil),               // 1: muster.agent.v1.JoinRequest
@@ -6453,71 +6701,74 @@ var file_muster_agent_v1_session_proto_goTypes = []any{
 	(*PodRef)(nil),                    // 27: muster.agent.v1.PodRef
 	(*StatusAck)(nil),                 // 28: muster.agent.v1.StatusAck
 	(*Network)(nil),                   // 29: muster.agent.v1.Network
-	(*NetworkNode)(nil),               // 30: muster.agent.v1.NetworkNode
-	(*Services)(nil),                  // 31: muster.agent.v1.Services
-	(*NamedService)(nil),              // 32: muster.agent.v1.NamedService
-	(*Configs)(nil),                   // 33: muster.agent.v1.Configs
-	(*ConfigObject)(nil),              // 34: muster.agent.v1.ConfigObject
-	(*ConfigKey)(nil),                 // 35: muster.agent.v1.ConfigKey
-	(*ObjectKey)(nil),                 // 36: muster.agent.v1.ObjectKey
-	(*Ask)(nil),                       // 37: muster.agent.v1.Ask
-	(*PathTest)(nil),                  // 38: muster.agent.v1.PathTest
-	(*PathReport)(nil),                // 39: muster.agent.v1.PathReport
-	(*ImageAsk)(nil),                  // 40: muster.agent.v1.ImageAsk
-	(*HistoryAsk)(nil),                // 41: muster.agent.v1.HistoryAsk
-	(*ContainerHistory)(nil),          // 42: muster.agent.v1.ContainerHistory
-	(*TerminationRecord)(nil),         // 43: muster.agent.v1.TerminationRecord
-	(*ForwardAsk)(nil),                // 44: muster.agent.v1.ForwardAsk
-	(*ExecAsk)(nil),                   // 45: muster.agent.v1.ExecAsk
-	(*LogsAsk)(nil),                   // 46: muster.agent.v1.LogsAsk
-	(*ResultsAsk)(nil),                // 47: muster.agent.v1.ResultsAsk
-	(*FollowAsk)(nil),                 // 48: muster.agent.v1.FollowAsk
-	(*AnswerRequest)(nil),             // 49: muster.agent.v1.AnswerRequest
-	(*FollowedResults)(nil),           // 50: muster.agent.v1.FollowedResults
-	(*ProbeResults)(nil),              // 51: muster.agent.v1.ProbeResults
-	(*AnswerError)(nil),               // 52: muster.agent.v1.AnswerError
-	(*InteractRequest)(nil),           // 53: muster.agent.v1.InteractRequest
-	(*InteractResponse)(nil),          // 54: muster.agent.v1.InteractResponse
-	(*AnswerResponse)(nil),            // 55: muster.agent.v1.AnswerResponse
-	(*RenewRequest)(nil),              // 56: muster.agent.v1.RenewRequest
-	(*RenewResponse)(nil),             // 57: muster.agent.v1.RenewResponse
-	(*Followers)(nil),                 // 58: muster.agent.v1.Followers
-	(*ResumeLeaseRequest)(nil),        // 59: muster.agent.v1.ResumeLeaseRequest
-	(*VerdictReport)(nil),             // 60: muster.agent.v1.VerdictReport
-	(*NamedProbeChange)(nil),          // 61: muster.agent.v1.NamedProbeChange
-	(*VerdictReceipt)(nil),            // 62: muster.agent.v1.VerdictReceipt
-	(*ResumeLeaseResponse)(nil),       // 63: muster.agent.v1.ResumeLeaseResponse
-	(*ReviewTokenRequest)(nil),        // 64: muster.agent.v1.ReviewTokenRequest
-	(*ReviewTokenResponse)(nil),       // 65: muster.agent.v1.ReviewTokenResponse
-	(*DeadEndpointsChanged)(nil),      // 66: muster.agent.v1.DeadEndpointsChanged
-	(*ListDeadEndpointsRequest)(nil),  // 67: muster.agent.v1.ListDeadEndpointsRequest
-	(*ListDeadEndpointsResponse)(nil), // 68: muster.agent.v1.ListDeadEndpointsResponse
-	nil,                               // 69: muster.agent.v1.Assignment.RestartsEntry
-	nil,                               // 70: muster.agent.v1.ConfigObject.DataEntry
-	nil,                               // 71: muster.agent.v1.RenewResponse.RevokedUsersEntry
-	(*v1.NodeInfo)(nil),               // 72: muster.v1.NodeInfo
-	(*v1.ReportedStatus)(nil),         // 73: muster.v1.ReportedStatus
-	(*timestamppb.Timestamp)(nil),     // 74: google.protobuf.Timestamp
-	(v1.ProbeResult)(0),               // 75: muster.v1.ProbeResult
-	(*v1.ProbeAttempt)(nil),           // 76: muster.v1.ProbeAttempt
-	(v1.VerdictChange_Reason)(0),      // 77: muster.v1.VerdictChange.Reason
-	(*v1.Event)(nil),                  // 78: muster.v1.Event
-	(*durationpb.Duration)(nil),       // 79: google.protobuf.Duration
-	(*v1.Usage)(nil),                  // 80: muster.v1.Usage
-	(*v1.ProbeLateness)(nil),          // 81: muster.v1.ProbeLateness
-	(*v1.Pod)(nil),                    // 82: muster.v1.Pod
-	(v1.FailoverClass)(0),             // 83: muster.v1.FailoverClass
-	(v1.StopReason)(0),                // 84: muster.v1.StopReason
-	(*v1.Endpoint)(nil),               // 85: muster.v1.Endpoint
-	(*v1.EndpointPort)(nil),           // 86: muster.v1.EndpointPort
-	(*v1.ServiceSpec)(nil),            // 87: muster.v1.ServiceSpec
-	(v1.ConfigKind)(0),                // 88: muster.v1.ConfigKind
-	(v1.NodePath)(0),                  // 89: muster.v1.NodePath
-	(v1.PathOutcome)(0),               // 90: muster.v1.PathOutcome
-	(*v1.ContainerTerminated)(nil),    // 91: muster.v1.ContainerTerminated
-	(v1.ProbeKind)(0),                 // 92: muster.v1.ProbeKind
-	(*v1.TerminalSize)(nil),           // 93: muster.v1.TerminalSize
-	(*v1.Image)(nil),                  // 94: muster.v1.Image
+	(*NetworkSettings)(nil),           // 30: muster.agent.v1.NetworkSettings
+	(*NetworkNode)(nil),               // 31: muster.agent.v1.NetworkNode
+	(*Services)(nil),                  // 32: muster.agent.v1.Services
+	(*NamedService)(nil),              // 33: muster.agent.v1.NamedService
+	(*Configs)(nil),                   // 34: muster.agent.v1.Configs
+	(*ConfigObject)(nil),              // 35: muster.agent.v1.ConfigObject
+	(*ConfigKey)(nil),                 // 36: muster.agent.v1.ConfigKey
+	(*ObjectKey)(nil),                 // 37: muster.agent.v1.ObjectKey
+	(*Ask)(nil),                       // 38: muster.agent.v1.Ask
+	(*PathTest)(nil),                  // 39: muster.agent.v1.PathTest
+	(*PathReport)(nil),                // 40: muster.agent.v1.PathReport
+	(*ImageAsk)(nil),                  // 41: muster.agent.v1.ImageAsk
+	(*TunnelTest)(nil),                // 42: muster.agent.v1.TunnelTest
+	(*TunnelReport)(nil),              // 43: muster.agent.v1.TunnelReport
+	(*HistoryAsk)(nil),                // 44: muster.agent.v1.HistoryAsk
+	(*ContainerHistory)(nil),          // 45: muster.agent.v1.ContainerHistory
+	(*TerminationRecord)(nil),         // 46: muster.agent.v1.TerminationRecord
+	(*ForwardAsk)(nil),                // 47: muster.agent.v1.ForwardAsk
+	(*ExecAsk)(nil),                   // 48: muster.agent.v1.ExecAsk
+	(*LogsAsk)(nil),                   // 49: muster.agent.v1.LogsAsk
+	(*ResultsAsk)(nil),                // 50: muster.agent.v1.ResultsAsk
+	(*FollowAsk)(nil),                 // 51: muster.agent.v1.FollowAsk
+	(*AnswerRequest)(nil),             // 52: muster.agent.v1.AnswerRequest
+	(*FollowedResults)(nil),           // 53: muster.agent.v1.FollowedResults
+	(*ProbeResults)(nil),              // 54: muster.agent.v1.ProbeResults
+	(*AnswerError)(nil),               // 55: muster.agent.v1.AnswerError
+	(*InteractRequest)(nil),           // 56: muster.agent.v1.InteractRequest
+	(*InteractResponse)(nil),          // 57: muster.agent.v1.InteractResponse
+	(*AnswerResponse)(nil),            // 58: muster.agent.v1.AnswerResponse
+	(*RenewRequest)(nil),              // 59: muster.agent.v1.RenewRequest
+	(*RenewResponse)(nil),             // 60: muster.agent.v1.RenewResponse
+	(*Followers)(nil),                 // 61: muster.agent.v1.Followers
+	(*ResumeLeaseRequest)(nil),        // 62: muster.agent.v1.ResumeLeaseRequest
+	(*VerdictReport)(nil),             // 63: muster.agent.v1.VerdictReport
+	(*NamedProbeChange)(nil),          // 64: muster.agent.v1.NamedProbeChange
+	(*VerdictReceipt)(nil),            // 65: muster.agent.v1.VerdictReceipt
+	(*ResumeLeaseResponse)(nil),       // 66: muster.agent.v1.ResumeLeaseResponse
+	(*ReviewTokenRequest)(nil),        // 67: muster.agent.v1.ReviewTokenRequest
+	(*ReviewTokenResponse)(nil),       // 68: muster.agent.v1.ReviewTokenResponse
+	(*DeadEndpointsChanged)(nil),      // 69: muster.agent.v1.DeadEndpointsChanged
+	(*ListDeadEndpointsRequest)(nil),  // 70: muster.agent.v1.ListDeadEndpointsRequest
+	(*ListDeadEndpointsResponse)(nil), // 71: muster.agent.v1.ListDeadEndpointsResponse
+	nil,                               // 72: muster.agent.v1.Assignment.RestartsEntry
+	nil,                               // 73: muster.agent.v1.ConfigObject.DataEntry
+	nil,                               // 74: muster.agent.v1.RenewResponse.RevokedUsersEntry
+	(*v1.NodeInfo)(nil),               // 75: muster.v1.NodeInfo
+	(*v1.ReportedStatus)(nil),         // 76: muster.v1.ReportedStatus
+	(*timestamppb.Timestamp)(nil),     // 77: google.protobuf.Timestamp
+	(v1.ProbeResult)(0),               // 78: muster.v1.ProbeResult
+	(*v1.ProbeAttempt)(nil),           // 79: muster.v1.ProbeAttempt
+	(v1.VerdictChange_Reason)(0),      // 80: muster.v1.VerdictChange.Reason
+	(*v1.Event)(nil),                  // 81: muster.v1.Event
+	(*durationpb.Duration)(nil),       // 82: google.protobuf.Duration
+	(*v1.Usage)(nil),                  // 83: muster.v1.Usage
+	(*v1.ProbeLateness)(nil),          // 84: muster.v1.ProbeLateness
+	(*v1.Pod)(nil),                    // 85: muster.v1.Pod
+	(v1.FailoverClass)(0),             // 86: muster.v1.FailoverClass
+	(v1.StopReason)(0),                // 87: muster.v1.StopReason
+	(*v1.Endpoint)(nil),               // 88: muster.v1.Endpoint
+	(*v1.EndpointPort)(nil),           // 89: muster.v1.EndpointPort
+	(*v1.ServiceSpec)(nil),            // 90: muster.v1.ServiceSpec
+	(v1.ConfigKind)(0),                // 91: muster.v1.ConfigKind
+	(v1.NodePath)(0),                  // 92: muster.v1.NodePath
+	(v1.PathOutcome)(0),               // 93: muster.v1.PathOutcome
+	(*v1.ContainerTerminated)(nil),    // 94: muster.v1.ContainerTerminated
+	(v1.ProbeKind)(0),                 // 95: muster.v1.ProbeKind
+	(*v1.TerminalSize)(nil),           // 96: muster.v1.TerminalSize
+	(*v1.Image)(nil),                  // 97: muster.v1.Image
 }
 var file_muster_agent_v1_session_proto_depIdxs = []int32{
 	8,   // 0: muster.agent.v1.ConnectRequest.hello:type_name -> muster.agent.v1.Hello
@@ -6528,144 +6779,147 @@ var file_muster_agent_v1_session_proto_depIdxs = []int32{
 	14,  // 5: muster.agent.v1.ConnectRequest.usage:type_name -> muster.agent.v1.UsageBatch
 	25,  // 6: muster.agent.v1.ConnectRequest.restarts:type_name -> muster.agent.v1.RestartBatch
 	6,   // 7: muster.agent.v1.ConnectRequest.local_pods:type_name -> muster.agent.v1.LocalPods
-	72,  // 8: muster.agent.v1.ConnectRequest.info:type_name -> muster.v1.NodeInfo
+	75,  // 8: muster.agent.v1.ConnectRequest.info:type_name -> muster.v1.NodeInfo
 	7,   // 9: muster.agent.v1.LocalPods.pods:type_name -> muster.agent.v1.LocalPod
-	72,  // 10: muster.agent.v1.Hello.info:type_name -> muster.v1.NodeInfo
+	75,  // 10: muster.agent.v1.Hello.info:type_name -> muster.v1.NodeInfo
 	9,   // 11: muster.agent.v1.Hello.known:type_name -> muster.agent.v1.Digests
-	73,  // 12: muster.agent.v1.StatusBatch.statuses:type_name -> muster.v1.ReportedStatus
-	74,  // 13: muster.agent.v1.ResultBatch.base:type_name -> google.protobuf.Timestamp
+	76,  // 12: muster.agent.v1.StatusBatch.statuses:type_name -> muster.v1.ReportedStatus
+	77,  // 13: muster.agent.v1.ResultBatch.base:type_name -> google.protobuf.Timestamp
 	12,  // 14: muster.agent.v1.ResultBatch.changes:type_name -> muster.agent.v1.ProbeChange
-	75,  // 15: muster.agent.v1.ProbeChange.verdict:type_name -> muster.v1.ProbeResult
-	74,  // 16: muster.agent.v1.ProbeChange.since:type_name -> google.protobuf.Timestamp
-	76,  // 17: muster.agent.v1.ProbeChange.last:type_name -> muster.v1.ProbeAttempt
-	77,  // 18: muster.agent.v1.ProbeChange.reason:type_name -> muster.v1.VerdictChange.Reason
-	76,  // 19: muster.agent.v1.ProbeChange.cause:type_name -> muster.v1.ProbeAttempt
-	78,  // 20: muster.agent.v1.EventBatch.events:type_name -> muster.v1.Event
-	79,  // 21: muster.agent.v1.UsageBatch.age:type_name -> google.protobuf.Duration
-	79,  // 22: muster.agent.v1.UsageBatch.window:type_name -> google.protobuf.Duration
-	80,  // 23: muster.agent.v1.UsageBatch.machine:type_name -> muster.v1.Usage
-	80,  // 24: muster.agent.v1.UsageBatch.agent:type_name -> muster.v1.Usage
-	80,  // 25: muster.agent.v1.UsageBatch.supervisors:type_name -> muster.v1.Usage
-	81,  // 26: muster.agent.v1.UsageBatch.probes:type_name -> muster.v1.ProbeLateness
-	79,  // 27: muster.agent.v1.Bye.restart:type_name -> google.protobuf.Duration
+	78,  // 15: muster.agent.v1.ProbeChange.verdict:type_name -> muster.v1.ProbeResult
+	77,  // 16: muster.agent.v1.ProbeChange.since:type_name -> google.protobuf.Timestamp
+	79,  // 17: muster.agent.v1.ProbeChange.last:type_name -> muster.v1.ProbeAttempt
+	80,  // 18: muster.agent.v1.ProbeChange.reason:type_name -> muster.v1.VerdictChange.Reason
+	79,  // 19: muster.agent.v1.ProbeChange.cause:type_name -> muster.v1.ProbeAttempt
+	81,  // 20: muster.agent.v1.EventBatch.events:type_name -> muster.v1.Event
+	82,  // 21: muster.agent.v1.UsageBatch.age:type_name -> google.protobuf.Duration
+	82,  // 22: muster.agent.v1.UsageBatch.window:type_name -> google.protobuf.Duration
+	83,  // 23: muster.agent.v1.UsageBatch.machine:type_name -> muster.v1.Usage
+	83,  // 24: muster.agent.v1.UsageBatch.agent:type_name -> muster.v1.Usage
+	83,  // 25: muster.agent.v1.UsageBatch.supervisors:type_name -> muster.v1.Usage
+	84,  // 26: muster.agent.v1.UsageBatch.probes:type_name -> muster.v1.ProbeLateness
+	82,  // 27: muster.agent.v1.Bye.restart:type_name -> google.protobuf.Duration
 	19,  // 28: muster.agent.v1.ConnectResponse.welcome:type_name -> muster.agent.v1.Welcome
 	20,  // 29: muster.agent.v1.ConnectResponse.assignments:type_name -> muster.agent.v1.Assignments
 	28,  // 30: muster.agent.v1.ConnectResponse.status_ack:type_name -> muster.agent.v1.StatusAck
-	37,  // 31: muster.agent.v1.ConnectResponse.ask:type_name -> muster.agent.v1.Ask
+	38,  // 31: muster.agent.v1.ConnectResponse.ask:type_name -> muster.agent.v1.Ask
 	29,  // 32: muster.agent.v1.ConnectResponse.network:type_name -> muster.agent.v1.Network
-	31,  // 33: muster.agent.v1.ConnectResponse.services:type_name -> muster.agent.v1.Services
-	33,  // 34: muster.agent.v1.ConnectResponse.configs:type_name -> muster.agent.v1.Configs
+	32,  // 33: muster.agent.v1.ConnectResponse.services:type_name -> muster.agent.v1.Services
+	34,  // 34: muster.agent.v1.ConnectResponse.configs:type_name -> muster.agent.v1.Configs
 	23,  // 35: muster.agent.v1.ConnectResponse.restart_permits:type_name -> muster.agent.v1.RestartPermits
 	17,  // 36: muster.agent.v1.ConnectResponse.standby_images:type_name -> muster.agent.v1.StandbyImages
-	66,  // 37: muster.agent.v1.ConnectResponse.dead_endpoints_changed:type_name -> muster.agent.v1.DeadEndpointsChanged
+	69,  // 37: muster.agent.v1.ConnectResponse.dead_endpoints_changed:type_name -> muster.agent.v1.DeadEndpointsChanged
 	18,  // 38: muster.agent.v1.StandbyImages.images:type_name -> muster.agent.v1.StandbyImage
-	79,  // 39: muster.agent.v1.Welcome.lease_ttl:type_name -> google.protobuf.Duration
-	79,  // 40: muster.agent.v1.Welcome.renew_every:type_name -> google.protobuf.Duration
-	79,  // 41: muster.agent.v1.Welcome.max_reconnect_delay:type_name -> google.protobuf.Duration
+	82,  // 39: muster.agent.v1.Welcome.lease_ttl:type_name -> google.protobuf.Duration
+	82,  // 40: muster.agent.v1.Welcome.renew_every:type_name -> google.protobuf.Duration
+	82,  // 41: muster.agent.v1.Welcome.max_reconnect_delay:type_name -> google.protobuf.Duration
 	21,  // 42: muster.agent.v1.Assignments.assignments:type_name -> muster.agent.v1.Assignment
 	27,  // 43: muster.agent.v1.Assignments.removed:type_name -> muster.agent.v1.PodRef
-	82,  // 44: muster.agent.v1.Assignment.pod:type_name -> muster.v1.Pod
-	83,  // 45: muster.agent.v1.Assignment.class:type_name -> muster.v1.FailoverClass
-	84,  // 46: muster.agent.v1.Assignment.stop_reason:type_name -> muster.v1.StopReason
-	69,  // 47: muster.agent.v1.Assignment.restarts:type_name -> muster.agent.v1.Assignment.RestartsEntry
-	74,  // 48: muster.agent.v1.Assignment.start_time:type_name -> google.protobuf.Timestamp
+	85,  // 44: muster.agent.v1.Assignment.pod:type_name -> muster.v1.Pod
+	86,  // 45: muster.agent.v1.Assignment.class:type_name -> muster.v1.FailoverClass
+	87,  // 46: muster.agent.v1.Assignment.stop_reason:type_name -> muster.v1.StopReason
+	72,  // 47: muster.agent.v1.Assignment.restarts:type_name -> muster.agent.v1.Assignment.RestartsEntry
+	77,  // 48: muster.agent.v1.Assignment.start_time:type_name -> google.protobuf.Timestamp
 	22,  // 49: muster.agent.v1.Assignment.volumes:type_name -> muster.agent.v1.AssignedVolume
 	24,  // 50: muster.agent.v1.RestartPermits.pods:type_name -> muster.agent.v1.RestartPermit
-	79,  // 51: muster.agent.v1.RestartPermit.release_after:type_name -> google.protobuf.Duration
+	82,  // 51: muster.agent.v1.RestartPermit.release_after:type_name -> google.protobuf.Duration
 	26,  // 52: muster.agent.v1.RestartBatch.reports:type_name -> muster.agent.v1.RestartReport
-	79,  // 53: muster.agent.v1.RestartReport.restarted_ago:type_name -> google.protobuf.Duration
+	82,  // 53: muster.agent.v1.RestartReport.restarted_ago:type_name -> google.protobuf.Duration
 	27,  // 54: muster.agent.v1.StatusAck.committed:type_name -> muster.agent.v1.PodRef
 	27,  // 55: muster.agent.v1.StatusAck.not_yours:type_name -> muster.agent.v1.PodRef
-	30,  // 56: muster.agent.v1.Network.nodes:type_name -> muster.agent.v1.NetworkNode
-	32,  // 57: muster.agent.v1.Services.services:type_name -> muster.agent.v1.NamedService
-	36,  // 58: muster.agent.v1.Services.removed:type_name -> muster.agent.v1.ObjectKey
-	36,  // 59: muster.agent.v1.NamedService.key:type_name -> muster.agent.v1.ObjectKey
-	85,  // 60: muster.agent.v1.NamedService.endpoints:type_name -> muster.v1.Endpoint
-	86,  // 61: muster.agent.v1.NamedService.ports:type_name -> muster.v1.EndpointPort
-	87,  // 62: muster.agent.v1.NamedService.spec:type_name -> muster.v1.ServiceSpec
-	85,  // 63: muster.agent.v1.NamedService.terminating:type_name -> muster.v1.Endpoint
-	34,  // 64: muster.agent.v1.Configs.objects:type_name -> muster.agent.v1.ConfigObject
-	35,  // 65: muster.agent.v1.Configs.removed:type_name -> muster.agent.v1.ConfigKey
-	35,  // 66: muster.agent.v1.ConfigObject.key:type_name -> muster.agent.v1.ConfigKey
-	70,  // 67: muster.agent.v1.ConfigObject.data:type_name -> muster.agent.v1.ConfigObject.DataEntry
-	88,  // 68: muster.agent.v1.ConfigKey.kind:type_name -> muster.v1.ConfigKind
-	46,  // 69: muster.agent.v1.Ask.logs:type_name -> muster.agent.v1.LogsAsk
-	47,  // 70: muster.agent.v1.Ask.results:type_name -> muster.agent.v1.ResultsAsk
-	45,  // 71: muster.agent.v1.Ask.exec:type_name -> muster.agent.v1.ExecAsk
-	48,  // 72: muster.agent.v1.Ask.follow:type_name -> muster.agent.v1.FollowAsk
-	44,  // 73: muster.agent.v1.Ask.forward:type_name -> muster.agent.v1.ForwardAsk
-	41,  // 74: muster.agent.v1.Ask.history:type_name -> muster.agent.v1.HistoryAsk
-	40,  // 75: muster.agent.v1.Ask.image:type_name -> muster.agent.v1.ImageAsk
-	38,  // 76: muster.agent.v1.Ask.path_test:type_name -> muster.agent.v1.PathTest
-	0,   // 77: muster.agent.v1.PathTest.mode:type_name -> muster.agent.v1.PathTestMode
-	89,  // 78: muster.agent.v1.PathTest.paths:type_name -> muster.v1.NodePath
-	79,  // 79: muster.agent.v1.PathTest.round_trip:type_name -> google.protobuf.Duration
-	90,  // 80: muster.agent.v1.PathReport.guard:type_name -> muster.v1.PathOutcome
-	90,  // 81: muster.agent.v1.PathReport.gossip_udp:type_name -> muster.v1.PathOutcome
-	90,  // 82: muster.agent.v1.PathReport.gossip_tcp:type_name -> muster.v1.PathOutcome
-	90,  // 83: muster.agent.v1.PathReport.pod_network:type_name -> muster.v1.PathOutcome
-	43,  // 84: muster.agent.v1.ContainerHistory.terminations:type_name -> muster.agent.v1.TerminationRecord
-	74,  // 85: muster.agent.v1.ContainerHistory.restart_time:type_name -> google.protobuf.Timestamp
-	79,  // 86: muster.agent.v1.ContainerHistory.backoff:type_name -> google.protobuf.Duration
-	76,  // 87: muster.agent.v1.ContainerHistory.results:type_name -> muster.v1.ProbeAttempt
-	91,  // 88: muster.agent.v1.TerminationRecord.terminated:type_name -> muster.v1.ContainerTerminated
-	92,  // 89: muster.agent.v1.TerminationRecord.probe:type_name -> muster.v1.ProbeKind
-	74,  // 90: muster.agent.v1.TerminationRecord.stop_time:type_name -> google.protobuf.Timestamp
-	79,  // 91: muster.agent.v1.TerminationRecord.grace:type_name -> google.protobuf.Duration
-	76,  // 92: muster.agent.v1.TerminationRecord.attempts:type_name -> muster.v1.ProbeAttempt
-	74,  // 93: muster.agent.v1.TerminationRecord.memory_time:type_name -> google.protobuf.Timestamp
-	93,  // 94: muster.agent.v1.ExecAsk.size:type_name -> muster.v1.TerminalSize
-	79,  // 95: muster.agent.v1.LogsAsk.since:type_name -> google.protobuf.Duration
-	92,  // 96: muster.agent.v1.ResultsAsk.kind:type_name -> muster.v1.ProbeKind
-	92,  // 97: muster.agent.v1.FollowAsk.kind:type_name -> muster.v1.ProbeKind
-	51,  // 98: muster.agent.v1.AnswerRequest.results:type_name -> muster.agent.v1.ProbeResults
-	52,  // 99: muster.agent.v1.AnswerRequest.error:type_name -> muster.agent.v1.AnswerError
-	50,  // 100: muster.agent.v1.AnswerRequest.followed:type_name -> muster.agent.v1.FollowedResults
-	42,  // 101: muster.agent.v1.AnswerRequest.history:type_name -> muster.agent.v1.ContainerHistory
-	39,  // 102: muster.agent.v1.AnswerRequest.path_report:type_name -> muster.agent.v1.PathReport
-	76,  // 103: muster.agent.v1.FollowedResults.results:type_name -> muster.v1.ProbeAttempt
-	76,  // 104: muster.agent.v1.ProbeResults.results:type_name -> muster.v1.ProbeAttempt
-	52,  // 105: muster.agent.v1.InteractRequest.error:type_name -> muster.agent.v1.AnswerError
-	94,  // 106: muster.agent.v1.InteractRequest.image:type_name -> muster.v1.Image
-	93,  // 107: muster.agent.v1.InteractResponse.size:type_name -> muster.v1.TerminalSize
-	79,  // 108: muster.agent.v1.RenewRequest.longest:type_name -> google.protobuf.Duration
-	11,  // 109: muster.agent.v1.RenewRequest.results:type_name -> muster.agent.v1.ResultBatch
-	79,  // 110: muster.agent.v1.RenewRequest.round_trip:type_name -> google.protobuf.Duration
-	79,  // 111: muster.agent.v1.RenewResponse.ttl:type_name -> google.protobuf.Duration
-	79,  // 112: muster.agent.v1.RenewResponse.max_reconnect_delay:type_name -> google.protobuf.Duration
-	71,  // 113: muster.agent.v1.RenewResponse.revoked_users:type_name -> muster.agent.v1.RenewResponse.RevokedUsersEntry
-	58,  // 114: muster.agent.v1.RenewResponse.followers:type_name -> muster.agent.v1.Followers
-	8,   // 115: muster.agent.v1.ResumeLeaseRequest.hello:type_name -> muster.agent.v1.Hello
-	60,  // 116: muster.agent.v1.ResumeLeaseRequest.verdicts:type_name -> muster.agent.v1.VerdictReport
-	61,  // 117: muster.agent.v1.VerdictReport.changes:type_name -> muster.agent.v1.NamedProbeChange
-	27,  // 118: muster.agent.v1.NamedProbeChange.pod:type_name -> muster.agent.v1.PodRef
-	92,  // 119: muster.agent.v1.NamedProbeChange.kind:type_name -> muster.v1.ProbeKind
-	12,  // 120: muster.agent.v1.NamedProbeChange.state:type_name -> muster.agent.v1.ProbeChange
-	79,  // 121: muster.agent.v1.ResumeLeaseResponse.ttl:type_name -> google.protobuf.Duration
-	62,  // 122: muster.agent.v1.ResumeLeaseResponse.verdicts:type_name -> muster.agent.v1.VerdictReceipt
-	1,   // 123: muster.agent.v1.AgentService.Join:input_type -> muster.agent.v1.JoinRequest
-	3,   // 124: muster.agent.v1.AgentService.RotateCertificate:input_type -> muster.agent.v1.RotateCertificateRequest
-	64,  // 125: muster.agent.v1.AgentService.ReviewToken:input_type -> muster.agent.v1.ReviewTokenRequest
-	5,   // 126: muster.agent.v1.AgentService.Connect:input_type -> muster.agent.v1.ConnectRequest
-	56,  // 127: muster.agent.v1.AgentService.Renew:input_type -> muster.agent.v1.RenewRequest
-	59,  // 128: muster.agent.v1.AgentService.ResumeLease:input_type -> muster.agent.v1.ResumeLeaseRequest
-	49,  // 129: muster.agent.v1.AgentService.Answer:input_type -> muster.agent.v1.AnswerRequest
-	53,  // 130: muster.agent.v1.AgentService.Interact:input_type -> muster.agent.v1.InteractRequest
-	67,  // 131: muster.agent.v1.AgentService.ListDeadEndpoints:input_type -> muster.agent.v1.ListDeadEndpointsRequest
-	2,   // 132: muster.agent.v1.AgentService.Join:output_type -> muster.agent.v1.JoinResponse
-	4,   // 133: muster.agent.v1.AgentService.RotateCertificate:output_type -> muster.agent.v1.RotateCertificateResponse
-	65,  // 134: muster.agent.v1.AgentService.ReviewToken:output_type -> muster.agent.v1.ReviewTokenResponse
-	16,  // 135: muster.agent.v1.AgentService.Connect:output_type -> muster.agent.v1.ConnectResponse
-	57,  // 136: muster.agent.v1.AgentService.Renew:output_type -> muster.agent.v1.RenewResponse
-	63,  // 137: muster.agent.v1.AgentService.ResumeLease:output_type -> muster.agent.v1.ResumeLeaseResponse
-	55,  // 138: muster.agent.v1.AgentService.Answer:output_type -> muster.agent.v1.AnswerResponse
-	54,  // 139: muster.agent.v1.AgentService.Interact:output_type -> muster.agent.v1.InteractResponse
-	68,  // 140: muster.agent.v1.AgentService.ListDeadEndpoints:output_type -> muster.agent.v1.ListDeadEndpointsResponse
-	132, // [132:141] is the sub-list for method output_type
-	123, // [123:132] is the sub-list for method input_type
-	123, // [123:123] is the sub-list for extension type_name
-	123, // [123:123] is the sub-list for extension extendee
-	0,   // [0:123] is the sub-list for field type_name
+	31,  // 56: muster.agent.v1.Network.nodes:type_name -> muster.agent.v1.NetworkNode
+	30,  // 57: muster.agent.v1.Network.settings:type_name -> muster.agent.v1.NetworkSettings
+	33,  // 58: muster.agent.v1.Services.services:type_name -> muster.agent.v1.NamedService
+	37,  // 59: muster.agent.v1.Services.removed:type_name -> muster.agent.v1.ObjectKey
+	37,  // 60: muster.agent.v1.NamedService.key:type_name -> muster.agent.v1.ObjectKey
+	88,  // 61: muster.agent.v1.NamedService.endpoints:type_name -> muster.v1.Endpoint
+	89,  // 62: muster.agent.v1.NamedService.ports:type_name -> muster.v1.EndpointPort
+	90,  // 63: muster.agent.v1.NamedService.spec:type_name -> muster.v1.ServiceSpec
+	88,  // 64: muster.agent.v1.NamedService.terminating:type_name -> muster.v1.Endpoint
+	35,  // 65: muster.agent.v1.Configs.objects:type_name -> muster.agent.v1.ConfigObject
+	36,  // 66: muster.agent.v1.Configs.removed:type_name -> muster.agent.v1.ConfigKey
+	36,  // 67: muster.agent.v1.ConfigObject.key:type_name -> muster.agent.v1.ConfigKey
+	73,  // 68: muster.agent.v1.ConfigObject.data:type_name -> muster.agent.v1.ConfigObject.DataEntry
+	91,  // 69: muster.agent.v1.ConfigKey.kind:type_name -> muster.v1.ConfigKind
+	49,  // 70: muster.agent.v1.Ask.logs:type_name -> muster.agent.v1.LogsAsk
+	50,  // 71: muster.agent.v1.Ask.results:type_name -> muster.agent.v1.ResultsAsk
+	48,  // 72: muster.agent.v1.Ask.exec:type_name -> muster.agent.v1.ExecAsk
+	51,  // 73: muster.agent.v1.Ask.follow:type_name -> muster.agent.v1.FollowAsk
+	47,  // 74: muster.agent.v1.Ask.forward:type_name -> muster.agent.v1.ForwardAsk
+	44,  // 75: muster.agent.v1.Ask.history:type_name -> muster.agent.v1.HistoryAsk
+	41,  // 76: muster.agent.v1.Ask.image:type_name -> muster.agent.v1.ImageAsk
+	39,  // 77: muster.agent.v1.Ask.path_test:type_name -> muster.agent.v1.PathTest
+	42,  // 78: muster.agent.v1.Ask.tunnel_test:type_name -> muster.agent.v1.TunnelTest
+	0,   // 79: muster.agent.v1.PathTest.mode:type_name -> muster.agent.v1.PathTestMode
+	92,  // 80: muster.agent.v1.PathTest.paths:type_name -> muster.v1.NodePath
+	82,  // 81: muster.agent.v1.PathTest.round_trip:type_name -> google.protobuf.Duration
+	93,  // 82: muster.agent.v1.PathReport.guard:type_name -> muster.v1.PathOutcome
+	93,  // 83: muster.agent.v1.PathReport.gossip_udp:type_name -> muster.v1.PathOutcome
+	93,  // 84: muster.agent.v1.PathReport.gossip_tcp:type_name -> muster.v1.PathOutcome
+	93,  // 85: muster.agent.v1.PathReport.pod_network:type_name -> muster.v1.PathOutcome
+	46,  // 86: muster.agent.v1.ContainerHistory.terminations:type_name -> muster.agent.v1.TerminationRecord
+	77,  // 87: muster.agent.v1.ContainerHistory.restart_time:type_name -> google.protobuf.Timestamp
+	82,  // 88: muster.agent.v1.ContainerHistory.backoff:type_name -> google.protobuf.Duration
+	79,  // 89: muster.agent.v1.ContainerHistory.results:type_name -> muster.v1.ProbeAttempt
+	94,  // 90: muster.agent.v1.TerminationRecord.terminated:type_name -> muster.v1.ContainerTerminated
+	95,  // 91: muster.agent.v1.TerminationRecord.probe:type_name -> muster.v1.ProbeKind
+	77,  // 92: muster.agent.v1.TerminationRecord.stop_time:type_name -> google.protobuf.Timestamp
+	82,  // 93: muster.agent.v1.TerminationRecord.grace:type_name -> google.protobuf.Duration
+	79,  // 94: muster.agent.v1.TerminationRecord.attempts:type_name -> muster.v1.ProbeAttempt
+	77,  // 95: muster.agent.v1.TerminationRecord.memory_time:type_name -> google.protobuf.Timestamp
+	96,  // 96: muster.agent.v1.ExecAsk.size:type_name -> muster.v1.TerminalSize
+	82,  // 97: muster.agent.v1.LogsAsk.since:type_name -> google.protobuf.Duration
+	95,  // 98: muster.agent.v1.ResultsAsk.kind:type_name -> muster.v1.ProbeKind
+	95,  // 99: muster.agent.v1.FollowAsk.kind:type_name -> muster.v1.ProbeKind
+	54,  // 100: muster.agent.v1.AnswerRequest.results:type_name -> muster.agent.v1.ProbeResults
+	55,  // 101: muster.agent.v1.AnswerRequest.error:type_name -> muster.agent.v1.AnswerError
+	53,  // 102: muster.agent.v1.AnswerRequest.followed:type_name -> muster.agent.v1.FollowedResults
+	45,  // 103: muster.agent.v1.AnswerRequest.history:type_name -> muster.agent.v1.ContainerHistory
+	40,  // 104: muster.agent.v1.AnswerRequest.path_report:type_name -> muster.agent.v1.PathReport
+	43,  // 105: muster.agent.v1.AnswerRequest.tunnel_report:type_name -> muster.agent.v1.TunnelReport
+	79,  // 106: muster.agent.v1.FollowedResults.results:type_name -> muster.v1.ProbeAttempt
+	79,  // 107: muster.agent.v1.ProbeResults.results:type_name -> muster.v1.ProbeAttempt
+	55,  // 108: muster.agent.v1.InteractRequest.error:type_name -> muster.agent.v1.AnswerError
+	97,  // 109: muster.agent.v1.InteractRequest.image:type_name -> muster.v1.Image
+	96,  // 110: muster.agent.v1.InteractResponse.size:type_name -> muster.v1.TerminalSize
+	82,  // 111: muster.agent.v1.RenewRequest.longest:type_name -> google.protobuf.Duration
+	11,  // 112: muster.agent.v1.RenewRequest.results:type_name -> muster.agent.v1.ResultBatch
+	82,  // 113: muster.agent.v1.RenewRequest.round_trip:type_name -> google.protobuf.Duration
+	82,  // 114: muster.agent.v1.RenewResponse.ttl:type_name -> google.protobuf.Duration
+	82,  // 115: muster.agent.v1.RenewResponse.max_reconnect_delay:type_name -> google.protobuf.Duration
+	74,  // 116: muster.agent.v1.RenewResponse.revoked_users:type_name -> muster.agent.v1.RenewResponse.RevokedUsersEntry
+	61,  // 117: muster.agent.v1.RenewResponse.followers:type_name -> muster.agent.v1.Followers
+	8,   // 118: muster.agent.v1.ResumeLeaseRequest.hello:type_name -> muster.agent.v1.Hello
+	63,  // 119: muster.agent.v1.ResumeLeaseRequest.verdicts:type_name -> muster.agent.v1.VerdictReport
+	64,  // 120: muster.agent.v1.VerdictReport.changes:type_name -> muster.agent.v1.NamedProbeChange
+	27,  // 121: muster.agent.v1.NamedProbeChange.pod:type_name -> muster.agent.v1.PodRef
+	95,  // 122: muster.agent.v1.NamedProbeChange.kind:type_name -> muster.v1.ProbeKind
+	12,  // 123: muster.agent.v1.NamedProbeChange.state:type_name -> muster.agent.v1.ProbeChange
+	82,  // 124: muster.agent.v1.ResumeLeaseResponse.ttl:type_name -> google.protobuf.Duration
+	65,  // 125: muster.agent.v1.ResumeLeaseResponse.verdicts:type_name -> muster.agent.v1.VerdictReceipt
+	1,   // 126: muster.agent.v1.AgentService.Join:input_type -> muster.agent.v1.JoinRequest
+	3,   // 127: muster.agent.v1.AgentService.RotateCertificate:input_type -> muster.agent.v1.RotateCertificateRequest
+	67,  // 128: muster.agent.v1.AgentService.ReviewToken:input_type -> muster.agent.v1.ReviewTokenRequest
+	5,   // 129: muster.agent.v1.AgentService.Connect:input_type -> muster.agent.v1.ConnectRequest
+	59,  // 130: muster.agent.v1.AgentService.Renew:input_type -> muster.agent.v1.RenewRequest
+	62,  // 131: muster.agent.v1.AgentService.ResumeLease:input_type -> muster.agent.v1.ResumeLeaseRequest
+	52,  // 132: muster.agent.v1.AgentService.Answer:input_type -> muster.agent.v1.AnswerRequest
+	56,  // 133: muster.agent.v1.AgentService.Interact:input_type -> muster.agent.v1.InteractRequest
+	70,  // 134: muster.agent.v1.AgentService.ListDeadEndpoints:input_type -> muster.agent.v1.ListDeadEndpointsRequest
+	2,   // 135: muster.agent.v1.AgentService.Join:output_type -> muster.agent.v1.JoinResponse
+	4,   // 136: muster.agent.v1.AgentService.RotateCertificate:output_type -> muster.agent.v1.RotateCertificateResponse
+	68,  // 137: muster.agent.v1.AgentService.ReviewToken:output_type -> muster.agent.v1.ReviewTokenResponse
+	16,  // 138: muster.agent.v1.AgentService.Connect:output_type -> muster.agent.v1.ConnectResponse
+	60,  // 139: muster.agent.v1.AgentService.Renew:output_type -> muster.agent.v1.RenewResponse
+	66,  // 140: muster.agent.v1.AgentService.ResumeLease:output_type -> muster.agent.v1.ResumeLeaseResponse
+	58,  // 141: muster.agent.v1.AgentService.Answer:output_type -> muster.agent.v1.AnswerResponse
+	57,  // 142: muster.agent.v1.AgentService.Interact:output_type -> muster.agent.v1.InteractResponse
+	71,  // 143: muster.agent.v1.AgentService.ListDeadEndpoints:output_type -> muster.agent.v1.ListDeadEndpointsResponse
+	135, // [135:144] is the sub-list for method output_type
+	126, // [126:135] is the sub-list for method input_type
+	126, // [126:126] is the sub-list for extension type_name
+	126, // [126:126] is the sub-list for extension extendee
+	0,   // [0:126] is the sub-list for field type_name
 }
 
 func init() { file_muster_agent_v1_session_proto_init() }
@@ -6696,7 +6950,7 @@ func file_muster_agent_v1_session_proto_init() {
 		(*ConnectResponse_StandbyImages)(nil),
 		(*ConnectResponse_DeadEndpointsChanged)(nil),
 	}
-	file_muster_agent_v1_session_proto_msgTypes[36].OneofWrappers = []any{
+	file_muster_agent_v1_session_proto_msgTypes[37].OneofWrappers = []any{
 		(*Ask_Logs)(nil),
 		(*Ask_Results)(nil),
 		(*Ask_Exec)(nil),
@@ -6705,23 +6959,25 @@ func file_muster_agent_v1_session_proto_init() {
 		(*Ask_History)(nil),
 		(*Ask_Image)(nil),
 		(*Ask_PathTest)(nil),
+		(*Ask_TunnelTest)(nil),
 	}
-	file_muster_agent_v1_session_proto_msgTypes[39].OneofWrappers = []any{
+	file_muster_agent_v1_session_proto_msgTypes[40].OneofWrappers = []any{
 		(*ImageAsk_List)(nil),
 		(*ImageAsk_Pull)(nil),
 		(*ImageAsk_Import)(nil),
 		(*ImageAsk_Remove)(nil),
 	}
-	file_muster_agent_v1_session_proto_msgTypes[45].OneofWrappers = []any{}
-	file_muster_agent_v1_session_proto_msgTypes[48].OneofWrappers = []any{
+	file_muster_agent_v1_session_proto_msgTypes[48].OneofWrappers = []any{}
+	file_muster_agent_v1_session_proto_msgTypes[51].OneofWrappers = []any{
 		(*AnswerRequest_Data)(nil),
 		(*AnswerRequest_Results)(nil),
 		(*AnswerRequest_Error)(nil),
 		(*AnswerRequest_Followed)(nil),
 		(*AnswerRequest_History)(nil),
 		(*AnswerRequest_PathReport)(nil),
+		(*AnswerRequest_TunnelReport)(nil),
 	}
-	file_muster_agent_v1_session_proto_msgTypes[52].OneofWrappers = []any{
+	file_muster_agent_v1_session_proto_msgTypes[55].OneofWrappers = []any{
 		(*InteractRequest_Stdout)(nil),
 		(*InteractRequest_Stderr)(nil),
 		(*InteractRequest_ExitCode)(nil),
@@ -6731,7 +6987,7 @@ func file_muster_agent_v1_session_proto_init() {
 		(*InteractRequest_StdoutClosed)(nil),
 		(*InteractRequest_Image)(nil),
 	}
-	file_muster_agent_v1_session_proto_msgTypes[53].OneofWrappers = []any{
+	file_muster_agent_v1_session_proto_msgTypes[56].OneofWrappers = []any{
 		(*InteractResponse_Stdin)(nil),
 		(*InteractResponse_StdinClosed)(nil),
 		(*InteractResponse_Size)(nil),
@@ -6742,7 +6998,7 @@ func file_muster_agent_v1_session_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_muster_agent_v1_session_proto_rawDesc), len(file_muster_agent_v1_session_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   71,
+			NumMessages:   74,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

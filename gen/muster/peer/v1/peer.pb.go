@@ -43,7 +43,9 @@ type JoinRequest struct {
 	// A hash of each setting of the cluster for which it has another value than the default, by the name of the flag.
 	Settings map[string]string `protobuf:"bytes,8,rep,name=settings,proto3" json:"settings,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// Whether it replaces an unreachable coordinator that has the same name and address.
-	Replace       bool `protobuf:"varint,9,opt,name=replace,proto3" json:"replace,omitempty"`
+	Replace bool `protobuf:"varint,9,opt,name=replace,proto3" json:"replace,omitempty"`
+	// What its build can do, as in muster.v1.NodeInfo.capability.
+	Capability    int32 `protobuf:"varint,10,opt,name=capability,proto3" json:"capability,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -139,6 +141,13 @@ func (x *JoinRequest) GetReplace() bool {
 		return x.Replace
 	}
 	return false
+}
+
+func (x *JoinRequest) GetCapability() int32 {
+	if x != nil {
+		return x.Capability
+	}
+	return 0
 }
 
 // JoinResponse is the response of Join.
@@ -422,8 +431,10 @@ type HeartbeatResponse struct {
 	LeaderSteadyTime *timestamppb.Timestamp `protobuf:"bytes,10,opt,name=leader_steady_time,json=leaderSteadyTime,proto3" json:"leader_steady_time,omitempty"`
 	// The time since leader_steady_time, including any time in which its machine was suspended.
 	LeaderSteadyAge *durationpb.Duration `protobuf:"bytes,11,opt,name=leader_steady_age,json=leaderSteadyAge,proto3" json:"leader_steady_age,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// What its build can do, as in muster.v1.NodeInfo.capability.
+	Capability    int32 `protobuf:"varint,12,opt,name=capability,proto3" json:"capability,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *HeartbeatResponse) Reset() {
@@ -533,11 +544,18 @@ func (x *HeartbeatResponse) GetLeaderSteadyAge() *durationpb.Duration {
 	return nil
 }
 
+func (x *HeartbeatResponse) GetCapability() int32 {
+	if x != nil {
+		return x.Capability
+	}
+	return 0
+}
+
 var File_muster_peer_v1_peer_proto protoreflect.FileDescriptor
 
 const file_muster_peer_v1_peer_proto_rawDesc = "" +
 	"\n" +
-	"\x19muster/peer/v1/peer.proto\x12\x0emuster.peer.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xe1\x02\n" +
+	"\x19muster/peer/v1/peer.proto\x12\x0emuster.peer.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x81\x03\n" +
 	"\vJoinRequest\x12\x19\n" +
 	"\btoken_id\x18\x01 \x01(\tR\atokenId\x12\x16\n" +
 	"\x06secret\x18\x02 \x01(\tR\x06secret\x12\x10\n" +
@@ -547,7 +565,11 @@ const file_muster_peer_v1_peer_proto_rawDesc = "" +
 	"\tdirectory\x18\x06 \x01(\tR\tdirectory\x12#\n" +
 	"\rexternal_etcd\x18\a \x01(\bR\fexternalEtcd\x12E\n" +
 	"\bsettings\x18\b \x03(\v2).muster.peer.v1.JoinRequest.SettingsEntryR\bsettings\x12\x18\n" +
-	"\areplace\x18\t \x01(\bR\areplace\x1a;\n" +
+	"\areplace\x18\t \x01(\bR\areplace\x12\x1e\n" +
+	"\n" +
+	"capability\x18\n" +
+	" \x01(\x05R\n" +
+	"capability\x1a;\n" +
 	"\rSettingsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xac\x01\n" +
@@ -568,7 +590,7 @@ const file_muster_peer_v1_peer_proto_rawDesc = "" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\x12\x18\n" +
 	"\aaddress\x18\x03 \x01(\tR\aaddress\x12;\n" +
 	"\vsteady_time\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
-	"steadyTime\"\x97\x04\n" +
+	"steadyTime\"\xb7\x04\n" +
 	"\x11HeartbeatResponse\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\x12#\n" +
@@ -582,7 +604,10 @@ const file_muster_peer_v1_peer_proto_rawDesc = "" +
 	"\x11reads_partitioned\x18\t \x01(\bR\x10readsPartitioned\x12H\n" +
 	"\x12leader_steady_time\x18\n" +
 	" \x01(\v2\x1a.google.protobuf.TimestampR\x10leaderSteadyTime\x12E\n" +
-	"\x11leader_steady_age\x18\v \x01(\v2\x19.google.protobuf.DurationR\x0fleaderSteadyAge2\xe8\x01\n" +
+	"\x11leader_steady_age\x18\v \x01(\v2\x19.google.protobuf.DurationR\x0fleaderSteadyAge\x12\x1e\n" +
+	"\n" +
+	"capability\x18\f \x01(\x05R\n" +
+	"capability2\xe8\x01\n" +
 	"\vPeerService\x12A\n" +
 	"\x04Join\x12\x1b.muster.peer.v1.JoinRequest\x1a\x1c.muster.peer.v1.JoinResponse\x12P\n" +
 	"\tHeartbeat\x12 .muster.peer.v1.HeartbeatRequest\x1a!.muster.peer.v1.HeartbeatResponse\x12D\n" +
