@@ -13,6 +13,7 @@ var whoMayCall = map[string]callers{
 	"muster.agent.v1.AgentService.Join":              withoutToken,
 	"muster.agent.v1.AgentService.RotateCertificate": agents,
 	"muster.agent.v1.AgentService.ListDeadEndpoints": nodeCertificate,
+	"muster.agent.v1.AgentService.GetNetworkReport":  nodeCertificate,
 	"muster.agent.v1.AgentService.ReviewToken":       nodeCertificate,
 	"muster.agent.v1.AgentService.Connect":           nodeCertificate,
 	"muster.agent.v1.AgentService.Renew":             nodeCertificate,

@@ -231,7 +231,9 @@ func (*GetTimeRequest) Descriptor() ([]byte, []int) {
 type GetTimeResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The coordinator's wall clock.
-	Time          *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=time,proto3" json:"time,omitempty"`
+	Time *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=time,proto3" json:"time,omitempty"`
+	// The IP address from which the request came. Version 0.1.0 does not set it.
+	CallerIp      string `protobuf:"bytes,2,opt,name=caller_ip,json=callerIp,proto3" json:"caller_ip,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -271,6 +273,13 @@ func (x *GetTimeResponse) GetTime() *timestamppb.Timestamp {
 		return x.Time
 	}
 	return nil
+}
+
+func (x *GetTimeResponse) GetCallerIp() string {
+	if x != nil {
+		return x.CallerIp
+	}
+	return ""
 }
 
 // Coordinator is the state of one coordinator.
@@ -577,9 +586,10 @@ const file_muster_v1_coordinator_proto_rawDesc = "" +
 	"\x04term\x18\x01 \x01(\tR\x04term\x12\x14\n" +
 	"\x05leads\x18\x02 \x01(\bR\x05leads\x12\"\n" +
 	"\fcoordinators\x18\x03 \x03(\tR\fcoordinators\"\x10\n" +
-	"\x0eGetTimeRequest\"A\n" +
+	"\x0eGetTimeRequest\"^\n" +
 	"\x0fGetTimeResponse\x12.\n" +
-	"\x04time\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\xea\x01\n" +
+	"\x04time\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x12\x1b\n" +
+	"\tcaller_ip\x18\x02 \x01(\tR\bcallerIp\"\xea\x01\n" +
 	"\vCoordinator\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12.\n" +
 	"\x04role\x18\x02 \x01(\x0e2\x1a.muster.v1.CoordinatorRoleR\x04role\x12\x18\n" +

@@ -81,6 +81,152 @@ func (PathTestMode) EnumDescriptor() ([]byte, []int) {
 	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{0}
 }
 
+// GetNetworkReportRequest is empty.
+type GetNetworkReportRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetNetworkReportRequest) Reset() {
+	*x = GetNetworkReportRequest{}
+	mi := &file_muster_agent_v1_session_proto_msgTypes[0]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetNetworkReportRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetNetworkReportRequest) ProtoMessage() {}
+
+func (x *GetNetworkReportRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_agent_v1_session_proto_msgTypes[0]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetNetworkReportRequest.ProtoReflect.Descriptor instead.
+func (*GetNetworkReportRequest) Descriptor() ([]byte, []int) {
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{0}
+}
+
+// GetNetworkReportResponse is the response of GetNetworkReport.
+type GetNetworkReportResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The cluster's setting pod-network: "vxlan" or "direct".
+	PodNetwork string `protobuf:"bytes,1,opt,name=pod_network,json=podNetwork,proto3" json:"pod_network,omitempty"`
+	// The cluster's setting pod-cidr.
+	PodCidr string `protobuf:"bytes,2,opt,name=pod_cidr,json=podCidr,proto3" json:"pod_cidr,omitempty"`
+	// The cluster's setting service-cidr.
+	ServiceCidr string `protobuf:"bytes,3,opt,name=service_cidr,json=serviceCidr,proto3" json:"service_cidr,omitempty"`
+	// The IP addresses of up to 16 other nodes of the pod network.
+	Peers []string `protobuf:"bytes,4,rep,name=peers,proto3" json:"peers,omitempty"`
+	// Whether the tests of paths have a result for the node's current session.
+	Tested bool `protobuf:"varint,5,opt,name=tested,proto3" json:"tested,omitempty"`
+	// Whether another node has tested the pod network for that result.
+	PodsTested bool `protobuf:"varint,6,opt,name=pods_tested,json=podsTested,proto3" json:"pods_tested,omitempty"`
+	// The failed tests, with their remedies, for people.
+	Failures []string `protobuf:"bytes,7,rep,name=failures,proto3" json:"failures,omitempty"`
+	// The risks of a network that works, for people.
+	Warnings      []string `protobuf:"bytes,8,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetNetworkReportResponse) Reset() {
+	*x = GetNetworkReportResponse{}
+	mi := &file_muster_agent_v1_session_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetNetworkReportResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetNetworkReportResponse) ProtoMessage() {}
+
+func (x *GetNetworkReportResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_agent_v1_session_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetNetworkReportResponse.ProtoReflect.Descriptor instead.
+func (*GetNetworkReportResponse) Descriptor() ([]byte, []int) {
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *GetNetworkReportResponse) GetPodNetwork() string {
+	if x != nil {
+		return x.PodNetwork
+	}
+	return ""
+}
+
+func (x *GetNetworkReportResponse) GetPodCidr() string {
+	if x != nil {
+		return x.PodCidr
+	}
+	return ""
+}
+
+func (x *GetNetworkReportResponse) GetServiceCidr() string {
+	if x != nil {
+		return x.ServiceCidr
+	}
+	return ""
+}
+
+func (x *GetNetworkReportResponse) GetPeers() []string {
+	if x != nil {
+		return x.Peers
+	}
+	return nil
+}
+
+func (x *GetNetworkReportResponse) GetTested() bool {
+	if x != nil {
+		return x.Tested
+	}
+	return false
+}
+
+func (x *GetNetworkReportResponse) GetPodsTested() bool {
+	if x != nil {
+		return x.PodsTested
+	}
+	return false
+}
+
+func (x *GetNetworkReportResponse) GetFailures() []string {
+	if x != nil {
+		return x.Failures
+	}
+	return nil
+}
+
+func (x *GetNetworkReportResponse) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
+	}
+	return nil
+}
+
 // JoinRequest requests a node certificate. It authenticates with a token or with the node's previous certificate.
 type JoinRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -105,7 +251,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[0]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -117,7 +263,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[0]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -130,7 +276,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{0}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *JoinRequest) GetTokenId() string {
@@ -196,7 +342,7 @@ type JoinResponse struct {
 
 func (x *JoinResponse) Reset() {
 	*x = JoinResponse{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[1]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -208,7 +354,7 @@ func (x *JoinResponse) String() string {
 func (*JoinResponse) ProtoMessage() {}
 
 func (x *JoinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[1]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -221,7 +367,7 @@ func (x *JoinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinResponse.ProtoReflect.Descriptor instead.
 func (*JoinResponse) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{1}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *JoinResponse) GetCertificate() []byte {
@@ -249,7 +395,7 @@ type RotateCertificateRequest struct {
 
 func (x *RotateCertificateRequest) Reset() {
 	*x = RotateCertificateRequest{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[2]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -261,7 +407,7 @@ func (x *RotateCertificateRequest) String() string {
 func (*RotateCertificateRequest) ProtoMessage() {}
 
 func (x *RotateCertificateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[2]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -274,7 +420,7 @@ func (x *RotateCertificateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateCertificateRequest.ProtoReflect.Descriptor instead.
 func (*RotateCertificateRequest) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{2}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *RotateCertificateRequest) GetCsr() []byte {
@@ -297,7 +443,7 @@ type RotateCertificateResponse struct {
 
 func (x *RotateCertificateResponse) Reset() {
 	*x = RotateCertificateResponse{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[3]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -309,7 +455,7 @@ func (x *RotateCertificateResponse) String() string {
 func (*RotateCertificateResponse) ProtoMessage() {}
 
 func (x *RotateCertificateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[3]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -322,7 +468,7 @@ func (x *RotateCertificateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateCertificateResponse.ProtoReflect.Descriptor instead.
 func (*RotateCertificateResponse) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{3}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *RotateCertificateResponse) GetCertificate() []byte {
@@ -362,7 +508,7 @@ type ConnectRequest struct {
 
 func (x *ConnectRequest) Reset() {
 	*x = ConnectRequest{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[4]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -374,7 +520,7 @@ func (x *ConnectRequest) String() string {
 func (*ConnectRequest) ProtoMessage() {}
 
 func (x *ConnectRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[4]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -387,7 +533,7 @@ func (x *ConnectRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConnectRequest.ProtoReflect.Descriptor instead.
 func (*ConnectRequest) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{4}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *ConnectRequest) GetMessage() isConnectRequest_Message {
@@ -556,7 +702,7 @@ type LocalPods struct {
 
 func (x *LocalPods) Reset() {
 	*x = LocalPods{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[5]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -568,7 +714,7 @@ func (x *LocalPods) String() string {
 func (*LocalPods) ProtoMessage() {}
 
 func (x *LocalPods) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[5]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -581,7 +727,7 @@ func (x *LocalPods) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LocalPods.ProtoReflect.Descriptor instead.
 func (*LocalPods) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{5}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *LocalPods) GetPods() []*LocalPod {
@@ -609,7 +755,7 @@ type LocalPod struct {
 
 func (x *LocalPod) Reset() {
 	*x = LocalPod{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[6]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -621,7 +767,7 @@ func (x *LocalPod) String() string {
 func (*LocalPod) ProtoMessage() {}
 
 func (x *LocalPod) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[6]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -634,7 +780,7 @@ func (x *LocalPod) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LocalPod.ProtoReflect.Descriptor instead.
 func (*LocalPod) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{6}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *LocalPod) GetUid() string {
@@ -696,7 +842,7 @@ type Hello struct {
 
 func (x *Hello) Reset() {
 	*x = Hello{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[7]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -708,7 +854,7 @@ func (x *Hello) String() string {
 func (*Hello) ProtoMessage() {}
 
 func (x *Hello) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[7]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -721,7 +867,7 @@ func (x *Hello) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Hello.ProtoReflect.Descriptor instead.
 func (*Hello) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{7}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Hello) GetNode() string {
@@ -812,7 +958,7 @@ type Digests struct {
 
 func (x *Digests) Reset() {
 	*x = Digests{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[8]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -824,7 +970,7 @@ func (x *Digests) String() string {
 func (*Digests) ProtoMessage() {}
 
 func (x *Digests) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[8]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -837,7 +983,7 @@ func (x *Digests) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Digests.ProtoReflect.Descriptor instead.
 func (*Digests) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{8}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Digests) GetPods() []uint64 {
@@ -882,7 +1028,7 @@ type StatusBatch struct {
 
 func (x *StatusBatch) Reset() {
 	*x = StatusBatch{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[9]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -894,7 +1040,7 @@ func (x *StatusBatch) String() string {
 func (*StatusBatch) ProtoMessage() {}
 
 func (x *StatusBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[9]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -907,7 +1053,7 @@ func (x *StatusBatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusBatch.ProtoReflect.Descriptor instead.
 func (*StatusBatch) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{9}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *StatusBatch) GetStatuses() []*v1.ReportedStatus {
@@ -957,7 +1103,7 @@ type ResultBatch struct {
 
 func (x *ResultBatch) Reset() {
 	*x = ResultBatch{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[10]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -969,7 +1115,7 @@ func (x *ResultBatch) String() string {
 func (*ResultBatch) ProtoMessage() {}
 
 func (x *ResultBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[10]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -982,7 +1128,7 @@ func (x *ResultBatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResultBatch.ProtoReflect.Descriptor instead.
 func (*ResultBatch) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{10}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ResultBatch) GetBase() *timestamppb.Timestamp {
@@ -1087,7 +1233,7 @@ type ProbeChange struct {
 
 func (x *ProbeChange) Reset() {
 	*x = ProbeChange{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[11]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1099,7 +1245,7 @@ func (x *ProbeChange) String() string {
 func (*ProbeChange) ProtoMessage() {}
 
 func (x *ProbeChange) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[11]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1112,7 +1258,7 @@ func (x *ProbeChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeChange.ProtoReflect.Descriptor instead.
 func (*ProbeChange) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{11}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ProbeChange) GetHandle() uint32 {
@@ -1182,7 +1328,7 @@ type EventBatch struct {
 
 func (x *EventBatch) Reset() {
 	*x = EventBatch{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[12]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1194,7 +1340,7 @@ func (x *EventBatch) String() string {
 func (*EventBatch) ProtoMessage() {}
 
 func (x *EventBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[12]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1207,7 +1353,7 @@ func (x *EventBatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EventBatch.ProtoReflect.Descriptor instead.
 func (*EventBatch) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{12}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *EventBatch) GetEvents() []*v1.Event {
@@ -1246,7 +1392,7 @@ type UsageBatch struct {
 
 func (x *UsageBatch) Reset() {
 	*x = UsageBatch{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[13]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1258,7 +1404,7 @@ func (x *UsageBatch) String() string {
 func (*UsageBatch) ProtoMessage() {}
 
 func (x *UsageBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[13]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1271,7 +1417,7 @@ func (x *UsageBatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageBatch.ProtoReflect.Descriptor instead.
 func (*UsageBatch) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{13}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *UsageBatch) GetAge() *durationpb.Duration {
@@ -1348,7 +1494,7 @@ type Bye struct {
 
 func (x *Bye) Reset() {
 	*x = Bye{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[14]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1360,7 +1506,7 @@ func (x *Bye) String() string {
 func (*Bye) ProtoMessage() {}
 
 func (x *Bye) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[14]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1373,7 +1519,7 @@ func (x *Bye) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Bye.ProtoReflect.Descriptor instead.
 func (*Bye) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{14}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Bye) GetRestart() *durationpb.Duration {
@@ -1407,7 +1553,7 @@ type ConnectResponse struct {
 
 func (x *ConnectResponse) Reset() {
 	*x = ConnectResponse{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[15]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1419,7 +1565,7 @@ func (x *ConnectResponse) String() string {
 func (*ConnectResponse) ProtoMessage() {}
 
 func (x *ConnectResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[15]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1432,7 +1578,7 @@ func (x *ConnectResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConnectResponse.ProtoReflect.Descriptor instead.
 func (*ConnectResponse) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{15}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ConnectResponse) GetMessage() isConnectResponse_Message {
@@ -1618,7 +1764,7 @@ type StandbyImages struct {
 
 func (x *StandbyImages) Reset() {
 	*x = StandbyImages{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[16]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1630,7 +1776,7 @@ func (x *StandbyImages) String() string {
 func (*StandbyImages) ProtoMessage() {}
 
 func (x *StandbyImages) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[16]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1643,7 +1789,7 @@ func (x *StandbyImages) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StandbyImages.ProtoReflect.Descriptor instead.
 func (*StandbyImages) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{16}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *StandbyImages) GetImages() []*StandbyImage {
@@ -1669,7 +1815,7 @@ type StandbyImage struct {
 
 func (x *StandbyImage) Reset() {
 	*x = StandbyImage{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[17]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1681,7 +1827,7 @@ func (x *StandbyImage) String() string {
 func (*StandbyImage) ProtoMessage() {}
 
 func (x *StandbyImage) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[17]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1694,7 +1840,7 @@ func (x *StandbyImage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StandbyImage.ProtoReflect.Descriptor instead.
 func (*StandbyImage) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{17}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *StandbyImage) GetName() string {
@@ -1750,7 +1896,7 @@ type Welcome struct {
 
 func (x *Welcome) Reset() {
 	*x = Welcome{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[18]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1762,7 +1908,7 @@ func (x *Welcome) String() string {
 func (*Welcome) ProtoMessage() {}
 
 func (x *Welcome) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[18]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1775,7 +1921,7 @@ func (x *Welcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Welcome.ProtoReflect.Descriptor instead.
 func (*Welcome) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{18}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Welcome) GetGrantor() string {
@@ -1884,7 +2030,7 @@ type Assignments struct {
 
 func (x *Assignments) Reset() {
 	*x = Assignments{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[19]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1896,7 +2042,7 @@ func (x *Assignments) String() string {
 func (*Assignments) ProtoMessage() {}
 
 func (x *Assignments) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[19]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1909,7 +2055,7 @@ func (x *Assignments) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Assignments.ProtoReflect.Descriptor instead.
 func (*Assignments) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{19}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Assignments) GetRevision() int64 {
@@ -2017,7 +2163,7 @@ type Assignment struct {
 
 func (x *Assignment) Reset() {
 	*x = Assignment{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[20]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2029,7 +2175,7 @@ func (x *Assignment) String() string {
 func (*Assignment) ProtoMessage() {}
 
 func (x *Assignment) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[20]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2042,7 +2188,7 @@ func (x *Assignment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Assignment.ProtoReflect.Descriptor instead.
 func (*Assignment) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{20}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Assignment) GetPod() *v1.Pod {
@@ -2183,7 +2329,7 @@ type AssignedVolume struct {
 
 func (x *AssignedVolume) Reset() {
 	*x = AssignedVolume{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[21]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2195,7 +2341,7 @@ func (x *AssignedVolume) String() string {
 func (*AssignedVolume) ProtoMessage() {}
 
 func (x *AssignedVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[21]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2208,7 +2354,7 @@ func (x *AssignedVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AssignedVolume.ProtoReflect.Descriptor instead.
 func (*AssignedVolume) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{21}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *AssignedVolume) GetClaim() string {
@@ -2258,7 +2404,7 @@ type RestartPermits struct {
 
 func (x *RestartPermits) Reset() {
 	*x = RestartPermits{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[22]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2270,7 +2416,7 @@ func (x *RestartPermits) String() string {
 func (*RestartPermits) ProtoMessage() {}
 
 func (x *RestartPermits) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[22]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2283,7 +2429,7 @@ func (x *RestartPermits) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestartPermits.ProtoReflect.Descriptor instead.
 func (*RestartPermits) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{22}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *RestartPermits) GetPods() []*RestartPermit {
@@ -2315,7 +2461,7 @@ type RestartPermit struct {
 
 func (x *RestartPermit) Reset() {
 	*x = RestartPermit{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[23]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2327,7 +2473,7 @@ func (x *RestartPermit) String() string {
 func (*RestartPermit) ProtoMessage() {}
 
 func (x *RestartPermit) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[23]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2340,7 +2486,7 @@ func (x *RestartPermit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestartPermit.ProtoReflect.Descriptor instead.
 func (*RestartPermit) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{23}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *RestartPermit) GetUid() string {
@@ -2397,7 +2543,7 @@ type RestartBatch struct {
 
 func (x *RestartBatch) Reset() {
 	*x = RestartBatch{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[24]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2409,7 +2555,7 @@ func (x *RestartBatch) String() string {
 func (*RestartBatch) ProtoMessage() {}
 
 func (x *RestartBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[24]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2422,7 +2568,7 @@ func (x *RestartBatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestartBatch.ProtoReflect.Descriptor instead.
 func (*RestartBatch) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{24}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *RestartBatch) GetReports() []*RestartReport {
@@ -2455,7 +2601,7 @@ type RestartReport struct {
 
 func (x *RestartReport) Reset() {
 	*x = RestartReport{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[25]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2467,7 +2613,7 @@ func (x *RestartReport) String() string {
 func (*RestartReport) ProtoMessage() {}
 
 func (x *RestartReport) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[25]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2480,7 +2626,7 @@ func (x *RestartReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestartReport.ProtoReflect.Descriptor instead.
 func (*RestartReport) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{25}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *RestartReport) GetUid() string {
@@ -2545,7 +2691,7 @@ type PodRef struct {
 
 func (x *PodRef) Reset() {
 	*x = PodRef{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[26]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2557,7 +2703,7 @@ func (x *PodRef) String() string {
 func (*PodRef) ProtoMessage() {}
 
 func (x *PodRef) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[26]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2570,7 +2716,7 @@ func (x *PodRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PodRef.ProtoReflect.Descriptor instead.
 func (*PodRef) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{26}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *PodRef) GetUid() string {
@@ -2600,7 +2746,7 @@ type StatusAck struct {
 
 func (x *StatusAck) Reset() {
 	*x = StatusAck{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[27]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2612,7 +2758,7 @@ func (x *StatusAck) String() string {
 func (*StatusAck) ProtoMessage() {}
 
 func (x *StatusAck) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[27]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2625,7 +2771,7 @@ func (x *StatusAck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusAck.ProtoReflect.Descriptor instead.
 func (*StatusAck) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{27}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *StatusAck) GetCommitted() []*PodRef {
@@ -2672,7 +2818,7 @@ type Network struct {
 
 func (x *Network) Reset() {
 	*x = Network{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[28]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2684,7 +2830,7 @@ func (x *Network) String() string {
 func (*Network) ProtoMessage() {}
 
 func (x *Network) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[28]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2697,7 +2843,7 @@ func (x *Network) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Network.ProtoReflect.Descriptor instead.
 func (*Network) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{28}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Network) GetPodCidr() string {
@@ -2782,7 +2928,7 @@ type NetworkSettings struct {
 
 func (x *NetworkSettings) Reset() {
 	*x = NetworkSettings{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[29]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2794,7 +2940,7 @@ func (x *NetworkSettings) String() string {
 func (*NetworkSettings) ProtoMessage() {}
 
 func (x *NetworkSettings) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[29]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2807,7 +2953,7 @@ func (x *NetworkSettings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NetworkSettings.ProtoReflect.Descriptor instead.
 func (*NetworkSettings) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{29}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *NetworkSettings) GetTunnel() bool {
@@ -2860,7 +3006,7 @@ type NetworkNode struct {
 
 func (x *NetworkNode) Reset() {
 	*x = NetworkNode{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[30]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2872,7 +3018,7 @@ func (x *NetworkNode) String() string {
 func (*NetworkNode) ProtoMessage() {}
 
 func (x *NetworkNode) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[30]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2885,7 +3031,7 @@ func (x *NetworkNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NetworkNode.ProtoReflect.Descriptor instead.
 func (*NetworkNode) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{30}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *NetworkNode) GetNode() string {
@@ -2931,7 +3077,7 @@ type Services struct {
 
 func (x *Services) Reset() {
 	*x = Services{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[31]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2943,7 +3089,7 @@ func (x *Services) String() string {
 func (*Services) ProtoMessage() {}
 
 func (x *Services) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[31]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2956,7 +3102,7 @@ func (x *Services) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Services.ProtoReflect.Descriptor instead.
 func (*Services) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{31}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Services) GetFull() bool {
@@ -3023,7 +3169,7 @@ type NamedService struct {
 
 func (x *NamedService) Reset() {
 	*x = NamedService{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[32]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3035,7 +3181,7 @@ func (x *NamedService) String() string {
 func (*NamedService) ProtoMessage() {}
 
 func (x *NamedService) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[32]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3048,7 +3194,7 @@ func (x *NamedService) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NamedService.ProtoReflect.Descriptor instead.
 func (*NamedService) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{32}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *NamedService) GetKey() *ObjectKey {
@@ -3114,7 +3260,7 @@ type Configs struct {
 
 func (x *Configs) Reset() {
 	*x = Configs{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[33]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3126,7 +3272,7 @@ func (x *Configs) String() string {
 func (*Configs) ProtoMessage() {}
 
 func (x *Configs) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[33]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3139,7 +3285,7 @@ func (x *Configs) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Configs.ProtoReflect.Descriptor instead.
 func (*Configs) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{33}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Configs) GetFull() bool {
@@ -3190,7 +3336,7 @@ type ConfigObject struct {
 
 func (x *ConfigObject) Reset() {
 	*x = ConfigObject{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[34]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3202,7 +3348,7 @@ func (x *ConfigObject) String() string {
 func (*ConfigObject) ProtoMessage() {}
 
 func (x *ConfigObject) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[34]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3215,7 +3361,7 @@ func (x *ConfigObject) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfigObject.ProtoReflect.Descriptor instead.
 func (*ConfigObject) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{34}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *ConfigObject) GetKey() *ConfigKey {
@@ -3247,7 +3393,7 @@ type ConfigKey struct {
 
 func (x *ConfigKey) Reset() {
 	*x = ConfigKey{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[35]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3259,7 +3405,7 @@ func (x *ConfigKey) String() string {
 func (*ConfigKey) ProtoMessage() {}
 
 func (x *ConfigKey) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[35]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3272,7 +3418,7 @@ func (x *ConfigKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfigKey.ProtoReflect.Descriptor instead.
 func (*ConfigKey) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{35}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *ConfigKey) GetKind() v1.ConfigKind {
@@ -3309,7 +3455,7 @@ type ObjectKey struct {
 
 func (x *ObjectKey) Reset() {
 	*x = ObjectKey{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[36]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3321,7 +3467,7 @@ func (x *ObjectKey) String() string {
 func (*ObjectKey) ProtoMessage() {}
 
 func (x *ObjectKey) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[36]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3334,7 +3480,7 @@ func (x *ObjectKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ObjectKey.ProtoReflect.Descriptor instead.
 func (*ObjectKey) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{36}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *ObjectKey) GetNamespace() string {
@@ -3376,7 +3522,7 @@ type Ask struct {
 
 func (x *Ask) Reset() {
 	*x = Ask{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[37]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3388,7 +3534,7 @@ func (x *Ask) String() string {
 func (*Ask) ProtoMessage() {}
 
 func (x *Ask) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[37]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3401,7 +3547,7 @@ func (x *Ask) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Ask.ProtoReflect.Descriptor instead.
 func (*Ask) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{37}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Ask) GetId() uint64 {
@@ -3599,7 +3745,7 @@ type PathTest struct {
 
 func (x *PathTest) Reset() {
 	*x = PathTest{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[38]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3611,7 +3757,7 @@ func (x *PathTest) String() string {
 func (*PathTest) ProtoMessage() {}
 
 func (x *PathTest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[38]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3624,7 +3770,7 @@ func (x *PathTest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PathTest.ProtoReflect.Descriptor instead.
 func (*PathTest) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{38}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *PathTest) GetMode() PathTestMode {
@@ -3725,7 +3871,7 @@ type PathReport struct {
 
 func (x *PathReport) Reset() {
 	*x = PathReport{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[39]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3737,7 +3883,7 @@ func (x *PathReport) String() string {
 func (*PathReport) ProtoMessage() {}
 
 func (x *PathReport) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[39]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3750,7 +3896,7 @@ func (x *PathReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PathReport.ProtoReflect.Descriptor instead.
 func (*PathReport) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{39}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *PathReport) GetGuard() v1.PathOutcome {
@@ -3813,7 +3959,7 @@ type ImageAsk struct {
 
 func (x *ImageAsk) Reset() {
 	*x = ImageAsk{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[40]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3825,7 +3971,7 @@ func (x *ImageAsk) String() string {
 func (*ImageAsk) ProtoMessage() {}
 
 func (x *ImageAsk) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[40]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3838,7 +3984,7 @@ func (x *ImageAsk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImageAsk.ProtoReflect.Descriptor instead.
 func (*ImageAsk) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{40}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *ImageAsk) GetOperation() isImageAsk_Operation {
@@ -3927,7 +4073,7 @@ type TunnelTest struct {
 
 func (x *TunnelTest) Reset() {
 	*x = TunnelTest{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[41]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3939,7 +4085,7 @@ func (x *TunnelTest) String() string {
 func (*TunnelTest) ProtoMessage() {}
 
 func (x *TunnelTest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[41]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3952,7 +4098,7 @@ func (x *TunnelTest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TunnelTest.ProtoReflect.Descriptor instead.
 func (*TunnelTest) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{41}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *TunnelTest) GetPodCidr() string {
@@ -3973,7 +4119,7 @@ type TunnelReport struct {
 
 func (x *TunnelReport) Reset() {
 	*x = TunnelReport{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[42]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3985,7 +4131,7 @@ func (x *TunnelReport) String() string {
 func (*TunnelReport) ProtoMessage() {}
 
 func (x *TunnelReport) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[42]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3998,7 +4144,7 @@ func (x *TunnelReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TunnelReport.ProtoReflect.Descriptor instead.
 func (*TunnelReport) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{42}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *TunnelReport) GetFailure() string {
@@ -4021,7 +4167,7 @@ type HistoryAsk struct {
 
 func (x *HistoryAsk) Reset() {
 	*x = HistoryAsk{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[43]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4033,7 +4179,7 @@ func (x *HistoryAsk) String() string {
 func (*HistoryAsk) ProtoMessage() {}
 
 func (x *HistoryAsk) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[43]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4046,7 +4192,7 @@ func (x *HistoryAsk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HistoryAsk.ProtoReflect.Descriptor instead.
 func (*HistoryAsk) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{43}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *HistoryAsk) GetUid() string {
@@ -4084,7 +4230,7 @@ type ContainerHistory struct {
 
 func (x *ContainerHistory) Reset() {
 	*x = ContainerHistory{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[44]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4096,7 +4242,7 @@ func (x *ContainerHistory) String() string {
 func (*ContainerHistory) ProtoMessage() {}
 
 func (x *ContainerHistory) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[44]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4109,7 +4255,7 @@ func (x *ContainerHistory) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContainerHistory.ProtoReflect.Descriptor instead.
 func (*ContainerHistory) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{44}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *ContainerHistory) GetContainer() string {
@@ -4185,7 +4331,7 @@ type TerminationRecord struct {
 
 func (x *TerminationRecord) Reset() {
 	*x = TerminationRecord{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[45]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4197,7 +4343,7 @@ func (x *TerminationRecord) String() string {
 func (*TerminationRecord) ProtoMessage() {}
 
 func (x *TerminationRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[45]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4210,7 +4356,7 @@ func (x *TerminationRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TerminationRecord.ProtoReflect.Descriptor instead.
 func (*TerminationRecord) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{45}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *TerminationRecord) GetAttempt() int32 {
@@ -4303,7 +4449,7 @@ type ForwardAsk struct {
 
 func (x *ForwardAsk) Reset() {
 	*x = ForwardAsk{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[46]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4315,7 +4461,7 @@ func (x *ForwardAsk) String() string {
 func (*ForwardAsk) ProtoMessage() {}
 
 func (x *ForwardAsk) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[46]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4328,7 +4474,7 @@ func (x *ForwardAsk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForwardAsk.ProtoReflect.Descriptor instead.
 func (*ForwardAsk) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{46}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *ForwardAsk) GetUid() string {
@@ -4366,7 +4512,7 @@ type ExecAsk struct {
 
 func (x *ExecAsk) Reset() {
 	*x = ExecAsk{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[47]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4378,7 +4524,7 @@ func (x *ExecAsk) String() string {
 func (*ExecAsk) ProtoMessage() {}
 
 func (x *ExecAsk) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[47]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4391,7 +4537,7 @@ func (x *ExecAsk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExecAsk.ProtoReflect.Descriptor instead.
 func (*ExecAsk) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{47}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *ExecAsk) GetUid() string {
@@ -4459,7 +4605,7 @@ type LogsAsk struct {
 
 func (x *LogsAsk) Reset() {
 	*x = LogsAsk{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[48]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4471,7 +4617,7 @@ func (x *LogsAsk) String() string {
 func (*LogsAsk) ProtoMessage() {}
 
 func (x *LogsAsk) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[48]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4484,7 +4630,7 @@ func (x *LogsAsk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogsAsk.ProtoReflect.Descriptor instead.
 func (*LogsAsk) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{48}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *LogsAsk) GetUid() string {
@@ -4553,7 +4699,7 @@ type ResultsAsk struct {
 
 func (x *ResultsAsk) Reset() {
 	*x = ResultsAsk{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[49]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4565,7 +4711,7 @@ func (x *ResultsAsk) String() string {
 func (*ResultsAsk) ProtoMessage() {}
 
 func (x *ResultsAsk) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[49]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4578,7 +4724,7 @@ func (x *ResultsAsk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResultsAsk.ProtoReflect.Descriptor instead.
 func (*ResultsAsk) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{49}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *ResultsAsk) GetUid() string {
@@ -4624,7 +4770,7 @@ type FollowAsk struct {
 
 func (x *FollowAsk) Reset() {
 	*x = FollowAsk{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[50]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4636,7 +4782,7 @@ func (x *FollowAsk) String() string {
 func (*FollowAsk) ProtoMessage() {}
 
 func (x *FollowAsk) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[50]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4649,7 +4795,7 @@ func (x *FollowAsk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowAsk.ProtoReflect.Descriptor instead.
 func (*FollowAsk) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{50}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *FollowAsk) GetUid() string {
@@ -4696,7 +4842,7 @@ type AnswerRequest struct {
 
 func (x *AnswerRequest) Reset() {
 	*x = AnswerRequest{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[51]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4708,7 +4854,7 @@ func (x *AnswerRequest) String() string {
 func (*AnswerRequest) ProtoMessage() {}
 
 func (x *AnswerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[51]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4721,7 +4867,7 @@ func (x *AnswerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AnswerRequest.ProtoReflect.Descriptor instead.
 func (*AnswerRequest) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{51}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *AnswerRequest) GetId() uint64 {
@@ -4867,7 +5013,7 @@ type FollowedResults struct {
 
 func (x *FollowedResults) Reset() {
 	*x = FollowedResults{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[52]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4879,7 +5025,7 @@ func (x *FollowedResults) String() string {
 func (*FollowedResults) ProtoMessage() {}
 
 func (x *FollowedResults) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[52]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4892,7 +5038,7 @@ func (x *FollowedResults) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowedResults.ProtoReflect.Descriptor instead.
 func (*FollowedResults) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{52}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *FollowedResults) GetResults() []*v1.ProbeAttempt {
@@ -4920,7 +5066,7 @@ type ProbeResults struct {
 
 func (x *ProbeResults) Reset() {
 	*x = ProbeResults{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[53]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4932,7 +5078,7 @@ func (x *ProbeResults) String() string {
 func (*ProbeResults) ProtoMessage() {}
 
 func (x *ProbeResults) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[53]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4945,7 +5091,7 @@ func (x *ProbeResults) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeResults.ProtoReflect.Descriptor instead.
 func (*ProbeResults) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{53}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *ProbeResults) GetResults() []*v1.ProbeAttempt {
@@ -4968,7 +5114,7 @@ type AnswerError struct {
 
 func (x *AnswerError) Reset() {
 	*x = AnswerError{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[54]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4980,7 +5126,7 @@ func (x *AnswerError) String() string {
 func (*AnswerError) ProtoMessage() {}
 
 func (x *AnswerError) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[54]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4993,7 +5139,7 @@ func (x *AnswerError) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AnswerError.ProtoReflect.Descriptor instead.
 func (*AnswerError) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{54}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *AnswerError) GetReason() string {
@@ -5034,7 +5180,7 @@ type InteractRequest struct {
 
 func (x *InteractRequest) Reset() {
 	*x = InteractRequest{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[55]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5046,7 +5192,7 @@ func (x *InteractRequest) String() string {
 func (*InteractRequest) ProtoMessage() {}
 
 func (x *InteractRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[55]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5059,7 +5205,7 @@ func (x *InteractRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InteractRequest.ProtoReflect.Descriptor instead.
 func (*InteractRequest) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{55}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *InteractRequest) GetId() uint64 {
@@ -5227,7 +5373,7 @@ type InteractResponse struct {
 
 func (x *InteractResponse) Reset() {
 	*x = InteractResponse{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[56]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5239,7 +5385,7 @@ func (x *InteractResponse) String() string {
 func (*InteractResponse) ProtoMessage() {}
 
 func (x *InteractResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[56]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5252,7 +5398,7 @@ func (x *InteractResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InteractResponse.ProtoReflect.Descriptor instead.
 func (*InteractResponse) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{56}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *InteractResponse) GetInput() isInteractResponse_Input {
@@ -5323,7 +5469,7 @@ type AnswerResponse struct {
 
 func (x *AnswerResponse) Reset() {
 	*x = AnswerResponse{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[57]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5335,7 +5481,7 @@ func (x *AnswerResponse) String() string {
 func (*AnswerResponse) ProtoMessage() {}
 
 func (x *AnswerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[57]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5348,7 +5494,7 @@ func (x *AnswerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AnswerResponse.ProtoReflect.Descriptor instead.
 func (*AnswerResponse) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{57}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{59}
 }
 
 // RenewRequest renews a node's lease. It is limited to 4 KiB, including the probe results.
@@ -5376,7 +5522,7 @@ type RenewRequest struct {
 
 func (x *RenewRequest) Reset() {
 	*x = RenewRequest{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[58]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5388,7 +5534,7 @@ func (x *RenewRequest) String() string {
 func (*RenewRequest) ProtoMessage() {}
 
 func (x *RenewRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[58]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5401,7 +5547,7 @@ func (x *RenewRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewRequest.ProtoReflect.Descriptor instead.
 func (*RenewRequest) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{58}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *RenewRequest) GetSession() int64 {
@@ -5484,7 +5630,7 @@ type RenewResponse struct {
 
 func (x *RenewResponse) Reset() {
 	*x = RenewResponse{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[59]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5496,7 +5642,7 @@ func (x *RenewResponse) String() string {
 func (*RenewResponse) ProtoMessage() {}
 
 func (x *RenewResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[59]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5509,7 +5655,7 @@ func (x *RenewResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewResponse.ProtoReflect.Descriptor instead.
 func (*RenewResponse) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{59}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *RenewResponse) GetNumber() uint64 {
@@ -5572,7 +5718,7 @@ type Followers struct {
 
 func (x *Followers) Reset() {
 	*x = Followers{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[60]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5584,7 +5730,7 @@ func (x *Followers) String() string {
 func (*Followers) ProtoMessage() {}
 
 func (x *Followers) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[60]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5597,7 +5743,7 @@ func (x *Followers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Followers.ProtoReflect.Descriptor instead.
 func (*Followers) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{60}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *Followers) GetAddresses() []string {
@@ -5622,7 +5768,7 @@ type ResumeLeaseRequest struct {
 
 func (x *ResumeLeaseRequest) Reset() {
 	*x = ResumeLeaseRequest{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[61]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5634,7 +5780,7 @@ func (x *ResumeLeaseRequest) String() string {
 func (*ResumeLeaseRequest) ProtoMessage() {}
 
 func (x *ResumeLeaseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[61]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5647,7 +5793,7 @@ func (x *ResumeLeaseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeLeaseRequest.ProtoReflect.Descriptor instead.
 func (*ResumeLeaseRequest) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{61}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *ResumeLeaseRequest) GetHello() *Hello {
@@ -5687,7 +5833,7 @@ type VerdictReport struct {
 
 func (x *VerdictReport) Reset() {
 	*x = VerdictReport{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[62]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5699,7 +5845,7 @@ func (x *VerdictReport) String() string {
 func (*VerdictReport) ProtoMessage() {}
 
 func (x *VerdictReport) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[62]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5712,7 +5858,7 @@ func (x *VerdictReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerdictReport.ProtoReflect.Descriptor instead.
 func (*VerdictReport) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{62}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *VerdictReport) GetDigests() []uint64 {
@@ -5753,7 +5899,7 @@ type NamedProbeChange struct {
 
 func (x *NamedProbeChange) Reset() {
 	*x = NamedProbeChange{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[63]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5765,7 +5911,7 @@ func (x *NamedProbeChange) String() string {
 func (*NamedProbeChange) ProtoMessage() {}
 
 func (x *NamedProbeChange) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[63]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5778,7 +5924,7 @@ func (x *NamedProbeChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NamedProbeChange.ProtoReflect.Descriptor instead.
 func (*NamedProbeChange) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{63}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *NamedProbeChange) GetPod() *PodRef {
@@ -5820,7 +5966,7 @@ type VerdictReceipt struct {
 
 func (x *VerdictReceipt) Reset() {
 	*x = VerdictReceipt{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[64]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5832,7 +5978,7 @@ func (x *VerdictReceipt) String() string {
 func (*VerdictReceipt) ProtoMessage() {}
 
 func (x *VerdictReceipt) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[64]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5845,7 +5991,7 @@ func (x *VerdictReceipt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerdictReceipt.ProtoReflect.Descriptor instead.
 func (*VerdictReceipt) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{64}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *VerdictReceipt) GetUnknownDigests() []uint64 {
@@ -5872,7 +6018,7 @@ type ResumeLeaseResponse struct {
 
 func (x *ResumeLeaseResponse) Reset() {
 	*x = ResumeLeaseResponse{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[65]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5884,7 +6030,7 @@ func (x *ResumeLeaseResponse) String() string {
 func (*ResumeLeaseResponse) ProtoMessage() {}
 
 func (x *ResumeLeaseResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[65]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5897,7 +6043,7 @@ func (x *ResumeLeaseResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeLeaseResponse.ProtoReflect.Descriptor instead.
 func (*ResumeLeaseResponse) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{65}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *ResumeLeaseResponse) GetTtl() *durationpb.Duration {
@@ -5932,7 +6078,7 @@ type ReviewTokenRequest struct {
 
 func (x *ReviewTokenRequest) Reset() {
 	*x = ReviewTokenRequest{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[66]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5944,7 +6090,7 @@ func (x *ReviewTokenRequest) String() string {
 func (*ReviewTokenRequest) ProtoMessage() {}
 
 func (x *ReviewTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[66]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5957,7 +6103,7 @@ func (x *ReviewTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReviewTokenRequest.ProtoReflect.Descriptor instead.
 func (*ReviewTokenRequest) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{66}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *ReviewTokenRequest) GetToken() string {
@@ -5976,7 +6122,7 @@ type ReviewTokenResponse struct {
 
 func (x *ReviewTokenResponse) Reset() {
 	*x = ReviewTokenResponse{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[67]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5988,7 +6134,7 @@ func (x *ReviewTokenResponse) String() string {
 func (*ReviewTokenResponse) ProtoMessage() {}
 
 func (x *ReviewTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[67]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6001,7 +6147,7 @@ func (x *ReviewTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReviewTokenResponse.ProtoReflect.Descriptor instead.
 func (*ReviewTokenResponse) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{67}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{69}
 }
 
 // DeadEndpointsChanged asks the agent to call ListDeadEndpoints. It has no addresses, because an agent can't tell how
@@ -6016,7 +6162,7 @@ type DeadEndpointsChanged struct {
 
 func (x *DeadEndpointsChanged) Reset() {
 	*x = DeadEndpointsChanged{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[68]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6028,7 +6174,7 @@ func (x *DeadEndpointsChanged) String() string {
 func (*DeadEndpointsChanged) ProtoMessage() {}
 
 func (x *DeadEndpointsChanged) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[68]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6041,7 +6187,7 @@ func (x *DeadEndpointsChanged) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeadEndpointsChanged.ProtoReflect.Descriptor instead.
 func (*DeadEndpointsChanged) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{68}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *DeadEndpointsChanged) GetRevision() int64 {
@@ -6062,7 +6208,7 @@ type ListDeadEndpointsRequest struct {
 
 func (x *ListDeadEndpointsRequest) Reset() {
 	*x = ListDeadEndpointsRequest{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[69]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6074,7 +6220,7 @@ func (x *ListDeadEndpointsRequest) String() string {
 func (*ListDeadEndpointsRequest) ProtoMessage() {}
 
 func (x *ListDeadEndpointsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[69]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6087,7 +6233,7 @@ func (x *ListDeadEndpointsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListDeadEndpointsRequest.ProtoReflect.Descriptor instead.
 func (*ListDeadEndpointsRequest) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{69}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *ListDeadEndpointsRequest) GetAfterRevision() int64 {
@@ -6114,7 +6260,7 @@ type ListDeadEndpointsResponse struct {
 
 func (x *ListDeadEndpointsResponse) Reset() {
 	*x = ListDeadEndpointsResponse{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[70]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6126,7 +6272,7 @@ func (x *ListDeadEndpointsResponse) String() string {
 func (*ListDeadEndpointsResponse) ProtoMessage() {}
 
 func (x *ListDeadEndpointsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[70]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6139,7 +6285,7 @@ func (x *ListDeadEndpointsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListDeadEndpointsResponse.ProtoReflect.Descriptor instead.
 func (*ListDeadEndpointsResponse) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{70}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *ListDeadEndpointsResponse) GetDead() []string {
@@ -6174,7 +6320,19 @@ var File_muster_agent_v1_session_proto protoreflect.FileDescriptor
 
 const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\n" +
-	"\x1dmuster/agent/v1/session.proto\x12\x0fmuster.agent.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x15muster/v1/event.proto\x1a\x15muster/v1/image.proto\x1a\x14muster/v1/node.proto\x1a\x13muster/v1/pod.proto\x1a\x15muster/v1/probe.proto\x1a\x17muster/v1/service.proto\x1a\x17muster/v1/records.proto\x1a\x15muster/v1/usage.proto\"\xc2\x01\n" +
+	"\x1dmuster/agent/v1/session.proto\x12\x0fmuster.agent.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x15muster/v1/event.proto\x1a\x15muster/v1/image.proto\x1a\x14muster/v1/node.proto\x1a\x13muster/v1/pod.proto\x1a\x15muster/v1/probe.proto\x1a\x17muster/v1/service.proto\x1a\x17muster/v1/records.proto\x1a\x15muster/v1/usage.proto\"\x19\n" +
+	"\x17GetNetworkReportRequest\"\x80\x02\n" +
+	"\x18GetNetworkReportResponse\x12\x1f\n" +
+	"\vpod_network\x18\x01 \x01(\tR\n" +
+	"podNetwork\x12\x19\n" +
+	"\bpod_cidr\x18\x02 \x01(\tR\apodCidr\x12!\n" +
+	"\fservice_cidr\x18\x03 \x01(\tR\vserviceCidr\x12\x14\n" +
+	"\x05peers\x18\x04 \x03(\tR\x05peers\x12\x16\n" +
+	"\x06tested\x18\x05 \x01(\bR\x06tested\x12\x1f\n" +
+	"\vpods_tested\x18\x06 \x01(\bR\n" +
+	"podsTested\x12\x1a\n" +
+	"\bfailures\x18\a \x03(\tR\bfailures\x12\x1a\n" +
+	"\bwarnings\x18\b \x03(\tR\bwarnings\"\xc2\x01\n" +
 	"\vJoinRequest\x12\x19\n" +
 	"\btoken_id\x18\x01 \x01(\tR\atokenId\x12\x16\n" +
 	"\x06secret\x18\x02 \x01(\tR\x06secret\x12\x12\n" +
@@ -6644,7 +6802,7 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\x1aPATH_TEST_MODE_UNSPECIFIED\x10\x00\x12\x17\n" +
 	"\x13PATH_TEST_MODE_POLL\x10\x01\x12\x16\n" +
 	"\x12PATH_TEST_MODE_ANY\x10\x02\x12\x17\n" +
-	"\x13PATH_TEST_MODE_EACH\x10\x032\xa3\x06\n" +
+	"\x13PATH_TEST_MODE_EACH\x10\x032\x8c\a\n" +
 	"\fAgentService\x12C\n" +
 	"\x04Join\x12\x1c.muster.agent.v1.JoinRequest\x1a\x1d.muster.agent.v1.JoinResponse\x12j\n" +
 	"\x11RotateCertificate\x12).muster.agent.v1.RotateCertificateRequest\x1a*.muster.agent.v1.RotateCertificateResponse\x12X\n" +
@@ -6654,7 +6812,8 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\vResumeLease\x12#.muster.agent.v1.ResumeLeaseRequest\x1a$.muster.agent.v1.ResumeLeaseResponse(\x010\x01\x12K\n" +
 	"\x06Answer\x12\x1e.muster.agent.v1.AnswerRequest\x1a\x1f.muster.agent.v1.AnswerResponse(\x01\x12S\n" +
 	"\bInteract\x12 .muster.agent.v1.InteractRequest\x1a!.muster.agent.v1.InteractResponse(\x010\x01\x12j\n" +
-	"\x11ListDeadEndpoints\x12).muster.agent.v1.ListDeadEndpointsRequest\x1a*.muster.agent.v1.ListDeadEndpointsResponseB8Z6github.com/musterhq/muster/gen/muster/agent/v1;agentv1b\x06proto3"
+	"\x11ListDeadEndpoints\x12).muster.agent.v1.ListDeadEndpointsRequest\x1a*.muster.agent.v1.ListDeadEndpointsResponse\x12g\n" +
+	"\x10GetNetworkReport\x12(.muster.agent.v1.GetNetworkReportRequest\x1a).muster.agent.v1.GetNetworkReportResponseB8Z6github.com/musterhq/muster/gen/muster/agent/v1;agentv1b\x06proto3"
 
 var (
 	file_muster_agent_v1_session_proto_rawDescOnce sync.Once
@@ -6669,254 +6828,258 @@ func file_muster_agent_v1_session_proto_rawDescGZIP() []byte {
 }
 
 var file_muster_agent_v1_session_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_muster_agent_v1_session_proto_msgTypes = make([]protoimpl.MessageInfo, 74)
+var file_muster_agent_v1_session_proto_msgTypes = make([]protoimpl.MessageInfo, 76)
 var file_muster_agent_v1_session_proto_goTypes = []any{
 	(PathTestMode)(0),                 // 0: muster.agent.v1.PathTestMode
-	(*JoinRequest)(nil),               // 1: muster.agent.v1.JoinRequest
-	(*JoinResponse)(nil),              // 2: muster.agent.v1.JoinResponse
-	(*RotateCertificateRequest)(nil),  // 3: muster.agent.v1.RotateCertificateRequest
-	(*RotateCertificateResponse)(nil), // 4: muster.agent.v1.RotateCertificateResponse
-	(*ConnectRequest)(nil),            // 5: muster.agent.v1.ConnectRequest
-	(*LocalPods)(nil),                 // 6: muster.agent.v1.LocalPods
-	(*LocalPod)(nil),                  // 7: muster.agent.v1.LocalPod
-	(*Hello)(nil),                     // 8: muster.agent.v1.Hello
-	(*Digests)(nil),                   // 9: muster.agent.v1.Digests
-	(*StatusBatch)(nil),               // 10: muster.agent.v1.StatusBatch
-	(*ResultBatch)(nil),               // 11: muster.agent.v1.ResultBatch
-	(*ProbeChange)(nil),               // 12: muster.agent.v1.ProbeChange
-	(*EventBatch)(nil),                // 13: muster.agent.v1.EventBatch
-	(*UsageBatch)(nil),                // 14: muster.agent.v1.UsageBatch
-	(*Bye)(nil),                       // 15: muster.agent.v1.Bye
-	(*ConnectResponse)(nil),           // 16: muster.agent.v1.ConnectResponse
-	(*StandbyImages)(nil),             // 17: muster.agent.v1.StandbyImages
-	(*StandbyImage)(nil),              // 18: muster.agent.v1.StandbyImage
-	(*Welcome)(nil),                   // 19: muster.agent.v1.Welcome
-	(*Assignments)(nil),               // 20: muster.agent.v1.Assignments
-	(*Assignment)(nil),                // 21: muster.agent.v1.Assignment
-	(*AssignedVolume)(nil),            // 22: muster.agent.v1.AssignedVolume
-	(*RestartPermits)(nil),            // 23: muster.agent.v1.RestartPermits
-	(*RestartPermit)(nil),             // 24: muster.agent.v1.RestartPermit
-	(*RestartBatch)(nil),              // 25: muster.agent.v1.RestartBatch
-	(*RestartReport)(nil),             // 26: muster.agent.v1.RestartReport
-	(*PodRef)(nil),                    // 27: muster.agent.v1.PodRef
-	(*StatusAck)(nil),                 // 28: muster.agent.v1.StatusAck
-	(*Network)(nil),                   // 29: muster.agent.v1.Network
-	(*NetworkSettings)(nil),           // 30: muster.agent.v1.NetworkSettings
-	(*NetworkNode)(nil),               // 31: muster.agent.v1.NetworkNode
-	(*Services)(nil),                  // 32: muster.agent.v1.Services
-	(*NamedService)(nil),              // 33: muster.agent.v1.NamedService
-	(*Configs)(nil),                   // 34: muster.agent.v1.Configs
-	(*ConfigObject)(nil),              // 35: muster.agent.v1.ConfigObject
-	(*ConfigKey)(nil),                 // 36: muster.agent.v1.ConfigKey
-	(*ObjectKey)(nil),                 // 37: muster.agent.v1.ObjectKey
-	(*Ask)(nil),                       // 38: muster.agent.v1.Ask
-	(*PathTest)(nil),                  // 39: muster.agent.v1.PathTest
-	(*PathReport)(nil),                // 40: muster.agent.v1.PathReport
-	(*ImageAsk)(nil),                  // 41: muster.agent.v1.ImageAsk
-	(*TunnelTest)(nil),                // 42: muster.agent.v1.TunnelTest
-	(*TunnelReport)(nil),              // 43: muster.agent.v1.TunnelReport
-	(*HistoryAsk)(nil),                // 44: muster.agent.v1.HistoryAsk
-	(*ContainerHistory)(nil),          // 45: muster.agent.v1.ContainerHistory
-	(*TerminationRecord)(nil),         // 46: muster.agent.v1.TerminationRecord
-	(*ForwardAsk)(nil),                // 47: muster.agent.v1.ForwardAsk
-	(*ExecAsk)(nil),                   // 48: muster.agent.v1.ExecAsk
-	(*LogsAsk)(nil),                   // 49: muster.agent.v1.LogsAsk
-	(*ResultsAsk)(nil),                // 50: muster.agent.v1.ResultsAsk
-	(*FollowAsk)(nil),                 // 51: muster.agent.v1.FollowAsk
-	(*AnswerRequest)(nil),             // 52: muster.agent.v1.AnswerRequest
-	(*FollowedResults)(nil),           // 53: muster.agent.v1.FollowedResults
-	(*ProbeResults)(nil),              // 54: muster.agent.v1.ProbeResults
-	(*AnswerError)(nil),               // 55: muster.agent.v1.AnswerError
-	(*InteractRequest)(nil),           // 56: muster.agent.v1.InteractRequest
-	(*InteractResponse)(nil),          // 57: muster.agent.v1.InteractResponse
-	(*AnswerResponse)(nil),            // 58: muster.agent.v1.AnswerResponse
-	(*RenewRequest)(nil),              // 59: muster.agent.v1.RenewRequest
-	(*RenewResponse)(nil),             // 60: muster.agent.v1.RenewResponse
-	(*Followers)(nil),                 // 61: muster.agent.v1.Followers
-	(*ResumeLeaseRequest)(nil),        // 62: muster.agent.v1.ResumeLeaseRequest
-	(*VerdictReport)(nil),             // 63: muster.agent.v1.VerdictReport
-	(*NamedProbeChange)(nil),          // 64: muster.agent.v1.NamedProbeChange
-	(*VerdictReceipt)(nil),            // 65: muster.agent.v1.VerdictReceipt
-	(*ResumeLeaseResponse)(nil),       // 66: muster.agent.v1.ResumeLeaseResponse
-	(*ReviewTokenRequest)(nil),        // 67: muster.agent.v1.ReviewTokenRequest
-	(*ReviewTokenResponse)(nil),       // 68: muster.agent.v1.ReviewTokenResponse
-	(*DeadEndpointsChanged)(nil),      // 69: muster.agent.v1.DeadEndpointsChanged
-	(*ListDeadEndpointsRequest)(nil),  // 70: muster.agent.v1.ListDeadEndpointsRequest
-	(*ListDeadEndpointsResponse)(nil), // 71: muster.agent.v1.ListDeadEndpointsResponse
-	nil,                               // 72: muster.agent.v1.Assignment.RestartsEntry
-	nil,                               // 73: muster.agent.v1.ConfigObject.DataEntry
-	nil,                               // 74: muster.agent.v1.RenewResponse.RevokedUsersEntry
-	(*v1.NodeInfo)(nil),               // 75: muster.v1.NodeInfo
-	(*v1.ReportedStatus)(nil),         // 76: muster.v1.ReportedStatus
-	(*timestamppb.Timestamp)(nil),     // 77: google.protobuf.Timestamp
-	(v1.ProbeResult)(0),               // 78: muster.v1.ProbeResult
-	(*v1.ProbeAttempt)(nil),           // 79: muster.v1.ProbeAttempt
-	(v1.VerdictChange_Reason)(0),      // 80: muster.v1.VerdictChange.Reason
-	(*v1.Event)(nil),                  // 81: muster.v1.Event
-	(*durationpb.Duration)(nil),       // 82: google.protobuf.Duration
-	(*v1.Usage)(nil),                  // 83: muster.v1.Usage
-	(*v1.ProbeLateness)(nil),          // 84: muster.v1.ProbeLateness
-	(*v1.Pod)(nil),                    // 85: muster.v1.Pod
-	(v1.FailoverClass)(0),             // 86: muster.v1.FailoverClass
-	(v1.StopReason)(0),                // 87: muster.v1.StopReason
-	(*v1.Endpoint)(nil),               // 88: muster.v1.Endpoint
-	(*v1.EndpointPort)(nil),           // 89: muster.v1.EndpointPort
-	(*v1.ServiceSpec)(nil),            // 90: muster.v1.ServiceSpec
-	(v1.ConfigKind)(0),                // 91: muster.v1.ConfigKind
-	(v1.NodePath)(0),                  // 92: muster.v1.NodePath
-	(v1.PathOutcome)(0),               // 93: muster.v1.PathOutcome
-	(*v1.ContainerTerminated)(nil),    // 94: muster.v1.ContainerTerminated
-	(v1.ProbeKind)(0),                 // 95: muster.v1.ProbeKind
-	(*v1.TerminalSize)(nil),           // 96: muster.v1.TerminalSize
-	(*v1.Image)(nil),                  // 97: muster.v1.Image
+	(*GetNetworkReportRequest)(nil),   // 1: muster.agent.v1.GetNetworkReportRequest
+	(*GetNetworkReportResponse)(nil),  // 2: muster.agent.v1.GetNetworkReportResponse
+	(*JoinRequest)(nil),               // 3: muster.agent.v1.JoinRequest
+	(*JoinResponse)(nil),              // 4: muster.agent.v1.JoinResponse
+	(*RotateCertificateRequest)(nil),  // 5: muster.agent.v1.RotateCertificateRequest
+	(*RotateCertificateResponse)(nil), // 6: muster.agent.v1.RotateCertificateResponse
+	(*ConnectRequest)(nil),            // 7: muster.agent.v1.ConnectRequest
+	(*LocalPods)(nil),                 // 8: muster.agent.v1.LocalPods
+	(*LocalPod)(nil),                  // 9: muster.agent.v1.LocalPod
+	(*Hello)(nil),                     // 10: muster.agent.v1.Hello
+	(*Digests)(nil),                   // 11: muster.agent.v1.Digests
+	(*StatusBatch)(nil),               // 12: muster.agent.v1.StatusBatch
+	(*ResultBatch)(nil),               // 13: muster.agent.v1.ResultBatch
+	(*ProbeChange)(nil),               // 14: muster.agent.v1.ProbeChange
+	(*EventBatch)(nil),                // 15: muster.agent.v1.EventBatch
+	(*UsageBatch)(nil),                // 16: muster.agent.v1.UsageBatch
+	(*Bye)(nil),                       // 17: muster.agent.v1.Bye
+	(*ConnectResponse)(nil),           // 18: muster.agent.v1.ConnectResponse
+	(*StandbyImages)(nil),             // 19: muster.agent.v1.StandbyImages
+	(*StandbyImage)(nil),              // 20: muster.agent.v1.StandbyImage
+	(*Welcome)(nil),                   // 21: muster.agent.v1.Welcome
+	(*Assignments)(nil),               // 22: muster.agent.v1.Assignments
+	(*Assignment)(nil),                // 23: muster.agent.v1.Assignment
+	(*AssignedVolume)(nil),            // 24: muster.agent.v1.AssignedVolume
+	(*RestartPermits)(nil),            // 25: muster.agent.v1.RestartPermits
+	(*RestartPermit)(nil),             // 26: muster.agent.v1.RestartPermit
+	(*RestartBatch)(nil),              // 27: muster.agent.v1.RestartBatch
+	(*RestartReport)(nil),             // 28: muster.agent.v1.RestartReport
+	(*PodRef)(nil),                    // 29: muster.agent.v1.PodRef
+	(*StatusAck)(nil),                 // 30: muster.agent.v1.StatusAck
+	(*Network)(nil),                   // 31: muster.agent.v1.Network
+	(*NetworkSettings)(nil),           // 32: muster.agent.v1.NetworkSettings
+	(*NetworkNode)(nil),               // 33: muster.agent.v1.NetworkNode
+	(*Services)(nil),                  // 34: muster.agent.v1.Services
+	(*NamedService)(nil),              // 35: muster.agent.v1.NamedService
+	(*Configs)(nil),                   // 36: muster.agent.v1.Configs
+	(*ConfigObject)(nil),              // 37: muster.agent.v1.ConfigObject
+	(*ConfigKey)(nil),                 // 38: muster.agent.v1.ConfigKey
+	(*ObjectKey)(nil),                 // 39: muster.agent.v1.ObjectKey
+	(*Ask)(nil),                       // 40: muster.agent.v1.Ask
+	(*PathTest)(nil),                  // 41: muster.agent.v1.PathTest
+	(*PathReport)(nil),                // 42: muster.agent.v1.PathReport
+	(*ImageAsk)(nil),                  // 43: muster.agent.v1.ImageAsk
+	(*TunnelTest)(nil),                // 44: muster.agent.v1.TunnelTest
+	(*TunnelReport)(nil),              // 45: muster.agent.v1.TunnelReport
+	(*HistoryAsk)(nil),                // 46: muster.agent.v1.HistoryAsk
+	(*ContainerHistory)(nil),          // 47: muster.agent.v1.ContainerHistory
+	(*TerminationRecord)(nil),         // 48: muster.agent.v1.TerminationRecord
+	(*ForwardAsk)(nil),                // 49: muster.agent.v1.ForwardAsk
+	(*ExecAsk)(nil),                   // 50: muster.agent.v1.ExecAsk
+	(*LogsAsk)(nil),                   // 51: muster.agent.v1.LogsAsk
+	(*ResultsAsk)(nil),                // 52: muster.agent.v1.ResultsAsk
+	(*FollowAsk)(nil),                 // 53: muster.agent.v1.FollowAsk
+	(*AnswerRequest)(nil),             // 54: muster.agent.v1.AnswerRequest
+	(*FollowedResults)(nil),           // 55: muster.agent.v1.FollowedResults
+	(*ProbeResults)(nil),              // 56: muster.agent.v1.ProbeResults
+	(*AnswerError)(nil),               // 57: muster.agent.v1.AnswerError
+	(*InteractRequest)(nil),           // 58: muster.agent.v1.InteractRequest
+	(*InteractResponse)(nil),          // 59: muster.agent.v1.InteractResponse
+	(*AnswerResponse)(nil),            // 60: muster.agent.v1.AnswerResponse
+	(*RenewRequest)(nil),              // 61: muster.agent.v1.RenewRequest
+	(*RenewResponse)(nil),             // 62: muster.agent.v1.RenewResponse
+	(*Followers)(nil),                 // 63: muster.agent.v1.Followers
+	(*ResumeLeaseRequest)(nil),        // 64: muster.agent.v1.ResumeLeaseRequest
+	(*VerdictReport)(nil),             // 65: muster.agent.v1.VerdictReport
+	(*NamedProbeChange)(nil),          // 66: muster.agent.v1.NamedProbeChange
+	(*VerdictReceipt)(nil),            // 67: muster.agent.v1.VerdictReceipt
+	(*ResumeLeaseResponse)(nil),       // 68: muster.agent.v1.ResumeLeaseResponse
+	(*ReviewTokenRequest)(nil),        // 69: muster.agent.v1.ReviewTokenRequest
+	(*ReviewTokenResponse)(nil),       // 70: muster.agent.v1.ReviewTokenResponse
+	(*DeadEndpointsChanged)(nil),      // 71: muster.agent.v1.DeadEndpointsChanged
+	(*ListDeadEndpointsRequest)(nil),  // 72: muster.agent.v1.ListDeadEndpointsRequest
+	(*ListDeadEndpointsResponse)(nil), // 73: muster.agent.v1.ListDeadEndpointsResponse
+	nil,                               // 74: muster.agent.v1.Assignment.RestartsEntry
+	nil,                               // 75: muster.agent.v1.ConfigObject.DataEntry
+	nil,                               // 76: muster.agent.v1.RenewResponse.RevokedUsersEntry
+	(*v1.NodeInfo)(nil),               // 77: muster.v1.NodeInfo
+	(*v1.ReportedStatus)(nil),         // 78: muster.v1.ReportedStatus
+	(*timestamppb.Timestamp)(nil),     // 79: google.protobuf.Timestamp
+	(v1.ProbeResult)(0),               // 80: muster.v1.ProbeResult
+	(*v1.ProbeAttempt)(nil),           // 81: muster.v1.ProbeAttempt
+	(v1.VerdictChange_Reason)(0),      // 82: muster.v1.VerdictChange.Reason
+	(*v1.Event)(nil),                  // 83: muster.v1.Event
+	(*durationpb.Duration)(nil),       // 84: google.protobuf.Duration
+	(*v1.Usage)(nil),                  // 85: muster.v1.Usage
+	(*v1.ProbeLateness)(nil),          // 86: muster.v1.ProbeLateness
+	(*v1.Pod)(nil),                    // 87: muster.v1.Pod
+	(v1.FailoverClass)(0),             // 88: muster.v1.FailoverClass
+	(v1.StopReason)(0),                // 89: muster.v1.StopReason
+	(*v1.Endpoint)(nil),               // 90: muster.v1.Endpoint
+	(*v1.EndpointPort)(nil),           // 91: muster.v1.EndpointPort
+	(*v1.ServiceSpec)(nil),            // 92: muster.v1.ServiceSpec
+	(v1.ConfigKind)(0),                // 93: muster.v1.ConfigKind
+	(v1.NodePath)(0),                  // 94: muster.v1.NodePath
+	(v1.PathOutcome)(0),               // 95: muster.v1.PathOutcome
+	(*v1.ContainerTerminated)(nil),    // 96: muster.v1.ContainerTerminated
+	(v1.ProbeKind)(0),                 // 97: muster.v1.ProbeKind
+	(*v1.TerminalSize)(nil),           // 98: muster.v1.TerminalSize
+	(*v1.Image)(nil),                  // 99: muster.v1.Image
 }
 var file_muster_agent_v1_session_proto_depIdxs = []int32{
-	8,   // 0: muster.agent.v1.ConnectRequest.hello:type_name -> muster.agent.v1.Hello
-	10,  // 1: muster.agent.v1.ConnectRequest.statuses:type_name -> muster.agent.v1.StatusBatch
-	11,  // 2: muster.agent.v1.ConnectRequest.results:type_name -> muster.agent.v1.ResultBatch
-	13,  // 3: muster.agent.v1.ConnectRequest.events:type_name -> muster.agent.v1.EventBatch
-	15,  // 4: muster.agent.v1.ConnectRequest.bye:type_name -> muster.agent.v1.Bye
-	14,  // 5: muster.agent.v1.ConnectRequest.usage:type_name -> muster.agent.v1.UsageBatch
-	25,  // 6: muster.agent.v1.ConnectRequest.restarts:type_name -> muster.agent.v1.RestartBatch
-	6,   // 7: muster.agent.v1.ConnectRequest.local_pods:type_name -> muster.agent.v1.LocalPods
-	75,  // 8: muster.agent.v1.ConnectRequest.info:type_name -> muster.v1.NodeInfo
-	7,   // 9: muster.agent.v1.LocalPods.pods:type_name -> muster.agent.v1.LocalPod
-	75,  // 10: muster.agent.v1.Hello.info:type_name -> muster.v1.NodeInfo
-	9,   // 11: muster.agent.v1.Hello.known:type_name -> muster.agent.v1.Digests
-	76,  // 12: muster.agent.v1.StatusBatch.statuses:type_name -> muster.v1.ReportedStatus
-	77,  // 13: muster.agent.v1.ResultBatch.base:type_name -> google.protobuf.Timestamp
-	12,  // 14: muster.agent.v1.ResultBatch.changes:type_name -> muster.agent.v1.ProbeChange
-	78,  // 15: muster.agent.v1.ProbeChange.verdict:type_name -> muster.v1.ProbeResult
-	77,  // 16: muster.agent.v1.ProbeChange.since:type_name -> google.protobuf.Timestamp
-	79,  // 17: muster.agent.v1.ProbeChange.last:type_name -> muster.v1.ProbeAttempt
-	80,  // 18: muster.agent.v1.ProbeChange.reason:type_name -> muster.v1.VerdictChange.Reason
-	79,  // 19: muster.agent.v1.ProbeChange.cause:type_name -> muster.v1.ProbeAttempt
-	81,  // 20: muster.agent.v1.EventBatch.events:type_name -> muster.v1.Event
-	82,  // 21: muster.agent.v1.UsageBatch.age:type_name -> google.protobuf.Duration
-	82,  // 22: muster.agent.v1.UsageBatch.window:type_name -> google.protobuf.Duration
-	83,  // 23: muster.agent.v1.UsageBatch.machine:type_name -> muster.v1.Usage
-	83,  // 24: muster.agent.v1.UsageBatch.agent:type_name -> muster.v1.Usage
-	83,  // 25: muster.agent.v1.UsageBatch.supervisors:type_name -> muster.v1.Usage
-	84,  // 26: muster.agent.v1.UsageBatch.probes:type_name -> muster.v1.ProbeLateness
-	82,  // 27: muster.agent.v1.Bye.restart:type_name -> google.protobuf.Duration
-	19,  // 28: muster.agent.v1.ConnectResponse.welcome:type_name -> muster.agent.v1.Welcome
-	20,  // 29: muster.agent.v1.ConnectResponse.assignments:type_name -> muster.agent.v1.Assignments
-	28,  // 30: muster.agent.v1.ConnectResponse.status_ack:type_name -> muster.agent.v1.StatusAck
-	38,  // 31: muster.agent.v1.ConnectResponse.ask:type_name -> muster.agent.v1.Ask
-	29,  // 32: muster.agent.v1.ConnectResponse.network:type_name -> muster.agent.v1.Network
-	32,  // 33: muster.agent.v1.ConnectResponse.services:type_name -> muster.agent.v1.Services
-	34,  // 34: muster.agent.v1.ConnectResponse.configs:type_name -> muster.agent.v1.Configs
-	23,  // 35: muster.agent.v1.ConnectResponse.restart_permits:type_name -> muster.agent.v1.RestartPermits
-	17,  // 36: muster.agent.v1.ConnectResponse.standby_images:type_name -> muster.agent.v1.StandbyImages
-	69,  // 37: muster.agent.v1.ConnectResponse.dead_endpoints_changed:type_name -> muster.agent.v1.DeadEndpointsChanged
-	18,  // 38: muster.agent.v1.StandbyImages.images:type_name -> muster.agent.v1.StandbyImage
-	82,  // 39: muster.agent.v1.Welcome.lease_ttl:type_name -> google.protobuf.Duration
-	82,  // 40: muster.agent.v1.Welcome.renew_every:type_name -> google.protobuf.Duration
-	82,  // 41: muster.agent.v1.Welcome.max_reconnect_delay:type_name -> google.protobuf.Duration
-	21,  // 42: muster.agent.v1.Assignments.assignments:type_name -> muster.agent.v1.Assignment
-	27,  // 43: muster.agent.v1.Assignments.removed:type_name -> muster.agent.v1.PodRef
-	85,  // 44: muster.agent.v1.Assignment.pod:type_name -> muster.v1.Pod
-	86,  // 45: muster.agent.v1.Assignment.class:type_name -> muster.v1.FailoverClass
-	87,  // 46: muster.agent.v1.Assignment.stop_reason:type_name -> muster.v1.StopReason
-	72,  // 47: muster.agent.v1.Assignment.restarts:type_name -> muster.agent.v1.Assignment.RestartsEntry
-	77,  // 48: muster.agent.v1.Assignment.start_time:type_name -> google.protobuf.Timestamp
-	22,  // 49: muster.agent.v1.Assignment.volumes:type_name -> muster.agent.v1.AssignedVolume
-	24,  // 50: muster.agent.v1.RestartPermits.pods:type_name -> muster.agent.v1.RestartPermit
-	82,  // 51: muster.agent.v1.RestartPermit.release_after:type_name -> google.protobuf.Duration
-	26,  // 52: muster.agent.v1.RestartBatch.reports:type_name -> muster.agent.v1.RestartReport
-	82,  // 53: muster.agent.v1.RestartReport.restarted_ago:type_name -> google.protobuf.Duration
-	27,  // 54: muster.agent.v1.StatusAck.committed:type_name -> muster.agent.v1.PodRef
-	27,  // 55: muster.agent.v1.StatusAck.not_yours:type_name -> muster.agent.v1.PodRef
-	31,  // 56: muster.agent.v1.Network.nodes:type_name -> muster.agent.v1.NetworkNode
-	30,  // 57: muster.agent.v1.Network.settings:type_name -> muster.agent.v1.NetworkSettings
-	33,  // 58: muster.agent.v1.Services.services:type_name -> muster.agent.v1.NamedService
-	37,  // 59: muster.agent.v1.Services.removed:type_name -> muster.agent.v1.ObjectKey
-	37,  // 60: muster.agent.v1.NamedService.key:type_name -> muster.agent.v1.ObjectKey
-	88,  // 61: muster.agent.v1.NamedService.endpoints:type_name -> muster.v1.Endpoint
-	89,  // 62: muster.agent.v1.NamedService.ports:type_name -> muster.v1.EndpointPort
-	90,  // 63: muster.agent.v1.NamedService.spec:type_name -> muster.v1.ServiceSpec
-	88,  // 64: muster.agent.v1.NamedService.terminating:type_name -> muster.v1.Endpoint
-	35,  // 65: muster.agent.v1.Configs.objects:type_name -> muster.agent.v1.ConfigObject
-	36,  // 66: muster.agent.v1.Configs.removed:type_name -> muster.agent.v1.ConfigKey
-	36,  // 67: muster.agent.v1.ConfigObject.key:type_name -> muster.agent.v1.ConfigKey
-	73,  // 68: muster.agent.v1.ConfigObject.data:type_name -> muster.agent.v1.ConfigObject.DataEntry
-	91,  // 69: muster.agent.v1.ConfigKey.kind:type_name -> muster.v1.ConfigKind
-	49,  // 70: muster.agent.v1.Ask.logs:type_name -> muster.agent.v1.LogsAsk
-	50,  // 71: muster.agent.v1.Ask.results:type_name -> muster.agent.v1.ResultsAsk
-	48,  // 72: muster.agent.v1.Ask.exec:type_name -> muster.agent.v1.ExecAsk
-	51,  // 73: muster.agent.v1.Ask.follow:type_name -> muster.agent.v1.FollowAsk
-	47,  // 74: muster.agent.v1.Ask.forward:type_name -> muster.agent.v1.ForwardAsk
-	44,  // 75: muster.agent.v1.Ask.history:type_name -> muster.agent.v1.HistoryAsk
-	41,  // 76: muster.agent.v1.Ask.image:type_name -> muster.agent.v1.ImageAsk
-	39,  // 77: muster.agent.v1.Ask.path_test:type_name -> muster.agent.v1.PathTest
-	42,  // 78: muster.agent.v1.Ask.tunnel_test:type_name -> muster.agent.v1.TunnelTest
+	10,  // 0: muster.agent.v1.ConnectRequest.hello:type_name -> muster.agent.v1.Hello
+	12,  // 1: muster.agent.v1.ConnectRequest.statuses:type_name -> muster.agent.v1.StatusBatch
+	13,  // 2: muster.agent.v1.ConnectRequest.results:type_name -> muster.agent.v1.ResultBatch
+	15,  // 3: muster.agent.v1.ConnectRequest.events:type_name -> muster.agent.v1.EventBatch
+	17,  // 4: muster.agent.v1.ConnectRequest.bye:type_name -> muster.agent.v1.Bye
+	16,  // 5: muster.agent.v1.ConnectRequest.usage:type_name -> muster.agent.v1.UsageBatch
+	27,  // 6: muster.agent.v1.ConnectRequest.restarts:type_name -> muster.agent.v1.RestartBatch
+	8,   // 7: muster.agent.v1.ConnectRequest.local_pods:type_name -> muster.agent.v1.LocalPods
+	77,  // 8: muster.agent.v1.ConnectRequest.info:type_name -> muster.v1.NodeInfo
+	9,   // 9: muster.agent.v1.LocalPods.pods:type_name -> muster.agent.v1.LocalPod
+	77,  // 10: muster.agent.v1.Hello.info:type_name -> muster.v1.NodeInfo
+	11,  // 11: muster.agent.v1.Hello.known:type_name -> muster.agent.v1.Digests
+	78,  // 12: muster.agent.v1.StatusBatch.statuses:type_name -> muster.v1.ReportedStatus
+	79,  // 13: muster.agent.v1.ResultBatch.base:type_name -> google.protobuf.Timestamp
+	14,  // 14: muster.agent.v1.ResultBatch.changes:type_name -> muster.agent.v1.ProbeChange
+	80,  // 15: muster.agent.v1.ProbeChange.verdict:type_name -> muster.v1.ProbeResult
+	79,  // 16: muster.agent.v1.ProbeChange.since:type_name -> google.protobuf.Timestamp
+	81,  // 17: muster.agent.v1.ProbeChange.last:type_name -> muster.v1.ProbeAttempt
+	82,  // 18: muster.agent.v1.ProbeChange.reason:type_name -> muster.v1.VerdictChange.Reason
+	81,  // 19: muster.agent.v1.ProbeChange.cause:type_name -> muster.v1.ProbeAttempt
+	83,  // 20: muster.agent.v1.EventBatch.events:type_name -> muster.v1.Event
+	84,  // 21: muster.agent.v1.UsageBatch.age:type_name -> google.protobuf.Duration
+	84,  // 22: muster.agent.v1.UsageBatch.window:type_name -> google.protobuf.Duration
+	85,  // 23: muster.agent.v1.UsageBatch.machine:type_name -> muster.v1.Usage
+	85,  // 24: muster.agent.v1.UsageBatch.agent:type_name -> muster.v1.Usage
+	85,  // 25: muster.agent.v1.UsageBatch.supervisors:type_name -> muster.v1.Usage
+	86,  // 26: muster.agent.v1.UsageBatch.probes:type_name -> muster.v1.ProbeLateness
+	84,  // 27: muster.agent.v1.Bye.restart:type_name -> google.protobuf.Duration
+	21,  // 28: muster.agent.v1.ConnectResponse.welcome:type_name -> muster.agent.v1.Welcome
+	22,  // 29: muster.agent.v1.ConnectResponse.assignments:type_name -> muster.agent.v1.Assignments
+	30,  // 30: muster.agent.v1.ConnectResponse.status_ack:type_name -> muster.agent.v1.StatusAck
+	40,  // 31: muster.agent.v1.ConnectResponse.ask:type_name -> muster.agent.v1.Ask
+	31,  // 32: muster.agent.v1.ConnectResponse.network:type_name -> muster.agent.v1.Network
+	34,  // 33: muster.agent.v1.ConnectResponse.services:type_name -> muster.agent.v1.Services
+	36,  // 34: muster.agent.v1.ConnectResponse.configs:type_name -> muster.agent.v1.Configs
+	25,  // 35: muster.agent.v1.ConnectResponse.restart_permits:type_name -> muster.agent.v1.RestartPermits
+	19,  // 36: muster.agent.v1.ConnectResponse.standby_images:type_name -> muster.agent.v1.StandbyImages
+	71,  // 37: muster.agent.v1.ConnectResponse.dead_endpoints_changed:type_name -> muster.agent.v1.DeadEndpointsChanged
+	20,  // 38: muster.agent.v1.StandbyImages.images:type_name -> muster.agent.v1.StandbyImage
+	84,  // 39: muster.agent.v1.Welcome.lease_ttl:type_name -> google.protobuf.Duration
+	84,  // 40: muster.agent.v1.Welcome.renew_every:type_name -> google.protobuf.Duration
+	84,  // 41: muster.agent.v1.Welcome.max_reconnect_delay:type_name -> google.protobuf.Duration
+	23,  // 42: muster.agent.v1.Assignments.assignments:type_name -> muster.agent.v1.Assignment
+	29,  // 43: muster.agent.v1.Assignments.removed:type_name -> muster.agent.v1.PodRef
+	87,  // 44: muster.agent.v1.Assignment.pod:type_name -> muster.v1.Pod
+	88,  // 45: muster.agent.v1.Assignment.class:type_name -> muster.v1.FailoverClass
+	89,  // 46: muster.agent.v1.Assignment.stop_reason:type_name -> muster.v1.StopReason
+	74,  // 47: muster.agent.v1.Assignment.restarts:type_name -> muster.agent.v1.Assignment.RestartsEntry
+	79,  // 48: muster.agent.v1.Assignment.start_time:type_name -> google.protobuf.Timestamp
+	24,  // 49: muster.agent.v1.Assignment.volumes:type_name -> muster.agent.v1.AssignedVolume
+	26,  // 50: muster.agent.v1.RestartPermits.pods:type_name -> muster.agent.v1.RestartPermit
+	84,  // 51: muster.agent.v1.RestartPermit.release_after:type_name -> google.protobuf.Duration
+	28,  // 52: muster.agent.v1.RestartBatch.reports:type_name -> muster.agent.v1.RestartReport
+	84,  // 53: muster.agent.v1.RestartReport.restarted_ago:type_name -> google.protobuf.Duration
+	29,  // 54: muster.agent.v1.StatusAck.committed:type_name -> muster.agent.v1.PodRef
+	29,  // 55: muster.agent.v1.StatusAck.not_yours:type_name -> muster.agent.v1.PodRef
+	33,  // 56: muster.agent.v1.Network.nodes:type_name -> muster.agent.v1.NetworkNode
+	32,  // 57: muster.agent.v1.Network.settings:type_name -> muster.agent.v1.NetworkSettings
+	35,  // 58: muster.agent.v1.Services.services:type_name -> muster.agent.v1.NamedService
+	39,  // 59: muster.agent.v1.Services.removed:type_name -> muster.agent.v1.ObjectKey
+	39,  // 60: muster.agent.v1.NamedService.key:type_name -> muster.agent.v1.ObjectKey
+	90,  // 61: muster.agent.v1.NamedService.endpoints:type_name -> muster.v1.Endpoint
+	91,  // 62: muster.agent.v1.NamedService.ports:type_name -> muster.v1.EndpointPort
+	92,  // 63: muster.agent.v1.NamedService.spec:type_name -> muster.v1.ServiceSpec
+	90,  // 64: muster.agent.v1.NamedService.terminating:type_name -> muster.v1.Endpoint
+	37,  // 65: muster.agent.v1.Configs.objects:type_name -> muster.agent.v1.ConfigObject
+	38,  // 66: muster.agent.v1.Configs.removed:type_name -> muster.agent.v1.ConfigKey
+	38,  // 67: muster.agent.v1.ConfigObject.key:type_name -> muster.agent.v1.ConfigKey
+	75,  // 68: muster.agent.v1.ConfigObject.data:type_name -> muster.agent.v1.ConfigObject.DataEntry
+	93,  // 69: muster.agent.v1.ConfigKey.kind:type_name -> muster.v1.ConfigKind
+	51,  // 70: muster.agent.v1.Ask.logs:type_name -> muster.agent.v1.LogsAsk
+	52,  // 71: muster.agent.v1.Ask.results:type_name -> muster.agent.v1.ResultsAsk
+	50,  // 72: muster.agent.v1.Ask.exec:type_name -> muster.agent.v1.ExecAsk
+	53,  // 73: muster.agent.v1.Ask.follow:type_name -> muster.agent.v1.FollowAsk
+	49,  // 74: muster.agent.v1.Ask.forward:type_name -> muster.agent.v1.ForwardAsk
+	46,  // 75: muster.agent.v1.Ask.history:type_name -> muster.agent.v1.HistoryAsk
+	43,  // 76: muster.agent.v1.Ask.image:type_name -> muster.agent.v1.ImageAsk
+	41,  // 77: muster.agent.v1.Ask.path_test:type_name -> muster.agent.v1.PathTest
+	44,  // 78: muster.agent.v1.Ask.tunnel_test:type_name -> muster.agent.v1.TunnelTest
 	0,   // 79: muster.agent.v1.PathTest.mode:type_name -> muster.agent.v1.PathTestMode
-	92,  // 80: muster.agent.v1.PathTest.paths:type_name -> muster.v1.NodePath
-	82,  // 81: muster.agent.v1.PathTest.round_trip:type_name -> google.protobuf.Duration
-	93,  // 82: muster.agent.v1.PathReport.guard:type_name -> muster.v1.PathOutcome
-	93,  // 83: muster.agent.v1.PathReport.gossip_udp:type_name -> muster.v1.PathOutcome
-	93,  // 84: muster.agent.v1.PathReport.gossip_tcp:type_name -> muster.v1.PathOutcome
-	93,  // 85: muster.agent.v1.PathReport.pod_network:type_name -> muster.v1.PathOutcome
-	46,  // 86: muster.agent.v1.ContainerHistory.terminations:type_name -> muster.agent.v1.TerminationRecord
-	77,  // 87: muster.agent.v1.ContainerHistory.restart_time:type_name -> google.protobuf.Timestamp
-	82,  // 88: muster.agent.v1.ContainerHistory.backoff:type_name -> google.protobuf.Duration
-	79,  // 89: muster.agent.v1.ContainerHistory.results:type_name -> muster.v1.ProbeAttempt
-	94,  // 90: muster.agent.v1.TerminationRecord.terminated:type_name -> muster.v1.ContainerTerminated
-	95,  // 91: muster.agent.v1.TerminationRecord.probe:type_name -> muster.v1.ProbeKind
-	77,  // 92: muster.agent.v1.TerminationRecord.stop_time:type_name -> google.protobuf.Timestamp
-	82,  // 93: muster.agent.v1.TerminationRecord.grace:type_name -> google.protobuf.Duration
-	79,  // 94: muster.agent.v1.TerminationRecord.attempts:type_name -> muster.v1.ProbeAttempt
-	77,  // 95: muster.agent.v1.TerminationRecord.memory_time:type_name -> google.protobuf.Timestamp
-	96,  // 96: muster.agent.v1.ExecAsk.size:type_name -> muster.v1.TerminalSize
-	82,  // 97: muster.agent.v1.LogsAsk.since:type_name -> google.protobuf.Duration
-	95,  // 98: muster.agent.v1.ResultsAsk.kind:type_name -> muster.v1.ProbeKind
-	95,  // 99: muster.agent.v1.FollowAsk.kind:type_name -> muster.v1.ProbeKind
-	54,  // 100: muster.agent.v1.AnswerRequest.results:type_name -> muster.agent.v1.ProbeResults
-	55,  // 101: muster.agent.v1.AnswerRequest.error:type_name -> muster.agent.v1.AnswerError
-	53,  // 102: muster.agent.v1.AnswerRequest.followed:type_name -> muster.agent.v1.FollowedResults
-	45,  // 103: muster.agent.v1.AnswerRequest.history:type_name -> muster.agent.v1.ContainerHistory
-	40,  // 104: muster.agent.v1.AnswerRequest.path_report:type_name -> muster.agent.v1.PathReport
-	43,  // 105: muster.agent.v1.AnswerRequest.tunnel_report:type_name -> muster.agent.v1.TunnelReport
-	79,  // 106: muster.agent.v1.FollowedResults.results:type_name -> muster.v1.ProbeAttempt
-	79,  // 107: muster.agent.v1.ProbeResults.results:type_name -> muster.v1.ProbeAttempt
-	55,  // 108: muster.agent.v1.InteractRequest.error:type_name -> muster.agent.v1.AnswerError
-	97,  // 109: muster.agent.v1.InteractRequest.image:type_name -> muster.v1.Image
-	96,  // 110: muster.agent.v1.InteractResponse.size:type_name -> muster.v1.TerminalSize
-	82,  // 111: muster.agent.v1.RenewRequest.longest:type_name -> google.protobuf.Duration
-	11,  // 112: muster.agent.v1.RenewRequest.results:type_name -> muster.agent.v1.ResultBatch
-	82,  // 113: muster.agent.v1.RenewRequest.round_trip:type_name -> google.protobuf.Duration
-	82,  // 114: muster.agent.v1.RenewResponse.ttl:type_name -> google.protobuf.Duration
-	82,  // 115: muster.agent.v1.RenewResponse.max_reconnect_delay:type_name -> google.protobuf.Duration
-	74,  // 116: muster.agent.v1.RenewResponse.revoked_users:type_name -> muster.agent.v1.RenewResponse.RevokedUsersEntry
-	61,  // 117: muster.agent.v1.RenewResponse.followers:type_name -> muster.agent.v1.Followers
-	8,   // 118: muster.agent.v1.ResumeLeaseRequest.hello:type_name -> muster.agent.v1.Hello
-	63,  // 119: muster.agent.v1.ResumeLeaseRequest.verdicts:type_name -> muster.agent.v1.VerdictReport
-	64,  // 120: muster.agent.v1.VerdictReport.changes:type_name -> muster.agent.v1.NamedProbeChange
-	27,  // 121: muster.agent.v1.NamedProbeChange.pod:type_name -> muster.agent.v1.PodRef
-	95,  // 122: muster.agent.v1.NamedProbeChange.kind:type_name -> muster.v1.ProbeKind
-	12,  // 123: muster.agent.v1.NamedProbeChange.state:type_name -> muster.agent.v1.ProbeChange
-	82,  // 124: muster.agent.v1.ResumeLeaseResponse.ttl:type_name -> google.protobuf.Duration
-	65,  // 125: muster.agent.v1.ResumeLeaseResponse.verdicts:type_name -> muster.agent.v1.VerdictReceipt
-	1,   // 126: muster.agent.v1.AgentService.Join:input_type -> muster.agent.v1.JoinRequest
-	3,   // 127: muster.agent.v1.AgentService.RotateCertificate:input_type -> muster.agent.v1.RotateCertificateRequest
-	67,  // 128: muster.agent.v1.AgentService.ReviewToken:input_type -> muster.agent.v1.ReviewTokenRequest
-	5,   // 129: muster.agent.v1.AgentService.Connect:input_type -> muster.agent.v1.ConnectRequest
-	59,  // 130: muster.agent.v1.AgentService.Renew:input_type -> muster.agent.v1.RenewRequest
-	62,  // 131: muster.agent.v1.AgentService.ResumeLease:input_type -> muster.agent.v1.ResumeLeaseRequest
-	52,  // 132: muster.agent.v1.AgentService.Answer:input_type -> muster.agent.v1.AnswerRequest
-	56,  // 133: muster.agent.v1.AgentService.Interact:input_type -> muster.agent.v1.InteractRequest
-	70,  // 134: muster.agent.v1.AgentService.ListDeadEndpoints:input_type -> muster.agent.v1.ListDeadEndpointsRequest
-	2,   // 135: muster.agent.v1.AgentService.Join:output_type -> muster.agent.v1.JoinResponse
-	4,   // 136: muster.agent.v1.AgentService.RotateCertificate:output_type -> muster.agent.v1.RotateCertificateResponse
-	68,  // 137: muster.agent.v1.AgentService.ReviewToken:output_type -> muster.agent.v1.ReviewTokenResponse
-	16,  // 138: muster.agent.v1.AgentService.Connect:output_type -> muster.agent.v1.ConnectResponse
-	60,  // 139: muster.agent.v1.AgentService.Renew:output_type -> muster.agent.v1.RenewResponse
-	66,  // 140: muster.agent.v1.AgentService.ResumeLease:output_type -> muster.agent.v1.ResumeLeaseResponse
-	58,  // 141: muster.agent.v1.AgentService.Answer:output_type -> muster.agent.v1.AnswerResponse
-	57,  // 142: muster.agent.v1.AgentService.Interact:output_type -> muster.agent.v1.InteractResponse
-	71,  // 143: muster.agent.v1.AgentService.ListDeadEndpoints:output_type -> muster.agent.v1.ListDeadEndpointsResponse
-	135, // [135:144] is the sub-list for method output_type
-	126, // [126:135] is the sub-list for method input_type
+	94,  // 80: muster.agent.v1.PathTest.paths:type_name -> muster.v1.NodePath
+	84,  // 81: muster.agent.v1.PathTest.round_trip:type_name -> google.protobuf.Duration
+	95,  // 82: muster.agent.v1.PathReport.guard:type_name -> muster.v1.PathOutcome
+	95,  // 83: muster.agent.v1.PathReport.gossip_udp:type_name -> muster.v1.PathOutcome
+	95,  // 84: muster.agent.v1.PathReport.gossip_tcp:type_name -> muster.v1.PathOutcome
+	95,  // 85: muster.agent.v1.PathReport.pod_network:type_name -> muster.v1.PathOutcome
+	48,  // 86: muster.agent.v1.ContainerHistory.terminations:type_name -> muster.agent.v1.TerminationRecord
+	79,  // 87: muster.agent.v1.ContainerHistory.restart_time:type_name -> google.protobuf.Timestamp
+	84,  // 88: muster.agent.v1.ContainerHistory.backoff:type_name -> google.protobuf.Duration
+	81,  // 89: muster.agent.v1.ContainerHistory.results:type_name -> muster.v1.ProbeAttempt
+	96,  // 90: muster.agent.v1.TerminationRecord.terminated:type_name -> muster.v1.ContainerTerminated
+	97,  // 91: muster.agent.v1.TerminationRecord.probe:type_name -> muster.v1.ProbeKind
+	79,  // 92: muster.agent.v1.TerminationRecord.stop_time:type_name -> google.protobuf.Timestamp
+	84,  // 93: muster.agent.v1.TerminationRecord.grace:type_name -> google.protobuf.Duration
+	81,  // 94: muster.agent.v1.TerminationRecord.attempts:type_name -> muster.v1.ProbeAttempt
+	79,  // 95: muster.agent.v1.TerminationRecord.memory_time:type_name -> google.protobuf.Timestamp
+	98,  // 96: muster.agent.v1.ExecAsk.size:type_name -> muster.v1.TerminalSize
+	84,  // 97: muster.agent.v1.LogsAsk.since:type_name -> google.protobuf.Duration
+	97,  // 98: muster.agent.v1.ResultsAsk.kind:type_name -> muster.v1.ProbeKind
+	97,  // 99: muster.agent.v1.FollowAsk.kind:type_name -> muster.v1.ProbeKind
+	56,  // 100: muster.agent.v1.AnswerRequest.results:type_name -> muster.agent.v1.ProbeResults
+	57,  // 101: muster.agent.v1.AnswerRequest.error:type_name -> muster.agent.v1.AnswerError
+	55,  // 102: muster.agent.v1.AnswerRequest.followed:type_name -> muster.agent.v1.FollowedResults
+	47,  // 103: muster.agent.v1.AnswerRequest.history:type_name -> muster.agent.v1.ContainerHistory
+	42,  // 104: muster.agent.v1.AnswerRequest.path_report:type_name -> muster.agent.v1.PathReport
+	45,  // 105: muster.agent.v1.AnswerRequest.tunnel_report:type_name -> muster.agent.v1.TunnelReport
+	81,  // 106: muster.agent.v1.FollowedResults.results:type_name -> muster.v1.ProbeAttempt
+	81,  // 107: muster.agent.v1.ProbeResults.results:type_name -> muster.v1.ProbeAttempt
+	57,  // 108: muster.agent.v1.InteractRequest.error:type_name -> muster.agent.v1.AnswerError
+	99,  // 109: muster.agent.v1.InteractRequest.image:type_name -> muster.v1.Image
+	98,  // 110: muster.agent.v1.InteractResponse.size:type_name -> muster.v1.TerminalSize
+	84,  // 111: muster.agent.v1.RenewRequest.longest:type_name -> google.protobuf.Duration
+	13,  // 112: muster.agent.v1.RenewRequest.results:type_name -> muster.agent.v1.ResultBatch
+	84,  // 113: muster.agent.v1.RenewRequest.round_trip:type_name -> google.protobuf.Duration
+	84,  // 114: muster.agent.v1.RenewResponse.ttl:type_name -> google.protobuf.Duration
+	84,  // 115: muster.agent.v1.RenewResponse.max_reconnect_delay:type_name -> google.protobuf.Duration
+	76,  // 116: muster.agent.v1.RenewResponse.revoked_users:type_name -> muster.agent.v1.RenewResponse.RevokedUsersEntry
+	63,  // 117: muster.agent.v1.RenewResponse.followers:type_name -> muster.agent.v1.Followers
+	10,  // 118: muster.agent.v1.ResumeLeaseRequest.hello:type_name -> muster.agent.v1.Hello
+	65,  // 119: muster.agent.v1.ResumeLeaseRequest.verdicts:type_name -> muster.agent.v1.VerdictReport
+	66,  // 120: muster.agent.v1.VerdictReport.changes:type_name -> muster.agent.v1.NamedProbeChange
+	29,  // 121: muster.agent.v1.NamedProbeChange.pod:type_name -> muster.agent.v1.PodRef
+	97,  // 122: muster.agent.v1.NamedProbeChange.kind:type_name -> muster.v1.ProbeKind
+	14,  // 123: muster.agent.v1.NamedProbeChange.state:type_name -> muster.agent.v1.ProbeChange
+	84,  // 124: muster.agent.v1.ResumeLeaseResponse.ttl:type_name -> google.protobuf.Duration
+	67,  // 125: muster.agent.v1.ResumeLeaseResponse.verdicts:type_name -> muster.agent.v1.VerdictReceipt
+	3,   // 126: muster.agent.v1.AgentService.Join:input_type -> muster.agent.v1.JoinRequest
+	5,   // 127: muster.agent.v1.AgentService.RotateCertificate:input_type -> muster.agent.v1.RotateCertificateRequest
+	69,  // 128: muster.agent.v1.AgentService.ReviewToken:input_type -> muster.agent.v1.ReviewTokenRequest
+	7,   // 129: muster.agent.v1.AgentService.Connect:input_type -> muster.agent.v1.ConnectRequest
+	61,  // 130: muster.agent.v1.AgentService.Renew:input_type -> muster.agent.v1.RenewRequest
+	64,  // 131: muster.agent.v1.AgentService.ResumeLease:input_type -> muster.agent.v1.ResumeLeaseRequest
+	54,  // 132: muster.agent.v1.AgentService.Answer:input_type -> muster.agent.v1.AnswerRequest
+	58,  // 133: muster.agent.v1.AgentService.Interact:input_type -> muster.agent.v1.InteractRequest
+	72,  // 134: muster.agent.v1.AgentService.ListDeadEndpoints:input_type -> muster.agent.v1.ListDeadEndpointsRequest
+	1,   // 135: muster.agent.v1.AgentService.GetNetworkReport:input_type -> muster.agent.v1.GetNetworkReportRequest
+	4,   // 136: muster.agent.v1.AgentService.Join:output_type -> muster.agent.v1.JoinResponse
+	6,   // 137: muster.agent.v1.AgentService.RotateCertificate:output_type -> muster.agent.v1.RotateCertificateResponse
+	70,  // 138: muster.agent.v1.AgentService.ReviewToken:output_type -> muster.agent.v1.ReviewTokenResponse
+	18,  // 139: muster.agent.v1.AgentService.Connect:output_type -> muster.agent.v1.ConnectResponse
+	62,  // 140: muster.agent.v1.AgentService.Renew:output_type -> muster.agent.v1.RenewResponse
+	68,  // 141: muster.agent.v1.AgentService.ResumeLease:output_type -> muster.agent.v1.ResumeLeaseResponse
+	60,  // 142: muster.agent.v1.AgentService.Answer:output_type -> muster.agent.v1.AnswerResponse
+	59,  // 143: muster.agent.v1.AgentService.Interact:output_type -> muster.agent.v1.InteractResponse
+	73,  // 144: muster.agent.v1.AgentService.ListDeadEndpoints:output_type -> muster.agent.v1.ListDeadEndpointsResponse
+	2,   // 145: muster.agent.v1.AgentService.GetNetworkReport:output_type -> muster.agent.v1.GetNetworkReportResponse
+	136, // [136:146] is the sub-list for method output_type
+	126, // [126:136] is the sub-list for method input_type
 	126, // [126:126] is the sub-list for extension type_name
 	126, // [126:126] is the sub-list for extension extendee
 	0,   // [0:126] is the sub-list for field type_name
@@ -6927,7 +7090,7 @@ func file_muster_agent_v1_session_proto_init() {
 	if File_muster_agent_v1_session_proto != nil {
 		return
 	}
-	file_muster_agent_v1_session_proto_msgTypes[4].OneofWrappers = []any{
+	file_muster_agent_v1_session_proto_msgTypes[6].OneofWrappers = []any{
 		(*ConnectRequest_Hello)(nil),
 		(*ConnectRequest_Statuses)(nil),
 		(*ConnectRequest_Results)(nil),
@@ -6938,7 +7101,7 @@ func file_muster_agent_v1_session_proto_init() {
 		(*ConnectRequest_LocalPods)(nil),
 		(*ConnectRequest_Info)(nil),
 	}
-	file_muster_agent_v1_session_proto_msgTypes[15].OneofWrappers = []any{
+	file_muster_agent_v1_session_proto_msgTypes[17].OneofWrappers = []any{
 		(*ConnectResponse_Welcome)(nil),
 		(*ConnectResponse_Assignments)(nil),
 		(*ConnectResponse_StatusAck)(nil),
@@ -6950,7 +7113,7 @@ func file_muster_agent_v1_session_proto_init() {
 		(*ConnectResponse_StandbyImages)(nil),
 		(*ConnectResponse_DeadEndpointsChanged)(nil),
 	}
-	file_muster_agent_v1_session_proto_msgTypes[37].OneofWrappers = []any{
+	file_muster_agent_v1_session_proto_msgTypes[39].OneofWrappers = []any{
 		(*Ask_Logs)(nil),
 		(*Ask_Results)(nil),
 		(*Ask_Exec)(nil),
@@ -6961,14 +7124,14 @@ func file_muster_agent_v1_session_proto_init() {
 		(*Ask_PathTest)(nil),
 		(*Ask_TunnelTest)(nil),
 	}
-	file_muster_agent_v1_session_proto_msgTypes[40].OneofWrappers = []any{
+	file_muster_agent_v1_session_proto_msgTypes[42].OneofWrappers = []any{
 		(*ImageAsk_List)(nil),
 		(*ImageAsk_Pull)(nil),
 		(*ImageAsk_Import)(nil),
 		(*ImageAsk_Remove)(nil),
 	}
-	file_muster_agent_v1_session_proto_msgTypes[48].OneofWrappers = []any{}
-	file_muster_agent_v1_session_proto_msgTypes[51].OneofWrappers = []any{
+	file_muster_agent_v1_session_proto_msgTypes[50].OneofWrappers = []any{}
+	file_muster_agent_v1_session_proto_msgTypes[53].OneofWrappers = []any{
 		(*AnswerRequest_Data)(nil),
 		(*AnswerRequest_Results)(nil),
 		(*AnswerRequest_Error)(nil),
@@ -6977,7 +7140,7 @@ func file_muster_agent_v1_session_proto_init() {
 		(*AnswerRequest_PathReport)(nil),
 		(*AnswerRequest_TunnelReport)(nil),
 	}
-	file_muster_agent_v1_session_proto_msgTypes[55].OneofWrappers = []any{
+	file_muster_agent_v1_session_proto_msgTypes[57].OneofWrappers = []any{
 		(*InteractRequest_Stdout)(nil),
 		(*InteractRequest_Stderr)(nil),
 		(*InteractRequest_ExitCode)(nil),
@@ -6987,7 +7150,7 @@ func file_muster_agent_v1_session_proto_init() {
 		(*InteractRequest_StdoutClosed)(nil),
 		(*InteractRequest_Image)(nil),
 	}
-	file_muster_agent_v1_session_proto_msgTypes[56].OneofWrappers = []any{
+	file_muster_agent_v1_session_proto_msgTypes[58].OneofWrappers = []any{
 		(*InteractResponse_Stdin)(nil),
 		(*InteractResponse_StdinClosed)(nil),
 		(*InteractResponse_Size)(nil),
@@ -6998,7 +7161,7 @@ func file_muster_agent_v1_session_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_muster_agent_v1_session_proto_rawDesc), len(file_muster_agent_v1_session_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   74,
+			NumMessages:   76,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

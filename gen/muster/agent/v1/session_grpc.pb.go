@@ -28,6 +28,7 @@ const (
 	AgentService_Answer_FullMethodName            = "/muster.agent.v1.AgentService/Answer"
 	AgentService_Interact_FullMethodName          = "/muster.agent.v1.AgentService/Interact"
 	AgentService_ListDeadEndpoints_FullMethodName = "/muster.agent.v1.AgentService/ListDeadEndpoints"
+	AgentService_GetNetworkReport_FullMethodName  = "/muster.agent.v1.AgentService/GetNetworkReport"
 )
 
 // AgentServiceClient is the client API for AgentService service.
@@ -58,6 +59,8 @@ type AgentServiceClient interface {
 	// Lists the addresses of the pods that have left a Lost or Partitioned node. The agent ends the connections to them.
 	// The response is valid for 10s after the request was sent.
 	ListDeadEndpoints(ctx context.Context, in *ListDeadEndpointsRequest, opts ...grpc.CallOption) (*ListDeadEndpointsResponse, error)
+	// Returns what the leader knows about the calling node's network. It starts no test, and does not wait.
+	GetNetworkReport(ctx context.Context, in *GetNetworkReportRequest, opts ...grpc.CallOption) (*GetNetworkReportResponse, error)
 }
 
 type agentServiceClient struct {
@@ -173,6 +176,16 @@ func (c *agentServiceClient) ListDeadEndpoints(ctx context.Context, in *ListDead
 	return out, nil
 }
 
+func (c *agentServiceClient) GetNetworkReport(ctx context.Context, in *GetNetworkReportRequest, opts ...grpc.CallOption) (*GetNetworkReportResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(GetNetworkReportResponse)
+	err := c.cc.Invoke(ctx, AgentService_GetNetworkReport_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // AgentServiceServer is the server API for AgentService service.
 // All implementations must embed UnimplementedAgentServiceServer
 // for forward compatibility.
@@ -201,6 +214,8 @@ type AgentServiceServer interface {
 	// Lists the addresses of the pods that have left a Lost or Partitioned node. The agent ends the connections to them.
 	// The response is valid for 10s after the request was sent.
 	ListDeadEndpoints(context.Context, *ListDeadEndpointsRequest) (*ListDeadEndpointsResponse, error)
+	// Returns what the leader knows about the calling node's network. It starts no test, and does not wait.
+	GetNetworkReport(context.Context, *GetNetworkReportRequest) (*GetNetworkReportResponse, error)
 	mustEmbedUnimplementedAgentServiceServer()
 }
 
@@ -237,6 +252,9 @@ func (UnimplementedAgentServiceServer) Interact(grpc.BidiStreamingServer[Interac
 }
 func (UnimplementedAgentServiceServer) ListDeadEndpoints(context.Context, *ListDeadEndpointsRequest) (*ListDeadEndpointsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListDeadEndpoints not implemented")
+}
+func (UnimplementedAgentServiceServer) GetNetworkReport(context.Context, *GetNetworkReportRequest) (*GetNetworkReportResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method GetNetworkReport not implemented")
 }
 func (UnimplementedAgentServiceServer) mustEmbedUnimplementedAgentServiceServer() {}
 func (UnimplementedAgentServiceServer) testEmbeddedByValue()                      {}
@@ -366,6 +384,24 @@ func _AgentService_ListDeadEndpoints_Handler(srv interface{}, ctx context.Contex
 	return interceptor(ctx, in, info, handler)
 }
 
+func _AgentService_GetNetworkReport_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(GetNetworkReportRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AgentServiceServer).GetNetworkReport(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AgentService_GetNetworkReport_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AgentServiceServer).GetNetworkReport(ctx, req.(*GetNetworkReportRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // AgentService_ServiceDesc is the grpc.ServiceDesc for AgentService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -388,6 +424,10 @@ var AgentService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ListDeadEndpoints",
 			Handler:    _AgentService_ListDeadEndpoints_Handler,
+		},
+		{
+			MethodName: "GetNetworkReport",
+			Handler:    _AgentService_GetNetworkReport_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{
