@@ -516,7 +516,9 @@ func TestReconcileRepairsDamage(t *testing.T) {
 	forwards := func() error { return h.do(func() error { return os.WriteFile(forwardingFile, []byte("0"), 0) }) }
 	t.Run("the ports in the table, and the forwarding", func(t *testing.T) {
 		heal(t, func() error {
-			return table.set(h.net.names.table, &rules{clusterCIDR: cidr("10.77.0.0/16"), podCIDR: netip.MustParsePrefix("10.77.1.0/24")})
+			w := h.desired()
+			w.ports = nil
+			return table.set(w)
 		}, forwards)
 	})
 	t.Run("the table, with the routes", func(t *testing.T) {
@@ -695,7 +697,7 @@ func TestRestartedAgentDeletesStaleFlows(t *testing.T) {
 	h.allocator.Release("a")
 	table := &tableClient{ns: h.ns}
 	defer table.close()
-	if err := table.set(h.net.names.table, h.desired().rules()); err != nil {
+	if err := table.set(h.desired()); err != nil {
 		t.Fatal(err)
 	}
 	must(t, client.answered) // the rule is gone, but the old conntrack entry still leads to the pod
@@ -856,7 +858,7 @@ func TestCleanRemovesOnlyOwnObjects(t *testing.T) {
 	}
 	theirs := &tableClient{ns: h.ns}
 	defer theirs.close()
-	if err := theirs.set("theirs", &rules{clusterCIDR: cidr("10.77.0.0/16"), podCIDR: netip.MustParsePrefix("10.9.0.0/24")}); err != nil {
+	if err := theirs.set(&desired{names: names{table: "theirs"}, cluster: Cluster{Own: cidr("10.9.0.0/24")}}); err != nil {
 		t.Fatal(err)
 	}
 	before := h.listing()
@@ -990,10 +992,10 @@ func TestAThousandPortsAndNodesFitTheTable(t *testing.T) {
 	}
 	hosts, _ := segment(t, 1)
 	h := hosts[0]
-	want := &rules{clusterCIDR: cidr("10.77.0.0/16"), podCIDR: netip.MustParsePrefix("10.77.1.0/24")}
+	want := &desired{names: names{table: "big"}, cluster: Cluster{Own: cidr("10.77.1.0/24")}}
 	for i := range 5000 {
 		a := netip.AddrFrom4([4]byte{172, 16, byte(i >> 7), byte(i << 1)})
-		want.inside = append(want.inside, span{a, a})
+		want.cluster.Nodes = append(want.cluster.Nodes, Node{Address: a})
 	}
 	for i := range 1000 {
 		want.ports = append(want.ports, portMapping{"udp", uint16(i + 1), netip.AddrPortFrom(netip.MustParseAddr("10.77.1.5"), uint16(60000-i))})
@@ -1002,7 +1004,7 @@ func TestAThousandPortsAndNodesFitTheTable(t *testing.T) {
 	h.net.kernelMu.Lock()
 	defer h.net.kernelMu.Unlock()
 	start := time.Now()
-	if err := k.rules.set("big", want); err != nil {
+	if err := k.rules.set(want); err != nil {
 		t.Fatal(err)
 	}
 	set := time.Since(start)
@@ -1012,9 +1014,8 @@ func TestAThousandPortsAndNodesFitTheTable(t *testing.T) {
 	}
 	t.Logf("5,000 nodes and 1,000 ports: set in %v, read in %v",
 		set.Round(time.Millisecond), (time.Since(start) - set).Round(time.Millisecond))
-	if len(got.inside) != 5000 || len(got.ports) != 1000 || fmt.Sprint(got.inside) != fmt.Sprint(want.inside) ||
-		fmt.Sprint(got.ports) != fmt.Sprint(want.ports) || fmt.Sprint(got.tags) != fmt.Sprint(want.tags()) {
-		t.Errorf("read %d ranges, %d ports, tags %q", len(got.inside), len(got.ports), got.tags)
+	if len(got.ranges[nodesSet]) != 5000 || len(got.ports) != 1000 || !want.content().equal(got) {
+		t.Errorf("read %d ranges, %d ports, tags %q", len(got.ranges[nodesSet]), len(got.ports), got.tags)
 	}
 }
 
@@ -1062,7 +1063,7 @@ func TestLeftoverTableOfAnotherAgentRefusesNothing(t *testing.T) {
 	old, tables := hosts[0].net.desired(), tableClient{ns: hosts[0].ns}
 	defer tables.close()
 	old.names, old.cluster.Nodes = namesOf("old"), nil
-	if err := tables.set(old.table, old.rules()); err != nil {
+	if err := tables.set(old); err != nil {
 		t.Fatal(err)
 	}
 	for _, server := range []*pod{near, far} {

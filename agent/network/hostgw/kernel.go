@@ -150,7 +150,7 @@ func (k *kernel) apply(w *desired, st step) error {
 	case forward:
 		return network.InNamespace(k.ns, func() error { return os.WriteFile(forwardingFile, []byte("1\n"), 0) })
 	case setRules:
-		return k.rules.set(w.table, w.rules())
+		return k.rules.set(w)
 	case deleteFlows:
 		return k.deleteStaleFlows(w)
 	case addBridge:

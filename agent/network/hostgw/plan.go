@@ -177,47 +177,6 @@ type portMapping struct {
 	to       netip.AddrPort
 }
 
-// rules is the desired content of the nftables table.
-type rules struct {
-	bridge string
-	// podCIDR is this node's pod CIDR.
-	podCIDR netip.Prefix
-	// clusterCIDR is the range from which the nodes get their pod CIDRs.
-	clusterCIDR netip.Prefix
-	// inside lists the addresses and pod CIDRs of all nodes, sorted and merged.
-	inside []span
-	// ports is sorted by comparePorts.
-	ports []portMapping
-	// attached lists the addresses of the pods on the bridge, sorted.
-	attached []netip.Addr
-	// blocked lists the destinations that pods must not connect to.
-	blocked []spec.MetadataService
-}
-
-// tags returns the comment that each nftables rule should have, in order. If the comments in the kernel differ, the nftables
-// table is outdated or was modified.
-func (r *rules) tags() []string {
-	var out []string
-	for _, m := range r.blocked {
-		out = append(out, fmt.Sprintf("muster 2: prerouting metadata %s port %d", m.Addresses, m.Port))
-	}
-	for _, rule := range []string{
-		"prerouting ports", "prerouting reset", "prerouting reject", "output ports", "postrouting hairpin", "postrouting masquerade",
-		"forward reset", "forward reject", "local reset", "local reject", "local redirects",
-	} {
-		out = append(out, fmt.Sprintf("muster 2: %s of %s in %s", rule, r.podCIDR, r.clusterCIDR))
-	}
-	return out
-}
-
-// table is the observed content of the nftables table.
-type table struct {
-	tags     []string
-	inside   []span
-	ports    []portMapping
-	attached []netip.Addr
-}
-
 // desired is the state that the kernel should have.
 type desired struct {
 	names
@@ -243,7 +202,7 @@ type observed struct {
 	addresses  []address
 	// routes lists the IPv4 routes of the main routing table.
 	routes []route
-	// table is the agent's nftables table. It is nil if the table is missing or has the wrong chains.
+	// table is the agent's nftables table. It is nil if the table is missing.
 	table *table
 	// hasStaleFlows is true if outdated conntrack entries may exist, because the host ports changed or the agent has just started.
 	hasStaleFlows bool
@@ -352,16 +311,20 @@ func plan(w *desired, s *observed) (steps []step, problems []string) {
 	steps = append(steps, planLinks(w, s)...)
 	more, problems := planRoutes(w, s)
 	steps = append(steps, more...)
+	return append(steps, planRules(w, s)...), problems
+}
+
+// planRules keeps the nftables table up to date, and deletes the conntrack entries that a change makes stale.
+func planRules(w *desired, s *observed) (steps []step) {
 	stale := s.hasStaleFlows
-	if r := w.rules(); s.table == nil || !slices.Equal(s.table.tags, r.tags()) || !slices.Equal(s.table.inside, r.inside) ||
-		!slices.Equal(s.table.ports, r.ports) || !slices.Equal(s.table.attached, r.attached) {
+	if want := w.content(); !want.equal(s.table) {
 		steps = append(steps, step{do: setRules})
-		stale = stale || s.table == nil || !slices.Equal(udpOf(s.table.ports), udpOf(r.ports))
+		stale = stale || s.table == nil || !slices.Equal(udpOf(s.table.ports), udpOf(want.ports))
 	}
 	if stale {
 		steps = append(steps, step{do: deleteFlows})
 	}
-	return steps, problems
+	return steps
 }
 
 // planOldAgents returns steps that remove this node's old pod networks. An old network remains if the agent restarts with a new
@@ -496,21 +459,6 @@ func (s *observed) mtu(self netip.Addr) int {
 		}
 	}
 	return 0
-}
-
-// rules returns the desired nftables table. The table masquerades (source NAT) only pod traffic that leaves the cluster. Traffic to pods
-// and to the cluster's nodes keeps its source address, because these destinations have a route back to the sending pod.
-func (w *desired) rules() *rules {
-	spans := []span{spanOf(w.cluster.Own), {w.self, w.self}}
-	for _, n := range w.cluster.Nodes {
-		spans = append(spans, spanOf(n.Pods), span{n.Address, n.Address})
-	}
-	r := &rules{
-		bridge: w.bridge, podCIDR: w.cluster.Own, clusterCIDR: cmp.Or(w.cluster.All, w.cluster.Own),
-		inside: merge(spans), ports: slices.Clone(w.ports), attached: w.attached, blocked: w.blocked,
-	}
-	slices.SortFunc(r.ports, comparePorts)
-	return r
 }
 
 func udpOf(ports []portMapping) []portMapping {

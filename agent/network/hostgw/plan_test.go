@@ -38,8 +38,7 @@ func settled(w *desired) *observed {
 	s.addresses = append(s.addresses, address{w.bridge, cidr("10.77.1.1/24")})
 	s.routes = append(s.routes, route{net: cidr("10.77.1.0/24"), link: w.bridge},
 		route{cidr("10.77.2.0/24"), ip("192.0.2.2"), "eth0", true}, route{cidr("10.77.3.0/24"), ip("192.0.2.3"), "eth0", true})
-	r := w.rules()
-	s.table = &table{tags: r.tags(), inside: r.inside, ports: r.ports}
+	s.table = w.content()
 	return s
 }
 
@@ -170,7 +169,7 @@ func TestPlanRepairsDifferences(t *testing.T) {
 				s.table.tags[0] = "muster 0"
 			}, steps: []string{"set rules"},
 		},
-		"a missing range": {see: func(s *observed) { s.table.inside = s.table.inside[1:] }, steps: []string{"set rules"}},
+		"a missing range": {see: func(s *observed) { s.table.ranges[nodesSet] = nil }, steps: []string{"set rules"}},
 		"a port": {want: func(w *desired) { w.ports = []portMapping{{"tcp", 80, netip.MustParseAddrPort("10.77.1.2:8080")}} },
 			steps: []string{"set rules"}},
 		"a UDP port": {want: func(w *desired) { w.ports = []portMapping{{"udp", 53, netip.MustParseAddrPort("10.77.1.2:53")}} },
@@ -247,7 +246,7 @@ func TestMergedSpansCoverExactlyTheirNetworks(t *testing.T) {
 func TestClusterAddressesAreNotMasqueraded(t *testing.T) {
 	w := node1()
 	w.cluster.Nodes = append(w.cluster.Nodes, Node{"old", ip("198.51.100.4"), cidr("10.9.0.0/24")}) // from an earlier cluster CIDR
-	inside := append(w.rules().inside, spanOf(w.rules().clusterCIDR))
+	inside := slices.Concat(w.ranges()[podsSet], w.ranges()[nodesSet], []span{spanOf(w.cluster.All)})
 	for address, want := range map[string]bool{
 		"10.77.1.9": true, "10.77.200.9": true, "10.9.0.200": true, "192.0.2.1": true, "192.0.2.2": true, "198.51.100.4": true,
 		"192.0.2.9": false, "10.9.1.0": false, "10.76.255.255": false, "10.78.0.0": false, "1.1.1.1": false,

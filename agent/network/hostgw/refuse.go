@@ -35,30 +35,18 @@ var (
 
 // toUnattached matches packets for unused addresses in the node's pod CIDR. It matches only packets that leave through this agent's bridge.
 // If the rule remains after this agent is gone, it therefore cannot affect a later agent that has the same CIDR.
-func toUnattached(r *rules, attached *nftables.Set) []expr.Any {
-	return slices.Concat(nft.InNet(nft.Destination, r.podCIDR, expr.CmpOpEq), onLink(expr.MetaKeyOIFNAME, r.bridge), []expr.Any{
-		nft.Address(nft.Destination, nft.Register),
-		&expr.Lookup{SourceRegister: nft.Register, SetName: attached.Name, SetID: attached.ID, Invert: true},
-	}, toUnicast)
-}
-
-// onLink matches packets whose input or output interface, as selected by key, has the given name.
-func onLink(key expr.MetaKey, name string) []expr.Any {
-	return []expr.Any{&expr.Meta{Key: key, Register: nft.Register}, &expr.Cmp{Register: nft.Register, Data: nl.ZeroTerminated(name)}}
+func (w *desired) toUnattached() []expr.Any {
+	return slices.Concat(toNet(w.cluster.Own), toLink(w.bridge), not(toSet(attachedSet)), toUnicast)
 }
 
 // dropRedirects returns the rule that drops ICMP redirects to this node's pods. The kernel sends such redirects when it
 // routes a packet between two pods on the same bridge.
 func dropRedirects(own netip.Prefix) []expr.Any {
-	return slices.Concat(isProtocol(unix.IPPROTO_ICMP), nft.InNet(nft.Destination, own, expr.CmpOpEq), []expr.Any{
+	return slices.Concat(isProtocol(unix.IPPROTO_ICMP), toNet(own), []expr.Any{
 		&expr.Payload{DestRegister: nft.Register, Base: expr.PayloadBaseTransportHeader, Len: 1},
 		&expr.Cmp{Register: nft.Register, Data: []byte{icmpRedirect}},
 		&expr.Verdict{Kind: expr.VerdictDrop},
 	})
-}
-
-func isProtocol(number byte) []expr.Any {
-	return []expr.Any{&expr.Meta{Key: expr.MetaKeyL4PROTO, Register: nft.Register}, &expr.Cmp{Register: nft.Register, Data: []byte{number}}}
 }
 
 // routeViaNode makes a pod use its gateway to reach other pods on the same node. Packets that go directly over the bridge would
