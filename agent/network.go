@@ -47,7 +47,7 @@ func (a *Agent) buildCloser(context.Context) error {
 	}
 	cfg := disconnect.Config{Cluster: identity.ClusterHash(a.cert.creds.Load().CA), Pods: a.podNamespaces}
 	if a.podNet != nil {
-		cfg.IsPod = a.podNet.Has
+		cfg.IsPod = a.podNet.MayBePod
 		cfg.Exempt = a.podNet.Transactions()
 	}
 	a.closer = disconnect.New(cfg, a.log)

@@ -97,7 +97,11 @@ func (a *Agent) announcePorts(context.Context) error {
 }
 
 func (a *Agent) ownPorts() []int32 {
-	return append(localaddr.Ports(a.listener.Addr().String(), a.gossip.bound, a.guard.Info().Addr), dns.Port)
+	ports := append(localaddr.Ports(a.listener.Addr().String(), a.gossip.bound, a.guard.Info().Addr), dns.Port)
+	if a.podNet != nil && a.podNet.HasTunnel() {
+		ports = append(ports, spec.TunnelPort)
+	}
+	return ports
 }
 
 // watchPorts keeps the reserved ports up to date until ctx ends.

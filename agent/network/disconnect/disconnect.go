@@ -52,7 +52,7 @@ var errOutdated = errors.New("the list of dead endpoints is outdated")
 type Config struct {
 	// Cluster identifies the cluster.
 	Cluster string
-	// IsPod reports whether an address is in the cluster's pod network. It is nil if the node has no pod network.
+	// IsPod reports whether a connection from an address may belong to a pod. It is nil if the node has no pod network.
 	IsPod func(netip.Addr) bool
 	// Pods is required.
 	Pods Pods

@@ -209,8 +209,8 @@ func writeSysctl(path, value string) error {
 	return nil
 }
 
-// loopbackIndex is the interface index of lo in every network namespace.
-const loopbackIndex = 1
+// The loopback interface has this name and index in every network namespace.
+const loopbackName, loopbackIndex = "lo", 1
 
 // ip6None is IN6_ADDR_GEN_MODE_NONE, which disables automatic IPv6 addresses on a link.
 const ip6None = 1
@@ -231,6 +231,10 @@ func (k *kernel) remove(name string) error {
 func (k *kernel) clean(n names) error {
 	s, err := k.observe(n)
 	if err != nil {
+		return err
+	}
+	// The tunnel must not outlive its filter.
+	if err := k.remove(n.tunnel); err != nil {
 		return err
 	}
 	w := &desired{names: n}

@@ -46,6 +46,9 @@ func filterChain(name string, hook *nftables.ChainHook, priority *nftables.Chain
 	return &chain{Chain: &nftables.Chain{Name: name, Type: nftables.ChainTypeFilter, Hooknum: hook, Priority: priority}}
 }
 
+// plainChain returns a chain that packets reach only by a jump.
+func plainChain(name string) *chain { return &chain{Chain: &nftables.Chain{Name: name}} }
+
 // ranges returns the table's sets of address ranges, by name.
 func (w *desired) ranges() map[string][]span {
 	pods := []span{spanOf(w.cluster.Own)}
@@ -59,7 +62,7 @@ func (w *desired) ranges() map[string][]span {
 
 // chains returns the table's chains. The target of a jump comes before the jump.
 func (w *desired) chains() []*chain {
-	return slices.Concat(w.natChains(), w.refusalChains())
+	return slices.Concat(w.natChains(), w.refusalChains(), w.tunnelChains())
 }
 
 // natChains forwards the host ports, and masquerades the traffic of pods whose destination has no route back to them.
@@ -93,6 +96,11 @@ func (w *desired) natChains() []*chain {
 	// Masquerade connections from a pod to a host port of its own node, so that the replies also pass through NAT.
 	postrouting.add("hairpin", nft.Translated, fromNet(own), toNet(own), masquerade)
 	postrouting.add("leaves the cluster", leaving, not(toClusterCIDR), masquerade)
+	if w.cluster.Tunnel == TunnelOn {
+		// A reply must take the same way as its request. So only the addresses of pods appear inside the tunnel, and none outside it.
+		postrouting.add("enters the tunnel", toLink(w.tunnel), not(fromSet(podsSet)), masqueradeRandomly)
+		postrouting.add("from a pod to a node", fromNet(own), toSet(nodesSet), masqueradeRandomly)
+	}
 	return []*chain{prerouting, output, postrouting}
 }
 

@@ -1,6 +1,7 @@
-// Package hostgw sets up a node's part of the pod network, in the style of flannel's host-gw backend. It creates a bridge, a veth
-// pair for each pod, a route to each other node's pod CIDR, and nftables rules for host ports and for masquerading traffic that
-// leaves the cluster. Traffic between pods is never translated.
+// Package hostgw sets up a node's part of the pod network, in which the host is the gateway of its pods. It creates a bridge, a veth
+// pair for each pod, and a route to each other node's pod CIDR. The routes lead through a VXLAN tunnel (tunnel.go), or directly to the
+// nodes. nftables rules (chains.go) forward host ports, and masquerade traffic that leaves the pod network. Traffic between pods is never
+// translated.
 //
 // [Network.Run] is a reconcile loop. It reads all links, addresses, routes and nftables rules (kernel.go), computes the necessary steps
 // with a pure function (plan.go), and applies them. Each step is idempotent. [Network.Attach] connects a pod (attach.go).
@@ -57,7 +58,7 @@ const (
 	minPause = 200 * time.Millisecond
 	// maxRounds limits how many times one call of reconcile plans and applies changes. Once may not be enough, because some
 	// changes depend on earlier ones.
-	maxRounds = 4
+	maxRounds = 6
 
 	maxFile = 8 << 20
 	// maxPorts limits the host ports of one pod.
@@ -135,6 +136,7 @@ type Network struct {
 	planProblems      string // the problems that the last plan found
 	testFailure       string // the message of the last self-test, or "" if it passed
 	rulesErr          error  // the result of the last write of the nftables table
+	tunnelErr         error  // the result of the last attempt to create the tunnel
 }
 
 // state is the content of the file at Config.Path. Do not modify its maps and slices in place. To change one, replace it with a new one.
@@ -223,6 +225,9 @@ func (c *Cluster) check() error {
 	}
 	if c.All.IsValid() && !ok(c.All) {
 		return fmt.Errorf("cluster cidr %s: must be an IPv4 network of /8 to /24", c.All)
+	}
+	if !slices.Contains([]TunnelState{TunnelOff, TunnelStandby, TunnelOn}, c.Tunnel) {
+		return fmt.Errorf("tunnel %q: unknown state", c.Tunnel)
 	}
 	for _, node := range c.Nodes {
 		overlapsOwn := c.Own.IsValid() && c.Own.Overlaps(node.Pods)
@@ -319,6 +324,17 @@ func (n *Network) Has(ip netip.Addr) bool {
 	defer n.mu.Unlock()
 	c := &n.state.Cluster
 	return c.Own.Contains(ip) || c.All.Contains(ip) || slices.ContainsFunc(c.Nodes, func(o Node) bool { return o.Pods.Contains(ip) })
+}
+
+// MayBePod reports whether a connection from ip may belong to a pod. With the tunnel, a pod reaches other nodes from its node's address.
+func (n *Network) MayBePod(ip netip.Addr) bool {
+	if n.Has(ip) {
+		return true
+	}
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	c := &n.state.Cluster
+	return c.Tunnel == TunnelOn && slices.ContainsFunc(c.Nodes, func(o Node) bool { return o.Address == ip })
 }
 
 // Prefixes returns the pod network of the cluster. It includes the old pod CIDRs that nodes keep after a change of the cluster CIDR.
@@ -469,7 +485,14 @@ func (n *Network) logResult(err error, lastErr string) string {
 func (n *Network) reconcile() error {
 	n.kernelMu.Lock()
 	defer n.kernelMu.Unlock()
-	return n.reconcileLocked()
+	err := n.reconcileLocked()
+	return errors.Join(err, n.tunnelErr)
+}
+
+// completeLocked adds to w what depends on the machine. The caller must hold kernelMu.
+func (n *Network) completeLocked(w *desired, s *observed) {
+	w.attached = n.attachedLocked()
+	w.carrierMTU = s.carrierMTU(w.self)
 }
 
 func (n *Network) reconcileLocked() error {
@@ -485,12 +508,13 @@ func (n *Network) reconcileLocked() error {
 		}
 		n.trackUnclaimed(s)
 		n.ports = w.ports
-		w.attached = n.attachedLocked()
+		n.completeLocked(w, s)
 		s.hasStaleFlows = n.stale
 		steps, problems := plan(w, s)
 		n.stale = n.stale || slices.ContainsFunc(steps, func(st step) bool { return st.do == deleteFlows })
 		n.reportProblems(strings.Join(problems, "; "))
 		n.rulesErr = nil
+		n.tunnelErr = nil
 		if len(steps) == 0 {
 			return nil
 		}
@@ -498,16 +522,21 @@ func (n *Network) reconcileLocked() error {
 		for _, st := range steps {
 			n.log.Debug("pod network", "step", st.String())
 			err := n.kernel.apply(w, st)
-			if st.do == deleteFlows {
+			switch st.do {
+			case deleteFlows:
 				err = n.flowsDeleted(err)
-			} else if st.do == setRules {
+			case setRules:
 				n.rulesErr = err
+			case addTunnel:
+				// Attach must work without the tunnel, which may only be in standby.
+				n.tunnelErr = err
+				continue
 			}
 			if err != nil {
 				failed = errors.Join(failed, fmt.Errorf("%s: %w", st, err))
 			}
 		}
-		if failed != nil {
+		if failed != nil || n.tunnelErr != nil {
 			return failed
 		}
 	}

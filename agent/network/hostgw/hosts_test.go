@@ -815,7 +815,11 @@ func (h *host) settled() error {
 	if err != nil {
 		return err
 	}
-	if steps, problems := plan(h.desired(), s); len(steps)+len(problems) > 0 {
+	w := h.net.desired()
+	h.net.kernelMu.Lock()
+	h.net.completeLocked(w, s)
+	h.net.kernelMu.Unlock()
+	if steps, problems := plan(w, s); len(steps)+len(problems) > 0 {
 		return fmt.Errorf("remaining steps and problems: %v, %q", steps, problems)
 	}
 	return nil

@@ -8,6 +8,7 @@ import (
 	"net/netip"
 	"os"
 	"strings"
+	"sync/atomic"
 
 	"github.com/vishvananda/netlink"
 	"github.com/vishvananda/netns"
@@ -25,6 +26,8 @@ type kernel struct {
 	handle *netlink.Handle
 	socket *socket
 	rules  *tableClient
+	// tunnelIndex is the interface index that the tunnel had when observe last saw it. Any goroutine may read it.
+	tunnelIndex atomic.Int32
 }
 
 // openKernel opens netlink sockets in the network namespace at path, or in the process's namespace if path is empty.
@@ -88,8 +91,14 @@ func (k *kernel) observe(n names) (*observed, error) {
 		a := l.Attrs()
 		s.links = append(s.links, link{
 			name: a.Name, kind: l.Type(), alias: a.Alias, master: byIndex[a.MasterIndex],
-			up: a.Flags&net.FlagUp != 0, mtu: a.MTU,
+			up: a.Flags&net.FlagUp != 0, mtu: a.MTU, vxlan: vxlanOf(l),
 		})
+		if a.Name == n.tunnel {
+			k.tunnelIndex.Store(int32(a.Index))
+			if s.neighbors, err = k.neighbors(a.Index); err != nil {
+				return nil, fmt.Errorf("list neighbors: %w", err)
+			}
+		}
 	}
 	addresses, err := netdump.Complete(func() ([]netlink.Addr, error) { return k.handle.AddrList(nil, netlink.FAMILY_V4) })
 	if err != nil {
@@ -153,6 +162,8 @@ func (k *kernel) apply(w *desired, st step) error {
 		return k.rules.set(w)
 	case deleteFlows:
 		return k.deleteStaleFlows(w)
+	case addTunnel:
+		return k.addTunnel(st.link, st.vxlan)
 	case addBridge:
 		attrs := netlink.NewLinkAttrs()
 		attrs.Name = st.link
@@ -192,10 +203,17 @@ func (k *kernel) apply(w *desired, st step) error {
 		return k.addBridgePort(l, int(bridge))
 	case deleteLink:
 		return k.handle.LinkDel(l)
+	case setNeighbor:
+		return k.handle.NeighSet(st.neighbor.on(l))
+	case deleteNeighbor:
+		return k.handle.NeighDel(st.neighbor.on(l))
 	case setRoute, deleteRoute:
 		r := &netlink.Route{
 			Dst: ipNet(st.net), Gw: st.via.AsSlice(), LinkIndex: l.Attrs().Index, Table: unix.RT_TABLE_MAIN,
 			Protocol: protocol, Priority: w.metric,
+		}
+		if st.link == w.tunnel {
+			r.Flags = unix.RTNH_F_ONLINK // the next hop is in no network of the device
 		}
 		if st.do == setRoute {
 			return k.handle.RouteReplace(r)

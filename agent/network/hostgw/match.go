@@ -13,10 +13,23 @@ import (
 
 // This file has the parts from which the rules are made. "from" is about a packet's source, and "to" is about its destination.
 
-var masquerade = []expr.Any{&expr.Masq{}}
+var (
+	accept     = []expr.Any{&expr.Verdict{Kind: expr.VerdictAccept}}
+	drop       = []expr.Any{&expr.Verdict{Kind: expr.VerdictDrop}}
+	masquerade = []expr.Any{&expr.Masq{}}
+	// masqueradeRandomly keeps clients that connect at the same moment from getting the same port.
+	masqueradeRandomly = []expr.Any{&expr.Masq{FullyRandom: true}}
+	// fromPodNetwork matches packets that arrive on the bridge or the tunnel of any agent on this machine.
+	fromPodNetwork = meta(expr.MetaKeyIIFNAME, []byte(nft.BridgePrefix))
+)
+
+func jump(to *chain) []expr.Any {
+	return []expr.Any{&expr.Verdict{Kind: expr.VerdictJump, Chain: to.Name}}
+}
 
 func fromNet(p netip.Prefix) []expr.Any { return nft.InNet(nft.Source, p, expr.CmpOpEq) }
 func toNet(p netip.Prefix) []expr.Any   { return nft.InNet(nft.Destination, p, expr.CmpOpEq) }
+func fromSet(name string) []expr.Any    { return inSet(nft.Source, name) }
 func toSet(name string) []expr.Any      { return inSet(nft.Destination, name) }
 func fromLink(name string) []expr.Any   { return meta(expr.MetaKeyIIFNAME, nl.ZeroTerminated(name)) }
 func toLink(name string) []expr.Any     { return meta(expr.MetaKeyOIFNAME, nl.ZeroTerminated(name)) }
@@ -24,6 +37,14 @@ func isProtocol(number byte) []expr.Any { return meta(expr.MetaKeyL4PROTO, []byt
 
 func toPort(port uint16) []expr.Any {
 	return []expr.Any{nft.Port(nft.Register), &expr.Cmp{Register: nft.Register, Data: binary.BigEndian.AppendUint16(nil, port)}}
+}
+
+// hasBytes matches the bytes at an offset from the start of the transport header.
+func hasBytes(offset uint32, data []byte) []expr.Any {
+	return []expr.Any{
+		&expr.Payload{DestRegister: nft.Register, Base: expr.PayloadBaseTransportHeader, Offset: offset, Len: uint32(len(data))},
+		&expr.Cmp{Register: nft.Register, Data: data},
+	}
 }
 
 func inSet(offset uint32, name string) []expr.Any {

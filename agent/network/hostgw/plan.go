@@ -79,6 +79,8 @@ type Port struct {
 type names struct {
 	// bridge is the name of the bridge interface.
 	bridge string
+	// tunnel is the name of the VXLAN device.
+	tunnel string
 	// podLinkPrefix is the name prefix for the pods' network interfaces.
 	podLinkPrefix string
 	// table is the name of the nftables table.
@@ -94,11 +96,14 @@ func namesOf(id string) names {
 	sum := sha256.Sum256([]byte(id))
 	text := hex.EncodeToString(sum[:4])
 	return names{
-		bridge: nft.BridgePrefix + text, podLinkPrefix: "mu" + text[:5], table: "muster_" + text,
+		bridge: nft.BridgePrefix + text, tunnel: tunnelName(text), podLinkPrefix: "mu" + text[:5], table: "muster_" + text,
 		metric: 1000 + int(binary.BigEndian.Uint16(sum[4:]))%30000,
 		mac:    [6]byte{0x0a, 0x77, sum[0], sum[1], sum[2], sum[3]},
 	}
 }
+
+// tunnelName returns the name of the tunnel that belongs to the bridge with the given suffix. It has at most 15 bytes.
+func tunnelName(suffix string) string { return fmt.Sprintf("%sv%.7s", nft.BridgePrefix, suffix) }
 
 // link returns the name of a pod's link. It fits the kernel's limit of 15 bytes.
 func (n names) link(pod string) string {
@@ -150,6 +155,8 @@ type link struct {
 	master string
 	up     bool
 	mtu    int
+	// vxlan is the zero value for other kinds of links.
+	vxlan vxlan
 	// unclaimedFor is how long ago the pod that uses this interface lost its IP address. It is 0 while the pod has the address.
 	unclaimedFor time.Duration
 }
@@ -193,6 +200,8 @@ type desired struct {
 	attached []netip.Addr
 	// blocked lists the destinations that pods must not connect to.
 	blocked []spec.MetadataService
+	// carrierMTU is the MTU of the link over which the node reaches other nodes, or 0 if it is unknown.
+	carrierMTU int
 }
 
 // observed is the state that was read from the kernel.
@@ -202,6 +211,8 @@ type observed struct {
 	addresses  []address
 	// routes lists the IPv4 routes of the main routing table.
 	routes []route
+	// neighbors lists the entries of the agent's tunnel.
+	neighbors []neighbor
 	// table is the agent's nftables table. It is nil if the table is missing.
 	table *table
 	// hasStaleFlows is true if outdated conntrack entries may exist, because the host ports changed or the agent has just started.
@@ -212,29 +223,34 @@ type observed struct {
 type stepKind string
 
 const (
-	cleanOldAgent stepKind = "remove earlier agent's network"
-	addBridge     stepKind = "add bridge"
-	setAlias      stepKind = "set alias"
-	setMTU        stepKind = "set mtu"
-	setUp         stepKind = "set up"
-	addAddress    stepKind = "add address"
-	removeAddress stepKind = "remove address"
-	forward       stepKind = "forward"
-	enslave       stepKind = "add to the bridge"
-	deleteLink    stepKind = "delete link"
-	setRoute      stepKind = "set route"
-	deleteRoute   stepKind = "delete route"
-	setRules      stepKind = "set rules"
-	deleteFlows   stepKind = "delete stale flows"
+	cleanOldAgent  stepKind = "remove earlier agent's network"
+	addBridge      stepKind = "add bridge"
+	addTunnel      stepKind = "add tunnel"
+	setAlias       stepKind = "set alias"
+	setMTU         stepKind = "set mtu"
+	setUp          stepKind = "set up"
+	addAddress     stepKind = "add address"
+	removeAddress  stepKind = "remove address"
+	forward        stepKind = "forward"
+	enslave        stepKind = "add to the bridge"
+	deleteLink     stepKind = "delete link"
+	setRoute       stepKind = "set route"
+	deleteRoute    stepKind = "delete route"
+	setNeighbor    stepKind = "set neighbor"
+	deleteNeighbor stepKind = "delete neighbor"
+	setRules       stepKind = "set rules"
+	deleteFlows    stepKind = "delete stale flows"
 )
 
 // step is one idempotent change to the kernel.
 type step struct {
-	do   stepKind
-	link string
-	net  netip.Prefix
-	via  netip.Addr
-	mtu  int
+	do       stepKind
+	link     string
+	net      netip.Prefix
+	via      netip.Addr
+	mtu      int
+	vxlan    vxlan
+	neighbor neighbor
 }
 
 func (s step) String() string {
@@ -245,6 +261,9 @@ func (s step) String() string {
 	}
 	if s.via.IsValid() {
 		b.WriteString(" " + s.via.String())
+	}
+	if s.neighbor.ip.IsValid() {
+		b.WriteString(" " + s.neighbor.ip.String())
 	}
 	if s.mtu != 0 {
 		fmt.Fprintf(&b, " %d", s.mtu)
@@ -265,12 +284,12 @@ func plan(w *desired, s *observed) (steps []step, problems []string) {
 	if steps := planOldAgents(w, s); len(steps) > 0 {
 		return steps, nil // reconcile applies these steps, then calls plan again for the rest
 	}
-	if at, ok := s.overlap(own, w.bridge); ok {
+	if at, ok := s.overlap(own, w.bridge, w.tunnel); ok {
 		if id, ok := strings.CutPrefix(at.link, "muster-"); ok {
 			return nil, []string{fmt.Sprintf("pod cidr %s is in use on this machine by another agent, whose bridge is %s: "+
 				"if that agent will not return, stop its pods and remove its network "+
-				"(ip link delete %s; nft delete table ip muster_%s; ip route flush proto 77); "+
-				"otherwise give the coordinator another --pod-cidr", own, at.link, at.link, id)}
+				"(ip link delete %s; ip link delete %s; nft delete table ip muster_%s; ip route flush proto 77); "+
+				"otherwise give the coordinator another --pod-cidr", own, at.link, at.link, tunnelName(id), id)}
 		}
 		return nil, []string{fmt.Sprintf("pod cidr %s overlaps %s of %s: give the coordinator another --pod-cidr", own, at.net, at.link)}
 	}
@@ -284,22 +303,8 @@ func plan(w *desired, s *observed) (steps []step, problems []string) {
 	if bridge.alias != w.bridgeAlias.String() {
 		steps = append(steps, step{do: setAlias, link: w.bridge})
 	}
-	gateway := netip.PrefixFrom(gatewayOf(own), own.Bits())
-	has := false
-	for _, a := range s.addresses {
-		if a.link != w.bridge {
-			continue
-		}
-		if a.net == gateway {
-			has = true
-		} else {
-			steps = append(steps, step{do: removeAddress, link: w.bridge, net: a.net})
-		}
-	}
-	if !has {
-		steps = append(steps, step{do: addAddress, link: w.bridge, net: gateway})
-	}
-	if mtu := s.mtu(w.self); mtu != 0 && bridge.mtu != mtu {
+	steps = append(steps, planAddress(s, w.bridge, netip.PrefixFrom(gatewayOf(own), own.Bits()))...)
+	if mtu := w.podMTU(); mtu != 0 && bridge.mtu != mtu {
 		steps = append(steps, step{do: setMTU, link: w.bridge, mtu: mtu}) // links of new pods will get this MTU from the bridge
 	}
 	if !bridge.up {
@@ -309,9 +314,30 @@ func plan(w *desired, s *observed) (steps []step, problems []string) {
 		steps = append(steps, step{do: forward})
 	}
 	steps = append(steps, planLinks(w, s)...)
-	more, problems := planRoutes(w, s)
+	more, problems := planPeers(w, s)
 	steps = append(steps, more...)
 	return append(steps, planRules(w, s)...), problems
+}
+
+// podMTU returns the MTU of new pods, or 0 if it is unknown.
+func (w *desired) podMTU() int {
+	if w.cluster.Tunnel == TunnelOn {
+		return tunnelMTU(w.carrierMTU)
+	}
+	return w.carrierMTU
+}
+
+// planAddress makes want the only address of a link. It adds before it removes, because a link without an address loses its routes.
+func planAddress(s *observed, link string, want netip.Prefix) (steps []step) {
+	if !slices.Contains(s.addresses, address{link, want}) {
+		steps = append(steps, step{do: addAddress, link: link, net: want})
+	}
+	for _, a := range s.addresses {
+		if a.link == link && a.net != want {
+			steps = append(steps, step{do: removeAddress, link: link, net: a.net})
+		}
+	}
+	return steps
 }
 
 // planRules keeps the nftables table up to date, and deletes the conntrack entries that a change makes stale.
@@ -362,55 +388,73 @@ func planLinks(w *desired, s *observed) (steps []step) {
 	return steps
 }
 
-// planRoutes maintains a route to the pod CIDR of every node on a directly connected network. This also restores routes that the
-// kernel dropped when an interface went down.
-func planRoutes(w *desired, s *observed) (steps []step, problems []string) {
-	want := map[netip.Prefix]route{}
-	var behind []string
+// planPeers maintains the ways to the pods of other nodes.
+func planPeers(w *desired, s *observed) (steps []step, problems []string) {
+	var peers []Node
 	for _, n := range w.cluster.Nodes {
 		if n.Address == w.self || s.local(n.Address) {
 			continue // that node runs on this machine, so its pods are reachable without a route
 		}
-		if at, ok := s.overlap(n.Pods, ""); ok {
+		if at, ok := s.overlap(n.Pods); ok {
 			problems = append(problems, fmt.Sprintf("pods of node %s are unreachable: their network %s overlaps %s of %s",
 				n.Name, n.Pods, at.net, at.link))
 			continue
 		}
+		peers = append(peers, n)
+	}
+	var routes []route
+	steps, hasTunnel := planTunnel(w, s, peers)
+	if hasTunnel {
+		routes = tunnelRoutes(w, peers)
+	}
+	if w.cluster.Tunnel != TunnelOn {
+		direct, behindRouter := directRoutes(w, s, peers)
+		routes = append(routes, direct...)
+		problems = append(problems, behindRouter...)
+	}
+	return append(steps, planRoutes(s, routes)...), problems
+}
+
+// directRoutes returns a route to the pod CIDR of each peer on a directly connected network. The other peers are a problem.
+func directRoutes(w *desired, s *observed, peers []Node) (routes []route, problems []string) {
+	var behind []string
+	for _, n := range peers {
 		through, ok := s.routeTo(n.Address, w.bridge)
 		switch {
 		case !ok: // there is no route to the node, perhaps because the local interface is down; skip the node
 		case through.via.IsValid():
 			behind = append(behind, fmt.Sprintf("node %s (%s) is behind %s", n.Name, n.Address, through.via))
 		default:
-			want[n.Pods] = route{net: n.Pods, via: n.Address, link: through.link, ours: true}
+			routes = append(routes, route{net: n.Pods, via: n.Address, link: through.link, ours: true})
 		}
 	}
-	if len(behind) > 0 {
-		const maxListed = 3
-		text := strings.Join(behind[:min(maxListed, len(behind))], ", ")
-		if more := len(behind) - maxListed; more > 0 {
-			text += fmt.Sprintf(", and %d more nodes", more)
-		}
-		problems = append(problems, fmt.Sprintf("%s, not on a network segment of this node (%s): "+
-			"their pods are unreachable, because --network host-gw needs one segment", text, w.self))
+	if len(behind) == 0 {
+		return routes, nil
+	}
+	const maxListed = 3
+	text := strings.Join(behind[:min(maxListed, len(behind))], ", ")
+	if more := len(behind) - maxListed; more > 0 {
+		text += fmt.Sprintf(", and %d more nodes", more)
+	}
+	return routes, []string{fmt.Sprintf("%s, not on a network segment of this node (%s): their pods are unreachable "+
+		`with direct routes, so give the coordinator the setting "pod-network: vxlan"`, text, w.self)}
+}
+
+// planRoutes makes want the agent's only routes. This also restores routes that the kernel dropped when an interface went down.
+func planRoutes(s *observed, want []route) (steps []step) {
+	isWanted := map[netip.Prefix]bool{}
+	for _, r := range want {
+		isWanted[r.net] = true
 	}
 	for _, r := range s.routes {
-		if !r.ours {
-			continue
-		}
-		switch need, ok := want[r.net]; {
-		case ok && need == r:
-			delete(want, r.net)
-		case !ok:
+		if r.ours && !isWanted[r.net] {
 			steps = append(steps, step{do: deleteRoute, net: r.net, via: r.via, link: r.link})
 		}
 	}
-	for _, n := range w.cluster.Nodes { // iterate over the slice for a stable order
-		if r, ok := want[n.Pods]; ok {
-			steps = append(steps, step{do: setRoute, net: r.net, via: r.via, link: r.link})
-		}
+	for _, r := range without(want, s.routes) {
+		steps = append(steps, step{do: setRoute, net: r.net, via: r.via, link: r.link})
 	}
-	return steps, problems
+	return steps
 }
 
 // gatewayOf returns the node's address in its pod CIDR, which is the first host address.
@@ -430,10 +474,10 @@ func (s *observed) local(a netip.Addr) bool {
 	return slices.ContainsFunc(s.addresses, func(at address) bool { return at.net.Addr() == a })
 }
 
-// overlap returns a network of this machine that overlaps net. It ignores the network interface with the given name.
-func (s *observed) overlap(net netip.Prefix, except string) (address, bool) {
+// overlap returns a network of this machine that overlaps net. It ignores the network interfaces with the given names.
+func (s *observed) overlap(net netip.Prefix, except ...string) (address, bool) {
 	for _, a := range s.addresses {
-		if a.link != except && a.net.Overlaps(net) {
+		if !slices.Contains(except, a.link) && a.net.Overlaps(net) {
 			return address{a.link, a.net.Masked()}, true
 		}
 	}
@@ -450,15 +494,18 @@ func (s *observed) routeTo(to netip.Addr, bridge string) (best route, ok bool) {
 	return best, ok
 }
 
-// mtu returns the MTU of the link that has the node's address, or 0 if no link has it.
-func (s *observed) mtu(self netip.Addr) int {
+// carrierMTU returns the MTU of the link that has the node's address. Behind NAT no link has it, so the link on the way to that address
+// counts. The result is 0 if there is none.
+func (s *observed) carrierMTU(self netip.Addr) int {
+	through, _ := s.routeTo(self, "")
+	name := through.link
 	for _, a := range s.addresses {
-		if a.net.Addr() == self {
-			l, _ := s.link(a.link)
-			return l.mtu
+		if a.net.Addr() == self && a.link != loopbackName {
+			name = a.link
 		}
 	}
-	return 0
+	l, _ := s.link(name)
+	return l.mtu
 }
 
 func udpOf(ports []portMapping) []portMapping {
@@ -468,6 +515,8 @@ func udpOf(ports []portMapping) []portMapping {
 func comparePorts(a, b portMapping) int {
 	return cmp.Or(cmp.Compare(a.protocol, b.protocol), cmp.Compare(a.host, b.host), a.to.Compare(b.to))
 }
+
+func singleIP(a netip.Addr) netip.Prefix { return netip.PrefixFrom(a, a.BitLen()) }
 
 // spanOf returns the address range of a network.
 func spanOf(p netip.Prefix) span {

@@ -131,7 +131,7 @@ func TestPlanRepairsDifferences(t *testing.T) {
 			s.links[3].master = "muster-0"
 		}, problems: []string{
 			"whose bridge is muster-0: if that agent will not return, stop its pods and remove its network (ip link delete " +
-				"muster-0; nft delete table ip muster_0; ip route flush proto 77); otherwise",
+				"muster-0; ip link delete muster-v0; nft delete table ip muster_0; ip route flush proto 77); otherwise",
 		}},
 		"a bridge of another cluster's node": {
 			see: func(s *observed) { addOldBridge(s, bridgeAliasOf("n0", "another node 1")) }, problems: []string{
@@ -143,7 +143,7 @@ func TestPlanRepairsDifferences(t *testing.T) {
 		"a bridge that is down":         {see: func(s *observed) { s.links[2].up = false }, steps: []string{"set up BRIDGE"}},
 		"a bridge with another address": {
 			see: func(s *observed) { s.addresses[2].net = cidr("10.77.9.1/24") }, steps: []string{
-				"remove address 10.77.9.1/24 BRIDGE", "add address 10.77.1.1/24 BRIDGE",
+				"add address 10.77.1.1/24 BRIDGE", "remove address 10.77.9.1/24 BRIDGE",
 			},
 		},
 		"an interface with a larger MTU": {see: func(s *observed) { s.links[1].mtu = 9001 }, steps: []string{"set mtu 9001 BRIDGE"}},
@@ -193,6 +193,7 @@ func TestPlanRepairsDifferences(t *testing.T) {
 			if tc.see != nil {
 				tc.see(s)
 			}
+			w.carrierMTU = s.carrierMTU(w.self)
 			steps, problems := plan(w, s)
 			var got []string
 			for _, st := range steps {
@@ -265,7 +266,7 @@ func TestNamesOfTwoAgentsDifferAndFit(t *testing.T) {
 	if a.link("u 1") == a.link("u 2") || a.link("u 1") == b.link("u 1") || a != namesOf("a") {
 		t.Error("names of links must differ by pod and agent, and be the same each time")
 	}
-	for _, name := range []string{a.bridge, a.link("u 1")} {
+	for _, name := range []string{a.bridge, a.tunnel, a.link("u 1")} {
 		if len(name) > 15 {
 			t.Errorf("%s is longer than the kernel's 15 bytes", name)
 		}

@@ -42,11 +42,7 @@ func (w *desired) toUnattached() []expr.Any {
 // dropRedirects returns the rule that drops ICMP redirects to this node's pods. The kernel sends such redirects when it
 // routes a packet between two pods on the same bridge.
 func dropRedirects(own netip.Prefix) []expr.Any {
-	return slices.Concat(isProtocol(unix.IPPROTO_ICMP), toNet(own), []expr.Any{
-		&expr.Payload{DestRegister: nft.Register, Base: expr.PayloadBaseTransportHeader, Len: 1},
-		&expr.Cmp{Register: nft.Register, Data: []byte{icmpRedirect}},
-		&expr.Verdict{Kind: expr.VerdictDrop},
-	})
+	return slices.Concat(isProtocol(unix.IPPROTO_ICMP), toNet(own), hasBytes(0, []byte{icmpRedirect}), drop)
 }
 
 // routeViaNode makes a pod use its gateway to reach other pods on the same node. Packets that go directly over the bridge would

@@ -115,6 +115,9 @@ func (n *Network) repairAndTest(ctx context.Context, ends [2]netns.NsHandle, own
 	if err := n.kernel.syncForwardRules(w.bridge, cluster); err != nil {
 		n.log.Warn("cannot add the pod network to iptables", "err", err)
 	}
+	if n.tunnelErr != nil && w.cluster.Tunnel == TunnelOn {
+		err = n.tunnelErr
+	}
 	if n.rulesErr != nil {
 		err = n.rulesErr
 	}
@@ -138,7 +141,7 @@ func (n *Network) segment(self netip.Addr) netip.Prefix {
 	defer n.kernelMu.Unlock()
 	segment := netip.PrefixFrom(self, 32)
 	if s, err := n.kernel.observe(n.names); err == nil {
-		at, _ := s.overlap(segment, "")
+		at, _ := s.overlap(segment)
 		return cmp.Or(at.net, segment)
 	}
 	return segment

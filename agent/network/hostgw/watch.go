@@ -7,6 +7,7 @@ import (
 	"sync"
 	"syscall"
 
+	"github.com/vishvananda/netlink"
 	"github.com/vishvananda/netlink/nl"
 	"github.com/vishvananda/netns"
 	"golang.org/x/sys/unix"
@@ -51,14 +52,31 @@ func (n *Network) watch(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	wg.Go(func() {
-		n.subscribe(ctx, unix.NETLINK_ROUTE, func(m *syscall.NetlinkMessage) bool {
-			isAboutLink := m.Header.Type == unix.RTM_NEWLINK || m.Header.Type == unix.RTM_DELLINK
-			return !isAboutLink || !strings.HasPrefix(linkName(m.Data), n.names.podLinkPrefix)
-		}, unix.RTNLGRP_LINK, unix.RTNLGRP_IPV4_IFADDR, unix.RTNLGRP_IPV4_ROUTE)
+		n.subscribe(ctx, unix.NETLINK_ROUTE, n.onRouteEvent,
+			unix.RTNLGRP_LINK, unix.RTNLGRP_IPV4_IFADDR, unix.RTNLGRP_IPV4_ROUTE, unix.RTNLGRP_NEIGH)
 	})
-	wg.Go(func() {
-		n.subscribe(ctx, unix.NETLINK_NETFILTER, func(*syscall.NetlinkMessage) bool { return false }, unix.NFNLGRP_NFTABLES)
-	})
+	wg.Go(func() { n.subscribe(ctx, unix.NETLINK_NETFILTER, n.onTableEvent, unix.NFNLGRP_NFTABLES) })
+}
+
+func (n *Network) onRouteEvent(m *syscall.NetlinkMessage) {
+	switch m.Header.Type {
+	case unix.RTM_NEWNEIGH, unix.RTM_DELNEIGH:
+		// ARP changes the entries of other links all the time.
+		entry, err := netlink.NeighDeserialize(m.Data)
+		if err == nil && entry.LinkIndex == int(n.kernel.tunnelIndex.Load()) {
+			n.changes.mark(true)
+		}
+	case unix.RTM_NEWLINK, unix.RTM_DELLINK:
+		isPodLink := strings.HasPrefix(linkName(m.Data), n.names.podLinkPrefix)
+		n.changes.mark(!isPodLink)
+	default:
+		n.changes.mark(true)
+	}
+}
+
+// onTableEvent wakes Run only if a table was deleted. The reload of a firewall may delete all tables, and the filters with them.
+func (n *Network) onTableEvent(m *syscall.NetlinkMessage) {
+	n.changes.mark(m.Header.Type == unix.NFNL_SUBSYS_NFTABLES<<8|unix.NFT_MSG_DELTABLE)
 }
 
 // linkName returns the interface name in a link message, or "" if it has none.
@@ -79,12 +97,12 @@ func linkName(data []byte) string {
 }
 
 // subscribe listens to multicast groups of a netlink protocol, and reconnects after errors.
-func (n *Network) subscribe(ctx context.Context, protocol int, urgent func(*syscall.NetlinkMessage) bool, groups ...uint) {
+func (n *Network) subscribe(ctx context.Context, protocol int, onEvent func(*syscall.NetlinkMessage), groups ...uint) {
 	for ctx.Err() == nil {
 		s, err := nl.SubscribeAt(n.kernel.ns, netns.None(), protocol, groups...)
 		if err == nil {
 			stop := context.AfterFunc(ctx, s.Close)
-			err = n.listen(s, urgent)
+			err = n.listen(s, onEvent)
 			if stop() {
 				s.Close()
 			}
@@ -99,7 +117,7 @@ func (n *Network) subscribe(ctx context.Context, protocol int, urgent func(*sysc
 	}
 }
 
-func (n *Network) listen(s *nl.NetlinkSocket, urgent func(*syscall.NetlinkMessage) bool) error {
+func (n *Network) listen(s *nl.NetlinkSocket, onEvent func(*syscall.NetlinkMessage)) error {
 	n.changes.mark(true) // reconcile now, in case something changed before this socket was opened
 	for {
 		messages, _, err := s.Receive()
@@ -110,7 +128,7 @@ func (n *Network) listen(s *nl.NetlinkSocket, urgent func(*syscall.NetlinkMessag
 			return err
 		}
 		for i := range messages {
-			n.changes.mark(urgent(&messages[i]))
+			onEvent(&messages[i])
 		}
 	}
 }

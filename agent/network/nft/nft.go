@@ -19,7 +19,7 @@ const (
 	Chunk = 500
 	// socketBytes is the size of the netlink socket's buffer. It is enough for a transaction with about a million set elements.
 	socketBytes = 32 << 20
-	// BridgePrefix is the name prefix of muster's pod bridges.
+	// BridgePrefix is the name prefix of muster's pod bridges and tunnels.
 	BridgePrefix = "muster-"
 	// Source is the byte offset of the source address in the IPv4 header. Destination is the byte offset of the destination address.
 	Source, Destination = 12, 16
