@@ -7,7 +7,7 @@ cd "$(dirname "$0")/../.."
 . internal/tools/common.sh
 
 # The stores and agents of this commit, and of all later ones, must work with the current build.
-oldest_supported=9872dbbf
+oldest_supported=5573da7b # version 0.1.0
 
 # The cluster tests are divided by the names of their files in test/cluster. The suite "cluster" has all other files.
 failover_files='failover|clients|connections|hosts|outage|agentpause|address|namereuse'
