@@ -9,11 +9,12 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/internal/fence"
+	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/wake"
 )
 
 const (
-	// guardTimeout limits the time to connect to a guard (a node's watchdog process) and read its status.
+	// guardTimeout limits the time to connect to a near guard (a node's watchdog process) and read its status.
 	guardTimeout = 400 * time.Millisecond
 	// refusedRetryDelay is the delay before retrying a refused connection. The retry is needed because the agent may be
 	// restarting its guard.
@@ -42,23 +43,24 @@ type GuardResult struct {
 	Answer fence.GuardStatus
 }
 
-// QueryGuard reads the status of a node's guard (its watchdog process) at HOST:PORT over TCP, with a timeout of 400 ms.
-// It retries a refused connection once, after 200 ms.
-func QueryGuard(ctx context.Context, address string) GuardResult {
-	result := queryGuardOnce(ctx, address)
+// QueryGuard reads the status of a node's guard (its watchdog process) at HOST:PORT over TCP, with a timeout of 400 ms and two round
+// trips. It retries a refused connection once, after 200 ms.
+func QueryGuard(ctx context.Context, address string, roundTrip time.Duration) GuardResult {
+	timeout := guardTimeout + spec.TravelTime(2, roundTrip)
+	result := queryGuardOnce(ctx, address, timeout)
 	if result.State != GuardRefused {
 		return result
 	}
 	if !wake.Sleep(ctx, refusedRetryDelay) {
 		return GuardResult{State: GuardSilent}
 	}
-	return queryGuardOnce(ctx, address)
+	return queryGuardOnce(ctx, address, timeout)
 }
 
-func queryGuardOnce(ctx context.Context, address string) GuardResult {
-	ctx, cancel := context.WithTimeout(ctx, guardTimeout)
+func queryGuardOnce(ctx context.Context, address string, timeout time.Duration) GuardResult {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	conn, err := shortDialer(guardTimeout).DialContext(ctx, "tcp", address)
+	conn, err := shortDialer(timeout).DialContext(ctx, "tcp", address)
 	if errors.Is(err, syscall.ECONNREFUSED) {
 		return GuardResult{State: GuardRefused}
 	}

@@ -39,10 +39,11 @@ func (w *logWriter) admit(now time.Time) (ok bool, suppressed int) {
 	return w.lines <= maxLines, suppressed
 }
 
-// routine lists parts of the errors and warnings that memberlist repeats while a member is down or is coming back. They
-// are logged at debug level, because the member's new state is reported separately.
+// routine lists parts of the errors and warnings that memberlist repeats while a member is down, coming back or far away. They
+// are logged at debug level, because the member's new state and blocked ports are reported separately.
 var routine = []string{
 	"Failed fallback TCP ping", "Failed to send", "Push/Pull with", "Conflicting address", "Refuting", "Got ping for unexpected node",
+	"over TCP but UDP probes failed",
 }
 
 // levelOf returns the level for a line of memberlist's log. It must decide by the text, because memberlist passes only

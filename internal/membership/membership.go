@@ -6,6 +6,7 @@
 //
 // Each member probes one peer every 500 ms with a timeout of 250 ms, and gossips every 100 ms. An unresponsive peer is suspected
 // for at least 4 probe intervals, longer in large clusters. All traffic is encrypted and labelled with the cluster ID.
+// These times apply to near members. The waits for a distant one grow with its round trip (distance.go).
 //
 // # A suspected member is shown as alive
 //
@@ -125,7 +126,7 @@ type PodPinger func(ctx context.Context, pods netip.Prefix, fullSize bool, timeo
 // Deps are the dependencies of a Membership.
 type Deps struct {
 	// Guard queries a node's guard (its watchdog process) at HOST:PORT. It defaults to QueryGuard.
-	Guard func(ctx context.Context, address string) GuardResult
+	Guard func(ctx context.Context, address string, roundTrip time.Duration) GuardResult
 	// PingPods is nil on a machine without a pod network.
 	PingPods PodPinger
 	Log      *slog.Logger
@@ -133,11 +134,15 @@ type Deps struct {
 
 // Membership is the local member of the gossip cluster. It is safe for concurrent use.
 type Membership struct {
-	cfg      Config
-	deps     Deps
-	conf     *memberlist.Config
-	addr     string
-	exchange *exchange
+	cfg       Config
+	deps      Deps
+	conf      *memberlist.Config
+	addr      string
+	exchange  *exchange
+	echoes    echoes
+	distances distances
+	// transport is conf.Transport without the extra time that memberlist gets.
+	transport memberlist.Transport
 	// missed has capacity 1. It passes the name of a member that has missed a probe to confirmMisses.
 	missed  chan string
 	suspect atomic.Pointer[string]
@@ -204,10 +209,13 @@ func New(cfg Config, deps Deps) (m *Membership, err error) {
 	m.inviteLimit = rate.NewLimiter(inviteRate, inviteBurst)
 	m.invitations = make(chan string)
 	m.exchange = newExchange()
+	m.echoes.waiting = map[uint64]*sentEcho{}
+	m.distances.byAddress = map[string]spec.RoundTrips{}
 	m.conf = m.memberlistConfig()
 	if err := m.setUpTransport(); err != nil {
 		return nil, fmt.Errorf("gossip: %w", err)
 	}
+	m.conf.Transport = patientTransport{m.transport, &m.distances}
 	return m, nil
 }
 
@@ -216,7 +224,7 @@ func (m *Membership) memberlistConfig() *memberlist.Config {
 	c.Name = m.cfg.Name
 	c.Label = "muster/" + m.cfg.Cluster
 	c.Keyring, _ = memberlist.NewKeyring(nil, m.cfg.Key) // New has checked the key
-	c.ProbeInterval, c.ProbeTimeout = 500*time.Millisecond, 250*time.Millisecond
+	c.ProbeInterval, c.ProbeTimeout = 500*time.Millisecond, pingTimeout
 	c.SuspicionMult = 4
 	c.GossipInterval = 100 * time.Millisecond
 	c.TCPTimeout = 2 * time.Second
@@ -228,16 +236,17 @@ func (m *Membership) memberlistConfig() *memberlist.Config {
 	c.Delegate = (*delegate)(m)
 	c.Events = (*events)(m)
 	c.Conflict = (*events)(m)
+	c.Ping = &m.distances
 	c.Merge = (*events)(m)
 	return c
 }
 
-// setUpTransport configures memberlist's transport and determines the advertised address.
+// setUpTransport creates the transport and determines the advertised address.
 func (m *Membership) setUpTransport() error {
 	c := m.conf
 	if m.cfg.Transport != nil {
-		c.Transport = m.cfg.Transport
-		ip, port, err := c.Transport.FinalAdvertiseAddr("", 0)
+		m.transport = m.cfg.Transport
+		ip, port, err := m.transport.FinalAdvertiseAddr("", 0)
 		if err != nil {
 			return err
 		}
@@ -260,7 +269,7 @@ func (m *Membership) setUpTransport() error {
 	if advertise.IsUnspecified() {
 		return fmt.Errorf("listening on %s: set the advertised address with --advertise", at)
 	}
-	c.Transport = newTransport(m.cfg.Sockets, c.Logger, m.size)
+	m.transport = newTransport(m.cfg.Sockets, c.Logger, m.size)
 	c.AdvertiseAddr, c.AdvertisePort = advertise.String(), int(at.Port())
 	m.addr = net.JoinHostPort(c.AdvertiseAddr, strconv.Itoa(c.AdvertisePort))
 	return nil
@@ -301,7 +310,7 @@ func (m *Membership) SetKeys(primary, other []byte) error {
 func (m *Membership) Address() string { return m.addr }
 
 // Close releases the sockets. It is only needed if Run is never called.
-func (m *Membership) Close() error { return m.conf.Transport.Shutdown() }
+func (m *Membership) Close() error { return m.transport.Shutdown() }
 
 // Run gossips until ctx is done and then leaves the cluster, which takes at most 2 s. It returns an error only if gossip fails to
 // start. Call it at most once.
@@ -372,24 +381,6 @@ func (m *Membership) Member(name string) (Member, bool) {
 	return member, ok
 }
 
-// ping pings a member. If address is empty, it uses the address from the member list.
-func (m *Membership) ping(name, address string) (time.Duration, error) {
-	m.mu.Lock()
-	list := m.list
-	if address == "" {
-		address = m.members[name].Address
-	}
-	m.mu.Unlock()
-	if list == nil || address == "" {
-		return 0, ErrNotMember
-	}
-	at, err := netip.ParseAddrPort(address)
-	if err != nil {
-		return 0, err
-	}
-	return list.Ping(name, net.UDPAddrFromAddrPort(at))
-}
-
 // prune removes members that died or left more than departedRetention ago. If more than maxDeparted departed members remain, it also
 // removes the oldest of them.
 func (m *Membership) prune(now time.Time) {
@@ -408,4 +399,5 @@ func (m *Membership) prune(now time.Time) {
 			delete(m.members, member.Name)
 		}
 	}
+	m.distances.retain(m.members)
 }

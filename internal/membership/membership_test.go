@@ -20,6 +20,7 @@ import (
 	"github.com/musterhq/muster/internal/fence"
 
 	"github.com/musterhq/muster/internal/membership/simnet"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 var key = []byte("0123456789abcdef0123456789abcdef")
@@ -91,7 +92,7 @@ func (c *cluster) start(name, address string, edit ...func(*Config)) *member {
 	}
 	m.Membership, err = New(cfg, Deps{
 		Log: c.log,
-		Guard: func(_ context.Context, at string) GuardResult {
+		Guard: func(_ context.Context, at string, _ time.Duration) GuardResult {
 			c.asked.Add(1)
 			return c.guard[at]
 		},
@@ -680,17 +681,15 @@ func TestTwoMembersMeetOnLoopback(t *testing.T) {
 			}
 		})
 	}
-	until(t, 10*time.Second, "n1 answers a ping", func() bool {
-		_, err := ms["c"].ping("n1", "")
-		return err == nil
-	})
-	if _, err := ms["c"].ping("n2", ""); !errors.Is(err, ErrNotMember) {
-		t.Errorf("ping of an unknown member: %v", err)
+	ping := func(name string) spec.PathOutcome { return ms["c"].ping(t.Context(), name) }
+	until(t, 10*time.Second, "n1 answers a ping", func() bool { return ping("n1").Reached() })
+	if got := ping("n2"); got != spec.PathUntested {
+		t.Errorf("ping of an unknown member: %v", got)
 	}
 	cancel()
 	wg.Wait()
-	if _, err := ms["c"].ping("n1", ""); !errors.Is(err, ErrNotMember) {
-		t.Errorf("ping after Run: %v", err)
+	if got := ping("n1"); got != spec.PathUntested {
+		t.Errorf("ping after Run: %v", got)
 	}
 	if l, err := net.Listen("tcp", seeds[0]); err != nil {
 		t.Errorf("the port is still taken: %v", err)
@@ -737,10 +736,10 @@ func TestQueryGuardClassifiesResponses(t *testing.T) {
 		t.Run(row.name, func(t *testing.T) {
 			t.Parallel()
 			start := time.Now()
-			got := QueryGuard(t.Context(), row.address)
+			got := QueryGuard(t.Context(), row.address, 0)
 			for tries := 1; tries < 3 && row.want.State == GuardAnswered && got != row.want; tries++ { // the query can time out on a busy machine
 				start = time.Now()
-				got = QueryGuard(t.Context(), row.address)
+				got = QueryGuard(t.Context(), row.address, 0)
 			}
 			if got != row.want {
 				t.Errorf("got %+v, want %+v", got, row.want)

@@ -19,7 +19,6 @@ const (
 	// attemptInterval is the usual time between the starts of two attempts on one path.
 	attemptInterval = 150 * time.Millisecond
 	// pings is the number of UDP pings in a poll, which is the quick test of a node whose lease renewal is late.
-	// memberlist waits 250 ms for the answer to each ping.
 	pings = 3
 	// discardPort is the TCP port to which connectToNode connects. Hardly any machine listens on it, so the kernel usually refuses the
 	// connection. That refusal proves that the machine is reachable.
@@ -50,14 +49,22 @@ var efforts = map[spec.PathTestMode]effort{
 	spec.TestEach: {datagrams: schedule{5, attemptInterval}, connections: schedule{5, attemptInterval}, timeout: guardTimeout},
 }
 
+// effortOf returns the effort for a test. An attempt gets one round trip to connect, and one for the answer.
+func effortOf(t *spec.PathTest) effort {
+	e := efforts[t.Mode]
+	e.timeout += spec.TravelTime(2, t.RoundTrip)
+	return e
+}
+
 // attempt tries a path once.
 type attempt func(ctx context.Context) spec.PathOutcome
 
-// TestPaths tests the network paths from this machine to the target of t, all at the same time. It blocks for at most 2 s. A path gets the
+// TestPaths tests the network paths from this machine to the target of t, all at the same time. The mode limits its time. A path gets the
 // outcome PathUntested if this member cannot use it, if ctx ends first, or if the mode is TestAny and another path has answered.
 func (m *Membership) TestPaths(ctx context.Context, t *spec.PathTest) spec.PathReport {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+	t = m.completeTest(*t)
 	var report spec.PathReport
 	var running sync.WaitGroup
 	start := func(path spec.NodePath, outcome *spec.PathOutcome, test func() spec.PathOutcome) {
@@ -139,10 +146,10 @@ func (m *Membership) testGuard(ctx context.Context, t *spec.PathTest) spec.PathR
 	if t.GuardAddress == "" {
 		return spec.PathReport{}
 	}
-	connections := efforts[t.Mode].connections
+	connections := effortOf(t).connections
 	answers := make(chan spec.PathReport, connections.attempts)
 	outcome := repeat(ctx, connections, func(ctx context.Context) spec.PathOutcome {
-		report := m.deps.Guard(ctx, t.GuardAddress).report(t.BootID)
+		report := m.deps.Guard(ctx, t.GuardAddress, t.RoundTrip).report(t.BootID)
 		if report.Guard.Reached() {
 			answers <- report
 		}
@@ -169,18 +176,12 @@ func (r GuardResult) report(bootID string) spec.PathReport {
 }
 
 func (m *Membership) testUDP(ctx context.Context, t *spec.PathTest) spec.PathOutcome {
-	small := func(context.Context) spec.PathOutcome {
-		_, err := m.ping(t.Target, t.GossipAddress)
-		if errors.Is(err, ErrNotMember) {
-			return spec.PathUntested
-		}
-		return outcomeOf(err)
-	}
-	datagrams := efforts[t.Mode].datagrams
+	small := func(ctx context.Context) spec.PathOutcome { return m.echo(ctx, t, false) }
+	datagrams := effortOf(t).datagrams
 	if t.Mode != spec.TestEach || !t.Echoes {
 		return repeat(ctx, datagrams, small)
 	}
-	large := func(ctx context.Context) spec.PathOutcome { return m.echo(ctx, t.Target, t.GossipAddress) }
+	large := func(ctx context.Context) spec.PathOutcome { return m.echo(ctx, t, true) }
 	return repeatLargeFirst(ctx, datagrams, large, small)
 }
 
@@ -188,7 +189,7 @@ func (m *Membership) testTCP(ctx context.Context, t *spec.PathTest) spec.PathOut
 	if t.GossipAddress == "" {
 		return spec.PathUntested
 	}
-	e := efforts[t.Mode]
+	e := effortOf(t)
 	ping := func(padding int) attempt {
 		return func(context.Context) spec.PathOutcome {
 			return outcomeOf(m.pingOverTCP(t.Target, t.GossipAddress, padding, e.timeout))
@@ -201,7 +202,7 @@ func (m *Membership) testTCP(ctx context.Context, t *spec.PathTest) spec.PathOut
 }
 
 func (m *Membership) testPodNetwork(ctx context.Context, t *spec.PathTest) spec.PathOutcome {
-	e := efforts[t.Mode]
+	e := effortOf(t)
 	pods, _ := netip.ParsePrefix(t.PodCIDR) // the zero value means no pod network
 	ping := func(fullSize bool) attempt {
 		return func(ctx context.Context) spec.PathOutcome { return m.deps.PingPods(ctx, pods, fullSize, e.timeout) }
@@ -229,7 +230,7 @@ func (m *Membership) connectToNode(address string, timeout time.Duration) spec.P
 	if address == "" {
 		return spec.PathUntested
 	}
-	conn, err := m.conf.Transport.DialTimeout(net.JoinHostPort(address, discardPort), timeout)
+	conn, err := m.transport.DialTimeout(net.JoinHostPort(address, discardPort), timeout)
 	if err == nil {
 		conn.Close()
 	}

@@ -93,7 +93,7 @@ func TestEachGossipPathIsTestedWithPacketsOfFullSize(t *testing.T) {
 				if want := (spec.PathReport{GossipUDP: c.udp, GossipTCP: c.tcp}); got != want {
 					t.Errorf("got %+v, want %+v", got, want)
 				}
-				if took := time.Since(began); took > 2*time.Second {
+				if took := time.Since(began); took > 2*time.Second+spec.TravelTime(4, 2*time.Millisecond) {
 					t.Errorf("the test took %v", took)
 				}
 				if size := wall.largest.Load(); size != int64(tester.conf.UDPBufferSize) {

@@ -142,7 +142,7 @@ func (m *Membership) pauseUntilRepair(ctx context.Context, pause time.Duration, 
 	ticker := time.NewTicker(repairInterval)
 	defer ticker.Stop()
 	for {
-		repaired := m.pingWatched(watched)
+		repaired := m.pingWatched(context.WithoutCancel(ctx), watched)
 		if repaired && repairs.Allow() {
 			return true
 		}
@@ -155,14 +155,14 @@ func (m *Membership) pauseUntilRepair(ctx context.Context, pause time.Duration, 
 }
 
 // pingWatched pings the members concurrently, and updates their counts of missed pings. It reports whether a member has
-// answered that was unreachable before. It takes at most 250 ms.
-func (m *Membership) pingWatched(watched []watchedMember) bool {
+// answered that was unreachable before. It takes at most 250 ms and a round trip.
+func (m *Membership) pingWatched(ctx context.Context, watched []watchedMember) bool {
 	var repaired atomic.Bool
 	var pinging sync.WaitGroup
 	for i := range watched {
 		pinging.Go(func() {
 			w := &watched[i]
-			if _, err := m.ping(w.Name, w.Address); err != nil {
+			if !m.ping(ctx, w.Name).Reached() {
 				w.missed++
 				return
 			}

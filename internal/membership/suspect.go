@@ -34,6 +34,10 @@ func (m *Membership) confirmMisses(ctx context.Context) error {
 		case <-ctx.Done():
 			return nil
 		case name := <-m.missed:
+			// A distant member misses every probe. This ping waits long enough, and measures the distance.
+			if m.ping(ctx, name).Reached() {
+				continue
+			}
 			m.confirmMiss(ctx, name)
 			wake.Sleep(ctx, confirmPause)
 		}

@@ -45,7 +45,7 @@ func (m *Membership) pingOverTCP(name, address string, padding int, timeout time
 	if err != nil {
 		return err
 	}
-	conn, err := m.conf.Transport.DialTimeout(address, timeout)
+	conn, err := m.transport.DialTimeout(address, timeout)
 	if err != nil {
 		return err
 	}

@@ -6,8 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"net/netip"
-	"strings"
 	"sync"
 	"time"
 
@@ -49,6 +47,8 @@ type Request struct {
 	// Guard is the HOST:PORT address of the node's guard (its watchdog process). If the address is empty, the
 	// guard is not queried and is reported as GuardSilent.
 	Guard string
+	// RoundTrip is PathTest.RoundTrip.
+	RoundTrip time.Duration `json:",omitempty"`
 }
 
 // Reachability reports whether one member can reach a node's agent and the node's guard. The guard is a
@@ -66,8 +66,8 @@ type message struct {
 	ID      uint64   `json:"id"`
 	From    string   `json:"from"`
 	Request *Request `json:"ask,omitempty"`
-	// EchoTo is set in a request for an echo, which tests whether large datagrams arrive. It is the sender's HOST:PORT. The member whose name
-	// is in the field To sends an empty Response to this address, padded to a full datagram.
+	// EchoTo is set in a request for an echo, which tests whether datagrams arrive. It is the sender's HOST:PORT. The member whose name
+	// is in the field To sends an empty Response to this address. It pads the response if the request is padded. Version 0.1.0 always does.
 	EchoTo   string        `json:"echo,omitempty"`
 	To       string        `json:"to,omitempty"`
 	Response *Reachability `json:"see,omitempty"`
@@ -100,56 +100,21 @@ func newExchange() *exchange {
 	}
 }
 
-// Check pings a node's agent and queries the node's guard (its watchdog process) concurrently. It takes at most 600 ms.
+// Check pings a node's agent and queries the node's guard (its watchdog process) concurrently. It takes as long as spec.TestPoll.
 func (m *Membership) Check(ctx context.Context, r Request) Reachability {
 	result := Reachability{Guard: GuardResult{State: GuardSilent}}
+	test := m.completeTest(spec.PathTest{Mode: spec.TestPoll, Target: r.Node, GossipAddress: r.Gossip, RoundTrip: r.RoundTrip})
 	var wg sync.WaitGroup
 	if r.Guard != "" {
-		wg.Go(func() { result.Guard = m.deps.Guard(ctx, r.Guard) })
+		wg.Go(func() { result.Guard = m.deps.Guard(ctx, r.Guard, test.RoundTrip) })
 	}
-	udp := m.testUDP(ctx, &spec.PathTest{Mode: spec.TestPoll, Target: r.Node, GossipAddress: r.Gossip})
+	udp := m.testUDP(ctx, test)
 	wg.Wait()
 	result.Agent = udp.Reached()
 	return result
 }
 
-// echo sends one datagram of the largest size that gossip uses, and waits for an answer of the same size.
-func (m *Membership) echo(ctx context.Context, name, address string) spec.PathOutcome {
-	m.mu.Lock()
-	list := m.list
-	m.mu.Unlock()
-	if list == nil {
-		return spec.PathUntested
-	}
-	id, answer, err := m.exchange.open()
-	if err != nil {
-		return spec.PathUntested
-	}
-	defer m.exchange.close(id)
-	request := m.padded(message{ID: id, EchoTo: m.addr, To: name})
-	if err := m.send(list, Member{Name: name, Address: address}, request); err != nil {
-		return spec.PathSilent // the kernel has no route, or a local firewall has dropped the datagram
-	}
-	select {
-	case <-answer:
-		return spec.PathAnswered
-	case <-ctx.Done():
-		return spec.PathUntested
-	case <-time.After(m.conf.ProbeTimeout):
-		return spec.PathSilent
-	}
-}
-
-// padded returns msg with as much padding as fits into a datagram of memberlist.
-func (m *Membership) padded(msg message) message {
-	msg.Padding = " "
-	encoded, _ := json.Marshal(msg) // never fails
-	room := m.conf.UDPBufferSize - len(m.conf.Label) - datagramOverhead - len(encoded)
-	msg.Padding += strings.Repeat(" ", room)
-	return msg
-}
-
-// Ask sends a request to another member, called the witness. The witness runs Check, which takes up to 600 ms, and Ask returns
+// Ask sends a request to another member, called the witness. The witness runs Check, and Ask returns
 // the result. Ask blocks until the response arrives or ctx is done. Its errors include ErrNotMember, ErrBusy and ErrNoAnswer.
 // Ask also accepts a witness whose state is Dead, because gossip may still show that state after a partition has ended.
 func (m *Membership) Ask(ctx context.Context, member string, r Request) (Reachability, error) {
@@ -183,7 +148,7 @@ func (m *Membership) Ask(ctx context.Context, member string, r Request) (Reachab
 // AskToPoll is like Ask, but takes a PathTest in the mode TestPoll and returns a PathReport. The named member tests two paths to the
 // target: the TCP port of the guard (the node's watchdog process), and gossip over UDP.
 func (m *Membership) AskToPoll(ctx context.Context, member string, t *spec.PathTest) (spec.PathReport, error) {
-	result, err := m.Ask(ctx, member, Request{Node: t.Target, Gossip: t.GossipAddress, Guard: t.GuardAddress})
+	result, err := m.Ask(ctx, member, Request{Node: t.Target, Gossip: t.GossipAddress, Guard: t.GuardAddress, RoundTrip: t.RoundTrip})
 	if err != nil {
 		return spec.PathReport{}, err
 	}
@@ -250,6 +215,7 @@ func (m *Membership) receive(b []byte) {
 		return
 	}
 	if msg.Response != nil {
+		m.finishEcho(msg.ID)
 		m.exchange.deliver(msg.ID, *msg.Response)
 		return
 	}
@@ -331,18 +297,5 @@ func (m *Membership) reply(list *memberlist.Memberlist, msg message, result Reac
 	}
 	if err := m.send(list, to, message{ID: msg.ID, From: m.cfg.Name, Response: &result}); err != nil {
 		m.deps.Log.Debug("gossip: failed to send a response", "to", to.Name, "err", err)
-	}
-}
-
-// replyToEcho answers a request for an echo. Unlike reply, it sends to the address in the request, because a blocked
-// TCP port may keep the sender out of the member list. This can't be abused for amplification: the answer is no larger
-// than the request, and a request needs the gossip key.
-func (m *Membership) replyToEcho(list *memberlist.Memberlist, msg message) {
-	if _, err := netip.ParseAddrPort(msg.EchoTo); err != nil {
-		return
-	}
-	response := m.padded(message{ID: msg.ID, Response: &Reachability{}})
-	if err := m.send(list, Member{Address: msg.EchoTo}, response); err != nil {
-		m.deps.Log.Debug("gossip: failed to send a response", "to", msg.EchoTo, "err", err)
 	}
 }

@@ -283,7 +283,7 @@ func (m *machine) checkPorts(ctx context.Context) *problem {
 		}
 		// The guard is a helper process that keeps running when the agent stops. Only a running agent adds the guard's port to the list of
 		// muster's ports. So a port that is in use is also no problem if a guard answers there.
-		if l.setting != "guard-listen" || membership.QueryGuard(ctx, l.address).State != membership.GuardAnswered {
+		if l.setting != "guard-listen" || membership.QueryGuard(ctx, l.address, 0).State != membership.GuardAnswered {
 			return fails(fmt.Sprintf(`stop the program that "ss -tulnp sport = %d" shows, or change %s in %s`,
 				l.port(), l.setting, configFile(l.server)), "%v", err)
 		}
