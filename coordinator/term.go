@@ -304,8 +304,8 @@ func (t *term) buildLeader() {
 		GossipName: t.cfg.Name, GossipAddress: t.gossip.Address(), HasOlderCoordinator: t.followers.HasOlderBuild,
 		Member: func(node string) string { return string(t.gossip.State(node)) }, Certain: t.elected.Certain, QueueBehindAgents: t.gate.Wait,
 		IsLocal: isLocal, Wakeup: wakeup, RestartsDeferred: t.restarts.DeferralReason, StandbyChanged: t.sessions.Wake,
-		DeparturesChanged: t.sessions.WakeAll,
-		Coordinators:      t.followers.Reachable, Events: t.recorder, Metrics: t.metrics, Traces: t.traces, Log: t.log,
+		DeparturesChanged: t.sessions.WakeAll, GossipRoundTrip: t.gossip.RoundTrip,
+		Coordinators: t.followers.Reachable, Events: t.recorder, Metrics: t.metrics, Traces: t.traces, Log: t.log,
 	})
 }
 

@@ -46,6 +46,9 @@ type renewer struct {
 
 	// acknowledged is the leader's last direct acknowledgement. It is never nil.
 	acknowledged atomic.Pointer[acknowledgement]
+	// timed is the direct renewal whose round trip is being measured, or nil. roundTrip has the result until a renewal reports it.
+	timed     atomic.Pointer[timedRenewal]
+	roundTrip atomic.Pointer[durationpb.Duration]
 	// Only the sending goroutine uses these fields. direct is the number of the last direct renewal, and directTime is when it was sent.
 	// directDue is when the next regular one is due.
 	direct                uint64
@@ -56,6 +59,11 @@ type renewer struct {
 type acknowledgement struct {
 	number  uint64
 	arrived time.Time
+}
+
+type timedRenewal struct {
+	number uint64
+	sent   time.Time
 }
 
 // renew starts two goroutines in g. One sends lease renewals with recent probe results, and one passes acknowledgements to the lease.
@@ -85,6 +93,7 @@ func (r *renewer) receiveAcknowledgements() error {
 		}
 		r.deps.Lease.Acked(r.number, m.GetNumber(), m.GetTtl().AsDuration())
 		r.search.answered(m.GetTtl().AsDuration())
+		r.measureRoundTrip(m.GetNumber())
 		if spread := m.GetMaxReconnectDelay(); spread != nil {
 			r.spread.Store(int64(spread.AsDuration()))
 		}
@@ -100,6 +109,19 @@ func (r *renewer) receiveAcknowledgements() error {
 		}
 		r.acknowledged.Store(&acknowledgement{number: m.GetNumber(), arrived: time.Now()})
 	}
+}
+
+// measureRoundTrip handles the acknowledgement of a direct renewal. A leader that is unsure of its leadership skips acknowledgements, so a
+// later number ends the measurement without a result.
+func (r *renewer) measureRoundTrip(acknowledged uint64) {
+	timed := r.timed.Load()
+	if timed == nil || acknowledged < timed.number {
+		return
+	}
+	if acknowledged == timed.number {
+		r.roundTrip.Store(durationpb.New(time.Since(timed.sent)))
+	}
+	r.timed.Store(nil)
 }
 
 // followInvitation joins the gossip through an address from the leader. It does nothing if the address is empty.
@@ -143,6 +165,7 @@ func (r *renewer) sendRenewals(ctx context.Context) error {
 func (r *renewer) renewal() *agentv1.RenewRequest {
 	m := &agentv1.RenewRequest{
 		Session: r.number, Synced: r.isSynced(), Longest: durationpb.New(r.deps.Lease.Longest()), Suspect: r.deps.Witness.TakeSuspect(),
+		RoundTrip: r.roundTrip.Swap(nil),
 	}
 	if r.cfg.GossipRun != nil {
 		m.GossipRun = r.cfg.GossipRun()
@@ -169,6 +192,7 @@ func (s *Session) nextRenewal(session int64) uint64 {
 func (r *renewer) sendDirectly(m *agentv1.RenewRequest) error {
 	r.direct = m.GetNumber()
 	r.directTime = time.Now()
+	r.timed.CompareAndSwap(nil, &timedRenewal{number: r.direct, sent: r.directTime})
 	// A late batch makes many agents renew directly at once. If that moved their regular renewals, they would stay in step.
 	if r.directTime.After(r.directDue) {
 		r.directDue = r.directTime.Add(maxForwarding)

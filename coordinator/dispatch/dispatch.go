@@ -93,6 +93,7 @@ type Leases interface {
 	Renew(node string, session int64, synced bool, maxRemaining time.Duration) (lease.Ack, error)
 	Resume(h lease.Hello) (lease.Ack, error)
 	ResumeForwarded(h lease.Hello) (lease.Ack, error)
+	RecordRoundTrip(node string, roundTrip time.Duration)
 	Extending() bool
 	Closed(node string, session int64)
 	Revision(node string, session int64) (int64, bool)

@@ -166,8 +166,11 @@ func (d *Dispatch) inviteToGossip(node string, r *agentv1.RenewRequest) (address
 	return d.cfg.InviteToGossip(node, r.GetGossipRun())
 }
 
-// handleReports takes the suspect and the probe results that a renewal carries.
+// handleReports takes the round trip, the suspect and the probe results that a renewal carries.
 func (d *Dispatch) handleReports(s *session, r *agentv1.RenewRequest) {
+	if r.GetRoundTrip() != nil {
+		d.deps.Leases.RecordRoundTrip(s.node, r.GetRoundTrip().AsDuration())
+	}
 	if r.GetSuspect() != "" && d.deps.Suspected != nil {
 		d.deps.Suspected(s.node, r.GetSuspect())
 	}

@@ -39,6 +39,8 @@ func (l leaseRecords) Revision(node string, _ int64) (int64, bool) {
 	r, ok := l[node]
 	return r, ok
 }
+func (leaseRecords) RecordRoundTrip(string, time.Duration) {}
+
 func (leaseRecords) Bye(string, int64, time.Duration) {}
 
 // BenchmarkStorm changes the status of 15,000 pods on 500 nodes simultaneously, and measures the time until the last

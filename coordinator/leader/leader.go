@@ -139,6 +139,8 @@ type Deps struct {
 	HasOlderCoordinator func() bool
 	// Member returns the gossip state of a node, or "" if it is unknown.
 	Member func(node string) string
+	// GossipRoundTrip returns the round trip to a node that the gossip has measured, and reports whether there is one. It may be nil.
+	GossipRoundTrip func(node string) (time.Duration, bool)
 	// Certain reports whether this coordinator is sure that it still leads, and so may acknowledge lease renewals. MeasureLag counts
 	// the time in which Certain returns false as lag.
 	Certain func() bool

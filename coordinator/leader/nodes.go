@@ -114,6 +114,7 @@ func (t *loop) collectSignals(now, lag time.Duration) failover.Input {
 		shuttingDown := n.Info != nil && n.Info.ShuttingDown
 		s.AgentExited = activity.Exited && !shuttingDown
 		s.Member = t.deps.Member(n.Name)
+		s.RoundTrip, _ = t.deps.measuredRoundTrip(n.Name, &activity)
 		if activity.Seen {
 			s.LastSeen = t.cfg.Now() - activity.Ago // read the clock again, because activity.Ago is relative to the current time
 		}

@@ -23,7 +23,7 @@ const (
 	roundsPerSecond = 50
 	// roundTimeout limits the wait for a node that tests all network paths to another node.
 	// questionTimeout limits the wait for a node that tests whether any path to another node works.
-	// Each timeout is one second longer than the test may take.
+	// Each timeout is one second longer than the test may take. askWitness adds the time for the distance.
 	roundTimeout, questionTimeout = 3 * time.Second, 2 * time.Second
 	// maxQuestions limits the concurrent requests during a survey, which finds out which nodes can reach each other.
 	maxQuestions = 512
@@ -88,23 +88,23 @@ func (n *networkTests) collect() {
 }
 
 func (n *networkTests) runRound(ctx context.Context, v *store.View, r *connectivity.Round) {
-	ctx, cancel := context.WithTimeout(ctx, roundTimeout)
-	defer cancel()
 	node, _ := fleet.LookupNode(v, r.Node)
-	test := pathTest(&node, spec.TestEach, r.Paths...)
+	test := n.deps.pathTest(&node, spec.TestEach, r.Paths...)
 	r.Ports = connectivity.Ports{
 		Guard: portOf(test.GuardAddress), Gossip: portOf(test.GossipAddress), CoordinatorGossip: portOf(n.deps.GossipAddress),
 	}
 	// The errors below are ignored. A failed request returns an empty report, and the tracker draws no conclusion from that.
 	var asking sync.WaitGroup
 	for i, witness := range r.Witnesses {
-		asking.Go(func() { r.FromWitnesses[i], _ = n.deps.AskInSession(ctx, witness, &test) })
+		asking.Go(func() {
+			r.FromWitnesses[i], _ = n.deps.askWitness(ctx, n.deps.AskInSession, witness, test, roundTimeout)
+		})
 	}
 	if r.TestCoordinator {
 		back := spec.PathTest{
 			Mode: spec.TestEach, Paths: []spec.NodePath{spec.PathGossipTCP}, Target: n.deps.GossipName, GossipAddress: n.deps.GossipAddress,
 		}
-		asking.Go(func() { r.ToCoordinator, _ = n.deps.AskInSession(ctx, r.Node, &back) })
+		asking.Go(func() { r.ToCoordinator, _ = n.deps.askWitness(ctx, n.deps.AskInSession, r.Node, back, roundTimeout) })
 	}
 	own := test
 	own.Paths = slices.DeleteFunc(slices.Clone(r.Paths), func(path spec.NodePath) bool { return path == spec.PathPodNetwork })
@@ -133,11 +133,9 @@ func (n *networkTests) runSurvey(ctx context.Context, v *store.View, s *connecti
 }
 
 func (n *networkTests) ask(ctx context.Context, v *store.View, q connectivity.Question) connectivity.Answer {
-	ctx, cancel := context.WithTimeout(ctx, questionTimeout)
-	defer cancel()
 	target, _ := fleet.LookupNode(v, q.Target)
-	test := pathTest(&target, spec.TestAny, spec.AllNodePaths...)
-	report, err := n.deps.AskInSession(ctx, q.Witness, &test)
+	test := n.deps.pathTest(&target, spec.TestAny, spec.AllNodePaths...)
+	report, err := n.deps.askWitness(ctx, n.deps.AskInSession, q.Witness, test, questionTimeout)
 	if err != nil {
 		return connectivity.NoAnswer
 	}
@@ -145,11 +143,12 @@ func (n *networkTests) ask(ctx context.Context, v *store.View, q connectivity.Qu
 }
 
 // pathTest returns a test of the given paths to a node. If the node has been deleted, the test has no addresses and proves nothing.
-func pathTest(n *fleet.Node, mode spec.PathTestMode, paths ...spec.NodePath) spec.PathTest {
+func (d *Deps) pathTest(n *fleet.Node, mode spec.PathTestMode, paths ...spec.NodePath) spec.PathTest {
 	test := spec.PathTest{Mode: mode, Paths: paths, Target: n.Name}
 	if n.Info == nil {
 		return test
 	}
+	test.RoundTrip = d.roundTripToTarget(n.Name)
 	test.BootID = n.Info.BootID
 	test.Address = n.Info.Address
 	test.GuardAddress = n.Info.GuardAddress

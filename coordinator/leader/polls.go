@@ -17,7 +17,7 @@ import (
 
 const (
 	// pollTimeout limits the wait for a witness, a node that tries to reach a silent node for the
-	// leader. The witness's test takes at most 600 ms.
+	// leader. The witness's test takes at most 600 ms. askWitness adds the time for the distance.
 	pollTimeout = 1500 * time.Millisecond
 	// maxPollInterval limits the back-off between the polls of a Lost node without pods. The interval can be long, because the
 	// leader notices the node's return by its lease renewals, and not by a poll.
@@ -121,8 +121,7 @@ func (t *loop) startPoll(now time.Duration, n *fleet.Node, state *connectivity.N
 	poll.interval = min(2*poll.interval, maxPollInterval)
 	run := pollRun{
 		poll: poll, began: now, wanted: t.plan.Poll[n.Name], frozen: t.plan.Frozen != "", wake: t.wake, now: t.cfg.Now,
-		testPaths: t.deps.TestPaths, askInSession: t.deps.AskInSession, askByGossip: t.deps.AskByGossip,
-		test: pathTest(n, spec.TestPoll, spec.PathGuard, spec.PathGossipUDP, spec.PathGossipTCP, spec.PathPodNetwork),
+		deps: &t.deps, test: t.deps.pathTest(n, spec.TestPoll, spec.PathGuard, spec.PathGossipUDP, spec.PathGossipTCP, spec.PathPodNetwork),
 	}
 	// Failover is frozen (paused) until other nodes, the witnesses, confirm that this node is lost. The chosen witnesses may be unable to do
 	// so, for example because they are in the wrong zone. So choose new witnesses from time to time.
@@ -152,9 +151,8 @@ func (t *loop) startPoll(now time.Duration, n *fleet.Node, state *connectivity.N
 
 // pollRun is one poll of a node.
 type pollRun struct {
-	testPaths                 func(ctx context.Context, test *spec.PathTest) spec.PathReport
-	askInSession, askByGossip WitnessFunc
-	now                       func() time.Duration
+	deps *Deps
+	now  func() time.Duration
 
 	poll  *nodePoll
 	began time.Duration
@@ -169,8 +167,6 @@ type pollRun struct {
 }
 
 func (r *pollRun) complete(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, pollTimeout)
-	defer cancel()
 	var guard, witnesses sync.WaitGroup
 	guard.Go(func() { r.askGuard(ctx) })
 	for _, w := range r.witnesses {
@@ -192,16 +188,16 @@ func (r *pollRun) complete(ctx context.Context) {
 func (r *pollRun) askGuard(ctx context.Context) {
 	test := r.test
 	test.Paths = []spec.NodePath{spec.PathGuard}
-	report := r.testPaths(ctx, &test)
+	report := r.deps.TestPaths(ctx, &test)
 	r.record(func(poll *nodePoll) { poll.guard = failover.GuardResultOf(&report) })
 }
 
 func (r *pollRun) askWitness(ctx context.Context, w connectivity.Witness) {
-	ask := r.askByGossip
+	ask := r.deps.AskByGossip
 	if w.InSession {
-		ask = r.askInSession
+		ask = r.deps.AskInSession
 	}
-	report, err := ask(ctx, w.Name, &r.test)
+	report, err := r.deps.askWitness(ctx, ask, w.Name, r.test, pollTimeout)
 	testedNoPort := report == spec.PathReport{PodNetwork: report.PodNetwork}
 	if err != nil || testedNoPort {
 		return // a missing response proves nothing about the node

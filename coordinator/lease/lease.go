@@ -90,6 +90,8 @@ type Activity struct {
 	Exited bool
 	// RestartGrace is the time that remains for a planned restart of the agent. It is 0 if the agent has not announced a restart.
 	RestartGrace time.Duration
+	// RoundTrips has what the agent has measured with this leader. An agent of version 0.1.0 measures nothing.
+	RoundTrips spec.RoundTrips
 }
 
 // slot is the lease state of one node. The leader can seal a lease, which means that further renewals are refused. The mutex makes sure
@@ -105,7 +107,14 @@ type slot struct {
 	exited          bool // see Activity.Exited
 	onlyForwarded   bool // true while this leader has heard from the node only through followers
 	restartDeadline time.Duration
+	roundTrips      spec.RoundTrips
 	lower           *pendingWrite // a queued write that resets an extended lease to the normal TTL; see lowerAll
+}
+
+// renewedWithin reports whether the last renewal is at most that old. A distant node gets more time. The caller holds s.mu.
+func (s *slot) renewedWithin(now, age time.Duration) bool {
+	roundTrip, _ := s.roundTrips.Smallest()
+	return now-s.lastSeen <= age+spec.RenewalDelay(roundTrip)
 }
 
 // pendingWrite is a write that restores the normal TTL of a lease that was extended for a shutdown. The write succeeds only if
@@ -382,7 +391,7 @@ func (l *Leases) Closed(node string, session int64) {
 	defer s.mu.Unlock()
 	if s.session == session {
 		s.session = 0
-		s.exited = s.exited || l.cfg.Now()-s.lastSeen <= promptClose
+		s.exited = s.exited || s.renewedWithin(l.cfg.Now(), promptClose)
 	}
 }
 
@@ -397,6 +406,14 @@ func (l *Leases) Bye(node string, session int64, restart time.Duration) {
 	}
 }
 
+// RecordRoundTrip records how long a node has waited for an acknowledgement. It is kept only in memory, and has no effect on the lease.
+func (l *Leases) RecordRoundTrip(node string, roundTrip time.Duration) {
+	s := l.slot(node)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.roundTrips.Add(roundTrip)
+}
+
 // Activity returns the current state of a node's session and lease.
 func (l *Leases) Activity(node string) Activity {
 	s := l.slot(node)
@@ -405,7 +422,7 @@ func (l *Leases) Activity(node string) Activity {
 	now := l.cfg.Now()
 	a := Activity{
 		Connected: s.session != 0, Resumed: s.resumed, Seen: s.seen, Expired: s.grantor.Expired(now),
-		Exited: s.exited, RestartGrace: max(0, s.restartDeadline-now),
+		Exited: s.exited, RestartGrace: max(0, s.restartDeadline-now), RoundTrips: s.roundTrips,
 	}
 	if s.seen {
 		a.Ago = now - s.lastSeen
@@ -430,7 +447,7 @@ func (l *Leases) Renewing(within time.Duration) (nodes int, opened bool) {
 	now := l.cfg.Now()
 	for _, s := range l.allSlots() {
 		s.mu.Lock()
-		if s.session != 0 && !s.onlyForwarded && now-s.lastSeen <= within {
+		if s.session != 0 && !s.onlyForwarded && s.renewedWithin(now, within) {
 			nodes++
 		}
 		s.mu.Unlock()

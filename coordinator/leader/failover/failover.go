@@ -61,7 +61,8 @@ import (
 
 // Timeouts and limits of the failover rules. See docs/reference/failover.md.
 const (
-	// MaxRenewalAge is the time without a lease renewal after which a node is Unreachable. Agents renew at least once per second.
+	// MaxRenewalAge is the time without a lease renewal after which a node is polled. A near node is then Unreachable, and a distant one
+	// after spec.RenewalDelay more. Agents renew at least once per second.
 	MaxRenewalAge = 1600 * time.Millisecond
 	// NotReadyAfter is how long a node must be Unreachable before its pods are shown as not ready.
 	NotReadyAfter = 3 * time.Second
@@ -225,7 +226,9 @@ func (t *Tracker) Decide(in Input) Plan {
 		if status := n.status(); changed || needsWrite(&status, s) {
 			p.Status[s.Node] = status
 		}
-		if verdict != spec.VerdictReady || !n.reconnected || !n.present(s, &in) {
+		// A distant node is still Ready while its renewal is overdue. Its poll is slow too, so both waits run at the same time.
+		overdue := !s.Connected || in.Now-n.lastSeen > MaxRenewalAge
+		if verdict != spec.VerdictReady || !n.reconnected || overdue {
 			if verdict != spec.VerdictReady || s.Member == "dead" || !t.manyReconnecting(&in) {
 				p.Poll[s.Node] = 3
 			}

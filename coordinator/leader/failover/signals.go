@@ -82,6 +82,8 @@ type Signals struct {
 	// LastSeen is when the node last renewed its lease, on the clock of Input.Now. It is zero if the node has not renewed since
 	// the coordinator started.
 	LastSeen time.Duration
+	// RoundTrip is the smallest recent round trip between the leader and the node, or 0 if it is unknown.
+	RoundTrip time.Duration
 	// RestartGrace is the time that the agent has left to finish a planned restart. The agent announces the expected downtime
 	// before it stops.
 	RestartGrace time.Duration
@@ -138,7 +140,11 @@ type Signals struct {
 
 // OnTime reports whether the node is connected and has renewed its lease recently. Such a node is Ready or Partitioned.
 func (s *Signals) OnTime(now time.Duration) bool {
-	return s.Connected && s.LastSeen > 0 && now-s.LastSeen <= MaxRenewalAge
+	return s.Connected && s.LastSeen > 0 && now-s.LastSeen <= s.maxRenewalAge()
+}
+
+func (s *Signals) maxRenewalAge() time.Duration {
+	return MaxRenewalAge + spec.RenewalDelay(s.RoundTrip)
 }
 
 // MachineSilent reports whether the node's machine answers neither the leader nor any witness. It is false until a witness has tried, and

@@ -74,7 +74,7 @@ func (n *node) wasReady() bool { return n.lastReady >= 0 }
 // present reports whether the node has a session and renews on time, apart from the coordinator's own lag. For a node that is not Ready,
 // only a real lease renewal counts. n.lastSeen is no proof of one, because awaitReconnect also sets that field.
 func (n *node) present(s *Signals, in *Input) bool {
-	onTimeWithoutLag := s.Connected && n.verdict == spec.VerdictReady && in.Now-n.lastSeen <= MaxRenewalAge
+	onTimeWithoutLag := s.Connected && n.verdict == spec.VerdictReady && in.Now-n.lastSeen <= s.maxRenewalAge()
 	return s.OnTime(in.Now) || onTimeWithoutLag
 }
 
