@@ -56,14 +56,37 @@ func (a *Agent) buildCloser(context.Context) error {
 
 // updateNetwork configures the pod network with the node addresses and pod CIDRs that the coordinator has sent.
 func (a *Agent) updateNetwork(n session.Network) {
-	c := hostgw.Cluster{Own: n.PodCIDR, All: n.ClusterCIDR, ProbeHosts: n.AllowProbeHosts}
-	for _, m := range n.Nodes {
-		c.Nodes = append(c.Nodes, hostgw.Node{Name: m.Node, Address: m.Address, Pods: m.PodCIDR})
-	}
-	if err := a.podNet.Set(c); err != nil {
+	if err := a.podNet.Set(updatedCluster(a.podNet.Cluster(), n)); err != nil {
 		a.log.Error("cannot update the pod network", "err", err)
 	}
 	a.dns.Refresh()
+}
+
+// updatedCluster applies the coordinator's view to c. An older leader sends no settings. The node then keeps its tunnel and its filter,
+// because the cluster's settings have not changed.
+func updatedCluster(c hostgw.Cluster, n session.Network) hostgw.Cluster {
+	c.Own = n.PodCIDR
+	c.All = n.ClusterCIDR
+	c.ProbeHosts = n.AllowProbeHosts
+	c.Nodes = nil
+	for _, m := range n.Nodes {
+		c.Nodes = append(c.Nodes, hostgw.Node{Name: m.Node, Address: m.Address, Pods: m.PodCIDR})
+	}
+	if n.Settings == nil {
+		return c
+	}
+	c.Services = n.Settings.ServiceCIDR
+	c.Restricted = n.Settings.Restricted
+	c.AccessFrom = n.Settings.AccessFrom
+	switch {
+	case n.Settings.Tunnel:
+		c.Tunnel = hostgw.TunnelOn
+	case n.Settings.Standby:
+		c.Tunnel = hostgw.TunnelStandby
+	default:
+		c.Tunnel = hostgw.TunnelOff
+	}
+	return c
 }
 
 // reportNetwork records a problem of the pod network as a node event. An empty problem means that the network has recovered.

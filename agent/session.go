@@ -43,6 +43,7 @@ func (a *Agent) buildSession(context.Context) error {
 	}
 	if a.podNet != nil {
 		cfg.Network = a.updateNetwork
+		cfg.TestTunnel = a.podNet.TestTunnel
 		a.gossip.pingPods = a.podNet.PingPods
 	}
 	a.session = session.New(cfg, session.Deps{

@@ -11,6 +11,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/musterhq/muster/coordinator/network/netmode"
 	"github.com/musterhq/muster/coordinator/trust"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/clientconfig"
@@ -75,7 +76,7 @@ func (r *run) loadAuthority() error {
 		return err
 	}
 	own := r.authority.CA()
-	if err := r.authority.Load(r.starting, local); err != nil {
+	if err := r.authority.Load(r.starting, local, netmode.Create(r.cfg.PodNetwork.Mode)); err != nil {
 		return err
 	}
 	// While the embedded etcd still replays its log, the local store may return an old CA that has since been replaced. The other coordinators

@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/musterhq/muster/coordinator/cluster/peers"
+	"github.com/musterhq/muster/coordinator/network/netmode"
 	"github.com/musterhq/muster/coordinator/store/etcd"
 	"github.com/musterhq/muster/coordinator/trust"
 	peerv1 "github.com/musterhq/muster/gen/muster/peer/v1"
@@ -210,7 +211,10 @@ func (t *term) admit(ctx context.Context, req *peerv1.JoinRequest, check func() 
 		default:
 			resp.EtcdEndpoints = ours.Endpoints
 		}
-		if err := t.checkJoinSettings(req.GetSettings()); err != nil {
+		if !t.podNetwork.State().Admits(spec.Capability(req.GetCapability())) {
+			return fmt.Errorf("%w: %s", peers.ErrRefused, netmode.Refusal)
+		}
+		if err := t.checkJoinSettings(req.GetSettings(), t.podNetwork.State().Record); err != nil {
 			return err
 		}
 		return check()

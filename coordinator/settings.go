@@ -17,6 +17,7 @@ import (
 	"github.com/musterhq/muster/coordinator/backup/snapshot"
 	"github.com/musterhq/muster/coordinator/checks/series"
 	"github.com/musterhq/muster/coordinator/cluster/peers"
+	"github.com/musterhq/muster/coordinator/network/netmode"
 	"github.com/musterhq/muster/coordinator/network/podnet"
 	"github.com/musterhq/muster/coordinator/network/servicenet"
 	"github.com/musterhq/muster/coordinator/store"
@@ -29,12 +30,15 @@ import (
 // maxGrace is the largest allowed Settings.AgentGrace.
 const maxGrace = time.Hour
 
+// These are the flags of Settings.PodNetwork. Their defaults depend on the cluster's netmode.Record.
+const podNetworkFlag, podAccessFlag = "pod-network", "pod-access-from"
+
 // Settings must be the same on all coordinators, so they are kept in the store. At its start, a coordinator updates them by these
 // rules:
 //   - If one of its flags has changed since its previous start, it stores the new value.
 //   - If it has a flag for which the cluster has no value yet, it stores that value too.
 //   - If it starts without a flag that it had before, and no other coordinator has that flag, the setting goes back to its
-//     default.
+//     default. Only pod-network keeps its value.
 type Settings struct {
 	// LeaseTTL is the duration of node leases, from 3 s to 10 min.
 	LeaseTTL time.Duration
@@ -44,6 +48,8 @@ type Settings struct {
 	PodCIDR netip.Prefix
 	// ServiceCIDR is the range of cluster IPs. The zero value selects the result of servicenet.ChooseCIDR.
 	ServiceCIDR netip.Prefix
+	// PodNetwork selects how the packets of pods travel, and who may reach pods.
+	PodNetwork netmode.Config
 	// AllowProbeHosts lists the networks that probes may connect to, in addition to their own pod.
 	AllowProbeHosts []netip.Prefix
 	// Snapshots configures periodic snapshots. The coordinators do not share the field Dir:
@@ -82,6 +88,9 @@ func (s *Settings) check() error {
 	if err := s.CheckHistory.Check(); err != nil {
 		return err
 	}
+	if err := s.PodNetwork.Check(); err != nil {
+		return err
+	}
 	if err := podnet.Check(s.PodCIDR); err != nil {
 		return err
 	}
@@ -95,6 +104,7 @@ func (s *Settings) byFlag() map[string]any {
 		"notify": &s.Alerts.Chats, "webhook": &s.Alerts.Webhooks, "alertmanager": &s.Alerts.Alertmanagers, "heartbeat": &s.Alerts.Heartbeats,
 		"external-url": &s.Alerts.ExternalURL, "repeat-interval": &s.Alerts.RepeatInterval, "cluster-alerts": &s.Alerts.ClusterAlerts,
 		"check-history-targets": &s.CheckHistory.Targets, "check-history-step": &s.CheckHistory.Step,
+		podNetworkFlag: &s.PodNetwork.Mode, podAccessFlag: &s.PodNetwork.AccessFrom,
 	}
 }
 
@@ -113,6 +123,9 @@ func (s Settings) changed() map[string]string {
 		if given || string(value) != string(standard) {
 			values[flag] = string(value)
 		}
+	}
+	if s.PodNetwork.Mode == "" {
+		delete(values, podNetworkFlag)
 	}
 	return values
 }
@@ -157,6 +170,9 @@ func (s *storedSettings) merge(directory string, own map[string]string, members 
 	s.Own[directory], s.Flags[directory] = own, current
 	for _, flag := range slices.Sorted(maps.Keys(new(Settings).byFlag())) {
 		edited := previous[flag] != current[flag]
+		if flag == podNetworkFlag && own[flag] == "" {
+			edited = false
+		}
 		value := cmp.Or(s.Values[flag], own[flag])
 		if edited {
 			value = cmp.Or(own[flag], s.remaining(flag, members))
@@ -234,6 +250,7 @@ func (s *storedSettings) settings() (Settings, error) {
 			}
 		}
 	}
+	_, all.PodNetwork.Restrict = s.Values[podAccessFlag]
 	return all, nil
 }
 
@@ -338,11 +355,16 @@ func (r *run) clusterSettings() (Settings, func(context.Context) error, error) {
 
 // checkJoinSettings fails if a flag of a joining coordinator differs from the cluster's setting. The
 // parameter given maps the name of each flag to the hash of its value.
-func (r *run) checkJoinSettings(given map[string]string) error {
+func (r *run) checkJoinSettings(given map[string]string, network netmode.Record) error {
 	stored, err := r.readSettings()
 	defaults := DefaultSettings()
 	defaults.Given = func(string) bool { return true }
+	defaults.PodNetwork.Mode = network.Mode
 	ours := hashes(defaults.changed())
+	// In an open cluster, even an empty list is a change.
+	if !network.Restricted {
+		delete(ours, podAccessFlag)
+	}
 	maps.Copy(ours, hashes(stored.Values))
 	for _, flag := range slices.Sorted(maps.Keys(given)) {
 		if err == nil && given[flag] != ours[flag] {

@@ -14,6 +14,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/cluster/election"
 	"github.com/musterhq/muster/coordinator/cluster/peers"
+	"github.com/musterhq/muster/coordinator/network/netmode"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/etcd"
 	"github.com/musterhq/muster/coordinator/store/memory"
@@ -69,13 +70,13 @@ func TestOwnFlagsMeetTheSettingsOfOtherCoordinators(t *testing.T) {
 	defaultTTL.Given = func(flag string) bool { return flag == "lease-ttl" }
 	r.nextTerm(t, nil)
 
-	if err := r.checkJoinSettings(hashes(defaultTTL.changed())); err != nil {
+	if err := r.checkJoinSettings(hashes(defaultTTL.changed()), netmode.Record{}); err != nil {
 		t.Errorf("a join with the cluster's value: %v", err)
 	}
 	if err := start("b", func(s *Settings) { s.LeaseTTL = time.Minute }); err != nil {
 		t.Fatal(err)
 	}
-	if err := r.checkJoinSettings(hashes(defaultTTL.changed())); !errors.Is(err, peers.ErrRefused) {
+	if err := r.checkJoinSettings(hashes(defaultTTL.changed()), netmode.Record{}); !errors.Is(err, peers.ErrRefused) {
 		t.Errorf("a join with the default, which the cluster does not have: %v", err)
 	}
 	err := start("c", func(s *Settings) { *s = defaultTTL })
@@ -144,7 +145,7 @@ func TestClusterHasASettingAsLongAsACoordinatorHasIt(t *testing.T) {
 			switch {
 			case files[i] != oldFile && files[i] != "":
 				want = []string{files[i]}
-			case files[i] == oldFile, slices.Contains(want, old):
+			case files[i] == oldFile, slices.Contains(want, old), flag == podNetworkFlag:
 				want = []string{old}
 			case len(want) == 0:
 				want = []string{""}
@@ -170,5 +171,46 @@ func TestRecordOfAnOlderBuildKeepsOrRegainsASetting(t *testing.T) {
 	stored.merge("b", own, members)
 	if !maps.Equal(stored.Values, own) {
 		t.Errorf("after a restart of the other one, the cluster has %v", stored.Values)
+	}
+}
+
+func TestAJoiningCoordinatorCannotChangeThePodNetwork(t *testing.T) {
+	db := memory.New()
+	defer db.Close()
+	r := listedOn(t, db)
+	created := netmode.Record{Mode: spec.PodNetworkVXLAN, Restricted: true}
+	upgraded := netmode.Record{Mode: spec.PodNetworkDirect}
+	for _, join := range []struct {
+		cluster  netmode.Record
+		flag     string
+		mode     spec.PodNetworkMode
+		accepted bool
+	}{
+		{created, "", "", true},
+		{created, podNetworkFlag, "", true},
+		{created, podNetworkFlag, spec.PodNetworkVXLAN, true},
+		{created, podNetworkFlag, spec.PodNetworkDirect, false},
+		{created, podAccessFlag, "", true},
+		{upgraded, podNetworkFlag, spec.PodNetworkDirect, true},
+		{upgraded, podNetworkFlag, spec.PodNetworkVXLAN, false},
+		{upgraded, podAccessFlag, "", false},
+	} {
+		s := DefaultSettings()
+		s.PodNetwork.Mode = join.mode
+		s.Given = func(flag string) bool { return flag == join.flag }
+		if err := r.checkJoinSettings(hashes(s.changed()), join.cluster); (err == nil) != join.accepted {
+			t.Errorf("%+v: %v", join, err)
+		}
+	}
+}
+
+// With a second write, a crash in between would leave a store that looks like one of version 0.1.0.
+func TestANewClusterGetsVXLANInTheSameWriteAsItsCA(t *testing.T) {
+	r := startInProcess(t, "a", nil)
+	r.nextTerm(t, nil)
+	got, revision, err := netmode.Read(r.cache.View())
+	ca := r.cache.View().Lookup(store.Key{Family: store.Config, Name: "ca"})
+	if want := (netmode.Record{Mode: spec.PodNetworkVXLAN, Restricted: true}); got != want || revision != ca.Revision {
+		t.Errorf("got %+v at revision %d, and the CA at %d: %v", got, revision, ca.Revision, err)
 	}
 }

@@ -28,6 +28,7 @@ import (
 	"github.com/musterhq/muster/coordinator/leader/failover"
 	"github.com/musterhq/muster/coordinator/lease"
 	"github.com/musterhq/muster/coordinator/network/endpoints"
+	"github.com/musterhq/muster/coordinator/network/netmode"
 	"github.com/musterhq/muster/coordinator/restarts"
 	"github.com/musterhq/muster/coordinator/results/probes"
 	"github.com/musterhq/muster/coordinator/results/usage"
@@ -67,6 +68,7 @@ type term struct {
 	generation int64
 	restore    *restore.Recovery
 	leases     *lease.Leases
+	podNetwork *netmode.Controller
 
 	recorder  *event.Recorder
 	events    *events.Writer
@@ -93,6 +95,10 @@ func (r *run) lead(ctx context.Context, elected *election.Term) (err error) {
 		return err
 	}
 	if err := t.buildLeases(); err != nil {
+		return err
+	}
+	t.sessions = dispatch.NewSessions()
+	if err := t.buildPodNetwork(); err != nil {
 		return err
 	}
 	if r.cfg.Heap != nil && r.cache.View().Len(store.NodeLeases) > 0 {
@@ -138,6 +144,7 @@ func (r *run) lead(ctx context.Context, elected *election.Term) (err error) {
 		t.recorder.Record(spec.ObjectRef{Kind: "Coordinator", Name: r.cfg.Name}, spec.EventNormal, "LeaderElection", r.cfg.Name+" became leader")
 	}
 	spawn(ctx, g, t.leader.Run, t.leader.MeasureLag, t.facts.Run, t.api.LogMissingReceiver, t.api.BeginDrains)
+	spawn(ctx, g, t.podNetwork.Run, t.podNetwork.FollowCoordinators)
 	r.term.Store(t)
 	wake.Notify(r.firstTerm)
 	close(indexed)
@@ -214,7 +221,6 @@ func (t *term) buildTables() {
 	t.probes = probes.New()
 	t.usage = usage.New()
 	t.endpoints = endpoints.New(t.cache)
-	t.sessions = dispatch.NewSessions()
 }
 
 // forwardEvents passes the coordinator's own events to the event writer.
@@ -336,7 +342,7 @@ func (t *term) buildSessions() {
 		Address: t.addresses.Listen, ForwardRenewalsFrom: cmp.Or(t.cfg.ForwardRenewalsFrom, locator.LargeFleet),
 	}, dispatch.Deps{
 		Store: t.store, Cache: t.cache, Sessions: t.sessions, Leases: t.leases, Authority: t.tokens, Restored: t.restore,
-		Probes: t.probes, Usage: t.usage, Endpoints: t.endpoints, Events: t.events, Restarts: t.restarts,
+		Probes: t.probes, Usage: t.usage, Endpoints: t.endpoints, Events: t.events, Restarts: t.restarts, PodNetwork: t.podNetwork.State,
 		Delivered: t.leader.Delivered, Suspected: t.leader.Suspect, StandbyImages: t.leader.StandbyImages, Departures: t.leader.Departures,
 		Log: t.log,
 	})
@@ -354,7 +360,7 @@ func (t *term) buildAPI() *api.API {
 	}, api.Deps{
 		Store: t.store, Cache: t.cache, Fleet: t.fleet, Probes: t.probes, Usage: t.usage, Endpoints: t.endpoints, Checks: t.checks,
 		Sessions: t.dispatch, Leader: t.leader, ResumeRestarts: t.restarts.Resume, Tokens: tokenAdapter{t.tokens},
-		Members: t.gossip.Members, MemberState: t.gossip.State, Coordinators: t.followers.List, Alerter: t.alerter,
+		Members: t.gossip.Members, MemberState: t.gossip.State, Coordinators: t.followers.List, Alerter: t.alerter, PodNetwork: t.podNetwork.Status,
 		AgentsReturning: t.leases.Returning, Warnings: t.warnings, Snapshot: t.writeSnapshot, Now: time.Now, Log: t.log,
 	})
 	users.Register(t.services)

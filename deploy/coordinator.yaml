@@ -103,8 +103,16 @@ data-dir: /var/lib/muster/coordinator
 # PEM key of --ping-tls-cert-file
 #ping-tls-key-file: ""
 
+# IPv4 CIDR ranges that may reach pods and cluster IPs, in addition to nodes and coordinators; may
+# be empty
+#pod-access-from: []
+
 # IPv4 range for pod addresses, /8 to /24; each node gets a /24, and existing nodes keep theirs
 #pod-cidr: "10.77.0.0/16"
+
+# how pods reach other nodes: vxlan (UDP port 7708) or direct (default: the current mode; vxlan in a
+# new cluster)
+#pod-network: ""
 
 # time between reminders of critical alerts, at least 10s; 0 turns them off
 #repeat-interval: 4h0m0s

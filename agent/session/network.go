@@ -25,6 +25,19 @@ type Network struct {
 	Nodes []spec.NetworkNode
 	// AllowProbeHosts has the address ranges from the coordinator's flag --allow-probe-host.
 	AllowProbeHosts []netip.Prefix
+	// Settings is nil if no coordinator has sent them to this process. A coordinator of version 0.1.0 sends none.
+	Settings *NetworkSettings
+}
+
+// NetworkSettings says how the packets of pods travel, and who may reach pods.
+type NetworkSettings struct {
+	// Tunnel is true if the traffic of pods takes the tunnel. Standby is true if the node needs a tunnel although it uses direct routes.
+	Tunnel, Standby bool
+	// Restricted is true if only pods, Network.Nodes and AccessFrom may reach pods and cluster IPs.
+	Restricted bool
+	AccessFrom []netip.Prefix
+	// ServiceCIDR is the range of cluster IPs.
+	ServiceCIDR netip.Prefix
 }
 
 // maxNetworkNodes is the number of /24 pod CIDRs in the largest cluster CIDR, a /8.
@@ -35,6 +48,7 @@ const maxNetworkNodes = 1 << 16
 type networkParts struct {
 	podCIDR, clusterCIDR netip.Prefix
 	probeHosts           []netip.Prefix
+	settings             *NetworkSettings
 	nodes                map[string]spec.NetworkNode
 	// began is true once a message with the Full flag has arrived.
 	began bool
@@ -61,6 +75,9 @@ func (p *networkParts) gather(pb *agentv1.Network) (whole bool, dropped, err err
 	}
 	if p.clusterCIDR, err = prefix("cluster_cidr", pb.GetClusterCidr()); err != nil {
 		return false, nil, err
+	}
+	if pb.GetSettings() != nil {
+		p.settings, dropped = networkSettings(pb.GetSettings())
 	}
 	p.probeHosts = nil
 	for _, text := range pb.GetAllowProbeHosts() {
@@ -90,6 +107,37 @@ func (p *networkParts) gather(pb *agentv1.Network) (whole bool, dropped, err err
 	return !p.open, dropped, nil
 }
 
+// networkSettings converts the settings. It leaves out invalid networks, and the result dropped names one of them.
+func networkSettings(pb *agentv1.NetworkSettings) (s *NetworkSettings, dropped error) {
+	s = &NetworkSettings{Tunnel: pb.GetTunnel(), Standby: pb.GetStandby(), Restricted: pb.GetRestricted()}
+	s.ServiceCIDR, dropped = prefix("service_cidr", pb.GetServiceCidr())
+	for _, text := range pb.GetAccessFrom() {
+		network, err := netip.ParsePrefix(text)
+		if err != nil {
+			dropped = fmt.Errorf("network: access_from: %w", err)
+			continue
+		}
+		s.AccessFrom = append(s.AccessFrom, network)
+	}
+	return s, dropped
+}
+
+// testTunnel tests the tunnel to a node, and sends the report to the coordinator.
+func (o *connection) testTunnel(ctx context.Context, w *responseWriter, pb *agentv1.TunnelTest) error {
+	if o.cfg.TestTunnel == nil {
+		return errors.New("tunnel test: this node has no pod network")
+	}
+	pods, err := netip.ParsePrefix(pb.GetPodCidr())
+	if err != nil {
+		return fmt.Errorf("tunnel test: %w", err)
+	}
+	report := &agentv1.TunnelReport{}
+	if err := o.cfg.TestTunnel(ctx, pods); err != nil {
+		report.Failure = err.Error()
+	}
+	return w.send(&agentv1.AnswerRequest{Answer: &agentv1.AnswerRequest_TunnelReport{TunnelReport: report}})
+}
+
 // prefix parses a CIDR. An empty text yields the zero Prefix.
 func prefix(field, text string) (netip.Prefix, error) {
 	if text == "" {
@@ -103,7 +151,7 @@ func prefix(field, text string) (netip.Prefix, error) {
 }
 
 func (p *networkParts) network() Network {
-	n := Network{PodCIDR: p.podCIDR, ClusterCIDR: p.clusterCIDR, AllowProbeHosts: p.probeHosts}
+	n := Network{PodCIDR: p.podCIDR, ClusterCIDR: p.clusterCIDR, AllowProbeHosts: p.probeHosts, Settings: p.settings}
 	for _, name := range slices.Sorted(maps.Keys(p.nodes)) {
 		n.Nodes = append(n.Nodes, p.nodes[name])
 	}

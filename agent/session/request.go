@@ -54,6 +54,8 @@ func (o *connection) serveRequest(ctx context.Context, ask *agentv1.Ask) {
 		err = o.deps.Probes.Follow(ctx, probeFilter(q.Follow), w.followed)
 	case *agentv1.Ask_PathTest:
 		err = o.testPaths(ctx, w, q.PathTest)
+	case *agentv1.Ask_TunnelTest:
+		err = o.testTunnel(ctx, w, q.TunnelTest)
 	default:
 		err = fmt.Errorf("this request is %w: upgrade the agent", container.ErrUnsupported)
 	}

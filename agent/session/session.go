@@ -172,6 +172,8 @@ type Config struct {
 	// Network receives the full configuration of the pod network at the start of each session and after each change. Calls are
 	// sequential and should return quickly. The field is nil on a node without a pod network.
 	Network func(Network)
+	// TestTunnel tests the tunnel to the node with a pod CIDR. Calls are concurrent. The field is nil on a node without a pod network.
+	TestTunnel func(ctx context.Context, pods netip.Prefix) error
 	// DeadEndpoints is called when the leader has dead endpoints up to a revision. The function list requests them, and returns
 	// context.Canceled once the session has ended. DeadEndpoints may be nil, and must not block.
 	DeadEndpoints func(revision int64, list func(after int64) (spec.DeadEndpoints, error))

@@ -39,6 +39,7 @@ import (
 	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/leader/placement"
 	"github.com/musterhq/muster/coordinator/network/endpoints"
+	"github.com/musterhq/muster/coordinator/network/podnet"
 	"github.com/musterhq/muster/coordinator/network/servicenet"
 	"github.com/musterhq/muster/coordinator/results/probes"
 	"github.com/musterhq/muster/coordinator/results/usage"
@@ -141,6 +142,8 @@ type Deps struct {
 	Tokens         Tokens
 	// AgentsReturning reports whether agents are still coming to this leader for the first time. It may be nil.
 	AgentsReturning func() bool
+	// PodNetwork describes the pod network. It may be nil.
+	PodNetwork func() podnet.Status
 	// Warnings returns the problems of other components, for GetStatus.
 	Warnings func() []string
 	// Snapshot writes a snapshot file to out. It is nil if the store does not support snapshots.

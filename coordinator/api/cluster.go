@@ -72,6 +72,15 @@ func (s *clusterService) GetStatus(ctx context.Context, _ *musterv1.GetStatusReq
 		}
 	}
 	resp.Warnings = append(resp.Warnings, s.deps.Warnings()...)
+	if s.deps.PodNetwork != nil {
+		network := s.deps.PodNetwork()
+		resp.PodNetwork = string(network.Mode)
+		resp.Warnings = append(resp.Warnings, network.Problems...)
+		for _, w := range network.Exposures {
+			resp.Warnings = append(resp.Warnings, w)
+			explainLast(musterv1.WarningReason_WARNING_REASON_POD_NETWORK_EXPOSED)
+		}
+	}
 	if s.lacksReceiver() {
 		resp.Warnings = append(resp.Warnings, display.NoReceiver)
 		explainLast(musterv1.WarningReason_WARNING_REASON_NO_RECEIVER)

@@ -43,6 +43,7 @@ import (
 	"github.com/musterhq/muster/coordinator/leader/departure"
 	"github.com/musterhq/muster/coordinator/lease"
 	"github.com/musterhq/muster/coordinator/network/endpoints"
+	"github.com/musterhq/muster/coordinator/network/netmode"
 	"github.com/musterhq/muster/coordinator/results/probes"
 	"github.com/musterhq/muster/coordinator/results/usage"
 	"github.com/musterhq/muster/coordinator/store"
@@ -137,6 +138,8 @@ type Deps struct {
 	// Restored decides which pods may be sent to agents after a snapshot was restored. The bindings in the snapshot may be out of
 	// date. Restored may be nil.
 	Restored *restore.Recovery
+	// PodNetwork returns the state of the pod network. Call Sessions.WakeAll when it returns another pointer.
+	PodNetwork func() *netmode.State
 	// Restarts is the restart limiter.
 	Restarts RestartLimiter
 	// StandbyImages returns the images that a node should pull in advance. It may be nil. Call Sessions.Wake when its result changes.
@@ -479,6 +482,8 @@ func (d *Dispatch) Join(ctx context.Context, req *agentv1.JoinRequest) (resp *ag
 		role := identity.RoleNode
 		if req.GetOutpost() {
 			role = identity.RoleOutpost
+		} else if !d.deps.PodNetwork().Admits(spec.Capability(req.GetCapability())) {
+			return nil, errTooOld
 		}
 		cert, ca, err = d.deps.Authority.Join(ctx, req.GetTokenId(), req.GetSecret(), req.GetNode(), role, req.GetCsr())
 	}

@@ -24,6 +24,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/lease"
 	"github.com/musterhq/muster/coordinator/network/endpoints"
+	"github.com/musterhq/muster/coordinator/network/netmode"
 	"github.com/musterhq/muster/coordinator/results/probes"
 	"github.com/musterhq/muster/coordinator/results/usage"
 	"github.com/musterhq/muster/coordinator/store"
@@ -54,7 +55,8 @@ type world struct {
 	events  []spec.Event
 	limiter fakeLimiter
 
-	authority authority
+	authority  authority
+	podNetwork atomic.Pointer[netmode.State]
 }
 
 func (w *world) Write(e ...spec.Event) int {
@@ -105,9 +107,10 @@ func serve(t *testing.T) *world {
 	if err != nil {
 		t.Fatal(err)
 	}
+	w.podNetwork.Store(&netmode.State{})
 	w.d = New(Config{Owner: "me", Version: "0.1.0", GossipSeeds: func() []string { return nil }}, Deps{
 		Store: w.store, Cache: w.cache, Leases: leases, Probes: w.probes, Usage: w.usage, Endpoints: w.endpoints,
-		Events: w, Authority: &w.authority, Restarts: &w.limiter,
+		Events: w, Authority: &w.authority, Restarts: &w.limiter, PodNetwork: w.podNetwork.Load,
 		Delivered: func(_ string, epoch int64) { w.delivered <- epoch },
 		Log:       log,
 	})

@@ -1,18 +1,33 @@
 package dispatch
 
 import (
+	"context"
+	"errors"
+	"fmt"
 	"maps"
 	"net/netip"
 	"slices"
 	"sync"
 	"sync/atomic"
 
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+
 	"github.com/musterhq/muster/coordinator/fleet"
+	"github.com/musterhq/muster/coordinator/network/netmode"
+	"github.com/musterhq/muster/coordinator/network/podnet"
 	"github.com/musterhq/muster/coordinator/store"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
+	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/model/wire"
 )
+
+// maxTunnelFailure limits an agent's text about a failed test of the tunnel, in bytes.
+const maxTunnelFailure = 400
+
+var errTooOld = status.Error(codes.FailedPrecondition, netmode.Refusal)
 
 // routeInfo is the part of a node's info that other nodes need for routing.
 type routeInfo struct{ address, network string }
@@ -39,6 +54,9 @@ type routeTable struct {
 	// changed lists the nodes whose routes differ from the previous table. The field previous is the digest of that table.
 	changed  []string
 	previous uint64
+	// settings is built from state. It is the same pointer as in the previous table, unless its content differs.
+	settings *agentv1.NetworkSettings
+	state    *netmode.State
 }
 
 // changedSince returns the sorted names of the nodes that were added, changed or removed since an older table, which may be nil.
@@ -73,10 +91,10 @@ type routeCache struct {
 	table *routeTable
 }
 
-func (c *routeCache) current(cache *store.Cache, origin int64) *routeTable {
+func (c *routeCache) current(cache *store.Cache, origin int64, state *netmode.State, services netip.Prefix) *routeTable {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if !c.outdated.Swap(false) && c.table != nil {
+	if !c.outdated.Swap(false) && c.table != nil && c.table.state == state {
 		return c.table
 	}
 	v := cache.View()
@@ -87,9 +105,14 @@ func (c *routeCache) current(cache *store.Cache, origin int64) *routeTable {
 			t.digest ^= wire.MessageDigest(wire.NetworkNodeToProto(n))
 		}
 	}
+	t.state = state
+	t.settings = networkSettings(v, state, services)
 	if c.table != nil {
 		t.changed = t.changedSince(c.table)
 		t.previous = c.table.digest
+		if proto.Equal(t.settings, c.table.settings) {
+			t.settings = c.table.settings
+		}
 	}
 	c.table = t
 	return t
@@ -98,14 +121,20 @@ func (c *routeCache) current(cache *store.Cache, origin int64) *routeTable {
 // sendNetwork sends the changed routes of the pod network. If full is true, it sends all routes, unless the agent already has them.
 // It sends nothing if the node is not part of the pod network.
 func (d *Dispatch) sendNetwork(stream connectStream, s *session, full bool) error {
+	state := d.deps.PodNetwork()
+	// An older agent may have connected just before the change to VXLAN.
+	if !state.Admits(s.capability) {
+		return errTooOld
+	}
 	if !s.inNetwork {
 		return nil
 	}
-	table := d.network.current(d.deps.Cache, d.origin)
+	table := d.network.current(d.deps.Cache, d.origin, state, d.cfg.ServiceCIDR)
 	sent := s.sentRoutes
 	if table == sent {
 		return nil
 	}
+	newSettings := sent == nil || sent.settings != table.settings
 	own := netip.Prefix{}
 	if n, _, ok := store.Get[*spec.NodeNetwork](table.networks, store.Key{Family: store.NodeNetworks, Name: s.node}); ok {
 		own = n.PodCIDR
@@ -126,7 +155,7 @@ func (d *Dispatch) sendNetwork(stream connectStream, s *session, full bool) erro
 			removed = append(removed, name)
 		}
 	}
-	if !full && own == s.sentPodCIDR && table.digest == sent.digest {
+	if !full && !newSettings && own == s.sentPodCIDR && table.digest == sent.digest {
 		return nil
 	}
 	s.sentPodCIDR = own
@@ -138,11 +167,58 @@ func (d *Dispatch) sendNetwork(stream connectStream, s *session, full bool) erro
 		for _, p := range d.cfg.AllowProbeHosts {
 			m.AllowProbeHosts = append(m.AllowProbeHosts, p.String())
 		}
+		if newSettings && !more {
+			m.Settings = table.settings
+		}
 		if own.IsValid() {
 			m.PodCidr = own.String()
 		}
 		return stream.Send(&agentv1.ConnectResponse{Message: &agentv1.ConnectResponse_Network{Network: m}})
 	})
+}
+
+// networkSettings returns the settings for the agents. It adds the nodes outside the pod network, because those are no strangers.
+func networkSettings(v *store.View, state *netmode.State, services netip.Prefix) *agentv1.NetworkSettings {
+	m := &agentv1.NetworkSettings{
+		Tunnel: state.Mode == spec.PodNetworkVXLAN, Standby: state.Standby, Restricted: state.Restricted, ServiceCidr: services.String(),
+	}
+	if !state.Restricted {
+		return m
+	}
+	for _, p := range state.AccessFrom {
+		m.AccessFrom = append(m.AccessFrom, p.String())
+	}
+	for rec := range v.All(store.NodeInfo) {
+		info := rec.Value.(*spec.NodeInfo)
+		if info.Network == spec.NetworkHostGW || info.Outpost {
+			continue
+		}
+		if p, ok := podnet.HostPrefix(info.Address); ok {
+			m.AccessFrom = append(m.AccessFrom, p.String())
+		}
+	}
+	slices.Sort(m.AccessFrom)
+	m.AccessFrom = slices.Compact(m.AccessFrom)
+	return m
+}
+
+// TestTunnel asks a node to test the tunnel to the node with a pod CIDR. It returns nil only if the agent has reported a success.
+func (d *Dispatch) TestTunnel(ctx context.Context, node string, pods netip.Prefix) error {
+	var report *agentv1.TunnelReport
+	ask := &agentv1.Ask{Question: &agentv1.Ask_TunnelTest{TunnelTest: &agentv1.TunnelTest{PodCidr: pods.String()}}}
+	err := d.Ask(ctx, node, ask, func(answer *agentv1.AnswerRequest) error {
+		report = answer.GetTunnelReport()
+		return nil
+	})
+	switch {
+	case err != nil:
+		return fmt.Errorf("the agent has not answered: %w", err)
+	case report == nil:
+		return errors.New("the agent has not run the test")
+	case report.GetFailure() != "":
+		return errors.New(excerpt.OneLine(excerpt.Truncate(report.GetFailure(), maxTunnelFailure)))
+	}
+	return nil
 }
 
 // networkNode returns the route to a node's pods, or false if there is none.

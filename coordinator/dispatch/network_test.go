@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/musterhq/muster/coordinator/network/netmode"
 	"github.com/musterhq/muster/coordinator/store"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
@@ -125,5 +126,48 @@ func TestALargeNetworkComesInParts(t *testing.T) {
 	}
 	if len(seen) != nodes {
 		t.Errorf("%d nodes, want %d", len(seen), nodes)
+	}
+}
+
+func TestSettingsAdmitNodesOutsideThePodNetworkAndAreSentOnlyAfterAChange(t *testing.T) {
+	w := serve(t)
+	restricted := netmode.Record{Mode: spec.PodNetworkDirect, Restricted: true}
+	w.podNetwork.Store(&netmode.State{Record: restricted, AccessFrom: []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8")}})
+	w.put(store.Key{Family: store.NodeInfo, Name: "outpost"}, &spec.NodeInfo{Address: "192.0.2.8", Outpost: true})
+	a := w.connectInNetwork(1)
+	expect := func(want string) {
+		t.Helper()
+		if got := strings.Join(a.recv().GetNetwork().GetSettings().GetAccessFrom(), " "); got != want {
+			t.Fatalf("got access from %q, want %q", got, want)
+		}
+	}
+	expect("10.0.0.0/8")
+	a.full()
+	w.put(store.Key{Family: store.NodeInfo, Name: "plain"}, &spec.NodeInfo{Address: "192.0.2.9"})
+	expect("10.0.0.0/8 192.0.2.9/32")
+	w.member("node-2", "192.0.2.2", "10.77.2.0/24")
+	expect("")
+	w.podNetwork.Store(&netmode.State{Record: restricted})
+	w.d.WakeAll()
+	expect("192.0.2.9/32")
+}
+
+func TestVXLANRefusesAnOlderAgentButNoOutpost(t *testing.T) {
+	w := serve(t)
+	refused := func(err error) bool { return strings.Contains(fmt.Sprint(err), netmode.Refusal) }
+	early := w.connect(1)
+	early.open()
+	w.podNetwork.Store(&netmode.State{Record: netmode.Record{Mode: spec.PodNetworkVXLAN}})
+	w.d.WakeAll()
+	if _, err := early.stream.Recv(); !refused(err) {
+		t.Errorf("an open session: %v", err)
+	}
+	if _, err := w.connect(2).stream.Recv(); !refused(err) {
+		t.Errorf("a new session: %v", err)
+	}
+	for req, want := range map[*agentv1.JoinRequest]bool{{}: true, {Outpost: true}: false, {Capability: int32(spec.OwnCapability)}: false} {
+		if _, err := w.client.Join(t.Context(), req); refused(err) != want {
+			t.Errorf("the join {%v}: %v", req, err)
+		}
 	}
 }

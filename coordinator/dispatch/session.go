@@ -70,7 +70,8 @@ type session struct {
 	services *endpoints.Watch
 
 	// inNetwork is true if the node is part of the pod network.
-	inNetwork bool
+	inNetwork  bool
+	capability spec.Capability
 
 	// known contains the digests from Hello, which describe the state that the agent already has. It is nil once the first
 	// updates are sent.
@@ -176,6 +177,11 @@ func (d *Dispatch) open(stream connectStream, s *session) error {
 	hello := first.GetHello()
 	ctx := s.ctx
 	log := d.deps.Log.With("node", hello.GetNode(), "session", hello.GetSession())
+	capability := spec.Capability(hello.GetInfo().GetCapability())
+	if !d.deps.PodNetwork().Admits(capability) {
+		log.Warn("session refused", "err", errTooOld)
+		return errTooOld
+	}
 	// Wait until fewer than maxOpening sessions are being opened. Do this before Leases.Open, or the wait would make the agent's
 	// first lease renewal late.
 	release, err := d.opening.acquire(ctx, openSlotTimeout)
@@ -193,7 +199,7 @@ func (d *Dispatch) open(stream connectStream, s *session) error {
 		node: hello.GetNode(), number: hello.GetSession(), incarnation: leaseHello(hello).Incarnation, remote: remote(ctx),
 		ctx: ctx, cancel: s.cancel,
 		woken: make(chan struct{}, 1), out: make(chan *agentv1.ConnectResponse, maxQueued),
-		inNetwork: wire.Text(hello.GetInfo().GetNetwork()) == spec.NetworkHostGW, known: hello.GetKnown(),
+		inNetwork: wire.Text(hello.GetInfo().GetNetwork()) == spec.NetworkHostGW, known: hello.GetKnown(), capability: capability,
 		sent: map[string]*sentPod{}, sentServices: map[spec.ObjectName]uint64{}, sentConfigs: map[spec.ConfigKey]int64{},
 	}
 	d.admit(s)

@@ -181,13 +181,13 @@ func (a *Authority) createCA(subject pkix.Name) (err error) {
 }
 
 // Load replaces the Authority's CA with the CA in the store. If the store has no CA yet, Load stores the
-// Authority's own CA. Concurrent callers all get the same CA.
-func (a *Authority) Load(ctx context.Context, s Store) error {
+// Authority's own CA, and applies the writes of a new cluster in the same transaction. Concurrent callers all get the same CA.
+func (a *Authority) Load(ctx context.Context, s Store, newCluster ...store.Write) error {
 	a.store = s
 	rec, err := s.Get(ctx, caKey)
 	if errors.Is(err, store.ErrNotFound) {
 		// Another coordinator may store its CA first, and then save fails. So ignore a conflict, and read which CA is stored.
-		if _, err := a.save(ctx); err != nil && !errors.Is(err, store.ErrConflict) && !errors.Is(err, store.ErrUnknown) {
+		if _, err := a.save(ctx, newCluster...); err != nil && !errors.Is(err, store.ErrConflict) && !errors.Is(err, store.ErrUnknown) {
 			return fmt.Errorf("create the cluster's CA: %w", err)
 		}
 		rec, err = s.Get(ctx, caKey)
@@ -207,7 +207,7 @@ func (a *Authority) With(s Store, isCoordinator func(name string) bool) *Authori
 	return &b
 }
 
-func (a *Authority) save(ctx context.Context) (revision int64, err error) {
+func (a *Authority) save(ctx context.Context, also ...store.Write) (revision int64, err error) {
 	r := caRecord{
 		Certificate: a.ca.Raw, Gossip: a.gossip, Format: storeFormat, Step: a.step, RestartsLast: a.restartsLast, NextGossip: a.nextGossip,
 	}
@@ -218,7 +218,9 @@ func (a *Authority) save(ctx context.Context) (revision int64, err error) {
 		return 0, err
 	}
 	data, _ := json.Marshal(r) // never fails
-	return a.store.Commit(ctx, store.Swap(caKey, a.revision, &spec.Blob{Data: data}))
+	txn := store.Swap(caKey, a.revision, &spec.Blob{Data: data})
+	txn.Then = append(txn.Then, also...)
+	return a.store.Commit(ctx, txn)
 }
 
 func (a *Authority) load(rec store.Record) error {

@@ -72,6 +72,9 @@ func startSwitched(t *testing.T, cfg switchedConfig) *switched {
 	s.net.SetFirewall(cfg.firewall...)
 	s.join = s.address("coordinator", apiPort)
 	s.coordinatorFlags = []string{"--gossip-listen", s.address("coordinator", coordinatorGossipPort)}
+	if len(cfg.older) > 0 {
+		s.coordinatorFlags = append(s.coordinatorFlags, "--pod-network", "direct")
+	}
 	s.StartCoordinator()
 	config := filepath.Join(s.dataDir("coordinator"), "client.yaml")
 	api, err := client.FromConfig(config, "", (&world{Cluster: s.Cluster}).fromHost("coordinator"))

@@ -10,6 +10,7 @@ import (
 	"net/netip"
 	"os/exec"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -41,6 +42,7 @@ type coordinatorFlags struct {
 	forwardRenewalsFrom     int
 	storageFence            string
 	allowProbeHost          []string
+	podAccessFrom           []string
 	podCIDR, serviceCIDR    string
 	etcd                    etcd.ClientConfig
 }
@@ -67,6 +69,10 @@ func (s *coordinatorFlags) add(f *pflag.FlagSet) {
 		"time before pods move off a node whose agent is down but whose machine is up, 0 to 1h")
 	f.StringVar(&s.podCIDR, "pod-cidr", podnet.Default,
 		"IPv4 range for pod addresses, /8 to /24; each node gets a /24, and existing nodes keep theirs")
+	f.StringVar((*string)(&s.settings.PodNetwork.Mode), "pod-network", "",
+		"how pods reach other nodes: vxlan (UDP port 7708) or direct (default: the current mode; vxlan in a new cluster)")
+	f.StringSliceVar(&s.podAccessFrom, "pod-access-from", nil,
+		"IPv4 CIDR ranges that may reach pods and cluster IPs, in addition to nodes and coordinators; may be empty")
 	f.DurationVar(&s.settings.Snapshots.Every, "snapshot-every", 0,
 		"interval between automatic snapshots of the store, at least 1s; 0 disables them")
 	f.IntVar(&s.settings.Snapshots.Keep, "snapshot-keep", s.settings.Snapshots.Keep,
@@ -119,16 +125,20 @@ func (s *coordinatorFlags) pingTLS(log *slog.Logger) (*tls.Config, error) {
 	return cfg, nil
 }
 
-func (s *coordinatorFlags) probeHosts() ([]netip.Prefix, error) {
-	var hosts []netip.Prefix
-	for _, text := range s.allowProbeHost {
-		p, err := netip.ParsePrefix(text)
-		if err != nil {
-			return nil, cli.Usagef("--allow-probe-host %s: want a network such as 10.0.0.0/8", text)
+// parseNetworks parses the values of a flag. It skips empty ones, which is how a settings file passes "".
+func parseNetworks(flag string, values []string) ([]netip.Prefix, error) {
+	var networks []netip.Prefix
+	for _, text := range values {
+		if text == "" {
+			continue
 		}
-		hosts = append(hosts, p)
+		p, err := netip.ParsePrefix(strings.TrimSpace(text))
+		if err != nil {
+			return nil, cli.Usagef("--%s %s: want a network such as 10.0.0.0/8", flag, text)
+		}
+		networks = append(networks, p)
 	}
-	return hosts, nil
+	return networks, nil
 }
 
 // awaitJoin waits until a coordinator on Kubernetes may start. If the coordinator must join a cluster, awaitJoin sets
@@ -159,7 +169,7 @@ func CoordinatorCommand(env cli.Env) *cobra.Command {
 It uses an embedded etcd unless --etcd-endpoints is set. It writes an admin client config to DIR/client.yaml.
 
 With three coordinators, any one may fail. They share these flags, so a coordinator that joins needs none of them: --lease-ttl,
---agent-grace, --pod-cidr, --service-cidr, --allow-probe-host, --snapshot-every, --snapshot-keep, --check-history-* and the
+--agent-grace, --pod-*, --service-cidr, --allow-probe-host, --snapshot-every, --snapshot-keep, --check-history-* and the
 receivers of alerts. To change one for all, change it on any coordinator and restart that one.`,
 		Example: `  muster coordinator --data-dir /var/lib/muster/coordinator --advertise 10.0.0.1
   MUSTER_CONFIG=/var/lib/muster/coordinator/client.yaml muster status
@@ -172,7 +182,10 @@ receivers of alerts. To change one for all, change it on any coordinator and res
 		if err != nil {
 			return err
 		}
-		if s.settings.AllowProbeHosts, err = s.probeHosts(); err != nil {
+		if s.settings.AllowProbeHosts, err = parseNetworks("allow-probe-host", s.allowProbeHost); err != nil {
+			return err
+		}
+		if s.settings.PodNetwork.AccessFrom, err = parseNetworks("pod-access-from", s.podAccessFrom); err != nil {
 			return err
 		}
 		if s.settings.PodCIDR, err = netip.ParsePrefix(s.podCIDR); err != nil {

@@ -378,6 +378,10 @@ func (s *snapshot) addProblems(c *copied) {
 		if reason == musterv1.WarningReason_WARNING_REASON_REPLICAS_ON_ONE_NODE {
 			continue
 		}
+		// The same holds for a pod network that is open, or that uses public addresses.
+		if reason == musterv1.WarningReason_WARNING_REASON_POD_NETWORK_EXPOSED {
+			continue
+		}
 		claim := "the cluster has a warning"
 		if reason == musterv1.WarningReason_WARNING_REASON_RECEIVER_FAILS {
 			claim = "alerts do not reach a receiver"

@@ -1,5 +1,6 @@
 // Package podnet allocates pod CIDRs. Each node gets a /24 from the cluster's pool and keeps it until the node is deleted. The
 // package is deterministic and does no I/O: the leader stores the allocations, and the agents configure the network.
+// mode.go decides when the pod network may change to VXLAN. Package netmode applies that.
 package podnet
 
 import (

@@ -76,6 +76,9 @@ func printStatus(out io.Writer, server string, s *musterv1.GetStatusResponse, al
 	if several {
 		rows = slices.Insert(rows, 2, [2]string{"others", otherCoordinators(s)}, [2]string{"quorum", display.Quorum(s.GetFailuresTolerated())})
 	}
+	if mode := s.GetPodNetwork(); mode != "" {
+		rows = append(rows, [2]string{"network", mode})
+	}
 	if alertsFire {
 		rows = append(rows, [2]string{"alerts", `FIRING: see "muster get alerts"`})
 	}
@@ -148,7 +151,8 @@ type statusJSON struct {
 	FailuresTolerated int32 `json:"failures_tolerated"`
 	Receivers         []any `json:"receivers"`
 
-	TargetsWithoutHistory int32 `json:"targets_without_history,omitempty"`
+	TargetsWithoutHistory int32  `json:"targets_without_history,omitempty"`
+	PodNetwork            string `json:"pod_network,omitempty"`
 }
 
 func statusValue(s *musterv1.GetStatusResponse) statusJSON {
@@ -159,6 +163,6 @@ func statusValue(s *musterv1.GetStatusResponse) statusJSON {
 		append([]any{}, output.Map(s.GetCoordinators(), func(c *musterv1.Coordinator) any { return object.JSONValue(kind.Coordinator, c) })...),
 		s.GetFailuresTolerated(),
 		append([]any{}, output.Map(s.GetReceivers(), func(r *musterv1.Receiver) any { return kind.ProtoJSON(r) })...),
-		s.GetTargetsWithoutHistory(),
+		s.GetTargetsWithoutHistory(), s.GetPodNetwork(),
 	}
 }
