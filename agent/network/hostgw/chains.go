@@ -57,12 +57,16 @@ func (w *desired) ranges() map[string][]span {
 		pods = append(pods, spanOf(n.Pods))
 		nodes = append(nodes, span{n.Address, n.Address})
 	}
-	return map[string][]span{podsSet: merge(pods), nodesSet: merge(nodes)}
+	var access []span
+	for _, p := range w.cluster.AccessFrom {
+		access = append(access, spanOf(p))
+	}
+	return map[string][]span{podsSet: merge(pods), nodesSet: merge(nodes), accessSet: merge(access)}
 }
 
 // chains returns the table's chains. The target of a jump comes before the jump.
 func (w *desired) chains() []*chain {
-	return slices.Concat(w.natChains(), w.refusalChains(), w.tunnelChains())
+	return slices.Concat(w.natChains(), w.refusalChains(), w.tunnelChains(), w.accessChains())
 }
 
 // natChains forwards the host ports, and masquerades the traffic of pods whose destination has no route back to them.
@@ -100,6 +104,8 @@ func (w *desired) natChains() []*chain {
 		// A reply must take the same way as its request. So only the addresses of pods appear inside the tunnel, and none outside it.
 		postrouting.add("enters the tunnel", toLink(w.tunnel), not(fromSet(podsSet)), masqueradeRandomly)
 		postrouting.add("from a pod to a node", fromNet(own), toSet(nodesSet), masqueradeRandomly)
+	} else if w.cluster.Restricted {
+		w.keepSourceKnown(postrouting)
 	}
 	return []*chain{prerouting, output, postrouting}
 }

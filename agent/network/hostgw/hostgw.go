@@ -1,7 +1,7 @@
 // Package hostgw sets up a node's part of the pod network, in which the host is the gateway of its pods. It creates a bridge, a veth
 // pair for each pod, and a route to each other node's pod CIDR. The routes lead through a VXLAN tunnel (tunnel.go), or directly to the
 // nodes. nftables rules (chains.go) forward host ports, and masquerade traffic that leaves the pod network. Traffic between pods is never
-// translated.
+// translated. Further rules keep strangers away from the pods (access.go).
 //
 // [Network.Run] is a reconcile loop. It reads all links, addresses, routes and nftables rules (kernel.go), computes the necessary steps
 // with a pure function (plan.go), and applies them. Each step is idempotent. [Network.Attach] connects a pod (attach.go).

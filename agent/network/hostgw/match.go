@@ -7,6 +7,7 @@ import (
 
 	"github.com/google/nftables/expr"
 	"github.com/vishvananda/netlink/nl"
+	"golang.org/x/sys/unix"
 
 	"github.com/musterhq/muster/agent/network/nft"
 )
@@ -19,8 +20,13 @@ var (
 	masquerade = []expr.Any{&expr.Masq{}}
 	// masqueradeRandomly keeps clients that connect at the same moment from getting the same port.
 	masqueradeRandomly = []expr.Any{&expr.Masq{FullyRandom: true}}
-	// fromPodNetwork matches packets that arrive on the bridge or the tunnel of any agent on this machine.
-	fromPodNetwork = meta(expr.MetaKeyIIFNAME, []byte(nft.BridgePrefix))
+	// fromPodNetwork and toPodNetwork match the bridge or the tunnel of any agent on this machine.
+	fromPodNetwork  = meta(expr.MetaKeyIIFNAME, []byte(nft.BridgePrefix))
+	toPodNetwork    = meta(expr.MetaKeyOIFNAME, []byte(nft.BridgePrefix))
+	fromThisMachine = []expr.Any{
+		&expr.Fib{Register: nft.Register, FlagSADDR: true, ResultADDRTYPE: true},
+		&expr.Cmp{Register: nft.Register, Data: binary.NativeEndian.AppendUint32(nil, unix.RTN_LOCAL)},
+	}
 )
 
 func jump(to *chain) []expr.Any {

@@ -518,9 +518,9 @@ func comparePorts(a, b portMapping) int {
 
 func singleIP(a netip.Addr) netip.Prefix { return netip.PrefixFrom(a, a.BitLen()) }
 
-// spanOf returns the address range of a network.
+// spanOf returns the address range of an IPv4 network. For any other value, it returns an empty range.
 func spanOf(p netip.Prefix) span {
-	if !p.IsValid() {
+	if !p.Addr().Is4() {
 		return span{}
 	}
 	last := p.Masked().Addr().As4()

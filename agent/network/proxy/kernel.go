@@ -152,8 +152,12 @@ func (k *kernel) queueChain(c chain) {
 		if c.hook == nftables.ChainHookPostrouting || c.hook == nftables.ChainHookInput {
 			ch.Priority = nftables.ChainPriorityNATSource
 		}
-		// Only the first matching NAT rule applies, so this chain must run before the chains of the pod network.
-		ch.Priority = new(*ch.Priority - 1)
+		// Only the first matching NAT rule applies, so the order relative to the chains of the pod network matters.
+		if c.name == masqueradeChain {
+			ch.Priority = new(*ch.Priority + 1)
+		} else {
+			ch.Priority = new(*ch.Priority - 1)
+		}
 	}
 	k.tx.FlushChain(k.tx.AddChain(ch))
 	for _, r := range c.rules {

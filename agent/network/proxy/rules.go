@@ -23,6 +23,8 @@ const (
 	// rememberChain is the format for the names of the chains that record session affinity in clientsMap. There is one chain per
 	// affinity timeout, and %d is that timeout in seconds.
 	rememberChain = "remember_%d"
+	// masqueradeChain is the only chain that runs after those of the pod network, which may need a certain source address.
+	masqueradeChain = "masquerading"
 	// maxClients is the maximum number of entries in clientsMap. When the map is full, new clients get no session affinity.
 	maxClients = 65535
 	// maxEndpoints is the maximum number of endpoints per frontend that receive traffic.
@@ -111,7 +113,8 @@ func chainsOf(cidr netip.Prefix, loopback bool) []chain {
 	masquerade := []rule{and(viaNodePort, exists, nodePort(originallyDialed, externalClient), missing, rule{&expr.Masq{FullyRandom: true}})}
 	chains := slices.Concat(balance("cluster_ip", dialed), balance("node_port", nodePort(dialed, anyClient)), []chain{
 		{"output", nftables.ChainHookOutput, []rule{toClusterIP, toNodePort}},
-		{"postrouting", nftables.ChainHookPostrouting, slices.Concat(affinity, masquerade)},
+		{"postrouting", nftables.ChainHookPostrouting, affinity},
+		{masqueradeChain, nftables.ChainHookPostrouting, masquerade},
 	})
 	if loopback {
 		return chains
