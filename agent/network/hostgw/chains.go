@@ -66,7 +66,7 @@ func (w *desired) ranges() map[string][]span {
 
 // chains returns the table's chains. The target of a jump comes before the jump.
 func (w *desired) chains() []*chain {
-	return slices.Concat(w.natChains(), w.refusalChains(), w.tunnelChains(), w.accessChains())
+	return slices.Concat(w.natChains(), w.refusalChains(), w.tunnelChains(), w.accessChains(), w.routerChains())
 }
 
 // natChains forwards the host ports, and masquerades the traffic of pods whose destination has no route back to them.

@@ -1,7 +1,7 @@
 // Package hostgw sets up a node's part of the pod network, in which the host is the gateway of its pods. It creates a bridge, a veth
 // pair for each pod, and a route to each other node's pod CIDR. The routes lead through a VXLAN tunnel (tunnel.go), or directly to the
 // nodes. nftables rules (chains.go) forward host ports, and masquerade traffic that leaves the pod network. Traffic between pods is never
-// translated. Further rules keep strangers away from the pods (access.go).
+// translated. Further rules keep strangers away from the pods (access.go), and the machine's networks apart (forwarding.go).
 //
 // [Network.Run] is a reconcile loop. It reads all links, addresses, routes and nftables rules (kernel.go), computes the necessary steps
 // with a pure function (plan.go), and applies them. Each step is idempotent. [Network.Attach] connects a pod (attach.go).
@@ -143,6 +143,8 @@ type Network struct {
 type state struct {
 	Cluster Cluster           `json:"cluster"`
 	Ports   map[string][]Port `json:"ports"`
+	// ForwardingBoot is the ID of the machine's last boot in which the agent has turned IP forwarding on.
+	ForwardingBoot string `json:"forwardingBoot,omitempty"`
 }
 
 // Permitted reports whether this process may configure the network, which requires root with CAP_NET_ADMIN.
@@ -288,7 +290,8 @@ func (n *Network) SetAddress(ip netip.Addr) {
 func (n *Network) replace(c Cluster) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	s := state{Cluster: c, Ports: n.state.Ports}
+	s := n.state
+	s.Cluster = c
 	switch {
 	case c.Own != n.state.Cluster.Own:
 		wake.Notify(n.newCIDR)
@@ -396,7 +399,9 @@ func (n *Network) Publish(uid string, ports []Port) error {
 	if len(ports) > 0 {
 		next[uid] = slices.Clone(ports)
 	}
-	return n.storeLocked(state{Cluster: n.state.Cluster, Ports: next})
+	s := n.state
+	s.Ports = next
+	return n.storeLocked(s)
 }
 
 // desired returns the network configuration that the kernel should have now.
@@ -493,6 +498,9 @@ func (n *Network) reconcile() error {
 func (n *Network) completeLocked(w *desired, s *observed) {
 	w.attached = n.attachedLocked()
 	w.carrierMTU = s.carrierMTU(w.self)
+	if n.ownsForwarding(s.forwarding) {
+		w.separated = s.cards()
+	}
 }
 
 func (n *Network) reconcileLocked() error {

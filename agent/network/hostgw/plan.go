@@ -202,6 +202,8 @@ type desired struct {
 	blocked []spec.MetadataService
 	// carrierMTU is the MTU of the link over which the node reaches other nodes, or 0 if it is unknown.
 	carrierMTU int
+	// separated lists the network cards between which the machine must not route.
+	separated []string
 }
 
 // observed is the state that was read from the kernel.
@@ -310,13 +312,15 @@ func plan(w *desired, s *observed) (steps []step, problems []string) {
 	if !bridge.up {
 		steps = append(steps, step{do: setUp, link: w.bridge})
 	}
-	if !s.forwarding {
-		steps = append(steps, step{do: forward})
-	}
 	steps = append(steps, planLinks(w, s)...)
 	more, problems := planPeers(w, s)
 	steps = append(steps, more...)
-	return append(steps, planRules(w, s)...), problems
+	steps = append(steps, planRules(w, s)...)
+	// Forwarding opens the machine, so it begins only after the kernel has the filters.
+	if !s.forwarding && w.content().hasRulesOf(s.table) {
+		steps = append(steps, step{do: forward})
+	}
+	return steps, problems
 }
 
 // podMTU returns the MTU of new pods, or 0 if it is unknown.

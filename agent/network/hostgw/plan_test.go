@@ -66,7 +66,7 @@ func TestPlanRepairsDifferences(t *testing.T) {
 	}{
 		"up to date": {},
 		"a fresh machine": {from: bare, steps: []string{
-			"add bridge BRIDGE", "set alias BRIDGE", "add address 10.77.1.1/24 BRIDGE", "set mtu 9000 BRIDGE", "set up BRIDGE", "forward",
+			"add bridge BRIDGE", "set alias BRIDGE", "add address 10.77.1.1/24 BRIDGE", "set mtu 9000 BRIDGE", "set up BRIDGE",
 			"set route 10.77.2.0/24 192.0.2.2 eth0", "set route 10.77.3.0/24 192.0.2.3 eth0", "set rules", "delete stale flows",
 		}},
 		"no network yet": {from: bare, want: func(w *desired) { w.cluster.Own = netip.Prefix{} }},
