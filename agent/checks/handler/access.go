@@ -21,6 +21,10 @@ var nat64 = netip.MustParsePrefix("64:ff9b::/96")
 // deniedByFlag is the value of rule.why for the networks in Config.Deny.
 const deniedByFlag = "in --check-deny"
 
+// errTunnelPort denies UDP to the port of the pod network's tunnel, which trusts whatever comes from a node's address. It applies to all
+// addresses, because an agent does not know each address of each node.
+var errTunnelPort = fmt.Errorf("UDP port %d is denied, because the nodes use it for the pod network", spec.TunnelPort)
+
 // rule allows or denies a network. why is empty if the network is allowed. Otherwise it gives the reason for the denial.
 type rule struct {
 	network netip.Prefix

@@ -116,6 +116,11 @@ func TestAccessIsCheckedForEachAttemptAndRedirect(t *testing.T) {
 	}
 }
 
+func TestNoCheckSendsToTheTunnelsPort(t *testing.T) {
+	t.Parallel()
+	withQuery("dns://127.0.0.1:7708", check.DNS{}).want(t, "denied: UDP port 7708 is denied…")
+}
+
 func TestNodesOwnAddressesAreDenied(t *testing.T) {
 	if !inNamespace(t) {
 		return

@@ -14,6 +14,7 @@ import (
 
 	fast "github.com/musterhq/muster/agent/probing/attempt"
 	"github.com/musterhq/muster/internal/model/check"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 const (
@@ -71,6 +72,9 @@ func (a *attempt) openSocket(ctx context.Context, to netip.AddrPort) (net.Conn, 
 // connect opens a connection over "tcp" or "udp". It uses the cheaper sockets of fast.Dialer if it can, and package net
 // otherwise. In both cases, the same code reads and judges the response.
 func (h *Handlers) connect(ctx context.Context, network string, to netip.AddrPort) (net.Conn, error) {
+	if network == "udp" && to.Port() == spec.TunnelPort {
+		return nil, errTunnelPort
+	}
 	if h.dialer != nil {
 		if stream, err := h.dialer.Dial(ctx, network, to); !errors.Is(err, errors.ErrUnsupported) {
 			return stream, err
@@ -82,6 +86,9 @@ func (h *Handlers) connect(ctx context.Context, network string, to netip.AddrPor
 func (a *attempt) explainConnect(ip netip.Addr, err error) *problem {
 	p := a.explain("connect", err)
 	switch {
+	case errors.Is(err, errTunnelPort):
+		p = errored("%v", err)
+		p.reason = check.ReasonDenied
 	case ip.Is4() && errors.Is(err, syscall.EACCES):
 		// With IPv4, only the node's own policy causes EACCES. With IPv6, the target's firewall can cause it too.
 		return a.explain("connect", syscall.EPERM)

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/internal/model/check"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // FindRoute finds the routers on the way to an address of a target, if the node's policy allows that. It may wait for up to 40 s,
@@ -18,6 +19,8 @@ func (h *Handlers) FindRoute(ctx context.Context, target *check.Target, address 
 		return refuse(check.NoTrace)
 	case target.Handler == check.HandlerExec:
 		return refuse("a plugin opens its own connections")
+	case target.Handler == check.HandlerDNS && target.Port == spec.TunnelPort:
+		return refuse(errTunnelPort.Error())
 	case h.usesProxy(target):
 		return refuse("the node reaches the target through a proxy")
 	case err != nil:

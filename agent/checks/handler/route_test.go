@@ -26,6 +26,7 @@ func TestTraceThatCannotRunSaysWhy(t *testing.T) {
 		{on, "http://site.test/", "::ffff:169.254.0.1", "169.254.0.1 is denied, because it is a link-local address"},
 		{Config{Trace: true, DenyPrivate: true}, "icmp://site.test", "10.0.0.1", "10.0.0.1 is denied, because it is a private address"},
 		{Config{Trace: true, Deny: []string{"2001:db8::/32"}}, "dns://site.test", "2001:db8::1", "2001:db8::1 is denied: remove"},
+		{Config{Trace: true, Allow: []string{"127.0.0.1"}}, "dns://site.test:7708", "127.0.0.1", "UDP port 7708 is denied"},
 	} {
 		path := newNode(tc.cfg).FindRoute(t.Context(), new(must(check.ParseTarget(tc.url))), tc.address)
 		got := path.Message
