@@ -51,7 +51,7 @@ func (w *desired) keepSourceKnown(postrouting *chain) {
 		return []expr.Any{loadSource, &expr.NAT{Type: expr.NATTypeSourceNAT, Family: unix.NFPROTO_IPV4, RegAddrMin: nft.Register}}
 	}
 	toOtherNode := slices.Concat(toSet(podsSet), not(toPodNetwork))
-	// This rule changes nothing, but keeps the Service proxy from masquerading a pod that uses a node port of its own node.
+	// This rule changes nothing, but only the first matching NAT rule applies. A pod thus keeps its address, also at its node's node ports.
 	postrouting.add("between pods", toOtherNode, fromNet(w.cluster.Own), snat(nft.Address(nft.Source, nft.Register)))
 	asNode := snat(&expr.Immediate{Register: nft.Register, Data: w.self.AsSlice()})
 	postrouting.add("through a Service", toOtherNode, nft.Translated, asNode)

@@ -320,9 +320,9 @@ func TestOnlyNodesSendToTheTunnelsPort(t *testing.T) {
 	near := target.pod("near")
 	near.address("lo", "192.0.2.1/32")
 	target.namespace.address("eth0", "192.0.2.22/24")
-	const service = " priority -101; udp dport 30053 dnat to 192.0.2.2:7708"
+	const service = "udp dport 30053 dnat to 192.0.2.2:7708"
 	for _, h := range hosts {
-		h.hook("node_port", "nat hook prerouting"+service)
+		h.hook("node_port", "nat hook prerouting priority -101; fib daddr type local "+service)
 		h.hook("source", "nat hook postrouting priority 101; ct status dnat masquerade")
 		for _, link := range []string{"all", h.net.names.bridge} {
 			must(t, func() error {
@@ -330,7 +330,7 @@ func TestOnlyNodesSendToTheTunnelsPort(t *testing.T) {
 			})
 		}
 	}
-	neighbor.hook("cluster_ip", "nat hook output"+service)
+	neighbor.hook("cluster_ip", "nat hook output priority -101; "+service)
 	near.runIP("neigh replace 10.77.2.1 dev eth0 lladdr " + net.HardwareAddr(target.net.names.mac[:]).String())
 	received := func() uint64 { return target.link(target.net.names.tunnel).Attrs().Statistics.RxPackets }
 
@@ -359,10 +359,21 @@ func TestOnlyNodesSendToTheTunnelsPort(t *testing.T) {
 			return nil
 		})
 	}
+}
 
-	outsider.echo(":7708")
-	must(t, func() error {
-		_, err := far.queryUDP("192.0.2.99:7708")
+func TestPodUsesTheTunnelsPortNumberOnlyOnOtherMachinesThanNodes(t *testing.T) {
+	t.Parallel()
+	hosts, server := segment(t, 1)
+	configure(t, hosts, tunnelOn)
+	server.echo(":7708")
+	client := hosts[0].pod("client")
+	query := func() error {
+		_, err := client.queryUDP("192.0.2.99:7708")
 		return err
-	})
+	}
+	must(t, query)
+	configure(t, hosts, tunnelOn, func(c *Cluster) { c.Nodes = []Node{{"server", ip("192.0.2.99"), cidr("10.77.9.0/24")}} })
+	if query() == nil {
+		t.Error("the pod has reached the port of a node")
+	}
 }
