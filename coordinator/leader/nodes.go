@@ -161,6 +161,8 @@ func addConnectivity(s *failover.Signals, state *connectivity.Node) {
 	s.CutOffFromNodes = state.CutOff()
 	evidence := state.Evidence()
 	s.SilenceIsVoid = evidence.SilenceIsVoid
+	// If the leader did not reach the guard of the healthy node either, the address may always have led to another machine.
+	s.OtherBoot = s.OtherBoot && !evidence.RefusalIsVoid
 	if evidence.RefusalIsVoid && s.Guard == failover.GuardRefused {
 		s.Guard = failover.GuardSilent
 	}

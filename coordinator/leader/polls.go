@@ -39,6 +39,7 @@ type nodePoll struct {
 	// interval is the minimum time from then until the next poll.
 	last, interval time.Duration
 	guard          failover.GuardResult
+	otherBoot      bool // see failover.Signals.OtherBoot
 	witnesses      map[string]failover.Witness
 	// responded is the number of witnesses (nodes that were asked to test this node) that responded in the last completed
 	// poll. It is -1 until the first poll completes.
@@ -54,6 +55,7 @@ func (t *loop) readPoll(now time.Duration, s *failover.Signals) {
 	poll := t.polls[s.Node]
 	if poll == nil {
 		s.Guard = failover.GuardUnknown
+		s.OtherBoot = false
 		s.Responded = -1
 		s.Witnesses = s.Witnesses[:0]
 		return
@@ -62,6 +64,7 @@ func (t *loop) readPoll(now time.Duration, s *failover.Signals) {
 	defer poll.mu.Unlock()
 	maps.DeleteFunc(poll.witnesses, func(_ string, w failover.Witness) bool { return w.Expired(now) })
 	s.Guard, s.Responded = poll.guard, poll.responded
+	s.OtherBoot = poll.otherBoot
 	s.Witnesses = slices.AppendSeq(s.Witnesses[:0], maps.Values(poll.witnesses))
 }
 
@@ -189,7 +192,10 @@ func (r *pollRun) askGuard(ctx context.Context) {
 	test := r.test
 	test.Paths = []spec.NodePath{spec.PathGuard}
 	report := r.deps.TestPaths(ctx, &test)
-	r.record(func(poll *nodePoll) { poll.guard = failover.GuardResultOf(&report) })
+	r.record(func(poll *nodePoll) {
+		poll.guard = failover.GuardResultOf(&report)
+		poll.otherBoot = report.Guard == spec.PathOtherMachine
+	})
 }
 
 func (r *pollRun) askWitness(ctx context.Context, w connectivity.Witness) {

@@ -62,6 +62,22 @@ func TestAGuardThatFallsSilentDuringTheGraceCostsOnlyTheTraffic(t *testing.T) {
 	f.wantState(t, "after the grace", spec.VerdictLost, true)
 }
 
+func TestAnotherBootIDEndsTheGraceUnlessAWitnessReachesTheNode(t *testing.T) {
+	for witness, want := range map[GuardResult]spec.Verdict{GuardSilent: spec.VerdictLost, GuardAgentDown: spec.VerdictAgentDown} {
+		f := newFleet(4, 1)
+		f.runFor(time.Minute)
+		f.cut("n1", GuardSilent, "", "", "")
+		s := f.node("n1")
+		s.AgentExited = true
+		s.RestartGrace = time.Minute
+		f.runFor(sec)
+		s.OtherBoot = true
+		s.Witnesses[0].Guard = witness
+		f.runFor(sec)
+		f.wantState(t, "within the grace", want, want == spec.VerdictLost)
+	}
+}
+
 func TestTheGraceEndsAlsoIfNoOtherMachineIsLeft(t *testing.T) {
 	f := newFleet(1, 1)
 	f.cut("n1", GuardSilent)

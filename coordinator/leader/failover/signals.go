@@ -94,6 +94,8 @@ type Signals struct {
 	Member string
 	// Guard is the result of the leader's own attempt to contact the node's guard. It is reset to GuardUnknown when the node is Ready.
 	Guard GuardResult
+	// OtherBoot is true if a guard with another boot ID has answered the leader at the node's address. Guard is then GuardSilent.
+	OtherBoot bool
 	// Witnesses contains the latest report of each other node that has tested this node since it was last Ready.
 	Witnesses []Witness
 	// Responded is the number of witnesses that responded in the last completed poll, or -1 if no poll has completed.

@@ -140,6 +140,7 @@ func (n *node) judgeAbsent(s *Signals, in *Input) (v spec.Verdict, cause string,
 	// respond is probably behind a firewall. The machine is probably not lost.
 	silentAfterExit := s.AgentExited && s.Guard == GuardSilent && !cutOff && n.verdict != spec.VerdictLost
 	hasGrace := s.RestartGrace > 0 || in.Now-n.lastSeen < in.AgentGrace
+	awaitsAgent := s.AgentExited || n.verdict == spec.VerdictAgentDown
 	starting := cutOff && n.lastSeenDown > 0 && in.Now-n.lastSeenDown < reconnectWait
 	switch {
 	case s.Guard == GuardAgentDown:
@@ -149,6 +150,9 @@ func (n *node) judgeAbsent(s *Signals, in *Input) (v spec.Verdict, cause string,
 		return spec.VerdictLost, causeNothingLeft, true
 	case s.Guard == GuardRefused:
 		return spec.VerdictLost, "the machine is up, but muster is not running on it", true
+	case s.OtherBoot && awaitsAgent && !cutOff:
+		// The new owner of a dead machine's address resets its session, which looks like an exit of the agent. No pod is left to wait for.
+		return spec.VerdictLost, "the machine has rebooted, or another one has its address", true
 	case silentAfterExit && hasGrace && n.lastSeenDown > n.lastSeen:
 		// The node's guard process does not respond now, but it has responded since the agent exited. So no firewall blocks it, and the machine
 		// may really be off. The verdict Unreachable leaves the pods on the node, but takes them out of their Services.
