@@ -378,6 +378,10 @@ func (t *term) buildAPI() *api.API {
 // warnings returns the problems that "muster status" shows in addition to those in the store and those of the alerter.
 func (t *term) warnings() []string {
 	warnings := append(t.followers.ClockWarnings(), t.facts.Warnings()...)
+	warnings = append(warnings, t.followers.DistanceWarnings()...)
+	if distant := t.leader.DistanceWarning(); distant != "" {
+		warnings = append(warnings, distant)
+	}
 	if notice := t.restoreNotice(); notice != "" {
 		warnings = append(warnings, notice)
 	}

@@ -2,9 +2,13 @@ package leader
 
 import (
 	"context"
+	"maps"
+	"slices"
 	"time"
 
 	"github.com/musterhq/muster/coordinator/lease"
+	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/internal/model/kind/display"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
@@ -41,4 +45,32 @@ func (d *Deps) askWitness(
 	ctx, cancel := context.WithTimeout(ctx, timeout+test.TravelTime()+spec.TravelTime(1, toWitness))
 	defer cancel()
 	return ask(ctx, witness, &test)
+}
+
+// DistanceWarning describes the connected nodes that are further away than muster supports, or returns "". It also returns "" while the
+// leader is overloaded, because all answers are slow then.
+func (l *Leader) DistanceWarning() string {
+	l.mu.Lock()
+	overloaded := l.overloaded
+	l.mu.Unlock()
+	if overloaded {
+		return ""
+	}
+	warnings := map[string]string{}
+	for record := range l.deps.Cache.View().All(store.NodeLeases) {
+		name := record.Key.Name
+		activity := l.deps.Leases.Activity(name)
+		warning := spec.DistanceWarning("node "+name, "the leader", activity.RoundTrips.Confirmed(), spec.MaxAgentRoundTrip)
+		if warning != "" && activity.Connected {
+			warnings[name] = warning
+		}
+	}
+	names := slices.Sorted(maps.Keys(warnings))
+	switch len(names) {
+	case 0:
+		return ""
+	case 1:
+		return warnings[names[0]]
+	}
+	return warnings[names[0]] + ". Also too far away: " + display.Some(names[1:])
 }

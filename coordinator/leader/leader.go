@@ -213,6 +213,7 @@ type Leader struct {
 	mu           sync.Mutex
 	tracker      *failover.Tracker
 	frozen       string
+	overloaded   bool                    // a copy of failover.Plan.Overloaded
 	delivered    map[int64]time.Duration // when each binding was sent to its agent, by epoch
 	riskAccepted map[int64]bool          // by epoch: true if a user has accepted that the pod may run twice
 	avoid        map[spec.ObjectName]avoided

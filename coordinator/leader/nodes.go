@@ -36,6 +36,7 @@ func (t *loop) scanNodes(now, lag time.Duration) {
 	t.plan = t.tracker.Decide(in)
 	wasFrozen := t.frozen
 	t.frozen = t.plan.Frozen
+	t.overloaded = t.plan.Overloaded
 	t.mu.Unlock()
 	t.pollNodes(now, t.index.Nodes)
 	// Skip the network tests while the coordinator may be overloaded, because reconnecting agents need the CPU time more.

@@ -70,7 +70,8 @@ type answer struct {
 	// advanced is the last time at which the follower's copy of the store was up to date, or had made progress.
 	advanced time.Time
 	// slow is when a response last came after a pause of more than maxAnswerGap.
-	slow time.Time
+	slow     time.Time
+	distance distance
 }
 
 // TermDeps has the functions that Followers needs from components that run only on the leader.
@@ -202,7 +203,8 @@ func (f *Followers) Run(ctx context.Context) error {
 			f.hearLocked(req)
 			f.mu.Unlock()
 			revision := f.deps.Cache.View().Revision()
-			f.ask(ctx, &working, req, func(resp *peerv1.HeartbeatResponse) { f.record(resp, revision) })
+			sent := time.Now()
+			f.ask(ctx, &working, req, func(resp *peerv1.HeartbeatResponse) { f.record(resp, revision, sent) })
 		}
 		f.awaitNextHeartbeat(ctx)
 	}
@@ -220,12 +222,13 @@ func (f *Followers) awaitNextHeartbeat(ctx context.Context) {
 	f.deps.Cache.WaitUntil(ctx, f.hasOthers)
 }
 
-// record keeps the response to a heartbeat that the leader has sent at the given revision.
-func (f *Followers) record(resp *peerv1.HeartbeatResponse, revision int64) {
+// record keeps the response to a heartbeat that the leader has sent at the given revision and time.
+func (f *Followers) record(resp *peerv1.HeartbeatResponse, revision int64, sent time.Time) {
 	f.answersMu.Lock()
 	defer f.answersMu.Unlock()
 	was := f.answers[resp.GetId()]
-	now := answer{resp, time.Now(), max(0, revision-resp.GetRevision()), time.Now(), was.slow}
+	now := answer{resp, time.Now(), max(0, revision-resp.GetRevision()), time.Now(), was.slow, was.distance}
+	now.distance.measure(sent)
 	if !was.at.IsZero() && now.at.Sub(was.at) > maxAnswerGap {
 		now.slow = now.at
 	}

@@ -32,7 +32,7 @@ func TestFollowerWhoseCopyStandsStillIsNotReady(t *testing.T) {
 			{"has caught up", 101, 101, 0, true},
 		} {
 			for i := range int64(20) {
-				f.record(&peerv1.HeartbeatResponse{Id: "b", Revision: phase.follower + i*phase.step}, phase.leader+i*phase.step)
+				f.record(&peerv1.HeartbeatResponse{Id: "b", Revision: phase.follower + i*phase.step}, phase.leader+i*phase.step, time.Now())
 				time.Sleep(heartbeatInterval)
 			}
 			if got := (status{answer: f.answers["b"], reachable: true}).ready(); got != phase.ready {
