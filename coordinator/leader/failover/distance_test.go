@@ -20,6 +20,9 @@ func TestADistantNodeIsPolledButStaysReadyWhileTCPRepeatsItsRenewal(t *testing.T
 	if f.writes != writes {
 		t.Errorf("the node is %s after two lost packets", f.node("n1").Stored)
 	}
+	if left := f.plan.Recheck - f.now; left > 100*ms {
+		t.Errorf("the node has 100 ms left, and is judged again in %v", left)
+	}
 	f.runFor(200 * ms)
 	f.wantState(t, "after four more round trips", spec.VerdictUnreachable, false)
 }

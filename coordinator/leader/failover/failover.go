@@ -236,6 +236,9 @@ func (t *Tracker) Decide(in Input) Plan {
 		} else {
 			p.Recheck = min(p.Recheck, max(n.lastSeen+MaxRenewalAge, in.Now+time.Millisecond))
 		}
+		if n.present(s, &in) {
+			p.Recheck = min(p.Recheck, max(n.lastSeen+s.maxRenewalAge(), in.Now+time.Millisecond))
+		}
 		if why := n.evacuationCause(s, &in); why != "" {
 			lost[s.Node] = why
 		}
