@@ -119,7 +119,7 @@ func (a *address) watch(ctx context.Context, changed chan<- struct{}) {
 	}
 }
 
-// initialAddress resolves --advertise. Without that setting it returns the source address of the route to the first coordinator.
+// initialAddress resolves --advertise. Without that setting it returns the source address of the route to the cluster.
 func (a *Agent) initialAddress(ctx context.Context) (netip.Addr, error) {
 	if a.cfg.Advertise != "" {
 		a.names.Refresh(ctx, a.cfg.Advertise)
@@ -129,17 +129,29 @@ func (a *Agent) initialAddress(ctx context.Context) (netip.Addr, error) {
 		}
 		return ips[0].Unmap(), nil
 	}
-	// Dialing UDP sends no packet. It only makes the kernel choose a source address.
-	conn, err := (&net.Dialer{}).DialContext(ctx, "udp", a.cfg.Join[0])
+	ip, err := localaddr.Choose(ctx, a.cfg.Join)
 	if err != nil {
 		return netip.Addr{}, fmt.Errorf("cannot determine the node's address (set it with --advertise): %w", err)
 	}
-	defer conn.Close()
-	ip := conn.LocalAddr().(*net.UDPAddr).AddrPort().Addr().Unmap()
 	if ip.IsLoopback() {
 		a.log.Warn("other machines can't reach this node, because --join is a loopback address: pass --advertise", "address", ip.String())
 	}
 	return ip, nil
+}
+
+// addHairpin implements Config.BehindNAT. It precedes the join, because the coordinator may have the same address.
+func (a *Agent) addHairpin(ctx context.Context) error {
+	if !a.cfg.BehindNAT || a.cfg.Outpost {
+		return nil
+	}
+	ip, err := a.initialAddress(ctx)
+	if err != nil {
+		return err
+	}
+	if assigned, _ := localaddr.State(ip); assigned {
+		ip = netip.Addr{}
+	}
+	return localaddr.SetHairpin(ip)
 }
 
 // followAddress is called with the local address of each new session. If the node switches to this address, followAddress updates

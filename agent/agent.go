@@ -181,6 +181,9 @@ func (a *Agent) lockDataDir(context.Context) (err error) {
 func (a *Agent) joinCluster(ctx context.Context) (err error) {
 	a.names = dnscache.Open(a.path(dnscache.File), a.log)
 	a.onStop(a.names.Close)
+	if err := a.addHairpin(ctx); err != nil {
+		return err
+	}
 	a.cert, err = openCertificate(ctx, &a.cfg, a.dir.Path(), a.names)
 	a.firstStart = a.cert != nil && a.cert.requests > 0
 	return err

@@ -46,6 +46,8 @@ type Config struct {
 	// Advertise is the host name or IP address at which other machines reach this node. It defaults to the local address of the
 	// coordinator connection.
 	Advertise string
+	// BehindNAT makes the agent add a local route for Advertise, so that the machine reaches itself there. It needs CAP_NET_ADMIN.
+	BehindNAT bool
 	// Images is spec.ImagesRun, ImagesIgnore or ImagesRefuse. By default the node runs images if it can, and otherwise refuses them.
 	Images string
 	// RegistryConfig is an optional directory with registry settings, in containerd's layout HOST/hosts.toml.

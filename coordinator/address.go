@@ -8,11 +8,13 @@ import (
 	"net"
 	"net/netip"
 	"net/url"
+	"slices"
 	"strconv"
 	"sync"
 	"time"
 
 	"github.com/musterhq/muster/internal/sys/localaddr"
+	"github.com/musterhq/muster/internal/telemetry"
 	"github.com/musterhq/muster/internal/wake"
 )
 
@@ -47,15 +49,84 @@ func (r *run) chooseAddresses() (err error) {
 	rpc, https := r.apiListener.Addr().(*net.TCPAddr), r.httpListener.Addr().(*net.TCPAddr)
 	r.host = cmp.Or(r.cfg.Advertise, rpc.IP.String())
 	if r.cfg.Advertise == "" && rpc.IP.IsUnspecified() {
-		if r.detectedIP, err = localaddr.Advertised(); err != nil {
-			r.log.Warn("other machines can't reach this coordinator: pass --advertise", "advertised", loopback.String(), "err", err)
-			r.detectedIP = loopback
+		if r.detectedIP, err = r.detectIP(); err != nil {
+			return err
 		}
 		r.host = r.detectedIP.String()
 	}
 	r.addresses.Listen = net.JoinHostPort(r.host, strconv.Itoa(rpc.Port))
 	r.addresses.HTTP = net.JoinHostPort(r.host, strconv.Itoa(https.Port))
 	return nil
+}
+
+// detectIP returns the address of a coordinator that has none in its settings.
+func (r *run) detectIP() (netip.Addr, error) {
+	isMember := HasCluster(r.dir.Path())
+	// The other members know the previous address, so keep it. The route may differ today, and version 0.1.0 has not used it.
+	if previous, err := netip.ParseAddrPort(r.known.Address); err == nil && isMember && r.known.Joined {
+		if assigned, _ := localaddr.State(previous.Addr()); assigned {
+			return previous.Addr(), nil
+		}
+		if ip, err := r.nextIP(r.starting); err == nil {
+			return ip, nil
+		}
+		return previous.Addr(), nil // its link may come up later
+	}
+	if len(r.cfg.Join) > 0 && !isMember {
+		// A loopback address in --join says nothing about the network of the cluster.
+		if ip, err := r.awaitRoute(); err != nil || !ip.IsLoopback() {
+			return ip, err
+		}
+	}
+	ip, err := localaddr.Choose(r.starting, nil)
+	if err != nil {
+		r.log.Warn("other machines can't reach this coordinator: pass --advertise", "advertised", loopback.String(), "err", err)
+		ip = loopback
+	}
+	return ip, nil
+}
+
+// awaitRoute waits until the machine has a route to --join, and returns its source.
+func (r *run) awaitRoute() (netip.Addr, error) {
+	var repeats telemetry.Repeats
+	for {
+		ip, err := localaddr.Choose(r.starting, r.cfg.Join)
+		if err == nil {
+			return ip, nil
+		}
+		if repeats.Due(err.Error()) {
+			r.log.Warn("not joined yet", "err", err)
+			telemetry.NotifySystemdWaiting("for a route to the other coordinators", r.log)
+		}
+		if !wake.Sleep(r.starting, joinRetry) {
+			return ip, r.starting.Err()
+		}
+	}
+}
+
+// nextIP returns the new address of a joined coordinator whose machine has lost the old one.
+//
+// While a private link or a VPN is down, the route to the cluster is the default route, which has the wrong address. So the new address
+// must reach another coordinator.
+func (r *run) nextIP(ctx context.Context) (netip.Addr, error) {
+	var all []string
+	if r.hasPeers.Load() {
+		all = r.peers.Addresses()
+	} else {
+		all = r.known.Coordinators
+	}
+	if len(all) < 2 {
+		return localaddr.Choose(ctx, nil)
+	}
+	for _, address := range all {
+		dialing, cancel := context.WithTimeout(ctx, addressDialTimeout)
+		ip, err := localaddr.OfConnection(dialing, address)
+		cancel()
+		if err == nil {
+			return ip, nil
+		}
+	}
+	return netip.Addr{}, errors.New("no other coordinator answers")
 }
 
 // pinPorts saves the actual listening ports in r.cfg. If Run restarts the components, they then get the same ports, even if port
@@ -85,6 +156,9 @@ var errAddressChanged = errors.New("the address of this machine has changed")
 // addressCheckInterval is how often the coordinator checks that the machine still has the advertised address.
 const addressCheckInterval = 2 * time.Second
 
+// addressDialTimeout limits each connection of nextIP.
+const addressDialTimeout = time.Second
+
 // watchAddress returns errAddressChanged when the machine has a new address in place of the advertised one. It returns nil when ctx
 // is canceled.
 func watchAddress(ctx context.Context, advertised netip.Addr) error {
@@ -94,6 +168,18 @@ func watchAddress(ctx context.Context, advertised netip.Addr) error {
 		// outage, localaddr.Advertised might return the address of a container bridge.
 		find = localaddr.OfDefaultRoute
 	}
+	return awaitNewAddress(ctx, advertised, find)
+}
+
+// watchJoinedAddress is like watchAddress, for a coordinator that has joined its cluster.
+func (r *run) watchJoinedAddress(ctx context.Context) error {
+	if r.detectedIP == loopback {
+		return nil
+	}
+	return awaitNewAddress(ctx, r.detectedIP, func() (netip.Addr, error) { return r.nextIP(ctx) })
+}
+
+func awaitNewAddress(ctx context.Context, advertised netip.Addr, find func() (netip.Addr, error)) error {
 	for {
 		if !wake.Sleep(ctx, addressCheckInterval) {
 			return nil
@@ -110,8 +196,9 @@ func watchAddress(ctx context.Context, advertised netip.Addr) error {
 // localAddressTTL is how long the list of this machine's addresses is cached.
 const localAddressTTL = 10 * time.Second
 
-// localAddresses returns a function that reports whether HOST:PORT is on this machine.
-func localAddresses() func(address string) bool {
+// localAddresses returns a function that reports whether HOST:PORT is on this machine. Behind NAT, no link has the advertised
+// IP addresses, so the caller passes them.
+func localAddresses(advertised ...string) func(address string) bool {
 	var mu sync.Mutex
 	var read time.Time
 	own := map[netip.Addr]bool{}
@@ -132,6 +219,6 @@ func localAddresses() func(address string) bool {
 		}
 		at, err := netip.ParseAddrPort(address)
 		ip := at.Addr().Unmap()
-		return err == nil && (ip.IsLoopback() || own[ip])
+		return err == nil && (ip.IsLoopback() || own[ip] || slices.Contains(advertised, ip.String()))
 	}
 }

@@ -282,7 +282,9 @@ func agentSeeds(v *store.View) []string {
 }
 
 func (r *run) startWorkers() error {
-	if r.detectedIP.IsValid() {
+	if r.detectedIP.IsValid() && r.known.Joined {
+		r.spawn(r.watchJoinedAddress)
+	} else if r.detectedIP.IsValid() {
 		r.spawn(func(ctx context.Context) error { return watchAddress(ctx, r.detectedIP) })
 	}
 	if raft := r.db.Member(); raft != nil {

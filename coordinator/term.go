@@ -295,7 +295,7 @@ func (t *term) controlFacts(ctx context.Context) rules.Control {
 // buildLeader builds the restart limiter and the leader loop.
 func (t *term) buildLeader() {
 	wakeup := leader.NewWakeup()
-	isLocal := localAddresses()
+	isLocal := localAddresses(append(t.names.Known(t.host), t.host)...)
 	t.restarts = restarts.New(restarts.Config{
 		Cache: t.cache, Events: t.recorder, Wake: t.sessions.Wake, Changed: wakeup.Notify, Now: t.now, Log: t.log,
 	})

@@ -21,6 +21,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/musterhq/muster/agent/network/nft"
+	"github.com/musterhq/muster/internal/sys/localaddr"
 	"github.com/musterhq/muster/internal/sys/netdump"
 )
 
@@ -273,10 +274,11 @@ func (k *kernel) route(cidr netip.Prefix, source netip.Addr) error {
 		Dst: &net.IPNet{IP: cidr.Addr().AsSlice(), Mask: net.CIDRMask(cidr.Bits(), 32)}, Src: source.AsSlice(),
 		LinkIndex: loopbackIndex, Scope: netlink.SCOPE_LINK, Protocol: routeProtocol, Priority: int(k.owner),
 	}
-	if k.ip.RouteReplace(r) == nil {
+	// If the node is behind NAT, no local interface has the node's address, and the route must have no source. The kernel refuses such
+	// a source, unless a local route exists for it.
+	if !localaddr.HasHairpin(source) && k.ip.RouteReplace(r) == nil {
 		return nil
 	}
-	// Retry without a source address. If the node is behind NAT, no local interface has the node's address, and the first call fails.
 	r.Src = nil
 	return k.ip.RouteReplace(r)
 }

@@ -75,6 +75,8 @@ func (s *agentFlags) add(f *pflag.FlagSet) {
 	s.serverFlags.add(f, ":7703", ":7702")
 	f.StringVar(&cfg.Advertise, "advertise", "",
 		"fixed address at which other nodes reach this node (default: the current local address of the coordinator connection)")
+	f.BoolVar(&cfg.BehindNAT, "behind-nat", false,
+		"add a local route for --advertise, if the machine can't reach itself at its outer address behind 1:1 NAT; needs root")
 	f.StringVar(&cfg.Node, "node", "", "name of the node, a DNS-1123 subdomain (required)")
 	f.StringSliceVar(&cfg.Join, "join", nil, "API addresses of coordinators, HOST:PORT (required)")
 	f.StringVar(&cfg.Token, "token", "", "join token from \"muster token create\"; needed only for the first start")

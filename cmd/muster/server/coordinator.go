@@ -52,7 +52,8 @@ func (s *coordinatorFlags) add(f *pflag.FlagSet) {
 	s.settings = coordinator.DefaultSettings()
 	s.settings.Given = f.Changed
 	f.StringVar(&s.advertise, "advertise", "",
-		"host at which others reach the coordinator (default: the host of --listen, the default route's address, or the only address)")
+		"host at which others reach the coordinator "+
+			"(default: the host of --listen, or the source of the route to --join or of the default route)")
 	f.StringVar(&s.listen, "listen", ":7700", "HOST:PORT of the API for clients, agents and other coordinators; port 0 picks a free port")
 	f.StringVar(&s.pingListen, "ping-listen", "", "HOST:PORT at which jobs send the pings of push checks, such as :7705 (default: off)")
 	f.StringVar(&s.pingCert, "ping-tls-cert-file", "", "serve pings over HTTPS with this PEM certificate chain; a renewal needs no restart")

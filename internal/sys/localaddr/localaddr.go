@@ -2,6 +2,7 @@
 package localaddr
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"net"
@@ -44,7 +45,38 @@ func State(ip netip.Addr) (assigned, hasCarrier bool) {
 // flagRunning is IFF_RUNNING.
 const flagRunning = 0x40
 
-// Advertised returns the address to advertise to other machines. This is the source address of the default route. Without a default
+// Choose returns the address of a machine that has no setting "advertise". That is the source of the route to its cluster, so a machine
+// with several networks takes the one that the cluster uses. join has HOST:PORT of coordinators, and the first with a route decides.
+// The first machine of a cluster has none, and gets the result of Advertised. ctx limits the lookup of host names.
+func Choose(ctx context.Context, join []string) (ip netip.Addr, err error) {
+	if len(join) == 0 {
+		return Advertised()
+	}
+	for _, address := range join {
+		if ip, err = source(ctx, "udp", address); err == nil {
+			break
+		}
+	}
+	return ip, err
+}
+
+// OfConnection connects to HOST:PORT, and returns the connection's local address. Unlike a route, it proves that the address works.
+func OfConnection(ctx context.Context, address string) (netip.Addr, error) {
+	return source(ctx, "tcp", address)
+}
+
+// source returns the local address of a connection. With UDP, the kernel selects it without sending a packet.
+func source(ctx context.Context, network, address string) (netip.Addr, error) {
+	conn, err := (&net.Dialer{}).DialContext(ctx, network, address)
+	if err != nil {
+		return netip.Addr{}, err
+	}
+	defer conn.Close()
+	local, err := netip.ParseAddrPort(conn.LocalAddr().String())
+	return local.Addr().Unmap(), err
+}
+
+// Advertised returns the address of a machine that knows no other one. This is the source address of the default route. Without a default
 // route, Advertised returns the machine's only usable address, or ErrNoUniqueAddress if there are none or several.
 func Advertised() (netip.Addr, error) {
 	if ip, err := OfDefaultRoute(); err == nil {
@@ -74,13 +106,7 @@ func Advertised() (netip.Addr, error) {
 
 // OfDefaultRoute returns the source address of this machine's default route. It fails if there is no default route.
 func OfDefaultRoute() (netip.Addr, error) {
-	// Connecting a UDP socket selects a source address without sending a packet.
-	conn, err := net.Dial("udp", "192.0.2.1:9")
-	if err != nil {
-		return netip.Addr{}, err
-	}
-	defer conn.Close()
-	return conn.LocalAddr().(*net.UDPAddr).AddrPort().Addr().Unmap(), nil
+	return source(context.Background(), "udp", "192.0.2.1:9")
 }
 
 // uniqueAddress returns the only global unicast address in the given list. It ignores IPv6 addresses if there is a usable IPv4 address.
