@@ -59,6 +59,7 @@ const (
 	ErrNotRunning         Reason = "NOT_RUNNING"          // the pod or container is not running
 	ErrNoOtherNode        Reason = "NO_OTHER_NODE"        // no other node can run the pod
 	ErrOutcomeUnknown     Reason = "OUTCOME_UNKNOWN"      // the call failed, but the write may still have happened
+	ErrPeerUnreachable    Reason = "PEER_UNREACHABLE"     // the leader can't connect to a joining coordinator yet
 	ErrQuorumRisk         Reason = "QUORUM_RISK"          // the removal of the coordinator would stop or endanger the cluster
 	ErrRevisionCompacted  Reason = "REVISION_COMPACTED"   // the watch can't resume from this revision
 	ErrRevisionConflict   Reason = "REVISION_CONFLICT"    // the object has changed since you read it

@@ -191,7 +191,7 @@ func (t *term) buildFollowers() {
 	})
 	t.followers = t.peers.Followers(t.elected, peers.TermDeps{
 		SteadyTime: func() time.Time { return t.clock.Read().Steady() },
-		Admit:      t.admit, HandingOver: t.announceTermEnd, Nodes: func() (int, bool) {
+		Admit:      t.admit, Reach: peers.ReachJoining, HandingOver: t.announceTermEnd, Nodes: func() (int, bool) {
 			queued := time.Now()
 			// If this coordinator is busy, lease renewals wait in the queue for reads from agents (t.gate). Wait in the same queue, so that those
 			// renewals pass first. Then add the waiting time to the allowed age of a renewal, so that the nodes do not count as late.

@@ -115,6 +115,7 @@ var errorTable = []struct {
 	{peers.ErrNoQuorum, codes.Unavailable, "NO_QUORUM"},
 	{peers.ErrQuorumRisk, codes.FailedPrecondition, "QUORUM_RISK"},
 	{peers.ErrRefused, codes.InvalidArgument, reason.Invalid},
+	{peers.ErrUnreachable, codes.Unavailable, "PEER_UNREACHABLE"},
 	{peers.ErrBusy, codes.ResourceExhausted, "TOO_MANY_REQUESTS"},
 	{lease.ErrNodeNameTaken, codes.FailedPrecondition, reason.NodeTaken},
 	{lease.ErrQuarantined, codes.Unavailable, reason.NodeQuarantined},

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"net"
 	"net/url"
 	"strings"
 	"sync"
@@ -272,6 +273,16 @@ type forwardedKey struct{}
 
 // Forwarded reports whether another coordinator has forwarded the call.
 func Forwarded(ctx context.Context) bool { return ctx.Value(forwardedKey{}) != nil }
+
+// CallerIP returns the IP address from which the call came, also if another coordinator has forwarded it. It is "" if that is unknown.
+func CallerIP(ctx context.Context) string {
+	address, forwarded := ctx.Value(forwardedKey{}).(string)
+	if remote, ok := peer.FromContext(ctx); ok && !forwarded {
+		address = remote.Addr.String()
+	}
+	host, _, _ := net.SplitHostPort(address)
+	return host
+}
 
 // authenticate returns the sender of a call. If the call has an API token, that token alone decides. A user's certificate then adds no
 // rights, and can't make up for a wrong token. The certificate of a server has other limits than a user, so it must not carry a token.

@@ -34,9 +34,10 @@ var (
 
 // Join implements PeerService.
 func (f *Followers) Join(ctx context.Context, req *peerv1.JoinRequest) (*peerv1.JoinResponse, error) {
-	ctx, cancel := context.WithTimeout(ctx, changeTimeout)
+	ctx, cancel := context.WithTimeout(ctx, reachTimeout+changeTimeout)
 	defer cancel()
 	var m Member
+	var unreachable error
 	locked := false
 	defer func() {
 		if locked {
@@ -44,13 +45,17 @@ func (f *Followers) Join(ctx context.Context, req *peerv1.JoinRequest) (*peerv1.
 		}
 	}()
 	resp, err := f.termDeps.Admit(ctx, req, func() (err error) {
-		// Take the lock only here, after Admit has checked the token. A caller without a valid token must not delay other changes.
+		// Admit has checked the token. A caller without a valid one must not cause connections, or delay other changes.
 		if !locked {
+			unreachable = f.reach(ctx, req)
 			f.changing.Lock()
 			locked = true
 		}
 		lost := func(s status) bool {
 			return s.Name == req.GetName() && s.Address == req.GetAddress() && s.Directory != req.GetDirectory() && !s.reachable
+		}
+		if req.GetReplace() && unreachable != nil {
+			return unreachable
 		}
 		if req.GetReplace() && slices.ContainsFunc(f.settled(), lost) {
 			if err := f.remove(ctx, req.GetName(), false); err != nil {
@@ -58,8 +63,10 @@ func (f *Followers) Join(ctx context.Context, req *peerv1.JoinRequest) (*peerv1.
 			}
 			f.deps.Log.Warn("replacing a coordinator that has lost its data directory", "name", req.GetName())
 		}
-		m, err = f.newMember(req)
-		return err
+		if m, err = f.newMember(req); err != nil {
+			return err
+		}
+		return unreachable
 	})
 	if err == nil {
 		err = f.updateRoster(ctx, f.term.Store(), func(r *Roster) error {
@@ -91,9 +98,6 @@ func (f *Followers) newMember(req *peerv1.JoinRequest) (Member, error) {
 	m := Member{ID: req.GetDirectory(), Directory: req.GetDirectory(), Name: req.GetName(), Address: req.GetAddress()}
 	if f.deps.Raft != nil {
 		m.ID = RaftID(rand.Uint64())
-	}
-	if err := checkAddress(m.Address, f.cfg.Address); err != nil {
-		return m, err
 	}
 	if validation.CheckNodeName(m.Directory) != "" {
 		return m, fmt.Errorf("%w: directory: not an ID", ErrRefused)

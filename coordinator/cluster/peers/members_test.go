@@ -67,6 +67,18 @@ func TestARefusedJoinChangesNothing(t *testing.T) {
 	})
 }
 
+func TestACoordinatorThatTheLeaderCannotReachIsNotAdded(t *testing.T) {
+	inCluster(t, "ok ok", func(w *world) {
+		f, before := w.lead(), w.Members()
+		w.expect(w.join(f, &peerv1.JoinRequest{Address: "10.0.0.9:9"}), ErrRefused)
+		w.expect(w.join(f, &peerv1.JoinRequest{Address: "10.0.0.9:9", Replace: true}), ErrUnreachable)
+		w.expect(w.join(f, &peerv1.JoinRequest{Address: "host9:9"}), ErrUnreachable)
+		w.equal("roster", w.Members(), before)
+		w.equal("Raft", w.raft.history(), "")
+		w.expect(w.join(f, &peerv1.JoinRequest{Address: "10.0.0.9:1"}), nil)
+	})
+}
+
 func TestTheRosterListsEveryCoordinatorThatRaftMayHave(t *testing.T) {
 	inCluster(t, "ok ok", func(w *world) {
 		f := w.lead()

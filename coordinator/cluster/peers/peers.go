@@ -394,8 +394,8 @@ func (p *Peers) GetLeader(ctx context.Context, req *musterv1.GetLeaderRequest) (
 }
 
 // GetTime implements CoordinatorService.
-func (p *Peers) GetTime(context.Context, *musterv1.GetTimeRequest) (*musterv1.GetTimeResponse, error) {
-	return &musterv1.GetTimeResponse{Time: timestamppb.Now()}, nil
+func (p *Peers) GetTime(ctx context.Context, _ *musterv1.GetTimeRequest) (*musterv1.GetTimeResponse, error) {
+	return &musterv1.GetTimeResponse{Time: timestamppb.Now(), CallerIp: trust.CallerIP(ctx)}, nil
 }
 
 // countWaiting adds to a node's waiting calls, and returns the number of nodes that wait.

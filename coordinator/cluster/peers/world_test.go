@@ -199,6 +199,12 @@ func (w *world) lead() *Followers {
 		cfg.Raft = w.Peers
 	}
 	deps := TermDeps{Admit: admit, SteadyTime: time.Now, Nodes: func() (int, bool) { return int(w.onTime.Load()), w.arriving.Load() }}
+	deps.Reach = func(_ context.Context, address string) error {
+		if strings.HasSuffix(address, ":9") {
+			return errBroken
+		}
+		return nil
+	}
 	go election.New(cfg, w.store, w.deps.Cache, w.deps.Log).Run(w.t.Context(), func(ctx context.Context, term *election.Term) error {
 		defer func() { w.ended <- context.Cause(ctx) }()
 		w.followers.Store(w.Followers(term, deps))
