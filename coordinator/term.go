@@ -344,7 +344,7 @@ func (t *term) buildSessions() {
 		Store: t.store, Cache: t.cache, Sessions: t.sessions, Leases: t.leases, Authority: t.tokens, Restored: t.restore,
 		Probes: t.probes, Usage: t.usage, Endpoints: t.endpoints, Events: t.events, Restarts: t.restarts, PodNetwork: t.podNetwork.State,
 		Delivered: t.leader.Delivered, Suspected: t.leader.Suspect, StandbyImages: t.leader.StandbyImages, Departures: t.leader.Departures,
-		Log: t.log,
+		NetworkReport: t.networkReport, Log: t.log,
 	})
 }
 

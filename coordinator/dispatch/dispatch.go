@@ -146,6 +146,8 @@ type Deps struct {
 	StandbyImages func(node string) []spec.StandbyImage
 	// Departures returns the pods that have left failed nodes. It may be nil. Call Sessions.WakeAll when it has new records.
 	Departures func() departure.Log
+	// NetworkReport returns the response of GetNetworkReport for a node.
+	NetworkReport func(node string) *agentv1.GetNetworkReportResponse
 	// Delivered is called when a session has sent a pod with this epoch to the agent for the first time. It must not block.
 	Delivered func(uid string, epoch int64)
 	// Suspected is called when the node reporter says that the node suspect has not answered its
@@ -492,6 +494,15 @@ func (d *Dispatch) Join(ctx context.Context, req *agentv1.JoinRequest) (resp *ag
 	}
 	d.deps.Log.Info("node joined", "node", req.GetNode())
 	return &agentv1.JoinResponse{Certificate: cert, Ca: ca}, nil
+}
+
+// GetNetworkReport implements AgentService.
+func (d *Dispatch) GetNetworkReport(ctx context.Context, _ *agentv1.GetNetworkReportRequest) (*agentv1.GetNetworkReportResponse, error) {
+	node, err := d.deps.Authority.Caller(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return d.deps.NetworkReport(node), nil
 }
 
 // ReviewToken implements AgentService.

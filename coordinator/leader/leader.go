@@ -203,6 +203,8 @@ type Leader struct {
 	dryRun     dryRunner
 	colocation colocationCache
 	lag        lagMeter
+	// pathResults has the results of PathResult.
+	pathResults pathResults
 	// lastWrite is the revision of this leader's latest write.
 	lastWrite atomic.Int64
 	// departureLog is the result of Departures.

@@ -73,7 +73,7 @@ func (l *Leader) newLoop(ctx context.Context) *loop {
 		Leader: l, ctx: ctx, sealers: map[string]*fence.Sealer{}, moves: map[int64]*failover.Move{},
 		leaving: map[spec.ObjectName]*failover.Move{}, polls: map[string]*nodePoll{},
 		podCIDRs: map[string]cidrAllocation{}, workloads: map[string]workloadMemo{}, storageFences: map[string]*storageFence{},
-		polling: pollGroup{rate: rate.NewLimiter(pollsPerSecond, pollBurst)}, network: newNetworkTests(&l.deps, l.cfg.Now),
+		polling: pollGroup{rate: rate.NewLimiter(pollsPerSecond, pollBurst)}, network: newNetworkTests(&l.deps, l.cfg.Now, &l.pathResults),
 		departures: departures{view: &store.View{}, records: map[store.Key]storedDeparture{}},
 	}
 }

@@ -35,6 +35,7 @@ type networkTests struct {
 	deps    *Deps
 	now     func() time.Duration
 	tracker *connectivity.Tracker
+	results *pathResults
 	// nodes contains the tracker's state for each node, in the same order as loop.signals.
 	nodes   []*connectivity.Node
 	rate    *rate.Limiter
@@ -46,10 +47,11 @@ type networkTests struct {
 	finished []func()
 }
 
-func newNetworkTests(deps *Deps, now func() time.Duration) *networkTests {
+func newNetworkTests(deps *Deps, now func() time.Duration, results *pathResults) *networkTests {
 	random := rand.New(rand.NewPCG(rand.Uint64(), rand.Uint64()))
 	return &networkTests{
 		deps: deps, now: now, tracker: connectivity.NewTracker(random), rate: rate.NewLimiter(roundsPerSecond, roundsPerSecond),
+		results: results,
 	}
 }
 
@@ -111,7 +113,10 @@ func (n *networkTests) runRound(ctx context.Context, v *store.View, r *connectiv
 	r.FromCoordinator = n.deps.TestPaths(ctx, &own)
 	asking.Wait()
 	ended := n.now()
-	n.finish(func() { n.tracker.FinishRound(r, ended) })
+	n.finish(func() {
+		n.tracker.FinishRound(r, ended)
+		n.results.record(v, r)
+	})
 }
 
 func (n *networkTests) runSurvey(ctx context.Context, v *store.View, s *connectivity.Survey) {

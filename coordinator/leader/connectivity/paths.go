@@ -50,9 +50,23 @@ type Round struct {
 	FromWitnesses []spec.PathReport
 	Ports         Ports
 
+	// Result is set by Tracker.FinishRound.
+	Result Result
+
 	node    *Node
 	session int64
 	series  []*series
+}
+
+// Result is what is known about a node's paths after a Round.
+type Result struct {
+	Session int64
+	// Settled is false if a path must be tested again soon.
+	Settled bool
+	// PodsTested is true if a witness has tested the pod network.
+	PodsTested bool
+	// Message describes the blocked paths. It is empty if there are none.
+	Message string
 }
 
 // series contains the recent results of one machine's tests of the paths to or from one node.
@@ -297,8 +311,11 @@ func (t *Tracker) FinishRound(r *Round, now time.Duration) {
 		record.Message = describeBlocked(j.blocked, r.Ports)
 	})
 	mayBeStarting := p.rounds < startupRounds && now-p.sessionBegan < startupTime
+	r.Result = Result{Session: r.session, Settled: true, Message: describeBlocked(j.blocked, r.Ports)}
+	r.Result.PodsTested = slices.ContainsFunc(r.FromWitnesses, func(w spec.PathReport) bool { return w.PodNetwork != spec.PathUntested })
 	switch {
 	case j.unconfirmed, j.untested && mayBeStarting:
+		r.Result.Settled = false
 		p.due = min(p.due, now+retryInterval)
 	case len(j.blocked) > 0:
 		p.due = min(p.due, now+t.roundInterval()/blockedSpeedup)
