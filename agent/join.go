@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"io/fs"
 	"math/rand/v2"
+	"os"
 	"path/filepath"
 	"slices"
 	"sync"
@@ -31,6 +32,8 @@ import (
 const (
 	// identityFile is the file in the data directory that contains the node's key and certificate.
 	identityFile = "identity.pem"
+	// joinKeyFile has the node's key while it joins.
+	joinKeyFile = "join.key"
 	// renewTimeout limits one attempt to renew the certificate.
 	renewTimeout = 10 * time.Second
 	// joinRetry is the pause between attempts to join.
@@ -95,7 +98,9 @@ func openCertificate(ctx context.Context, cfg *Config, dir string, names *dnscac
 			return c, nil
 		case ctx.Err() != nil:
 			return nil, nil //nolint:nilnil // the caller checks ctx
-		case !locator.Retryable(err) && reason.Of(err) != reason.NodeExists:
+		}
+		telemetry.NotifySystemdNotJoined(status.Convert(err).Message(), cfg.Log)
+		if !locator.Retryable(err) && reason.Of(err) != reason.NodeExists {
 			return nil, fmt.Errorf("join: %s", status.Convert(err).Message())
 		}
 		if text := status.Convert(err).Message(); repeats.Due(text) {
@@ -114,12 +119,32 @@ func (c *certificate) join(ctx context.Context) error {
 		return err
 	}
 	if c.key == nil {
-		if c.key, err = identity.NewKey(); err != nil {
+		if c.key, err = loadJoinKey(c.joinKeyPath()); err != nil {
 			return err
 		}
 	}
 	return c.request(ctx, identity.JoinTLS(token), c.key,
 		&agentv1.JoinRequest{TokenId: token.ID, Secret: token.Secret, Outpost: c.cfg.Outpost})
+}
+
+func (c *certificate) joinKeyPath() string { return filepath.Join(filepath.Dir(c.path), joinKeyFile) }
+
+// loadJoinKey returns the key of an unfinished join, or else saves a new one. An earlier process may have used up the token without
+// getting the response. The cluster then accepts only the same key.
+func loadJoinKey(path string) (*ecdsa.PrivateKey, error) {
+	saved, _ := os.ReadFile(path) // the file usually does not exist
+	if key, err := x509.ParseECPrivateKey(saved); err == nil {
+		return key, nil
+	}
+	key, err := identity.NewKey()
+	if err != nil {
+		return nil, err
+	}
+	der, err := x509.MarshalECPrivateKey(key)
+	if err != nil {
+		return nil, err
+	}
+	return key, identity.WriteKeyFile(path, der)
 }
 
 // request sends a join request to the next coordinator and installs the certificate in the response. The connection uses no TLS
@@ -158,6 +183,7 @@ func (c *certificate) install(key *ecdsa.PrivateKey, cert, ca []byte) error {
 
 func (c *certificate) use(creds *identity.Credentials) {
 	c.key = nil
+	_ = os.Remove(c.joinKeyPath()) // the file exists only after a join
 	c.creds.Store(creds)
 	c.holder.Set(creds.TLS())
 	c.locator.DropStandby()

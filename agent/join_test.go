@@ -184,6 +184,21 @@ func TestJoinWaitsUntilNodeNameIsFree(t *testing.T) {
 	}
 }
 
+func TestTheNextProcessRepeatsAnUnfinishedJoinWithTheSameKey(t *testing.T) {
+	c := serveJoins(t)
+	dir := t.TempDir()
+	c.refuse = []error{refusal(codes.Internal, reason.Internal)}
+	if _, err := openCertificate(t.Context(), c.config(), dir, openNames(t)); err == nil {
+		t.Fatal("the first join succeeds")
+	}
+	if _, err := openCertificate(t.Context(), c.config(), dir, openNames(t)); err != nil {
+		t.Fatal(err)
+	}
+	if !sameKey(t, c.requests[0], c.requests[1]) {
+		t.Error("the second join has a new key, so it would use the token again")
+	}
+}
+
 func TestJoinFailsWithoutRetryOnAnotherCluster(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()

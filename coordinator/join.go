@@ -145,6 +145,9 @@ func (r *run) join(ctx context.Context) error {
 	for try := 0; ; try++ {
 		resp := &peerv1.JoinResponse{}
 		err := locator.Join(ctx, r.cfg.Join[try%len(r.cfg.Join)], identity.JoinTLS(token), peerv1.PeerService_Join_FullMethodName, req, resp)
+		if err != nil && ctx.Err() == nil {
+			telemetry.NotifySystemdNotJoined(status.Convert(err).Message(), r.log)
+		}
 		if err != nil && ctx.Err() == nil && !locator.Retryable(err) {
 			if strings.HasPrefix(reason.Of(err), "TOKEN_") {
 				return &RepairError{errors.New("--token: " + status.Convert(err).Message()), tokenHint}

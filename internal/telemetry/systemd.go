@@ -52,6 +52,15 @@ func NotifySystemdWaiting(what string, log *slog.Logger) {
 	notify(daemon.SdNotifyReady+"\nSTATUS=waiting "+what, log)
 }
 
+// NotJoined begins the status text of NotifySystemdNotJoined.
+const NotJoined = "not joined: "
+
+// NotifySystemdNotJoined reports why the server has not joined its cluster. "systemctl status" and "muster join" show the text, also
+// after the server has exited. All users of the machine can read it.
+func NotifySystemdNotJoined(why string, log *slog.Logger) {
+	notify("STATUS="+NotJoined+strings.ReplaceAll(why, "\n", " "), log)
+}
+
 // ExtendSystemdStop extends systemd's timeout for stopping the server. The server gets the duration d to finish its work, plus exitTime to
 // exit. The parameter work describes that work for "systemctl status".
 func ExtendSystemdStop(d time.Duration, work string, log *slog.Logger) {
