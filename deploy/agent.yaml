@@ -19,6 +19,10 @@ data-dir: /var/lib/muster/agent
 # setuid programs in pods
 #allow-privileged-pods: false
 
+# add a local route for --advertise, if the machine can't reach itself at its outer address behind
+# 1:1 NAT; needs root
+#behind-nat: false
+
 # networks that checks may reach although they are denied by default: loopback, link-local and
 # metadata addresses, the node's own, and on an outpost private ones and its own networks
 #check-allow: []

@@ -11,8 +11,8 @@
 # directory for the server's state (required)
 data-dir: /var/lib/muster/coordinator
 
-# host at which others reach the coordinator (default: the host of --listen, the default route's
-# address, or the only address)
+# host at which others reach the coordinator (default: the host of --listen, or the source of the
+# route to --join or of the default route)
 #advertise: ""
 
 # time before pods move off a node whose agent is down but whose machine is up, 0 to 1h

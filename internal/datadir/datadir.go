@@ -195,6 +195,21 @@ func (d *Dir) checkMarker(kind Kind, name string) error {
 	return nil
 }
 
+// RenameAgent gives an agent's directory to the node with this name. The caller must know that no node has ever used the directory.
+// RenameAgent does nothing unless the directory is an agent's. Lock reports any problem with such a directory.
+func RenameAgent(dir, name string) error {
+	file := filepath.Join(dir, markerFile)
+	b, _ := os.ReadFile(file)
+	var m marker
+	isAgents := json.Unmarshal(b, &m) == nil && m.Kind == Agent
+	if !isAgents || m.Name == name {
+		return nil
+	}
+	m.Name = name
+	b, _ = json.Marshal(m) // never fails
+	return explain(dir, atomicfile.Write(file, append(b, '\n'), 0o644))
+}
+
 // testWrite writes a temporary file to detect a full disk at startup.
 func (d *Dir) testWrite() error {
 	f, err := os.CreateTemp(d.path, ".room-")

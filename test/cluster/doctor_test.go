@@ -22,7 +22,13 @@ func TestDoctorFindsEachFaultAndNothingOnAGoodMachine(t *testing.T) {
 	const chain = `nft add table inet t; nft "add chain inet t c { type filter hook `
 	for _, c := range []struct{ want, script string }{
 		{"", "muster doctor"},
-		{"", chain + `input priority 0; policy drop; }"; nft add rule inet t c th dport 7700-7706 accept; muster doctor`},
+		{"", chain + `input priority 0; policy drop; }"; nft add rule inet t c th dport 7700-7708 accept; muster doctor`},
+		{"firewall", chain + `input priority 0; policy drop; }"; nft add rule inet t c th dport 7700-7706 accept; muster doctor`},
+		{"tunnel port", "ip link add other up type vxlan id 1 dstport 7708; muster doctor"},
+		{"", "ip link add muster-own up type vxlan id 1 dstport 7708; ip address add 10.77.0.1 dev muster-own; muster doctor"},
+		{"pod-cidr", "ip route add 10.77.200.0/24 dev lo table 52; muster doctor"},
+		{"service-cidr", "ip link add lan up type bridge; ip address add 10.100.0.1/12 dev lan; muster doctor"},
+		{"", "ip route add 10.0.0.0/8 dev lo; muster doctor"},
 		{"kernel", "setarch --uname-2.6 muster doctor"},
 		{"cgroups", "umount -R /sys/fs/cgroup; muster doctor"},
 		{"", "umount -R /sys/fs/cgroup; muster doctor --no-pods"},

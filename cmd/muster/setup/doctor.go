@@ -29,6 +29,7 @@ import (
 	"github.com/musterhq/muster/agent/container/cgroup"
 	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/clientconfig"
 	"github.com/musterhq/muster/internal/datadir"
 	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/locator"
@@ -51,11 +52,12 @@ func doctorCommand(env cli.Env) *cobra.Command {
 	verbose := false
 	cmd := &cobra.Command{
 		Use: "doctor", Args: cobra.NoArgs, Short: "Check whether this machine can run muster",
-		Long: `Check the kernel, cgroups, user namespaces, the data directory, ports, the firewall and the clock. With --join, also check
-the way to that coordinator, and compare the clocks. It uses the settings in /etc/muster.
+		Long: `Check the kernel, cgroups, user namespaces, the data directory, ports, the firewall, the clock and what the pod network needs.
+With --join, also check the way to that coordinator, and compare the clocks. It uses the settings in /etc/muster.
 Without root, or with --no-pods, it leaves out what only pods need: the kernel, cgroups, user namespaces and images.
-On a machine that has joined, it checks what its servers need, and the way to its coordinators, but not whether they run.
-Each failed check prints its cause and a remedy, and the exit status is then 1. In a script that runs as root, success prints nothing.`,
+On a machine that has joined, it checks what its servers need and the paths to it, but not whether the servers run.
+Each failed check prints its cause and a remedy, and the exit status is then 1. A warning does not change it.
+In a script that runs as root, a machine without problems prints nothing.`,
 		Example: "  muster doctor\n  muster doctor --join 10.0.0.1:7700 --coordinator",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if err := m.load(); err != nil {
@@ -66,11 +68,12 @@ Each failed check prints its cause and a remedy, and the exit status is then 1. 
 				m.noPods = true
 				fmt.Fprintln(env.Stdout, "Checks need no root, but pods with limits do. To check this machine for pods too, run this command as root.")
 			}
-			if !m.report(cmd.Context(), env.Stdout, verbose) {
+			machineIsFit := m.report(cmd.Context(), env.Stdout, verbose)
+			if !m.reportNetwork(cmd.Context(), env.Stdout, verbose) || !machineIsFit {
 				return cli.ErrReported
 			}
 			if out, ok := env.Stderr.(*os.File); ok && term.IsTerminal(int(out.Fd())) {
-				fmt.Fprintln(out, "no problems found")
+				fmt.Fprintln(out, "no check has failed")
 			}
 			return nil
 		},
@@ -88,22 +91,81 @@ func (m *machine) assumeRole() {
 	switch {
 	case m.join != "":
 	case m.joined(agent):
-		// The agent writes the file "coordinators" only after it has learned more addresses of
-		// coordinators. So the file may be missing, and the error is ignored.
-		learned, _ := os.ReadFile(m.dataFile(agent, "coordinators"))
-		given := strings.TrimSuffix(strings.TrimPrefix(m.settings[agent]["join"], "["), "]")
-		m.known = strings.Fields(string(learned) + strings.ReplaceAll(given, ",", " "))
+		m.loadKnown()
 		m.coordinator = m.coordinator || m.joined(coordinator)
 	default:
 		m.coordinator, m.noAgent = !m.outpost, m.joined(coordinator)
 	}
 }
 
-// problem is a failed check.
-type problem struct{ cause, remedy string }
+// loadKnown sets m.known from the files of the machine's servers.
+func (m *machine) loadKnown() {
+	// The agent writes the file "coordinators" only after it has learned more addresses of
+	// coordinators. So the file may be missing, and the error is ignored.
+	learned, _ := os.ReadFile(m.dataFile(agent, "coordinators"))
+	m.known = strings.Fields(string(learned))
+	if own, err := clientconfig.Load(m.dataFile(coordinator, "client.yaml")); err == nil && len(own.Contexts) > 0 {
+		m.known = slices.Concat(m.known, own.Contexts[0].Coordinators, []string{own.Contexts[0].Server})
+	}
+	if m.join == "" {
+		given := strings.TrimSuffix(strings.TrimPrefix(m.settings[agent]["join"], "["), "]")
+		m.known = append(m.known, strings.Fields(strings.ReplaceAll(given, ",", " "))...)
+	}
+}
+
+// coordinators returns the addresses of the cluster's coordinators, the one from the command line first.
+func (m *machine) coordinators() (all []string) {
+	for _, address := range append([]string{m.join}, m.known...) {
+		if address != "" && !slices.Contains(all, address) {
+			all = append(all, address)
+		}
+	}
+	return all
+}
+
+// check is one test of the machine.
+type check struct {
+	name    string
+	applies bool
+	run     func(context.Context) *problem
+}
+
+// result runs the check. It returns nil if the check passes or does not apply.
+func (c check) result(ctx context.Context) *problem {
+	if !c.applies {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
+	defer cancel()
+	return c.run(ctx)
+}
+
+// problem is what a check has found. The remedy is empty if the cause includes it.
+type problem struct {
+	cause, remedy string
+	// warning is true if the command succeeds despite the problem.
+	warning bool
+	// permanent is true if no change of the network can solve the problem.
+	permanent bool
+}
 
 func fails(remedy, format string, args ...any) *problem {
-	return &problem{fmt.Sprintf(format, args...), remedy}
+	return &problem{cause: fmt.Sprintf(format, args...), remedy: remedy}
+}
+
+func warns(remedy, format string, args ...any) *problem {
+	return &problem{cause: fmt.Sprintf(format, args...), remedy: remedy, warning: true}
+}
+
+func (p *problem) print(out io.Writer, check string) {
+	level := "FAILED"
+	if p.warning {
+		level = "WARNING"
+	}
+	fmt.Fprintf(out, "%s %s: %s\n", level, check, p.cause)
+	if p.remedy != "" {
+		fmt.Fprintf(out, "  remedy: %s\n", p.remedy)
+	}
 }
 
 func (m *machine) runsPods() bool {
@@ -121,20 +183,15 @@ func (m *machine) report(ctx context.Context, out io.Writer, verbose bool) bool 
 	pods := m.runsPods()
 	ok := true
 	var remote time.Time // the coordinator's time, if it is known
-	for i, c := range []struct {
-		name    string
-		applies bool
-		run     func(context.Context) *problem
-	}{
+	for i, c := range []check{
 		{"kernel", pods, checkKernel},
 		{"cgroups", pods, checkCgroups},
 		{"user namespaces", pods && m.settings[agent]["allow-privileged-pods"] != "true", checkUserNamespaces},
 		{"images", pods && slices.Contains([]string{"", "run"}, m.settings[agent]["images"]), m.checkImages},
-		{"address", m.advertise != "", m.checkAddress},
 		{"ports", !m.outpost, m.checkPorts},
 		{"firewall", !m.outpost, m.checkFirewall},
 		{"coordinator", m.join != "" || len(m.known) > 0, func(ctx context.Context) (p *problem) {
-			for _, address := range slices.DeleteFunc(append(m.known, m.join), func(a string) bool { return a == "" }) {
+			for _, address := range m.coordinators() {
 				p = m.checkCoordinator(ctx, address, &remote)
 				if p == nil {
 					break
@@ -142,6 +199,7 @@ func (m *machine) report(ctx context.Context, out io.Writer, verbose bool) bool 
 			}
 			return p
 		}},
+		{"address", !m.outpost, m.checkAddress},
 		{"clock", true, func(context.Context) *problem { return checkClock(time.Now(), remote) }},
 	} {
 		// The check of images works only if all earlier checks have passed.
@@ -150,22 +208,55 @@ func (m *machine) report(ctx context.Context, out io.Writer, verbose bool) bool 
 		if !c.applies || cannotRun {
 			continue
 		}
-		ctx, cancel := context.WithTimeout(ctx, checkTimeout)
-		p := c.run(ctx)
-		cancel()
+		p := c.result(ctx)
 		switch {
 		case p != nil && i < podChecks && m.podsOptional:
 			m.noPods = true
 			fmt.Fprintf(out, "WARNING %s: %s\n  remedy for pods: %s\n", c.name, p.cause, p.remedy)
 		case p != nil:
-			ok = false
-			fmt.Fprintf(out, "FAILED %s: %s\n  remedy: %s\n", c.name, p.cause, p.remedy)
+			ok = ok && p.warning
+			p.print(out, c.name)
 			if i < podChecks {
 				fmt.Fprintln(out, "  Only pods need this. If you want only checks, pass --no-pods.")
 			}
 		case verbose:
 			fmt.Fprintln(out, "ok", c.name)
 		}
+	}
+	return ok
+}
+
+// isFirst reports whether the machine neither has a cluster nor joins one.
+func (m *machine) isFirst() bool { return m.join == "" && !m.joined(agent) && !m.joined(coordinator) }
+
+// reportNetwork is like report, for the checks that depend on the cluster.
+func (m *machine) reportNetwork(ctx context.Context, out io.Writer, verbose bool) bool {
+	checks := []check{{"distance", !m.outpost && !m.isFirst(), m.checkDistance}}
+	cluster := m.plannedNetwork()
+	isGuess := !m.isFirst()
+	if m.joined(agent) && !m.outpost && os.Geteuid() == 0 {
+		report, err := m.askLeader(ctx)
+		cluster = orOldNetwork(report, err)
+		isGuess = false
+		// A stopped or starting agent has no results, and that is no problem of the machine.
+		hasResult := m.runningHost(agent) != "" && report.GetTested()
+		checks = append(checks, check{"paths", hasResult || err != nil, func(context.Context) *problem { return m.checkPaths(report, err) }})
+	}
+	ok := true
+	for _, c := range append(checks, m.networkChecks(ctx, cluster)...) {
+		p := c.result(ctx)
+		if p == nil {
+			if verbose && c.applies {
+				fmt.Fprintln(out, "ok", c.name)
+			}
+			continue
+		}
+		if isGuess && !p.warning {
+			p.warning = true
+			p.cause += " (unless the cluster has other settings, which only a node can read)"
+		}
+		ok = ok && p.warning
+		p.print(out, c.name)
 	}
 	return ok
 }
@@ -221,19 +312,6 @@ func (m *machine) checkImages(ctx context.Context) *problem {
 	}
 	if err := node.TryImages(ctx, parent, m.settings[agent]["allow-privileged-pods"] == "true"); err != nil {
 		return fails("fix that, or set another data-dir in "+configFile(agent), "in %s: %v", parent, err)
-	}
-	return nil
-}
-
-// checkAddress fails if --advertise is an IP address that this machine does not have, which is usually a typo.
-func (m *machine) checkAddress(context.Context) *problem {
-	// If m.advertise has no port, SplitHostPort fails and host is empty. The next line then uses m.advertise as it is.
-	host, _, _ := net.SplitHostPort(m.advertise)
-	if ip, err := netip.ParseAddr(cmp.Or(host, m.advertise)); err == nil && !ip.IsLoopback() {
-		if assigned, _ := localaddr.State(ip); !assigned {
-			return fails(`pass an address that "ip -brief address" shows; behind NAT, set advertise in `+configDir+" instead",
-				"this machine does not have the address %s", ip)
-		}
 	}
 	return nil
 }
@@ -319,6 +397,7 @@ func (m *machine) checkCoordinator(ctx context.Context, address string, remote *
 	if _, err := identity.FromCertificate(chain[0]); err != nil {
 		return fails("use the address of a coordinator's API", "the server at %s is not muster", address)
 	}
+	m.seenAt, _ = netip.ParseAddr(resp.GetCallerIp()) // version 0.1.0 sends none
 	if resp.GetTime() != nil {
 		*remote = resp.GetTime().AsTime()
 	}
@@ -371,12 +450,17 @@ func (m *machine) checkFirewall(ctx context.Context) *problem {
 			ports = append(ports, port{"udp", l.port()})
 		}
 	}
+	return checkRules(ctx, ports)
+}
+
+// checkRules fails if the machine's firewall blocks one of the ports, or the forwarding for pods.
+func checkRules(ctx context.Context, ports []port) *problem {
 	for _, list := range [][]string{{"nft", "list", "ruleset"}, {"iptables-nft-save", "-t", "filter"}, {"iptables-legacy-save"}} {
 		// If the program is not installed, the machine has no rules of this kind. The output is then empty.
 		program, _ := exec.LookPath(list[0])
 		rules, _ := exec.CommandContext(ctx, cmp.Or(program, "/usr/sbin/"+list[0]), list[1:]...).Output()
 		if cause := blockedBy(string(rules), ports); cause != "" {
-			return fails("open the ports to the other machines, and allow forwarding for the pod network: "+
+			return fails("open the ports to the other machines, also the tunnel's 7708/udp, and allow forwarding for the pod network: "+
 				`docs/reference/operations.md has the commands under "Firewalls"`, "%q shows that %s", strings.Join(list, " "), cause)
 		}
 	}

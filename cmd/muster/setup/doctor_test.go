@@ -7,6 +7,7 @@ import (
 	"net/url"
 	"os"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -42,11 +43,17 @@ func TestRemedyNamesAllDataOfAnotherCluster(t *testing.T) {
 	}
 }
 
-func TestAdvertisedAddressMustBeLocal(t *testing.T) {
-	for address, fails := range map[string]bool{"127.0.0.2": false, "m1.example": false, "203.0.113.7": true, "203.0.113.7:7700": true} {
+func TestAdvertisedAddressThatIsNotLocalIsNamed(t *testing.T) {
+	for address, fails := range map[string]bool{"127.0.0.2": false, "localhost": false, "224.0.0.7": true, "203.0.113.7:7700": true} {
 		if p := (&machine{advertise: address}).checkAddress(t.Context()); (p != nil) != fails {
 			t.Errorf("%s gives %v", address, p)
 		}
+	}
+}
+
+func TestAKernelWithoutVXLANIsAnErrorThatNamesTheSetting(t *testing.T) {
+	if p := vxlanProblem(syscall.EOPNOTSUPP); p == nil || p.warning || !strings.Contains(p.remedy, "pod-network: direct") {
+		t.Errorf("got %v", p)
 	}
 }
 

@@ -20,6 +20,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"net/netip"
 	"os"
 	"os/exec"
 	"os/user"
@@ -45,11 +46,16 @@ import (
 	"github.com/musterhq/muster/internal/model/validation"
 	"github.com/musterhq/muster/internal/reason"
 	"github.com/musterhq/muster/internal/sys/atomicfile"
+	"github.com/musterhq/muster/internal/sys/localaddr"
+	"github.com/musterhq/muster/internal/telemetry"
 	"github.com/musterhq/muster/internal/wake"
 )
 
 // The servers that have a systemd unit and a config file.
 const agent, coordinator, page = "agent", "coordinator", "ui"
+
+// pollInterval is the pause between two looks at a starting server.
+const pollInterval = 250 * time.Millisecond
 
 func unit(server string) string { return "muster-" + server + ".service" }
 
@@ -70,6 +76,10 @@ type machine struct {
 	join, token                   string
 	coordinator, outpost, noAgent bool
 	node, advertise               string
+	// seenAt is the address from which a coordinator got this machine's request, if that is known.
+	seenAt netip.Addr
+	// behindNAT is the agent's setting behind-nat.
+	behindNAT bool
 	// noPods is the agent's setting no-pods. podsOptional is true if the setup may continue on a machine that
 	// can't run pods. The method report then sets noPods instead of failing.
 	noPods, podsOptional bool
@@ -85,7 +95,8 @@ type machine struct {
 func (m *machine) addFlags(cmd *cobra.Command) {
 	f := cmd.Flags()
 	f.StringVar(&m.node, "node", "", "name of the node (default: the setting in agent.yaml, or else the host name)")
-	f.StringVar(&m.advertise, "advertise", "", "address at which other machines reach this one, if it has several")
+	f.StringVar(&m.advertise, "advertise", "",
+		"address at which other machines reach this one, also behind 1:1 NAT (default: from the route to the cluster, or the default route)")
 	f.BoolVar(&m.noAgent, "no-agent", false, "start only the coordinator")
 	f.BoolVar(&m.skipDoctor, "skip-doctor", false, `continue without the checks of "muster doctor"`)
 	f.DurationVar(&m.timeout, "timeout", 2*time.Minute, "time that each server may take to start")
@@ -117,6 +128,7 @@ func joinCommand(env cli.Env) *cobra.Command {
 		Long: `Check this machine, and start an agent as a systemd service. It also starts after a reboot.
 If the machine can't run pods, the agent only probes the targets of checks.
 "muster token create --print-join-command" prints the whole command. An outpost gets the labels of its token.
+It ends with the tests of the paths to this machine, within 40 s. A failed test is a warning. After any failure, you can repeat the command.
 The command needs root and muster's package. Put further settings into /etc/muster first.`,
 		Example: "  muster join 10.0.0.1:7700 --token TOKEN\n  muster join 10.0.0.1:7700 --coordinator --token TOKEN",
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -154,10 +166,20 @@ func (m *machine) load() (err error) {
 		if m.settings[name], err = readSettings(name); err != nil {
 			return err
 		}
+		m.dropOldAddress(name)
 	}
 	joinedAsOutpost := m.joined(agent) && m.settings[agent]["outpost"] == "true"
 	m.outpost = m.outpost || joinedAsOutpost
 	return nil
+}
+
+// dropOldAddress ignores an address that the setup of an earlier installation has left behind. mergeSettings drops it too.
+func (m *machine) dropOldAddress(server string) {
+	text, _ := os.ReadFile(filepath.Join(configFile(server)+".d", "setup.yaml")) // the file is optional
+	var old struct{ Advertise string }
+	if yaml.Unmarshal(text, &old) == nil && !m.joined(server) && m.settings[server]["advertise"] == old.Advertise {
+		m.settings[server]["advertise"] = ""
+	}
 }
 
 // variable matches an assignment in a unit's EnvironmentFile.
@@ -208,25 +230,44 @@ func (m *machine) setUp(ctx context.Context) error {
 	}
 	// If Hostname fails, host is empty. CheckNodeName below rejects an empty node name.
 	host, _ := os.Hostname()
-	m.node = cmp.Or(m.node, m.settings[agent]["node"], strings.ToLower(host))
+	m.node = cmp.Or(m.node, m.settings[agent]["node"], m.joinedName(), strings.ToLower(host))
 	if why := validation.CheckNodeName(m.node); why != "" && !m.noAgent {
 		return cli.Usagef("--node %q: %s", m.node, why)
+	}
+	if name := m.joinedName(); name != "" && name != m.node && !m.noAgent {
+		return fmt.Errorf(`this machine has joined as node %s: pass --node %[1]s, or delete that node, run "muster reset", and %s`,
+			name, datadir.MoveAway(m.settings[agent]["data-dir"]))
 	}
 	if err := m.refuseSecondCluster(); err != nil {
 		return err
 	}
 	// A node that has joined before may have pods, so it must not be switched to no-pods automatically.
 	m.podsOptional = !m.joined(agent)
-	if !m.skipDoctor && !m.report(ctx, m.env.Stderr, false) {
-		return errors.New("nothing was changed: fix these problems, or pass --skip-doctor")
-	}
-	if m.coordinator {
-		if err := m.startCoordinator(ctx); err != nil {
-			return err
+	isFirst := m.isFirst()
+	if !m.skipDoctor {
+		fit := m.report(ctx, m.env.Stderr, false)
+		if isFirst {
+			fit = m.reportNetwork(ctx, m.env.Stderr, false) && fit
+		}
+		if !fit {
+			return errors.New("nothing was changed: fix these problems, or pass --skip-doctor")
 		}
 	}
-	if !m.noAgent {
-		if err := m.startAgent(ctx); err != nil {
+	if err := m.startServers(ctx); err != nil {
+		if m.behindNAT && !m.joined(agent) && !m.joined(coordinator) {
+			err = errors.Join(err, localaddr.SetHairpin(netip.Addr{}))
+		}
+		return err
+	}
+	if ip, _ := netip.ParseAddr(m.runningHost(m.mainServer())); ip.IsLoopback() && !m.outpost {
+		warns("repeat this command with --advertise", "other machines can't reach %s, and pods get no network of their own", ip).
+			print(m.env.Stderr, "address")
+	}
+	if isFirst && m.runsPods() {
+		m.reportFirstNetwork(ctx)
+	}
+	if !isFirst && !m.outpost {
+		if err := m.reportJoinedNetwork(ctx); err != nil {
 			return err
 		}
 	}
@@ -268,17 +309,43 @@ func systemctl(ctx context.Context, args ...string) error {
 	return nil
 }
 
-// startCoordinator starts and enables the coordinator. It does not restart one that is already running, because the
-// cluster may need it for its quorum.
-func (m *machine) startCoordinator(ctx context.Context) error {
-	if systemctl(ctx, "is-active", unit(coordinator)) == nil {
-		fmt.Fprintln(m.env.Stdout, "the coordinator was already running, and keeps its settings")
-		return systemctl(ctx, "enable", unit(coordinator))
+// startServers starts the machine's servers, and prints their addresses.
+func (m *machine) startServers(ctx context.Context) error {
+	keep := m.coordinator && m.keepsCoordinator(ctx)
+	if host := m.runningHost(coordinator); keep && m.advertise != "" && m.advertise != host {
+		return fmt.Errorf(`nothing was changed: the coordinator runs at %s, and the cluster may need its vote: `+
+			`see "Address changes" in docs/reference/operations.md`, host)
 	}
-	if err := m.start(ctx, coordinator, m.token, map[string]any{"advertise": m.advertise, "join": m.join}); err != nil {
+	if err := m.prepareNAT(ctx); err != nil {
 		return err
 	}
-	fmt.Fprintln(m.env.Stdout, "the coordinator is running")
+	if m.coordinator {
+		if err := m.startCoordinator(ctx, keep); err != nil {
+			return err
+		}
+	}
+	if m.noAgent {
+		return nil
+	}
+	return m.startAgent(ctx)
+}
+
+// startCoordinator enables the coordinator, and starts it unless keep is true.
+func (m *machine) startCoordinator(ctx context.Context, keep bool) (err error) {
+	if keep {
+		fmt.Fprintln(m.env.Stdout, "the coordinator was already running, and keeps its settings")
+		err = systemctl(ctx, "enable", unit(coordinator))
+	} else {
+		err = m.start(ctx, coordinator, m.token, map[string]any{"advertise": m.advertiseFor(coordinator), "join": m.join})
+	}
+	// The coordinator is a member now, and may have a vote. It keeps running after any later failure.
+	if err == nil && m.join != "" {
+		err = m.awaitLeader(ctx)
+	}
+	if err != nil {
+		return err
+	}
+	fmt.Fprintf(m.env.Stdout, "the coordinator is running%s\n", m.atAddress(coordinator))
 	// Make the admin's client config the user's default. Use a symbolic link and not a copy, because the coordinator
 	// renews the file. If the user already has a config, Symlink fails and leaves it unchanged.
 	admin := m.dataFile(coordinator, "client.yaml")
@@ -302,16 +369,29 @@ func (m *machine) startAgent(ctx context.Context) (err error) {
 	if m.joined(agent) {
 		fmt.Fprintln(m.env.Stdout, "this machine has joined before: restarting its agent")
 	}
-	settings := map[string]any{"node": m.node, "join": join, "advertise": m.advertise, "outpost": m.outpost, "no-pods": m.noPods}
+	if err := m.releaseName(); err != nil {
+		return err
+	}
+	settings := map[string]any{
+		"node": m.node, "join": join, "advertise": m.advertiseFor(agent), "behind-nat": m.behindNAT, "outpost": m.outpost, "no-pods": m.noPods,
+	}
 	if err := m.start(ctx, agent, token, settings); err != nil {
 		return err
 	}
-	fmt.Fprintf(m.env.Stdout, "the agent is running as node %s\n", m.node)
+	fmt.Fprintf(m.env.Stdout, "the agent is running as node %s%s\n", m.node, m.atAddress(agent))
 	if !m.outpost && !m.runsPods() {
 		fmt.Fprintln(m.env.Stdout,
 			`This node runs checks, but no pods. To change that, see "Nodes without pods" in docs/reference/operations.md.`)
 	}
 	return nil
+}
+
+// atAddress returns the end of a sentence about a running server. It is empty if the server has no address, like an outpost.
+func (m *machine) atAddress(server string) string {
+	if host := m.runningHost(server); host != "" && !m.outpost {
+		return " at the address " + host
+	}
+	return ""
 }
 
 // localToken returns the address of this machine's coordinator, and a token for one agent. It waits until the coordinator has a leader.
@@ -331,7 +411,7 @@ func (m *machine) localToken(ctx context.Context) (address, token string, err er
 		}
 		// A coordinator that has just joined may still have to write its client.yaml, or to replace a revoked one.
 		temporary := errors.Is(err, os.ErrNotExist) || reason.Of(err) == reason.Revoked || locator.Retryable(err)
-		if !temporary || !wake.Sleep(ctx, 250*time.Millisecond) {
+		if !temporary || !wake.Sleep(ctx, pollInterval) {
 			return "", "", err
 		}
 	}
@@ -367,6 +447,7 @@ func (m *machine) start(ctx context.Context, server, token string, settings map[
 	}
 	wasEnabled := systemctl(ctx, "is-enabled", unit(server)) == nil
 	began := time.Now()
+	explained := false
 	defer func() {
 		os.Remove(tokenFile)
 		if err == nil {
@@ -380,6 +461,9 @@ func (m *machine) start(ctx context.Context, server, token string, settings map[
 		}
 		if !wasEnabled {
 			err = errors.Join(err, systemctl(ctx, "disable", "--now", unit(server)))
+		}
+		if explained {
+			return
 		}
 		log, _ := exec.CommandContext(ctx, "journalctl", "--quiet", "--output=cat", "--lines=3", fmt.Sprint("--since=@", began.Unix()),
 			"SYSLOG_IDENTIFIER=muster", "_SYSTEMD_UNIT="+unit(server)).Output() // if this fails, the user still sees err
@@ -398,23 +482,40 @@ func (m *machine) start(ctx context.Context, server, token string, settings map[
 	starting, cancel := context.WithTimeout(ctx, m.timeout)
 	defer cancel()
 	started := systemctl(starting, "restart", unit(server)) == nil
-	if started && server == agent {
-		started = awaitSession(starting)
+	if started && m.awaitJoin(starting, server) {
+		return nil
 	}
-	if !started {
-		return fmt.Errorf(`the %s has not started or joined: "journalctl -u %s" has its whole log`, server, unit(server))
+	if causes := notJoined.FindAllStringSubmatch(statusText(ctx, server), -1); len(causes) > 0 {
+		explained = true
+		return fmt.Errorf("the %s has not joined: %s", server, causes[len(causes)-1][1])
 	}
-	return nil
+	return fmt.Errorf(`the %s has not started or joined: "journalctl -u %s" has its whole log`, server, unit(server))
 }
 
-// awaitSession reports whether the agent gets a session (its connection to the leader) before ctx ends. The state of the unit
-// is not enough: if the agent has joined before, systemd counts it as started even without a session. systemd offers the
-// agent's readiness checks only as status text, so this function reads that text.
-func awaitSession(ctx context.Context) bool {
+// notJoined finds the cause of a failed join in the status text of a server.
+var notJoined = regexp.MustCompile(telemetry.NotJoined + "(.+)")
+
+// statusText returns what a server has last reported to systemd, or "".
+func statusText(ctx context.Context, server string) string {
+	text, _ := exec.CommandContext(ctx, "systemctl", "show", "--value", "--property=StatusText", unit(server)).Output()
+	return string(text)
+}
+
+// awaitJoin reports whether a started server becomes part of the cluster before ctx ends.
+//
+// The state of the unit is not enough. A coordinator counts as started before it joins. An agent that has joined before counts as
+// started even without a session (its connection to the leader), and systemd offers its readiness checks only as status text.
+func (m *machine) awaitJoin(ctx context.Context, server string) bool {
 	for {
-		text, _ := exec.CommandContext(ctx, "systemctl", "show", "--value", "--property=StatusText", unit(agent)).Output()
-		if ok := strings.Contains(string(text), "[+]session ok"); ok || !wake.Sleep(ctx, 500*time.Millisecond) {
-			return ok
+		switch {
+		case server == agent && strings.Contains(statusText(ctx, agent), "[+]session ok"):
+			return true
+		case server == coordinator && m.joined(coordinator):
+			return true
+		case server == coordinator && systemctl(ctx, "is-active", unit(coordinator)) != nil:
+			return false
+		case !wake.Sleep(ctx, pollInterval):
+			return server == coordinator && m.joined(coordinator)
 		}
 	}
 }
@@ -473,6 +574,9 @@ The cluster treats the machine as dead, so run "muster drain" first.`,
 				fmt.Fprintf(env.Stderr, "%v: assuming that the agent's data is in %s\n", err, settings["data-dir"])
 			}
 			if err := teardown.StopNode(ctx, settings["data-dir"], grace); err != nil {
+				return err
+			}
+			if err := localaddr.SetHairpin(netip.Addr{}); err != nil {
 				return err
 			}
 			fmt.Fprintln(env.Stdout, "muster is stopped, and its data is kept")

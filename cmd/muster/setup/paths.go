@@ -1,0 +1,203 @@
+package setup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/status"
+
+	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
+	"github.com/musterhq/muster/internal/identity"
+	"github.com/musterhq/muster/internal/locator"
+	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/wake"
+)
+
+const (
+	// pathsTimeout limits the wait for the tests of paths. A blocked path must fail three tests, which takes about 12 s.
+	pathsTimeout = 40 * time.Second
+	// podsWait is how long "muster join" waits for a test of the pod network, which starts later than the node's other paths.
+	podsWait = 10 * time.Second
+	// callTimeout limits a call to a coordinator, with the search for the leader.
+	callTimeout = 6 * time.Second
+	// roundTripSamples is the number of connections whose fastest gives the round trip.
+	roundTripSamples = 3
+)
+
+// askLeader returns the leader's report about this node. It uses the agent's certificate.
+func (m *machine) askLeader(ctx context.Context) (*agentv1.GetNetworkReportResponse, error) {
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	own, err := identity.Load(m.dataFile(agent, "identity.pem"))
+	if err != nil {
+		return nil, err
+	}
+	if len(m.coordinators()) == 0 {
+		return nil, errors.New("the agent's settings name no coordinator")
+	}
+	var holder identity.Holder
+	holder.Set(own.TLS())
+	creds := grpc.WithTransportCredentials(credentials.NewTLS(identity.ClientTLS(&holder, own.Roots()...)))
+	conn, err := locator.New(locator.Config{
+		Given: m.coordinators(), LeaderOnly: true,
+		Dial: func(address string) (locator.Conn, error) {
+			return grpc.NewClient("passthrough:///"+address, creds, grpc.WithNoProxy())
+		},
+	}).Connect(ctx, true)
+	if err != nil {
+		return nil, err
+	}
+	defer conn.Close()
+	return agentv1.NewAgentServiceClient(conn).GetNetworkReport(ctx, &agentv1.GetNetworkReportRequest{})
+}
+
+// awaitPaths returns the leader's report once the tests of paths have a result, or its last report after pathsTimeout.
+func (m *machine) awaitPaths(ctx context.Context) (last *agentv1.GetNetworkReportResponse, _ error) {
+	began := time.Now()
+	for {
+		report, err := m.askLeader(ctx)
+		if err == nil {
+			last = report
+		}
+		isAlone := len(report.GetPeers()) == 0 && len(report.GetFailures()) == 0
+		podsAreDone := report.GetPodsTested() || isAlone || time.Since(began) > podsWait
+		finished := report.GetTested() && podsAreDone
+		if finished || status.Code(err) == codes.Unimplemented || time.Since(began) > pathsTimeout || !wake.Sleep(ctx, 2*pollInterval) {
+			return last, err
+		}
+	}
+}
+
+// reportJoinedNetwork ends the setup of a machine in an existing cluster, whose settings only a node can read. The machine has joined,
+// so a problem is a warning. The exception is a kernel that can never run the cluster's pod network.
+func (m *machine) reportJoinedNetwork(ctx context.Context) (result error) {
+	m.loadKnown()
+	if p := m.checkDistance(ctx); p != nil {
+		p.print(m.env.Stderr, "distance")
+	}
+	if m.noAgent {
+		return nil
+	}
+	cluster, err := m.awaitPaths(ctx)
+	for _, c := range m.networkChecks(ctx, orOldNetwork(cluster, err)) {
+		if p := c.result(ctx); p != nil {
+			p.warning = !p.permanent || m.skipDoctor
+			p.print(m.env.Stderr, c.name)
+			if !p.warning {
+				result = errors.New("this machine has joined, but its kernel does not support the cluster's setting pod-network")
+			}
+		}
+	}
+	for _, text := range cluster.GetWarnings() {
+		warns("", "%s", text).print(m.env.Stderr, "pod network")
+	}
+	p := m.checkPaths(cluster, err)
+	switch {
+	case p != nil:
+		p.warning = true
+		p.print(m.env.Stderr, "paths")
+		fmt.Fprintf(m.env.Stdout, "The machine stays joined. The tests of paths repeat, and \"muster describe node %s\" shows them.\n", m.node)
+	case cluster.GetPodsTested():
+		fmt.Fprintln(m.env.Stdout, "the tests of the paths to this node have passed")
+	default:
+		fmt.Fprintln(m.env.Stdout, "the tests of the paths to this node have passed, but no other node has tested its pod network")
+	}
+	return result
+}
+
+// reportFirstNetwork ends the setup of a new cluster. No other machine can test the paths yet, but the agent tests the pod network
+// itself. The node counts as failing until that test has passed.
+func (m *machine) reportFirstNetwork(ctx context.Context) {
+	m.loadKnown()
+	began := time.Now()
+	for {
+		report, err := m.askLeader(ctx)
+		if err == nil && len(report.GetFailures()) == 0 {
+			return
+		}
+		if time.Since(began) > podsWait || !wake.Sleep(ctx, pollInterval) {
+			p := m.checkPaths(report, err)
+			p.warning = true
+			p.print(m.env.Stderr, "paths")
+			return
+		}
+	}
+}
+
+// orOldNetwork returns the leader's report. If the leader is too old to have one, it returns what is true of all such clusters.
+func orOldNetwork(cluster *agentv1.GetNetworkReportResponse, err error) *agentv1.GetNetworkReportResponse {
+	if status.Code(err) == codes.Unimplemented {
+		return &agentv1.GetNetworkReportResponse{PodNetwork: string(spec.PodNetworkDirect)}
+	}
+	return cluster
+}
+
+// checkPaths explains the results of askLeader.
+func (m *machine) checkPaths(cluster *agentv1.GetNetworkReportResponse, err error) *problem {
+	const remedy = `"muster status" shows blocked paths`
+	const unknown = "the results of the tests of paths and the cluster's pod-cidr and service-cidr are unknown"
+	switch {
+	case status.Code(err) == codes.Unimplemented:
+		return warns(remedy, "%s, because the leader's version is too old to report them", unknown)
+	case cluster == nil:
+		return warns(remedy, "%s: %s", unknown, status.Convert(err).Message())
+	case len(cluster.GetFailures()) > 0:
+		p := fails("", "%s", strings.Join(cluster.GetFailures(), "; "))
+		if own := m.runningHost(agent); m.seenAt.IsValid() && m.seenAt.String() != own && !m.coordinator {
+			p.remedy = fmt.Sprintf("if the other machines can't reach %s, join again with --advertise %s", own, m.seenAt)
+		}
+		return p
+	case !cluster.GetTested():
+		return warns(remedy, "the tests of paths have no result yet")
+	}
+	return nil
+}
+
+// checkDistance warns if a coordinator is too far away. Each of them may lead, so the farthest one counts.
+func (m *machine) checkDistance(ctx context.Context) *problem {
+	addresses := m.coordinators()
+	if len(addresses) == 0 {
+		return nil
+	}
+	times := make([]time.Duration, len(addresses))
+	var measuring sync.WaitGroup
+	for i, address := range addresses {
+		measuring.Go(func() { times[i] = roundTrip(ctx, address) })
+	}
+	measuring.Wait()
+	limit := spec.MaxAgentRoundTrip
+	if m.coordinator {
+		limit = spec.MaxCoordinatorRoundTrip
+	}
+	longest := slices.Max(times)
+	if text := spec.DistanceWarning("this machine", "the coordinator at "+addresses[slices.Index(times, longest)], longest, limit); text != "" {
+		return warns("", "%s", text)
+	}
+	return nil
+}
+
+// roundTrip returns the shortest time that a TCP connection to HOST:PORT takes, or 0 if none succeeds.
+func roundTrip(ctx context.Context, address string) (shortest time.Duration) {
+	for range roundTripSamples {
+		began := time.Now()
+		conn, err := (&net.Dialer{Timeout: callTimeout / roundTripSamples}).DialContext(ctx, "tcp", address)
+		if err != nil {
+			break
+		}
+		if took := time.Since(began); shortest == 0 || took < shortest {
+			shortest = took
+		}
+		address = conn.RemoteAddr().String() // the next samples need no DNS lookup
+		conn.Close()
+	}
+	return shortest
+}
