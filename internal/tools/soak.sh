@@ -12,6 +12,7 @@ oldest_supported=5573da7b # version 0.1.0
 # The cluster tests are divided by the names of their files in test/cluster. The suite "cluster" has all other files.
 failover_files='failover|clients|connections|hosts|outage|agentpause|address|namereuse'
 partition_files='partition|blockedports|firewall|coordinatornames'
+networks_files='networks[a-z_]*'
 takeover_files='takeover'
 forwarding_files='forwarding'
 coordinators_files='drain|followers|grow|noleader|etcd|snapshot|fullstore'
@@ -20,7 +21,7 @@ checks_files='check[a-z]*|outposts|routers|push|notices|receivers|alertmanager|d
 check_costs_files='manytargets|historycost'
 load_files='loadtest[a-z_]*|cost|pagescale|proxy|leaks|flood'
 divided_files="$failover_files|$partition_files|$takeover_files|$forwarding_files|$coordinators_files|$upgrade_files"
-divided_files="$divided_files|$checks_files|$check_costs_files|$load_files"
+divided_files="$divided_files|$checks_files|$check_costs_files|$load_files|$networks_files"
 
 # install_tools installs the programs that the tests need. A test that still lacks one then fails, and is not skipped.
 install_tools() {
@@ -104,6 +105,11 @@ step_failover() { # as root: 20 rounds of each way to lose a node, with the time
 step_partition() { # as root: all cuts between nodes and all blocked ports, also with agents of the oldest supported build
 	use_oldest_build
 	soak_cluster -run "$partition_files"
+}
+
+step_networks() { # as root: the pod network on each model of a rented network, and distant agents
+	use_oldest_build
+	soak_cluster -run "$networks_files"
 }
 
 step_takeover() { # as root: each fault of three coordinators, three times

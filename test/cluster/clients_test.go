@@ -14,13 +14,15 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/test/bench/outage"
+	"github.com/musterhq/muster/test/bench/simhost"
 )
 
 func TestOnHostsClientsOfRealServersWorkAgainAfterAPowerLoss(t *testing.T) {
 	Binary(t)
 	t.Parallel()
 	shared := t.TempDir()
-	c := Start(t, 4, OnHosts(t, 4), WithLease(10*time.Second, 10*time.Second), func(c *Cluster) {
+	fabric := simhost.Fabric{Shape: simhost.Routed, MTU: 1450, StrictReversePath: true}
+	c := Start(t, 4, OnFabric(t, 4, fabric), WithLease(10*time.Second, 10*time.Second), func(c *Cluster) {
 		c.agentFlags = []string{"--shared-volume-dir", shared}
 	})
 	testPowerLosses(t, c, "coordinator", pick(t, 1, 10))

@@ -59,17 +59,23 @@ func newConnectionTest(t *testing.T, cluster *Cluster, clientNode, otherNode, ou
 	c.Apply(`{apiVersion: v1, kind: Pod, metadata: {name: client},
   spec: {nodeName: ` + clientNode + `, containers: [{name: main, command: [sleep, "` + holderSeconds + `"]}]}}`)
 	c.awaitReadyOn("client", clientNode)
-	for _, p := range c.net.Processes(c.hostName(clientNode)) {
-		if slices.Contains(p.Argv, holderSeconds) {
-			var err error
-			c.clientPod, err = netns.GetFromPid(p.PID)
+	c.clientPod = c.podNamespace(clientNode, holderSeconds)
+	return c
+}
+
+// podNamespace returns the network namespace of the process on a node that has the given argument.
+func (c *Cluster) podNamespace(node, argument string) netns.NsHandle {
+	c.t.Helper()
+	for _, p := range c.net.Processes(c.hostName(node)) {
+		if slices.Contains(p.Argv, argument) {
+			ns, err := netns.GetFromPid(p.PID)
 			c.noError(err)
-			t.Cleanup(func() { c.clientPod.Close() })
-			return c
+			c.t.Cleanup(func() { ns.Close() })
+			return ns
 		}
 	}
-	t.Fatal("the client pod has no process")
-	return nil
+	c.t.Fatalf("no process on %s has the argument %s", node, argument)
+	return netns.None()
 }
 
 // startConnectionTest makes the test parallel. node-1 has the client, and node-2 gets the pods that move.
