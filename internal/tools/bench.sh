@@ -73,4 +73,10 @@ step_services() { # as root: 5,000 Services against kube-proxy
 	MUSTER_ROUNDS=20 test_cluster -count=1 -v -run OneOf20000
 }
 
+step_podnetwork() { # as root: throughput and latency between pods, with VXLAN against direct routes (2 min)
+	need_root
+	make build
+	MUSTER_BIN=$PWD/bin/muster go test -run '^$' -bench PodNetwork -benchtime 1x "$@" ./test/cluster
+}
+
 run_step NAME "$@"
