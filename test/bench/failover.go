@@ -52,7 +52,7 @@ Ctrl-C prints the completed rounds and exits with status 1. The cluster is remov
 	f.IntVar(&cfg.Rounds, "rounds", cfg.Rounds, fmt.Sprintf("rounds per kind of loss, 1 to %d", failover.MaxRounds))
 	f.StringSliceVar(&cfg.Kinds, "kinds", cfg.Kinds,
 		"kinds of loss: "+strings.Join(failover.LossKinds, ", ")+" (default: all; cut and power only as root)")
-	f.BoolVar(&cfg.BlockUDP, "block-udp", false, "drop all UDP packets between the machines (needs the kind cut or power)")
+	f.BoolVar(&cfg.BlockUDP, "block-udp", false, "drop UDP between the machines, except the tunnel (needs the kind cut or power)")
 	f.Uint64Var(&cfg.Seed, "seed", cfg.Seed, "random seed for the choice of nodes and times")
 	f.StringVar(&cfg.Muster, "muster", "bin/muster", "path of the muster binary")
 	o.ReportFlag(cmd)

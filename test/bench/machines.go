@@ -15,6 +15,7 @@ import (
 
 	"github.com/musterhq/muster/cmd/muster/dev"
 	"github.com/musterhq/muster/cmd/muster/teardown"
+	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/test/bench/simhost"
 )
 
@@ -44,6 +45,7 @@ func newMachines(cfg dev.Config, initArgv []string, log io.Writer) (_ *machines,
 	}
 	var hosts dev.Hosts
 	if initArgv != nil {
+		// The measured build may be one without a tunnel, which needs a flat network.
 		if m.hosts, err = simhost.New(initArgv, simhost.Fabric{Shape: simhost.Flat}, names...); err != nil {
 			return nil, err
 		}
@@ -166,8 +168,10 @@ func (m *machines) PowerOff(_ context.Context, node string, onFault func()) erro
 // Heal reconnects a node that Cut has disconnected.
 func (m *machines) Heal(node string) error { return m.hosts.Heal(node) }
 
-// BlockUDP drops all UDP packets between the simulated hosts.
-func (m *machines) BlockUDP() error { return m.hosts.SetFirewall(simhost.Rule{Protocol: simhost.UDP}) }
+// BlockUDP drops all UDP packets between the simulated hosts, except those of the pods' tunnel.
+func (m *machines) BlockUDP() error {
+	return m.hosts.SetFirewall(simhost.Rule{Protocol: simhost.UDP, Port: spec.TunnelPort, Allow: true}, simhost.Rule{Protocol: simhost.UDP})
+}
 
 // Boot starts the agent of a killed node again.
 func (m *machines) Boot(node string) error {

@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/test/bench/simhost"
 )
 
@@ -60,17 +61,18 @@ func TestOnHostsBlockedUDPToTheCoordinatorIsReportedAndDelaysNoFailover(t *testi
 func TestOnHostsEachBlockedPathOfTheGossipIsReportedAndDelaysNoFailover(t *testing.T) {
 	onlyInSoak(t)
 	t.Parallel()
+	allowTunnel := simhost.Rule{Protocol: simhost.UDP, Port: spec.TunnelPort, Allow: true}
 	for _, tc := range []struct {
 		name          string
 		rule          simhost.Rule
 		cause, remedy string
 	}{
-		{"all UDP", simhost.Rule{Protocol: simhost.UDP}, "UDP port 7702 (gossip) does not answer", "allow UDP to port 7706"},
+		{"all other UDP", simhost.Rule{Protocol: simhost.UDP}, "UDP port 7702 (gossip) does not answer", "allow UDP to port 7706"},
 		{"TCP to the agents", simhost.Rule{Protocol: simhost.TCP, Port: agentGossipPort}, "TCP port 7702 (gossip)", "from all machines"},
 		{"TCP to the coordinator", simhost.Rule{Protocol: simhost.TCP, Port: coordinatorGossipPort}, "TCP port 7706", "allow TCP port 7706"},
 		{"large datagrams", simhost.Rule{Protocol: simhost.UDP, LargerThan: 1200}, "answers only small packets", "MTU"},
 	} {
-		t.Run(tc.name, func(t *testing.T) { testBlockedGossip(t, tc.cause, tc.remedy, tc.rule) })
+		t.Run(tc.name, func(t *testing.T) { testBlockedGossip(t, tc.cause, tc.remedy, allowTunnel, tc.rule) })
 	}
 	t.Run("large packets between the nodes", func(t *testing.T) {
 		testBlockedGossip(t, "the pod network answer only small packets", "MTU",

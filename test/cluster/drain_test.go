@@ -11,7 +11,7 @@ const rebootTime = 100 * time.Second
 
 func TestOnHostsDrainedMachinesRebootQuietlyAndASecondLossDoesNot(t *testing.T) {
 	onlyInSoak(t)
-	m := startChatMachines(t)
+	m := startChatMachines(t, machinesConfig{})
 	// Only one node probes this check, so its target has no vote during that node's reboot.
 	m.Apply(`{apiVersion: muster.dev/v1, kind: Check, metadata: {name: pinned},
   spec: {targets: ["` + m.serveHTTP(&inbox{}) + `"], from: {nodeSelector: {kubernetes.io/hostname: ` + nodeName(1) + `}}}}`)

@@ -29,6 +29,7 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/model/kind/display"
 	"github.com/musterhq/muster/internal/model/wire"
+	"github.com/musterhq/muster/test/bench/simhost"
 	"github.com/musterhq/muster/test/bench/simhost/simhosttest"
 )
 
@@ -98,7 +99,8 @@ func startWorld(t *testing.T, cfg worldConfig) *world {
 	for i := range cfg.nodes {
 		probers = append(probers, nodeName(i))
 	}
-	hosts := simhosttest.New(t, append([]string{"coordinator", internet}, probers...)...)
+	// One host has all addresses of the internet, so the switch must not filter them.
+	hosts := simhosttest.NewOn(t, simhost.Fabric{Shape: simhost.Flat}, append([]string{"coordinator", internet}, probers...)...)
 	for _, program := range []string{"ip", "nft", "nginx", "dnsmasq", pluginDir + "/check_http"} {
 		needProgram(t, program)
 	}

@@ -8,6 +8,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/musterhq/muster/test/bench/simhost"
 )
 
 // awaitChat waits for a line with all the texts, in the chat's messages after the first seen ones. It returns the number of messages.
@@ -33,9 +35,10 @@ func (m *machines) mustKeepChatAt(count int, d time.Duration) {
 }
 
 // startChatMachines starts three machines with pods, a healthy check and only a chat.
-func startChatMachines(t *testing.T, options ...Option) *machines {
+func startChatMachines(t *testing.T, cfg machinesConfig) *machines {
 	t.Helper()
-	m := startThreeMachines(t, machinesConfig{onlyChat: true, options: options})
+	cfg.onlyChat = true
+	m := startThreeMachines(t, cfg)
 	m.Muster("create", "check", "shop", m.serveHTTP(&inbox{}))
 	m.startPods()
 	return m
@@ -54,7 +57,7 @@ func TestOnHostsChatLearnsOfALostFollowerAndThenTheLeader(t *testing.T) {
 
 // The survivor has joined, so it has the receiver only from the stored settings.
 func testLostMachines(t *testing.T, followerFirst bool) {
-	m := startChatMachines(t)
+	m := startChatMachines(t, machinesConfig{})
 	first := m.awaitHealthy()
 	survivor := 1 + first%2
 	second := 3 - first - survivor
@@ -118,7 +121,9 @@ func TestOnHostsNoLeaderNeedsNoStore(t *testing.T) {
 // MUSTER_BASELINE_BIN names the older build. Without it, the servers restart with the same build.
 func TestOnHostsPlannedWorkSendsNothing(t *testing.T) {
 	onlyInSoak(t)
-	m := startChatMachines(t, func(c *Cluster) { c.bin = cmp.Or(os.Getenv("MUSTER_BASELINE_BIN"), c.bin) })
+	useOlder := func(c *Cluster) { c.bin = cmp.Or(os.Getenv("MUSTER_BASELINE_BIN"), c.bin) }
+	flat := simhost.Fabric{Shape: simhost.Flat} // the older build has no tunnel
+	m := startChatMachines(t, machinesConfig{fabric: flat, options: []Option{useOlder}})
 	m.bin = Binary(t)
 	g := &localGroup{machines: m}
 	for i := range 3 {

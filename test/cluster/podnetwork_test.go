@@ -13,6 +13,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/musterhq/muster/test/bench/simhost"
 )
 
 const (
@@ -274,7 +276,15 @@ const routeTimeout = 5 * time.Second
 func TestOnHostsPodsReachEachOtherWithoutNAT(t *testing.T) {
 	Binary(t)
 	t.Parallel()
-	c := Start(t, 3, OnHosts(t, 3))
+	for mode, shape := range map[string]simhost.Shape{"vxlan": simhost.Filtered, "direct": simhost.Flat} {
+		t.Run(mode, func(t *testing.T) {
+			t.Parallel()
+			testPodsReachEachOther(Start(t, 3, OnFabric(t, 3, simhost.Fabric{Shape: shape}), WithCoordinator("--pod-network", mode)))
+		})
+	}
+}
+
+func testPodsReachEachOther(c *Cluster) {
 	p := startPeers(c)
 	p.mustReach(20*time.Second, "at first")
 	p.mustPublish()

@@ -17,6 +17,7 @@ import (
 	"github.com/vishvananda/netns"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/test/bench/simhost"
 )
 
 // routed is a cluster of three machines, whose agents run without root. They reach the targets through Linux routers, with IPv4 and IPv6:
@@ -50,7 +51,7 @@ func (r *routed) onBridge(host string) [2]string {
 func (r *routed) routers() []string { return append([]string{r.core, r.last}, r.edges...) }
 
 func startRouted(t *testing.T) *routed {
-	m := startFirstCoordinator(t, machinesConfig{spare: 6, onlyChat: true, timed: true})
+	m := startFirstCoordinator(t, machinesConfig{fabric: simhost.Fabric{Shape: simhost.Flat}, spare: 6, onlyChat: true, timed: true})
 	for _, program := range []string{"ip", "nft", "setpriv", "traceroute"} {
 		needProgram(t, program)
 	}

@@ -68,6 +68,9 @@ func startSwitched(t *testing.T, cfg switchedConfig) *switched {
 	if !cfg.alone {
 		t.Parallel()
 	}
+	if len(cfg.older) > 0 {
+		cfg.fabric.Shape = simhost.Flat // the older build needs direct routes
+	}
 	s := &switched{Cluster: create(t, "", OnFabric(t, cfg.nodes, cfg.fabric), WithLease(switchedLease, switchedLease))}
 	s.net.SetFirewall(cfg.firewall...)
 	s.join = s.address("coordinator", apiPort)

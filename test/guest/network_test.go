@@ -28,8 +28,8 @@ const (
   spec: {type: NodePort, selector: {app: web}, ports: [{port: 80, targetPort: 8080, nodePort: 30080}]}}`
 )
 
-// startLAN makes the test's network namespace the guest's gateway, DNS server and outside world. Like another node, the namespace
-// has a route to the guest's pods.
+// startLAN makes the test's network namespace the guest's gateway, DNS server and outside world. The namespace has a route to the
+// guest's pods.
 func startLAN(t *testing.T) {
 	ip := exec.Command("ip", "-batch", "-")
 	ip.Stdin = strings.NewReader(fmt.Sprintf(`link set lo up
@@ -88,7 +88,7 @@ func (g guest) startWebAndClient() (tryNetwork func() error) {
 		{"cluster IP", "web", from("client", "wget -qO- http://"+clusterIP)},
 		{"a pod to its own Service", "web", from("web", "wget -qO- http://"+clusterIP)},
 		{"node port", "web", func() (string, error) { return get(g.alive, guestIP+":30080") }},
-		{"other node to pod", "web", func() (string, error) { return get(g.alive, podIP+":8080") }},
+		{"a machine in pod-access-from to a pod", "web", func() (string, error) { return get(g.alive, podIP+":8080") }},
 		{"pod to outside", guestIP, from("client", "wget -qO- http://"+outsideIP)},
 		{"DNS for a Service", clusterIP, from("client", "nslookup -type=a web.default.svc.cluster.local")},
 		{"DNS for an outside name", outsideIP, from("client", "nslookup -type=a "+outsideName)},
@@ -137,6 +137,14 @@ func networkWorksWithoutAFirewall(g guest) {
 
 	g.sh("systemctl restart nftables systemd-networkd") // Debian's nftables.conf flushes all rules
 	g.eventually(tryNetwork)
+	g.contains("the tunnel", g.sh("ip -details link show up type vxlan"), "dstport 7708")
+
+	podIP := g.muster("get", "pod", "web", "-o", "jsonpath={.status.podIP}")
+	stranger := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(outsideIP)}, Timeout: 10 * time.Second}
+	if conn, err := stranger.Dial("tcp", podIP+":8080"); err == nil {
+		conn.Close()
+		g.Error("an address outside pod-access-from reaches a pod")
+	}
 }
 
 // stopDocker stops Docker, and removes what it leaves in the kernel. The agent restores its own rules.
@@ -176,13 +184,13 @@ func networkWorksWithDockerStartedLater(g guest) {
 
 func networkWorksOrIsReportedWithUfw(g guest) {
 	g.mustWorkOrReport("ufw",
-		"ufw allow 22,7700:7706,30000:32767/tcp; ufw allow 7702,7706/udp; ufw --force enable",
+		"ufw allow 22,7700:7706,30000:32767/tcp; ufw allow 7702,7706,7708/udp; ufw --force enable",
 		"ufw --force reset; nft flush ruleset")
 }
 
 func networkWorksOrIsReportedWithFirewalld(g guest) {
 	g.mustWorkOrReport("firewalld",
-		"systemctl start firewalld; firewall-cmd --add-port={7700-7706/tcp,30000-32767/tcp,7702/udp,7706/udp}",
+		"systemctl start firewalld; firewall-cmd --add-port={7700-7706/tcp,30000-32767/tcp,7702/udp,7706/udp,7708/udp}",
 		"systemctl stop firewalld; rm -f /etc/firewalld/zones/*; nft flush ruleset")
 }
 

@@ -31,11 +31,13 @@ func (g guest) step(n int) string {
 	return script.String()
 }
 
-// setUp does steps 1 and 2 of docs/tutorials/set-up-a-cluster.md, and imports the image busybox:1.
+// setUp does steps 1 and 2 of docs/tutorials/set-up-a-cluster.md, and imports the image busybox:1. The gateway gets access to the pods.
 func (g guest) setUp() {
 	begin := time.Now()
 	defer g.logStateOnFailure(0)
-	g.sh("tar -xf /dev/vdb\n" + g.step(1) + g.step(2))
+	g.sh("tar -xf /dev/vdb\n" + g.step(1))
+	g.sh(`echo 'pod-access-from: [` + hostIP + `/32]' | install -D -m 644 /dev/stdin /etc/muster/coordinator.yaml.d/access.yaml`)
+	g.sh(g.step(2))
 	if err := os.WriteFile(g.dir+"/client.yaml", []byte(g.sh("cat ~/.config/muster/config.yaml")), 0o600); err != nil {
 		g.Fatal(err)
 	}

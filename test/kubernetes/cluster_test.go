@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/musterhq/muster/agent/image/imagetest"
+	"github.com/musterhq/muster/test/bench/simhost"
 	"github.com/musterhq/muster/test/bench/simhost/simhosttest"
 )
 
@@ -55,7 +56,8 @@ func startCluster(t testing.TB) *cluster {
 	busyBox := imagetest.BusyBox(t, imagetest.Config{User: "65534", Env: []string{"PATH=/bin"}, Entrypoint: []string{"sleep", "inf"}},
 		imagetest.File{Name: "www/"}, imagetest.File{Name: "www/index.html", Content: "open"})
 	must(t, os.WriteFile(filepath.Join(dir, "busybox.tar"), imagetest.Archive(t, "docker.io/library/busybox:test", busyBox), 0o644))
-	c := &cluster{t, simhosttest.New(t, append([]string{control}, nodes...)...), dir}
+	fabric := simhost.Fabric{Shape: simhost.Flat} // the Nodes have direct routes to each other's pods
+	c := &cluster{t, simhosttest.NewOn(t, fabric, append([]string{control}, nodes...)...), dir}
 	t.Cleanup(c.explainFailure)
 	c.sh("sh control.sh")
 	var starting errgroup.Group

@@ -58,7 +58,7 @@ type Machines interface {
 	Boot(node string) error
 	Wake(node string) error
 	Heal(node string) error
-	// BlockUDP drops all UDP packets between the machines. It requires a network namespace per node.
+	// BlockUDP drops UDP between the machines, except the tunnel. It requires a network namespace per node.
 	BlockUDP() error
 	// RestartExited restarts agents that exited unexpectedly.
 	RestartExited() error

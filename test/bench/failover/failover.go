@@ -49,7 +49,7 @@ type Config struct {
 	Rounds int
 	// Kinds is a subset of LossKinds. It defaults to all faults that the current user can inject.
 	Kinds []string
-	// BlockUDP drops all UDP packets between the machines. It requires LossCut or LossPower among the Kinds.
+	// BlockUDP drops UDP between the machines, except the tunnel. It requires LossCut or LossPower among the Kinds.
 	BlockUDP bool
 	// Seed determines which nodes fail, and when.
 	Seed uint64

@@ -42,7 +42,7 @@ type Result struct {
 	Seed   uint64  `json:"seed"`
 	// Hosts is true if the coordinator and each agent had their own network namespace, and false if they shared the loopback interface.
 	Hosts bool `json:"hosts"`
-	// BlockUDP is true if all UDP packets between the machines were dropped.
+	// BlockUDP is true if UDP between the machines was dropped, except the tunnel.
 	BlockUDP    bool `json:"block_udp"`
 	Interrupted bool `json:"interrupted"`
 	// Doubled counts how often two instances of a fenced pod ran at the same time. It must be 0.

@@ -36,10 +36,10 @@ func New(t testing.TB, names ...string) *Net {
 	return NewOn(t, simhost.Fabric{}, names...)
 }
 
-// NewOn is like New, on the given fabric. The default shape is Flat.
+// NewOn is like New, on the given fabric. The default shape is Filtered, because few rented networks pass more.
 func NewOn(t testing.TB, fabric simhost.Fabric, names ...string) *Net {
 	t.Helper()
-	fabric.Shape = cmp.Or(fabric.Shape, simhost.Flat)
+	fabric.Shape = cmp.Or(fabric.Shape, simhost.Filtered)
 	if err := errors.Join(simhost.CheckSupport(), fabric.CheckPrograms()); err != nil {
 		if os.Geteuid() == 0 && os.Getenv("CI") != "" {
 			t.Fatal(err)
