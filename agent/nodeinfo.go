@@ -49,6 +49,7 @@ func (a *Agent) nodeInfoFunc() func() spec.NodeInfo {
 		info.ShuttingDown = a.shuttingDown.Load()
 		if a.podNet != nil {
 			info.NetworkUnavailable = a.podNet.Unavailable()
+			info.ForwardingFails = a.podNet.ForwardingFails()
 		}
 		if number := a.guard.Info().Node; number != 0 {
 			info.PodNet = fmt.Sprintf("127.77.%d.0", number)

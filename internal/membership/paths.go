@@ -205,7 +205,14 @@ func (m *Membership) testPodNetwork(ctx context.Context, t *spec.PathTest) spec.
 	e := effortOf(t)
 	pods, _ := netip.ParsePrefix(t.PodCIDR) // the zero value means no pod network
 	ping := func(fullSize bool) attempt {
-		return func(ctx context.Context) spec.PathOutcome { return m.deps.PingPods(ctx, pods, fullSize, e.timeout) }
+		return func(ctx context.Context) spec.PathOutcome {
+			outcome := m.deps.PingPods(ctx, pods, fullSize, e.timeout)
+			// Without a listener, the refusal is the answer of the target's kernel.
+			if outcome == spec.PathRefused && !t.PodsListen {
+				return spec.PathAnswered
+			}
+			return outcome
+		}
 	}
 	sharePodNetwork := m.deps.PingPods != nil && pods.IsValid()
 	switch {

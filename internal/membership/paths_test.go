@@ -104,6 +104,19 @@ func TestEachGossipPathIsTestedWithPacketsOfFullSize(t *testing.T) {
 	}
 }
 
+func TestRefusalOnThePodNetworkIsAnAnswerOnlyWithoutAListener(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		_, ms := startFive(t)
+		ms[1].deps.PingPods = func(context.Context, netip.Prefix, bool, time.Duration) spec.PathOutcome { return spec.PathRefused }
+		for listens, want := range map[bool]spec.PathOutcome{true: spec.PathRefused, false: spec.PathAnswered} {
+			test := &spec.PathTest{Mode: spec.TestEach, Paths: []spec.NodePath{spec.PathPodNetwork}, PodCIDR: "10.77.3.0/24", PodsListen: listens}
+			if got := ms[1].TestPaths(t.Context(), test).PodNetwork; got != want {
+				t.Errorf("with PodsListen %v: got %q, want %q", listens, got, want)
+			}
+		}
+	})
+}
+
 func TestEveryModeEndsInTimeIfNothingAnswers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, ms := startFive(t)

@@ -118,6 +118,7 @@ type Network struct {
 	// unavailable is the result of the last test of the pod network (see RunSelfTest). It is "" if the test passed, and otherwise the reason
 	// for the failure. Before the first test, its value is the constant named untested.
 	unavailable string
+	forwarding  forwarding
 
 	// pingMu guards pingNS. PingPods holds the lock while it enters that namespace, so that the namespace is not closed at the same time.
 	pingMu sync.RWMutex

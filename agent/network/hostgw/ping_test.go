@@ -28,7 +28,9 @@ func TestPingPodsTakesThePathOfPods(t *testing.T) {
 	}{
 		{"type filter hook input priority 0; iifname eth0 drop", spec.PathAnswered, spec.PathAnswered},
 		{forward + "drop", spec.PathSilent, spec.PathSilent},
-		{forward + "reject", spec.PathSilent, spec.PathSilent},
+		{forward + "meta l4proto icmp drop", spec.PathAnswered, spec.PathAnswered},
+		{forward + "meta l4proto != icmp drop", spec.PathSilent, spec.PathSilent},
+		{forward + "reject with tcp reset", spec.PathRefused, spec.PathRefused},
 		{forward + "ip length > 1399 drop", spec.PathAnswered, spec.PathSilent}, // the MTU is 1400
 	} {
 		to.run("nft", "flush ruleset inet; add table inet wall; add chain inet wall c { "+c.rule+"; }")
@@ -40,5 +42,39 @@ func TestPingPodsTakesThePathOfPods(t *testing.T) {
 			}
 			return nil
 		})
+	}
+}
+
+func TestPingPodsPassesBetweenDifferentMTUs(t *testing.T) {
+	t.Parallel()
+	hosts, _ := segment(t, 2)
+	if err := hosts[1].handle.LinkSetMTU(hosts[1].link("eth0"), 1280); err != nil {
+		t.Fatal(err)
+	}
+	setCluster(t, hosts)
+	for _, h := range hosts {
+		h.selfTest()
+		h.awaitResult()
+	}
+	for i, h := range hosts {
+		if got := h.net.PingPods(t.Context(), cluster(hosts, 1-i).Own, true, 10*time.Second); got != spec.PathAnswered {
+			t.Errorf("from host %d: %q", i, got)
+		}
+	}
+}
+
+func TestIdleConnectionsDoNotMakeANodeUnreachable(t *testing.T) {
+	t.Parallel()
+	hosts, _ := segment(t, 1)
+	setCluster(t, hosts)
+	h := hosts[0]
+	h.selfTest()
+	h.awaitResult()
+	for i := range 2 * maxEchoes {
+		conn, got := h.net.dialEcho(t.Context(), selfTestAddress(cluster(hosts, 0).Own, 1))
+		if got != spec.PathAnswered {
+			t.Fatalf("connection %d: %q", i, got)
+		}
+		t.Cleanup(func() { abort(conn) })
 	}
 }

@@ -30,6 +30,30 @@ const (
 	untested = "the pod network has not been tested yet"
 )
 
+// forwarding is what a self-test has shown about the packets between pods.
+type forwarding uint8
+
+const (
+	forwardingUntested forwarding = iota
+	forwardingWorks
+	forwardingFails
+)
+
+// selfTestResult is the result of one self-test. The failure is a message for the user, or "".
+type selfTestResult struct {
+	failure    string
+	forwarding forwarding
+}
+
+// ForwardingFails reports whether the node has dropped the last self-test's packets between pods. A failure of DNS does not count.
+func (n *Network) ForwardingFails() bool { return n.lastForwarding() == forwardingFails }
+
+func (n *Network) lastForwarding() forwarding {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return n.forwarding
+}
+
 // Unavailable returns why pods on this node have no working network, or "" if they have one.
 func (n *Network) Unavailable() string {
 	n.mu.Lock()
@@ -59,23 +83,28 @@ func (n *Network) RunSelfTest(ctx context.Context, changed func()) error {
 		// Closing the handle destroys the namespace. The kernel then also deletes the namespace's veth pair.
 		defer ends[i].Close()
 	}
+	stopAnswers, err := answerPings(ctx, ends[1])
+	if err != nil {
+		return err
+	}
+	defer stopAnswers()
 	n.setPingNamespace(&ends[0])
 	defer n.setPingNamespace(nil)
 	for round := 0; ctx.Err() == nil; round++ {
 		if own := n.desired().cluster.Own; own.IsValid() {
 			last := n.Unavailable()
-			failure := ""
-			if last != "" || round%repairEvery == 0 || blockedPath(ctx, ends, own) != "" {
-				failure = n.repairAndTest(ctx, ends, own)
+			result := selfTestResult{forwarding: forwardingWorks}
+			if last != "" || round%repairEvery == 0 || blockedPath(ctx, ends, own).failure != "" {
+				result = n.repairAndTest(ctx, ends, own)
 			}
 			// Confirm a new failure with a second test, because the network may have been changing during the first one.
-			if failure != "" && (last == "" || last == untested) {
-				failure = n.repairAndTest(ctx, ends, own)
+			if result.failure != "" && (last == "" || last == untested) {
+				result = n.repairAndTest(ctx, ends, own)
 			}
 			if ctx.Err() != nil {
 				break
 			}
-			n.recordSelfTest(failure)
+			n.recordSelfTest(result)
 			if n.Unavailable() != last {
 				changed()
 			}
@@ -85,23 +114,23 @@ func (n *Network) RunSelfTest(ctx context.Context, changed func()) error {
 	return nil
 }
 
-func (n *Network) recordSelfTest(failure string) {
+func (n *Network) recordSelfTest(result selfTestResult) {
 	n.kernelMu.Lock()
 	defer n.kernelMu.Unlock()
-	n.testFailure = failure
+	n.testFailure = result.failure
 	n.reportProblems(n.planProblems)
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.unavailable = ""
-	if failure != "" {
+	n.forwarding = result.forwarding
+	if result.failure != "" {
 		// Use n.problems instead of only the test's message. It also lists the configuration problems, which may explain the failure.
 		n.unavailable = n.problems
 	}
 }
 
-// repairAndTest attaches the two test namespaces (the parameter ends) like pods, updates the iptables rules and sends the test packets. It
-// returns "" on success, and otherwise a message for the user.
-func (n *Network) repairAndTest(ctx context.Context, ends [2]netns.NsHandle, own netip.Prefix) string {
+// repairAndTest attaches the two test namespaces (the parameter ends) like pods, updates the iptables rules and sends the test packets.
+func (n *Network) repairAndTest(ctx context.Context, ends [2]netns.NsHandle, own netip.Prefix) selfTestResult {
 	var err error
 	for i, ns := range ends {
 		ref := container.PodRef{UID: selfTestUID, Epoch: int64(i)}
@@ -123,16 +152,17 @@ func (n *Network) repairAndTest(ctx context.Context, ends [2]netns.NsHandle, own
 	}
 	n.kernelMu.Unlock()
 	if err != nil {
-		return "the pod network can't be set up (--network none runs pods without it): " + err.Error()
+		return selfTestResult{failure: "the pod network can't be set up (--network none runs pods without it): " + err.Error()}
 	}
-	blocked := blockedPath(ctx, ends, own)
-	if blocked == "" {
-		return ""
+	result := blockedPath(ctx, ends, own)
+	if result.failure == "" {
+		return result
 	}
-	return fmt.Sprintf(`%s, probably because of a firewall. For ufw, run "ufw route allow from %[2]s; ufw route allow to %[2]s; `+
+	result.failure = fmt.Sprintf(`%s, probably because of a firewall. For ufw, run "ufw route allow from %[2]s; ufw route allow to %[2]s; `+
 		`ufw allow from %[2]s to any port 53". For firewalld, run "firewall-cmd --permanent --zone=trusted --add-source=%[2]s `+
 		`--add-source=%s; firewall-cmd --reload". For others, accept packets from and to %[2]s in the forward chain, `+
-		`and those from %[2]s to port 53 in the input chain`, blocked, cluster, n.segment(w.self))
+		`and those from %[2]s to port 53 in the input chain`, result.failure, cluster, n.segment(w.self))
+	return result
 }
 
 // segment returns the local network that contains the node's own address, which is the parameter self.
@@ -155,19 +185,19 @@ func selfTestAddress(own netip.Prefix, end int) netip.Addr {
 	return netip.AddrFrom4(b)
 }
 
-// blockedPath sends test packets from the first test namespace to the second one, and then to the node's DNS server. It returns a message
-// about the first of these paths that fails, or "" if both work.
+// blockedPath sends test packets from the first test namespace to the second one, and then to the node's DNS server. The result names
+// the first of these paths that fails.
 //
 // Each call uses new ports. A firewall that has just been enabled still lets established flows pass, so a
 // test with the old ports would not detect the firewall.
-func blockedPath(ctx context.Context, ends [2]netns.NsHandle, own netip.Prefix) string {
+func blockedPath(ctx context.Context, ends [2]netns.NsHandle, own netip.Prefix) selfTestResult {
 	var conns [2]*net.UDPConn
 	for i, ns := range ends {
 		if err := network.InNamespace(ns, func() (err error) {
 			conns[i], err = net.ListenUDP("udp4", nil)
 			return err
 		}); err != nil {
-			return "the test packets can't be sent (" + err.Error() + ")"
+			return selfTestResult{failure: "the test packets can't be sent (" + err.Error() + ")"}
 		}
 		defer conns[i].Close()
 	}
@@ -184,9 +214,9 @@ func blockedPath(ctx context.Context, ends [2]netns.NsHandle, own netip.Prefix) 
 	}
 	switch {
 	case !arrives(netip.AddrPortFrom(selfTestAddress(own, 1), conns[1].LocalAddr().(*net.UDPAddr).AddrPort().Port()), conns[1]):
-		return "the node does not forward the packets of pods"
+		return selfTestResult{"the node does not forward the packets of pods", forwardingFails}
 	case !arrives(netip.AddrPortFrom(gatewayOf(own), 53), conns[0]):
-		return "pods get no response from the node's DNS server at " + gatewayOf(own).String()
+		return selfTestResult{"pods get no response from the node's DNS server at " + gatewayOf(own).String(), forwardingWorks}
 	}
-	return ""
+	return selfTestResult{forwarding: forwardingWorks}
 }

@@ -90,6 +90,9 @@ func TestSelfTestReportsFirewallThatComesAndGoes(t *testing.T) {
 			if err := h.net.Err(); err == nil || !strings.Contains(err.Error(), tc.want) {
 				t.Errorf("the health check returns %v", err)
 			}
+			if got := h.net.ForwardingFails(); got != (tc.want == forwarding) {
+				t.Errorf("ForwardingFails is %v", got)
+			}
 			h.run("nft", "delete table inet wall")
 			h.awaitResult()
 			must(t, func() error {
