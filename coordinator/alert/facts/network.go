@@ -9,6 +9,9 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
+// notForwarded is the cause for nodes whose own test shows that they drop the packets of pods. It has the form of spec.NodePaths.Cause.
+const notForwarded = string(spec.PathPodNetwork) + "/not-forwarded"
+
 // nodesChanged reports whether two views differ in a record that collectBlocked reads.
 func nodesChanged(view, earlier *store.View) bool {
 	for _, family := range []store.Family{store.Nodes, store.NodeInfo, store.NodeStatus} {
@@ -30,6 +33,12 @@ func (o *objects) collectBlocked() {
 		paths := record.Value.(*spec.NodeStatus).Paths
 		if cause := paths.Cause(); cause != "" && o.getsAlerts(name) {
 			o.blocked[cause] = append(o.blocked[cause], rules.BlockedNode{Name: name, Message: paths.Message})
+		}
+	}
+	for record := range o.view.All(store.NodeInfo) {
+		name := record.Key.Name
+		if info := record.Value.(*spec.NodeInfo); info.ForwardingFails && o.getsAlerts(name) {
+			o.blocked[notForwarded] = append(o.blocked[notForwarded], rules.BlockedNode{Name: name, Message: info.NetworkUnavailable})
 		}
 	}
 	for cause, nodes := range before {

@@ -81,6 +81,24 @@ func TestPartitionedNodeIsOneAlertUntilItIsReady(t *testing.T) {
 	})
 }
 
+func TestFailedForwardingIsOneAlertWithOrWithoutAVerdict(t *testing.T) {
+	broken := &spec.NodeInfo{NetworkUnavailable: "open the forward chain", ForwardingFails: true}
+	inCluster(t, "on all nodes", func(f *fixture) {
+		f.put(store.NodeInfo, "n1", broken)
+		f.put(store.NodeInfo, "n2", broken)
+		f.expect(someMinutes, "+NodeNetworkBlocked", "n1, n2", "open the forward chain")
+		f.put(store.NodeInfo, "n1", &spec.NodeInfo{})
+		f.put(store.NodeInfo, "n2", &spec.NodeInfo{NetworkUnavailable: "only DNS fails"})
+		f.expect(someMinutes, "-NodeNetworkBlocked")
+	})
+	inCluster(t, "on a Partitioned node", func(f *fixture) {
+		f.put(store.NodeInfo, "n2", broken)
+		f.run(10 * time.Second)
+		f.setPartitioned("n2", true)
+		f.expect(someMinutes, "+NodePartitioned")
+	})
+}
+
 func TestSplitIsOneAlertThatCoversOnlyTheBlockedPathsOfItsNodes(t *testing.T) {
 	inCluster(t, "", func(f *fixture) {
 		f.setBlocked("n1", spec.VerdictReady, true)
