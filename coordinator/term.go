@@ -307,7 +307,7 @@ func (t *term) buildLeader() {
 		Store: t.store, Cache: t.cache, Fleet: t.fleet, Leases: t.leases, Restored: t.restore, Suffix: manifest.NameSuffix,
 		FenceStorage: storageFence(t.cfg.StorageFenceCommand),
 		TestPaths:    t.gossip.TestPaths, AskInSession: t.askInSession, AskByGossip: t.gossip.AskToPoll, Rejoin: t.gossip.Rejoin,
-		GossipName: t.cfg.Name, GossipAddress: t.gossip.Address(), HasOlderCoordinator: t.followers.HasOlderBuild,
+		GossipName: t.cfg.Name, GossipAddress: t.gossip.Address(),
 		Member: func(node string) string { return string(t.gossip.State(node)) }, Certain: t.elected.Certain, QueueBehindAgents: t.gate.Wait,
 		IsLocal: isLocal, Wakeup: wakeup, RestartsDeferred: t.restarts.DeferralReason, StandbyChanged: t.sessions.Wake,
 		DeparturesChanged: t.sessions.WakeAll, GossipRoundTrip: t.gossip.RoundTrip,

@@ -59,7 +59,7 @@ func (s *podService) GetPodDiagnosis(ctx context.Context, req *musterv1.GetPodDi
 		} else if f.NodeStatus != nil && f.NodeStatus.Verdict == spec.VerdictLost {
 			f.Refusal = s.whyNotMoved(&p)
 		} else if f.NodeStatus != nil && f.NodeStatus.Verdict == spec.VerdictPartitioned {
-			f.Refusal = s.whyStaysPartitioned(&p)
+			f.Refusal = s.whyStaysPartitioned(&p, f.NodeStatus)
 		} else if f.NodeStatus != nil && f.NodeStatus.Verdict == spec.VerdictReady && !p.Phase().Final() {
 			f.Withheld = s.deps.Leader.ExplainWait(&p)
 		}
@@ -92,7 +92,7 @@ func (a *API) Why(ctx context.Context, name spec.ObjectName) string {
 			return "its agent is down, and pods stay for --agent-grace"
 		}
 		if node.Verdict() == spec.VerdictPartitioned {
-			return cmp.Or(a.whyStaysPartitioned(&pod), diagnosis.MovesAfterPartition)
+			return cmp.Or(a.whyStaysPartitioned(&pod, node.Status), diagnosis.MovesAfterPartition)
 		}
 		return cmp.Or(a.whyNotMoved(&pod), "it may still run or write on "+node.Name)
 	}
@@ -173,11 +173,11 @@ func (a *API) whyNotMoved(p *fleet.Pod) string {
 
 // whyStaysPartitioned explains why a pod keeps running on a Partitioned node (one that the other nodes
 // can't reach). It returns "" if the pod moves.
-func (a *API) whyStaysPartitioned(p *fleet.Pod) string {
+func (a *API) whyStaysPartitioned(p *fleet.Pod, node *spec.NodeStatus) string {
 	if p.Stop != nil {
 		return ""
 	}
-	if why := p.PartitionStayReason(); why != "" {
+	if why := p.PartitionStayReason(node); why != "" {
 		return why
 	}
 	if why := a.deps.Leader.Frozen(); why != "" {

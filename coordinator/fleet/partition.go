@@ -6,10 +6,17 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
+// ServesDespitePartition reports whether only the pod network of the pod's node is cut, and the pod does not use it. node may be nil.
+func (p *Pod) ServesDespitePartition(node *spec.NodeStatus) bool {
+	return node.ServesHostNetwork() && p.Spec.HostNetwork
+}
+
 // PartitionStayReason explains why a bound pod keeps running on a Partitioned node, which the other nodes
 // can't reach. It returns "" if the pod may move.
-func (p *Pod) PartitionStayReason() string {
+func (p *Pod) PartitionStayReason(node *spec.NodeStatus) string {
 	switch {
+	case p.ServesDespitePartition(node):
+		return "the pod has hostNetwork, and the other nodes still reach it"
 	case p.OwnerRules().PerNode:
 		return "the pod belongs to a " + p.Owner.Kind + ", and never moves"
 	case p.InJob():

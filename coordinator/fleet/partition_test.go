@@ -38,7 +38,7 @@ func TestOnlyPodsThatLoseNothingLeaveAPartitionedNode(t *testing.T) {
 		reported.Status.Containers[0].ID = "id"
 		p := &Pod{Pod: pod, Binding: binding, Epoch: reported.Epoch, Reported: reported}
 		tt.change(p)
-		got := p.PartitionStayReason()
+		got := p.PartitionStayReason(nil)
 		if (got == "") != (tt.want == "") || !strings.Contains(got, tt.want) {
 			t.Errorf("%s: got %q, want %q", name, got, tt.want)
 		}

@@ -53,7 +53,12 @@ func (p *Pod) State(v *store.View) PodState {
 
 func (p *Pod) unreachable(v *store.View) bool {
 	node, _, ok := store.Get[*spec.NodeStatus](v, store.Key{Family: store.NodeStatus, Name: p.Node()})
-	return ok && (node.PodsNotReady || Withheld(v, p))
+	return ok && (p.notReadyOn(node) || Withheld(v, p))
+}
+
+// notReadyOn reports whether the status of the pod's node, which may be nil, makes the pod not ready.
+func (p *Pod) notReadyOn(node *spec.NodeStatus) bool {
+	return node != nil && node.PodsNotReady && !p.ServesDespitePartition(node)
 }
 
 func crashLooping(c spec.ContainerStatus) bool {

@@ -56,7 +56,7 @@ func (p *Pod) statusOn(node *spec.NodeStatus) spec.PodStatus {
 		return p.pendingStatus()
 	}
 	s := p.Reported.Status
-	if node == nil || !node.PodsNotReady || s.Phase.Final() {
+	if !p.notReadyOn(node) || s.Phase.Final() {
 		return s
 	}
 	s.Conditions = slices.Clone(s.Conditions)

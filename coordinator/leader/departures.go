@@ -56,7 +56,8 @@ func (t *loop) departureTxn(p *fleet.Pod) store.Txn {
 	interrupted := lost && !finished(p)
 	// A pod that stops in a partition closes its sockets, but its clients don't learn that, even if the partition has ended by now.
 	leftPartition := p.Stop != nil && p.Stop.Reason == stopPartitioned
-	partitioned := leftPartition || n.Verdict() == spec.VerdictPartitioned
+	cutOff := n.Verdict() == spec.VerdictPartitioned && !p.ServesDespitePartition(n.Status)
+	partitioned := leftPartition || cutOff
 	if !interrupted && !partitioned {
 		return store.Txn{}
 	}

@@ -134,9 +134,6 @@ type Deps struct {
 	AskInSession, AskByGossip WitnessFunc
 	// GossipName and GossipAddress identify this coordinator in the gossip.
 	GossipName, GossipAddress string
-	// HasOlderCoordinator reports whether another coordinator may run a version that is too old to
-	// read the node verdict Partitioned from the store.
-	HasOlderCoordinator func() bool
 	// Member returns the gossip state of a node, or "" if it is unknown.
 	Member func(node string) string
 	// GossipRoundTrip returns the round trip to a node that the gossip has measured, and reports whether there is one. It may be nil.

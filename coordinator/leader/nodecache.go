@@ -77,6 +77,10 @@ func placementNode(n *fleet.Node, pods []*fleet.Pod) placement.Node {
 		Allocatable: n.Info.Allocatable, MaxPods: int(n.Info.MaxPods), Bound: boundPods(pods, nil),
 		Volumes: len(n.Info.Volumes), SharedID: n.Info.Shared.ID, NoPods: n.Info.MaxPods == 0,
 	}
+	if n.Verdict() == spec.VerdictPartitioned && n.Status.ServesHostNetwork() {
+		node.Ready = true
+		node.NetworkUnavailable = true
+	}
 	if n.User != nil {
 		node.Cordoned, node.Taints = n.User.Unschedulable, n.User.Taints
 	}

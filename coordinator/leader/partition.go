@@ -22,7 +22,7 @@ func (t *loop) evictPartitioned(nodes []*fleet.Node, perNode map[string][]*fleet
 			case p.Deleting() || finished(p):
 			case p.Stop != nil:
 				leaving = append(leaving, p)
-			case p.PartitionStayReason() != "", t.index.WaitReason(p.Pod) != "":
+			case p.PartitionStayReason(n.Status) != "", t.index.WaitReason(p.Pod) != "":
 			case t.heldByRollout(p):
 				t.recordHold(p)
 			default:

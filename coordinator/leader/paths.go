@@ -13,6 +13,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/leader/connectivity"
+	"github.com/musterhq/muster/coordinator/network/netmode"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/model/spec"
 )
@@ -22,8 +23,8 @@ const (
 	// change, when all nodes are due for a round at once.
 	roundsPerSecond = 50
 	// roundTimeout limits the wait for a node that tests all network paths to another node.
-	// questionTimeout limits the wait for a node that tests whether any path to another node works.
-	// Each timeout is one second longer than the test may take. askWitness adds the time for the distance.
+	// questionTimeout limits the wait for a node that tests them with small packets, in a survey.
+	// Each timeout is at least one second longer than the test may take. askWitness adds the time for the distance.
 	roundTimeout, questionTimeout = 3 * time.Second, 2 * time.Second
 	// maxQuestions limits the concurrent requests during a survey, which finds out which nodes can reach each other.
 	maxQuestions = 512
@@ -94,6 +95,7 @@ func (n *networkTests) runRound(ctx context.Context, v *store.View, r *connectiv
 	test := n.deps.pathTest(&node, spec.TestEach, r.Paths...)
 	r.Ports = connectivity.Ports{
 		Guard: portOf(test.GuardAddress), Gossip: portOf(test.GossipAddress), CoordinatorGossip: portOf(n.deps.GossipAddress),
+		PodNetwork: netmode.Mode(v),
 	}
 	// The errors below are ignored. A failed request returns an empty report, and the tracker draws no conclusion from that.
 	var asking sync.WaitGroup
@@ -120,8 +122,9 @@ func (n *networkTests) runRound(ctx context.Context, v *store.View, r *connectiv
 }
 
 func (n *networkTests) runSurvey(ctx context.Context, v *store.View, s *connectivity.Survey) {
-	s.Run(func(questions []connectivity.Question) []connectivity.Answer {
-		answers := make([]connectivity.Answer, len(questions))
+	s.Mode = netmode.Mode(v)
+	s.Run(func(questions []connectivity.Question) []spec.PathReport {
+		answers := make([]spec.PathReport, len(questions))
 		var asking errgroup.Group
 		asking.SetLimit(maxQuestions)
 		for i, q := range questions {
@@ -134,17 +137,17 @@ func (n *networkTests) runSurvey(ctx context.Context, v *store.View, s *connecti
 		return answers
 	})
 	ended := n.now()
-	n.finish(func() { n.tracker.FinishSurvey(s, ended, !n.deps.HasOlderCoordinator()) })
+	n.finish(func() { n.tracker.FinishSurvey(s, ended) })
 }
 
-func (n *networkTests) ask(ctx context.Context, v *store.View, q connectivity.Question) connectivity.Answer {
+func (n *networkTests) ask(ctx context.Context, v *store.View, q connectivity.Question) spec.PathReport {
 	target, _ := fleet.LookupNode(v, q.Target)
-	test := n.deps.pathTest(&target, spec.TestAny, spec.AllNodePaths...)
+	test := n.deps.pathTest(&target, spec.TestPoll, spec.AllNodePaths...)
 	report, err := n.deps.askWitness(ctx, n.deps.AskInSession, q.Witness, test, questionTimeout)
 	if err != nil {
-		return connectivity.NoAnswer
+		return spec.PathReport{}
 	}
-	return connectivity.AnswerOf(&report)
+	return report
 }
 
 // pathTest returns a test of the given paths to a node. If the node has been deleted, the test has no addresses and proves nothing.
@@ -161,13 +164,16 @@ func (d *Deps) pathTest(n *fleet.Node, mode spec.PathTestMode, paths ...spec.Nod
 	test.Echoes = n.Info.TestsPaths
 	if hasPodNetwork(n) {
 		test.PodCIDR = n.Network.PodCIDR.String()
+		// If the node's own test fails for another reason than forwarding, its listener may not be attached to the pod network.
+		isAttached := n.Info.NetworkUnavailable == "" || n.Info.ForwardingFails
+		test.PodsListen = n.Info.Capability >= spec.CapabilityTunnel && isAttached
 	}
 	return test
 }
 
-// hasPodNetwork reports whether the node is part of the pod network, and its agent has not reported that network as unavailable.
+// hasPodNetwork reports whether the node is part of the pod network, and has its pod CIDR.
 func hasPodNetwork(n *fleet.Node) bool {
-	return n.InNetwork() && n.Network != nil && n.Info.NetworkUnavailable == ""
+	return n.InNetwork() && n.Network != nil
 }
 
 func portOf(address string) string {

@@ -18,7 +18,7 @@ const MaxSteps = 64
 
 // MovesAfterPartition is the text for a pod that will move because its node is Partitioned. Such a node reaches
 // the coordinator, but the other nodes can't reach it.
-const MovesAfterPartition = "the pod stops and moves to another node once its node has been Partitioned for 30s"
+const MovesAfterPartition = "the pod stops and moves to another node once its node has been Partitioned for 30s, if witnesses confirm it"
 
 // movesAfterFence is the text for a fenced pod on a Lost node, if nothing else keeps it there.
 const movesAfterFence = "the pod is fenced, so it moves when the node's lease has ended: that takes seconds, " +

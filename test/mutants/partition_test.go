@@ -8,15 +8,33 @@ var partitionMutants = []mutant{
 	{"partition", "coordinator/leader/nodes.go", `Member: s.Member,`, `Member: "alive",`},
 	{"partition", "coordinator/leader/paths.go", `t.network.tracker.Suspect(reporter, suspect)`, `_, _ = reporter, suspect`},
 	// One survey is enough for the verdict.
-	{"partition", partitionGo, `now-p.firstConfirmed >= PartitionAfter`, `true`},
+	{"partition", partitionGo, `p.badFor >= PartitionAfter`, `true`},
 	// Pods move together with the verdict.
-	{"partition", partitionGo, `started-p.since >= MoveAfter`, `true`},
+	{"partition", partitionGo, `s.started-p.since >= MoveAfter`, `true`},
+	// One answer ends the verdict.
+	{"partition", partitionGo, `now-p.goodSince >= RecoverAfter`, `true`},
+	// One answer erases the failures before the verdict.
+	{"partition", partitionGo, ` || p.badFor > 0`, ``},
+	// More than a third of the nodes lose their traffic.
+	{"partition", partitionGo, `s.limitBlame(result)`, ``},
+	// A witness that is away for a moment ends the verdict.
+	{"partition", partitionGo, `!largest.mayBeMajority()`, `true`},
+	// The leader's node is no witness among three machines.
+	{"partition", "coordinator/leader/connectivity/connectivity.go", `t.live.len() <= 3`, `false`},
+	// A node that was never reached is never surveyed.
+	{"partition", "coordinator/leader/connectivity/mesh.go", `m = t.largest`, ``},
+	// A broken pod network counts only together with all other paths.
+	{"partition", "coordinator/leader/connectivity/survey.go", `return podsMissed`, `return reached`},
+	// A failure of DNS alone counts.
+	{"partition", "coordinator/leader/nodes.go", `= n.Info.ForwardingFails`, `= facts.Unavailable`},
+	// Pods with hostNetwork lose their traffic together with the others.
+	{"partition", "coordinator/fleet/partition.go", `&& p.Spec.HostNetwork`, `&& false`},
 	// Each leader waits again before it moves the pods.
 	{"partition", partitionGo, `since: now - age`, `since: now - 0*age`},
 	// Pods stop although no other node has room.
 	{"partition", "coordinator/leader/stop.go", `if r.Node != "" {`, `if r.Node != "" || true {`},
 	// A pod of the class stay moves.
-	{"partition", "coordinator/leader/partition.go", `p.PartitionStayReason() != "", `, ``},
+	{"partition", "coordinator/leader/partition.go", `p.PartitionStayReason(n.Status) != "", `, ``},
 	// Partitioned nodes count as witnesses of a mass loss, which they can't confirm.
 	{"partition", "coordinator/leader/failover/freeze.go", `return !s.CutOffFromNodes`, `return true`},
 	// The silence of a blocked guard counts.

@@ -47,7 +47,15 @@ type node struct {
 	session int64
 	// term is the one in which the agent has its session, or nil.
 	term *term
+	// fault is what the node's own firewall breaks. reported is what its agent has found, and foundAt is when it finds the rest.
+	fault, reported ownFault
+	foundAt         time.Duration
 }
+
+// ownFault is a fault that a node's own test finds. Its value is the text of NodeInfo.NetworkUnavailable.
+type ownFault string
+
+const noForwarding, noDNS ownFault = "no forwarding", "no DNS"
 
 // term has the real components of one leader.
 type term struct {
@@ -70,6 +78,10 @@ type layout struct {
 	// leaderMachine is the index of a node's machine, or the number of nodes for a machine of its own.
 	leaderMachine int
 	rules         []rule
+	// hostNetwork applies to the pods of the Service "web".
+	hostNetwork bool
+	// delays has each machine's share of its round trips to the others. It never changes.
+	delays map[int]time.Duration
 }
 
 type cluster struct {
@@ -88,8 +100,6 @@ type cluster struct {
 	random *rand.Rand
 	loss   float64
 	term   *term
-	// olderCoordinator is the result of leader.Deps.HasOlderCoordinator.
-	olderCoordinator bool
 	// These turn sources of suspicion off.
 	agentsNameNoSuspects, noFalseDeaths bool
 	log                                 []string
@@ -164,12 +174,39 @@ func (c *cluster) put(key store.Key, value store.Value) {
 
 func address(machine int) string { return fmt.Sprintf("10.0.%d.%d", machine/250, machine%250+1) }
 
-func (c *cluster) register(n *node) {
+func (c *cluster) putInfo(n *node, fault ownFault) {
 	c.put(store.Key{Family: store.NodeInfo, Name: n.name}, &spec.NodeInfo{
 		Address: address(n.machine), GuardAddress: address(n.machine) + ":7704", GossipAddress: address(n.machine) + ":7702",
 		Labels: map[string]string{"topology.kubernetes.io/zone": n.zone}, MaxPods: c.maxPods, Images: spec.ImagesIgnore,
-		Network: spec.NetworkHostGW, TestsPaths: !n.old, DataDirID: n.name,
+		Network: spec.NetworkHostGW, TestsPaths: !n.old, DataDirID: n.name, Capability: spec.OwnCapability, PrivilegedPods: true,
+		NetworkUnavailable: string(fault), ForwardingFails: fault == noForwarding && !n.old,
 	})
+}
+
+// setFaultLocked changes a node's firewall. The agent's test runs every 5 s, and needs 6 s to confirm a failure.
+func (c *cluster) setFaultLocked(n *node, fault ownFault) {
+	n.fault = fault
+	n.foundAt = c.now() + seconds(c.random, 0, 5)
+	if fault != "" {
+		n.foundAt += 6 * time.Second
+	}
+}
+
+func (c *cluster) reportOwnTest(n *node) {
+	c.mu.Lock()
+	fault := n.fault
+	found := n.state == running && fault != n.reported && c.now() >= n.foundAt
+	if found {
+		n.reported = fault
+	}
+	c.mu.Unlock()
+	if found {
+		c.putInfo(n, fault)
+	}
+}
+
+func (c *cluster) register(n *node) {
+	c.putInfo(n, "")
 	c.addPod("web-"+n.name, "web", spec.Fast, n)
 	// These pods are the only ones of their Services.
 	classes := []spec.FailoverClass{spec.Fenced, spec.Stay, spec.Fast}
@@ -178,6 +215,7 @@ func (c *cluster) register(n *node) {
 
 func (c *cluster) addPod(name, app string, class spec.FailoverClass, on *node) {
 	p := &spec.Pod{Spec: &spec.PodSpec{Containers: []spec.Container{{Name: "c", Command: []string{"x"}}}}}
+	p.Spec.HostNetwork = c.hostNetwork && app == "web"
 	p.Meta = spec.Meta{
 		Namespace: "default", Name: name, UID: name, Labels: map[string]string{"app": app},
 		Annotations: map[string]string{spec.AnnotationFailover: string(class)},
@@ -213,7 +251,7 @@ func (c *cluster) beginTerm(machine int) {
 	l := leader.New(cfg, leader.Deps{
 		Store: c.store, Cache: c.cache, Fleet: fleet.NewSharedIndex(c.cache), Leases: leases,
 		TestPaths: c.testFromLeader, AskInSession: c.askInSession, AskByGossip: c.askByGossip, Member: c.member, Rejoin: func() {},
-		GossipName: "coordinator", GossipAddress: address(machine) + ":7706", HasOlderCoordinator: c.hasOlderCoordinator,
+		GossipName: "coordinator", GossipAddress: address(machine) + ":7706",
 		IsLocal: func(at string) bool { return strings.HasPrefix(at, address(machine)+":") },
 		Events:  c, Metrics: c, Traces: c, Log: discard,
 	})
@@ -243,12 +281,6 @@ func (c *cluster) currentTerm() *term {
 	return c.term
 }
 
-func (c *cluster) hasOlderCoordinator() bool {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.olderCoordinator
-}
-
 func (c *cluster) Record(ref spec.ObjectRef, _, reason, message string) {
 	if reason != "FailedScheduling" && reason != "FailoverWaits" {
 		c.logf("  %s %s: %s", ref.Name, reason, message)
@@ -268,6 +300,7 @@ func (c *cluster) runAgent(n *node) {
 	for wake.Sleep(c.ctx, time.Second) {
 		suspect := c.probe(n)
 		wake.Sleep(c.ctx, c.sessionDelay())
+		c.reportOwnTest(n)
 		c.renew(n, suspect)
 	}
 }
@@ -290,6 +323,7 @@ func (c *cluster) renew(n *node, suspect string) {
 		_, err = t.leases.Open(c.ctx, lease.Hello{Node: n.name, Hello: hello})
 	default:
 		_, err = t.leases.Renew(n.name, session, true, 0)
+		t.leases.RecordRoundTrip(n.name, c.roundTripToLeader(n))
 		if suspect != "" {
 			t.leader.Suspect(n.name, suspect)
 		}

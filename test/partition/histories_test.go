@@ -41,6 +41,12 @@ func drawLayout(draw *rand.Rand) layout {
 	if draw.IntN(8) == 0 {
 		l.rules = drawRules(draw, l)
 	}
+	if draw.IntN(4) == 0 {
+		l.delays = map[int]time.Duration{}
+		for machine := range l.nodes + 1 {
+			l.delays[machine] = pick(draw, 0, 20*time.Millisecond, spec.MaxAgentRoundTrip/2)
+		}
+	}
 	return l
 }
 
@@ -67,13 +73,15 @@ func drawRules(draw *rand.Rand, l layout) []rule {
 	outcome := pick(draw, spec.PathSilent, spec.PathSilent, spec.PathRefused)
 	musters := []spec.NodePath{spec.PathGuard, spec.PathGossipUDP, spec.PathGossipTCP}
 	ports := pick(draw, musters, musters[:1], musters[1:2], musters[2:], musters[1:], []spec.NodePath{spec.PathPodNetwork})
-	switch draw.IntN(8) {
+	switch draw.IntN(10) {
 	case 0:
 		return []rule{{nil, nil, ports, outcome}}
 	case 1:
 		return []rule{{nil, a, ports, outcome}, {a, nil, ports, outcome}}
 	case 2:
 		return []rule{{nil, a, spec.AllNodePaths, spec.PathSmallOnly}}
+	case 4, 5:
+		return podsBetween(a, b)
 	case 3:
 		return []rule{{b, a, spec.AllNodePaths, outcome}}
 	}
@@ -83,7 +91,11 @@ func drawRules(draw *rand.Rand, l layout) []rule {
 // fault makes one random change.
 func (g *generator) fault() {
 	n := pick(g.draw, g.nodes...)
-	switch kind := g.draw.IntN(12); {
+	switch kind := g.draw.IntN(15); {
+	case kind == 14:
+		g.flap(n, pick(g.draw, between, podsBetween), seconds(g.draw, 1, 8), seconds(g.draw, 8, 38))
+	case kind >= 12:
+		g.setFault(n, pick(g.draw, noForwarding, noForwarding, noDNS))
 	case kind < 5:
 		rules := drawRules(g.draw, g.layout)
 		keep := g.draw.IntN(3) == 0
@@ -105,7 +117,7 @@ func (g *generator) fault() {
 		g.restart(n, g.draw.IntN(2) == 0)
 	case kind < 11:
 		g.takeOver(pick(g.draw, slices.Index(g.states, running), len(g.nodes)))
-	case g.machinesOff() == 0 && g.remote[n.machine]:
+	case g.machinesOff() == 0 && n.machine != g.leaderMachine:
 		g.powerOff(n)
 	}
 }
@@ -116,7 +128,26 @@ func (j *judge) repairLocked() {
 	j.loss = 0
 	for _, n := range j.nodes {
 		n.state = running
+		j.setFaultLocked(n, "")
 	}
+}
+
+func (j *judge) setFault(n *node, fault ownFault) {
+	j.change(fmt.Sprintf("%s has the fault %q", n.name, fault), func() { j.setFaultLocked(n, fault) })
+}
+
+// flap repairs the cluster, and then cuts a node off three times. Once it is Partitioned, it must stay so.
+func (j *judge) flap(n *node, cut func(a, b []int) []rule, up, down time.Duration) {
+	j.change("repair", j.repairLocked)
+	j.run(recoveryTime)
+	j.flapping = n
+	for range 3 {
+		j.setRules(nil)
+		j.run(up)
+		j.setRules(cut([]int{n.machine}, nil))
+		j.run(down)
+	}
+	j.flapping = nil
 }
 
 func (j *judge) restart(n *node, announced bool) {
@@ -184,7 +215,7 @@ func TestRandomHistoriesKeepTheRulesOfVerdicts(t *testing.T) {
 		}
 	})
 	t.Logf("of %d histories, these had each situation: %v", ran, seen)
-	for _, what := range []string{"Partitioned", "NetworkBlocked", "split", "move", "Lost"} {
+	for _, what := range []string{"Partitioned", "NetworkBlocked", "split", "move", "Lost", "three machines", "pod network", "flap"} {
 		if ran == histories && seen[what] == 0 {
 			t.Errorf("no history has the situation %q", what)
 		}

@@ -17,6 +17,10 @@ const (
 	reactionTime = 12 * time.Second
 	// verdictTime is the time from a cut to its verdict, without packet loss.
 	verdictTime = 25 * time.Second
+	// quietVerdictTime replaces verdictTime if only the regular tests of paths can find the cut.
+	quietVerdictTime = 60 * time.Second
+	// recoveryTime is the time from a repair to the end of the verdict.
+	recoveryTime = reactionTime + 15*time.Second
 	// steadyTime is the time after the last change from which the leader must write nothing about nodes.
 	steadyTime = 90 * time.Second
 )
@@ -24,12 +28,11 @@ const (
 // history is what the judge remembers about a node.
 type history struct {
 	status spec.NodeStatus
-	// cutFor is the length of the last period in which two connected witnesses could not reach the node. cutEnd is its end, or now.
+	// cutFor is how long two connected witnesses or its own test have missed the node's pods, since it last had time to recover.
+	// cutEnd is when they last did.
 	cutFor, cutEnd time.Duration
 	// aloneFor is how long the node has run without any witness that could reach it.
 	aloneFor time.Duration
-	// everReached is true if any other node has ever been able to reach it.
-	everReached bool
 	// partitionedAt is when the node got the verdict, or 0. A restart of its agent does not end that.
 	partitionedAt time.Duration
 	// previousPartitionedAt is partitionedAt of the previous inspection.
@@ -53,10 +56,16 @@ type judge struct {
 	meshed bool
 	// seen counts the situations that the history has reached.
 	seen map[string]int
+	// flapping is the node whose link comes and goes in an otherwise healthy cluster, or nil.
+	flapping *node
 
 	// The fields below describe the current moment.
-	links           [][]bool
-	states          []machineState
+	// links says whose pods a node reaches, and hostLinks whom it reaches on any path.
+	links, hostLinks [][]bool
+	// ownTestFails is true for a node that reports failed forwarding.
+	ownTestFails []bool
+	states       []machineState
+	// remote is false for a node that is no witness, because it is on the leader's machine in a cluster of more than three.
 	remote          []bool
 	lossy, filtered bool
 }
@@ -97,18 +106,30 @@ func (j *judge) readTruth() {
 	defer j.mu.Unlock()
 	j.lossy = j.loss > 0
 	j.filtered = len(j.rules) > 0
+	j.ownTestFails = nil
+	live := 0
+	for _, n := range j.nodes {
+		j.filtered = j.filtered || n.fault == noForwarding
+		j.ownTestFails = append(j.ownTestFails, n.reported == noForwarding)
+		if n.state != off {
+			live++
+		}
+	}
 	if j.links != nil && j.stableFor() > 2*time.Second {
 		return
 	}
-	j.links, j.states, j.remote = nil, nil, nil
+	j.links, j.hostLinks, j.states, j.remote = nil, nil, nil, nil
 	for _, from := range j.nodes {
-		var row []bool
+		var row, hostRow []bool
 		for _, to := range j.nodes {
-			row = append(row, from != to && to.state != off && from.state != off && j.connectedLocked(from.machine, to.machine))
+			bothRun := from != to && to.state != off && from.state != off
+			row = append(row, bothRun && j.filterLocked(from.machine, to.machine, spec.PathPodNetwork).Reached())
+			hostRow = append(hostRow, bothRun && j.connectedLocked(from.machine, to.machine))
 		}
 		j.links = append(j.links, row)
+		j.hostLinks = append(j.hostLinks, hostRow)
 		j.states = append(j.states, from.state)
-		j.remote = append(j.remote, from.machine != j.leaderMachine)
+		j.remote = append(j.remote, from.machine != j.leaderMachine || live <= 3)
 	}
 }
 
@@ -136,6 +157,12 @@ func (j *judge) inspectNode(i int, status *spec.NodeStatus) {
 	before := h.status
 	h.status = *status
 	h.previousPartitionedAt = h.partitionedAt
+	if j.flapping == j.nodes[i] && h.partitionedAt != 0 {
+		j.seen["flap"]++
+		if status.Verdict != spec.VerdictPartitioned {
+			j.failf("%s is %s, although its link was open for less than 15s", name, status.Verdict)
+		}
+	}
 	switch {
 	case status.Verdict == spec.VerdictReady:
 		h.partitionedAt = 0
@@ -145,19 +172,22 @@ func (j *judge) inspectNode(i int, status *spec.NodeStatus) {
 		if h.cutFor < 10*time.Second-step || now-h.cutEnd > reactionTime {
 			j.failf("%s is Partitioned after a cut of %v that ended %v ago", name, h.cutFor, now-h.cutEnd)
 		}
-		if !h.everReached {
-			j.failf("%s is Partitioned, but no path to it has ever worked", name)
+		if len(j.nodes) == 3 && j.leaderMachine < 3 {
+			j.seen["three machines"]++
+		}
+		if status.ServesHostNetwork() {
+			j.seen["pod network"]++
 		}
 	}
 	blocked := status.Paths.Cause() != ""
 	if blocked && before.Paths.Cause() == "" {
 		j.seen["NetworkBlocked"]++
 	}
-	if h.aloneFor > time.Minute && status.Verdict == spec.VerdictReady && !blocked {
+	if h.aloneFor > time.Minute && status.Verdict == spec.VerdictReady && !blocked && !j.ownTestFails[i] {
 		j.failf("no peer has reached %s for a minute, and it has neither a verdict nor a condition", name)
 	}
 	calm := !j.filtered && !j.lossy && j.states[i] == running
-	if calm && j.stableFor() > reactionTime && status.Verdict != spec.VerdictReady {
+	if calm && j.stableFor() > recoveryTime && status.Verdict != spec.VerdictReady {
 		j.failf("%s is %s in a healthy network", name, status.Verdict)
 	}
 	if calm && j.stableFor() > 45*time.Second && blocked {
@@ -174,8 +204,8 @@ func (j *judge) inspectNode(i int, status *spec.NodeStatus) {
 func (j *judge) updateTruth(i int) {
 	h := &j.histories[i]
 	now := j.now()
-	if j.hasWitnessesAgainst(i) {
-		if now-h.cutEnd > 2*step {
+	if j.hasWitnessesAgainst(i) || j.ownTestFails[i] {
+		if now-h.cutEnd > recoveryTime {
 			h.cutFor = 0
 		}
 		h.cutFor += step
@@ -184,14 +214,13 @@ func (j *judge) updateTruth(i int) {
 	reached, hasWitness := false, false
 	for w, n := range j.nodes {
 		reached = reached || j.links[w][i] && j.remote[w]
-		h.everReached = h.everReached || j.links[w][i]
-		hasWitness = hasWitness || w != i && j.remote[w] && !n.old && j.states[w] == running
+		hasWitness = hasWitness || w != i && j.remote[w] && !n.old && !j.ownTestFails[w] && j.states[w] == running
 	}
 	h.aloneFor += step
 	if reached || !hasWitness || j.states[i] != running {
 		h.aloneFor = 0
 	}
-	if !slices.ContainsFunc(j.links, func(reaches []bool) bool { return reaches[i] }) {
+	if !slices.ContainsFunc(j.hostLinks, func(reaches []bool) bool { return reaches[i] }) {
 		h.isolatedAt = now
 	}
 	if j.states[i] == off {
@@ -300,13 +329,26 @@ func (j *judge) inspectGroups() {
 		return
 	}
 	for _, i := range partitioned {
-		if !hasMajority || !slices.Contains(outsiders, i) {
+		isOutsider := slices.Contains(outsiders, i)
+		mayRecover := !isOutsider && j.stableFor() <= recoveryTime
+		isJustified := hasMajority && isOutsider
+		if !isJustified && !mayRecover {
 			j.failf("%s is Partitioned; the largest group is %v (tie: %v), and it does not reach %v", j.nodes[i].name, largest, tie, outsiders)
 		}
 	}
-	if j.stableFor() > verdictTime && len(outsiders) > 0 {
-		j.inspectProgress(outsiders, hasMajority && !j.hasOlderCoordinator())
+	isQuiet := func(i int) bool { return j.hostLinks[largest[0]][i] && !j.ownTestFails[i] }
+	limit := verdictTime
+	if slices.ContainsFunc(outsiders, isQuiet) {
+		limit = quietVerdictTime
 	}
+	if j.stableFor() > limit && len(outsiders) > 0 {
+		j.inspectProgress(outsiders, hasMajority)
+	}
+}
+
+// hasCondition reports whether a node has a condition that leads to the alert NodeNetworkBlocked.
+func (j *judge) hasCondition() bool {
+	return len(j.blocked()) > 0 || slices.Contains(j.ownTestFails, true)
 }
 
 // inspectProgress checks that a lasting cut has had its effects.
@@ -314,7 +356,9 @@ func (j *judge) inspectProgress(outsiders []int, hasMajority bool) {
 	groups, _ := j.currentTerm().leader.Split()
 	if !hasMajority {
 		j.seen["split"]++
-		if groups == "" {
+		someCutsSpareHosts := !slices.EqualFunc(j.links, j.hostLinks, slices.Equal) || slices.Contains(j.ownTestFails, true)
+		hasOtherAlert := someCutsSpareHosts && j.hasCondition()
+		if groups == "" && !hasOtherAlert {
 			j.failf("the leader names no groups, although %v are cut off", outsiders)
 		}
 		return
@@ -360,7 +404,7 @@ func (j *judge) inspectPods(view *store.View) {
 		if known && p.Epoch != before.Epoch && partitionedFor > step {
 			j.failf("pod %s was placed on the Partitioned node %s", p.Name, p.Node())
 		}
-		overdue := partitionedFor > 40*time.Second && j.stableFor() > verdictTime && !j.lossy && j.old == 0
+		overdue := partitionedFor > 40*time.Second && j.stableFor() > 40*time.Second && !j.lossy && j.old == 0 && !p.Spec.HostNetwork
 		if overdue && room > 0 && p.Stop == nil && p.FailoverClass() != spec.Stay && j.machinesOff() == 0 {
 			j.failf("pod %s is still on %s, %v after the verdict", p.Name, p.Node(), partitionedFor)
 		}
@@ -405,7 +449,7 @@ func (j *judge) inspectServices(view *store.View) {
 		})
 		for _, e := range service.Endpoints {
 			pod := j.pods[e.Pod]
-			if isolated(e) && pod.Stop == nil && e.Ready == hasOthers {
+			if isolated(e) && pod.Stop == nil && !pod.Spec.HostNetwork && e.Ready == hasOthers {
 				j.failf("endpoint %s of Service %s: ready is %v, and other ready ones exist: %v", e.Pod, service.Name, e.Ready, hasOthers)
 			}
 		}

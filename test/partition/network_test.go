@@ -28,14 +28,16 @@ func (r *rule) matches(from, to int, path spec.NodePath) bool {
 
 // filterLocked returns what the firewalls do to a path: PathAnswered if they let it pass.
 func (c *cluster) filterLocked(from, to int, path spec.NodePath) spec.PathOutcome {
+	if path == spec.PathPodNetwork && (c.nodes[from].fault == noForwarding || c.nodes[to].fault == noForwarding) {
+		return spec.PathSilent
+	}
 	outcome := spec.PathAnswered
 	for i := range c.rules {
 		if from != to && c.rules[i].matches(from, to, path) && outcome.Reached() {
 			outcome = c.rules[i].outcome
 		}
 	}
-	isTCP := path == spec.PathGuard || path == spec.PathGossipTCP
-	if outcome == spec.PathRefused && !isTCP {
+	if outcome == spec.PathRefused && path == spec.PathGossipUDP {
 		return spec.PathSilent
 	}
 	return outcome
@@ -46,13 +48,33 @@ func (c *cluster) connectedLocked(from, to int) bool {
 	return slices.ContainsFunc(spec.AllNodePaths, func(path spec.NodePath) bool { return c.filterLocked(from, to, path).Reached() })
 }
 
+func (c *cluster) roundTrip(from, to int) time.Duration {
+	if from == to {
+		return time.Millisecond
+	}
+	return max(time.Millisecond, c.delays[from]+c.delays[to])
+}
+
+func (c *cluster) roundTripToLeader(n *node) time.Duration {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.roundTrip(n.machine, c.leaderMachine)
+}
+
+// machineOfLocked returns the machine of a test's target, which is nil for the coordinator.
+func (c *cluster) machineOfLocked(target *node) int {
+	if target == nil {
+		return c.leaderMachine
+	}
+	return target.machine
+}
+
 // attempts has the numbers of datagrams and connections with which an agent tests a path, and the time of a test without an answer.
 var attempts = map[spec.PathTestMode]struct {
 	datagrams, connections float64
 	timeout                time.Duration
 }{
 	spec.TestPoll: {3, 4, 550 * time.Millisecond},
-	spec.TestAny:  {4, 3, time.Second},
 	spec.TestEach: {5, 5, 2 * time.Second},
 }
 
@@ -61,9 +83,12 @@ func (c *cluster) tryLocked(from int, target *node, test *spec.PathTest, path sp
 	if !slices.Contains(test.Paths, path) {
 		return spec.PathUntested
 	}
-	to := c.leaderMachine
-	if target != nil {
-		to = target.machine
+	if path == spec.PathPodNetwork && c.nodes[from].reported == noForwarding {
+		return spec.PathUntested
+	}
+	to := c.machineOfLocked(target)
+	if 2*c.roundTrip(from, to) > 400*time.Millisecond+spec.TravelTime(2, test.RoundTrip) {
+		return spec.PathSilent // the answer comes too late
 	}
 	outcome := c.filterLocked(from, to, path)
 	// A datagram and its answer must both arrive. A connection needs a third packet in time.
@@ -90,6 +115,7 @@ func (c *cluster) tryLocked(from int, target *node, test *spec.PathTest, path sp
 func (c *cluster) test(ctx context.Context, from int, test *spec.PathTest) spec.PathReport {
 	c.mu.Lock()
 	target := c.byName[test.Target]
+	roundTrip := c.roundTrip(from, c.machineOfLocked(target))
 	report := spec.PathReport{
 		Guard:      c.tryLocked(from, target, test, spec.PathGuard),
 		GossipUDP:  c.tryLocked(from, target, test, spec.PathGossipUDP),
@@ -102,10 +128,9 @@ func (c *cluster) test(ctx context.Context, from int, test *spec.PathTest) spec.
 	}
 	c.mu.Unlock()
 	allAnswered := !slices.ContainsFunc(test.Paths, func(path spec.NodePath) bool { return report.Outcome(path) != spec.PathAnswered })
-	endsEarly := test.Mode == spec.TestAny && report.Reached()
-	took := attempts[test.Mode].timeout
-	if allAnswered || endsEarly {
-		took = time.Millisecond
+	took := attempts[test.Mode].timeout + test.TravelTime()
+	if allAnswered {
+		took = 2 * roundTrip
 	}
 	wake.Sleep(ctx, took)
 	return report
@@ -137,9 +162,9 @@ func (c *cluster) askInSession(ctx context.Context, witness string, test *spec.P
 	if n.old {
 		c.failf("%s is of an older build, and was asked in its session", witness)
 	}
-	wake.Sleep(ctx, c.sessionDelay())
+	wake.Sleep(ctx, c.sessionDelay()+c.roundTripToLeader(n)/2)
 	report := c.test(ctx, n.machine, test)
-	wake.Sleep(ctx, c.sessionDelay())
+	wake.Sleep(ctx, c.sessionDelay()+c.roundTripToLeader(n)/2)
 	return c.deliver(ctx, report, func() bool { return n.state == running })
 }
 

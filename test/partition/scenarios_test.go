@@ -15,9 +15,14 @@ import (
 
 // scenario runs a scripted history under the judge. The leader has a machine of its own, and has tested all paths once.
 func scenario(t *testing.T, l layout, script func(j *judge)) {
+	l.leaderMachine = l.nodes
+	play(t, l, script)
+}
+
+// play is like scenario, but takes the leader's machine from the layout.
+func play(t *testing.T, l layout, script func(j *judge)) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		l.leaderMachine = l.nodes
 		if l.maxPods == 0 {
 			l.maxPods = 10
 		}
@@ -39,7 +44,15 @@ func between(a, b []int) []rule {
 	return []rule{{a, b, spec.AllNodePaths, spec.PathSilent}, {b, a, spec.AllNodePaths, spec.PathSilent}}
 }
 
-func (j *judge) setRules(rules []rule) { j.change("new rules", func() { j.rules = rules }) }
+// podsBetween blocks only the pod network, like a firewall without the tunnel's port.
+func podsBetween(a, b []int) []rule {
+	pods := []spec.NodePath{spec.PathPodNetwork}
+	return []rule{{a, b, pods, spec.PathSilent}, {b, a, pods, spec.PathSilent}}
+}
+
+func (j *judge) setRules(rules []rule) {
+	j.change(fmt.Sprint("rules ", rules), func() { j.rules = rules })
+}
 
 // with returns the machines whose nodes have a verdict.
 func (j *judge) with(verdict spec.Verdict) (machines []int) {
@@ -190,15 +203,6 @@ func TestATieNamesTheGroupsAndMovesNothing(t *testing.T) {
 	})
 }
 
-func TestAnOlderCoordinatorGetsNoVerdictThatItCannotRead(t *testing.T) {
-	scenario(t, layout{nodes: 6}, func(j *judge) {
-		j.change("an older coordinator", func() { j.olderCoordinator = true })
-		j.setRules(between([]int{0}, span(1, 5)))
-		j.run(time.Minute)
-		j.want("Ready", j.with(spec.VerdictReady), span(0, 5))
-	})
-}
-
 func TestPartitionedNodesDoNotFreezeTheFailoverOfAMassLoss(t *testing.T) {
 	// The Partitioned nodes are the only ones in another zone than the dead ones. Enough others survive, so they are never asked.
 	scenario(t, layout{nodes: 32, zoneOf: func(i int) string { return []string{"a", "b"}[min(1, i/2)] }}, func(j *judge) {
@@ -282,7 +286,7 @@ func TestAMassLossInOneOfTwoSeparateSitesFailsOver(t *testing.T) {
 	}
 }
 
-func TestANodeWhosePodsWereNeverReachedIsNotPartitioned(t *testing.T) {
+func TestNoNodeIsPartitionedIfThePodNetworkWorksNowhere(t *testing.T) {
 	noPings := rule{nil, nil, []spec.NodePath{spec.PathPodNetwork}, spec.PathSilent}
 	scenario(t, layout{nodes: 6, rules: []rule{noPings}}, func(j *judge) {
 		j.setRules(append(between([]int{0}, span(1, 5)), noPings))

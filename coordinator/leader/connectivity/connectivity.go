@@ -4,11 +4,10 @@
 // The package answers three questions:
 //   - Which nodes are witnesses for a silent node (witnesses.go)?
 //   - Which paths to a node do not work? A Round tests them (paths.go), and the result is the condition NetworkBlocked.
-//   - Which nodes can the others not reach? Gossip raises the suspicion, and a Survey finds the groups (survey.go). The result is
-//     the verdict Partitioned (partition.go).
+//   - Whose pods can the other nodes not reach? Gossip, a Round or the node's own test raises the suspicion, and a Survey finds the
+//     groups (survey.go). The result is the verdict Partitioned (partition.go).
 //
-// A firewall may have blocked a path from the start. Silence therefore shows a new fault only on a path that has worked before. A
-// Tracker records which nodes have reached each other (mesh.go).
+// A cluster may have sites that never reach each other. A Tracker therefore records which nodes have done so (mesh.go).
 //
 // The work for one node never depends on the size of the fleet. Package failover combines the results with the leases.
 package connectivity
@@ -36,8 +35,15 @@ type Facts struct {
 	Member string
 	// TestsPaths is true if the node's agent can test network paths at the leader's request. It is a copy of NodeInfo.TestsPaths.
 	TestsPaths bool
-	// PodsReachable is false if the node is part of the pod network, but that network does not work on the node yet. Otherwise it is true.
-	PodsReachable bool
+	// PodsTestable is false if the node waits for its pod CIDR, or if ForwardingFails. A Round then leaves out the pod network.
+	PodsTestable bool
+	// PodNetwork is true if the node is part of the pod network, and has its pod CIDR.
+	PodNetwork bool
+	// TestsPods is true if the node tests the pod network with TCP. An agent of version 0.1.0 uses ICMP, which a firewall may drop alone.
+	TestsPods bool
+	// Unavailable is true unless the node's own test of its pod network passes. ForwardingFails is true if that test shows that
+	// the node drops the packets of pods.
+	Unavailable, ForwardingFails bool
 }
 
 // servesTests reports whether the leader can ask the node, through its session, to test a path.
@@ -53,6 +59,8 @@ type Node struct {
 	removed                    bool
 
 	mesh *mesh
+	// surveyedIn is the mesh whose surveys test this node. See Tracker.listInMesh.
+	surveyedIn *mesh
 	// wasReached is true if another node has ever reached this one.
 	wasReached bool
 	// pool is the list of possible witnesses that contains this node. A witness tests a silent node for the leader.
@@ -72,6 +80,11 @@ type Tracker struct {
 	nodes  map[string]*Node
 	// storedMeshes contains the meshes (sets of nodes that have reached each other) that an earlier leader has stored, by ID.
 	storedMeshes map[string]*mesh
+	// largest is the mesh with the most members. loners has the nodes that are alone in their meshes.
+	largest *mesh
+	loners  set[*Node]
+	// live has the nodes that are not Lost, and liveLocal those of them that run on the leader's machine.
+	live, liveLocal set[*Node]
 
 	witnesses witnessPools
 	// testers contains the nodes that the leader may ask to test the paths to other healthy nodes.
@@ -91,7 +104,7 @@ type Tracker struct {
 
 // NewTracker returns a Tracker without nodes. It uses random to choose witnesses.
 func NewTracker(random *rand.Rand) *Tracker {
-	return &Tracker{random: random, nodes: map[string]*Node{}, storedMeshes: map[string]*mesh{}}
+	return &Tracker{random: random, nodes: map[string]*Node{}, storedMeshes: map[string]*mesh{}, largest: &mesh{}}
 }
 
 // Node returns the state of the named node. If the Tracker does not know the node yet, it starts from the stored status, which may be nil.
@@ -110,6 +123,7 @@ func (t *Tracker) Node(name string, stored *spec.NodeStatus, now time.Duration, 
 	n.tests.load(stored.Paths)
 	n.partition.load(stored, now, wall)
 	t.list(n)
+	t.resized(n.mesh)
 	return n
 }
 
@@ -124,6 +138,7 @@ func (t *Tracker) Retain(exists func(name string) bool) {
 		n.facts = Facts{Lost: true}
 		t.list(n)
 		n.mesh.members.remove(n)
+		t.resized(n.mesh)
 	}
 }
 
@@ -136,7 +151,12 @@ func (t *Tracker) Observe(n *Node, now, lastRenewal time.Duration, facts Facts) 
 	if !facts.Renewing {
 		return
 	}
-	if facts.Member != "alive" || n.partition.state != connected {
+	// Both of these also change when other nodes come and go.
+	t.considerAsLargest(n.mesh)
+	if facts.Local {
+		t.testers.put(n, t.mayTest(n))
+	}
+	if facts.Member != "alive" || facts.ForwardingFails || n.partition.state != connected {
 		t.suspect(n)
 	}
 	t.queueRound(n, now)
@@ -158,20 +178,36 @@ func (t *Tracker) changeFacts(n *Node, now time.Duration, facts Facts) {
 		t.hastenSurvey()
 	}
 	diedInGossip := facts.Member == "dead" && before.Member == "alive"
-	if diedInGossip || facts.PodsReachable != before.PodsReachable {
+	if diedInGossip || facts.PodsTestable != before.PodsTestable || facts.Unavailable != before.Unavailable {
 		n.tests.hasten(now)
 	}
 	t.list(n)
+	if facts.Unavailable && !before.Unavailable && facts.Session == before.Session {
+		t.suspect(n)
+		t.hastenSurvey()
+	}
+}
+
+// standsAside reports whether a node is no witness of healthy nodes, because it runs on the leader's machine. Every side of a cut may
+// reach that machine, so its node would hide the cut. With up to three machines, it counts like any other: a cut that it hides
+// then lies between just two nodes, and neither of them is to blame.
+func (t *Tracker) standsAside(n *Node) bool {
+	isNeeded := t.live.len() <= 3 && t.liveLocal.len() == 1
+	return n.facts.Local && !isNeeded
+}
+
+// mayTest reports whether a node belongs in Tracker.testers.
+func (t *Tracker) mayTest(n *Node) bool {
+	return n.facts.servesTests() && !t.standsAside(n) && !n.blamed()
 }
 
 // list adds the node to the sets in which it belongs, and removes it from the others.
 func (t *Tracker) list(n *Node) {
 	t.witnesses.update(n)
-	t.testers.put(n, n.facts.servesTests() && !n.facts.Local && !n.CutOff())
-	n.mesh.participants.put(n, n.participates())
-	if !n.participates() {
-		n.mesh.suspects.remove(n)
-	}
+	t.live.put(n, !n.facts.Lost)
+	t.liveLocal.put(n, !n.facts.Lost && n.facts.Local)
+	t.testers.put(n, t.mayTest(n))
+	t.listInMesh(n)
 }
 
 // Evidence says which results of a poll must not be taken as a sign that the node is lost. The zero value accepts all results.
@@ -189,16 +225,17 @@ type Evidence struct {
 func (n *Node) Evidence() Evidence {
 	blocked := n.tests.isBlocked
 	guardWorksForNodes := n.wasReached && !blocked(spec.PathGuard, spec.FromNodes)
-	guardWorks := !blocked(spec.PathGuard, spec.FromCoordinator) || guardWorksForNodes
+	blockedForLeader := blocked(spec.PathGuard, spec.FromCoordinator) || n.tests.leaderIsCutOff
+	guardWorks := !blockedForLeader || guardWorksForNodes
 	blockedForNodes := blocked(spec.PathGuard, spec.FromNodes) &&
 		blocked(spec.PathGossipUDP, spec.FromNodes) &&
 		blocked(spec.PathGossipTCP, spec.FromNodes)
 		// If all paths from other nodes are blocked, failed tests by these nodes normally prove nothing. A Partitioned node is an exception. Its
-		// paths have worked before, and its pods have already lost their traffic. If it also stops renewing its lease, no sign of life is left,
+		// pods have already lost their traffic. If it also stops renewing its lease, no sign of life is left,
 		// so its silence may be taken as a sign that it is lost.
 	witnessesAreBlind := blockedForNodes && n.partition.state != partitioned
 	return Evidence{
-		RefusalIsVoid: n.tests.guardRefused || blocked(spec.PathGuard, spec.FromCoordinator),
+		RefusalIsVoid: n.tests.guardRefused || blockedForLeader,
 		SilenceIsVoid: !guardWorks || witnessesAreBlind,
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"math/rand/v2"
 	"slices"
 	"strconv"
+	"strings"
 	"testing"
 	"time"
 
@@ -22,7 +23,14 @@ type fleet struct {
 	questions int
 }
 
-var healthy = Facts{Renewing: true, Session: 1, Member: "alive", TestsPaths: true}
+var healthy = Facts{Renewing: true, Session: 1, Member: "alive", TestsPaths: true, PodNetwork: true, TestsPods: true}
+
+// reports has a report for each answer of a healthy witness.
+var reports = map[answer]spec.PathReport{
+	reached:    {Guard: spec.PathAnswered, PodNetwork: spec.PathAnswered},
+	podsMissed: {Guard: spec.PathAnswered, PodNetwork: spec.PathSilent},
+	missed:     {Guard: spec.PathSilent, PodNetwork: spec.PathSilent},
+}
 
 func newFleet(size int, seed uint64, edit func(i int, f *Facts)) *fleet {
 	f := &fleet{Tracker: NewTracker(rand.New(rand.NewPCG(seed, 0))), now: time.Second}
@@ -44,7 +52,7 @@ func number(name string) int {
 }
 
 // survey runs all surveys that become due within d. Each takes a second.
-func (f *fleet) survey(d time.Duration, answer func(witness, target int) Answer) {
+func (f *fleet) survey(d time.Duration, ask func(witness, target int) answer) {
 	for end := f.now + d; f.now < end; {
 		for _, n := range f.all {
 			f.Observe(n, f.now, f.now, n.facts)
@@ -54,14 +62,14 @@ func (f *fleet) survey(d time.Duration, answer func(witness, target int) Answer)
 		if s == nil {
 			continue
 		}
-		s.Run(func(questions []Question) (answers []Answer) {
+		s.Run(func(questions []Question) (answers []spec.PathReport) {
 			f.questions += len(questions)
 			for _, q := range questions {
-				answers = append(answers, answer(number(q.Witness), number(q.Target)))
+				answers = append(answers, reports[ask(number(q.Witness), number(q.Target))])
 			}
 			return answers
 		})
-		f.FinishSurvey(s, f.now, true)
+		f.FinishSurvey(s, f.now)
 	}
 }
 
@@ -75,12 +83,12 @@ func (f *fleet) partitioned() (numbers []int) {
 }
 
 // apart returns the answers in a fleet whose first nodes are cut off from the others.
-func apart(first int) func(witness, target int) Answer {
-	return func(witness, target int) Answer {
+func apart(first int) func(witness, target int) answer {
+	return func(witness, target int) answer {
 		if (witness < first) == (target < first) {
-			return Reached
+			return reached
 		}
-		return Missed
+		return missed
 	}
 }
 
@@ -109,11 +117,11 @@ func TestNodesThatReachAllOthersButAreNotReachedArePartitioned(t *testing.T) {
 	for seed := range uint64(50) {
 		f := newFleet(12, seed, nil)
 		f.Suspect("11", "0")
-		f.survey(14*time.Second, func(witness, target int) Answer {
+		f.survey(14*time.Second, func(witness, target int) answer {
 			if witness >= 4 && target < 4 {
-				return Missed
+				return missed
 			}
-			return Reached
+			return reached
 		})
 		if got := f.partitioned(); !slices.Contains(got, 0) || got[len(got)-1] >= 4 {
 			t.Errorf("seed %d: %v are Partitioned, want 0 and at most 1 to 3", seed, got)
@@ -133,17 +141,17 @@ func TestWorkForOneCutOffNodeDoesNotGrowWithTheFleet(t *testing.T) {
 func TestAVerdictNeedsTwoWitnessesThatReachEachOther(t *testing.T) {
 	for name, c := range map[string]struct {
 		edit   func(i int, f *Facts)
-		answer func(witness, target int) Answer
+		answer func(witness, target int) answer
 	}{
-		"only one answers": {nil, func(witness, target int) Answer {
+		"only one answers": {nil, func(witness, target int) answer {
 			if witness != 1 {
-				return NoAnswer
+				return noAnswer
 			}
 			return apart(1)(witness, target)
 		}},
-		"only one reaches the others": {nil, func(witness, target int) Answer {
+		"only one reaches the others": {nil, func(witness, target int) answer {
 			if witness != 1 {
-				return Missed
+				return missed
 			}
 			return apart(1)(witness, target)
 		}},
@@ -162,7 +170,7 @@ func TestMissingAnswersNeitherEndAVerdictNorMovePods(t *testing.T) {
 	f := newFleet(6, 1, nil)
 	f.Suspect("1", "0")
 	f.survey(15*time.Second, apart(1))
-	f.survey(time.Minute, func(int, int) Answer { return NoAnswer })
+	f.survey(time.Minute, func(int, int) answer { return noAnswer })
 	if n := f.all[0]; n.Partition() == "" || n.MustEvacuate() {
 		t.Errorf("the evidence is %q, and MustEvacuate is %v; want the verdict without a move", n.Partition(), n.MustEvacuate())
 	}
@@ -359,6 +367,50 @@ func TestAnUntestedPathIsRetriedOnlyWhileTheAgentMayBeStarting(t *testing.T) {
 		}
 		if rounds != want {
 			t.Errorf("%d rounds after a wait of %v for the first one, want %d", rounds, wait, want)
+		}
+	}
+}
+
+func TestAFailedPodNetworkAloneCountsOnlyIfTheTestIsReliable(t *testing.T) {
+	for name, c := range map[string]struct {
+		edit func(i int, f *Facts)
+		want []int
+	}{
+		"all agents use TCP":          {nil, []int{0}},
+		"two witnesses use TCP":       {func(i int, f *Facts) { f.TestsPods = i > 3 }, []int{0}},
+		"the witnesses use ICMP":      {func(i int, f *Facts) { f.TestsPods = i == 0 }, nil},
+		"the node has no pod network": {func(i int, f *Facts) { f.PodNetwork = i != 0 }, nil},
+	} {
+		f := newFleet(6, 1, c.edit)
+		f.Suspect("1", "0")
+		f.survey(time.Minute, func(_, target int) answer {
+			if target == 0 {
+				return podsMissed
+			}
+			return reached
+		})
+		if got := f.partitioned(); !slices.Equal(got, c.want) {
+			t.Errorf("%s: %v are Partitioned, want %v", name, got, c.want)
+		}
+	}
+}
+
+func TestANodesOwnTestGivesTheVerdictButMovesNoPod(t *testing.T) {
+	for _, got := range []answer{noAnswer, reached} {
+		f := newFleet(3, 1, func(i int, f *Facts) { f.ForwardingFails = i == 0 })
+		f.survey(time.Minute, func(int, int) answer { return got })
+		if n := f.all[0]; n.Partition() == "" || n.MustEvacuate() {
+			t.Errorf("the evidence is %q, and MustEvacuate is %v; want the verdict without a move", n.Partition(), n.MustEvacuate())
+		}
+	}
+}
+
+func TestTheRemedyForThePodNetworkDependsOnItsMode(t *testing.T) {
+	blocked := []spec.BlockedPath{{Path: spec.PathPodNetwork, Direction: spec.FromNodes, Outcome: spec.PathSilent}}
+	remedies := map[spec.PodNetworkMode]string{spec.PodNetworkVXLAN: "UDP port 7708", spec.PodNetworkDirect: "pod-network: vxlan"}
+	for mode, want := range remedies {
+		if got := describeBlocked(blocked, Ports{PodNetwork: mode}); !strings.Contains(got, want) {
+			t.Errorf("with %s: %q lacks %q", mode, got, want)
 		}
 	}
 }

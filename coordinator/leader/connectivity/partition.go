@@ -11,12 +11,16 @@ import (
 )
 
 const (
-	// PartitionAfter is how long other nodes must fail to reach a node before it gets the verdict Partitioned.
+	// PartitionAfter is how long other nodes must fail to reach a node's pods before it gets the verdict Partitioned.
 	PartitionAfter = 10 * time.Second
+	// RecoverAfter is how long a node's pods must be reached without a failure. Its verdict then ends, and its failures are forgotten.
+	RecoverAfter = 15 * time.Second
+	// ownTestTime is how long a node's own test has failed, at least, when the node reports that. It counts towards PartitionAfter.
+	ownTestTime = 4 * time.Second
 	// MoveAfter is how long a node must be Partitioned before its pods move.
 	MoveAfter = 30 * time.Second
-	// maxEvidenceGap is the longest allowed time between two surveys (see Survey) that both find a node unreachable. After a longer
-	// gap, the wait of PartitionAfter starts again.
+	// maxEvidenceGap is the longest allowed time between two surveys (see Survey) that both find a node unreachable. A longer
+	// gap does not count towards PartitionAfter.
 	maxEvidenceGap = 5 * time.Second
 	// samplePerOutsider sets the size of the random sample of nodes that a Survey tests. The sample has this many nodes for each outsider,
 	// which is a node that the largest group can't reach. If a third of the nodes are outsiders, only one sample in 400,000 contains none of
@@ -38,7 +42,7 @@ const (
 //	connected ──▶ outside ──▶ cutOff ──▶ partitioned
 //
 // These are the main ways back:
-//   - As soon as a witness of the largest group reaches the node, it is connected again.
+//   - If the largest group reaches the node for RecoverAfter, it is connected again (see recover).
 //   - If the node stops renewing its lease, it is connected again, unless it is already partitioned (see interrupt).
 //   - If the other nodes are no longer a majority, cutOff and partitioned fall back to outside (see withdraw).
 //
@@ -52,6 +56,7 @@ const (
 	// too small, or its witnesses may be at fault.
 	outside
 	// cutOff means that the largest group is a majority, and that two of its nodes have confirmed that they can't reach the node.
+	// The node's own test can take their place.
 	cutOff
 	// partitioned means that the node has been cut off for PartitionAfter.
 	partitioned
@@ -64,9 +69,14 @@ type partition struct {
 	gossip string
 	// reachedBy is the name of the node that last reached this node in a Survey.
 	reachedBy string
-	// firstConfirmed is when a Survey first confirmed that the node is unreachable, or 0 if none has.
-	// lastConfirmed is when a Survey last confirmed it.
-	firstConfirmed, lastConfirmed time.Duration
+	// badFor is the sum of the periods in which surveys have confirmed the fault.
+	// lastConfirmed is when a Survey last did so. It is 0 outside such a period.
+	badFor, lastConfirmed time.Duration
+	// goodSince is when the node was first reached after its last failure, or 0.
+	goodSince time.Duration
+	// hostCut is true if the node's own address is unreachable too. hostMissed is when a Survey last confirmed that.
+	hostCut    bool
+	hostMissed time.Duration
 
 	// The following fields are set only in the state partitioned.
 	// since is when that state began.
@@ -85,21 +95,25 @@ func (p *partition) load(stored *spec.NodeStatus, now time.Duration, wall time.T
 		return
 	}
 	age := min(max(0, wall.Sub(stored.PartitionTime)), MoveAfter)
-	*p = partition{state: partitioned, since: now - age, evidence: stored.Partition}
+	hostCut := stored.Paths == nil || !stored.Paths.HostReached
+	*p = partition{state: partitioned, since: now - age, evidence: stored.Partition, hostCut: hostCut, hostMissed: now}
 }
 
 // interrupt handles a node that has stopped renewing its lease. The node may be down, so failed tests no longer say anything about the
 // network. Earlier confirmations that the node is unreachable are discarded. A node that is already Partitioned keeps that verdict.
 func (p *partition) interrupt() {
-	p.firstConfirmed = 0
+	p.lastConfirmed = 0
 	p.mayMove = false
 	if p.state != partitioned {
-		p.state = connected
+		*p = partition{gossip: p.gossip, reachedBy: p.reachedBy}
 	}
 }
 
-// CutOff reports whether a majority of the nodes fails to reach this node. Such a node is the last choice for testing other nodes.
-func (n *Node) CutOff() bool { return n.partition.state >= cutOff }
+// blamed reports whether the node is Partitioned, or will be if its fault lasts.
+func (n *Node) blamed() bool { return n.partition.state >= cutOff }
+
+// CutOff reports whether a majority of the nodes fails to reach this node on any path. Such a node is the last choice for polls.
+func (n *Node) CutOff() bool { return n.blamed() && n.partition.hostCut }
 
 // Partition returns the evidence for the verdict Partitioned, or "" if the node does not have it.
 func (n *Node) Partition() string { return n.partition.evidence }
@@ -134,8 +148,8 @@ func (t *Tracker) hastenSurvey() { t.nextSurvey = min(t.nextSurvey, t.earliestSu
 // suspect marks a node as possibly unreachable, so that the next Survey of its mesh tests it.
 func (t *Tracker) suspect(n *Node) {
 	if n.participates() {
-		n.mesh.suspects.add(n)
-		t.troubled.add(n.mesh)
+		n.surveyedIn.suspects.add(n)
+		t.troubled.add(n.surveyedIn)
 	}
 }
 
@@ -149,9 +163,10 @@ func (t *Tracker) NextSurvey(now time.Duration) *Survey {
 	t.surveying = true
 	s := &Survey{mesh: m, started: now, total: m.participants.len()}
 	for _, n := range t.sample(m) {
+		aside := t.standsAside(n)
 		s.nodes = append(s.nodes, &surveyed{
-			node: n, name: n.Name, local: n.facts.Local, renewing: n.facts.Renewing,
-			mayTest: n.facts.servesTests() && !n.facts.Local, missed: n.partition.state != connected, reachedBy: n.partition.reachedBy,
+			node: n, name: n.Name, facts: n.facts, aside: aside, mayTest: n.facts.servesTests() && !aside && !n.facts.ForwardingFails,
+			missed: n.partition.state != connected, reachedBy: n.partition.reachedBy,
 		})
 	}
 	m.suspects = set[*Node]{}
@@ -178,6 +193,8 @@ func (t *Tracker) sample(m *mesh) []*Node {
 	doubt := func(n *Node) int {
 		switch {
 		case n.partition.state != connected:
+			return 3
+		case !n.facts.TestsPods:
 			return 2
 		case m.suspects.has(n):
 			return 1
@@ -201,10 +218,10 @@ const (
 	noMajority
 )
 
-// conclude returns the largest group, and what the survey has shown. The group is nil if no witness has answered.
+// conclude returns the largest group, and what the survey has shown. The group is empty if no witness has answered.
 func (s *Survey) conclude() (*group, conclusion) {
 	if len(s.groups) == 0 {
-		return nil, inconclusive
+		return &group{}, inconclusive
 	}
 	largest := slices.MaxFunc(s.groups, func(a, b *group) int { return s.count(a.has).remote - s.count(b.has).remote })
 	outsiders := s.count(largest.excludes)
@@ -217,61 +234,79 @@ func (s *Survey) conclude() (*group, conclusion) {
 		return largest, inconclusive
 	case largest.isMajority():
 		return largest, majority
-	case outsiders.all > 0 && !largest.outnumbers(outsiders) && !mayMissMajority:
+	case outsiders.all > 0 && !largest.mayBeMajority() && !mayMissMajority:
 		return largest, noMajority
 	}
 	return largest, inconclusive
 }
 
-// FinishSurvey records the result of a survey that has just ended. If verdictsAllowed is false, no node becomes Partitioned. Unreachable
-// nodes are then reported as a network split without a majority.
-func (t *Tracker) FinishSurvey(s *Survey, now time.Duration, verdictsAllowed bool) {
+// FinishSurvey records the result of a survey that has just ended.
+func (t *Tracker) FinishSurvey(s *Survey, now time.Duration) {
 	t.surveying = false
 	largest, result := s.conclude()
-	if result == majority && !verdictsAllowed && s.count(largest.excludes).all > 0 {
-		result = noMajority
-	}
-	mayKeepVerdicts := result != noMajority && !s.hasTooManyVerdicts()
-	// The mesh may have shrunk to one node, or to nodes on the leader's machine, which may not test other nodes. No survey can then reach any
-	// node, so a recorded network split would never end. Reset the nodes' states in that case.
-	hasNoPeers := s.total < 2 || s.total == s.count(func(n *surveyed) bool { return n.local }).all
-	waiting := false
-	for _, one := range s.nodes {
-		n := one.node
-		before := n.partition.state
-		if n.partition.state >= cutOff && !mayKeepVerdicts {
-			n.partition.withdraw()
-		}
-		if largest != nil {
-			judgeNode(one, largest, result, s.started, now)
-		}
+	// The mesh may have shrunk to one node, or to nodes that stand aside. No survey can then reach any node, so a recorded network split
+	// would never end. Reset the nodes' states in that case.
+	hasNoPeers := s.total < 2 || s.total == s.count(func(n *surveyed) bool { return n.aside }).all
+	before := make([]partitionState, len(s.nodes))
+	for i, one := range s.nodes {
+		before[i] = one.node.partition.state
+		s.judgeNode(one, largest, result, now)
 		if hasNoPeers {
-			n.partition = partition{}
+			one.node.partition = partition{}
 		}
-		if n.partition.state != before {
+	}
+	s.limitBlame(result)
+	waiting, recovering := false, false
+	for i, one := range s.nodes {
+		n := one.node
+		p := &n.partition
+		if p.state != before[i] {
 			n.tests.hasten(now)
-			t.list(n)
 		}
-		isFirstMiss := before == connected && n.partition.state == outside
-		waiting = waiting || isFirstMiss || n.partition.state == cutOff
+		n.tests.update(func(record *spec.NodePaths) { record.HostReached = p.state == partitioned && !p.hostCut })
+		t.list(n)
+		isFirstMiss := before[i] == connected && p.state == outside
+		waiting = waiting || isFirstMiss || p.state == cutOff
+		recovering = recovering || p.goodSince != 0
 	}
 	t.recordSplit(s, largest, result, now)
 	pause := min(max(minSurveyPause, time.Duration(s.questions)*pausePerQuestion), maxSurveyPause)
 	switch {
 	case t.splits.has(s.mesh) && !s.mesh.split.confirmed():
 		pause = min(pause, PartitionAfter/2)
-	case waiting && largest != nil && result != noMajority:
+	case waiting && len(s.groups) > 0 && result != noMajority:
 		pause = 0
+	case recovering:
+		pause = min(pause, RecoverAfter/3)
 	}
 	t.nextSurvey = now + pause
 	t.earliestSurvey = now + max(minSurveyPause, pause/surveySpeedup)
 }
 
+// limitBlame withdraws verdicts unless the blamed nodes are a small minority. Nodes that are reached again give way first.
+func (s *Survey) limitBlame(result conclusion) {
+	if s.hasTooManyVerdicts() {
+		for _, one := range s.nodes {
+			if one.node.partition.goodSince != 0 {
+				one.node.partition = partition{}
+			}
+		}
+	}
+	if result != noMajority && !s.hasTooManyVerdicts() {
+		return
+	}
+	for _, one := range s.nodes {
+		if one.node.blamed() {
+			one.node.partition.withdraw()
+		}
+	}
+}
+
 // hasTooManyVerdicts reports whether the nodes that are cut off are no longer a small minority. This happens if other nodes are lost or
 // deleted. It uses the nodes' states and not the survey's answers, because there may be no node left that can run a test.
 func (s *Survey) hasTooManyVerdicts() bool {
-	verdicts := s.count(func(n *surveyed) bool { return n.node.CutOff() })
-	others := s.count(func(n *surveyed) bool { return !n.node.CutOff() })
+	verdicts := s.count(func(n *surveyed) bool { return n.node.blamed() })
+	others := s.count(func(n *surveyed) bool { return !n.node.blamed() })
 	isWholeMesh := len(s.nodes) == s.total
 	outnumbered := isWholeMesh && others.remote <= verdicts.remote
 	return 3*verdicts.all > s.total || outnumbered
@@ -283,53 +318,106 @@ func (p *partition) withdraw() {
 	*p = partition{state: outside, gossip: p.gossip}
 }
 
-// judgeNode updates the partitionState of one node after a survey. The parameters started and now are the survey's start and end.
-func judgeNode(one *surveyed, largest *group, result conclusion, started, now time.Duration) {
+// judgeNode updates the partitionState of one node at the end of the survey.
+func (s *Survey) judgeNode(one *surveyed, largest *group, result conclusion, now time.Duration) {
 	n := one.node
 	p := &n.partition
-	if witness := largest.reachedBy[one]; witness != nil {
-		*p = partition{reachedBy: witness.name}
-		return
+	renewedThroughout := n.facts.Renewing && n.renewingSince <= s.started
+	switch {
+	case n.facts.ForwardingFails, largest.excludes(one):
+		if renewedThroughout {
+			s.judgeFailure(one, largest, result, now)
+		}
+	case largest.reachedBy[one] != nil:
+		p.recover(largest.reachedBy[one].name, now)
+	case largest.hostAnswers[one]: // no witness can judge its pod network
+		p.recover("", now)
+	case p.state == outside && result != inconclusive && largest.has(one):
+		// The node is the only one of the largest group that can run tests, so no other node could have reached it.
+		*p = partition{}
 	}
-	if p.state == outside && largest.has(one) && result != inconclusive {
-		// The node is in the largest group, although no other node has reached it. It is the only node of that group that can run tests, so no
-		// other node could have tested it. Treat it as connected.
-		p.state = connected
+}
+
+// recover records that a witness has reached the node. A link may open for just a moment, so earlier failures count until RecoverAfter
+// has passed without another one.
+func (p *partition) recover(witness string, now time.Duration) {
+	if p.goodSince == 0 {
+		p.goodSince = now
 	}
-	renewedThroughout := n.facts.Renewing && n.renewingSince <= started
-	if !largest.excludes(one) || !renewedThroughout {
-		return
+	hasFailed := p.state == partitioned || p.badFor > 0
+	if !hasFailed || now-p.goodSince >= RecoverAfter {
+		*p = partition{}
 	}
+	if p.state == cutOff {
+		p.state = outside
+	}
+	p.reachedBy = witness
+	p.lastConfirmed = 0
+	p.mayMove = false
+}
+
+// judgeFailure handles a node that the largest group has missed, or whose own test fails. Either can lead to the verdict, but only
+// witnesses can make pods move.
+func (s *Survey) judgeFailure(one *surveyed, largest *group, result conclusion, now time.Duration) {
+	n := one.node
+	p := &n.partition
 	p.state = max(p.state, outside)
-	if !largest.confirmsCut(one) || result == noMajority {
+	p.goodSince = 0
+	witnessed := largest.confirmsCut(one)
+	confirmed := witnessed || n.facts.ForwardingFails
+	if !confirmed || result == noMajority {
 		return
 	}
-	if p.firstConfirmed == 0 || started-p.lastConfirmed > maxEvidenceGap {
-		p.firstConfirmed = now
+	if p.lastConfirmed != 0 && s.started-p.lastConfirmed <= maxEvidenceGap {
+		p.badFor += now - p.lastConfirmed
+	}
+	if n.facts.ForwardingFails {
+		p.badFor = max(p.badFor, ownTestTime)
 	}
 	p.lastConfirmed = now
+	p.judgeHost(witnessed && largest.excludesHost(one), now)
 	switch {
-	case result != majority:
+	case result != majority && !n.facts.ForwardingFails:
 	case p.state == partitioned:
-		p.mayMove = started-p.since >= MoveAfter
-	case now-p.firstConfirmed >= PartitionAfter:
+		p.mayMove = witnessed && result == majority && s.started-p.since >= MoveAfter
+	case p.badFor >= PartitionAfter:
 		p.state = partitioned
 		p.since = now
-		p.evidence = describeCut(n, largest.missedBy[one])
+		p.evidence = s.describeCut(n, largest.missedBy[one])
 	default:
 		p.state = cutOff
 	}
 }
 
-func describeCut(n *Node, witnesses []*surveyed) string {
+// judgeHost records whether the witnesses have missed the node's own address too.
+func (p *partition) judgeHost(isMissed bool, now time.Duration) {
+	if !isMissed {
+		p.hostCut = p.hostCut && now-p.hostMissed < RecoverAfter
+		return
+	}
+	// The pods with hostNetwork have served until now, so their wait for MoveAfter only begins.
+	if !p.hostCut && p.mayMove {
+		p.since = now
+		p.mayMove = false
+	}
+	p.hostCut = true
+	p.hostMissed = now
+}
+
+func (s *Survey) describeCut(n *Node, witnesses []*surveyed) string {
+	names := listNames(namesOf(witnesses))
 	gossip := n.partition.gossip
 	switch {
+	case n.facts.ForwardingFails:
+		return "its own test shows that it does not forward the packets of pods: allow them in the forward chain of its firewall"
+	case !n.partition.hostCut:
+		return fmt.Sprintf("its pod network does not answer the witnesses %s: allow %s", names, podNetworkRule(s.Mode))
 	case n.facts.Member == "dead":
 		gossip = "gossip reports it as dead"
 	case gossip == "":
 		gossip = "a test of its paths has failed"
 	}
-	return fmt.Sprintf("it reaches the coordinator, but does not answer the witnesses %s; %s", listNames(namesOf(witnesses)), gossip)
+	return fmt.Sprintf("it reaches the coordinator, but does not answer the witnesses %s; %s", names, gossip)
 }
 
 func namesOf(nodes []*surveyed) []string {
@@ -354,8 +442,12 @@ func (s *split) confirmed() bool { return s.last-s.since >= PartitionAfter }
 func (t *Tracker) recordSplit(s *Survey, largest *group, result conclusion, now time.Duration) {
 	m := s.mesh
 	hasOutsiders := slices.ContainsFunc(s.nodes, func(n *surveyed) bool { return n.node.partition.state != connected })
+	// If only the pod network fails, or if nothing has ever worked, the condition NetworkBlocked says more: it names the ports.
+	isSplit := result == noMajority && slices.ContainsFunc(s.nodes, func(n *surveyed) bool {
+		return largest.excludesHost(n) && n.node.wasReached
+	})
 	switch {
-	case result == noMajority && m.members.len() > 0:
+	case isSplit && m.members.len() > 0:
 		if !t.splits.has(m) {
 			m.split.since = now
 		}
@@ -363,7 +455,7 @@ func (t *Tracker) recordSplit(s *Survey, largest *group, result conclusion, now 
 		m.split.groups = describeGroups(s, largest)
 		m.split.nodes = namesOf(s.nodes)
 		t.splits.add(m)
-	case result == majority || !hasOutsiders:
+	case result != inconclusive || !hasOutsiders:
 		t.splits.remove(m)
 	}
 	if t.splits.has(m) {
@@ -376,7 +468,7 @@ func describeGroups(s *Survey, largest *group) string {
 	for _, n := range s.nodes {
 		switch {
 		// Leave out a node on the leader's machine, because every group may reach it.
-		case n.local && largest.has(n):
+		case n.aside && largest.has(n):
 		case largest.has(n):
 			byGroup[largest] = append(byGroup[largest], n.name)
 		case largest.excludes(n):

@@ -142,6 +142,9 @@ type pathTests struct {
 	unreached []spec.NodePath
 	// guardRefused is true if the leader's last connection to the node's guard process was refused.
 	guardRefused bool
+	// leaderIsCutOff is true if the other nodes could not reach the leader's own machine in the last round. The record then omits the
+	// paths from and to the leader, because their failure is not this node's fault.
+	leaderIsCutOff bool
 }
 
 // Paths returns what the tests of the node's paths have found, or nil. It returns the same pointer for as long as the content is
@@ -202,7 +205,7 @@ func (p *pathTests) update(change func(*spec.NodePaths)) {
 		*next = *p.record
 	}
 	change(next)
-	if next.Mesh == "" && len(next.Blocked) == 0 {
+	if next.Mesh == "" && len(next.Blocked) == 0 && !next.HostReached {
 		next = nil
 	}
 	if !next.Equal(p.record) {
@@ -236,7 +239,7 @@ func (t *Tracker) newRound(n *Node, now time.Duration) *Round {
 		Node: n.Name, Paths: []spec.NodePath{spec.PathGuard, spec.PathGossipUDP, spec.PathGossipTCP},
 		TestCoordinator: n.facts.TestsPaths && !n.facts.Local, node: n, session: n.facts.Session,
 	}
-	if n.facts.PodsReachable {
+	if n.facts.PodsTestable {
 		r.Paths = append(r.Paths, spec.PathPodNetwork)
 	}
 	add := func(s *series) {
@@ -254,6 +257,15 @@ func (t *Tracker) newRound(n *Node, now time.Duration) *Round {
 		for _, blocked := range n.tests.blocked() {
 			for _, name := range blocked.Witnesses {
 				add(&series{witness: t.nodes[name]})
+			}
+		}
+	}
+	// Two nodes that no other has reached may be a site of their own. They must find each other, even if both are blamed by now.
+	if t.loners.has(n) && n.partition.state != connected {
+		for other := range t.loners.draw(t.random, 2) {
+			if other != n && other.facts.servesTests() && !other.facts.Local && !slices.Contains(r.Witnesses, other.Name) {
+				r.Witnesses = append(r.Witnesses, other.Name)
+				r.series = append(r.series, &series{witness: other})
 			}
 		}
 	}
@@ -297,6 +309,7 @@ func (t *Tracker) FinishRound(r *Round, now time.Duration) {
 		p.aloneSince = now
 	}
 	p.guardRefused = r.FromCoordinator.Guard == spec.PathRefused
+	p.leaderIsCutOff = !n.facts.Local && t.liveLocal.len() > 0 && t.liveLocal.items[0].CutOff()
 	p.fromCoordinator.add(&r.FromCoordinator)
 	p.toCoordinator.add(&r.ToCoordinator)
 	for i, s := range r.series {
@@ -322,10 +335,10 @@ func (t *Tracker) FinishRound(r *Round, now time.Duration) {
 	}
 }
 
-// followUp schedules further tests after another node, the witness, has tested n. If the witness could not reach n at all, n is included in
+// followUp schedules further tests after another node, the witness, has tested n. If the witness has missed the pods of n, n is included in
 // the next Survey. The paths to the witness itself may also be tested again.
 func (t *Tracker) followUp(n *Node, s *series, report *spec.PathReport, now time.Duration) {
-	if AnswerOf(report) == Missed {
+	if answerOf(report, &s.witness.facts, &n.facts).failed() {
 		t.suspect(n)
 	}
 	// If a path has failed for the first time, the fault may be at the node that ran the test (the witness).
@@ -362,14 +375,14 @@ func judgeRound(r *Round, now time.Duration) *judgement {
 	// The paths from other nodes then don't matter.
 	isAlone := p.aloneSince != 0 && now-p.aloneSince > maxTimeAlone
 	for _, path := range r.Paths {
-		if path != spec.PathPodNetwork {
+		if path != spec.PathPodNetwork && !p.leaderIsCutOff {
 			j.judgeTester(path, spec.FromCoordinator, p.fromCoordinator.paths[path])
 		}
 		if !isAlone {
 			j.judgeWitnesses(path)
 		}
 	}
-	if r.TestCoordinator {
+	if r.TestCoordinator && !p.leaderIsCutOff {
 		j.judgeTester(spec.PathGossipTCP, spec.ToCoordinator, p.toCoordinator.paths[spec.PathGossipTCP])
 	}
 	return j

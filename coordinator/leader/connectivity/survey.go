@@ -18,39 +18,52 @@ const (
 	manyWitnesses, fewWitnesses, fewTargets = 15, 3, 16
 )
 
-// Question asks the node Witness whether it can reach the node Target on any network path.
+// Question asks the node Witness to test all paths to the node Target.
 type Question struct{ Witness, Target string }
 
-// Answer is the result of a Question.
-type Answer uint8
+// answer is what a witness's report shows about the target's pods.
+type answer uint8
 
-// The possible answers.
 const (
-	// NoAnswer means that the test gave no usable result. That says nothing about either of the two nodes.
-	NoAnswer Answer = iota
-	Reached
-	Missed
+	// noAnswer means that the test gave no usable result. That says nothing about either of the two nodes.
+	noAnswer answer = iota
+	reached
+	// hostReached means that the target's own address has answered, and that the witness can't judge the pod network.
+	hostReached
+	// podsMissed means that the pod network has failed, although the target's own address has answered.
+	podsMissed
+	// missed means that no path has answered.
+	missed
 )
 
-// AnswerOf converts the report of a network test to an Answer. The result is Missed only if all paths were tested and all have failed.
-func AnswerOf(report *spec.PathReport) Answer {
-	if report.Reached() {
-		return Reached
+func (a answer) failed() bool { return a == podsMissed || a == missed }
+
+func answerOf(report *spec.PathReport, witness, target *Facts) answer {
+	podsTested := report.PodNetwork != spec.PathUntested
+	switch {
+	case !target.PodNetwork && report.Reached(): // its pods use its own address
+		return reached
+	case witness.PodNetwork && report.PodNetwork.Reached():
+		return reached
+	case report.Reached() && witness.TestsPods && podsTested:
+		return podsMissed
+	case report.Reached():
+		return hostReached
+	case podsTested && report.Guard != spec.PathUntested:
+		return missed
 	}
-	for _, path := range spec.AllNodePaths {
-		if report.Outcome(path) == spec.PathUntested {
-			return NoAnswer
-		}
-	}
-	return Missed
+	return noAnswer
 }
 
-// Survey finds out which nodes of a mesh can reach each other. It starts with one node, called the seed, and asks it to test the
+// Survey finds out which nodes of a mesh reach each other's pods. It starts with one node, called the seed, and asks it to test the
 // others. Each node that is reached joins the seed's group, and may test further nodes. If the group is not a majority, the
 // survey continues with another seed.
 //
 // A Survey has its own copy of the nodes' state, so Run may be called in any goroutine.
 type Survey struct {
+	// Mode is the mode of the pod network. The leader fills it in.
+	Mode spec.PodNetworkMode
+
 	mesh    *mesh
 	started time.Duration
 	// nodes contains the nodes to test. Run tries them as seeds (starting points of a group) in this order.
@@ -65,9 +78,11 @@ type Survey struct {
 // surveyed is a node in a Survey.
 type surveyed struct {
 	// node must be used only by the Tracker.
-	node                             *Node
-	name                             string
-	local, renewing, mayTest, missed bool
+	node  *Node
+	name  string
+	facts Facts
+	// aside is the result of Tracker.standsAside.
+	aside, mayTest, missed bool
 	// reachedBy is the name of the node that last reached this node in an earlier survey.
 	reachedBy string
 }
@@ -77,7 +92,7 @@ type group struct {
 	// nodes is a copy of Survey.nodes, and total is a copy of Survey.total.
 	nodes []*surveyed
 	total int
-	ask   func([]Question) []Answer
+	ask   func([]Question) []spec.PathReport
 	// questions counts the questions that were passed to ask.
 	questions int
 	// witnesses contains the members that run tests. The first is the seed, the node at which the group started.
@@ -85,14 +100,16 @@ type group struct {
 	// reachedBy maps each reached node to the first member that reached it.
 	reachedBy map[*surveyed]*surveyed
 	missedBy  map[*surveyed][]*surveyed
-	answers   map[pair]Answer
+	answers   map[pair]answer
+	// hostAnswers has the nodes that a member has reached, but not over the pod network.
+	hostAnswers map[*surveyed]bool
 }
 
 type pair struct{ witness, target *surveyed }
 
 // Run explores groups until one of them is a majority, or until it has tried maxGroups seeds. The callback must ask all the given
-// questions concurrently, and return the answers in the same order.
-func (s *Survey) Run(ask func([]Question) []Answer) {
+// questions concurrently, and return the reports in the same order. A missing report is empty.
+func (s *Survey) Run(ask func([]Question) []spec.PathReport) {
 	seeds := 0
 	for _, seed := range s.nodes {
 		if !seed.mayTest || s.groupOf(seed) != nil {
@@ -105,7 +122,7 @@ func (s *Survey) Run(ask func([]Question) []Answer) {
 			g = s.explore(better, ask)
 		}
 		// Keep the group only if it has test results. Without any, the seed has not answered the leader.
-		if len(g.reachedBy)+len(g.missedBy) > 0 {
+		if len(g.reachedBy)+len(g.missedBy)+len(g.hostAnswers) > 0 {
 			s.groups = append(s.groups, g)
 		}
 		seeds++
@@ -125,10 +142,11 @@ func (s *Survey) groupOf(n *surveyed) *group {
 	return nil
 }
 
-func (s *Survey) explore(seed *surveyed, ask func([]Question) []Answer) *group {
+func (s *Survey) explore(seed *surveyed, ask func([]Question) []spec.PathReport) *group {
 	g := &group{
 		nodes: s.nodes, total: s.total, ask: ask, witnesses: []*surveyed{seed},
-		reachedBy: map[*surveyed]*surveyed{}, missedBy: map[*surveyed][]*surveyed{}, answers: map[pair]Answer{},
+		reachedBy: map[*surveyed]*surveyed{}, missedBy: map[*surveyed][]*surveyed{}, answers: map[pair]answer{},
+		hostAnswers: map[*surveyed]bool{},
 	}
 	g.askOnceAboutEach()
 	for {
@@ -147,7 +165,7 @@ func (s *Survey) explore(seed *surveyed, ask func([]Question) []Answer) *group {
 func (g *group) askOnceAboutEach() {
 	var pending []*surveyed
 	for _, n := range g.nodes {
-		if n.renewing && !n.missed && n != g.witnesses[0] {
+		if n.facts.Renewing && !n.missed && n != g.witnesses[0] {
 			pending = append(pending, n)
 		}
 	}
@@ -172,7 +190,7 @@ func (g *group) askOnceAboutEach() {
 func (g *group) questionsAboutTheRest() []pair {
 	var targets []*surveyed
 	for _, n := range g.nodes {
-		if n.renewing && g.reachedBy[n] == nil {
+		if n.facts.Renewing && g.reachedBy[n] == nil {
 			targets = append(targets, n)
 		}
 	}
@@ -189,7 +207,7 @@ func (g *group) questionsAboutTheRest() []pair {
 	add := func(witness, target *surveyed) {
 		p := pair{witness, target}
 		if _, asked := g.answers[p]; !asked && witness != target {
-			g.answers[p] = NoAnswer
+			g.answers[p] = noAnswer
 			pairs = append(pairs, p)
 		}
 	}
@@ -220,13 +238,17 @@ func (g *group) put(pairs []pair) {
 		questions[i] = Question{Witness: p.witness.name, Target: p.target.name}
 	}
 	g.questions += len(questions)
-	for i, answer := range g.ask(questions) {
+	for i, report := range g.ask(questions) {
 		p := pairs[i]
-		g.answers[p] = answer
+		got := answerOf(&report, &p.witness.facts, &p.target.facts)
+		g.answers[p] = got
+		if got == hostReached || got == podsMissed {
+			g.hostAnswers[p.target] = true
+		}
 		switch {
-		case answer == Missed:
+		case got.failed():
 			g.missedBy[p.target] = append(g.missedBy[p.target], p.witness)
-		case answer == Reached && g.reachedBy[p.target] == nil:
+		case got == reached && g.reachedBy[p.target] == nil:
 			g.reachedBy[p.target] = p.witness
 			if p.target.mayTest && p.target != g.witnesses[0] {
 				g.witnesses = append(g.witnesses, p.target)
@@ -239,14 +261,14 @@ func (g *group) put(pairs []pair) {
 // these members as a new starting node. Otherwise it returns nil.
 func (g *group) betterSeed() *surveyed {
 	seed := g.witnesses[0]
-	reached := 0
+	successes := 0
 	for _, w := range g.witnesses {
-		if g.answers[pair{w, seed}] == Reached {
-			reached++
+		if g.answers[pair{w, seed}] == reached {
+			successes++
 		}
 	}
 	// Compare the members that missed the seed with those that reached it. The +1 counts the seed itself among the latter.
-	if missedBy := g.missedBy[seed]; len(missedBy) > reached+1 {
+	if missedBy := g.missedBy[seed]; len(missedBy) > successes+1 {
 		return missedBy[0]
 	}
 	return nil
@@ -254,6 +276,9 @@ func (g *group) betterSeed() *surveyed {
 
 // excludes reports whether members of the group have tested the node, and none has reached it.
 func (g *group) excludes(n *surveyed) bool { return g.reachedBy[n] == nil && len(g.missedBy[n]) > 0 }
+
+// excludesHost is like excludes, but the node's own address has not answered either.
+func (g *group) excludesHost(n *surveyed) bool { return g.excludes(n) && !g.hostAnswers[n] }
 
 // has reports whether the node is in the group. The seed (the group's first node) is in the group, unless
 // other members have tested it and all have failed.
@@ -267,13 +292,13 @@ func (g *group) has(n *surveyed) bool {
 // confirmsCut reports whether the group has failed to reach the node, and the fault is not with the members that ran the tests. To rule
 // that out, two of the members that failed must have reached each other.
 func (g *group) confirmsCut(n *surveyed) bool {
-	reachEachOther := func(a, b *surveyed) bool { return g.answers[pair{a, b}] == Reached && g.answers[pair{b, a}] == Reached }
+	reachEachOther := func(a, b *surveyed) bool { return g.answers[pair{a, b}] == reached && g.answers[pair{b, a}] == reached }
 	return g.excludes(n) && slices.ContainsFunc(g.missedBy[n], func(a *surveyed) bool {
 		return slices.ContainsFunc(g.missedBy[n], func(b *surveyed) bool { return reachEachOther(a, b) })
 	})
 }
 
-// size is a number of nodes. The field all counts every node. The field remote omits the nodes on the leader's machine. Every group can
+// size is a number of nodes. The field all counts every node. The field remote omits the nodes that stand aside. Every group can
 // reach these nodes, so they must not decide which group is the largest.
 type size struct{ all, remote int }
 
@@ -285,19 +310,23 @@ func countNodes(nodes []*surveyed, matches func(*surveyed) bool) (c size) {
 			continue
 		}
 		c.all++
-		if !n.local {
+		if !n.aside {
 			c.remote++
 		}
 	}
 	return c
 }
 
-// outnumbers reports whether the group is larger than the given other nodes, and these are at most a third of the mesh.
-func (g *group) outnumbers(others size) bool {
-	return 3*others.all <= g.total && countNodes(g.nodes, g.has).remote > others.remote
+// outnumbers reports whether the nodes that match are more than the rest, and the rest is at most a third of the mesh.
+func (g *group) outnumbers(matches func(*surveyed) bool) bool {
+	rest := countNodes(g.nodes, func(n *surveyed) bool { return !matches(n) })
+	return 3*rest.all <= g.total && countNodes(g.nodes, matches).remote > rest.remote
 }
 
 // isMajority reports whether the group outnumbers the rest, even if all nodes without an answer belong to the rest.
-func (g *group) isMajority() bool {
-	return g.outnumbers(countNodes(g.nodes, func(n *surveyed) bool { return !g.has(n) }))
+func (g *group) isMajority() bool { return g.outnumbers(g.has) }
+
+// mayBeMajority reports whether the group outnumbers the rest if all nodes without an answer belong to the group.
+func (g *group) mayBeMajority() bool {
+	return g.outnumbers(func(n *surveyed) bool { return !g.excludes(n) })
 }

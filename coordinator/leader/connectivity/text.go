@@ -18,6 +18,8 @@ type Ports struct {
 	Guard, Gossip string
 	// CoordinatorGossip is the leader's gossip port.
 	CoordinatorGossip string
+	// PodNetwork decides whether the pod network has a port.
+	PodNetwork spec.PodNetworkMode
 }
 
 // finding is one part of the message about blocked paths. It has the paths that fail in the same way for the same testers.
@@ -78,7 +80,7 @@ func describePath(blocked *spec.BlockedPath, ports Ports) (subject, rule string)
 	case spec.PathGossipTCP:
 		return "TCP port " + ports.Gossip + " (gossip)", fromAll
 	case spec.PathPodNetwork:
-		return "the pod network", "all packets between pods, including ICMP"
+		return "the pod network", podNetworkRule(ports.PodNetwork)
 	}
 	subject = "UDP port " + ports.Gossip + " (gossip)"
 	// The UDP answers go to the coordinator's own port, so that port may be the blocked one. Name both.
@@ -86,6 +88,14 @@ func describePath(blocked *spec.BlockedPath, ports Ports) (subject, rule string)
 		return subject, fmt.Sprintf("UDP to port %s of the coordinators and port %s of the nodes", ports.CoordinatorGossip, ports.Gossip)
 	}
 	return subject, fromAll
+}
+
+// podNetworkRule returns what a firewall must allow for the pod network.
+func podNetworkRule(mode spec.PodNetworkMode) string {
+	if mode == spec.PodNetworkVXLAN {
+		return fmt.Sprintf("UDP port %d between the nodes", spec.TunnelPort)
+	}
+	return `all packets between pods, or set "pod-network: vxlan" on the coordinators`
 }
 
 func describeTesters(entries []spec.BlockedPath) string {

@@ -197,8 +197,9 @@ func lookup(v *store.View, name spec.ObjectName) *member {
 		IP: st.PodIP, Ready: st.Ready() && !p.Deleting() && p.Stop == nil, Pod: p.Name, PodUID: p.UID, Hostname: hostname, Node: p.Node(),
 	}
 	node, _, ok := store.Get[*spec.NodeStatus](v, store.Key{Family: store.NodeStatus, Name: m.node})
-	m.partitioned = ok && node.Partition != "" && node.Verdict != spec.VerdictLost
-	unreachable := ok && !m.partitioned && (node.PodsNotReady || failover.Silent(node))
+	nodeIsPartitioned := ok && node.Partition != "" && node.Verdict != spec.VerdictLost
+	m.partitioned = nodeIsPartitioned && !p.ServesDespitePartition(node)
+	unreachable := ok && !nodeIsPartitioned && (node.PodsNotReady || failover.Silent(node))
 	if unreachable && st.Ready() {
 		m.endpoint.lastResort = m.endpoint.Ready && (node.Verdict == spec.VerdictUnreachable || node.Frozen)
 		m.endpoint.Ready = false
