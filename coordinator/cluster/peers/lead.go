@@ -391,25 +391,6 @@ func (f *Followers) Reachable() (addresses []string) {
 	return addresses
 }
 
-// HasOlderBuild reports whether a coordinator may be too old to read the node verdict Partitioned. Such a coordinator exits when it finds
-// that verdict in the store. A coordinator says in its heartbeat responses whether it can read the verdict. If it has not responded to this
-// leader yet, it counts as too old if its version differs from the leader's.
-func (f *Followers) HasOlderBuild() bool {
-	all := f.statuses()
-	ownVersion := ""
-	for _, s := range all {
-		if s.self {
-			ownVersion = s.Version
-		}
-	}
-	return slices.ContainsFunc(all, func(s status) bool {
-		if s.HeartbeatResponse != nil {
-			return !s.GetReadsPartitioned()
-		}
-		return s.Version != "" && s.Version != ownVersion
-	})
-}
-
 // Capabilities returns the capability of each coordinator, by name. It lacks those that have not answered this leader yet.
 func (f *Followers) Capabilities() map[string]spec.Capability {
 	all := map[string]spec.Capability{}

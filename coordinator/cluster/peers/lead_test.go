@@ -294,31 +294,6 @@ func TestACrowdOfWaitingNodesIsWokenGraduallyAndOnlyByTheLeader(t *testing.T) {
 	})
 }
 
-func TestFollowerIsAnOlderBuildUntilItAnswersAsANewOne(t *testing.T) {
-	inCluster(t, "dead ok", func(w *world) {
-		f := w.lead()
-		for _, step := range []struct {
-			state string
-			older bool
-		}{{"dead", false}, {"older", true}, {"dead", true}, {"ok", false}} {
-			w.states.Store(2, step.state)
-			sleep(2 * maxSilence)
-			w.equal(step.state, f.HasOlderBuild(), step.older)
-		}
-	})
-}
-
-func TestASilentFollowerOfAnotherVersionCountsAsAnOlderBuild(t *testing.T) {
-	inCluster(t, "dead ok", func(w *world) {
-		other := member(2)
-		other.Version = "0"
-		w.edit(func(r *Roster) { r.put(other) })
-		f := w.lead()
-		sleep(2 * maxSilence)
-		w.equal("before its first response", f.HasOlderBuild(), true)
-	})
-}
-
 func TestSteadyTimePassesFromLeadersToFollowersAndBack(t *testing.T) {
 	inCluster(t, "ok led led dead", func(w *world) {
 		w.LastLeader(w.t.Context())

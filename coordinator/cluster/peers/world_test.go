@@ -161,7 +161,6 @@ func (w *world) respond(ctx context.Context, n int, resp *peerv1.HeartbeatRespon
 	states, _ := w.states.LoadOrStore(n, "dead")
 	resp.Id = member(n).ID
 	resp.Revision = w.deps.Cache.View().Revision()
-	resp.ReadsPartitioned = true
 	for state := range strings.SplitSeq(states.(string), "+") {
 		if offset, err := time.ParseDuration(state); err == nil { // of its clock
 			resp.Time = timestamppb.New(time.Now().Add(offset))
@@ -174,8 +173,6 @@ func (w *world) respond(ctx context.Context, n int, resp *peerv1.HeartbeatRespon
 			resp.Revision = 1
 		case "full":
 			resp.DiskFull = true
-		case "older":
-			resp.ReadsPartitioned = false
 		case "keeps":
 			resp.KeepsTerm = true
 		case "jerky": // it answers only at full seconds
