@@ -8,18 +8,16 @@ import (
 	"github.com/google/nftables"
 )
 
-func TestOnHostsNodeBehindFirewallSaysSoAndGetsNoPods(t *testing.T) {
-	Binary(t)
-	t.Parallel()
-	c := Start(t, 0, OnHosts(t, 1))
+// dropForwarding gives a host a forward chain with the policy drop.
+func (c *Cluster) dropForwarding(host string) (repair func()) {
 	table := &nftables.Table{Family: nftables.TableFamilyINet, Name: "wall"}
 	change := func(f func(*nftables.Conn)) {
-		if err := c.net.Do(onlyNode, func() error {
+		if err := c.net.Do(host, func() error {
 			conn := new(nftables.Conn)
 			f(conn)
 			return conn.Flush()
 		}); err != nil {
-			t.Fatal(err)
+			c.t.Fatal(err)
 		}
 	}
 	change(func(conn *nftables.Conn) {
@@ -28,6 +26,14 @@ func TestOnHostsNodeBehindFirewallSaysSoAndGetsNoPods(t *testing.T) {
 			Priority: nftables.ChainPriorityFilter, Policy: new(nftables.ChainPolicyDrop),
 		})
 	})
+	return func() { change(func(conn *nftables.Conn) { conn.DelTable(table) }) }
+}
+
+func TestOnHostsNodeBehindFirewallSaysSoAndGetsNoPods(t *testing.T) {
+	Binary(t)
+	t.Parallel()
+	c := Start(t, 0, OnHosts(t, 1))
+	repair := c.dropForwarding(onlyNode)
 	const sleeper = `containers: [{name: main, command: [sleep, "3600"]}], terminationGracePeriodSeconds: 0`
 	c.Apply(`{apiVersion: v1, kind: Pod, metadata: {name: own}, spec: {` + sleeper + `}}`)
 	c.Apply(`{apiVersion: v1, kind: Pod, metadata: {name: host}, spec: {hostNetwork: true, ` + sleeper + `}}`)
@@ -49,7 +55,7 @@ func TestOnHostsNodeBehindFirewallSaysSoAndGetsNoPods(t *testing.T) {
 		t.Errorf("the pod that needs the network is on %s", node)
 	}
 
-	change(func(conn *nftables.Conn) { conn.DelTable(table) })
+	repair()
 	shows("get pod own", "Running")
 	shows("get events", "NetworkReady")
 	if out := c.Muster("status"); strings.Contains(out, "pod network") {

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/test/bench/simhost"
 )
 
@@ -94,12 +95,18 @@ func (p *partitionTest) mustNotHaveMoved() {
 // cutOff applies the rules, and sends requests from the other nodes until the group is Partitioned and the callback has returned.
 func (p *partitionTest) cutOff(rules []simhost.Rule, group []string, then func()) {
 	p.t.Helper()
+	p.mustLoseTraffic(func() { p.net.SetFirewall(rules...) }, maxFailingTime, group, then)
+}
+
+// mustLoseTraffic is like cutOff for any fault. No request may fail later than the limit.
+func (p *partitionTest) mustLoseTraffic(fault func(), limit time.Duration, group []string, then func()) {
+	p.t.Helper()
 	others := p.except(group...)
 	var hosts []string
 	for _, node := range others {
 		hosts = append(hosts, p.hostName(node))
 	}
-	p.net.SetFirewall(rules...)
+	fault()
 	cut := time.Now()
 	sent, failed := serviceCluster{p.Cluster}.requestsEvery(100*time.Millisecond, webAddress, hosts, func() {
 		p.await(fmt.Sprint(group, " are Partitioned"), func() bool {
@@ -117,8 +124,8 @@ func (p *partitionTest) cutOff(rules []simhost.Rule, group []string, then func()
 		}
 	}
 	p.t.Logf("%d of %d requests failed, the last one %v after the cut: %v", len(failed), sent, last.Round(100*time.Millisecond), lastErr)
-	if len(failed) == 0 || last > maxFailingTime {
-		p.t.Errorf("want failed requests, but none later than %v after the cut", maxFailingTime)
+	if len(failed) == 0 || last > limit {
+		p.t.Errorf("want failed requests, but none later than %v after the cut", limit)
 	}
 }
 
@@ -323,6 +330,73 @@ func TestOnHostsNodeStaysPartitionedDuringATakeover(t *testing.T) {
 			}
 			return len(p.mustHaveOneWriter(p.writers)) == 2
 		})
+		p.awaitMoves(cutNode)
+		p.awaitAlerts(1, "NodePartitioned")
+	})
+	p.repair()
+}
+
+func dropTunnelPort(host string) simhost.Rule {
+	return simhost.Rule{To: host, Protocol: simhost.UDP, Port: spec.TunnelPort}
+}
+
+func TestOnHostsOneOfThreeCoordinatorsLosesItsTrafficIfItsPodsAreUnreachable(t *testing.T) {
+	onlyInSoak(t)
+	t.Parallel()
+	for _, tc := range []struct {
+		name, cause string
+		limit       time.Duration
+		fault       func(c *Cluster, host string)
+	}{
+		{"forwarding is dropped", "forward chain", maxFailingTime, func(c *Cluster, host string) { c.dropForwarding(host) }},
+		{"the tunnel is blocked", "UDP port 7708", time.Minute, func(c *Cluster, host string) { c.net.SetFirewall(dropTunnelPort(host)) }},
+		{"only the API port is open", "witnesses", maxFailingTime, func(c *Cluster, host string) {
+			c.net.SetFirewall(
+				simhost.Rule{Protocol: simhost.TCP, Port: apiPort, Allow: true},
+				simhost.Rule{Protocol: simhost.TCP, SourcePort: apiPort, Allow: true},
+				simhost.Rule{To: host})
+		}},
+	} {
+		for offset, role := range []string{"the leader", "a follower"} {
+			t.Run(tc.name+" on "+role, func(t *testing.T) {
+				m := startThreeMachines(t, machinesConfig{})
+				m.repeatCommands = true
+				p := &partitionTest{switched: &switched{Cluster: m.Cluster, api: m.api, names: []string{"node-1", "node-2", "node-3"}}}
+				p.startWeb()
+				p.awaitTestedPaths()
+				node := nodeName((m.awaitHealthy() + offset) % 3)
+				p.mustLoseTraffic(func() { tc.fault(p.Cluster, p.hostName(node)) }, tc.limit, []string{node}, func() {
+					p.awaitAlerts(1, "NodePartitioned")
+					p.mustStayReady(verdictTime, p.except(node)...) // NodeNetworkBlocked would fire by then
+					p.mustContain(p.awaitAlerts(1, "NodePartitioned"), "can't reach node "+node, tc.cause)
+				})
+			})
+		}
+	}
+}
+
+func TestOnHostsNodeThatJoinsWithoutTheTunnelPortIsPartitioned(t *testing.T) {
+	onlyInSoak(t)
+	s := startSwitched(t, switchedConfig{nodes: 3, firewall: []simhost.Rule{dropTunnelPort("node-3")}})
+	if took := s.awaitVerdict(verdictPartitioned, "node-3"); took > time.Minute {
+		t.Errorf("the verdict came after %v", took)
+	}
+	s.mustContain(s.awaitAlerts(1, "NodePartitioned"), "can't reach node node-3", "UDP port 7708")
+	s.net.SetFirewall()
+	s.awaitVerdict(verdictReady, s.names...)
+}
+
+func TestOnHostsNodeWhoseLinkFlapsStaysOutAndLosesItsPods(t *testing.T) {
+	onlyInSoak(t)
+	p := startPartitionTest(startSwitched(t, switchedConfig{nodes: 6}))
+	rules := p.isolate(cutNode)
+	p.cutOff(rules, []string{cutNode}, func() {
+		for range 3 {
+			p.net.SetFirewall()
+			p.mustStayReady(2*time.Second, p.except(cutNode)...)
+			p.net.SetFirewall(rules...)
+			p.mustStayReady(18*time.Second, p.except(cutNode)...)
+		}
 		p.awaitMoves(cutNode)
 		p.awaitAlerts(1, "NodePartitioned")
 	})
