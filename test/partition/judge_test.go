@@ -111,6 +111,9 @@ func (j *judge) readTruth() {
 	for _, n := range j.nodes {
 		j.filtered = j.filtered || n.fault == noForwarding
 		j.ownTestFails = append(j.ownTestFails, n.reported == noForwarding)
+		if n.reported == noForwarding && n.fault == noDNS {
+			j.changed = j.now() // the agent needs longer to notice this repair
+		}
 		if n.state != off {
 			live++
 		}
@@ -305,7 +308,11 @@ func (j *judge) inspectGroups() {
 	}
 	// With packet loss, a survey can miss the only witness that reaches a node. Older agents are no witnesses in surveys.
 	onlyEveryFewSeconds := j.now()%(4*time.Second) < step
-	if !onlyEveryFewSeconds || j.stableFor() < reactionTime || j.lossy || !allRun || j.old > 0 || !j.meshed || remoteNodes < 2 {
+	reaction := reactionTime
+	if len(j.nodes) > 32 { // a survey of a sample comes before that of all nodes
+		reaction += reactionTime / 2
+	}
+	if !onlyEveryFewSeconds || j.stableFor() < reaction || j.lossy || !allRun || j.old > 0 || !j.meshed || remoteNodes < 2 {
 		return
 	}
 	largest, tie := j.largestGroup()
@@ -405,7 +412,8 @@ func (j *judge) inspectPods(view *store.View) {
 			j.failf("pod %s was placed on the Partitioned node %s", p.Name, p.Node())
 		}
 		overdue := partitionedFor > 40*time.Second && j.stableFor() > 40*time.Second && !j.lossy && j.old == 0 && !p.Spec.HostNetwork
-		if overdue && room > 0 && p.Stop == nil && p.FailoverClass() != spec.Stay && j.machinesOff() == 0 {
+		witnessed := overdue && j.hasWitnessesAgainst(j.byName[p.Node()].machine)
+		if witnessed && room > 0 && p.Stop == nil && p.FailoverClass() != spec.Stay && j.machinesOff() == 0 {
 			j.failf("pod %s is still on %s, %v after the verdict", p.Name, p.Node(), partitionedFor)
 		}
 	}

@@ -105,6 +105,10 @@ func TestEndpointsStayIfNoSmallMinorityIsToBlame(t *testing.T) {
 		"the leader and a follower are apart": func(j *judge) { j.setRules(between([]int{0}, []int{2})) },
 		"no tunnel works":                     func(j *judge) { j.setRules(podsBetween(nil, nil)) },
 		"only DNS fails":                      func(j *judge) { j.setFault(j.nodes[1], noDNS) },
+		"one is not reached, and another does not forward": func(j *judge) {
+			j.setRules([]rule{{nil, []int{0}, spec.AllNodePaths, spec.PathSilent}})
+			j.setFault(j.nodes[2], noForwarding)
+		},
 		"two nodes do not forward": func(j *judge) {
 			j.setFault(j.nodes[1], noForwarding)
 			j.setFault(j.nodes[2], noForwarding)

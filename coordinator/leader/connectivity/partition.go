@@ -227,7 +227,7 @@ func (s *Survey) conclude() (*group, conclusion) {
 	outsiders := s.count(largest.excludes)
 	// Shortly after a leader change, only a few nodes have reconnected and can run tests. They may all be in a small group. The nodes that
 	// they can't reach could then be the majority, so the survey must not conclude that no majority exists.
-	ungrouped := s.count(func(n *surveyed) bool { return s.groupOf(n) == nil })
+	ungrouped := s.count(func(n *surveyed) bool { return s.groupOf(n) == nil && !n.facts.ForwardingFails })
 	mayMissMajority := len(s.groups) < maxGroups && 3*ungrouped.all >= 2*len(s.nodes)
 	switch {
 	case len(s.nodes) < min(s.total, samplePerOutsider*outsiders.all):
@@ -371,8 +371,8 @@ func (s *Survey) judgeFailure(one *surveyed, largest *group, result conclusion, 
 	if p.lastConfirmed != 0 && s.started-p.lastConfirmed <= maxEvidenceGap {
 		p.badFor += now - p.lastConfirmed
 	}
-	if n.facts.ForwardingFails {
-		p.badFor = max(p.badFor, ownTestTime)
+	if one.facts.ForwardingFails {
+		p.badFor = max(p.badFor, ownTestTime+now-s.started)
 	}
 	p.lastConfirmed = now
 	p.judgeHost(witnessed && largest.excludesHost(one), now)
