@@ -22,6 +22,8 @@ const (
 	addressRecheckInterval = time.Minute
 	// addressPollInterval is the time between two checks if the kernel does not report changes.
 	addressPollInterval = time.Second
+	// addressLookupTimeout limits how long the lookup of a name in --join may delay the first session.
+	addressLookupTimeout = time.Second
 )
 
 // address is the IP address at which other machines reach this node. It can change, unless it was set with --advertise. If the IP
@@ -31,6 +33,8 @@ type address struct {
 	log   *slog.Logger
 	// lost is notified when the machine loses the address.
 	lost chan struct{}
+	// choose repeats the choice of the initial address. It is nil after the first connection, and only update uses it.
+	choose func() netip.Addr
 
 	mu sync.Mutex
 	ip netip.Addr
@@ -59,9 +63,12 @@ func (a *address) withPortOf(listening string) string {
 func (a *address) update(local netip.Addr) bool {
 	// Drop any old notification of a lost address. Otherwise that notification would end the new session.
 	wake.Clear(a.lost)
+	// At boot, a private link or a VPN may come up after the agent. The initial address then belongs to the default route.
+	choseTooEarly := a.choose != nil && !a.fixed && local != a.IP() && local == a.choose()
+	a.choose = nil
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if _, connected := localaddr.State(a.ip); a.fixed || !shouldFollow(a.ip, local, connected) {
+	if _, connected := localaddr.State(a.ip); a.fixed || !shouldFollow(a.ip, local, connected && !choseTooEarly) {
 		return false
 	}
 	a.log.Warn("the node's address has changed", "address", local, "was", a.ip)

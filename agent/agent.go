@@ -15,6 +15,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"slices"
@@ -48,6 +49,7 @@ import (
 	"github.com/musterhq/muster/internal/fence"
 	"github.com/musterhq/muster/internal/membership"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/sys/localaddr"
 	"github.com/musterhq/muster/internal/sys/proc"
 	"github.com/musterhq/muster/internal/telemetry"
 	"github.com/musterhq/muster/internal/version"
@@ -196,6 +198,12 @@ func (a *Agent) findAddress(ctx context.Context) error {
 		return err
 	}
 	a.address = &address{ip: ip, fixed: a.cfg.Advertise != "", log: a.log, lost: make(chan struct{}, 1)}
+	a.address.choose = func() netip.Addr {
+		ctx, cancel := context.WithTimeout(ctx, addressLookupTimeout)
+		defer cancel()
+		ip, _ := localaddr.Choose(ctx, a.cfg.Join) // after an error, the node keeps its address
+		return ip
+	}
 	a.networkMode, err = network.Mode(a.cfg.Network, hostgw.Permitted(), ip)
 	return err
 }
