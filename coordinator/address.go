@@ -34,14 +34,20 @@ func (r *run) listen() (err error) {
 	// Announce the coordinator's ports to muster's other processes on this machine, so that they know that the ports are reserved. Include the
 	// gossip port, although the coordinator binds it only later, when the store answers.
 	used := []string{r.apiListener.Addr().String(), r.httpListener.Addr().String(), r.cfg.GossipListen}
-	if r.cfg.Etcd != nil {
-		for _, endpoint := range r.cfg.Etcd.Endpoints {
-			if u, err := url.Parse(endpoint); err == nil {
-				used = append(used, u.Host)
-			}
+	return localaddr.Announce(localaddr.Ports(append(used, r.etcdAddresses()...)...), r.onExit)
+}
+
+// etcdAddresses returns HOST:PORT of each endpoint of an external etcd.
+func (r *run) etcdAddresses() (all []string) {
+	if r.cfg.Etcd == nil {
+		return nil
+	}
+	for _, endpoint := range r.cfg.Etcd.Endpoints {
+		if u, err := url.Parse(endpoint); err == nil {
+			all = append(all, u.Host)
 		}
 	}
-	return localaddr.Announce(localaddr.Ports(used...), r.onExit)
+	return all
 }
 
 // chooseAddresses determines the addresses at which other machines reach the API and HTTPS ports.
@@ -107,7 +113,7 @@ func (r *run) awaitRoute() (netip.Addr, error) {
 // nextIP returns the new address of a joined coordinator whose machine has lost the old one.
 //
 // While a private link or a VPN is down, the route to the cluster is the default route, which has the wrong address. So the new address
-// must reach another coordinator.
+// must reach another coordinator, or the external etcd.
 func (r *run) nextIP(ctx context.Context) (netip.Addr, error) {
 	var all []string
 	if r.hasPeers.Load() {
@@ -118,11 +124,11 @@ func (r *run) nextIP(ctx context.Context) (netip.Addr, error) {
 	if len(all) < 2 {
 		return localaddr.Choose(ctx, nil)
 	}
-	for _, address := range all {
+	for _, address := range slices.Concat(all, r.cfg.Join, r.etcdAddresses()) {
 		dialing, cancel := context.WithTimeout(ctx, addressDialTimeout)
 		ip, err := localaddr.OfConnection(dialing, address)
 		cancel()
-		if err == nil {
+		if err == nil && !ip.IsLoopback() {
 			return ip, nil
 		}
 	}
