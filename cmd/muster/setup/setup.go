@@ -260,8 +260,9 @@ func (m *machine) setUp(ctx context.Context) error {
 		return err
 	}
 	if ip, _ := netip.ParseAddr(m.runningHost(m.mainServer())); ip.IsLoopback() && !m.outpost {
-		warns("repeat this command with --advertise", "other machines can't reach %s, and pods get no network of their own", ip).
-			print(m.env.Stderr, "address")
+		p := warns("repeat this command with --advertise and an IPv4 address, because the pod network does not work with IPv6",
+			"other machines can't reach %s, and pods get no network of their own", ip)
+		p.print(m.env.Stderr, "address")
 	}
 	if isFirst && m.runsPods() {
 		m.reportFirstNetwork(ctx)
