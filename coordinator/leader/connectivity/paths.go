@@ -56,6 +56,8 @@ type Round struct {
 	node    *Node
 	session int64
 	series  []*series
+	// wasUnavailable is Facts.Unavailable at the start of the round.
+	wasUnavailable bool
 }
 
 // Result is what is known about a node's paths after a Round.
@@ -237,7 +239,7 @@ func (t *Tracker) newRound(n *Node, now time.Duration) *Round {
 	n.tests.due = now + t.roundInterval()
 	r := &Round{
 		Node: n.Name, Paths: []spec.NodePath{spec.PathGuard, spec.PathGossipUDP, spec.PathGossipTCP},
-		TestCoordinator: n.facts.TestsPaths && !n.facts.Local, node: n, session: n.facts.Session,
+		TestCoordinator: n.facts.TestsPaths && !n.facts.Local, node: n, session: n.facts.Session, wasUnavailable: n.facts.Unavailable,
 	}
 	if n.facts.PodsTestable {
 		r.Paths = append(r.Paths, spec.PathPodNetwork)
@@ -325,7 +327,10 @@ func (t *Tracker) FinishRound(r *Round, now time.Duration) {
 	})
 	mayBeStarting := p.rounds < startupRounds && now-p.sessionBegan < startupTime
 	r.Result = Result{Session: r.session, Settled: true, Message: describeBlocked(j.blocked, r.Ports)}
-	r.Result.PodsTested = slices.ContainsFunc(r.FromWitnesses, func(w spec.PathReport) bool { return w.PodNetwork != spec.PathUntested })
+	// Until the node's own test passes, a refused connection counts as an answer. But a witness that does not know the new node yet
+	// refuses the connection itself. So only the next round proves that the pod network works.
+	r.Result.PodsTested = !r.wasUnavailable &&
+		slices.ContainsFunc(r.FromWitnesses, func(w spec.PathReport) bool { return w.PodNetwork != spec.PathUntested })
 	switch {
 	case j.unconfirmed, j.untested && mayBeStarting:
 		r.Result.Settled = false
