@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"log/slog"
 	"math/rand/v2"
+	"net"
 	"os"
 	"path/filepath"
 	"strings"
@@ -124,9 +125,18 @@ func (g *localGroup) loseJoinResponse(flags []string) {
 	g.noError(err)
 	token, err := identity.ParseToken(flags[len(flags)-1])
 	g.noError(err)
+	// The leader connects to a joiner before it answers. With port 0, each start has another address.
+	joiner, err := net.Listen("tcp", g.listen[1])
+	g.noError(err)
+	defer joiner.Close()
+	go func() {
+		if conn, err := joiner.Accept(); err == nil {
+			conn.Close()
+		}
+	}()
 	req := &peerv1.JoinRequest{
 		TokenId: token.ID, Secret: token.Secret, Name: coordinatorName(1), Directory: strings.TrimSpace(string(directory)),
-		Address: strings.TrimSuffix(g.listen[1], "0") + "1", // with port 0, each start has another address
+		Address: joiner.Addr().String(), Capability: int32(spec.OwnCapability),
 	}
 	req.Csr, err = identity.Request(own.Key, req.GetName())
 	g.noError(err)
