@@ -179,7 +179,8 @@ func (m *machine) checkDistance(ctx context.Context) *problem {
 		limit = spec.MaxCoordinatorRoundTrip
 	}
 	longest := slices.Max(times)
-	if text := spec.DistanceWarning("this machine", "the coordinator at "+addresses[slices.Index(times, longest)], longest, limit); text != "" {
+	farthest := addresses[slices.Index(times, longest)]
+	if text := spec.DistanceWarning("this machine", "the coordinator at "+farthest, longest, limit); text != "" {
 		return warns("", "%s", text)
 	}
 	return nil
