@@ -8,6 +8,7 @@ import (
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
 
+	"github.com/musterhq/muster/agent/network"
 	"github.com/musterhq/muster/agent/network/nft"
 	"github.com/musterhq/muster/internal/sys/proc"
 )
@@ -37,6 +38,25 @@ func (n *Network) ownsForwarding(isOn bool) bool {
 		_ = n.storeLocked(n.state)
 	}
 	return n.state.ForwardingBoot == proc.BootID()
+}
+
+// restoreForwarding turns forwarding off again if the agent with this state has turned it on. Without the agent's rules, the machine would
+// be a router. Forwarding stays on if the machine has a link of Docker, a VPN or another agent, which may have come to rely on it.
+func (k *kernel) restoreForwarding(n names, stored state) error {
+	if stored.ForwardingBoot != proc.BootID() {
+		return nil
+	}
+	s, err := k.observe(n)
+	if err != nil {
+		return err
+	}
+	needNoForwarding := append(s.cards(), loopbackName, n.bridge, n.tunnel)
+	for _, a := range s.addresses {
+		if !slices.Contains(needNoForwarding, a.link) {
+			return nil
+		}
+	}
+	return network.InNamespace(k.ns, func() error { return writeSysctl(forwardingFile, "0") })
 }
 
 // cards returns the names of the links that connect the machine to a network. The links of VPNs and of local containers are no cards.

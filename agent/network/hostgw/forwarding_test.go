@@ -62,11 +62,29 @@ func TestTurningForwardingOnDoesNotMakeARouter(t *testing.T) {
 	must(t, h.settled)
 	container.mustReach("192.0.2.99:80", "203.0.113.2:80")
 	public.mustReach("203.0.113.1:81", "203.0.113.1:82")
+
+	h.stop()
+	must(t, h.clean)
+	container.mustReach("192.0.2.99:80")
+}
+
+func TestRemovalOfThePodNetworkLeavesNoRouter(t *testing.T) {
+	t.Parallel()
+	h, _, public := betweenTwoNetworks(t, "0")
+	h.net.Leave()
+	public.mustNotReach("192.0.2.99:80")
+	configure(t, []*host{h})
+	h.stop()
+	must(t, h.clean)
+	public.mustNotReach("192.0.2.99:80")
 }
 
 func TestMachineThatWasARouterStaysOne(t *testing.T) {
 	t.Parallel()
-	_, _, public := betweenTwoNetworks(t, "1")
+	h, _, public := betweenTwoNetworks(t, "1")
+	public.mustReach("192.0.2.99:80")
+	h.stop()
+	must(t, h.clean)
 	public.mustReach("192.0.2.99:80")
 }
 

@@ -704,7 +704,10 @@ func (n *Network) Leave() {
 	}
 	n.kernelMu.Lock()
 	defer n.kernelMu.Unlock()
-	if err := errors.Join(n.Set(Cluster{}), n.kernel.clean(n.names)); err != nil {
+	n.mu.Lock()
+	stored := n.state
+	n.mu.Unlock()
+	if err := errors.Join(n.Set(Cluster{}), n.kernel.restoreForwarding(n.names, stored), n.kernel.clean(n.names)); err != nil {
 		n.log.Warn("cannot remove the pod network", "err", err)
 	}
 }
@@ -720,7 +723,9 @@ func Clean(cfg Config) error {
 		return err
 	}
 	defer k.close()
-	if err := k.clean(namesOf(cfg.ID)); err != nil {
+	stored, _ := load(cfg.Path) // a corrupt file must not prevent the cleanup
+	n := namesOf(cfg.ID)
+	if err := errors.Join(k.restoreForwarding(n, stored), k.clean(n)); err != nil {
 		return fmt.Errorf("remove the pod network: %w", err)
 	}
 	return os.Remove(cfg.Path)
