@@ -75,7 +75,11 @@ func (m installed) followTutorial(advertisers []string) {
 		if slices.Contains(advertisers, host) {
 			command += " --advertise " + m.host(host)
 		}
-		m.t.Logf("%s:\n%s", host, m.sh(host, command))
+		output := m.sh(host, command)
+		m.t.Logf("%s:\n%s", host, output)
+		if strings.Contains(output, "WARNING paths") {
+			m.t.Errorf("%s warns about the paths of a healthy network", host)
+		}
 	}
 	setUp("m1", "muster init")
 	join := strings.TrimSpace(m.Muster("token", "create", "--role", "coordinator", "--uses", "2", "--print-join-command"))
