@@ -17,7 +17,9 @@ func (t *term) buildPodNetwork() (err error) {
 			state, changed := t.peers.State()
 			return state.GetCoordinators(), changed
 		},
-		TestTunnel: func(ctx context.Context, node string, pods netip.Prefix) error { return t.dispatch.TestTunnel(ctx, node, pods) },
+		TestTunnel: func(ctx context.Context, node string, pods netip.Prefix) error {
+			return t.dispatch.TestTunnel(ctx, node, pods)
+		},
 	})
 	return err
 }

@@ -360,7 +360,8 @@ func (t *term) buildAPI() *api.API {
 	}, api.Deps{
 		Store: t.store, Cache: t.cache, Fleet: t.fleet, Probes: t.probes, Usage: t.usage, Endpoints: t.endpoints, Checks: t.checks,
 		Sessions: t.dispatch, Leader: t.leader, ResumeRestarts: t.restarts.Resume, Tokens: tokenAdapter{t.tokens},
-		Members: t.gossip.Members, MemberState: t.gossip.State, Coordinators: t.followers.List, Alerter: t.alerter, PodNetwork: t.podNetwork.Status,
+		Members: t.gossip.Members, MemberState: t.gossip.State, Coordinators: t.followers.List, Alerter: t.alerter,
+		PodNetwork:      t.podNetwork.Status,
 		AgentsReturning: t.leases.Returning, Warnings: t.warnings, Snapshot: t.writeSnapshot, Now: time.Now, Log: t.log,
 	})
 	users.Register(t.services)
