@@ -145,9 +145,7 @@ func (r *run) join(ctx context.Context) error {
 	for try := 0; ; try++ {
 		resp := &peerv1.JoinResponse{}
 		err := locator.Join(ctx, r.cfg.Join[try%len(r.cfg.Join)], identity.JoinTLS(token), peerv1.PeerService_Join_FullMethodName, req, resp)
-		if err != nil && ctx.Err() == nil {
-			telemetry.NotifySystemdNotJoined(status.Convert(err).Message(), r.log)
-		}
+		r.reportNotJoined(ctx, err)
 		if err != nil && ctx.Err() == nil && !locator.Retryable(err) {
 			if strings.HasPrefix(reason.Of(err), "TOKEN_") {
 				return &RepairError{errors.New("--token: " + status.Convert(err).Message()), tokenHint}
@@ -162,6 +160,9 @@ func (r *run) join(ctx context.Context) error {
 			if err = r.openStore(ctx, resp.GetCoordinators()); err == nil || r.cfg.Etcd != nil {
 				return err
 			}
+			others := slices.DeleteFunc(slices.Clone(resp.GetCoordinators()), func(address string) bool { return address == req.GetAddress() })
+			err = fmt.Errorf("this machine must reach the addresses that the coordinators advertise (%s): %w", strings.Join(others, ", "), err)
+			r.reportNotJoined(ctx, err)
 		}
 		if text := status.Convert(err).Message(); try > 0 && ctx.Err() == nil && repeats.Due(text) {
 			r.log.Warn("not joined yet", "err", text)
@@ -169,6 +170,13 @@ func (r *run) join(ctx context.Context) error {
 		if !wake.Sleep(ctx, joinRetry) {
 			return ctx.Err()
 		}
+	}
+}
+
+// reportNotJoined passes the cause of a failed attempt to systemd, where "muster join" reads it. err may be nil.
+func (r *run) reportNotJoined(ctx context.Context, err error) {
+	if err != nil && ctx.Err() == nil {
+		telemetry.NotifySystemdNotJoined(status.Convert(err).Message(), r.log)
 	}
 }
 

@@ -82,6 +82,19 @@ func TestJoinTakesTheNetworkOfTheClusterAfterATryWithAnUnreachableAddress(t *tes
 	}
 }
 
+func TestASecondInitCorrectsAnAddressThatAJoiningMachineCannotReach(t *testing.T) {
+	onlyInSoak(t)
+	m := startJoining(t, simhost.Fabric{Shape: simhost.TwoNICs}, "m2")
+	private, public := m.net.Address("m1"), m.net.PublicAddress("m1")
+	m.dropIncoming("m1", "iif != lo ip daddr "+public)
+	m.sh("m1", `ip address add 10.9.0.1/32 dev lo`)
+	m.succeeds("m1", "muster init", public+" is a public address", "muster init --advertise 10.9.0.1")
+	join := strings.Replace(m.command("coordinator"), public, private, 1)
+	m.fails("m2", join+" --timeout 30s", "must reach the addresses that the coordinators advertise ("+public)
+	m.succeeds("m1", "muster init"+m.advertise("m1"), "node m1 at the address "+private)
+	m.succeeds("m2", join, pathsPassed)
+}
+
 func TestJoinWorksBehindNATWithoutHairpinAndNamesWrongAddresses(t *testing.T) {
 	onlyInSoak(t)
 	m := startJoining(t, simhost.Fabric{Shape: simhost.NAT}, "m2", "m3")

@@ -7,10 +7,15 @@ import (
 	"net"
 	"net/netip"
 	"slices"
+	"strings"
 	"time"
 
+	"github.com/vishvananda/netlink"
+
 	"github.com/musterhq/muster/internal/datadir"
+	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/sys/localaddr"
+	"github.com/musterhq/muster/internal/sys/netdump"
 )
 
 // hairpinTimeout limits a connection to the machine's own outer address. The gateway is near, so this allows for one lost SYN.
@@ -79,6 +84,8 @@ func (m *machine) checkAddress(ctx context.Context) *problem {
 	switch {
 	case err != nil && !isChosen:
 		return fails(remedy, "%q is neither an IP address nor a host name that resolves", m.fixedAddress())
+	case isChosen && m.isFirst() && spec.IsPublic(ip):
+		return suggestPrivateAddress(ip)
 	case err != nil, ip == m.seenAt:
 		return nil
 	case !isOuter(ip) && seenElsewhere && m.join != "":
@@ -102,6 +109,25 @@ func (m *machine) checkAddress(ctx context.Context) *problem {
 	}
 	return warns("that is normal behind 1:1 NAT; after a typo, repeat this command with the right --advertise",
 		"this machine does not have the address %s, and does not reach itself there", ip)
+}
+
+// suggestPrivateAddress warns if a new cluster takes a public address although the machine has a private one. The other machines follow
+// that choice, and a change is more work once they have joined.
+func suggestPrivateAddress(public netip.Addr) *problem {
+	addresses, _ := netdump.Complete(func() ([]netlink.Addr, error) { return netlink.AddrList(nil, netlink.FAMILY_V4) })
+	for _, a := range addresses {
+		link, err := netlink.LinkByIndex(a.LinkIndex)
+		if err != nil {
+			continue
+		}
+		ip, _ := netip.AddrFromSlice(a.IP.To4())
+		isForContainers := link.Type() == "bridge" || strings.HasPrefix(link.Attrs().Name, linkPrefix)
+		if ip.IsGlobalUnicast() && !spec.IsPublic(ip) && !isForContainers {
+			return warns(fmt.Sprintf(`if the other machines reach %s, run "muster init --advertise %[1]s" before they join`, ip),
+				"%s is a public address, and the traffic between pods is not encrypted", public)
+		}
+	}
+	return nil
 }
 
 // reachesItself reports whether the network returns a connection to an outer address to this machine.

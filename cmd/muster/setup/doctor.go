@@ -390,7 +390,8 @@ func (m *machine) checkCoordinator(ctx context.Context, address string, remote *
 	// reachable. The code below finds out whether the server is muster.
 	answered := err == nil || status.Code(err) == codes.Unimplemented
 	if len(chains) == 0 || !answered {
-		return fails(`check the address, "systemctl status muster-coordinator" on that machine, and the firewalls on the way`,
+		return fails(`check the address, "systemctl status muster-coordinator" on that machine, and the firewalls on the way; `+
+			`if "muster init" has chosen the wrong address, repeat it with --advertise`,
 			"cannot reach %s: %s", address, cli.TransportCause(status.Convert(err).Message()))
 	}
 	chain := <-chains

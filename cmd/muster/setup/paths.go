@@ -106,7 +106,7 @@ func (m *machine) reportJoinedNetwork(ctx context.Context) (result error) {
 		p.warning = true
 		p.print(m.env.Stderr, "paths")
 		fmt.Fprintf(m.env.Stdout, "The machine stays joined. The tests of paths repeat, and \"muster describe node %s\" shows them.\n", m.node)
-	case cluster.GetPodsTested():
+	case cluster.GetPodsTested(), len(cluster.GetPeers()) == 0:
 		fmt.Fprintln(m.env.Stdout, "the tests of the paths to this node have passed")
 	default:
 		fmt.Fprintln(m.env.Stdout, "the tests of the paths to this node have passed, but no other node has tested its pod network")

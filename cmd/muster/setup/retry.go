@@ -34,8 +34,8 @@ func (m *machine) releaseName() error {
 	return datadir.RenameAgent(dir, m.node)
 }
 
-// ownStatus returns this machine's coordinator as the leader sees it, and the number of all coordinators.
-func (m *machine) ownStatus(ctx context.Context) (own *musterv1.Coordinator, count int, err error) {
+// ownStatus returns this machine's coordinator as the leader sees it, and the number of coordinators that have a vote.
+func (m *machine) ownStatus(ctx context.Context) (own *musterv1.Coordinator, voters int, err error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	addresses, err := datadir.ReadAddresses(m.settings[coordinator]["data-dir"])
@@ -56,7 +56,16 @@ func (m *machine) ownStatus(ctx context.Context) (own *musterv1.Coordinator, cou
 	if i < 0 {
 		return nil, 0, fmt.Errorf("the leader does not know the address %s", addresses.Listen)
 	}
-	return all[i], len(all), nil
+	for _, c := range all {
+		if votes(c) {
+			voters++
+		}
+	}
+	return all[i], voters, nil
+}
+
+func votes(c *musterv1.Coordinator) bool {
+	return c.GetRole() != musterv1.CoordinatorRole_COORDINATOR_ROLE_LEARNER
 }
 
 // keepsCoordinator reports whether a running coordinator must be left alone. The cluster may need its vote for the quorum, so a second
@@ -68,11 +77,11 @@ func (m *machine) keepsCoordinator(ctx context.Context) bool {
 	if m.advertise == "" || m.advertise == m.runningHost(coordinator) {
 		return true
 	}
-	own, count, err := m.ownStatus(ctx)
+	own, voters, err := m.ownStatus(ctx)
 	if err != nil {
 		return true
 	}
-	return count > 1 && own.GetReachable() && own.GetRole() != musterv1.CoordinatorRole_COORDINATOR_ROLE_LEARNER
+	return voters > 1 && own.GetReachable() && votes(own)
 }
 
 // awaitLeader waits until the leader reaches this machine's coordinator. A leader of version 0.1.0 adds a member without testing that.

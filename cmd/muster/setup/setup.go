@@ -315,7 +315,7 @@ func (m *machine) startServers(ctx context.Context) error {
 	keep := m.coordinator && m.keepsCoordinator(ctx)
 	if host := m.runningHost(coordinator); keep && m.advertise != "" && m.advertise != host {
 		return fmt.Errorf(`nothing was changed: the coordinator runs at %s, and the cluster may need its vote: `+
-			`see "Address changes" in docs/reference/operations.md`, host)
+			`to move it, see "Address changes" in docs/reference/operations.md`, host)
 	}
 	if err := m.prepareNAT(ctx); err != nil {
 		return err

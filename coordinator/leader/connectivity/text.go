@@ -95,7 +95,7 @@ func podNetworkRule(mode spec.PodNetworkMode) string {
 	if mode == spec.PodNetworkVXLAN {
 		return fmt.Sprintf("UDP port %d between the nodes", spec.TunnelPort)
 	}
-	return `all packets between pods, or set "pod-network: vxlan" on the coordinators`
+	return `all packets between pods, or set "pod-network: vxlan" on a coordinator`
 }
 
 func describeTesters(entries []spec.BlockedPath) string {

@@ -81,7 +81,8 @@ func (s Servers) CheckReady() error {
 	}
 	for _, c := range s.Coordinators {
 		if !c.Answered {
-			return fmt.Errorf(`coordinator %s does not answer, so its version is unknown: start it, or run "muster delete coordinator %[1]s"`, c.Name)
+			return fmt.Errorf(`coordinator %s does not answer, so its version is unknown: start it, or run "muster delete coordinator %[1]s"`,
+				c.Name)
 		}
 	}
 	if absent := s.Disconnected(); len(absent) > 0 {
@@ -154,7 +155,7 @@ func (s Servers) Status(mode spec.PodNetworkMode, restricted bool) Status {
 	unfiltered := Servers{Agents: members}.older()
 	if !restricted {
 		status.Exposures = append(status.Exposures, "pods and cluster IPs are open to each machine that routes to them: "+
-			`set --pod-access-from on a coordinator to the networks that need this, or to "" for none`)
+			`set --pod-access-from on a coordinator to the networks that need this, or to "" for none ([] in coordinator.yaml)`)
 	} else if len(unfiltered) > 0 {
 		status.Exposures = append(status.Exposures, "pod-access-from has no effect on "+some(unfiltered)+": upgrade these nodes")
 	}

@@ -26,7 +26,8 @@ var unroutedRanges = []netip.Prefix{
 	netip.MustParsePrefix("240.0.0.0/4"),
 }
 
-func isPublic(ip netip.Addr) bool {
+// IsPublic reports whether the internet may route an address.
+func IsPublic(ip netip.Addr) bool {
 	unrouted := slices.ContainsFunc(unroutedRanges, func(p netip.Prefix) bool { return p.Contains(ip) })
 	return ip.IsGlobalUnicast() && !ip.IsPrivate() && !unrouted
 }
@@ -34,7 +35,7 @@ func isPublic(ip netip.Addr) bool {
 // PublicTunnelWarning returns a warning if a tunnel between nodes with these addresses has a public end. Otherwise it returns "".
 // A single machine gets no warning, because it sends nothing through the tunnel.
 func PublicTunnelWarning(nodes []netip.Addr) string {
-	public := slices.IndexFunc(nodes, isPublic)
+	public := slices.IndexFunc(nodes, IsPublic)
 	several := slices.ContainsFunc(nodes, func(ip netip.Addr) bool { return ip != nodes[0] })
 	if public < 0 || !several {
 		return ""
