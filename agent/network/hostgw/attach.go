@@ -25,7 +25,7 @@ var podSysctls = map[string]string{
 	"/proc/sys/net/ipv4/conf/" + podLink + "/accept_redirects": "0",
 }
 
-// bridge identifies the bridge to which pods' links are attached.
+// bridge identifies the bridge to which pods' links are attached, and has the MTU of a new link.
 type bridge struct{ index, mtu int32 }
 
 func (k *kernel) bridge(name string) (b bridge, err error) {

@@ -133,6 +133,7 @@ type Network struct {
 	unclaimed         map[string]time.Time
 	ports             []portMapping // host ports at the last reconcile
 	stale             bool          // true if outdated conntrack entries may exist, which is assumed when the agent starts
+	podMTU            int           // the MTU of new pods at the last reconcile, or 0
 	warnedNoConntrack bool
 	planProblems      string // the problems that the last plan found
 	testFailure       string // the message of the last self-test, or "" if it passed
@@ -518,6 +519,7 @@ func (n *Network) reconcileLocked() error {
 		n.trackUnclaimed(s)
 		n.ports = w.ports
 		n.completeLocked(w, s)
+		n.podMTU = w.podMTU()
 		s.hasStaleFlows = n.stale
 		steps, problems := plan(w, s)
 		n.stale = n.stale || slices.ContainsFunc(steps, func(st step) bool { return st.do == deleteFlows })
@@ -671,6 +673,10 @@ func (n *Network) Attach(ctx context.Context, ref container.PodRef, netNS, ip st
 			}
 			delete(n.links, other)
 		}
+	}
+	if n.podMTU != 0 && int32(n.podMTU) != bridge.mtu {
+		bridge.mtu = int32(n.podMTU)
+		wake.Notify(n.wake) // the pod needs a route; see planMTUs
 	}
 	if err := n.kernel.attach(a, name, netNS, own, bridge); err != nil {
 		return fmt.Errorf("attach pod %s: %w", ref.UID, err)

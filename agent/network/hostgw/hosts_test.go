@@ -158,7 +158,10 @@ func (s *namespace) echo(at string) {
 }
 
 // queryUDP sends a packet to an echo server and returns the source address that the server saw.
-func (s *namespace) queryUDP(to string) (from string, err error) {
+func (s *namespace) queryUDP(to string) (from string, err error) { return s.sendUDP(to, 1) }
+
+// sendUDP is like queryUDP for a datagram of the given size.
+func (s *namespace) sendUDP(to string, size int) (from string, err error) {
 	err = s.do(func() error {
 		c, err := net.Dial("udp4", to)
 		if err != nil {
@@ -166,7 +169,7 @@ func (s *namespace) queryUDP(to string) (from string, err error) {
 		}
 		defer c.Close()
 		_ = c.SetDeadline(time.Now().Add(300 * time.Millisecond))
-		if _, err := c.Write([]byte("?")); err != nil {
+		if _, err := c.Write(make([]byte, size)); err != nil {
 			return err
 		}
 		b := make([]byte, 64)

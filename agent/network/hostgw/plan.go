@@ -172,6 +172,8 @@ type route struct {
 	link string
 	// ours is true if this agent added the route, as shown by its protocol number and metric.
 	ours bool
+	// mtu is 0 if the link's MTU applies.
+	mtu int
 }
 
 // span is an inclusive range of addresses.
@@ -306,15 +308,17 @@ func plan(w *desired, s *observed) (steps []step, problems []string) {
 		steps = append(steps, step{do: setAlias, link: w.bridge})
 	}
 	steps = append(steps, planAddress(s, w.bridge, netip.PrefixFrom(gatewayOf(own), own.Bits()))...)
-	if mtu := w.podMTU(); mtu != 0 && bridge.mtu != mtu {
-		steps = append(steps, step{do: setMTU, link: w.bridge, mtu: mtu}) // links of new pods will get this MTU from the bridge
+	bridgeMTU, podRoutes := planMTUs(w, s)
+	if bridgeMTU != 0 && bridge.mtu != bridgeMTU {
+		steps = append(steps, step{do: setMTU, link: w.bridge, mtu: bridgeMTU})
 	}
 	if !bridge.up {
 		steps = append(steps, step{do: setUp, link: w.bridge})
 	}
 	steps = append(steps, planLinks(w, s)...)
-	more, problems := planPeers(w, s)
+	more, peerRoutes, problems := planPeers(w, s)
 	steps = append(steps, more...)
+	steps = append(steps, planRoutes(s, slices.Concat(peerRoutes, podRoutes))...)
 	steps = append(steps, planRules(w, s)...)
 	// Forwarding opens the machine, so it begins only after the kernel has the filters.
 	if !s.forwarding && w.content().hasRulesOf(s.table) {
@@ -329,6 +333,20 @@ func (w *desired) podMTU() int {
 		return tunnelMTU(w.carrierMTU)
 	}
 	return w.carrierMTU
+}
+
+// planMTUs returns the MTU of the bridge, and the routes that some pods need. A pod keeps the MTU with which it has started, so a node
+// can have several after a change of the mode or of its card. The bridge gets the largest. It silently drops a packet that is too large
+// for a pod, so each smaller pod gets a route with its MTU.
+func planMTUs(w *desired, s *observed) (bridgeMTU int, routes []route) {
+	bridgeMTU = w.podMTU()
+	for _, l := range s.links {
+		if pod, ok := parseAlias(l.alias); ok && l.master == w.bridge {
+			bridgeMTU = max(bridgeMTU, l.mtu)
+			routes = append(routes, route{net: singleIP(pod.ip), link: w.bridge, ours: true, mtu: l.mtu})
+		}
+	}
+	return bridgeMTU, slices.DeleteFunc(routes, func(r route) bool { return r.mtu == bridgeMTU })
 }
 
 // planAddress makes want the only address of a link. It adds before it removes, because a link without an address loses its routes.
@@ -392,8 +410,8 @@ func planLinks(w *desired, s *observed) (steps []step) {
 	return steps
 }
 
-// planPeers maintains the ways to the pods of other nodes.
-func planPeers(w *desired, s *observed) (steps []step, problems []string) {
+// planPeers maintains the tunnel, and returns the routes to the pods of other nodes.
+func planPeers(w *desired, s *observed) (steps []step, routes []route, problems []string) {
 	var peers []Node
 	for _, n := range w.cluster.Nodes {
 		if n.Address == w.self || s.local(n.Address) {
@@ -406,7 +424,6 @@ func planPeers(w *desired, s *observed) (steps []step, problems []string) {
 		}
 		peers = append(peers, n)
 	}
-	var routes []route
 	steps, hasTunnel := planTunnel(w, s, peers)
 	if hasTunnel {
 		routes = tunnelRoutes(w, peers)
@@ -416,7 +433,7 @@ func planPeers(w *desired, s *observed) (steps []step, problems []string) {
 		routes = append(routes, direct...)
 		problems = append(problems, behindRouter...)
 	}
-	return append(steps, planRoutes(s, routes)...), problems
+	return steps, routes, problems
 }
 
 // directRoutes returns a route to the pod CIDR of each peer on a directly connected network. The other peers are a problem.
@@ -456,7 +473,7 @@ func planRoutes(s *observed, want []route) (steps []step) {
 		}
 	}
 	for _, r := range without(want, s.routes) {
-		steps = append(steps, step{do: setRoute, net: r.net, via: r.via, link: r.link})
+		steps = append(steps, step{do: setRoute, net: r.net, via: r.via, link: r.link, mtu: r.mtu})
 	}
 	return steps
 }

@@ -37,7 +37,7 @@ func settled(w *desired) *observed {
 	s.links = append(s.links, link{name: w.bridge, kind: "bridge", alias: w.bridgeAlias.String(), up: true, mtu: 9000}, podLinkOf(w, "a"))
 	s.addresses = append(s.addresses, address{w.bridge, cidr("10.77.1.1/24")})
 	s.routes = append(s.routes, route{net: cidr("10.77.1.0/24"), link: w.bridge},
-		route{cidr("10.77.2.0/24"), ip("192.0.2.2"), "eth0", true}, route{cidr("10.77.3.0/24"), ip("192.0.2.3"), "eth0", true})
+		route{cidr("10.77.2.0/24"), ip("192.0.2.2"), "eth0", true, 0}, route{cidr("10.77.3.0/24"), ip("192.0.2.3"), "eth0", true, 0})
 	s.table = w.content()
 	return s
 }
@@ -49,7 +49,7 @@ func addOldBridge(s *observed, of bridgeAlias) {
 }
 
 func podLinkOf(w *desired, uid string) link {
-	return link{name: w.link(uid + " 1"), kind: "veth", alias: alias{uid, 1, ip("10.77.1.2")}.String(), master: w.bridge, up: true}
+	return link{name: w.link(uid + " 1"), kind: "veth", alias: alias{uid, 1, ip("10.77.1.2")}.String(), master: w.bridge, up: true, mtu: 9000}
 }
 
 func TestPlanRepairsDifferences(t *testing.T) {
@@ -146,12 +146,14 @@ func TestPlanRepairsDifferences(t *testing.T) {
 				"add address 10.77.1.1/24 BRIDGE", "remove address 10.77.9.1/24 BRIDGE",
 			},
 		},
-		"an interface with a larger MTU": {see: func(s *observed) { s.links[1].mtu = 9001 }, steps: []string{"set mtu 9001 BRIDGE"}},
-		"no forwarding":                  {see: func(s *observed) { s.forwarding = false }, steps: []string{"forward"}},
-		"a pod's link off the bridge":    {see: func(s *observed) { s.links[3].master = "" }, steps: []string{"add to the bridge POD"}},
-		"a pod's link that is down":      {see: func(s *observed) { s.links[3].up = false }, steps: []string{"set up POD"}},
-		"a recently unclaimed link":      {see: func(s *observed) { s.links[3].unclaimedFor = staleAfter - 1 }},
-		"a long unclaimed link":          {see: func(s *observed) { s.links[3].unclaimedFor = staleAfter }, steps: []string{"delete link POD"}},
+		"an interface with a larger MTU": {see: func(s *observed) { s.links[1].mtu = 9001 }, steps: []string{
+			"set mtu 9001 BRIDGE", "set route 10.77.1.2/32 9000 BRIDGE",
+		}},
+		"no forwarding":               {see: func(s *observed) { s.forwarding = false }, steps: []string{"forward"}},
+		"a pod's link off the bridge": {see: func(s *observed) { s.links[3].master = "" }, steps: []string{"add to the bridge POD"}},
+		"a pod's link that is down":   {see: func(s *observed) { s.links[3].up = false }, steps: []string{"set up POD"}},
+		"a recently unclaimed link":   {see: func(s *observed) { s.links[3].unclaimedFor = staleAfter - 1 }},
+		"a long unclaimed link":       {see: func(s *observed) { s.links[3].unclaimedFor = staleAfter }, steps: []string{"delete link POD"}},
 		"a link like a pod's without our alias": {see: func(s *observed) {
 			s.links[3].alias, s.links[3].up, s.links[3].unclaimedFor = "mine", false, staleAfter
 		}},

@@ -242,12 +242,41 @@ func TestPodsThatAreOlderThanTheTunnelNeedNoICMP(t *testing.T) {
 	hosts, _ := segment(t, 2)
 	configure(t, hosts)
 	a, b, _ := twoServers(hosts)
+	sibling := hosts[0].pod("sibling")
 	configure(t, hosts, tunnelOn)
 	for _, h := range hosts {
 		h.hook("firewall", "filter hook output priority 0; ip protocol icmp drop")
 	}
-	if err := echoStream(t, a, b)(); err != nil {
+	if err := errors.Join(echoStream(t, a, b)(), echoStream(t, a, sibling)()); err != nil {
 		t.Fatal(err)
+	}
+}
+
+func TestLargeDatagramsReachPodsOfEachAgeAfterChangesOfTheMode(t *testing.T) {
+	t.Parallel()
+	hosts, _ := segment(t, 2)
+	var pods []*pod
+	for i, mode := range []struct {
+		state TunnelState
+		mtu   int
+	}{{TunnelOn, 1350}, {TunnelOff, 1400}, {TunnelOn, 1350}} {
+		configure(t, hosts, func(c *Cluster) { c.Tunnel = mode.state })
+		for _, h := range hosts {
+			p := h.pod(fmt.Sprint("pod-", i))
+			p.echo(":7")
+			pods = append(pods, p)
+			if got := p.link(podLink).Attrs().MTU; got != mode.mtu {
+				t.Errorf("tunnel %q: a new pod has the MTU %d, want %d", mode.state, got, mode.mtu)
+			}
+		}
+		for _, from := range pods {
+			for _, to := range pods {
+				must(t, func() error {
+					_, err := from.sendUDP(to.ip+":7", 1370)
+					return err
+				})
+			}
+		}
 	}
 }
 
