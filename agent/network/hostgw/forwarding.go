@@ -3,6 +3,7 @@ package hostgw
 import (
 	"os"
 	"slices"
+	"strings"
 	"sync"
 
 	"github.com/google/nftables"
@@ -26,18 +27,29 @@ var kernelHasIPsec = sync.OnceValue(func() bool {
 	return err == nil
 })
 
-// ownsForwarding reports whether forwarding is on only because of this agent, or will be. isOn is its current state.
-func (n *Network) ownsForwarding(isOn bool) bool {
+// cardsToSeparate returns the machine's cards if forwarding is on only because of this agent, or will be. Otherwise it returns nil.
+func (n *Network) cardsToSeparate(s *observed) []string {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	turnsItOn := !isOn && n.state.Cluster.Own.IsValid()
+	turnsItOn := !s.forwarding && n.state.Cluster.Own.IsValid()
 	if turnsItOn && n.state.ForwardingBoot != proc.BootID() {
 		n.state.ForwardingBoot = proc.BootID()
+		n.state.FirstLinks = s.linksWithAddress()
 		// A full disk must not keep the pods from their network. After a failure, Run saves the state later and logs the error.
 		n.unsaved = true
 		_ = n.storeLocked(n.state)
 	}
-	return n.state.ForwardingBoot == proc.BootID()
+	if n.state.ForwardingBoot != proc.BootID() {
+		return nil
+	}
+	return s.cards(n.state.FirstLinks)
+}
+
+func (s *observed) linksWithAddress() (links []string) {
+	for _, a := range s.addresses {
+		links = append(links, a.link)
+	}
+	return slices.Compact(links)
 }
 
 // restoreForwarding turns forwarding off again if the agent with this state has turned it on. Without the agent's rules, the machine would
@@ -50,17 +62,19 @@ func (k *kernel) restoreForwarding(n names, stored state) error {
 	if err != nil {
 		return err
 	}
-	needNoForwarding := append(s.cards(), loopbackName, n.bridge, n.tunnel)
-	for _, a := range s.addresses {
-		if !slices.Contains(needNoForwarding, a.link) {
-			return nil
-		}
+	needNoForwarding := append(s.cards(stored.FirstLinks), loopbackName, n.bridge, n.tunnel)
+	if len(without(s.linksWithAddress(), needNoForwarding)) > 0 {
+		return nil
 	}
 	return network.InNamespace(k.ns, func() error { return writeSysctl(forwardingFile, "0") })
 }
 
 // cards returns the names of the links that connect the machine to a network. The links of VPNs and of local containers are no cards.
-func (s *observed) cards() (cards []string) {
+//
+// A veth usually leads to a local container. But a machine without another card is a container itself. Its cards are the veths that it
+// had before it could forward (firstLinks), and those with the usual name of a card.
+func (s *observed) cards(firstLinks []string) (cards []string) {
+	var veths []string
 	for _, l := range s.links {
 		switch l.kind {
 		case "device", "bond", "team", "vlan", "macvlan", "ipvlan", "ipoib":
@@ -70,11 +84,13 @@ func (s *observed) cards() (cards []string) {
 				cards = append(cards, l.name)
 			}
 		case "veth":
-			// The card of a machine that is itself a container has an address. The outer end of a local container's link has none.
-			if slices.ContainsFunc(s.addresses, func(a address) bool { return a.link == l.name }) {
-				cards = append(cards, l.name)
+			if slices.Contains(firstLinks, l.name) || strings.HasPrefix(l.name, "eth") {
+				veths = append(veths, l.name)
 			}
 		}
+	}
+	if len(cards) == 0 {
+		cards = veths
 	}
 	slices.Sort(cards)
 	return slices.Compact(cards)

@@ -24,18 +24,17 @@ func (h *host) plug(link, network string) *namespace {
 	return machine
 }
 
-// betweenTwoNetworks starts a host with the given value of ip_forward. It then gets a second card. Both neighbors use it as their gateway.
+// betweenTwoNetworks starts a host with the given value of ip_forward and two cards. Both neighbors use it as their gateway.
 func betweenTwoNetworks(t *testing.T, forwarding string) (h *host, private, public *namespace) {
 	t.Helper()
 	hosts, private := segment(t, 1)
 	h = hosts[0]
 	must(t, func() error { return h.do(func() error { return writeSysctl(forwardingFile, forwarding) }) })
-	configure(t, hosts)
 	private.route("0.0.0.0/0", h.address)
 	private.serveTCP(":80")
 	public = h.plug("pub0", "203.0.113")
 	h.namespace.address("pub0", "203.0.113.1/24")
-	must(t, h.settled)
+	configure(t, hosts)
 	return h, private, public
 }
 
@@ -59,7 +58,13 @@ func TestTurningForwardingOnDoesNotMakeARouter(t *testing.T) {
 	h.runIP("link set veth1 master docker0")
 	h.namespace.address("docker0", "172.17.0.1/24")
 	h.hook("ports", "nat hook prerouting priority -100; tcp dport 81 dnat to 172.17.0.2:80; tcp dport 82 dnat to 192.0.2.99:80")
+	routedContainer := h.plug("ve-db", "172.18.0")
+	h.namespace.address("ve-db", "172.18.0.1/24")
+	behindNewCard := h.plug("eth2", "198.51.100")
+	h.namespace.address("eth2", "198.51.100.1/24")
 	must(t, h.settled)
+	behindNewCard.mustNotReach("192.0.2.99:80")
+	routedContainer.mustReach("192.0.2.99:80")
 	container.mustReach("192.0.2.99:80", "203.0.113.2:80")
 	public.mustReach("203.0.113.1:81", "203.0.113.1:82")
 
@@ -97,10 +102,11 @@ func TestLinksOfVPNsAndContainersAreNoCards(t *testing.T) {
 		{name: "br0", kind: "bridge"},
 		{name: "docker0", kind: "bridge"},
 		{name: "veth1", kind: "veth", master: "docker0"},
+		{name: "ve-db", kind: "veth"},
 		{name: "wg0", kind: "wireguard"},
 		{name: "tailscale0", kind: "tuntap"},
 	}}
-	if got, want := s.cards(), []string{"br0", "eno1", "eno1.4000"}; !slices.Equal(got, want) {
+	if got, want := s.cards([]string{"ve-db"}), []string{"br0", "eno1", "eno1.4000"}; !slices.Equal(got, want) {
 		t.Errorf("got %v, want %v", got, want)
 	}
 }

@@ -147,6 +147,8 @@ type state struct {
 	Ports   map[string][]Port `json:"ports"`
 	// ForwardingBoot is the ID of the machine's last boot in which the agent has turned IP forwarding on.
 	ForwardingBoot string `json:"forwardingBoot,omitempty"`
+	// FirstLinks names the links that had an address at that moment.
+	FirstLinks []string `json:"firstLinks,omitempty"`
 }
 
 // Permitted reports whether this process may configure the network, which requires root with CAP_NET_ADMIN.
@@ -500,9 +502,7 @@ func (n *Network) reconcile() error {
 func (n *Network) completeLocked(w *desired, s *observed) {
 	w.attached = n.attachedLocked()
 	w.carrierMTU = s.carrierMTU(w.self)
-	if n.ownsForwarding(s.forwarding) {
-		w.separated = s.cards()
-	}
+	w.separated = n.cardsToSeparate(s)
 }
 
 func (n *Network) reconcileLocked() error {
