@@ -85,6 +85,8 @@ type Tracker struct {
 	loners  set[*Node]
 	// live has the nodes that are not Lost, and liveLocal those of them that run on the leader's machine.
 	live, liveLocal set[*Node]
+	// liveWithPods has the live nodes that are part of the pod network.
+	liveWithPods set[*Node]
 
 	witnesses witnessPools
 	// testers contains the nodes that the leader may ask to test the paths to other healthy nodes.
@@ -190,9 +192,11 @@ func (t *Tracker) changeFacts(n *Node, now time.Duration, facts Facts) {
 
 // standsAside reports whether a node is no witness of healthy nodes, because it runs on the leader's machine. Every side of a cut may
 // reach that machine, so its node would hide the cut. With up to three machines, it counts like any other: a cut that it hides
-// then lies between just two nodes, and neither of them is to blame.
+// then lies between just two nodes, and neither of them is to blame. The same holds if only three nodes can test the pod network.
 func (t *Tracker) standsAside(n *Node) bool {
-	isNeeded := t.live.len() <= 3 && t.liveLocal.len() == 1
+	isOneOfThreeWithPods := n.facts.PodNetwork && t.liveWithPods.len() == 3
+	isOneOfFew := t.live.len() <= 3 || isOneOfThreeWithPods
+	isNeeded := isOneOfFew && t.liveLocal.len() == 1
 	return n.facts.Local && !isNeeded
 }
 
@@ -205,6 +209,7 @@ func (t *Tracker) mayTest(n *Node) bool {
 func (t *Tracker) list(n *Node) {
 	t.witnesses.update(n)
 	t.live.put(n, !n.facts.Lost)
+	t.liveWithPods.put(n, !n.facts.Lost && n.facts.PodNetwork)
 	t.liveLocal.put(n, !n.facts.Lost && n.facts.Local)
 	t.testers.put(n, t.mayTest(n))
 	t.listInMesh(n)

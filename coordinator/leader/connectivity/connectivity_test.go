@@ -92,6 +92,27 @@ func apart(first int) func(witness, target int) answer {
 	}
 }
 
+func TestANodeOutsideThePodNetworkDoesNotReplaceTheLeadersNodeAsAWitness(t *testing.T) {
+	const broken, outside = 2, 3
+	for seed := range uint64(20) {
+		f := newFleet(4, seed, func(i int, facts *Facts) {
+			facts.Local = i == 0
+			facts.PodNetwork = i != outside
+			facts.TestsPods = i != outside
+		})
+		f.Suspect("1", "2")
+		f.survey(20*time.Second, func(witness, target int) answer {
+			if witness == broken || target == broken {
+				return podsMissed
+			}
+			return reached
+		})
+		if got := f.partitioned(); !slices.Equal(got, []int{broken}) {
+			t.Fatalf("seed %d: %v are Partitioned", seed, got)
+		}
+	}
+}
+
 func TestOneSuspectIsEnoughToFindAllOfAMinorityAndNoneOfALargerGroup(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		size := rapid.IntRange(3, 300).Draw(t, "size")
