@@ -50,6 +50,7 @@ func (a *Agent) nodeInfoFunc() func() spec.NodeInfo {
 		if a.podNet != nil {
 			info.NetworkUnavailable = a.podNet.Unavailable()
 			info.ForwardingFails = a.podNet.ForwardingFails()
+			info.OnlyDNSFails = a.podNet.OnlyDNSFails()
 		}
 		if number := a.guard.Info().Node; number != 0 {
 			info.PodNet = fmt.Sprintf("127.77.%d.0", number)

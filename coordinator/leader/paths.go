@@ -164,8 +164,8 @@ func (d *Deps) pathTest(n *fleet.Node, mode spec.PathTestMode, paths ...spec.Nod
 	test.Echoes = n.Info.TestsPaths
 	if hasPodNetwork(n) {
 		test.PodCIDR = n.Network.PodCIDR.String()
-		// If the node's own test fails for another reason than forwarding, its listener may not be attached to the pod network.
-		isAttached := n.Info.NetworkUnavailable == "" || n.Info.ForwardingFails
+		// If the node's own test fails for another reason than forwarding or DNS, its listener may not be attached to the pod network.
+		isAttached := n.Info.NetworkUnavailable == "" || n.Info.ForwardingFails || n.Info.OnlyDNSFails
 		test.PodsListen = n.Info.Capability >= spec.CapabilityTunnel && isAttached
 	}
 	return test

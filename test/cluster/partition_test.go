@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"fmt"
+	"os/exec"
 	"slices"
 	"strings"
 	"testing"
@@ -350,6 +351,13 @@ func TestOnHostsOneOfThreeCoordinatorsLosesItsTrafficIfItsPodsAreUnreachable(t *
 	}{
 		{"forwarding is dropped", "forward chain", maxFailingTime, func(c *Cluster, host string) { c.dropForwarding(host) }},
 		{"the tunnel is blocked", "UDP port 7708", time.Minute, func(c *Cluster, host string) { c.net.SetFirewall(dropTunnelPort(host)) }},
+		{"DNS and the packets from the tunnel are rejected", "pod network", time.Minute, func(c *Cluster, host string) {
+			const rules = `table ip wall {
+				chain dns { type filter hook input priority 0; udp dport 53 reject; }
+				chain pods { type filter hook forward priority 0; iifname "muster-v*" ct state new reject; }
+			}`
+			c.noError(c.net.Do(host, exec.CommandContext(c.t.Context(), "nft", rules).Run))
+		}},
 		{"only the API port is open", "witnesses", maxFailingTime, func(c *Cluster, host string) {
 			c.net.SetFirewall(
 				simhost.Rule{Protocol: simhost.TCP, Port: apiPort, Allow: true},

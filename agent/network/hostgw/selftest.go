@@ -48,6 +48,11 @@ type selfTestResult struct {
 // ForwardingFails reports whether the node has dropped the last self-test's packets between pods. A failure of DNS does not count.
 func (n *Network) ForwardingFails() bool { return n.lastForwarding() == forwardingFails }
 
+// OnlyDNSFails reports whether the last self-test has failed, although the node has forwarded its packets between pods.
+func (n *Network) OnlyDNSFails() bool {
+	return n.lastForwarding() == forwardingWorks && n.Unavailable() != ""
+}
+
 func (n *Network) lastForwarding() forwarding {
 	n.mu.Lock()
 	defer n.mu.Unlock()

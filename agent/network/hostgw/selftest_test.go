@@ -90,6 +90,9 @@ func TestSelfTestReportsFirewallThatComesAndGoes(t *testing.T) {
 			if err := h.net.Err(); err == nil || !strings.Contains(err.Error(), tc.want) {
 				t.Errorf("the health check returns %v", err)
 			}
+			if got := h.net.OnlyDNSFails(); got != (tc.want == dns) {
+				t.Errorf("OnlyDNSFails is %v", got)
+			}
 			if got := h.net.ForwardingFails(); got != (tc.want == forwarding) {
 				t.Errorf("ForwardingFails is %v", got)
 			}

@@ -805,6 +805,8 @@ type NodeInfo struct {
 	NetworkUnavailable string `protobuf:"bytes,31,opt,name=network_unavailable,json=networkUnavailable,proto3" json:"network_unavailable,omitempty"`
 	// Whether the cause of network_unavailable is that the node does not forward the packets of pods. Version 0.1.0 does not set it.
 	ForwardingFails bool `protobuf:"varint,60,opt,name=forwarding_fails,json=forwardingFails,proto3" json:"forwarding_fails,omitempty"`
+	// Whether the only cause of network_unavailable is that pods get no answer from the node's DNS server.
+	OnlyDnsFails bool `protobuf:"varint,61,opt,name=only_dns_fails,json=onlyDnsFails,proto3" json:"only_dns_fails,omitempty"`
 	// Whether the machine is shutting down. Such a node gets no pods. The value stays true until its next agent connects.
 	ShuttingDown bool `protobuf:"varint,32,opt,name=shutting_down,json=shuttingDown,proto3" json:"shutting_down,omitempty"`
 	// The ports that are not available as host ports or node ports.
@@ -1051,6 +1053,13 @@ func (x *NodeInfo) GetNetworkUnavailable() string {
 func (x *NodeInfo) GetForwardingFails() bool {
 	if x != nil {
 		return x.ForwardingFails
+	}
+	return false
+}
+
+func (x *NodeInfo) GetOnlyDnsFails() bool {
+	if x != nil {
+		return x.OnlyDnsFails
 	}
 	return false
 }
@@ -2495,7 +2504,7 @@ const file_muster_v1_node_proto_rawDesc = "" +
 	"\x04pods\x18\a \x01(\x05R\x04pods\x12\x19\n" +
 	"\bpod_cidr\x18\b \x01(\tR\apodCidr\x12(\n" +
 	"\x06taints\x18\x14 \x03(\v2\x10.muster.v1.TaintR\x06taints\x12@\n" +
-	"\x0edrain_end_time\x18\x15 \x01(\v2\x1a.google.protobuf.TimestampR\fdrainEndTime\"\xe9\r\n" +
+	"\x0edrain_end_time\x18\x15 \x01(\v2\x1a.google.protobuf.TimestampR\fdrainEndTime\"\x8f\x0e\n" +
 	"\bNodeInfo\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12#\n" +
 	"\rguard_address\x18\x02 \x01(\tR\fguardAddress\x12%\n" +
@@ -2524,7 +2533,8 @@ const file_muster_v1_node_proto_rawDesc = "" +
 	"noSpaceFor\x12:\n" +
 	"\x19service_proxy_unavailable\x18' \x01(\tR\x17serviceProxyUnavailable\x12/\n" +
 	"\x13network_unavailable\x18\x1f \x01(\tR\x12networkUnavailable\x12)\n" +
-	"\x10forwarding_fails\x18< \x01(\bR\x0fforwardingFails\x12#\n" +
+	"\x10forwarding_fails\x18< \x01(\bR\x0fforwardingFails\x12$\n" +
+	"\x0eonly_dns_fails\x18= \x01(\bR\fonlyDnsFails\x12#\n" +
 	"\rshutting_down\x18  \x01(\bR\fshuttingDown\x12?\n" +
 	"\x0ereserved_ports\x18! \x01(\v2\x18.muster.v1.ReservedPortsR\rreservedPorts\x126\n" +
 	"\vhost_policy\x18\" \x01(\v2\x15.muster.v1.HostPolicyR\n" +

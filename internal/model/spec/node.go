@@ -101,6 +101,8 @@ type NodeInfo struct {
 	// ForwardingFails is true if the cause of NetworkUnavailable is that the node does not forward the packets of pods. An agent of
 	// version 0.1.0 never sets it.
 	ForwardingFails bool `json:",omitempty"`
+	// OnlyDNSFails is true if the only cause of NetworkUnavailable is that pods get no answer from the node's DNS server.
+	OnlyDNSFails bool `json:",omitempty"`
 	// ShuttingDown is true once the machine has begun to shut down. It stays true until a newly started agent of this node connects.
 	ShuttingDown bool
 	// PodNet is the loopback /24 subnet from which the node's pods get their addresses, such as 127.77.3.0. It is empty if pods

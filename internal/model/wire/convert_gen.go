@@ -624,6 +624,7 @@ func (c *decoding) nodeInfo(context *parser, source *v11.NodeInfo) *spec.NodeInf
 		specNodeInfo.CannotStart = (*source).CannotStart
 		specNodeInfo.NetworkUnavailable = (*source).NetworkUnavailable
 		specNodeInfo.ForwardingFails = (*source).ForwardingFails
+		specNodeInfo.OnlyDNSFails = (*source).OnlyDnsFails
 		specNodeInfo.ShuttingDown = (*source).ShuttingDown
 		specNodeInfo.PodNet = (*source).PodNet
 		specNodeInfo.Network = decodeNetworkMode(context, (*source).Network)
@@ -3619,6 +3620,7 @@ func (c *encoding) nodeInfo(source *spec.NodeInfo) *v11.NodeInfo {
 		musterv1NodeInfo.ServiceProxyUnavailable = (*source).ServiceProxyUnavailable
 		musterv1NodeInfo.NetworkUnavailable = (*source).NetworkUnavailable
 		musterv1NodeInfo.ForwardingFails = (*source).ForwardingFails
+		musterv1NodeInfo.OnlyDnsFails = (*source).OnlyDNSFails
 		musterv1NodeInfo.ShuttingDown = (*source).ShuttingDown
 		musterv1NodeInfo.ReservedPorts = c.specReservedPortsToPMusterv1ReservedPorts((*source).ReservedPorts)
 		musterv1NodeInfo.HostPolicy = c.specHostPolicyToPMusterv1HostPolicy((*source).HostPolicy)
