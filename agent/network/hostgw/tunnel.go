@@ -226,6 +226,9 @@ func (n *Network) HasTunnel() bool {
 // same way. Both nodes must be in TunnelStandby. The test does not need the direct routes to work. The error is a message for the user.
 // For a node on this machine, such as the node itself, the test passes if the device exists.
 func (n *Network) TestTunnel(ctx context.Context, pods netip.Prefix) error {
+	if !pods.Addr().Is4() {
+		return fmt.Errorf("pod cidr %s: must be an IPv4 network", pods)
+	}
 	n.kernelMu.Lock()
 	setupErr := n.tunnelErr
 	routes, _ := n.kernel.handle.RouteGet(tunnelTestAddress(pods).AsSlice())
