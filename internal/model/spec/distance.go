@@ -39,21 +39,26 @@ func DistanceWarning(from, to string, roundTrip, limit time.Duration) string {
 		"use machines that are closer together", from, to, roundTrip.Milliseconds(), limit.Milliseconds())
 }
 
-// RoundTrips has the last five measurements of the round trip to one machine. The zero value has none.
+// A wait depends on the last waitSamples measurements, so that it soon follows a new distance. A warning needs warningSamples, because a
+// busy machine can delay all answers for some seconds.
+const waitSamples, warningSamples = 5, 20
+
+// RoundTrips has the last 20 measurements of the round trip to one machine. The zero value has none.
 type RoundTrips struct {
-	recent [5]time.Duration
-	count  int
+	recent [warningSamples]time.Duration
+	// count is the number of measurements, up to waitSamples.
+	count int
 }
 
 // Add records a measurement, and drops the oldest one.
 func (r *RoundTrips) Add(roundTrip time.Duration) {
 	copy(r.recent[1:], r.recent[:])
 	r.recent[0] = max(roundTrip, 0)
-	r.count = min(r.count+1, len(r.recent))
+	r.count = min(r.count+1, waitSamples)
 }
 
-// Smallest returns the smallest measurement, and reports whether there is any. Load and lost packets delay some answers, but only the
-// distance delays all of them.
+// Smallest returns the smallest of the last five measurements, and reports whether there is any. Load and lost packets delay some
+// answers, but only the distance delays all of them.
 func (r *RoundTrips) Smallest() (roundTrip time.Duration, known bool) {
 	if r.count == 0 {
 		return 0, false
@@ -61,5 +66,5 @@ func (r *RoundTrips) Smallest() (roundTrip time.Duration, known bool) {
 	return slices.Min(r.recent[:r.count]), true
 }
 
-// Confirmed is like Smallest, but returns 0 until there are five measurements. One slow answer is no reason for a warning.
+// Confirmed returns the smallest of the last 20 measurements, or 0 until there are that many. It is for warnings.
 func (r *RoundTrips) Confirmed() time.Duration { return slices.Min(r.recent[:]) }

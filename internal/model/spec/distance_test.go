@@ -9,11 +9,16 @@ import (
 func TestOnlyALastingDelayCountsAsDistance(t *testing.T) {
 	const near, far = time.Millisecond, 300 * time.Millisecond
 	var trips RoundTrips
-	for i, step := range []struct{ measured, smallest, confirmed time.Duration }{
-		{far, far, 0}, {near, near, 0}, {far, near, 0}, {time.Minute, near, 0},
-		{far, near, near}, {far, near, near}, {far, far, far}, {near, near, near},
+	for i, step := range []struct {
+		times                         int
+		measured, smallest, confirmed time.Duration
+	}{
+		{1, far, far, 0}, {1, near, near, 0}, {4, time.Minute, near, 0}, {1, far, far, 0},
+		{14, far, far, near}, {1, far, far, far}, {1, near, near, near},
 	} {
-		trips.Add(step.measured)
+		for range step.times {
+			trips.Add(step.measured)
+		}
 		if smallest, _ := trips.Smallest(); smallest != step.smallest || trips.Confirmed() != step.confirmed {
 			t.Errorf("step %d: smallest %v, confirmed %v, want %v and %v", i, smallest, trips.Confirmed(), step.smallest, step.confirmed)
 		}
