@@ -221,9 +221,16 @@ func TestAffinityExpiresOnlyForAnIdleClient(t *testing.T) {
 func TestAReusedSourcePortDoesNotLeadToAnUnreachablePod(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t)
+	// On a busy machine, a dial can time out although the kernel has connected. Without a reset, that socket would keep the port.
+	closeWithReset := func(_, _ string, socket syscall.RawConn) error {
+		return socket.Control(func(fd uintptr) {
+			_ = syscall.SetsockoptLinger(int(fd), syscall.SOL_SOCKET, syscall.SO_LINGER, &syscall.Linger{Onoff: 1})
+		})
+	}
+	dialer := net.Dialer{LocalAddr: &net.TCPAddr{Port: 20000}, Timeout: 200 * time.Millisecond, Control: closeWithReset}
 	connects := func() (ok bool) {
 		c.a.do(func() {
-			conn, err := (&net.Dialer{LocalAddr: &net.TCPAddr{Port: 20000}, Timeout: 200 * time.Millisecond}).Dial("tcp4", web)
+			conn, err := dialer.Dial("tcp4", web)
 			ok = err == nil && conn.Close() == nil
 		})
 		return ok

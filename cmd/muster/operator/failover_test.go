@@ -228,6 +228,7 @@ func TestEachModeGoesFurtherAndAnotherOperatorUndoesIt(t *testing.T) {
 	stop = k.start(plan.Replace)
 	k.awaitEvent("Pods: shop/web. Votes: ")
 	k.awaitEvent("FailoverPodsDeleted")
+	eventually(t, "the outpost has the step", func() bool { return strings.Contains(k.steps(), "muster deleted 1 pod") })
 	stop()
 
 	k.locked(func() { k.renewed = time.Now() })
