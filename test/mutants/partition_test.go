@@ -20,7 +20,7 @@ var partitionMutants = []mutant{
 	// A witness that is away for a moment ends the verdict.
 	{"partition", partitionGo, `!largest.mayBeMajority()`, `true`},
 	// The leader's node is no witness among three machines.
-	{"partition", "coordinator/leader/connectivity/connectivity.go", `t.live.len() <= 3`, `false`},
+	{"partition", "coordinator/leader/connectivity/connectivity.go", `t.liveLocal.len() == 1`, `false`},
 	// A node that was never reached is never surveyed.
 	{"partition", "coordinator/leader/connectivity/mesh.go", `m = t.largest`, ``},
 	// A broken pod network counts only together with all other paths.
