@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/agent/dns"
+	"github.com/musterhq/muster/agent/network/hostgw"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/sys/localaddr"
 	"github.com/musterhq/muster/internal/wake"
@@ -98,7 +99,7 @@ func (a *Agent) announcePorts(context.Context) error {
 
 func (a *Agent) ownPorts() []int32 {
 	ports := append(localaddr.Ports(a.listener.Addr().String(), a.gossip.bound, a.guard.Info().Addr), dns.Port)
-	if a.podNet != nil && a.podNet.HasTunnel() {
+	if a.podNet != nil && a.podNet.Cluster().Tunnel != hostgw.TunnelOff {
 		ports = append(ports, spec.TunnelPort)
 	}
 	return ports

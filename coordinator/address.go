@@ -68,7 +68,7 @@ func (r *run) chooseAddresses() (err error) {
 // detectIP returns the address of a coordinator that has none in its settings.
 func (r *run) detectIP() (netip.Addr, error) {
 	isMember := HasCluster(r.dir.Path())
-	// The other members know the previous address, so keep it. The route may differ today, and version 0.1.0 has not used it.
+	// The other members know the previous address, so keep it. The route to --join may give another one, also after an upgrade.
 	if previous, err := netip.ParseAddrPort(r.known.Address); err == nil && isMember && r.known.Joined {
 		if assigned, _ := localaddr.State(previous.Addr()); assigned {
 			return previous.Addr(), nil

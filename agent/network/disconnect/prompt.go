@@ -10,12 +10,6 @@ import (
 	"github.com/musterhq/muster/agent/network/nft"
 )
 
-// These are the flags of a TCP header, and their offset in it.
-const (
-	flagSYN, flagRST, flagACK = 0x02, 0x04, 0x10
-	flagsOffset               = 13
-)
-
 // prompt makes the client of each flow send a packet, even if it only waits. A pod needs that if it uses the node port of another node,
 // because only that node knows the endpoint. A reset can't be sent directly, because it needs the client's sequence number.
 //
@@ -55,7 +49,7 @@ func synAck(c connection) []byte {
 	binary.BigEndian.PutUint16(tcp[0:], c.dialed.Port())
 	binary.BigEndian.PutUint16(tcp[2:], c.client.Port())
 	tcp[12] = headerBytes / 4 << 4
-	tcp[flagsOffset] = flagSYN | flagACK
+	tcp[nft.FlagsOffset] = nft.FlagSYN | nft.FlagACK
 	pseudoHeader := slices.Concat(ip[nft.Source:], []byte{0, unix.IPPROTO_TCP, 0, headerBytes})
 	binary.BigEndian.PutUint16(tcp[16:], checksum(slices.Concat(pseudoHeader, tcp)))
 	return slices.Concat(ip, tcp)

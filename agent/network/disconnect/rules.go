@@ -34,17 +34,6 @@ func tableOf(cluster string) *nftables.Table {
 	return &nftables.Table{Family: nftables.TableFamilyIPv4, Name: fmt.Sprintf("muster_dead_%08x", crc32.ChecksumIEEE([]byte(cluster)))}
 }
 
-// tcpFlags matches the TCP packets in which the flags of mask have the given value.
-func tcpFlags(mask, value byte) rule {
-	return rule{
-		&expr.Meta{Key: expr.MetaKeyL4PROTO, Register: reg},
-		&expr.Cmp{Register: reg, Data: []byte{unix.IPPROTO_TCP}},
-		&expr.Payload{DestRegister: reg, Base: expr.PayloadBaseTransportHeader, Offset: flagsOffset, Len: 1},
-		&expr.Bitwise{SourceRegister: reg, DestRegister: reg, Len: 1, Mask: []byte{mask}, Xor: []byte{0}},
-		&expr.Cmp{Register: reg, Data: []byte{value}},
-	}
-}
-
 // resetMarked returns the rule that answers the clients of marked connections. Prompts and resets pass.
 func resetMarked() rule {
 	encode := binaryutil.NativeEndian.PutUint32
@@ -54,7 +43,7 @@ func resetMarked() rule {
 		&expr.Cmp{Register: reg, Data: encode(deadMark)},
 	}
 	fromClient := rule{&expr.Ct{Key: expr.CtKeyDIRECTION, Register: reg}, &expr.Cmp{Register: reg, Data: []byte{0}}}
-	return slices.Concat(marked, fromClient, tcpFlags(flagRST, 0), rule{
+	return slices.Concat(marked, fromClient, nft.TCPFlags(nft.FlagRST, 0), rule{
 		&expr.Immediate{Register: reg, Data: encode(resetMark)},
 		&expr.Ct{Key: expr.CtKeyMARK, Register: reg, SourceRegister: true},
 		&expr.Reject{Type: unix.NFT_REJECT_TCP_RST},
@@ -63,7 +52,7 @@ func resetMarked() rule {
 
 // refuse returns the rule that refuses a new connection if its key is in the set.
 func refuse(set *nftables.Set, key ...expr.Any) rule {
-	return slices.Concat(tcpFlags(flagSYN|flagACK, flagSYN), key, rule{
+	return slices.Concat(nft.TCPFlags(nft.FlagSYN|nft.FlagACK, nft.FlagSYN), key, rule{
 		&expr.Lookup{SourceRegister: reg, SetName: set.Name, SetID: set.ID},
 		&expr.Reject{Type: unix.NFT_REJECT_TCP_RST},
 	})

@@ -44,9 +44,9 @@ func (w *desired) accessChains() []*chain {
 	return []*chain{senders, access}
 }
 
-// keepSourceKnown adds the NAT rules that direct routes need if the other nodes filter strangers. The kernel and masquerading take the
+// addDirectSourceNAT adds the NAT rules that direct routes need if the other nodes filter strangers. The kernel and masquerading take the
 // first address of a card as the source, but the others know only the node's address.
-func (w *desired) keepSourceKnown(postrouting *chain) {
+func (w *desired) addDirectSourceNAT(postrouting *chain) {
 	snat := func(loadSource expr.Any) []expr.Any {
 		return []expr.Any{loadSource, &expr.NAT{Type: expr.NATTypeSourceNAT, Family: unix.NFPROTO_IPV4, RegAddrMin: nft.Register}}
 	}

@@ -105,7 +105,7 @@ func (w *desired) natChains() []*chain {
 		postrouting.add("enters the tunnel", toLink(w.tunnel), not(fromSet(podsSet)), masqueradeRandomly)
 		postrouting.add("from a pod to a node", fromNet(own), toSet(nodesSet), masqueradeRandomly)
 	} else if w.cluster.Restricted {
-		w.keepSourceKnown(postrouting)
+		w.addDirectSourceNAT(postrouting)
 	}
 	return []*chain{prerouting, output, postrouting}
 }

@@ -283,6 +283,13 @@ func (n *Network) Set(c Cluster) error {
 	return n.addresses.Use(c.Own)
 }
 
+// Cluster returns the last argument of Set, which may be from an earlier agent process. Do not modify its slices.
+func (n *Network) Cluster() Cluster {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return n.state.Cluster
+}
+
 // SetAddress changes the node's IPv4 address.
 func (n *Network) SetAddress(ip netip.Addr) {
 	n.mu.Lock()
@@ -338,9 +345,7 @@ func (n *Network) MayBePod(ip netip.Addr) bool {
 	if n.Has(ip) {
 		return true
 	}
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	c := &n.state.Cluster
+	c := n.Cluster()
 	return c.Tunnel == TunnelOn && slices.ContainsFunc(c.Nodes, func(o Node) bool { return o.Address == ip })
 }
 

@@ -321,7 +321,7 @@ func plan(w *desired, s *observed) (steps []step, problems []string) {
 	steps = append(steps, planRoutes(s, slices.Concat(peerRoutes, podRoutes))...)
 	steps = append(steps, planRules(w, s)...)
 	// Forwarding opens the machine, so it begins only after the kernel has the filters.
-	if !s.forwarding && w.content().hasRulesOf(s.table) {
+	if !s.forwarding && s.hasRules(w) {
 		steps = append(steps, step{do: forward})
 	}
 	return steps, problems

@@ -5,13 +5,11 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"hash/crc32"
 	"maps"
 	"net/netip"
 	"slices"
 
 	"github.com/google/nftables"
-	"github.com/google/nftables/expr"
 	"github.com/google/nftables/userdata"
 	"github.com/vishvananda/netns"
 	"golang.org/x/sys/unix"
@@ -31,23 +29,27 @@ type table struct {
 
 // content returns what tableClient.read finds if the table is up to date.
 func (w *desired) content() *table {
-	t := &table{ranges: w.ranges(), ports: w.ports, attached: w.attached}
+	return &table{tags: w.tags(), ranges: w.ranges(), ports: w.ports, attached: w.attached}
+}
+
+func (w *desired) tags() (tags []string) {
 	for _, ch := range w.chains() {
-		t.tags = append(t.tags, chainTag(ch.Chain))
+		tags = append(tags, chainTag(ch.Chain))
 		for _, r := range ch.rules {
-			t.tags = append(t.tags, r.tag())
+			tags = append(tags, r.tag())
 		}
 	}
-	return t
+	return tags
 }
 
-// hasRulesOf reports whether both tables have the same chains and rules. The other table may be nil.
-func (t *table) hasRulesOf(other *table) bool {
-	return other != nil && slices.Equal(t.tags, other.tags)
+// hasRules reports whether the kernel has the desired chains and rules. The content of the sets may be outdated.
+func (s *observed) hasRules(w *desired) bool {
+	return s.table != nil && slices.Equal(s.table.tags, w.tags())
 }
 
+// equal reports whether both tables have the same content. The other table may be nil.
 func (t *table) equal(other *table) bool {
-	return t.hasRulesOf(other) && maps.EqualFunc(t.ranges, other.ranges, slices.Equal) &&
+	return other != nil && slices.Equal(t.tags, other.tags) && maps.EqualFunc(t.ranges, other.ranges, slices.Equal) &&
 		slices.Equal(t.ports, other.ports) && slices.Equal(t.attached, other.attached)
 }
 
@@ -60,12 +62,7 @@ func chainTag(ch *nftables.Chain) string {
 
 // tag returns the rule's comment. The kernel does not return a rule in the form in which it was written, so the comment has a checksum.
 func (r rule) tag() string {
-	sum := crc32.NewIEEE()
-	for _, e := range r.exprs {
-		data, _ := expr.Marshal(unix.NFPROTO_IPV4, e) // an invalid expression fails the transaction
-		_, _ = sum.Write(data)
-	}
-	return fmt.Sprintf("muster: %s (%08x)", r.purpose, sum.Sum32())
+	return fmt.Sprintf("muster: %s (%s)", r.purpose, nft.Checksum(r.exprs))
 }
 
 // tableClient reads and writes the agent's nftables table.

@@ -40,7 +40,7 @@ const (
 	tunnelTestTimeout = 3 * time.Second
 )
 
-// vxlan has the settings of a VXLAN device that need a new device to change.
+// vxlan has the settings of a VXLAN device. If one differs, the device is replaced.
 type vxlan struct {
 	mac       [6]byte
 	vni, port int
@@ -94,7 +94,7 @@ func planTunnel(w *desired, s *observed, peers []Node) (steps []step, usable boo
 	wanted := w.cluster.Tunnel != TunnelOff
 	if !exists {
 		// The device accepts packets from any sender, so it is created only after the kernel has the filter.
-		if wanted && w.content().hasRulesOf(s.table) {
+		if wanted && s.hasRules(w) {
 			steps = append(steps, step{do: addTunnel, link: w.tunnel, vxlan: w.vxlan(s)})
 		}
 		return steps, false
@@ -213,13 +213,6 @@ func (n neighbor) on(l netlink.Link) *netlink.Neigh {
 		entry.Flags = netlink.NTF_SELF
 	}
 	return entry
-}
-
-// HasTunnel reports whether the node needs spec.TunnelPort.
-func (n *Network) HasTunnel() bool {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	return n.state.Cluster.Tunnel != TunnelOff
 }
 
 // TestTunnel sends a TCP packet through the tunnel to the node with the given pod CIDR, and waits up to 3 s for the answer to come the

@@ -48,8 +48,8 @@ func (w *desired) tunnelPortChains() []*chain {
 	input.add("from a pod", toDevice, fromPodNetwork, drop)
 	input.add("through a Service", toDevice, nft.Translated, drop)
 
-	// What this node passes on may leave with its address, which the other nodes trust. They may have addresses that this node does not
-	// know, so the content counts too. Other uses of the same port number keep working.
+	// NAT may give a relayed packet this node's address, which the other nodes trust. This node does not know all their addresses, so it
+	// also drops each packet with a VXLAN header. Other protocols can still use the port number outside the cluster.
 	relayed := plainChain("tunnel_port_relayed")
 	relayed.add("to a node", toSet(nodesSet), drop)
 	relayed.add("to any tunnel", isVXLAN, drop)
@@ -65,12 +65,8 @@ func (w *desired) tunnelPortChains() []*chain {
 
 // clampMSS lowers the maximum segment size in a TCP SYN, so that the segments fit the MTU. The kernel never raises the size.
 func clampMSS(mtu int) []expr.Any {
-	const flagsOffset, flagSYN = 13, 0x02
 	const optionMSS, headers = 2, 40
-	return append(isProtocol(unix.IPPROTO_TCP),
-		&expr.Payload{DestRegister: nft.Register, Base: expr.PayloadBaseTransportHeader, Offset: flagsOffset, Len: 1},
-		&expr.Bitwise{SourceRegister: nft.Register, DestRegister: nft.Register, Len: 1, Mask: []byte{flagSYN}, Xor: []byte{0}},
-		&expr.Cmp{Register: nft.Register, Data: []byte{flagSYN}},
+	return append(nft.TCPFlags(nft.FlagSYN, nft.FlagSYN),
 		&expr.Immediate{Register: nft.Register, Data: binary.BigEndian.AppendUint16(nil, uint16(mtu-headers))},
 		&expr.Exthdr{SourceRegister: nft.Register, Op: expr.ExthdrOpTcpopt, Type: optionMSS, Offset: 2, Len: 2})
 }

@@ -3,7 +3,10 @@ package nft
 
 import (
 	"encoding/binary"
+	"encoding/json"
 	"errors"
+	"fmt"
+	"hash/crc32"
 	"net/netip"
 
 	"github.com/google/nftables"
@@ -94,6 +97,29 @@ func Address(offset, register uint32) expr.Any {
 // Port loads the packet's destination port.
 func Port(register uint32) expr.Any {
 	return &expr.Payload{DestRegister: register, Base: expr.PayloadBaseTransportHeader, Offset: 2, Len: 2}
+}
+
+// These are the flags of a TCP header, and their offset in it.
+const (
+	FlagSYN, FlagRST, FlagACK = 0x02, 0x04, 0x10
+	FlagsOffset               = 13
+)
+
+// TCPFlags matches the TCP packets in which the flags of mask have the given value.
+func TCPFlags(mask, value byte) []expr.Any {
+	return []expr.Any{
+		&expr.Meta{Key: expr.MetaKeyL4PROTO, Register: Register},
+		&expr.Cmp{Register: Register, Data: []byte{unix.IPPROTO_TCP}},
+		&expr.Payload{DestRegister: Register, Base: expr.PayloadBaseTransportHeader, Offset: FlagsOffset, Len: 1},
+		&expr.Bitwise{SourceRegister: Register, DestRegister: Register, Len: 1, Mask: []byte{mask}, Xor: []byte{0}},
+		&expr.Cmp{Register: Register, Data: []byte{value}},
+	}
+}
+
+// Checksum returns eight hexadecimal digits that identify a rule, for use in its comment.
+func Checksum(rule []expr.Any) string {
+	text, _ := json.Marshal(rule) // cannot fail, because expressions are plain data
+	return fmt.Sprintf("%08x", crc32.ChecksumIEEE(text))
 }
 
 // DNAT rewrites a packet's destination to an address and port from the named nftables map. The lookup key must already be loaded

@@ -2,7 +2,6 @@ package proxy
 
 import (
 	"bytes"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"hash/crc32"
@@ -96,8 +95,7 @@ func (k *kernel) close() {
 // comment returns an nftables comment with a checksum of r. It lets an agent detect rules that were written by another muster
 // version or for another service CIDR.
 func comment(r rule) []byte {
-	text, _ := json.Marshal(r) // cannot fail, because expressions are plain data
-	return userdata.AppendString(nil, userdata.TypeComment, fmt.Sprintf("%08x", crc32.ChecksumIEEE(text)))
+	return userdata.AppendString(nil, userdata.TypeComment, nft.Checksum(r))
 }
 
 // hasRules reports whether the kernel's chains contain exactly the expected rules.

@@ -12,6 +12,7 @@ import (
 
 	"github.com/vishvananda/netlink"
 
+	"github.com/musterhq/muster/agent/network/nft"
 	"github.com/musterhq/muster/internal/datadir"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/sys/localaddr"
@@ -121,7 +122,7 @@ func suggestPrivateAddress(public netip.Addr) *problem {
 			continue
 		}
 		ip, _ := netip.AddrFromSlice(a.IP.To4())
-		isForContainers := link.Type() == "bridge" || strings.HasPrefix(link.Attrs().Name, linkPrefix)
+		isForContainers := link.Type() == "bridge" || strings.HasPrefix(link.Attrs().Name, nft.BridgePrefix)
 		if ip.IsGlobalUnicast() && !spec.IsPublic(ip) && !isForContainers {
 			return warns(fmt.Sprintf(`if the other machines reach %s, run "muster init --advertise %[1]s" before they join`, ip),
 				"%s is a public address, and the traffic between pods is not encrypted", public)

@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	podnetwork "github.com/musterhq/muster/agent/network"
+	"github.com/musterhq/muster/agent/network/nft"
 	"github.com/musterhq/muster/coordinator/network/servicenet"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	"github.com/musterhq/muster/internal/model/spec"
@@ -22,8 +23,6 @@ import (
 )
 
 const (
-	// linkPrefix begins the names of muster's bridges and of its tunnel.
-	linkPrefix = "muster-"
 	// podRoutes and serviceRoutes are the protocol numbers with which the agent marks its routes.
 	podRoutes, serviceRoutes = 77, 78
 	// directRemedy is the alternative to a tunnel.
@@ -91,7 +90,7 @@ func readNetworks() (all []network, err error) {
 	}
 	own := map[int]bool{}
 	for _, link := range links {
-		own[link.Attrs().Index] = strings.HasPrefix(link.Attrs().Name, linkPrefix)
+		own[link.Attrs().Index] = strings.HasPrefix(link.Attrs().Name, nft.BridgePrefix)
 	}
 	routes, err := netdump.Complete(func() ([]netlink.Route, error) {
 		return netlink.RouteListFiltered(netlink.FAMILY_V4, &netlink.Route{Table: unix.RT_TABLE_UNSPEC}, netlink.RT_FILTER_TABLE)
@@ -142,7 +141,8 @@ func checkVXLAN(context.Context) *problem {
 			return unix.EPERM // the agent can't create namespaces either
 		}
 		defer scratch.Close()
-		return netlink.LinkAdd(&netlink.Vxlan{LinkAttrs: netlink.LinkAttrs{Name: linkPrefix + "test"}, VxlanId: 1, Port: spec.TunnelPort})
+		attrs := netlink.LinkAttrs{Name: nft.BridgePrefix + "test"}
+		return netlink.LinkAdd(&netlink.Vxlan{LinkAttrs: attrs, VxlanId: 1, Port: spec.TunnelPort})
 	}))
 }
 
@@ -168,7 +168,7 @@ func checkTunnelPort(context.Context) *problem {
 	// A device has the port only while it is up. If the links can't be read, the port counts as taken.
 	links, _ := netdump.Complete(netlink.LinkList)
 	if slices.ContainsFunc(links, func(l netlink.Link) bool {
-		return l.Type() == "vxlan" && strings.HasPrefix(l.Attrs().Name, linkPrefix) && l.Attrs().Flags&net.FlagUp != 0
+		return l.Type() == "vxlan" && strings.HasPrefix(l.Attrs().Name, nft.BridgePrefix) && l.Attrs().Flags&net.FlagUp != 0
 	}) {
 		return nil
 	}

@@ -230,13 +230,14 @@ func (m *machine) setUp(ctx context.Context) error {
 	}
 	// If Hostname fails, host is empty. CheckNodeName below rejects an empty node name.
 	host, _ := os.Hostname()
-	m.node = cmp.Or(m.node, m.settings[agent]["node"], m.joinedName(), strings.ToLower(host))
+	joinedAs := m.joinedName()
+	m.node = cmp.Or(m.node, m.settings[agent]["node"], joinedAs, strings.ToLower(host))
 	if why := validation.CheckNodeName(m.node); why != "" && !m.noAgent {
 		return cli.Usagef("--node %q: %s", m.node, why)
 	}
-	if name := m.joinedName(); name != "" && name != m.node && !m.noAgent {
+	if joinedAs != "" && joinedAs != m.node && !m.noAgent {
 		return fmt.Errorf(`this machine has joined as node %s: pass --node %[1]s, or delete that node, run "muster reset", and %s`,
-			name, datadir.MoveAway(m.settings[agent]["data-dir"]))
+			joinedAs, datadir.MoveAway(m.settings[agent]["data-dir"]))
 	}
 	if err := m.refuseSecondCluster(); err != nil {
 		return err

@@ -59,7 +59,7 @@ func (f *Followers) reach(ctx context.Context, req *peerv1.JoinRequest) error {
 	if source != host {
 		remedy = "pass --advertise " + source + " if that is this machine, or " + remedy
 	}
-	// The cause is not wrapped, because its timeout would count as one of the call.
+	// The cause is not wrapped, because the API would report a timeout of the dial as a timeout of the whole call.
 	return fmt.Errorf("%w: the leader can't connect to %s (%s), and the request came from %s: %s",
 		kind, req.GetAddress(), err.Error(), source, remedy)
 }

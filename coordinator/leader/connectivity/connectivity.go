@@ -7,7 +7,7 @@
 //   - Whose pods can the other nodes not reach? Gossip, a Round or the node's own test raises the suspicion, and a Survey finds the
 //     groups (survey.go). The result is the verdict Partitioned (partition.go).
 //
-// A cluster may have sites that never reach each other. A Tracker therefore records which nodes have done so (mesh.go).
+// A cluster may have sites that never reach each other. A Tracker therefore records which nodes have reached each other (mesh.go).
 //
 // The work for one node never depends on the size of the fleet. Package failover combines the results with the leases.
 package connectivity
@@ -153,7 +153,7 @@ func (t *Tracker) Observe(n *Node, now, lastRenewal time.Duration, facts Facts) 
 	if !facts.Renewing {
 		return
 	}
-	// Both of these also change when other nodes come and go.
+	// Other nodes come and go. That may change which mesh is the largest, and whether the leader's node is a witness.
 	t.considerAsLargest(n.mesh)
 	if facts.Local {
 		t.testers.put(n, t.mayTest(n))

@@ -283,7 +283,7 @@ func (t *Tracker) FinishSurvey(s *Survey, now time.Duration) {
 	t.earliestSurvey = now + max(minSurveyPause, pause/surveySpeedup)
 }
 
-// limitBlame withdraws verdicts unless the blamed nodes are a small minority. Nodes that are reached again give way first.
+// limitBlame withdraws verdicts unless the blamed nodes are a small minority. It begins with the nodes that are reached again.
 func (s *Survey) limitBlame(result conclusion) {
 	if s.hasTooManyVerdicts() {
 		for _, one := range s.nodes {

@@ -321,12 +321,13 @@ func (t *Tracker) FinishRound(r *Round, now time.Duration) {
 	j := judgeRound(r, now)
 	p.unreached = j.unreached
 	p.witnesses = j.witnessesToKeep()
+	message := describeBlocked(j.blocked, r.Ports)
 	p.update(func(record *spec.NodePaths) {
 		record.Blocked = j.blocked
-		record.Message = describeBlocked(j.blocked, r.Ports)
+		record.Message = message
 	})
 	mayBeStarting := p.rounds < startupRounds && now-p.sessionBegan < startupTime
-	r.Result = Result{Session: r.session, Settled: true, Message: describeBlocked(j.blocked, r.Ports)}
+	r.Result = Result{Session: r.session, Settled: true, Message: message}
 	// Until the node's own test passes, a refused connection counts as an answer. But a witness that does not know the new node yet
 	// refuses the connection itself. So only the next round proves that the pod network works.
 	r.Result.PodsTested = !r.wasUnavailable &&
