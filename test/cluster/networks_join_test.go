@@ -132,7 +132,7 @@ func TestJoinWarnsOfABlockedTunnelAndAnOverlapAndStaysJoined(t *testing.T) {
 	m.dropIncoming("m2", "udp dport 7708")
 	m.sh("m2", "ip route add 10.96.5.0/24 dev eth0")
 	join := m.command("node")
-	m.fails("m2", join+" --node m1 --timeout 10s", "already exists")
+	m.fails("m2", join+" --node m1 --timeout 30s", "already exists")
 	m.succeeds("m2", join, "WARNING paths", "7708", "WARNING service-cidr", "stays joined")
 	m.succeeds("m1", "muster get node m2")
 	m.fails("m2", "muster doctor", "FAILED paths", "FAILED service-cidr")

@@ -239,7 +239,8 @@ func (m *machine) reportNetwork(ctx context.Context, out io.Writer, verbose bool
 		cluster = orOldNetwork(report, err)
 		isGuess = false
 		// A stopped or starting agent has no results, and that is no problem of the machine.
-		hasResult := m.runningHost(agent) != "" && report.GetTested()
+		isKnown := report.GetTested() || len(report.GetFailures()) > 0
+		hasResult := m.runningHost(agent) != "" && isKnown
 		checks = append(checks, check{"paths", hasResult || err != nil, func(context.Context) *problem { return m.checkPaths(report, err) }})
 	}
 	ok := true

@@ -23,10 +23,10 @@ import (
 )
 
 const (
-	// pathsTimeout limits the wait for the tests of paths. A blocked path must fail three tests, which takes about 12 s.
-	pathsTimeout = 40 * time.Second
-	// podsWait is how long "muster join" waits for a test of the pod network, which starts later than the node's other paths.
-	podsWait = 10 * time.Second
+	// pathsTimeout limits the wait for the tests of paths. A busy machine may need a minute to start its pod network.
+	pathsTimeout = 90 * time.Second
+	// failureWait limits the wait for the other paths after one has failed. A blocked path must fail three tests, which takes about 12 s.
+	failureWait = 15 * time.Second
 	// callTimeout limits a call to a coordinator, with the search for the leader.
 	callTimeout = 6 * time.Second
 	// roundTripSamples is the number of connections whose fastest gives the round trip.
@@ -60,18 +60,22 @@ func (m *machine) askLeader(ctx context.Context) (*agentv1.GetNetworkReportRespo
 	return agentv1.NewAgentServiceClient(conn).GetNetworkReport(ctx, &agentv1.GetNetworkReportRequest{})
 }
 
-// awaitPaths returns the leader's report once the tests of paths have a result, or its last report after pathsTimeout.
-func (m *machine) awaitPaths(ctx context.Context) (last *agentv1.GetNetworkReportResponse, _ error) {
+// awaitReport polls the leader until isFinal accepts its report. After pathsTimeout or failureWait, it returns the last report.
+func (m *machine) awaitReport(ctx context.Context,
+	isFinal func(*agentv1.GetNetworkReportResponse) bool) (last *agentv1.GetNetworkReportResponse, _ error) {
 	began := time.Now()
+	lastWithoutFailure := began
 	for {
 		report, err := m.askLeader(ctx)
 		if err == nil {
 			last = report
 		}
-		isAlone := len(report.GetPeers()) == 0 && len(report.GetFailures()) == 0
-		podsAreDone := report.GetPodsTested() || isAlone || time.Since(began) > podsWait
-		finished := report.GetTested() && podsAreDone
-		if finished || status.Code(err) == codes.Unimplemented || time.Since(began) > pathsTimeout || !wake.Sleep(ctx, 2*pollInterval) {
+		if len(last.GetFailures()) == 0 {
+			lastWithoutFailure = time.Now()
+		}
+		finished := err == nil && isFinal(report)
+		timedOut := time.Since(began) > pathsTimeout || time.Since(lastWithoutFailure) > failureWait
+		if finished || timedOut || status.Code(err) == codes.Unimplemented || !wake.Sleep(ctx, pollInterval) {
 			return last, err
 		}
 	}
@@ -87,7 +91,7 @@ func (m *machine) reportJoinedNetwork(ctx context.Context) (result error) {
 	if m.noAgent {
 		return nil
 	}
-	cluster, err := m.awaitPaths(ctx)
+	cluster, err := m.awaitReport(ctx, (*agentv1.GetNetworkReportResponse).GetTested)
 	for _, c := range m.networkChecks(ctx, orOldNetwork(cluster, err)) {
 		if p := c.result(ctx); p != nil {
 			p.warning = !p.permanent || m.skipDoctor
@@ -115,21 +119,16 @@ func (m *machine) reportJoinedNetwork(ctx context.Context) (result error) {
 }
 
 // reportFirstNetwork ends the setup of a new cluster. No other machine can test the paths yet, but the agent tests the pod network
-// itself. The node counts as failing until that test has passed.
+// itself. The report has a warning until that test has a result.
 func (m *machine) reportFirstNetwork(ctx context.Context) {
 	m.loadKnown()
-	began := time.Now()
-	for {
-		report, err := m.askLeader(ctx)
-		if err == nil && len(report.GetFailures()) == 0 {
-			return
-		}
-		if time.Since(began) > podsWait || !wake.Sleep(ctx, pollInterval) {
-			p := m.checkPaths(report, err)
-			p.warning = true
-			p.print(m.env.Stderr, "paths")
-			return
-		}
+	isClean := func(r *agentv1.GetNetworkReportResponse) bool {
+		return r != nil && len(r.GetFailures()) == 0 && len(r.GetWarnings()) == 0
+	}
+	report, err := m.awaitReport(ctx, func(r *agentv1.GetNetworkReportResponse) bool { return r.GetTested() || isClean(r) })
+	if p := m.checkPaths(report, err); p != nil && !isClean(report) {
+		p.warning = true
+		p.print(m.env.Stderr, "paths")
 	}
 }
 
@@ -157,7 +156,7 @@ func (m *machine) checkPaths(cluster *agentv1.GetNetworkReportResponse, err erro
 		}
 		return p
 	case !cluster.GetTested():
-		return warns(remedy, "the tests of paths have no result yet")
+		return warns(remedy, "the tests of paths have not finished, and have found no blocked path so far")
 	}
 	return nil
 }

@@ -128,7 +128,7 @@ func joinCommand(env cli.Env) *cobra.Command {
 		Long: `Check this machine, and start an agent as a systemd service. It also starts after a reboot.
 If the machine can't run pods, the agent only probes the targets of checks.
 "muster token create --print-join-command" prints the whole command. An outpost gets the labels of its token.
-It ends with the tests of the paths to this machine, within 40 s. A failed test is a warning. After any failure, you can repeat the command.
+It ends with the tests of the paths to this machine, within 90 s. A failed test is a warning. After any failure, you can repeat the command.
 The command needs root and muster's package. Put further settings into /etc/muster first.`,
 		Example: "  muster join 10.0.0.1:7700 --token TOKEN\n  muster join 10.0.0.1:7700 --coordinator --token TOKEN",
 		RunE: func(cmd *cobra.Command, args []string) error {
