@@ -84,6 +84,18 @@ func (m *machine) keepsCoordinator(ctx context.Context) bool {
 	return voters > 1 && own.GetReachable() && votes(own)
 }
 
+// awaitAddress waits until this machine's coordinator serves. It creates its cluster first, and publishes its addresses last.
+func (m *machine) awaitAddress(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, m.timeout)
+	defer cancel()
+	for m.runningHost(coordinator) == "" {
+		if !wake.Sleep(ctx, pollInterval) {
+			return fmt.Errorf(`the coordinator has not finished its start: "journalctl -u %s" has its log`, unit(coordinator))
+		}
+	}
+	return nil
+}
+
 // awaitLeader waits until the leader reaches this machine's coordinator. A leader of version 0.1.0 adds a member without testing that.
 func (m *machine) awaitLeader(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, m.timeout)

@@ -340,8 +340,13 @@ func (m *machine) startCoordinator(ctx context.Context, keep bool) (err error) {
 	} else {
 		err = m.start(ctx, coordinator, m.token, map[string]any{"advertise": m.advertiseFor(coordinator), "join": m.join})
 	}
+	if err != nil {
+		return err
+	}
 	// The coordinator is a member now, and may have a vote. It keeps running after any later failure.
-	if err == nil && m.join != "" {
+	if m.join == "" {
+		err = m.awaitAddress(ctx)
+	} else {
 		err = m.awaitLeader(ctx)
 	}
 	if err != nil {

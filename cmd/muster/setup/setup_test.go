@@ -82,3 +82,17 @@ func TestNodeMayJoinAsCoordinatorButNotCreateACluster(t *testing.T) {
 		}
 	}
 }
+
+func TestInitWaitsForTheAddressOfItsCoordinator(t *testing.T) {
+	bin := t.TempDir()
+	must(t, os.Symlink("/bin/true", filepath.Join(bin, "systemctl")))
+	t.Setenv("PATH", bin)
+	m := joinedNode(t, "client.yaml")
+	var out bytes.Buffer
+	m.env.Stdout = &out
+	if err := m.startCoordinator(t.Context(), true); err == nil {
+		t.Errorf("a coordinator without an address counts as started:\n%s", &out)
+	}
+	must(t, os.WriteFile(m.dataFile(coordinator, "addresses.json"), []byte(`{"http":"10.9.0.2:7701"}`), 0o600))
+	must(t, m.awaitAddress(t.Context()))
+}
