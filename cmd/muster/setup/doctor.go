@@ -236,6 +236,7 @@ func (m *machine) reportNetwork(ctx context.Context, out io.Writer, verbose bool
 	isGuess := !m.isFirst()
 	if m.joined(agent) && !m.outpost && os.Geteuid() == 0 {
 		report, err := m.askLeader(ctx)
+		m.disconnect()
 		cluster = orOldNetwork(report, err)
 		isGuess = false
 		// A stopped or starting agent has no results, and that is no problem of the machine.
@@ -452,16 +453,23 @@ func (m *machine) checkFirewall(ctx context.Context) *problem {
 			ports = append(ports, port{"udp", l.port()})
 		}
 	}
-	return checkRules(ctx, ports)
+	return m.checkRules(ctx, ports)
 }
 
 // checkRules fails if the machine's firewall blocks one of the ports, or the forwarding for pods.
-func checkRules(ctx context.Context, ports []port) *problem {
+func (m *machine) checkRules(ctx context.Context, ports []port) *problem {
+	if m.firewall == nil {
+		m.firewall = map[string]string{}
+	}
 	for _, list := range [][]string{{"nft", "list", "ruleset"}, {"iptables-nft-save", "-t", "filter"}, {"iptables-legacy-save"}} {
-		// If the program is not installed, the machine has no rules of this kind. The output is then empty.
-		program, _ := exec.LookPath(list[0])
-		rules, _ := exec.CommandContext(ctx, cmp.Or(program, "/usr/sbin/"+list[0]), list[1:]...).Output()
-		if cause := blockedBy(string(rules), ports); cause != "" {
+		name := list[0]
+		if _, isListed := m.firewall[name]; !isListed {
+			// If the program is not installed, the machine has no rules of this kind. The output is then empty.
+			program, _ := exec.LookPath(name)
+			rules, _ := exec.CommandContext(ctx, cmp.Or(program, "/usr/sbin/"+name), list[1:]...).Output()
+			m.firewall[name] = string(rules)
+		}
+		if cause := blockedBy(m.firewall[name], ports); cause != "" {
 			return fails("open the ports to the other machines, also the tunnel's 7708/udp, and allow forwarding for the pod network: "+
 				`docs/reference/operations.md has the commands under "Firewalls"`, "%q shows that %s", strings.Join(list, " "), cause)
 		}

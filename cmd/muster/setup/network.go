@@ -60,7 +60,7 @@ func (m *machine) networkChecks(ctx context.Context, cluster *agentv1.GetNetwork
 			if m.checkFirewall(ctx) != nil {
 				return nil // the checks of the machine report that
 			}
-			return checkRules(ctx, []port{{"udp", spec.TunnelPort}})
+			return m.checkRules(ctx, []port{{"udp", spec.TunnelPort}})
 		}},
 		{"direct routes", direct, func(context.Context) *problem { return checkDirect(ip, cluster.GetPeers()) }},
 	}

@@ -33,10 +33,33 @@ const (
 	roundTripSamples = 3
 )
 
-// askLeader returns the leader's report about this node. It uses the agent's certificate.
+// askLeader returns the leader's report about this node. It keeps the connection for the next call, until disconnect.
 func (m *machine) askLeader(ctx context.Context) (*agentv1.GetNetworkReportResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
+	if m.leader == nil {
+		conn, err := m.connect(ctx)
+		if err != nil {
+			return nil, err
+		}
+		m.leader = conn
+	}
+	report, err := agentv1.NewAgentServiceClient(m.leader).GetNetworkReport(ctx, &agentv1.GetNetworkReportRequest{})
+	if err != nil {
+		m.disconnect() // the leader may have changed
+	}
+	return report, err
+}
+
+func (m *machine) disconnect() {
+	if m.leader != nil {
+		m.leader.Close()
+		m.leader = nil
+	}
+}
+
+// connect finds the leader. It uses the agent's certificate.
+func (m *machine) connect(ctx context.Context) (locator.Conn, error) {
 	own, err := identity.Load(m.dataFile(agent, "identity.pem"))
 	if err != nil {
 		return nil, err
@@ -47,22 +70,18 @@ func (m *machine) askLeader(ctx context.Context) (*agentv1.GetNetworkReportRespo
 	var holder identity.Holder
 	holder.Set(own.TLS())
 	creds := grpc.WithTransportCredentials(credentials.NewTLS(identity.ClientTLS(&holder, own.Roots()...)))
-	conn, err := locator.New(locator.Config{
+	return locator.New(locator.Config{
 		Given: m.coordinators(), LeaderOnly: true,
 		Dial: func(address string) (locator.Conn, error) {
 			return grpc.NewClient("passthrough:///"+address, creds, grpc.WithNoProxy())
 		},
 	}).Connect(ctx, true)
-	if err != nil {
-		return nil, err
-	}
-	defer conn.Close()
-	return agentv1.NewAgentServiceClient(conn).GetNetworkReport(ctx, &agentv1.GetNetworkReportRequest{})
 }
 
 // awaitReport polls the leader until isFinal accepts its report. After pathsTimeout or failureWait, it returns the last report.
 func (m *machine) awaitReport(ctx context.Context,
 	isFinal func(*agentv1.GetNetworkReportResponse) bool) (last *agentv1.GetNetworkReportResponse, _ error) {
+	defer m.disconnect()
 	began := time.Now()
 	lastWithoutFailure := began
 	for {

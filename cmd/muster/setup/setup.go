@@ -90,6 +90,10 @@ type machine struct {
 	timeout    time.Duration
 	// settings has the settings of the agent and the coordinator, by the names of their flags.
 	settings map[string]map[string]string
+	// leader is the connection of askLeader, or nil.
+	leader locator.Conn
+	// firewall caches the rules that checkRules has listed, by the name of the program.
+	firewall map[string]string
 }
 
 func (m *machine) addFlags(cmd *cobra.Command) {
