@@ -76,8 +76,8 @@ func printStatus(out io.Writer, server string, s *musterv1.GetStatusResponse, al
 	if several {
 		rows = slices.Insert(rows, 2, [2]string{"others", otherCoordinators(s)}, [2]string{"quorum", display.Quorum(s.GetFailuresTolerated())})
 	}
-	if mode := s.GetPodNetwork(); mode != "" {
-		rows = append(rows, [2]string{"network", mode})
+	if network := networkLine(s); network != "" {
+		rows = append(rows, [2]string{"network", network})
 	}
 	if alertsFire {
 		rows = append(rows, [2]string{"alerts", `FIRING: see "muster get alerts"`})
@@ -97,6 +97,20 @@ func printStatus(out io.Writer, server string, s *musterv1.GetStatusResponse, al
 		rows = append(rows, [2]string{"warning", w})
 	}
 	return output.Fields(out, 10, rows)
+}
+
+// networkLine describes the pod network, or returns "". A leader of version 0.1.0 reports no mode, and ignores the settings that an
+// upgraded coordinator has stored. So the client must explain why they have no effect.
+func networkLine(s *musterv1.GetStatusResponse) string {
+	release, _, _ := strings.Cut(s.GetVersion(), "+")
+	leaderIsOld := s.GetPodNetwork() == "" && release == "0.1.0"
+	isUpgrading := slices.ContainsFunc(s.GetCoordinators(), func(c *musterv1.Coordinator) bool {
+		return c.GetVersion() != "" && c.GetVersion() != s.GetVersion()
+	})
+	if leaderIsOld && isUpgrading {
+		return "any change of pod-network or pod-access-from waits while an older version of muster leads: upgrade all coordinators"
+	}
+	return s.GetPodNetwork()
 }
 
 // otherCoordinators describes the coordinators other than the leader, such as "m2 follows, m3 is unreachable".
