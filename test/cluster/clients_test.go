@@ -25,6 +25,8 @@ func TestOnHostsClientsOfRealServersWorkAgainAfterAPowerLoss(t *testing.T) {
 	c := Start(t, 4, OnFabric(t, 4, fabric), WithLease(10*time.Second, 10*time.Second), func(c *Cluster) {
 		c.agentFlags = []string{"--shared-volume-dir", shared}
 	})
+	// While a headless Service has no pod, its clients end their search at the node's resolver. A silent one would delay them by 4 s.
+	startResolver(c, clientsNode)
 	testPowerLosses(t, c, "coordinator", pick(t, 1, 10))
 }
 
