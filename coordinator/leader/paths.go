@@ -129,7 +129,7 @@ func (n *networkTests) runSurvey(ctx context.Context, v *store.View, s *connecti
 		asking.SetLimit(maxQuestions)
 		for i, q := range questions {
 			asking.Go(func() error {
-				answers[i] = n.ask(ctx, v, q)
+				answers[i] = n.ask(ctx, v, q, s.FullSize)
 				return nil
 			})
 		}
@@ -140,10 +140,15 @@ func (n *networkTests) runSurvey(ctx context.Context, v *store.View, s *connecti
 	n.finish(func() { n.tracker.FinishSurvey(s, ended) })
 }
 
-func (n *networkTests) ask(ctx context.Context, v *store.View, q connectivity.Question) spec.PathReport {
+func (n *networkTests) ask(ctx context.Context, v *store.View, q connectivity.Question, fullSize bool) spec.PathReport {
 	target, _ := fleet.LookupNode(v, q.Target)
 	test := n.deps.pathTest(&target, spec.TestPoll, spec.AllNodePaths...)
-	report, err := n.deps.askWitness(ctx, n.deps.AskInSession, q.Witness, test, questionTimeout)
+	timeout := questionTimeout
+	if fullSize {
+		test.Mode = spec.TestEach
+		timeout = roundTimeout
+	}
+	report, err := n.deps.askWitness(ctx, n.deps.AskInSession, q.Witness, test, timeout)
 	if err != nil {
 		return spec.PathReport{}
 	}

@@ -351,6 +351,9 @@ func TestOnHostsOneOfThreeCoordinatorsLosesItsTrafficIfItsPodsAreUnreachable(t *
 	}{
 		{"forwarding is dropped", "forward chain", maxFailingTime, func(c *Cluster, host string) { c.dropForwarding(host) }},
 		{"the tunnel is blocked", "UDP port 7708", time.Minute, func(c *Cluster, host string) { c.net.SetFirewall(dropTunnelPort(host)) }},
+		{"large packets are dropped", "MTU", time.Minute, func(c *Cluster, host string) {
+			c.net.SetFirewall(simhost.Rule{To: host, Protocol: simhost.UDP, LargerThan: 1200})
+		}},
 		{"DNS and the packets from the tunnel are rejected", "pod network", time.Minute, func(c *Cluster, host string) {
 			const rules = `table ip wall {
 				chain dns { type filter hook input priority 0; udp dport 53 reject; }

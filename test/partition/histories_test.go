@@ -79,7 +79,7 @@ func drawRules(draw *rand.Rand, l layout) []rule {
 	case 1:
 		return []rule{{nil, a, ports, outcome}, {a, nil, ports, outcome}}
 	case 2:
-		return []rule{{nil, a, spec.AllNodePaths, spec.PathSmallOnly}}
+		return smallPacketsOnly(a)
 	case 4, 5:
 		return podsBetween(a, b)
 	case 3:
@@ -100,7 +100,7 @@ func (g *generator) fault() {
 		rules := drawRules(g.draw, g.layout)
 		keep := g.draw.IntN(3) == 0
 		if rules[0].outcome == spec.PathRefused {
-			g.refusalsKnown = g.now() + 35*time.Second
+			g.refusalsKnown = g.now() + roundTime
 		}
 		g.change(fmt.Sprintf("rules %v, with the old ones: %v", rules, keep), func() {
 			if keep {

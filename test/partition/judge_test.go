@@ -19,8 +19,12 @@ const (
 	verdictTime = 25 * time.Second
 	// quietVerdictTime replaces verdictTime if only the regular tests of paths can find the cut.
 	quietVerdictTime = 60 * time.Second
+	// goodTime is how long a node must be reached before its verdict ends.
+	goodTime = 15 * time.Second
+	// roundTime is the time in which the leader tests all paths of a small cluster.
+	roundTime = 35 * time.Second
 	// recoveryTime is the time from a repair to the end of the verdict.
-	recoveryTime = reactionTime + 15*time.Second
+	recoveryTime = reactionTime + goodTime
 	// steadyTime is the time after the last change from which the leader must write nothing about nodes.
 	steadyTime = 90 * time.Second
 )
@@ -60,10 +64,13 @@ type judge struct {
 	flapping *node
 
 	// The fields below describe the current moment.
-	// links says whose pods a node reaches, and hostLinks whom it reaches on any path.
-	links, hostLinks [][]bool
+	// links says whose pods a node reaches, and smallLinks whose it reaches at least with small packets.
+	// hostLinks says whom it reaches on any path.
+	links, smallLinks, hostLinks [][]bool
 	// ownTestFails is true for a node that reports failed forwarding.
 	ownTestFails []bool
+	// dropsPackets is true for a node that does not forward, even if its own test has not found that yet.
+	dropsPackets []bool
 	states       []machineState
 	// remote is false for a node that is no witness, because it is on the leader's machine in a cluster of more than three.
 	remote          []bool
@@ -107,10 +114,12 @@ func (j *judge) readTruth() {
 	j.lossy = j.loss > 0
 	j.filtered = len(j.rules) > 0
 	j.ownTestFails = nil
+	j.dropsPackets = nil
 	live := 0
 	for _, n := range j.nodes {
 		j.filtered = j.filtered || n.fault == noForwarding
 		j.ownTestFails = append(j.ownTestFails, n.reported == noForwarding)
+		j.dropsPackets = append(j.dropsPackets, n.fault == noForwarding)
 		if n.reported == noForwarding && n.fault == noDNS {
 			j.changed = j.now() // the agent needs longer to notice this repair
 		}
@@ -121,15 +130,18 @@ func (j *judge) readTruth() {
 	if j.links != nil && j.stableFor() > 2*time.Second {
 		return
 	}
-	j.links, j.hostLinks, j.states, j.remote = nil, nil, nil, nil
+	j.links, j.smallLinks, j.hostLinks, j.states, j.remote = nil, nil, nil, nil, nil
 	for _, from := range j.nodes {
-		var row, hostRow []bool
+		var row, smallRow, hostRow []bool
 		for _, to := range j.nodes {
 			bothRun := from != to && to.state != off && from.state != off
-			row = append(row, bothRun && j.filterLocked(from.machine, to.machine, spec.PathPodNetwork).Reached())
+			outcome := j.filterLocked(from.machine, to.machine, spec.PathPodNetwork)
+			row = append(row, bothRun && outcome == spec.PathAnswered)
+			smallRow = append(smallRow, bothRun && outcome.Reached())
 			hostRow = append(hostRow, bothRun && j.connectedLocked(from.machine, to.machine))
 		}
 		j.links = append(j.links, row)
+		j.smallLinks = append(j.smallLinks, smallRow)
 		j.hostLinks = append(j.hostLinks, hostRow)
 		j.states = append(j.states, from.state)
 		j.remote = append(j.remote, from.machine != j.leaderMachine || live <= 3)
@@ -141,7 +153,7 @@ func (j *judge) hasWitnessesAgainst(i int) bool {
 	fails := func(w int) bool { return w != i && j.remote[w] && !j.links[w][i] }
 	for a := range j.nodes {
 		for b := range a {
-			if fails(a) && fails(b) && j.links[a][b] && j.links[b][a] {
+			if fails(a) && fails(b) && j.smallLinks[a][b] && j.smallLinks[b][a] {
 				return true
 			}
 		}
@@ -207,7 +219,7 @@ func (j *judge) inspectNode(i int, status *spec.NodeStatus) {
 func (j *judge) updateTruth(i int) {
 	h := &j.histories[i]
 	now := j.now()
-	if j.hasWitnessesAgainst(i) || j.ownTestFails[i] {
+	if j.hasWitnessesAgainst(i) || j.ownTestFails[i] || j.dropsPackets[i] {
 		if now-h.cutEnd > recoveryTime {
 			h.cutFor = 0
 		}
@@ -288,6 +300,23 @@ func (j *judge) largestGroup() (largest []int, tie bool) {
 	return largest, tie
 }
 
+func (j *judge) hasSmallMTU() bool { return !slices.EqualFunc(j.links, j.smallLinks, slices.Equal) }
+
+// timeToFindGroups returns how long the leader may need after a change until it knows all groups.
+func (j *judge) timeToFindGroups() time.Duration {
+	if j.hasSmallMTU() {
+		return quietVerdictTime // only the regular tests of paths find a small MTU
+	}
+	limit := reactionTime
+	if len(j.nodes) > 32 { // a survey of a sample comes before that of all nodes
+		limit += reactionTime / 2
+	}
+	if j.delays != nil { // each question without an answer takes longer
+		limit += reactionTime / 2
+	}
+	return limit
+}
+
 // inspectGroups checks the rules about groups, once the leader has had time to see the last change.
 func (j *judge) inspectGroups() {
 	var partitioned []int
@@ -308,11 +337,7 @@ func (j *judge) inspectGroups() {
 	}
 	// With packet loss, a survey can miss the only witness that reaches a node. Older agents are no witnesses in surveys.
 	onlyEveryFewSeconds := j.now()%(4*time.Second) < step
-	reaction := reactionTime
-	if len(j.nodes) > 32 { // a survey of a sample comes before that of all nodes
-		reaction += reactionTime / 2
-	}
-	if !onlyEveryFewSeconds || j.stableFor() < reaction || j.lossy || !allRun || j.old > 0 || !j.meshed || remoteNodes < 2 {
+	if !onlyEveryFewSeconds || j.stableFor() < j.timeToFindGroups() || j.lossy || !allRun || j.old > 0 || !j.meshed || remoteNodes < 2 {
 		return
 	}
 	largest, tie := j.largestGroup()
@@ -337,7 +362,7 @@ func (j *judge) inspectGroups() {
 	}
 	for _, i := range partitioned {
 		isOutsider := slices.Contains(outsiders, i)
-		mayRecover := !isOutsider && j.stableFor() <= recoveryTime
+		mayRecover := !isOutsider && j.stableFor() <= j.timeToFindGroups()+goodTime
 		isJustified := hasMajority && isOutsider
 		if !isJustified && !mayRecover {
 			j.failf("%s is Partitioned; the largest group is %v (tie: %v), and it does not reach %v", j.nodes[i].name, largest, tie, outsiders)
@@ -381,6 +406,10 @@ func (j *judge) inspectProgress(outsiders []int, hasMajority bool) {
 }
 
 func (j *judge) inspectPods(view *store.View) {
+	moveTime := 40 * time.Second
+	if j.hasSmallMTU() { // a survey with large packets takes longer
+		moveTime += reactionTime
+	}
 	all := fleet.Pods(view)
 	room := 0
 	for i := range j.nodes {
@@ -411,7 +440,7 @@ func (j *judge) inspectPods(view *store.View) {
 		if known && p.Epoch != before.Epoch && partitionedFor > step {
 			j.failf("pod %s was placed on the Partitioned node %s", p.Name, p.Node())
 		}
-		overdue := partitionedFor > 40*time.Second && j.stableFor() > 40*time.Second && !j.lossy && j.old == 0 && !p.Spec.HostNetwork
+		overdue := partitionedFor > moveTime && j.stableFor() > moveTime && !j.lossy && j.old == 0 && !p.Spec.HostNetwork
 		witnessed := overdue && j.hasWitnessesAgainst(j.byName[p.Node()].machine)
 		if witnessed && room > 0 && p.Stop == nil && p.FailoverClass() != spec.Stay && j.machinesOff() == 0 {
 			j.failf("pod %s is still on %s, %v after the verdict", p.Name, p.Node(), partitionedFor)
@@ -420,6 +449,16 @@ func (j *judge) inspectPods(view *store.View) {
 }
 
 func (j *judge) historyOf(node string) *history { return &j.histories[j.byName[node].machine] }
+
+// hasNewFirewall reports whether the leader's polls of a node are blocked, and the leader may not know that yet.
+func (j *judge) hasNewFirewall(node string) bool {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	isBlocked := func(path spec.NodePath) bool {
+		return !j.filterLocked(j.leaderMachine, j.byName[node].machine, path).Reached()
+	}
+	return isBlocked(spec.PathGuard) && isBlocked(spec.PathGossipUDP) && j.stableFor() < roundTime
+}
 
 // inspectDeparture checks that a pod has a reason to leave its node. Unless it is stopped first, the leader has judged that node Lost.
 // room is the number of free places that remain.
@@ -434,6 +473,7 @@ func (j *judge) inspectDeparture(p *fleet.Pod, stopped bool, room int) {
 		j.failf("pod %s has the class stay, and leaves %s", p.Name, p.Node())
 	case h.offAt > 0 && now-h.offAt < reactionTime:
 	case !stopped && wasCutOff && j.lossy: // it has missed a renewal, and has answered no poll
+	case !stopped && j.lossy && j.hasNewFirewall(p.Node()): // the same, although its pod network would have answered
 	case !stopped && now < j.refusalsKnown: // a firewall's refusal looks like that of a machine without muster
 	case partitionedAt == 0 || now-partitionedAt < 30*time.Second-step || now-h.cutEnd > reactionTime:
 		j.failf("pod %s leaves %s, which is %s: %s", p.Name, p.Node(), h.status.Verdict, h.status.Cause)

@@ -26,6 +26,11 @@ func (r *rule) matches(from, to int, path spec.NodePath) bool {
 	return fromMatches && toMatches && slices.Contains(r.paths, path)
 }
 
+// smallPacketsOnly puts machines behind a link with a small MTU. An echo of full size fails in both directions.
+func smallPacketsOnly(machines []int) []rule {
+	return []rule{{nil, machines, spec.AllNodePaths, spec.PathSmallOnly}, {machines, nil, spec.AllNodePaths, spec.PathSmallOnly}}
+}
+
 // filterLocked returns what the firewalls do to a path: PathAnswered if they let it pass.
 func (c *cluster) filterLocked(from, to int, path spec.NodePath) spec.PathOutcome {
 	if path == spec.PathPodNetwork && (c.nodes[from].fault == noForwarding || c.nodes[to].fault == noForwarding) {

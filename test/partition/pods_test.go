@@ -3,6 +3,7 @@ package partition
 import (
 	"fmt"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -51,6 +52,12 @@ func TestOneOfThreeMachinesLosesItsTrafficIfItsPodsAreUnreachable(t *testing.T) 
 				j.wantOnlyTheFirstBlamed(quietVerdictTime)
 			})
 		})
+		t.Run(fmt.Sprint("only small packets, leader ", leader), func(t *testing.T) {
+			play(t, l, func(j *judge) {
+				j.setRules(smallPacketsOnly(first))
+				j.wantOnlyTheFirstBlamed(quietVerdictTime)
+			})
+		})
 		t.Run(fmt.Sprint("no path, leader ", leader), func(t *testing.T) {
 			play(t, l, func(j *judge) {
 				j.setRules(between(first, nil))
@@ -80,6 +87,32 @@ func TestAVerdictAmongThreeMachinesOutlastsTheAbsenceOfAWitness(t *testing.T) {
 	})
 }
 
+func TestALostNodeReturnsWithoutItsOldVerdict(t *testing.T) {
+	scenario(t, layout{nodes: 4}, func(j *judge) {
+		j.setRules(between([]int{0}, nil))
+		j.run(verdictTime)
+		j.powerOff(j.nodes[0])
+		j.run(verdictTime)
+		j.setFault(j.nodes[1], noForwarding)
+		j.run(verdictTime)
+		j.change("repair", j.repairLocked)
+		j.run(5 * time.Second)
+		j.want("Partitioned", j.with(spec.VerdictPartitioned), []int{1})
+	})
+}
+
+func TestAVerdictNamesTheForwardChainOnceTheNodesOwnTestFails(t *testing.T) {
+	scenario(t, layout{nodes: 3}, func(j *judge) {
+		j.setRules(podsBetween([]int{0}, nil))
+		j.run(quietVerdictTime)
+		j.setFault(j.nodes[0], noForwarding)
+		j.run(verdictTime)
+		if cause := j.histories[0].status.Cause; !strings.Contains(cause, "forward chain") {
+			j.failf("the cause is %q", cause)
+		}
+	})
+}
+
 func TestPodsLeaveANodeWhoseLinkFlaps(t *testing.T) {
 	for _, down := range []time.Duration{8 * time.Second, 38 * time.Second} {
 		t.Run(down.String(), func(t *testing.T) {
@@ -104,6 +137,7 @@ func TestEndpointsStayIfNoSmallMinorityIsToBlame(t *testing.T) {
 		"two followers are apart":             func(j *judge) { j.setRules(between([]int{1}, []int{2})) },
 		"the leader and a follower are apart": func(j *judge) { j.setRules(between([]int{0}, []int{2})) },
 		"no tunnel works":                     func(j *judge) { j.setRules(podsBetween(nil, nil)) },
+		"the whole network has a small MTU":   func(j *judge) { j.setRules(smallPacketsOnly(nil)) },
 		"only DNS fails":                      func(j *judge) { j.setFault(j.nodes[1], noDNS) },
 		"one is not reached, and another does not forward": func(j *judge) {
 			j.setRules([]rule{{nil, []int{0}, spec.AllNodePaths, spec.PathSilent}})

@@ -171,7 +171,7 @@ func (t *Tracker) changeFacts(n *Node, now time.Duration, facts Facts) {
 		n.renewingSince = now
 	}
 	if !facts.Renewing {
-		n.partition.interrupt()
+		n.partition.interrupt(facts.Lost)
 	}
 	if facts.Session != before.Session {
 		n.tests.restart(now)

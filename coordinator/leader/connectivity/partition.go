@@ -100,11 +100,12 @@ func (p *partition) load(stored *spec.NodeStatus, now time.Duration, wall time.T
 }
 
 // interrupt handles a node that has stopped renewing its lease. The node may be down, so failed tests no longer say anything about the
-// network. Earlier confirmations that the node is unreachable are discarded. A node that is already Partitioned keeps that verdict.
-func (p *partition) interrupt() {
+// network. Earlier confirmations that the node is unreachable are discarded. A Partitioned node keeps that verdict until it is Lost.
+// Surveys do not count a Lost node, so its old verdict could be one too many when it returns.
+func (p *partition) interrupt(isLost bool) {
 	p.lastConfirmed = 0
 	p.mayMove = false
-	if p.state != partitioned {
+	if p.state != partitioned || isLost {
 		*p = partition{gossip: p.gossip, reachedBy: p.reachedBy}
 	}
 }
@@ -168,6 +169,7 @@ func (t *Tracker) NextSurvey(now time.Duration) *Survey {
 			node: n, name: n.Name, facts: n.facts, aside: aside, mayTest: n.facts.servesTests() && !aside && !n.facts.ForwardingFails,
 			missed: n.partition.state != connected, reachedBy: n.partition.reachedBy,
 		})
+		s.FullSize = s.FullSize || n.tests.dropsLargePackets
 	}
 	m.suspects = set[*Node]{}
 	return s
@@ -380,6 +382,10 @@ func (s *Survey) judgeFailure(one *surveyed, largest *group, result conclusion, 
 	case result != majority && !n.facts.ForwardingFails:
 	case p.state == partitioned:
 		p.mayMove = witnessed && result == majority && s.started-p.since >= MoveAfter
+		// The node's own test may fail after the witnesses. It names the cause more exactly.
+		if n.facts.ForwardingFails {
+			p.evidence = s.describeCut(n, nil)
+		}
 	case p.badFor >= PartitionAfter:
 		p.state = partitioned
 		p.since = now
@@ -410,6 +416,8 @@ func (s *Survey) describeCut(n *Node, witnesses []*surveyed) string {
 	switch {
 	case n.facts.ForwardingFails:
 		return "its own test shows that it does not forward the packets of pods: allow them in the forward chain of its firewall"
+	case !n.partition.hostCut && n.tests.dropsLargePackets:
+		return fmt.Sprintf("its pod network drops large packets of the witnesses %s: lower the MTU of its network card", names)
 	case !n.partition.hostCut:
 		return fmt.Sprintf("its pod network does not answer the witnesses %s: allow %s", names, podNetworkRule(s.Mode))
 	case n.facts.Member == "dead":

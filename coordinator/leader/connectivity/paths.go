@@ -142,11 +142,15 @@ type pathTests struct {
 	witnesses []*series
 	// unreached contains the paths on which all other nodes in the last round failed to reach this node.
 	unreached []spec.NodePath
+	// dropsLargePackets is true if the pod network passed only small packets in the last round, for each witness that reached it.
+	dropsLargePackets bool
 	// guardRefused is true if the leader's last connection to the node's guard process was refused.
 	guardRefused bool
 	// leaderIsCutOff is true if the other nodes could not reach the leader's own machine in the last round. The record then omits the
 	// paths from and to the leader, because their failure is not this node's fault.
 	leaderIsCutOff bool
+	// leaderDropsLargePackets is the same for the paths that pass only small packets.
+	leaderDropsLargePackets bool
 }
 
 // Paths returns what the tests of the node's paths have found, or nil. It returns the same pointer for as long as the content is
@@ -311,7 +315,9 @@ func (t *Tracker) FinishRound(r *Round, now time.Duration) {
 		p.aloneSince = now
 	}
 	p.guardRefused = r.FromCoordinator.Guard == spec.PathRefused
-	p.leaderIsCutOff = !n.facts.Local && t.liveLocal.len() > 0 && t.liveLocal.items[0].CutOff()
+	leaderHasOtherNode := !n.facts.Local && t.liveLocal.len() > 0
+	p.leaderIsCutOff = leaderHasOtherNode && t.liveLocal.items[0].CutOff()
+	p.leaderDropsLargePackets = leaderHasOtherNode && t.liveLocal.items[0].tests.dropsLargePackets
 	p.fromCoordinator.add(&r.FromCoordinator)
 	p.toCoordinator.add(&r.ToCoordinator)
 	for i, s := range r.series {
@@ -320,6 +326,8 @@ func (t *Tracker) FinishRound(r *Round, now time.Duration) {
 	}
 	j := judgeRound(r, now)
 	p.unreached = j.unreached
+	p.dropsLargePackets = slices.Contains(j.unreached, spec.PathPodNetwork) &&
+		slices.ContainsFunc(r.FromWitnesses, func(w spec.PathReport) bool { return w.PodNetwork == spec.PathSmallOnly })
 	p.witnesses = j.witnessesToKeep()
 	message := describeBlocked(j.blocked, r.Ports)
 	p.update(func(record *spec.NodePaths) {
@@ -401,6 +409,7 @@ func (j *judgement) judgeTester(path spec.NodePath, direction spec.PathDirection
 	case st.outcome == spec.PathUntested:
 		j.untested = true
 		j.keep(previous)
+	case st.outcome == spec.PathSmallOnly && j.round.node.tests.leaderDropsLargePackets:
 	case st.failed():
 		j.judgeFailure(spec.BlockedPath{Path: path, Direction: direction}, previous, st)
 	}

@@ -43,7 +43,7 @@ func answerOf(report *spec.PathReport, witness, target *Facts) answer {
 	switch {
 	case !target.PodNetwork && report.Reached(): // its pods use its own address
 		return reached
-	case witness.PodNetwork && report.PodNetwork.Reached():
+	case witness.PodNetwork && report.PodNetwork == spec.PathAnswered:
 		return reached
 	case report.Reached() && witness.TestsPods && podsTested:
 		return podsMissed
@@ -63,6 +63,8 @@ func answerOf(report *spec.PathReport, witness, target *Facts) answer {
 type Survey struct {
 	// Mode is the mode of the pod network. The leader fills it in.
 	Mode spec.PodNetworkMode
+	// FullSize is true if one of the nodes drops large packets. All tests must then send such packets too, although that takes longer.
+	FullSize bool
 
 	mesh    *mesh
 	started time.Duration
