@@ -178,7 +178,7 @@ func (c testCheck) want(t *testing.T, want string) *check.Attempt {
 // phase, so the attempt is repeated with longer ones.
 func (c testCheck) wantAtTimeout(t *testing.T, want string) (r *check.Attempt) {
 	t.Helper()
-	for _, c.Timeout = range []time.Duration{100 * time.Millisecond, time.Second, 4 * time.Second} {
+	for _, c.Timeout = range []time.Duration{100 * time.Millisecond, time.Second, 4 * time.Second, 16 * time.Second} {
 		r = c.run()
 		if fits(r, want) {
 			break

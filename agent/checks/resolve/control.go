@@ -11,6 +11,7 @@ import (
 	lru "github.com/hashicorp/golang-lru/v2"
 	"github.com/miekg/dns"
 
+	"github.com/musterhq/muster/agent/checks/race"
 	"github.com/musterhq/muster/internal/model/check"
 )
 
@@ -58,10 +59,14 @@ func (l *lookup) startControl(server string) *controlQuery {
 		start := time.Now()
 		to := l.secondRoute(server)
 		name := "muster-" + rand.Text() + domain + "."
-		response, fault := l.exchange(ctx, to, name, dns.TypeA)
-		if fault != nil {
+		// One lost packet would mislead all lookups that share the query, so it gets a second try, as in askServer.
+		best := race.Run(ctx, bothTries, race.TimeLeft(ctx)/3, func(ctx context.Context, _ bool) (*dns.Msg, *Fault) {
+			return l.exchange(ctx, to, name, dns.TypeA)
+		})
+		if best.Fault != nil {
 			return
 		}
+		response := best.Value
 		l.history.noteReply(question{server, name}, faultOf(response), start, time.Now())
 		c.response.Store(response)
 		// A server can give the reason for a refusal only if the query has EDNS. See serverIsHealthy.

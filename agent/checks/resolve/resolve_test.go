@@ -133,6 +133,10 @@ func TestEachPartOfTheControlResponseDecides(t *testing.T) {
 	}
 }
 
+func TestControlQuerySurvivesALostPacket(t *testing.T) {
+	withRules("muster-: once silent", "muster-: NXDOMAIN", "site: REFUSED").want(t, ofName+"got REFUSED")
+}
+
 func TestLookupDoesNotWaitForTheControlQueryAfterItsDeadline(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := &controlQuery{done: make(chan struct{})}
