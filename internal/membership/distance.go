@@ -3,6 +3,7 @@ package membership
 import (
 	"maps"
 	"net"
+	"slices"
 	"sync"
 	"time"
 
@@ -11,26 +12,36 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
+// roundTrips has the last measurements for one member, newest first. Each member keeps one for every other member, so it lacks the longer
+// history that spec.RoundTrips has for warnings.
+type roundTrips [5]time.Duration
+
 // distances has the recent round trips to other members, by gossip address. They come from memberlist's probes and from echoes. It is safe
 // for concurrent use.
 type distances struct {
 	mu        sync.Mutex
-	byAddress map[string]spec.RoundTrips
+	byAddress map[string]roundTrips
 }
 
 func (d *distances) add(address string, roundTrip time.Duration) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	trips := d.byAddress[address]
-	trips.Add(roundTrip)
+	trips, known := d.byAddress[address]
+	if !known {
+		for i := range trips {
+			trips[i] = roundTrip
+		}
+	}
+	copy(trips[1:], trips[:])
+	trips[0] = roundTrip
 	d.byAddress[address] = trips
 }
 
 func (d *distances) to(address string) (roundTrip time.Duration, known bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	trips := d.byAddress[address]
-	return trips.Smallest()
+	trips, known := d.byAddress[address]
+	return slices.Min(trips[:]), known
 }
 
 // retain forgets the addresses that none of the members has.
@@ -41,7 +52,7 @@ func (d *distances) retain(members map[string]Member) {
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	maps.DeleteFunc(d.byAddress, func(address string, _ spec.RoundTrips) bool { return !used[address] })
+	maps.DeleteFunc(d.byAddress, func(address string, _ roundTrips) bool { return !used[address] })
 }
 
 // AckPayload implements memberlist.PingDelegate.

@@ -104,3 +104,16 @@ func TestADistantGuardGetsTwoRoundTrips(t *testing.T) {
 		t.Errorf("the query gave up after %v", took)
 	}
 }
+
+func TestDistanceFollowsTheSameRuleAsAtTheLeader(t *testing.T) {
+	d := distances{byAddress: map[string]roundTrips{}}
+	var atLeader spec.RoundTrips
+	for i, next := range []time.Duration{3, 9, 8, 7, 6, 9, 1, 4, 5, 6, 7, 8, 9} {
+		got, known := d.to("a")
+		if want, wantKnown := atLeader.Smallest(); got != want || known != wantKnown {
+			t.Errorf("after %d measurements: got %v, %t, want %v, %t", i, got, known, want, wantKnown)
+		}
+		d.add("a", next)
+		atLeader.Add(next)
+	}
+}

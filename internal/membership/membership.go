@@ -210,7 +210,7 @@ func New(cfg Config, deps Deps) (m *Membership, err error) {
 	m.invitations = make(chan string)
 	m.exchange = newExchange()
 	m.echoes.waiting = map[uint64]*sentEcho{}
-	m.distances.byAddress = map[string]spec.RoundTrips{}
+	m.distances.byAddress = map[string]roundTrips{}
 	m.conf = m.memberlistConfig()
 	if err := m.setUpTransport(); err != nil {
 		return nil, fmt.Errorf("gossip: %w", err)
