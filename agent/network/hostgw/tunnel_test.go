@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 )
 
@@ -297,12 +298,24 @@ func TestTunnelIsCreatedOnlyAfterItsFilter(t *testing.T) {
 	}
 }
 
+// To a kernel without VXLAN, "vxlan" is an unknown type of device. So another unknown type gets the same error from this kernel.
+func TestErrorOfAKernelWithoutVXLANNamesTheSetting(t *testing.T) {
+	needTools(t)
+	t.Parallel()
+	hosts, _ := segment(t, 1)
+	device := &netlink.GenericLink{LinkAttrs: netlink.NewLinkAttrs(), LinkType: "no-vxlan"}
+	device.Name = "tunnel"
+	err := explainTunnelError(hosts[0].do(func() error { return netlink.LinkAdd(device) }))
+	for _, want := range []string{"the kernel has no VXLAN", "pod-network: direct"} {
+		if err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("got %v, want %q in it", err, want)
+		}
+	}
+}
+
 func TestTunnelThatCannotBeCreatedMattersOnlyOnceItIsOn(t *testing.T) {
 	needTools(t)
 	t.Parallel()
-	if err := explainTunnelError(unix.EOPNOTSUPP); !strings.Contains(err.Error(), "pod-network") {
-		t.Errorf("a kernel without VXLAN: %v", err)
-	}
 	hosts, _ := segment(t, 1)
 	h := hosts[0]
 	h.echo(":7708")
