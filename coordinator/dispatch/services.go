@@ -42,7 +42,7 @@ func (d *Dispatch) sendServices(stream connectStream, s *session, w *endpoints.W
 	var removed []*agentv1.ObjectKey
 	for _, name := range names {
 		was, sent := s.sentServices[name]
-		switch is := d.serviceRoute(name); {
+		switch is := d.serviceRoute(name, s.node); {
 		case is != nil && is.digest != was:
 			s.sentServices[name] = is.digest
 			changed = append(changed, is)
@@ -68,15 +68,22 @@ func (d *Dispatch) sendServices(stream connectStream, s *session, w *endpoints.W
 	})
 }
 
-// serviceRoute is the route of a Service with its digest. All sessions share it.
+// serviceRoute is the route of a Service with its digest. Sessions with the same route share it.
 type serviceRoute struct {
 	name   spec.ObjectName
 	route  *spec.ServiceRoute
 	digest uint64
 }
 
-// serviceRoute returns the current route of a Service, or nil if the Service does not exist.
-func (d *Dispatch) serviceRoute(name spec.ObjectName) *serviceRoute {
+func newServiceRoute(name spec.ObjectName, route *spec.ServiceRoute) *serviceRoute {
+	return &serviceRoute{name, route, wire.MessageDigest(wire.NamedServiceToProto(name, route))}
+}
+
+// serviceRoute returns the current route of a Service for a node, or nil if the Service does not exist.
+func (d *Dispatch) serviceRoute(name spec.ObjectName, node string) *serviceRoute {
+	if own := d.deps.Endpoints.IsolatedRoute(name, node); own != nil {
+		return newServiceRoute(name, own)
+	}
 	route := d.deps.Endpoints.Route(name)
 	if route == nil {
 		d.services.Delete(name)
@@ -85,7 +92,7 @@ func (d *Dispatch) serviceRoute(name spec.ObjectName) *serviceRoute {
 	if last, ok := d.services.Load(name); ok && last.(*serviceRoute).route == route {
 		return last.(*serviceRoute)
 	}
-	r := &serviceRoute{name, route, wire.MessageDigest(wire.NamedServiceToProto(name, route))}
+	r := newServiceRoute(name, route)
 	d.services.Store(name, r)
 	return r
 }

@@ -28,13 +28,15 @@ func (w *world) service(name, app string) {
 }
 
 // pod creates a pod with the given "app" label, binds it to node-2, and stores its status.
-func (w *world) pod(name, app, ip string, ready bool) {
+func (w *world) pod(name, app, ip string, ready bool) { w.podOn("node-2", name, app, ip, ready) }
+
+func (w *world) podOn(node, name, app, ip string, ready bool) {
 	n := spec.ObjectName{Namespace: "default", Name: name}
 	w.put(store.PodKey(n), &spec.Pod{
 		Meta: spec.Meta{Namespace: "default", Name: name, UID: "uid-" + name, Labels: map[string]string{"app": app}},
 		Spec: &spec.PodSpec{Containers: []spec.Container{{Name: "c", Command: []string{"true"}}}},
 	})
-	epoch := w.put(store.BindingKey(n), &spec.Binding{UID: "uid-" + name, Node: "node-2", Class: spec.Fast})
+	epoch := w.put(store.BindingKey(n), &spec.Binding{UID: "uid-" + name, Node: node, Class: spec.Fast})
 	st := spec.ConditionFalse
 	if ready {
 		st = spec.ConditionTrue
@@ -89,6 +91,34 @@ func TestAgentReceivesReadyEndpointsAndChanges(t *testing.T) {
 	expect(map[string]string{"web": "10.77.2.6", "db": "10.77.2.5"})
 	w.put(store.Key{Family: store.Services, Namespace: "default", Name: "web"}, nil)
 	expect(map[string]string{"db": "10.77.2.5"})
+}
+
+func TestOnlyAPartitionedNodeItselfReceivesItsEndpoints(t *testing.T) {
+	w := serve(t)
+	a := w.connect(1)
+	a.open()
+	expect := func(want ...string) {
+		var got []string
+		for !slices.Equal(got, want) {
+			got = nil
+			for _, s := range a.recv().GetServices().GetServices() {
+				for _, e := range s.GetEndpoints() {
+					got = append(got, e.GetNode())
+				}
+			}
+		}
+	}
+	w.service("web", "web")
+	w.podOn("node-1", "web-1", "web", "10.77.1.3", true)
+	w.podOn("node-2", "web-2", "web", "10.77.2.3", true)
+	expect("node-1", "node-2")
+	for _, node := range []string{"node-1", "node-2"} {
+		key := store.Key{Family: store.NodeStatus, Name: node}
+		w.put(key, &spec.NodeStatus{Verdict: spec.VerdictPartitioned, Partition: "no witness reaches it"})
+		expect("node-1")
+		w.put(key, &spec.NodeStatus{Verdict: spec.VerdictReady})
+		expect("node-1", "node-2")
+	}
 }
 
 func TestNodeReceivesOnlyItsConfigsAndBeforeItsPods(t *testing.T) {

@@ -380,6 +380,10 @@ func TestOnHostsOneOfThreeCoordinatorsLosesItsTrafficIfItsPodsAreUnreachable(t *
 					p.awaitAlerts(1, "NodePartitioned")
 					p.mustStayReady(verdictTime, p.except(node)...) // NodeNetworkBlocked would fire by then
 					p.mustContain(p.awaitAlerts(1, "NodePartitioned"), "can't reach node "+node, tc.cause)
+					for range 30 { // the node's own clients keep its pod
+						_, err := serviceCluster{p.Cluster}.fetchFrom(p.hostName(node), webAddress)
+						p.noError(err)
+					}
 				})
 			})
 		}

@@ -6,7 +6,7 @@
 //   - If a Service with a cluster IP has no ready pod, it uses its terminating pods that still pass their readiness probes.
 //   - If it has no such pod either, it keeps using the pods on unreachable nodes. The fault may be in the coordinator's own
 //     network.
-//   - A pod on a Partitioned node gets traffic as long as no pod on another node can serve it.
+//   - A pod on a Partitioned node gets traffic as long as no pod on another node can serve it. It always gets that of its own node.
 //
 // # Endpoints are derived, not stored
 //
@@ -62,7 +62,7 @@ type fallback struct {
 	// the pod's node is Unreachable. It is also set if the node's failover is frozen (paused, because the coordinator itself may be at fault).
 	lastResort bool
 	// isolated is true if other nodes can't reach the pod's node, so the Service's clients may be unable to reach the pod. Such a pod gets
-	// traffic only if no other pod of the Service can serve the traffic.
+	// traffic from other nodes only if no other pod of the Service can serve the traffic.
 	isolated bool
 }
 
@@ -77,6 +77,8 @@ type entry struct {
 	indexLabel label              // the key of this entry in Table.selecting
 	members    map[string]backend // by the pod's name
 	revision   int64              // store revision of the last change to the Service or its endpoints
+	// isolatedRoutes has the results of Table.IsolatedRoute by node. It is valid while route is set.
+	isolatedRoutes map[string]*spec.ServiceRoute
 }
 
 // Table contains the endpoints of all Services. It is safe for concurrent use.
@@ -461,14 +463,60 @@ func (e *entry) endpoints() (out spec.Endpoints, ok bool) {
 func (t *Table) Route(name spec.ObjectName) *spec.ServiceRoute {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	route, _ := t.routesLocked(name)
+	return route
+}
+
+// IsolatedRoute returns what a Partitioned node with a ready pod of the Service uses instead of Route. It returns nil for all other nodes.
+// The result is shared and must not be modified.
+func (t *Table) IsolatedRoute(name spec.ObjectName, node string) *spec.ServiceRoute {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	_, isolated := t.routesLocked(name)
+	return isolated[node]
+}
+
+func (t *Table) routesLocked(name spec.ObjectName) (common *spec.ServiceRoute, isolated map[string]*spec.ServiceRoute) {
 	e := t.services[name.Namespace][name.Name]
 	if e == nil || e.service == nil {
-		return nil
+		return nil, nil
 	}
 	if e.route == nil {
 		e.route = e.newRoute()
+		e.isolatedRoutes = map[string]*spec.ServiceRoute{}
+		for _, b := range e.members {
+			if b.isolated && b.Ready && e.isolatedRoutes[b.Node] == nil {
+				e.isolatedRoutes[b.Node] = e.newIsolatedRoute(b.Node)
+			}
+		}
 	}
-	return e.route
+	return e.route, e.isolatedRoutes
+}
+
+// newIsolatedRoute derives the route for a Partitioned node from e.route.
+//
+// The node's clients may reach no other node, so its own ready pods replace the other endpoints. The others stay if no own pod serves all
+// ports. They also stay in a headless Service, whose clients choose for themselves and need the names of all pods.
+func (e *entry) newIsolatedRoute(node string) *spec.ServiceRoute {
+	r := *e.route
+	r.Endpoints = nil
+	for _, b := range e.members {
+		if b.Node == node && b.Ready {
+			b.Pod, b.PodUID = "", ""
+			r.Endpoints = append(r.Endpoints, b.Endpoint)
+		}
+	}
+	others := slices.DeleteFunc(slices.Clone(e.route.Endpoints), func(x spec.Endpoint) bool { return x.Node == node })
+	servesAllPorts := func(x spec.Endpoint) bool { return len(x.Ports) == len(r.Ports) }
+	if e.service.Spec.NeedsAddress() && slices.ContainsFunc(r.Endpoints, servesAllPorts) {
+		r.Unreachable = max(r.Unreachable, int32(len(others)))
+	} else {
+		r.Endpoints = append(r.Endpoints, others...)
+	}
+	slices.SortFunc(r.Endpoints, func(a, b spec.Endpoint) int {
+		return cmp.Or(cmp.Compare(a.IP, b.IP), cmp.Compare(a.Hostname, b.Hostname))
+	})
+	return &r
 }
 
 func (e *entry) newRoute() *spec.ServiceRoute {

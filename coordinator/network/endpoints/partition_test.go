@@ -1,6 +1,7 @@
 package endpoints
 
 import (
+	"slices"
 	"testing"
 
 	"github.com/musterhq/muster/coordinator/store"
@@ -83,6 +84,48 @@ func TestPodOnAPartitionedNodeStaysInAServiceWithOnlyLocalTraffic(t *testing.T) 
 		t.Run(title, func(t *testing.T) {
 			w, _ := newPartitionWorld(t, tt.service)
 			w.checkRoutes(w.judge("1", spec.VerdictPartitioned), tt.want...)
+		})
+	}
+}
+
+// checkIsolatedRoute compares the endpoints of the node's own route. Without addresses, the node must use the common route.
+func (w *world) checkIsolatedRoute(node string, want ...string) {
+	w.t.Helper()
+	var got []string
+	route := w.table.IsolatedRoute(name("web"), node)
+	if route != nil {
+		for _, e := range route.Endpoints {
+			got = append(got, e.IP)
+		}
+	}
+	if !slices.Equal(got, want) || (route == nil) != (want == nil) {
+		w.t.Fatalf("node %s has the route %+v, want the endpoints %v", node, route, want)
+	}
+}
+
+func TestPartitionedNodeUsesItsOwnPodsWhileTheyAreReady(t *testing.T) {
+	w, epochs := newPartitionWorld(t, spec.ServiceSpec{})
+	w.checkRoutes(w.judge("1", spec.VerdictPartitioned), "10.0.0.2")
+	w.checkIsolatedRoute("1", "10.0.0.1")
+	w.checkIsolatedRoute("2")
+	w.checkRoutes(w.judge("1", spec.VerdictLost), "10.0.0.2")
+	w.checkIsolatedRoute("1")
+	w.judge("1", spec.VerdictPartitioned)
+	w.checkRoutes(w.put(store.StopKey(name("1")), &spec.Stop{Epoch: epochs["1"]}), "10.0.0.2")
+	w.checkIsolatedRoute("1")
+}
+
+func TestPartitionedNodeKeepsTheEndpointsThatItsPodsCannotReplace(t *testing.T) {
+	port := spec.ServicePort{Port: 80}
+	port.Target.Name = "missing"
+	for title, service := range map[string]spec.ServiceSpec{
+		"headless":       {ClusterIP: spec.ClusterIPNone},
+		"a missing port": {Ports: []spec.ServicePort{port}},
+	} {
+		t.Run(title, func(t *testing.T) {
+			w, _ := newPartitionWorld(t, service)
+			w.checkRoutes(w.judge("1", spec.VerdictPartitioned), "10.0.0.2")
+			w.checkIsolatedRoute("1", "10.0.0.1", "10.0.0.2")
 		})
 	}
 }
