@@ -19,10 +19,12 @@ const firstAgent, agentsApart = 3, 3
 
 // startAgentsApart starts three coordinators, and three agents on other machines. Two agents are twice as far from each other as from the
 // coordinators. With a distance, each machine also loses 0.5% of its packets.
-func startAgentsApart(t *testing.T, roundTrip time.Duration) *machines {
+func startAgentsApart(t *testing.T, roundTrip time.Duration, cfg machinesConfig) *machines {
 	t.Helper()
 	onlyInSoak(t)
-	m := startFirstCoordinator(t, machinesConfig{spare: agentsApart, fabric: simhost.Fabric{Delays: true}})
+	cfg.spare = agentsApart
+	cfg.fabric.Delays = true
+	m := startFirstCoordinator(t, cfg)
 	m.setDistance(roundTrip)
 	token := m.token("--role", "coordinator", "--uses", "2")
 	for i := 1; i < firstAgent; i++ {
@@ -80,7 +82,7 @@ func (c *Cluster) medianFailover(startAgent func(node string)) time.Duration {
 	}
 	for round := range 5 {
 		time.Sleep(5 * time.Second) // the last node to start joins the gossip
-		node := c.Pods("")[0].Spec.NodeName
+		node := strings.TrimSpace(c.Muster("get", "pods", "-o", "jsonpath={.items[0].spec.nodeName}"))
 		c.net.Kill(c.hostName(node))
 		c.Eventually(machinesPatience, "the pod is ready on another node", func() bool {
 			time.Sleep(slowPoll)
@@ -125,7 +127,7 @@ func (m *machines) mustStayQuiet(d time.Duration) {
 }
 
 func TestOnHostsDistantAgentsCauseNoWarningAndNoWrite(t *testing.T) {
-	m := startAgentsApart(t, spec.MaxAgentRoundTrip)
+	m := startAgentsApart(t, spec.MaxAgentRoundTrip, machinesConfig{})
 	revision := func() int64 { return pollCall(m.api.Cluster.GetStatus, &musterv1.GetStatusRequest{}).GetRevision() }
 	m.mustStayQuiet(time.Minute)
 	before := revision()
@@ -136,7 +138,7 @@ func TestOnHostsDistantAgentsCauseNoWarningAndNoWrite(t *testing.T) {
 }
 
 func TestOnHostsThePodOfADistantAgentMovesWithinSixSeconds(t *testing.T) {
-	m := startAgentsApart(t, spec.MaxAgentRoundTrip)
+	m := startAgentsApart(t, spec.MaxAgentRoundTrip, machinesConfig{timed: true})
 	took := m.medianFailover(func(node string) {
 		for i := range firstAgent + agentsApart {
 			if nodeName(i) == node {
@@ -169,7 +171,7 @@ func TestOnHostsFailoverWithoutDelayIsAsFastAsInTheOldestBuild(t *testing.T) {
 }
 
 func TestOnHostsANewDelayAndANewLeaderCauseNoWarning(t *testing.T) {
-	m := startAgentsApart(t, 0)
+	m := startAgentsApart(t, 0, machinesConfig{})
 	m.mustStayQuiet(10 * time.Second)
 	m.setDistance(spec.MaxAgentRoundTrip)
 	m.mustStayQuiet(45 * time.Second)
@@ -181,7 +183,7 @@ func TestOnHostsANewDelayAndANewLeaderCauseNoWarning(t *testing.T) {
 }
 
 func TestOnHostsStatusWarnsWhileAMachineIsTooFarAway(t *testing.T) {
-	m := startAgentsApart(t, 0)
+	m := startAgentsApart(t, 0, machinesConfig{})
 	follower := (m.awaitHealthy() + 1) % 3
 	m.net.SetDelay(machineName(follower), simhost.Delay{Time: 200 * time.Millisecond})
 	m.net.SetDelay(machineName(firstAgent), simhost.Delay{Time: 500 * time.Millisecond})
