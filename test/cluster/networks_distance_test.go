@@ -220,6 +220,8 @@ func TestOnHostsADeadNodeGetsNoGraceIfAnotherHasItsAddress(t *testing.T) {
 		_, err := c.net.Run(host, "ip", "neighbour", "flush", "to", address, "nud", "all")
 		c.noError(err)
 	}
-	took := c.Eventually(grace/3, "the pod moves", func() bool { return c.Pods("")[0].Spec.NodeName != dead })
+	took := c.Eventually(grace/3, "the pod moves", func() bool {
+		return slices.ContainsFunc(c.Pods(""), func(p Pod) bool { return p.Spec.NodeName != dead })
+	})
 	t.Logf("the pod has moved after %v", took)
 }

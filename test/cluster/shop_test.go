@@ -37,7 +37,12 @@ func (c serviceCluster) fetchFrom(host, address string) (string, error) {
 			return conn, err
 		},
 	}}
-	resp, err := client.Get("http://" + address)
+	request, err := http.NewRequest(http.MethodGet, "http://"+address, nil)
+	if err != nil {
+		return "", err
+	}
+	request.Header.Set("Padding", strings.Repeat("x", 1200)) // a small request would pass a link with a wrong MTU
+	resp, err := client.Do(request)
 	if err != nil {
 		return "", err
 	}
