@@ -9,6 +9,7 @@ import (
 	"net/netip"
 	"os"
 	"os/exec"
+	"strconv"
 	"testing"
 	"time"
 
@@ -17,6 +18,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/musterhq/muster/agent/checks/netnstest"
+	"github.com/musterhq/muster/agent/network"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
@@ -254,4 +256,39 @@ func TestAWaitingClientGetsAResetAlthoughItsPromptAndTheRulesWereLost(t *testing
 	time.Sleep(closeTimeout / 2)
 	mustFail(t, wait(conn), unix.ECONNRESET)
 	check(t, echo(other))
+}
+
+// With br_netfilter, Linux 7.3 sends the reset of a reject rule straight to the bridge, without reversing DNAT (nf_send_reset in
+// net/ipv4/netfilter/nf_reject_ipv4.c). The client ignores a reset from an address that it has not dialed.
+func TestAPodOnAFilteredBridgeIsRefusedAtTheAddressOfAService(t *testing.T) {
+	c := start(t, false)
+	if c == nil {
+		return
+	}
+	for _, program := range []string{"ip", "nft", "nsenter"} {
+		netnstest.Program(t, program)
+	}
+	pod := exec.CommandContext(t.Context(), "sleep", "60")
+	pod.SysProcAttr = &unix.SysProcAttr{Cloneflags: unix.CLONE_NEWNET, Pdeathsig: unix.SIGKILL}
+	check(t, pod.Start())
+	const script = `
+		ip link add pods up type bridge
+		ip link add port up master pods type veth peer name eth0 netns $0
+		ip address add 10.1.0.1/24 dev pods
+		ip link add out up type veth
+		ip address add 10.2.0.1/24 dev out
+		echo 1 >/proc/sys/net/ipv4/ip_forward
+		nft 'table ip proxy { chain services { type nat hook prerouting priority dstnat; dnat to 10.2.0.2; }; }'
+		nsenter -t $0 -n sh -ec 'ip address add 10.1.0.2/24 dev eth0; ip link set eth0 up; ip route add default via 10.1.0.1'`
+	if out, err := exec.Command("sh", "-ec", script, strconv.Itoa(pod.Process.Pid)).CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+	check(t, c.apply(spec.DeadEndpoints{Dead: []netip.AddrPort{netip.MustParseAddrPort("10.2.0.2:0")}}, later()))
+	ns, err := netns.GetFromPid(pod.Process.Pid)
+	check(t, err)
+	err = network.InNamespace(ns, func() error {
+		_, err := net.DialTimeout("tcp4", "10.96.0.1:80", 10*time.Second)
+		return err
+	})
+	mustFail(t, err, unix.ECONNREFUSED)
 }

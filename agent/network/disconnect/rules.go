@@ -50,12 +50,10 @@ func resetMarked() rule {
 	})
 }
 
-// refuse returns the rule that refuses a new connection if its key is in the set.
-func refuse(set *nftables.Set, key ...expr.Any) rule {
-	return slices.Concat(nft.TCPFlags(nft.FlagSYN|nft.FlagACK, nft.FlagSYN), key, rule{
-		&expr.Lookup{SourceRegister: reg, SetName: set.Name, SetID: set.ID},
-		&expr.Reject{Type: unix.NFT_REJECT_TCP_RST},
-	})
+// opens matches a new connection whose key is in the set.
+func opens(set *nftables.Set, key ...expr.Any) rule {
+	isInSet := rule{&expr.Lookup{SourceRegister: reg, SetName: set.Name, SetID: set.ID}}
+	return slices.Concat(nft.TCPFlags(nft.FlagSYN|nft.FlagACK, nft.FlagSYN), key, isInSet)
 }
 
 // writeRules atomically replaces the table. The kernel ends each refusal at its time, even if the agent is gone.
@@ -105,9 +103,14 @@ func writeRules(cluster string, exempt *nft.Exempt, refused map[netip.AddrPort]t
 	addChain("reset_prerouting", nftables.ChainHookPrerouting, afterConntrack, resetMarked())
 	addChain("reset_output", nftables.ChainHookOutput, afterConntrack, resetMarked())
 	destination := nft.Address(nft.Destination, reg)
-	refusals := []rule{refuse(addresses, destination), refuse(ports, destination, nft.Port(reg+1))}
-	addChain("refuse_forward", nftables.ChainHookForward, *nftables.ChainPriorityFilter, refusals...)
-	addChain("refuse_output", nftables.ChainHookOutput, *nftables.ChainPriorityFilter, refusals...)
+	var resets, icmpErrors []rule
+	for _, match := range []rule{opens(addresses, destination), opens(ports, destination, nft.Port(reg+1))} {
+		resets = append(resets, slices.Concat(match, rule{&expr.Reject{Type: unix.NFT_REJECT_TCP_RST}}))
+		// With br_netfilter, a reset to a pod skips NAT. The client of a Service would ignore it, so that client gets an ICMP error.
+		icmpErrors = append(icmpErrors, slices.Concat(match, nft.Translated, rule{nft.RejectWithICMP}))
+	}
+	addChain("refuse_forward", nftables.ChainHookForward, *nftables.ChainPriorityFilter, slices.Concat(icmpErrors, resets)...)
+	addChain("refuse_output", nftables.ChainHookOutput, *nftables.ChainPriorityFilter, resets...)
 	return exempt.Flush(conn)
 }
 

@@ -83,6 +83,11 @@ var (
 	}
 )
 
+const portUnreachable = 3 // RFC 792
+
+// RejectWithICMP answers a packet with "port unreachable". Its sender gets ECONNREFUSED. The kernel limits the rate of these answers.
+var RejectWithICMP = &expr.Reject{Type: unix.NFT_REJECT_ICMP_UNREACH, Code: portUnreachable}
+
 // Mask returns an expression that changes the value in Register. It applies a bitwise AND with the first
 // argument, and then a bitwise XOR with the second argument.
 func Mask(and, xor []byte) expr.Any {

@@ -146,10 +146,9 @@ func balance(name string, frontend rule) []chain {
 			rules = append(rules, draw)
 		}
 	}
-	const portUnreachable = 3 // RFC 792
 	rules = append(rules,
 		rule{loadProtocol, &expr.Cmp{Register: reg + 1, Data: []byte{unix.IPPROTO_TCP}}, &expr.Reject{Type: unix.NFT_REJECT_TCP_RST}},
-		rule{&expr.Reject{Type: unix.NFT_REJECT_ICMP_UNREACH, Code: portUnreachable}})
+		rule{nft.RejectWithICMP})
 	return []chain{large, {name, nil, rules}}
 }
 
