@@ -77,9 +77,9 @@ linters:
             - "${base-path}/internal/model/silence/*.go"
             - "${base-path}/internal/model/spec/*.go"
             - "${base-path}/internal/model/validation/*.go"
-            - "${base-path}/cmd/muster/client/probelint/*.go"
-            - "${base-path}/cmd/muster/kube/core/*.go"
-            - "${base-path}/cmd/muster/operator/failover/plan/*.go"
+            - "${base-path}/internal/probelint/*.go"
+            - "${base-path}/integrations/kube/core/*.go"
+            - "${base-path}/integrations/operator/failover/plan/*.go"
             - "${base-path}/internal/diagnosis/*.go"
             - "${base-path}/internal/excerpt/*.go"
             - "${base-path}/internal/fence/*.go"
@@ -96,7 +96,7 @@ linters:
             - github.com/musterhq/muster/coordinator/checks/report
             - github.com/musterhq/muster/coordinator/checks/series
             - github.com/musterhq/muster/coordinator/checks/verdict
-            - github.com/musterhq/muster/cmd/muster/kube/core
+            - github.com/musterhq/muster/integrations/kube/core
             - github.com/dustin/go-humanize/english
             - github.com/robfig/cron/v3 # only its parser is used
             - golang.org/x/net/idna
@@ -165,7 +165,7 @@ linters:
             - pkg: github.com/musterhq/muster/agent/dns
               desc: the runtime gets a pod's resolv.conf through its PodConfig
         runner:
-          files: ["${base-path}/agent/podconfig/*.go", "${base-path}/agent/container/**", "${base-path}/cmd/muster/client/**"]
+          files: ["${base-path}/agent/podconfig/*.go", "${base-path}/agent/container/**", "${base-path}/cmd/muster/objects/**"]
           deny:
             - pkg: github.com/musterhq/muster/agent/runner
               desc: the runner is above podconfig and the runtime, and the client needs only agent/podconfig
@@ -226,8 +226,8 @@ linters:
             - "!${base-path}/internal/model/manifest/*.go"
             - "!${base-path}/internal/model/kind/*.go"
             - "!${base-path}/internal/jsonassert/*.go"
-            - "!${base-path}/cmd/muster/client/output/*.go"
-            - "!${base-path}/cmd/muster/kube/*.go"
+            - "!${base-path}/cmd/muster/cli/output/*.go"
+            - "!${base-path}/integrations/kube/*.go"
             - "!${base-path}/cmd/muster/chart_test.go"
           deny:
             - pkg: k8s.io
@@ -250,7 +250,7 @@ linters:
     rules:
       # Only the pure packages are forbidden to read the clock.
       - linters: [forbidigo]
-        path-except: ^(agent/pod|agent/probing/health|coordinator/api/disruption|coordinator/alert/(delivery|rules)|coordinator/checks/(paths|push|report|series|verdict)|coordinator/leader/claims|coordinator/leader/connectivity|coordinator/leader/departure|coordinator/leader/failover|coordinator/leader/placement|coordinator/network/podnet|coordinator/restarts/restartlimit|coordinator/leader/workload|cmd/muster/client/probelint|cmd/muster/operator/failover/plan|internal/model/(check|schedule|silence|spec|validation)|internal/diagnosis|internal/fence)/
+        path-except: ^(agent/pod|agent/probing/health|coordinator/api/disruption|coordinator/alert/(delivery|rules)|coordinator/checks/(paths|push|report|series|verdict)|coordinator/leader/claims|coordinator/leader/connectivity|coordinator/leader/departure|coordinator/leader/failover|coordinator/leader/placement|coordinator/network/podnet|coordinator/restarts/restartlimit|coordinator/leader/workload|internal/probelint|integrations/operator/failover/plan|internal/model/(check|schedule|silence|spec|validation)|internal/diagnosis|internal/fence)/
       - linters: [forbidigo]
         path: _test\.go$
       # Errors from Close only matter for written files, and that code checks them explicitly.

@@ -9,7 +9,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/musterhq/muster/internal/datadir"
+	"github.com/musterhq/muster/internal/sys/datadir"
 	"github.com/musterhq/muster/internal/sys/localaddr"
 	"github.com/musterhq/muster/internal/wake"
 )

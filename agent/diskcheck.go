@@ -13,7 +13,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/musterhq/muster/internal/datadir"
+	"github.com/musterhq/muster/internal/sys/datadir"
 	"github.com/musterhq/muster/internal/wake"
 )
 

@@ -9,9 +9,9 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/agent/session"
-	"github.com/musterhq/muster/internal/datadir"
 	"github.com/musterhq/muster/internal/membership"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/sys/datadir"
 	"github.com/musterhq/muster/internal/sys/proc"
 	"github.com/musterhq/muster/internal/wake"
 )

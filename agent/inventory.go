@@ -12,8 +12,8 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/agent/container"
-	"github.com/musterhq/muster/internal/datadir"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/sys/datadir"
 	"github.com/musterhq/muster/internal/wake"
 )
 

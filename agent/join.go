@@ -19,12 +19,12 @@ import (
 	"google.golang.org/grpc/status"
 
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
-	"github.com/musterhq/muster/internal/datadir"
-	"github.com/musterhq/muster/internal/dnscache"
 	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/locator"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/reason"
+	"github.com/musterhq/muster/internal/sys/datadir"
+	"github.com/musterhq/muster/internal/sys/dnscache"
 	"github.com/musterhq/muster/internal/telemetry"
 	"github.com/musterhq/muster/internal/wake"
 )

@@ -28,10 +28,10 @@ import (
 	"google.golang.org/grpc/status"
 
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
-	"github.com/musterhq/muster/internal/dnscache"
 	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/locator"
 	"github.com/musterhq/muster/internal/reason"
+	"github.com/musterhq/muster/internal/sys/dnscache"
 )
 
 func TestCertificateIsRenewedSoonAfterClockJump(t *testing.T) {

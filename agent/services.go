@@ -18,9 +18,9 @@ import (
 	"github.com/musterhq/muster/agent/network/disconnect"
 	"github.com/musterhq/muster/agent/network/hostgw"
 	"github.com/musterhq/muster/agent/network/proxy"
-	"github.com/musterhq/muster/internal/datadir"
 	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/sys/datadir"
 	"github.com/musterhq/muster/internal/sys/localaddr"
 	"github.com/musterhq/muster/internal/wake"
 )

@@ -13,8 +13,8 @@ import (
 
 	"github.com/musterhq/muster/coordinator/checks"
 	"github.com/musterhq/muster/coordinator/clock"
-	"github.com/musterhq/muster/internal/datadir"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/sys/datadir"
 	"github.com/musterhq/muster/internal/sys/exitnote"
 	"github.com/musterhq/muster/internal/sys/proc"
 	"github.com/musterhq/muster/internal/telemetry"

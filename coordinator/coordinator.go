@@ -22,8 +22,8 @@ import (
 	"github.com/musterhq/muster/coordinator/cluster/peers"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/etcd"
-	"github.com/musterhq/muster/internal/datadir"
 	"github.com/musterhq/muster/internal/model/validation"
+	"github.com/musterhq/muster/internal/sys/datadir"
 	"github.com/musterhq/muster/internal/telemetry"
 	"github.com/musterhq/muster/internal/version"
 )

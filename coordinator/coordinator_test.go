@@ -22,8 +22,8 @@ import (
 
 	"github.com/musterhq/muster/coordinator/cluster/peers"
 	"github.com/musterhq/muster/coordinator/trust"
-	"github.com/musterhq/muster/internal/datadir"
 	"github.com/musterhq/muster/internal/identity"
+	"github.com/musterhq/muster/internal/sys/datadir"
 	"github.com/musterhq/muster/internal/sys/proc"
 )
 

@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"github.com/musterhq/muster/coordinator/trust"
-	"github.com/musterhq/muster/internal/datadir"
+	"github.com/musterhq/muster/internal/sys/datadir"
 )
 
 func TestOnlyNewFlagsReplaceTheSavedSettings(t *testing.T) {

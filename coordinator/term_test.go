@@ -18,8 +18,8 @@ import (
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/trust"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
-	"github.com/musterhq/muster/internal/datadir"
 	"github.com/musterhq/muster/internal/fence"
+	"github.com/musterhq/muster/internal/sys/datadir"
 )
 
 // running is a coordinator in the test's process.

@@ -17,9 +17,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/musterhq/muster/internal/datadir"
 	"github.com/musterhq/muster/internal/fence"
 	"github.com/musterhq/muster/internal/sys/atomicfile"
+	"github.com/musterhq/muster/internal/sys/datadir"
 )
 
 // MaxSlots is the maximum number of fenced pods (pods that must never run twice) on a node. Each of them needs a slot for its lease

@@ -25,8 +25,8 @@ import (
 	"github.com/musterhq/muster/agent/podconfig"
 	"github.com/musterhq/muster/agent/probing/attempt"
 	"github.com/musterhq/muster/agent/probing/prober"
-	"github.com/musterhq/muster/internal/datadir"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/sys/datadir"
 )
 
 const (

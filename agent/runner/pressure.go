@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/agent/container"
-	"github.com/musterhq/muster/internal/datadir"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/sys/datadir"
 )
 
 // signal is one of the kubelet's eviction signals: a resource of the disk, such as bytes or inodes, that must not run out.

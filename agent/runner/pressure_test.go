@@ -10,8 +10,8 @@ import (
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/container/containertest"
 	"github.com/musterhq/muster/agent/runner"
-	"github.com/musterhq/muster/internal/datadir"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/sys/datadir"
 )
 
 // disk simulates a file system of 1,000 units. A unit is 1 MiB, or 100 inodes.

@@ -17,9 +17,9 @@ import (
 	"github.com/musterhq/muster/agent/podconfig"
 	"github.com/musterhq/muster/agent/probing/prober"
 	"github.com/musterhq/muster/agent/runner"
-	"github.com/musterhq/muster/internal/datadir"
 	"github.com/musterhq/muster/internal/event"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/sys/datadir"
 )
 
 func TestMain(m *testing.M) {

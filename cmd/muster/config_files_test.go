@@ -17,7 +17,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/musterhq/muster/cmd/muster/cli"
-	"github.com/musterhq/muster/cmd/muster/config"
+	"github.com/musterhq/muster/cmd/muster/cli/config"
 )
 
 var update = flag.Bool("update", false, "rewrite the config files in deploy/, and docs/reference/commands.md")

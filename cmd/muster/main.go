@@ -28,7 +28,7 @@ import (
 
 	"github.com/musterhq/muster/agent/supervisor"
 	"github.com/musterhq/muster/cmd/muster/cli"
-	"github.com/musterhq/muster/internal/dnscache"
+	"github.com/musterhq/muster/internal/sys/dnscache"
 )
 
 func main() {

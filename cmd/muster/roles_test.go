@@ -26,7 +26,6 @@ import (
 	"google.golang.org/protobuf/types/known/emptypb"
 
 	api "github.com/musterhq/muster/client"
-	"github.com/musterhq/muster/cmd/muster/ui"
 	"github.com/musterhq/muster/coordinator"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	peerv1 "github.com/musterhq/muster/gen/muster/peer/v1"
@@ -35,6 +34,7 @@ import (
 	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/proto/httpapi"
+	"github.com/musterhq/muster/ui"
 )
 
 // callers is a set of kinds of callers.

@@ -6,22 +6,22 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/musterhq/muster/cmd/muster/cli"
-	"github.com/musterhq/muster/cmd/muster/client"
-	"github.com/musterhq/muster/cmd/muster/client/discover"
-	"github.com/musterhq/muster/cmd/muster/dev"
 	"github.com/musterhq/muster/cmd/muster/load"
-	"github.com/musterhq/muster/cmd/muster/operator"
+	"github.com/musterhq/muster/cmd/muster/objects"
 	"github.com/musterhq/muster/cmd/muster/server"
-	"github.com/musterhq/muster/cmd/muster/setup"
-	"github.com/musterhq/muster/cmd/muster/ui"
+	"github.com/musterhq/muster/integrations/discovery"
+	"github.com/musterhq/muster/integrations/operator"
+	"github.com/musterhq/muster/machine/devcluster"
+	"github.com/musterhq/muster/machine/setup"
+	"github.com/musterhq/muster/ui"
 )
 
 func newRoot(env cli.Env) *cobra.Command {
 	return cli.NewRoot(slices.Concat(
 		cli.InGroup(cli.GroupSetup, setup.Commands(env)...),
-		cli.InGroup(cli.GroupServers, dev.Command(env), server.CoordinatorCommand(env), server.AgentCommand(env), ui.Command(env),
-			discover.Command(env), operator.Command(env), server.SupervisorCommand(), server.DNSCommand()),
-		client.Commands(env),
+		cli.InGroup(cli.GroupServers, devcluster.Command(env), server.CoordinatorCommand(env), server.AgentCommand(env), ui.Command(env),
+			discovery.Command(env), operator.Command(env), server.SupervisorCommand(), server.DNSCommand()),
+		objects.Commands(env),
 		cli.InGroup(cli.GroupCluster, load.Command(env)),
 	)...)
 }

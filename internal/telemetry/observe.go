@@ -7,8 +7,8 @@ import (
 	"go.opentelemetry.io/otel/attribute"
 	"go.opentelemetry.io/otel/metric"
 
-	"github.com/musterhq/muster/internal/datadir"
 	"github.com/musterhq/muster/internal/identity"
+	"github.com/musterhq/muster/internal/sys/datadir"
 )
 
 // Help maps the Prometheus names of metrics to their help texts. Names that end in _total are counters, and all others are gauges.

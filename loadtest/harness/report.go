@@ -6,8 +6,8 @@ import (
 	"html/template"
 	"io"
 
-	"github.com/musterhq/muster/internal/web"
-	"github.com/musterhq/muster/internal/web/uplot"
+	"github.com/musterhq/muster/ui/style"
+	"github.com/musterhq/muster/ui/style/uplot"
 )
 
 //go:embed parts.html
@@ -23,8 +23,8 @@ func WritePage(w io.Writer, page string, result any) error {
 	}
 	return t.Execute(w, map[string]any{
 		"Result": result, "Licence": uplot.License,
-		"Script": template.JS(uplot.Script), //nolint:gosec // embedded asset
-		"Style":  template.CSS(web.Style()), //nolint:gosec // embedded asset
+		"Script": template.JS(uplot.Script),   //nolint:gosec // embedded asset
+		"Style":  template.CSS(style.Style()), //nolint:gosec // embedded asset
 	})
 }
 

@@ -12,8 +12,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/musterhq/muster/cmd/muster/cli"
-	"github.com/musterhq/muster/cmd/muster/dev"
 	"github.com/musterhq/muster/cmd/muster/load"
+	"github.com/musterhq/muster/machine/devcluster"
 	"github.com/musterhq/muster/test/bench/failover"
 	"github.com/musterhq/muster/test/bench/outage"
 	"github.com/musterhq/muster/test/bench/simhost"
@@ -70,7 +70,7 @@ func runFailover(cmd *cobra.Command, o *load.Options, cfg failover.Config) error
 	}
 	cfg.Argv, cfg.WriterArgv = []string{program, "machines"}, []string{program, "writer"}
 	cfg.ServerArgv, cfg.ClientsArgv = []string{program, "server"}, []string{program, "clients"}
-	cfg.Discard = dev.Discard
+	cfg.Discard = devcluster.Discard
 	test, err := failover.New(cfg)
 	if err != nil {
 		return cli.Usage(err)
@@ -106,8 +106,8 @@ func machinesCommand(o *load.Options) *cobra.Command {
 			if hosts {
 				initArgv = []string{program, "host"}
 			}
-			return newMachines(dev.Config{Program: cfg.Muster, Dir: dir, Nodes: cfg.Agents}, initArgv, log)
-		}, dev.Discard)
+			return newMachines(devcluster.Config{Program: cfg.Muster, Dir: dir, Nodes: cfg.Agents}, initArgv, log)
+		}, devcluster.Discard)
 	})
 }
 

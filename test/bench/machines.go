@@ -13,15 +13,15 @@ import (
 	"golang.org/x/sys/unix"
 	"google.golang.org/grpc"
 
-	"github.com/musterhq/muster/cmd/muster/dev"
-	"github.com/musterhq/muster/cmd/muster/teardown"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/machine/devcluster"
+	"github.com/musterhq/muster/machine/teardown"
 	"github.com/musterhq/muster/test/bench/simhost"
 )
 
 // machines implements failover.Machines. The servers run on loopback or on simulated hosts. It is not safe for concurrent use.
 type machines struct {
-	cluster *dev.Temporary
+	cluster *devcluster.Temporary
 	dir     string
 	log     io.Writer
 	// hosts has one host per server. It is nil if the servers use loopback.
@@ -35,7 +35,7 @@ const coordinator = "coordinator"
 
 // newMachines returns a cluster that is not started yet. With initArgv, each server gets a simulated host; see simhost.New. The caller
 // must call Stop.
-func newMachines(cfg dev.Config, initArgv []string, log io.Writer) (_ *machines, err error) {
+func newMachines(cfg devcluster.Config, initArgv []string, log io.Writer) (_ *machines, err error) {
 	m := &machines{dir: cfg.Dir, log: log, started: map[string]time.Time{}}
 	names := []string{coordinator}
 	for i := range cfg.Nodes {
@@ -43,7 +43,7 @@ func newMachines(cfg dev.Config, initArgv []string, log io.Writer) (_ *machines,
 		names = append(names, node)
 		m.started[node] = time.Now()
 	}
-	var hosts dev.Hosts
+	var hosts devcluster.Hosts
 	if initArgv != nil {
 		// The measured build may be one without a tunnel, which needs a flat network.
 		if m.hosts, err = simhost.New(initArgv, simhost.Fabric{Shape: simhost.Flat}, names...); err != nil {
@@ -51,13 +51,13 @@ func newMachines(cfg dev.Config, initArgv []string, log io.Writer) (_ *machines,
 		}
 		hosts = simulatedHosts{m.hosts}
 	}
-	if m.cluster, err = dev.NewTemporary(cfg, hosts, log); err != nil {
+	if m.cluster, err = devcluster.NewTemporary(cfg, hosts, log); err != nil {
 		return nil, errors.Join(err, m.closeHosts())
 	}
 	return m, nil
 }
 
-// simulatedHosts implements dev.Hosts. It boots a host when its server starts.
+// simulatedHosts implements devcluster.Hosts. It boots a host when its server starts.
 type simulatedHosts struct{ *simhost.Net }
 
 func (h simulatedHosts) Start(name string, cmd *exec.Cmd) error {

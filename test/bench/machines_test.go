@@ -6,12 +6,12 @@ import (
 	"testing"
 	"time"
 
-	"github.com/musterhq/muster/cmd/muster/dev"
+	"github.com/musterhq/muster/machine/devcluster"
 )
 
 func TestRestartExitedSkipsKilledAndNewAgents(t *testing.T) {
 	var log strings.Builder
-	m, err := newMachines(dev.Config{Program: "true", Dir: t.TempDir(), Nodes: 3}, nil, &log)
+	m, err := newMachines(devcluster.Config{Program: "true", Dir: t.TempDir(), Nodes: 3}, nil, &log)
 	if err != nil {
 		t.Fatal(err)
 	}

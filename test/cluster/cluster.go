@@ -25,7 +25,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/musterhq/muster/internal/datadir"
+	"github.com/musterhq/muster/internal/sys/datadir"
 	"github.com/musterhq/muster/internal/sys/proc"
 	"github.com/musterhq/muster/test/bench/simhost"
 	"github.com/musterhq/muster/test/bench/simhost/simhosttest"

@@ -13,7 +13,7 @@ import (
 
 	"github.com/miekg/dns"
 
-	"github.com/musterhq/muster/internal/dnscache"
+	"github.com/musterhq/muster/internal/sys/dnscache"
 	"github.com/musterhq/muster/test/bench/simhost/simhosttest"
 )
 

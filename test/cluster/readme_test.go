@@ -15,7 +15,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/musterhq/muster/internal/datadir"
+	"github.com/musterhq/muster/internal/sys/datadir"
 	"github.com/musterhq/muster/internal/sys/dirtree"
 )
 

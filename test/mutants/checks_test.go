@@ -74,13 +74,13 @@ var checkMutants = []mutant{
 	{"outposts", "agent/checks/handler/access.go", `min(p.Bits(), 64)`, `p.Bits()`},
 
 	// The containers of a pod share one log.
-	{"page", "cmd/muster/ui/views.go", `"pod "+id+v.Container`, `"pod "+id`},
+	{"page", "ui/views.go", `"pod "+id+v.Container`, `"pod "+id`},
 	// New details don't show until the next snapshot.
-	{"page", "cmd/muster/ui/server.go", `query.Encode(), v.Details.Time.UnixNano())`, `query.Encode())`},
+	{"page", "ui/server.go", `query.Encode(), v.Details.Time.UnixNano())`, `query.Encode())`},
 	// A slow list of targets overwrites a newer event of the watch.
-	{"page", "cmd/muster/ui/mirror.go", ` && before[k] == m.targets[k]`, ``},
+	{"page", "ui/mirror.go", ` && before[k] == m.targets[k]`, ``},
 	// A log with long lines has no limit.
-	{"page", "cmd/muster/ui/details.go", `end[max(0, len(end)-maxLogBytes):]`, `end[0:]`},
+	{"page", "ui/details.go", `end[max(0, len(end)-maxLogBytes):]`, `end[0:]`},
 	// The details disappear when the coordinator stops answering.
-	{"page", "cmd/muster/ui/details.go", `anySucceeded || v.current.Time.IsZero()`, `anySucceeded || !d.Time.IsZero()`},
+	{"page", "ui/details.go", `anySucceeded || v.current.Time.IsZero()`, `anySucceeded || !d.Time.IsZero()`},
 }

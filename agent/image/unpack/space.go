@@ -7,7 +7,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/musterhq/muster/internal/datadir"
+	"github.com/musterhq/muster/internal/sys/datadir"
 )
 
 // Images must leave 10% of the disk free for logs, volumes and the agent's state. On a large disk, it is enough to leave

@@ -3,7 +3,7 @@ package unpack
 import (
 	"testing"
 
-	"github.com/musterhq/muster/internal/datadir"
+	"github.com/musterhq/muster/internal/sys/datadir"
 )
 
 func TestReserveIsATenthOfTheDiskWithACap(t *testing.T) {

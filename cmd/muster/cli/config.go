@@ -9,7 +9,7 @@ import (
 	"slices"
 
 	"github.com/musterhq/muster/internal/clientconfig"
-	"github.com/musterhq/muster/internal/dnscache"
+	"github.com/musterhq/muster/internal/sys/dnscache"
 )
 
 // ConfigFlags are the values of --config and --context, which select a cluster.

@@ -15,9 +15,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/musterhq/muster/cmd/muster/cli"
-	"github.com/musterhq/muster/cmd/muster/dev"
 	"github.com/musterhq/muster/loadtest/checks"
 	"github.com/musterhq/muster/loadtest/harness"
+	"github.com/musterhq/muster/machine/devcluster"
 )
 
 const checksHelp = `Measure checks from the attempts to a watching client. The test starts a temporary cluster like "muster dev", and
@@ -52,7 +52,7 @@ func checksCommand(o *Options) *cobra.Command {
 }
 
 func runChecks(cmd *cobra.Command, o *Options, cfg *checks.Config) (err error) {
-	if err := errors.Join(harness.CheckRange("agents", cfg.Agents, 1, dev.MaxNodes), harness.CheckRange("targets", cfg.Targets, 1, 100_000),
+	if err := errors.Join(harness.CheckRange("agents", cfg.Agents, 1, devcluster.MaxNodes), harness.CheckRange("targets", cfg.Targets, 1, 100_000),
 		harness.CheckRange("per-check", cfg.PerCheck, 1, 1000), harness.CheckRange("failures", cfg.Failures, 0, 100_000),
 		harness.CheckRange("period", cfg.Period, time.Second, time.Hour),
 		harness.CheckRange("duration", cfg.Duration, time.Second, harness.MaxDuration)); err != nil {
@@ -67,7 +67,7 @@ func runChecks(cmd *cobra.Command, o *Options, cfg *checks.Config) (err error) {
 		// Ignore the error. Without the program's path, harness.StartReady fails below and reports the problem.
 		program, _ := os.Executable()
 		cfg.Dir = filepath.Join(os.TempDir(), "muster-loadtest-"+rand.Text())
-		job := dev.Config{Program: program, Dir: cfg.Dir, Nodes: cfg.Agents}
+		job := devcluster.Config{Program: program, Dir: cfg.Dir, Nodes: cfg.Agents}
 		if cfg.Simulated {
 			job.Nodes = 1
 		}
@@ -91,9 +91,9 @@ func runChecks(cmd *cobra.Command, o *Options, cfg *checks.Config) (err error) {
 func runCluster(ctx context.Context, in io.Reader, out io.Writer) error {
 	// Catch SIGPIPE. Otherwise, a write after the parent process has exited would kill this process before it removes the cluster.
 	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
-	var cfg dev.Config
+	var cfg devcluster.Config
 	ctx, cancel, _, err := harness.ReadJob(ctx, in, &cfg)
-	m, invalid := dev.NewTemporary(cfg, nil, os.Stderr)
+	m, invalid := devcluster.NewTemporary(cfg, nil, os.Stderr)
 	if err := errors.Join(err, invalid, os.Mkdir(cfg.Dir, 0o700)); err != nil {
 		return err
 	}
@@ -102,5 +102,5 @@ func runCluster(ctx context.Context, in io.Reader, out io.Writer) error {
 		fmt.Fprintln(out, "{}")
 		<-ctx.Done()
 	}
-	return errors.Join(err, m.Stop(ctx), dev.Discard(ctx, cfg.Dir))
+	return errors.Join(err, m.Stop(ctx), devcluster.Discard(ctx, cfg.Dir))
 }

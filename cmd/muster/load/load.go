@@ -13,10 +13,10 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/musterhq/muster/cmd/muster/cli"
-	"github.com/musterhq/muster/cmd/muster/tuning"
 	"github.com/musterhq/muster/loadtest/fleet"
 	"github.com/musterhq/muster/loadtest/harness"
 	"github.com/musterhq/muster/loadtest/probes"
+	"github.com/musterhq/muster/machine/tuning"
 )
 
 // summaryHelp ends the help of each load test.

@@ -16,10 +16,10 @@ import (
 	"github.com/musterhq/muster/agent/dns/daemon"
 	"github.com/musterhq/muster/agent/guard"
 	"github.com/musterhq/muster/cmd/muster/cli"
-	"github.com/musterhq/muster/cmd/muster/config"
-	"github.com/musterhq/muster/cmd/muster/tuning"
+	"github.com/musterhq/muster/cmd/muster/cli/config"
 	"github.com/musterhq/muster/internal/model/manifest"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/machine/tuning"
 )
 
 // ImageFlags are the image settings that "muster agent" and "muster dev" share.

@@ -17,16 +17,16 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/musterhq/muster/cmd/muster/cli"
-	"github.com/musterhq/muster/cmd/muster/config"
-	"github.com/musterhq/muster/cmd/muster/kube"
-	"github.com/musterhq/muster/cmd/muster/operator"
-	"github.com/musterhq/muster/cmd/muster/tuning"
+	"github.com/musterhq/muster/cmd/muster/cli/config"
 	"github.com/musterhq/muster/coordinator"
 	"github.com/musterhq/muster/coordinator/alert"
 	"github.com/musterhq/muster/coordinator/checks/series"
 	"github.com/musterhq/muster/coordinator/network/podnet"
 	"github.com/musterhq/muster/coordinator/network/servicenet"
 	"github.com/musterhq/muster/coordinator/store/etcd"
+	"github.com/musterhq/muster/integrations/kube"
+	"github.com/musterhq/muster/integrations/operator"
+	"github.com/musterhq/muster/machine/tuning"
 )
 
 // coordinatorFlags are the settings of "muster coordinator".

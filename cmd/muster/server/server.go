@@ -14,9 +14,9 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/musterhq/muster/cmd/muster/cli"
-	"github.com/musterhq/muster/cmd/muster/config"
-	"github.com/musterhq/muster/cmd/muster/tuning"
+	"github.com/musterhq/muster/cmd/muster/cli/config"
 	"github.com/musterhq/muster/internal/telemetry"
+	"github.com/musterhq/muster/machine/tuning"
 )
 
 // serverFlags are the settings that the agent and the coordinator share.

@@ -29,8 +29,8 @@ cp -R LICENSE README.md CHANGELOG.md SECURITY.md docs deploy "$stage/muster/"
 for arch; do
 	GOARCH=$arch go list -deps -f '{{with .Module}}{{if not .Main}}{{.Path}} {{.Version}} {{.Dir}}{{end}}{{end}}' ./cmd/muster
 done | LC_ALL=C sort -u >"$stage/modules"
-printf '%s\n' "go $(go env GOVERSION) $(go env GOROOT)" "uPlot bundled $top/internal/web/uplot" \
-	"idiomorph bundled $top/cmd/muster/ui/assets" >>"$stage/modules"
+printf '%s\n' "go $(go env GOVERSION) $(go env GOROOT)" "uPlot bundled $top/ui/style/uplot" \
+	"idiomorph bundled $top/ui/assets" >>"$stage/modules"
 "$stage/release" licenses <"$stage/modules" >"$stage/muster/licenses.txt"
 cp "$stage/muster/licenses.txt" "$stage/out/"
 

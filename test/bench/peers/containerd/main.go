@@ -147,7 +147,7 @@ func (j job) spawn(ctx context.Context) (samples []sample, err error) {
 		return nil, err
 	}
 	script := `mount -t proc proc /proc && mount -t tmpfs tmpfs /run && "$@"; exit $?`
-	if j.Runtime == "muster" { // like a real agent, let the kernel delay timers by up to 1 ms (see cmd/muster/tuning)
+	if j.Runtime == "muster" { // like a real agent, let the kernel delay timers by up to 1 ms (see machine/tuning)
 		script = "echo 1000000 >/proc/self/timerslack_ns && " + script
 	}
 	cmd := exec.CommandContext(ctx, "sh", "-c", script, "sh", self, jobCommand, string(arg))

@@ -1,0 +1,56 @@
+package checks
+
+import (
+	"context"
+	"fmt"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/musterhq/muster/cmd/muster/cli"
+	"github.com/musterhq/muster/cmd/muster/cli/command"
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/apicall/object"
+	"github.com/musterhq/muster/internal/model/check"
+	"github.com/musterhq/muster/internal/model/kind"
+)
+
+// NowCommand returns "muster probe now".
+func NowCommand(o *command.Options) *cobra.Command {
+	req := &musterv1.RunCheckRequest{}
+	cmd := &cobra.Command{
+		Use: "now check/NAME|URL", Short: "Probe a check or a URL from each node, at once",
+		Long: `Make one attempt from each node that probes the check's targets, or from three nodes for a URL. This changes no verdict and
+no history, and needs the role responder. The exit status is 1 if an attempt fails, or if none passes.
+
+With --trace, also print each node's path. That allows at most 20 targets, and can take a minute.`,
+		Example: "  muster probe now check/shop\n  muster probe now tcp://10.0.0.11:5432 --all-nodes --trace",
+		Args: func(_ *cobra.Command, args []string) error {
+			if isURL := len(args) == 1 && strings.Contains(args[0], "://"); !isURL && checkName(args) == "" {
+				return cli.Usagef("want one check/NAME, or one URL such as https://example.com/")
+			}
+			if check.HandlerOf(args[0]) == check.HandlerPush {
+				return cli.Usagef("no node probes a push:// target")
+			}
+			return nil
+		},
+		RunE: o.Run(func(ctx context.Context, c *object.Client, args []string) error {
+			req.Name = checkName(args)
+			if req.Name != "" {
+				req.Namespace = o.Namespace
+			} else {
+				req.Check = &musterv1.Check{Meta: &musterv1.ObjectMeta{Namespace: o.Namespace, Name: "now"}, Spec: &musterv1.CheckSpec{Targets: args}}
+			}
+			err := Try(ctx, o, c, req)
+			if len(cli.FieldViolations(err)) > 0 {
+				return fmt.Errorf("%s\nA URL alone works with %s. For others, apply a check", cli.Explain(err), check.SchemesWithoutSettings())
+			}
+			return o.Ref(kind.Check, req.Name).WrapNotFound(err)
+		}),
+	}
+	cmd.Flags().BoolVar(&req.AllNodes, "all-nodes", false, "use every node that from.nodeSelector and from.secretsOnOutposts allow")
+	cmd.Flags().BoolVar(&req.Trace, "trace", false, "also print the routers between each node and the target")
+	o.ObjectFlags(cmd, command.CompleteObjects(o))
+	o.OutputFlag(cmd, "table", "json")
+	return cmd
+}

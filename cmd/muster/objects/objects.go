@@ -1,0 +1,52 @@
+// Package objects lists the commands that use a cluster, and implements those that work alike for every kind, such as apply and get.
+// Commands turn arguments into API calls and responses into text. The coordinator decides what happens to the objects.
+//
+// The packages alerts, checks, discover, workloads, describe and admin have the other commands. All commands build on three packages:
+//   - command: the shared flags
+//   - object: TYPE/NAME arguments and API calls
+//   - output: tables and the formats of -o
+//
+// The tests that run a whole command line are in this package. They use the coordinator's real API, with a store in memory. The tests
+// of the packages above are here too, except those of discover, because each further test program takes seconds to link.
+//
+// # Design
+//
+// The API has no patch method. A patch would save one round trip, but it would be a second way to write every kind. So commands such
+// as label and annotate read the whole object, modify it and write it back. After a conflict they start again (see object.Edit).
+//
+// A manifest may have fields that only the server sets, such as metadata.uid. apply compares them with the live object and reports
+// the differences. If it ignored them silently, a hand-written ownerReferences would be lost without a warning.
+//
+// apply writes objects of the same kind in parallel, because the store commits parallel writes with a single disk sync.
+package objects
+
+import (
+	"context"
+	"slices"
+
+	"github.com/spf13/cobra"
+
+	"github.com/musterhq/muster/cmd/muster/admin"
+	"github.com/musterhq/muster/cmd/muster/cli"
+	"github.com/musterhq/muster/cmd/muster/cli/command"
+	"github.com/musterhq/muster/cmd/muster/describe"
+	"github.com/musterhq/muster/cmd/muster/workloads"
+)
+
+// Commands returns all client commands.
+func Commands(env cli.Env) []*cobra.Command {
+	o := &command.Options{Env: env}
+	return slices.Concat(
+		cli.InGroup(cli.GroupObjects, createCommand(o), applyCommand(o), editCommand(o), diffCommand(o), getCommand(o), describe.Command(o),
+			deleteCommand(o), waitCommand(env), workloads.ScaleCommand(o), workloads.RolloutCommand(o), metaCommand(o, labelsField),
+			metaCommand(o, annotationsField), convertCommand(env)),
+		cli.InGroup(cli.GroupPods, workloads.PodCommands(o)...),
+		cli.InGroup(cli.GroupCluster, admin.Commands(o)...),
+	)
+}
+
+// Apply runs "muster apply" for the given manifest files with the given client config.
+func Apply(ctx context.Context, env cli.Env, configFile string, files []string) error {
+	flags := applyFlags{inputFlags: inputFlags{files: files}}
+	return runApply(ctx, &command.Options{Env: env, Config: cli.ConfigFlags{File: configFile}}, flags)
+}

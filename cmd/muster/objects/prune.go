@@ -1,0 +1,156 @@
+package objects
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/musterhq/muster/cmd/muster/cli"
+	"github.com/musterhq/muster/cmd/muster/cli/command"
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/apicall/object"
+	"github.com/musterhq/muster/internal/apply"
+	"github.com/musterhq/muster/internal/excerpt"
+	"github.com/musterhq/muster/internal/model/kind"
+)
+
+// planPruning decides what --prune deletes, and prints the objects that it only names. writeFailed is true if the write or the dry run of
+// an object has failed. planPruning fails if the input may be incomplete, because an object that seems removed may then still be wanted.
+func planPruning(ctx context.Context, o *command.Options, c *object.Client, in input, writeFailed bool) (apply.Plan, error) {
+	refuse := func(why string) (apply.Plan, error) {
+		return apply.Plan{}, errors.New("--prune deletes nothing, because " + why)
+	}
+	switch {
+	case in.Invalid:
+		return refuse("a manifest is invalid or empty")
+	case in.Gap != "":
+		return refuse(in.Gap)
+	case writeFailed:
+		return refuse("an object can't be written")
+	}
+	live, err := listLive(ctx, c, in.namespaces())
+	if err != nil {
+		return refuse("a list has failed: " + cli.Explain(err))
+	}
+	plan, err := apply.Prune(apply.Facts{
+		Selector: in.selector, Selected: valuesOf(in.Objects), Unselected: valuesOf(in.unselected), Live: live,
+	})
+	if err != nil {
+		return refuse("of an error: " + err.Error())
+	}
+	for _, kept := range plan.Keep {
+		fmt.Fprintf(o.Env.Stderr, "%s: warning: not pruned, because %s: to delete it, run \"muster delete %[1]s -n %[3]s\"\n",
+			kept.Ref(), kept.Why, kept.Value.GetMeta().GetNamespace())
+	}
+	return plan, nil
+}
+
+// namespaces returns the sorted namespaces of all objects.
+func (in input) namespaces() (names []string) {
+	for _, x := range slices.Concat(in.Objects, in.unselected) {
+		// An object such as a silence has no namespace. A list for the empty name would have the objects of all namespaces.
+		if x.Kind.Namespaced {
+			names = append(names, x.Namespace)
+		}
+	}
+	slices.Sort(names)
+	return slices.Compact(names)
+}
+
+func valuesOf(manifests []object.Manifest) (objects []apply.Object) {
+	for _, x := range manifests {
+		objects = append(objects, apply.Object{Kind: x.Kind, Value: x.Value})
+	}
+	return objects
+}
+
+// listLive returns the objects in the namespaces, of all kinds that apply writes. For a role below editor, it leaves out the Secrets.
+//
+// The coordinator can't filter these lists by the selector, because someone may have changed a label after it was applied.
+func listLive(ctx context.Context, c *object.Client, namespaces []string) (live []apply.Object, err error) {
+	kinds := slices.DeleteFunc(kind.All(), func(k *kind.Kind) bool { return k.Form == nil || !k.Namespaced })
+	if c.IsBelowEditor() {
+		kinds = slices.DeleteFunc(kinds, func(k *kind.Kind) bool { return k == kind.Secret })
+	}
+	for _, namespace := range namespaces {
+		for _, k := range kinds {
+			values, _, err := object.ListAll[kind.Message](ctx, c, k, kind.Request{Namespace: namespace})
+			if err != nil {
+				return nil, fmt.Errorf("%s in namespace %s: %w", k.Plural(), namespace, err)
+			}
+			for _, value := range values {
+				live = append(live, apply.Object{Kind: k, Value: value})
+			}
+		}
+	}
+	return live, nil
+}
+
+// prune deletes the objects of the plan, and prints the results. It does not wait until pods have stopped.
+func prune(ctx context.Context, o *command.Options, c *object.Client, in input, plan apply.Plan, dryRun cli.DryRun) error {
+	namesNamespace := len(in.namespaces()) > 1
+	for _, objects := range [][]apply.Object{plan.Delete, plan.DeleteLast} {
+		failed := false
+		object.InOrder(len(objects), object.MaxConcurrentWrites, func(i int) error {
+			if dryRun != cli.NoDryRun {
+				return nil
+			}
+			return deleteUnchanged(ctx, c, objects[i])
+		}, func(i int, err error) bool {
+			title := titleOf(objects[i], namesNamespace)
+			if err != nil {
+				fmt.Fprintf(o.Env.Stderr, "%s: not pruned: %s\n", title, cli.Explain(err))
+				failed = true
+				return true
+			}
+			warnOfLostHistory(o, title, objects[i])
+			fmt.Fprintf(o.Env.Stdout, "%s pruned%s\n", title, dryRun.Suffix())
+			return true
+		})
+		// An object that was not deleted may still need its Secrets and ConfigMaps.
+		if failed {
+			return errors.New("--prune has stopped, because a deletion has failed")
+		}
+	}
+	return nil
+}
+
+// deleteUnchanged deletes an object, unless someone has changed or replaced it since it was listed. It succeeds if the object is gone.
+func deleteUnchanged(ctx context.Context, c *object.Client, x apply.Object) error {
+	meta := x.Value.GetMeta()
+	req := kind.Request{Namespace: meta.GetNamespace(), Name: meta.GetName(), UID: meta.GetUid(), Revision: meta.GetRevision()}
+	if _, err := x.Kind.Call(ctx, c, kind.Delete, req); status.Code(err) != codes.NotFound {
+		return err
+	}
+	return nil
+}
+
+// titleOf returns TYPE/NAME, optionally followed by the namespace.
+func titleOf(x apply.Object, namesNamespace bool) string {
+	if namesNamespace {
+		return x.Ref() + " in namespace " + x.Value.GetMeta().GetNamespace()
+	}
+	return x.Ref()
+}
+
+// warnOfLostHistory prints which history is deleted together with an object, if it has any.
+func warnOfLostHistory(o *command.Options, title string, x apply.Object) {
+	var lost string
+	switch {
+	case x.Kind == kind.Check:
+		lost = "the history (uptime, outages and latency) of " + firstFew(x.Value.(*musterv1.Check).GetSpec().GetTargets())
+	case x.Kind.HasRollouts():
+		lost = "its rollout history, and the logs of its pods"
+	case x.Kind.IsWorkload():
+		lost = "the history of its runs, and the logs of its pods"
+	case x.Kind == kind.Notice:
+		lost = "its message, which the pages then no longer show"
+	default:
+		return
+	}
+	fmt.Fprintf(o.Env.Stderr, "%s: warning: pruning deletes %s\n", title, excerpt.OneLine(lost))
+}

@@ -1,0 +1,16 @@
+// Package workloads implements the commands that control workloads and inspect their pods, such as rollout, logs and why.
+//
+// port-forward opens one gRPC stream for each connection. If all connections shared a stream, one slow reader would block the others.
+// The pod's agent makes the connection from inside the pod's network namespace.
+package workloads
+
+import (
+	"github.com/spf13/cobra"
+
+	"github.com/musterhq/muster/cmd/muster/cli/command"
+)
+
+// PodCommands returns the commands that inspect running pods.
+func PodCommands(o *command.Options) []*cobra.Command {
+	return []*cobra.Command{logsCommand(o), execCommand(o), forwardCommand(o), probeCommand(o), whyCommand(o), topCommand(o)}
+}
