@@ -25,17 +25,18 @@ var clockID = verdict.TargetID{URL: "clock"}
 // with another clock takes over.
 type clockRecord struct {
 	// Offset is the wall time minus the steady time.
-	Offset time.Duration
+	Offset time.Duration `json:"Offset"`
 	// Recent has its time in steady time.
-	Recent push.ClockStep
+	Recent push.ClockStep `json:"Recent"`
 	// Losses has the nodes that were not Ready at the last step. Their stored status has a wall time from before the step.
-	Losses map[string]loss `json:",omitempty"`
+	Losses map[string]loss `json:"Losses,omitempty"`
 }
 
 // loss dates the status of a node that is not Ready.
 type loss struct {
 	// Since is the wall time in the status, and Steady is the same moment in steady time.
-	Since, Steady time.Time
+	Since  time.Time `json:"Since"`
+	Steady time.Time `json:"Steady"`
 }
 
 // StoredClockOffset returns the offset of the latest leader's clock; see [clock.Reading]. It is 0 if none is stored or readable.

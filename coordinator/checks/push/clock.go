@@ -13,9 +13,9 @@ const StepMemory = spec.Day
 // ClockStep is a recent change of the leader's wall clock, by a step or by a takeover. The zero value is no change.
 type ClockStep struct {
 	// Size is positive if the clock went ahead. It is the sum of all steps that were less than StepMemory apart.
-	Size time.Duration
+	Size time.Duration `json:"Size"`
 	// Time is when the last of these steps happened.
-	Time time.Time
+	Time time.Time `json:"Time"`
 }
 
 // MoveTimes moves all times of the job, after a step of the clock.

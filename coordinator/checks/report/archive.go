@@ -33,14 +33,14 @@ type Archive struct {
 
 // entry is stored as JSON, in one record.
 type entry struct {
-	Labels      map[string]string `json:",omitempty"`
-	DisplayName string            `json:",omitzero"`
+	Labels      map[string]string `json:"Labels,omitempty"`
+	DisplayName string            `json:"DisplayName,omitzero"`
 	// Objectives has one item for each month in which the objective has changed, oldest first.
-	Objectives []objective `json:",omitempty"`
+	Objectives []objective `json:"Objectives,omitempty"`
 	// Months has the totals of the targets that no longer exist, and the outages that records have dropped, oldest first.
-	Months []Totals `json:",omitempty"`
+	Months []Totals `json:"Months,omitempty"`
 	// DeleteTime is in steady time. It is zero while the check exists.
-	DeleteTime time.Time `json:",omitzero"`
+	DeleteTime time.Time `json:"DeleteTime,omitzero"`
 
 	// bytes is the size at the last call of Load or Encode.
 	bytes int
@@ -48,8 +48,8 @@ type entry struct {
 
 // objective is the value of spec.objective at the end of a month, and in the months that follow.
 type objective struct {
-	Since   check.Month
-	Percent float64
+	Since   check.Month `json:"Since"`
+	Percent float64     `json:"Percent"`
 }
 
 func (e *entry) objectiveIn(month check.Month) float64 {

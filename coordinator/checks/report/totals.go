@@ -24,30 +24,37 @@ const (
 
 // Totals sums up some targets of one check in one month. The zero value has no targets. The Archive stores it as JSON.
 type Totals struct {
-	Month check.Month
+	Month check.Month `json:"Month"`
 	// Spans has the times in which at least one of the targets existed. They are sorted, and don't touch each other.
-	Spans []Span
+	Spans []Span `json:"Spans"`
 	// Targets is at least the highest number of targets that the check had at one time.
-	Targets int
+	Targets int `json:"Targets"`
 	// These fields are sums over the targets, in seconds. Down is a part of Measured. A time.Duration would overflow at 3,400 targets.
-	Measured, Down, Paused, Unknown float64 `json:",omitzero"`
-	OutageCount                     int32   `json:",omitzero"`
+	Measured    float64 `json:"Measured,omitzero"`
+	Down        float64 `json:"Down,omitzero"`
+	Paused      float64 `json:"Paused,omitzero"`
+	Unknown     float64 `json:"Unknown,omitzero"`
+	OutageCount int32   `json:"OutageCount,omitzero"`
 	// Outages is not sorted. Shortened is true if keepLongest has removed an outage from it.
-	Outages   []Outage `json:",omitempty"`
-	Shortened bool     `json:",omitzero"`
+	Outages   []Outage `json:"Outages,omitempty"`
+	Shortened bool     `json:"Shortened,omitzero"`
 }
 
 // Span is an interval of wall time.
-type Span struct{ From, To time.Time }
+type Span struct {
+	From time.Time `json:"From"`
+	To   time.Time `json:"To"`
+}
 
 // Outage is the part of a check.Outage that lies in one month. End is zero while the target is Down.
 type Outage struct {
-	Target     string
-	Node       string `json:",omitzero"`
-	Start, End time.Time
-	Duration   time.Duration
-	Reason     check.Reason
-	Count      int32
+	Target   string        `json:"Target"`
+	Node     string        `json:"Node,omitzero"`
+	Start    time.Time     `json:"Start"`
+	End      time.Time     `json:"End"`
+	Duration time.Duration `json:"Duration"`
+	Reason   check.Reason  `json:"Reason"`
+	Count    int32         `json:"Count"`
 }
 
 // Add adds the totals of other targets in the same month. It does not keep the slices of its argument.

@@ -21,9 +21,10 @@ const (
 
 // Gap is an interval in which no coordinator ran. It counts as neither uptime nor downtime of any target.
 type Gap struct {
-	From, To time.Time
+	From time.Time `json:"From"`
+	To   time.Time `json:"To"`
 	// Unreported is true until the alert about the gap is delivered.
-	Unreported bool `json:",omitempty"`
+	Unreported bool `json:"Unreported,omitempty"`
 }
 
 // withGaps returns a target's transitions as users see them. It inserts the verdict Unknown for each of the latest gaps.

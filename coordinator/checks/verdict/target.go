@@ -12,10 +12,10 @@ import (
 
 // TargetID identifies a target.
 type TargetID struct {
-	Check spec.ObjectName
-	URL   string
+	Check spec.ObjectName `json:"Check"`
+	URL   string          `json:"URL"`
 	// Node is empty unless the check has eachNode. Alerts store this type as JSON.
-	Node string `json:",omitempty"`
+	Node string `json:"Node,omitempty"`
 }
 
 // Name returns the target's name for people; see check.TargetName.

@@ -1,0 +1,11 @@
+package report
+
+import (
+	"testing"
+
+	"github.com/musterhq/muster/internal/datadir/storedtest"
+)
+
+func TestStoredFormatIsUnchanged(t *testing.T) {
+	storedtest.JSON[entry](t, "entry.json")
+}
