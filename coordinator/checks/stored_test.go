@@ -4,8 +4,8 @@ import (
 	"testing"
 
 	"github.com/musterhq/muster/coordinator/checks/verdict"
-	"github.com/musterhq/muster/internal/datadir/storedtest"
 	"github.com/musterhq/muster/internal/model/check"
+	"github.com/musterhq/muster/internal/model/storedtest"
 )
 
 func TestStoredFormatIsUnchanged(t *testing.T) {

@@ -3,7 +3,7 @@ package report
 import (
 	"testing"
 
-	"github.com/musterhq/muster/internal/datadir/storedtest"
+	"github.com/musterhq/muster/internal/model/storedtest"
 )
 
 func TestStoredFormatIsUnchanged(t *testing.T) {
