@@ -42,12 +42,12 @@ const (
 // knownCluster is what a coordinator must know about the others before it can read the store.
 type knownCluster struct {
 	// Coordinators lists the API addresses of all coordinators. Address is the API address of this one.
-	Coordinators []string
-	Address      string
+	Coordinators []string `json:"Coordinators"`
+	Address      string   `json:"Address"`
 	// Joined is true if the coordinator has joined with a token.
-	Joined bool
+	Joined bool `json:"Joined"`
 	// Etcd has the endpoints of the external etcd, if they come from the join and not from a flag.
-	Etcd []string `json:",omitempty"`
+	Etcd []string `json:"Etcd,omitempty"`
 }
 
 func (k *knownCluster) several() bool { return len(k.Coordinators) > 1 }

@@ -143,13 +143,13 @@ func hashes(values map[string]string) map[string]string {
 type storedSettings struct {
 	// Values has the cluster's settings that were set by a flag. Each key is the name of a flag, and each value
 	// is JSON. Values may include flags that only newer versions know.
-	Values map[string]string
+	Values map[string]string `json:"Values"`
 	// Flags has the hashes of the flag values with which each coordinator last started. The outer key is the ID of the
 	// coordinator's data directory, and the inner key is the name of the flag.
-	Flags map[string]map[string]string
+	Flags map[string]map[string]string `json:"Flags"`
 	// Own has the flag values with which each coordinator last started, under the same keys as Flags. A coordinator has
 	// no entry if its last start was with a version that lacked this field.
-	Own map[string]map[string]string
+	Own map[string]map[string]string `json:"Own"`
 
 	revision int64
 }

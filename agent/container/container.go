@@ -166,8 +166,8 @@ const FirstMappedID = 2_000_000_000
 
 // PodRef identifies one assignment of a pod to a node. The pod keeps its UID when it moves, but each assignment has a new, higher Epoch.
 type PodRef struct {
-	UID   string
-	Epoch int64
+	UID   string `json:"UID"`
+	Epoch int64  `json:"Epoch"`
 }
 
 // PodConfig describes a sandbox to create.

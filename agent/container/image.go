@@ -76,10 +76,16 @@ type Image struct {
 
 // ImageConfig contains the container defaults that an image defines. The fields follow the OCI image specification.
 type ImageConfig struct {
-	User, WorkingDir, StopSignal  string
-	Entrypoint, Cmd, Env, Volumes []string
+	User       string   `json:"User"`
+	WorkingDir string   `json:"WorkingDir"`
+	StopSignal string   `json:"StopSignal"`
+	Entrypoint []string `json:"Entrypoint"`
+	Cmd        []string `json:"Cmd"`
+	Env        []string `json:"Env"`
+	Volumes    []string `json:"Volumes"`
 	// Passwd and Group are the image's /etc/passwd and /etc/group, at most 1 MiB each; empty if the file is missing.
-	Passwd, Group string
+	Passwd string `json:"Passwd"`
+	Group  string `json:"Group"`
 }
 
 // Layers lists the overlayfs directories of an image. If the agent runs as root, the files have the owners that the image

@@ -6,16 +6,16 @@ import "github.com/musterhq/muster/internal/model/spec"
 // fields of Records and of spec.ServiceRoute must keep their names and types.
 type Records struct {
 	// Full is true if Services lists every Service. If it is false, Services lists only the Services that have changed.
-	Full bool
+	Full bool `json:"Full"`
 	// Virtual is true if cluster IPs work on the node.
-	Virtual  bool
-	Services []Service
+	Virtual  bool      `json:"Virtual"`
+	Services []Service `json:"Services"`
 }
 
 // Service is one entry of Records. Route is nil if the Service was deleted.
 type Service struct {
-	Name  spec.ObjectName
-	Route *spec.ServiceRoute
+	Name  spec.ObjectName    `json:"Name"`
+	Route *spec.ServiceRoute `json:"Route"`
 }
 
 // Changed returns a channel that is notified by Update and SetVirtual.

@@ -26,28 +26,28 @@ const (
 
 // index lists the stored images and their names. It is the content of index.json.
 type index struct {
-	Version int
+	Version int `json:"Version"`
 	// Serial is the last serial number that was used to name a file or directory in layers/.
-	Serial int64
+	Serial int64 `json:"Serial"`
 	// Images is keyed by image ID.
-	Images map[string]*record
+	Images map[string]*record `json:"Images"`
 	// Names is keyed by full image reference, with a tag or a digest.
-	Names map[string]nameEntry
+	Names map[string]nameEntry `json:"Names"`
 	// Imports maps the name of each archive that was loaded from the import directory to its fingerprint, which changes with the file.
-	Imports map[string]string
+	Imports map[string]string `json:"Imports"`
 }
 
 // record is a stored image.
 type record struct {
 	// ConfigFile is the name of the image's configuration file in layers/. Deleting this file removes the image, even if
 	// index.json still lists it. That also works on a full disk, where index.json cannot be rewritten.
-	ConfigFile string
+	ConfigFile string `json:"ConfigFile"`
 	// Layers lists the image's layers, lowest first.
-	Layers   []*layer
-	LastUsed time.Time
+	Layers   []*layer  `json:"Layers"`
+	LastUsed time.Time `json:"LastUsed"`
 	// HighOwner describes a file in the image whose user or group ID is above 65535, or is "" if there is no such file. It caches
 	// container.Image.HighOwner, and is nil until the image's files have been searched.
-	HighOwner *string
+	HighOwner *string `json:"HighOwner"`
 
 	users int
 	// searching is locked while Store.highOwner searches the image's files. Pods that start at the same time therefore share one search. If
@@ -57,13 +57,13 @@ type record struct {
 
 // nameEntry records which image a tag or digest refers to.
 type nameEntry struct {
-	ID string
+	ID string `json:"ID"`
 	// Digest is the image's full reference in the form REPOSITORY@DIGEST. It is empty if the image came from an archive without
 	// manifests.
-	Digest string
-	Access access
+	Digest string `json:"Digest"`
+	Access access `json:"Access"`
 	// Imported is true if the name came from an archive instead of a registry. Garbage collection then keeps the image.
-	Imported bool
+	Imported bool `json:"Imported"`
 }
 
 func (s *Store) indexFile() string { return filepath.Join(s.cfg.Dir, "index.json") }

@@ -14,13 +14,13 @@ import (
 // layer is an unpacked image layer in the directory layers/. Its unpacked content depends on the layers below it. It is therefore
 // identified by its chain ID, a hash of this layer and all lower layers. Store.mu protects the fields.
 type layer struct {
-	ChainID string
+	ChainID string `json:"ChainID"`
 	// Name is the layer's directory in layers/. It is set once, when the layer is unpacked.
-	Name string
+	Name string `json:"Name"`
 	// SizeBytes is the unpacked size. It is set together with Name.
-	SizeBytes int64
+	SizeBytes int64 `json:"SizeBytes"`
 	// Access restricts which image pulls may reuse the layer, by pull secret or repository. It is empty until the layer is unpacked.
-	Access access
+	Access access `json:"Access"`
 
 	// refs counts the references to the layer. Each image and each running pull that needs the layer has one. An entry in
 	// Store.keptLayers also has one.

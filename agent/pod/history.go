@@ -18,13 +18,13 @@ type DetailRequest struct {
 
 // StopRequest records why and when an instance was told to stop.
 type StopRequest struct {
-	Instance string
-	Probe    spec.ProbeKind
-	Hook     bool
-	Why      string
-	Time     time.Time
-	Grace    time.Duration
-	Attempts []spec.Attempt
+	Instance string         `json:"Instance"`
+	Probe    spec.ProbeKind `json:"Probe"`
+	Hook     bool           `json:"Hook"`
+	Why      string         `json:"Why"`
+	Time     time.Time      `json:"Time"`
+	Grace    time.Duration  `json:"Grace"`
+	Attempts []spec.Attempt `json:"Attempts"`
 }
 
 // recordStop records a stop request and reports whether it is the first for this instance. Later requests only update the grace period.

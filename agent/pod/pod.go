@@ -63,17 +63,19 @@ type Observed struct {
 // Instance is one run of a container, from start to exit.
 type Instance struct {
 	// ID identifies the instance. It is empty if the start failed.
-	ID      string
-	Name    string
-	Attempt int32
-	Running bool
+	ID      string `json:"ID"`
+	Name    string `json:"Name"`
+	Attempt int32  `json:"Attempt"`
+	Running bool   `json:"Running"`
 	// StartedAt and FinishedAt come from the node's wall clock.
-	StartedAt, FinishedAt time.Time
+	StartedAt  time.Time `json:"StartedAt"`
+	FinishedAt time.Time `json:"FinishedAt"`
 	// ExitCode is 128 + Signal if a signal killed the instance.
-	ExitCode, Signal int32
+	ExitCode int32 `json:"ExitCode"`
+	Signal   int32 `json:"Signal"`
 	// Reason is the termination reason: Completed, Error, OOMKilled or one of the Reason constants.
-	Reason  string
-	Message string
+	Reason  string `json:"Reason"`
+	Message string `json:"Message"`
 }
 
 // Reasons that appear in statuses and events.
@@ -250,53 +252,53 @@ type Plan struct {
 
 // Checkpoint is the state that survives an agent restart. It is stored as JSON, so its JSON names must not change.
 type Checkpoint struct {
-	Status        spec.PodStatus
-	Stopped       bool
-	Fenced        bool
-	FencedSandbox time.Time
+	Status        spec.PodStatus `json:"Status"`
+	Stopped       bool           `json:"Stopped"`
+	Fenced        bool           `json:"Fenced"`
+	FencedSandbox time.Time      `json:"FencedSandbox"`
 	// Evicted is set if the node has terminated the pod permanently. It contains the message for the pod's status.
-	Evicted string `json:",omitempty"`
+	Evicted string `json:"Evicted,omitempty"`
 	// EvictedReason is the pod's status reason if Evicted is set. It defaults to ReasonEvicted.
-	EvictedReason string `json:",omitempty"`
+	EvictedReason string `json:"EvictedReason,omitempty"`
 	// MayHaveStarted is set while a container is starting, and stays set if the result of the start is unknown. With
 	// restartPolicy Never, it must be saved to disk before StartContainer runs.
-	MayHaveStarted bool `json:",omitempty"`
-	Containers     map[string]ContainerCheckpoint
+	MayHaveStarted bool                           `json:"MayHaveStarted,omitempty"`
+	Containers     map[string]ContainerCheckpoint `json:"Containers"`
 }
 
 // ContainerCheckpoint is the part of a Checkpoint for one container.
 type ContainerCheckpoint struct {
 	// Instance is the newest instance, or nil before the first start.
-	Instance *Instance
+	Instance *Instance `json:"Instance"`
 	// ImageID identifies the image that the newest instance runs from.
-	ImageID string `json:",omitempty"`
+	ImageID string `json:"ImageID,omitempty"`
 	// FailureHint is advice to show the user if the newest instance exits with an error.
-	FailureHint string `json:",omitempty"`
+	FailureHint string `json:"FailureHint,omitempty"`
 	// Sandbox identifies the sandbox in which the newest instance was last seen. The value is the sandbox's creation time.
-	Sandbox time.Time
+	Sandbox time.Time `json:"Sandbox"`
 	// Last is the termination state of the previous instance.
-	Last *spec.Terminated
+	Last *spec.Terminated `json:"Last"`
 	// First is the container's initial restart count on this node. A pod that has moved keeps the count from its previous node.
-	First int32
+	First int32 `json:"First"`
 	// PostStartDone is the ID of the instance whose postStart hook has finished.
-	PostStartDone string `json:",omitempty"`
+	PostStartDone string `json:"PostStartDone,omitempty"`
 	// HookFailed is true if the postStart hook failed. It applies to the instance named in PostStartDone.
-	HookFailed bool `json:",omitempty"`
+	HookFailed bool `json:"HookFailed,omitempty"`
 	// LivenessKill is when a failed liveness probe last killed the container. It is recorded only while the restart limiter is on.
-	LivenessKill time.Time `json:",omitzero"`
+	LivenessKill time.Time `json:"LivenessKill,omitzero"`
 	// Recovered is true if the liveness probe has passed since it last caused the container to be killed.
-	Recovered bool `json:",omitzero"`
+	Recovered bool `json:"Recovered,omitzero"`
 	// MustRestart is the ID of an instance that muster has stopped, for example after a failed probe. The container restarts
 	// regardless of that instance's exit code (rule 8.1).
-	MustRestart string
+	MustRestart string `json:"MustRestart"`
 	// Reset identifies the container's last instance that had to restart because of a restart rule with the action RestartAllContainers. The
 	// value is that instance's Attempt + 1, or 0 if there was no such instance.
-	Reset int32 `json:",omitempty"`
+	Reset int32 `json:"Reset,omitempty"`
 	// CausedReset is true if this container's exit triggered RestartAllContainers.
-	CausedReset bool `json:",omitempty"`
-	Backoff     Backoff
+	CausedReset bool    `json:"CausedReset,omitempty"`
+	Backoff     Backoff `json:"Backoff"`
 	// Terminations records how the latest instances ended, oldest first.
-	Terminations []spec.TerminationRecord `json:",omitempty"`
+	Terminations []spec.TerminationRecord `json:"Terminations,omitempty"`
 	// Stop is the request to stop the newest instance, or nil.
-	Stop *StopRequest `json:",omitempty"`
+	Stop *StopRequest `json:"Stop,omitempty"`
 }

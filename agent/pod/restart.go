@@ -23,11 +23,11 @@ const (
 // and it also delays the restart that directly follows a failed probe.
 type Backoff struct {
 	// Delay is the time between an exit and the next start. It is 0 before the first restart.
-	Delay time.Duration
+	Delay time.Duration `json:"Delay"`
 	// Stamp is when the last restart began. After it is loaded from disk, it has only a wall clock reading.
-	Stamp time.Time
+	Stamp time.Time `json:"Stamp"`
 	// Attempt is the number of the container's last restart. Retrying a restart does not change its number, and needs no new back-off.
-	Attempt int32
+	Attempt int32 `json:"Attempt"`
 }
 
 // wait returns the remaining back-off before a container may restart. The argument "ended" is when the previous instance exited,

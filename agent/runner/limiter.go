@@ -30,7 +30,7 @@ type limiterState struct {
 // limiterRecord is the part of limiterState that is saved to disk. It keeps the restart limiter enabled if the agent restarts
 // while the coordinator is unreachable. A pod's permission to restart is deliberately not saved.
 type limiterRecord struct {
-	ReleaseAfter time.Duration
+	ReleaseAfter time.Duration `json:"ReleaseAfter"`
 }
 
 func (g *limiterState) desired() pod.Limiter {

@@ -27,19 +27,20 @@ const stateVersion = 2
 
 // record is the content of a pod's state file. Its JSON names must not change, because a newer agent reads the file after an upgrade.
 type record struct {
-	Version       int
-	Ref           container.PodRef
-	Pod           *spec.Pod
-	Class         spec.FailoverClass
-	Stop, Removed bool
-	StopReason    string
-	Restarts      map[string]int32
-	Failover      bool                  `json:",omitempty"`
-	Restored      bool                  `json:",omitempty"`
-	ServiceLinks  []string              `json:",omitempty"`
-	Claims        []spec.AssignedVolume `json:",omitempty"`
-	Limiter       *limiterRecord        `json:",omitempty"`
-	Checkpoint    pod.Checkpoint
+	Version      int                   `json:"Version"`
+	Ref          container.PodRef      `json:"Ref"`
+	Pod          *spec.Pod             `json:"Pod"`
+	Class        spec.FailoverClass    `json:"Class"`
+	Stop         bool                  `json:"Stop"`
+	Removed      bool                  `json:"Removed"`
+	StopReason   string                `json:"StopReason"`
+	Restarts     map[string]int32      `json:"Restarts"`
+	Failover     bool                  `json:"Failover,omitempty"`
+	Restored     bool                  `json:"Restored,omitempty"`
+	ServiceLinks []string              `json:"ServiceLinks,omitempty"`
+	Claims       []spec.AssignedVolume `json:"Claims,omitempty"`
+	Limiter      *limiterRecord        `json:"Limiter,omitempty"`
+	Checkpoint   pod.Checkpoint        `json:"Checkpoint"`
 }
 
 // validUID matches the pod UIDs that are safe to use in a file name.

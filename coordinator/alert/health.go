@@ -35,17 +35,18 @@ const (
 // health is the result of the latest attempts to reach a receiver. It is stored as JSON. To save writes, the result of a retry or a
 // heartbeat is stored only if the receiver changes between success and failure, or if the next leader needs it (takeover.go).
 type health struct {
-	LastSuccess, FailingSince time.Time
-	Error                     string
+	LastSuccess  time.Time `json:"LastSuccess"`
+	FailingSince time.Time `json:"FailingSince"`
+	Error        string    `json:"Error"`
 	// Retried is true if the failure was seen in a real delivery, which is retried. It is false if only test messages have failed. A test
 	// is not repeated, so the receiver may have recovered since then.
-	Retried bool
+	Retried bool `json:"Retried"`
 	// Unanswered is when the running request began. It is zero unless that request has taken slowAfter.
-	Unanswered time.Time `json:",omitzero"`
+	Unanswered time.Time `json:"Unanswered,omitzero"`
 	// NotBefore is the end of the latest pause that the receiver has asked for.
-	NotBefore time.Time `json:",omitzero"`
+	NotBefore time.Time `json:"NotBefore,omitzero"`
 	// Reminded is when a chat or a webhook last accepted a reminder.
-	Reminded time.Time `json:",omitzero"`
+	Reminded time.Time `json:"Reminded,omitzero"`
 }
 
 // ReceiverStatus describes a receiver or a heartbeat.

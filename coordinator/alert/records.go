@@ -26,14 +26,14 @@ const restoreDelay = 15 * time.Second
 // record is the latest state of an alert. It exists until the alert has ended and all its receivers have got the end. Earlier states are
 // not kept. An ended alert includes its start time, so a receiver that has missed the start still learns of the outage.
 type record struct {
-	Key   rules.Key
-	Alert *rules.Alert
+	Key   rules.Key    `json:"Key"`
+	Alert *rules.Alert `json:"Alert"`
 	// Deliveries has the receivers that get the alert's changes and its end, by queue.id.
-	Deliveries map[string]delivery.State
+	Deliveries map[string]delivery.State `json:"Deliveries"`
 	// Silenced is the effect of the silences on the deliveries. It is stored, so that the next leader notices the end of a silence.
-	Silenced silenced `json:",omitzero"`
+	Silenced silenced `json:"Silenced,omitzero"`
 	// Untold has the silenced targets that the receivers with delivery.State.Partial have never got.
-	Untold []verdict.TargetID `json:",omitempty"`
+	Untold []verdict.TargetID `json:"Untold,omitempty"`
 	// changed is when the alert last changed. For a loaded record it is an estimate.
 	changed time.Time
 	// announcements counts how often a silence or an acknowledgement has queued the alert again.
@@ -50,9 +50,9 @@ func (r *record) isCritical() bool {
 // stored is a value in the store, as JSON.
 type stored struct {
 	record
-	Generation int64
+	Generation int64 `json:"Generation"`
 	// Health is set only at healthKey. Its keys are queue.id.
-	Health map[string]health `json:",omitempty"`
+	Health map[string]health `json:"Health,omitempty"`
 }
 
 var healthKey = rules.Key{Name: "receivers"}

@@ -17,15 +17,19 @@ import (
 // silenced is the effect of the silences on one alert. It is stored as JSON, and its slice is never modified.
 type silenced struct {
 	// All is true if the whole alert is silenced or acknowledged.
-	All bool `json:",omitempty"`
+	All bool `json:"All,omitempty"`
 	// Targets has the targets of a group that other silences than an acknowledgement match. In a record, it also has those that have left
 	// the alert while they were silenced.
-	Targets []verdict.TargetID `json:",omitempty"`
-	Taken   acknowledgement    `json:",omitzero"`
+	Targets []verdict.TargetID `json:"Targets,omitempty"`
+	Taken   acknowledgement    `json:"Taken,omitzero"`
 }
 
 // acknowledgement is zero unless a user has taken the alert. UID is that of the silence.
-type acknowledgement struct{ UID, User, Reason string }
+type acknowledgement struct {
+	UID    string `json:"UID"`
+	User   string `json:"User"`
+	Reason string `json:"Reason"`
+}
 
 // replaces reports whether an acknowledgement is news after an earlier one, which may be zero.
 func (a acknowledgement) replaces(earlier acknowledgement) bool {

@@ -30,12 +30,12 @@ type Memory struct {
 // mark is one moment at which the cluster had a leader. The zero value means that no such moment is known.
 type mark struct {
 	// Steady and Boot are that moment in steady time, and on this machine's boot clock.
-	Steady time.Time
-	Boot   time.Duration
+	Steady time.Time     `json:"Steady"`
+	Boot   time.Duration `json:"Boot"`
 	// Estimated means that the machine has booted since then, so Boot comes from the wall clock.
-	Estimated bool
+	Estimated bool `json:"Estimated"`
 	// Offset is this machine's offset at that moment. It is used only if Estimated is true.
-	Offset time.Duration
+	Offset time.Duration `json:"Offset"`
 }
 
 // steadyAt returns the steady time for a reading of the boot clock.
@@ -102,7 +102,7 @@ func (m *Memory) Learn(steady time.Time, age time.Duration) {
 // saved is a Memory as JSON.
 type saved struct {
 	mark
-	BootID string
+	BootID string `json:"BootID"`
 }
 
 // Save returns the data for Load, or nil if no leader is known. bootID identifies the current boot of the machine.

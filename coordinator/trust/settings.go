@@ -12,11 +12,11 @@ var SettingsKey = store.Key{Family: store.Config, Name: "settings"}
 
 // SealedSettings has the cluster's settings, encrypted with the SecretKey. They include the URLs of receivers, which are secret.
 type SealedSettings struct {
-	KeyID  string
-	Sealed []byte
+	KeyID  string `json:"KeyID"`
+	Sealed []byte `json:"Sealed"`
 	// OnlyDefaults is true if no flag has set any of the settings. A restore without the key then loses nothing. Older builds did not
 	// write this field.
-	OnlyDefaults bool `json:",omitempty"`
+	OnlyDefaults bool `json:"OnlyDefaults,omitempty"`
 }
 
 // OpenSettings decrypts the data of the record SettingsKey. It fails if the data is malformed, or if the key is missing or wrong. The

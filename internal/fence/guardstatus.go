@@ -23,10 +23,10 @@ const (
 // agent, so its answer distinguishes a dead agent from a dead machine. The line is not authenticated.
 type GuardStatus struct {
 	// BootID is the node's kernel boot ID.
-	BootID string
-	Agent  AgentState
+	BootID string     `json:"BootID"`
+	Agent  AgentState `json:"Agent"`
 	// Supervisors is the number of live supervisor processes on the node, including suspended ones. Each running pod has one supervisor.
-	Supervisors int
+	Supervisors int `json:"Supervisors"`
 }
 
 var errGuardStatus = errors.New("malformed guard status")

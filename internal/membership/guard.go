@@ -38,9 +38,9 @@ const (
 
 // GuardResult is the result of QueryGuard.
 type GuardResult struct {
-	State GuardState
+	State GuardState `json:"State"`
 	// Answer is set when State is GuardAnswered.
-	Answer fence.GuardStatus
+	Answer fence.GuardStatus `json:"Answer"`
 }
 
 // QueryGuard reads the status of a node's guard (its watchdog process) at HOST:PORT over TCP, with a timeout of 400 ms and two round

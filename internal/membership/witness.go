@@ -41,23 +41,23 @@ var (
 // Request identifies the node to check.
 type Request struct {
 	// Node is the member's name.
-	Node string
+	Node string `json:"Node"`
 	// Gossip is the HOST:PORT address of the node's agent. If it is empty, the address from the member list is used.
-	Gossip string
+	Gossip string `json:"Gossip"`
 	// Guard is the HOST:PORT address of the node's guard (its watchdog process). If the address is empty, the
 	// guard is not queried and is reported as GuardSilent.
-	Guard string
+	Guard string `json:"Guard"`
 	// RoundTrip is PathTest.RoundTrip.
-	RoundTrip time.Duration `json:",omitempty"`
+	RoundTrip time.Duration `json:"RoundTrip,omitempty"`
 }
 
 // Reachability reports whether one member can reach a node's agent and the node's guard. The guard is a
 // small process that answers even if the agent is dead.
 type Reachability struct {
 	// Agent is true if the agent answered at least one ping.
-	Agent bool
+	Agent bool `json:"Agent"`
 	// Guard is the result of querying the node's guard.
-	Guard GuardResult
+	Guard GuardResult `json:"Guard"`
 }
 
 // message is the wire format of the witness protocol, in which one member asks another (the witness) to check a node.

@@ -49,24 +49,24 @@ const (
 // request is a message from the agent.
 type request struct {
 	// Clients lists the addresses that may send queries.
-	Clients []netip.Prefix
+	Clients []netip.Prefix `json:"Clients"`
 	// Records is nil if the agent has not received the list of Services yet. The server then keeps the records that it already has.
-	Records *dns.Records
+	Records *dns.Records `json:"Records"`
 }
 
 // reply is a message from the server.
 type reply struct {
 	// Records is set only in the first reply to an agent that has connected to an already running server. It contains all DNS records.
-	Records   *dns.Records
-	Throttled []report
+	Records   *dns.Records `json:"Records"`
+	Throttled []report     `json:"Throttled"`
 	// Err explains why a new server can't start.
-	Err string
+	Err string `json:"Err"`
 }
 
 // report tells the agent that a client has sent too many queries. Its fields are the arguments of dns.Config.Throttled.
 type report struct {
-	Client  netip.Addr
-	Message string
+	Client  netip.Addr `json:"Client"`
+	Message string     `json:"Message"`
 }
 
 // server is the state of the server's process.

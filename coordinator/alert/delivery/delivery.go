@@ -30,30 +30,30 @@ const (
 // Each change of the alert leads to waiting, and so does the end of a hold. An acceptance leads to accepted, unless the receiver has not
 // got the latest state. [Expire] decides when the state becomes finished.
 type State struct {
-	Waiting bool
+	Waiting bool `json:"Waiting"`
 	// Since is when the state began: when the first unsent change was made, or when the receiver accepted.
-	Since time.Time
+	Since time.Time `json:"Since"`
 	// Begun means that the receiver has accepted the alert as firing.
-	Begun    bool
-	Finished bool
+	Begun    bool `json:"Begun"`
+	Finished bool `json:"Finished"`
 
 	// Started is the start time that Alertmanager has got. It is zero for other receivers.
-	Started time.Time `json:",omitzero"`
+	Started time.Time `json:"Started,omitzero"`
 	// HoldUntil is the earliest time at which Alertmanager may get the end. It is zero for other receivers, and after the end is accepted.
-	HoldUntil time.Time `json:",omitzero"`
+	HoldUntil time.Time `json:"HoldUntil,omitzero"`
 	// Suppressed means that Alertmanager has silenced or inhibited the alert ever since it has got it.
-	Suppressed bool `json:",omitempty"`
+	Suppressed bool `json:"Suppressed,omitempty"`
 
 	// InDoubt means that the receiver may have the alert although Begun is false, for example after a request without a response.
-	InDoubt bool `json:",omitempty"`
+	InDoubt bool `json:"InDoubt,omitempty"`
 	// LacksRecovery means that the waiting change is the end for some targets of the alert.
-	LacksRecovery bool `json:",omitempty"`
+	LacksRecovery bool `json:"LacksRecovery,omitempty"`
 	// LacksAcknowledgement means that the receiver has yet to learn who has taken the alert.
-	LacksAcknowledgement bool `json:",omitempty"`
+	LacksAcknowledgement bool `json:"LacksAcknowledgement,omitempty"`
 	// Unsilenced means that the waiting message repeats the alert, because a silence or an acknowledgement has ended.
-	Unsilenced bool `json:",omitempty"`
+	Unsilenced bool `json:"Unsilenced,omitempty"`
 	// Partial means that the receiver's first message has left out silenced targets.
-	Partial bool `json:",omitempty"`
+	Partial bool `json:"Partial,omitempty"`
 }
 
 // Await returns the state after a change of the alert. If an earlier change already waits, its time is kept.

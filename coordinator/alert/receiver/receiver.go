@@ -74,11 +74,11 @@ type dialFunc func(ctx context.Context, network, address string) (net.Conn, erro
 
 // Message is the content of one delivery. It is empty for a heartbeat, and otherwise has at least one alert.
 type Message struct {
-	Alerts []*rules.Alert
+	Alerts []*rules.Alert `json:"Alerts"`
 	// Reminder means that the receiver has got these alerts before.
-	Reminder bool
+	Reminder bool `json:"Reminder"`
 	// ExternalURL is the address of muster's web page. Without it, the message has no link.
-	ExternalURL string
+	ExternalURL string `json:"ExternalURL"`
 }
 
 // link returns the URL of a page, or "" if there is no ExternalURL. It leaves out the credentials and the query of ExternalURL, because
@@ -94,20 +94,20 @@ func (m Message) link(page string) string {
 // Error is the type of all errors of [Receiver.Send].
 type Error struct {
 	// Text is one short line without secrets.
-	Text string
+	Text string `json:"Text"`
 	// Unreachable means that there was no connection, so nothing has arrived.
-	Unreachable bool
+	Unreachable bool `json:"Unreachable"`
 	// Uncertain means that the receiver did not answer in time. The message may have arrived.
-	Uncertain bool
+	Uncertain bool `json:"Uncertain"`
 	// Interrupted means that the connection has broken before the response. The message may have arrived.
-	Interrupted bool
+	Interrupted bool `json:"Interrupted"`
 	// Refused is true if the receiver refuses the content of this message. The receiver may
 	// still accept a message with only some of the alerts.
-	Refused bool
+	Refused bool `json:"Refused"`
 	// Permanent means that a mail server has answered 5xx.
-	Permanent bool
+	Permanent bool `json:"Permanent"`
 	// RetryAfter is the pause that the receiver asks for.
-	RetryAfter time.Duration
+	RetryAfter time.Duration `json:"RetryAfter"`
 
 	// quote is a text from the receiver or from a library, which may contain secrets. Send removes the secrets, and appends the rest to
 	// Text.

@@ -12,9 +12,10 @@ import (
 // A long series ends in one of two ways. A machine that is away for most of the time is lost. Any other machine only flaps. A new series
 // then begins, so a machine that gets worse is still found to be lost.
 type Absences struct {
-	Count int
+	Count int `json:"Count"`
 	// Away is the sum of the absences. Back is the sum of the breaks between them.
-	Away, Back time.Duration
+	Away time.Duration `json:"Away"`
+	Back time.Duration `json:"Back"`
 }
 
 // flappingKey returns the key of the warning about short absences, for the key of NodeLost or CoordinatorUnreachable.

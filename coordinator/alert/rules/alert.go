@@ -61,11 +61,11 @@ const (
 
 // Key identifies an alert. It is stored as JSON.
 type Key struct {
-	Name string
+	Name string `json:"Name"`
 	// Target is set for CheckDown and CheckWarning.
-	Target verdict.TargetID
+	Target verdict.TargetID `json:"Target"`
 	// Subject distinguishes other alerts of the same name. For NodeLost it is the node's name.
-	Subject string
+	Subject string `json:"Subject"`
 }
 
 // Alert is one state of an alert. It is stored as JSON, and never modified after [Evaluation.Fire].

@@ -56,14 +56,15 @@ type Control struct {
 
 // Coordinator is a coordinator as the leader sees it.
 type Coordinator struct {
-	Name, Host string
+	Name string `json:"Name"`
+	Host string `json:"Host"`
 	// IPs has the addresses of Host, if that is a DNS name.
-	IPs []string
+	IPs []string `json:"IPs"`
 	// Absence explains why the coordinator does not count for the quorum. It is "" for a healthy coordinator.
-	Absence  string
-	DiskFull bool
+	Absence  string `json:"Absence"`
+	DiskFull bool   `json:"DiskFull"`
 	// Expiry is when the coordinator's certificate expires, or zero if that is unknown.
-	Expiry time.Time
+	Expiry time.Time `json:"Expiry"`
 }
 
 // runsAt reports whether the coordinator runs on the machine of a node with this address.

@@ -21,23 +21,23 @@ const (
 // All its times, and those that its methods get, are in steady time.
 type Terms struct {
 	// Recent has the terms that began within termWindow before the current one, oldest first. The current term is the last.
-	Recent []Term
+	Recent []Term `json:"Recent"`
 	// Leader has the addresses of the current term's coordinator.
-	Leader Coordinator
+	Leader Coordinator `json:"Leader"`
 	// EndsInOrder is true if that coordinator is about to end its term on purpose.
-	EndsInOrder bool
+	EndsInOrder bool `json:"EndsInOrder"`
 	// Flapping is true if the leader was flapping at the start of the current term.
-	Flapping bool
+	Flapping bool `json:"Flapping"`
 }
 
 // Term is one period of leadership.
 type Term struct {
-	Start time.Time
+	Start time.Time `json:"Start"`
 	// Planned is true if the term before it has ended on purpose, or on a drained machine.
-	Planned bool
+	Planned bool `json:"Planned"`
 	// StaysOnDrained is true if the leader before it has died on a drained machine, and this term's leader runs on a drained machine too.
 	// In a rolling reboot, the leadership moves to a machine without a drain instead.
-	StaysOnDrained bool `json:",omitzero"`
+	StaysOnDrained bool `json:"StaysOnDrained,omitzero"`
 }
 
 // Begin returns the history with a new term of the given leader.

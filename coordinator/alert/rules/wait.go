@@ -49,26 +49,26 @@ const (
 //   - Good is 0 while the problem is present. Only then does Bad grow, and only up to the problem's wait.
 //   - Hold never decreases.
 type Wait struct {
-	Key Key
+	Key Key `json:"Key"`
 	// Bad is the total time for which the problem was present. Each return of the problem adds an extra 1/maxRelapses of
 	// problem.wait. Bad does not grow while another alert already reports the cause. When the alert ends, Bad is set to notableTime,
 	// so that a quick return counts as flapping. For a node or a coordinator that is away, Bad is only the time of the current absence.
-	Bad time.Duration
+	Bad time.Duration `json:"Bad"`
 	// Good is the time since the problem was last present.
-	Good time.Duration
+	Good time.Duration `json:"Good"`
 	// Hold is how long the problem must be absent before its alert ends. Values below recoveryTime have no effect.
-	Hold time.Duration
+	Hold time.Duration `json:"Hold"`
 	// Version is the value of problem.version when the problem was last present. It changes with each rollout of a workload.
-	Version string
+	Version string `json:"Version"`
 	// Updated is used only for the alert RolloutStuck. It is the highest value of Rollout.Updated that the rollout has reached.
-	Updated int32 `json:",omitempty"`
+	Updated int32 `json:"Updated,omitempty"`
 	// NamedBy is used only for the alert CoordinatorUnreachable. It is the name of a lost node whose alert NodeLost
 	// already mentions the unreachable coordinator.
-	NamedBy string
+	NamedBy string `json:"NamedBy"`
 	// Absences is used only for the alerts NodeLost and CoordinatorUnreachable.
-	Absences Absences `json:",omitzero"`
+	Absences Absences `json:"Absences,omitzero"`
 	// Drained is used only for the alert NodeLost. It is true if the node was drained during its latest absence.
-	Drained bool `json:",omitzero"`
+	Drained bool `json:"Drained,omitzero"`
 
 	// start becomes the StartsAt of the alert. It is zero until the problem is present, and again after the alert has ended.
 	start time.Time

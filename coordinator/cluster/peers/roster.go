@@ -25,9 +25,9 @@ var RosterKey = store.Key{Family: store.Config, Name: "coordinators"}
 type Roster struct {
 	// Members is sorted by name. With the embedded etcd, a coordinator is added here before it joins Raft, and is removed here after it has
 	// left Raft.
-	Members []Member
+	Members []Member `json:"Members"`
 	// Removed has the IDs of removed coordinators.
-	Removed []string
+	Removed []string `json:"Removed"`
 
 	revision int64
 }
@@ -35,16 +35,17 @@ type Roster struct {
 // Member is one coordinator. The leader creates the entry at a join, and the coordinator completes it at each start.
 type Member struct {
 	// ID identifies the coordinator. With the embedded etcd, it is the result of RaftID. With an external etcd, it equals Directory.
-	ID string
+	ID string `json:"ID"`
 	// Directory is the ID of the coordinator's data directory.
-	Directory string
-	Name      string
+	Directory string `json:"Directory"`
+	Name      string `json:"Name"`
 	// Address is the HOST:PORT of the coordinator's API. Gossip is the HOST:PORT of its gossip listener.
-	Address, Gossip string
+	Address string `json:"Address"`
+	Gossip  string `json:"Gossip"`
 	// Version is the coordinator's version. It is empty until the coordinator has started for the first time.
-	Version string
+	Version string `json:"Version"`
 	// RotationStep is the step of the CA rotation (trust.Authority.Step) with which the coordinator has started.
-	RotationStep int `json:",omitempty"`
+	RotationStep int `json:"RotationStep,omitempty"`
 }
 
 // RaftID converts the ID of a member of the embedded etcd to the ID of the coordinator that runs this member.

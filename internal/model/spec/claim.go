@@ -107,20 +107,21 @@ type PersistentVolume struct {
 
 // ClaimVolume is a pod's reference to a claim in its namespace.
 type ClaimVolume struct {
-	ClaimName string
+	ClaimName string `json:"ClaimName"`
 	// ReadOnly makes all mounts of the volume read-only.
-	ReadOnly bool
+	ReadOnly bool `json:"ReadOnly"`
 }
 
 // AssignedVolume tells an agent the directory of one of a pod's claims. Its JSON form is part of the agent's state files.
 type AssignedVolume struct {
 	// Claim is the name of the claim, and UID is the claim's UID.
-	Claim, UID string
+	Claim string `json:"Claim"`
+	UID   string `json:"UID"`
 	// Create is true if the agent may create the claim's directory. An agent that has created this directory before does not create it again.
-	Create       bool
-	StorageBytes int64
+	Create       bool  `json:"Create"`
+	StorageBytes int64 `json:"StorageBytes"`
 	// SharedID identifies the shared directory that contains the data of a shared claim. It is a copy of PersistentVolume.SharedID.
-	SharedID string `json:",omitzero"`
+	SharedID string `json:"SharedID,omitzero"`
 }
 
 // ReleasedShared marks a shared claim in the list of deleted claims that the coordinator sends to an agent. The entry of such a claim is

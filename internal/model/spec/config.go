@@ -193,33 +193,34 @@ func sameBytes(a, b map[string][]byte) bool { return maps.EqualFunc(a, b, slices
 // KeyRef names one value of a ConfigMap or Secret in the pod's namespace.
 type KeyRef struct {
 	// Kind is KindConfigMap or KindSecret.
-	Kind      string
-	Name, Key string
+	Kind string `json:"Kind"`
+	Name string `json:"Name"`
+	Key  string `json:"Key"`
 	// Optional allows the object or the key to be missing.
-	Optional bool
+	Optional bool `json:"Optional"`
 }
 
 // ResourceRef refers to a container's resource request or limit.
 type ResourceRef struct {
 	// Container is the container's name. A downward API volume must set it. For an environment variable, the default is the
 	// container that declares the variable.
-	Container string
+	Container string `json:"Container"`
 	// Resource is "limits." or "requests.", followed by cpu, memory or ephemeral-storage.
-	Resource string
+	Resource string `json:"Resource"`
 	// DivisorMilli is the unit in which the container sees the request or limit: the amount is divided by this unit, and rounded up.
 	// DivisorMilli is in thousandths of a core or of a byte. The value 0 means 1000, which is one core or one byte.
-	DivisorMilli int64
+	DivisorMilli int64 `json:"DivisorMilli"`
 }
 
 // EnvFrom imports all keys of a ConfigMap or Secret in the pod's namespace as environment variables.
 type EnvFrom struct {
 	// Prefix is prepended to each key.
-	Prefix string
+	Prefix string `json:"Prefix"`
 	// Kind is KindConfigMap or KindSecret.
-	Kind string
-	Name string
+	Kind string `json:"Kind"`
+	Name string `json:"Name"`
 	// Optional allows the object to be missing.
-	Optional bool
+	Optional bool `json:"Optional"`
 }
 
 // The values of Files.Kind and FileSource.Kind. They match the field names of a Kubernetes volume.
@@ -237,40 +238,40 @@ const DefaultFileMode = 0o644
 type Files struct {
 	// Kind is FilesConfigMap, FilesSecret, FilesDownwardAPI or FilesProjected. A projected volume may have several sources. Any
 	// other volume has exactly one source, which has the same kind as the volume.
-	Kind string
+	Kind string `json:"Kind"`
 	// DefaultMode is the mode of the files, between 0 and 0777. A value of 0 means DefaultFileMode.
-	DefaultMode int32
+	DefaultMode int32 `json:"DefaultMode"`
 	// ZeroMode is true if the files have the mode 0. DefaultMode can't express that mode, because 0 there means DefaultFileMode. If
 	// ZeroMode is true, defaulting sets DefaultMode to 0.
-	ZeroMode bool `json:",omitzero"`
+	ZeroMode bool `json:"ZeroMode,omitzero"`
 	// Sources is limited to 64 entries.
-	Sources []FileSource
+	Sources []FileSource `json:"Sources"`
 }
 
 // FileSource provides some of the files in a Files volume.
 type FileSource struct {
 	// Kind is FilesConfigMap, FilesSecret or FilesDownwardAPI.
-	Kind string
+	Kind string `json:"Kind"`
 	// Name is the name of the ConfigMap or Secret.
-	Name string
+	Name string `json:"Name"`
 	// Optional allows the ConfigMap or Secret to be missing. Keys listed in Items may then be missing too.
-	Optional bool
+	Optional bool `json:"Optional"`
 	// Items lists up to 1,000 files to create. For a ConfigMap or Secret, an empty list means one file per key. For the downward
 	// API, it means no files.
-	Items []FileItem
+	Items []FileItem `json:"Items"`
 }
 
 // FileItem is one file of a volume.
 type FileItem struct {
 	// Key is a key of the ConfigMap or Secret.
-	Key string
+	Key string `json:"Key"`
 	// Path is relative to the volume's root and must not contain "..".
-	Path string
+	Path string `json:"Path"`
 	// Mode is between 0 and 0777. Nil means the volume's DefaultMode.
-	Mode *int32
+	Mode *int32 `json:"Mode"`
 	// Either FieldPath or Resource selects the content of a downward API file.
-	FieldPath string
-	Resource  *ResourceRef
+	FieldPath string       `json:"FieldPath"`
+	Resource  *ResourceRef `json:"Resource"`
 }
 
 const (

@@ -164,8 +164,8 @@ func findProbe(s *PodSpec, container, kind string) *Probe {
 
 // TemplateHash returns a short hash of a template's JSON encoding. The hash is stored in pod labels.
 //
-// Do not rename or reorder the fields of PodSpec or its nested types. That would change the hash, and an upgrade of muster would
-// then replace the pods of every Deployment.
+// Keep the JSON names and the order of the fields in PodSpec and its nested types. A change gives another hash, and an upgrade of
+// muster would then replace the pods of every Deployment.
 func TemplateHash(t *PodTemplate) string {
 	h := fnv.New64a()
 	if err := json.NewEncoder(h).Encode(t); err != nil {

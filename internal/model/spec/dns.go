@@ -109,23 +109,26 @@ const (
 // DNSConfig contains additional entries for a pod's /etc/resolv.conf.
 type DNSConfig struct {
 	// Nameservers lists up to 3 IP addresses.
-	Nameservers []string
+	Nameservers []string `json:"Nameservers"`
 	// Searches lists up to 32 search domains.
-	Searches []string
+	Searches []string `json:"Searches"`
 	// Options lists up to 32 resolver options.
-	Options []DNSOption
+	Options []DNSOption `json:"Options"`
 }
 
 // HostAlias is a line in a pod's /etc/hosts.
 type HostAlias struct {
 	// IP is an IPv4 or IPv6 address.
-	IP string
+	IP string `json:"IP"`
 	// Hostnames lists the names of the address. Each is a DNS subdomain.
-	Hostnames []string
+	Hostnames []string `json:"Hostnames"`
 }
 
 // DNSOption is a resolver option such as ndots. Value may be empty.
-type DNSOption struct{ Name, Value string }
+type DNSOption struct {
+	Name  string `json:"Name"`
+	Value string `json:"Value"`
+}
 
 // ClusterDNS reports whether the pod uses the cluster's DNS server.
 func (s *PodSpec) ClusterDNS() bool {

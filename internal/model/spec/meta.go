@@ -8,32 +8,33 @@ import (
 // Meta is the metadata common to all objects.
 type Meta struct {
 	// Namespace is a DNS-1123 label and defaults to "default". It is empty for nodes.
-	Namespace string
+	Namespace string `json:"Namespace"`
 	// Name is a DNS-1123 subdomain, unique in its namespace and kind.
-	Name string
+	Name string `json:"Name"`
 	// GenerateName is the prefix from which the coordinator makes a unique Name, if a new object has none.
-	GenerateName string
+	GenerateName string `json:"GenerateName"`
 	// UID is a random UUID that the coordinator assigns at creation. It never changes.
-	UID string
+	UID string `json:"UID"`
 	// Labels and Annotations are as in Kubernetes.
-	Labels, Annotations map[string]string
+	Labels      map[string]string `json:"Labels"`
+	Annotations map[string]string `json:"Annotations"`
 	// CreateTime is set by the coordinator.
-	CreateTime time.Time
+	CreateTime time.Time `json:"CreateTime"`
 	// DeleteTime is the time at which deletion was requested. It is zero if the object is not being deleted.
-	DeleteTime time.Time
+	DeleteTime time.Time `json:"DeleteTime"`
 	// DeleteGrace is the grace period of the deletion. It is valid only if DeleteTime is set.
-	DeleteGrace time.Duration
+	DeleteGrace time.Duration `json:"DeleteGrace"`
 	// Owner is the workload that created the object, such as a pod's Deployment. Owner is nil if a user created the object.
-	Owner *OwnerRef
+	Owner *OwnerRef `json:"Owner"`
 	// Generation starts at 1 and increases with every change to the spec.
-	Generation int64
+	Generation int64 `json:"Generation"`
 	// Revision is the store revision of the object's latest change. If the object is stored under several keys, it is the highest
 	// of their revisions. This field is never stored.
-	Revision int64
+	Revision int64 `json:"Revision"`
 	// Quantities remembers how the manifest wrote its quantities. muster stores amounts as numbers, and normally prints them in the
 	// shortest form, such as "64Mi". If the manifest used another form, such as "67108864", this list has that text, and muster prints it
 	// instead. The list has no other effect.
-	Quantities []string
+	Quantities []string `json:"Quantities"`
 }
 
 // Object is a pointer to a struct that embeds Meta, such as *Pod.
@@ -44,7 +45,9 @@ func (m *Meta) ObjectMeta() *Meta { return m }
 
 // OwnerRef identifies the workload that owns an object. The owner is always in the same namespace as the object.
 type OwnerRef struct {
-	Kind, Name, UID string
+	Kind string `json:"Kind"`
+	Name string `json:"Name"`
+	UID  string `json:"UID"`
 }
 
 // Deleting reports whether deletion has been requested.
@@ -52,7 +55,8 @@ func (m *Meta) Deleting() bool { return !m.DeleteTime.IsZero() }
 
 // ObjectName is a namespaced name. Unlike the UID, it stays the same when an object is deleted and created again.
 type ObjectName struct {
-	Namespace, Name string
+	Namespace string `json:"Namespace"`
+	Name      string `json:"Name"`
 }
 
 // Key returns the object's name with its namespace.
@@ -68,16 +72,16 @@ func (n ObjectName) Compare(other ObjectName) int {
 
 // Selector is a set of label requirements that must all be met. The zero Selector matches everything.
 type Selector struct {
-	Labels      map[string]string
-	Expressions []SelectorExpression
+	Labels      map[string]string    `json:"Labels"`
+	Expressions []SelectorExpression `json:"Expressions"`
 }
 
 // SelectorExpression is one requirement on one label.
 type SelectorExpression struct {
-	Key      string
-	Operator SelectorOperator
+	Key      string           `json:"Key"`
+	Operator SelectorOperator `json:"Operator"`
 	// Values is used by In and NotIn only.
-	Values []string
+	Values []string `json:"Values"`
 }
 
 // SelectorOperator is the comparison that a SelectorExpression performs.

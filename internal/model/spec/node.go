@@ -386,7 +386,7 @@ type Leadership struct {
 
 // Blob is an opaque record whose format is defined by the package that writes it.
 type Blob struct {
-	Data []byte
+	Data []byte `json:"Data"`
 }
 
 // CheckHandler names the code that probes the targets of checks with one protocol, such as HTTP. Each node reports which handlers it has.

@@ -51,14 +51,14 @@ const (
 // Toleration allows a pod to run on nodes with a matching taint.
 type Toleration struct {
 	// An empty Key matches all keys and requires the operator Exists.
-	Key string
+	Key string `json:"Key"`
 	// Operator defaults to Equal. Exists matches any value.
-	Operator TolerationOperator
-	Value    string
+	Operator TolerationOperator `json:"Operator"`
+	Value    string             `json:"Value"`
 	// An empty Effect matches all effects.
-	Effect TaintEffect
+	Effect TaintEffect `json:"Effect"`
 	// Seconds is how long a NoExecute taint is tolerated. Nil means forever, and zero or less means immediate eviction.
-	Seconds *int64
+	Seconds *int64 `json:"Seconds"`
 }
 
 // Tolerates reports whether the toleration matches the taint.
@@ -69,43 +69,45 @@ func (t *Toleration) Tolerates(taint *Taint) bool {
 
 // Affinity constrains a pod's placement by node labels and by the location of other pods.
 type Affinity struct {
-	Node NodeAffinity `json:",omitzero"`
+	Node NodeAffinity `json:"Node,omitzero"`
 	// Pod is Kubernetes' podAffinity. It places the pod near matching pods.
-	Pod PodAffinity `json:",omitzero"`
+	Pod PodAffinity `json:"Pod,omitzero"`
 	// PodAnti is Kubernetes' podAntiAffinity. It keeps the pod away from matching pods.
-	PodAnti PodAffinity `json:",omitzero"`
+	PodAnti PodAffinity `json:"PodAnti,omitzero"`
 }
 
 // NodeAffinity selects the nodes that a pod requires or prefers.
 type NodeAffinity struct {
 	// Required is nil if any node is acceptable.
-	Required  *NodeSelector       `json:",omitzero"`
-	Preferred []PreferredNodeTerm `json:",omitempty"`
+	Required  *NodeSelector       `json:"Required,omitzero"`
+	Preferred []PreferredNodeTerm `json:"Preferred,omitempty"`
 }
 
 // NodeSelector matches a node if any of its terms does. It needs at least one term.
-type NodeSelector struct{ Terms []NodeTerm }
+type NodeSelector struct {
+	Terms []NodeTerm `json:"Terms"`
+}
 
 // NodeTerm matches a node that meets all of its requirements. An empty term matches no node.
 type NodeTerm struct {
 	// Labels is Kubernetes' matchExpressions.
-	Labels []NodeRequirement
+	Labels []NodeRequirement `json:"Labels"`
 	// Fields is Kubernetes' matchFields. The only supported key is metadata.name.
-	Fields []NodeRequirement
+	Fields []NodeRequirement `json:"Fields"`
 }
 
 // PreferredNodeTerm raises the score of the nodes that match Term. The score increases by Weight, which is between 1 and 100.
 type PreferredNodeTerm struct {
-	Weight int32
-	Term   NodeTerm
+	Weight int32    `json:"Weight"`
+	Term   NodeTerm `json:"Term"`
 }
 
 // NodeRequirement is one requirement on one label or field of a node.
 type NodeRequirement struct {
-	Key      string
-	Operator NodeOperator
+	Key      string       `json:"Key"`
+	Operator NodeOperator `json:"Operator"`
 	// Values needs at least one entry for In and NotIn, and exactly one integer for Gt and Lt. Otherwise it must be empty.
-	Values []string
+	Values []string `json:"Values"`
 }
 
 // NodeOperator is the comparison that a NodeRequirement performs.
@@ -168,26 +170,26 @@ func (r *NodeRequirement) met(value string, exists bool) bool {
 
 // PodAffinity contains the terms of an inter-pod affinity or anti-affinity.
 type PodAffinity struct {
-	Required  []PodTerm         `json:",omitempty"`
-	Preferred []WeightedPodTerm `json:",omitempty"`
+	Required  []PodTerm         `json:"Required,omitempty"`
+	Preferred []WeightedPodTerm `json:"Preferred,omitempty"`
 }
 
 // PodTerm selects a set of pods and defines which nodes count as co-located with them.
 type PodTerm struct {
 	// Selector selects pods by label. Nil matches no pods.
-	Selector *Selector
+	Selector *Selector `json:"Selector"`
 	// AllNamespaces selects pods in every namespace, like an empty namespaceSelector in Kubernetes.
-	AllNamespaces bool
+	AllNamespaces bool `json:"AllNamespaces"`
 	// Namespaces is used if AllNamespaces is false. An empty list means the pod's own namespace.
-	Namespaces []string
+	Namespaces []string `json:"Namespaces"`
 	// TopologyKey is a node label. Nodes with the same value form a topology domain, and a node without the label is in no domain.
-	TopologyKey string
+	TopologyKey string `json:"TopologyKey"`
 }
 
 // WeightedPodTerm is a preferred PodTerm with a weight from 1 to 100.
 type WeightedPodTerm struct {
-	Weight int32
-	Term   PodTerm
+	Weight int32   `json:"Weight"`
+	Term   PodTerm `json:"Term"`
 }
 
 // Matches reports whether the affinity term selects a pod with the given namespace and labels. The parameter home is the
@@ -211,24 +213,24 @@ func (t *PodTerm) Matches(home, namespace string, labels map[string]string) bool
 type SpreadConstraint struct {
 	// MaxSkew is the largest allowed difference between the number of pods in a domain and the number in the emptiest domain. It
 	// is at least 1.
-	MaxSkew     int32
-	TopologyKey string
+	MaxSkew     int32  `json:"MaxSkew"`
+	TopologyKey string `json:"TopologyKey"`
 	// WhenUnsatisfiable is DoNotSchedule or ScheduleAnyway.
-	WhenUnsatisfiable WhenUnsatisfiable
+	WhenUnsatisfiable WhenUnsatisfiable `json:"WhenUnsatisfiable"`
 	// Selector selects the pods to count, within the pod's namespace. Nil matches no pods.
-	Selector *Selector
+	Selector *Selector `json:"Selector"`
 	// MinDomains is the expected number of domains. If there are fewer domains, the skew is computed as if the emptiest domain
 	// had no pods. MinDomains must be at least 1, which is the default. It may be set only together with DoNotSchedule.
-	MinDomains *int32
+	MinDomains *int32 `json:"MinDomains"`
 	// NodeAffinityPolicy applies to nodes that do not match the pod's node selector or node affinity. The default is Honor, which
 	// excludes them from the skew calculation.
-	NodeAffinityPolicy NodePolicy
+	NodeAffinityPolicy NodePolicy `json:"NodeAffinityPolicy"`
 	// NodeTaintsPolicy applies to nodes whose taints the pod does not tolerate. The default is Ignore, which includes them in the
 	// skew calculation.
-	NodeTaintsPolicy NodePolicy
+	NodeTaintsPolicy NodePolicy `json:"NodeTaintsPolicy"`
 	// MatchLabelKeys lists label keys. The skew calculation counts only pods that have the same values for these keys as the pod
 	// being placed.
-	MatchLabelKeys []string
+	MatchLabelKeys []string `json:"MatchLabelKeys"`
 }
 
 // WhenUnsatisfiable defines whether a SpreadConstraint is a requirement or a preference.

@@ -22,7 +22,7 @@ const (
 type Pod struct {
 	Meta
 	// Spec is never nil. Stored pods with equal specs point to the same PodSpec, so call Clone before you change the spec.
-	Spec *PodSpec
+	Spec *PodSpec `json:"Spec"`
 }
 
 // PodSpec is the desired state of a pod.
@@ -32,96 +32,101 @@ type Pod struct {
 type PodSpec struct {
 	// InitContainers run in order before Containers. An init container with RestartPolicy Always is a sidecar. A sidecar keeps
 	// running, and the next container starts as soon as the sidecar has started.
-	InitContainers []Container `json:",omitempty"`
-	Containers     []Container
-	Volumes        []Volume
+	InitContainers []Container `json:"InitContainers,omitempty"`
+	Containers     []Container `json:"Containers"`
+	Volumes        []Volume    `json:"Volumes"`
 	// RestartPolicy is Always by default.
-	RestartPolicy RestartPolicy
+	RestartPolicy RestartPolicy `json:"RestartPolicy"`
 	// TerminationGrace is the time between SIGTERM and SIGKILL. It defaults to 30 s and must not be negative.
-	TerminationGrace time.Duration
+	TerminationGrace time.Duration `json:"TerminationGrace"`
 	// NodeSelector lists labels that the node must have.
-	NodeSelector map[string]string
+	NodeSelector map[string]string `json:"NodeSelector"`
 	// ReadinessGates lists additional pod conditions. The pod is Ready only if ContainersReady and all of these conditions are True.
-	ReadinessGates []string
+	ReadinessGates []string `json:"ReadinessGates"`
 	// Hostname defaults to the pod's name.
-	Hostname string
+	Hostname string `json:"Hostname"`
 	// Subdomain is an optional DNS label. The pod's full name is then HOSTNAME.SUBDOMAIN.NAMESPACE.svc.cluster.local.
-	Subdomain string `json:",omitzero"`
+	Subdomain string `json:"Subdomain,omitzero"`
 	// HostAliases lists up to 1024 additional lines for the pod's /etc/hosts.
-	HostAliases []HostAlias `json:",omitempty"`
+	HostAliases []HostAlias `json:"HostAliases,omitempty"`
 	// HostnameOverride replaces Hostname inside the pod, but not in DNS records. It may contain dots.
-	HostnameOverride string `json:",omitzero"`
+	HostnameOverride string `json:"HostnameOverride,omitzero"`
 	// SetHostnameAsFQDN makes the fully qualified name the host name inside the pod. It has no effect without a Subdomain.
-	SetHostnameAsFQDN bool `json:",omitzero"`
+	SetHostnameAsFQDN bool `json:"SetHostnameAsFQDN,omitzero"`
 	// ShareProcessNamespace puts all containers into one PID namespace.
-	ShareProcessNamespace bool `json:",omitzero"`
+	ShareProcessNamespace bool `json:"ShareProcessNamespace,omitzero"`
 	// HostNetwork, HostPID and HostIPC make the pod share the node's network, PID or IPC namespace.
-	HostNetwork, HostPID, HostIPC bool        `json:",omitzero"`
-	Security                      PodSecurity `json:",omitzero"`
+	HostNetwork bool        `json:"HostNetwork,omitzero"`
+	HostPID     bool        `json:"HostPID,omitzero"`
+	HostIPC     bool        `json:"HostIPC,omitzero"`
+	Security    PodSecurity `json:"Security,omitzero"`
 	// DNSPolicy is one of the DNS constants; empty means DNSClusterFirst.
-	DNSPolicy string `json:",omitzero"`
+	DNSPolicy string `json:"DNSPolicy,omitzero"`
 	// DNS extends the resolver configuration that DNSPolicy selects. It may be nil.
-	DNS *DNSConfig `json:",omitzero"`
+	DNS *DNSConfig `json:"DNS,omitzero"`
 	// Affinity, Tolerations and TopologySpreadConstraints control placement, together with NodeSelector.
-	Affinity                  Affinity           `json:",omitzero"`
-	Tolerations               []Toleration       `json:",omitempty"`
-	TopologySpreadConstraints []SpreadConstraint `json:",omitempty"`
+	Affinity                  Affinity           `json:"Affinity,omitzero"`
+	Tolerations               []Toleration       `json:"Tolerations,omitempty"`
+	TopologySpreadConstraints []SpreadConstraint `json:"TopologySpreadConstraints,omitempty"`
 	// ImagePullSecrets lists up to 64 Secrets with registry credentials. They must be in the pod's namespace.
-	ImagePullSecrets []string `json:",omitempty"`
+	ImagePullSecrets []string `json:"ImagePullSecrets,omitempty"`
 	// ServiceAccountName names the pod's ServiceAccount. If ImagePullSecrets is empty, the pod uses the pull secrets of that account. The
 	// empty name means "default".
-	ServiceAccountName string `json:",omitzero"`
+	ServiceAccountName string `json:"ServiceAccountName,omitzero"`
 	// DisableServiceLinks omits the environment variables that describe the namespace's Services. It is the negation of
 	// Kubernetes' enableServiceLinks.
-	DisableServiceLinks bool `json:",omitzero"`
+	DisableServiceLinks bool `json:"DisableServiceLinks,omitzero"`
 	// NodeName pins the pod to one node. If it is empty, the scheduler chooses the node. Unlike in Kubernetes, the named node must also meet
 	// all other requirements of the scheduler, such as having enough free resources.
-	NodeName string `json:",omitzero"`
+	NodeName string `json:"NodeName,omitzero"`
 	// ActiveDeadline limits how long the pod may be active. When it has passed, the pod is stopped and fails. The time counts from the
 	// pod's first start, even if the pod has moved to another node since then. Zero means no limit.
-	ActiveDeadline time.Duration `json:",omitzero"`
+	ActiveDeadline time.Duration `json:"ActiveDeadline,omitzero"`
 	// HostUsers selects the pod's user namespace. With true, the pod uses the node's namespace. With false, it gets its own. With nil, the
 	// node's settings decide.
-	HostUsers *bool `json:",omitzero"`
+	HostUsers *bool `json:"HostUsers,omitzero"`
 }
 
 // PodSecurity is a pod's security context. Containers may override it with ContainerSecurity.
 type PodSecurity struct {
 	// RunAsUser and RunAsGroup are the user and group IDs of the pod's processes. If an ID is nil, it comes from the image. A
 	// container that runs a program of the host has no image, and uses the node's default.
-	RunAsUser, RunAsGroup *int64
+	RunAsUser  *int64 `json:"RunAsUser"`
+	RunAsGroup *int64 `json:"RunAsGroup"`
 	// RunAsNonRoot refuses to start a container as user 0.
-	RunAsNonRoot bool
+	RunAsNonRoot bool `json:"RunAsNonRoot"`
 	// SupplementalGroups lists up to 64 additional groups of the pod's processes.
-	SupplementalGroups []int64
+	SupplementalGroups []int64 `json:"SupplementalGroups"`
 	// FSGroup is the group that owns the pod's emptyDir volumes and claims. It is also added to the supplemental groups.
-	FSGroup *int64
+	FSGroup *int64 `json:"FSGroup"`
 	// FSGroupOnRootMismatch is true if the manifest sets fsGroupChangePolicy to OnRootMismatch. Normally the agent changes
 	// the group of all files in a claim each time a new pod uses the claim. If this field is true, the agent skips a claim
 	// whose top directory already belongs to FSGroup.
-	FSGroupOnRootMismatch bool `json:",omitzero"`
+	FSGroupOnRootMismatch bool `json:"FSGroupOnRootMismatch,omitzero"`
 	// Seccomp is SeccompRuntimeDefault or SeccompUnconfined. An empty value means SeccompUnconfined.
-	Seccomp string
+	Seccomp string `json:"Seccomp"`
 	// Sysctls are set in this order, in the pod's own namespaces.
-	Sysctls []Sysctl `json:",omitempty"`
+	Sysctls []Sysctl `json:"Sysctls,omitempty"`
 }
 
 // ContainerSecurity is a container's security context.
 type ContainerSecurity struct {
 	// RunAsUser and RunAsGroup default to the pod's settings.
-	RunAsUser, RunAsGroup *int64
+	RunAsUser  *int64 `json:"RunAsUser"`
+	RunAsGroup *int64 `json:"RunAsGroup"`
 	// RunAsNonRoot prevents the container from starting as user 0. It defaults to the pod's setting.
-	RunAsNonRoot *bool
+	RunAsNonRoot *bool `json:"RunAsNonRoot"`
 	// AddCapabilities and DropCapabilities list capability names without the CAP_ prefix. The name ALL means every capability.
-	AddCapabilities, DropCapabilities []string
+	AddCapabilities  []string `json:"AddCapabilities"`
+	DropCapabilities []string `json:"DropCapabilities"`
 	// ReadOnlyRootFilesystem makes all paths read-only, except for volumes and the pod's directory. If the container runs a host
 	// program, /tmp also stays writable.
-	ReadOnlyRootFilesystem bool
+	ReadOnlyRootFilesystem bool `json:"ReadOnlyRootFilesystem"`
 	// AllowPrivilegeEscalation is false if the container runs with no_new_privs. The default is true on nodes that allow privileged
 	// pods, and false on other nodes.
-	AllowPrivilegeEscalation *bool
+	AllowPrivilegeEscalation *bool `json:"AllowPrivilegeEscalation"`
 	// Seccomp is SeccompRuntimeDefault or SeccompUnconfined. It defaults to the pod's setting.
-	Seccomp string
+	Seccomp string `json:"Seccomp"`
 }
 
 // RestartPolicy defines whether a container is restarted after it exits.
@@ -137,39 +142,45 @@ const (
 // Container describes one container of a pod: a main process and its child processes.
 type Container struct {
 	// Name is a DNS-1123 label, unique in the pod.
-	Name string
+	Name string `json:"Name"`
 	// Image is empty if the command runs directly on the host.
-	Image string
+	Image string `json:"Image"`
 	// ImagePullPolicy is empty if the default applies. The PullPolicy method returns the effective policy.
-	ImagePullPolicy PullPolicy `json:",omitzero"`
+	ImagePullPolicy PullPolicy `json:"ImagePullPolicy,omitzero"`
 	// Command and Args together form the command line. A reference such as $(NAME) is replaced with the value of that variable in Env.
-	Command, Args []string
+	Command []string `json:"Command"`
+	Args    []string `json:"Args"`
 	// WorkingDir defaults to the image's working directory, or to "/" if the image does not specify one.
-	WorkingDir string
+	WorkingDir string `json:"WorkingDir"`
 	// EnvFrom lists up to 64 sources of variables. Later sources override earlier ones, and Env overrides them all.
-	EnvFrom   []EnvFrom `json:",omitempty"`
-	Env       []EnvVar
-	Ports     []Port
-	Resources Resources
-	Mounts    []Mount
+	EnvFrom   []EnvFrom `json:"EnvFrom,omitempty"`
+	Env       []EnvVar  `json:"Env"`
+	Ports     []Port    `json:"Ports"`
+	Resources Resources `json:"Resources"`
+	Mounts    []Mount   `json:"Mounts"`
 	// Liveness, Readiness and Startup are nil if the container has no such probe.
-	Liveness, Readiness, Startup *Probe
+	Liveness  *Probe `json:"Liveness"`
+	Readiness *Probe `json:"Readiness"`
+	Startup   *Probe `json:"Startup"`
 	// PostStart runs after the container starts. PreStop runs before the container receives the stop signal. Both may be nil.
-	PostStart, PreStop *Hook `json:",omitempty"`
+	PostStart *Hook `json:"PostStart,omitempty"`
+	PreStop   *Hook `json:"PreStop,omitempty"`
 	// RestartPolicy, if set, overrides the pod's policy.
-	RestartPolicy RestartPolicy
+	RestartPolicy RestartPolicy `json:"RestartPolicy"`
 	// RestartRules lists up to 20 rules that take precedence over RestartPolicy. They require RestartPolicy to be set.
-	RestartRules []RestartRule
-	Security     ContainerSecurity `json:",omitzero"`
+	RestartRules []RestartRule     `json:"RestartRules"`
+	Security     ContainerSecurity `json:"Security,omitzero"`
 	// StopSignal is a name such as "SIGQUIT". It defaults to the image's stop signal, or to SIGTERM if the image does not specify one.
-	StopSignal string `json:",omitzero"`
+	StopSignal string `json:"StopSignal,omitzero"`
 	// TerminationMessagePath is empty if the default, DefaultTerminationMessagePath, applies.
-	TerminationMessagePath string `json:",omitzero"`
+	TerminationMessagePath string `json:"TerminationMessagePath,omitzero"`
 	// TerminationMessagePolicy is empty if the default, TerminationMessageFile, applies.
-	TerminationMessagePolicy string `json:",omitzero"`
+	TerminationMessagePolicy string `json:"TerminationMessagePolicy,omitzero"`
 	// Stdin keeps the command's standard input open. TTY connects the command's standard streams to a terminal. StdinOnce has no effect,
 	// because muster's clients can't attach to a container. In Kubernetes, it closes the input after the first client has detached.
-	Stdin, StdinOnce, TTY bool `json:",omitzero"`
+	Stdin     bool `json:"Stdin,omitzero"`
+	StdinOnce bool `json:"StdinOnce,omitzero"`
+	TTY       bool `json:"TTY,omitzero"`
 }
 
 // Probe returns the container's probe of the given kind, or nil.
@@ -188,11 +199,11 @@ func (c *Container) Probe(k ProbeKind) *Probe {
 // RestartRule triggers a restart when a container exits with certain codes.
 type RestartRule struct {
 	// Action is ActionRestart or ActionRestartAll.
-	Action string
+	Action string `json:"Action"`
 	// In is true if the rule applies to the codes in ExitCodes, and false if it applies to all other codes.
-	In bool
+	In bool `json:"In"`
 	// ExitCodes has at most 255 values.
-	ExitCodes []int32
+	ExitCodes []int32 `json:"ExitCodes"`
 }
 
 // These are the actions of a RestartRule. ActionRestart restarts only the container that exited.
@@ -204,67 +215,69 @@ const (
 
 // EnvVar is an environment variable. Its value comes from one of Value, FieldPath, Key and Resource.
 type EnvVar struct {
-	Name  string
-	Value string
+	Name  string `json:"Name"`
+	Value string `json:"Value"`
 	// FieldPath is one of metadata.{name,namespace,uid,labels['…'],annotations['…']}, spec.{nodeName,serviceAccountName},
 	// status.{podIP,podIPs,hostIP,hostIPs}.
-	FieldPath string
-	Key       *KeyRef      `json:",omitzero"`
-	Resource  *ResourceRef `json:",omitzero"`
+	FieldPath string       `json:"FieldPath"`
+	Key       *KeyRef      `json:"Key,omitzero"`
+	Resource  *ResourceRef `json:"Resource,omitzero"`
 }
 
 // Port is a declared port of a container.
 type Port struct {
-	Name string
+	Name string `json:"Name"`
 	// Number is the port number, from 1 to 65535.
-	Number int32
+	Number int32 `json:"Number"`
 	// Protocol is TCP (the default) or UDP.
-	Protocol string
+	Protocol string `json:"Protocol"`
 	// HostPort is a port on the node that is forwarded to this container port. It is 0 if nothing is forwarded. If the pod sets
 	// HostNetwork, HostPort equals Number.
-	HostPort int32
+	HostPort int32 `json:"HostPort"`
 }
 
 // Resources contains a container's requests and limits. Placement counts the requests against the node's allocatable resources.
 type Resources struct {
-	Requests, Limits ResourceList
+	Requests ResourceList `json:"Requests"`
+	Limits   ResourceList `json:"Limits"`
 	// EphemeralStorageLimit is the maximum size of the container's logs and writable layer, in bytes, or 0 for no limit. The pod
 	// is evicted if the limit is exceeded.
-	EphemeralStorageLimit int64 `json:",omitzero"`
+	EphemeralStorageLimit int64 `json:"EphemeralStorageLimit,omitzero"`
 }
 
 // ResourceList is an amount of CPU and memory. Zero means unset.
 type ResourceList struct {
 	// MilliCPU is in thousandths of a core.
-	MilliCPU    int64
-	MemoryBytes int64
+	MilliCPU    int64 `json:"MilliCPU"`
+	MemoryBytes int64 `json:"MemoryBytes"`
 }
 
 // Volume is storage that containers can mount. Exactly one of HostPath, EmptyDir, Files and Claim is set.
 type Volume struct {
-	Name     string
-	HostPath string
+	Name     string `json:"Name"`
+	HostPath string `json:"HostPath"`
 	// HostPathType is one of "", Directory, DirectoryOrCreate, File, FileOrCreate, Socket, CharDevice, BlockDevice.
-	HostPathType string
-	EmptyDir     *EmptyDir    `json:",omitzero"`
-	Files        *Files       `json:",omitzero"`
-	Claim        *ClaimVolume `json:",omitzero"`
+	HostPathType string       `json:"HostPathType"`
+	EmptyDir     *EmptyDir    `json:"EmptyDir,omitzero"`
+	Files        *Files       `json:"Files,omitzero"`
+	Claim        *ClaimVolume `json:"Claim,omitzero"`
 }
 
 // EmptyDir is a directory that keeps its contents while the pod restarts on the same node. It is removed when the pod leaves that node.
 type EmptyDir struct {
 	// Memory is true if the directory is kept in RAM. Its contents then count against the pod's memory limit.
-	Memory bool
+	Memory bool `json:"Memory"`
 	// SizeLimit is the maximum size in bytes, or 0 for no limit. A pod that exceeds the limit is evicted.
-	SizeLimit int64
+	SizeLimit int64 `json:"SizeLimit"`
 }
 
 // Mount mounts a volume in a container. On a node without mount namespaces, the volume must be a hostPath volume whose path equals Path.
 type Mount struct {
-	Volume, Path string
+	Volume string `json:"Volume"`
+	Path   string `json:"Path"`
 	// SubPath is relative to the volume's root and must not contain "..".
-	SubPath  string `json:",omitzero"`
-	ReadOnly bool
+	SubPath  string `json:"SubPath,omitzero"`
+	ReadOnly bool   `json:"ReadOnly"`
 }
 
 // FailoverClass defines what happens to a pod when its node is lost.

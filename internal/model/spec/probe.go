@@ -52,25 +52,25 @@ func (k ProbeKind) Title() string {
 type Probe struct {
 	Handler
 	// InitialDelay is the time from the container's start to the first attempt. The default is 0.
-	InitialDelay time.Duration
+	InitialDelay time.Duration `json:"InitialDelay"`
 	// Period is the time between the starts of consecutive attempts. The default is 10 s and the minimum is 100 ms.
-	Period time.Duration
+	Period time.Duration `json:"Period"`
 	// Timeout limits each attempt. The default is 1 s and the minimum is 1 ms.
-	Timeout time.Duration
+	Timeout time.Duration `json:"Timeout"`
 	// SuccessThreshold is the number of consecutive successes needed to pass. It defaults to 1, and must be 1 for liveness and startup.
-	SuccessThreshold int32
+	SuccessThreshold int32 `json:"SuccessThreshold"`
 	// FailureThreshold is the number of consecutive failures needed to fail. The default is 3.
-	FailureThreshold int32
+	FailureThreshold int32 `json:"FailureThreshold"`
 	// TerminationGrace, if set, overrides the pod's grace period when this probe kills the container. Readiness probes must not set it.
-	TerminationGrace *time.Duration
+	TerminationGrace *time.Duration `json:"TerminationGrace"`
 }
 
 // Handler is the action that a probe performs. Exactly one field is set.
 type Handler struct {
-	Exec *ExecAction
-	HTTP *HTTPAction
-	TCP  *TCPAction
-	GRPC *GRPCAction
+	Exec *ExecAction `json:"Exec"`
+	HTTP *HTTPAction `json:"HTTP"`
+	TCP  *TCPAction  `json:"TCP"`
+	GRPC *GRPCAction `json:"GRPC"`
 }
 
 // HandlerName returns "exec", "httpGet", "tcpSocket" or "grpc", or "" if no handler is set.
@@ -90,42 +90,45 @@ func (h *Handler) HandlerName() string {
 
 // ExecAction runs a command inside the container, without a shell.
 type ExecAction struct {
-	Command []string
+	Command []string `json:"Command"`
 }
 
 // HTTPAction sends an HTTP GET request.
 type HTTPAction struct {
 	// Scheme is HTTP (default) or HTTPS.
-	Scheme string
+	Scheme string `json:"Scheme"`
 	// Host defaults to the pod's address.
-	Host string
-	Port PortRef
+	Host string  `json:"Host"`
+	Port PortRef `json:"Port"`
 	// Path is "/" by default.
-	Path    string
-	Headers []Header
+	Path    string   `json:"Path"`
+	Headers []Header `json:"Headers"`
 	// Protocol is HTTP1 or HTTP2. HTTP2 means HTTP/2 without TLS and without an upgrade request (h2c). The default, HTTP1, is
 	// stored as the empty string.
-	Protocol string
+	Protocol string `json:"Protocol"`
 }
 
 // Header is one header of a request.
-type Header struct{ Name, Value string }
+type Header struct {
+	Name  string `json:"Name"`
+	Value string `json:"Value"`
+}
 
 // TCPAction opens a connection.
 type TCPAction struct {
 	// Host defaults to the pod's address.
-	Host string
-	Port PortRef
+	Host string  `json:"Host"`
+	Port PortRef `json:"Port"`
 }
 
 // GRPCAction calls grpc.health.v1.Health/Check at the pod's address.
 type GRPCAction struct {
 	// Port is between 1 and 65535. Named ports are not supported.
-	Port int32
+	Port int32 `json:"Port"`
 	// Service is the name of the service to check. Empty means the whole server.
-	Service string
+	Service string `json:"Service"`
 	// Mode is Plaintext or TLS. With TLS, certificates are not verified. The default, Plaintext, is stored as the empty string.
-	Mode string
+	Mode string `json:"Mode"`
 }
 
 // The values of HTTPAction.Protocol and GRPCAction.Mode.
@@ -136,8 +139,8 @@ const (
 
 // PortRef refers to a container port by number or by name. Name takes precedence.
 type PortRef struct {
-	Number int32
-	Name   string
+	Number int32  `json:"Number"`
+	Name   string `json:"Name"`
 }
 
 // Resolve returns the number of a numeric or named port (rule 3.1.3 of docs/reference/probes.md).
@@ -241,22 +244,22 @@ type ProbeID struct {
 // Attempt records a single execution of a probe.
 type Attempt struct {
 	// Start is the time at which the attempt began, according to the agent's clock.
-	Start   time.Time
-	Outcome Outcome
+	Start   time.Time `json:"Start"`
+	Outcome Outcome   `json:"Outcome"`
 	// Result is how the attempt counts toward the thresholds. It is ResultUnknown if the attempt was discarded.
-	Result Result
+	Result Result `json:"Result"`
 	// HTTPStatus is the HTTP status code that made an httpGet attempt fail. It is 0 for all other attempts.
-	HTTPStatus int32
+	HTTPStatus int32 `json:"HTTPStatus"`
 	// Duration is the wall time of the attempt.
-	Duration time.Duration
+	Duration time.Duration `json:"Duration"`
 	// CPU is the CPU time used, including child processes. It is negative if not measured.
-	CPU time.Duration
+	CPU time.Duration `json:"CPU"`
 	// Lag is the delay between the scheduled and the actual start of the attempt. It is negative if it was not measured.
-	Lag time.Duration
+	Lag time.Duration `json:"Lag"`
 	// Instance is the ID of the container run that was probed. Each restart of the container creates a new ID.
-	Instance string
+	Instance string `json:"Instance"`
 	// Output is the attempt's output or error message, limited to 1 KiB.
-	Output string
+	Output string `json:"Output"`
 }
 
 // ProbeAttempt is an Attempt together with the ID of its probe.

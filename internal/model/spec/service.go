@@ -105,22 +105,26 @@ type Endpoints struct {
 
 // Endpoint is one address behind a Service.
 type Endpoint struct {
-	IP string
+	IP string `json:"IP"`
 	// Ready means that the endpoint should receive traffic.
-	Ready bool
+	Ready bool `json:"Ready"`
 	// Pod, PodUID, Hostname and Node describe the pod that has this address.
-	Pod, PodUID, Hostname, Node string
+	Pod      string `json:"Pod"`
+	PodUID   string `json:"PodUID"`
+	Hostname string `json:"Hostname"`
+	Node     string `json:"Node"`
 	// HostnameIsAlias is true if SRV and PTR records do not use Hostname as the endpoint's name. They then use the endpoint's address with
 	// dashes, such as "10-0-0-1". A DNS lookup of Hostname still works.
-	HostnameIsAlias bool `json:",omitzero"`
+	HostnameIsAlias bool `json:"HostnameIsAlias,omitzero"`
 	// Ports lists the Service's ports that this endpoint serves.
-	Ports []EndpointPort
+	Ports []EndpointPort `json:"Ports"`
 }
 
 // EndpointPort is a port of a Service, resolved to the port number on an endpoint.
 type EndpointPort struct {
-	Name, Protocol string
-	Port           int32
+	Name     string `json:"Name"`
+	Protocol string `json:"Protocol"`
+	Port     int32  `json:"Port"`
 }
 
 // Equal reports whether all fields of e and o are equal.

@@ -19,40 +19,40 @@ type ServiceUpdate struct {
 // ServiceRoute contains the data that a node needs to resolve a Service's name and forward its traffic.
 type ServiceRoute struct {
 	// ClusterIP is the virtual IPv4 address. It is the zero Addr for headless and ExternalName Services.
-	ClusterIP netip.Addr
+	ClusterIP netip.Addr `json:"ClusterIP"`
 	// ExternalName is the host name that the Service is an alias for, or empty.
-	ExternalName string
+	ExternalName string `json:"ExternalName"`
 	// Ports has the same order as ServiceSpec.Ports.
-	Ports []RoutePort
+	Ports []RoutePort `json:"Ports"`
 	// Endpoints lists the ready endpoints, sorted by address. Their Pod and PodUID fields are not set. Their Node field may be
 	// empty if a user wrote the endpoints.
-	Endpoints []Endpoint
+	Endpoints []Endpoint `json:"Endpoints"`
 	// Terminating lists the terminating pods that still pass their readiness probes, in the same form as Endpoints. As in kube-proxy, these
 	// pods get traffic only if no ready endpoint can take it. The list is empty for a Service without a cluster IP.
-	Terminating []Endpoint
+	Terminating []Endpoint `json:"Terminating"`
 	// Unreachable counts the Service's pods whose nodes do not answer. These pods are in neither Endpoints nor Terminating.
-	Unreachable int32
+	Unreachable int32 `json:"Unreachable"`
 	// Affinity is how long an idle client remains assigned to the same endpoint. A value of 0 disables session affinity.
-	Affinity time.Duration
+	Affinity time.Duration `json:"Affinity"`
 	// InternalLocal makes each node send cluster IP traffic only to the endpoints on that node.
-	InternalLocal bool
+	InternalLocal bool `json:"InternalLocal"`
 	// ExternalLocal makes each node send NodePort traffic only to the endpoints on that node.
-	ExternalLocal bool
+	ExternalLocal bool `json:"ExternalLocal"`
 }
 
 // RoutePort is a port of a ServiceRoute.
 type RoutePort struct {
 	// Name is unique in the Service and may be empty.
-	Name string
+	Name string `json:"Name"`
 	// Protocol is TCP or UDP.
-	Protocol string
+	Protocol string `json:"Protocol"`
 	// Port is the port number at the cluster IP.
-	Port int32
+	Port int32 `json:"Port"`
 	// NodePort is the port that is opened on every node, or 0 if there is none.
-	NodePort int32
+	NodePort int32 `json:"NodePort"`
 	// DirectPort is the port for clients that connect to pods directly. Proxies must use Endpoint.TargetPort instead, because the
 	// port may differ between pods.
-	DirectPort int32
+	DirectPort int32 `json:"DirectPort"`
 }
 
 // TargetPort returns the port number on which the endpoint serves the Service port p. It returns false if the endpoint does not serve p.

@@ -12,9 +12,9 @@ import (
 // Sysctl is a kernel parameter of a pod.
 type Sysctl struct {
 	// Name is one of safeSysctls, with dots or slashes between its parts.
-	Name string
+	Name string `json:"Name"`
 	// Value has at most 1024 bytes. The kernel checks it when the pod starts.
-	Value string
+	Value string `json:"Value"`
 }
 
 const maxSysctlValue = 1024

@@ -14,24 +14,24 @@ const (
 type TerminationRecord struct {
 	Terminated
 	// Attempt is the sequence number of this run of the container, starting at 0. It is unrelated to probe attempts.
-	Attempt int32
+	Attempt int32 `json:"Attempt"`
 	// Probe is the kind of probe whose failure caused the termination. It is 0 if no probe caused it.
-	Probe ProbeKind `json:",omitempty"`
+	Probe ProbeKind `json:"Probe,omitempty"`
 	// HookFailed is true if the postStart hook failed.
-	HookFailed bool `json:",omitempty"`
+	HookFailed bool `json:"HookFailed,omitempty"`
 	// Why is the agent's reason for stopping the instance. It is empty if the instance exited by itself.
-	Why string `json:",omitempty"`
+	Why string `json:"Why,omitempty"`
 	// Hint suggests a likely cause. It is usually empty.
-	Hint string `json:",omitempty"`
+	Hint string `json:"Hint,omitempty"`
 	// StopTime is when the agent began to stop the instance. It is zero if the instance exited by itself.
-	StopTime time.Time `json:",omitzero"`
+	StopTime time.Time `json:"StopTime,omitzero"`
 	// Grace is the grace period that began at StopTime. It is zero if the instance exited by itself.
-	Grace time.Duration `json:",omitempty"`
+	Grace time.Duration `json:"Grace,omitempty"`
 	// Attempts lists up to MaxRecordedAttempts attempts of the failed probe, oldest first.
-	Attempts []Attempt `json:",omitempty"`
+	Attempts []Attempt `json:"Attempts,omitempty"`
 	// MemoryBytes is the last measured memory usage, taken at MemoryTime. It is 0 if unknown.
-	MemoryBytes int64     `json:",omitempty"`
-	MemoryTime  time.Time `json:",omitzero"`
+	MemoryBytes int64     `json:"MemoryBytes,omitempty"`
+	MemoryTime  time.Time `json:"MemoryTime,omitzero"`
 }
 
 // ContainerHistory is the recent history that an agent keeps of a container. "muster why" bases its diagnosis on it.

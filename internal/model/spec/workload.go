@@ -44,8 +44,9 @@ type DeploymentSpec struct {
 
 // PodTemplate describes the pods that a workload creates.
 type PodTemplate struct {
-	Labels, Annotations map[string]string
-	Spec                PodSpec
+	Labels      map[string]string `json:"Labels"`
+	Annotations map[string]string `json:"Annotations"`
+	Spec        PodSpec           `json:"Spec"`
 }
 
 // DeploymentStatus is the observed state of a Deployment. The leader writes it.

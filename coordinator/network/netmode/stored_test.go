@@ -1,0 +1,11 @@
+package netmode
+
+import (
+	"testing"
+
+	"github.com/musterhq/muster/internal/model/storedtest"
+)
+
+func TestStoredFormatIsUnchanged(t *testing.T) {
+	storedtest.JSON[Record](t, "podnetwork.json")
+}
