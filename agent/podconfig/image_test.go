@@ -186,3 +186,9 @@ func TestHomeComesOnlyFromAPublicPasswdFileInsideTheVolume(t *testing.T) {
 		}
 	}
 }
+
+func TestNumericUserIsNeverAName(t *testing.T) {
+	if got, ok := lookupUser("1000:x:2000:2000::/:/bin/sh\n", "1000"); !ok || got.uid != 1000 {
+		t.Errorf("got %+v, %v; want the user 1000", got, ok)
+	}
+}

@@ -74,18 +74,19 @@ func imageMounts(c *initConfig) error {
 // reopenStdin switches stdin from the host's /dev/null to the container's /dev/null. Otherwise the container's root user could
 // change the owner and mode of the host's file through /dev/stdin.
 //
-// reopenStdin fails if a volume has replaced /dev/null. protectProc hides files by mounting /dev/null over them, and so relies on
+// reopenStdin fails if a volume has replaced /dev/null. protectProc hides files by mounting the open device over them, and so relies on
 // this check.
 func reopenStdin() error {
+	how := &unix.OpenHow{Flags: unix.O_RDWR | unix.O_NOCTTY | unix.O_CLOEXEC, Resolve: unix.RESOLVE_NO_SYMLINKS}
+	null, err := unix.Openat2(unix.AT_FDCWD, os.DevNull, how)
+	if err != nil {
+		return errors.New("open " + os.DevNull + ", which no mount may cover: " + err.Error())
+	}
 	var st unix.Stat_t
-	if err := unix.Lstat(os.DevNull, &st); err != nil || st.Mode&unix.S_IFMT != unix.S_IFCHR || st.Rdev != nullDevice {
+	if err := unix.Fstat(null, &st); err != nil || st.Mode&unix.S_IFMT != unix.S_IFCHR || st.Rdev != nullDevice {
 		return errors.New("a mount covers " + os.DevNull)
 	}
-	null, err := unix.Open(os.DevNull, unix.O_RDWR|unix.O_CLOEXEC, 0)
-	if err == nil {
-		err = unix.Dup3(null, unix.Stdin, 0)
-	}
-	return os.NewSyscallError("open "+os.DevNull, err)
+	return os.NewSyscallError("dup", unix.Dup3(null, unix.Stdin, 0))
 }
 
 // asRoot runs f with the file system UID and GID of the image's root user, so that this user owns the files that f creates. The
@@ -267,8 +268,8 @@ func (c *initConfig) mountSys() error {
 }
 
 // protectProc adds the system calls that protect /proc. They hide the files that leak information about the host. They also make
-// the files that configure the host read-only.
-func (c *syscallList) protectProc() {
+// the files that configure the host read-only. null is a descriptor of the container's /dev/null.
+func (c *syscallList) protectProc(null int) {
 	readOnly := &unix.MountAttr{Attr_set: unix.MOUNT_ATTR_RDONLY}
 	for _, name := range slices.Concat(readOnlyProc, maskedProc) {
 		path := "/proc/" + name
@@ -280,7 +281,7 @@ func (c *syscallList) protectProc() {
 		case fi.IsDir():
 			c.add("mask "+path, unix.SYS_MOUNT, "tmpfs", path, "tmpfs", noExecFlags|unix.MS_RDONLY, 0)
 		default:
-			c.add("mask "+path, unix.SYS_MOUNT, os.DevNull, path, 0, unix.MS_BIND, 0)
+			c.add("mask "+path, unix.SYS_MOUNT, fdPath(null), path, 0, unix.MS_BIND, 0)
 		}
 	}
 }

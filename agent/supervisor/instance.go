@@ -137,6 +137,11 @@ func (in *instance) launch(cfg StartConfig) error {
 	}
 	defer closeOpened()
 	in.conf = conf
+	protected, err := conf.protectedSelf()
+	if err != nil {
+		return errors.New("protect the supervisor's binary: " + err.Error())
+	}
+	defer protected.Close()
 	conffd, err := memoryFile(marshal(conf))
 	if err != nil {
 		return err
@@ -171,7 +176,7 @@ func (in *instance) launch(cfg StartConfig) error {
 	in.oomFile = cfg.OOMCount
 	in.oomBefore = oomKills(cfg.OOMCount)
 	forked := make(chan error)
-	p.forks <- func() { forked <- in.fork(&cfg, conffd, pair[1], writers) }
+	p.forks <- func() { forked <- in.fork(&cfg, protected, conffd, pair[1], writers) }
 	err = <-forked
 	// Close the supervisor's copies of the child's descriptors. Otherwise it would not read EOF when the container exits.
 	closeOpened()
@@ -210,8 +215,8 @@ func (in *instance) throttle(pause time.Duration, behind bool) {
 }
 
 // fork starts the container's setup process. It must be called on the supervisor's main thread, because the calling thread
-// becomes the parent of the container's init process.
-func (in *instance) fork(cfg *StartConfig, conffd, ctlfd int, out [2]int) error {
+// becomes the parent of the container's init process. protected is the result of protectedSelf.
+func (in *instance) fork(cfg *StartConfig, protected *os.File, conffd, ctlfd int, out [2]int) error {
 	p := in.pod
 	users, err := p.userNamespaces(cfg)
 	if err != nil {
@@ -227,16 +232,10 @@ func (in *instance) fork(cfg *StartConfig, conffd, ctlfd int, out [2]int) error 
 		Env:   append(slices.Clip(RuntimeEnv), p.markerEnv(nil)...),
 		Sys:   p.rec.Isolation.namespaces(cfg),
 	}
-	// Each reaper runs the same program file as the setup process. If the container can open that file, it must not be one of the node.
 	program := selfExe
-	if in.conf.mayInspectReapers() {
-		sealed, err := sealedSelf()
-		if err != nil {
-			return errors.New("copy the supervisor for a container with SYS_PTRACE: " + err.Error())
-		}
-		defer sealed.Close()
+	if protected != nil {
 		program = fdPath(len(attr.Files))
-		attr.Files = append(attr.Files, sealed.Fd())
+		attr.Files = append(attr.Files, protected.Fd())
 	}
 	// Save CPU time with a large timer slack, which lets the kernel delay wakeups. The setup process inherits the slack. Without the slack, a
 	// busy Go runtime wakes every 20 µs. The container's own commands use p.timerSlack instead.

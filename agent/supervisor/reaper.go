@@ -83,6 +83,24 @@ func (c *initConfig) mayInspectReapers() bool {
 	return c.needsReapers() && !c.mapped() && c.DropCapabilities&(1<<unix.CAP_SYS_PTRACE) == 0
 }
 
+// protectedSelf returns the running binary in a form that the container can't change, for the setup process and its forks. It returns
+// nil if they run the node's file. The caller must close the result. Don't call it on the main thread, which may have left the mount
+// namespace of the binary.
+func (c *initConfig) protectedSelf() (*os.File, error) {
+	if c.mayInspectReapers() {
+		return sealedSelf()
+	}
+	imageHasNodesRoot := c.Image != nil && c.isolation == IsolationFull && !c.mapped()
+	if !imageHasNodesRoot {
+		return nil, nil
+	}
+	tree, err := readOnlyTree(selfExe)
+	if err != nil {
+		return nil, err
+	}
+	return os.NewFile(uintptr(tree), "supervisor"), nil
+}
+
 // sealedSelf returns a copy of the running binary in memory, which can be executed but not changed. The caller must close it.
 func sealedSelf() (*os.File, error) {
 	self, err := os.Open(selfExe)
@@ -97,7 +115,7 @@ func sealedSelf() (*os.File, error) {
 		fd, err = unix.MemfdCreate("-", flags)
 	}
 	if errors.Is(err, unix.EACCES) {
-		return nil, errors.New("the sysctl vm.memfd_noexec forbids that: set it to 1, or remove the capability")
+		return nil, errors.New("the sysctl vm.memfd_noexec forbids a copy in memory: set it to 1, or remove the capability SYS_PTRACE")
 	}
 	if err != nil {
 		return nil, os.NewSyscallError("memfd_create", err)

@@ -83,6 +83,9 @@ func setUp() error {
 			return err
 		}
 	}
+	if c.Image != nil {
+		plan.mounts.protectProc(plan.null)
+	}
 	if err := c.confine(&plan.confine); err != nil {
 		return err
 	}
@@ -196,7 +199,6 @@ func (c *initConfig) isolate(plan *initPlan) error {
 	if c.Image == nil {
 		return hostMounts(c)
 	}
-	plan.mounts.protectProc()
 	plan.enter.add("make a cgroup namespace", unix.SYS_UNSHARE, unix.CLONE_NEWCGROUP)
 	// Join a new keyring so that the container cannot use the agent's keys. An error means that keyrings are unavailable.
 	unix.KeyctlInt(unix.KEYCTL_JOIN_SESSION_KEYRING, 0, 0, 0, 0)
