@@ -4,9 +4,7 @@ import (
 	"cmp"
 	"encoding/base64"
 	"encoding/json"
-	"errors"
 	"maps"
-	"mime"
 	"net/url"
 	"regexp"
 	"slices"
@@ -101,44 +99,25 @@ func (v *vault) hideAroundMarks(name, value string) string {
 	return text.String()
 }
 
-// format is the syntax of a body or a query. It decides how a check escapes the variables in that text.
-type format int
-
-const (
-	otherFormat format = iota
-	jsonFormat
-	formFormat
-)
-
 // bodyFormat returns the format that the request's Content-Type names.
-func (d *draft) bodyFormat() format {
-	// Ignore the error, because an invalid type names no format.
-	mediaType, _, _ := mime.ParseMediaType(d.header("Content-Type"))
-	switch {
-	case strings.HasSuffix(mediaType, "/json") || strings.HasSuffix(mediaType, "+json"):
-		return jsonFormat
-	case mediaType == "application/x-www-form-urlencoded":
-		return formFormat
-	}
-	return otherFormat
-}
+func (d *draft) bodyFormat() check.BodyFormat { return check.BodyFormatOf(d.header("Content-Type")) }
 
 // hideFields replaces the value of each field that has the name of a credential with a variable. The Secret gets the decoded value,
 // because the check escapes it again. A value stays if a check could not send it as a variable.
-func (v *vault) hideFields(text string, f format) string {
+func (v *vault) hideFields(text string, f check.BodyFormat) string {
 	isJSON := json.Valid([]byte(anyMark.ReplaceAllString(text, "1")))
 	switch {
-	case f == formFormat:
+	case f == check.FormBody:
 		return v.hideMatches(text, formCredential, url.QueryUnescape)
-	case f == jsonFormat && isJSON:
+	case f == check.JSONBody && isJSON:
 		return v.hideMatches(text, jsonCredential, unescapeJSON)
-	case f == jsonFormat:
+	case f == check.JSONBody:
 		// A check needs valid JSON around a variable.
 		return text
 	case isJSON:
-		return v.hideMatches(text, jsonCredential, requirePlain)
+		return v.hideMatches(text, jsonCredential, check.RequirePlain)
 	}
-	return v.hideMatches(text, formCredential, requirePlain)
+	return v.hideMatches(text, formCredential, check.RequirePlain)
 }
 
 func (v *vault) hideMatches(text string, field *regexp.Regexp, decode func(string) (string, error)) string {
@@ -151,16 +130,6 @@ func (v *vault) hideMatches(text string, field *regexp.Regexp, decode func(strin
 		}
 		return strings.TrimSuffix(match, encoded) + v.hide(groups[field.SubexpIndex("name")], value)
 	})
-}
-
-// plainValue matches the values that a check can insert into a body of otherFormat.
-var plainValue = regexp.MustCompile(`^[\w.~+/=@:-]*$`)
-
-func requirePlain(text string) (string, error) {
-	if !plainValue.MatchString(text) {
-		return "", errors.New("the value may need an escape")
-	}
-	return text, nil
 }
 
 func unescapeJSON(text string) (value string, err error) {

@@ -28,8 +28,10 @@ var (
 var (
 	anyValue   = regexp.MustCompile(``)
 	sameInURL  = regexp.MustCompile(`^[^%+&/?#]*$`)
-	sameInBody = map[format]*regexp.Regexp{
-		jsonFormat: regexp.MustCompile(`^[^"\\]*$`), formFormat: regexp.MustCompile(`^[^%+&]*$`), otherFormat: plainValue,
+	sameInBody = map[check.BodyFormat]*regexp.Regexp{
+		check.JSONBody:  regexp.MustCompile(`^[^"\\]*$`),
+		check.FormBody:  regexp.MustCompile(`^[^%+&]*$`),
+		check.OtherBody: check.PlainValue,
 	}
 	// A check refuses a semicolon in the value of a cookie.
 	sameInHeader = regexp.MustCompile(`^[^;]*$`)
@@ -155,7 +157,7 @@ func (s *suite) extract(path, name string) string {
 
 // examineVariables gives a hint if it may matter that a check escapes a stored value. Gatus inserts it unchanged.
 func (e *endpoint) examineVariables(path string) {
-	isInText := anyMark.MatchString(e.http.Body) && e.bodyFormat() != jsonFormat
+	isInText := anyMark.MatchString(e.http.Body) && e.bodyFormat() != check.JSONBody
 	if isInText || anyMark.MatchString(e.url) {
 		e.hints.add(path + ": a check escapes or refuses special characters in a variable, so make sure that it has a single, plain value")
 	}

@@ -178,7 +178,7 @@ func (d *draft) buildSteps(v *vault) {
 	for _, s := range d.steps {
 		address := s.buildRequest(s.path, s.url, v)
 		if path, query, hasQuery := strings.Cut(address, "?"); hasQuery {
-			address = path + "?" + v.hideFields(query, formFormat)
+			address = path + "?" + v.hideFields(query, check.FormBody)
 		}
 		d.refused = d.refused || s.refused
 		name := excerpt.Truncate(s.name, check.MaxStepName)

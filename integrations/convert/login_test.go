@@ -110,6 +110,7 @@ func TestCredentialsInABodyMoveIntoTheSecret(t *testing.T) {
 		{isForm, `user=me&password=a%26b+c&x=1`, `user=me&password=$(password)&x=1`, "a&b c"},
 		{"text/plain", `{"password":"a+b"}`, `{"password":"$(password)"}`, "a+b"},
 		{"text/plain", `password=a+b`, `password=$(password)`, "a+b"},
+		{"text/plain", `password=grün`, `password=$(password)`, "grün"},
 	} {
 		r := translate(t, "blackbox",
 			fmt.Sprintf("modules: {m: {prober: http, http: {body: %q, headers: {Content-Type: %s}}}}", c.body, c.contentType), probeJob("a.test"))

@@ -21,8 +21,8 @@ const (
 )
 
 var (
-	// plainValue matches the values that have no special character of XML, multipart or another common format. It allows base64.
-	plainValue = regexp.MustCompile(`^[\pL\pN._~+/=@:-]*$`)
+	// PlainValue matches the values that have no special character of XML, multipart or another common format. It allows base64.
+	PlainValue = regexp.MustCompile(`^[\pL\pN._~+/=@:-]*$`)
 	// oddInPath matches the characters that a path must not have without an escape (RFC 3986, section 3.3).
 	oddInPath = regexp.MustCompile(`[^\w.~!$&'()*+,;=:@/%\[\]-]`)
 )
@@ -61,20 +61,42 @@ func escapeCookie(value string) (string, error) {
 // ExpandBody returns a request's body with the values of its variables. contentType is the value of the header Content-Type, or "". It
 // selects the escapes. For a type other than JSON and forms, ExpandBody refuses a value that may need an escape.
 func (p *Probe) ExpandBody(body, contentType string, values map[string]string) (string, error) {
-	mediaType, _, _ := strings.Cut(strings.ToLower(contentType), ";")
-	mediaType = strings.TrimSpace(mediaType)
-	escape := requirePlain
-	switch {
-	case strings.HasSuffix(mediaType, "/json"), strings.HasSuffix(mediaType, "+json"):
+	switch BodyFormatOf(contentType) {
+	case JSONBody:
 		return p.expandJSON(body, values)
-	case mediaType == "application/x-www-form-urlencoded":
-		escape = escapeInURL
+	case FormBody:
+		return p.Expand(body, values, escapeInURL)
+	default:
+		return p.Expand(body, values, RequirePlain)
 	}
-	return p.Expand(body, values, escape)
 }
 
-func requirePlain(value string) (string, error) {
-	if !plainValue.MatchString(value) {
+// BodyFormat is the syntax of a request's body. It decides how a check escapes the variables in that body.
+type BodyFormat int
+
+// The formats of a body.
+const (
+	OtherBody BodyFormat = iota
+	JSONBody
+	FormBody
+)
+
+// BodyFormatOf returns the format that a value of the header Content-Type names. An empty or unknown type gives OtherBody.
+func BodyFormatOf(contentType string) BodyFormat {
+	mediaType, _, _ := strings.Cut(strings.ToLower(contentType), ";")
+	mediaType = strings.TrimSpace(mediaType)
+	switch {
+	case strings.HasSuffix(mediaType, "/json"), strings.HasSuffix(mediaType, "+json"):
+		return JSONBody
+	case mediaType == "application/x-www-form-urlencoded":
+		return FormBody
+	}
+	return OtherBody
+}
+
+// RequirePlain is the Escape for an OtherBody. It returns the value unchanged, or an error if PlainValue does not match it.
+func RequirePlain(value string) (string, error) {
+	if !PlainValue.MatchString(value) {
 		return "", errors.New("has special characters, which muster escapes only with a Content-Type for JSON or " +
 			"application/x-www-form-urlencoded")
 	}
