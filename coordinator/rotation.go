@@ -13,7 +13,7 @@ import (
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/trust"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
-	"github.com/musterhq/muster/internal/model/kind/display"
+	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/version"
 	"github.com/musterhq/muster/internal/wake"
 )
@@ -122,13 +122,13 @@ func (s credentialService) FinishRotation(ctx context.Context, req *musterv1.Fin
 			`or get a new one with "muster config export --role admin DIR"`, trust.ErrRotationBlocked)
 	case len(progress.GetPendingNodes()) > 0 && !req.GetForce():
 		err = fmt.Errorf("%w: these nodes have no new certificate yet: %s: start their agents, or pass --force and give them new tokens later",
-			trust.ErrRotationBlocked, display.Some(progress.GetPendingNodes()))
+			trust.ErrRotationBlocked, excerpt.List(progress.GetPendingNodes()))
 	case len(oldUsers) > 0 && !req.GetForce():
 		err = fmt.Errorf("%w: these users have no new certificate yet: %s: export one for each, revoke them, or pass --force",
-			trust.ErrRotationBlocked, display.Some(oldUsers))
+			trust.ErrRotationBlocked, excerpt.List(oldUsers))
 	case len(oldTokenUsers) > 0 && !req.GetForce():
 		err = fmt.Errorf(`%w: these users have no new API token yet: %s: run "muster token create --api" for each, revoke them, or pass --force`,
-			trust.ErrRotationBlocked, display.Some(oldTokenUsers))
+			trust.ErrRotationBlocked, excerpt.List(oldTokenUsers))
 	default:
 		err = s.advance(ctx, progress)
 	}

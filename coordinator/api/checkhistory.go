@@ -15,8 +15,8 @@ import (
 	"github.com/musterhq/muster/coordinator/checks/verdict"
 	"github.com/musterhq/muster/coordinator/store"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/model/check"
-	"github.com/musterhq/muster/internal/model/kind/display"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/model/wire"
 )
@@ -205,7 +205,7 @@ func (s *checkService) ListOutages(_ context.Context, req *musterv1.ListOutagesR
 	})
 	if len(incomplete) > 0 && resp.GetNextPageToken() == "" {
 		resp.Warnings = []string{fmt.Sprintf("older outages of %s are no longer stored; the list is complete since %s",
-			display.Some(slices.Sorted(maps.Keys(incomplete))), completeSince.UTC().Format(time.RFC3339))}
+			excerpt.List(slices.Sorted(maps.Keys(incomplete))), completeSince.UTC().Format(time.RFC3339))}
 	}
 	return resp, nil
 }

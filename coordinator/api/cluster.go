@@ -16,6 +16,7 @@ import (
 	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/store"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/model/kind/display"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/model/wire"
@@ -157,7 +158,7 @@ func describeNodes(nodes []*fleet.Node, detail string) string {
 	for _, n := range nodes {
 		names = append(names, n.Name)
 	}
-	return fmt.Sprintf("the nodes %s; on %s: %s", display.Some(names), names[0], detail)
+	return fmt.Sprintf("the nodes %s; on %s: %s", excerpt.List(names), names[0], detail)
 }
 
 func (s *clusterService) ListMembers(context.Context, *musterv1.ListMembersRequest) (*musterv1.ListMembersResponse, error) {

@@ -8,7 +8,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/lease"
 	"github.com/musterhq/muster/coordinator/store"
-	"github.com/musterhq/muster/internal/model/kind/display"
+	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
@@ -72,5 +72,5 @@ func (l *Leader) DistanceWarning() string {
 	case 1:
 		return warnings[names[0]]
 	}
-	return warnings[names[0]] + ". Also too far away: " + display.Some(names[1:])
+	return warnings[names[0]] + ". Also too far away: " + excerpt.List(names[1:])
 }

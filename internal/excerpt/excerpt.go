@@ -3,6 +3,7 @@
 package excerpt
 
 import (
+	"fmt"
 	"strings"
 	"unicode"
 )
@@ -26,4 +27,13 @@ func OneLine(s string) string {
 	isUnprintable := func(r rune) bool { return !unicode.IsPrint(r) && !unicode.Is(unicode.Join_Control, r) }
 	parts := strings.FieldsFunc(strings.ToValidUTF8(s, "\uFFFD"), isUnprintable)
 	return strings.TrimSpace(strings.Join(parts, " "))
+}
+
+// List joins up to five names with commas. If there are more names, it appends a text such as "and 3 more". The names must be valid UTF-8.
+func List(names []string) string {
+	const shown = 5
+	if len(names) > shown {
+		return fmt.Sprintf("%s and %d more", strings.Join(names[:shown], ", "), len(names)-shown)
+	}
+	return strings.Join(names, ", ")
 }

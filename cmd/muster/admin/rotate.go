@@ -13,7 +13,7 @@ import (
 	"github.com/musterhq/muster/cmd/muster/cli/command"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/apicall/object"
-	"github.com/musterhq/muster/internal/model/kind/display"
+	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/wake"
 )
 
@@ -70,7 +70,7 @@ func awaitRotation(ctx context.Context, o *command.Options, c *object.Client, do
 		case len(r.GetPendingCoordinators()) > 0:
 			now = "coordinator " + r.GetPendingCoordinators()[0]
 		case len(r.GetPendingNodes()) > 0:
-			now = "the nodes " + display.Some(r.GetPendingNodes())
+			now = "the nodes " + excerpt.List(r.GetPendingNodes())
 		default:
 			fmt.Fprintln(o.Env.Stdout, done)
 			return nil

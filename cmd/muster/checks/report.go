@@ -86,7 +86,7 @@ func incompleteLists(r *report.Report) []string {
 	if names == nil {
 		return nil
 	}
-	return []string{"the list of outages is incomplete for " + display.Some(names) + "; the totals count all outages"}
+	return []string{"the list of outages is incomplete for " + excerpt.List(names) + "; the totals count all outages"}
 }
 
 func printReport(o *command.Options, r *report.Report, outages bool) error {

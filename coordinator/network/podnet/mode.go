@@ -6,16 +6,14 @@ import (
 	"maps"
 	"net/netip"
 	"slices"
-	"strings"
 
+	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
 const (
 	// maxTests limits the tests of a round, but each node runs at least one. It is enough for all pairs of 64 nodes.
 	maxTests = 2048
-	// maxNames limits the names in a message.
-	maxNames = 5
 )
 
 // Servers describes the servers of a cluster, without its outposts. Both lists are sorted by name.
@@ -77,7 +75,7 @@ func (s Servers) Disconnected() (names []string) {
 // and would lose their network.
 func (s Servers) CheckReady() error {
 	if older := s.older(); len(older) > 0 {
-		return fmt.Errorf("an older version of muster runs on %s: upgrade or delete these servers", some(older))
+		return fmt.Errorf("an older version of muster runs on %s: upgrade or delete these servers", excerpt.List(older))
 	}
 	for _, c := range s.Coordinators {
 		if !c.Answered {
@@ -86,7 +84,8 @@ func (s Servers) CheckReady() error {
 		}
 	}
 	if absent := s.Disconnected(); len(absent) > 0 {
-		return fmt.Errorf(`no agent is connected to test UDP port %d on %s: start it, or run "muster delete node"`, spec.TunnelPort, some(absent))
+		return fmt.Errorf(`no agent is connected to test UDP port %d on %s: start it, or run "muster delete node"`,
+			spec.TunnelPort, excerpt.List(absent))
 	}
 	return nil
 }
@@ -134,7 +133,7 @@ func CheckResults(results []Result) error {
 	most := slices.Max(slices.Collect(maps.Values(count)))
 	maps.DeleteFunc(count, func(_ string, n int) bool { return n < most })
 	return fmt.Errorf("the tunnel fails on %s, and needs UDP port %d open between all nodes (from %s to %s: %w)",
-		some(slices.Sorted(maps.Keys(count))), spec.TunnelPort, example.From.Name, example.To.Name, example.Err)
+		excerpt.List(slices.Sorted(maps.Keys(count))), spec.TunnelPort, example.From.Name, example.To.Name, example.Err)
 }
 
 // Status describes the pod network for "muster status".
@@ -157,13 +156,13 @@ func (s Servers) Status(mode spec.PodNetworkMode, restricted bool) Status {
 		status.Exposures = append(status.Exposures, "pods and cluster IPs are open to each machine that routes to them: "+
 			`set --pod-access-from on a coordinator to the networks that need this, or to "" for none ([] in coordinator.yaml)`)
 	} else if len(unfiltered) > 0 {
-		status.Exposures = append(status.Exposures, "pod-access-from has no effect on "+some(unfiltered)+": upgrade these nodes")
+		status.Exposures = append(status.Exposures, "pod-access-from has no effect on "+excerpt.List(unfiltered)+": upgrade these nodes")
 	}
 	if mode != spec.PodNetworkVXLAN {
 		return status
 	}
 	if older := s.older(); len(older) > 0 {
-		status.Problems = append(status.Problems, "the version of muster on "+some(older)+" is too old for pod-network vxlan: upgrade it")
+		status.Problems = append(status.Problems, "the version of muster on "+excerpt.List(older)+" is too old for pod-network vxlan: upgrade it")
 	}
 	var addresses []netip.Addr
 	for _, a := range members {
@@ -179,11 +178,4 @@ func (s Servers) Status(mode spec.PodNetworkMode, restricted bool) Status {
 func HostPrefix(address string) (netip.Prefix, bool) {
 	ip, _ := netip.ParseAddr(address)
 	return netip.PrefixFrom(ip, ip.BitLen()), ip.Is4() && !ip.IsLoopback()
-}
-
-func some(names []string) string {
-	if len(names) > maxNames {
-		return fmt.Sprintf("%s and %d more", strings.Join(names[:maxNames], ", "), len(names)-maxNames)
-	}
-	return strings.Join(names, ", ")
 }

@@ -96,7 +96,7 @@ func (i *incident) noteStep(ctx context.Context, facts *plan.Facts, reason, form
 		}
 		slices.Sort(pods)
 		count = " " + english.Plural(len(pods), "pod", "")
-		names = ". Pods: " + plan.Enumerate(pods)
+		names = ". Pods: " + excerpt.List(pods)
 	}
 	action := "muster " + fmt.Sprintf(format, count)
 	i.queueStep(action)

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/integrations/kube/core"
+	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
@@ -262,7 +263,7 @@ func (f *Facts) planDeletions(p *Plan) {
 		p.Refusal = Refusal{PodsMustStay, "they are not safe to replace"}
 	}
 	for _, obstacle := range slices.Sorted(maps.Keys(staying)) {
-		p.Refusal.Reason += ". " + obstacle + ": " + Enumerate(staying[obstacle])
+		p.Refusal.Reason += ". " + obstacle + ": " + excerpt.List(staying[obstacle])
 	}
 }
 

@@ -1,7 +1,6 @@
 package plan
 
 import (
-	"fmt"
 	"net"
 	"net/netip"
 	"net/url"
@@ -156,13 +155,4 @@ func (f *Facts) DescribeVotes() string {
 		return "none"
 	}
 	return strings.Join(parts, ", ")
-}
-
-// Enumerate joins the first items with commas, and counts the others.
-func Enumerate(items []string) string {
-	const maxNamed = 5
-	if len(items) <= maxNamed {
-		return strings.Join(items, ", ")
-	}
-	return fmt.Sprintf("%s and %d more", strings.Join(items[:maxNamed], ", "), len(items)-maxNamed)
 }

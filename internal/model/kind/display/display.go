@@ -188,14 +188,6 @@ func Millis(d *durationpb.Duration) *float64 {
 	return new(float64(d.AsDuration()) / float64(time.Millisecond))
 }
 
-// Some joins up to five names with commas. If there are more names, it appends a text such as "and 3 more".
-func Some(names []string) string {
-	if len(names) > 5 {
-		return fmt.Sprintf("%s and %d more", strings.Join(names[:5], ", "), len(names)-5)
-	}
-	return strings.Join(names, ", ")
-}
-
 // LateProbes formats how many probe attempts of a node started late, and whether the node is overloaded.
 func LateProbes(l *musterv1.ProbeLateness) string {
 	switch {
