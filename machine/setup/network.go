@@ -19,15 +19,12 @@ import (
 	"github.com/musterhq/muster/coordinator/network/servicenet"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/sys/localaddr"
 	"github.com/musterhq/muster/internal/sys/netdump"
 )
 
-const (
-	// podRoutes and serviceRoutes are the protocol numbers with which the agent marks its routes.
-	podRoutes, serviceRoutes = 77, 78
-	// directRemedy is the alternative to a tunnel.
-	directRemedy = `set "pod-network: direct" in the coordinator's settings, if one switch connects all nodes`
-)
+// directRemedy is the alternative to a tunnel.
+const directRemedy = `set "pod-network: direct" in the coordinator's settings, if one switch connects all nodes`
 
 // plannedNetwork returns the network that "muster init" would create with this machine's settings.
 func (m *machine) plannedNetwork() *agentv1.GetNetworkReportResponse {
@@ -97,7 +94,7 @@ func readNetworks() (all []network, err error) {
 	})
 	for _, r := range routes {
 		prefix, _ := netip.ParsePrefix(r.Dst.String())
-		isOwn := own[r.LinkIndex] || r.Protocol == podRoutes || r.Protocol == serviceRoutes
+		isOwn := own[r.LinkIndex] || r.Protocol == localaddr.PodRouteProtocol || r.Protocol == localaddr.ServiceRouteProtocol
 		if prefix.IsValid() && !isOwn && !prefix.Addr().IsLoopback() {
 			all = append(all, network{prefix, r.Protocol == unix.RTPROT_KERNEL})
 		}

@@ -24,6 +24,7 @@ import (
 
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/network"
+	"github.com/musterhq/muster/internal/sys/localaddr"
 )
 
 // namespace is a network namespace created by a test. The kernel removes it when its last descriptor is closed.
@@ -860,7 +861,7 @@ func TestCleanRemovesOnlyOwnObjects(t *testing.T) {
 	}
 	h.route("10.77.9.0/24", "192.0.2.2")
 	if err := h.handle.RouteAdd(&netlink.Route{Dst: ipNet(netip.MustParsePrefix("10.77.8.0/24")),
-		Gw: net.ParseIP("192.0.2.2"), Protocol: protocol, Priority: 5}); err != nil {
+		Gw: net.ParseIP("192.0.2.2"), Protocol: localaddr.PodRouteProtocol, Priority: 5}); err != nil {
 		t.Fatal(err)
 	}
 	theirs := &tableClient{ns: h.ns}

@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/musterhq/muster/agent/network"
+	"github.com/musterhq/muster/internal/sys/localaddr"
 	"github.com/musterhq/muster/internal/sys/netdump"
 )
 
@@ -131,7 +132,7 @@ func (k *kernel) observe(n names) (*observed, error) {
 			out = r.MultiPath[0].LinkIndex
 		}
 		s.routes = append(s.routes, route{
-			net: p, via: via, link: byIndex[out], ours: r.Protocol == protocol && r.Priority == n.metric, mtu: r.MTU,
+			net: p, via: via, link: byIndex[out], ours: r.Protocol == localaddr.PodRouteProtocol && r.Priority == n.metric, mtu: r.MTU,
 		})
 	}
 	if s.table, err = k.rules.read(n.table); err != nil {
@@ -210,7 +211,7 @@ func (k *kernel) apply(w *desired, st step) error {
 	case setRoute, deleteRoute:
 		r := &netlink.Route{
 			Dst: ipNet(st.net), Gw: st.via.AsSlice(), LinkIndex: l.Attrs().Index, Table: unix.RT_TABLE_MAIN,
-			Protocol: protocol, Priority: w.metric, MTU: st.mtu,
+			Protocol: localaddr.PodRouteProtocol, Priority: w.metric, MTU: st.mtu,
 		}
 		if st.link == w.tunnel {
 			r.Flags = unix.RTNH_F_ONLINK // the next hop is in no network of the device

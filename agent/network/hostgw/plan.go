@@ -16,9 +16,6 @@ import (
 )
 
 const (
-	// protocol is the routing protocol number of muster's routes. All agents use this number, and each agent recognizes its own
-	// routes by their metric.
-	protocol = 77
 	// staleAfter is how long to wait before deleting a veth interface that belongs to no known pod. The delay gives a restarted
 	// agent time to find its running pods.
 	staleAfter = time.Minute

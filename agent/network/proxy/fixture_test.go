@@ -24,6 +24,7 @@ import (
 	"github.com/musterhq/muster/agent/network"
 	"github.com/musterhq/muster/agent/network/hostgw"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/sys/localaddr"
 )
 
 const (
@@ -293,7 +294,8 @@ func (a *agent) set(services ...*spec.ServiceRoute) {
 }
 
 func (a *agent) routes() int {
-	routes, _ := a.links.RouteListFiltered(netlink.FAMILY_V4, &netlink.Route{Protocol: routeProtocol}, netlink.RT_FILTER_PROTOCOL)
+	filter := &netlink.Route{Protocol: localaddr.ServiceRouteProtocol}
+	routes, _ := a.links.RouteListFiltered(netlink.FAMILY_V4, filter, netlink.RT_FILTER_PROTOCOL)
 	return len(routes)
 }
 

@@ -24,11 +24,7 @@ import (
 	"github.com/musterhq/muster/internal/sys/netdump"
 )
 
-const (
-	// routeProtocol is the protocol number that marks muster's route to the service CIDR.
-	routeProtocol = 78
-	loopbackIndex = 1
-)
+const loopbackIndex = 1
 
 // owner is a hash that identifies a cluster. It is part of the name of the cluster's nftables table. It is also used as the
 // metric of the route to the cluster's service CIDR.
@@ -250,7 +246,7 @@ func (k *kernel) claim(cidr netip.Prefix) error {
 	routes, err := netdump.Complete(func() ([]netlink.Route, error) { return k.ip.RouteList(nil, netlink.FAMILY_V4) })
 	for _, r := range routes {
 		to, _ := netip.ParsePrefix(r.Dst.String())
-		switch other, ours := owner(r.Priority), r.Protocol == routeProtocol; {
+		switch other, ours := owner(r.Priority), r.Protocol == localaddr.ServiceRouteProtocol; {
 		case ours && other == k.owner:
 			if to != cidr {
 				err = errors.Join(err, k.ip.RouteDel(&r))
@@ -270,7 +266,7 @@ func (k *kernel) claim(cidr netip.Prefix) error {
 func (k *kernel) route(cidr netip.Prefix, source netip.Addr) error {
 	r := &netlink.Route{
 		Dst: &net.IPNet{IP: cidr.Addr().AsSlice(), Mask: net.CIDRMask(cidr.Bits(), 32)}, Src: source.AsSlice(),
-		LinkIndex: loopbackIndex, Scope: netlink.SCOPE_LINK, Protocol: routeProtocol, Priority: int(k.owner),
+		LinkIndex: loopbackIndex, Scope: netlink.SCOPE_LINK, Protocol: localaddr.ServiceRouteProtocol, Priority: int(k.owner),
 	}
 	// If the node is behind NAT, no local interface has the node's address, and the route must have no source. The kernel refuses such
 	// a source, unless a local route exists for it.
@@ -288,7 +284,7 @@ func (k *kernel) remove(o owner) error {
 	}
 	routes, err := netdump.Complete(func() ([]netlink.Route, error) { return k.ip.RouteList(nil, netlink.FAMILY_V4) })
 	for _, r := range routes {
-		if r.Protocol == routeProtocol && owner(r.Priority) == o {
+		if r.Protocol == localaddr.ServiceRouteProtocol && owner(r.Priority) == o {
 			err = errors.Join(err, k.ip.RouteDel(&r))
 		}
 	}

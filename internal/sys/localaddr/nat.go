@@ -12,12 +12,18 @@ import (
 	"github.com/musterhq/muster/internal/sys/netdump"
 )
 
+// These protocol numbers mark muster's routes. All agents of a machine use the same numbers.
 const (
-	// hairpinProtocol marks the route of SetHairpin. The pod network has 77, and the Service proxy 78.
+	// PodRouteProtocol marks the routes of the pod network. An agent recognizes its own ones by their metric.
+	PodRouteProtocol = 77
+	// ServiceRouteProtocol marks the route to the service CIDR.
+	ServiceRouteProtocol = 78
+	// hairpinProtocol marks the route of SetHairpin.
 	hairpinProtocol = 79
-	// loopbackIndex is the index of the link lo in every network namespace.
-	loopbackIndex = 1
 )
+
+// loopbackIndex is the index of the link lo in every network namespace.
+const loopbackIndex = 1
 
 // SetHairpin lets this machine reach itself at ip, its outer address behind 1:1 NAT. Many gateways don't send such packets back.
 //
