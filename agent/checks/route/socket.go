@@ -8,13 +8,12 @@ import (
 	"os"
 	"syscall"
 	"time"
-	"unsafe"
 
 	"github.com/miekg/dns"
 	"golang.org/x/sys/unix"
 
-	"github.com/musterhq/muster/agent/probing/attempt"
 	"github.com/musterhq/muster/internal/model/check"
+	"github.com/musterhq/muster/internal/sys/rawsock"
 )
 
 // maxLateReplies limits how many late replies a search drops in a row, so that a flood can't keep it from its deadline. It is about
@@ -74,7 +73,7 @@ func openSockets(socketType int, source netip.Addr, to netip.AddrPort) (*sockets
 		return nil, err
 	}
 	s.sharedAddress, _ = syscall.Getsockname(s.reservationFD) // This can't fail on an open socket.
-	s.epollFile, s.epoll, err = attempt.OpenEpoll()
+	s.epollFile, s.epoll, err = rawsock.OpenEpoll()
 	if err != nil {
 		syscall.Close(s.reservationFD)
 		return nil, err
@@ -138,7 +137,7 @@ func (s *sockets) send(ttl int, port sourcePort) error {
 		// A new TCP socket costs more CPU time than its packet, so a retry reuses the socket. A UDP socket is not reused, because
 		// a late reply to the earlier packet would make the send fail.
 		if s.socketType == syscall.SOCK_STREAM {
-			disconnect(earlier.fd)
+			_ = rawsock.Disconnect(earlier.fd)
 			return s.sendOn(earlier.fd, ttl)
 		}
 		s.forget(ttl)
@@ -184,14 +183,8 @@ func (s *sockets) forget(ttl int) {
 	// To close the socket is not enough: a child process of the agent has a copy of each socket until it calls exec. epoll would still
 	// report the socket, and its addresses and ports would stay in use.
 	_ = unix.EpollCtl(s.epoll, unix.EPOLL_CTL_DEL, fd, nil)
-	disconnect(fd)
+	_ = rawsock.Disconnect(fd)
 	syscall.Close(fd)
-}
-
-// disconnect ends a socket's connection, and resets it if it is TCP.
-func disconnect(fd int) {
-	nowhere := unix.RawSockaddr{Family: unix.AF_UNSPEC}
-	_, _, _ = unix.Syscall(unix.SYS_CONNECT, uintptr(fd), uintptr(unsafe.Pointer(&nowhere)), unsafe.Sizeof(nowhere))
 }
 
 func (s *sockets) receive(ctx context.Context, deadline time.Time) (replies []reply, err error) {

@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/musterhq/muster/internal/sys/rawsock"
 )
 
 // This file closes connections without a reset (rule 3.1.4 of docs/reference/probes.md). Linux sends a reset if a socket is closed with
@@ -162,7 +164,7 @@ func (p *socketPool) drainLocked(s *lingeringSocket, expired bool) bool {
 
 // releaseLocked closes a socket, or keeps it as a spare. Pass reuse=true only after both sides have sent FIN.
 func (p *socketPool) releaseLocked(s socket, reuse bool) {
-	if reuse && disconnect(s.fd) == nil && len(p.spare) < maxSpare {
+	if reuse && rawsock.Disconnect(s.fd) == nil && len(p.spare) < maxSpare {
 		p.spare = append(p.spare, s)
 	} else {
 		closeSocket(s.fd)

@@ -17,6 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/sys/rawsock"
 )
 
 // This file is the fast path for TCP probes and plain HTTP probes of an IP address. An attempt uses a non-blocking socket and has
@@ -525,7 +526,7 @@ func (w *poller) watch(c *conn, generation int32) error {
 // openLocked creates the epoll instance, unless it exists.
 func (w *poller) openLocked() (err error) {
 	if w.poll == nil {
-		w.poll, w.epoll, err = OpenEpoll()
+		w.poll, w.epoll, err = rawsock.OpenEpoll()
 	}
 	return err
 }

@@ -101,12 +101,6 @@ func discard(fd, limit int) (int, error) {
 	return int(n), errnoErr(0, 0, err)
 }
 
-// disconnect makes a socket reusable. With TCP, call it only after both sides have sent FIN. Otherwise the peer receives a reset.
-func disconnect(fd int) error {
-	at := unix.RawSockaddrInet4{Family: unix.AF_UNSPEC}
-	return errnoErr(unix.RawSyscall(unix.SYS_CONNECT, uintptr(fd), uintptr(unsafe.Pointer(&at)), unsafe.Sizeof(at)))
-}
-
 // hasEnded reports whether both sides have sent FIN, and the peer has acknowledged ours.
 func hasEnded(fd int) bool {
 	var state uint8 // the first field of tcp_info

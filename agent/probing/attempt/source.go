@@ -5,6 +5,8 @@ import (
 	"sync"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/musterhq/muster/internal/sys/rawsock"
 )
 
 // sourceFinder asks the kernel for IPv6 source addresses. It keeps one UDP socket, because opening one costs more than the question.
@@ -30,7 +32,7 @@ func (d *Dialer) IPv6Source(ip netip.Addr) netip.Addr {
 	}
 	// Without the disconnect, the socket would keep its source address for the next question. It would also keep a port, even after a
 	// failed connect.
-	defer disconnect(f.fd) //nolint:errcheck // never fails for UDP
+	defer rawsock.Disconnect(f.fd) //nolint:errcheck // never fails for UDP
 	const discardPort = 9
 	if connect(f.fd, netip.AddrPortFrom(ip, discardPort)) != nil {
 		return netip.Addr{}

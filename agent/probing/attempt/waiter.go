@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/musterhq/muster/internal/sys/rawsock"
 )
 
 // maxIdleWaiters limits the waiters that are kept for reuse. This many are enough for one batch of attempts.
@@ -32,21 +34,8 @@ type waiter struct {
 	poll      func(uintptr) bool
 }
 
-// OpenEpoll returns a new epoll instance as a file that Go's network poller watches, and its descriptor.
-func OpenEpoll() (*os.File, int, error) {
-	fd, err := unix.EpollCreate1(unix.EPOLL_CLOEXEC)
-	if err != nil {
-		return nil, 0, os.NewSyscallError("epoll_create1", err)
-	}
-	if err := unix.SetNonblock(fd, true); err != nil {
-		_ = unix.Close(fd)
-		return nil, 0, os.NewSyscallError("fcntl", err)
-	}
-	return os.NewFile(uintptr(fd), "epoll"), fd, nil
-}
-
 func newWaiter() (*waiter, error) {
-	file, epoll, err := OpenEpoll()
+	file, epoll, err := rawsock.OpenEpoll()
 	if err != nil {
 		return nil, err
 	}
