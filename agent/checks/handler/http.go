@@ -71,7 +71,7 @@ type hop struct {
 	method, body string
 	// lostBody is true if a redirect has changed the method to GET, or has dropped the body.
 	lostBody bool
-	// own is true if the request goes to the target itself, as sharesOrigin defines it. Only such a request gets the target's Host header,
+	// own is true if the request goes to the target itself (see isSameOriginOrUpgrade). Only such a request gets the target's Host header,
 	// the check's server name and its client certificate.
 	own bool
 	// atOrigin is true if the request goes to the server that got the request before the redirects. Only such a request gets credentials.
@@ -174,7 +174,7 @@ func (h *httpProbe) run(a *attempt) error {
 	origin := a.origin()
 	at := &hop{Target: *origin, method: h.Method, body: h.body, own: true, atOrigin: true}
 	if a.flow != nil {
-		at.own = sharesOrigin(origin, a.target)
+		at.own = isSameOriginOrUpgrade(origin, a.target)
 		at.jar = a.flow.jar
 	}
 	a.cookies = append(a.cookies, h.header["Cookie"]...)
@@ -240,15 +240,8 @@ func (h *httpProbe) exchange(a *attempt, at *hop) (next *hop, err error) {
 	case c.protocol() == "h2":
 		resp, err = a.roundTripHTTP2(c, req)
 	default:
-		// If the write fails, the read gives a better error: the target may have sent a TLS alert or an early response.
-		_ = sendBuffered(c, send)
-		wire := &meter{Reader: c}
-		reader.Reset(wire)
-		if proxy != nil && !at.TLS {
-			resp, err = a.readRelayedResponse(req, reader, wire)
-		} else {
-			resp, err = a.readResponse(req, reader, wire)
-		}
+		isRelayed := proxy != nil && !at.TLS
+		resp, err = a.roundTripHTTP1(c, req, send, reader, isRelayed)
 	}
 	if err != nil {
 		return nil, h.suggestVersion(a, c, err)
@@ -261,6 +254,21 @@ func (h *httpProbe) exchange(a *attempt, at *hop) (next *hop, err error) {
 		at.storeCookies(req, resp.Header["Set-Cookie"])
 	}
 	return nil, h.noteWithheldCredentials(a, at, h.judge(a, c, resp))
+}
+
+// roundTripHTTP1 sends a request, and reads the head of its response. It uses reader as the buffer. isRelayed means that a proxy gets the
+// request without a tunnel.
+func (a *attempt) roundTripHTTP1(
+	c *conn, req *http.Request, send func(io.Writer) error, reader *bufio.Reader, isRelayed bool,
+) (*http.Response, error) {
+	// If the write fails, the read gives a better error: the target may have sent a TLS alert or an early response.
+	_ = sendBuffered(c, send)
+	wire := &meter{Reader: c}
+	reader.Reset(wire)
+	if isRelayed {
+		return a.readRelayedResponse(req, reader, wire)
+	}
+	return a.readResponse(req, reader, wire)
 }
 
 // sendBuffered calls send with a buffer from a pool. Without it, net/http would allocate a buffer for each request.
@@ -336,8 +344,8 @@ func (a *attempt) redirect(from *hop, resp *http.Response) (*hop, error) {
 	if to.Target, err = from.Resolve(u); err != nil {
 		return nil, failure(check.ReasonContent, "the redirect has no valid host%s", a.evidence(location))
 	}
-	to.own = sharesOrigin(&to.Target, a.target)
-	to.atOrigin = sharesOrigin(&to.Target, a.origin())
+	to.own = isSameOriginOrUpgrade(&to.Target, a.target)
+	to.atOrigin = isSameOriginOrUpgrade(&to.Target, a.origin())
 	if resp.StatusCode <= http.StatusSeeOther && to.method != http.MethodHead {
 		to.lostBody = to.lostBody || to.method != http.MethodGet || to.body != ""
 		to.method, to.body = http.MethodGet, ""

@@ -180,14 +180,8 @@ func (a *attempt) exchangeToken(req *http.Request) (resp *http.Response, err err
 			return nil, err
 		}
 	}
-	// If the write fails, the read gives a better error.
-	_ = sendBuffered(c, send)
-	wire := &meter{Reader: c}
-	if proxy != nil && !a.target.TLS {
-		resp, err = a.readRelayedResponse(req, bufio.NewReader(wire), wire)
-	} else {
-		resp, err = a.readResponse(req, bufio.NewReader(wire), wire)
-	}
+	isRelayed := proxy != nil && !a.target.TLS
+	resp, err = a.roundTripHTTP1(c, req, send, bufio.NewReader(nil), isRelayed)
 	if err != nil {
 		return nil, err
 	}

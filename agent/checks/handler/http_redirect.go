@@ -40,13 +40,11 @@ func (p *Probe) isCredential(header check.Header) bool {
 	return header.Secret != nil || len(p.spec.Variables(header.Value)) > 0 || check.CredentialName.MatchString(header.Name)
 }
 
-// sharesOrigin reports whether a request may get the credentials that are meant for origin. It must have the same host. It must also have
-// the same port and scheme, or be an upgrade from HTTP to HTTPS.
-func sharesOrigin(to, origin *check.Target) bool {
-	sameService := to.Port == origin.Port && to.TLS == origin.TLS
-	isUpgrade := to.TLS && !origin.TLS
-	isTrusted := sameService || isUpgrade
-	return isTrusted && strings.EqualFold(to.Host, origin.Host)
+// isSameOriginOrUpgrade reports whether a request may get the credentials that are meant for origin. An upgrade goes from HTTP to HTTPS
+// on the same host.
+func isSameOriginOrUpgrade(to, origin *check.Target) bool {
+	isUpgrade := to.TLS && !origin.TLS && strings.EqualFold(to.Host, origin.Host)
+	return isSameOrigin(to, origin) || isUpgrade
 }
 
 // noteWithheldCredentials adds the likely cause to a failure if another server has refused a request without the check's credentials.

@@ -240,7 +240,7 @@ func (a *attempt) withStep(p *problem) *problem {
 		return p
 	}
 	origin := a.flow.origin
-	isElsewhere := origin.Port != a.target.Port || !sharesOrigin(origin, a.target)
+	isElsewhere := origin.Port != a.target.Port || !isSameOriginOrUpgrade(origin, a.target)
 	if isElsewhere && a.result.Address != "" {
 		a.flow.request += " at " + a.result.Address
 		a.result.Address = ""
