@@ -123,7 +123,8 @@ func (f *follower) resume(number uint64) { f.send(&agentv1.RenewRequest{Number: 
 // waitWhileAcknowledged waits for the given time, but only while a leader acknowledges each renewal of Session.bridge. It returns at
 // once if no response has come yet.
 func (f *follower) waitWhileAcknowledged(ctx context.Context, length, renewEvery time.Duration) {
-	if len(f.responses) == 0 {
+	hasResponded := len(f.responses) > 0
+	if !hasResponded {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, length)

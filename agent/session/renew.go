@@ -29,7 +29,7 @@ const (
 	// maxForwarding is the time after which the next regular direct renewal is due. With one renewal a second, every ninth is direct. The
 	// leader demands one in 10 s, and gRPC would ping a connection that is idle for that long.
 	maxForwarding = 8500 * time.Millisecond
-	// slowResponse is the time of a direct response above which a follower's response would often miss followerTimeout.
+	// slowResponse marks a slow leader. If a direct response takes longer, a follower's response would often miss followerTimeout.
 	slowResponse = followerTimeout / 2
 	// avoidTime is the shortest time for which the agent avoids a follower that has failed. A random time of up to the same length is added,
 	// so that the agents don't all return at once.

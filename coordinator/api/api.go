@@ -140,7 +140,7 @@ type Deps struct {
 	// "deferred") because liveness probes may restart only half of a Deployment's pods at a time.
 	ResumeRestarts func(uid string) bool
 	Tokens         Tokens
-	// AgentsReturning reports whether agents are still coming to this leader for the first time. It may be nil.
+	// AgentsReturning reports whether the agents are still reconnecting after a takeover. It may be nil.
 	AgentsReturning func() bool
 	// PodNetwork describes the pod network. It may be nil.
 	PodNetwork func() podnet.Status

@@ -265,7 +265,7 @@ func (l *Leases) markOpen(ctx context.Context, h Hello, s *slot, received time.D
 		s.mu.Unlock()
 		return ErrSealed
 	}
-	if !s.seen || s.onlyForwarded {
+	if !s.hasReturned() {
 		l.countReturn()
 	}
 	first := !s.opened
@@ -345,7 +345,7 @@ func (l *Leases) Resume(h Hello) (Ack, error) {
 		return Ack{}, err
 	}
 	now := l.cfg.Now()
-	if !s.seen || s.onlyForwarded {
+	if !s.hasReturned() {
 		l.countReturn()
 		l.mu.Lock()
 		l.arrival = now
@@ -466,6 +466,9 @@ const (
 	// returnedPercent is the share of the nodes after which the rest is no crowd. A large fleet always has some dead nodes.
 	returnedPercent = 95
 )
+
+// hasReturned reports whether the node has come to this leader itself, and not only through a follower. The caller must hold s.mu.
+func (s *slot) hasReturned() bool { return s.seen && !s.onlyForwarded }
 
 // countReturn records that a node has come to this leader itself for the first time, to open or resume its lease.
 func (l *Leases) countReturn() {

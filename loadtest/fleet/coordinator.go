@@ -133,7 +133,8 @@ func (c *coordinators) addFollowers(ctx context.Context) error {
 		return err
 	}
 	// Create all tokens before any follower starts. Once a follower has joined, an election can break the connection.
-	if len(c.children) == 1 {
+	isFirstStep := len(c.children) == 1
+	if isFirstStep {
 		if err := c.createTokens(ctx, target); err != nil {
 			return err
 		}

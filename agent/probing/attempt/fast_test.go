@@ -366,7 +366,8 @@ func TestTheLastACKOfTheHandshakeTravelsWithTheRequestOrFIN(t *testing.T) {
 	}
 }
 
-// TestPartOfTheFirstResponseIsAcknowledgedBeforeAWait describes the kernel's behaviour. Python's http.server is such a server.
+// Python's http.server uses Nagle's algorithm, so it sends the body only after the ACK of the header.
+// TestPartOfTheFirstResponseIsAcknowledgedBeforeAWait explains why Linux may delay that ACK.
 func TestServerWithNaglesAlgorithmDoesNotWaitForADelayedACK(t *testing.T) {
 	const delayedACK = 40 * time.Millisecond
 	for header, body := range map[string]string{"Content-Length: 2": "ok", "Transfer-Encoding: chunked": "2\r\nok\r\n0\r\n\r\n"} {

@@ -44,8 +44,11 @@ The certificates in the coordinators' client.yaml are not listed. Their name is 
 				} else if u.GetOldCa() {
 					left = "(old CA)"
 				}
-				row := []string{u.GetName(), cmp.Or(wire.Text(u.GetRole()), "(revoked)"), left, fmt.Sprint(u.GetTokenCount())}
-				rows = append(rows, row[:len(header)])
+				row := []string{u.GetName(), cmp.Or(wire.Text(u.GetRole()), "(revoked)"), left}
+				if showsTokens {
+					row = append(row, fmt.Sprint(u.GetTokenCount()))
+				}
+				rows = append(rows, row)
 			}
 			return output.Table(o.Env.Stdout, header, rows)
 		}),

@@ -51,13 +51,13 @@ type notes struct {
 // Events with these reasons have the type Normal. All others have the type Warning.
 const undoneReason, waitingReason = "FailoverUndone", "FailoverWaiting"
 
-// stepTexts has the reason of each step's Event, and its words in the past and in a report. %s stands for the pods.
+// stepTexts has the reason of each step's Event, and its words in the past and in a report. PODS stands for a text such as "2 pods".
 var stepTexts = map[plan.Step]struct{ reason, did, would string }{
-	plan.AddTaint:    {"FailoverTainted", "tainted the Node%s", "would taint the Node%s"},
-	plan.SetNotReady: {"FailoverPodsNotReady", "took%s out of traffic", "would take%s out of traffic"},
-	plan.Delete:      {"FailoverPodsDeleted", "deleted%s", "would delete%s"},
-	plan.ForceDelete: {"FailoverPodsForceDeleted", "deleted%s by force", "would delete%s by force"},
-	plan.RemoveTaint: {undoneReason, "removed its taint from the Node%s", "would remove its taint from the Node%s"},
+	plan.AddTaint:    {"FailoverTainted", "tainted the Node", "would taint the Node"},
+	plan.SetNotReady: {"FailoverPodsNotReady", "took PODS out of traffic", "would take PODS out of traffic"},
+	plan.Delete:      {"FailoverPodsDeleted", "deleted PODS", "would delete PODS"},
+	plan.ForceDelete: {"FailoverPodsForceDeleted", "deleted PODS by force", "would delete PODS by force"},
+	plan.RemoveTaint: {undoneReason, "removed its taint from the Node", "would remove its taint from the Node"},
 }
 
 // noteWrite explains a write that has succeeded.
@@ -87,18 +87,17 @@ func (n *notes) isFirst(key string) bool {
 	return !wasSaid
 }
 
-func (i *incident) noteStep(ctx context.Context, facts *plan.Facts, reason, format string, write plan.Write) {
-	var count, names string
+func (i *incident) noteStep(ctx context.Context, facts *plan.Facts, reason, text string, write plan.Write) {
+	var names string
 	if len(write.Pods) > 0 {
 		var pods []string
 		for _, pod := range write.Pods {
 			pods = append(pods, plan.PodName(&pod))
 		}
 		slices.Sort(pods)
-		count = " " + english.Plural(len(pods), "pod", "")
 		names = ". Pods: " + excerpt.List(pods)
 	}
-	action := "muster " + fmt.Sprintf(format, count)
+	action := "muster " + strings.ReplaceAll(text, "PODS", english.Plural(len(write.Pods), "pod", ""))
 	i.queueStep(action)
 	i.note(ctx, facts, reason, action+", because "+write.Reason+names)
 }
