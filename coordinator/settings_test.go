@@ -55,14 +55,19 @@ func TestNewDirectoryReplacesOnlyAStoppedLoneCoordinatorOfAnExternalEtcd(t *test
 	}
 }
 
+// startingPeer returns a coordinator of r's cluster that starts with this data directory and the default settings.
+func (r *run) startingPeer(directory string) *run {
+	return &run{
+		cfg: &Config{Settings: DefaultSettings()}, log: r.log, directory: directory, id: directory, db: r.db, cache: r.cache,
+		peers: r.peers, authority: r.authority, secretKey: r.secretKey,
+	}
+}
+
 func TestOwnFlagsMeetTheSettingsOfOtherCoordinators(t *testing.T) {
 	r := startInProcess(t, "a", nil)
 	// start stores the settings as if a coordinator with this data directory and these flags started.
 	start := func(directory string, flags func(*Settings)) error {
-		other := &run{
-			cfg: &Config{Settings: DefaultSettings()}, log: r.log, directory: directory, id: directory, db: r.db, cache: r.cache,
-			peers: r.peers, authority: r.authority, secretKey: r.secretKey,
-		}
+		other := r.startingPeer(directory)
 		flags(&other.cfg.Settings)
 		return other.storeSettings(t.Context())
 	}
@@ -107,11 +112,8 @@ func TestStartWarnsIfItReplacesTheReceiversOfAnotherCoordinator(t *testing.T) {
 		{"the first coordinator follows", r.directory, "three", false},
 	} {
 		var warnings strings.Builder
-		starting := &run{
-			cfg: &Config{Settings: DefaultSettings()}, directory: start.directory, id: start.directory, db: r.db, cache: r.cache,
-			peers: r.peers, authority: r.authority, secretKey: r.secretKey,
-			log: slog.New(slog.NewTextHandler(&warnings, &slog.HandlerOptions{Level: slog.LevelWarn})),
-		}
+		starting := r.startingPeer(start.directory)
+		starting.log = slog.New(slog.NewTextHandler(&warnings, &slog.HandlerOptions{Level: slog.LevelWarn}))
 		starting.cfg.Settings.Alerts.Chats = []string{"ntfy://127.0.0.1:1/" + start.topic}
 		if err := starting.storeSettings(t.Context()); err != nil {
 			t.Fatal(err)

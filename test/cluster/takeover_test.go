@@ -118,13 +118,13 @@ func testTakeovers(t *testing.T, cfg machinesConfig, median, worst time.Duration
 			for number := range pick(t, 1, 3) {
 				write, back := f.run(&faultRound{machines: m.in(t), number: number})
 				isHidden := cfg.forwarded && f.hiddenByFollowers
-				limit := 2 * worst
+				goal := 2 * worst
 				if isHidden {
-					limit = directRenewalInterval + worst
+					goal = directRenewalInterval + worst
 				}
 				if !f.losesQuorum && !f.leaderStays && !isHidden {
 					writes, agents = append(writes, write), append(agents, back)
-				} else if limit := pick(t, looseBound, limit); back > limit {
+				} else if limit := pick(t, looseBound, goal); back > limit {
 					t.Errorf("the agents are back after %v, want at most %v", back, limit)
 				}
 			}
