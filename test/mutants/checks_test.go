@@ -5,7 +5,7 @@ var checkMutants = []mutant{
 	{"verdicts", "coordinator/checks/verdict/assign.go", `check.NeededVersion(), allowsOutposts(check), check.Spec.From.NodeSelector)`,
 		`check.NeededVersion(), true, check.Spec.From.NodeSelector)`},
 	// A new leader blames a job for the pings that only the previous one knew.
-	{"push", "coordinator/checks/push/job.go", `takeoverGrace: writePause`, `takeoverGrace: 0`},
+	{"push", "coordinator/checks/push/job.go", `lostPingGrace: writePause`, `lostPingGrace: 0`},
 	// A short restart extends no deadline.
 	{"verdicts", "coordinator/checks/records.go", ` || len(c.synced) == 0`, ``},
 	// A step of the clock looks like a time without a leader.

@@ -52,7 +52,7 @@ func TestATakeoverAfterAStepDoubtsNoPingThatIsNotDueYet(t *testing.T) {
 	last := time.Date(2026, 3, 1, 0, 9, 0, 0, time.UTC)
 	step := ClockStep{Size: -6 * time.Minute, Time: last.Add(10 * time.Second)}
 	takeover := Gap{From: last.Add(90 * time.Second), To: last.Add(100 * time.Second)}
-	if doubted := Restore(probe, check.PingRecord{Since: last}, takeover, step).Record().GapTime; !doubted.IsZero() {
+	if doubted := Restore(probe, check.PingRecord{Since: last}, takeover, step).Record().OriginalDeadline; !doubted.IsZero() {
 		t.Errorf("the ping for %v is in doubt", doubted)
 	}
 }

@@ -10,8 +10,7 @@
 //
 // A gap is a time in which a coordinator could not receive pings, such as a restart or a change of the leader. If the expected ping may
 // have been lost in a gap, the job gets an extended deadline. That deadline is computed as if the ping had arrived at the end of the gap.
-// The job is Unsure between the original deadline and the extended one. The record keeps the original deadline in the field GapTime.
-// Despite its name, that field is not the time of a gap.
+// The job is Unsure between the original deadline and the extended one.
 //
 // # States
 //
@@ -45,5 +44,5 @@
 //
 // A job may ping every second, so most pings stay in memory. [Job.Receive] and [Job.MustStore] say when the record must be stored
 // (storage.go). The job's last ping may therefore be up to one minute newer than the record that a new leader reads. So the new leader
-// adds one minute to the deadline until the next run ends. This minute (Job.takeoverGrace) comes on top of the check's grace.
+// adds one minute to the deadline until the next run ends. This minute (Job.lostPingGrace) comes on top of the check's grace.
 package push

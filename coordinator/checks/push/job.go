@@ -42,15 +42,12 @@ type Gap struct{ From, To time.Time }
 
 // Job is the state of one push check. Its methods call Round(0) on the times that they keep, because deadlines use the wall clock.
 //
-// In the record, GapTime is not the time of a gap. It is the original deadline, which applied before a gap extended
-// it. It is zero if there is no extension.
-//
 // These invariants hold for the record:
 //   - Missed is never true while Attempt is a failure. So a job is not Late and Failed at once.
-//   - Gaps is at most maxGaps, and it is at least 1 if GapTime is set.
-//   - The extended deadline is at least minUnsure after GapTime. Further gaps extend it again, but they don't change GapTime.
-//   - The end of a run sets Since and Attempt, and clears GapTime, Gaps and PauseLimit. It clears Missed too, unless a deadline has passed
-//     after it.
+//   - Gaps is at most maxGaps, and it is at least 1 if OriginalDeadline is set.
+//   - The extended deadline is at least minUnsure after OriginalDeadline. Further gaps extend it again, but they don't change that field.
+//   - The end of a run sets Since and Attempt, and clears OriginalDeadline, Gaps and PauseLimit. It clears Missed too, unless a deadline
+//     has passed after it.
 type Job struct {
 	// record is the job's current state, which may be newer than the stored record. The next due time is computed from record.Since. That
 	// field is set when a run ends, a gap or a pause moves the deadline, the schedule changes, or an unusable token is repaired.
@@ -58,12 +55,12 @@ type Job struct {
 	probe  *check.Probe
 	// nextDue returns when the next ping is due after a ping at the given time.
 	nextDue func(time.Time) time.Time
-	// takeoverGrace is extra time that is added to the deadline. It is separate from the grace that the user sets in the check. It allows for
+	// lostPingGrace is extra time that is added to the deadline. It is separate from the grace that the user sets in the check. It allows for
 	// a ping that a leader had only in memory, and that was lost with that leader.
 	//
-	// takeoverGrace is set to writePause when a new leader restores the job (a takeover). Despite its name, it is also set whenever a gap
+	// lostPingGrace is set to writePause when a new leader restores the job (a takeover). It is also set whenever a gap
 	// extends the deadline, even under the same leader. It is 0 for a new job, and after the end of a run.
-	takeoverGrace time.Duration
+	lostPingGrace time.Duration
 	// lastStoredPing is the time up to which this leader has asked to store the pings, or zero.
 	lastStoredPing time.Time
 	// detailWrites limits the writes that only the open runs or the count of failures cause.
@@ -80,7 +77,7 @@ func New(probe *check.Probe, now time.Time) *Job {
 // Restore returns the job that an earlier leader has stored. lastGap is the time between that leader and this one. step is the argument
 // of AllowFor, which must apply before the gap is compared with the job's deadline.
 func Restore(probe *check.Probe, stored check.PingRecord, lastGap Gap, step ClockStep) *Job {
-	job := &Job{record: stored, probe: probe, nextDue: probe.Timetable(), takeoverGrace: writePause}
+	job := &Job{record: stored, probe: probe, nextDue: probe.Timetable(), lostPingGrace: writePause}
 	job.AllowFor(step)
 	// A leader stores a job that becomes Late. If the record still waits although its deadline had passed before the gap, it is out of
 	// date: the last leader could not write, or it comes from a snapshot of a time without a leader. Pings may be lost since any time.
@@ -114,7 +111,7 @@ func (j *Job) Edit(probe *check.Probe, now time.Time) (store bool) {
 }
 
 // forgetGaps clears the original deadline, so that the job does not become Unsure for a ping that is no longer expected.
-func (j *Job) forgetGaps() { j.record.GapTime, j.record.Gaps = time.Time{}, 0 }
+func (j *Job) forgetGaps() { j.record.OriginalDeadline, j.record.Gaps = time.Time{}, 0 }
 
 // CountFrom makes the next ping due as if a run had ended now. Call it if the job could not send pings until now.
 func (j *Job) CountFrom(now time.Time) { j.record.Since = now.Round(0) }
@@ -189,7 +186,7 @@ func (j *Job) endRun(ping Ping) *check.Attempt {
 	j.record.PauseLimit = time.Time{}
 	j.forgetGaps()
 	j.endMisses(ping.Time, func(miss check.RunFailure) bool { return ping.Failed || !miss.Time.After(ping.Time) })
-	j.takeoverGrace = 0
+	j.lostPingGrace = 0
 	j.refusal = ""
 	return attempt
 }
@@ -197,9 +194,9 @@ func (j *Job) endRun(ping Ping) *check.Attempt {
 // window returns the interval in which the ping that ends the next run is expected. It begins before the due
 // time, because a job may be a little early.
 //
-// StartTime is zero if no run is in progress, and GapTime (the original deadline) is zero if no gap has extended the deadline. window
+// StartTime is zero if no run is in progress, and OriginalDeadline is zero if no gap has extended the deadline. window
 // needs no special case for them. The zero time.Time is in the year 1, so it acts as "long ago": a zero StartTime is before Since, and a
-// zero GapTime is never the later deadline.
+// zero OriginalDeadline is never the later deadline.
 func (j *Job) window() (from, deadline time.Time) {
 	due := j.nextDue(j.record.Since)
 	grace := *j.probe.Push.Grace
@@ -213,7 +210,7 @@ func (j *Job) window() (from, deadline time.Time) {
 	for _, run := range j.record.OpenRuns {
 		from = spec.Earlier(from, run.StartTime)
 	}
-	return from, spec.Later(due.Add(grace+j.takeoverGrace), j.record.GapTime.Add(minUnsure))
+	return from, spec.Later(due.Add(grace+j.lostPingGrace), j.record.OriginalDeadline.Add(minUnsure))
 }
 
 // earlyMargin returns how long before its due time a ping may arrive.
@@ -238,21 +235,21 @@ func (j *Job) NoteGap(gap Gap) {
 	from, deadline := j.window()
 	touchesWindow := !gap.To.Before(from) && gap.From.Before(deadline)
 	// After an extension, the window is that of the next run. But the ping of the earlier run could still arrive until its original deadline,
-	// which is GapTime. So a gap that begins before GapTime may have lost that ping.
-	touchesOriginalWindow := gap.From.Before(j.record.GapTime)
+	// which is OriginalDeadline. So a gap that begins before OriginalDeadline may have lost that ping.
+	touchesOriginalWindow := gap.From.Before(j.record.OriginalDeadline)
 	touchesOwnRhythm := j.touchesRhythm(gap) && gap.From.Before(deadline)
 	mayBeLost := touchesWindow || touchesOriginalWindow || touchesOwnRhythm
 	if !mayBeLost || j.Down() || j.record.Gaps >= maxGaps {
 		return
 	}
-	// The variable deadline becomes the original deadline, at which the job turns Unsure. It may include the extra minute of takeoverGrace.
+	// The variable deadline becomes the original deadline, at which the job turns Unsure. It may include the extra minute of lostPingGrace.
 	// That minute is for this case: the last ping was only in memory and is up to a minute newer than the record, so the next ping comes up to
 	// a minute later than the record suggests.
 	//
 	// If the gap lasted a minute or more, it is long enough to have lost that later ping too. Waiting the extra minute for the ping would then
 	// only delay the state Unsure, so subtract the minute. The extended deadline still includes it.
 	if gap.To.Sub(gap.From) >= writePause {
-		deadline = deadline.Add(-j.takeoverGrace)
+		deadline = deadline.Add(-j.lostPingGrace)
 	}
 	j.extendDeadline(deadline, gap.To)
 }
@@ -269,18 +266,18 @@ func (j *Job) touchesRhythm(gap Gap) bool {
 }
 
 // extendDeadline treats the expected ping as if it had arrived at the end of a gap. The parameter original is the deadline before this
-// extension. The first extension keeps it in record.GapTime.
+// extension. The first extension keeps it in record.OriginalDeadline.
 func (j *Job) extendDeadline(original, gapEnd time.Time) {
-	// An upgrade restarts several coordinators in a row, which causes several gaps. All gaps that end before the original deadline (GapTime)
+	// An upgrade restarts several coordinators in a row, which causes several gaps. All gaps that end before OriginalDeadline
 	// concern the same ping, so they count as one.
-	if gapEnd.After(j.record.GapTime) {
+	if gapEnd.After(j.record.OriginalDeadline) {
 		j.record.Gaps++
 	}
-	if j.record.GapTime.IsZero() {
-		j.record.GapTime = original
+	if j.record.OriginalDeadline.IsZero() {
+		j.record.OriginalDeadline = original
 	}
 	j.record.Since = spec.Later(j.record.Since, gapEnd)
-	j.takeoverGrace = writePause
+	j.lostPingGrace = writePause
 }
 
 // NotePause moves the deadline after a pause of the check, such as a maintenance window. The job's machine may have been off, so the next
@@ -299,14 +296,14 @@ func (j *Job) NotePause(start, end time.Time) {
 	if !first {
 		j.record.PauseLimit = j.record.PauseLimit.Add(end.Sub(start))
 	}
-	coversOriginalDeadline := start.Before(j.record.GapTime) && !end.Before(j.record.GapTime)
+	coversOriginalDeadline := start.Before(j.record.OriginalDeadline) && !end.Before(j.record.OriginalDeadline)
 	touchesWindow := !end.Before(from) || coversOriginalDeadline
 	// A job with a period may begin its count again when its machine starts.
 	restartsPeriod := first && j.probe.Period > 0
 	if !touchesWindow && !restartsPeriod {
 		return
 	}
-	if start.Before(j.record.GapTime) {
+	if start.Before(j.record.OriginalDeadline) {
 		j.forgetGaps()
 	}
 	j.record.Since = spec.Later(j.record.Since, end.Round(0))
@@ -316,7 +313,7 @@ func (j *Job) NotePause(start, end time.Time) {
 }
 
 // Rewind corrects the times in the record that are in the future. They come from a clock that was ahead, and would delay the deadline. When
-// Rewind corrects Since, it also clears the original deadline (GapTime). So an Unsure job becomes Healthy or Waiting again, without a ping.
+// Rewind corrects Since, it also clears OriginalDeadline. So an Unsure job becomes Healthy or Waiting again, without a ping.
 //
 // Since is not corrected if it is ahead by at most smallClockStep. Otherwise a scheduled run for which
 // the job has just pinged would be due again.
@@ -324,7 +321,7 @@ func (j *Job) Rewind(now time.Time) {
 	now = now.Round(0)
 	if j.record.Since.Sub(now) > smallClockStep {
 		j.record.Since = now
-		j.record.GapTime, j.record.PauseLimit = time.Time{}, time.Time{}
+		j.record.OriginalDeadline, j.record.PauseLimit = time.Time{}, time.Time{}
 	}
 	j.record.StartTime = spec.Earlier(j.record.StartTime, now)
 	for i, run := range j.record.OpenRuns {

@@ -68,7 +68,7 @@ func TestJobPassesThroughAllStates(t *testing.T) {
 	wantState(t, j, 4*hour+11*minute+second+1, Late)
 	receive(j, Ping{Time: at(5 * hour), Failed: true})
 	wantState(t, j, 9*hour, Failed)
-	if got := j.Record(); got.Missed || got.Gaps != 0 || !got.GapTime.IsZero() || got.Attempt.Reason != check.ReasonExit {
+	if got := j.Record(); got.Missed || got.Gaps != 0 || !got.OriginalDeadline.IsZero() || got.Attempt.Reason != check.ReasonExit {
 		t.Errorf("after a failed run: %+v", got)
 	}
 	receive(j, Ping{Time: at(9 * hour)})
@@ -91,7 +91,8 @@ func TestVerdictNamesTheMissingPing(t *testing.T) {
 		{period, check.PingRecord{Attempt: success, Missed: true}, "Down Late no ping since 2026-03-01 00:00:00 UTC"},
 		{schedule, check.PingRecord{Attempt: success, Missed: true}, "Down Late no ping for the run that was due at 2026-03-01 02:30:00 UTC"},
 		{schedule, check.PingRecord{Missed: true, StartTime: at(minute)}, "Down Late no end of the run that began at 2026-03-01 00:01:00 UTC"},
-		{period, check.PingRecord{GapTime: at(0)}, "Unknown Gap a ping may have been lost in a takeover or a restart: no ping has arrived yet"},
+		{period, check.PingRecord{OriginalDeadline: at(0)},
+			"Unknown Gap a ping may have been lost in a takeover or a restart: no ping has arrived yet"},
 	} {
 		c.record.Since = at(0)
 		verdict, reason, message := Restore(c.probe, c.record, gap(0, 0), ClockStep{}).Verdict(at(hour))
@@ -113,7 +114,7 @@ func TestNewLeaderAllowsForThePingsThatWereOnlyInMemory(t *testing.T) {
 func TestOnlyALongGapKeepsTheTakeoverGraceOutOfTheOriginalDeadline(t *testing.T) {
 	for length, want := range map[time.Duration]time.Duration{writePause - 1: 71 * minute, writePause: 70 * minute} {
 		old := hourly()
-		if got := Restore(old.probe, old.Record(), gap(hour, hour+length), ClockStep{}).Record().GapTime; !got.Equal(at(want)) {
+		if got := Restore(old.probe, old.Record(), gap(hour, hour+length), ClockStep{}).Record().OriginalDeadline; !got.Equal(at(want)) {
 			t.Errorf("a gap of %v: the job is Unsure from %v", length, got)
 		}
 	}
@@ -167,7 +168,7 @@ func TestGapsBeforeTheOriginalDeadlineCountAsOne(t *testing.T) {
 		j := hourly()
 		j.NoteGap(gap(hour-second, hour))
 		j.NoteGap(c.second)
-		if got := j.Record(); !got.Since.Equal(at(c.since)) || got.Gaps != c.gaps || !got.GapTime.Equal(at(70*minute)) {
+		if got := j.Record(); !got.Since.Equal(at(c.since)) || got.Gaps != c.gaps || !got.OriginalDeadline.Equal(at(70*minute)) {
 			t.Errorf("after %v: got %+v", c.second, got)
 		}
 	}
@@ -326,9 +327,9 @@ func TestOnlyANewScheduleOrZoneRestartsTheDeadline(t *testing.T) {
 
 func TestRewindKeepsTheDeadlineAfterASmallStep(t *testing.T) {
 	for step, rewound := range map[time.Duration]bool{smallClockStep: false, smallClockStep + 1: true} {
-		j := &Job{record: check.PingRecord{Since: at(step), GapTime: at(hour), StartTime: at(step)}}
+		j := &Job{record: check.PingRecord{Since: at(step), OriginalDeadline: at(hour), StartTime: at(step)}}
 		j.Rewind(at(0))
-		if got := j.Record(); got.Since.Equal(at(0)) != rewound || got.GapTime.IsZero() != rewound || !got.StartTime.Equal(at(0)) {
+		if got := j.Record(); got.Since.Equal(at(0)) != rewound || got.OriginalDeadline.IsZero() != rewound || !got.StartTime.Equal(at(0)) {
 			t.Errorf("after a step of %v: got %+v", step, got)
 		}
 	}

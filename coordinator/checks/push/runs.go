@@ -68,7 +68,7 @@ func (j *Job) markRuns(from, to time.Time, mark func(*check.OpenRun)) {
 // excuseRuns notes that the end of the open runs may have been lost in a gap.
 func (j *Job) excuseRuns(gap Gap) {
 	// The previous leader may have had the end of a stored run only in memory.
-	j.markRuns(gap.From.Add(-j.takeoverGrace), gap.To, func(run *check.OpenRun) { run.Gap = true })
+	j.markRuns(gap.From.Add(-j.lostPingGrace), gap.To, func(run *check.OpenRun) { run.Gap = true })
 }
 
 // expireRuns removes the open runs whose deadline has passed. Each is a failure, unless a pause or a gap excuses it.
@@ -96,8 +96,8 @@ func (j *Job) becomeUnsure(since time.Time) {
 	if j.Down() {
 		return
 	}
-	if j.record.GapTime.IsZero() || since.Before(j.record.GapTime) {
-		j.record.GapTime = since
+	if j.record.OriginalDeadline.IsZero() || since.Before(j.record.OriginalDeadline) {
+		j.record.OriginalDeadline = since
 	}
 	j.record.Gaps = max(j.record.Gaps, 1)
 }

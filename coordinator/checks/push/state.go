@@ -17,8 +17,8 @@ const (
 	Waiting State = "Waiting"
 	// Healthy means that the last run has succeeded, and that no deadline has passed since. The verdict is Up.
 	Healthy State = "Healthy"
-	// Unsure means that a ping is overdue, but may have been lost while a coordinator could not receive pings. The original deadline (GapTime
-	// in the record) has passed, and the extended one has not. The verdict is Unknown, with the reason Gap.
+	// Unsure means that a ping is overdue, but may have been lost while a coordinator could not receive pings. The original deadline
+	// has passed, and the extended one has not. The verdict is Unknown, with the reason Gap.
 	Unsure State = "Unsure"
 	// Late means that the deadline has passed, with all its extensions. The verdict is Down, with the reason Late.
 	Late State = "Late"
@@ -33,7 +33,7 @@ func (j *Job) State(now time.Time) State {
 		return Failed
 	case j.record.Missed:
 		return Late
-	case !j.record.GapTime.IsZero() && now.After(j.record.GapTime):
+	case !j.record.OriginalDeadline.IsZero() && now.After(j.record.OriginalDeadline):
 		return Unsure
 	case j.record.Attempt == nil:
 		return Waiting

@@ -37,7 +37,7 @@ func (b *writeBudget) spend(reserve int, now time.Time) bool {
 }
 
 // meetsSchedule reports whether the job has pinged for a scheduled run that the stored record still waits for. The record must then be
-// stored, or a new leader would wait for that ping again and make the job Late. The extra minute of takeoverGrace would not prevent that,
+// stored, or a new leader would wait for that ping again and make the job Late. The extra minute of lostPingGrace would not prevent that,
 // because the next ping may be a day away.
 func (j *Job) meetsSchedule(stored check.PingRecord) bool {
 	return j.probe.Period == 0 && !j.nextDue(stored.Since).After(j.record.Since)
@@ -109,8 +109,8 @@ func (j *Job) IdleUntil(stored check.PingRecord) time.Time {
 	if !j.record.StartTime.Equal(stored.StartTime) {
 		until = spec.Earlier(until, j.record.StartTime.Add(writePause))
 	}
-	if !j.record.GapTime.IsZero() {
-		until = spec.Earlier(until, j.record.GapTime)
+	if !j.record.OriginalDeadline.IsZero() {
+		until = spec.Earlier(until, j.record.OriginalDeadline)
 	}
 	return until
 }

@@ -57,7 +57,7 @@ func (move Move) Reports(reports []VoteReport) {
 
 // PingRecord returns a copy of a job's record with all its times moved.
 func (move Move) PingRecord(record PingRecord) PingRecord {
-	move.Each(&record.Since, &record.StartTime, &record.GapTime, &record.PauseLimit)
+	move.Each(&record.Since, &record.StartTime, &record.OriginalDeadline, &record.PauseLimit)
 	record.OpenRuns = slices.Clone(record.OpenRuns)
 	for i := range record.OpenRuns {
 		move.Each(&record.OpenRuns[i].StartTime)

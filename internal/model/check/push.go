@@ -73,9 +73,9 @@ type PingRecord struct {
 	StartTime time.Time
 	// Missed is true if the job has missed a deadline for its report since the end of its last run.
 	Missed bool
-	// GapTime is set if a report (ping) of the job may have been lost in a gap. A gap is a time in which a coordinator could not receive
-	// pings, and it extends the deadline. GapTime is the deadline from before that extension. Otherwise it is zero.
-	GapTime time.Time
+	// OriginalDeadline is the deadline before a gap has extended it, or zero without an extension. A gap is a time in which a coordinator
+	// could not receive pings.
+	OriginalDeadline time.Time
 	// Gaps counts the gaps that have extended the deadline since the end of the last run.
 	Gaps int32
 	// OpenRuns has the unfinished runs that have an ID, at most MaxOpenRuns.

@@ -1731,34 +1731,6 @@ func (c *decoding) pMusterv1PersistentVolumeClaimStatusToSpecPersistentVolumeCla
 	}
 	return specPersistentVolumeClaimStatus
 }
-func (c *decoding) pMusterv1PingRecordToPCheckPingRecord(source *v11.PingRecord, context *parser) *check.PingRecord {
-	var pCheckPingRecord *check.PingRecord
-	if source != nil {
-		var checkPingRecord check.PingRecord
-		checkPingRecord.Since = decodeTime(context, (*source).Since)
-		checkPingRecord.Attempt = c.pMusterv1CheckAttemptToPCheckAttempt((*source).Attempt, context)
-		checkPingRecord.StartTime = decodeTime(context, (*source).StartTime)
-		checkPingRecord.Missed = (*source).Missed
-		checkPingRecord.GapTime = decodeTime(context, (*source).GapTime)
-		checkPingRecord.Gaps = (*source).Gaps
-		if (*source).OpenRuns != nil {
-			checkPingRecord.OpenRuns = make([]check.OpenRun, len((*source).OpenRuns))
-			for i := 0; i < len((*source).OpenRuns); i++ {
-				checkPingRecord.OpenRuns[i] = c.pMusterv1OpenRunToCheckOpenRun((*source).OpenRuns[i], context)
-			}
-		}
-		if (*source).Failures != nil {
-			checkPingRecord.Failures = make([]check.RunFailure, len((*source).Failures))
-			for j := 0; j < len((*source).Failures); j++ {
-				checkPingRecord.Failures[j] = c.pMusterv1RunFailureToCheckRunFailure((*source).Failures[j], context)
-			}
-		}
-		checkPingRecord.PendingFailures = (*source).PendingFailures
-		checkPingRecord.PauseLimit = decodeTime(context, (*source).PauseLimit)
-		pCheckPingRecord = &checkPingRecord
-	}
-	return pCheckPingRecord
-}
 func (c *decoding) pMusterv1PodAffinityToSpecPodAffinity(source *v11.PodAffinity, context *parser) spec.PodAffinity {
 	var specPodAffinity spec.PodAffinity
 	if source != nil {
@@ -2182,6 +2154,34 @@ func (c *decoding) persistentVolume(context *parser, source *v11.PersistentVolum
 	}
 	return pSpecPersistentVolume
 }
+func (c *decoding) pingRecord(context *parser, source *v11.PingRecord) *check.PingRecord {
+	var pCheckPingRecord *check.PingRecord
+	if source != nil {
+		var checkPingRecord check.PingRecord
+		checkPingRecord.Since = decodeTime(context, (*source).Since)
+		checkPingRecord.Attempt = c.pMusterv1CheckAttemptToPCheckAttempt((*source).Attempt, context)
+		checkPingRecord.StartTime = decodeTime(context, (*source).StartTime)
+		checkPingRecord.Missed = (*source).Missed
+		checkPingRecord.OriginalDeadline = decodeTime(context, (*source).GapTime)
+		checkPingRecord.Gaps = (*source).Gaps
+		if (*source).OpenRuns != nil {
+			checkPingRecord.OpenRuns = make([]check.OpenRun, len((*source).OpenRuns))
+			for i := 0; i < len((*source).OpenRuns); i++ {
+				checkPingRecord.OpenRuns[i] = c.pMusterv1OpenRunToCheckOpenRun((*source).OpenRuns[i], context)
+			}
+		}
+		if (*source).Failures != nil {
+			checkPingRecord.Failures = make([]check.RunFailure, len((*source).Failures))
+			for j := 0; j < len((*source).Failures); j++ {
+				checkPingRecord.Failures[j] = c.pMusterv1RunFailureToCheckRunFailure((*source).Failures[j], context)
+			}
+		}
+		checkPingRecord.PendingFailures = (*source).PendingFailures
+		checkPingRecord.PauseLimit = decodeTime(context, (*source).PauseLimit)
+		pCheckPingRecord = &checkPingRecord
+	}
+	return pCheckPingRecord
+}
 func (c *decoding) pod(context *parser, source *v11.Pod) *spec.Pod {
 	var pSpecPod *spec.Pod
 	if source != nil {
@@ -2547,7 +2547,7 @@ func (c *decoding) targetRecord(context *parser, source *v11.TargetRecord) *chec
 		checkTargetRecord.TransitionsSince = decodeTime(context, (*source).TransitionsSince)
 		checkTargetRecord.Slot = (*source).Slot
 		checkTargetRecord.SlotTime = decodeTime(context, (*source).SlotTime)
-		checkTargetRecord.LastPing = c.pMusterv1PingRecordToPCheckPingRecord((*source).LastPing, context)
+		checkTargetRecord.LastPing = c.pingRecord(context, (*source).LastPing)
 		pCheckTargetRecord = &checkTargetRecord
 	}
 	return pCheckTargetRecord
@@ -3879,34 +3879,6 @@ func (c *encoding) pCheckPathToPMusterv1Path(source *check.Path) *v11.Path {
 	}
 	return pMusterv1Path
 }
-func (c *encoding) pCheckPingRecordToPMusterv1PingRecord(source *check.PingRecord) *v11.PingRecord {
-	var pMusterv1PingRecord *v11.PingRecord
-	if source != nil {
-		var musterv1PingRecord v11.PingRecord
-		musterv1PingRecord.Since = encodeTime((*source).Since)
-		musterv1PingRecord.Attempt = c.checkAttempt((*source).Attempt)
-		musterv1PingRecord.StartTime = encodeTime((*source).StartTime)
-		musterv1PingRecord.Missed = (*source).Missed
-		musterv1PingRecord.GapTime = encodeTime((*source).GapTime)
-		musterv1PingRecord.Gaps = (*source).Gaps
-		if (*source).OpenRuns != nil {
-			musterv1PingRecord.OpenRuns = make([]*v11.OpenRun, len((*source).OpenRuns))
-			for i := 0; i < len((*source).OpenRuns); i++ {
-				musterv1PingRecord.OpenRuns[i] = c.checkOpenRunToPMusterv1OpenRun((*source).OpenRuns[i])
-			}
-		}
-		if (*source).Failures != nil {
-			musterv1PingRecord.Failures = make([]*v11.RunFailure, len((*source).Failures))
-			for j := 0; j < len((*source).Failures); j++ {
-				musterv1PingRecord.Failures[j] = c.checkRunFailureToPMusterv1RunFailure((*source).Failures[j])
-			}
-		}
-		musterv1PingRecord.PendingFailures = (*source).PendingFailures
-		musterv1PingRecord.PauseLimit = encodeTime((*source).PauseLimit)
-		pMusterv1PingRecord = &musterv1PingRecord
-	}
-	return pMusterv1PingRecord
-}
 func (c *encoding) pCheckPushToPMusterv1PushCheck(source *check.Push) *v11.PushCheck {
 	var pMusterv1PushCheck *v11.PushCheck
 	if source != nil {
@@ -4152,6 +4124,34 @@ func (c *encoding) persistentVolume(source *spec.PersistentVolume) *v11.Persiste
 		pMusterv1PersistentVolume = &musterv1PersistentVolume
 	}
 	return pMusterv1PersistentVolume
+}
+func (c *encoding) pingRecord(source *check.PingRecord) *v11.PingRecord {
+	var pMusterv1PingRecord *v11.PingRecord
+	if source != nil {
+		var musterv1PingRecord v11.PingRecord
+		musterv1PingRecord.Since = encodeTime((*source).Since)
+		musterv1PingRecord.Attempt = c.checkAttempt((*source).Attempt)
+		musterv1PingRecord.StartTime = encodeTime((*source).StartTime)
+		musterv1PingRecord.Missed = (*source).Missed
+		musterv1PingRecord.GapTime = encodeTime((*source).OriginalDeadline)
+		musterv1PingRecord.Gaps = (*source).Gaps
+		if (*source).OpenRuns != nil {
+			musterv1PingRecord.OpenRuns = make([]*v11.OpenRun, len((*source).OpenRuns))
+			for i := 0; i < len((*source).OpenRuns); i++ {
+				musterv1PingRecord.OpenRuns[i] = c.checkOpenRunToPMusterv1OpenRun((*source).OpenRuns[i])
+			}
+		}
+		if (*source).Failures != nil {
+			musterv1PingRecord.Failures = make([]*v11.RunFailure, len((*source).Failures))
+			for j := 0; j < len((*source).Failures); j++ {
+				musterv1PingRecord.Failures[j] = c.checkRunFailureToPMusterv1RunFailure((*source).Failures[j])
+			}
+		}
+		musterv1PingRecord.PendingFailures = (*source).PendingFailures
+		musterv1PingRecord.PauseLimit = encodeTime((*source).PauseLimit)
+		pMusterv1PingRecord = &musterv1PingRecord
+	}
+	return pMusterv1PingRecord
 }
 func (c *encoding) pod(source *spec.Pod) *v11.Pod {
 	var pMusterv1Pod *v11.Pod
@@ -5018,7 +5018,7 @@ func (c *encoding) targetRecord(source *check.TargetRecord) *v11.TargetRecord {
 		musterv1TargetRecord.TransitionsSince = encodeTime((*source).TransitionsSince)
 		musterv1TargetRecord.Slot = (*source).Slot
 		musterv1TargetRecord.SlotTime = encodeTime((*source).SlotTime)
-		musterv1TargetRecord.LastPing = c.pCheckPingRecordToPMusterv1PingRecord((*source).LastPing)
+		musterv1TargetRecord.LastPing = c.pingRecord((*source).LastPing)
 		if (*source).Earlier != nil {
 			musterv1TargetRecord.Earlier = make([]*v11.WatchedTime, len((*source).Earlier))
 			for l := 0; l < len((*source).Earlier); l++ {

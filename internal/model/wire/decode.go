@@ -150,6 +150,8 @@ type decoder interface {
 	// goverter:map Lag | negativeIfUnset
 	attempt(p *parser, pb *musterv1.ProbeAttempt) spec.Attempt
 	path(p *parser, pb *musterv1.Path) *check.Path
+	// goverter:map GapTime OriginalDeadline
+	pingRecord(p *parser, pb *musterv1.PingRecord) *check.PingRecord
 	// goverter:ignore ID Pod Handler Period
 	probeChange(p *parser, pb *agentv1.ProbeChange) spec.ProbeState
 	probeRecord(p *parser, pb *musterv1.ProbeRecord) *spec.ProbeRecord

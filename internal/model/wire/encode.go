@@ -182,6 +182,8 @@ type encoder interface {
 	checkStatus(*check.Status) *musterv1.CheckStatus
 	// goverter:map RTT Rtt | unsetIfZero
 	pathHop(check.PathHop) *musterv1.PathHop
+	// goverter:map OriginalDeadline GapTime
+	pingRecord(*check.PingRecord) *musterv1.PingRecord
 	// goverter:map Resolve | unsetIfZero
 	// goverter:map Connect | unsetIfZero
 	// goverter:map TLS Tls | unsetIfZero
