@@ -186,7 +186,7 @@ func (c *certificate) use(creds *identity.Credentials) {
 	_ = os.Remove(c.joinKeyPath()) // the file exists only after a join
 	c.creds.Store(creds)
 	c.holder.Set(creds.TLS())
-	c.locator.DropStandby()
+	c.locator.DropSpares()
 }
 
 // noticeRotation adds a check to cfg that detects a rotation of the cluster's CA. In each handshake, it compares the coordinator's CAs with

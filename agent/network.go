@@ -81,7 +81,7 @@ func updatedCluster(c hostgw.Cluster, n session.Network) hostgw.Cluster {
 	switch {
 	case n.Settings.Tunnel:
 		c.Tunnel = hostgw.TunnelOn
-	case n.Settings.Standby:
+	case n.Settings.TunnelStandby:
 		c.Tunnel = hostgw.TunnelStandby
 	default:
 		c.Tunnel = hostgw.TunnelOff

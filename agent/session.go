@@ -48,7 +48,7 @@ func (a *Agent) buildSession(context.Context) error {
 	}
 	a.session = session.New(cfg, session.Deps{
 		Lease: a.lease, Pods: leasedPods{a.runner, a.lease}, Access: a.runner, Probes: a.probing, Results: a.results,
-		Events: a.events, Usage: a.usage, Images: a.runtime.Images(), Standby: a.standby.Set, Witness: a.gossip, Log: a.log,
+		Events: a.events, Usage: a.usage, Images: a.runtime.Images(), StandbyImages: a.standby.Set, Witness: a.gossip, Log: a.log,
 	})
 	return a.registerMetrics()
 }

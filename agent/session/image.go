@@ -16,7 +16,7 @@ import (
 	"github.com/musterhq/muster/internal/reason"
 )
 
-func (s *Session) setStandby(pb *agentv1.StandbyImages) {
+func (s *Session) setStandbyImages(pb *agentv1.StandbyImages) {
 	if s.deps.Images == nil {
 		return
 	}
@@ -28,7 +28,7 @@ func (s *Session) setStandby(pb *agentv1.StandbyImages) {
 		}
 		images = append(images, image)
 	}
-	s.deps.Standby(images)
+	s.deps.StandbyImages(images)
 }
 
 // image serves a request to list, pull, import or remove images.

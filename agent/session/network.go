@@ -31,8 +31,8 @@ type Network struct {
 
 // NetworkSettings says how the packets of pods travel, and who may reach pods.
 type NetworkSettings struct {
-	// Tunnel is true if the traffic of pods takes the tunnel. Standby is true if the node needs a tunnel although it uses direct routes.
-	Tunnel, Standby bool
+	// Tunnel is true if the traffic of pods takes the tunnel. TunnelStandby is true if the node needs a tunnel although it uses direct routes.
+	Tunnel, TunnelStandby bool
 	// Restricted is true if only pods, Network.Nodes and AccessFrom may reach pods and cluster IPs.
 	Restricted bool
 	AccessFrom []netip.Prefix
@@ -109,7 +109,7 @@ func (p *networkParts) gather(pb *agentv1.Network) (whole bool, dropped, err err
 
 // networkSettings converts the settings. It leaves out invalid networks, and the result dropped names one of them.
 func networkSettings(pb *agentv1.NetworkSettings) (s *NetworkSettings, dropped error) {
-	s = &NetworkSettings{Tunnel: pb.GetTunnel(), Standby: pb.GetStandby(), Restricted: pb.GetRestricted()}
+	s = &NetworkSettings{Tunnel: pb.GetTunnel(), TunnelStandby: pb.GetStandby(), Restricted: pb.GetRestricted()}
 	s.ServiceCIDR, dropped = prefix("service_cidr", pb.GetServiceCidr())
 	for _, text := range pb.GetAccessFrom() {
 		network, err := netip.ParsePrefix(text)

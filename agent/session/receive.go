@@ -112,7 +112,7 @@ func (o *connection) receive(ctx context.Context, synced chan struct{}, watchdog
 			}
 			o.deps.Pods.SetRestartPermits(permits)
 		case *agentv1.ConnectResponse_StandbyImages:
-			o.setStandby(m.StandbyImages)
+			o.setStandbyImages(m.StandbyImages)
 		case *agentv1.ConnectResponse_DeadEndpointsChanged:
 			o.announceDeadEndpoints(ctx, m.DeadEndpointsChanged.GetRevision())
 		case *agentv1.ConnectResponse_StatusAck:

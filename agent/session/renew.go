@@ -279,9 +279,9 @@ func (s *Session) bestFollower(addresses []string) (best string, conn locator.Co
 		if avoided || hash < highest {
 			continue
 		}
-		if standby := s.cfg.Locator.StandbyTo(address); standby != nil {
+		if spare := s.cfg.Locator.SpareTo(address); spare != nil {
 			best = address
-			conn = standby
+			conn = spare
 			highest = hash
 		}
 	}

@@ -195,10 +195,10 @@ type Deps struct {
 	Usage Usage
 	// Images is nil on a node that does not run images.
 	Images container.Images
-	// Standby receives the images that this node should pull in advance, because their pods may move here when another node fails. It is
+	// StandbyImages receives the images that this node should pull in advance, because their pods may move here when another node fails. It is
 	// called only if Images is set, and must not block.
-	Standby func([]prepull.Image)
-	Log     *slog.Logger
+	StandbyImages func([]prepull.Image)
+	Log           *slog.Logger
 }
 
 // Session keeps the agent connected to a coordinator. It opens a new session whenever the previous session ends.
@@ -251,9 +251,9 @@ func (s *Session) Up() (bool, error) {
 // reconnects, because that period grows with the fleet.
 func (s *Session) nodes() int { return int(time.Duration(s.spread.Load()) / locator.SpreadPerNode) }
 
-// standbyNodes is like nodes, for Locator.KeepStandby. Renewals through followers need the standby connections of a large fleet, also if
+// nodesForSpares is like nodes, for Locator.KeepSpares. Renewals through followers need the spare connections of a large fleet, also if
 // the leader asks for them in a small one.
-func (s *Session) standbyNodes() int {
+func (s *Session) nodesForSpares() int {
 	if len(s.followers.Load().GetAddresses()) > 0 {
 		return max(s.nodes(), locator.LargeFleet)
 	}
@@ -284,9 +284,9 @@ func (s *Session) setUp(up bool, err error) {
 // coordinator that the agent is stopping.
 func (s *Session) Run(ctx context.Context) error {
 	if s.cfg.Locator != nil {
-		var standby sync.WaitGroup
-		defer standby.Wait()
-		standby.Go(func() { s.cfg.Locator.KeepStandby(ctx, s.standbyNodes) })
+		var spares sync.WaitGroup
+		defer spares.Wait()
+		spares.Go(func() { s.cfg.Locator.KeepSpares(ctx, s.nodesForSpares) })
 	}
 	defer s.closeFollower()
 	pause := time.Duration(0)
@@ -461,7 +461,7 @@ func (s *Session) runOnce(ctx context.Context) (opened bool, err error) {
 		ClusterID: welcome.GetClusterId(), GossipKey: welcome.GetGossipKey(), NextGossipKey: welcome.GetNextGossipKey(),
 		GossipSeeds: welcome.GetGossipSeeds(),
 	})
-	s.setStandby(nil)
+	s.setStandbyImages(nil)
 	if welcome.GetAskLocalPods() {
 		// The coordinator was restored from a snapshot, and asks which pods still run here. Make this list only after Welcome, when
 		// the old coordinator is gone. An earlier list could include a pod that the old coordinator then moved to another node. That

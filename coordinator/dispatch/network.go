@@ -180,7 +180,7 @@ func (d *Dispatch) sendNetwork(stream connectStream, s *session, full bool) erro
 // networkSettings returns the settings for the agents. It adds the nodes outside the pod network, because those are no strangers.
 func networkSettings(v *store.View, state *netmode.State, services netip.Prefix) *agentv1.NetworkSettings {
 	m := &agentv1.NetworkSettings{
-		Tunnel: state.Mode == spec.PodNetworkVXLAN, Standby: state.Standby, Restricted: state.Restricted, ServiceCidr: services.String(),
+		Tunnel: state.Mode == spec.PodNetworkVXLAN, Standby: state.TunnelStandby, Restricted: state.Restricted, ServiceCidr: services.String(),
 	}
 	if !state.Restricted {
 		return m

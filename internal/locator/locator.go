@@ -38,7 +38,7 @@ const (
 	// continue.
 	retryPause = 250 * time.Millisecond
 	// restTime is the pause before a coordinator is dialed again after an error, in a large fleet. It applies instead of retryPause while
-	// KeepStandby keeps idle connections to the other coordinators.
+	// KeepSpares keeps idle connections to the other coordinators.
 	restTime = 2 * time.Second
 	// answerTime is how late a response may be before Follow looks for another coordinator.
 	answerTime = time.Second
@@ -90,10 +90,10 @@ type Locator struct {
 	current, term string
 	// found is the connection that Replace has found. The next call of Connect returns it.
 	found Conn
-	// standby has idle connections to other coordinators, by address. They make a switch to a new leader faster.
-	// It is nil unless KeepStandby keeps such connections.
-	standby map[string]Conn
-	// drops counts the calls of DropStandby, which is called when the client's certificate changes. A connection that was dialed before such a
+	// spare has idle connections to other coordinators, by address. They make a switch to a new leader faster.
+	// It is nil unless KeepSpares keeps such connections.
+	spare map[string]Conn
+	// drops counts the calls of DropSpares, which is called when the client's certificate changes. A connection that was dialed before such a
 	// call uses the old certificate, so Release closes that connection.
 	drops int
 }
@@ -237,11 +237,11 @@ func (l *Locator) search(ctx context.Context, skip, oldTerm string) (Conn, error
 	// resting maps an address to the time before which the address must not be dialed.
 	resting := map[string]time.Time{}
 	l.mu.Lock()
-	standby := l.standby != nil
+	spare := l.spare != nil
 	current := l.current
-	// l.standby has idle connections to other coordinators, but none to the current coordinator. So the connection to the current coordinator
+	// l.spare has idle connections to other coordinators, but none to the current coordinator. So the connection to the current coordinator
 	// has broken. Delay the query to it, and query the others first.
-	if len(l.standby) > 0 && l.standby[current] == nil {
+	if len(l.spare) > 0 && l.spare[current] == nil {
 		resting[current] = time.Now().Add(answerTime)
 	}
 	l.mu.Unlock()
@@ -270,7 +270,7 @@ func (l *Locator) search(ctx context.Context, skip, oldTerm string) (Conn, error
 				continue
 			}
 			conns[address] = conn
-			asking.Go(func() { poll(ctx, address, conn, replies, standby) })
+			asking.Go(func() { poll(ctx, address, conn, replies, spare) })
 		}
 	}
 	ask(l.Addresses())
@@ -298,7 +298,7 @@ func (l *Locator) search(ctx context.Context, skip, oldTerm string) (Conn, error
 			l.mu.Unlock()
 			l.Learn(r.state)
 			return conn, nil
-		case r.err != nil && standby:
+		case r.err != nil && spare:
 			// In a large fleet, thousands of agents are searching. Close the connection, so that gRPC does not keep redialing it.
 			conns[r.address].Close()
 			delete(conns, r.address)

@@ -185,7 +185,7 @@ func TestFollowStaysWhileTheConnectionReceivesOtherData(t *testing.T) {
 	})
 }
 
-func TestSearchUsesTheStandbyConnections(t *testing.T) {
+func TestSearchUsesTheSpareConnections(t *testing.T) {
 	cfg := Config{Given: []string{"c"}, Learned: []string{"a", "b", "c", "dead"}, LeaderOnly: true}
 	withCluster(t, cfg, func(t *testing.T, c *cluster, l *Locator) {
 		var made []Conn
@@ -203,27 +203,27 @@ func TestSearchUsesTheStandbyConnections(t *testing.T) {
 		}
 		ctx, stop := context.WithCancel(t.Context())
 		defer stop()
-		go l.KeepStandby(ctx, func() (n int) {
+		go l.KeepSpares(ctx, func() (n int) {
 			c.set(func() { n = nodes })
 			return n
 		})
-		time.Sleep(3 * minStandbyInterval)
+		time.Sleep(3 * minSpareInterval)
 		if len(open()) != 0 {
 			t.Fatal("it connects in a small fleet")
 		}
 		c.set(func() { nodes++ })
-		time.Sleep(3 * minStandbyInterval)
-		standby := open()
-		if len(standby) != 2 || l.Standby() != 2 {
-			t.Fatalf("%d connections are open, want those to a and b", len(standby))
+		time.Sleep(3 * minSpareInterval)
+		spare := open()
+		if len(spare) != 2 || l.Spares() != 2 {
+			t.Fatalf("%d connections are open, want those to a and b", len(spare))
 		}
 		c.set(func() { c.leader, c.all = "b", append(c.all, "dead") })
 		conn := connect(t, l, false).(dialed).Conn
-		if l.Current() != "b" || !slices.Contains(standby, conn) {
-			t.Errorf("a new connection to %s, want the standby connection to b", l.Current())
+		if l.Current() != "b" || !slices.Contains(spare, conn) {
+			t.Errorf("a new connection to %s, want the spare connection to b", l.Current())
 		}
-		if !slices.Equal(open()[:2], standby) {
-			t.Error("the search has closed the other standby connection, so a slow leader would cause a handshake for every search")
+		if !slices.Equal(open()[:2], spare) {
+			t.Error("the search has closed the other spare connection, so a slow leader would cause a handshake for every search")
 		}
 		before := 0
 		c.set(func() {
@@ -244,15 +244,15 @@ func TestSearchUsesTheStandbyConnections(t *testing.T) {
 	})
 }
 
-func TestSearchWithStandbyAsksAFailedCoordinatorAgain(t *testing.T) {
+func TestSearchWithSpareAsksAFailedCoordinatorAgain(t *testing.T) {
 	cfg := Config{Given: []string{"c"}, Learned: []string{"a", "b", "c"}, LeaderOnly: true}
 	withCluster(t, cfg, func(t *testing.T, c *cluster, l *Locator) {
 		b := c.listeners["b"]
 		delete(c.listeners, "b")
-		ctx, stop := context.WithTimeout(t.Context(), 2*minStandbyInterval+2*restTime)
+		ctx, stop := context.WithTimeout(t.Context(), 2*minSpareInterval+2*restTime)
 		defer stop()
-		go l.KeepStandby(ctx, func() int { return LargeFleet })
-		time.Sleep(2 * minStandbyInterval)
+		go l.KeepSpares(ctx, func() int { return LargeFleet })
+		time.Sleep(2 * minSpareInterval)
 		c.set(func() { c.leader, c.silent = "", "a" })
 		time.AfterFunc(100*time.Millisecond, func() { c.set(func() { c.listeners["b"], c.leader = b, "b" }) })
 		if !l.Replace(ctx, "c") {
@@ -262,22 +262,22 @@ func TestSearchWithStandbyAsksAFailedCoordinatorAgain(t *testing.T) {
 	})
 }
 
-func TestStandbyEndsWithTheAddressOrTheCertificate(t *testing.T) {
+func TestSpareEndsWithTheAddressOrTheCertificate(t *testing.T) {
 	cfg := Config{Given: []string{"c"}, Learned: []string{"a", "b", "c"}, LeaderOnly: true}
 	withCluster(t, cfg, func(t *testing.T, _ *cluster, l *Locator) {
 		ctx, stop := context.WithCancel(t.Context())
 		defer stop()
-		go l.KeepStandby(ctx, func() int { return LargeFleet })
-		time.Sleep(2 * minStandbyInterval)
+		go l.KeepSpares(ctx, func() int { return LargeFleet })
+		time.Sleep(2 * minSpareInterval)
 		l.mu.Lock()
-		a, b := l.standby["a"], l.standby["b"]
+		a, b := l.spare["a"], l.spare["b"]
 		l.mu.Unlock()
 		l.Learn(&musterv1.GetLeaderResponse{Coordinators: []string{"b", "c"}})
-		time.Sleep(2 * minStandbyInterval)
+		time.Sleep(2 * minSpareInterval)
 		if a.GetState() != connectivity.Shutdown || b.GetState() != connectivity.Ready {
 			t.Errorf("the removed coordinator's connection is %v, and the other is %v", a.GetState(), b.GetState())
 		}
-		l.DropStandby()
+		l.DropSpares()
 		if b.GetState() != connectivity.Shutdown {
 			t.Errorf("the connection with the old certificate is %v", b.GetState())
 		}
@@ -293,8 +293,8 @@ func keepConnections(t *testing.T, l *Locator) *[]Conn {
 		made = append(made, conn)
 		return conn, err
 	}
-	l.standby = map[string]Conn{}
-	t.Cleanup(l.DropStandby)
+	l.spare = map[string]Conn{}
+	t.Cleanup(l.DropSpares)
 	return &made
 }
 
@@ -350,8 +350,8 @@ func TestLostLeaderIsDialedOnlyIfNoOtherCoordinatorCanLead(t *testing.T) {
 	} {
 		withCluster(t, Config{Given: []string{"c", "a", "b"}, LeaderOnly: true}, func(t *testing.T, c *cluster, l *Locator) {
 			made := keepConnections(t, l)
-			l.connectStandby(t.Context(), "a")
-			l.connectStandby(t.Context(), "b")
+			l.connectSpare(t.Context(), "a")
+			l.connectSpare(t.Context(), "b")
 			c.set(func() { c.leader, c.silent = test.leader, test.silent })
 			if test.silent == test.leader {
 				time.AfterFunc(answerTime-retryPause, func() { c.set(func() { c.silent = "" }) })

@@ -274,7 +274,7 @@ func (f *fleet) run(ctx context.Context) error {
 		defer unwatch()
 		f.unwatch = unwatch
 		g.Go(func() error { return f.watcher.run(watching) })
-		if err := f.phase(ctx, "preparation", settleTimeout+f.standbyTime(), f.prepare); err != nil {
+		if err := f.phase(ctx, "preparation", settleTimeout+f.timeToOpenSpares(), f.prepare); err != nil {
 			return err
 		}
 		// Copy the slice for the goroutine below, because loseNodes changes f.agents.

@@ -52,7 +52,7 @@ func (f *fleet) runPhases(ctx context.Context) (err error) {
 			err = f.phase(ctx, name, length, run)
 		}
 	}
-	phase("warm-up", true, j.Warmup+f.standbyTime(), f.warmUp)
+	phase("warm-up", true, j.Warmup+f.timeToOpenSpares(), f.warmUp)
 	for range j.Runs {
 		phase("verdict changes", !j.IngestOnly, maxChangeWindow, f.measureChanges)
 		phase("steady state", true, j.Duration, f.measureSteady)
@@ -82,7 +82,7 @@ func (f *fleet) runPhases(ctx context.Context) (err error) {
 // prepare starts the remaining coordinators, if the test has several. It then waits until the cluster is steady.
 func (f *fleet) prepare(ctx context.Context) error {
 	for running := 1; running < f.job.Coordinators; running += followersPerStep {
-		if err := f.awaitStandby(ctx, running); err != nil {
+		if err := f.awaitSpares(ctx, running); err != nil {
 			return err
 		}
 		if err := f.ask(ctx, agentsMessage{AddFollowers: true}); err != nil {
@@ -115,29 +115,29 @@ func (f *fleet) feed(ctx context.Context, agents []*simulatedAgent) error {
 	}
 }
 
-// warmUp takes samples for the warm-up time. It then waits until the agents have opened their idle (standby) connections to the other
+// warmUp takes samples for the warm-up time. It then waits until the agents have opened their spare connections to the other
 // coordinators. This keeps the TLS handshakes of these connections out of the measurements.
 func (f *fleet) warmUp(ctx context.Context) error {
 	if _, err := f.sampleFor(ctx, f.job.Warmup, true); err != nil {
 		return err
 	}
-	return f.awaitStandby(ctx, f.job.Coordinators)
+	return f.awaitSpares(ctx, f.job.Coordinators)
 }
 
-// awaitStandby waits until each agent has an idle (standby) connection to all but one of this many coordinators.
+// awaitSpares waits until each agent has a spare connection to all but one of this many coordinators.
 // With fewer than locator.LargeFleet agents, it returns at once.
-func (f *fleet) awaitStandby(ctx context.Context, coordinators int) error {
+func (f *fleet) awaitSpares(ctx context.Context, coordinators int) error {
 	if len(f.agents) < locator.LargeFleet {
 		return nil
 	}
-	return f.waitFor(ctx, "agents without standby connections", func() (int, error) {
-		return f.count(func(a *simulatedAgent) bool { return a.locator.Standby() < coordinators-1 }), nil
+	return f.waitFor(ctx, "agents without spare connections", func() (int, error) {
+		return f.count(func(a *simulatedAgent) bool { return a.locator.Spares() < coordinators-1 }), nil
 	})
 }
 
-// standbyTime returns the time in which each agent tries once to open its standby connections.
-func (f *fleet) standbyTime() time.Duration {
-	return time.Duration(f.job.Agents) * locator.StandbyPerNode
+// timeToOpenSpares returns the time in which each agent tries once to open its spare connections.
+func (f *fleet) timeToOpenSpares() time.Duration {
+	return time.Duration(f.job.Agents) * locator.SpareIntervalPerNode
 }
 
 // count returns the number of agents that match.
@@ -431,7 +431,7 @@ func (f *fleet) prepareKill(ctx context.Context) error {
 		return err
 	}
 	f.unwatch()
-	return f.awaitStandby(ctx, f.job.Coordinators)
+	return f.awaitSpares(ctx, f.job.Coordinators)
 }
 
 // killLeader kills or suspends the leader. It then waits until the next leader has renewed each agent's

@@ -24,8 +24,8 @@ const (
 	pause = time.Second
 	// pausePerTest lengthens the pause after a failed round. A change may wait for days, and must cost little in a large fleet.
 	pausePerTest = 20 * time.Millisecond
-	// maxStandby limits how long the tunnel stays for a disconnected node, after a change to direct routes.
-	maxStandby = time.Minute
+	// maxTunnelStandby limits how long the tunnel stays for a disconnected node, after a change to direct routes.
+	maxTunnelStandby = time.Minute
 	// parallelTests limits the tests that run at once.
 	parallelTests = 32
 	// maxFailures is the number of failed tests after which a round starts no more tests.
@@ -106,7 +106,7 @@ func (c *Controller) changeToDirect(ctx context.Context) {
 		return
 	}
 	c.setMode(spec.PodNetworkDirect, true)
-	limited, cancel := context.WithTimeout(ctx, maxStandby)
+	limited, cancel := context.WithTimeout(ctx, maxTunnelStandby)
 	defer cancel()
 	for limited.Err() == nil && len(c.servers().Disconnected()) > 0 {
 		wake.Sleep(limited, pause)
@@ -119,7 +119,7 @@ func (c *Controller) changeToDirect(ctx context.Context) {
 func (c *Controller) setMode(mode spec.PodNetworkMode, standby bool) {
 	c.update(func(s *State) {
 		s.Mode = mode
-		s.Standby = standby
+		s.TunnelStandby = standby
 	})
 }
 
@@ -129,7 +129,7 @@ func (c *Controller) verifyTunnel(ctx context.Context) error {
 	if err := before.CheckReady(); err != nil {
 		return err
 	}
-	if !c.State().Standby {
+	if !c.State().TunnelStandby {
 		c.explain(fmt.Sprintf("the nodes are testing UDP port %d", spec.TunnelPort))
 		c.setMode(spec.PodNetworkDirect, true)
 		wake.Sleep(ctx, pause)

@@ -6,7 +6,7 @@
 //	direct ── all servers can do it ──► standby ── one round of tests passes ──► vxlan
 //	direct ◄── all nodes have heard ─── standby ◄────────── at once ──────────── vxlan
 //
-// Standby and the results of tests are not stored. A new leader begins the change again.
+// TunnelStandby and the results of tests are not stored. A new leader begins the change again.
 package netmode
 
 import (
@@ -81,8 +81,8 @@ type Deps struct {
 // State is what the nodes must apply.
 type State struct {
 	Record
-	// Standby is true if the nodes need a tunnel although the mode is direct.
-	Standby bool
+	// TunnelStandby is true if the nodes need a tunnel although the mode is direct.
+	TunnelStandby bool
 	// AccessFrom has the networks of pod-access-from, and the addresses of the coordinators.
 	AccessFrom []netip.Prefix
 }

@@ -123,15 +123,15 @@ func TestTheChangeToVXLANWaitsForTheServersAndThenForThePort(t *testing.T) {
 		}
 		w.putNode(3, 0)
 		w.lead(Config{Mode: spec.PodNetworkVXLAN})
-		w.expect("Mode:direct", "Standby:false", "older version of muster runs on n3:")
+		w.expect("Mode:direct", "TunnelStandby:false", "older version of muster runs on n3:")
 		w.putNode(3, spec.OwnCapability)
-		w.expect("Mode:direct", "Standby:true", "7708", "from n2 to n3: no answer")
+		w.expect("Mode:direct", "TunnelStandby:true", "7708", "from n2 to n3: no answer")
 		w.lead(Config{Mode: spec.PodNetworkDirect})
-		w.expect("Mode:direct", "Standby:false", "Problems:[]")
+		w.expect("Mode:direct", "TunnelStandby:false", "Problems:[]")
 		w.lead(Config{Mode: spec.PodNetworkVXLAN})
 		w.expect("Mode:direct")
 		open.Store(true)
-		w.expect("Mode:vxlan", "Standby:false", "Problems:[]")
+		w.expect("Mode:vxlan", "TunnelStandby:false", "Problems:[]")
 	})
 }
 
@@ -154,8 +154,8 @@ func TestTheWayBackWaitsForNoNodeButKeepsTheTunnelForAWhile(t *testing.T) {
 		w.write(Create(""))
 		w.deps.Connected = func(node string) bool { return node != "n2" }
 		w.lead(Config{Mode: spec.PodNetworkDirect})
-		w.expect("Mode:direct", "Standby:true", "Problems:[]")
-		w.expect("Standby:false")
+		w.expect("Mode:direct", "TunnelStandby:true", "Problems:[]")
+		w.expect("TunnelStandby:false")
 	})
 }
 

@@ -13,14 +13,14 @@ import (
 )
 
 const (
-	// StandbyPerNode, multiplied by the number of nodes, is the interval over which agents spread the dialing of their standby
+	// SpareIntervalPerNode, multiplied by the number of nodes, is the interval over which agents spread the dialing of their spare
 	// connections. These are idle connections to the coordinators that are not the leader. With this value, each of these
 	// coordinators gets about 80 TLS handshakes per second.
-	StandbyPerNode = 12 * time.Millisecond
-	// minStandbyInterval is the shortest interval between two rounds of KeepStandby. It keeps the agents of a small fleet from waking often.
-	minStandbyInterval = 10 * time.Second
-	// standbyTimeout is how long KeepStandby waits for one connection. A slower handshake continues in the background.
-	standbyTimeout = 5 * time.Second
+	SpareIntervalPerNode = 12 * time.Millisecond
+	// minSpareInterval is the shortest interval between two rounds of KeepSpares. It keeps the agents of a small fleet from waking often.
+	minSpareInterval = 10 * time.Second
+	// spareTimeout is how long KeepSpares waits for one connection. A slower handshake continues in the background.
+	spareTimeout = 5 * time.Second
 )
 
 // dialed is a connection that a Locator has made. It has the facts that Release needs to keep the connection open for later use.
@@ -31,48 +31,48 @@ type dialed struct {
 	drops int
 }
 
-// KeepStandby keeps a connection open to each coordinator except the current one, so that a search needs no TLS
-// handshake. The callback returns the number of nodes. KeepStandby makes connections only while that number is at least
+// KeepSpares keeps a connection open to each coordinator except the current one, so that a search needs no TLS
+// handshake. The callback returns the number of nodes. KeepSpares makes connections only while that number is at least
 // LargeFleet. It returns when ctx ends, and may run at the same time as a search.
-func (l *Locator) KeepStandby(ctx context.Context, nodes func() int) {
+func (l *Locator) KeepSpares(ctx context.Context, nodes func() int) {
 	defer func() {
 		l.mu.Lock()
 		defer l.mu.Unlock()
-		l.closeStandbyLocked(nil)
-		l.standby = nil
+		l.closeSparesLocked(nil)
+		l.spare = nil
 	}()
 	// Each agent picks one random offset and keeps it, so the agents stay spread evenly over the interval. If each
 	// round slept for a new random time, the rate of connections at the start would be twice the average.
 	offset := rand.N(time.Hour)
 	for {
-		interval := max(minStandbyInterval, time.Duration(nodes())*StandbyPerNode)
+		interval := max(minSpareInterval, time.Duration(nodes())*SpareIntervalPerNode)
 		if !wake.SleepToPhase(ctx, interval, offset) {
 			return
 		}
 		large := nodes() >= LargeFleet
 		addresses := l.Addresses()
 		l.mu.Lock()
-		l.closeStandbyLocked(addresses)
-		first := large && l.standby == nil
+		l.closeSparesLocked(addresses)
+		first := large && l.spare == nil
 		if first {
-			l.standby = map[string]Conn{}
+			l.spare = map[string]Conn{}
 		}
 		l.mu.Unlock()
 		for _, address := range addresses {
 			// Skip the first round in which the fleet is large. The sleep before it used the short interval of a small
 			// fleet, so the agents are not spread out yet.
 			if large && !first && address != l.Current() {
-				l.connectStandby(ctx, address)
+				l.connectSpare(ctx, address)
 			}
 		}
 	}
 }
 
-// Standby returns the number of established idle connections that are kept for a switch to another coordinator.
-func (l *Locator) Standby() (ready int) {
+// Spares returns the number of established idle connections that are kept for a switch to another coordinator.
+func (l *Locator) Spares() (ready int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	for _, conn := range l.standby {
+	for _, conn := range l.spare {
 		if conn.GetState() == connectivity.Ready {
 			ready++
 		}
@@ -80,36 +80,36 @@ func (l *Locator) Standby() (ready int) {
 	return ready
 }
 
-// StandbyTo returns the established idle connection to a coordinator, or nil. The Locator still owns it: a search may use the connection
+// SpareTo returns the established idle connection to a coordinator, or nil. The Locator still owns it: a search may use the connection
 // for the leader, or close it.
-func (l *Locator) StandbyTo(address string) Conn {
+func (l *Locator) SpareTo(address string) Conn {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if conn := l.standby[address]; conn != nil && conn.GetState() == connectivity.Ready {
+	if conn := l.spare[address]; conn != nil && conn.GetState() == connectivity.Ready {
 		return conn
 	}
 	return nil
 }
 
-// DropStandby closes the idle connections to other coordinators. Call it when the client's certificate has changed,
+// DropSpares closes the idle connections to other coordinators. Call it when the client's certificate has changed,
 // because these connections use the old certificate.
-func (l *Locator) DropStandby() {
+func (l *Locator) DropSpares() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.drops++
-	l.closeStandbyLocked(nil)
+	l.closeSparesLocked(nil)
 }
 
-func (l *Locator) closeStandbyLocked(except []string) {
-	for address, conn := range l.standby {
+func (l *Locator) closeSparesLocked(except []string) {
+	for address, conn := range l.spare {
 		if !slices.Contains(except, address) {
 			conn.Close()
-			delete(l.standby, address)
+			delete(l.spare, address)
 		}
 	}
 }
 
-func (l *Locator) connectStandby(ctx context.Context, address string) {
+func (l *Locator) connectSpare(ctx context.Context, address string) {
 	conn, err := l.dial(address)
 	if err != nil {
 		return
@@ -118,7 +118,7 @@ func (l *Locator) connectStandby(ctx context.Context, address string) {
 	// Call the coordinator only if the connection is not established yet. An established connection needs no test
 	// call, because TCP keepalives detect when it breaks.
 	if conn.GetState() != connectivity.Ready {
-		ctx, cancel := context.WithTimeout(ctx, standbyTimeout)
+		ctx, cancel := context.WithTimeout(ctx, spareTimeout)
 		defer cancel()
 		// The call only makes gRPC connect. Its result does not matter, because Release checks the state of the
 		// connection.
@@ -132,12 +132,12 @@ func usable(conn Conn) bool {
 	return state == connectivity.Ready || state == connectivity.Connecting
 }
 
-// dial returns a connection to an address. It takes the idle connection from l.standby if that is usable, and otherwise
+// dial returns a connection to an address. It takes the idle connection from l.spare if that is usable, and otherwise
 // makes a new connection. The caller owns the result.
 func (l *Locator) dial(address string) (Conn, error) {
 	l.mu.Lock()
-	conn := l.standby[address]
-	delete(l.standby, address)
+	conn := l.spare[address]
+	delete(l.spare, address)
 	drops := l.drops
 	l.mu.Unlock()
 	if conn != nil {
@@ -153,7 +153,7 @@ func (l *Locator) dial(address string) (Conn, error) {
 	return dialed{conn, address, drops}, nil
 }
 
-// Release takes back a connection from Connect. If possible, it keeps the connection open in l.standby
+// Release takes back a connection from Connect. If possible, it keeps the connection open in l.spare
 // for later use. Otherwise it closes the connection.
 //
 // A connection that is still in its handshake is kept too. Otherwise, each search would start a new handshake with a
@@ -162,11 +162,11 @@ func (l *Locator) Release(conn Conn) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	d, ok := conn.(dialed)
-	if !ok || l.standby == nil || d.drops != l.drops || l.standby[d.address] != nil || !usable(conn) {
+	if !ok || l.spare == nil || d.drops != l.drops || l.spare[d.address] != nil || !usable(conn) {
 		conn.Close()
 		return
 	}
-	l.standby[d.address] = conn
+	l.spare[d.address] = conn
 	if conn.GetState() != connectivity.Ready {
 		// This goroutine ends when the handshake is over, or when the connection is closed.
 		go func() {
