@@ -65,11 +65,11 @@ func (g *gossip) current() *membership.Membership {
 }
 
 // TestPaths implements session.Witness.
-func (g *gossip) TestPaths(ctx context.Context, test *spec.PathTest) spec.PathReport {
+func (g *gossip) TestPaths(ctx context.Context, test *spec.NodePathTest) spec.NodePathReport {
 	if member := g.current(); member != nil {
 		return member.TestPaths(ctx, test)
 	}
-	return spec.PathReport{}
+	return spec.NodePathReport{}
 }
 
 // TakeSuspect implements session.Witness.

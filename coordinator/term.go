@@ -317,8 +317,8 @@ func (t *term) buildLeader() {
 
 // askInSession asks a node (the witness) to test whether it can reach another node. The request goes through the witness's connection to
 // the leader. If the witness cannot run the test, the report is empty. askInSession implements leader.WitnessFunc.
-func (t *term) askInSession(ctx context.Context, witness string, test *spec.PathTest) (spec.PathReport, error) {
-	report := &spec.PathReport{}
+func (t *term) askInSession(ctx context.Context, witness string, test *spec.NodePathTest) (spec.NodePathReport, error) {
+	report := &spec.NodePathReport{}
 	ask := &agentv1.Ask{Question: &agentv1.Ask_PathTest{PathTest: wire.PathTestToProto(test)}}
 	err := t.dispatch.Ask(ctx, witness, ask, func(answer *agentv1.AnswerRequest) (err error) {
 		if answer.GetPathReport() != nil {
@@ -327,7 +327,7 @@ func (t *term) askInSession(ctx context.Context, witness string, test *spec.Path
 		return err
 	})
 	if err != nil {
-		return spec.PathReport{}, err
+		return spec.NodePathReport{}, err
 	}
 	return *report, nil
 }

@@ -128,7 +128,7 @@ type Events interface {
 // Witness tests for the coordinator whether this node can reach other nodes. It is the part of membership.Membership that a session
 // uses. The methods are documented on that type.
 type Witness interface {
-	TestPaths(ctx context.Context, test *spec.PathTest) spec.PathReport
+	TestPaths(ctx context.Context, test *spec.NodePathTest) spec.NodePathReport
 	TakeSuspect() string
 }
 

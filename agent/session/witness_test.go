@@ -14,11 +14,11 @@ import (
 )
 
 // TestPaths reaches only the guard of node-2.
-func (w *world) TestPaths(_ context.Context, test *spec.PathTest) spec.PathReport {
+func (w *world) TestPaths(_ context.Context, test *spec.NodePathTest) spec.NodePathReport {
 	if test.Target == "node-2" {
-		return spec.PathReport{Guard: spec.PathAnswered}
+		return spec.NodePathReport{Guard: spec.PathAnswered}
 	}
-	return spec.PathReport{Guard: spec.PathSilent}
+	return spec.NodePathReport{Guard: spec.PathSilent}
 }
 
 func (w *world) TakeSuspect() string {
@@ -31,7 +31,7 @@ func (w *world) TakeSuspect() string {
 
 func TestWitnessAnswersInItsSession(t *testing.T) {
 	withSession(t, nil, func(w *world) {
-		valid := wire.PathTestToProto(&spec.PathTest{Mode: spec.TestPoll, Target: "node-2"})
+		valid := wire.PathTestToProto(&spec.NodePathTest{Mode: spec.TestPoll, Target: "node-2"})
 		for id, test := range map[uint64]*agentv1.PathTest{1: valid, 2: {}} {
 			m := ask(id)
 			m.GetAsk().Question = &agentv1.Ask_PathTest{PathTest: test}

@@ -12,8 +12,8 @@ import (
 )
 
 func (w *fixture) putBlockedNode(name string, verdict spec.Verdict, path spec.NodePath) {
-	blocked := spec.BlockedPath{Path: path, Direction: spec.FromNodes, Outcome: spec.PathSilent}
-	paths := &spec.NodePaths{Blocked: []spec.BlockedPath{blocked}, Message: "open " + string(path)}
+	blocked := spec.BlockedNodePath{Path: path, Direction: spec.FromNodes, Outcome: spec.PathSilent}
+	paths := &spec.NodePaths{Blocked: []spec.BlockedNodePath{blocked}, Message: "open " + string(path)}
 	w.put(store.Key{Family: store.NodeInfo, Name: name}, &spec.NodeInfo{})
 	w.put(store.Key{Family: store.NodeStatus, Name: name}, &spec.NodeStatus{Verdict: verdict, Cause: "evidence", Paths: paths})
 }

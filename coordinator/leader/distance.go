@@ -37,8 +37,8 @@ func (d *Deps) roundTripToTarget(node string) time.Duration {
 //
 // The leader knows only its own distances. The witness and the target may lie in opposite directions, so the test allows for the sum.
 func (d *Deps) askWitness(
-	ctx context.Context, ask WitnessFunc, witness string, test spec.PathTest, timeout time.Duration,
-) (spec.PathReport, error) {
+	ctx context.Context, ask WitnessFunc, witness string, test spec.NodePathTest, timeout time.Duration,
+) (spec.NodePathReport, error) {
 	activity := d.Leases.Activity(witness)
 	toWitness, _ := d.measuredRoundTrip(witness, &activity)
 	test.RoundTrip += spec.TravelTime(1, toWitness)

@@ -41,12 +41,12 @@ func TestAWitnessGetsTimeForBothDistances(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			deps := Deps{Leases: c.renewals, GossipRoundTrip: c.gossip.lookUp}
-			witness := func(ctx context.Context, _ string, test *spec.PathTest) (spec.PathReport, error) {
+			witness := func(ctx context.Context, _ string, test *spec.NodePathTest) (spec.NodePathReport, error) {
 				if test.RoundTrip != c.want {
 					t.Errorf("%s: the test allows for %v, want %v", name, test.RoundTrip, c.want)
 				}
 				wake.Sleep(ctx, c.renewals["witness"]+600*time.Millisecond+test.TravelTime())
-				return spec.PathReport{}, ctx.Err()
+				return spec.NodePathReport{}, ctx.Err()
 			}
 			test := deps.pathTest(&fleet.Node{Name: "target", Info: &spec.NodeInfo{}}, spec.TestPoll)
 			if _, err := deps.askWitness(t.Context(), witness, "witness", test, pollTimeout); err != nil {

@@ -97,7 +97,7 @@ type Leases interface {
 
 // WitnessFunc asks the node named witness to test the network paths to another machine, and returns
 // its report. After an error, the report is empty.
-type WitnessFunc func(ctx context.Context, witness string, test *spec.PathTest) (spec.PathReport, error)
+type WitnessFunc func(ctx context.Context, witness string, test *spec.NodePathTest) (spec.NodePathReport, error)
 
 // Events records events. *event.Recorder implements it.
 type Events interface {
@@ -127,7 +127,7 @@ type Deps struct {
 	Fleet  *fleet.SharedIndex
 	Leases Leases
 	// TestPaths tests the network paths from the coordinator's own machine to a node.
-	TestPaths func(ctx context.Context, test *spec.PathTest) spec.PathReport
+	TestPaths func(ctx context.Context, test *spec.NodePathTest) spec.NodePathReport
 	// AskInSession asks a node to run a network test, and sends the request over the node's session. It
 	// works only if the node has NodeInfo.TestsPaths.
 	// AskByGossip sends the request by gossip. It works with any agent, but only for tests of the mode TestPoll.

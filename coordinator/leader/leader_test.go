@@ -97,30 +97,30 @@ func (w *world) totalPolls() (n int) {
 }
 
 // testPaths answers the leader's polls of guards. Its tests of healthy nodes get no result.
-func (w *world) testPaths(_ context.Context, test *spec.PathTest) spec.PathReport {
+func (w *world) testPaths(_ context.Context, test *spec.NodePathTest) spec.NodePathReport {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if test.Mode != spec.TestPoll {
-		return spec.PathReport{}
+		return spec.NodePathReport{}
 	}
 	w.guardAsked[test.GuardAddress]++
 	if w.guard[test.GuardAddress] == failover.GuardRefused {
-		return spec.PathReport{Guard: spec.PathRefused}
+		return spec.NodePathReport{Guard: spec.PathRefused}
 	}
-	return spec.PathReport{Guard: spec.PathSilent}
+	return spec.NodePathReport{Guard: spec.PathSilent}
 }
 
-func (w *world) witness(_ context.Context, name string, test *spec.PathTest) (spec.PathReport, error) {
+func (w *world) witness(_ context.Context, name string, test *spec.NodePathTest) (spec.NodePathReport, error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.witnessAsked[name+" about "+test.Target]++
 	switch {
 	case !slices.Contains(w.witnesses, name):
-		return spec.PathReport{}, errors.New("no answer")
+		return spec.NodePathReport{}, errors.New("no answer")
 	case name == w.hearing:
-		return spec.PathReport{Guard: spec.PathSilent, GossipUDP: spec.PathAnswered}, nil
+		return spec.NodePathReport{Guard: spec.PathSilent, GossipUDP: spec.PathAnswered}, nil
 	}
-	return spec.PathReport{Guard: spec.PathSilent, GossipUDP: spec.PathSilent}, nil
+	return spec.NodePathReport{Guard: spec.PathSilent, GossipUDP: spec.PathSilent}, nil
 }
 
 func (w *world) kill(node string) {

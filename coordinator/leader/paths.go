@@ -105,7 +105,7 @@ func (n *networkTests) runRound(ctx context.Context, v *store.View, r *connectiv
 		})
 	}
 	if r.TestCoordinator {
-		back := spec.PathTest{
+		back := spec.NodePathTest{
 			Mode: spec.TestEach, Paths: []spec.NodePath{spec.PathGossipTCP}, Target: n.deps.GossipName, GossipAddress: n.deps.GossipAddress,
 		}
 		asking.Go(func() { r.ToCoordinator, _ = n.deps.askWitness(ctx, n.deps.AskInSession, r.Node, back, roundTimeout) })
@@ -123,8 +123,8 @@ func (n *networkTests) runRound(ctx context.Context, v *store.View, r *connectiv
 
 func (n *networkTests) runSurvey(ctx context.Context, v *store.View, s *connectivity.Survey) {
 	s.Mode = netmode.Mode(v)
-	s.Run(func(questions []connectivity.Question) []spec.PathReport {
-		answers := make([]spec.PathReport, len(questions))
+	s.Run(func(questions []connectivity.Question) []spec.NodePathReport {
+		answers := make([]spec.NodePathReport, len(questions))
 		var asking errgroup.Group
 		asking.SetLimit(maxQuestions)
 		for i, q := range questions {
@@ -140,7 +140,7 @@ func (n *networkTests) runSurvey(ctx context.Context, v *store.View, s *connecti
 	n.finish(func() { n.tracker.FinishSurvey(s, ended) })
 }
 
-func (n *networkTests) ask(ctx context.Context, v *store.View, q connectivity.Question, fullSize bool) spec.PathReport {
+func (n *networkTests) ask(ctx context.Context, v *store.View, q connectivity.Question, fullSize bool) spec.NodePathReport {
 	target, _ := fleet.LookupNode(v, q.Target)
 	test := n.deps.pathTest(&target, spec.TestPoll, spec.AllNodePaths...)
 	timeout := questionTimeout
@@ -150,14 +150,14 @@ func (n *networkTests) ask(ctx context.Context, v *store.View, q connectivity.Qu
 	}
 	report, err := n.deps.askWitness(ctx, n.deps.AskInSession, q.Witness, test, timeout)
 	if err != nil {
-		return spec.PathReport{}
+		return spec.NodePathReport{}
 	}
 	return report
 }
 
 // pathTest returns a test of the given paths to a node. If the node has been deleted, the test has no addresses and proves nothing.
-func (d *Deps) pathTest(n *fleet.Node, mode spec.PathTestMode, paths ...spec.NodePath) spec.PathTest {
-	test := spec.PathTest{Mode: mode, Paths: paths, Target: n.Name}
+func (d *Deps) pathTest(n *fleet.Node, mode spec.NodePathTestMode, paths ...spec.NodePath) spec.NodePathTest {
+	test := spec.NodePathTest{Mode: mode, Paths: paths, Target: n.Name}
 	if n.Info == nil {
 		return test
 	}

@@ -159,7 +159,7 @@ type pollRun struct {
 
 	poll  *nodePoll
 	began time.Duration
-	test  spec.PathTest
+	test  spec.NodePathTest
 	// witnesses lists the nodes that this poll asks to test the silent node.
 	// wanted is the number of witnesses that the plan asks for. It includes the witnesses whose earlier report is reused.
 	witnesses []connectivity.Witness
@@ -204,7 +204,7 @@ func (r *pollRun) askWitness(ctx context.Context, w connectivity.Witness) {
 		ask = r.deps.AskInSession
 	}
 	report, err := r.deps.askWitness(ctx, ask, w.Name, r.test, pollTimeout)
-	testedNoPort := report == spec.PathReport{PodNetwork: report.PodNetwork}
+	testedNoPort := report == spec.NodePathReport{PodNetwork: report.PodNetwork}
 	if err != nil || testedNoPort {
 		return // a missing response proves nothing about the node
 	}

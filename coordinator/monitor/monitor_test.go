@@ -128,7 +128,7 @@ func TestMetricsShowBlockedNodesAndCountPartitionedOnes(t *testing.T) {
 	c := newCluster(t)
 	c.addNode("open", spec.VerdictReady)
 	c.addNode("blocked", spec.VerdictReady)
-	paths := &spec.NodePaths{Blocked: []spec.BlockedPath{{Path: spec.PathGuard, Direction: spec.FromNodes, Outcome: spec.PathSilent}}}
+	paths := &spec.NodePaths{Blocked: []spec.BlockedNodePath{{Path: spec.PathGuard, Direction: spec.FromNodes, Outcome: spec.PathSilent}}}
 	c.put(store.NodeStatus, "", "blocked", &spec.NodeStatus{Verdict: spec.VerdictReady, Paths: paths})
 	c.expect(map[string]int{
 		`muster_node_network_blocked{node="open"} 0`: 1, `muster_node_network_blocked{node="blocked"} 1`: 1,

@@ -72,7 +72,7 @@ func (m *Membership) RoundTrip(name string) (roundTrip time.Duration, known bool
 
 // completeTest returns a copy of a test, with what this member knows about the target. The leader's estimate of the round trip is too short
 // if the direct route is slower than the way past the leader. A leader of version 0.1.0 sends none.
-func (m *Membership) completeTest(test spec.PathTest) *spec.PathTest {
+func (m *Membership) completeTest(test spec.NodePathTest) *spec.NodePathTest {
 	if test.GossipAddress == "" {
 		member, _ := m.Member(test.Target)
 		test.GossipAddress = member.Address

@@ -49,14 +49,14 @@ func startSlowPair(t *testing.T) (a, b *member, roundTrip *atomic.Int64) {
 
 const farApart = 2 * spec.MaxAgentRoundTrip
 
-var gossipWorks = spec.PathReport{GossipUDP: spec.PathAnswered, GossipTCP: spec.PathAnswered}
+var gossipWorks = spec.NodePathReport{GossipUDP: spec.PathAnswered, GossipTCP: spec.PathAnswered}
 
 func TestATestWaitsForTheLeadersEstimate(t *testing.T) {
-	for _, mode := range []spec.PathTestMode{spec.TestPoll, spec.TestEach} {
+	for _, mode := range []spec.NodePathTestMode{spec.TestPoll, spec.TestEach} {
 		synctest.Test(t, func(t *testing.T) {
 			a, _, roundTrip := startSlowPair(t)
 			roundTrip.Store(int64(farApart))
-			test := &spec.PathTest{Mode: mode, Paths: gossipPaths, Target: "b", Echoes: true, RoundTrip: farApart}
+			test := &spec.NodePathTest{Mode: mode, Paths: gossipPaths, Target: "b", Echoes: true, RoundTrip: farApart}
 			if got := a.TestPaths(t.Context(), test); got != gossipWorks {
 				t.Errorf("%s: got %+v", mode, got)
 			}
@@ -67,7 +67,7 @@ func TestATestWaitsForTheLeadersEstimate(t *testing.T) {
 func TestWaitsFollowADelayThatBeginsAndEnds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a, b, roundTrip := startSlowPair(t)
-		poll := &spec.PathTest{Mode: spec.TestPoll, Paths: gossipPaths, Target: "b"}
+		poll := &spec.NodePathTest{Mode: spec.TestPoll, Paths: gossipPaths, Target: "b"}
 		roundTrip.Store(int64(farApart))
 		time.Sleep(20 * time.Second)
 		a.TakeSuspect()

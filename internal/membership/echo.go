@@ -61,7 +61,7 @@ func (e *echoes) take(id uint64) *sentEcho {
 
 // echo sends one datagram to the target of t, and waits for the answer. With fullSize, both have the largest size that gossip uses.
 // memberlist's Ping can't do this, and has the same timeout for all members.
-func (m *Membership) echo(ctx context.Context, t *spec.PathTest, fullSize bool) spec.PathOutcome {
+func (m *Membership) echo(ctx context.Context, t *spec.NodePathTest, fullSize bool) spec.NodePathOutcome {
 	m.mu.Lock()
 	list := m.list
 	m.mu.Unlock()
@@ -90,8 +90,8 @@ func (m *Membership) echo(ctx context.Context, t *spec.PathTest, fullSize bool) 
 }
 
 // ping sends one small echo to a member.
-func (m *Membership) ping(ctx context.Context, name string) spec.PathOutcome {
-	return m.echo(ctx, m.completeTest(spec.PathTest{Target: name}), false)
+func (m *Membership) ping(ctx context.Context, name string) spec.NodePathOutcome {
+	return m.echo(ctx, m.completeTest(spec.NodePathTest{Target: name}), false)
 }
 
 // finishEcho handles a response, if it belongs to an echo.

@@ -121,7 +121,7 @@ type Config struct {
 
 // PodPinger sends one ping from this node's pod network to the node with the given pod CIDR, and waits for the answer. It returns
 // PathUntested if it cannot send the ping.
-type PodPinger func(ctx context.Context, pods netip.Prefix, fullSize bool, timeout time.Duration) spec.PathOutcome
+type PodPinger func(ctx context.Context, pods netip.Prefix, fullSize bool, timeout time.Duration) spec.NodePathOutcome
 
 // Deps are the dependencies of a Membership.
 type Deps struct {

@@ -681,7 +681,7 @@ func TestTwoMembersMeetOnLoopback(t *testing.T) {
 			}
 		})
 	}
-	ping := func(name string) spec.PathOutcome { return ms["c"].ping(t.Context(), name) }
+	ping := func(name string) spec.NodePathOutcome { return ms["c"].ping(t.Context(), name) }
 	until(t, 10*time.Second, "n1 answers a ping", func() bool { return ping("n1").Reached() })
 	if got := ping("n2"); got != spec.PathUntested {
 		t.Errorf("ping of an unknown member: %v", got)

@@ -41,7 +41,7 @@ type effort struct {
 
 // efforts has the attempts and the timeout of each test mode. The values keep each mode within the duration that package spec documents for
 // it. TestEach uses the same timeout as TestPoll, so a path that passes TestEach is also fast enough for TestPoll.
-var efforts = map[spec.PathTestMode]effort{
+var efforts = map[spec.NodePathTestMode]effort{
 	// TestPoll makes four TCP connections, because the port of the guard (the node's watchdog process) may be the only one that a firewall
 	// leaves open. With 20% packet loss, all four fail in only one of 18 tests.
 	spec.TestPoll: {datagrams: schedule{pings, attemptInterval}, connections: schedule{4, attemptInterval / 3}, timeout: guardTimeout},
@@ -50,24 +50,24 @@ var efforts = map[spec.PathTestMode]effort{
 }
 
 // effortOf returns the effort for a test. An attempt gets one round trip to connect, and one for the answer.
-func effortOf(t *spec.PathTest) effort {
+func effortOf(t *spec.NodePathTest) effort {
 	e := efforts[t.Mode]
 	e.timeout += spec.TravelTime(2, t.RoundTrip)
 	return e
 }
 
 // attempt tries a path once.
-type attempt func(ctx context.Context) spec.PathOutcome
+type attempt func(ctx context.Context) spec.NodePathOutcome
 
 // TestPaths tests the network paths from this machine to the target of t, all at the same time. The mode limits its time. A path gets the
 // outcome PathUntested if this member cannot use it, if ctx ends first, or if the mode is TestAny and another path has answered.
-func (m *Membership) TestPaths(ctx context.Context, t *spec.PathTest) spec.PathReport {
+func (m *Membership) TestPaths(ctx context.Context, t *spec.NodePathTest) spec.NodePathReport {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	t = m.completeTest(*t)
-	var report spec.PathReport
+	var report spec.NodePathReport
 	var running sync.WaitGroup
-	start := func(path spec.NodePath, outcome *spec.PathOutcome, test func() spec.PathOutcome) {
+	start := func(path spec.NodePath, outcome *spec.NodePathOutcome, test func() spec.NodePathOutcome) {
 		if !slices.Contains(t.Paths, path) {
 			return
 		}
@@ -78,15 +78,15 @@ func (m *Membership) TestPaths(ctx context.Context, t *spec.PathTest) spec.PathR
 			}
 		})
 	}
-	start(spec.PathGuard, &report.Guard, func() spec.PathOutcome {
+	start(spec.PathGuard, &report.Guard, func() spec.NodePathOutcome {
 		guard := m.testGuard(ctx, t)
 		report.AgentRuns = guard.AgentRuns
 		report.PodsRun = guard.PodsRun
 		return guard.Guard
 	})
-	start(spec.PathGossipUDP, &report.GossipUDP, func() spec.PathOutcome { return m.testUDP(ctx, t) })
-	start(spec.PathGossipTCP, &report.GossipTCP, func() spec.PathOutcome { return m.testTCP(ctx, t) })
-	start(spec.PathPodNetwork, &report.PodNetwork, func() spec.PathOutcome { return m.testPodNetwork(ctx, t) })
+	start(spec.PathGossipUDP, &report.GossipUDP, func() spec.NodePathOutcome { return m.testUDP(ctx, t) })
+	start(spec.PathGossipTCP, &report.GossipTCP, func() spec.NodePathOutcome { return m.testTCP(ctx, t) })
+	start(spec.PathPodNetwork, &report.PodNetwork, func() spec.NodePathOutcome { return m.testPodNetwork(ctx, t) })
 	running.Wait()
 	return report
 }
@@ -94,10 +94,10 @@ func (m *Membership) TestPaths(ctx context.Context, t *spec.PathTest) spec.PathR
 // repeat starts attempts according to the schedule, and returns the first outcome other than PathSilent. It does not
 // wait for the attempts that are still running. It returns PathSilent if all attempts were silent, and PathUntested if
 // ctx ends first.
-func repeat(ctx context.Context, s schedule, try attempt) spec.PathOutcome {
+func repeat(ctx context.Context, s schedule, try attempt) spec.NodePathOutcome {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	outcomes := make(chan spec.PathOutcome, s.attempts)
+	outcomes := make(chan spec.NodePathOutcome, s.attempts)
 	// The first attempt usually succeeds, so an attempt gets its goroutine only when it is due.
 	began := time.Now()
 	started, silent := 0, 0
@@ -130,7 +130,7 @@ func repeat(ctx context.Context, s schedule, try attempt) spec.PathOutcome {
 
 // repeatLargeFirst calls repeat with packets of full size. If these get no answer, it calls repeat again with small packets. It returns
 // PathSmallOnly if only the small packets get an answer.
-func repeatLargeFirst(ctx context.Context, s schedule, large, small attempt) spec.PathOutcome {
+func repeatLargeFirst(ctx context.Context, s schedule, large, small attempt) spec.NodePathOutcome {
 	outcome := repeat(ctx, s, large)
 	if outcome != spec.PathSilent {
 		return outcome
@@ -142,13 +142,13 @@ func repeatLargeFirst(ctx context.Context, s schedule, large, small attempt) spe
 	return outcome
 }
 
-func (m *Membership) testGuard(ctx context.Context, t *spec.PathTest) spec.PathReport {
+func (m *Membership) testGuard(ctx context.Context, t *spec.NodePathTest) spec.NodePathReport {
 	if t.GuardAddress == "" {
-		return spec.PathReport{}
+		return spec.NodePathReport{}
 	}
 	connections := effortOf(t).connections
-	answers := make(chan spec.PathReport, connections.attempts)
-	outcome := repeat(ctx, connections, func(ctx context.Context) spec.PathOutcome {
+	answers := make(chan spec.NodePathReport, connections.attempts)
+	outcome := repeat(ctx, connections, func(ctx context.Context) spec.NodePathOutcome {
 		report := m.deps.Guard(ctx, t.GuardAddress, t.RoundTrip).report(t.BootID)
 		if report.Guard.Reached() {
 			answers <- report
@@ -158,40 +158,40 @@ func (m *Membership) testGuard(ctx context.Context, t *spec.PathTest) spec.PathR
 	if outcome.Reached() {
 		return <-answers
 	}
-	return spec.PathReport{Guard: outcome}
+	return spec.NodePathReport{Guard: outcome}
 }
 
 // report converts r to a PathReport. bootID is the boot ID that the node is expected to have. An answer with another boot ID gives
 // PathOtherMachine. If bootID is empty, any boot ID is accepted.
-func (r GuardResult) report(bootID string) spec.PathReport {
+func (r GuardResult) report(bootID string) spec.NodePathReport {
 	switch {
 	case r.State == GuardRefused:
-		return spec.PathReport{Guard: spec.PathRefused}
+		return spec.NodePathReport{Guard: spec.PathRefused}
 	case r.State != GuardAnswered:
-		return spec.PathReport{Guard: spec.PathSilent}
+		return spec.NodePathReport{Guard: spec.PathSilent}
 	case bootID != "" && r.Answer.BootID != strings.ReplaceAll(bootID, "-", ""):
-		return spec.PathReport{Guard: spec.PathOtherMachine}
+		return spec.NodePathReport{Guard: spec.PathOtherMachine}
 	}
-	return spec.PathReport{Guard: spec.PathAnswered, AgentRuns: r.Answer.Agent == fence.AgentRunning, PodsRun: r.Answer.Supervisors > 0}
+	return spec.NodePathReport{Guard: spec.PathAnswered, AgentRuns: r.Answer.Agent == fence.AgentRunning, PodsRun: r.Answer.Supervisors > 0}
 }
 
-func (m *Membership) testUDP(ctx context.Context, t *spec.PathTest) spec.PathOutcome {
-	small := func(ctx context.Context) spec.PathOutcome { return m.echo(ctx, t, false) }
+func (m *Membership) testUDP(ctx context.Context, t *spec.NodePathTest) spec.NodePathOutcome {
+	small := func(ctx context.Context) spec.NodePathOutcome { return m.echo(ctx, t, false) }
 	datagrams := effortOf(t).datagrams
 	if t.Mode != spec.TestEach || !t.Echoes {
 		return repeat(ctx, datagrams, small)
 	}
-	large := func(ctx context.Context) spec.PathOutcome { return m.echo(ctx, t, true) }
+	large := func(ctx context.Context) spec.NodePathOutcome { return m.echo(ctx, t, true) }
 	return repeatLargeFirst(ctx, datagrams, large, small)
 }
 
-func (m *Membership) testTCP(ctx context.Context, t *spec.PathTest) spec.PathOutcome {
+func (m *Membership) testTCP(ctx context.Context, t *spec.NodePathTest) spec.NodePathOutcome {
 	if t.GossipAddress == "" {
 		return spec.PathUntested
 	}
 	e := effortOf(t)
 	ping := func(padding int) attempt {
-		return func(context.Context) spec.PathOutcome {
+		return func(context.Context) spec.NodePathOutcome {
 			return outcomeOf(m.pingOverTCP(t.Target, t.GossipAddress, padding, e.timeout))
 		}
 	}
@@ -201,11 +201,11 @@ func (m *Membership) testTCP(ctx context.Context, t *spec.PathTest) spec.PathOut
 	return repeatLargeFirst(ctx, e.connections, ping(largeStreamPadding), ping(0))
 }
 
-func (m *Membership) testPodNetwork(ctx context.Context, t *spec.PathTest) spec.PathOutcome {
+func (m *Membership) testPodNetwork(ctx context.Context, t *spec.NodePathTest) spec.NodePathOutcome {
 	e := effortOf(t)
 	pods, _ := netip.ParsePrefix(t.PodCIDR) // the zero value means no pod network
 	ping := func(fullSize bool) attempt {
-		return func(ctx context.Context) spec.PathOutcome {
+		return func(ctx context.Context) spec.NodePathOutcome {
 			outcome := m.deps.PingPods(ctx, pods, fullSize, e.timeout)
 			// Without a listener, the refusal is the answer of the target's kernel.
 			if outcome == spec.PathRefused && !t.PodsListen {
@@ -221,7 +221,7 @@ func (m *Membership) testPodNetwork(ctx context.Context, t *spec.PathTest) spec.
 	case sharePodNetwork:
 		return repeat(ctx, e.connections, ping(false))
 	}
-	outcome := repeat(ctx, e.connections, func(context.Context) spec.PathOutcome { return m.connectToNode(t.Address, e.timeout) })
+	outcome := repeat(ctx, e.connections, func(context.Context) spec.NodePathOutcome { return m.connectToNode(t.Address, e.timeout) })
 	if outcome == spec.PathSilent && t.Mode == spec.TestEach {
 		// The connection to discardPort got no answer. muster does not need that port, so a firewall may drop packets to
 		// it. Report the path as untested, and not as broken.
@@ -233,7 +233,7 @@ func (m *Membership) testPodNetwork(ctx context.Context, t *spec.PathTest) spec.
 // connectToNode is used instead of a ping over the pod network if one of the two nodes has no pod network. Traffic to
 // the target's pods then goes to the node's own address. So the test only needs an answer from the target's kernel, and
 // a refused connection counts as one.
-func (m *Membership) connectToNode(address string, timeout time.Duration) spec.PathOutcome {
+func (m *Membership) connectToNode(address string, timeout time.Duration) spec.NodePathOutcome {
 	if address == "" {
 		return spec.PathUntested
 	}
@@ -248,7 +248,7 @@ func (m *Membership) connectToNode(address string, timeout time.Duration) spec.P
 }
 
 // outcomeOf converts the result of one attempt.
-func outcomeOf(err error) spec.PathOutcome {
+func outcomeOf(err error) spec.NodePathOutcome {
 	switch {
 	case err == nil:
 		return spec.PathAnswered

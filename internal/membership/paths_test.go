@@ -69,7 +69,7 @@ func TestEachGossipPathIsTestedWithPacketsOfFullSize(t *testing.T) {
 	for name, c := range map[string]struct {
 		maxDatagram, maxWrite int64
 		target, address       string
-		udp, tcp              spec.PathOutcome
+		udp, tcp              spec.NodePathOutcome
 	}{
 		"open":             {open, open, "n1", "10.0.0.2:7702", spec.PathAnswered, spec.PathAnswered},
 		"no UDP":           {0, open, "n1", "10.0.0.2:7702", spec.PathSilent, spec.PathAnswered},
@@ -87,10 +87,10 @@ func TestEachGossipPathIsTestedWithPacketsOfFullSize(t *testing.T) {
 				wall.maxDatagram.Store(c.maxDatagram)
 				wall.maxWrite.Store(c.maxWrite)
 				began := time.Now()
-				got := tester.TestPaths(t.Context(), &spec.PathTest{
+				got := tester.TestPaths(t.Context(), &spec.NodePathTest{
 					Mode: spec.TestEach, Paths: gossipPaths, Target: c.target, GossipAddress: c.address, Echoes: true,
 				})
-				if want := (spec.PathReport{GossipUDP: c.udp, GossipTCP: c.tcp}); got != want {
+				if want := (spec.NodePathReport{GossipUDP: c.udp, GossipTCP: c.tcp}); got != want {
 					t.Errorf("got %+v, want %+v", got, want)
 				}
 				if took := time.Since(began); took > 2*time.Second+spec.TravelTime(4, 2*time.Millisecond) {
@@ -107,9 +107,11 @@ func TestEachGossipPathIsTestedWithPacketsOfFullSize(t *testing.T) {
 func TestRefusalOnThePodNetworkIsAnAnswerOnlyWithoutAListener(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		_, ms := startFive(t)
-		ms[1].deps.PingPods = func(context.Context, netip.Prefix, bool, time.Duration) spec.PathOutcome { return spec.PathRefused }
-		for listens, want := range map[bool]spec.PathOutcome{true: spec.PathRefused, false: spec.PathAnswered} {
-			test := &spec.PathTest{Mode: spec.TestEach, Paths: []spec.NodePath{spec.PathPodNetwork}, PodCIDR: "10.77.3.0/24", PodsListen: listens}
+		ms[1].deps.PingPods = func(context.Context, netip.Prefix, bool, time.Duration) spec.NodePathOutcome { return spec.PathRefused }
+		for listens, want := range map[bool]spec.NodePathOutcome{true: spec.PathRefused, false: spec.PathAnswered} {
+			test := &spec.NodePathTest{
+				Mode: spec.TestEach, Paths: []spec.NodePath{spec.PathPodNetwork}, PodCIDR: "10.77.3.0/24", PodsListen: listens,
+			}
 			if got := ms[1].TestPaths(t.Context(), test).PodNetwork; got != want {
 				t.Errorf("with PodsListen %v: got %q, want %q", listens, got, want)
 			}
@@ -121,21 +123,21 @@ func TestEveryModeEndsInTimeIfNothingAnswers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, ms := startFive(t)
 		c.net.Isolate("10.0.0.3:7702")
-		ms[1].deps.PingPods = func(_ context.Context, _ netip.Prefix, _ bool, timeout time.Duration) spec.PathOutcome {
+		ms[1].deps.PingPods = func(_ context.Context, _ netip.Prefix, _ bool, timeout time.Duration) spec.NodePathOutcome {
 			time.Sleep(timeout)
 			return spec.PathSilent
 		}
-		limits := map[spec.PathTestMode]time.Duration{
+		limits := map[spec.NodePathTestMode]time.Duration{
 			spec.TestPoll: 600 * time.Millisecond, spec.TestAny: time.Second, spec.TestEach: 2 * time.Second,
 		}
 		for mode, limit := range limits {
 			began := time.Now()
-			got := ms[1].TestPaths(t.Context(), &spec.PathTest{
+			got := ms[1].TestPaths(t.Context(), &spec.NodePathTest{
 				Mode: mode, Paths: spec.AllNodePaths, Target: "n2", GuardAddress: "10.0.0.3:7704", GossipAddress: "10.0.0.3:7702",
 				PodCIDR: "10.77.3.0/24", Echoes: true,
 			})
 			silent := spec.PathSilent
-			want := spec.PathReport{Guard: silent, GossipUDP: silent, GossipTCP: silent, PodNetwork: silent}
+			want := spec.NodePathReport{Guard: silent, GossipUDP: silent, GossipTCP: silent, PodNetwork: silent}
 			if took := time.Since(began); got != want || took > limit {
 				t.Errorf("%s: got %+v after %v, want silence within %v", mode, got, took, limit)
 			}
@@ -147,11 +149,13 @@ func TestOnlyTheNodesOwnGuardCounts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, ms := startFive(t)
 		c.guard["guard"] = GuardResult{State: GuardAnswered, Answer: fence.GuardStatus{BootID: "ab12", Agent: fence.AgentDead, Supervisors: 1}}
-		for bootID, want := range map[string]spec.PathReport{
+		for bootID, want := range map[string]spec.NodePathReport{
 			"ab-12": {Guard: spec.PathAnswered, PodsRun: true},
 			"cd-34": {Guard: spec.PathOtherMachine},
 		} {
-			test := &spec.PathTest{Mode: spec.TestPoll, Paths: []spec.NodePath{spec.PathGuard}, Target: "n2", BootID: bootID, GuardAddress: "guard"}
+			test := &spec.NodePathTest{
+				Mode: spec.TestPoll, Paths: []spec.NodePath{spec.PathGuard}, Target: "n2", BootID: bootID, GuardAddress: "guard",
+			}
 			if got := ms[1].TestPaths(t.Context(), test); got != want {
 				t.Errorf("boot ID %s: got %+v, want %+v", bootID, got, want)
 			}
@@ -166,7 +170,7 @@ func TestOnlyTheNodesOwnGuardCounts(t *testing.T) {
 func TestTheNodesKernelAnswersForPodsWithoutAPodNetwork(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, ms := startFive(t)
-		test := &spec.PathTest{Mode: spec.TestAny, Paths: []spec.NodePath{spec.PathPodNetwork}, Address: "10.0.0.3"}
+		test := &spec.NodePathTest{Mode: spec.TestAny, Paths: []spec.NodePath{spec.PathPodNetwork}, Address: "10.0.0.3"}
 		if got := ms[1].TestPaths(t.Context(), test); !got.Reached() {
 			t.Errorf("with a closed port: %+v, want an answer", got)
 		}

@@ -49,7 +49,7 @@ func (m *Membership) confirmMiss(ctx context.Context, name string) {
 	if m.cfg.Meta.Role != Agent || member.Meta.Role != Agent {
 		return
 	}
-	report := m.TestPaths(ctx, &spec.PathTest{
+	report := m.TestPaths(ctx, &spec.NodePathTest{
 		Mode: spec.TestPoll, Paths: []spec.NodePath{spec.PathGossipUDP, spec.PathGossipTCP}, Target: name, GossipAddress: member.Address,
 	})
 	if !report.Reached() {

@@ -103,7 +103,7 @@ func newExchange() *exchange {
 // Check pings a node's agent and queries the node's guard (its watchdog process) concurrently. It takes as long as spec.TestPoll.
 func (m *Membership) Check(ctx context.Context, r Request) Reachability {
 	result := Reachability{Guard: GuardResult{State: GuardSilent}}
-	test := m.completeTest(spec.PathTest{Mode: spec.TestPoll, Target: r.Node, GossipAddress: r.Gossip, RoundTrip: r.RoundTrip})
+	test := m.completeTest(spec.NodePathTest{Mode: spec.TestPoll, Target: r.Node, GossipAddress: r.Gossip, RoundTrip: r.RoundTrip})
 	var wg sync.WaitGroup
 	if r.Guard != "" {
 		wg.Go(func() { result.Guard = m.deps.Guard(ctx, r.Guard, test.RoundTrip) })
@@ -147,10 +147,10 @@ func (m *Membership) Ask(ctx context.Context, member string, r Request) (Reachab
 
 // AskToPoll is like Ask, but takes a PathTest in the mode TestPoll and returns a PathReport. The named member tests two paths to the
 // target: the TCP port of the guard (the node's watchdog process), and gossip over UDP.
-func (m *Membership) AskToPoll(ctx context.Context, member string, t *spec.PathTest) (spec.PathReport, error) {
+func (m *Membership) AskToPoll(ctx context.Context, member string, t *spec.NodePathTest) (spec.NodePathReport, error) {
 	result, err := m.Ask(ctx, member, Request{Node: t.Target, Gossip: t.GossipAddress, Guard: t.GuardAddress, RoundTrip: t.RoundTrip})
 	if err != nil {
-		return spec.PathReport{}, err
+		return spec.NodePathReport{}, err
 	}
 	report := result.Guard.report(t.BootID)
 	report.GossipUDP = spec.PathSilent

@@ -12,13 +12,13 @@ import (
 // simulatedWitness sends no packets, but returns the same report as a real witness, after the same delay.
 type simulatedWitness struct{ rack *rack }
 
-func (w simulatedWitness) TestPaths(ctx context.Context, test *spec.PathTest) spec.PathReport {
+func (w simulatedWitness) TestPaths(ctx context.Context, test *spec.NodePathTest) spec.NodePathReport {
 	if w.rack.alive(test.Target) {
 		const answered = spec.PathAnswered
-		return spec.PathReport{Guard: answered, GossipUDP: answered, GossipTCP: answered, AgentRuns: true, PodsRun: true}
+		return spec.NodePathReport{Guard: answered, GossipUDP: answered, GossipTCP: answered, AgentRuns: true, PodsRun: true}
 	}
 	wake.Sleep(ctx, simnode.DeadCheckTime)
-	return spec.PathReport{Guard: spec.PathSilent, GossipUDP: spec.PathSilent, GossipTCP: spec.PathSilent}
+	return spec.NodePathReport{Guard: spec.PathSilent, GossipUDP: spec.PathSilent, GossipTCP: spec.PathSilent}
 }
 
 // TakeSuspect always returns "". A real agent returns a node that it suspects to be unreachable,

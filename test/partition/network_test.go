@@ -17,7 +17,7 @@ type rule struct {
 	from, to []int
 	paths    []spec.NodePath
 	// outcome is what a test of a blocked path finds.
-	outcome spec.PathOutcome
+	outcome spec.NodePathOutcome
 }
 
 func (r *rule) matches(from, to int, path spec.NodePath) bool {
@@ -32,7 +32,7 @@ func smallPacketsOnly(machines []int) []rule {
 }
 
 // filterLocked returns what the firewalls do to a path: PathAnswered if they let it pass.
-func (c *cluster) filterLocked(from, to int, path spec.NodePath) spec.PathOutcome {
+func (c *cluster) filterLocked(from, to int, path spec.NodePath) spec.NodePathOutcome {
 	if path == spec.PathPodNetwork && (c.nodes[from].fault == noForwarding || c.nodes[to].fault == noForwarding) {
 		return spec.PathSilent
 	}
@@ -75,7 +75,7 @@ func (c *cluster) machineOfLocked(target *node) int {
 }
 
 // attempts has the numbers of datagrams and connections with which an agent tests a path, and the time of a test without an answer.
-var attempts = map[spec.PathTestMode]struct {
+var attempts = map[spec.NodePathTestMode]struct {
 	datagrams, connections float64
 	timeout                time.Duration
 }{
@@ -84,7 +84,7 @@ var attempts = map[spec.PathTestMode]struct {
 }
 
 // tryLocked returns the outcome of one path in a test. The target is nil if it is the coordinator.
-func (c *cluster) tryLocked(from int, target *node, test *spec.PathTest, path spec.NodePath) spec.PathOutcome {
+func (c *cluster) tryLocked(from int, target *node, test *spec.NodePathTest, path spec.NodePath) spec.NodePathOutcome {
 	if !slices.Contains(test.Paths, path) {
 		return spec.PathUntested
 	}
@@ -117,11 +117,11 @@ func (c *cluster) tryLocked(from int, target *node, test *spec.PathTest, path sp
 }
 
 // test runs a test from a machine.
-func (c *cluster) test(ctx context.Context, from int, test *spec.PathTest) spec.PathReport {
+func (c *cluster) test(ctx context.Context, from int, test *spec.NodePathTest) spec.NodePathReport {
 	c.mu.Lock()
 	target := c.byName[test.Target]
 	roundTrip := c.roundTrip(from, c.machineOfLocked(target))
-	report := spec.PathReport{
+	report := spec.NodePathReport{
 		Guard:      c.tryLocked(from, target, test, spec.PathGuard),
 		GossipUDP:  c.tryLocked(from, target, test, spec.PathGossipUDP),
 		GossipTCP:  c.tryLocked(from, target, test, spec.PathGossipTCP),
@@ -141,7 +141,7 @@ func (c *cluster) test(ctx context.Context, from int, test *spec.PathTest) spec.
 	return report
 }
 
-func (c *cluster) testFromLeader(ctx context.Context, test *spec.PathTest) spec.PathReport {
+func (c *cluster) testFromLeader(ctx context.Context, test *spec.NodePathTest) spec.NodePathReport {
 	c.mu.Lock()
 	from := c.leaderMachine
 	c.mu.Unlock()
@@ -162,7 +162,7 @@ func (c *cluster) sessionDelay() time.Duration {
 
 var errNoAnswer = errors.New("the witness does not answer")
 
-func (c *cluster) askInSession(ctx context.Context, witness string, test *spec.PathTest) (spec.PathReport, error) {
+func (c *cluster) askInSession(ctx context.Context, witness string, test *spec.NodePathTest) (spec.NodePathReport, error) {
 	n := c.byName[witness]
 	if n.old {
 		c.failf("%s is of an older build, and was asked in its session", witness)
@@ -173,7 +173,7 @@ func (c *cluster) askInSession(ctx context.Context, witness string, test *spec.P
 	return c.deliver(ctx, report, func() bool { return n.state == running })
 }
 
-func (c *cluster) askByGossip(ctx context.Context, witness string, test *spec.PathTest) (spec.PathReport, error) {
+func (c *cluster) askByGossip(ctx context.Context, witness string, test *spec.NodePathTest) (spec.NodePathReport, error) {
 	n := c.byName[witness]
 	older := *test
 	older.Paths = []spec.NodePath{spec.PathGuard, spec.PathGossipUDP}
@@ -184,7 +184,7 @@ func (c *cluster) askByGossip(ctx context.Context, witness string, test *spec.Pa
 }
 
 // deliver returns the report if it arrives in time. Otherwise it waits until the leader gives up.
-func (c *cluster) deliver(ctx context.Context, report spec.PathReport, arrivesLocked func() bool) (spec.PathReport, error) {
+func (c *cluster) deliver(ctx context.Context, report spec.NodePathReport, arrivesLocked func() bool) (spec.NodePathReport, error) {
 	c.mu.Lock()
 	arrives := arrivesLocked()
 	c.mu.Unlock()
@@ -192,7 +192,7 @@ func (c *cluster) deliver(ctx context.Context, report spec.PathReport, arrivesLo
 		return report, nil
 	}
 	<-ctx.Done()
-	return spec.PathReport{}, errNoAnswer
+	return spec.NodePathReport{}, errNoAnswer
 }
 
 // gossipsLocked reports whether a member's probe of another gets an answer.

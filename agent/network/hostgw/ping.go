@@ -36,7 +36,7 @@ const (
 //
 // The result is PathRefused if a firewall refuses the connection, or if the other agent is dead or of version 0.1.0. It is PathUntested
 // unless this node forwards the packets of its own pods.
-func (n *Network) PingPods(ctx context.Context, pods netip.Prefix, fullSize bool, timeout time.Duration) spec.PathOutcome {
+func (n *Network) PingPods(ctx context.Context, pods netip.Prefix, fullSize bool, timeout time.Duration) spec.NodePathOutcome {
 	if n.lastForwarding() != forwardingWorks || !pods.Addr().Is4() {
 		return spec.PathUntested
 	}
@@ -58,7 +58,7 @@ func (n *Network) PingPods(ctx context.Context, pods netip.Prefix, fullSize bool
 }
 
 // dialEcho connects from the self-test's first namespace. It returns a connection only with PathAnswered.
-func (n *Network) dialEcho(ctx context.Context, to netip.Addr) (conn *net.TCPConn, outcome spec.PathOutcome) {
+func (n *Network) dialEcho(ctx context.Context, to netip.Addr) (conn *net.TCPConn, outcome spec.NodePathOutcome) {
 	n.pingMu.RLock()
 	defer n.pingMu.RUnlock()
 	if n.pingNS == nil {

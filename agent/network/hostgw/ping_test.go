@@ -24,7 +24,7 @@ func TestPingPodsTakesThePathOfPods(t *testing.T) {
 	const forward = "type filter hook forward priority 0; iifname eth0 "
 	for _, c := range []struct {
 		rule        string
-		small, full spec.PathOutcome
+		small, full spec.NodePathOutcome
 	}{
 		{"type filter hook input priority 0; iifname eth0 drop", spec.PathAnswered, spec.PathAnswered},
 		{forward + "drop", spec.PathSilent, spec.PathSilent},

@@ -25,13 +25,13 @@ func (f *fixture) setPartitioned(node string, partitioned bool) {
 func (f *fixture) setBlocked(node string, verdict spec.Verdict, blocked bool) {
 	status := &spec.NodeStatus{Verdict: verdict, Since: time.Now(), Cause: "evidence", PodsNotReady: verdict != spec.VerdictReady}
 	if blocked {
-		status.Paths = &spec.NodePaths{Blocked: []spec.BlockedPath{silent(spec.PathGuard)}, Message: "open port 7704"}
+		status.Paths = &spec.NodePaths{Blocked: []spec.BlockedNodePath{silent(spec.PathGuard)}, Message: "open port 7704"}
 	}
 	f.put(store.NodeStatus, node, status)
 }
 
-func silent(path spec.NodePath) spec.BlockedPath {
-	return spec.BlockedPath{Path: path, Direction: spec.FromNodes, Outcome: spec.PathSilent}
+func silent(path spec.NodePath) spec.BlockedNodePath {
+	return spec.BlockedNodePath{Path: path, Direction: spec.FromNodes, Outcome: spec.PathSilent}
 }
 
 func TestPartitionedNodeIsOneAlertUntilItIsReady(t *testing.T) {
@@ -129,7 +129,7 @@ func TestNodesWithTheSameBlockedPathsShareOneWarning(t *testing.T) {
 		}
 		f.expect(time.Minute, "+NodeNetworkBlocked", "x7 and 2 more") // a new text of the same alert
 		f.put(store.NodeInfo, "udp", &spec.NodeInfo{})
-		paths := &spec.NodePaths{Blocked: []spec.BlockedPath{silent(spec.PathGossipUDP)}}
+		paths := &spec.NodePaths{Blocked: []spec.BlockedNodePath{silent(spec.PathGossipUDP)}}
 		f.put(store.NodeStatus, "udp", &spec.NodeStatus{Verdict: spec.VerdictReady, Paths: paths})
 		f.expect(someMinutes, "+NodeNetworkBlocked", "paths:gossip-udp/silent")
 	})

@@ -26,7 +26,7 @@ type fleet struct {
 var healthy = Facts{Renewing: true, Session: 1, Member: "alive", TestsPaths: true, PodNetwork: true, TestsPods: true}
 
 // reports has a report for each answer of a healthy witness.
-var reports = map[answer]spec.PathReport{
+var reports = map[answer]spec.NodePathReport{
 	reached:    {Guard: spec.PathAnswered, PodNetwork: spec.PathAnswered},
 	podsMissed: {Guard: spec.PathAnswered, PodNetwork: spec.PathSilent},
 	missed:     {Guard: spec.PathSilent, PodNetwork: spec.PathSilent},
@@ -62,7 +62,7 @@ func (f *fleet) survey(d time.Duration, ask func(witness, target int) answer) {
 		if s == nil {
 			continue
 		}
-		s.Run(func(questions []Question) (answers []spec.PathReport) {
+		s.Run(func(questions []Question) (answers []spec.NodePathReport) {
 			f.questions += len(questions)
 			for _, q := range questions {
 				answers = append(answers, reports[ask(number(q.Witness), number(q.Target))])
@@ -260,7 +260,7 @@ func (f *fleet) rounds(d time.Duration, fill func(r *Round)) {
 			f.Observe(n, f.now, f.now, n.facts)
 		}
 		for r := f.NextRound(f.now); r != nil; r = f.NextRound(f.now) {
-			works := spec.PathReport{Guard: spec.PathAnswered, GossipUDP: spec.PathAnswered, GossipTCP: spec.PathAnswered}
+			works := spec.NodePathReport{Guard: spec.PathAnswered, GossipUDP: spec.PathAnswered, GossipTCP: spec.PathAnswered}
 			r.FromCoordinator = works
 			r.ToCoordinator = works
 			for i := range r.FromWitnesses {
@@ -276,7 +276,7 @@ func (f *fleet) rounds(d time.Duration, fill func(r *Round)) {
 }
 
 func TestABlockedPathIsNamedWithItsPortAndRemedy(t *testing.T) {
-	guard := func(outcome spec.PathOutcome) func(*Round) {
+	guard := func(outcome spec.NodePathOutcome) func(*Round) {
 		return func(r *Round) {
 			r.FromCoordinator.Guard = outcome
 			for i := range r.FromWitnesses {
@@ -334,7 +334,7 @@ func TestOccasionalFailuresAndChangingOutcomesWriteNothing(t *testing.T) {
 	round := 0
 	fill := func(r *Round) {
 		round++
-		r.FromCoordinator.Guard = []spec.PathOutcome{spec.PathRefused, spec.PathSilent}[round%2]
+		r.FromCoordinator.Guard = []spec.NodePathOutcome{spec.PathRefused, spec.PathSilent}[round%2]
 		if round%3 != 0 {
 			r.FromCoordinator.GossipUDP = spec.PathSilent
 		}
@@ -427,7 +427,7 @@ func TestANodesOwnTestGivesTheVerdictButMovesNoPod(t *testing.T) {
 }
 
 func TestTheRemedyForThePodNetworkDependsOnItsMode(t *testing.T) {
-	blocked := []spec.BlockedPath{{Path: spec.PathPodNetwork, Direction: spec.FromNodes, Outcome: spec.PathSilent}}
+	blocked := []spec.BlockedNodePath{{Path: spec.PathPodNetwork, Direction: spec.FromNodes, Outcome: spec.PathSilent}}
 	remedies := map[spec.PodNetworkMode]string{spec.PodNetworkVXLAN: "UDP port 7708", spec.PodNetworkDirect: "pod-network: vxlan"}
 	for mode, want := range remedies {
 		if got := describeBlocked(blocked, Ports{PodNetwork: mode}); !strings.Contains(got, want) {

@@ -45,9 +45,9 @@ type Round struct {
 	// TestCoordinator is true if the node must also test the leader's TCP gossip port. Nodes use that port to join the gossip.
 	TestCoordinator bool
 
-	FromCoordinator, ToCoordinator spec.PathReport
+	FromCoordinator, ToCoordinator spec.NodePathReport
 	// FromWitnesses contains the report of each witness, in the same order as Witnesses.
-	FromWitnesses []spec.PathReport
+	FromWitnesses []spec.NodePathReport
 	Ports         Ports
 
 	// Result is set by Tracker.FinishRound.
@@ -81,18 +81,18 @@ type series struct {
 // streak describes the latest results on one path.
 type streak struct {
 	// outcome is the result of the last test of the path. If it is PathUntested, the counts below were not changed.
-	outcome spec.PathOutcome
+	outcome spec.NodePathOutcome
 	// failures counts the failed tests since the last success.
 	// repeats counts how many of the latest failures in a row had the outcome lastFailure.
 	failures, repeats int
-	lastFailure       spec.PathOutcome
+	lastFailure       spec.NodePathOutcome
 }
 
 func (s streak) failed() bool {
 	return s.outcome != spec.PathUntested && s.outcome != spec.PathAnswered
 }
 
-func (s *series) add(report *spec.PathReport) {
+func (s *series) add(report *spec.NodePathReport) {
 	if s.paths == nil {
 		s.paths = map[spec.NodePath]streak{}
 	}
@@ -179,7 +179,7 @@ func (p *pathTests) restart(now time.Duration) {
 
 func (p *pathTests) hasten(now time.Duration) { p.due = min(p.due, now) }
 
-func (p *pathTests) blocked() []spec.BlockedPath {
+func (p *pathTests) blocked() []spec.BlockedNodePath {
 	if p.record == nil {
 		return nil
 	}
@@ -187,7 +187,7 @@ func (p *pathTests) blocked() []spec.BlockedPath {
 }
 
 // find returns the recorded entry for a path in one of the directions, or nil.
-func (p *pathTests) find(path spec.NodePath, directions ...spec.PathDirection) *spec.BlockedPath {
+func (p *pathTests) find(path spec.NodePath, directions ...spec.NodePathDirection) *spec.BlockedNodePath {
 	for i, blocked := range p.blocked() {
 		if blocked.Path == path && slices.Contains(directions, blocked.Direction) {
 			return &p.record.Blocked[i]
@@ -198,7 +198,7 @@ func (p *pathTests) find(path spec.NodePath, directions ...spec.PathDirection) *
 
 // isBlocked reports whether a path is so blocked that not even small packets get an answer. A path that drops only large packets
 // does not count, because polls send only small ones.
-func (p *pathTests) isBlocked(path spec.NodePath, direction spec.PathDirection) bool {
+func (p *pathTests) isBlocked(path spec.NodePath, direction spec.NodePathDirection) bool {
 	blocked := p.find(path, direction)
 	return blocked != nil && !blocked.Outcome.Reached()
 }
@@ -281,7 +281,7 @@ func (t *Tracker) newRound(n *Node, now time.Duration) *Round {
 			add(&series{witness: witness})
 		}
 	}
-	r.FromWitnesses = make([]spec.PathReport, len(r.Witnesses))
+	r.FromWitnesses = make([]spec.NodePathReport, len(r.Witnesses))
 	return r
 }
 
@@ -327,7 +327,7 @@ func (t *Tracker) FinishRound(r *Round, now time.Duration) {
 	j := judgeRound(r, now)
 	p.unreached = j.unreached
 	p.dropsLargePackets = slices.Contains(j.unreached, spec.PathPodNetwork) &&
-		slices.ContainsFunc(r.FromWitnesses, func(w spec.PathReport) bool { return w.PodNetwork == spec.PathSmallOnly })
+		slices.ContainsFunc(r.FromWitnesses, func(w spec.NodePathReport) bool { return w.PodNetwork == spec.PathSmallOnly })
 	p.witnesses = j.witnessesToKeep()
 	message := describeBlocked(j.blocked, r.Ports)
 	p.update(func(record *spec.NodePaths) {
@@ -339,7 +339,7 @@ func (t *Tracker) FinishRound(r *Round, now time.Duration) {
 	// Until the node's own test passes, a refused connection counts as an answer. But a witness that does not know the new node yet
 	// refuses the connection itself. So only the next round proves that the pod network works.
 	r.Result.PodsTested = !r.wasUnavailable &&
-		slices.ContainsFunc(r.FromWitnesses, func(w spec.PathReport) bool { return w.PodNetwork != spec.PathUntested })
+		slices.ContainsFunc(r.FromWitnesses, func(w spec.NodePathReport) bool { return w.PodNetwork != spec.PathUntested })
 	switch {
 	case j.unconfirmed, j.untested && mayBeStarting:
 		r.Result.Settled = false
@@ -351,7 +351,7 @@ func (t *Tracker) FinishRound(r *Round, now time.Duration) {
 
 // followUp schedules further tests after another node, the witness, has tested n. If the witness has missed the pods of n, n is included in
 // the next Survey. The paths to the witness itself may also be tested again.
-func (t *Tracker) followUp(n *Node, s *series, report *spec.PathReport, now time.Duration) {
+func (t *Tracker) followUp(n *Node, s *series, report *spec.NodePathReport, now time.Duration) {
 	if answerOf(report, &s.witness.facts, &n.facts).failed() {
 		t.suspect(n)
 	}
@@ -373,7 +373,7 @@ func (t *Tracker) followUp(n *Node, s *series, report *spec.PathReport, now time
 // judgement contains the conclusions from one Round, such as the paths that count as blocked.
 type judgement struct {
 	round     *Round
-	blocked   []spec.BlockedPath
+	blocked   []spec.BlockedNodePath
 	unreached []spec.NodePath
 	// failing contains the results of the nodes whose tests have failed. It omits a node if the fault is in that node's own network.
 	failing []*series
@@ -403,7 +403,7 @@ func judgeRound(r *Round, now time.Duration) *judgement {
 }
 
 // judgeTester decides whether a path between the leader and the node is blocked. Only one machine tests such a path.
-func (j *judgement) judgeTester(path spec.NodePath, direction spec.PathDirection, st streak) {
+func (j *judgement) judgeTester(path spec.NodePath, direction spec.NodePathDirection, st streak) {
 	previous := j.round.node.tests.find(path, direction)
 	switch {
 	case st.outcome == spec.PathUntested:
@@ -411,7 +411,7 @@ func (j *judgement) judgeTester(path spec.NodePath, direction spec.PathDirection
 		j.keep(previous)
 	case st.outcome == spec.PathSmallOnly && j.round.node.tests.leaderDropsLargePackets:
 	case st.failed():
-		j.judgeFailure(spec.BlockedPath{Path: path, Direction: direction}, previous, st)
+		j.judgeFailure(spec.BlockedNodePath{Path: path, Direction: direction}, previous, st)
 	}
 }
 
@@ -441,10 +441,10 @@ func (j *judgement) judgeWitnesses(path spec.NodePath) {
 	longest := slices.MaxFunc(failing, func(a, b *series) int { return a.paths[path].failures - b.paths[path].failures })
 	if !works {
 		j.unreached = append(j.unreached, path)
-		j.judgeFailure(spec.BlockedPath{Path: path, Direction: spec.FromNodes}, previous, longest.paths[path])
+		j.judgeFailure(spec.BlockedNodePath{Path: path, Direction: spec.FromNodes}, previous, longest.paths[path])
 		return
 	}
-	entry := spec.BlockedPath{Path: path, Direction: spec.FromSomeNodes}
+	entry := spec.BlockedNodePath{Path: path, Direction: spec.FromSomeNodes}
 	for _, s := range failing {
 		recorded := previous != nil && slices.Contains(previous.Witnesses, s.witness.Name)
 		confirmed := recorded || s.paths[path].failures >= failuresToBlock
@@ -458,7 +458,7 @@ func (j *judgement) judgeWitnesses(path spec.NodePath) {
 
 // judgeFailure records a path as blocked once it has failed failuresToBlock times in a row. Until then, it
 // keeps the path's previous entry, if there is one.
-func (j *judgement) judgeFailure(entry spec.BlockedPath, previous *spec.BlockedPath, st streak) {
+func (j *judgement) judgeFailure(entry spec.BlockedNodePath, previous *spec.BlockedNodePath, st streak) {
 	if st.failures < failuresToBlock {
 		j.unconfirmed = j.unconfirmed || st.failed()
 		j.keep(previous)
@@ -473,7 +473,7 @@ func (j *judgement) judgeFailure(entry spec.BlockedPath, previous *spec.BlockedP
 	j.blocked = append(j.blocked, entry)
 }
 
-func (j *judgement) keep(previous *spec.BlockedPath) {
+func (j *judgement) keep(previous *spec.BlockedNodePath) {
 	if previous != nil {
 		j.blocked = append(j.blocked, *previous)
 	}

@@ -38,7 +38,7 @@ const (
 
 func (a answer) failed() bool { return a == podsMissed || a == missed }
 
-func answerOf(report *spec.PathReport, witness, target *Facts) answer {
+func answerOf(report *spec.NodePathReport, witness, target *Facts) answer {
 	podsTested := report.PodNetwork != spec.PathUntested
 	switch {
 	case !target.PodNetwork && report.Reached(): // its pods use its own address
@@ -94,7 +94,7 @@ type group struct {
 	// nodes is a copy of Survey.nodes, and total is a copy of Survey.total.
 	nodes []*surveyed
 	total int
-	ask   func([]Question) []spec.PathReport
+	ask   func([]Question) []spec.NodePathReport
 	// questions counts the questions that were passed to ask.
 	questions int
 	// witnesses contains the members that run tests. The first is the seed, the node at which the group started.
@@ -111,7 +111,7 @@ type pair struct{ witness, target *surveyed }
 
 // Run explores groups until one of them is a majority, or until it has tried maxGroups seeds. The callback must ask all the given
 // questions concurrently, and return the reports in the same order. A missing report is empty.
-func (s *Survey) Run(ask func([]Question) []spec.PathReport) {
+func (s *Survey) Run(ask func([]Question) []spec.NodePathReport) {
 	seeds := 0
 	for _, seed := range s.nodes {
 		if !seed.mayTest || s.groupOf(seed) != nil {
@@ -144,7 +144,7 @@ func (s *Survey) groupOf(n *surveyed) *group {
 	return nil
 }
 
-func (s *Survey) explore(seed *surveyed, ask func([]Question) []spec.PathReport) *group {
+func (s *Survey) explore(seed *surveyed, ask func([]Question) []spec.NodePathReport) *group {
 	g := &group{
 		nodes: s.nodes, total: s.total, ask: ask, witnesses: []*surveyed{seed},
 		reachedBy: map[*surveyed]*surveyed{}, missedBy: map[*surveyed][]*surveyed{}, answers: map[pair]answer{},

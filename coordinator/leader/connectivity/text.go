@@ -24,7 +24,7 @@ type Ports struct {
 
 // finding is one part of the message about blocked paths. It has the paths that fail in the same way for the same testers.
 type finding struct {
-	outcome  spec.PathOutcome
+	outcome  spec.NodePathOutcome
 	testers  string
 	subjects []string
 	// rules describes the traffic that a firewall must allow, so that these paths work.
@@ -32,9 +32,9 @@ type finding struct {
 }
 
 // describeBlocked returns the message of the condition NetworkBlocked.
-func describeBlocked(all []spec.BlockedPath, ports Ports) string {
+func describeBlocked(all []spec.BlockedNodePath, ports Ports) string {
 	var findings []*finding
-	add := func(outcome spec.PathOutcome, testers, subject, rule string) {
+	add := func(outcome spec.NodePathOutcome, testers, subject, rule string) {
 		i := slices.IndexFunc(findings, func(f *finding) bool { return f.outcome == outcome && f.testers == testers })
 		if i < 0 {
 			i = len(findings)
@@ -46,7 +46,7 @@ func describeBlocked(all []spec.BlockedPath, ports Ports) string {
 		}
 	}
 	for _, path := range spec.AllNodePaths {
-		entries := slices.DeleteFunc(slices.Clone(all), func(b spec.BlockedPath) bool {
+		entries := slices.DeleteFunc(slices.Clone(all), func(b spec.BlockedNodePath) bool {
 			return b.Path != path || b.Direction == spec.ToCoordinator
 		})
 		if len(entries) > 0 {
@@ -68,7 +68,7 @@ func describeBlocked(all []spec.BlockedPath, ports Ports) string {
 }
 
 // describePath returns the name of a path to a node, and what a firewall must allow for it.
-func describePath(blocked *spec.BlockedPath, ports Ports) (subject, rule string) {
+func describePath(blocked *spec.BlockedNodePath, ports Ports) (subject, rule string) {
 	fromAll := "this traffic from all machines"
 	// Only some nodes fail, so the blocking rule may be in their firewalls.
 	if blocked.Direction == spec.FromSomeNodes {
@@ -98,7 +98,7 @@ func podNetworkRule(mode spec.PodNetworkMode) string {
 	return `all packets between pods, or set "pod-network: vxlan" on a coordinator`
 }
 
-func describeTesters(entries []spec.BlockedPath) string {
+func describeTesters(entries []spec.BlockedNodePath) string {
 	var testers []string
 	for _, blocked := range entries {
 		switch blocked.Direction {

@@ -8,7 +8,7 @@ import (
 )
 
 func TestOnlyTheGuardsOwnAnswerOrARefusalCounts(t *testing.T) {
-	for report, want := range map[spec.PathReport]GuardResult{
+	for report, want := range map[spec.NodePathReport]GuardResult{
 		{}:                             GuardSilent,
 		{Guard: spec.PathSilent}:       GuardSilent,
 		{Guard: spec.PathOtherMachine}: GuardSilent,

@@ -29,7 +29,7 @@ const (
 
 // GuardResultOf returns the result for the guard in a report. If another machine has answered at the node's address, the result
 // is GuardSilent, because that answer says nothing about this node.
-func GuardResultOf(r *spec.PathReport) GuardResult {
+func GuardResultOf(r *spec.NodePathReport) GuardResult {
 	switch {
 	case r.Guard == spec.PathRefused:
 		return GuardRefused

@@ -137,7 +137,7 @@ func TestLivingNodePassesTheTestsOfItsPaths(t *testing.T) {
 	t.Parallel()
 	m := startCoordinator(t, "coordinator")
 	nodes := startNodes(t, 2, m.Address())
-	test := &spec.PathTest{
+	test := &spec.NodePathTest{
 		Mode: spec.TestEach, Paths: []spec.NodePath{spec.PathGuard, spec.PathGossipUDP, spec.PathGossipTCP}, Target: name(1), BootID: BootID(1),
 		GuardAddress: nodes.Ports().GuardAddress(1), GossipAddress: nodes.Ports().GossipAddress(1), Echoes: true,
 	}

@@ -84,7 +84,7 @@ type NodeInfo struct {
 	CheckVersion int32
 	// CheckTrace is true if the node runs a traceroute to a check's target when the coordinator asks for one.
 	CheckTrace bool `json:",omitempty"`
-	// TestsPaths is true if the agent can test the network paths to another machine when the coordinator asks for it; see PathTest. Such an
+	// TestsPaths is true if the agent can test the network paths to another machine when the coordinator asks for it; see NodePathTest. Such an
 	// agent also answers the large datagrams that other nodes send in their tests.
 	TestsPaths bool `json:",omitempty"`
 	// Capability says what the agent's build can do.

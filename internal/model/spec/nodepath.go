@@ -23,46 +23,46 @@ const (
 // AllNodePaths lists the paths in the order in which messages name them.
 var AllNodePaths = []NodePath{PathGuard, PathGossipUDP, PathGossipTCP, PathPodNetwork}
 
-// PathOutcome is the result of testing one NodePath.
-type PathOutcome string
+// NodePathOutcome is the result of testing one NodePath.
+type NodePathOutcome string
 
 // The outcomes of a test.
 const (
 	// PathUntested means that the test shows nothing about the path. The test did not include the path, or the testing machine could not
 	// use it.
-	PathUntested PathOutcome = ""
-	PathAnswered PathOutcome = "answered"
+	PathUntested NodePathOutcome = ""
+	PathAnswered NodePathOutcome = "answered"
 	// PathSmallOnly means that the tested machine has answered small packets, but no packet of full size.
-	PathSmallOnly PathOutcome = "small-only"
-	PathSilent    PathOutcome = "silent"
+	PathSmallOnly NodePathOutcome = "small-only"
+	PathSilent    NodePathOutcome = "silent"
 	// PathRefused means that the tested machine's kernel or a firewall has refused the connection.
-	PathRefused PathOutcome = "refused"
+	PathRefused NodePathOutcome = "refused"
 	// PathOtherMachine means that the answer did not contain the expected boot ID. So the answer came from
 	// another machine, or the tested machine has rebooted.
-	PathOtherMachine PathOutcome = "other-machine"
+	PathOtherMachine NodePathOutcome = "other-machine"
 )
 
 // Reached reports whether the tested machine itself has sent an answer. It is false for a refused connection,
 // because the refusal may have come from a firewall.
-func (o PathOutcome) Reached() bool { return o == PathAnswered || o == PathSmallOnly }
+func (o NodePathOutcome) Reached() bool { return o == PathAnswered || o == PathSmallOnly }
 
-// PathTestMode selects how long a PathTest keeps trying, and which result ends it early.
-type PathTestMode string
+// NodePathTestMode selects how long a NodePathTest keeps trying, and which result ends it early.
+type NodePathTestMode string
 
-// The modes of a PathTest. Their times apply to a near target, and grow with the distance: see PathTest.TravelTime.
+// The modes of a NodePathTest. Their times apply to a near target, and grow with the distance: see NodePathTest.TravelTime.
 const (
 	// TestPoll tests whether a node that has stopped renewing its lease is still reachable. The failover of the node's pods waits for
 	// the result, so the test takes at most 600 ms.
-	TestPoll PathTestMode = "poll"
+	TestPoll NodePathTestMode = "poll"
 	// TestAny ends with the first answer on any path. It takes at most 1 s. Only a leader of version 0.1.0 asks for it.
-	TestAny PathTestMode = "any"
+	TestAny NodePathTestMode = "any"
 	// TestEach tests each path with packets of full size. It takes at most 2 s.
-	TestEach PathTestMode = "each"
+	TestEach NodePathTestMode = "each"
 )
 
-// PathTest is a request to test the network paths to another machine. That machine, a node or a coordinator, is called the target.
-type PathTest struct {
-	Mode  PathTestMode
+// NodePathTest is a request to test the network paths to another machine. That machine, a node or a coordinator, is called the target.
+type NodePathTest struct {
+	Mode  NodePathTestMode
 	Paths []NodePath
 	// Target is the target's name in the gossip.
 	Target string
@@ -87,23 +87,23 @@ type PathTest struct {
 
 // TravelTime returns how much longer the test may take because of its RoundTrip. An answer over TCP needs two round trips, and TestEach
 // tries two sizes in turn.
-func (t *PathTest) TravelTime() time.Duration {
+func (t *NodePathTest) TravelTime() time.Duration {
 	if t.Mode == TestEach {
 		return TravelTime(4, t.RoundTrip)
 	}
 	return TravelTime(2, t.RoundTrip)
 }
 
-// PathReport is the result of a PathTest. In the zero value, all paths are untested.
-type PathReport struct {
-	Guard, GossipUDP, GossipTCP, PodNetwork PathOutcome
+// NodePathReport is the result of a NodePathTest. In the zero value, all paths are untested.
+type NodePathReport struct {
+	Guard, GossipUDP, GossipTCP, PodNetwork NodePathOutcome
 	// AgentRuns is true if the tested node's agent is running. PodsRun is true if pods are running on that node. Both facts come from the
 	// node's guard, a small process that outlives the agent. Both fields are false if the guard did not answer.
 	AgentRuns, PodsRun bool
 }
 
 // Outcome returns the outcome for one path.
-func (r *PathReport) Outcome(path NodePath) PathOutcome {
+func (r *NodePathReport) Outcome(path NodePath) NodePathOutcome {
 	switch path {
 	case PathGuard:
 		return r.Guard
@@ -118,29 +118,29 @@ func (r *PathReport) Outcome(path NodePath) PathOutcome {
 }
 
 // Reached reports whether the tested machine has answered on any network path.
-func (r *PathReport) Reached() bool {
+func (r *NodePathReport) Reached() bool {
 	return r.Guard.Reached() || r.GossipUDP.Reached() || r.GossipTCP.Reached() || r.PodNetwork.Reached()
 }
 
-// PathDirection names the two ends of a tested path.
-type PathDirection string
+// NodePathDirection names the two ends of a tested path.
+type NodePathDirection string
 
-// The directions of a BlockedPath.
+// The directions of a BlockedNodePath.
 const (
-	FromCoordinator PathDirection = "from-coordinator"
-	ToCoordinator   PathDirection = "to-coordinator"
+	FromCoordinator NodePathDirection = "from-coordinator"
+	ToCoordinator   NodePathDirection = "to-coordinator"
 	// FromNodes means that the path fails for all of the other nodes that have tested it.
-	FromNodes PathDirection = "from-nodes"
+	FromNodes NodePathDirection = "from-nodes"
 	// FromSomeNodes means that the path fails for some of the nodes that have tested it, and works for others.
-	FromSomeNodes PathDirection = "from-some-nodes"
+	FromSomeNodes NodePathDirection = "from-some-nodes"
 )
 
-// BlockedPath is a network path to or from a node that has failed three tests in a row. The node kept renewing its lease
+// BlockedNodePath is a network path to or from a node that has failed three tests in a row. The node kept renewing its lease
 // during these tests, so the node itself was running.
-type BlockedPath struct {
+type BlockedNodePath struct {
 	Path      NodePath
-	Direction PathDirection
-	Outcome   PathOutcome
+	Direction NodePathDirection
+	Outcome   NodePathOutcome
 	// Witnesses names up to two of the other nodes whose tests of this path failed. It is empty unless Direction is FromSomeNodes.
 	Witnesses []string
 }
@@ -155,7 +155,7 @@ type NodePaths struct {
 	// HostReached is true if the node is Partitioned, but other nodes still reach its own address.
 	HostReached bool `json:",omitempty"`
 	// Blocked lists the network paths that do not work. If the list is not empty, the node has the condition NetworkBlocked.
-	Blocked []BlockedPath
+	Blocked []BlockedNodePath
 	// Message describes the blocked paths for the user. It names the ports, and says how to fix the problem.
 	Message string
 }
@@ -165,7 +165,7 @@ func (p *NodePaths) Equal(other *NodePaths) bool {
 	if p == other || p == nil || other == nil {
 		return p == other
 	}
-	samePath := func(a, b BlockedPath) bool {
+	samePath := func(a, b BlockedNodePath) bool {
 		return a.Path == b.Path && a.Direction == b.Direction && a.Outcome == b.Outcome && slices.Equal(a.Witnesses, b.Witnesses)
 	}
 	sameHistory := p.Mesh == other.Mesh && p.PodsReached == other.PodsReached && p.HostReached == other.HostReached

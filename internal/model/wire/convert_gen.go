@@ -758,15 +758,15 @@ func (c *decoding) pMusterv1BasicAuthToPCheckBasicAuth(source *v11.BasicAuth) *c
 	}
 	return pCheckBasicAuth
 }
-func (c *decoding) pMusterv1BlockedPathToSpecBlockedPath(source *v11.BlockedPath, context *parser) spec.BlockedPath {
-	var specBlockedPath spec.BlockedPath
+func (c *decoding) pMusterv1BlockedPathToSpecBlockedNodePath(source *v11.BlockedPath, context *parser) spec.BlockedNodePath {
+	var specBlockedNodePath spec.BlockedNodePath
 	if source != nil {
-		specBlockedPath.Path = decodeNodePath(context, (*source).Path)
-		specBlockedPath.Direction = decodePathDirection(context, (*source).Direction)
-		specBlockedPath.Outcome = decodePathOutcome(context, (*source).Outcome)
-		specBlockedPath.Witnesses = (*source).Witnesses
+		specBlockedNodePath.Path = decodeNodePath(context, (*source).Path)
+		specBlockedNodePath.Direction = decodePathDirection(context, (*source).Direction)
+		specBlockedNodePath.Outcome = decodePathOutcome(context, (*source).Outcome)
+		specBlockedNodePath.Witnesses = (*source).Witnesses
 	}
-	return specBlockedPath
+	return specBlockedNodePath
 }
 func (c *decoding) pMusterv1CheckAttemptToPCheckAttempt(source *v11.CheckAttempt, context *parser) *check.Attempt {
 	var pCheckAttempt *check.Attempt
@@ -1563,9 +1563,9 @@ func (c *decoding) pMusterv1NodePathsToPSpecNodePaths(source *v11.NodePaths, con
 		specNodePaths.PodsReached = (*source).PodsReached
 		specNodePaths.HostReached = (*source).HostReached
 		if (*source).Blocked != nil {
-			specNodePaths.Blocked = make([]spec.BlockedPath, len((*source).Blocked))
+			specNodePaths.Blocked = make([]spec.BlockedNodePath, len((*source).Blocked))
 			for i := 0; i < len((*source).Blocked); i++ {
-				specNodePaths.Blocked[i] = c.pMusterv1BlockedPathToSpecBlockedPath((*source).Blocked[i], context)
+				specNodePaths.Blocked[i] = c.pMusterv1BlockedPathToSpecBlockedNodePath((*source).Blocked[i], context)
 			}
 		}
 		specNodePaths.Message = (*source).Message
@@ -2104,43 +2104,43 @@ func (c *decoding) path(context *parser, source *v11.Path) *check.Path {
 	}
 	return pCheckPath
 }
-func (c *decoding) pathReport(context *parser, source *v1.PathReport) *spec.PathReport {
-	var pSpecPathReport *spec.PathReport
+func (c *decoding) pathReport(context *parser, source *v1.PathReport) *spec.NodePathReport {
+	var pSpecNodePathReport *spec.NodePathReport
 	if source != nil {
-		var specPathReport spec.PathReport
-		specPathReport.Guard = decodePathOutcome(context, (*source).Guard)
-		specPathReport.GossipUDP = decodePathOutcome(context, (*source).GossipUdp)
-		specPathReport.GossipTCP = decodePathOutcome(context, (*source).GossipTcp)
-		specPathReport.PodNetwork = decodePathOutcome(context, (*source).PodNetwork)
-		specPathReport.AgentRuns = (*source).AgentRuns
-		specPathReport.PodsRun = (*source).PodsRun
-		pSpecPathReport = &specPathReport
+		var specNodePathReport spec.NodePathReport
+		specNodePathReport.Guard = decodePathOutcome(context, (*source).Guard)
+		specNodePathReport.GossipUDP = decodePathOutcome(context, (*source).GossipUdp)
+		specNodePathReport.GossipTCP = decodePathOutcome(context, (*source).GossipTcp)
+		specNodePathReport.PodNetwork = decodePathOutcome(context, (*source).PodNetwork)
+		specNodePathReport.AgentRuns = (*source).AgentRuns
+		specNodePathReport.PodsRun = (*source).PodsRun
+		pSpecNodePathReport = &specNodePathReport
 	}
-	return pSpecPathReport
+	return pSpecNodePathReport
 }
-func (c *decoding) pathTest(context *parser, source *v1.PathTest) *spec.PathTest {
-	var pSpecPathTest *spec.PathTest
+func (c *decoding) pathTest(context *parser, source *v1.PathTest) *spec.NodePathTest {
+	var pSpecNodePathTest *spec.NodePathTest
 	if source != nil {
-		var specPathTest spec.PathTest
-		specPathTest.Mode = decodePathTestMode(context, (*source).Mode)
+		var specNodePathTest spec.NodePathTest
+		specNodePathTest.Mode = decodePathTestMode(context, (*source).Mode)
 		if (*source).Paths != nil {
-			specPathTest.Paths = make([]spec.NodePath, len((*source).Paths))
+			specNodePathTest.Paths = make([]spec.NodePath, len((*source).Paths))
 			for i := 0; i < len((*source).Paths); i++ {
-				specPathTest.Paths[i] = decodeNodePath(context, (*source).Paths[i])
+				specNodePathTest.Paths[i] = decodeNodePath(context, (*source).Paths[i])
 			}
 		}
-		specPathTest.Target = (*source).Target
-		specPathTest.BootID = (*source).BootId
-		specPathTest.Address = (*source).Address
-		specPathTest.GuardAddress = (*source).GuardAddress
-		specPathTest.GossipAddress = (*source).GossipAddress
-		specPathTest.PodCIDR = (*source).PodCidr
-		specPathTest.PodsListen = (*source).PodsListen
-		specPathTest.Echoes = (*source).Echoes
-		specPathTest.RoundTrip = decodeDuration(context, (*source).RoundTrip)
-		pSpecPathTest = &specPathTest
+		specNodePathTest.Target = (*source).Target
+		specNodePathTest.BootID = (*source).BootId
+		specNodePathTest.Address = (*source).Address
+		specNodePathTest.GuardAddress = (*source).GuardAddress
+		specNodePathTest.GossipAddress = (*source).GossipAddress
+		specNodePathTest.PodCIDR = (*source).PodCidr
+		specNodePathTest.PodsListen = (*source).PodsListen
+		specNodePathTest.Echoes = (*source).Echoes
+		specNodePathTest.RoundTrip = decodeDuration(context, (*source).RoundTrip)
+		pSpecNodePathTest = &specNodePathTest
 	}
-	return pSpecPathTest
+	return pSpecNodePathTest
 }
 func (c *decoding) persistentVolume(context *parser, source *v11.PersistentVolume) *spec.PersistentVolume {
 	var pSpecPersistentVolume *spec.PersistentVolume
@@ -4022,7 +4022,7 @@ func (c *encoding) pSpecNodePathsToPMusterv1NodePaths(source *spec.NodePaths) *v
 		if (*source).Blocked != nil {
 			musterv1NodePaths.Blocked = make([]*v11.BlockedPath, len((*source).Blocked))
 			for i := 0; i < len((*source).Blocked); i++ {
-				musterv1NodePaths.Blocked[i] = c.specBlockedPathToPMusterv1BlockedPath((*source).Blocked[i])
+				musterv1NodePaths.Blocked[i] = c.specBlockedNodePathToPMusterv1BlockedPath((*source).Blocked[i])
 			}
 		}
 		musterv1NodePaths.Message = (*source).Message
@@ -4075,7 +4075,7 @@ func (c *encoding) pathHop(source check.PathHop) *v11.PathHop {
 	musterv1PathHop.Rtt = unsetIfZero(source.RTT)
 	return &musterv1PathHop
 }
-func (c *encoding) pathReport(source *spec.PathReport) *v1.PathReport {
+func (c *encoding) pathReport(source *spec.NodePathReport) *v1.PathReport {
 	var pAgentv1PathReport *v1.PathReport
 	if source != nil {
 		var agentv1PathReport v1.PathReport
@@ -4089,7 +4089,7 @@ func (c *encoding) pathReport(source *spec.PathReport) *v1.PathReport {
 	}
 	return pAgentv1PathReport
 }
-func (c *encoding) pathTest(source *spec.PathTest) *v1.PathTest {
+func (c *encoding) pathTest(source *spec.NodePathTest) *v1.PathTest {
 	var pAgentv1PathTest *v1.PathTest
 	if source != nil {
 		var agentv1PathTest v1.PathTest
@@ -4530,7 +4530,7 @@ func (c *encoding) specAssignedVolumeToPAgentv1AssignedVolume(source spec.Assign
 	agentv1AssignedVolume.SharedId = source.SharedID
 	return &agentv1AssignedVolume
 }
-func (c *encoding) specBlockedPathToPMusterv1BlockedPath(source spec.BlockedPath) *v11.BlockedPath {
+func (c *encoding) specBlockedNodePathToPMusterv1BlockedPath(source spec.BlockedNodePath) *v11.BlockedPath {
 	var musterv1BlockedPath v11.BlockedPath
 	musterv1BlockedPath.Path = encodeNodePath(source.Path)
 	musterv1BlockedPath.Direction = encodePathDirection(source.Direction)

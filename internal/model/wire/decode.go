@@ -92,8 +92,8 @@ type decoder interface {
 	node(p *parser, pb *musterv1.Node) *spec.Node
 	nodeInfo(p *parser, pb *musterv1.NodeInfo) *spec.NodeInfo
 	nodeStatus(p *parser, pb *musterv1.NodeStatus) *spec.NodeStatus
-	pathTest(p *parser, pb *agentv1.PathTest) *spec.PathTest
-	pathReport(p *parser, pb *agentv1.PathReport) *spec.PathReport
+	pathTest(p *parser, pb *agentv1.PathTest) *spec.NodePathTest
+	pathReport(p *parser, pb *agentv1.PathReport) *spec.NodePathReport
 	nodeLease(p *parser, pb *musterv1.NodeLease) *spec.NodeLease
 
 	deployment(p *parser, pb *musterv1.Deployment) *spec.Deployment

@@ -103,8 +103,8 @@ type encoder interface {
 	taints([]spec.Taint) []*musterv1.Taint
 	nodeInfo(*spec.NodeInfo) *musterv1.NodeInfo
 	nodeStatus(*spec.NodeStatus) *musterv1.NodeStatus
-	pathTest(*spec.PathTest) *agentv1.PathTest
-	pathReport(*spec.PathReport) *agentv1.PathReport
+	pathTest(*spec.NodePathTest) *agentv1.PathTest
+	pathReport(*spec.NodePathReport) *agentv1.PathReport
 	nodeLease(*spec.NodeLease) *musterv1.NodeLease
 
 	deployment(*spec.Deployment) *musterv1.Deployment

@@ -33,9 +33,9 @@ var (
 	encodeEventSource, decodeEventSource             = byText[musterv1.EventSource, string](optional)
 
 	encodeNodePath, decodeNodePath           = byText[musterv1.NodePath, spec.NodePath](required)
-	encodePathOutcome, decodePathOutcome     = byText[musterv1.PathOutcome, spec.PathOutcome](optional)
-	encodePathDirection, decodePathDirection = byText[musterv1.PathDirection, spec.PathDirection](required)
-	encodePathTestMode, decodePathTestMode   = byText[agentv1.PathTestMode, spec.PathTestMode](required)
+	encodePathOutcome, decodePathOutcome     = byText[musterv1.PathOutcome, spec.NodePathOutcome](optional)
+	encodePathDirection, decodePathDirection = byText[musterv1.PathDirection, spec.NodePathDirection](required)
+	encodePathTestMode, decodePathTestMode   = byText[agentv1.PathTestMode, spec.NodePathTestMode](required)
 
 	encodePhase, decodePhase                         = byText[musterv1.PodPhase, spec.Phase](optional)
 	encodeConditionStatus, decodeConditionStatus     = byText[musterv1.ConditionStatus, spec.ConditionStatus](optional)
