@@ -1,5 +1,5 @@
 // Package agent is the server that runs on every node. It receives pod assignments from a coordinator, runs and probes the pods, and
-// reports their status. It also probes the targets of checks. An outpost is an agent that probes these targets and runs no pods.
+// reports their status. It also probes the targets of checks.
 //
 // This package only builds the parts and runs them; [Agent.Run] lists them in order. The main parts are the
 // subpackages session (the coordinator connection), runner (pods), probing (their probes), checks, lease (deadlines

@@ -23,7 +23,7 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// outpostRetry is the longest pause before an outpost (an agent that only runs checks) tries again to connect to a coordinator.
+// outpostRetry is the longest pause before an outpost tries again to connect to a coordinator.
 const outpostRetry = 2 * time.Second
 
 func (a *Agent) buildVoter(context.Context) error {

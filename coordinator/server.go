@@ -39,8 +39,8 @@ const (
 	keepaliveTime, keepaliveTimeout = 15 * time.Second, 10 * time.Second
 )
 
-// server serves the API and the agent sessions. Separate gRPC servers with tight limits handle outposts (agents that
-// only probe the targets of checks), clients without a certificate, and revoked certificates. The limits are needed
+// server serves the API and the agent sessions. Separate gRPC servers with tight limits handle outposts, clients without a certificate, and
+// revoked certificates. The limits are needed
 // because gRPC reads a whole message into memory before a handler can refuse it.
 type server struct {
 	handshakes                                        *dispatch.Handshakes
@@ -62,7 +62,7 @@ func newServer(
 			grpc.Creds(s.handshakes.Diverted()),
 			grpc.InTapHandle(func(ctx context.Context, call *tap.Info) (context.Context, error) {
 				caller, err := screen(ctx, call.FullMethodName)
-				// Count the call against the rate limit of an outpost (an agent that only probes checks), but only on the
+				// Count the call against the rate limit of an outpost, but only on the
 				// gRPC server for outposts. A client with a revoked certificate reaches another gRPC server. Its calls
 				// must not use up the rate limit of a new outpost with the same name.
 				if server == s.outposts {
@@ -97,7 +97,7 @@ func newServer(
 		// amount of unread data.
 		grpc.StaticStreamWindowSize(flowControlWindow), grpc.StaticConnWindowSize(flowControlWindow),
 	)
-	// An outpost (an agent that only probes checks) needs few streams. One stream carries its
+	// An outpost needs few streams. One stream carries its
 	// results, and another waits for a change of the leader.
 	s.outposts = build(
 		grpc.MaxRecvMsgSize(1<<20), grpc.MaxHeaderListSize(8<<10), grpc.MaxConcurrentStreams(4),
@@ -126,7 +126,7 @@ func newServer(
 }
 
 // refuseGzip rejects compressed messages. The OTLP exporter registers a gzip decompressor for the whole process. With that decompressor, a
-// stranger or an outpost (an agent that only probes checks) could send 1 KiB that expands to 1 MiB, and so get around its limits.
+// stranger or an outpost could send 1 KiB that expands to 1 MiB, and so get around its limits.
 type refuseGzip struct{}
 
 func (refuseGzip) Type() string                 { return "gzip" }

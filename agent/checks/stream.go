@@ -73,7 +73,7 @@ func (v *Voter) Serve(ctx context.Context, conn grpc.ClientConnInterface) {
 }
 
 // Vote opens one stream to the coordinator, on which it receives targets and reports results. It returns the error that has ended the
-// stream. Vote must not be called concurrently. An outpost (an agent that only runs checks) passes its node info as the parameter outpost.
+// stream. Vote must not be called concurrently. An outpost passes its node info as the parameter outpost.
 // Vote calls the function accepted when the coordinator has accepted the stream. Other nodes pass nil for both parameters.
 func (v *Voter) Vote(ctx context.Context, conn grpc.ClientConnInterface, outpost *spec.NodeInfo, accepted func()) error {
 	ctx, abort := context.WithCancelCause(ctx)
@@ -168,7 +168,7 @@ func (v *Voter) send(ctx context.Context, stream agentv1.VoterService_VoteClient
 			// The result of a trial may have steps, so it counts as two reports.
 			trialCount := min(len(trials), wire.MaxVoteReports/2)
 			// The reports and the trial results in one message share one limit. With a separate limit for each list, the message could exceed the
-			// size that the coordinator accepts from an outpost (an agent that only runs checks).
+			// size that the coordinator accepts from an outpost.
 			reportCount := min(len(reports), wire.MaxVoteReports-2*trialCount)
 			now := time.Now()
 			followClock(reports[:reportCount], now)

@@ -63,7 +63,7 @@ func dial(ctx context.Context, address string) (net.Conn, error) {
 // true for an agent that runs no pods and only probes the targets of checks.
 func DialOptions(outpost bool) []grpc.DialOption {
 	pings := keepalive.ClientParameters{Time: pingAfter, Timeout: nodePingTimeout}
-	// An outpost (an agent that only probes) often connects through a proxy. The proxy's kernel acknowledges data even if the coordinator is
+	// An outpost often connects through a proxy. The proxy's kernel acknowledges data even if the coordinator is
 	// gone. Only an unanswered ping then shows that the coordinator is gone, so use the short timeout for pings.
 	if outpost {
 		pings.Timeout = ackTimeout

@@ -54,8 +54,8 @@ func (s *nodeService) toProto(n *fleet.Node, pods int32) *musterv1.Node {
 	return pb
 }
 
-// connected reports whether a node's agent is connected. An ordinary agent is connected if it has a session. An outpost (an agent that only
-// probes checks) never has a session. It is connected if the stream for its probe results is open.
+// connected reports whether a node's agent is connected. An ordinary agent is connected if it has a session. An outpost never has a
+// session. It is connected if the stream for its probe results is open.
 func (s *nodeService) connected(n *fleet.Node) bool {
 	if s.deps.Sessions.Connected(n.Name) {
 		return true

@@ -49,7 +49,7 @@ type Deps struct {
 	Cache *store.Cache
 	// Caller returns the identity of the agent that makes a gRPC call, from its certificate. It fails if the certificate is revoked.
 	Caller func(context.Context) (identity.Principal, error)
-	// Register stores the description of an outpost (an agent that only probes checks), and adds the outpost's labels.
+	// Register stores the description of an outpost, and adds the outpost's labels.
 	Register func(ctx context.Context, node string, info *spec.NodeInfo) error
 	// Changed is called with the checks in which a target was removed or may have a new verdict. It may call the methods of Checks.
 	Changed func(checks map[spec.ObjectName]bool)
@@ -107,7 +107,7 @@ type Checks struct {
 	recordedURLs map[string][]string
 	// staleNodes has the nodes whose stream has opened or closed since the last sync.
 	staleNodes map[string]bool
-	// outposts has the time at which the last stream of each outpost (an agent that only probes checks) ended. If none has ended yet, the
+	// outposts has the time at which the last stream of each outpost ended. If none has ended yet, the
 	// value is the time at which this coordinator first saw the outpost in the store. The times are in steady time.
 	outposts map[string]time.Time
 	// streamRates limits how often each outpost may open a new stream.
@@ -337,7 +337,7 @@ func (c *Checks) syncNode(view *store.View, name string, now time.Time) {
 	}
 	if stream != nil {
 		update.Connected = c.wallLocked(stream.opened)
-		// An outpost (an agent that only probes checks) is ready as soon as its stream is open. Its stored status is ignored,
+		// An outpost is ready as soon as its stream is open. Its stored status is ignored,
 		// because that status is updated only later.
 		update.Ready = healthy || node.Outpost()
 	} else {

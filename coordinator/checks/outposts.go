@@ -21,7 +21,7 @@ import (
 )
 
 const (
-	// outpostGrace is how long an outpost (an agent that only probes checks) may be disconnected before it is shown as Unreachable.
+	// outpostGrace is how long an outpost may be disconnected before it is shown as Unreachable.
 	outpostGrace = 10 * time.Second
 	// judgePause is the shortest time between two rounds of judgeOutposts.
 	judgePause = 250 * time.Millisecond
@@ -94,7 +94,7 @@ func (c *Checks) registerOutpost(call agentv1.VoterService_VoteServer, node stri
 	})
 }
 
-// judgeOutposts stores whether each outpost (an agent that only probes checks) is Ready or Unreachable, until ctx ends. Package leader does
+// judgeOutposts stores whether each outpost is Ready or Unreachable, until ctx ends. Package leader does
 // that for other nodes, but ignores outposts. An outpost's verdict depends only on whether it has an open stream.
 func (c *Checks) judgeOutposts(ctx context.Context) {
 	for {

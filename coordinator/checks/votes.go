@@ -212,7 +212,7 @@ func (c *Checks) receive(call agentv1.VoterService_VoteServer, stream *stream, r
 				c.deps.Log.Warn("an invalid report is dropped", "node", stream.node, "left_out", leftOut, "err", err)
 			})
 		}
-		// Messages of outposts (agents that only probe checks) are rate-limited. Sleep only if this message has come before restUntil. Sleeping
+		// Messages of outposts are rate-limited. Sleep only if this message has come before restUntil. Sleeping
 		// after every message would wake this goroutine twice as often.
 		if rest := time.Until(restUntil); rest > 0 {
 			wake.Sleep(stream.ctx, rest)

@@ -103,7 +103,7 @@ type peerConn struct {
 	principal identity.Principal
 	ctx       context.Context
 	abort     context.CancelFunc
-	// budget limits the traffic, in bytes per second. It is nil unless the peer is an outpost (an agent that only probes checks).
+	// budget limits the traffic, in bytes per second. It is nil unless the peer is an outpost.
 	budget *rate.Limiter
 }
 

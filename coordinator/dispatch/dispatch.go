@@ -108,7 +108,7 @@ type Authority interface {
 	// Readmit issues a new certificate to a node that has joined before. The node must prove that it has the private key of its
 	// last certificate.
 	Readmit(ctx context.Context, node string, last, csr []byte) (cert, ca []byte, err error)
-	// TokenLabels returns the labels of the token with which an outpost (an agent that only probes checks) has joined.
+	// TokenLabels returns the labels of the token with which an outpost has joined.
 	TokenLabels(ctx context.Context, node string) (map[string]string, error)
 	// Rotate issues a new certificate to the calling node.
 	Rotate(ctx context.Context, csr []byte) (cert, ca []byte, err error)

@@ -373,7 +373,7 @@ func nodeInfo(pb *musterv1.NodeInfo) (*spec.NodeInfo, error) {
 	if err != nil {
 		return nil, err
 	}
-	// Ignore what the agent claims here. Only its certificate decides whether it is an outpost (an agent that only probes checks).
+	// Ignore what the agent claims here. Only its certificate decides whether it is an outpost.
 	info.Outpost = false
 	return info, nil
 }
@@ -426,7 +426,7 @@ func (d *Dispatch) Register(ctx context.Context, node string, info *spec.NodeInf
 	}
 }
 
-// outpostLabels returns the labels of an outpost (an agent that only probes checks). A known outpost keeps its stored labels. A new outpost
+// outpostLabels returns the labels of an outpost. A known outpost keeps its stored labels. A new outpost
 // gets a hostname label and the labels of its join token.
 func outpostLabels(ctx context.Context, authority Authority, node string, stored store.Record) (map[string]string, error) {
 	if info, ok := stored.Value.(*spec.NodeInfo); ok && info.Outpost {

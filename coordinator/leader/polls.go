@@ -102,7 +102,7 @@ func (t *loop) pollNodes(now time.Duration, nodes []*fleet.Node) {
 	}
 }
 
-// startPoll polls a node in the background. The poll contacts the node's guard (a small process that outlives the agent), and asks other
+// startPoll polls a node in the background. The poll contacts the node's guard, and asks other
 // nodes (the witnesses) to test the node too. startPoll does nothing and returns false if the node is already being polled or was polled
 // too recently. If backOff is true, each poll doubles the minimum time until the next one.
 func (t *loop) startPoll(now time.Duration, n *fleet.Node, state *connectivity.Node, backOff bool) bool {

@@ -27,8 +27,8 @@ import (
 )
 
 const (
-	// interval is the pause between two runs of the operator's loop. It must be short. When a Kubernetes Node is deleted, the outpost (the
-	// probing agent) on that Node stops. The operator must then remove the outpost within 48 s, or the alert NodeLost fires.
+	// interval is the pause between two runs of the operator's loop. It must be short. When a Kubernetes Node is deleted, the outpost on that
+	// Node stops. The operator must then remove the outpost within 48 s, or the alert NodeLost fires.
 	interval = 10 * time.Second
 	// retryPause is the pause before the next try while a coordinator or a Secret is not ready.
 	retryPause = 2 * time.Second

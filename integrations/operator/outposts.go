@@ -22,7 +22,7 @@ func isLeaving(n *core.Node) bool {
 	return !n.Metadata.DeletionTimestamp.IsZero() || n.FindTaint("ToBeDeletedByClusterAutoscaler") != nil
 }
 
-// followNodes keeps the operator's outposts (agents that only probe targets) in sync with the Kubernetes Nodes on which they run. It
+// followNodes keeps the operator's outposts in sync with the Kubernetes Nodes on which they run. It
 // deletes a disconnected outpost if its Node is gone or is being removed.
 func (op *operator) followNodes(ctx context.Context) error {
 	var outposts []*musterv1.Node
@@ -67,7 +67,7 @@ func (op *operator) followNodes(ctx context.Context) error {
 	return err
 }
 
-// copyNode copies the zone label of the Kubernetes Node n to the outpost (the probing agent) that runs on n. It also turns off the
+// copyNode copies the zone label of the Kubernetes Node n to the outpost that runs on n. It also turns off the
 // outpost's alerts while the Node is cordoned. It reports whether it has changed the outpost.
 func copyNode(n *core.Node, outpost *musterv1.Node) bool {
 	before, meta := proto.Clone(outpost), outpost.Meta

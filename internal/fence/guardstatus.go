@@ -6,10 +6,10 @@ import (
 	"strings"
 )
 
-// MaxGuardStatusBytes is the maximum length of the status line that a guard (a node's watchdog process) sends, including the newline.
+// MaxGuardStatusBytes is the maximum length of the status line that a guard sends, including the newline.
 const MaxGuardStatusBytes = 64
 
-// AgentState is the state of the agent process, as the guard sees it. The guard is a small process on each node that outlives the agent.
+// AgentState is the state of the agent process, as the guard sees it.
 type AgentState string
 
 // The states of an agent. AgentStopped means suspended by a signal such as SIGSTOP.

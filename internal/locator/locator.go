@@ -1,8 +1,8 @@
 // Package locator finds a coordinator that works. Agents and clients use it.
 //
 // A Locator starts with the addresses that a user gave, and learns the others from the coordinators. It asks all coordinators concurrently
-// for the leader, so a dead coordinator causes no delay. A node must connect to the leader itself. Clients and outposts (agents that only
-// probe checks) can use any coordinator that has contact with the leader.
+// for the leader, so a dead coordinator causes no delay. A node must connect to the leader itself. Clients and outposts can use any
+// coordinator that has contact with the leader.
 package locator
 
 import (

@@ -14,7 +14,7 @@ import (
 )
 
 const (
-	// guardTimeout limits the time to connect to a near guard (a node's watchdog process) and read its status.
+	// guardTimeout limits the time to connect to a near guard and read its status.
 	guardTimeout = 400 * time.Millisecond
 	// refusedRetryDelay is the delay before retrying a refused connection. The retry is needed because the agent may be
 	// restarting its guard.
@@ -43,7 +43,7 @@ type GuardResult struct {
 	Answer fence.GuardStatus `json:"Answer"`
 }
 
-// QueryGuard reads the status of a node's guard (its watchdog process) at HOST:PORT over TCP, with a timeout of 400 ms and two round
+// QueryGuard reads the status of a node's guard at HOST:PORT over TCP, with a timeout of 400 ms and two round
 // trips. It retries a refused connection once, after 200 ms.
 func QueryGuard(ctx context.Context, address string, roundTrip time.Duration) GuardResult {
 	timeout := guardTimeout + spec.TravelTime(2, roundTrip)

@@ -11,7 +11,7 @@
 // # A suspected member is shown as alive
 //
 // memberlist has no event for suspicion, and its member list does not report that state. So a member is Alive, Dead or Left. This does not
-// delay failover. When a lease renewal is late, the node's guard (its watchdog process) is queried, and other nodes test the node. Both
+// delay failover. When a lease renewal is late, the node's guard is queried, and other nodes test the node. Both
 // happen sooner than gossip suspects it. For a node that still renews its lease, agents report the probes that it misses (suspect.go, and
 // decision 77). Two ways to detect suspicion were rejected. One is to parse memberlist's log, whose format is not an API. The other is a
 // full state exchange with the local member, which costs hundreds of kilobytes with 5,000 members.
@@ -125,7 +125,7 @@ type PodPinger func(ctx context.Context, pods netip.Prefix, fullSize bool, timeo
 
 // Deps are the dependencies of a Membership.
 type Deps struct {
-	// Guard queries a node's guard (its watchdog process) at HOST:PORT. It defaults to QueryGuard.
+	// Guard queries a node's guard at HOST:PORT. It defaults to QueryGuard.
 	Guard func(ctx context.Context, address string, roundTrip time.Duration) GuardResult
 	// PingPods is nil on a machine without a pod network.
 	PingPods PodPinger

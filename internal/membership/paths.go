@@ -42,7 +42,7 @@ type effort struct {
 // efforts has the attempts and the timeout of each test mode. The values keep each mode within the duration that package spec documents for
 // it. TestEach uses the same timeout as TestPoll, so a path that passes TestEach is also fast enough for TestPoll.
 var efforts = map[spec.NodePathTestMode]effort{
-	// TestPoll makes four TCP connections, because the port of the guard (the node's watchdog process) may be the only one that a firewall
+	// TestPoll makes four TCP connections, because the port of the guard may be the only one that a firewall
 	// leaves open. With 20% packet loss, all four fail in only one of 18 tests.
 	spec.TestPoll: {datagrams: schedule{pings, attemptInterval}, connections: schedule{4, attemptInterval / 3}, timeout: guardTimeout},
 	spec.TestAny:  {datagrams: schedule{4, attemptInterval}, connections: schedule{3, attemptInterval}, timeout: 700 * time.Millisecond},

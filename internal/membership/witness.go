@@ -44,7 +44,7 @@ type Request struct {
 	Node string `json:"Node"`
 	// Gossip is the HOST:PORT address of the node's agent. If it is empty, the address from the member list is used.
 	Gossip string `json:"Gossip"`
-	// Guard is the HOST:PORT address of the node's guard (its watchdog process). If the address is empty, the
+	// Guard is the HOST:PORT address of the node's guard. If the address is empty, the
 	// guard is not queried and is reported as GuardSilent.
 	Guard string `json:"Guard"`
 	// RoundTrip is PathTest.RoundTrip.
@@ -100,7 +100,7 @@ func newExchange() *exchange {
 	}
 }
 
-// Check pings a node's agent and queries the node's guard (its watchdog process) concurrently. It takes as long as spec.TestPoll.
+// Check pings a node's agent and queries the node's guard concurrently. It takes as long as spec.TestPoll.
 func (m *Membership) Check(ctx context.Context, r Request) Reachability {
 	result := Reachability{Guard: GuardResult{State: GuardSilent}}
 	test := m.completeTest(spec.NodePathTest{Mode: spec.TestPoll, Target: r.Node, GossipAddress: r.Gossip, RoundTrip: r.RoundTrip})
@@ -146,7 +146,7 @@ func (m *Membership) Ask(ctx context.Context, member string, r Request) (Reachab
 }
 
 // AskToPoll is like Ask, but takes a PathTest in the mode TestPoll and returns a PathReport. The named member tests two paths to the
-// target: the TCP port of the guard (the node's watchdog process), and gossip over UDP.
+// target: the TCP port of the guard, and gossip over UDP.
 func (m *Membership) AskToPoll(ctx context.Context, member string, t *spec.NodePathTest) (spec.NodePathReport, error) {
 	result, err := m.Ask(ctx, member, Request{Node: t.Target, Gossip: t.GossipAddress, Guard: t.GuardAddress, RoundTrip: t.RoundTrip})
 	if err != nil {

@@ -182,7 +182,7 @@ func (c *Config) Run(ctx context.Context, progress func(Sample)) (_ *Result, err
 	for n, unlisted := range client.List[*musterv1.Node](ctx, conn, &musterv1.ListNodesRequest{}) {
 		m := harness.NewMetrics(n.GetInfo().GetHttpAddress(), nodeTLS)
 		t.err = unlisted
-		// Measure only the nodes whose metrics are readable. Lost nodes and outposts (agents that only probe checks) serve no metrics.
+		// Measure only the nodes whose metrics are readable. Lost nodes and outposts serve no metrics.
 		if _, err := m.Usage(ctx); err == nil && !c.Simulated {
 			t.metrics = append(t.metrics, m)
 			t.result.Agents++

@@ -75,8 +75,7 @@ type agentsMessage struct {
 	Run    *measurement `json:",omitempty"`
 	// JoinGossip asks the main process to add all simulated nodes to the gossip of the given cluster.
 	JoinGossip *simnode.Cluster `json:",omitempty"`
-	// Lost asks the main process to simulate the death of these nodes' machines. Their gossip and their guards (the
-	// processes that show that a machine is alive) stop responding.
+	// Lost asks the main process to simulate the death of these nodes' machines. Their gossip and their guards stop responding.
 	Lost []string `json:",omitempty"`
 	// AddFollowers asks the load test's main process to start two more coordinators.
 	AddFollowers bool `json:",omitempty"`

@@ -2,8 +2,8 @@
 // how the coordinator handles churn and a restart.
 //
 // The coordinator (RunCoordinator) and the agents (RunAgents) are separate child processes. The agents' process also drives the
-// phases and takes the measurements. The main process simulates each node's gossip and guard (the process that shows that a node's machine
-// is alive). That way, busy agents cannot delay the responses of the gossip and the guards.
+// phases and takes the measurements. The main process simulates each node's gossip and guard. That way, busy agents cannot delay the
+// responses of the gossip and the guards.
 package fleet
 
 import (

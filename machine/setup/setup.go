@@ -8,7 +8,7 @@
 // join" continue, and give its agent the setting no-pods. The agent then reports a pod limit of 0. A machine that has already joined
 // may have pods, so the commands fail there unless they get --no-pods. "muster doctor" as root still fails, because scripts use it to
 // ask whether pods can run. Three alternatives to the setting no-pods were rejected:
-//   - Making the machine an outpost (an agent that only probes checks). An outpost needs another token, refuses private
+//   - Making the machine an outpost. An outpost needs another token, refuses private
 //     addresses as targets, and must join again to become a node.
 //   - Running pods without limits. One pod could stop the machine, and the checks with it.
 //   - A taint. "muster join" has no right to set one, and a pod that tolerates all taints would still be placed.

@@ -34,7 +34,7 @@ type rule struct {
 // access decides which addresses checks may reach. The longest matching prefix wins. Among equal prefixes, Config.Deny beats
 // Config.Allow, which beats the defaults. An address that no rule matches is allowed.
 //
-// An outpost (an agent that only runs checks) also denies the networks of its own interfaces. The prefix lengths
+// An outpost also denies the networks of its own interfaces. The prefix lengths
 // of these networks can change at any time, so the longest prefix does not decide here. Instead, any matching
 // rule overrides this denial, unless the rule has the prefix /0.
 type access struct {

@@ -14,7 +14,7 @@ const (
 	// clusterWait is how long a problem of the cluster must last before its alert begins. A message must arrive within 90 s of a power loss.
 	// The other 40 s are for electing a new leader, and for the delay in which a chat message collects further alerts.
 	clusterWait = 50 * time.Second
-	// outpostWait replaces clusterWait for a lost outpost (an agent that only probes checks). It is shorter, because an outpost that
+	// outpostWait replaces clusterWait for a lost outpost. It is shorter, because an outpost that
 	// stops answering still counts as Ready for up to 35 s before this wait begins.
 	outpostWait = 38 * time.Second
 	// effectWait is how long a problem must last before its alert begins, if a lost node could be the cause. It
@@ -72,7 +72,7 @@ func (c Coordinator) runsAt(address string) bool {
 	return c.Host == address || slices.Contains(c.IPs, address)
 }
 
-// Node is a node that is not Ready. It may be an outpost (an agent that only probes checks).
+// Node is a node that is not Ready. It may be an outpost.
 type Node struct {
 	Host, Cause string
 	Outpost     bool

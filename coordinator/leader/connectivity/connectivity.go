@@ -218,7 +218,7 @@ func (t *Tracker) list(n *Node) {
 // Evidence says which results of a poll must not be taken as a sign that the node is lost. The zero value accepts all results.
 // That is also the value for a node whose paths have not been tested yet, so that its failover does not wait for a test.
 type Evidence struct {
-	// RefusalIsVoid is true if the leader's connections to the node's guard (a small process that outlives the agent) were already refused or
+	// RefusalIsVoid is true if the leader's connections to the node's guard were already refused or
 	// blocked while the node was healthy. A refused connection then does not show that muster has stopped on the node.
 	RefusalIsVoid bool
 	// SilenceIsVoid is true if the paths that the leader and the witnesses use were already blocked while the node was healthy. A

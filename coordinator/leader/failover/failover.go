@@ -12,7 +12,7 @@
 //
 // A node that would be Ready is Partitioned instead if the other nodes can't reach it. Package connectivity decides that.
 //
-// The leader polls an unreachable node in two ways. It contacts the node's guard, a small process that outlives the agent. It
+// The leader polls an unreachable node in two ways. It contacts the node's guard. It
 // also asks other nodes, the witnesses, to try the same (signals.go).
 //
 // To a coordinator, a fault in its own network looks like the loss of many nodes. Failover is therefore frozen, and no pod
@@ -69,7 +69,7 @@ const (
 	// PollInterval is how often the leader polls a node that is not Ready.
 	PollInterval = 500 * time.Millisecond
 	// reconnectWait is how long a new leader waits for an agent to reconnect. Agents retry within 5 s. The wait starts again whenever another
-	// node reconnects. It ends early if the node's guard (a small process that outlives the agent) does not respond, or reports a failure.
+	// node reconnects. It ends early if the node's guard does not respond, or reports a failure.
 	reconnectWait = 5 * time.Second
 	// reconnectWaitPerNode is added to reconnectWait for each disconnected node, because TLS handshakes compete for CPU time.
 	reconnectWaitPerNode = 5 * time.Millisecond

@@ -74,8 +74,7 @@ type From struct {
 	// report a failure. If nodes in more than one zone can vote, the failing nodes must also be in at least two zones.
 	Quorum       int32
 	NodeSelector map[string]string
-	// SecretsOnOutposts is true if outposts may receive this check although it carries a credential. An outpost is
-	// an agent that only probes checks, and runs no pods.
+	// SecretsOnOutposts is true if outposts may receive this check although it carries a credential.
 	SecretsOnOutposts bool
 	// EachNode is true if every selected node probes each target, and has its own verdict. Nodes and Quorum are 0 then.
 	EachNode bool

@@ -40,7 +40,7 @@ func ValidateDrainTime(d time.Duration) error {
 type NodeInfo struct {
 	// Address is the IP address at which coordinators, other nodes and the pods on other nodes reach this node.
 	Address string
-	// GuardAddress is the HOST:PORT of the node's guard, a small process that still answers if the agent has died. GossipAddress is the
+	// GuardAddress is the HOST:PORT of the node's guard. GossipAddress is the
 	// HOST:PORT at which the agent takes part in the gossip protocol.
 	GuardAddress, GossipAddress string
 	// HTTPAddress is the address at which the agent serves its metrics and health endpoints.

@@ -11,7 +11,7 @@ type NodePath string
 
 // The paths to a node.
 const (
-	// PathGuard leads to the node's guard, a small process that still answers if the agent has died.
+	// PathGuard leads to the node's guard.
 	PathGuard     NodePath = "guard"
 	PathGossipUDP NodePath = "gossip-udp"
 	PathGossipTCP NodePath = "gossip-tcp"
@@ -70,7 +70,7 @@ type NodePathTest struct {
 	BootID string
 	// Address is the target's IP address.
 	Address string
-	// GuardAddress is the HOST:PORT of the target's guard, a small process that still answers if the agent has died. GossipAddress is the
+	// GuardAddress is the HOST:PORT of the target's guard. GossipAddress is the
 	// HOST:PORT at which the target takes part in the gossip protocol.
 	GuardAddress, GossipAddress string
 	// PodCIDR is empty if the target is not part of the pod network.
@@ -98,7 +98,7 @@ func (t *NodePathTest) TravelTime() time.Duration {
 type NodePathReport struct {
 	Guard, GossipUDP, GossipTCP, PodNetwork NodePathOutcome
 	// AgentRuns is true if the tested node's agent is running. PodsRun is true if pods are running on that node. Both facts come from the
-	// node's guard, a small process that outlives the agent. Both fields are false if the guard did not answer.
+	// node's guard. Both fields are false if the guard did not answer.
 	AgentRuns, PodsRun bool
 }
 

@@ -20,8 +20,8 @@
 // proves a reboot, so the node may join before its lease expires. Hardware IDs are not always unique, so the last
 // renewal of the lease must also be at least 3 s old.
 //
-// Three other ways to detect a copy were rejected. A lock file proves nothing about another machine. The guard (the node's watchdog
-// process) could be queried at the old address, but its response is not authenticated, and its silence proves nothing. A token that changes
+// Three other ways to detect a copy were rejected. A lock file proves nothing about another machine. The guard could be queried at the old
+// address, but its response is not authenticated, and its silence proves nothing. A token that changes
 // with each lease renewal needs a disk write every second.
 //
 // # Finding the directories of other servers
