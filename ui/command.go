@@ -17,6 +17,7 @@ import (
 
 	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/cmd/muster/cli/config"
+	"github.com/musterhq/muster/internal/apicall"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/telemetry"
 )
@@ -141,7 +142,7 @@ func (s *flags) run(ctx context.Context, env cli.Env, log *slog.Logger) error {
 		return err
 	}
 	defer listener.Close()
-	names := cli.KeepNames(&target, log)
+	names := apicall.KeepNames(&target, log)
 	defer names.Close()
 	server, err := New(s.Config, listener, target, log)
 	if err != nil {

@@ -21,6 +21,7 @@ import (
 	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/cmd/muster/cli/command"
 	"github.com/musterhq/muster/cmd/muster/cli/config"
+	"github.com/musterhq/muster/internal/apicall"
 	"github.com/musterhq/muster/internal/apicall/object"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/manifest"
@@ -188,7 +189,7 @@ func (d *discovery) run(ctx context.Context) error {
 	telemetry.NotifySystemdWaiting("for changes of the source", d.log)
 	for {
 		if err := d.newRound().run(ctx); err != nil && ctx.Err() == nil {
-			d.log.Error("round failed", "err", cli.Explain(err))
+			d.log.Error("round failed", "err", apicall.Explain(err))
 		}
 		if !wake.Sleep(ctx, d.interval) {
 			return nil

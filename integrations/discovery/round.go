@@ -16,6 +16,7 @@ import (
 	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/integrations/convert"
+	"github.com/musterhq/muster/internal/apicall"
 	"github.com/musterhq/muster/internal/apicall/object"
 	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/model/check"
@@ -327,7 +328,7 @@ func (r *round) report(w write, warnings []string, err error) error {
 	case "ALREADY_EXISTS":
 		r.reject(o, "a check with this name exists, and lacks the label "+labelSource+"="+r.name)
 	case "INVALID", "TOO_LARGE":
-		r.reject(o, cli.Explain(err))
+		r.reject(o, apicall.Explain(err))
 	case "REVISION_CONFLICT", reason.NotFound:
 		r.reject(o, "another client has changed it during the round")
 	default:

@@ -6,10 +6,10 @@ import (
 	"sync"
 	"time"
 
-	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/cmd/muster/cli/command"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/integrations/operator/failover"
+	"github.com/musterhq/muster/internal/apicall"
 	"github.com/musterhq/muster/internal/apicall/object"
 	"github.com/musterhq/muster/internal/telemetry"
 	"github.com/musterhq/muster/internal/wake"
@@ -46,7 +46,7 @@ func (op *operator) followLeadership(ctx context.Context, o *command.Options) er
 		return err
 	}
 	// The cluster's DNS server may have been on the dead Node.
-	names := cli.KeepNames(&target, op.log)
+	names := apicall.KeepNames(&target, op.log)
 	defer names.Close()
 	c, err := object.Dial(target)
 	if err != nil {

@@ -29,6 +29,7 @@ import (
 	"github.com/musterhq/muster/agent/container/cgroup"
 	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/apicall"
 	"github.com/musterhq/muster/internal/clientconfig"
 	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/locator"
@@ -394,7 +395,7 @@ func (m *machine) checkCoordinator(ctx context.Context, address string, remote *
 	if len(chains) == 0 || !answered {
 		return fails(`check the address, "systemctl status muster-coordinator" on that machine, and the firewalls on the way; `+
 			`if "muster init" has chosen the wrong address, repeat it with --advertise`,
-			"cannot reach %s: %s", address, cli.TransportCause(status.Convert(err).Message()))
+			"cannot reach %s: %s", address, apicall.TransportCause(status.Convert(err).Message()))
 	}
 	chain := <-chains
 	if _, err := identity.FromCertificate(chain[0]); err != nil {

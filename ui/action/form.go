@@ -11,8 +11,8 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/apicall"
 	"github.com/musterhq/muster/ui/phrase"
 )
 
@@ -76,7 +76,7 @@ func (f *Form) fail(err error) {
 		f.Errors[wrong.name] = wrong.message
 		return
 	}
-	for _, violation := range cli.FieldViolations(err) {
+	for _, violation := range apicall.FieldViolations(err) {
 		f.addViolation(violation.GetField(), violation.GetDescription())
 	}
 	switch {

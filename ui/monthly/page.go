@@ -14,8 +14,8 @@ import (
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
-	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/apicall"
 	"github.com/musterhq/muster/internal/apicall/report"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
@@ -95,7 +95,7 @@ func (p *Page) ShowError(err error) int {
 		p.Errors["selector"] = fmt.Sprintf("More than %d checks match. Select fewer, or use \"muster report\".", maxChecks)
 		return http.StatusBadRequest
 	}
-	for _, wrong := range cli.FieldViolations(err) {
+	for _, wrong := range apicall.FieldViolations(err) {
 		field := "selector"
 		if wrong.GetField() == "month" {
 			field = "month"

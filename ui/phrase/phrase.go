@@ -10,7 +10,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/musterhq/muster/cmd/muster/cli"
+	"github.com/musterhq/muster/internal/apicall"
 	"github.com/musterhq/muster/internal/clientconfig"
 	"github.com/musterhq/muster/internal/reason"
 )
@@ -29,9 +29,9 @@ func Cause(err error) string {
 	case s.Code() == codes.DeadlineExceeded:
 		return "no answer in time"
 	case errors.Is(err, clientconfig.ErrCertificate):
-		return "the certificate of muster ui is not accepted: " + cli.TransportCause(s.Message())
+		return "the certificate of muster ui is not accepted: " + apicall.TransportCause(s.Message())
 	case s.Code() == codes.Unavailable && reason.Of(err) == "":
-		return cli.TransportCause(s.Message())
+		return apicall.TransportCause(s.Message())
 	default:
 		return s.Message()
 	}

@@ -17,6 +17,7 @@ import (
 	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/cmd/muster/cli/command"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/apicall"
 	"github.com/musterhq/muster/internal/apicall/object"
 	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/model/kind"
@@ -360,7 +361,7 @@ func (d *drain) evict(ctx context.Context, p *musterv1.Pod, l remaining) error {
 	default:
 		return err
 	}
-	text := cli.Explain(err)
+	text := apicall.Explain(err)
 	again := ""
 	if why == reason.DisruptionBudget && d.flags.dryRun == cli.NoDryRun {
 		again = " (will retry)"

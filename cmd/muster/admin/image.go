@@ -19,6 +19,7 @@ import (
 	"github.com/musterhq/muster/cmd/muster/cli/command"
 	"github.com/musterhq/muster/cmd/muster/cli/output"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/apicall"
 	"github.com/musterhq/muster/internal/apicall/object"
 	"github.com/musterhq/muster/internal/model/kind"
 	"github.com/musterhq/muster/internal/model/kind/display"
@@ -172,7 +173,7 @@ func (r *imageRun) onNodes(ctx context.Context, call func(node string) (images [
 			if err != nil {
 				r.failed = true
 				if !errors.Is(ctx.Err(), context.Canceled) {
-					fmt.Fprintf(r.env.Stderr, "%s: %s\n", node, cli.Explain(err))
+					fmt.Fprintf(r.env.Stderr, "%s: %s\n", node, apicall.Explain(err))
 				}
 				return nil
 			}

@@ -70,7 +70,7 @@ func parseTaints(args []string) (nodes []string, changes []taintChange, err erro
 	if first < 0 {
 		return nil, nil, cli.Usagef("a taint is missing: KEY=VALUE:EFFECT, or KEY- to remove one")
 	}
-	objects, err := object.ParseNames(args[:first])
+	objects, err := command.ParseNames(args[:first])
 	if err != nil {
 		return nil, nil, err
 	}

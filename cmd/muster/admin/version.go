@@ -9,9 +9,9 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/cmd/muster/cli/command"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/apicall"
 	"github.com/musterhq/muster/internal/apicall/object"
 	"github.com/musterhq/muster/internal/version"
 )
@@ -56,7 +56,7 @@ func runVersion(ctx context.Context, o *command.Options, clientOnly bool) (err e
 	}
 	if err != nil {
 		// Report the error, but do not fail. The client version is useful even without a server.
-		fmt.Fprintln(o.Env.Stderr, "server: "+cli.Explain(err))
+		fmt.Fprintln(o.Env.Stderr, "server: "+apicall.Explain(err))
 	}
 	return nil
 }

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/musterhq/muster/cmd/muster/cli"
+	"github.com/musterhq/muster/cmd/muster/cli/command"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/apicall/object"
 	"github.com/musterhq/muster/internal/model/kind"
@@ -25,7 +26,7 @@ func IsSubject(k *kind.Kind) bool { return slices.Contains(subjects, k) }
 
 // parseOne parses the arguments "TYPE/NAME" and "TYPE NAME".
 func parseOne(args []string) (object.Name, error) {
-	names, err := object.ParseNames(args)
+	names, err := command.ParseNames(args)
 	if err != nil || len(names) != 1 || names[0].Name == "" {
 		return object.Name{}, cli.Usagef("want one TYPE/NAME, such as check/shop, node/node-1 or deployment/web")
 	}
@@ -70,7 +71,7 @@ func topOwner(ctx context.Context, c *object.Client, ref object.Ref) (object.Ref
 		if owner == nil {
 			break
 		}
-		if ref.Kind, err = object.KindOf(owner.GetKind()); err != nil {
+		if ref.Kind, err = command.KindOf(owner.GetKind()); err != nil {
 			return ref, err
 		}
 		ref.Name = owner.GetName()

@@ -214,7 +214,7 @@ func Tail(ctx context.Context, o *command.Options, c *object.Client, name string
 
 // checkName returns NAME for the arguments "check/NAME" and "check NAME", and otherwise "".
 func checkName(args []string) string {
-	if objects, _ := object.ParseNames(args); len(objects) == 1 && objects[0].Kind == kind.Check {
+	if objects, _ := command.ParseNames(args); len(objects) == 1 && objects[0].Kind == kind.Check {
 		return objects[0].Name
 	}
 	return ""

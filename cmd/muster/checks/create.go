@@ -19,6 +19,7 @@ import (
 	"github.com/musterhq/muster/cmd/muster/cli/command"
 	"github.com/musterhq/muster/cmd/muster/cli/output"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/apicall"
 	"github.com/musterhq/muster/internal/apicall/object"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/kind"
@@ -89,8 +90,8 @@ with a token, unless that exists. Its last line has the path that the job must r
 				return r.validate(o)
 			}
 			err := o.WithClient(cmd.Context(), func(ctx context.Context, c *object.Client) error { return r.send(ctx, o, c) })
-			if len(cli.FieldViolations(err)) > 0 {
-				return errors.New(flagNames.Replace(cli.Explain(err)))
+			if len(apicall.FieldViolations(err)) > 0 {
+				return errors.New(flagNames.Replace(apicall.Explain(err)))
 			}
 			return err
 		},

@@ -14,6 +14,7 @@ import (
 	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/cmd/muster/cli/command"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/apicall"
 	"github.com/musterhq/muster/internal/apicall/object"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/kind"
@@ -158,8 +159,8 @@ func (r *noticeFlags) send(ctx context.Context, o *command.Options, c *object.Cl
 	r.notice.Namespace = o.Namespace
 	request := kind.Request{Object: kind.Notice.ToProto(&r.notice), ValidateOnly: r.dryRun == cli.ServerDryRun}
 	created, err := kind.Notice.Call(ctx, c, kind.Create, request)
-	if len(cli.FieldViolations(err)) > 0 {
-		return errors.New(noticeFlagNames.Replace(cli.Explain(err)))
+	if len(apicall.FieldViolations(err)) > 0 {
+		return errors.New(noticeFlagNames.Replace(apicall.Explain(err)))
 	}
 	if err != nil {
 		return err

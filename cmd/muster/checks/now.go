@@ -10,6 +10,7 @@ import (
 	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/cmd/muster/cli/command"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/apicall"
 	"github.com/musterhq/muster/internal/apicall/object"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/kind"
@@ -42,8 +43,8 @@ With --trace, also print each node's path. That allows at most 20 targets, and c
 				req.Check = &musterv1.Check{Meta: &musterv1.ObjectMeta{Namespace: o.Namespace, Name: "now"}, Spec: &musterv1.CheckSpec{Targets: args}}
 			}
 			err := Try(ctx, o, c, req)
-			if len(cli.FieldViolations(err)) > 0 {
-				return fmt.Errorf("%s\nA URL alone works with %s. For others, apply a check", cli.Explain(err), check.SchemesWithoutSettings())
+			if len(apicall.FieldViolations(err)) > 0 {
+				return fmt.Errorf("%s\nA URL alone works with %s. For others, apply a check", apicall.Explain(err), check.SchemesWithoutSettings())
 			}
 			return o.Ref(kind.Check, req.Name).WrapNotFound(err)
 		}),

@@ -14,6 +14,7 @@ import (
 	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/cmd/muster/cli/command"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/apicall"
 	"github.com/musterhq/muster/internal/apicall/object"
 	"github.com/musterhq/muster/internal/model/kind"
 	"github.com/musterhq/muster/internal/model/spec"
@@ -53,7 +54,7 @@ func AcceptResume(o *command.Options, cmd *cobra.Command) {
 	resumeOthers := cmd.RunE
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		// If the arguments are invalid, resumeOthers reports the error.
-		names, _ := object.ParseNames(args)
+		names, _ := command.ParseNames(args)
 		hasOnlyNamespace := len(args) == 0 && o.Namespace != ""
 		selectsByFlag := p.all || o.AllNamespaces || cmd.Flags().Changed("selector") || hasOnlyNamespace
 		selectsByName := len(names) > 0 && p.accepts(names[0])
@@ -90,7 +91,7 @@ func (p *pause) run(cmd *cobra.Command, o *command.Options, args []string) error
 	if len(args) == 0 {
 		args = []string{kind.Check.Plural()}
 	}
-	names, err := object.ParseNames(args)
+	names, err := command.ParseNames(args)
 	wantsSilence := p.until != "" && len(names) > 0 && !p.accepts(names[0]) && alerts.IsSubject(names[0].Kind)
 	if wantsSilence {
 		return refusePause(names[0])
@@ -116,7 +117,7 @@ func (p *pause) run(cmd *cobra.Command, o *command.Options, args []string) error
 			case ctx.Err() != nil:
 				return err
 			default:
-				fmt.Fprintln(o.Env.Stderr, cli.Explain(err))
+				fmt.Fprintln(o.Env.Stderr, apicall.Explain(err))
 				failed = true
 			}
 		}

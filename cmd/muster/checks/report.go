@@ -14,6 +14,7 @@ import (
 	"github.com/musterhq/muster/cmd/muster/cli/command"
 	"github.com/musterhq/muster/cmd/muster/cli/output"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/apicall"
 	"github.com/musterhq/muster/internal/apicall/object"
 	"github.com/musterhq/muster/internal/apicall/report"
 	"github.com/musterhq/muster/internal/excerpt"
@@ -68,7 +69,7 @@ func readReport(ctx context.Context, o *command.Options, c *object.Client, month
 		query.Namespace = ""
 	}
 	r, err := report.Read(ctx, c.Checks, query, math.MaxInt)
-	if wrong := cli.FieldViolations(err); len(wrong) > 0 {
+	if wrong := apicall.FieldViolations(err); len(wrong) > 0 {
 		flags := map[string]string{"month": "--month", "label_selector": "-l"}
 		return nil, cli.Usagef("%s: %s", cmp.Or(flags[wrong[0].GetField()], wrong[0].GetField()), wrong[0].GetDescription())
 	}

@@ -1,5 +1,5 @@
 // Package cli is the base of all muster commands: the process environment ([Env]), the root command ([NewRoot], [Run]),
-// the choice of a cluster ([ConfigFlags]), and the conversion of errors into messages and exit statuses (errors.go).
+// the choice of a cluster ([ConfigFlags]), and the conversion of errors into exit statuses (errors.go).
 //
 // Commands write results to stdout and everything else to stderr. The exit status is 0 for success, 1 for a failure
 // and 2 for an invalid command line.
@@ -16,6 +16,8 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/musterhq/muster/internal/apicall"
+	"github.com/musterhq/muster/internal/model/validation"
 	"github.com/musterhq/muster/internal/version"
 )
 
@@ -103,7 +105,7 @@ func Run(ctx context.Context, root *cobra.Command, args []string, env Env) int {
 	if code, ok := errors.AsType[ExitCode](err); ok {
 		return int(code)
 	}
-	switch _, usage := errors.AsType[usageError](err); {
+	switch _, usage := errors.AsType[validation.SettingError](err); {
 	case errors.Is(err, ErrReported):
 	case usage:
 		fmt.Fprintf(env.Stderr, "%v: see %q\n", err, cmd.CommandPath()+" --help")
@@ -113,7 +115,7 @@ func Run(ctx context.Context, root *cobra.Command, args []string, env Env) int {
 		return ExitUsage
 	case ctx.Err() == nil:
 		// After Ctrl-C, most commands fail with an error about the canceled context. Such an error is expected, so it is not printed.
-		fmt.Fprintln(env.Stderr, Explain(err))
+		fmt.Fprintln(env.Stderr, apicall.Explain(err))
 	}
 	return ExitFailed
 }

@@ -5,16 +5,9 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"strings"
-	"syscall"
 
-	"google.golang.org/genproto/googleapis/rpc/errdetails"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
-
-	"github.com/musterhq/muster/internal/clientconfig"
-	"github.com/musterhq/muster/internal/reason"
-	"github.com/musterhq/muster/internal/version"
+	"github.com/musterhq/muster/internal/apicall"
+	"github.com/musterhq/muster/internal/model/validation"
 )
 
 // Exit statuses.
@@ -41,142 +34,15 @@ func ReportIfInterrupted(ctx context.Context, stderr io.Writer, err error) error
 	if err == nil || ctx.Err() == nil || errors.Is(err, context.Canceled) {
 		return err
 	}
-	fmt.Fprintln(stderr, Explain(err))
+	fmt.Fprintln(stderr, apicall.Explain(err))
 	return ErrReported
 }
 
-type usageError struct{ error }
-
-func (e usageError) Unwrap() error { return e.error }
-
 // Usage marks err as a mistake in the command line, so that [Run] points to --help and returns [ExitUsage]. Usage(nil) is nil.
-func Usage(err error) error {
-	if err == nil {
-		return nil
-	}
-	return usageError{err}
-}
+func Usage(err error) error { return validation.BadSetting(err) }
 
 // Usagef is like [Usage] with a formatted message.
 func Usagef(format string, args ...any) error { return Usage(fmt.Errorf(format, args...)) }
-
-// NotBuilt returns the error for a feature that muster does not have yet.
-func NotBuilt(feature string) error { return errors.New(feature + ": not built yet") }
-
-// ServerError is the error of a gRPC call, together with the server that was called.
-type ServerError struct {
-	Target clientconfig.Context
-	Err    error
-}
-
-func (e *ServerError) Error() string              { return status.Convert(e.Err).Message() }
-func (e *ServerError) Unwrap() error              { return e.Err }
-func (e *ServerError) GRPCStatus() *status.Status { return status.Convert(e.Err) }
-
-// hints maps the reason of an API error to the next step for the user.
-var hints = map[string]string{
-	"REVISION_CONFLICT": "the object was modified concurrently; run the command again",
-	"OUTCOME_UNKNOWN":   "check whether the change was made before you run the command again",
-	"STORE_FULL":        "free disk space, or delete objects and wait 10 minutes or restart a coordinator; compact and defrag your own etcd",
-	"NODE_IN_USE": "stop its agent, let its pods move if it has any, and delete it again. " +
-		`"muster describe node NAME" lists the pods, and "muster why POD" says how to free one`,
-	"NOT_BOUND":            `"muster describe pod NAME" shows why it is not scheduled`,
-	"NOT_CORDONED":         `the node was uncordoned during the drain: run "muster drain" again`,
-	"NOT_FROZEN":           `there is nothing to resume: "muster status" shows the state of the cluster`,
-	"NOT_DEFERRED":         `there is nothing to resume: "muster get deployments -o wide" shows "deferring" while restarts are deferred`,
-	"NODE_UNREACHABLE":     `"muster get nodes" shows its status; try again once it is Ready`,
-	"SECOND_INSTANCE_RISK": "pass --accept-risk if you know that the old instance is dead",
-	reason.ImageInUse:      "delete or move the pods that use it first",
-	"NOT_RUNNING":          `"muster describe pod NAME" shows why it is not running`,
-	"CANNOT_CONNECT":       `"muster get pod NAME -o wide" shows whether it is ready`,
-	"TOO_MANY_REQUESTS":    "try again later",
-	"NOT_LEADER":           "the cluster has no leader at the moment; run the command again",
-	"NO_QUORUM":            "nothing was changed, so you can run the command again",
-	"QUORUM_RISK":          `add or start another coordinator first; --force allows two voters`,
-	"STOPPING":             "the coordinator is stopping; run the command again",
-	"TOKEN_USED":           `create a new one with "muster token create"`,
-	"TOKEN_EXPIRED":        `create a new one with "muster token create"`,
-	"TOKEN_UNKNOWN":        `create a new one with "muster token create"`,
-	"DENIED":               "use a context with more rights (--context)",
-	"TOO_LARGE":            "make the object smaller",
-}
-
-// FieldViolations returns the invalid fields that the gRPC status of err lists.
-func FieldViolations(err error) (all []*errdetails.BadRequest_FieldViolation) {
-	for _, d := range status.Convert(err).Details() {
-		if bad, ok := d.(*errdetails.BadRequest); ok {
-			all = append(all, bad.GetFieldViolations()...)
-		}
-	}
-	return all
-}
-
-// fieldErrors returns one line for each invalid field.
-func fieldErrors(err error) (lines []string) {
-	for _, v := range FieldViolations(err) {
-		line := v.GetDescription()
-		if v.GetField() != "" {
-			line = v.GetField() + ": " + line
-		}
-		lines = append(lines, line)
-	}
-	return lines
-}
-
-// Explain returns the message that the user sees for err: the cause and, if possible, the next step.
-func Explain(err error) string {
-	s, ok := status.FromError(err)
-	if !ok {
-		if errors.Is(err, context.DeadlineExceeded) {
-			return context.DeadlineExceeded.Error() + ": pass a longer --timeout"
-		}
-		if errors.Is(err, syscall.EADDRINUSE) {
-			return err.Error() + ": stop the process that uses the port, or choose another port (0 picks a free one)"
-		}
-		return err.Error()
-	}
-	msg := err.Error()
-	if lines := fieldErrors(err); len(lines) > 0 {
-		return strings.Join(lines, "\n")
-	}
-	if r := reason.Of(err); r != "" {
-		if hint := hints[r]; hint != "" {
-			return msg + ": " + hint
-		}
-		return msg
-	}
-	server := "the coordinator"
-	if e, ok := errors.AsType[*ServerError](err); ok {
-		server = fmt.Sprintf("%s (context %q)", e.Target.Server, e.Target.Name)
-	}
-	switch s.Code() {
-	case codes.Unavailable:
-		if errors.Is(err, clientconfig.ErrCertificate) {
-			return fmt.Sprintf("%s does not accept this context's certificates, or is another cluster (%s): "+
-				"ask an admin for a new client.yaml, or use the one in its data directory", server, TransportCause(s.Message()))
-		}
-		return fmt.Sprintf(`cannot reach %s: %s: check that the coordinator is running, start a cluster with "muster dev", or pass --context`,
-			server,
-			TransportCause(s.Message()))
-	case codes.DeadlineExceeded:
-		return fmt.Sprintf("timed out waiting for %s: try again, or pass a longer --timeout", server)
-	case codes.Unimplemented:
-		return fmt.Sprintf("%s does not support this call (%s): its version differs from this client's (%s)", server,
-			s.Message(), version.Version)
-	case codes.Unauthenticated, codes.PermissionDenied:
-		return msg + ": use a context with more rights (--context)"
-	case codes.Internal, codes.Unknown:
-		return fmt.Sprintf("%s failed: %s: see its log for the cause", server, msg)
-	}
-	return msg
-}
-
-// TransportCause extracts the root cause, such as "connection refused", from a gRPC connection error. gRPC passes on
-// the cause only as text. The result is for display only.
-func TransportCause(msg string) string {
-	parts := strings.Split(strings.Trim(msg, `"`), ": ")
-	return strings.Trim(parts[len(parts)-1], `"`)
-}
 
 // ReportedIf returns [ErrReported] if failed is true, and otherwise nil.
 func ReportedIf(failed bool) error {

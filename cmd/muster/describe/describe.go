@@ -39,7 +39,7 @@ func Command(o *command.Options) *cobra.Command {
 }
 
 func runDescribe(ctx context.Context, o *command.Options, args []string) error {
-	objects, err := object.ParseNames(args)
+	objects, err := command.ParseNames(args)
 	if err != nil {
 		return err
 	}

@@ -18,6 +18,7 @@ import (
 	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/cmd/muster/cli/command"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/apicall"
 	"github.com/musterhq/muster/internal/apicall/object"
 	"github.com/musterhq/muster/internal/apply"
 	"github.com/musterhq/muster/internal/excerpt"
@@ -285,7 +286,7 @@ func writeObject(ctx context.Context, x object.Manifest, live kind.Message, c *o
 		return outcome{err: err}
 	}
 	if err := waitForDeletion(ctx, c, t, uid); err != nil {
-		return outcome{err: fmt.Errorf("it is being deleted and was not recreated (%s): apply it again once it is gone", cli.Explain(err))}
+		return outcome{err: fmt.Errorf("it is being deleted and was not recreated (%s): apply it again once it is gone", apicall.Explain(err))}
 	}
 	r, _ = sendUpdate(ctx, x.Kind, c, createRequest(x, live.GetMeta()))
 	r.done = "replaced"
@@ -504,7 +505,7 @@ func checkServerFields(x object.Manifest, live kind.Message) (warnings []warning
 // isImmutableError reports whether a write was rejected only because it changes immutable fields. It returns false if there is
 // also another field error, because then recreating the object would fail too.
 func isImmutableError(err error) bool {
-	violations := cli.FieldViolations(err)
+	violations := apicall.FieldViolations(err)
 	for _, v := range violations {
 		if v.GetReason() != validation.ReasonImmutable {
 			return false

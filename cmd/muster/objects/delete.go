@@ -16,6 +16,7 @@ import (
 	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/cmd/muster/cli/command"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/apicall"
 	"github.com/musterhq/muster/internal/apicall/object"
 	"github.com/musterhq/muster/internal/model/kind"
 )
@@ -78,7 +79,7 @@ func runDelete(ctx context.Context, o *command.Options, d deleteFlags, args []st
 	var named []object.Name
 	if len(d.files) == 0 {
 		var err error
-		if named, err = object.ParseNames(args); err != nil {
+		if named, err = command.ParseNames(args); err != nil {
 			return err
 		}
 		for _, n := range named {
@@ -134,7 +135,7 @@ func deleteAll(ctx context.Context, o *command.Options, c *object.Client, d dele
 		if r.err == nil {
 			waiting = append(waiting, r)
 		} else if !d.ignoreMissing || status.Code(r.err) != codes.NotFound {
-			fmt.Fprintln(o.Env.Stderr, cli.Explain(r.WrapNotFound(r.err)))
+			fmt.Fprintln(o.Env.Stderr, apicall.Explain(r.WrapNotFound(r.err)))
 			failed = true
 		}
 		return true

@@ -18,6 +18,7 @@ import (
 	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/cmd/muster/cli/command"
 	"github.com/musterhq/muster/cmd/muster/cli/output"
+	"github.com/musterhq/muster/internal/apicall"
 	"github.com/musterhq/muster/internal/apicall/object"
 	"github.com/musterhq/muster/internal/apply"
 	"github.com/musterhq/muster/internal/model/kind"
@@ -60,7 +61,7 @@ of the live and the applied objects as arguments, and determines the exit status
 				return err
 			}
 			if !errors.Is(err, cli.ErrReported) {
-				fmt.Fprintln(o.Env.Stderr, cli.Explain(err))
+				fmt.Fprintln(o.Env.Stderr, apicall.Explain(err))
 			}
 			return cli.ExitCode(exitDiffFailed)
 		},

@@ -10,6 +10,7 @@ import (
 
 	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/cmd/muster/cli/command"
+	"github.com/musterhq/muster/internal/apicall"
 	"github.com/musterhq/muster/internal/apicall/object"
 	"github.com/musterhq/muster/internal/model/manifest"
 )
@@ -55,7 +56,7 @@ func (stalledTransport) RoundTrip(req *http.Request) (*http.Response, error) {
 func TestStalledDownloadDoesNotSuggestALongerTimeout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		_, err := download(t, stalledTransport{}, "https://example.com/app.yaml")
-		if got := cli.Explain(err); !strings.Contains(got, "app.yaml: the download timed out") || strings.Contains(got, "--timeout") {
+		if got := apicall.Explain(err); !strings.Contains(got, "app.yaml: the download timed out") || strings.Contains(got, "--timeout") {
 			t.Error(got)
 		}
 	})

@@ -15,6 +15,7 @@ import (
 	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/cmd/muster/cli/command"
 	"github.com/musterhq/muster/cmd/muster/cli/output"
+	"github.com/musterhq/muster/internal/apicall"
 	"github.com/musterhq/muster/internal/apicall/object"
 	"github.com/musterhq/muster/internal/model/kind"
 	"github.com/musterhq/muster/internal/model/manifest"
@@ -29,7 +30,7 @@ file cancels the edit. If the result is invalid, or if another client has change
 The error then names a file with your text.`,
 		Example: "  muster edit check/shop\n  EDITOR='code --wait' muster edit deployment site",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			names, err := object.ParseNames(args)
+			names, err := command.ParseNames(args)
 			switch {
 			case err != nil:
 				return err
@@ -90,7 +91,7 @@ func runEdit(ctx context.Context, o *command.Options, c *object.Client, ref obje
 		return os.Remove(path)
 	}
 	if !errors.Is(err, cli.ErrReported) {
-		fmt.Fprintln(o.Env.Stderr, cli.Explain(err))
+		fmt.Fprintln(o.Env.Stderr, apicall.Explain(err))
 	}
 	return fmt.Errorf("the edit has failed, and your text is in %s", path)
 }

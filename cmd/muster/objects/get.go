@@ -26,7 +26,7 @@ func getCommand(o *command.Options) *cobra.Command {
 	var g getFlags
 	cmd := &cobra.Command{
 		Use: "get TYPE [NAME…] | TYPE/NAME… | all", Short: "List or show objects",
-		Long: "List or show objects. TYPE is one of:\n  " + strings.Join(object.TypeNames(), ", ") + `
+		Long: "List or show objects. TYPE is one of:\n  " + strings.Join(command.TypeNames(), ", ") + `
 
 "all" means pods, services and workloads. For probes and failovers, NAME is a pod. For targets and outages, it is a check.
 Alerts are always those of all namespaces.
@@ -101,7 +101,7 @@ func (g *getFlags) query(o *command.Options, k *kind.Kind) (object.Query, error)
 		return q, err
 	}
 	if g.involved != "" {
-		objects, err := object.ParseNames([]string{g.involved})
+		objects, err := command.ParseNames([]string{g.involved})
 		if err != nil || objects[0].Name == "" {
 			return q, cli.Usagef("--for %s: want TYPE/NAME", g.involved)
 		}
@@ -111,7 +111,7 @@ func (g *getFlags) query(o *command.Options, k *kind.Kind) (object.Query, error)
 }
 
 func runGet(ctx context.Context, o *command.Options, g getFlags, args []string) error {
-	objects, err := object.ParseNames(args)
+	objects, err := command.ParseNames(args)
 	if err != nil {
 		return err
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/cmd/muster/cli/command"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/apicall"
 	"github.com/musterhq/muster/internal/apicall/object"
 	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/model/kind"
@@ -136,7 +137,7 @@ func runMeta(ctx context.Context, o *command.Options, m *metaField, f metaFlags,
 	}
 	var objects []object.Name
 	if len(f.files) == 0 {
-		if objects, err = object.ParseNames(words); err != nil {
+		if objects, err = command.ParseNames(words); err != nil {
 			return err
 		}
 		if err := o.CheckSelection(m.verb, objects, f.all); err != nil {
@@ -156,7 +157,7 @@ func runMeta(ctx context.Context, o *command.Options, m *metaField, f metaFlags,
 		f.many = len(targets) > 1
 		for _, t := range targets {
 			if err := editMeta(ctx, o, c, m, f, changes, t); err != nil {
-				fmt.Fprintf(o.Env.Stderr, "%s\n", cli.Explain(t.WrapNotFound(err)))
+				fmt.Fprintf(o.Env.Stderr, "%s\n", apicall.Explain(t.WrapNotFound(err)))
 				bad = true
 				if ctx.Err() != nil {
 					break

@@ -12,6 +12,7 @@ import (
 	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/cmd/muster/cli/command"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/apicall"
 	"github.com/musterhq/muster/internal/apicall/object"
 	"github.com/musterhq/muster/internal/apply"
 	"github.com/musterhq/muster/internal/excerpt"
@@ -34,7 +35,7 @@ func planPruning(ctx context.Context, o *command.Options, c *object.Client, in i
 	}
 	live, err := listLive(ctx, c, in.namespaces())
 	if err != nil {
-		return refuse("a list has failed: " + cli.Explain(err))
+		return refuse("a list has failed: " + apicall.Explain(err))
 	}
 	plan, err := apply.Prune(apply.Facts{
 		Selector: in.selector, Selected: valuesOf(in.Objects), Unselected: valuesOf(in.unselected), Live: live,
@@ -103,7 +104,7 @@ func prune(ctx context.Context, o *command.Options, c *object.Client, in input, 
 		}, func(i int, err error) bool {
 			title := titleOf(objects[i], namesNamespace)
 			if err != nil {
-				fmt.Fprintf(o.Env.Stderr, "%s: not pruned: %s\n", title, cli.Explain(err))
+				fmt.Fprintf(o.Env.Stderr, "%s: not pruned: %s\n", title, apicall.Explain(err))
 				failed = true
 				return true
 			}

@@ -159,7 +159,7 @@ func runWait(ctx context.Context, o *command.Options, w *waitSpec, all bool, arg
 	if err := w.parse(); err != nil {
 		return err
 	}
-	objects, err := object.ParseNames(args)
+	objects, err := command.ParseNames(args)
 	if err != nil {
 		return err
 	}

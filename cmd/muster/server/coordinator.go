@@ -26,6 +26,7 @@ import (
 	"github.com/musterhq/muster/coordinator/store/etcd"
 	"github.com/musterhq/muster/integrations/kube"
 	"github.com/musterhq/muster/integrations/operator"
+	"github.com/musterhq/muster/internal/apicall"
 	"github.com/musterhq/muster/machine/tuning"
 )
 
@@ -220,7 +221,7 @@ receivers of alerts. To change one for all, change it on any coordinator and res
 		}
 		err = c.Run(ctx)
 		if _, repair := errors.AsType[*coordinator.RepairError](err); repair && env.UnderSystemd() && ctx.Err() == nil {
-			fmt.Fprintln(env.Stderr, cli.Explain(err))
+			fmt.Fprintln(env.Stderr, apicall.Explain(err))
 			return cli.ExitCode(cli.ExitConfig)
 		}
 		return err

@@ -101,7 +101,7 @@ func runOnPodOrWorkload(
 	o *command.Options, choose podChooser, f func(ctx context.Context, c *object.Client, name string) error,
 ) func(*cobra.Command, []string) error {
 	return func(cmd *cobra.Command, args []string) error {
-		t, err := object.ParsePodOrObject(args[0])
+		t, err := command.ParsePodOrObject(args[0])
 		if err != nil || !t.Kind.IsWorkload() {
 			return o.RunOnPod(f)(cmd, args)
 		}

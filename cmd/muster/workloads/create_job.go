@@ -21,7 +21,7 @@ func CreateJobCommand(o *command.Options) *cobra.Command {
 		Long:    "Create a Job from a CronJob's template. The CronJob does not own it, so its concurrency policy and history limits don't apply.",
 		Example: "  muster create job backup-now --from cronjob/backup",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			source, err := object.ParsePodOrObject(from)
+			source, err := command.ParsePodOrObject(from)
 			if err != nil || source.Kind != kind.CronJob || len(args) > 1 {
 				return cli.Usagef(`want "create job NAME --from cronjob/NAME"; for other Jobs, use "muster apply -f FILE"`)
 			}

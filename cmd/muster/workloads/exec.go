@@ -16,6 +16,7 @@ import (
 	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/cmd/muster/cli/command"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/apicall"
 	"github.com/musterhq/muster/internal/apicall/object"
 	"github.com/musterhq/muster/internal/reason"
 )
@@ -136,7 +137,7 @@ func copyExecOutput(o *command.Options, stream musterv1.PodService_ExecPodClient
 // exitCannotStart. If the pod does not exist, it returns a more helpful error.
 func execError(ctx context.Context, o *command.Options, c *object.Client, start *musterv1.ExecStart, err error) error {
 	if reason.Of(err) == reason.CannotStart {
-		fmt.Fprintln(o.Env.Stderr, cli.Explain(err))
+		fmt.Fprintln(o.Env.Stderr, apicall.Explain(err))
 		return cli.ExitCode(exitCannotStart)
 	}
 	return object.WrapPodNotFound(ctx, c, start.GetNamespace(), start.GetName(), err)

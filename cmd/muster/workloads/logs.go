@@ -17,6 +17,7 @@ import (
 	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/cmd/muster/cli/command"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/apicall"
 	"github.com/musterhq/muster/internal/apicall/object"
 	"github.com/musterhq/muster/internal/model/kind"
 )
@@ -156,7 +157,7 @@ func (p *logPrinter) printPods(ctx context.Context, c *object.Client, pods ...*m
 			if err == nil || ctx.Err() != nil {
 				return err
 			}
-			stderr.Print(source, cli.Explain(err))
+			stderr.Print(source, apicall.Explain(err))
 			return cli.ErrReported
 		})
 	}

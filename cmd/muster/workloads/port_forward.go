@@ -16,6 +16,7 @@ import (
 	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/cmd/muster/cli/command"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/apicall"
 	"github.com/musterhq/muster/internal/apicall/object"
 	"github.com/musterhq/muster/internal/model/kind"
 	"github.com/musterhq/muster/internal/model/kind/display"
@@ -45,7 +46,7 @@ func forwardCommand(o *command.Options) *cobra.Command {
 			"  muster port-forward pod/web 8080 9090 --address 0.0.0.0",
 		Args: cobra.MinimumNArgs(2),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			target, err := object.ParsePodOrObject(args[0])
+			target, err := command.ParsePodOrObject(args[0])
 			if err != nil {
 				return err
 			}
@@ -365,7 +366,7 @@ func (f *forwarder) serve(ctx context.Context, conn *net.TCPConn, port int) {
 		f.stop(object.Ref{Kind: kind.Pod, Namespace: f.namespace, Name: f.pod}.WrapNotFound(err))
 		return
 	}
-	f.printf(f.env.Stderr, "connection from %s to port %d of pod/%s: %s", from, port, f.pod, cli.Explain(err))
+	f.printf(f.env.Stderr, "connection from %s to port %d of pod/%s: %s", from, port, f.pod, apicall.Explain(err))
 }
 
 func (f *forwarder) proxy(ctx context.Context, conn *net.TCPConn, port int) error {

@@ -11,6 +11,7 @@ import (
 	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/cmd/muster/cli/command"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/apicall"
 	"github.com/musterhq/muster/internal/apicall/object"
 	"github.com/musterhq/muster/internal/model/kind"
 	"github.com/musterhq/muster/internal/model/kind/display"
@@ -40,7 +41,7 @@ docs/reference/probes.md lists the rules. The exit status is 1 if there is a war
 			}
 			var names []string
 			for _, arg := range args {
-				name, err := object.PodName(arg)
+				name, err := command.PodName(arg)
 				if err != nil {
 					return err
 				}
@@ -110,7 +111,7 @@ func lintPods(ctx context.Context, o *command.Options, c *object.Client, names [
 			return err
 		}
 		if err := fetchOutputs(ctx, c, t, states); err != nil {
-			fmt.Fprintf(o.Env.Stderr, "pod/%s: skipped the rule needs-credentials: %s\n", name, cli.Explain(err))
+			fmt.Fprintf(o.Env.Stderr, "pod/%s: skipped the rule needs-credentials: %s\n", name, apicall.Explain(err))
 		}
 		usages, err := listProbeUsages(ctx, c, &musterv1.ProbeFilter{Namespace: o.Namespace, Pod: name})
 		if err != nil {

@@ -58,7 +58,7 @@ func ScaleCommand(o *command.Options) *cobra.Command {
 
 // workloadNames parses args, which must name objects of the accepted kinds. The parameter want lists these kinds for the error message.
 func workloadNames(verb string, args []string, accepted func(*kind.Kind) bool, want string) ([]object.Name, error) {
-	objects, err := object.ParseNames(args)
+	objects, err := command.ParseNames(args)
 	for _, obj := range objects {
 		if !accepted(obj.Kind) || obj.Name == "" {
 			return nil, cli.Usagef("%s: want %s", verb, want)

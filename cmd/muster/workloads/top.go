@@ -72,7 +72,7 @@ func (t *topFlags) run(o *command.Options, isPod bool, show topFunc) func(*cobra
 			name = args[0]
 		}
 		if isPod {
-			name, err = object.PodName(name)
+			name, err = command.PodName(name)
 		}
 		switch {
 		case err != nil:

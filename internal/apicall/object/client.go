@@ -14,8 +14,8 @@ import (
 	"google.golang.org/grpc/status"
 
 	api "github.com/musterhq/muster/client"
-	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/apicall"
 	"github.com/musterhq/muster/internal/clientconfig"
 	"github.com/musterhq/muster/internal/identity"
 )
@@ -105,7 +105,7 @@ func unaryInterceptor(target clientconfig.Context) grpc.UnaryClientInterceptor {
 			defer cancel()
 		}
 		if err := invoke(ctx, method, req, reply, cc, opts...); err != nil {
-			return &cli.ServerError{Target: target, Err: err}
+			return &apicall.ServerError{Target: target, Err: err}
 		}
 		return nil
 	}
@@ -116,7 +116,7 @@ func streamInterceptor(target clientconfig.Context) grpc.StreamClientInterceptor
 		opts ...grpc.CallOption) (grpc.ClientStream, error) {
 		s, err := open(ctx, desc, cc, method, opts...)
 		if err != nil {
-			return nil, &cli.ServerError{Target: target, Err: err}
+			return nil, &apicall.ServerError{Target: target, Err: err}
 		}
 		return &namedStream{s, target}, nil
 	}
@@ -133,5 +133,5 @@ func (s *namedStream) RecvMsg(m any) error {
 	if _, ok := status.FromError(err); err == nil || !ok {
 		return err
 	}
-	return &cli.ServerError{Target: s.target, Err: err}
+	return &apicall.ServerError{Target: s.target, Err: err}
 }

@@ -7,10 +7,10 @@ import (
 
 	"google.golang.org/protobuf/types/known/durationpb"
 
-	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/clientconfig"
 	"github.com/musterhq/muster/internal/identity"
+	"github.com/musterhq/muster/internal/model/validation"
 	"github.com/musterhq/muster/internal/model/wire"
 )
 
@@ -19,7 +19,7 @@ func (c *Client) IssueContext(ctx context.Context, role, user string) (clientcon
 	target := c.Target
 	n := wire.Enum[musterv1.Role](strings.ToLower(role))
 	if !identity.Role(strings.ToLower(role)).ForUsers() {
-		return target, cli.Usagef("--role %s: want viewer, responder, editor or admin", role)
+		return target, validation.BadSettingf("--role %s: want viewer, responder, editor or admin", role)
 	}
 	key, err := identity.NewKey()
 	if err != nil {

@@ -17,9 +17,9 @@ import (
 func CompleteObjects(o *Options) cobra.CompletionFunc {
 	return func(cmd *cobra.Command, args []string, toComplete string) ([]string, cobra.ShellCompDirective) {
 		if len(args) == 0 {
-			return object.TypeNames(), cobra.ShellCompDirectiveNoFileComp
+			return TypeNames(), cobra.ShellCompDirectiveNoFileComp
 		}
-		k, err := object.KindOf(args[0])
+		k, err := KindOf(args[0])
 		if err != nil {
 			return nil, cobra.ShellCompDirectiveNoFileComp
 		}
@@ -38,7 +38,7 @@ func CompleteRefs(o *Options, kinds ...*kind.Kind) cobra.CompletionFunc {
 			types := output.Map(kinds, func(k *kind.Kind) string { return k.Singular() + "/" })
 			return types, cobra.ShellCompDirectiveNoFileComp | cobra.ShellCompDirectiveNoSpace
 		}
-		k, err := object.KindOf(word)
+		k, err := KindOf(word)
 		if err != nil || !slices.Contains(kinds, k) {
 			return nil, cobra.ShellCompDirectiveNoFileComp
 		}

@@ -8,7 +8,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/musterhq/muster/cmd/muster/cli"
+	"github.com/musterhq/muster/internal/apicall"
 	"github.com/musterhq/muster/internal/apicall/object"
 	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/model/kind"
@@ -137,7 +137,7 @@ func (o *Options) ReadInput(ctx context.Context, files []string, opts manifest.O
 			// muster ignores this kind of object. The loop above has already printed a warning about it.
 			continue
 		}
-		if x.Kind, err = object.KindOf(f.Kind); err != nil {
+		if x.Kind, err = KindOf(f.Kind); err != nil {
 			return Input{}, err
 		}
 		f.Value.ObjectMeta().Namespace = namespace
@@ -161,7 +161,7 @@ func (o *Options) readNames(ctx context.Context, files []string, ignoreMissing b
 	bad = in.Invalid
 	for _, f := range found {
 		namespace, nerr := o.namespaceOf(&f)
-		k, kerr := object.KindOf(f.Kind)
+		k, kerr := KindOf(f.Kind)
 		switch {
 		case f.Kind == "Namespace" && f.Name != "":
 			// muster has no Namespace objects, so there is nothing to select.
@@ -190,7 +190,7 @@ func (o *Options) readNames(ctx context.Context, files []string, ignoreMissing b
 
 // namespaceOf returns the namespace of a decoded object, or "" if its kind is cluster-wide. It fails if the manifest conflicts with -n.
 func (o *Options) namespaceOf(f *manifest.Object) (string, error) {
-	if k, err := object.KindOf(f.Kind); err == nil && !k.Namespaced {
+	if k, err := KindOf(f.Kind); err == nil && !k.Namespaced {
 		return "", nil
 	}
 	own := f.Namespace
@@ -205,7 +205,7 @@ func (o *Options) namespaceOf(f *manifest.Object) (string, error) {
 
 // Report prints the error for an object, with one line per field error.
 func (o *Options) Report(obj object.Manifest, err error) {
-	for line := range strings.SplitSeq(cli.Explain(err), "\n") {
+	for line := range strings.SplitSeq(apicall.Explain(err), "\n") {
 		fmt.Fprintf(o.Env.Stderr, "%s: %s: %s\n", obj.Source, obj.Ref(), line)
 	}
 }

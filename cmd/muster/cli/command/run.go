@@ -55,7 +55,7 @@ func (o *Options) Run(f func(ctx context.Context, c *object.Client, args []strin
 // RunOnPod is like Run, but for a command whose first argument is POD or pod/POD. It passes the pod's name to f.
 func (o *Options) RunOnPod(f func(ctx context.Context, c *object.Client, name string) error) func(*cobra.Command, []string) error {
 	return func(cmd *cobra.Command, args []string) error {
-		name, err := object.PodName(args[0])
+		name, err := PodName(args[0])
 		if err != nil {
 			return err
 		}
