@@ -300,8 +300,11 @@ func publicFeed(v *view, external *url.URL) *feed {
 	return f
 }
 
-// loadLogo reads a picture. It returns an error if the file is too large, or of another type.
-func loadLogo(path string) (*response, error) {
+// Logo is the picture at the top of a page.
+type Logo struct{ *response }
+
+// LoadLogo reads a picture. It returns an error if the file is too large, or of another type.
+func LoadLogo(path string) (*Logo, error) {
 	data, err := smallfile.Read(path, maxLogo)
 	contentType := http.DetectContentType(data)
 	switch {
@@ -313,7 +316,7 @@ func loadLogo(path string) (*response, error) {
 	default:
 		return nil, fmt.Errorf("%s is not an SVG, PNG, JPEG, GIF or WebP picture", path)
 	}
-	return newResponse(contentType, string(data)), nil
+	return &Logo{newResponse(contentType, string(data))}, nil
 }
 
 // badge has the data for the small SVG picture that shows a check's name and status. The widths are in pixels.

@@ -141,7 +141,7 @@ func TestLogoMustBeASmallPictureAndRunsNoScript(t *testing.T) {
 		svg + strings.Repeat(" ", maxLogo): "larger than 256 KiB",
 	} {
 		os.WriteFile(file, []byte(content), 0o600)
-		logo, err := loadLogo(file)
+		logo, err := LoadLogo(file)
 		if err != nil {
 			if !strings.Contains(err.Error(), want) {
 				t.Errorf("%.20q: %v, want %s", content, err, want)
@@ -149,7 +149,7 @@ func TestLogoMustBeASmallPictureAndRunsNoScript(t *testing.T) {
 			continue
 		}
 		synctest.Test(t, func(t *testing.T) {
-			s := newCluster(1, "x").start(t, Config{Public: true, logo: logo})
+			s := newCluster(1, "x").start(t, Config{Public: true, Logo: logo})
 			wantText(t, s, "", `<img src="./logo"`)
 			h := get(s, "logo").Header()
 			if !strings.HasPrefix(h.Get("Content-Type"), want) || !strings.HasSuffix(h.Get("Content-Security-Policy"), "sandbox") {

@@ -1,4 +1,5 @@
-// Package ui implements "muster ui": a page about a cluster, and a public status page. It is a client of the gRPC API.
+// Package ui serves a page about a cluster, a public status page, and the API as JSON. It is a client of the gRPC API.
+// "muster ui" calls [Run].
 //
 // One mirror follows the cluster, however many pages are open (mirror.go). It publishes snapshots, which say what is wrong
 // (snapshot.go). A request renders a part of the latest snapshot (views.go and the templates in assets). The view of one object adds
@@ -42,16 +43,18 @@ import (
 	"github.com/klauspost/compress/gzhttp"
 
 	"github.com/musterhq/muster/client"
+	"github.com/musterhq/muster/internal/apicall"
 	"github.com/musterhq/muster/internal/clientconfig"
 	"github.com/musterhq/muster/internal/sys/connlimit"
+	"github.com/musterhq/muster/internal/telemetry"
 	"github.com/musterhq/muster/ui/gateway"
 	"github.com/musterhq/muster/ui/monthly"
 	"github.com/musterhq/muster/ui/session"
 )
 
 const (
-	// defaultAddress is where the page listens by default.
-	defaultAddress = "127.0.0.1:7707"
+	// DefaultAddress is where the page listens by default.
+	DefaultAddress = "127.0.0.1:7707"
 	// maxConns limits the open connections. At the limit, the oldest one of the address with the most is closed.
 	maxConns = 1000
 	// contentPolicy lets a page load only its own files, and forbids inline scripts and styles.
@@ -63,7 +66,9 @@ const (
 
 // Config describes a page.
 type Config struct {
-	// Listen is HOST:PORT. If it is empty, the page uses defaultAddress. If defaultAddress is in use too, the page takes a free port.
+	// Cluster has the address of the API, and the certificate with which the page reads.
+	Cluster clientconfig.Context
+	// Listen is HOST:PORT. If it is empty, the page uses DefaultAddress. If DefaultAddress is in use too, the page takes a free port.
 	Listen string
 	// ExternalURL is the address that browsers use, if it differs from Listen. Its path ends with a slash. It may be nil.
 	ExternalURL *url.URL
@@ -77,8 +82,35 @@ type Config struct {
 	// Namespace is set, the checks must also be in that namespace.
 	Public              bool
 	Selector, Namespace string
+	// Logo is the picture at the top, from [LoadLogo]. It may be nil.
+	Logo *Logo
+	// Log is required.
+	Log *slog.Logger
+	// Ready gets the link of the page, once the port is open. Only [Run] needs it.
+	Ready func(link string)
+}
 
-	logo *response
+// Run serves the page until ctx ends. The cluster does not have to be reachable. Run fails if the port fails, or if cfg.Cluster is invalid.
+//
+// A caller that must know the port before the cluster exists uses [Listen], [New] and [Server.Run] instead.
+func Run(ctx context.Context, cfg Config) error {
+	listener, err := Listen(cfg.Listen)
+	if err != nil {
+		return err
+	}
+	defer listener.Close()
+	names := apicall.KeepNames(&cfg.Cluster, cfg.Log)
+	defer names.Close()
+	server, err := New(cfg, listener)
+	if err != nil {
+		return err
+	}
+	if !cfg.Public && !server.acceptsTokens() {
+		cfg.Log.Warn("the token and the page cross the network unencrypted: pass --tls-cert-file, or use a reverse proxy")
+	}
+	cfg.Ready(server.Link())
+	telemetry.NotifySystemdWaiting("for visitors", cfg.Log)
+	return server.Run(ctx)
 }
 
 // Server serves a page.
@@ -101,7 +133,7 @@ type Server struct {
 
 // Listen opens the page's port. The address is like Config.Listen.
 func Listen(address string) (net.Listener, error) {
-	listener, err := net.Listen("tcp", cmp.Or(address, defaultAddress))
+	listener, err := net.Listen("tcp", cmp.Or(address, DefaultAddress))
 	if address == "" && errors.Is(err, syscall.EADDRINUSE) {
 		return net.Listen("tcp", "127.0.0.1:0")
 	}
@@ -109,7 +141,8 @@ func Listen(address string) (net.Listener, error) {
 }
 
 // New returns a Server that serves the page on the given listener, which comes from [Listen]. The cluster does not have to be reachable.
-func New(cfg Config, listener net.Listener, cluster clientconfig.Context, log *slog.Logger) (*Server, error) {
+func New(cfg Config, listener net.Listener) (*Server, error) {
+	cluster := cfg.Cluster
 	c, err := client.New(client.Config{
 		Server: cluster.Server, Coordinators: cluster.Coordinators, Learned: cluster.Learned, File: cluster.File, Context: cluster.Name,
 		CA: []byte(cluster.CA), Certificate: []byte(cluster.Certificate), Key: []byte(cluster.Key),
@@ -119,19 +152,21 @@ func New(cfg Config, listener net.Listener, cluster clientconfig.Context, log *s
 	}
 	cfg.Site = cmp.Or(cfg.Site, cluster.Name)
 	if cfg.Public {
-		return newServer(cfg, listener, c, nil, log), nil
+		return newServer(cfg, listener, c, nil, cfg.Log), nil
 	}
 	visitors, err := c.WithoutCertificate()
 	if err != nil {
 		c.Close()
 		return nil, fmt.Errorf("context %q: %w", cluster.Name, err)
 	}
-	return newServer(cfg, listener, c, visitors, log), nil
+	return newServer(cfg, listener, c, visitors, cfg.Log), nil
 }
 
 func newServer(cfg Config, listener net.Listener, c, visitors *client.Client, log *slog.Logger) *Server {
 	s := &Server{cfg: cfg, log: log, listener: listener, templates: parseTemplates(), assets: assets()}
-	s.assets["logo"] = cfg.logo
+	if cfg.Logo != nil {
+		s.assets["logo"] = cfg.Logo.response
+	}
 	if !cfg.Public {
 		s.visitors = visitors
 		s.sessions = session.NewCache(visitors.Credentials)
@@ -240,7 +275,7 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	resp, err := s.respond(r.Context(), path, r.URL.Query(), v)
-	if resp != nil && resp == s.cfg.logo {
+	if resp != nil && resp == s.assets["logo"] {
 		h.Set("Content-Security-Policy", logoPolicy)
 	}
 	if s.cfg.Public && path == jsonPath {
@@ -295,7 +330,7 @@ func (s *Server) respond(ctx context.Context, path string, query url.Values, fro
 		return nil, nil
 	}
 	all := s.look(ctx)
-	v := &view{snapshot: all, All: all, Name: path, Site: s.cfg.Site, Public: s.cfg.Public, HasLogo: s.cfg.logo != nil, Details: &details{}}
+	v := &view{snapshot: all, All: all, Name: path, Site: s.cfg.Site, Public: s.cfg.Public, HasLogo: s.cfg.Logo != nil, Details: &details{}}
 	v.visit = from
 	v.path = path
 	// Remove the token from the query. The links in a view copy the query, and would otherwise contain the token.

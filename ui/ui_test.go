@@ -3,14 +3,9 @@ package ui
 import (
 	"cmp"
 	"context"
-	"crypto/ed25519"
-	"crypto/tls"
-	"crypto/x509"
-	"encoding/pem"
 	"fmt"
 	"log/slog"
 	"maps"
-	"math/big"
 	"net"
 	"net/http"
 	"net/http/httptest"
@@ -36,7 +31,6 @@ import (
 	"google.golang.org/protobuf/types/known/emptypb"
 
 	"github.com/musterhq/muster/client"
-	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/model/kind/display"
 	"github.com/musterhq/muster/ui/uitest"
@@ -505,22 +499,6 @@ func TestViewShowsOnlyTheEndOfALongLog(t *testing.T) {
 	})
 }
 
-func TestBadFlagsAreNamed(t *testing.T) {
-	for want, f := range map[string]flags{
-		"--public needs -l": {Config: Config{Public: true, Selector: " "}},
-		"-l a in":           {Config: Config{Public: true, Selector: "a in"}},
-		"need --public":     {Config: Config{Selector: "a=b"}},
-		"--token-file":      {Config: Config{Public: true, Selector: "a=b"}, tokenFile: "token"},
-		"--tls-key-file":    {certFile: "cert.pem"},
-		"--listen 8080":     {Config: Config{Listen: "8080"}},
-		"--external-url":    {externalURL: "ops.example/muster"},
-	} {
-		if err := f.check(); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("%v, want %q", err, want)
-		}
-	}
-}
-
 func TestTokenFileIsCreatedOnceAndRefusedIfWeak(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "token")
 	created, err := LoadToken(file)
@@ -532,30 +510,4 @@ func TestTokenFileIsCreatedOnceAndRefusedIfWeak(t *testing.T) {
 	if _, err := LoadToken(file); err == nil {
 		t.Error("an empty token is accepted")
 	}
-}
-
-func TestRenewedCertificateIsServedWithoutARestart(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		file := filepath.Join(t.TempDir(), "both.pem")
-		write := func(serial int64) {
-			public, key, _ := ed25519.GenerateKey(nil)
-			template := &x509.Certificate{SerialNumber: big.NewInt(serial)}
-			cert, _ := x509.CreateCertificate(nil, template, template, public, key)
-			private, _ := x509.MarshalPKCS8PrivateKey(key)
-			os.WriteFile(file, slices.Concat(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: cert}),
-				pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: private})), 0o600)
-		}
-		write(1)
-		cfg, err := cli.LoadTLS(file, file, slog.New(slog.DiscardHandler))
-		if err != nil {
-			t.Fatal(err)
-		}
-		for _, change := range []func(){func() { write(2) }, func() { os.Remove(file) }} {
-			change()
-			time.Sleep(time.Minute)
-			if cert, err := cfg.GetCertificate(&tls.ClientHelloInfo{}); err != nil || cert.Leaf.SerialNumber.Int64() != 2 {
-				t.Errorf("%v, want the second certificate", err)
-			}
-		}
-	})
 }

@@ -361,7 +361,8 @@ func (c *rolesCluster) call(conn *grpc.ClientConn, token string, method protoref
 // startPage starts "muster ui" with an admin's config, and returns its URL. A request must get none of the rights of that config.
 func (c *rolesCluster) startPage() string {
 	listener := must(ui.Listen("127.0.0.1:0"))
-	serveUntilCleanup(c.t, must(ui.New(ui.Config{Token: pageToken}, listener, c.config, slog.New(slog.DiscardHandler))).Run)
+	cfg := ui.Config{Cluster: c.config, Token: pageToken, Log: slog.New(slog.DiscardHandler)}
+	serveUntilCleanup(c.t, must(ui.New(cfg, listener)).Run)
 	return "http://" + listener.Addr().String()
 }
 

@@ -19,7 +19,7 @@ import (
 // listed must be called with the number of objects in each list that the source returns. An empty list may come from a wrong selector or
 // namespace. So after an empty list, the round deletes no checks, unless --allow-empty is set.
 func (r *round) listed(title string, objects int) {
-	if objects == 0 && !r.allowEmpty {
+	if objects == 0 && !r.AllowEmpty {
 		r.incomplete = note{title, "the list is empty, so nothing is removed without --allow-empty"}
 	}
 }
@@ -49,7 +49,7 @@ func (r *round) noteAbsent(key string, grace time.Duration) (graceEnd time.Time,
 // targets alert again if this process dies or the source fails. A round that may not prune neither begins nor extends a pause.
 func (r *round) absenceOf(stored *musterv1.Check, unlisted []string, graceEnd time.Time) check.Absence {
 	if r.mayPrune() {
-		return check.Absence{Targets: unlisted, Until: graceEnd.Add(r.interval + sourceTimeout)}
+		return check.Absence{Targets: unlisted, Until: graceEnd.Add(r.Interval + sourceTimeout)}
 	}
 	earlier := check.ReadAbsence(stored.GetMeta().GetAnnotations(), stored.GetSpec().GetTargets())
 	earlier.Targets = slices.DeleteFunc(earlier.Targets, func(target string) bool { return !slices.Contains(unlisted, target) })
@@ -59,7 +59,7 @@ func (r *round) absenceOf(stored *musterv1.Check, unlisted []string, graceEnd ti
 // planAbsent returns the write for a stored check that the source does not list, if it needs one.
 func (r *round) planAbsent(stored *musterv1.Check) []write {
 	meta := stored.Meta
-	graceEnd, isGone := r.noteAbsent(meta.Name, r.pruneAfter)
+	graceEnd, isGone := r.noteAbsent(meta.Name, r.PruneAfter)
 	if isGone {
 		return []write{{kind.Delete, kind.Request{Namespace: r.Namespace, Name: meta.Name, UID: meta.Uid, Revision: meta.Revision}}}
 	}
@@ -92,7 +92,7 @@ func (r *round) resolveUnlisted(stored *musterv1.Check, unlisted []string, succe
 			added = append(added, next)
 			continue
 		}
-		graceEnd, isGone := r.noteAbsent(stored.Meta.Name+" "+target, min(r.pruneAfter, r.interval))
+		graceEnd, isGone := r.noteAbsent(stored.Meta.Name+" "+target, min(r.PruneAfter, r.Interval))
 		if !isGone {
 			kept = append(kept, target)
 			lastEnd = spec.Later(lastEnd, graceEnd)

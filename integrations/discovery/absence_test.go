@@ -44,7 +44,7 @@ func TestAnAbsentTargetIsPausedUntilItIsRemoved(t *testing.T) {
 	for _, interval := range []time.Duration{7 * time.Second, 30 * time.Second, time.Hour} {
 		for _, gone := range []string{listB, "- targets: [b:1]\n"} {
 			tell(t, func(s *story) {
-				s.interval = interval
+				s.Interval = interval
 				s.read(0, map[bool]string{true: "Create Create", false: "Create"}[gone == listB], listA+gone)
 				s.read(0, "Update", listA)
 				for writes := ""; writes == ""; time.Sleep(interval) {

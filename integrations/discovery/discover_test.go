@@ -2,18 +2,22 @@ package discovery
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
+	"io"
+	"log/slog"
 	"maps"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/spf13/pflag"
 	"pgregory.net/rapid"
 
-	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/manifest"
 	"github.com/musterhq/muster/internal/model/validation"
@@ -21,18 +25,64 @@ import (
 
 // preview is the result of a dry run.
 type preview struct {
+	// status is 0 for success, 1 for a failure, or badSetting.
 	status int
 	log    string
 	checks map[string]*check.Check
 }
 
-// dryRun runs "muster discover ARGS --dry-run" without a cluster and without HOME. The name of the source is "s".
+const badSetting = 2
+
+func testConfig(log io.Writer) Config {
+	return Config{
+		Name: "s", Interval: 30 * time.Second, PruneAfter: 5 * time.Minute, MaxChecks: 5000, Log: slog.New(slog.NewTextHandler(log, nil)),
+	}
+}
+
+// configure changes cfg. The tests write their settings like the arguments of "muster discover", because the messages name them so.
+func configure(t *testing.T, cfg *Config, args []string) {
+	t.Helper()
+	var k Kubernetes
+	var lists ListOptions
+	f := pflag.NewFlagSet("", pflag.ContinueOnError)
+	f.StringVar(&cfg.Name, "name", cfg.Name, "")
+	f.StringVarP(&cfg.Namespace, "namespace", "n", "", "")
+	f.StringVar(&cfg.TemplateFile, "template", "", "")
+	f.StringSliceVar(&cfg.HostSuffixes, "host-suffix", nil, "")
+	f.DurationVar(&cfg.Interval, "interval", cfg.Interval, "")
+	f.DurationVar(&cfg.PruneAfter, "prune-after", cfg.PruneAfter, "")
+	f.IntVar(&cfg.MaxChecks, "max-checks", cfg.MaxChecks, "")
+	f.StringVar(&cfg.Heartbeat, "heartbeat", "", "")
+	f.StringVar(&k.Kubeconfig, "kubeconfig", "", "")
+	f.StringVar(&k.Namespace, "kube-namespace", "", "")
+	f.StringVarP(&k.Selector, "selector", "l", "", "")
+	f.StringSliceVar(&k.Kinds, "kinds", nil, "")
+	f.StringSliceVar(&k.ListenerPorts, "listener-port", nil, "")
+	f.StringVar(&lists.Scheme, "scheme", "tcp", "")
+	f.StringVar(&lists.Module, "module", "", "")
+	authorizationFile := f.String("authorization-file", "", "")
+	if err := f.Parse(args[1:]); err != nil {
+		t.Fatal(err)
+	}
+	cfg.Source = map[string]Source{"kubernetes": k, "file": Files{lists, f.Args()}, "http": HTTP{lists, f.Arg(0), *authorizationFile}}[args[0]]
+}
+
+// dryRun makes a dry run without a cluster. The name of the source is "s". The log ends with the error of Run.
 func dryRun(t *testing.T, args ...string) preview {
 	t.Helper()
-	var stdout, stderr bytes.Buffer
-	env := cli.Env{Stdout: &stdout, Stderr: &stderr, Getenv: func(string) string { return "" }, Environ: func() []string { return nil }}
-	args = slices.Concat([]string{"discover", args[0], "--name", "s", "--dry-run"}, args[1:])
-	p := preview{status: cli.Run(t.Context(), cli.NewRoot(Command(env)), args, env), log: stderr.String(), checks: map[string]*check.Check{}}
+	var stdout, log bytes.Buffer
+	cfg := testConfig(&log)
+	cfg.DryRun = &stdout
+	configure(t, &cfg, args)
+	err := Run(t.Context(), cfg)
+	p := preview{log: log.String(), checks: map[string]*check.Check{}}
+	if err != nil {
+		p.status = 1
+		p.log += err.Error()
+	}
+	if _, ok := errors.AsType[validation.SettingError](err); ok {
+		p.status = badSetting
+	}
 	objects, _ := manifest.Decode(stdout.Bytes(), "stdout", manifest.Options{})
 	for _, o := range objects {
 		if len(o.Errors) > 0 {
@@ -110,7 +160,7 @@ func TestBadSettingsAreUsageErrorsThatNameTheSetting(t *testing.T) {
 		"--template=" + file(t, "t.yaml", "# nothing"):                      "--template",
 	} {
 		p := dryRun(t, "file", list, "-n", "shop", flag)
-		p.want(t, cli.ExitUsage, nil, want)
+		p.want(t, badSetting, nil, want)
 		if strings.Contains(p.log, "hunter2") {
 			t.Error(p.log)
 		}
@@ -146,7 +196,7 @@ func TestTooManyChecksFailTheRound(t *testing.T) {
 }
 
 func TestNamesAreValidAndDistinct(t *testing.T) {
-	d := &discovery{name: "s"}
+	d := &discovery{Config: Config{Name: "s"}}
 	rapid.Check(t, func(t *rapid.T) {
 		start := strings.Repeat("a.", rapid.IntRange(100, 122).Draw(t, "labels"))
 		end := rapid.StringMatching(`[ab]([.-]?[ab]){0,4}`)

@@ -13,9 +13,6 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/spf13/cobra"
-
-	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/integrations/kube"
 	"github.com/musterhq/muster/internal/model/check"
 )
@@ -115,35 +112,33 @@ type kubernetes struct {
 	lists map[listKey]listResult
 }
 
-func kubernetesCommand(env cli.Env) *cobra.Command {
-	var k kubernetes
-	cmd := &cobra.Command{
-		Use: "kubernetes --name NAME", Args: cobra.NoArgs, Short: "Follow the HTTPRoutes, Ingresses or Services of Kubernetes",
-		Long: `Keep a check for each HTTPRoute and Ingress. This needs only the verb list, also for Gateways and Services.
-An object may have the annotations muster.dev/probe: "false", muster.dev/path and muster.dev/valid-status-codes.`,
-		Example: "  muster discover kubernetes --name prod --dry-run\n  muster discover kubernetes --name prod --kinds ingress,service",
+// Kubernetes is a [Source] that gives a check for each HTTPRoute, Ingress or Service of a Kubernetes cluster. All fields are optional.
+type Kubernetes struct {
+	// Kubeconfig is the file for [kube.New].
+	Kubeconfig string
+	// Namespace and the label selector limit the objects.
+	Namespace, Selector string
+	// Kinds has any of httproute, ingress and service. The default is ingress, and httproute if the cluster has it.
+	Kinds []string
+	// ListenerPorts has pairs such as "8443=443": the port of a Gateway's listener, and the port that its clients use.
+	ListenerPorts []string
+}
+
+func (s Kubernetes) open() (_ reader, err error) {
+	k := kubernetes{namespace: s.Namespace, selector: s.Selector, kinds: s.Kinds}
+	if k.listenerPorts, err = parseListenerPorts(s.ListenerPorts); err != nil {
+		return nil, err
 	}
-	f := cmd.Flags()
-	kubeconfig := f.String("kubeconfig", "", "kubeconfig `file` (default: $KUBECONFIG, ~/.kube/config or the pod's service account)")
-	f.StringVar(&k.namespace, "kube-namespace", "", "read only this namespace of Kubernetes (default: all)")
-	f.StringVarP(&k.selector, "selector", "l", "", "read only the objects that match this label selector")
-	f.StringSliceVar(&k.kinds, "kinds", nil, "any of httproute, ingress and service (default: ingress, and httproute if the cluster has it)")
-	ports := f.StringSlice("listener-port", nil, "`ports` of a Gateway's listener and of its clients, such as 8443=443 (may be repeated)")
-	return withSource(env, cmd, func([]string) (_ source, err error) {
-		if k.listenerPorts, err = parseListenerPorts(*ports); err != nil {
-			return nil, err
+	for _, kind := range k.kinds {
+		if _, isKnown := resources[kind]; !isKnown {
+			return nil, fmt.Errorf("--kinds %q: want httproute, ingress or service", kind)
 		}
-		for _, kind := range k.kinds {
-			if _, isKnown := resources[kind]; !isKnown {
-				return nil, fmt.Errorf("--kinds %q: want httproute, ingress or service", kind)
-			}
-		}
-		if k.namespace != "" && !isDNSLabel(k.namespace) {
-			return nil, fmt.Errorf("--kube-namespace %q: want the name of one namespace", k.namespace)
-		}
-		k.client, err = kube.New(*kubeconfig)
-		return k.read, err
-	})
+	}
+	if k.namespace != "" && !isDNSLabel(k.namespace) {
+		return nil, fmt.Errorf("--kube-namespace %q: want the name of one namespace", k.namespace)
+	}
+	k.client, err = kube.New(s.Kubeconfig)
+	return k.read, err
 }
 
 func (k *kubernetes) read(ctx context.Context, r *round) error {
@@ -220,7 +215,7 @@ func (k *kubernetes) mayLackRoutes(ctx context.Context, r *round, err error) boo
 		err = k.client.CheckAPI(ctx, kube.HTTPRoutes)
 	}
 	for name := range r.stored {
-		if strings.HasPrefix(name, r.name+".httproute.") {
+		if strings.HasPrefix(name, r.Name+".httproute.") {
 			return false
 		}
 	}

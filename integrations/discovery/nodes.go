@@ -4,9 +4,6 @@ import (
 	"cmp"
 	"context"
 
-	"github.com/spf13/cobra"
-
-	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/integrations/targetlist"
 	"github.com/musterhq/muster/internal/apicall/object"
@@ -14,16 +11,13 @@ import (
 	"github.com/musterhq/muster/internal/model/kind"
 )
 
-func nodesCommand(env cli.Env) *cobra.Command {
-	return withSource(env, &cobra.Command{
-		Use: "nodes --name NAME", Args: cobra.NoArgs, Short: "Let muster's nodes ping each other",
-		Long:    "Keep a check for each node that is no outpost. Five other nodes send it five echo requests in each attempt.",
-		Example: "  muster discover nodes --name mesh",
-	}, func([]string) (source, error) { return readNodes, nil })
-}
+// Nodes is a [Source] that gives an ICMP check for each of muster's nodes that is no outpost.
+type Nodes struct{}
+
+func (Nodes) open() (reader, error) { return readNodes, nil }
 
 func readNodes(ctx context.Context, r *round) error {
-	return r.WithClient(ctx, func(ctx context.Context, c *object.Client) error {
+	return r.withClient(func(c *object.Client) error {
 		nodes, _, err := object.ListAll[*musterv1.Node](ctx, c, kind.Node, kind.Request{})
 		r.addNodes(nodes)
 		return err

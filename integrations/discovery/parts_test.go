@@ -12,7 +12,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/integrations/kube"
 	"github.com/musterhq/muster/integrations/targetlist"
@@ -74,7 +73,7 @@ func TestEachPartOfAnObjectsIdentityGivesItsOwnCheck(t *testing.T) {
 }
 
 func TestOnlyANameAboveTheLimitIsShortened(t *testing.T) {
-	d := &discovery{name: "s"}
+	d := &discovery{Config: Config{Name: "s"}}
 	longest := strings.Repeat("a", maxName-len("s."))
 	if got := d.checkName(longest); got != "s."+longest {
 		t.Errorf("the longest name became %s", got)
@@ -94,8 +93,8 @@ func TestKindsSelectsTheListsToRead(t *testing.T) {
 	dryRunKubernetes(t, lists, "--kinds=ingress").want(t, 0, []string{"http://ingress.test/"})
 	dryRunKubernetes(t, lists, "--kinds=httproute").want(t, 0, []string{"http://route.test/"})
 	dryRunKubernetes(t, lists, "--kinds=service").want(t, 0, []string{"tcp://192.0.2.1:80"})
-	dryRunKubernetes(t, lists, "--kinds=gateway").want(t, cli.ExitUsage, nil, "--kinds")
-	dryRunKubernetes(t, lists, "--kube-namespace=a.b").want(t, cli.ExitUsage, nil, "--kube-namespace")
+	dryRunKubernetes(t, lists, "--kinds=gateway").want(t, badSetting, nil, "--kinds")
+	dryRunKubernetes(t, lists, "--kube-namespace=a.b").want(t, badSetting, nil, "--kube-namespace")
 }
 
 func TestEachPartOfAParentReferenceMustMatch(t *testing.T) {
@@ -338,7 +337,7 @@ func TestTheAbsenceOfATargetIsTimedForEachCheckAndTarget(t *testing.T) {
 		s.read(0, "Update", listA)
 	})
 	tell(t, func(s *story) {
-		s.pruneAfter = 0
+		s.PruneAfter = 0
 		s.read(0, "Create", "- targets: [a:1, c:1]")
 		s.read(0, "Update", listA)
 	})
@@ -410,7 +409,7 @@ func TestEachDifferenceFromTheStoredCheckCausesAnUpdate(t *testing.T) {
 
 func TestADeletionNamesTheVersionThatWasRead(t *testing.T) {
 	r := newStory(t).newRound()
-	r.Namespace, r.pruneAfter = "shop", 0
+	r.Namespace, r.PruneAfter = "shop", 0
 	r.stored["s.a"] = &musterv1.Check{Meta: &musterv1.ObjectMeta{Name: "s.a", Uid: "uid", Revision: 7}}
 	want := write{kind.Delete, kind.Request{Namespace: "shop", Name: "s.a", UID: "uid", Revision: 7}}
 	if got := r.plan(); len(got) != 1 || got[0] != want {
@@ -440,7 +439,7 @@ func TestALabelGetsAValidSpellingOutsideOfMustersPrefix(t *testing.T) {
 		`a: "!", "!": a`:         "map[] map[]",
 	} {
 		c := dryRun(t, "file", file(t, "a.yml", "- {targets: [a:1], labels: {"+labels+"}}\n")).only(t)
-		delete(c.Labels, labelSource)
+		delete(c.Labels, LabelSource)
 		delete(c.Annotations, spec.AnnotationDisplayName)
 		if got := fmt.Sprint(c.Labels, c.Annotations); got != want {
 			t.Errorf("%s: got %s, want %s", labels, got, want)
@@ -474,14 +473,13 @@ func TestEachSettingIsValidUpToItsLimit(t *testing.T) {
 		{template(t, "metadata: {namespace: shop}"), template(t, "metadata: {namespace: blog}")},
 		{"--template=" + file(t, "t.yaml", one), "--template=" + file(t, "t.yaml", one+"---\n"+one)},
 	} {
-		for flag, want := range map[string]int{tc.valid: 0, tc.invalid: cli.ExitUsage} {
+		for flag, want := range map[string]int{tc.valid: 0, tc.invalid: badSetting} {
 			if p := dryRun(t, "file", list, "-n", "shop", flag); p.status != want {
 				t.Errorf("%s: exit status %d, want %d\n%s", flag, p.status, want, p.log)
 			}
 		}
 	}
-	dryRun(t, "http", "tcp://a.test").want(t, cli.ExitUsage, nil, "one URL")
-	dryRun(t, "http", "http://a.test", "http://a.test").want(t, cli.ExitUsage, nil, "one URL")
+	dryRun(t, "http", "tcp://a.test").want(t, badSetting, nil, "one URL")
 }
 
 func TestAHostMayMatchAnyOfTheSuffixes(t *testing.T) {

@@ -10,7 +10,6 @@ import (
 
 	"pgregory.net/rapid"
 
-	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/internal/model/check"
 )
 
@@ -160,6 +159,6 @@ func TestARouteGetsThePortThatTheServiceOfItsGatewayOffers(t *testing.T) {
 	run("500").want(t, 1, nil, "services: 500")
 	run("500", "--listener-port=8000=80,8443=443").want(t, 0, []string{"https://a.test/"})
 	for _, pair := range []string{"8443", "0=1", "1=0", "1=65536", "a=1"} {
-		run("", "--listener-port="+pair).want(t, cli.ExitUsage, nil, "--listener-port")
+		run("", "--listener-port="+pair).want(t, badSetting, nil, "--listener-port")
 	}
 }

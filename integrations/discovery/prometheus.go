@@ -12,62 +12,61 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/spf13/cobra"
-
-	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/integrations/targetlist"
 	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-func fileCommand(env cli.Env) *cobra.Command {
-	return withLists(env, &cobra.Command{
-		Use: "file FILE… --name NAME", Args: cobra.MinimumNArgs(1), Short: "Follow files in the format of Prometheus' file_sd",
-		Long:    "Keep a check for each set of labels and handler in the files, which are JSON or YAML. A FILE may be a pattern.",
-		Example: "  muster discover file 'targets/*.yml' --name sites --scheme https --template site.yaml",
-	}, func(_ context.Context, _ *round, patterns []string) ([]targetlist.List, error) {
-		return targetlist.ReadFiles(patterns...)
+// Files is a [Source] that reads files in the format of Prometheus' file_sd.
+type Files struct {
+	ListOptions
+	// Patterns are the names of the files, or patterns for [path/filepath.Glob].
+	Patterns []string
+}
+
+func (f Files) open() (reader, error) {
+	return f.reader(func(context.Context, *round) ([]targetlist.List, error) { return targetlist.ReadFiles(f.Patterns...) })
+}
+
+// HTTP is a [Source] that requests a list in the format of Prometheus' http_sd.
+type HTTP struct {
+	ListOptions
+	// URL begins with http:// or https://. It may have a user and a password.
+	URL string
+	// AuthorizationFile has the value of the header Authorization, in at most 16 KiB. Each round reads it. It may be "".
+	AuthorizationFile string
+}
+
+func (h HTTP) open() (reader, error) {
+	if !isWebURL(h.URL) {
+		return nil, errors.New("want one URL with http:// or https://")
+	}
+	return h.reader(func(ctx context.Context, r *round) ([]targetlist.List, error) {
+		return download(ctx, r, h.URL, h.AuthorizationFile)
 	})
 }
 
-func httpCommand(env cli.Env) *cobra.Command {
-	isURL := func(_ *cobra.Command, args []string) error {
-		if len(args) != 1 || !isWebURL(args[0]) {
-			return errors.New("want one URL with http:// or https://")
+// ListOptions say how a list of targets becomes checks.
+type ListOptions struct {
+	// Scheme is for targets without one, such as "tcp" or "https". It is required.
+	Scheme string
+	// Module selects the groups that have this value in [LabelModule]. "" selects all.
+	Module string
+}
+
+func (o ListOptions) reader(read func(context.Context, *round) ([]targetlist.List, error)) (reader, error) {
+	if check.HandlerOf(o.Scheme) == "" || strings.Contains(o.Scheme, ":") {
+		return nil, fmt.Errorf("--scheme %q: want a scheme of checks, such as tcp, https or icmp", o.Scheme)
+	}
+	return func(ctx context.Context, r *round) error {
+		lists, err := read(ctx, r)
+		if err != nil {
+			return err
 		}
+		r.addSets(r.groupTargets(lists, o.Scheme, o.Module))
 		return nil
-	}
-	var authorizationFile string
-	cmd := &cobra.Command{
-		Use: "http URL --name NAME", Args: isURL, Short: "Follow a URL in the format of Prometheus' http_sd",
-		Long:    "Keep a check for each set of labels and handler in the response. The URL may have a user and a password.",
-		Example: "  muster discover http https://inventory.example.com/targets --name hosts --scheme icmp",
-	}
-	cmd.Flags().StringVar(&authorizationFile, "authorization-file", "",
-		"`file` with the value of the header Authorization, such as \"Bearer TOKEN\"; each round reads it")
-	return withLists(env, cmd, func(ctx context.Context, r *round, args []string) ([]targetlist.List, error) {
-		return download(ctx, r, args[0], authorizationFile)
-	})
-}
-
-// withLists is like withSource, for a source that reads lists of targets.
-func withLists(env cli.Env, cmd *cobra.Command, read func(context.Context, *round, []string) ([]targetlist.List, error)) *cobra.Command {
-	scheme := cmd.Flags().String("scheme", "tcp", "scheme for targets without one, such as https or icmp")
-	module := cmd.Flags().String("module", "", "take only the groups with this label "+labelModule+" (one without it has "+defaultModule+")")
-	return withSource(env, cmd, func(args []string) (source, error) {
-		if check.HandlerOf(*scheme) == "" || strings.Contains(*scheme, ":") {
-			return nil, fmt.Errorf("--scheme %q: want a scheme of checks, such as tcp, https or icmp", *scheme)
-		}
-		return func(ctx context.Context, r *round) error {
-			lists, err := read(ctx, r, args)
-			if err != nil {
-				return err
-			}
-			r.addSets(r.groupTargets(lists, *scheme, *module))
-			return nil
-		}, nil
-	})
+	}, nil
 }
 
 // jsonType matches the content types that Prometheus accepts.
@@ -75,7 +74,7 @@ var jsonType = regexp.MustCompile(`(?i)^application/json(;\s*charset="?utf-8"?)?
 
 // download requests a list of targets. authorizationFile is the value of --authorization-file, and may be "".
 func download(ctx context.Context, r *round, address, authorizationFile string) (lists []targetlist.List, err error) {
-	header := http.Header{"Accept": {"application/json"}, "X-Prometheus-Refresh-Interval-Seconds": {fmt.Sprint(r.interval.Seconds())}}
+	header := http.Header{"Accept": {"application/json"}, "X-Prometheus-Refresh-Interval-Seconds": {fmt.Sprint(r.Interval.Seconds())}}
 	if authorizationFile != "" {
 		// This cannot fail, because isWebURL has already accepted the address.
 		if u, _ := url.Parse(address); u.User != nil {
@@ -119,7 +118,7 @@ func (r *round) groupTargets(lists []targetlist.List, scheme, module string) map
 		count := 0
 		for _, group := range list.Groups {
 			count += len(group.Targets)
-			ownModule := cmp.Or(group.Labels[labelModule], defaultModule)
+			ownModule := cmp.Or(group.Labels[LabelModule], DefaultModule)
 			isSelected := module == "" || module == ownModule
 			if !isSelected || len(group.Targets) == 0 {
 				continue
@@ -156,14 +155,14 @@ func (r *round) groupTargets(lists []targetlist.List, scheme, module string) map
 	// The targets keep their checks, because a check with the wrong settings is better than none.
 	if len(modules) > 1 {
 		r.warn("labels", fmt.Sprintf("one template serves the modules %q of %s: run a source with --module and --template for each",
-			slices.Sorted(maps.Keys(modules)), labelModule))
+			slices.Sorted(maps.Keys(modules)), LabelModule))
 		r.rejected = true
 	}
 	return sets
 }
 
-// labelModule is the label with which Prometheus selects a module of blackbox_exporter. That exporter uses defaultModule without it.
-const labelModule, defaultModule = "__param_module", "http_2xx"
+// LabelModule is the label with which Prometheus selects a module of blackbox_exporter. That exporter uses DefaultModule without it.
+const LabelModule, DefaultModule = "__param_module", "http_2xx"
 
 // warnOfIgnoredLabels names the labels that would change what Prometheus probes, or how often. Here only the template does that.
 // module is the value of --module.
@@ -172,7 +171,7 @@ func (r *round) warnOfIgnoredLabels(title string, labels map[string]string, modu
 		isSetting := strings.HasPrefix(key, "__param_") || slices.Contains(scrapeLabels, key)
 		switch {
 		case !isSetting || value == "":
-		case key != labelModule:
+		case key != LabelModule:
 			// The value is left out, because a parameter may be a credential.
 			r.warn(title, fmt.Sprintf("the label %.100q has no effect: only the target and --template decide what is probed", key))
 		case module == "":
@@ -192,7 +191,7 @@ var hasScheme = regexp.MustCompile(`^\w+://`)
 // takes the place of the URL that it replaces.
 func (r *round) addSets(sets map[string]targetSet) {
 	// The names of a set's checks differ only in the suffix after the hash.
-	firstOf := func(name string) string { return name[:min(len(name), len(r.name)+1+hashDigits)] }
+	firstOf := func(name string) string { return name[:min(len(name), len(r.Name)+1+hashDigits)] }
 	setOf := func(name string) targetSet { return sets[firstOf(name)] }
 	checks := map[string][]string{}
 	// These maps have the stored targets that the source does not list, by check and by set.

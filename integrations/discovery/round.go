@@ -1,6 +1,7 @@
 package discovery
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"errors"
@@ -13,7 +14,6 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/integrations/convert"
 	"github.com/musterhq/muster/internal/apicall"
@@ -29,8 +29,8 @@ import (
 )
 
 const (
-	// labelSource is the label that marks the checks that "muster discover" manages. Its value is the value of --name.
-	labelSource = "muster.dev/source"
+	// LabelSource is the label that marks the checks that "muster discover" manages. Its value is the value of --name.
+	LabelSource = "muster.dev/source"
 	// sourceTimeout limits the total time for reading the source of targets once, including all requests.
 	sourceTimeout = 30 * time.Second
 	// heartbeatTimeout limits the request to the --heartbeat URL. The limit is needed because the next round waits for that request.
@@ -76,23 +76,35 @@ func (d *discovery) newRound() *round {
 // run updates the checks from the source, and then sends a request to the --heartbeat URL. Each call makes a new connection to the cluster,
 // so a renewed client config takes effect without a restart. A dry run only prints the checks, and needs no cluster.
 func (r *round) run(ctx context.Context) error {
-	if r.dryRun != cli.NoDryRun {
+	if r.DryRun != nil {
 		return r.print(ctx)
 	}
-	if err := r.WithClient(ctx, r.sync); err != nil {
+	if err := r.withClient(func(c *object.Client) error { return r.sync(ctx, c) }); err != nil {
 		return err
 	}
 	// Forget the problems that this round did not have, so that they are logged again if they return.
 	maps.DeleteFunc(r.logged, func(_ note, seen time.Time) bool { return seen != r.start })
-	if r.heartbeat == "" {
+	if r.Heartbeat == "" {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, heartbeatTimeout)
 	defer cancel()
-	if err := get(ctx, r.heartbeat, http.Header{}, func(*http.Response) error { return nil }); err != nil {
+	if err := get(ctx, r.Heartbeat, http.Header{}, func(*http.Response) error { return nil }); err != nil {
 		return errors.New("--heartbeat: " + err.Error())
 	}
 	return nil
+}
+
+// withClient calls f with a new connection to the cluster. The first connection sets the default namespace.
+func (r *round) withClient(f func(*object.Client) error) error {
+	return object.WithClient(r.Cluster, func(c *object.Client) error {
+		r.Namespace = cmp.Or(r.Namespace, c.Target.Namespace, "default")
+		err := f(c)
+		for _, warning := range c.Warnings {
+			r.warn("cluster", warning)
+		}
+		return err
+	})
 }
 
 // readSource asks the source which checks should exist, and stores them in r.wanted.
@@ -102,8 +114,8 @@ func (r *round) readSource(ctx context.Context) error {
 	switch err := r.source(ctx, r); {
 	case errors.Is(err, context.DeadlineExceeded):
 		return errors.New("the source timed out: " + err.Error())
-	case err == nil && len(r.wanted) > r.maxChecks:
-		return fmt.Errorf("the source gives %d checks, but --max-checks is %d", len(r.wanted), r.maxChecks)
+	case err == nil && len(r.wanted) > r.MaxChecks:
+		return fmt.Errorf("the source gives %d checks, but --max-checks is %d", len(r.wanted), r.MaxChecks)
 	default:
 		return err
 	}
@@ -115,7 +127,7 @@ func (r *round) print(ctx context.Context) error {
 		if check := r.wanted[name]; check != nil && err == nil {
 			// Without -n, the namespace stays empty, and "muster apply" chooses it.
 			check.Namespace = r.Namespace
-			_, err = fmt.Fprint(r.Env.Stdout, convert.CheckYAML(check))
+			_, err = fmt.Fprint(r.DryRun, convert.CheckYAML(check))
 		}
 	}
 	return err
@@ -139,7 +151,7 @@ type origin struct {
 // checkName returns the name of a check, which is --name and the parts, joined with dots. Only the last part may contain dots. Otherwise,
 // two objects could get the same name. If the result is too long, its end is replaced by a hash.
 func (d *discovery) checkName(parts ...string) string {
-	name := d.name + "." + strings.Join(parts, ".")
+	name := d.Name + "." + strings.Join(parts, ".")
 	if len(name) <= maxName {
 		return name
 	}
@@ -169,7 +181,7 @@ func (r *round) add(o origin) {
 	c.Spec.Probe.KeepOnly(c.Handler())
 	r.copyLabels(o.labels, &c.Meta)
 	maps.Copy(c.Labels, r.template.Labels)
-	c.Labels[labelSource] = r.name
+	c.Labels[LabelSource] = r.Name
 	maps.Copy(c.Annotations, r.template.Annotations)
 	// "muster pause" writes these annotations to the stored check. An update must keep them, or it would end the pause.
 	for key, value := range r.stored[o.name].GetMeta().GetAnnotations() {
@@ -224,7 +236,7 @@ func canonicalHost(t check.Target) string { return strings.ToLower(strings.TrimS
 
 func (d *discovery) allowsHost(host string) bool {
 	inDomain := func(suffix string) bool { return strings.HasSuffix("."+host, "."+suffix) }
-	return len(d.hostSuffixes) == 0 || slices.ContainsFunc(d.hostSuffixes, inDomain)
+	return len(d.HostSuffixes) == 0 || slices.ContainsFunc(d.HostSuffixes, inDomain)
 }
 
 // keep logs a problem with an object of the source, such as an Ingress. It also prevents the deletion of that object's stored check.
@@ -248,7 +260,7 @@ type note struct{ title, problem string }
 func (r *round) warn(title, problem string) {
 	n := note{title, excerpt.Truncate(problem, 500)}
 	if r.logged[n].IsZero() {
-		r.log.Warn("object needs attention", "object", n.title, "problem", n.problem)
+		r.Log.Warn("object needs attention", "object", n.title, "problem", n.problem)
 	}
 	r.logged[n] = r.start
 }
@@ -296,7 +308,7 @@ func (r *round) plan() (writes []write) {
 // sync reads the cluster and the source, and writes the difference. If the cluster refuses one check, sync continues with the others.
 // It stops at any other error, such as a lost connection.
 func (r *round) sync(ctx context.Context, c *object.Client) error {
-	own := kind.Request{Namespace: r.Namespace, LabelSelector: labelSource + "=" + r.name}
+	own := kind.Request{Namespace: r.Namespace, LabelSelector: LabelSource + "=" + r.Name}
 	checks, _, err := object.ListAll[*musterv1.Check](ctx, c, kind.Check, own)
 	if err != nil {
 		return err
@@ -326,7 +338,7 @@ func (r *round) report(w write, warnings []string, err error) error {
 	o := origin{name: w.Name, title: "check/" + w.Name}
 	switch reason.Of(err) {
 	case "ALREADY_EXISTS":
-		r.reject(o, "a check with this name exists, and lacks the label "+labelSource+"="+r.name)
+		r.reject(o, "a check with this name exists, and lacks the label "+LabelSource+"="+r.Name)
 	case "INVALID", "TOO_LARGE":
 		r.reject(o, apicall.Explain(err))
 	case "REVISION_CONFLICT", reason.NotFound:
@@ -335,7 +347,7 @@ func (r *round) report(w write, warnings []string, err error) error {
 		if err != nil {
 			return err
 		}
-		r.log.Info("check written", "method", w.method, "check", w.Name)
+		r.Log.Info("check written", "method", w.method, "check", w.Name)
 	}
 	for _, warning := range warnings {
 		// Most warnings come from the --template file, and are the same for all checks. Use the fixed title "checks" instead of the check's name,

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"fmt"
-	"log/slog"
 	"maps"
 	"os"
 	"slices"
@@ -29,8 +28,7 @@ type story struct {
 
 func newStory(t *testing.T) *story {
 	s := &story{t: t, stored: map[string]*musterv1.Check{}}
-	s.discovery = &discovery{name: "s", interval: 30 * time.Second, pruneAfter: 5 * time.Minute, maxChecks: 5000,
-		logged: map[note]time.Time{}, log: slog.New(slog.NewTextHandler(&s.output, nil))}
+	s.discovery = &discovery{Config: testConfig(&s.output), logged: map[note]time.Time{}}
 	return s
 }
 
@@ -66,7 +64,7 @@ func (s *story) read(d time.Duration, want string, texts ...string) {
 		r.addSets(r.groupTargets(lists, "tcp", ""))
 		return err
 	}
-	for start := time.Now(); time.Since(start) < max(d, 1); time.Sleep(s.interval) {
+	for start := time.Now(); time.Since(start) < max(d, 1); time.Sleep(s.Interval) {
 		if got := s.round(); got != want {
 			s.t.Fatalf("after %v with %.200q: got %q, want %q\n%s", time.Since(start), texts, got, want, &s.output)
 		}
@@ -105,7 +103,7 @@ func TestEmptyAndHalfWrittenFilesRemoveNothing(t *testing.T) {
 		if n := strings.Count(s.output.String(), "\n"); n != 3 {
 			t.Errorf("got %d lines, want one for each problem:\n%s", n, &s.output)
 		}
-		s.allowEmpty = true
+		s.AllowEmpty = true
 		s.read(0, "Update Update", "[]")
 		s.read(270*time.Second, "", "[]")
 		s.read(0, "Delete Delete", "[]")
@@ -149,7 +147,7 @@ func TestTargetsOfALargeSetStayInTheirChecks(t *testing.T) {
 
 func TestFailuresOfKubernetesKeepChecks(t *testing.T) {
 	s := newStory(t)
-	s.pruneAfter = 0
+	s.PruneAfter = 0
 	read := func(want string, lists map[string]string) {
 		t.Helper()
 		client, err := kube.New(apiServer(t, lists))

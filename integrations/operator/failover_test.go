@@ -9,7 +9,6 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
-	"os"
 	"slices"
 	"strings"
 	"sync"
@@ -18,8 +17,6 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/client"
-	"github.com/musterhq/muster/cmd/muster/cli"
-	"github.com/musterhq/muster/cmd/muster/cli/command"
 	"github.com/musterhq/muster/coordinator"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/integrations/operator/failover"
@@ -57,7 +54,7 @@ const hang = -1
 func newThreeNodes(t *testing.T, op *operator) *threeNodes {
 	k := &threeNodes{operator: op, t: t, address: "127.0.0.1", taints: json.RawMessage("null"), renewed: time.Now().Add(-time.Hour)}
 	k.ports = map[string]int{"a": silentPort(t), "b": kubeletPort(t), "c": kubeletPort(t)}
-	op.kube = serveAPI(t, k)
+	op.Kube = serveAPI(t, k)
 	return k
 }
 
@@ -175,7 +172,7 @@ func (k *threeNodes) pod() string {
 
 // start runs failover until the test ends, or until the result is called.
 func (k *threeNodes) start(mode plan.Mode) (stop func()) {
-	k.mode = mode
+	k.Mode = mode
 	cfg := k.failoverConfig(k.muster)
 	return background(k.t, func(ctx context.Context) error {
 		failover.Run(ctx, cfg)
@@ -321,10 +318,9 @@ func TestATaintIsRemovedWithoutALeader(t *testing.T) {
 	k := newThreeNodes(t, newOperator(t, api, only))
 	only.stop()
 	k.taints = json.RawMessage(`[{"key": "muster.dev/lost", "value": "1", "effect": "NoSchedule"}]`)
-	k.mode = plan.Traffic
-	options := &command.Options{Env: cli.Env{Getenv: os.Getenv}, Config: cli.ConfigFlags{File: k.muster.Target.File, Context: "muster"}}
+	k.Mode = plan.Traffic
 	background(t, func(ctx context.Context) error {
-		k.runFailover(ctx, options)
+		k.runFailover(ctx)
 		return nil
 	})
 	k.awaitEvent("FailoverUndone")
@@ -351,7 +347,7 @@ func TestMoreThan1000NodesGetSeveralChecksAndOffRemovesThem(t *testing.T) {
 			return checks == wantChecks && targets == wantTargets
 		})
 	}
-	op.mode = plan.Report
+	op.Mode = plan.Report
 	for _, tc := range []struct{ nodes, checks int }{{2500, 4}, {1001, 2}, {1000, 1}} {
 		setNodes(tc.nodes)
 		stop := background(t, func(ctx context.Context) error {

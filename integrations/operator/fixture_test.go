@@ -18,10 +18,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/coordinator"
 	"github.com/musterhq/muster/integrations/kube"
 	"github.com/musterhq/muster/internal/apicall/object"
+	"github.com/musterhq/muster/internal/clientconfig"
 )
 
 var quiet = slog.New(slog.DiscardHandler)
@@ -168,7 +168,7 @@ func startPod(t *testing.T, api *fakeAPI, all []string, i int, settings coordina
 			DataDir: p.dir, Listen: all[i], HTTPListen: p.metrics, GossipListen: freeAddress(), Name: fmt.Sprint("m-", i), Replace: true,
 			Settings: settings, OpenMetrics: true, Log: quiet,
 		}
-		start := Start{DataDir: p.dir, Secret: "m-coordinator", Address: all[i], All: all}
+		start := Start{HasCluster: func() bool { return coordinator.HasCluster(p.dir) }, Secret: "m-coordinator", Address: all[i], All: all}
 		cfg.Token = start.AwaitToken(ctx, api.client, quiet)
 		if cfg.Token != "" {
 			cfg.Join = all
@@ -184,17 +184,20 @@ func dialFile(t *testing.T, file string) *object.Client {
 		_, err := os.Stat(file)
 		return err == nil
 	})
-	c := must(object.Dial(must(cli.ConfigFlags{File: file, Context: "muster"}.Target(cli.Env{Getenv: os.Getenv}))))
+	target := must(must(clientconfig.Load(file)).Context("muster"))
+	target.File = file
+	c := must(object.Dial(target))
 	t.Cleanup(func() { c.Close() })
 	return c
 }
 
 func newOperator(t *testing.T, api *fakeAPI, p *pod) *operator {
 	c := dialFile(t, filepath.Join(p.dir, "client.yaml"))
-	return &operator{
-		name: "m", server: c.Target.Server, clients: map[string]string{"page": "viewer", "discovery": "editor"},
-		kube: api.client, muster: c, log: quiet, created: map[string]string{},
+	cfg := Config{
+		Name: "m", Server: c.Target.Server, Clients: map[string]string{"page": "viewer", "discovery": "editor"},
+		Cluster: func() (clientconfig.Context, error) { return c.Target, nil }, Kube: api.client, Log: quiet,
 	}
+	return &operator{Config: cfg, muster: c, created: map[string]string{}}
 }
 
 // startOne makes the test parallel, starts one coordinator, and fills the Secrets.

@@ -6,7 +6,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/musterhq/muster/cmd/muster/cli/command"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/integrations/operator/failover"
 	"github.com/musterhq/muster/internal/apicall"
@@ -26,12 +25,12 @@ const (
 )
 
 // runFailover runs package failover unless another coordinator leads, until ctx ends.
-func (op *operator) runFailover(ctx context.Context, o *command.Options) {
+func (op *operator) runFailover(ctx context.Context) {
 	var repeats telemetry.Repeats
 	for {
-		err := op.followLeadership(ctx, o)
+		err := op.followLeadership(ctx)
 		if err != nil && ctx.Err() == nil && repeats.Due(err.Error()) {
-			op.log.Warn("failover has no connection to muster: trying again", "err", err)
+			op.Log.Warn("failover has no connection to muster: trying again", "err", err)
 		}
 		if !wake.Sleep(ctx, retryPause) {
 			return
@@ -40,13 +39,13 @@ func (op *operator) runFailover(ctx context.Context, o *command.Options) {
 }
 
 // followLeadership is runFailover for one connection.
-func (op *operator) followLeadership(ctx context.Context, o *command.Options) error {
-	target, err := o.Config.Target(o.Env)
+func (op *operator) followLeadership(ctx context.Context) error {
+	target, err := op.Cluster()
 	if err != nil {
 		return err
 	}
 	// The cluster's DNS server may have been on the dead Node.
-	names := apicall.KeepNames(&target, op.log)
+	names := apicall.KeepNames(&target, op.Log)
 	defer names.Close()
 	c, err := object.Dial(target)
 	if err != nil {
@@ -72,12 +71,12 @@ func (op *operator) followLeadership(ctx context.Context, o *command.Options) er
 	}
 }
 
-// role says whether op.coordinator leads.
+// role says whether op.Coordinator leads.
 type role bool
 
 const leader, follower role = true, false
 
-// awaitRole returns nil when op.coordinator has a role. It fails if no leader answers for the given time, or when ctx ends.
+// awaitRole returns nil when op.Coordinator has a role. It fails if no leader answers for the given time, or when ctx ends.
 func (op *operator) awaitRole(ctx context.Context, c *object.Client, want role, maxSilence time.Duration) error {
 	answered := time.Now()
 	for {
@@ -99,5 +98,5 @@ func (op *operator) awaitRole(ctx context.Context, c *object.Client, want role, 
 }
 
 func (op *operator) failoverConfig(c *object.Client) failover.Config {
-	return failover.Config{Mode: op.mode, Name: op.name, Kube: op.kube, Muster: c.Client, Log: op.log}
+	return failover.Config{Mode: op.Mode, Name: op.Name, Kube: op.Kube, Muster: c.Client, Log: op.Log}
 }

@@ -13,15 +13,12 @@ import (
 	"sync"
 	"time"
 
-	"github.com/spf13/cobra"
-
-	"github.com/musterhq/muster/cmd/muster/cli"
-	"github.com/musterhq/muster/cmd/muster/cli/command"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/integrations/kube"
 	"github.com/musterhq/muster/integrations/operator/failover"
 	"github.com/musterhq/muster/integrations/operator/failover/plan"
 	"github.com/musterhq/muster/internal/apicall/object"
+	"github.com/musterhq/muster/internal/clientconfig"
 	"github.com/musterhq/muster/internal/telemetry"
 	"github.com/musterhq/muster/internal/wake"
 )
@@ -34,18 +31,29 @@ const (
 	retryPause = 2 * time.Second
 )
 
-// operator has the flags, the API clients and the cached tokens of "muster operator".
-type operator struct {
-	name, coordinator, server string
-	// clients is the value of --clients. The operator keeps one client config for each entry. The key is the name of the client, and the
-	// value is the client's role, such as "viewer".
-	clients map[string]string
-	// mode is the value of --failover.
-	mode plan.Mode
+// Config has the settings of an operator. All fields but Clients are required.
+type Config struct {
+	// Name begins the names of the Secrets, and is the value of the outposts' label [failover.OwnerLabel].
+	Name string
+	// Coordinator is the name of the coordinator in the same pod. The operator works only while that one leads.
+	Coordinator string
+	// Server is HOST:PORT of the API, for the client configs.
+	Server string
+	// Clients has an entry for each client config that the operator keeps. The key is the name of the client, and the value is its role,
+	// such as "viewer".
+	Clients map[string]string
+	// Mode says what to do about a dead Node.
+	Mode plan.Mode
+	// Cluster reads an admin's client config. The operator calls it for each connection, because the coordinator renews that file.
+	Cluster func() (clientconfig.Context, error)
+	Kube    *kube.Client
+	Log     *slog.Logger
+}
 
-	kube   *kube.Client
+// operator has the current connection and the cached tokens.
+type operator struct {
+	Config
 	muster *object.Client
-	log    *slog.Logger
 	// created maps the name of a Secret to the latest join token that was created for it. If the Secret loses the token or can't be written,
 	// the operator writes the same token again. A new token for each try would soon reach the limit trust.MaxTokens.
 	created map[string]string
@@ -55,55 +63,19 @@ type operator struct {
 	listed time.Time
 }
 
-// Command returns "muster operator".
-func Command(env cli.Env) *cobra.Command {
-	op := operator{created: map[string]string{}}
-	var logConfig telemetry.LogConfig
-	o := &command.Options{Env: env}
-	cmd := &cobra.Command{
-		Use: "operator --name NAME --coordinator NAME --server HOST:PORT", Args: cobra.NoArgs,
-		Short: "Manage the credentials, outposts and failover on Kubernetes",
-		Long: `Keep join tokens in the Secrets NAME-coordinator and NAME-outpost of Kubernetes, and a client config in NAME-CLIENT.
-Give outposts the zone of their Node, and remove those whose Node was deleted.
-With --failover, probe each kubelet, and take traffic and pods off dead Nodes.
-The Helm chart runs this command in each coordinator's pod, with an admin's client config.`,
-		Example: "  muster operator --name muster --coordinator muster-0 --server muster:7700 --clients page=viewer",
-		RunE: func(cmd *cobra.Command, _ []string) (err error) {
-			if op.log, err = telemetry.NewLogger(env.Stderr, logConfig); err != nil {
-				return cli.Usage(err)
-			}
-			if op.name == "" || op.coordinator == "" || op.server == "" {
-				return cli.Usagef("--name, --coordinator and --server are required")
-			}
-			if !slices.Contains([]plan.Mode{plan.Off, plan.Report, plan.Traffic, plan.Replace}, op.mode) {
-				return cli.Usagef("--failover %s: want off, report, traffic or replace", op.mode)
-			}
-			if op.kube, err = kube.New(""); err != nil {
-				return err
-			}
-			var running sync.WaitGroup
-			if op.mode != plan.Off {
-				running.Go(func() { op.runFailover(cmd.Context(), o) })
-			}
-			op.run(cmd.Context(), o)
-			running.Wait()
-			return nil
-		},
+// Run does the operator's work until ctx ends. It logs failures and tries again.
+func Run(ctx context.Context, cfg Config) {
+	op := &operator{Config: cfg, created: map[string]string{}}
+	var running sync.WaitGroup
+	if op.Mode != plan.Off {
+		running.Go(func() { op.runFailover(ctx) })
 	}
-	f := cmd.Flags()
-	f.StringVar(&op.name, "name", "", "beginning of the Secrets' names, and value of the outposts' label "+failover.OwnerLabel)
-	f.StringVar(&op.coordinator, "coordinator", "", "work only while this coordinator leads")
-	f.StringVar(&op.server, "server", "", "HOST:PORT of the API, for the client configs")
-	f.StringToStringVar(&op.clients, "clients", nil, "client configs to keep, as CLIENT=ROLE")
-	f.StringVar((*string)(&op.mode), "failover", string(plan.Off), "what to do about a dead Node: off, report, traffic or replace")
-	o.ConfigFlags(cmd)
-	logConfig.AddFlags(f)
-	return cmd
+	op.run(ctx)
+	running.Wait()
 }
 
-// run repeats the operator's work in a loop until ctx ends. It skips the work unless op.coordinator is the leader. Each iteration reads the
-// client config again, because the coordinator renews that file.
-func (op *operator) run(ctx context.Context, o *command.Options) {
+// run repeats the operator's work in a loop until ctx ends. It skips the work unless op.Coordinator is the leader.
+func (op *operator) run(ctx context.Context) {
 	var repeats telemetry.Repeats
 	var pause time.Duration
 	for {
@@ -111,7 +83,7 @@ func (op *operator) run(ctx context.Context, o *command.Options) {
 			return
 		}
 		pause = retryPause
-		err := o.WithClient(ctx, func(ctx context.Context, c *object.Client) error {
+		err := object.WithClient(op.Cluster, func(c *object.Client) error {
 			list, err := c.Coordinators.ListCoordinators(ctx, &musterv1.ListCoordinatorsRequest{})
 			if err != nil {
 				return err
@@ -122,17 +94,17 @@ func (op *operator) run(ctx context.Context, o *command.Options) {
 			}
 			op.muster = c
 			err = errors.Join(op.renewSecrets(ctx), op.followNodes(ctx))
-			if op.mode == plan.Off {
+			if op.Mode == plan.Off {
 				err = errors.Join(err, failover.RemoveChecks(ctx, op.failoverConfig(c)))
 			}
 			return err
 		})
 		if err != nil && ctx.Err() == nil && repeats.Due(err.Error()) {
-			op.log.Warn("the round has failed, and will be repeated", "err", err)
+			op.Log.Warn("the round has failed, and will be repeated", "err", err)
 		}
 	}
 }
 
 func (op *operator) leads(c *musterv1.Coordinator) bool {
-	return c.GetName() == op.coordinator && c.GetRole() == musterv1.CoordinatorRole_COORDINATOR_ROLE_LEADER
+	return c.GetName() == op.Coordinator && c.GetRole() == musterv1.CoordinatorRole_COORDINATOR_ROLE_LEADER
 }

@@ -106,7 +106,7 @@ func (op *operator) startOutpost(t *testing.T, name, token string) (stop func())
 	probes := &pod{metrics: freeAddress(), dir: must(os.MkdirTemp(t.TempDir(), ""))}
 	stop = background(t, func(ctx context.Context) error {
 		return must(agent.New(agent.Config{
-			DataDir: probes.dir, Node: name, Join: []string{op.server}, Token: token, Outpost: true, OutpostListen: probes.metrics, Log: quiet,
+			DataDir: probes.dir, Node: name, Join: []string{op.Server}, Token: token, Outpost: true, OutpostListen: probes.metrics, Log: quiet,
 			OpenHealth: true, Checks: handler.Config{Allow: []string{"127.0.0.1"}},
 		})).Run(ctx)
 	})

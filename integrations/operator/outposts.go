@@ -26,7 +26,7 @@ func isLeaving(n *core.Node) bool {
 // deletes a disconnected outpost if its Node is gone or is being removed.
 func (op *operator) followNodes(ctx context.Context) error {
 	var outposts []*musterv1.Node
-	req := &musterv1.ListNodesRequest{LabelSelector: failover.OwnerLabel + "=" + op.name}
+	req := &musterv1.ListNodesRequest{LabelSelector: failover.OwnerLabel + "=" + op.Name}
 	for n, err := range client.List[*musterv1.Node](ctx, op.muster, req) {
 		if err != nil {
 			return err
@@ -37,7 +37,7 @@ func (op *operator) followNodes(ctx context.Context) error {
 	}
 	// List the Kubernetes Nodes after muster's outposts. In the opposite order, a new Node and its outpost could appear between the two
 	// requests. That outpost would seem to have no Node, and could be deleted.
-	nodes, err := kube.List[core.Node](ctx, op.kube, kube.Nodes, "", "")
+	nodes, err := kube.List[core.Node](ctx, op.Kube, kube.Nodes, "", "")
 	if err != nil {
 		return err
 	}
@@ -54,7 +54,7 @@ func (op *operator) followNodes(ctx context.Context) error {
 		case n == nil && !outpost.SessionUp:
 			// The Kubernetes Node is gone or is being removed. Delete its outpost only after the outpost has disconnected, because a
 			// connected outpost would just join again.
-			op.log.Info("removing an outpost whose Node was deleted", "node", name)
+			op.Log.Info("removing an outpost whose Node was deleted", "node", name)
 			_, failed = op.muster.Nodes.DeleteNode(ctx, &musterv1.DeleteNodeRequest{Name: name})
 		case n != nil:
 			forgot := failover.ForgetSteps(outpost, time.Now())

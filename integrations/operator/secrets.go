@@ -10,7 +10,6 @@ import (
 	"go.yaml.in/yaml/v2"
 	"google.golang.org/protobuf/types/known/durationpb"
 
-	"github.com/musterhq/muster/coordinator/trust"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/integrations/kube"
 	"github.com/musterhq/muster/integrations/operator/failover"
@@ -24,6 +23,9 @@ const tokenKey, configKey = "token", "client.yaml"
 
 // certificateKey and privateKeyKey repeat the credentials of a client config in PEM, for programs such as Prometheus.
 const certificateKey, privateKeyKey = "tls.crt", "tls.key"
+
+// tokenTTL and tokenUses are the limits of a join token of the operator. They are the highest that the API allows.
+const tokenTTL, tokenUses = 30 * 24 * time.Hour, 1000
 
 // listInterval is how long the list of tokens is cached. The list is cached because each ListTokens call adds a line to the audit log.
 const listInterval = 10 * time.Minute
@@ -55,10 +57,10 @@ func (op *operator) renewSecrets(ctx context.Context) error {
 	err := errors.Join(
 		op.renewToken(ctx, "coordinator", &musterv1.CreateTokenRequest{Role: musterv1.Role_ROLE_COORDINATOR}),
 		op.renewToken(ctx, "outpost", &musterv1.CreateTokenRequest{
-			Role: musterv1.Role_ROLE_OUTPOST, Ephemeral: true, Labels: map[string]string{failover.OwnerLabel: op.name},
+			Role: musterv1.Role_ROLE_OUTPOST, Ephemeral: true, Labels: map[string]string{failover.OwnerLabel: op.Name},
 		}))
-	for client, role := range op.clients {
-		err = errors.Join(err, op.renewConfig(ctx, op.name+"-"+client, role))
+	for client, role := range op.Clients {
+		err = errors.Join(err, op.renewConfig(ctx, op.Name+"-"+client, role))
 	}
 	return err
 }
@@ -66,8 +68,8 @@ func (op *operator) renewSecrets(ctx context.Context) error {
 // renewToken keeps a usable join token in the Secret "NAME-SUFFIX". It replaces the token if the token is missing, invalid, or
 // more than half used up (see isFreshToken).
 func (op *operator) renewToken(ctx context.Context, suffix string, req *musterv1.CreateTokenRequest) error {
-	name := op.name + "-" + suffix
-	return editSecret(ctx, op.kube, name, func(data secretData) (secretData, error) {
+	name := op.Name + "-" + suffix
+	return editSecret(ctx, op.Kube, name, func(data secretData) (secretData, error) {
 		stored := string(data[tokenKey])
 		if !op.isFreshToken(stored) || time.Since(op.listed) > listInterval {
 			list, err := op.muster.Cluster.ListTokens(ctx, &musterv1.ListTokensRequest{})
@@ -79,9 +81,9 @@ func (op *operator) renewToken(ctx context.Context, suffix string, req *musterv1
 		if op.isFreshToken(stored) {
 			return nil, nil
 		}
-		op.log.Info("renewing a token", "secret", name)
+		op.Log.Info("renewing a token", "secret", name)
 		if !op.isFreshToken(op.created[name]) {
-			req.Ttl, req.Uses = durationpb.New(trust.MaxTTL), trust.MaxUses
+			req.Ttl, req.Uses = durationpb.New(tokenTTL), tokenUses
 			resp, err := op.muster.Cluster.CreateToken(ctx, req)
 			if err != nil {
 				return nil, err
@@ -100,14 +102,14 @@ func (op *operator) isFreshToken(text string) bool {
 	// ParseCA can't fail, because the client has already parsed the same CA.
 	ca, _ := op.muster.Target.ParseCA()
 	return token.CAHash == identity.CAHash(ca) && slices.ContainsFunc(op.tokens, func(t *musterv1.Token) bool {
-		return t.GetId() == token.ID && t.GetUsesLeft() > trust.MaxUses/2 && time.Until(t.GetExpireTime().AsTime()) > trust.MaxTTL/2
+		return t.GetId() == token.ID && t.GetUsesLeft() > tokenUses/2 && time.Until(t.GetExpireTime().AsTime()) > tokenTTL/2
 	})
 }
 
 // renewConfig keeps a working client config in the named Secret, and replaces the config before it expires. For the role viewer, it also
 // adds a random token for "muster ui --token-file". That token is never replaced.
 func (op *operator) renewConfig(ctx context.Context, name, role string) error {
-	return editSecret(ctx, op.kube, name, func(data secretData) (secretData, error) {
+	return editSecret(ctx, op.Kube, name, func(data secretData) (secretData, error) {
 		changes := secretData{}
 		if role == string(identity.RoleViewer) && data[tokenKey] == nil {
 			changes[tokenKey] = []byte(rand.Text())
@@ -115,9 +117,9 @@ func (op *operator) renewConfig(ctx context.Context, name, role string) error {
 		if data[certificateKey] != nil && op.isFreshConfig(ctx, data[configKey]) {
 			return changes, nil
 		}
-		op.log.Info("renewing a client config", "secret", name)
+		op.Log.Info("renewing a client config", "secret", name)
 		issued, err := op.muster.IssueContext(ctx, role, name)
-		issued.Server, issued.Coordinators = op.server, nil
+		issued.Server, issued.Coordinators = op.Server, nil
 		// Marshal never fails for a client config.
 		changes[configKey], _ = yaml.Marshal(clientconfig.Config{Contexts: []clientconfig.Context{issued}})
 		changes[certificateKey], changes[privateKeyKey] = []byte(issued.Certificate), []byte(issued.Key)
@@ -132,7 +134,7 @@ func (op *operator) isFreshConfig(ctx context.Context, text []byte) bool {
 	_ = yaml.Unmarshal(text, &conf)
 	target, _ := conf.Context("")
 	tlsConfig, err := target.TLS()
-	if err != nil || target.CA != op.muster.Target.CA || target.Server != op.server {
+	if err != nil || target.CA != op.muster.Target.CA || target.Server != op.Server {
 		return false
 	}
 	if cert, _ := tlsConfig.GetClientCertificate(nil); time.Now().After(identity.RenewAt(cert)) {

@@ -9,7 +9,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/musterhq/muster/coordinator"
 	"github.com/musterhq/muster/integrations/kube"
 	"github.com/musterhq/muster/internal/telemetry"
 	"github.com/musterhq/muster/internal/wake"
@@ -23,7 +22,9 @@ import (
 // A coordinator confirms that its data directory is empty by adding a key to the Secret. Keys from an earlier start may be out of date. So
 // the first coordinator removes all these keys once, and then waits until the other coordinators have added their keys again.
 type Start struct {
-	DataDir, Secret string
+	// HasCluster reports whether the coordinator's data directory belongs to a cluster.
+	HasCluster func() bool
+	Secret     string
 	// Address is HOST:PORT of this coordinator. All has the addresses of all coordinators, and must have the same order
 	// on each of them.
 	Address string
@@ -39,7 +40,7 @@ type Start struct {
 func (s *Start) AwaitToken(ctx context.Context, api *kube.Client, log *slog.Logger) string {
 	var repeats telemetry.Repeats
 	for {
-		if coordinator.HasCluster(s.DataDir) {
+		if s.HasCluster() {
 			return ""
 		}
 		token, err := s.decide(ctx, api)

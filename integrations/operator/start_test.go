@@ -4,8 +4,6 @@ import (
 	"crypto/tls"
 	"net"
 	"net/http"
-	"os"
-	"path/filepath"
 	"slices"
 	"testing"
 	"time"
@@ -65,10 +63,7 @@ func TestALoneCoordinatorCreatesOnlyWithoutAToken(t *testing.T) {
 }
 
 func TestACoordinatorWithAClusterNeedsNoKubernetes(t *testing.T) {
-	s := &Start{DataDir: t.TempDir()}
-	if err := os.WriteFile(filepath.Join(s.DataDir, "client.yaml"), nil, 0o600); err != nil {
-		t.Fatal(err)
-	}
+	s := &Start{HasCluster: func() bool { return true }}
 	if token := s.AwaitToken(t.Context(), nil, quiet); token != "" {
 		t.Errorf("got the token %q", token)
 	}

@@ -321,11 +321,11 @@ func (d *Cluster) run(ctx context.Context, lock *datadir.Dir) error {
 // newPage returns the server of the web page. Its token is stored in the cluster's directory, so a page that is open in
 // a browser survives a restart of the cluster.
 func (d *Cluster) newPage(listener net.Listener, target clientconfig.Context) (_ *ui.Server, err error) {
-	cfg := ui.Config{Site: ContextName}
+	cfg := ui.Config{Cluster: target, Site: ContextName, Log: slog.New(slog.NewTextHandler(d.stderr, nil))}
 	if cfg.Token, err = ui.LoadToken(filepath.Join(d.cfg.Dir, tokenFile)); err != nil {
 		return nil, err
 	}
-	return ui.New(cfg, listener, target, slog.New(slog.NewTextHandler(d.stderr, nil)))
+	return ui.New(cfg, listener)
 }
 
 // watch logs the exit of each server, and starts it again on request. It returns nil when ctx is canceled, and an error when all servers

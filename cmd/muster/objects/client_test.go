@@ -16,16 +16,16 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/musterhq/muster/cmd/muster/cli"
+	"github.com/musterhq/muster/cmd/muster/integrations"
 	"github.com/musterhq/muster/coordinator/leader"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
-	"github.com/musterhq/muster/integrations/discovery"
 	"github.com/musterhq/muster/internal/clientconfig"
 	"github.com/musterhq/muster/internal/model/kind/display"
 )
 
 // Main runs a client command and returns its exit status.
 func Main(ctx context.Context, args []string, env cli.Env) int {
-	return cli.Run(ctx, cli.NewRoot(append(Commands(env), discovery.Command(env))...), args, env)
+	return cli.Run(ctx, cli.NewRoot(append(Commands(env), integrations.DiscoverCommand(env))...), args, env)
 }
 
 // shell runs commands in-process with its own environment variables.

@@ -30,6 +30,7 @@ import (
 	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/cmd/muster/cli/command"
 	"github.com/musterhq/muster/cmd/muster/describe"
+	"github.com/musterhq/muster/cmd/muster/integrations"
 	"github.com/musterhq/muster/cmd/muster/workloads"
 )
 
@@ -39,7 +40,7 @@ func Commands(env cli.Env) []*cobra.Command {
 	return slices.Concat(
 		cli.InGroup(cli.GroupObjects, createCommand(o), applyCommand(o), editCommand(o), diffCommand(o), getCommand(o), describe.Command(o),
 			deleteCommand(o), waitCommand(env), workloads.ScaleCommand(o), workloads.RolloutCommand(o), metaCommand(o, labelsField),
-			metaCommand(o, annotationsField), convertCommand(env)),
+			metaCommand(o, annotationsField), integrations.ConvertCommand(env)),
 		cli.InGroup(cli.GroupPods, workloads.PodCommands(o)...),
 		cli.InGroup(cli.GroupCluster, admin.Commands(o)...),
 	)

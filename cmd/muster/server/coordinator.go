@@ -147,7 +147,10 @@ func parseNetworks(flag string, values []string) ([]netip.Prefix, error) {
 // s.token. Otherwise, it clears s.join.
 func (s *coordinatorFlags) awaitJoin(ctx context.Context, log *slog.Logger) error {
 	_, port, _ := net.SplitHostPort(s.listen)
-	start := operator.Start{DataDir: s.dataDir, Secret: s.kubernetesSecret, Address: net.JoinHostPort(s.advertise, port), All: s.join}
+	start := operator.Start{
+		HasCluster: func() bool { return coordinator.HasCluster(s.dataDir) },
+		Secret:     s.kubernetesSecret, Address: net.JoinHostPort(s.advertise, port), All: s.join,
+	}
 	if !slices.Contains(s.join, start.Address) {
 		return cli.Usagef("--kubernetes-secret: --join must include this coordinator's --advertise and port, which are %q", start.Address)
 	}

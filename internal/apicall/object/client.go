@@ -52,6 +52,20 @@ func Dial(target clientconfig.Context) (*Client, error) {
 	return &Client{Client: c, Target: target}, nil
 }
 
+// WithClient reads a client config, and calls f with a new client for it. It closes the client afterwards.
+func WithClient(read func() (clientconfig.Context, error), f func(*Client) error) error {
+	target, err := read()
+	if err != nil {
+		return err
+	}
+	c, err := Dial(target)
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	return f(c)
+}
+
 // IsBelowEditor reports whether the client's certificate has the role viewer or responder. These roles can't read Secrets, and can't
 // write most kinds.
 func (c *Client) IsBelowEditor() bool {

@@ -9,12 +9,16 @@ import (
 
 	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/internal/apicall/object"
+	"github.com/musterhq/muster/internal/clientconfig"
 	"github.com/musterhq/muster/internal/excerpt"
 )
 
+// Target loads the client config and returns the selected context.
+func (o *Options) Target() (clientconfig.Context, error) { return o.Config.Target(o.Env) }
+
 // connect returns a client for the selected context and sets the default namespace. It does not send a request.
 func (o *Options) connect() (*object.Client, error) {
-	target, err := o.Config.Target(o.Env)
+	target, err := o.Target()
 	if err != nil {
 		return nil, err
 	}

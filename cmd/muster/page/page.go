@@ -1,4 +1,5 @@
-package ui
+// Package page implements "muster ui". The page itself is package ui.
+package page
 
 import (
 	"cmp"
@@ -17,14 +18,14 @@ import (
 
 	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/cmd/muster/cli/config"
-	"github.com/musterhq/muster/internal/apicall"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/telemetry"
+	"github.com/musterhq/muster/ui"
 )
 
 // flags are the settings of "muster ui".
 type flags struct {
-	Config
+	ui.Config
 	cluster                                   cli.ConfigFlags
 	externalURL, tokenFile, certFile, keyFile string
 	logoFile                                  string
@@ -54,7 +55,7 @@ of the selected checks, and their public notices. The same is at status.json, an
 	f := cmd.Flags()
 	f.StringVar(&s.cluster.File, "config", "", "client config file (default: $MUSTER_CONFIG or ~/.config/muster/config.yaml)")
 	f.StringVar(&s.cluster.Context, "context", "", "context to use (default: $MUSTER_CONTEXT or the file's current context)")
-	f.StringVar(&s.Listen, "listen", "", "HOST:PORT of the page; port 0 picks a free port (default: "+defaultAddress+" if it is free)")
+	f.StringVar(&s.Listen, "listen", "", "HOST:PORT of the page; port 0 picks a free port (default: "+ui.DefaultAddress+" if it is free)")
 	f.StringVar(&s.externalURL, "external-url", "", "URL under which browsers reach the page, if it has another host name or a path")
 	f.StringVar(&s.tokenFile, "token-file", "", "file that keeps the token across restarts; it is created if missing (default: a new token)")
 	f.StringVar(&s.certFile, "tls-cert-file", "", "serve HTTPS with this PEM certificate chain; a renewal needs no restart")
@@ -113,14 +114,14 @@ func (s *flags) check() error {
 	return nil
 }
 
-func (s *flags) run(ctx context.Context, env cli.Env, log *slog.Logger) error {
-	target, err := s.cluster.Target(env)
+func (s *flags) run(ctx context.Context, env cli.Env, log *slog.Logger) (err error) {
+	s.Cluster, err = s.cluster.Target(env)
 	if err != nil {
 		return err
 	}
 	s.Token = rand.Text()
 	if s.tokenFile != "" {
-		if s.Token, err = LoadToken(s.tokenFile); err != nil {
+		if s.Token, err = ui.LoadToken(s.tokenFile); err != nil {
 			return cli.Usagef("--token-file: %w", err)
 		}
 	}
@@ -130,28 +131,14 @@ func (s *flags) run(ctx context.Context, env cli.Env, log *slog.Logger) error {
 		}
 	}
 	if s.logoFile != "" {
-		if s.logo, err = loadLogo(s.logoFile); err != nil {
+		if s.Logo, err = ui.LoadLogo(s.logoFile); err != nil {
 			return cli.Usagef("--logo: %w", err)
 		}
 	}
 	if s.Public {
 		s.Site = cmp.Or(s.Site, "Status")
 	}
-	listener, err := Listen(s.Listen)
-	if err != nil {
-		return err
-	}
-	defer listener.Close()
-	names := apicall.KeepNames(&target, log)
-	defer names.Close()
-	server, err := New(s.Config, listener, target, log)
-	if err != nil {
-		return err
-	}
-	if !s.Public && !server.acceptsTokens() {
-		log.Warn("the token and the page cross the network unencrypted: pass --tls-cert-file, or use a reverse proxy")
-	}
-	fmt.Fprintln(env.Stdout, server.Link())
-	telemetry.NotifySystemdWaiting("for visitors", log)
-	return server.Run(ctx)
+	s.Log = log
+	s.Ready = func(link string) { fmt.Fprintln(env.Stdout, link) }
+	return ui.Run(ctx, s.Config)
 }

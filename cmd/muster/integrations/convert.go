@@ -1,4 +1,4 @@
-package objects
+package integrations
 
 import (
 	"fmt"
@@ -10,7 +10,8 @@ import (
 	"github.com/musterhq/muster/internal/apicall/object"
 )
 
-func convertCommand(env cli.Env) *cobra.Command {
+// ConvertCommand returns "muster convert".
+func ConvertCommand(env cli.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "convert (--from gatus FILE | --from blackbox MODULES TARGETS)", Short: "Translate Gatus or blackbox_exporter files to checks",
 		Long: `Print Checks, Secrets with their credentials, and Notices for maintenance windows.
