@@ -165,10 +165,10 @@ linters:
             - pkg: github.com/musterhq/muster/agent/dns
               desc: the runtime gets a pod's resolv.conf through its PodConfig
         runner:
-          files: ["${base-path}/agent/podconfig/*.go", "${base-path}/agent/container/**", "${base-path}/cmd/muster/objects/**"]
+          files: ["${base-path}/agent/podconfig/*.go", "${base-path}/agent/container/**", "${base-path}/cmd/muster/**"]
           deny:
             - pkg: github.com/musterhq/muster/agent/runner
-              desc: the runner is above podconfig and the runtime, and the client needs only agent/podconfig
+              desc: the runner is above podconfig and the runtime, and the commands need only agent/podconfig
         coordinator:
           files: ["${base-path}/coordinator/**"]
           deny:
@@ -183,6 +183,42 @@ linters:
               desc: internal is the lowest layer
             - pkg: github.com/musterhq/muster/loadtest
               desc: internal is the lowest layer
+        servers:
+          files:
+            - "${base-path}/agent/**"
+            - "${base-path}/coordinator/**"
+            - "${base-path}/client/**"
+            - "${base-path}/internal/**"
+          deny:
+            - pkg: github.com/musterhq/muster/ui
+              desc: the applications are above the servers, the client and internal
+            - pkg: github.com/musterhq/muster/integrations
+              desc: the applications are above the servers, the client and internal
+            - pkg: github.com/musterhq/muster/machine
+              desc: the applications are above the servers, the client and internal
+        applications:
+          files: ["${base-path}/ui/**", "${base-path}/integrations/**", "!$test"]
+          deny:
+            - pkg: github.com/musterhq/muster/agent
+              desc: the page and the integrations reach muster only through its API
+            - pkg: github.com/musterhq/muster/coordinator
+              desc: the page and the integrations reach muster only through its API
+            - pkg: github.com/musterhq/muster/machine
+              desc: the page and the integrations reach muster only through its API
+            - pkg: github.com/musterhq/muster/loadtest
+              desc: the page and the integrations reach muster only through its API
+        cobra:
+          files: ["!${base-path}/cmd/**", "!${base-path}/test/bench/**"]
+          deny:
+            - pkg: github.com/spf13/cobra
+              desc: commands belong in cmd; an application offers Run and a Config
+        commands:
+          files: ["${base-path}/cmd/**", "!${base-path}/cmd/muster/cli/command/*.go", "!$test"]
+          deny:
+            - pkg: net/http
+              desc: cmd has only flags, calls and output; an application gets a package outside
+            - pkg: html/template
+              desc: cmd has only flags, calls and output; an application gets a package outside
         cmd:
           files: ["!${base-path}/cmd/**", "!${base-path}/test/bench/*.go", "!${base-path}/test/bench/peers/*_test.go"]
           deny:
@@ -203,6 +239,11 @@ linters:
             - "!${base-path}/internal/model/kind/display/*.go"
             - "!${base-path}/client/*.go"
             - "!${base-path}/cmd/muster/**"
+            - "!${base-path}/ui/**"
+            - "!${base-path}/integrations/**"
+            - "!${base-path}/machine/**"
+            - "!${base-path}/internal/apicall/**"
+            - "!${base-path}/internal/apply/*.go"
             - "!${base-path}/loadtest/**"
             - "!${base-path}/test/bench/**"
             - "!${base-path}/agent/session/*.go"

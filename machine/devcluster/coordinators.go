@@ -99,7 +99,7 @@ func (d *Cluster) addCoordinators(ctx context.Context, conn grpc.ClientConnInter
 // startCoordinator starts one coordinator, and does not wait for it. Only the first coordinator uses the default ports.
 func (d *Cluster) startCoordinator(name string, env []string) error {
 	addressFile := filepath.Join(d.dir(name), "addresses.json")
-	args := []string{"coordinator", "--data-dir", d.dir(name), "--name", name, "--lease-ttl", leaseTTL, "--agent-grace", leaseTTL}
+	args := []string{"coordinator", "--data-dir", d.dir(name), "--name", name, "--lease-ttl", LeaseTTL, "--agent-grace", LeaseTTL}
 	args = append(args, d.cfg.CoordinatorFlags...)
 	for _, l := range []struct {
 		flag, what, port string

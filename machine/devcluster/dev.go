@@ -1,10 +1,10 @@
-// Package devcluster implements "muster dev", which runs coordinators and agents as child processes on one machine.
+// Package devcluster runs coordinators and agents as child processes on one machine, for "muster dev".
 //
 // [Cluster] starts and stops these servers. It restarts a server only when [Start] asks for that. [Kill] simulates a power
 // failure of a server. [Cleanup] removes the processes and files that a killed cluster has left behind. [Temporary] is a
 // variant of Cluster for load tests.
 //
-// The flags are declared in command.go. coordinators.go starts the coordinators, and restart.go starts a server again.
+// coordinators.go starts the coordinators, and restart.go starts a server again.
 package devcluster
 
 import (
@@ -46,9 +46,13 @@ const ContextName = "dev"
 // tokenFile is the file in the cluster's directory that has the access token for the cluster's web page.
 const tokenFile = "page.token"
 
-// logFile is the file in the cluster's directory that has the output of all servers. maxLogMiB is the size at which this file is rotated,
+// LeaseTTL is the value of the coordinator's --lease-ttl and --agent-grace. These flags set how long the cluster waits for a silent node.
+// The value is short, so that a failover is quick to demonstrate.
+const LeaseTTL = "5s"
+
+// LogFile is the file in the cluster's directory that has the output of all servers. maxLogMiB is the size at which this file is rotated,
 // and one older file is kept. logFiles is a pattern that matches the current file and the older file.
-const logFile, logFiles, maxLogMiB = "servers.log", "servers*.log", 10
+const LogFile, logFiles, maxLogMiB = "servers.log", "servers*.log", 10
 
 // MaxNodes limits the number of nodes. Each node needs a subnet of 127.77.0.0/16.
 const MaxNodes = 100
@@ -165,7 +169,7 @@ func (d *Cluster) Run(ctx context.Context) error {
 		return err
 	}
 	defer lock.Close()
-	log := &lumberjack.Logger{Filename: d.dir(logFile), MaxSize: maxLogMiB, MaxBackups: 1}
+	log := &lumberjack.Logger{Filename: d.dir(LogFile), MaxSize: maxLogMiB, MaxBackups: 1}
 	defer log.Close()
 	d.log = log
 	if _, err := fmt.Fprintln(log, "muster dev is starting"); err != nil {

@@ -343,7 +343,7 @@ func TestDevStartsAndStopsAllProcesses(t *testing.T) {
 	if err != nil || conf.CurrentContext != "dev" || len(conf.Contexts) != 1 {
 		t.Errorf("the user's config: %+v, %v", conf, err)
 	}
-	path := filepath.Join(c.dir, logFile)
+	path := filepath.Join(c.dir, LogFile)
 	eventually(t, "the log has the output", func() bool {
 		log, _ := os.ReadFile(path)
 		return strings.Contains(string(log), "coordinator | serving\n")
@@ -512,7 +512,7 @@ func TestLogIsBoundedAndCleanupRemovesIt(t *testing.T) {
 	if err := c.stop(); err != nil {
 		t.Error(err)
 	}
-	if info, err := os.Stat(filepath.Join(c.dir, logFile)); err != nil || info.Size() > maxLogMiB<<20 {
+	if info, err := os.Stat(filepath.Join(c.dir, LogFile)); err != nil || info.Size() > maxLogMiB<<20 {
 		t.Errorf("the log is %v, %v", info, err)
 	}
 	if _, err := Cleanup(t.Context(), c.dir, ""); err != nil || exists(c.dir) {

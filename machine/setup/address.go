@@ -24,7 +24,7 @@ const hairpinTimeout = 1500 * time.Millisecond
 
 // mainServer returns the server whose address counts as the machine's.
 func (m *machine) mainServer() string {
-	if m.noAgent {
+	if m.NoAgent {
 		return coordinator
 	}
 	return agent
@@ -32,17 +32,17 @@ func (m *machine) mainServer() string {
 
 // fixedAddress returns the host from --advertise or from the settings. It is empty if the servers choose their address.
 func (m *machine) fixedAddress() string {
-	if m.coordinator {
-		return cmp.Or(m.advertise, m.settings[agent]["advertise"], m.settings[coordinator]["advertise"])
+	if m.Coordinator {
+		return cmp.Or(m.Advertise, m.settings[agent]["advertise"], m.settings[coordinator]["advertise"])
 	}
-	return cmp.Or(m.advertise, m.settings[agent]["advertise"])
+	return cmp.Or(m.Advertise, m.settings[agent]["advertise"])
 }
 
 // advertiseFor returns the value to write into a server's setting "advertise", or "" to leave the setting alone. A machine has one
 // address, so a new server without that setting gets the other server's.
 func (m *machine) advertiseFor(server string) string {
 	if m.joined(server) || m.settings[server]["advertise"] != "" {
-		return m.advertise
+		return m.Advertise
 	}
 	return m.fixedAddress()
 }
@@ -89,10 +89,10 @@ func (m *machine) checkAddress(ctx context.Context) *problem {
 		return suggestPrivateAddress(ip)
 	case err != nil, ip == m.seenAt:
 		return nil
-	case !isOuter(ip) && seenElsewhere && m.join != "":
+	case !isOuter(ip) && seenElsewhere && m.Join != "":
 		return warns(fmt.Sprintf("behind 1:1 NAT, pass --advertise %s", m.seenAt),
 			"this machine's address is %s, but its request to the coordinator came from %s", ip, m.seenAt)
-	case !isOuter(ip), m.advertise == "", reachesItself(ctx, ip):
+	case !isOuter(ip), m.Advertise == "", reachesItself(ctx, ip):
 		return nil
 	}
 	// Within one provider, a request to a private address does not pass the NAT. Its source then says nothing about the public address.
@@ -161,8 +161,8 @@ func reachesItself(ctx context.Context, ip netip.Addr) bool {
 // After a reboot, the agent adds the route again.
 func (m *machine) prepareNAT(ctx context.Context) error {
 	// Without the flag, a machine that has joined keeps what it has.
-	keepsAddress := m.advertise == "" && m.joined(m.mainServer())
-	if m.outpost || keepsAddress || m.fixedAddress() == "" {
+	keepsAddress := m.Advertise == "" && m.joined(m.mainServer())
+	if m.Outpost || keepsAddress || m.fixedAddress() == "" {
 		return nil
 	}
 	ip, err := m.findAddress(ctx)
@@ -173,9 +173,9 @@ func (m *machine) prepareNAT(ctx context.Context) error {
 	if !m.behindNAT {
 		return localaddr.SetHairpin(netip.Addr{})
 	}
-	if m.noAgent {
+	if m.NoAgent {
 		warns(fmt.Sprintf(`run "ip route add local %s dev lo" at each boot`, ip),
-			"without an agent, the commands on this machine reach %s only until the next reboot", ip).print(m.env.Stderr, "address")
+			"without an agent, the commands on this machine reach %s only until the next reboot", ip).print(m.Stderr, "address")
 	}
 	return localaddr.SetHairpin(ip)
 }

@@ -19,15 +19,12 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/spf13/cobra"
 	"golang.org/x/sys/unix"
-	"golang.org/x/term"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
 	node "github.com/musterhq/muster/agent"
 	"github.com/musterhq/muster/agent/container/cgroup"
-	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/apicall"
 	"github.com/musterhq/muster/internal/clientconfig"
@@ -48,54 +45,33 @@ const (
 	minKernel = 5_012
 )
 
-func doctorCommand(env cli.Env) *cobra.Command {
-	m := &machine{env: env}
-	verbose := false
-	cmd := &cobra.Command{
-		Use: "doctor", Args: cobra.NoArgs, Short: "Check whether this machine can run muster",
-		Long: `Check the kernel, cgroups, user namespaces, the data directory, ports, the firewall, the clock and what the pod network needs.
-With --join, also check the way to that coordinator, and compare the clocks. It uses the settings in /etc/muster.
-Without root, or with --no-pods, it leaves out what only pods need: the kernel, cgroups, user namespaces and images.
-On a machine that has joined, it checks what its servers need and the paths to it, but not whether the servers run.
-Each failed check prints its cause and a remedy, and the exit status is then 1. A warning does not change it.
-In a script that runs as root, a machine without problems prints nothing.`,
-		Example: "  muster doctor\n  muster doctor --join 10.0.0.1:7700 --coordinator",
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			if err := m.load(); err != nil {
-				return err
-			}
-			m.assumeRole()
-			if m.runsPods() && os.Geteuid() != 0 {
-				m.noPods = true
-				fmt.Fprintln(env.Stdout, "Checks need no root, but pods with limits do. To check this machine for pods too, run this command as root.")
-			}
-			machineIsFit := m.report(cmd.Context(), env.Stdout, verbose)
-			if !m.reportNetwork(cmd.Context(), env.Stdout, verbose) || !machineIsFit {
-				return cli.ErrReported
-			}
-			if out, ok := env.Stderr.(*os.File); ok && term.IsTerminal(int(out.Fd())) {
-				fmt.Fprintln(out, "no check has failed")
-			}
-			return nil
-		},
+// Doctor checks the machine, prints each problem with its remedy, and reports whether no check has failed. With verbose, it also prints the
+// checks that pass. It returns an error if cfg or the settings of a server are invalid.
+func Doctor(ctx context.Context, cfg Config, verbose bool) (fit bool, err error) {
+	m := &machine{Config: cfg}
+	if err := m.load(); err != nil {
+		return false, err
 	}
-	cmd.Flags().StringVar(&m.join, "join", "", "API address of a coordinator, HOST:PORT")
-	cmd.Flags().BoolVarP(&verbose, "verbose", "v", false, "also print the checks that pass")
-	m.addJoinFlags(cmd)
-	m.addNoPodsFlag(cmd)
-	return cmd
+	m.assumeRole()
+	if m.runsPods() && os.Geteuid() != 0 {
+		m.NoPods = true
+		fmt.Fprintln(m.Stdout, "Checks need no root, but pods with limits do. To check this machine for pods too, run this command as root.")
+	}
+	machineIsFit := m.report(ctx, m.Stdout, verbose)
+	networkIsFit := m.reportNetwork(ctx, m.Stdout, verbose)
+	return machineIsFit && networkIsFit, nil
 }
 
 // assumeRole decides which servers "muster doctor" checks if --join is not given. On a machine that has joined, these
 // are the servers that it already has. On a new machine, they are the servers that "muster init" would start.
 func (m *machine) assumeRole() {
 	switch {
-	case m.join != "":
+	case m.Join != "":
 	case m.joined(agent):
 		m.loadKnown()
-		m.coordinator = m.coordinator || m.joined(coordinator)
+		m.Coordinator = m.Coordinator || m.joined(coordinator)
 	default:
-		m.coordinator, m.noAgent = !m.outpost, m.joined(coordinator)
+		m.Coordinator, m.NoAgent = !m.Outpost, m.joined(coordinator)
 	}
 }
 
@@ -108,7 +84,7 @@ func (m *machine) loadKnown() {
 	if own, err := clientconfig.Load(m.dataFile(coordinator, "client.yaml")); err == nil && len(own.Contexts) > 0 {
 		m.known = slices.Concat(m.known, own.Contexts[0].Coordinators, []string{own.Contexts[0].Server})
 	}
-	if m.join == "" {
+	if m.Join == "" {
 		given := strings.TrimSuffix(strings.TrimPrefix(m.settings[agent]["join"], "["), "]")
 		m.known = append(m.known, strings.Fields(strings.ReplaceAll(given, ",", " "))...)
 	}
@@ -116,7 +92,7 @@ func (m *machine) loadKnown() {
 
 // coordinators returns the addresses of the cluster's coordinators, the one from the command line first.
 func (m *machine) coordinators() (all []string) {
-	for _, address := range append([]string{m.join}, m.known...) {
+	for _, address := range append([]string{m.Join}, m.known...) {
 		if address != "" && !slices.Contains(all, address) {
 			all = append(all, address)
 		}
@@ -170,13 +146,13 @@ func (p *problem) print(out io.Writer, check string) {
 }
 
 func (m *machine) runsPods() bool {
-	return !m.outpost && !m.noAgent && !m.noPods && m.settings[agent]["no-pods"] != "true"
+	return !m.Outpost && !m.NoAgent && !m.NoPods && m.settings[agent]["no-pods"] != "true"
 }
 
 // report runs the checks that apply to the machine's servers, prints the failed ones, and reports whether all have
 // passed.
 //
-// If m.podsOptional is set, a check that only pods need may fail. report then prints a warning and sets m.noPods, and
+// If m.podsOptional is set, a check that only pods need may fail. report then prints a warning and sets m.NoPods, and
 // the check does not count as failed.
 func (m *machine) report(ctx context.Context, out io.Writer, verbose bool) bool {
 	// The first podChecks entries of the list below are needed only for pods.
@@ -189,9 +165,9 @@ func (m *machine) report(ctx context.Context, out io.Writer, verbose bool) bool 
 		{"cgroups", pods, checkCgroups},
 		{"user namespaces", pods && m.settings[agent]["allow-privileged-pods"] != "true", checkUserNamespaces},
 		{"images", pods && slices.Contains([]string{"", "run"}, m.settings[agent]["images"]), m.checkImages},
-		{"ports", !m.outpost, m.checkPorts},
-		{"firewall", !m.outpost, m.checkFirewall},
-		{"coordinator", m.join != "" || len(m.known) > 0, func(ctx context.Context) (p *problem) {
+		{"ports", !m.Outpost, m.checkPorts},
+		{"firewall", !m.Outpost, m.checkFirewall},
+		{"coordinator", m.Join != "" || len(m.known) > 0, func(ctx context.Context) (p *problem) {
 			for _, address := range m.coordinators() {
 				p = m.checkCoordinator(ctx, address, &remote)
 				if p == nil {
@@ -200,11 +176,11 @@ func (m *machine) report(ctx context.Context, out io.Writer, verbose bool) bool 
 			}
 			return p
 		}},
-		{"address", !m.outpost, m.checkAddress},
+		{"address", !m.Outpost, m.checkAddress},
 		{"clock", true, func(context.Context) *problem { return checkClock(time.Now(), remote) }},
 	} {
 		// The check of images works only if all earlier checks have passed.
-		earlierFailed := !ok || m.noPods
+		earlierFailed := !ok || m.NoPods
 		cannotRun := c.name == "images" && earlierFailed
 		if !c.applies || cannotRun {
 			continue
@@ -212,7 +188,7 @@ func (m *machine) report(ctx context.Context, out io.Writer, verbose bool) bool 
 		p := c.result(ctx)
 		switch {
 		case p != nil && i < podChecks && m.podsOptional:
-			m.noPods = true
+			m.NoPods = true
 			fmt.Fprintf(out, "WARNING %s: %s\n  remedy for pods: %s\n", c.name, p.cause, p.remedy)
 		case p != nil:
 			ok = ok && p.warning
@@ -228,14 +204,14 @@ func (m *machine) report(ctx context.Context, out io.Writer, verbose bool) bool 
 }
 
 // isFirst reports whether the machine neither has a cluster nor joins one.
-func (m *machine) isFirst() bool { return m.join == "" && !m.joined(agent) && !m.joined(coordinator) }
+func (m *machine) isFirst() bool { return m.Join == "" && !m.joined(agent) && !m.joined(coordinator) }
 
 // reportNetwork is like report, for the checks that depend on the cluster.
 func (m *machine) reportNetwork(ctx context.Context, out io.Writer, verbose bool) bool {
-	checks := []check{{"distance", !m.outpost && !m.isFirst(), m.checkDistance}}
+	checks := []check{{"distance", !m.Outpost && !m.isFirst(), m.checkDistance}}
 	cluster := m.plannedNetwork()
 	isGuess := !m.isFirst()
-	if m.joined(agent) && !m.outpost && os.Geteuid() == 0 {
+	if m.joined(agent) && !m.Outpost && os.Geteuid() == 0 {
 		report, err := m.askLeader(ctx)
 		m.disconnect()
 		cluster = orOldNetwork(report, err)
@@ -328,10 +304,10 @@ func (m *machine) listeners() (all []listener) {
 			all = append(all, listener{server, s, m.settings[server][s]})
 		}
 	}
-	if m.coordinator {
+	if m.Coordinator {
 		add(coordinator, "listen", "http-listen", "gossip-listen")
 	}
-	if !m.noAgent {
+	if !m.NoAgent {
 		add(agent, "gossip-listen", "http-listen", "guard-listen")
 	}
 	return all
@@ -406,8 +382,8 @@ func (m *machine) checkCoordinator(ctx context.Context, address string, remote *
 		*remote = resp.GetTime().AsTime()
 	}
 	// The error can be ignored, because the method load has already validated the token.
-	token, _ := identity.ParseToken(m.token)
-	if m.token != "" && !slices.ContainsFunc(chain, func(c *x509.Certificate) bool { return identity.CAHash(c) == token.CAHash }) {
+	token, _ := identity.ParseToken(m.Token)
+	if m.Token != "" && !slices.ContainsFunc(chain, func(c *x509.Certificate) bool { return identity.CAHash(c) == token.CAHash }) {
 		return fails(`create a token with "muster token create" in that cluster`, "the token is not from the CA of %s", address)
 	}
 	return m.checkCluster(address, chain[len(chain)-1])

@@ -45,7 +45,7 @@ func TestRemedyNamesAllDataOfAnotherCluster(t *testing.T) {
 
 func TestAdvertisedAddressThatIsNotLocalIsNamed(t *testing.T) {
 	for address, fails := range map[string]bool{"127.0.0.2": false, "localhost": false, "224.0.0.7": true, "203.0.113.7:7700": true} {
-		if p := (&machine{advertise: address}).checkAddress(t.Context()); (p != nil) != fails {
+		if p := (&machine{Config: Config{Advertise: address}}).checkAddress(t.Context()); (p != nil) != fails {
 			t.Errorf("%s gives %v", address, p)
 		}
 	}
@@ -110,8 +110,8 @@ func TestANewMachineThatCannotRunPodsPassesWithoutThem(t *testing.T) {
 		var out strings.Builder
 		m := &machine{settings: settings, podsOptional: optional}
 		want := map[bool]string{true: "WARNING", false: "pass --no-pods"}[optional]
-		if ok := m.report(t.Context(), &out, false); ok != optional || m.noPods != optional || !strings.Contains(out.String(), want) {
-			t.Errorf("podsOptional=%t: passed=%t, noPods=%t, want %q in:\n%s", optional, ok, m.noPods, want, &out)
+		if ok := m.report(t.Context(), &out, false); ok != optional || m.NoPods != optional || !strings.Contains(out.String(), want) {
+			t.Errorf("podsOptional=%t: passed=%t, noPods=%t, want %q in:\n%s", optional, ok, m.NoPods, want, &out)
 		}
 	}
 }

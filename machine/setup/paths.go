@@ -105,34 +105,34 @@ func (m *machine) awaitReport(ctx context.Context,
 func (m *machine) reportJoinedNetwork(ctx context.Context) (result error) {
 	m.loadKnown()
 	if p := m.checkDistance(ctx); p != nil {
-		p.print(m.env.Stderr, "distance")
+		p.print(m.Stderr, "distance")
 	}
-	if m.noAgent {
+	if m.NoAgent {
 		return nil
 	}
 	cluster, err := m.awaitReport(ctx, (*agentv1.GetNetworkReportResponse).GetTested)
 	for _, c := range m.networkChecks(ctx, orOldNetwork(cluster, err)) {
 		if p := c.result(ctx); p != nil {
-			p.warning = !p.permanent || m.skipDoctor
-			p.print(m.env.Stderr, c.name)
+			p.warning = !p.permanent || m.SkipDoctor
+			p.print(m.Stderr, c.name)
 			if !p.warning {
 				result = errors.New("this machine has joined, but its kernel does not support the cluster's setting pod-network")
 			}
 		}
 	}
 	for _, text := range cluster.GetWarnings() {
-		warns("", "%s", text).print(m.env.Stderr, "pod network")
+		warns("", "%s", text).print(m.Stderr, "pod network")
 	}
 	p := m.checkPaths(cluster, err)
 	switch {
 	case p != nil:
 		p.warning = true
-		p.print(m.env.Stderr, "paths")
-		fmt.Fprintf(m.env.Stdout, "The machine stays joined. The tests of paths repeat, and \"muster describe node %s\" shows them.\n", m.node)
+		p.print(m.Stderr, "paths")
+		fmt.Fprintf(m.Stdout, "The machine stays joined. The tests of paths repeat, and \"muster describe node %s\" shows them.\n", m.Node)
 	case cluster.GetPodsTested(), len(cluster.GetPeers()) == 0:
-		fmt.Fprintln(m.env.Stdout, "the tests of the paths to this node have passed")
+		fmt.Fprintln(m.Stdout, "the tests of the paths to this node have passed")
 	default:
-		fmt.Fprintln(m.env.Stdout, "the tests of the paths to this node have passed, but no other node has tested its pod network")
+		fmt.Fprintln(m.Stdout, "the tests of the paths to this node have passed, but no other node has tested its pod network")
 	}
 	return result
 }
@@ -147,7 +147,7 @@ func (m *machine) reportFirstNetwork(ctx context.Context) {
 	report, err := m.awaitReport(ctx, func(r *agentv1.GetNetworkReportResponse) bool { return r.GetTested() || isClean(r) })
 	if p := m.checkPaths(report, err); p != nil && !isClean(report) {
 		p.warning = true
-		p.print(m.env.Stderr, "paths")
+		p.print(m.Stderr, "paths")
 	}
 }
 
@@ -170,7 +170,7 @@ func (m *machine) checkPaths(cluster *agentv1.GetNetworkReportResponse, err erro
 		return warns(remedy, "%s: %s", unknown, status.Convert(err).Message())
 	case len(cluster.GetFailures()) > 0:
 		p := fails("", "%s", strings.Join(cluster.GetFailures(), "; "))
-		if own := m.runningHost(agent); m.seenAt.IsValid() && m.seenAt.String() != own && !m.coordinator {
+		if own := m.runningHost(agent); m.seenAt.IsValid() && m.seenAt.String() != own && !m.Coordinator {
 			p.remedy = fmt.Sprintf("if the other machines can't reach %s, join again with --advertise %s", own, m.seenAt)
 		}
 		return p
@@ -193,7 +193,7 @@ func (m *machine) checkDistance(ctx context.Context) *problem {
 	}
 	measuring.Wait()
 	limit := spec.MaxAgentRoundTrip
-	if m.coordinator {
+	if m.Coordinator {
 		limit = spec.MaxCoordinatorRoundTrip
 	}
 	longest := slices.Max(times)

@@ -31,7 +31,7 @@ func (m *machine) releaseName() error {
 	if _, err := lease.DataDirID(dir); m.joined(agent) || !errors.Is(err, os.ErrNotExist) {
 		return nil
 	}
-	return datadir.RenameAgent(dir, m.node)
+	return datadir.RenameAgent(dir, m.Node)
 }
 
 // ownStatus returns this machine's coordinator as the leader sees it, and the number of coordinators that have a vote.
@@ -74,7 +74,7 @@ func (m *machine) keepsCoordinator(ctx context.Context) bool {
 	if systemctl(ctx, "is-active", unit(coordinator)) != nil || !exists(m.dataFile(coordinator, "client.yaml")) {
 		return false
 	}
-	if m.advertise == "" || m.advertise == m.runningHost(coordinator) {
+	if m.Advertise == "" || m.Advertise == m.runningHost(coordinator) {
 		return true
 	}
 	own, voters, err := m.ownStatus(ctx)
@@ -86,7 +86,7 @@ func (m *machine) keepsCoordinator(ctx context.Context) bool {
 
 // awaitAddress waits until this machine's coordinator serves. It creates its cluster first, and publishes its addresses last.
 func (m *machine) awaitAddress(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, m.timeout)
+	ctx, cancel := context.WithTimeout(ctx, m.Timeout)
 	defer cancel()
 	for m.runningHost(coordinator) == "" {
 		if !wake.Sleep(ctx, pollInterval) {
@@ -98,7 +98,7 @@ func (m *machine) awaitAddress(ctx context.Context) error {
 
 // awaitLeader waits until the leader reaches this machine's coordinator. A leader of version 0.1.0 adds a member without testing that.
 func (m *machine) awaitLeader(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, m.timeout)
+	ctx, cancel := context.WithTimeout(ctx, m.Timeout)
 	defer cancel()
 	for {
 		if own, _, _ := m.ownStatus(ctx); own.GetReachable() { // errors are normal while the coordinator starts

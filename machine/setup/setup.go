@@ -1,5 +1,5 @@
-// Package setup implements the commands that prepare the machine on which they run. "muster doctor" checks it (doctor.go). "muster init"
-// and "muster join" start muster's systemd units, and "muster reset" stops them (this file).
+// Package setup prepares the machine on which it runs. [Doctor] checks it, for "muster doctor". [Run] starts muster's systemd units, for
+// "muster init" and "muster join". [Reset] stops them.
 //
 // The commands never change /etc/muster/SERVER.yaml, which belongs to the package and the administrator. They write to the directory
 // SERVER.yaml.d next to it.
@@ -19,6 +19,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"maps"
 	"net/netip"
 	"os"
@@ -30,13 +31,10 @@ import (
 	"strings"
 	"time"
 
-	"github.com/spf13/cobra"
 	"google.golang.org/protobuf/types/known/durationpb"
 	"sigs.k8s.io/yaml"
 
 	"github.com/musterhq/muster/client"
-	"github.com/musterhq/muster/cmd/muster/cli"
-	"github.com/musterhq/muster/cmd/muster/server"
 	control "github.com/musterhq/muster/coordinator"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/identity"
@@ -48,7 +46,6 @@ import (
 	"github.com/musterhq/muster/internal/sys/localaddr"
 	"github.com/musterhq/muster/internal/telemetry"
 	"github.com/musterhq/muster/internal/wake"
-	"github.com/musterhq/muster/machine/teardown"
 )
 
 // The servers that have a systemd unit and a config file.
@@ -64,30 +61,43 @@ const configDir = "/etc/muster"
 
 func configFile(server string) string { return filepath.Join(configDir, server+".yaml") }
 
-// Commands returns "muster doctor", "muster init", "muster join" and "muster reset".
-func Commands(env cli.Env) []*cobra.Command {
-	return []*cobra.Command{initCommand(env), joinCommand(env), doctorCommand(env), resetCommand(env)}
+// Config describes what this machine should run. Errors name each setting by its flag.
+type Config struct {
+	// Join is HOST:PORT of a coordinator, or empty for the first machine. With Join, Token may be empty only for [Doctor].
+	Join, Token string
+	// Coordinator and Outpost exclude each other. NoAgent requires Coordinator.
+	Coordinator, Outpost, NoAgent bool
+	// NoPods is the agent's setting no-pods.
+	NoPods bool
+	// Node is the name of the node. The default is the agent's setting, or else the host name.
+	Node string
+	// Advertise is the address at which other machines reach this one. By default, it comes from the routes.
+	Advertise string
+	// SkipDoctor lets [Run] continue without the checks of [Doctor].
+	SkipDoctor bool
+	// Timeout is the time that each server may take to start.
+	Timeout time.Duration
+	// ClientConfig is the path of the user's default client config, or "". If the file is missing, it becomes a link to the admin's.
+	ClientConfig string
+	// ReadSettings returns the settings that "agent" or "coordinator" would have with a config file and an environment, by the names of
+	// their flags. It returns a map even with an error.
+	ReadSettings func(server, file string, environ []string) (map[string]string, error)
+	// Stdout gets the results, and Stderr the warnings.
+	Stdout, Stderr io.Writer
 }
 
-// machine describes what this machine should run.
+// machine has the config, and what the setup has found out.
 type machine struct {
-	env cli.Env
-	// join is HOST:PORT of a coordinator, or empty for the first machine. token may be empty only for "muster doctor".
-	join, token                   string
-	coordinator, outpost, noAgent bool
-	node, advertise               string
+	Config
 	// seenAt is the address from which a coordinator got this machine's request, if that is known.
 	seenAt netip.Addr
 	// behindNAT is the agent's setting behind-nat.
 	behindNAT bool
-	// noPods is the agent's setting no-pods. podsOptional is true if the setup may continue on a machine that
-	// can't run pods. The method report then sets noPods instead of failing.
-	noPods, podsOptional bool
+	// podsOptional is true if the setup may continue on a machine that can't run pods. The method report then sets NoPods instead of failing.
+	podsOptional bool
 	// known has the addresses of the coordinators that this machine knows from an earlier
 	// join. "muster doctor" tests them if --join is not given.
-	known      []string
-	skipDoctor bool
-	timeout    time.Duration
+	known []string
 	// settings has the settings of the agent and the coordinator, by the names of their flags.
 	settings map[string]map[string]string
 	// leader is the connection of askLeader, or nil.
@@ -96,84 +106,25 @@ type machine struct {
 	firewall map[string]string
 }
 
-func (m *machine) addFlags(cmd *cobra.Command) {
-	f := cmd.Flags()
-	f.StringVar(&m.node, "node", "", "name of the node (default: the setting in agent.yaml, or else the host name)")
-	f.StringVar(&m.advertise, "advertise", "",
-		"address at which other machines reach this one, also behind 1:1 NAT (default: from the route to the cluster, or the default route)")
-	f.BoolVar(&m.noAgent, "no-agent", false, "start only the coordinator")
-	f.BoolVar(&m.skipDoctor, "skip-doctor", false, `continue without the checks of "muster doctor"`)
-	f.DurationVar(&m.timeout, "timeout", 2*time.Minute, "time that each server may take to start")
-	m.addNoPodsFlag(cmd)
-}
-
-func (m *machine) addNoPodsFlag(cmd *cobra.Command) {
-	cmd.Flags().BoolVar(&m.noPods, "no-pods", false, "the machine is a node for checks only")
-}
-
-func initCommand(env cli.Env) *cobra.Command {
-	m := &machine{env: env, coordinator: true}
-	cmd := &cobra.Command{
-		Use: "init", Args: cobra.NoArgs, Short: "Make this machine the first of a new cluster",
-		Long: `Check this machine, and start a coordinator and an agent as systemd services. They also start after a reboot.
-If the machine can't run pods, its agent only probes the targets of checks.
-The command needs root and muster's package. Put further settings into /etc/muster first.`,
-		Example: "  muster init\n  muster init --advertise 10.0.0.1",
-		RunE:    func(cmd *cobra.Command, _ []string) error { return m.setUp(cmd.Context()) },
-	}
-	m.addFlags(cmd)
-	return cmd
-}
-
-func joinCommand(env cli.Env) *cobra.Command {
-	m := &machine{env: env}
-	cmd := &cobra.Command{
-		Use: "join HOST:PORT --token TOKEN", Args: cobra.ExactArgs(1), Short: "Add this machine to a cluster",
-		Long: `Check this machine, and start an agent as a systemd service. It also starts after a reboot.
-If the machine can't run pods, the agent only probes the targets of checks.
-"muster token create --print-join-command" prints the whole command. An outpost gets the labels of its token.
-It ends with the tests of the paths to this machine, within 90 s. A failed test is a warning. After any failure, you can repeat the command.
-The command needs root and muster's package. Put further settings into /etc/muster first.`,
-		Example: "  muster join 10.0.0.1:7700 --token TOKEN\n  muster join 10.0.0.1:7700 --coordinator --token TOKEN",
-		RunE: func(cmd *cobra.Command, args []string) error {
-			m.join = args[0]
-			if m.token == "" {
-				return cli.Usagef(`--token is required: "muster token create" prints one`)
-			}
-			return m.setUp(cmd.Context())
-		},
-	}
-	m.addFlags(cmd)
-	m.addJoinFlags(cmd)
-	return cmd
-}
-
-func (m *machine) addJoinFlags(cmd *cobra.Command) {
-	f := cmd.Flags()
-	f.StringVar(&m.token, "token", "", `join token from "muster token create"`)
-	f.BoolVar(&m.coordinator, "coordinator", false, "the machine runs a coordinator too; needs a token with that role")
-	f.BoolVar(&m.outpost, "outpost", false, "the machine only probes the targets of checks")
-}
-
-// load validates the flags, and reads the settings of the servers. A missing file gives the defaults.
+// load validates the config, and reads the settings of the servers. A missing file gives the defaults.
 func (m *machine) load() (err error) {
-	switch _, tokenErr := identity.ParseToken(m.token); {
-	case m.token != "" && tokenErr != nil:
-		return cli.Usagef("--token: %v", tokenErr)
-	case m.outpost && m.coordinator:
-		return cli.Usagef("--outpost and --coordinator exclude each other")
-	case m.noAgent && !m.coordinator:
-		return cli.Usagef("--no-agent requires --coordinator")
+	switch _, tokenErr := identity.ParseToken(m.Token); {
+	case m.Token != "" && tokenErr != nil:
+		return validation.BadSettingf("--token: %v", tokenErr)
+	case m.Outpost && m.Coordinator:
+		return validation.BadSettingf("--outpost and --coordinator exclude each other")
+	case m.NoAgent && !m.Coordinator:
+		return validation.BadSettingf("--no-agent requires --coordinator")
 	}
 	m.settings = map[string]map[string]string{}
 	for _, name := range []string{agent, coordinator} {
-		if m.settings[name], err = readSettings(name); err != nil {
+		if m.settings[name], err = m.unitSettings(name); err != nil {
 			return err
 		}
 		m.dropOldAddress(name)
 	}
 	joinedAsOutpost := m.joined(agent) && m.settings[agent]["outpost"] == "true"
-	m.outpost = m.outpost || joinedAsOutpost
+	m.Outpost = m.Outpost || joinedAsOutpost
 	return nil
 }
 
@@ -189,15 +140,15 @@ func (m *machine) dropOldAddress(server string) {
 // variable matches an assignment in a unit's EnvironmentFile.
 var variable = regexp.MustCompile(`(?m)^\s*(MUSTER_\w+)=["']?(.*?)["']?\s*$`)
 
-// readSettings returns the settings with which a server's unit would start it. Even after an
+// unitSettings returns the settings with which a server's unit would start it. Even after an
 // error, the result has at least the default data directory.
-func readSettings(name string) (map[string]string, error) {
+func (c Config) unitSettings(name string) (map[string]string, error) {
 	text, _ := os.ReadFile(filepath.Join(configDir, name+".env")) // the file is optional
 	var environ []string
 	for _, m := range variable.FindAllStringSubmatch(string(text), -1) {
 		environ = append(environ, m[1]+"="+m[2])
 	}
-	settings, err := server.ReadSettings(name, configFile(name), environ)
+	settings, err := c.ReadSettings(name, configFile(name), environ)
 	settings["data-dir"] = cmp.Or(settings["data-dir"], "/var/lib/muster/"+name)
 	return settings, err
 }
@@ -216,7 +167,7 @@ func (m *machine) joined(server string) bool {
 
 // refuseSecondCluster fails if "muster init" would create a new cluster on a machine that is already a node of another cluster.
 func (m *machine) refuseSecondCluster() error {
-	if m.join != "" || !m.joined(agent) || m.joined(coordinator) {
+	if m.Join != "" || !m.joined(agent) || m.joined(coordinator) {
 		return nil
 	}
 	return fmt.Errorf(`this machine is a node of a cluster already: to add a coordinator to that cluster, use "muster join --coordinator"; `+
@@ -224,8 +175,9 @@ func (m *machine) refuseSecondCluster() error {
 		datadir.MoveAway(m.settings[agent]["data-dir"]))
 }
 
-// setUp checks the machine and starts its servers.
-func (m *machine) setUp(ctx context.Context) error {
+// Run checks the machine and starts its servers. It needs root and systemd. An invalid cfg gives a [validation.SettingError].
+func Run(ctx context.Context, cfg Config) error {
+	m := &machine{Config: cfg}
 	if err := m.load(); err != nil {
 		return err
 	}
@@ -235,11 +187,11 @@ func (m *machine) setUp(ctx context.Context) error {
 	// If Hostname fails, host is empty. CheckNodeName below rejects an empty node name.
 	host, _ := os.Hostname()
 	joinedAs := m.joinedName()
-	m.node = cmp.Or(m.node, m.settings[agent]["node"], joinedAs, strings.ToLower(host))
-	if why := validation.CheckNodeName(m.node); why != "" && !m.noAgent {
-		return cli.Usagef("--node %q: %s", m.node, why)
+	m.Node = cmp.Or(m.Node, m.settings[agent]["node"], joinedAs, strings.ToLower(host))
+	if why := validation.CheckNodeName(m.Node); why != "" && !m.NoAgent {
+		return validation.BadSettingf("--node %q: %s", m.Node, why)
 	}
-	if joinedAs != "" && joinedAs != m.node && !m.noAgent {
+	if joinedAs != "" && joinedAs != m.Node && !m.NoAgent {
 		return fmt.Errorf(`this machine has joined as node %s: pass --node %[1]s, or delete that node, run "muster reset", and %s`,
 			joinedAs, datadir.MoveAway(m.settings[agent]["data-dir"]))
 	}
@@ -249,10 +201,10 @@ func (m *machine) setUp(ctx context.Context) error {
 	// A node that has joined before may have pods, so it must not be switched to no-pods automatically.
 	m.podsOptional = !m.joined(agent)
 	isFirst := m.isFirst()
-	if !m.skipDoctor {
-		fit := m.report(ctx, m.env.Stderr, false)
+	if !m.SkipDoctor {
+		fit := m.report(ctx, m.Stderr, false)
 		if isFirst {
-			fit = m.reportNetwork(ctx, m.env.Stderr, false) && fit
+			fit = m.reportNetwork(ctx, m.Stderr, false) && fit
 		}
 		if !fit {
 			return errors.New("nothing was changed: fix these problems, or pass --skip-doctor")
@@ -264,21 +216,21 @@ func (m *machine) setUp(ctx context.Context) error {
 		}
 		return err
 	}
-	if ip, _ := netip.ParseAddr(m.runningHost(m.mainServer())); ip.IsLoopback() && !m.outpost {
+	if ip, _ := netip.ParseAddr(m.runningHost(m.mainServer())); ip.IsLoopback() && !m.Outpost {
 		p := warns("repeat this command with --advertise and an IPv4 address, because the pod network does not work with IPv6",
 			"other machines can't reach %s, and pods get no network of their own", ip)
-		p.print(m.env.Stderr, "address")
+		p.print(m.Stderr, "address")
 	}
 	if isFirst && m.runsPods() {
 		m.reportFirstNetwork(ctx)
 	}
-	if !isFirst && !m.outpost {
+	if !isFirst && !m.Outpost {
 		if err := m.reportJoinedNetwork(ctx); err != nil {
 			return err
 		}
 	}
-	if m.join == "" {
-		fmt.Fprint(m.env.Stdout, `To add two coordinators with agents, or another node, run the output of these commands on those machines:
+	if m.Join == "" {
+		fmt.Fprint(m.Stdout, `To add two coordinators with agents, or another node, run the output of these commands on those machines:
   muster token create --role coordinator --uses 2 --print-join-command
   muster token create --print-join-command
 To get alerts, set notify and heartbeat in /etc/muster/coordinator.yaml.d/alerts.yaml (see docs/guides/alerts.md), and run:
@@ -317,20 +269,20 @@ func systemctl(ctx context.Context, args ...string) error {
 
 // startServers starts the machine's servers, and prints their addresses.
 func (m *machine) startServers(ctx context.Context) error {
-	keep := m.coordinator && m.keepsCoordinator(ctx)
-	if host := m.runningHost(coordinator); keep && m.advertise != "" && m.advertise != host {
+	keep := m.Coordinator && m.keepsCoordinator(ctx)
+	if host := m.runningHost(coordinator); keep && m.Advertise != "" && m.Advertise != host {
 		return fmt.Errorf(`nothing was changed: the coordinator runs at %s, and the cluster may need its vote: `+
 			`to move it, see "Address changes" in docs/reference/operations.md`, host)
 	}
 	if err := m.prepareNAT(ctx); err != nil {
 		return err
 	}
-	if m.coordinator {
+	if m.Coordinator {
 		if err := m.startCoordinator(ctx, keep); err != nil {
 			return err
 		}
 	}
-	if m.noAgent {
+	if m.NoAgent {
 		return nil
 	}
 	return m.startAgent(ctx)
@@ -339,16 +291,16 @@ func (m *machine) startServers(ctx context.Context) error {
 // startCoordinator enables the coordinator, and starts it unless keep is true.
 func (m *machine) startCoordinator(ctx context.Context, keep bool) (err error) {
 	if keep {
-		fmt.Fprintln(m.env.Stdout, "the coordinator was already running, and keeps its settings")
+		fmt.Fprintln(m.Stdout, "the coordinator was already running, and keeps its settings")
 		err = systemctl(ctx, "enable", unit(coordinator))
 	} else {
-		err = m.start(ctx, coordinator, m.token, map[string]any{"advertise": m.advertiseFor(coordinator), "join": m.join})
+		err = m.start(ctx, coordinator, m.Token, map[string]any{"advertise": m.advertiseFor(coordinator), "join": m.Join})
 	}
 	if err != nil {
 		return err
 	}
 	// The coordinator is a member now, and may have a vote. It keeps running after any later failure.
-	if m.join == "" {
+	if m.Join == "" {
 		err = m.awaitAddress(ctx)
 	} else {
 		err = m.awaitLeader(ctx)
@@ -356,42 +308,42 @@ func (m *machine) startCoordinator(ctx context.Context, keep bool) (err error) {
 	if err != nil {
 		return err
 	}
-	fmt.Fprintf(m.env.Stdout, "the coordinator is running%s\n", m.atAddress(coordinator))
+	fmt.Fprintf(m.Stdout, "the coordinator is running%s\n", m.atAddress(coordinator))
 	// Make the admin's client config the user's default. Use a symbolic link and not a copy, because the coordinator
 	// renews the file. If the user already has a config, Symlink fails and leaves it unchanged.
 	admin := m.dataFile(coordinator, "client.yaml")
-	own := m.env.DefaultConfigPath()
+	own := m.ClientConfig
 	if own != "" && os.MkdirAll(filepath.Dir(own), 0o700) == nil {
 		_ = os.Symlink(admin, own) // the next line checks the result
 	}
 	if target, _ := os.Readlink(own); target != admin {
-		fmt.Fprintf(m.env.Stdout, "to manage the cluster from this machine, run: export MUSTER_CONFIG=%s\n", admin)
+		fmt.Fprintf(m.Stdout, "to manage the cluster from this machine, run: export MUSTER_CONFIG=%s\n", admin)
 	}
 	return nil
 }
 
 func (m *machine) startAgent(ctx context.Context) (err error) {
-	join, token := m.join, m.token
-	if m.coordinator {
+	join, token := m.Join, m.Token
+	if m.Coordinator {
 		if join, token, err = m.localToken(ctx); err != nil {
 			return fmt.Errorf("create a token for the agent: %w", err)
 		}
 	}
 	if m.joined(agent) {
-		fmt.Fprintln(m.env.Stdout, "this machine has joined before: restarting its agent")
+		fmt.Fprintln(m.Stdout, "this machine has joined before: restarting its agent")
 	}
 	if err := m.releaseName(); err != nil {
 		return err
 	}
 	settings := map[string]any{
-		"node": m.node, "join": join, "advertise": m.advertiseFor(agent), "behind-nat": m.behindNAT, "outpost": m.outpost, "no-pods": m.noPods,
+		"node": m.Node, "join": join, "advertise": m.advertiseFor(agent), "behind-nat": m.behindNAT, "outpost": m.Outpost, "no-pods": m.NoPods,
 	}
 	if err := m.start(ctx, agent, token, settings); err != nil {
 		return err
 	}
-	fmt.Fprintf(m.env.Stdout, "the agent is running as node %s%s\n", m.node, m.atAddress(agent))
-	if !m.outpost && !m.runsPods() {
-		fmt.Fprintln(m.env.Stdout,
+	fmt.Fprintf(m.Stdout, "the agent is running as node %s%s\n", m.Node, m.atAddress(agent))
+	if !m.Outpost && !m.runsPods() {
+		fmt.Fprintln(m.Stdout,
 			`This node runs checks, but no pods. To change that, see "Nodes without pods" in docs/reference/operations.md.`)
 	}
 	return nil
@@ -399,7 +351,7 @@ func (m *machine) startAgent(ctx context.Context) (err error) {
 
 // atAddress returns the end of a sentence about a running server. It is empty if the server has no address, like an outpost.
 func (m *machine) atAddress(server string) string {
-	if host := m.runningHost(server); host != "" && !m.outpost {
+	if host := m.runningHost(server); host != "" && !m.Outpost {
 		return " at the address " + host
 	}
 	return ""
@@ -407,13 +359,13 @@ func (m *machine) atAddress(server string) string {
 
 // localToken returns the address of this machine's coordinator, and a token for one agent. It waits until the coordinator has a leader.
 func (m *machine) localToken(ctx context.Context) (address, token string, err error) {
-	ctx, cancel := context.WithTimeout(ctx, m.timeout)
+	ctx, cancel := context.WithTimeout(ctx, m.Timeout)
 	defer cancel()
 	for {
 		var c *client.Client
 		var made *musterv1.CreateTokenResponse
 		if c, err = client.FromConfig(m.dataFile(coordinator, "client.yaml"), "muster"); err == nil {
-			made, err = c.Cluster.CreateToken(ctx, &musterv1.CreateTokenRequest{Ttl: durationpb.New(m.timeout + time.Minute)})
+			made, err = c.Cluster.CreateToken(ctx, &musterv1.CreateTokenRequest{Ttl: durationpb.New(m.Timeout + time.Minute)})
 			c.Close()
 		}
 		if err == nil {
@@ -478,7 +430,7 @@ func (m *machine) start(ctx context.Context, server, token string, settings map[
 		}
 		log, _ := exec.CommandContext(ctx, "journalctl", "--quiet", "--output=cat", "--lines=3", fmt.Sprint("--since=@", began.Unix()),
 			"SYSLOG_IDENTIFIER=muster", "_SYSTEMD_UNIT="+unit(server)).Output() // if this fails, the user still sees err
-		fmt.Fprint(m.env.Stderr, string(log))
+		fmt.Fprint(m.Stderr, string(log))
 	}()
 	header := fmt.Sprintf("# Written by \"muster init\" or \"muster join\". These settings override %s.\n", configFile(server))
 	if err := errors.Join(atomicfile.WriteDurable(file, append([]byte(header), text...), 0o644), os.Chmod(file, 0o644)); err != nil {
@@ -490,7 +442,7 @@ func (m *machine) start(ctx context.Context, server, token string, settings map[
 	if err := systemctl(ctx, "enable", unit(server)); err != nil {
 		return err
 	}
-	starting, cancel := context.WithTimeout(ctx, m.timeout)
+	starting, cancel := context.WithTimeout(ctx, m.Timeout)
 	defer cancel()
 	started := systemctl(starting, "restart", unit(server)) == nil
 	if started && m.awaitJoin(starting, server) {
@@ -545,59 +497,4 @@ func writeToken(path, server, token string) error {
 	}
 	uid, _ := strconv.Atoi(owner.Uid) // it is a number on Linux
 	return os.Chown(path, uid, -1)
-}
-
-func resetCommand(env cli.Env) *cobra.Command {
-	grace := 30 * time.Second
-	cmd := &cobra.Command{
-		Use: "reset", Args: cobra.NoArgs, Short: "Stop and disable all of muster on this machine, and keep its data",
-		Long: `Stop and disable muster's systemd services, stop the pods, and remove their links, routes, rules, mounts and cgroups.
-The data directories stay, with volumes and snapshots. Only volumes in memory are lost. Removing the package does the same.
-The cluster treats the machine as dead, so run "muster drain" first.`,
-		Example: "  muster reset",
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			ctx := cmd.Context()
-			if os.Geteuid() != 0 {
-				return errors.New("this command needs root: run it with sudo")
-			}
-			wasCoordinator := systemctl(ctx, "is-enabled", unit(coordinator)) == nil
-			for _, name := range []string{agent, coordinator, page, "discover@"} {
-				if systemctl(ctx, "cat", unit(name)) != nil {
-					continue
-				}
-				// "discover@" is a template unit. Disabling a template disables all its instances, but stopping them
-				// needs the pattern "discover@*".
-				running := unit(strings.Replace(name, "@", "@*", 1))
-				// Stop the unit even if it could not be disabled.
-				disableErr := systemctl(ctx, "disable", unit(name))
-				stopErr := systemctl(ctx, "stop", running)
-				if disableErr != nil {
-					return disableErr
-				}
-				if stopErr != nil {
-					return stopErr
-				}
-			}
-			settings, err := readSettings(agent)
-			// Removing the package runs this command. A typo in the config file must not block that, so continue after
-			// an error.
-			if err != nil {
-				fmt.Fprintf(env.Stderr, "%v: assuming that the agent's data is in %s\n", err, settings["data-dir"])
-			}
-			if err := teardown.StopNode(ctx, settings["data-dir"], grace); err != nil {
-				return err
-			}
-			if err := localaddr.SetHairpin(netip.Addr{}); err != nil {
-				return err
-			}
-			fmt.Fprintln(env.Stdout, "muster is stopped, and its data is kept")
-			if wasCoordinator {
-				fmt.Fprintln(env.Stdout, `This machine was a coordinator. The quorum counts it until you run "muster delete coordinator", `+
-					"and its data has all keys of the cluster.")
-			}
-			return nil
-		},
-	}
-	cmd.Flags().DurationVar(&grace, "grace-period", grace, "time between SIGTERM and SIGKILL for the processes of pods")
-	return cmd
 }

@@ -59,7 +59,7 @@ func TestInitAndDoctorRecognizeACoordinatorThatHasACluster(t *testing.T) {
 			t.Errorf("%s: the settings are %q, %v, want %q", name, got, err, want)
 		}
 		m.assumeRole()
-		if !m.coordinator {
+		if !m.Coordinator {
 			t.Errorf("%s: the doctor does not check the coordinator", name)
 		}
 	}
@@ -74,9 +74,9 @@ func TestNodeMayJoinAsCoordinatorButNotCreateACluster(t *testing.T) {
 		if err == nil || strings.Contains(err.Error(), "delete") || !strings.Contains(err.Error(), "volumes") {
 			t.Errorf("%s: init gives %v, want the advice to keep the volumes", name, err)
 		}
-		m.join = "10.9.0.3:7700"
+		m.Join = "10.9.0.3:7700"
 		must(t, m.refuseSecondCluster())
-		got, err := m.mergeSettings(coordinator, []byte(oldSettings), map[string]any{"advertise": "", "join": m.join})
+		got, err := m.mergeSettings(coordinator, []byte(oldSettings), map[string]any{"advertise": "", "join": m.Join})
 		if want := "join: 10.9.0.3:7700\n"; err != nil || string(got) != want {
 			t.Errorf("%s: the settings are %q, %v, want %q", name, got, err, want)
 		}
@@ -89,7 +89,7 @@ func TestInitWaitsForTheAddressOfItsCoordinator(t *testing.T) {
 	t.Setenv("PATH", bin)
 	m := joinedNode(t, "client.yaml")
 	var out bytes.Buffer
-	m.env.Stdout = &out
+	m.Stdout = &out
 	if err := m.startCoordinator(t.Context(), true); err == nil {
 		t.Errorf("a coordinator without an address counts as started:\n%s", &out)
 	}

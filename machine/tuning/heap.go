@@ -21,8 +21,6 @@ import (
 	"unsafe"
 
 	"golang.org/x/sys/unix"
-
-	"github.com/musterhq/muster/cmd/muster/cli"
 )
 
 // steadyGCPercent is the GOGC value of an agent, and of a small or busy coordinator. It is half of Go's default, which saves
@@ -30,8 +28,8 @@ import (
 const steadyGCPercent = 50
 
 // ReduceGCPercent lowers the memory use of the process at a small CPU cost. It does nothing if GOGC is set.
-func ReduceGCPercent(env cli.Env) {
-	if env.Getenv("GOGC") == "" {
+func ReduceGCPercent(getenv func(string) string) {
+	if getenv("GOGC") == "" {
 		debug.SetGCPercent(steadyGCPercent)
 	}
 }
@@ -49,7 +47,7 @@ const (
 
 // Heap implements coordinator.Heap. It tunes the Go heap for speed while a coordinator starts, and for size afterwards.
 type Heap struct {
-	Env cli.Env
+	Getenv func(string) string
 
 	mu sync.Mutex
 	// addr is the start of the memory range for which huge pages were requested. It is an integer, because a pointer would keep
@@ -86,7 +84,7 @@ func (h *Heap) adaptGCPercent(struct{}) {
 // BeginStartup prepares the heap for loading a store of the given size in bytes. It makes garbage collections rarer, unless GOGC
 // is set. For a large store, it also requests huge pages. With normal 4 KiB pages, page faults take a third of the loading time.
 func (h *Heap) BeginStartup(storeBytes int64) {
-	if h.Env.Getenv("GOGC") == "" {
+	if h.Getenv("GOGC") == "" {
 		h.mu.Lock()
 		h.adapting = true
 		h.mu.Unlock()
@@ -143,5 +141,5 @@ func (h *Heap) EndStartup() {
 		h.size = 0
 	}
 	h.mu.Unlock()
-	ReduceGCPercent(h.Env)
+	ReduceGCPercent(h.Getenv)
 }

@@ -10,8 +10,6 @@ import (
 	"strings"
 	"testing"
 	"time"
-
-	"github.com/musterhq/muster/cmd/muster/cli"
 )
 
 // vmFlags returns the VmFlags of the mapping in /proc/self/smaps that contains the address.
@@ -51,7 +49,7 @@ func resident(t *testing.T) int64 {
 
 func TestStartupRequestsHugePagesWithoutTouchingMemory(t *testing.T) {
 	defer debug.SetGCPercent(debug.SetGCPercent(100))
-	h := &Heap{Env: cli.Env{Getenv: func(string) string { return "" }}}
+	h := &Heap{Getenv: func(string) string { return "" }}
 	h.BeginStartup(minHugePageStore - 1)
 	if h.size != 0 {
 		t.Errorf("%d bytes for a small store", h.size)
@@ -103,7 +101,7 @@ func TestStartupAllowsMuchGarbageOnlyForAHeapOfPointers(t *testing.T) {
 		}
 		runtime.KeepAlive(heap)
 	}
-	h := &Heap{Env: cli.Env{Getenv: func(string) string { return "" }}}
+	h := &Heap{Getenv: func(string) string { return "" }}
 	h.BeginStartup(0)
 	await(make([]byte, 64<<20), steadyGCPercent)
 	await(make([]*int, 8<<20), startupGCPercent)

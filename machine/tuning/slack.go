@@ -7,7 +7,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/musterhq/muster/agent/supervisor"
-	"github.com/musterhq/muster/cmd/muster/cli"
 )
 
 const (
@@ -25,18 +24,20 @@ const (
 // The slack is a per-thread setting. To apply it to all threads, RaiseTimerSlack sets it and then re-executes the program. In the
 // re-executed program, RaiseTimerSlack returns the original slack. If re-executing is impossible or unnecessary, it changes nothing
 // and returns 0.
-func RaiseTimerSlack(env cli.Env) time.Duration {
-	if given, err := strconv.Atoi(env.Getenv(envSlack)); err == nil && given > 0 {
+//
+// reexec executes the program again with one more environment variable. It may be nil.
+func RaiseTimerSlack(getenv func(string) string, reexec func(variable string) error) time.Duration {
+	if given, err := strconv.Atoi(getenv(envSlack)); err == nil && given > 0 {
 		return time.Duration(given)
 	}
-	if env.Exec == nil {
+	if reexec == nil {
 		return 0
 	}
 	original, err := unix.PrctlRetInt(unix.PR_GET_TIMERSLACK, 0, 0, 0, 0)
 	if err != nil || time.Duration(original) >= serverSlack || unix.Prctl(unix.PR_SET_TIMERSLACK, uintptr(serverSlack), 0, 0, 0) != nil {
 		return 0
 	}
-	_ = env.Exec(append(env.Environ(), envSlack+"="+strconv.Itoa(original))) // returns only on failure
+	_ = reexec(envSlack + "=" + strconv.Itoa(original)) // returns only on failure
 	_ = unix.Prctl(unix.PR_SET_TIMERSLACK, uintptr(original), 0, 0, 0)
 	return 0
 }

@@ -42,3 +42,11 @@ func TestNoPackageInCmdHasMoreThan20Files(t *testing.T) {
 		}
 	}
 }
+
+func TestOnlyOnePackageIsNamedClient(t *testing.T) {
+	for name, file := range sources(t) {
+		if file.Name.Name == "client" && path.Dir(name) != path.Join(root, "client") {
+			t.Errorf("%s: the name client belongs to the Go package of the API", name)
+		}
+	}
+}

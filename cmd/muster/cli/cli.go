@@ -27,8 +27,8 @@ type Env struct {
 	Stdout, Stderr io.Writer
 	Getenv         func(string) string
 	Environ        func() []string
-	// Exec re-executes the program with the given environment variables. It returns only on failure. It is nil in tests.
-	Exec func(env []string) error
+	// Exec re-executes the program with one more environment variable, NAME=VALUE. It returns only on failure. It is nil in tests.
+	Exec func(variable string) error
 }
 
 // ProcessEnv returns the environment of the current process.
@@ -36,12 +36,12 @@ func ProcessEnv() Env {
 	return Env{Stdin: os.Stdin, Stdout: os.Stdout, Stderr: os.Stderr, Getenv: os.Getenv, Environ: os.Environ, Exec: reexec}
 }
 
-func reexec(env []string) error {
+func reexec(variable string) error {
 	program, err := os.Executable()
 	if err != nil {
 		return err
 	}
-	return syscall.Exec(program, os.Args, env)
+	return syscall.Exec(program, os.Args, append(os.Environ(), variable))
 }
 
 // UnderSystemd reports whether systemd started the process as a service.

@@ -36,8 +36,8 @@ func Command(env cli.Env) *cobra.Command {
 		probesCommand(o), checksCommand(o), fleetCommand(o), targetCommand(o), ChildCommand(o.Env, "cluster", runCluster),
 		agentChildCommand(o.Env, "engine", probes.RunEngine),
 		ChildCommand(o.Env, "coordinator", func(ctx context.Context, in io.Reader, out io.Writer) error {
-			tuning.RaiseTimerSlack(o.Env)
-			return fleet.RunCoordinator(ctx, in, out, &tuning.Heap{Env: o.Env})
+			tuning.RaiseTimerSlack(o.Env.Getenv, o.Env.Exec)
+			return fleet.RunCoordinator(ctx, in, out, &tuning.Heap{Getenv: o.Env.Getenv})
 		}), ChildCommand(o.Env, "agents", func(ctx context.Context, in io.Reader, out io.Writer) error {
 			// This process simulates many agents, and each lease renewal touches the memory of a different agent. Ask for huge memory pages, because
 			// with small pages the CPU would spend much of its time on page table lookups.
@@ -70,8 +70,8 @@ func ChildCommand(env cli.Env, name string, run func(ctx context.Context, in io.
 // agentChildCommand is like ChildCommand, but first gives the process the same garbage collector and timer settings as a real agent.
 func agentChildCommand(env cli.Env, name string, run func(ctx context.Context, in io.Reader, out io.Writer) error) *cobra.Command {
 	return ChildCommand(env, name, func(ctx context.Context, in io.Reader, out io.Writer) error {
-		tuning.ReduceGCPercent(env)
-		tuning.RaiseTimerSlack(env)
+		tuning.ReduceGCPercent(env.Getenv)
+		tuning.RaiseTimerSlack(env.Getenv, env.Exec)
 		return run(ctx, in, out)
 	})
 }

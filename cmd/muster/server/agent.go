@@ -178,8 +178,8 @@ If systemd stops the agent because the machine shuts down, the agent stops its p
 		if err != nil {
 			return err
 		}
-		cfg.Log, cfg.TimerSlack = log, tuning.RaiseTimerSlack(env)
-		tuning.ReduceGCPercent(env)
+		cfg.Log, cfg.TimerSlack = log, tuning.RaiseTimerSlack(env.Getenv, env.Exec)
+		tuning.ReduceGCPercent(env.Getenv)
 		a, err := agent.New(cfg)
 		if err != nil {
 			return cli.Usage(err)

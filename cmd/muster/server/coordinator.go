@@ -217,7 +217,7 @@ receivers of alerts. To change one for all, change it on any coordinator and res
 			OpenHealth:   s.metricsAuth == "except-health",
 			PlannedStart: s.plannedStart, Replace: s.kubernetesSecret != "", PingListen: s.pingListen, PingTLS: pingTLS,
 			ForwardRenewalsFrom: s.forwardRenewalsFrom,
-			StorageFenceCommand: s.storageFence, Heap: &tuning.Heap{Env: env}, Log: log,
+			StorageFenceCommand: s.storageFence, Heap: &tuning.Heap{Getenv: env.Getenv}, Log: log,
 		})
 		if err != nil {
 			return cli.Usage(err)

@@ -52,7 +52,7 @@ func (s *serverFlags) setRun(cmd *cobra.Command, env cli.Env, run func(context.C
 	settings := config.Add(cmd.Name(), cmd.Flags())
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		// This may execute the program again. Do it before the config file is read, because that file may be a pipe.
-		tuning.RaiseTimerSlack(env)
+		tuning.RaiseTimerSlack(env.Getenv, env.Exec)
 		if err := settings.Resolve(env.Environ()); err != nil {
 			return cli.Usage(err)
 		}

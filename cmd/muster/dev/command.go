@@ -1,4 +1,5 @@
-package devcluster
+// Package dev implements "muster dev". The cluster itself is package machine/devcluster.
+package dev
 
 import (
 	"context"
@@ -15,11 +16,8 @@ import (
 	"github.com/musterhq/muster/cmd/muster/server"
 	"github.com/musterhq/muster/coordinator/alert"
 	"github.com/musterhq/muster/coordinator/checks/series"
+	"github.com/musterhq/muster/machine/devcluster"
 )
-
-// leaseTTL is the value of the coordinator's --lease-ttl and --agent-grace. These flags set how long the cluster waits for a silent node.
-// The value is short, so that a failover is quick to demonstrate.
-const leaseTTL = "5s"
 
 // defaultDir returns the default value of --data-dir. It returns "" if neither XDG_STATE_HOME nor HOME is usable.
 func defaultDir(env cli.Env) string {
@@ -50,7 +48,7 @@ func changedArgs(flags *pflag.FlagSet) (args []string) {
 
 // Command returns "muster dev".
 func Command(env cli.Env) *cobra.Command {
-	cfg := Config{Dir: defaultDir(env), Nodes: 3, Coordinators: 1}
+	cfg := devcluster.Config{Dir: defaultDir(env), Nodes: 3, Coordinators: 1}
 	var images server.ImageFlags
 	// These flags are passed on to the servers.
 	agentFlags, coordinatorFlags := pflag.NewFlagSet("", pflag.ContinueOnError), pflag.NewFlagSet("", pflag.ContinueOnError)
@@ -70,7 +68,7 @@ Servers that exit are not restarted, so you can watch a failover with "muster de
 "muster dev start NAME" brings one back.
 With --coordinators 3, the cluster also survives the loss of one of coordinator, coordinator-2 and coordinator-3.
 The next start on the same directory brings all servers back. It needs flags such as --notify again.
-The node lease and the agent grace period are ` + leaseTTL + ".",
+The node lease and the agent grace period are ` + devcluster.LeaseTTL + ".",
 		Example: `  muster dev --nodes 5 -f web.yaml
   muster dev --coordinators 3
   muster dev --data-dir /tmp/cluster --no-context   # a second cluster`,
@@ -103,7 +101,7 @@ The node lease and the agent grace period are ` + leaseTTL + ".",
 			apply := func(ctx context.Context, config string, files []string) error {
 				return objects.Apply(ctx, env, config, files)
 			}
-			d, err := New(cfg, apply, env.Stdout, env.Stderr)
+			d, err := devcluster.New(cfg, apply, env.Stdout, env.Stderr)
 			if err != nil {
 				return cli.Usage(err)
 			}
@@ -111,7 +109,7 @@ The node lease and the agent grace period are ` + leaseTTL + ".",
 		},
 	}
 	f := cmd.Flags()
-	f.IntVar(&cfg.Nodes, "nodes", cfg.Nodes, fmt.Sprintf("number of nodes, 1 to %d", MaxNodes))
+	f.IntVar(&cfg.Nodes, "nodes", cfg.Nodes, fmt.Sprintf("number of nodes, 1 to %d", devcluster.MaxNodes))
 	f.IntVar(&cfg.Coordinators, "coordinators", cfg.Coordinators, "number of coordinators: 1, 3, 5 or 7; a directory keeps those that it has")
 	f.StringSliceVarP(&cfg.Files, "filename", "f", nil, "apply this file or directory once the cluster is ready (may be repeated)")
 	images.Add(f)
@@ -129,7 +127,7 @@ The node lease and the agent grace period are ` + leaseTTL + ".",
   muster get pods -w   # watch its pods move
   muster dev kill coordinator-2`,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			n, err := Kill(cmd.Context(), cfg.Dir, args[0])
+			n, err := devcluster.Kill(cmd.Context(), cfg.Dir, args[0])
 			if err != nil {
 				return err
 			}
@@ -148,7 +146,7 @@ The node lease and the agent grace period are ` + leaseTTL + ".",
 			if !cmd.Flags().Changed("data-dir") {
 				return cli.Usagef("--data-dir is required, because the directory is deleted")
 			}
-			n, err := Cleanup(cmd.Context(), cfg.Dir, env.DefaultConfigPath())
+			n, err := devcluster.Cleanup(cmd.Context(), cfg.Dir, env.DefaultConfigPath())
 			if err == nil {
 				fmt.Fprintf(env.Stdout, "%s removed, %d processes killed\n", cfg.Dir, n)
 			}
@@ -168,13 +166,14 @@ The command waits up to 30 s until the node is Ready, or until the coordinator l
 		Example: `  muster dev kill node-2
   muster dev start node-2`,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			ready, err := Start(cmd.Context(), *dir, args[0])
+			ready, err := devcluster.Start(cmd.Context(), *dir, args[0])
 			if err != nil {
 				return err
 			}
 			fmt.Fprintf(env.Stdout, "%s started\n", args[0])
 			if !ready {
-				fmt.Fprintf(env.Stderr, "warning: %s is not ready yet: see \"muster status\" and %s\n", args[0], filepath.Join(*dir, logFile))
+				log := filepath.Join(*dir, devcluster.LogFile)
+				fmt.Fprintf(env.Stderr, "warning: %s is not ready yet: see \"muster status\" and %s\n", args[0], log)
 			}
 			return nil
 		},

@@ -1,0 +1,135 @@
+// Package machine implements the commands that prepare the machine on which they run: init, join, doctor and reset.
+// Package machine/setup does the work.
+package machine
+
+import (
+	"fmt"
+	"os"
+	"time"
+
+	"github.com/spf13/cobra"
+	"golang.org/x/term"
+
+	"github.com/musterhq/muster/cmd/muster/cli"
+	"github.com/musterhq/muster/cmd/muster/server"
+	"github.com/musterhq/muster/machine/setup"
+)
+
+// Commands returns "muster doctor", "muster init", "muster join" and "muster reset".
+func Commands(env cli.Env) []*cobra.Command {
+	return []*cobra.Command{initCommand(env), joinCommand(env), doctorCommand(env), resetCommand(env)}
+}
+
+// newConfig returns the part of a config that does not come from flags.
+func newConfig(env cli.Env) setup.Config {
+	return setup.Config{Stdout: env.Stdout, Stderr: env.Stderr, ClientConfig: env.DefaultConfigPath(), ReadSettings: server.ReadSettings}
+}
+
+func addFlags(cmd *cobra.Command, cfg *setup.Config) {
+	f := cmd.Flags()
+	f.StringVar(&cfg.Node, "node", "", "name of the node (default: the setting in agent.yaml, or else the host name)")
+	f.StringVar(&cfg.Advertise, "advertise", "",
+		"address at which other machines reach this one, also behind 1:1 NAT (default: from the route to the cluster, or the default route)")
+	f.BoolVar(&cfg.NoAgent, "no-agent", false, "start only the coordinator")
+	f.BoolVar(&cfg.SkipDoctor, "skip-doctor", false, `continue without the checks of "muster doctor"`)
+	f.DurationVar(&cfg.Timeout, "timeout", 2*time.Minute, "time that each server may take to start")
+	addNoPodsFlag(cmd, cfg)
+}
+
+func addNoPodsFlag(cmd *cobra.Command, cfg *setup.Config) {
+	cmd.Flags().BoolVar(&cfg.NoPods, "no-pods", false, "the machine is a node for checks only")
+}
+
+func initCommand(env cli.Env) *cobra.Command {
+	cfg := newConfig(env)
+	cfg.Coordinator = true
+	cmd := &cobra.Command{
+		Use: "init", Args: cobra.NoArgs, Short: "Make this machine the first of a new cluster",
+		Long: `Check this machine, and start a coordinator and an agent as systemd services. They also start after a reboot.
+If the machine can't run pods, its agent only probes the targets of checks.
+The command needs root and muster's package. Put further settings into /etc/muster first.`,
+		Example: "  muster init\n  muster init --advertise 10.0.0.1",
+		RunE:    func(cmd *cobra.Command, _ []string) error { return setup.Run(cmd.Context(), cfg) },
+	}
+	addFlags(cmd, &cfg)
+	return cmd
+}
+
+func joinCommand(env cli.Env) *cobra.Command {
+	cfg := newConfig(env)
+	cmd := &cobra.Command{
+		Use: "join HOST:PORT --token TOKEN", Args: cobra.ExactArgs(1), Short: "Add this machine to a cluster",
+		Long: `Check this machine, and start an agent as a systemd service. It also starts after a reboot.
+If the machine can't run pods, the agent only probes the targets of checks.
+"muster token create --print-join-command" prints the whole command. An outpost gets the labels of its token.
+It ends with the tests of the paths to this machine, within 90 s. A failed test is a warning. After any failure, you can repeat the command.
+The command needs root and muster's package. Put further settings into /etc/muster first.`,
+		Example: "  muster join 10.0.0.1:7700 --token TOKEN\n  muster join 10.0.0.1:7700 --coordinator --token TOKEN",
+		RunE: func(cmd *cobra.Command, args []string) error {
+			cfg.Join = args[0]
+			if cfg.Token == "" {
+				return cli.Usagef(`--token is required: "muster token create" prints one`)
+			}
+			return setup.Run(cmd.Context(), cfg)
+		},
+	}
+	addFlags(cmd, &cfg)
+	addJoinFlags(cmd, &cfg)
+	return cmd
+}
+
+func addJoinFlags(cmd *cobra.Command, cfg *setup.Config) {
+	f := cmd.Flags()
+	f.StringVar(&cfg.Token, "token", "", `join token from "muster token create"`)
+	f.BoolVar(&cfg.Coordinator, "coordinator", false, "the machine runs a coordinator too; needs a token with that role")
+	f.BoolVar(&cfg.Outpost, "outpost", false, "the machine only probes the targets of checks")
+}
+
+func doctorCommand(env cli.Env) *cobra.Command {
+	cfg := newConfig(env)
+	verbose := false
+	cmd := &cobra.Command{
+		Use: "doctor", Args: cobra.NoArgs, Short: "Check whether this machine can run muster",
+		Long: `Check the kernel, cgroups, user namespaces, the data directory, ports, the firewall, the clock and what the pod network needs.
+With --join, also check the way to that coordinator, and compare the clocks. It uses the settings in /etc/muster.
+Without root, or with --no-pods, it leaves out what only pods need: the kernel, cgroups, user namespaces and images.
+On a machine that has joined, it checks what its servers need and the paths to it, but not whether the servers run.
+Each failed check prints its cause and a remedy, and the exit status is then 1. A warning does not change it.
+In a script that runs as root, a machine without problems prints nothing.`,
+		Example: "  muster doctor\n  muster doctor --join 10.0.0.1:7700 --coordinator",
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			fit, err := setup.Doctor(cmd.Context(), cfg, verbose)
+			if err != nil {
+				return err
+			}
+			if !fit {
+				return cli.ErrReported
+			}
+			if out, ok := env.Stderr.(*os.File); ok && term.IsTerminal(int(out.Fd())) {
+				fmt.Fprintln(out, "no check has failed")
+			}
+			return nil
+		},
+	}
+	cmd.Flags().StringVar(&cfg.Join, "join", "", "API address of a coordinator, HOST:PORT")
+	cmd.Flags().BoolVarP(&verbose, "verbose", "v", false, "also print the checks that pass")
+	addJoinFlags(cmd, &cfg)
+	addNoPodsFlag(cmd, &cfg)
+	return cmd
+}
+
+func resetCommand(env cli.Env) *cobra.Command {
+	grace := 30 * time.Second
+	cmd := &cobra.Command{
+		Use: "reset", Args: cobra.NoArgs, Short: "Stop and disable all of muster on this machine, and keep its data",
+		Long: `Stop and disable muster's systemd services, stop the pods, and remove their links, routes, rules, mounts and cgroups.
+The data directories stay, with volumes and snapshots. Only volumes in memory are lost. Removing the package does the same.
+The cluster treats the machine as dead, so run "muster drain" first.`,
+		Example: "  muster reset",
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			return setup.Reset(cmd.Context(), newConfig(env), grace)
+		},
+	}
+	cmd.Flags().DurationVar(&grace, "grace-period", grace, "time between SIGTERM and SIGKILL for the processes of pods")
+	return cmd
+}
