@@ -207,6 +207,28 @@ linters:
               desc: the page and the integrations reach muster only through its API
             - pkg: github.com/musterhq/muster/loadtest
               desc: the page and the integrations reach muster only through its API
+        macos:
+          list-mode: lax
+          files:
+            - "${base-path}/cmd/muster/**"
+            - "!${base-path}/cmd/muster/platform_linux.go"
+            - "!${base-path}/cmd/muster/dev/*.go"
+            - "!${base-path}/cmd/muster/load/*.go"
+            - "!${base-path}/cmd/muster/machine/*.go"
+            - "!${base-path}/cmd/muster/proberun/*.go"
+            - "!${base-path}/cmd/muster/server/*.go"
+            - "!$test"
+          allow:
+            - github.com/musterhq/muster/coordinator/backup/snapshot # the format of the file
+          deny:
+            - pkg: github.com/musterhq/muster/agent
+              desc: the commands that only call the API also compile for macOS
+            - pkg: github.com/musterhq/muster/coordinator
+              desc: the commands that only call the API also compile for macOS
+            - pkg: github.com/musterhq/muster/loadtest
+              desc: the commands that only call the API also compile for macOS
+            - pkg: github.com/musterhq/muster/machine
+              desc: the commands that only call the API also compile for macOS
         cobra:
           files: ["!${base-path}/cmd/**", "!${base-path}/test/bench/**"]
           deny:

@@ -49,10 +49,14 @@ help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "%-12s %s\n", $$1, $$2 }' Makefile
 
 .PHONY: build
-build: ## build bin/muster, with the binaries of the supervisor and the DNS server embedded
+build: ## build bin/muster, with the binaries of the supervisor and the DNS server embedded (on macOS, only the API's commands)
+ifeq ($(shell GOOS=$(GOOS) go env GOOS),darwin)
+	go build -ldflags '-s -w $(stamp)' -o $(out) ./cmd/muster
+else
 	go build -ldflags '-s -w' -o agent/supervisor/embedded/supervisor ./cmd/muster-supervisor
 	go build -ldflags '-s -w' -o agent/supervisor/embedded/dns ./cmd/muster-dns
 	go build -ldflags '-s -w $(stamp)' -tags supervisor_embedded -o $(out) ./cmd/muster
+endif
 
 .PHONY: sample
 sample: ## build bin/sample, the toy server of the examples

@@ -189,7 +189,7 @@ func (i *installation) addRemoteOutpost() {
 func (i *installation) deleteNode() {
 	i.sh(`echo '{"apiVersion": "v1", "kind": "Node", "metadata": {"name": "node-4", "labels": {"topology.kubernetes.io/zone": "south"}}}' |
 			kubectl create -f -
-		tar -xzf "$MUSTER_DIST"/muster_*.tar.gz muster/muster
+		tar -xzf "$MUSTER_DIST"/muster_*_linux_*.tar.gz muster/muster
 		export MUSTER_AGENT_TOKEN=$(kubectl get secret muster-outpost -o 'jsonpath={.data.token}' | base64 -d)
 		muster/muster agent --outpost --node node-4 --data-dir node-4 --join muster.default.svc.cluster.local:7700 \
 			--check-allow 10.0.0.0/8 >node-4.log 2>&1 &

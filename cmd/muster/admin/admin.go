@@ -9,12 +9,12 @@ import (
 	"github.com/musterhq/muster/cmd/muster/cli/command"
 )
 
-// Commands returns the commands that manage a cluster.
-func Commands(o *command.Options) []*cobra.Command {
+// Commands returns the commands that manage a cluster. restore is "muster snapshot restore", which differs by platform.
+func Commands(o *command.Options, restore *cobra.Command) []*cobra.Command {
 	return []*cobra.Command{
 		statusCommand(o), alerts.AckCommand(o), alerts.SilenceCommand(o),
 		checks.PauseCommand(o), resumeCommand(o), cordonCommand(o, true), cordonCommand(o, false), drainCommand(o),
 		moveCommand(o), taintCommand(o), tokenCommand(o), userCommand(o), rotateCommand(o), imageCommand(o), configCommand(o),
-		snapshotCommand(o), notifyCommand(o), checks.ReportCommand(o), versionCommand(o),
+		snapshotCommand(o, restore), notifyCommand(o), checks.ReportCommand(o), versionCommand(o),
 	}
 }

@@ -1,5 +1,5 @@
-// Package machine implements the commands that prepare the machine on which they run: init, join, doctor and reset.
-// Package machine/setup does the work.
+// Package machine implements the commands that prepare the machine on which they run: init, join, doctor, reset and snapshot restore.
+// The packages machine/setup and coordinator/backup/rebuild do the work.
 package machine
 
 import (

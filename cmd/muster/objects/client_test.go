@@ -6,17 +6,24 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/spf13/cobra"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/musterhq/muster/cmd/muster/admin"
 	"github.com/musterhq/muster/cmd/muster/cli"
+	"github.com/musterhq/muster/cmd/muster/cli/command"
 	"github.com/musterhq/muster/cmd/muster/integrations"
+	"github.com/musterhq/muster/cmd/muster/machine"
+	"github.com/musterhq/muster/cmd/muster/proberun"
+	"github.com/musterhq/muster/cmd/muster/workloads"
 	"github.com/musterhq/muster/coordinator/leader"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/clientconfig"
@@ -25,7 +32,14 @@ import (
 
 // Main runs a client command and returns its exit status.
 func Main(ctx context.Context, args []string, env cli.Env) int {
-	return cli.Run(ctx, cli.NewRoot(append(Commands(env), integrations.DiscoverCommand(env))...), args, env)
+	o := &command.Options{Env: env}
+	root := cli.NewRoot(slices.Concat(
+		Commands(o),
+		workloads.PodCommands(o, proberun.Command(o)),
+		admin.Commands(o, machine.RestoreCommand(env)),
+		[]*cobra.Command{integrations.DiscoverCommand(env), integrations.ConvertCommand(env)},
+	)...)
+	return cli.Run(ctx, root, args, env)
 }
 
 // shell runs commands in-process with its own environment variables.

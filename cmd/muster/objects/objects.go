@@ -1,13 +1,8 @@
-// Package objects lists the commands that use a cluster, and implements those that work alike for every kind, such as apply and get.
+// Package objects implements the commands that work alike for every kind, such as apply and get.
 // Commands turn arguments into API calls and responses into text. The coordinator decides what happens to the objects.
 //
-// The packages alerts, checks, discover, workloads, describe and admin have the other commands. All commands build on three packages:
-//   - command: the shared flags
-//   - object: TYPE/NAME arguments and API calls
-//   - output: tables and the formats of -o
-//
-// The tests that run a whole command line are in this package. They use the coordinator's real API, with a store in memory. The tests
-// of the packages above are here too, except those of discover, because each further test program takes seconds to link.
+// The tests here run whole command lines against the coordinator's real API, with a store in memory. They also cover the packages admin,
+// alerts, checks, describe, proberun and workloads, because each further test program takes seconds to link.
 //
 // # Design
 //
@@ -22,28 +17,21 @@ package objects
 
 import (
 	"context"
-	"slices"
 
 	"github.com/spf13/cobra"
 
-	"github.com/musterhq/muster/cmd/muster/admin"
 	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/cmd/muster/cli/command"
 	"github.com/musterhq/muster/cmd/muster/describe"
-	"github.com/musterhq/muster/cmd/muster/integrations"
 	"github.com/musterhq/muster/cmd/muster/workloads"
 )
 
-// Commands returns all client commands.
-func Commands(env cli.Env) []*cobra.Command {
-	o := &command.Options{Env: env}
-	return slices.Concat(
-		cli.InGroup(cli.GroupObjects, createCommand(o), applyCommand(o), editCommand(o), diffCommand(o), getCommand(o), describe.Command(o),
-			deleteCommand(o), waitCommand(env), workloads.ScaleCommand(o), workloads.RolloutCommand(o), metaCommand(o, labelsField),
-			metaCommand(o, annotationsField), integrations.ConvertCommand(env)),
-		cli.InGroup(cli.GroupPods, workloads.PodCommands(o)...),
-		cli.InGroup(cli.GroupCluster, admin.Commands(o)...),
-	)
+// Commands returns the commands that read and write objects.
+func Commands(o *command.Options) []*cobra.Command {
+	return []*cobra.Command{
+		createCommand(o), applyCommand(o), editCommand(o), diffCommand(o), getCommand(o), describe.Command(o), deleteCommand(o),
+		waitCommand(o.Env), workloads.ScaleCommand(o), workloads.RolloutCommand(o), metaCommand(o, labelsField), metaCommand(o, annotationsField),
+	}
 }
 
 // Apply runs "muster apply" for the given manifest files with the given client config.

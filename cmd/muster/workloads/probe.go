@@ -25,9 +25,9 @@ import (
 	"github.com/musterhq/muster/internal/model/wire"
 )
 
-func probeCommand(o *command.Options) *cobra.Command {
+func probeCommand(o *command.Options, run *cobra.Command) *cobra.Command {
 	return cli.Parent("probe", "Inspect, test and lint probes",
-		probeHistoryCommand(o), probeTailCommand(o), checks.NowCommand(o), probeRunCommand(o), probeLintCommand(o))
+		probeHistoryCommand(o), probeTailCommand(o), checks.NowCommand(o), run, probeLintCommand(o))
 }
 
 func probeHistoryCommand(o *command.Options) *cobra.Command {

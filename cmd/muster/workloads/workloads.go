@@ -10,7 +10,7 @@ import (
 	"github.com/musterhq/muster/cmd/muster/cli/command"
 )
 
-// PodCommands returns the commands that inspect running pods.
-func PodCommands(o *command.Options) []*cobra.Command {
-	return []*cobra.Command{logsCommand(o), execCommand(o), forwardCommand(o), probeCommand(o), whyCommand(o), topCommand(o)}
+// PodCommands returns the commands that inspect running pods. probeRun is "muster probe run", which differs by platform.
+func PodCommands(o *command.Options, probeRun *cobra.Command) []*cobra.Command {
+	return []*cobra.Command{logsCommand(o), execCommand(o), forwardCommand(o), probeCommand(o, probeRun), whyCommand(o), topCommand(o)}
 }

@@ -60,9 +60,5 @@ func rename(from, to string, replace bool) error {
 	if replace {
 		return os.Rename(from, to)
 	}
-	err := unix.Renameat2(unix.AT_FDCWD, from, unix.AT_FDCWD, to, unix.RENAME_NOREPLACE)
-	if errors.Is(err, unix.EINVAL) || errors.Is(err, unix.ENOSYS) {
-		return os.Link(from, to) // some file systems, such as NFS, lack RENAME_NOREPLACE
-	}
-	return err
+	return atomicfile.RenameNoReplace(from, to)
 }

@@ -35,11 +35,21 @@ func WriteDurable(path string, data []byte, perm fs.FileMode) error {
 func Rewrite(path string, data []byte, perm fs.FileMode, durable bool) error {
 	spare := path + suffix
 	err := writeContents(spare, 0, data, perm, durable)
-	if err == nil && unix.Renameat2(unix.AT_FDCWD, spare, unix.AT_FDCWD, path, unix.RENAME_EXCHANGE) != nil {
-		// The swap has failed, because the target file does not exist yet or RENAME_EXCHANGE is unsupported. Use a plain rename.
+	if err == nil && swap(spare, path) != nil {
+		// The swap has failed, because the target file does not exist yet or the file system can't swap. Use a plain rename.
 		err = os.Rename(spare, path)
 	}
 	return finish(path, err, durable)
+}
+
+// RenameNoReplace gives a file a new name, and fails with [fs.ErrExist] if that name is taken. Some file systems, such as NFS, lack such a
+// rename. There it adds a hard link, so the caller must remove the old name.
+func RenameNoReplace(from, to string) error {
+	err := renameExclusive(from, to)
+	if errors.Is(err, unix.EINVAL) || errors.Is(err, errors.ErrUnsupported) {
+		return os.Link(from, to)
+	}
+	return err
 }
 
 // Remove removes the file at path and the temporary file PATH.new. Missing files are not an error.

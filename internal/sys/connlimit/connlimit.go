@@ -14,16 +14,15 @@ import (
 	"net/netip"
 	"sync"
 	"sync/atomic"
-	"syscall"
 	"time"
+
+	"golang.org/x/sys/unix"
 )
 
 const (
 	// maxUnsentBytes limits the data that the kernel queues for a peer that does not read. Linux' default is 4 MiB for each connection.
 	// Data in flight does not count, so the limit does not slow down a distant peer.
 	maxUnsentBytes = 32 << 10
-	// tcpNotsentLowat is the socket option TCP_NOTSENT_LOWAT of tcp(7), which package syscall lacks.
-	tcpNotsentLowat = 25
 	// floodPause limits a flood to 100 served connections per second. Its connections take turns, and each turn takes this long. Most
 	// of them are closed again before their turn. They then cost no TLS handshake, which would delay the other clients.
 	floodPause = 10 * time.Millisecond
@@ -123,7 +122,7 @@ func socketOf(c net.Conn) *net.TCPConn {
 func limitUnsent(socket *net.TCPConn) {
 	if raw, err := socket.SyscallConn(); err == nil {
 		_ = raw.Control(func(fd uintptr) {
-			_ = syscall.SetsockoptInt(int(fd), syscall.IPPROTO_TCP, tcpNotsentLowat, maxUnsentBytes)
+			_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_NOTSENT_LOWAT, maxUnsentBytes)
 		})
 	}
 }

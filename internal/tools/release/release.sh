@@ -1,6 +1,6 @@
 #!/bin/sh
 # release.sh DIST VERSION ARCH... is "make release". It replaces the files of a release in DIST. All times in them are that of the
-# commit, or SOURCE_DATE_EPOCH, so the same commit and Go version give the same files.
+# commit, or SOURCE_DATE_EPOCH, so the same commit and Go version give the same files. The ARCH arm64 includes an archive for macOS.
 set -eu
 umask 022
 usage='usage: release.sh DIST VERSION ARCH...'
@@ -27,7 +27,9 @@ go run -tags manuals -ldflags "-X github.com/musterhq/muster/internal/version.re
 gzip -9n "$stage"/muster/man/*.1
 cp -R LICENSE README.md CHANGELOG.md SECURITY.md docs deploy "$stage/muster/"
 for arch; do
-	GOARCH=$arch go list -deps -f '{{with .Module}}{{if not .Main}}{{.Path}} {{.Version}} {{.Dir}}{{end}}{{end}}' ./cmd/muster
+	for os in linux darwin; do
+		GOOS=$os GOARCH=$arch go list -deps -f '{{with .Module}}{{if not .Main}}{{.Path}} {{.Version}} {{.Dir}}{{end}}{{end}}' ./cmd/muster
+	done
 done | LC_ALL=C sort -u >"$stage/modules"
 printf '%s\n' "go $(go env GOVERSION) $(go env GOROOT)" "uPlot bundled $top/ui/style/uplot" \
 	"idiomorph bundled $top/ui/assets" >>"$stage/modules"
@@ -59,6 +61,10 @@ for arch; do
 		archive -C image -cf "out/muster_${version}_linux_$arch.oci.tar" blobs index.json manifest.json oci-layout
 		rm -r image
 	)
+	if [ "$arch" = arm64 ]; then
+		GOOS=darwin GOARCH=$arch ${MAKE:-make} --no-print-directory build VERSION="$version" out="$stage/muster/muster"
+		archive -C "$stage" -cf - muster | gzip -9n >"$stage/out/muster_${version}_darwin_$arch.tar.gz"
+	fi
 done
 
 # A chart is an archive of its directory, so a release needs no Helm. Helm reads no links.

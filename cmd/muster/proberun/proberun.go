@@ -1,4 +1,5 @@
-package workloads
+// Package proberun implements "muster probe run". It runs probes on this machine with the code of the agent, so it needs Linux.
+package proberun
 
 import (
 	"cmp"
@@ -35,7 +36,8 @@ type probeRunFlags struct {
 	ignoreUnsupported        bool
 }
 
-func probeRunCommand(o *command.Options) *cobra.Command {
+// Command returns "muster probe run".
+func Command(o *command.Options) *cobra.Command {
 	var r probeRunFlags
 	cmd := &cobra.Command{
 		Use: "run -f FILE|DIR|-", Args: cobra.NoArgs, Short: "Run the probes or checks of a manifest once",
