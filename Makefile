@@ -92,7 +92,7 @@ lint: ## check style and import rules (PACKAGES=./agent/... selects)
 
 .PHONY: gen
 gen: ## generate gen/, the OpenAPI file and docs/reference/api-reference.md from proto/, then the deep copies and the converters in internal/model
-	go run ./internal/model/kind/protogen proto/muster/v1 internal/model/kind/*.proto
+	go run ./internal/tools/protogen proto/muster/v1/*.proto
 	$(buf) generate --template proto/buf.gen.yaml
 	$(buf) generate --template proto/httpapi/buf.gen.yaml
 	$(buf) generate --template internal/tools/apidoc/buf.gen.yaml
