@@ -56,7 +56,7 @@ var renewalMutants = []mutant{
 	// The crowd of agents delays the batches of the followers.
 	{"renewals", "agent/session/session.go", `isEarly && `, `isEarly && false && `},
 	// An agent takes its time although its lease is not renewed.
-	{"renewals", "agent/session/follower.go", `len(f.responses) == 0`, `false`},
+	{"renewals", "agent/session/follower.go", `len(f.responses) > 0`, `true`},
 	{"renewals", "agent/session/follower.go", `time.After(renewEvery + followerTimeout)`, `time.After(time.Hour)`},
 	{"renewals", "agent/session/follower.go", `resp.GetTtl() == nil`, `resp == nil`},
 	// The lease is not renewed between two sessions.
