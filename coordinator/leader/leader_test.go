@@ -665,7 +665,7 @@ func TestDeploymentPodsAreCreatedAndDeleted(t *testing.T) {
 		if perNode["n0"]+perNode["n1"] != 3 || perNode["n0"] == 0 || perNode["n1"] == 0 {
 			t.Fatalf("pods by node %v, want 3 spread over both", perNode)
 		}
-		gone := d.Clone()
+		gone := new(*d)
 		gone.DeleteTime = time.Now()
 		w.put(key, gone)
 		time.Sleep(time.Second)

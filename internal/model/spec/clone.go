@@ -17,7 +17,6 @@ import (
 type deepCopier interface {
 	pod(*Pod) *Pod
 	podSpec(PodSpec) PodSpec
-	deployment(*Deployment) *Deployment
 }
 
 var _ deepCopier = copier
@@ -31,6 +30,3 @@ func (p *Pod) Clone() *Pod { return copier.pod(p) }
 
 // Clone returns a deep copy of s.
 func (s PodSpec) Clone() PodSpec { return copier.podSpec(s) }
-
-// Clone returns a deep copy of d.
-func (d *Deployment) Clone() *Deployment { return copier.deployment(d) }

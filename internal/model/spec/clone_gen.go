@@ -9,17 +9,6 @@ var copier = &generatedCopier{}
 
 type generatedCopier struct{}
 
-func (c *generatedCopier) deployment(source *Deployment) *Deployment {
-	var pSpecDeployment *Deployment
-	if source != nil {
-		var specDeployment Deployment
-		specDeployment.Meta = c.specMetaToSpecMeta((*source).Meta)
-		specDeployment.Spec = c.specDeploymentSpecToSpecDeploymentSpec((*source).Spec)
-		specDeployment.Status = c.specDeploymentStatusToSpecDeploymentStatus((*source).Status)
-		pSpecDeployment = &specDeployment
-	}
-	return pSpecDeployment
-}
 func (c *generatedCopier) pSpecClaimVolumeToPSpecClaimVolume(source *ClaimVolume) *ClaimVolume {
 	var pSpecClaimVolume *ClaimVolume
 	if source != nil {
@@ -137,16 +126,6 @@ func (c *generatedCopier) pSpecHookToPSpecHook(source *Hook) *Hook {
 		pSpecHook = &specHook
 	}
 	return pSpecHook
-}
-func (c *generatedCopier) pSpecIntOrPercentToPSpecIntOrPercent(source *IntOrPercent) *IntOrPercent {
-	var pSpecIntOrPercent *IntOrPercent
-	if source != nil {
-		var specIntOrPercent IntOrPercent
-		specIntOrPercent.Value = (*source).Value
-		specIntOrPercent.Percent = (*source).Percent
-		pSpecIntOrPercent = &specIntOrPercent
-	}
-	return pSpecIntOrPercent
 }
 func (c *generatedCopier) pSpecKeyRefToPSpecKeyRef(source *KeyRef) *KeyRef {
 	var pSpecKeyRef *KeyRef
@@ -341,15 +320,6 @@ func (c *generatedCopier) specAffinityToSpecAffinity(source Affinity) Affinity {
 	specAffinity.PodAnti = c.specPodAffinityToSpecPodAffinity(source.PodAnti)
 	return specAffinity
 }
-func (c *generatedCopier) specConditionToSpecCondition(source Condition) Condition {
-	var specCondition Condition
-	specCondition.Type = source.Type
-	specCondition.Status = ConditionStatus(source.Status)
-	specCondition.Reason = source.Reason
-	specCondition.Message = source.Message
-	specCondition.TransitionTime = copyTime(source.TransitionTime)
-	return specCondition
-}
 func (c *generatedCopier) specContainerSecurityToSpecContainerSecurity(source ContainerSecurity) ContainerSecurity {
 	var specContainerSecurity ContainerSecurity
 	if source.RunAsUser != nil {
@@ -453,39 +423,6 @@ func (c *generatedCopier) specDNSOptionToSpecDNSOption(source DNSOption) DNSOpti
 	specDNSOption.Name = source.Name
 	specDNSOption.Value = source.Value
 	return specDNSOption
-}
-func (c *generatedCopier) specDeploymentSpecToSpecDeploymentSpec(source DeploymentSpec) DeploymentSpec {
-	var specDeploymentSpec DeploymentSpec
-	specDeploymentSpec.Replicas = source.Replicas
-	specDeploymentSpec.Selector = c.specSelectorToSpecSelector(source.Selector)
-	specDeploymentSpec.Template = c.specPodTemplateToSpecPodTemplate(source.Template)
-	specDeploymentSpec.Strategy = c.specStrategyToSpecStrategy(source.Strategy)
-	specDeploymentSpec.MinReady = c.timeDurationToTimeDuration(source.MinReady)
-	if source.RevisionHistoryLimit != nil {
-		xint32 := *source.RevisionHistoryLimit
-		specDeploymentSpec.RevisionHistoryLimit = &xint32
-	}
-	specDeploymentSpec.ProgressDeadline = c.timeDurationToTimeDuration(source.ProgressDeadline)
-	specDeploymentSpec.Paused = source.Paused
-	return specDeploymentSpec
-}
-func (c *generatedCopier) specDeploymentStatusToSpecDeploymentStatus(source DeploymentStatus) DeploymentStatus {
-	var specDeploymentStatus DeploymentStatus
-	specDeploymentStatus.ObservedGeneration = source.ObservedGeneration
-	specDeploymentStatus.Replicas = source.Replicas
-	specDeploymentStatus.UpdatedReplicas = source.UpdatedReplicas
-	specDeploymentStatus.Ready = source.Ready
-	specDeploymentStatus.Available = source.Available
-	if source.Conditions != nil {
-		specDeploymentStatus.Conditions = make([]Condition, len(source.Conditions))
-		for i := 0; i < len(source.Conditions); i++ {
-			specDeploymentStatus.Conditions[i] = c.specConditionToSpecCondition(source.Conditions[i])
-		}
-	}
-	specDeploymentStatus.Revision = source.Revision
-	specDeploymentStatus.ProgressTime = copyTime(source.ProgressTime)
-	specDeploymentStatus.Waiting = source.Waiting
-	return specDeploymentStatus
 }
 func (c *generatedCopier) specEnvFromToSpecEnvFrom(source EnvFrom) EnvFrom {
 	var specEnvFrom EnvFrom
@@ -673,13 +610,6 @@ func (c *generatedCopier) specPodSecurityToSpecPodSecurity(source PodSecurity) P
 	}
 	return specPodSecurity
 }
-func (c *generatedCopier) specPodTemplateToSpecPodTemplate(source PodTemplate) PodTemplate {
-	var specPodTemplate PodTemplate
-	specPodTemplate.Labels = copyLabels(source.Labels)
-	specPodTemplate.Annotations = copyLabels(source.Annotations)
-	specPodTemplate.Spec = c.podSpec(source.Spec)
-	return specPodTemplate
-}
 func (c *generatedCopier) specPodTermToSpecPodTerm(source PodTerm) PodTerm {
 	var specPodTerm PodTerm
 	specPodTerm.Selector = c.pSpecSelectorToPSpecSelector(source.Selector)
@@ -780,13 +710,6 @@ func (c *generatedCopier) specSpreadConstraintToSpecSpreadConstraint(source Spre
 		}
 	}
 	return specSpreadConstraint
-}
-func (c *generatedCopier) specStrategyToSpecStrategy(source Strategy) Strategy {
-	var specStrategy Strategy
-	specStrategy.Type = StrategyType(source.Type)
-	specStrategy.MaxSurge = c.pSpecIntOrPercentToPSpecIntOrPercent(source.MaxSurge)
-	specStrategy.MaxUnavailable = c.pSpecIntOrPercentToPSpecIntOrPercent(source.MaxUnavailable)
-	return specStrategy
 }
 func (c *generatedCopier) specSysctlToSpecSysctl(source Sysctl) Sysctl {
 	var specSysctl Sysctl

@@ -144,9 +144,8 @@ func TestACloneIsEqualAndSharesNothing(t *testing.T) {
 		}
 	}
 	rapid.Check(t, func(t *rapid.T) {
-		p, d := spectest.Draw[spec.Pod](t), spectest.Draw[spec.Deployment](t)
+		p := spectest.Draw[spec.Pod](t)
 		cloned(t, p, p.Clone())
-		cloned(t, d, d.Clone())
 	})
 }
 
