@@ -36,9 +36,6 @@ func (m *Membership) record(n *memberlist.Node, state State) {
 		member.Since = time.Now()
 	}
 	m.members[n.Name] = member
-	if n.Name != m.cfg.Name {
-		m.startTickersLocked()
-	}
 }
 
 const (

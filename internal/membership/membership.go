@@ -163,8 +163,6 @@ type Membership struct {
 	// list is nil before Run starts and after the shutdown begins.
 	list    *memberlist.Memberlist
 	leaving bool
-	// stopped has the tickers of the list until a second member is known. After that, it is nil.
-	stopped *tickers
 	members map[string]Member
 	// largest is the peak size of the members map. It is updated just before entries are pruned.
 	largest  int
@@ -321,7 +319,6 @@ func (m *Membership) Run(ctx context.Context) error {
 	}
 	m.mu.Lock()
 	m.list = list
-	m.stopTickersLocked(list)
 	m.mu.Unlock()
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error { return m.keepJoined(ctx, list) })
