@@ -65,8 +65,6 @@ func TestOneCoordinatorGrowsToThreeThatActAsOne(t *testing.T) {
 }
 
 func testGrowingOneByOne(t *testing.T, g *localGroup) {
-	// An idle coordinator has stopped Raft's clock. It must grow without a restart, in which a lease could expire.
-	time.Sleep(time.Second)
 	absences := func() int { return strings.Count(g.Muster("get", "events", "-A"), "NodeNotReady") }
 	absencesAtJoin := absences()
 	start := time.Now()

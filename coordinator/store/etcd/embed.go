@@ -153,8 +153,6 @@ func Open(ctx context.Context, cfg Config) (_ *Store, err error) {
 	// Use a random token, so that each new store gets its own cluster and member IDs. With etcd's default token, all stores get the same IDs.
 	// A store that was restored from a snapshot would then accept Raft messages from the members of the old cluster.
 	ec.InitialClusterToken = rand.Text()
-	// Store.commitChanges commits much earlier. etcd's automatic compaction stays off, because Store.compactRegularly replaces it.
-	ec.BackendBatchInterval = batchInterval
 	ec.QuotaBackendBytes = -1 // disables etcd's quota; Store.checkQuota enforces the limit instead
 	ec.MaxWalFiles = 0        // etcd keeps all WAL files; reserve.renewWAL deletes the old ones instead
 	ec.TickMs, ec.ElectionMs = tickMs, electionMs
@@ -198,20 +196,14 @@ func Open(ctx context.Context, cfg Config) (_ *Store, err error) {
 	if err != nil {
 		return nil, fmt.Errorf("start the embedded store in %s: %w", cfg.Dir, err)
 	}
-	fields, err := privateOf(e.Server)
-	if err != nil {
-		e.Close()
-		return nil, err
-	}
 	s := NewFromClient(v3client.New(e.Server), cfg.Codec, cfg.Log)
 	s.server = e
-	s.private = fields
 	s.quota = cfg.QuotaBytes
 	s.stopping = stopping
 	s.page = embeddedPage
 	s.preload = preloaded
 	s.reserve = space
-	s.startBackground()
+	s.startCompacting() // replaces etcd's automatic compaction, which is off by default
 	expectsPeers := cfg.Peers != nil && cfg.Peers.Several
 	if alone := !expectsPeers && len(e.Server.Cluster().Members()) <= 1; alone {
 		if err := awaitReady(ctx, e, preloaded, cfg.Log); err != nil {

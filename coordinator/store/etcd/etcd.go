@@ -1,7 +1,6 @@
 // Package etcd implements store.Store on etcd. Open runs an embedded etcd, which can grow into a cluster (member.go). Connect uses an
 // external cluster. All keys are under /muster/v1/, and a Codec encodes the values. Copy and Fill read and write raw records for snapshots.
-// quota.go and reserve.go keep room for the most important writes. idle.go replaces etcd's timers, so that an idle store does
-// almost nothing.
+// quota.go and reserve.go keep room for the most important writes. compact.go drops old revisions.
 //
 // # Damaged records
 //
@@ -80,7 +79,6 @@ type Store struct {
 	page   int // largest page size of List
 
 	server   *embed.Etcd   // nil for an external etcd
-	private  *private      // nil for an external etcd
 	reserve  *reserve      // nil for an external etcd
 	quota    int64         // in bytes; 0 for an external etcd
 	full     atomic.Bool   // true if the last call of checkQuota found no room for users' objects
@@ -541,7 +539,7 @@ func (s *Store) follow(ctx context.Context, w *store.Feed, after int64) error {
 	return errors.New("the watch ended")
 }
 
-// markKey is the key that Progress writes if etcd's progress notifications are unreliable.
+// markKey is the key of an empty record that is never read. Progress and refreshSize write it for the side effects of a write.
 var markKey = store.Key{Family: store.Config, Name: "watch-mark"}
 
 // Progress implements store.Store. Old etcd versions can send a progress notification ahead of earlier events. With those

@@ -5,6 +5,7 @@ import (
 	"net/http"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"go.etcd.io/etcd/client/pkg/v3/types"
@@ -12,7 +13,6 @@ import (
 	"go.etcd.io/etcd/server/v3/etcdserver"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/etcdhttp"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/membership"
-	"golang.org/x/time/rate"
 
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/wake"
@@ -24,7 +24,7 @@ const peerScheme = "https://"
 // another member. Their sum is small enough that another coordinator can take over within 3 s after the disk begins to hang.
 const maintainInterval, maxStall = 250 * time.Millisecond, time.Second
 
-// loneMaintainInterval replaces maintainInterval while the member is alone and has room. It has no one to hand over to.
+// loneMaintainInterval replaces maintainInterval while the member is alone. It has no one to hand over to.
 const loneMaintainInterval = 2 * time.Second
 
 // Member is the embedded etcd as a member of a Raft cluster. Addresses have the form HOST:PORT. The methods that change the membership need
@@ -130,24 +130,22 @@ func (m *Member) HandOver(ctx context.Context, id uint64) error {
 // Raft itself notices a hanging disk only when it writes to its log, and that write may never start. The reason is that a hanging commit of
 // the database blocks all reads, and most writes wait for a read (seen with etcd 3.7.5).
 func (m *Member) Maintain(ctx context.Context) error {
-	counting := rate.Sometimes{Interval: 2 * time.Second}
+	var refreshing sync.WaitGroup
+	defer refreshing.Wait()
+	refreshing.Go(func() { m.store.refreshWhileFull(ctx) })
 	var applied uint64
 	pause := maintainInterval
 	for {
 		if !wake.Sleep(ctx, pause) {
 			return nil
 		}
-		full := m.store.checkQuota(ctx, userObjects) != nil
-		if m.Alone() && !full {
+		if m.Alone() {
 			pause = loneMaintainInterval
 			continue
 		}
 		pause = maintainInterval
 		hanging, done := context.WithCancel(ctx)
 		go m.handOverUntil(hanging)
-		if full {
-			counting.Do(m.store.countFreePages)
-		}
 		// Rev blocks while a commit of the database is running, so it detects a hanging disk.
 		m.server.KV().Rev()
 		m.reserve.mu.Lock()

@@ -12,6 +12,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/wake"
 )
 
 // sizeTimeout limits how long a write waits for the size of an external etcd.
@@ -21,6 +22,15 @@ const sizeTimeout = 500 * time.Millisecond
 // pages of the last two commits. After large writes, the size therefore falls by megabytes although nothing was deleted. The margin
 // keeps the store from treating that drop as free space.
 const fullMargin = 32 << 20
+
+const (
+	// commitInterval is the period of the timer on which etcd commits its database. It is etcd's default.
+	commitInterval = 100 * time.Millisecond
+	// reclaimCommits limits the commits for which reclaim waits. Three are enough, unless a read keeps the old pages in use.
+	reclaimCommits = 10
+	// refreshInterval is the time between two calls of refreshSize in a full store.
+	refreshInterval = 2 * time.Second
+)
 
 // priority is the importance of a write. When the quota or the disk space runs out, writes with the lowest priority are refused first.
 type priority int64
@@ -109,12 +119,14 @@ func (s *Store) checkQuota(ctx context.Context, p priority) error {
 // reuses it.
 func (s *Store) UsedBytes() int64 { return s.server.Server.Backend().SizeInUse() }
 
+func (s *Store) almostFull() bool { return s.UsedBytes() >= s.quota/4*3 }
+
 // ReclaimIfFull frees the space of deleted records in an embedded store that is almost full. Otherwise that takes up to 10 minutes.
 func (s *Store) ReclaimIfFull(ctx context.Context) {
 	if s.server == nil {
 		return
 	}
-	if s.UsedBytes() >= s.quota/4*3 {
+	if s.almostFull() {
 		if err := s.reclaim(ctx); err != nil {
 			s.log.Warn("cannot free space in the full store", "err", err)
 		}
@@ -129,28 +141,47 @@ func (s *Store) reclaim(ctx context.Context) error {
 	if err != nil && !errors.Is(err, rpctypes.ErrCompacted) {
 		return err
 	}
-	s.awaitOldReads()
-	s.countFreePages()
+	for range reclaimCommits {
+		if !s.almostFull() {
+			break
+		}
+		if err := s.refreshSize(ctx); err != nil {
+			return err
+		}
+		wake.Sleep(ctx, commitInterval)
+	}
 	return nil
 }
 
-// awaitOldReads waits a few seconds for the reads that began before the last commit, because their pages can't be freed until they end.
-// Even etcd's own read transaction ends only in the background (etcd 3.7.5, storage/backend/batch_tx.go). etcd updates the number of open
-// reads only at a commit, so each iteration forces a commit.
-func (s *Store) awaitOldReads() {
-	for range 100 {
-		s.private.commitDatabase()
-		if s.server.Server.Backend().OpenReadTxN() <= 1 {
+// refreshWhileFull lets a full store notice that it has room again. It runs until ctx is canceled.
+func (s *Store) refreshWhileFull(ctx context.Context) {
+	for {
+		if !wake.Sleep(ctx, refreshInterval) {
 			return
 		}
-		time.Sleep(20 * time.Millisecond)
+		if s.checkQuota(ctx, userObjects) != nil {
+			// The write fails without a quorum or on a full disk. Other parts report both, and the next round tries again.
+			_ = s.refreshSize(ctx)
+		}
 	}
 }
 
-// countFreePages brings the result of UsedBytes up to date by forcing two commits. etcd counts a page as free only two commits after the
-// page was released, and a full store may have no other commits.
-func (s *Store) countFreePages() {
-	for range 2 {
-		s.private.commitDatabase()
+// refreshSize writes an empty record, even above the quota, so that etcd soon updates the result of UsedBytes.
+//
+// etcd 3.7.5 measures its database only at a commit, and its timer commits only after a write (storage/backend/backend.go). A page counts
+// as free two commits after its release. A full store refuses most writes, so it could otherwise stay full after all records are deleted.
+//
+// Do not force a commit instead. On a follower that receives a snapshot, Backend().ForceCommit() may panic, and KV().Commit() may deadlock.
+func (s *Store) refreshSize(ctx context.Context) error {
+	if err := s.reserve.admit(userObjects, writeOverhead); err != nil {
+		return err
 	}
+	empty, err := s.codec.Encode(&spec.Blob{})
+	if err != nil {
+		return err
+	}
+	ctx, cancel := s.requestContext(ctx)
+	defer cancel()
+	_, err = s.client.Put(ctx, path(markKey), string(empty))
+	return err
 }

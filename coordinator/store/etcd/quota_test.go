@@ -32,6 +32,13 @@ func samples() [][]store.Write {
 	}
 }
 
+// settleSize updates the result of UsedBytes without a wait for etcd's timer. That is safe only for a lone member.
+func settleSize(s *Store) {
+	for range 2 {
+		s.server.Server.Backend().ForceCommit()
+	}
+}
+
 // fillUp writes new keys until the store refuses the priority.
 func fillUp(t *testing.T, s *Store, p priority) {
 	t.Helper()
@@ -46,7 +53,7 @@ func fillUp(t *testing.T, s *Store, p priority) {
 		} else if err != nil {
 			t.Fatal(err)
 		}
-		s.countFreePages()
+		settleSize(s)
 	}
 	t.Fatal("the store has no limit for the priority", p)
 }
@@ -132,7 +139,7 @@ func TestFramesOfLatenciesLeaveAFifthOfTheQuota(t *testing.T) {
 	for i := 0; err == nil; i++ {
 		frame := store.Write{Key: store.Key{Family: store.CheckSeries, Name: fmt.Sprint(i)}, Value: &spec.Blob{Data: make([]byte, 40000)}}
 		_, err = s.Commit(t.Context(), store.Txn{Then: []store.Write{frame}})
-		s.countFreePages()
+		settleSize(s)
 	}
 	_, objectErr := s.Commit(t.Context(), store.Txn{Then: samples()[userObjects]})
 	if used := s.UsedBytes(); !errors.Is(err, store.ErrFull) || objectErr != nil || used < minQuota/4*3 {
@@ -161,8 +168,11 @@ func TestAFullStoreStaysFullUntilRecordsAreDeleted(t *testing.T) {
 		read = next
 	}
 	read.RUnlock()
-	s.awaitOldReads()
-	s.countFreePages()
+	for database.OpenReadTxN() > 1 {
+		time.Sleep(10 * time.Millisecond)
+		database.ForceCommit()
+	}
+	settleSize(s)
 	if later := s.Writable(t.Context()); !errors.Is(err, store.ErrFull) || !errors.Is(later, store.ErrFull) {
 		t.Errorf("%v, and then %v at %d bytes", err, later, s.UsedBytes())
 	}
@@ -178,23 +188,34 @@ func fillAndDelete(t *testing.T, s *Store) (revision int64) {
 	return resp.Header.Revision
 }
 
-func TestAFullStoreHasRoomAfterACompactionWithoutAnotherWrite(t *testing.T) {
+// etcd 3.7.5 measures its database only at a commit, and commits only after a write (storage/backend/backend.go).
+func TestAFullStoreHasRoomAfterEachCompactionAndThenWritesNothing(t *testing.T) {
 	if testing.Short() {
 		t.Skip("fills a store")
 	}
+	t.Parallel()
 	s := open(t, t.TempDir(), minQuota)
-	if _, err := s.client.Compact(t.Context(), fillAndDelete(t, s)); err != nil {
-		t.Fatal(err)
-	}
 	var maintaining sync.WaitGroup
 	defer maintaining.Wait()
-	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
 	maintaining.Go(func() { _ = s.Member().Maintain(ctx) })
-	for ; s.Writable(ctx) != nil; time.Sleep(10 * time.Millisecond) {
-		if ctx.Err() != nil {
-			t.Fatalf("the store still uses %d bytes", s.UsedBytes())
+	for _, filled := range []priority{userObjects, clusterState} {
+		fillUp(t, s, filled)
+		if _, err := s.client.Compact(ctx, fillAndDelete(t, s)); err != nil {
+			t.Fatal(err)
 		}
+		for ; s.Writable(ctx) != nil; time.Sleep(10 * time.Millisecond) {
+			if ctx.Err() != nil {
+				t.Fatalf("filled with priority %d: the store still uses %d bytes", filled, s.UsedBytes())
+			}
+		}
+	}
+	before := s.server.Server.KV().Rev()
+	time.Sleep(refreshInterval * 5 / 2)
+	// One write may have begun while the store was full.
+	if writes := s.server.Server.KV().Rev() - before; writes > 1 {
+		t.Errorf("the store has room, and made %d writes", writes)
 	}
 }
 
