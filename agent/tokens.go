@@ -13,11 +13,12 @@ import (
 
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	"github.com/musterhq/muster/internal/identity"
+	"github.com/musterhq/muster/internal/telemetry"
 )
 
 const (
-	// tokenCacheTTL is how long the agent trusts an accepted token before it asks the coordinator again. A revoked token can keep
-	// working for this long.
+	// tokenCacheTTL is how long the agent trusts an accepted token before it asks the coordinator again. A revoked or expired token
+	// can keep working for this long.
 	tokenCacheTTL = time.Minute
 	// maxCachedTokens limits the number of cached tokens. Each monitoring system needs only one entry.
 	maxCachedTokens = 64
@@ -40,10 +41,10 @@ func newTokenCache(review func(context.Context, string) error) *tokenCache {
 	return &tokenCache{review: review, accepted: accepted, unknown: rate.NewLimiter(rate.Every(5*time.Second), 8)}
 }
 
-// check returns nil if token is a valid read-only (viewer) token.
+// check returns nil if token is a valid named token of a viewer.
 func (c *tokenCache) check(ctx context.Context, token string) error {
-	if _, err := identity.ParseToken(token); err != nil {
-		return err
+	if !identity.IsAPIToken(token) {
+		return telemetry.ErrBearer
 	}
 	key := sha256.Sum256([]byte(token))
 	reviewed, known := c.accepted.Get(key)

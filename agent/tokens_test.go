@@ -2,8 +2,9 @@ package agent
 
 import (
 	"context"
-	"encoding/base64"
+	"encoding/base32"
 	"errors"
+	"fmt"
 	"strconv"
 	"strings"
 	"testing"
@@ -17,8 +18,8 @@ import (
 )
 
 func tokenWithID(id string) string {
-	secret := base64.RawURLEncoding.EncodeToString(make([]byte, identity.SecretBytes))
-	return "muster:v1:" + strings.Repeat("0", 64) + ":" + id + ":" + secret
+	secret := fmt.Appendf(nil, "%25s", id)
+	return identity.APITokenPrefix + strings.ToLower(base32.StdEncoding.EncodeToString(secret))
 }
 
 func TestTokenReviewsAreCachedAndRateLimited(t *testing.T) {
@@ -32,8 +33,11 @@ func TestTokenReviewsAreCachedAndRateLimited(t *testing.T) {
 			return nil
 		})
 		accepts := func(id string) bool { return c.check(t.Context(), tokenWithID(id)) == nil }
-		if accepts("mal:formed") || reviews != 0 {
-			t.Fatal("want a malformed token refused without a review")
+		login := identity.Token{CAHash: strings.Repeat("0", 64), ID: "id", Secret: strings.Repeat("A", 43)}
+		for _, other := range []string{login.String(), valid + "a", ""} {
+			if err := c.check(t.Context(), other); err == nil || reviews != 0 {
+				t.Fatalf("want %q refused without a review", other)
+			}
 		}
 		for range 3 {
 			if !accepts("good") || reviews != 1 {

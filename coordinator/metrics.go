@@ -70,10 +70,10 @@ func storeResponds(ctx context.Context, db store.Store) error {
 	return nil
 }
 
-// checkBearer checks a token against this coordinator's own copy of the store. It needs no quorum, because operators need the
+// checkBearer checks a named token against this coordinator's own copy of the store. It needs no quorum, because operators need the
 // metrics most when the cluster has none.
 func (r *run) checkBearer(ctx context.Context, token string) error {
-	_, err := r.authority.Bearer(ctx, token)
+	_, err := r.authority.VerifyAPIToken(ctx, token)
 	return err
 }
 

@@ -328,7 +328,7 @@ func (c *rolesCluster) requestFor(method protoreflect.MethodDescriptor) proto.Me
 	case "muster.agent.v1.AgentService.Join":
 		return c.joinRequest(musterv1.Role_ROLE_NODE, csr())
 	case "muster.agent.v1.AgentService.ReviewToken":
-		return &agentv1.ReviewTokenRequest{Token: c.joinToken(musterv1.Role_ROLE_VIEWER).String()}
+		return &agentv1.ReviewTokenRequest{Token: c.apiToken("scraper", musterv1.Role_ROLE_VIEWER)}
 	case "muster.peer.v1.PeerService.Join":
 		// The request lacks an address, so no coordinator is added.
 		token := c.joinToken(musterv1.Role_ROLE_COORDINATOR)

@@ -62,10 +62,28 @@ func TestRevokedCertificatesAndDamagedRevocationsDenyAccess(t *testing.T) {
 func TestOnlyNodesReviewTokensAndOnlyThoseOfViewers(t *testing.T) {
 	c := newCluster(t)
 	node := c.as(c.mustJoin("n").principal)
-	viewer := token(t, c.Authority, identity.RoleViewer, 0, 1).String()
+	viewer := c.apiToken("prom", identity.RoleViewer, 0)
 	expect(t, "a viewer's token", c.Review(node, viewer), nil)
 	expect(t, "no token", c.Review(node, "text"), ErrTokenUnknown)
 	expect(t, "a user as the caller", c.Review(c.as(c.login("ada", identity.RoleAdmin)), viewer), ErrDenied)
+	for _, role := range []identity.Role{identity.RoleResponder, identity.RoleEditor, identity.RoleAdmin} {
+		expect(t, string(role), c.Review(node, c.apiToken("prom", role, 0)), ErrTokenRole)
+	}
+	c.revoke("prom")
+	expect(t, "a revoked token", c.Review(node, viewer), ErrTokenRevoked)
+}
+
+func TestAnAgentOfTheFirstVersionStillGetsItsLoginTokensReviewed(t *testing.T) {
+	c := newCluster(t)
+	node := c.as(c.mustJoin("n").principal)
+	viewer := token(t, c.Authority, identity.RoleViewer, 0, 1)
+	expect(t, "a viewer's token", c.Review(node, viewer.String()), nil)
+	forged := viewer
+	forged.Secret = token(t, c.Authority, identity.RoleViewer, 0, 1).Secret
+	expect(t, "a wrong secret", c.Review(node, forged.String()), ErrTokenUnknown)
+	_, _, err := c.Login(t.Context(), viewer.ID, viewer.Secret, newRequest(t, "ada"))
+	expect(t, "a login after a review", err, nil)
+	expect(t, "a used token", c.Review(node, viewer.String()), ErrTokenUsed)
 	for _, role := range []identity.Role{identity.RoleEditor, identity.RoleAdmin, identity.RoleNode, identity.RoleCoordinator} {
 		expect(t, string(role), c.Review(node, token(t, c.Authority, role, 0, 1).String()), ErrTokenRole)
 	}

@@ -32,7 +32,7 @@ const (
 var ErrCannotVerify = errors.New("the coordinator can't verify the token, because it is starting or has no leader")
 
 // errNoAPIToken is the error for a header that has something else than an API token.
-var errNoAPIToken = fmt.Errorf(`%w: the API needs the header "authorization: Bearer %s…", with a token from "muster token create --api"`,
+var errNoAPIToken = fmt.Errorf(`%w: want the header "authorization: Bearer %s…", with a token from "muster token create --api"`,
 	ErrTokenUnknown, identity.APITokenPrefix)
 
 // errAPIToken is the error for an API token in a join or a login.
@@ -87,6 +87,50 @@ func parseAPITokens(rec store.Record) (tokens []APIToken, err error) {
 	return tokens, nil
 }
 
+// readAPITokens returns all stored tokens, and the revision of their record.
+func (a *Authority) readAPITokens(ctx context.Context) ([]APIToken, int64, error) {
+	rec, err := a.store.Get(ctx, apiTokensKey)
+	if err != nil && !errors.Is(err, store.ErrNotFound) {
+		return nil, 0, err
+	}
+	tokens, err := parseAPITokens(rec)
+	return tokens, rec.Revision, err
+}
+
+// readValidAPITokens returns the stored tokens that are neither revoked nor expired.
+func (a *Authority) readValidAPITokens(ctx context.Context) ([]APIToken, error) {
+	users, err := readUsers(ctx, a.store)
+	if err != nil {
+		return nil, err
+	}
+	tokens, _, err := a.readAPITokens(ctx)
+	return slices.DeleteFunc(tokens, func(t APIToken) bool { return t.check(users.revoked, a.step/2, a.now()) != nil }), err
+}
+
+// VerifyAPIToken returns the user of an API token. It fails unless the token is valid now. It needs no quorum if the Authority reads a
+// local copy of the store.
+func (a *Authority) VerifyAPIToken(ctx context.Context, text string) (identity.Principal, error) {
+	user, err := a.users.userOf(text)
+	if err == nil {
+		return user, a.users.check(user)
+	}
+	if !errors.Is(err, ErrCannotVerify) {
+		return identity.Principal{}, err
+	}
+	// The view stays empty if the coordinator has started without a quorum, so read the store itself.
+	tokens, err := a.readValidAPITokens(ctx)
+	if err != nil {
+		return identity.Principal{}, err
+	}
+	hash := sha256.Sum256([]byte(text))
+	for _, token := range tokens {
+		if subtle.ConstantTimeCompare(hash[:], token.Hash) == 1 {
+			return token.Principal(), nil
+		}
+	}
+	return identity.Principal{}, ErrCannotVerify
+}
+
 // CreateAPIToken returns the text of a new token for the named user, its description, and the revision of the write. Only a hash of
 // the text is stored. A TTL of zero means 90 days. The user's other tokens stay valid.
 func (a *Authority) CreateAPIToken(ctx context.Context, name string, role identity.Role, ttl time.Duration) (
@@ -124,11 +168,7 @@ func (a *Authority) addAPIToken(ctx context.Context, token *APIToken) (revision 
 	if err != nil {
 		return 0, err
 	}
-	rec, err := a.store.Get(ctx, apiTokensKey)
-	if err != nil && !errors.Is(err, store.ErrNotFound) {
-		return 0, err
-	}
-	tokens, err := parseAPITokens(rec)
+	tokens, read, err := a.readAPITokens(ctx)
 	if err != nil {
 		return 0, err
 	}
@@ -143,7 +183,7 @@ func (a *Authority) addAPIToken(ctx context.Context, token *APIToken) (revision 
 	if err != nil {
 		return 0, err
 	}
-	t := store.Swap(apiTokensKey, rec.Revision, &spec.Blob{Data: data})
+	t := store.Swap(apiTokensKey, read, &spec.Blob{Data: data})
 	t.If = append(t.If, store.Cond{Key: usersKey, Revision: users.revision})
 	return a.store.Commit(ctx, t)
 }
@@ -222,8 +262,15 @@ func (u *Users) HasAPITokens(name string) bool {
 // also call check. bearer reads only memory, and keeps nothing about a wrong token. So wrong tokens can't affect a valid one.
 func (u *Users) bearer(headers []string) (identity.Principal, error) {
 	scheme, text, _ := strings.Cut(headers[0], " ")
-	text = strings.TrimSpace(text)
-	if len(headers) > 1 || !strings.EqualFold(scheme, "Bearer") || !identity.IsAPIToken(text) {
+	if len(headers) > 1 || !strings.EqualFold(scheme, "Bearer") {
+		return identity.Principal{}, errNoAPIToken
+	}
+	return u.userOf(strings.TrimSpace(text))
+}
+
+// userOf is like bearer, for the text of a token.
+func (u *Users) userOf(text string) (identity.Principal, error) {
+	if !identity.IsAPIToken(text) {
 		return identity.Principal{}, errNoAPIToken
 	}
 	tokens := u.apiTokens()

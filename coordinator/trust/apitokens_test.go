@@ -40,6 +40,12 @@ func (c *cluster) try(token string) error {
 	return c.read(c.bearing(identity.Principal{}, token))
 }
 
+// scrape returns the error of a request for a coordinator's metrics.
+func (c *cluster) scrape(token string) error {
+	_, err := c.VerifyAPIToken(c.t.Context(), token)
+	return err
+}
+
 // read returns the error of a call that every user may make.
 func (c *cluster) read(ctx context.Context) error {
 	_, err := authorize(ctx, getPod, c.users)
@@ -115,6 +121,7 @@ func TestEachKindOfTokenWorksOnlyForItsPurpose(t *testing.T) {
 			if err := c.try(text); !errors.Is(err, ErrTokenUnknown) || !strings.Contains(err.Error(), "--api") {
 				t.Errorf("the API, with %q: %v", text, err)
 			}
+			expect(t, "metrics", c.scrape(text), errNoAPIToken)
 		}
 	}
 	csr := newRequest(t, "n")
@@ -126,9 +133,7 @@ func TestEachKindOfTokenWorksOnlyForItsPurpose(t *testing.T) {
 			expect(t, "a join or login", err, errAPIToken)
 		}
 	}
-	if _, err := c.Bearer(t.Context(), api); !errors.Is(err, identity.ErrToken) || !strings.Contains(err.Error(), "without --api") {
-		t.Errorf("metrics: %v", err)
-	}
+	expect(t, "metrics", c.scrape(api), nil)
 	expect(t, "the API afterwards", c.try(api), nil)
 }
 

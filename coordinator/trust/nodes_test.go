@@ -277,8 +277,7 @@ func TestOutpostNeverGetsTheRightsOfANodeOrUser(t *testing.T) {
 	ctx, tok := t.Context(), token(t, c.Authority, identity.RoleOutpost, 0, 1)
 	_, joinErr := c.join(tok, "o1")
 	_, _, loginErr := c.Login(ctx, tok.ID, tok.Secret, newRequest(t, "ada"))
-	_, bearerErr := c.Bearer(ctx, tok.String())
-	for _, err := range []error{joinErr, loginErr, bearerErr} {
+	for _, err := range []error{joinErr, loginErr} {
 		if !errors.Is(err, ErrTokenRole) {
 			t.Errorf("got %v, want %v", err, ErrTokenRole)
 		}

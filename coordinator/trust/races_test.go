@@ -131,7 +131,6 @@ func TestACallFailsIfAnyOfItsReadsOrWritesFails(t *testing.T) {
 		"Revoke":     {identity.RoleNode, func(c *cluster, k tok) error { return c.Revoke(ctx, k.ID) }},
 		"Join":       {identity.RoleNode, func(c *cluster, k tok) error { return second(c.join(k, "n")) }},
 		"Login":      {identity.RoleAdmin, func(c *cluster, k tok) error { return third(c.Login(ctx, k.ID, k.Secret, csr)) }},
-		"Bearer":     {identity.RoleAdmin, func(c *cluster, k tok) error { return second(c.Bearer(ctx, k.String())) }},
 		"RevokeUser": {identity.RoleAdmin, func(c *cluster, _ tok) error { return second(c.RevokeUser(ctx, "ada")) }},
 		"Advance":    {identity.RoleAdmin, func(c *cluster, _ tok) error { return second(c.Advance(ctx, "")) }},
 		"JoinCoordinator": {identity.RoleCoordinator, func(c *cluster, k tok) error {

@@ -57,6 +57,8 @@ var (
 	ErrTooManyTokens = errors.New("too many tokens")
 )
 
+var errNoViewer = fmt.Errorf("%w: agents accept only viewer tokens", ErrTokenRole)
+
 // maxAttempts limits the attempts to update a token that other requests are also updating.
 const maxAttempts = 50
 
@@ -327,53 +329,35 @@ func (a *Authority) Rotate(ctx context.Context, csr []byte) (cert, ca []byte, er
 	return cert, a.chain(), err
 }
 
-// Review lets a node validate a bearer token that a client, such as a monitoring tool, has sent to it. Only viewer tokens are
+// Review lets a node validate a bearer token that a client, such as a monitoring tool, has sent to it. Only the API tokens of viewers are
 // accepted. Clients must not send more powerful tokens, because the node could misuse them.
-func (a *Authority) Review(ctx context.Context, token string) error {
+func (a *Authority) Review(ctx context.Context, text string) error {
 	if _, err := a.Caller(ctx); err != nil {
 		return err
 	}
-	p, err := a.Bearer(ctx, token)
-	switch {
-	case errors.Is(err, identity.ErrToken), errors.Is(err, identity.ErrWrongCA):
-		return ErrTokenUnknown
-	case err == nil && p.Role != identity.RoleViewer:
-		return fmt.Errorf("%w: agents accept only viewer tokens", ErrTokenRole)
+	if login, err := identity.ParseToken(text); err == nil {
+		return a.reviewLoginToken(ctx, login)
+	}
+	user, err := a.VerifyAPIToken(ctx, text)
+	if err == nil && user.Role != identity.RoleViewer {
+		return errNoViewer
 	}
 	return err
 }
 
-// Bearer authenticates the bearer token of an HTTPS request. Node tokens are rejected. The request does not count toward the
-// token's maximum number of uses.
-func (a *Authority) Bearer(ctx context.Context, token string) (identity.Principal, error) {
-	t, err := identity.ParseToken(token)
-	if err != nil {
-		return identity.Principal{}, err
-	}
-	if !a.trusts(func(ca *x509.Certificate) bool { return t.CAHash == identity.CAHash(ca) }) {
-		return identity.Principal{}, fmt.Errorf("bearer token: %w", identity.ErrWrongCA)
-	}
-	rec, err := a.store.Get(ctx, tokenKey(t.ID))
-	if errors.Is(err, store.ErrNotFound) {
-		return identity.Principal{}, fmt.Errorf("token %s: %w", t.ID, ErrTokenUnknown)
-	}
-	if err != nil {
-		return identity.Principal{}, fmt.Errorf("token %s: %w", t.ID, err)
-	}
-	_, r, err := parseToken(rec)
-	if err != nil {
-		return identity.Principal{}, err
-	}
-	if err := a.checkToken(r, t.Secret); err != nil {
-		return identity.Principal{}, fmt.Errorf("token %s: %w", t.ID, err)
-	}
-	if r.usesLeft() <= 0 {
-		return identity.Principal{}, fmt.Errorf("token %s: %w", t.ID, ErrTokenUsed)
-	}
-	if !r.Role.ForUsers() {
-		return identity.Principal{}, fmt.Errorf("token %s: %w: it is a join token for servers", t.ID, ErrTokenRole)
-	}
-	return identity.Principal{Kind: identity.KindUser, Name: "token-" + t.ID, Role: r.Role}, nil
+// reviewLoginToken serves the agents of 0.1.0, which take no other bearer token. Newer agents refuse a login token without a review.
+func (a *Authority) reviewLoginToken(ctx context.Context, login identity.Token) error {
+	return a.updateToken(ctx, login.ID, func(r *tokenRecord, _ *store.Txn) (write bool, err error) {
+		switch err := a.checkToken(r, login.Secret); {
+		case err != nil:
+			return false, err
+		case r.usesLeft() <= 0:
+			return false, ErrTokenUsed
+		case r.Role != identity.RoleViewer:
+			return false, errNoViewer
+		}
+		return false, nil
+	})
 }
 
 func parseCSR(csr []byte) (*x509.CertificateRequest, error) {

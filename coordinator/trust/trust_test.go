@@ -421,32 +421,6 @@ func TestListHasOnlyUsableTokensAndStoreHasNoSecrets(t *testing.T) {
 	}
 }
 
-func TestBearerAuthenticatesUsersWithoutConsumingUses(t *testing.T) {
-	ctx := t.Context()
-	a, c := authority(t, memory.New())
-	other, _ := authority(t, memory.New())
-	viewer, node := token(t, a, identity.RoleViewer, time.Hour, 1), token(t, a, identity.RoleNode, time.Hour, 1)
-	for range 3 {
-		if p, err := a.Bearer(ctx, viewer.String()); err != nil || p.Role != identity.RoleViewer || p.Kind != identity.KindUser {
-			t.Errorf("%v, %v", p, err)
-		}
-	}
-	forged := viewer
-	forged.Secret = node.Secret
-	for text, want := range map[string]error{
-		node.String(): ErrTokenRole, forged.String(): ErrTokenUnknown, "x": identity.ErrToken,
-		token(t, other, identity.RoleAdmin, time.Hour, 1).String(): identity.ErrWrongCA,
-	} {
-		if p, err := a.Bearer(ctx, text); !errors.Is(err, want) {
-			t.Errorf("%v, %v, want %v", p, err, want)
-		}
-	}
-	c.add(time.Hour)
-	if _, err := a.Bearer(ctx, viewer.String()); !errors.Is(err, ErrTokenExpired) {
-		t.Errorf("expired: %v", err)
-	}
-}
-
 func TestCoordinatorCertificateCoversItsHosts(t *testing.T) {
 	a, _ := authority(t, memory.New())
 	c, err := a.IssueCoordinator("c1", []string{"10.1.2.3", "muster.example.org", "", "localhost"})

@@ -31,6 +31,9 @@ const (
 	maxConns = 200
 )
 
+// ErrBearer is the response to each refused bearer token. Only the server's log has the reason.
+var ErrBearer = errors.New(`the bearer token is not accepted: metrics need one from "muster token create --api --role viewer --name NAME"`)
+
 // HTTPSConfig configures the monitoring server's listener and authentication.
 type HTTPSConfig struct {
 	// Listener is a bound TCP listener. Run closes it.
@@ -188,7 +191,7 @@ func (h *HTTPS) authenticate(r *http.Request) error {
 		h.refused.Write(func(leftOut int) {
 			h.deps.Log.Info("bearer token refused", "remote", r.RemoteAddr, "left_out", leftOut, "err", err)
 		})
-		return errors.New("the bearer token is not accepted")
+		return ErrBearer
 	}
 	return nil
 }

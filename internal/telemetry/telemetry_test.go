@@ -192,7 +192,7 @@ func TestHTTPSAuthentication(t *testing.T) {
 		{"readiness without credentials", "required", "/readyz", nil, "", 401, ""},
 		{"metrics with a certificate", "required", "/metrics", a.issue(ada), "", 200, "go_goroutines"},
 		{"metrics with a token", "required", "/metrics", nil, "Bearer good", 200, "go_goroutines"},
-		{"a bad token", "required", "/metrics", nil, "Bearer bad", 401, "not accepted"},
+		{"a bad token", "required", "/metrics", nil, "Bearer bad", 401, "muster token create --api --role viewer"},
 		{"a bad token with a certificate", "required", "/metrics", a.issue(ada), "Bearer bad", 401, ""},
 		{"a password", "required", "/metrics", nil, "Basic YTpi", 401, "want a bearer token"},
 		{"open metrics", "none", "/metrics", nil, "", 200, "go_goroutines"},

@@ -528,7 +528,7 @@ func testDamagedDirectories(t *testing.T, g *localGroup) {
 // A coordinator that starts without a quorum must report that too.
 func testMetricsWithoutQuorum(t *testing.T, g *localGroup) {
 	leader, follower, other := g.roles()
-	token := g.token("--role", "viewer")
+	token := g.apiToken("scraper", "viewer")
 	// etcd 3.7 writes to disk that an entry is committed only with the next entry (wal.Save). A member that is killed before that
 	// needs a quorum to apply the entry again. So another write must follow, when all members have applied the token.
 	for _, name := range []string{"applies-token", "saves-token"} {

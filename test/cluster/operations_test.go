@@ -146,20 +146,26 @@ spec:
 func TestViewerCanMonitorButNotReadSecretsOrWrite(t *testing.T) {
 	t.Parallel()
 	c := Start(t, 1)
-	token := func(role string) string { return strings.TrimSpace(c.Muster("token", "create", "--role", role)) }
-	transport := &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}} //nolint:gosec // on loopback
-	defer transport.CloseIdleConnections()
-	for bearer, want := range map[string]int{token("viewer"): 200, token("admin"): 401, token("node"): 401, "invalid": 401} {
-		req, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "https://"+c.Address("node-1", "http")+"/metrics", nil)
-		c.noError(err)
-		req.Header.Set("Authorization", "Bearer "+bearer)
-		resp, err := transport.RoundTrip(req)
-		c.noError(err)
-		resp.Body.Close()
-		if resp.StatusCode != want {
-			t.Errorf("the agent responds with %s, want %d", resp.Status, want)
+	token := func(flags ...string) string {
+		return strings.TrimSpace(c.Muster(append([]string{"token", "create"}, flags...)...))
+	}
+	mustOpenOnly := func(bearer string, servers ...string) {
+		t.Helper()
+		cfg := &tls.Config{InsecureSkipVerify: true} //nolint:gosec // on loopback
+		for _, server := range []string{"coordinator", "node-1"} {
+			_, err := getHTTPS(cfg, "https://"+c.Address(server, "http")+"/metrics", bearer)
+			if slices.Contains(servers, server) {
+				c.noError(err)
+			} else if !regexp.MustCompile(`^401 .*muster token create --api`).MatchString(fmt.Sprint(err)) {
+				t.Errorf("%s: got %v, want a refusal that names the command", server, err)
+			}
 		}
 	}
+	mustOpenOnly(token("--api", "--name", "prom", "--role", "viewer"), "coordinator", "node-1")
+	mustOpenOnly(token("--api", "--name", "root", "--role", "admin"), "coordinator")
+	mustOpenOnly(token("--role", "viewer"))
+	mustOpenOnly(token("--role", "node"))
+	mustOpenOnly("invalid")
 
 	dir := t.TempDir()
 	c.Muster("config", "export", "--role", "viewer", dir)

@@ -31,8 +31,8 @@ func tokenCommand(o *command.Options) *cobra.Command {
 	create := &cobra.Command{
 		Use: "create", Args: cobra.NoArgs, Short: "Create a token and print it",
 		Long: `Create a token and print it. The cluster keeps only its hash, so it can't show the token again.
-With --api, the token names a person or program, who can use it for the API and the page. "muster user revoke NAME" ends it.
-Without --api, the token lets a server join. With a user's role, it is only for metrics, or for the exchange for a certificate.`,
+With --api, the token names a person or program, who can use it for the API, the page and metrics.
+Without --api, the token lets a server join. With a user's role, it is only for the exchange for a certificate.`,
 		Example: `  muster token create   # lets one agent join within an hour
   muster token create --role coordinator --uses 2 --print-join-command
   muster token create --role outpost --labels topology.kubernetes.io/zone=home
