@@ -7,6 +7,7 @@ import (
 	"time"
 
 	lru "github.com/hashicorp/golang-lru/v2"
+	"golang.org/x/sync/singleflight"
 	"golang.org/x/time/rate"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -34,6 +35,7 @@ type tokenCache struct {
 	// unauthenticated clients could overload the coordinator. The limit is low, because a client can attack through all agents at
 	// once, and each validation costs a TLS handshake.
 	unknown *rate.Limiter
+	checks  singleflight.Group
 }
 
 func newTokenCache(review func(context.Context, string) error) *tokenCache {
@@ -46,6 +48,13 @@ func (c *tokenCache) check(ctx context.Context, token string) error {
 	if !identity.IsAPIToken(token) {
 		return telemetry.ErrBearer
 	}
+	// A scraper may request several paths at once. Those requests share one review, which goes on if the first of them is canceled.
+	_, err, _ := c.checks.Do(token, func() (any, error) { return nil, c.reviewIfDue(context.WithoutCancel(ctx), token) })
+	return err
+}
+
+// reviewIfDue asks the coordinator about a token, unless it has accepted the token within tokenCacheTTL.
+func (c *tokenCache) reviewIfDue(ctx context.Context, token string) error {
 	key := sha256.Sum256([]byte(token))
 	reviewed, known := c.accepted.Get(key)
 	if known && time.Since(reviewed) < tokenCacheTTL {

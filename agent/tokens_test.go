@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"strconv"
 	"strings"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -71,6 +72,54 @@ func TestKnownTokenRecoversFromAnOutageDuringAFlood(t *testing.T) {
 			}
 			time.Sleep(tokenCacheTTL)
 			c.unknown.AllowN(time.Now(), int(c.unknown.Tokens())) // other peers use up the rate limit
+		}
+	})
+}
+
+func TestConcurrentAndCanceledRequestsDoNotLockOutAKnownTokenDuringAFlood(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newTokenCache(func(ctx context.Context, _ string) error {
+			time.Sleep(time.Second)
+			return status.FromContextError(ctx.Err()).Err()
+		})
+		canceled, cancel := context.WithCancel(t.Context())
+		cancel()
+		for round, first := range []context.Context{t.Context(), t.Context(), canceled, t.Context()} {
+			var requests sync.WaitGroup
+			requests.Go(func() { _ = c.check(first, tokenWithID("good")) })
+			synctest.Wait()
+			if err := c.check(t.Context(), tokenWithID("good")); err != nil {
+				t.Errorf("round %d: %v", round, err)
+			}
+			requests.Wait()
+			time.Sleep(tokenCacheTTL)
+			c.unknown.AllowN(time.Now(), int(c.unknown.Tokens())) // other peers use up the rate limit
+		}
+	})
+}
+
+func TestEachCachedTokenEndsAMinuteAfterItsOwnReview(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var result error
+		c := newTokenCache(func(context.Context, string) error { return result })
+		expect := func(id string, want error) {
+			t.Helper()
+			if err := c.check(t.Context(), tokenWithID(id)); !errors.Is(err, want) {
+				t.Fatalf("the %s token: got %v, want %v", id, err, want)
+			}
+		}
+		for _, code := range []codes.Code{codes.Unauthenticated, codes.Unavailable} {
+			result = nil
+			expect("first", nil)
+			time.Sleep(tokenCacheTTL / 2)
+			expect("second", nil)
+			result = status.Error(code, "no")
+			time.Sleep(tokenCacheTTL / 2)
+			expect("first", result)
+			expect("second", nil)
+			time.Sleep(tokenCacheTTL / 2)
+			expect("first", result)
+			expect("second", result)
 		}
 	})
 }
