@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/musterhq/muster/coordinator/network/netmode"
+	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/trust"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/clientconfig"
@@ -165,7 +166,11 @@ func (r *run) writeClientConfig(coordinators []string) error {
 }
 
 // tokenAdapter implements api.Tokens by converting between the types of package trust and proto messages.
-type tokenAdapter struct{ *trust.Authority }
+type tokenAdapter struct {
+	*trust.Authority
+	cache *store.Cache
+	users *trust.Users
+}
 
 func (t tokenAdapter) Create(
 	ctx context.Context, role musterv1.Role, ttl time.Duration, uses int, labels map[string]string, ephemeral bool,
@@ -180,10 +185,29 @@ func (t tokenAdapter) List(ctx context.Context) ([]*musterv1.Token, error) {
 	}
 	var out []*musterv1.Token
 	for _, k := range all {
-		out = append(out, &musterv1.Token{
-			Id: k.ID, ExpireTime: timestamppb.New(k.ExpireTime), CreateTime: timestamppb.New(k.CreateTime), UsesLeft: int32(k.UsesLeft),
+		token := &musterv1.Token{
+			Id: k.ID, ExpireTime: timestamppb.New(k.ExpireTime), UsesLeft: int32(k.UsesLeft),
 			Role: wire.Enum[musterv1.Role](k.Role), Labels: k.Labels, Ephemeral: k.Ephemeral,
-		})
+		}
+		if !k.CreateTime.IsZero() {
+			token.CreateTime = timestamppb.New(k.CreateTime)
+		}
+		out = append(out, token)
 	}
 	return out, nil
+}
+
+// Revoke returns when this coordinator refuses the token. It checks API tokens in its cache, which is a moment behind the store.
+func (t tokenAdapter) Revoke(ctx context.Context, id string) error {
+	if err := t.Authority.Revoke(ctx, id); err != nil {
+		return err
+	}
+	isRefused := func(*store.View) bool {
+		_, err := t.users.APIToken(id)
+		return err != nil
+	}
+	if !t.cache.WaitUntil(ctx, isRefused) {
+		return ctx.Err()
+	}
+	return nil
 }

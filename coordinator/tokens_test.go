@@ -267,6 +267,32 @@ func TestAConnectionEndsWithItsLastToken(t *testing.T) {
 	})
 }
 
+func TestRevokingATokenEndsOnlyItsOwnWatchEachTime(t *testing.T) {
+	inTokenWorld(t, func(t *testing.T, w *tokenWorld) {
+		for round := range 2 {
+			conn := w.dial()
+			text, token, _, err := w.authority.CreateAPIToken(t.Context(), "ada", identity.RoleViewer, 0)
+			if err != nil {
+				t.Fatal(err)
+			}
+			expiring := watch(w.user("ada", time.Minute), conn)
+			revoked := watch(w.bearing(text), conn)
+			time.Sleep(time.Second)
+			if err := w.authority.Revoke(t.Context(), token.Principal().Token); err != nil {
+				t.Fatal(err)
+			}
+			time.Sleep(time.Second)
+			if len(revoked) == 0 || reason.Of(<-revoked) != "TOKEN_REVOKED" || len(expiring) > 0 {
+				t.Fatalf("round %d: want the end of only the revoked token's watch", round)
+			}
+			time.Sleep(time.Minute)
+			if len(expiring) == 0 || reason.Of(<-expiring) != "TOKEN_EXPIRED" {
+				t.Fatalf("round %d: the other watch has not ended with its own token", round)
+			}
+		}
+	})
+}
+
 func TestAUserHasALimitedNumberOfConnections(t *testing.T) {
 	if testing.Short() {
 		t.Skip("makes 260 TLS handshakes")

@@ -26,6 +26,9 @@ const (
 	minAPITokenTTL, maxAPITokenTTL = time.Second, userLife
 	// maxAPITokens limits the stored API tokens, because all of them are in one record.
 	maxAPITokens = 1000
+	// revokedSeries is the series of a token that was revoked by its ID. It is below the series of every user, so coordinators of 0.1.0
+	// refuse the token too. They would ignore a new field, and drop it with their next write.
+	revokedSeries = -1
 )
 
 // ErrCannotVerify means that this coordinator can't tell whether an API token is valid, because its view of the store may lack the token.
@@ -66,6 +69,8 @@ func (t APIToken) Principal() identity.Principal {
 // check returns an error if the token is revoked or has expired. The parameter oldestCA is the number of the oldest CA that is valid.
 func (t APIToken) check(revoked identity.Revocations, oldestCA int, now time.Time) error {
 	switch {
+	case t.Series == revokedSeries:
+		return fmt.Errorf(`user %s: %w by "muster token revoke"`, t.Name, ErrTokenRevoked)
 	case t.Series < revoked[t.Name]:
 		return fmt.Errorf(`user %s: %w by "muster user revoke"`, t.Name, ErrTokenRevoked)
 	case t.CA < oldestCA:
@@ -176,7 +181,7 @@ func (a *Authority) addAPIToken(ctx context.Context, token *APIToken) (revision 
 		tokens = slices.DeleteFunc(tokens, func(t APIToken) bool { return t.check(users.revoked, a.step/2, a.now()) != nil })
 	}
 	if len(tokens) >= maxAPITokens {
-		return 0, fmt.Errorf(`%w: %d API tokens are valid: end some with "muster user revoke"`, ErrTooManyTokens, len(tokens))
+		return 0, fmt.Errorf(`%w: %d API tokens are valid: end some with "muster token revoke"`, ErrTooManyTokens, len(tokens))
 	}
 	token.Series = users.byName[token.Name].Series
 	data, err := json.Marshal(append(tokens, *token))
@@ -186,6 +191,30 @@ func (a *Authority) addAPIToken(ctx context.Context, token *APIToken) (revision 
 	t := store.Swap(apiTokensKey, read, &spec.Blob{Data: data})
 	t.If = append(t.If, store.Cond{Key: usersKey, Revision: users.revision})
 	return a.store.Commit(ctx, t)
+}
+
+// revokeAPIToken revokes the API token with the given ID, or returns ErrTokenUnknown. The user's other tokens stay valid.
+func (a *Authority) revokeAPIToken(ctx context.Context, id string) error {
+	for range maxAttempts {
+		tokens, read, err := a.readAPITokens(ctx)
+		if err != nil {
+			return err
+		}
+		i := slices.IndexFunc(tokens, func(t APIToken) bool { return apiTokenID(t.Hash) == id })
+		if i < 0 {
+			return ErrTokenUnknown
+		}
+		tokens[i].Series = revokedSeries
+		data, err := json.Marshal(tokens)
+		if err != nil {
+			return err
+		}
+		_, err = a.store.Commit(ctx, store.Swap(apiTokensKey, read, &spec.Blob{Data: data}))
+		if !errors.Is(err, store.ErrConflict) && !errors.Is(err, store.ErrUnknown) {
+			return err
+		}
+	}
+	return fmt.Errorf("token %s: %w %d times", id, store.ErrConflict, maxAttempts)
 }
 
 // apiTokenTable has the API tokens of one view of the store. It is never modified after it was published.

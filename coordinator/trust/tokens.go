@@ -62,9 +62,10 @@ var errNoViewer = fmt.Errorf("%w: agents accept only viewer tokens", ErrTokenRol
 // maxAttempts limits the attempts to update a token that other requests are also updating.
 const maxAttempts = 50
 
-// Token is a join token without its secret.
+// Token describes a join token or an API token, without its secret. Only an API token has a Name. It has no CreateTime and no UsesLeft.
 type Token struct {
 	ID         string
+	Name       string
 	Role       identity.Role
 	CreateTime time.Time
 	ExpireTime time.Time
@@ -168,13 +169,20 @@ func (a *Authority) Create(
 	return t.String(), nil
 }
 
-// List returns the usable tokens, sorted by ID.
+// List returns the usable join tokens and API tokens, sorted by ID.
 func (a *Authority) List(ctx context.Context) ([]Token, error) {
 	recs, _, err := a.store.List(ctx, store.Config)
 	if err != nil {
 		return nil, fmt.Errorf("list tokens: %w", err)
 	}
+	named, err := a.readValidAPITokens(ctx)
+	if err != nil {
+		return nil, fmt.Errorf("list tokens: %w", err)
+	}
 	var tokens []Token
+	for _, t := range named {
+		tokens = append(tokens, Token{ID: apiTokenID(t.Hash), Name: t.Name, Role: t.Role, ExpireTime: t.Expires})
+	}
 	for _, rec := range recs {
 		id, r, err := parseToken(rec)
 		if err != nil || r == nil {
@@ -192,14 +200,17 @@ func (a *Authority) List(ctx context.Context) ([]Token, error) {
 	return tokens, nil
 }
 
-// Revoke invalidates a token. It is idempotent and returns store.ErrNotFound for an unknown ID. Certificates that were issued for
-// the token remain valid.
+// Revoke invalidates a join token or an API token. It is idempotent and returns store.ErrNotFound for an unknown ID. Certificates that
+// were issued for the token remain valid.
 func (a *Authority) Revoke(ctx context.Context, id string) error {
 	err := a.updateToken(ctx, id, func(r *tokenRecord, _ *store.Txn) (bool, error) {
 		changed := !r.Revoked
 		r.Revoked = true
 		return changed, nil
 	})
+	if errors.Is(err, ErrTokenUnknown) {
+		err = a.revokeAPIToken(ctx, id)
+	}
 	if errors.Is(err, ErrTokenUnknown) {
 		return fmt.Errorf("token %q: %w", id, store.ErrNotFound)
 	}

@@ -19,8 +19,8 @@ import (
 // maxUsers limits the number of user names with unexpired certificates, because all of them are stored in one record.
 const maxUsers = 1000
 
-// expiryPause is the time between two searches for streams whose API token has expired. A timer for each stream would miss changes of the
-// wall clock.
+// expiryPause is the time between two searches for streams whose API token has expired, or was revoked by its ID. A timer for each stream
+// would miss changes of the wall clock.
 const expiryPause = 500 * time.Millisecond
 
 var usersKey = store.Key{Family: store.Config, Name: "users"}

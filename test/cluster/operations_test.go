@@ -162,7 +162,10 @@ func TestViewerCanMonitorButNotReadSecretsOrWrite(t *testing.T) {
 		}
 	}
 	mustOpenOnly(token("--api", "--name", "prom", "--role", "viewer"), "coordinator", "node-1")
-	mustOpenOnly(token("--api", "--name", "root", "--role", "admin"), "coordinator")
+	admin := token("--api", "--name", "root", "--role", "admin")
+	mustOpenOnly(admin, "coordinator")
+	c.Muster("token", "revoke", strings.TrimSpace(c.Muster("token", "list", "-o", `jsonpath={.items[?(@.role=="admin")].id}`)))
+	mustOpenOnly(admin)
 	mustOpenOnly(token("--role", "viewer"))
 	mustOpenOnly(token("--role", "node"))
 	mustOpenOnly("invalid")

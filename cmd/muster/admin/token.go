@@ -91,7 +91,7 @@ Without --api, the token lets a server join. With a user's role, it is only for 
 	create.Flags().BoolVar(&command, "print-join-command", false, "print the whole command for the new machine, and not only the token")
 	list := &cobra.Command{
 		Use: "list", Short: "List the tokens without their secrets", Args: cobra.NoArgs,
-		Long:    `List the tokens without their secrets. Tokens for the API belong to users, so "muster user list" shows those.`,
+		Long:    `List the valid tokens without their secrets. Only a token for the API has a NAME.`,
 		Example: "  muster token list",
 		RunE:    o.Run(func(ctx context.Context, c *object.Client, _ []string) error { return listTokens(ctx, o, c) }),
 	}
@@ -102,7 +102,7 @@ Without --api, the token lets a server join. With a user's role, it is only for 
 		RunE: o.Run(func(ctx context.Context, c *object.Client, args []string) error {
 			_, err := c.Cluster.RevokeToken(ctx, &musterv1.RevokeTokenRequest{Id: args[0]})
 			if reason.Of(err) == reason.NotFound {
-				return fmt.Errorf(`no token %q: "muster token list" shows the ids, and "muster user revoke NAME" ends a token for the API`, args[0])
+				return fmt.Errorf(`no token %q: "muster token list" shows the ids, and "muster user revoke NAME" ends all tokens of a user`, args[0])
 			}
 			if err == nil {
 				fmt.Fprintf(o.Env.Stdout, "token %s revoked\n", args[0])
