@@ -186,7 +186,7 @@ func (t tokenAdapter) List(ctx context.Context) ([]*musterv1.Token, error) {
 	var out []*musterv1.Token
 	for _, k := range all {
 		token := &musterv1.Token{
-			Id: k.ID, ExpireTime: timestamppb.New(k.ExpireTime), UsesLeft: int32(k.UsesLeft),
+			Id: k.ID, Name: k.Name, ExpireTime: timestamppb.New(k.ExpireTime), UsesLeft: int32(k.UsesLeft),
 			Role: wire.Enum[musterv1.Role](k.Role), Labels: k.Labels, Ephemeral: k.Ephemeral,
 		}
 		if !k.CreateTime.IsZero() {

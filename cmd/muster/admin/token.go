@@ -167,14 +167,19 @@ func listTokens(ctx context.Context, o *command.Options, c *object.Client) error
 		if d := time.Until(t.GetExpireTime().AsTime()); d > 0 {
 			left = display.Duration(d)
 		}
+		uses := fmt.Sprint(t.GetUsesLeft())
+		if t.GetName() != "" {
+			uses = "unlimited"
+		}
 		rows = append(rows,
-			[]string{t.GetId(), wire.Text(t.GetRole()), fmt.Sprint(t.GetUsesLeft()), left, display.Age(t.GetCreateTime())})
+			[]string{t.GetId(), wire.Text(t.GetRole()), uses, left, display.Age(t.GetCreateTime()), display.OrNone(t.GetName())})
 	}
-	return output.Table(o.Env.Stdout, []string{"ID", "ROLE", "USES LEFT", "EXPIRES IN", "AGE"}, rows)
+	return output.Table(o.Env.Stdout, []string{"ID", "ROLE", "USES LEFT", "EXPIRES IN", "AGE", "NAME"}, rows)
 }
 
 type tokenJSON struct {
 	ID         string            `json:"id"`
+	Name       string            `json:"name,omitempty"`
 	Role       string            `json:"role"`
 	ExpireTime *string           `json:"expire_time"`
 	CreateTime *string           `json:"create_time"`
@@ -184,6 +189,6 @@ type tokenJSON struct {
 }
 
 func tokenValue(t *musterv1.Token) tokenJSON {
-	return tokenJSON{t.GetId(), wire.Text(t.GetRole()), display.Timestamp(t.GetExpireTime()),
+	return tokenJSON{t.GetId(), t.GetName(), wire.Text(t.GetRole()), display.Timestamp(t.GetExpireTime()),
 		display.Timestamp(t.GetCreateTime()), t.GetUsesLeft(), t.GetLabels(), t.GetEphemeral()}
 }

@@ -429,7 +429,8 @@ func TestTokenCreatePrintsOnlyTheToken(t *testing.T) {
 		c[1].GetUses() != 3 || c[1].GetTtl().AsDuration() != 5*time.Minute {
 		t.Errorf("unexpected request %v", c[1])
 	}
-	sameWords(t, "token list", s.ok("token", "list"), "ID ROLE USES LEFT EXPIRES IN AGE", "id node 1 59m 13m")
+	sameWords(t, "token list", s.ok("token", "list"), "ID ROLE USES LEFT EXPIRES IN AGE NAME",
+		"id node 1 59m 13m <none>", "named viewer unlimited 59m <unknown> ada")
 	if got := s.ok("token", "revoke", "id"); got != "token id revoked\n" {
 		t.Errorf("token revoke: %q", got)
 	}

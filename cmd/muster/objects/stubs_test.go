@@ -154,7 +154,7 @@ func (agentStub) Exec(
 	return receive(&agentv1.InteractRequest{Output: &agentv1.InteractRequest_StdoutClosed{StdoutClosed: true}})
 }
 
-// tokenStub stands in for the cluster's authority. It has one token, with the ID "id".
+// tokenStub stands in for the cluster's authority. It has a join token with the ID "id", and lists a named token too.
 type tokenStub struct{}
 
 func (tokenStub) Create(context.Context, musterv1.Role, time.Duration, int, map[string]string, bool) (string, error) {
@@ -164,6 +164,8 @@ func (tokenStub) Create(context.Context, musterv1.Role, time.Duration, int, map[
 func (tokenStub) List(context.Context) ([]*musterv1.Token, error) {
 	return []*musterv1.Token{{
 		Id: "id", Role: musterv1.Role_ROLE_NODE, UsesLeft: 1, ExpireTime: timestamppb.New(time.Now().Add(time.Hour)), CreateTime: minutesAgo(13),
+	}, {
+		Id: "named", Name: "ada", Role: musterv1.Role_ROLE_VIEWER, ExpireTime: timestamppb.New(time.Now().Add(time.Hour)),
 	}}, nil
 }
 

@@ -45,12 +45,12 @@ type ClusterServiceClient interface {
 	// Resumes failover after it was frozen, or lets the deferred restarts of a Deployment proceed. A request to resume
 	// failover fails with FailedPrecondition (NOT_FROZEN) if failover is not frozen.
 	Resume(ctx context.Context, in *ResumeRequest, opts ...grpc.CallOption) (*ResumeResponse, error)
-	// Creates a token for a join, a login or metrics. Its secret cannot be retrieved later. The API does not accept such a token:
+	// Creates a token for a join or a login. Its secret cannot be retrieved later. The API and metrics do not accept such a token:
 	// see CredentialService.CreateApiToken.
 	CreateToken(ctx context.Context, in *CreateTokenRequest, opts ...grpc.CallOption) (*CreateTokenResponse, error)
-	// Lists the tokens without their secrets.
+	// Lists the valid tokens without their secrets, including the named ones.
 	ListTokens(ctx context.Context, in *ListTokensRequest, opts ...grpc.CallOption) (*ListTokensResponse, error)
-	// Revokes a token. Fails with NotFound (NOT_FOUND) if it does not exist.
+	// Revokes one token, which may be a named one. Fails with NotFound (NOT_FOUND) if it does not exist.
 	RevokeToken(ctx context.Context, in *RevokeTokenRequest, opts ...grpc.CallOption) (*RevokeTokenResponse, error)
 	// Exchanges a token for a user's client certificate. The call itself needs no client certificate. It refuses a named token
 	// for the API with PermissionDenied (TOKEN_ROLE).
@@ -183,12 +183,12 @@ type ClusterServiceServer interface {
 	// Resumes failover after it was frozen, or lets the deferred restarts of a Deployment proceed. A request to resume
 	// failover fails with FailedPrecondition (NOT_FROZEN) if failover is not frozen.
 	Resume(context.Context, *ResumeRequest) (*ResumeResponse, error)
-	// Creates a token for a join, a login or metrics. Its secret cannot be retrieved later. The API does not accept such a token:
+	// Creates a token for a join or a login. Its secret cannot be retrieved later. The API and metrics do not accept such a token:
 	// see CredentialService.CreateApiToken.
 	CreateToken(context.Context, *CreateTokenRequest) (*CreateTokenResponse, error)
-	// Lists the tokens without their secrets.
+	// Lists the valid tokens without their secrets, including the named ones.
 	ListTokens(context.Context, *ListTokensRequest) (*ListTokensResponse, error)
-	// Revokes a token. Fails with NotFound (NOT_FOUND) if it does not exist.
+	// Revokes one token, which may be a named one. Fails with NotFound (NOT_FOUND) if it does not exist.
 	RevokeToken(context.Context, *RevokeTokenRequest) (*RevokeTokenResponse, error)
 	// Exchanges a token for a user's client certificate. The call itself needs no client certificate. It refuses a named token
 	// for the API with PermissionDenied (TOKEN_ROLE).
