@@ -33,7 +33,6 @@ func archiveKey(name spec.ObjectName) store.Key {
 // loadArchive reads the stored archive.
 func (c *Checks) loadArchive() {
 	c.archive = report.NewArchive()
-	c.table.Archived = c.archive.HasTotals
 	view := c.deps.Cache.View()
 	for stored := range view.All(store.CheckSeries) {
 		if stored.Key.Namespace == "" {
@@ -102,10 +101,6 @@ func (c *Checks) finishRemovalsLocked(view *store.View, now time.Time) {
 		record := stored.Value.(*check.TargetRecord)
 		id := verdict.TargetID{Check: CheckOf(stored.Key), URL: record.Target, Node: record.Node}
 		c.table.AdoptRecord(id, record, targets[record.CheckUID], end)
-		// The months of an older build's record begin 90 days ago. Store that start, or each new leader would choose a later one.
-		if record.MonthsSince.IsZero() {
-			c.backlog.MarkLocked(id)
-		}
 	}
 	for _, name := range c.archive.Names() {
 		c.describeLocked(name, now)

@@ -542,61 +542,6 @@ func TestStepOfTheClockNeitherLosesNorRepeatsTime(t *testing.T) {
 	}
 }
 
-func TestRecordOfAnOlderBuildGivesItsLast90Days(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		f := startAt(t, (january + 6).Start())
-		f.set("shop", 0, shopURL)
-		day := func(month check.Month, date int) int32 { return int32(month.Start().Unix()/86400) + int32(date) - 1 }
-		known := (january + 5).Start().Add(9 * spec.Day)
-		f.put(recordKey(shopID), &check.TargetRecord{
-			CheckUID: f.checks["shop"].UID, Target: shopURL, CreateTime: january.Start(), TransitionsSince: known, OutagesSince: known,
-			Transitions: []check.Transition{{Time: known, Verdict: check.Up, Paused: true}, {Time: known.Add(time.Hour), Verdict: check.Up}},
-			Days: []check.DaySummary{
-				{Day: day(march, 20), Down: time.Hour}, {Day: day(january+3, 30), Down: time.Minute, NotMeasured: time.Hour},
-				{Day: day(january+5, 10), NotMeasured: time.Hour},
-			},
-		})
-		for range 2 {
-			f.takeOver(0)
-			f.pass(0)
-			f.wantTimes("shop", january+3, 28*spec.Day-time.Hour, time.Minute, time.Hour)
-			_, figures := f.report("shop", january+3)
-			if !figures.Start.Equal(time.Date(2000, 4, 3, 0, 0, 0, 0, time.UTC)) || !figures.Incomplete {
-				t.Errorf("April begins at %v, and incomplete is %t", figures.Start, figures.Incomplete)
-			}
-			if _, june := f.report("shop", january+5); june.Paused != time.Hour || june.Excluded != time.Hour {
-				t.Errorf("June is %+v", june)
-			}
-			if _, found := f.Report(shop, march, func(map[string]string) bool { return true }); found {
-				t.Error("March has a report")
-			}
-			f.takeOver(40 * spec.Day)
-			f.Flush(t.Context())
-		}
-	})
-}
-
-func TestPreviousURLCountsOnceAfterADowngrade(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		f := startAt(t, february.Start())
-		f.set("shop", 0, "http://shop/old")
-		f.pass(time.Minute)
-		f.outage(time.Minute, "http://shop/old")
-		f.set("shop", 0, shopURL)
-		f.pass(time.Minute)
-		f.outage(time.Minute, shopURL)
-		// An older build drops the fields that it does not know.
-		record := f.table.Record(shopID)
-		record.Months, record.MonthsSince = nil, time.Time{}
-		f.put(recordKey(shopID), record)
-		f.takeOver(0)
-		f.wantTimes("shop", february, 4*time.Minute, 2*time.Minute, 0)
-		if row, _ := f.report("shop", february); row.OutageCount != 2 || len(row.Outages) != 2 {
-			t.Errorf("got %d outages: %+v", row.OutageCount, row.Outages)
-		}
-	})
-}
-
 func TestFullListOfGapsKeepsTheUnmeasuredTimeOfEachMonth(t *testing.T) {
 	at := func(month check.Month, hour int) time.Time { return month.Start().Add(time.Duration(hour) * time.Hour) }
 	got := joinGaps([]verdict.Gap{

@@ -167,9 +167,6 @@ type Row struct {
 	Totals
 }
 
-// HasTotals reports whether Add has added anything to a check.
-func (a *Archive) HasTotals(name spec.ObjectName) bool { return len(a.lookup(name).Months) > 0 }
-
 // Labels returns the last labels of a check. They must not be modified.
 func (a *Archive) Labels(name spec.ObjectName) map[string]string { return a.lookup(name).Labels }
 

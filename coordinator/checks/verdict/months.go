@@ -138,45 +138,10 @@ func (t *Table) alignMonths(record *check.TargetRecord) {
 }
 
 // loadRecord converts a stored record to wall time. It does not modify its argument.
-func (t *Table) loadRecord(name spec.ObjectName, stored *check.TargetRecord, now time.Time) *check.TargetRecord {
+func (t *Table) loadRecord(stored *check.TargetRecord) *check.TargetRecord {
 	record := new(*shiftedRecord(stored, t.offset))
-	if record.MonthsSince.IsZero() {
-		t.beginMonths(record, t.Archived(name), now)
-	}
 	t.alignMonths(record)
 	return record
-}
-
-// beginMonths computes the months of a record from an older build. That build has kept the days and the gaps for check.KeptDays, so the
-// months begin no earlier. Its days don't say what was a pause, so only the known transitions give paused time.
-//
-// After a downgrade, the older build may have rewritten a record whose URL has changed. Its days include the previous URL, whose totals
-// were already taken. So if the check is archived, the months begin with the last change of the URL.
-func (t *Table) beginMonths(record *check.TargetRecord, archived bool, now time.Time) {
-	firstDay := dayOf(now.Add(-t.offset)) - check.KeptDays + 1
-	record.MonthsSince = spec.Later(record.CreateTime, startOf(firstDay).Add(t.offset))
-	record.MonthsOffset = t.offset
-	known := knownTransitions(record)
-	days := t.daysBefore(record, known)
-	for _, state := range known {
-		if archived && state.URLChanged {
-			record.MonthsSince = spec.Later(record.MonthsSince, state.Time)
-			days = nil
-		}
-	}
-	for _, day := range days {
-		if day.Day >= firstDay {
-			month := check.MonthOf(startOf(day.Day).Add(t.offset + spec.Day/2))
-			record.Months = addMonth(record.Months, check.MonthSummary{Month: month, Down: day.Down, Unknown: day.NotMeasured}, 1)
-		}
-	}
-	for _, outage := range record.Outages {
-		if outage.StartTime.Before(record.TransitionsSince) && outage.EndTime.After(record.MonthsSince) {
-			month := check.MonthOf(spec.Later(outage.StartTime, record.MonthsSince))
-			record.Months = addMonth(record.Months, check.MonthSummary{Month: month, Outages: outage.Count}, 1)
-		}
-	}
-	t.countKnownMonths(record, 1)
 }
 
 // totalsOf returns the totals of one target in a month, up to the time end. They have no span if the target has no time in that month.
@@ -316,7 +281,7 @@ func (t *Table) AdoptRecord(id TargetID, stored *check.TargetRecord, targets int
 	}
 	// SetCheck may have repeated the edit that removed the target, but at a later time.
 	delete(t.removed[id.Check], id)
-	record := t.loadRecord(id.Check, stored, end)
+	record := t.loadRecord(stored)
 	t.keepRemoved(id, removal{*record, spec.Later(end, stateStart(record, record.Transitions)), targets})
 }
 

@@ -48,8 +48,6 @@ type Table struct {
 	// Series records the latencies of the attempts. New sets it to a Recorder that keeps nothing. To keep
 	// latencies, replace it before the first SetCheck.
 	Series *series.Recorder
-	// Archived reports whether the caller has stored totals of a check from TakeRemoved. New sets it to a function that reports false.
-	Archived func(spec.ObjectName) bool
 
 	nodes   map[string]*nodeState
 	checks  map[spec.ObjectName]*checkState
@@ -134,8 +132,7 @@ func New(gaps []Gap) *Table {
 		unsettled: map[spec.ObjectName]*checkState{}, active: map[*targetState]bool{}, gaps: gaps, changes: newChanges(),
 		tokenUsers: map[string][]*targetState{}, eachNodeChecks: map[spec.ObjectName]*checkState{}, maxTargets: check.MaxClusterTargets,
 		removed: map[spec.ObjectName]map[TargetID][]removal{}, droppedOutages: map[TargetID][]report.Totals{},
-		Series:   series.New(series.Config{}, func(int) []byte { return nil }, nil),
-		Archived: func(spec.ObjectName) bool { return false },
+		Series: series.New(series.Config{}, func(int) []byte { return nil }, nil),
 	}
 }
 

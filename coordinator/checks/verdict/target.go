@@ -75,7 +75,7 @@ func (t *Table) newTarget(c *checkState, id TargetID, stored *check.TargetRecord
 		CheckUID: c.UID, Target: id.URL, Node: id.Node, CreateTime: now, MonthsSince: now, MonthsOffset: t.offset,
 	}
 	if stored != nil && stored.CheckUID == c.UID {
-		target.record = *t.loadRecord(id.Check, stored, now)
+		target.record = *t.loadRecord(stored)
 		target.resumeWaits(now)
 	}
 	target.reason, target.message = target.current().Reason, target.current().Message
