@@ -28,7 +28,7 @@ import (
 func fullRings(slots int) (frames [series.Frames][]byte) {
 	var recorder *series.Recorder
 	recorder = series.New(series.Defaults, func(int) []byte { return nil }, func(i int) { frames[i] = recorder.Frame(i) })
-	targets := make([]check.TargetRecord, slots)
+	targets := make([]series.Position, slots)
 	end := time.Now()
 	for now := end.Add(-30*day - time.Hour); now.Before(end); now = now.Add(series.Defaults.Step) {
 		if end.Sub(now) > day+time.Hour && now.Minute() >= 5 {

@@ -91,7 +91,7 @@ func (f frame) step() time.Duration { return time.Duration(f.header(2)) }
 
 // sumOf returns a target's data in this frame. The slots (positions in a frame) of deleted targets are reused. If the frame ended before
 // the target got its slot, the data there belongs to another target, and the result is empty.
-func (f frame) sumOf(target *check.TargetRecord) sum {
+func (f frame) sumOf(target *Position) sum {
 	end := headerBytes + int(target.Slot)*slotBytes
 	if end > len(f) || !f.end().After(target.SlotTime) {
 		return sum{}

@@ -45,8 +45,14 @@ func (c Config) Check() error {
 	return nil
 }
 
+// Position is a target's place in the frames. The caller stores it in the fields of check.TargetRecord that have the same names.
+type Position struct {
+	Slot     int32
+	SlotTime time.Time
+}
+
 // Recorder keeps the latency history of all targets, and counts the attempts of the current interval. It identifies a target by the pointer
-// to its record, and writes only the fields Slot and SlotTime of that record. It is not safe for concurrent use.
+// to its Position. It is not safe for concurrent use.
 type Recorder struct {
 	cfg    Config
 	frames [Frames]frame
@@ -62,7 +68,7 @@ type Recorder struct {
 }
 
 type slot struct {
-	owner *check.TargetRecord
+	owner *Position
 	// sum has the attempts of the current step that have not been written to a frame yet.
 	sum sum
 }
@@ -95,7 +101,7 @@ func (r *Recorder) Frame(index int) []byte { return r.frames[index] }
 
 // Claim gives a target the slot (position in each frame) that its stored record names. If two records name the same slot,
 // the record with the later SlotTime gets it.
-func (r *Recorder) Claim(target *check.TargetRecord) {
+func (r *Recorder) Claim(target *Position) {
 	if target.Slot < 1 || int(target.Slot) > r.cfg.Targets {
 		return
 	}
@@ -106,27 +112,27 @@ func (r *Recorder) Claim(target *check.TargetRecord) {
 	case slot.owner == nil || slot.owner.SlotTime.Before(target.SlotTime):
 		slot.owner, slot.sum = target, sum{}
 	case slot.owner.SlotTime.Equal(target.SlotTime):
-		// An edit has replaced the URL, and the new target has a copy of the old one's record.
+		// An edit has replaced the URL, and the new target has a copy of the old one's Position.
 		slot.owner = target
 	}
 }
 
 // Release frees the slot of a deleted target.
-func (r *Recorder) Release(target *check.TargetRecord) {
+func (r *Recorder) Release(target *Position) {
 	if r.owns(target) {
 		r.slots[target.Slot-1] = slot{}
 		r.free = min(r.free, int(target.Slot-1))
 	}
 }
 
-func (r *Recorder) owns(target *check.TargetRecord) bool {
+func (r *Recorder) owns(target *Position) bool {
 	return target.Slot > 0 && int(target.Slot) <= len(r.slots) && r.slots[target.Slot-1].owner == target
 }
 
-// Add counts an attempt that has passed or failed, and reports whether it has changed the target's record. If the
+// Add counts an attempt that has passed or failed, and reports whether it has changed the target's Position. If the
 // target has no slot (position in each frame), it gets a free one. So call Claim for all stored targets first.
 // Otherwise Add may give their slots to other targets.
-func (r *Recorder) Add(target *check.TargetRecord, attempt *check.Attempt, now time.Time) (changed bool) {
+func (r *Recorder) Add(target *Position, attempt *check.Attempt, now time.Time) (changed bool) {
 	r.Tick(now)
 	now = r.steady(now)
 	if !r.owns(target) {
@@ -170,7 +176,7 @@ func (r *Recorder) Tick(now time.Time) {
 		if f == nil || stillRunning || alreadyMade {
 			continue
 		}
-		r.makeFrame(hour, hour.Add(r.hour()), r.hour(), func(target *check.TargetRecord) (total sum) {
+		r.makeFrame(hour, hour.Add(r.hour()), r.hour(), func(target *Position) (total sum) {
 			for i := range time.Duration(stepsPerHour) {
 				total.add(r.frame(hour.Add(i*r.cfg.Step), r.cfg.Step).sumOf(target))
 			}
@@ -187,13 +193,13 @@ func (r *Recorder) flush(now time.Time) {
 		return
 	}
 	end := spec.Earlier(now, r.start.Add(r.cfg.Step))
-	r.makeFrame(r.start, end, r.cfg.Step, func(target *check.TargetRecord) sum { return r.stepSum(r.start, target) })
+	r.makeFrame(r.start, end, r.cfg.Step, func(target *Position) sum { return r.stepSum(r.start, target) })
 	for i := range r.slots {
 		r.slots[i].sum = sum{}
 	}
 }
 
-func (r *Recorder) makeFrame(start, end time.Time, length time.Duration, sumOf func(*check.TargetRecord) sum) {
+func (r *Recorder) makeFrame(start, end time.Time, length time.Duration, sumOf func(*Position) sum) {
 	f := newFrame(start, end, r.cfg.Step, len(r.slots))
 	for _, slot := range r.slots {
 		var total sum
@@ -229,7 +235,7 @@ func (r *Recorder) frame(start time.Time, length time.Duration) frame {
 
 // stepSum returns a target's attempts in the step that begins at the given time. For the current step, it adds the attempts in memory to
 // those of any frame that the previous leader has stored for this step.
-func (r *Recorder) stepSum(start time.Time, target *check.TargetRecord) sum {
+func (r *Recorder) stepSum(start time.Time, target *Position) sum {
 	total := r.frame(start, r.cfg.Step).sumOf(target)
 	if start.Equal(r.start) {
 		total.add(r.slots[target.Slot-1].sum)
@@ -239,7 +245,7 @@ func (r *Recorder) stepSum(start time.Time, target *check.TargetRecord) sum {
 
 // Points returns a target's latencies between the times from and now, oldest first. Each point sums up the stored intervals that begin
 // within it. The parameter step is the length of a point, unless the stored intervals are longer. A time without attempts has no point.
-func (r *Recorder) Points(target *check.TargetRecord, from, now time.Time, step time.Duration) (points []check.Point) {
+func (r *Recorder) Points(target *Position, from, now time.Time, step time.Duration) (points []check.Point) {
 	if !r.owns(target) {
 		return nil
 	}
@@ -286,6 +292,6 @@ func (r *Recorder) Step(since time.Duration) time.Duration {
 }
 
 // Lacks reports whether a target can't get a latency history, because other targets use all slots.
-func (r *Recorder) Lacks(target *check.TargetRecord) bool {
+func (r *Recorder) Lacks(target *Position) bool {
 	return !r.owns(target) && r.free == r.cfg.Targets
 }

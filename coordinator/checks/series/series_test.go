@@ -20,13 +20,13 @@ type cluster struct {
 	now     time.Time
 	stored  map[int][]byte
 	writes  int
-	targets []*check.TargetRecord
+	targets []*Position
 }
 
 func newCluster(targets int) *cluster {
 	c := &cluster{cfg: Defaults, now: time.Date(2026, 3, 1, 23, 0, 0, 0, time.UTC), stored: map[int][]byte{}}
 	for range targets {
-		c.targets = append(c.targets, &check.TargetRecord{})
+		c.targets = append(c.targets, &Position{})
 	}
 	c.takeOver()
 	return c
@@ -214,7 +214,7 @@ func TestATargetInTheSlotOfADeletedOneStartsWithoutHistory(t *testing.T) {
 			c.takeOver()
 		}
 		c.Release(c.targets[0])
-		c.targets[0] = &check.TargetRecord{}
+		c.targets[0] = &Position{}
 		c.run(2*time.Hour, time.Millisecond)
 		for _, step := range []time.Duration{5 * time.Minute, time.Hour} {
 			attempts := int32(0)
@@ -297,7 +297,7 @@ func TestSlotGoesToTheLaterClaim(t *testing.T) {
 		c.takeOver()
 		owner := c.targets[0]
 		c.Add(owner, failure, c.now)
-		rival := &check.TargetRecord{Slot: tc.slot, SlotTime: owner.SlotTime.Add(tc.later)}
+		rival := &Position{Slot: tc.slot, SlotTime: owner.SlotTime.Add(tc.later)}
 		c.Claim(rival)
 		if c.owns(rival) != tc.wins || c.owns(owner) == tc.wins || len(c.Points(rival, c.now, c.now, 0)) != tc.attempts {
 			t.Errorf("%+v: got the slots %+v", tc, c.slots)
@@ -312,7 +312,7 @@ func TestOnlyTheOwnerReleasesASlot(t *testing.T) {
 	if !c.owns(c.targets[0]) {
 		t.Error("a copy of the record has released the slot")
 	}
-	if c.Lacks(&check.TargetRecord{}) {
+	if c.Lacks(&Position{}) {
 		t.Error("a new target lacks a slot although some are free")
 	}
 }

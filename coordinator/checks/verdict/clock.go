@@ -78,6 +78,7 @@ func (t *Table) SetClock(offset time.Duration, recent push.ClockStep) {
 func (t *targetState) followStep(step time.Duration) {
 	move := check.MoveBy(step)
 	moveRecord(&t.record, move)
+	t.storedJob = movedJob(t.storedJob, step)
 	move.Each(&t.decided, &t.rewound, &t.waiting, &t.dependencyPassed, &t.triggered)
 	move.Each(&t.undecided.lastRun, &t.outvoted.lastRun, &t.retryWait.lastRun, &t.firstVote.lastRun)
 	if t.push != nil {
@@ -102,6 +103,14 @@ func (r *recentAttempts) followStep(step time.Duration) {
 	for i := range *r {
 		(*r)[i].unixNano += int64(step)
 	}
+}
+
+// movedJob returns a job's record with all its times later by step, or nil for nil. It does not modify its argument.
+func movedJob(job *check.PingRecord, step time.Duration) *check.PingRecord {
+	if job == nil || step == 0 {
+		return job
+	}
+	return new(check.MoveBy(step).PingRecord(*job))
 }
 
 func moveGaps(gaps []Gap, move check.Move) []Gap {

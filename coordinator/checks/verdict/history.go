@@ -163,7 +163,10 @@ func (t *Table) inheritHistory(target, previous *targetState, now time.Time) {
 	target.record.Earlier = nil
 	// The months so far stay with the previous target, which is removed like any other.
 	target.record.Months, target.record.MonthsSince = nil, now
-	t.Series.Claim(&target.record)
+	target.position = previous.position
+	target.storedWaits = previous.storedWaits
+	target.storedJob = previous.storedJob
+	t.Series.Claim(&target.position)
 	target.reason = check.ReasonNoNodes
 	target.message = excerpt.Head("the URL was changed from "+previous.url, check.MaxMessage)
 	t.transition(target, check.Unknown, now.Before(target.pausedUntil()), now)

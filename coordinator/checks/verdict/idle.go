@@ -20,12 +20,12 @@ func (t *Table) updateActive(target *targetState) {
 	state := target.current()
 	idle := passing > 0 && passing == len(target.votes) && state.Verdict == check.Up && !state.Time.After(t.ticked)
 	// A stored wait is forgotten after some good time, which takes an evaluation.
-	if target.record.Waits != (check.VerdictWaits{}) {
+	if target.storedWaits != (check.VerdictWaits{}) {
 		idle = false
 	}
 	if target.push != nil && state.Verdict == check.Up && !state.Time.After(t.ticked) {
 		idle = true
-		target.check.idleUntil = target.push.job.IdleUntil(*target.record.LastPing)
+		target.check.idleUntil = target.push.job.IdleUntil(*target.storedJob)
 	}
 	t.setActive(target, !idle)
 	if idle {

@@ -30,10 +30,10 @@ func (t *Table) PushChecks() int { return t.pushChecks }
 // addPush registers the target of a new or edited check, if that is a push check. previous is the state before the edit, or nil.
 func (t *Table) addPush(target *targetState, previous *pushTarget, now time.Time) {
 	probe := &target.check.Spec.Probe
-	stored := target.record.LastPing
+	stored := target.storedJob
 	switch {
 	case probe.Push == nil:
-		target.record.LastPing = nil
+		target.storedJob = nil
 		return
 	case previous != nil:
 		target.push = previous
@@ -108,14 +108,14 @@ func (t *Table) ObservePing(id TargetID, ping push.Ping, now time.Time) *check.A
 	job.Rewind(now)
 	t.judgeJobAt(target, ping.Time, now)
 	ping.Paused = target.pausedAt(ping.Time)
-	receipt := job.Receive(ping, t.lastPingGap, *target.record.LastPing, now)
+	receipt := job.Receive(ping, t.lastPingGap, *target.storedJob, now)
 	for _, refuted := range receipt.Refuted {
 		t.takeBack(target, refuted, now)
 	}
 	if attempt := receipt.Attempt; attempt != nil {
 		target.push.recent.add(attempt, 1)
 		fitsSeries := attempt.Duration > 0 && attempt.Duration <= maxLatency
-		if fitsSeries && t.Series.Add(&target.record, attempt, now) {
+		if fitsSeries && t.Series.Add(&target.position, attempt, now) {
 			t.publishRecord(target)
 		}
 	}
@@ -153,7 +153,7 @@ func (t *Table) decidePush(target *targetState, now time.Time) conclusion {
 // decideJob returns the verdict of a push check. It also updates the stored record of the job when that is needed.
 func (t *Table) decideJob(target *targetState, now time.Time) conclusion {
 	result := t.concludePush(target, now)
-	stored := target.record.LastPing
+	stored := target.storedJob
 	verdictChanged := result.verdict != target.current().Verdict || result.reason != target.current().Reason
 	if stored == nil || verdictChanged || target.push.job.MustStore(*stored, now) {
 		t.storeJob(target)
@@ -189,6 +189,6 @@ func (t *Table) concludePush(target *targetState, now time.Time) conclusion {
 
 // storeJob copies the job's state to the target's record.
 func (t *Table) storeJob(target *targetState) {
-	target.record.LastPing = new(target.push.job.Record())
+	target.storedJob = new(target.push.job.Record())
 	t.publishRecord(target)
 }

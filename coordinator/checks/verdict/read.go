@@ -123,10 +123,21 @@ func (t *Table) Targets(name spec.ObjectName, now time.Time) (targets []*check.T
 
 // Record returns what must be stored about a target, in steady time, or nil if it does not exist. Its slices must not be modified.
 func (t *Table) Record(id TargetID) *check.TargetRecord {
-	if target := t.target(id); target != nil {
-		return shiftedRecord(new(target.record), -t.offset)
+	target := t.target(id)
+	if target == nil {
+		return nil
 	}
-	return nil
+	record := target.complete(*shiftedRecord(&target.record, -t.offset))
+	record.LastPing = movedJob(target.storedJob, -t.offset)
+	record.Waits = target.storedWaits
+	return record
+}
+
+// complete adds the target's identity and position to a record of its past.
+func (t *targetState) complete(record check.TargetRecord) *check.TargetRecord {
+	record.CheckUID, record.Target, record.Node = t.check.UID, t.url, t.node
+	record.Slot, record.SlotTime = t.position.Slot, t.position.SlotTime
+	return &record
 }
 
 // History is like Record, but for users. It is in wall time, its counters and outages include the time since the last transition, and each
@@ -143,7 +154,8 @@ func (t *Table) History(id TargetID, now time.Time) *check.TargetRecord {
 	record.Earlier = nil
 	record.Months, record.MonthsSince, record.MonthsOffset = nil, time.Time{}, 0
 	record.Waits = check.VerdictWaits{}
-	return &record
+	record.LastPing = target.storedJob
+	return target.complete(record)
 }
 
 // Outages returns the fields Outages and OutagesSince of History. The slice must not be modified.
@@ -169,7 +181,7 @@ func (t *Table) Points(id TargetID, from, now time.Time, step time.Duration) (po
 	if target == nil {
 		return nil, true
 	}
-	return t.Series.Points(&target.record, from, now, step), !t.Series.Lacks(&target.record)
+	return t.Series.Points(&target.position, from, now, step), !t.Series.Lacks(&target.position)
 }
 
 // SetNotified records when the first notification about a target's current verdict was delivered. It does nothing if

@@ -223,7 +223,7 @@ func (t *Table) SetCheck(update *check.Check, secrets string, stored func(Target
 		t.remove(target, targetsBefore, now)
 	}
 	for _, target := range check.targets {
-		t.Series.Claim(&target.record)
+		t.Series.Claim(&target.position)
 		t.addPush(target, previousPush, now)
 	}
 }
@@ -272,7 +272,7 @@ func (t *Table) renewHandle(target *targetState) {
 // the given number of targets.
 func (t *Table) remove(target *targetState, targets int, now time.Time) {
 	t.drop(target)
-	t.Series.Release(&target.record)
+	t.Series.Release(&target.position)
 	t.keepRemoved(target.id(), removal{target.record, now, targets})
 }
 

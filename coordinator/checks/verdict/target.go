@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/musterhq/muster/coordinator/checks/series"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
@@ -42,7 +43,12 @@ type targetState struct {
 	// unsettled means that the target's nodes must be chosen again.
 	unsettled bool
 
-	record check.TargetRecord
+	// These four fields are what Table.Record returns for the store. storedJob is nil unless the check is a push check.
+	record      check.TargetRecord
+	position    series.Position
+	storedWaits check.VerdictWaits
+	storedJob   *check.PingRecord
+
 	// reason and message explain the current verdict. They may be newer than those of the last transition.
 	reason  check.Reason
 	message string
@@ -76,6 +82,9 @@ func (t *Table) newTarget(c *checkState, id TargetID, stored *check.TargetRecord
 	}
 	if stored != nil && stored.CheckUID == c.UID {
 		target.record = *t.loadRecord(stored)
+		target.position = series.Position{Slot: stored.Slot, SlotTime: stored.SlotTime}
+		target.storedWaits = stored.Waits
+		target.storedJob = movedJob(stored.LastPing, t.offset)
 		target.resumeWaits(now)
 	}
 	target.reason, target.message = target.current().Reason, target.current().Message

@@ -34,20 +34,20 @@ func (t *Table) storeWaits(target *targetState, now time.Time) {
 	if !target.waiting.IsZero() {
 		waits.Evidence = progress(now.Sub(target.waiting))
 	}
-	if waits == target.record.Waits {
+	if waits == target.storedWaits {
 		return
 	}
 	// In a large cluster, the nodes reconnect to a new leader in batches. Nearly all targets then wait, which is not worth a write.
 	if target.has(func(vote *voteState) bool { return vote.node.returning }) {
 		return
 	}
-	target.record.Waits = waits
+	target.storedWaits = waits
 	t.publishRecord(target)
 }
 
 // resumeWaits continues the waits that an earlier leader has stored.
 func (t *targetState) resumeWaits(now time.Time) {
-	stored := t.record.Waits
+	stored := t.storedWaits
 	if stored.Evidence > 0 {
 		t.waiting = now.Add(-stored.Evidence)
 	}
