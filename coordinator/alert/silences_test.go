@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/coordinator/alert/rules"
-	"github.com/musterhq/muster/coordinator/checks/verdict"
+	"github.com/musterhq/muster/coordinator/checks/uptime"
 	"github.com/musterhq/muster/coordinator/clock"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/model/silence"
@@ -295,7 +295,7 @@ func TestNotificationsFailingEndsWithTheRepairAlthoughAllMessagesAreSilenced(t *
 
 func TestASilencedGapIsNotReportedAgain(t *testing.T) {
 	run(t, func(f *fixture) {
-		gap := verdict.Gap{From: time.Now().Add(-time.Hour), To: time.Now()}
+		gap := uptime.Gap{From: time.Now().Add(-time.Hour), To: time.Now()}
 		reported := make(chan bool, 10)
 		f.deps.Delivered = func(alerts map[rules.Key]*rules.Alert) { reported <- alerts[rules.GapKey(gap)] != nil }
 		f.restart()

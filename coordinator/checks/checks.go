@@ -24,6 +24,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/checks/report"
 	"github.com/musterhq/muster/coordinator/checks/series"
+	"github.com/musterhq/muster/coordinator/checks/uptime"
 	"github.com/musterhq/muster/coordinator/checks/verdict"
 	"github.com/musterhq/muster/coordinator/clock"
 	"github.com/musterhq/muster/coordinator/fleet"
@@ -96,7 +97,7 @@ type Checks struct {
 	clock clockRecord
 	// gaps has the intervals in which no coordinator ran. lastRun is the last time at which a coordinator ran, or zero if that is unknown.
 	// Both are in steady time.
-	gaps    []verdict.Gap
+	gaps    []uptime.Gap
 	lastRun time.Time
 	// synced has, for each family (type of store record), the view that syncLocked last read. Each view contains only its own family, so it
 	// does not keep other old records in memory.

@@ -7,6 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/musterhq/muster/coordinator/checks/uptime"
 	"github.com/musterhq/muster/coordinator/checks/verdict"
 	"github.com/musterhq/muster/coordinator/clock"
 	"github.com/musterhq/muster/coordinator/clock/clocktest"
@@ -48,7 +49,7 @@ func forEachClockChange(t *testing.T, run func(t *testing.T, change func(*fixtur
 	}
 }
 
-func (f *fixture) storedGaps() (gaps []verdict.Gap) {
+func (f *fixture) storedGaps() (gaps []uptime.Gap) {
 	if blob, _, ok := store.Get[*spec.Blob](f.cache.View(), gapsKey); ok {
 		json.Unmarshal(blob.Data, &gaps)
 	}
@@ -154,8 +155,8 @@ func TestStoredGapInTheFutureHidesNoOutage(t *testing.T) {
 		f := start(t, "n1")
 		f.apply()
 		now := time.Now()
-		past := verdict.Gap{From: now.Add(-2 * time.Hour), To: now.Add(-time.Hour)}
-		data, _ := json.Marshal([]verdict.Gap{past, {From: now, To: now.Add(time.Hour), Unreported: true}})
+		past := uptime.Gap{From: now.Add(-2 * time.Hour), To: now.Add(-time.Hour)}
+		data, _ := json.Marshal([]uptime.Gap{past, {From: now, To: now.Add(time.Hour), Unreported: true}})
 		f.put(gapsKey, &spec.Blob{Data: data})
 		f.leadOn(0)
 		f.sleep(5 * time.Second)

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/coordinator/checks/push"
+	"github.com/musterhq/muster/coordinator/checks/uptime"
 	"github.com/musterhq/muster/coordinator/checks/verdict"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/model/check"
@@ -164,7 +165,7 @@ func (c *Checks) loadGaps(now time.Time) {
 	}
 	// An older build took a step of its clock for a gap. If the clock was set back later, that gap would hide the outages that follow.
 	stored := len(c.gaps)
-	c.gaps = slices.DeleteFunc(c.gaps, func(gap verdict.Gap) bool { return gap.To.Sub(now) > maxGapLead })
+	c.gaps = slices.DeleteFunc(c.gaps, func(gap uptime.Gap) bool { return gap.To.Sub(now) > maxGapLead })
 	if len(c.gaps) < stored {
 		c.deps.Log.Warn("dropped monitoring gaps that end in the future", "gaps", stored-len(c.gaps))
 		c.backlog.MarkLocked(gapsID)
@@ -175,7 +176,7 @@ func (c *Checks) loadGaps(now time.Time) {
 // noteGapLocked records a gap if the coordinator has not run for minGap, because it was stopped, frozen or suspended. now is in steady
 // time, which counts all of these, and no step of the wall clock.
 func (c *Checks) noteGapLocked(now time.Time) {
-	gap := verdict.Gap{From: c.lastRun, To: now, Unreported: true}
+	gap := uptime.Gap{From: c.lastRun, To: now, Unreported: true}
 	c.lastRun = gap.To
 	// A ping may be lost in any change of the leader, however short. So a new leader always notes a gap for pings. It does so in its first
 	// call, which is the only call in which c.synced is empty.
@@ -185,7 +186,7 @@ func (c *Checks) noteGapLocked(now time.Time) {
 	if gap.From.IsZero() || gap.To.Sub(gap.From) < minGap {
 		return
 	}
-	var kept []verdict.Gap
+	var kept []uptime.Gap
 	for _, old := range c.gaps {
 		switch {
 		case old.To.After(gap.From):
@@ -208,7 +209,7 @@ func (c *Checks) noteGapLocked(now time.Time) {
 
 // joinGaps shortens a full list by one gap. It moves the oldest gap that has a successor in its month up to that successor. So each month
 // keeps its unmeasured time, while dropping a gap would turn that time into uptime.
-func joinGaps(gaps []verdict.Gap) []verdict.Gap {
+func joinGaps(gaps []uptime.Gap) []uptime.Gap {
 	for i := 1; i < len(gaps); i++ {
 		if earlier := gaps[i-1]; check.MonthOf(earlier.From) == check.MonthOf(gaps[i].From) {
 			gaps[i].From = gaps[i].From.Add(-earlier.To.Sub(earlier.From))
@@ -220,7 +221,7 @@ func joinGaps(gaps []verdict.Gap) []verdict.Gap {
 
 // ReportGaps calls report for each gap that has not been reported yet. If report returns true, the gap is stored as reported, so later
 // leaders skip it too. The gaps are in steady time. report must be quick.
-func (c *Checks) ReportGaps(report func(verdict.Gap) (done bool)) {
+func (c *Checks) ReportGaps(report func(uptime.Gap) (done bool)) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for i, gap := range c.gaps {

@@ -9,6 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/musterhq/muster/coordinator/checks/uptime"
 	"github.com/musterhq/muster/coordinator/checks/verdict"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/storetest"
@@ -156,7 +157,7 @@ func TestEachTargetHasItsOwnRecord(t *testing.T) {
 func TestGapsAreLongDisjointRecentAndFew(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := start(t)
-		want := func(n int) (gaps []verdict.Gap) {
+		want := func(n int) (gaps []uptime.Gap) {
 			t.Helper()
 			if blob, _, ok := store.Get[*spec.Blob](f.cache.View(), gapsKey); ok {
 				json.Unmarshal(blob.Data, &gaps)
@@ -181,7 +182,7 @@ func TestGapsAreLongDisjointRecentAndFew(t *testing.T) {
 		}
 		for _, c := range []struct{ days, kept int }{{(check.KeptMonths + 1) * 31, maxGaps}, {(check.KeptMonths + 3) * 31, 1}} {
 			end := time.Now().AddDate(0, 0, -c.days)
-			data, _ := json.Marshal(slices.Repeat([]verdict.Gap{{From: end, To: end}}, maxGaps))
+			data, _ := json.Marshal(slices.Repeat([]uptime.Gap{{From: end, To: end}}, maxGaps))
 			f.put(gapsKey, &spec.Blob{Data: data})
 			f.restartAfter(minGap)
 			want(c.kept)

@@ -32,7 +32,7 @@ func archiveKey(name spec.ObjectName) store.Key {
 
 // loadArchive reads the stored archive.
 func (c *Checks) loadArchive() {
-	c.archive = report.NewArchive()
+	c.archive = c.table.Archive
 	view := c.deps.Cache.View()
 	for stored := range view.All(store.CheckSeries) {
 		if stored.Key.Namespace == "" {
@@ -75,11 +75,9 @@ func (c *Checks) describeLocked(name spec.ObjectName, now time.Time) {
 // removed target, and the outages that the record has dropped, move to the archive in the same commit. So a new leader finds them in
 // exactly one place.
 func (c *Checks) archiveRemovedLocked(id verdict.TargetID) (entry verdict.TargetID, moved bool) {
-	months := c.table.TakeRemoved(id)
-	if months == nil {
+	if !c.archive.Settle(report.TargetID(id)) {
 		return entry, false
 	}
-	c.archive.Add(id.Check, months)
 	if c.table.Check(id.Check) == nil {
 		c.archive.NoteDeletion(id.Check, c.lastRun)
 	}
@@ -127,7 +125,7 @@ func (c *Checks) pruneArchiveLocked() {
 // deleted checks were dropped.
 func (c *Checks) ReportedChecks() (names []spec.ObjectName, lacking []check.Month) {
 	c.Do(func(table *verdict.Table, _ time.Time) {
-		names = append(table.Reported(), c.archive.Names()...)
+		names = append(table.CheckNames(), c.archive.Names()...)
 		lacking = slices.Clone(c.archive.Lacking)
 	})
 	slices.SortFunc(names, spec.ObjectName.Compare)

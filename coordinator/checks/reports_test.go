@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/coordinator/checks/report"
+	"github.com/musterhq/muster/coordinator/checks/uptime"
 	"github.com/musterhq/muster/coordinator/checks/verdict"
 	"github.com/musterhq/muster/coordinator/clock"
 	"github.com/musterhq/muster/coordinator/clock/clocktest"
@@ -544,10 +545,10 @@ func TestStepOfTheClockNeitherLosesNorRepeatsTime(t *testing.T) {
 
 func TestFullListOfGapsKeepsTheUnmeasuredTimeOfEachMonth(t *testing.T) {
 	at := func(month check.Month, hour int) time.Time { return month.Start().Add(time.Duration(hour) * time.Hour) }
-	got := joinGaps([]verdict.Gap{
+	got := joinGaps([]uptime.Gap{
 		{From: at(january, 1), To: at(january, 2)}, {From: at(february, 1), To: at(february, 3)}, {From: at(february, 8), To: at(february, 9)},
 	})
-	want := []verdict.Gap{{From: at(january, 1), To: at(january, 2)}, {From: at(february, 6), To: at(february, 9)}}
+	want := []uptime.Gap{{From: at(january, 1), To: at(january, 2)}, {From: at(february, 6), To: at(february, 9)}}
 	if !slices.Equal(got, want) {
 		t.Errorf("got %v, want %v", got, want)
 	}

@@ -14,7 +14,7 @@ untimed="$untimed|coordinator/(network/(podnet|servicenet)|store/backlog)"
 untimed="$untimed|internal/(apply|diagnosis|event|excerpt|feed|fence|locator|model|probelint|wake)"
 untimed="$untimed|test/(guest|kubernetes|mutants|partition|promise|release|structure|workloads)"
 # The tests of these packages are slow under the race detector. They start no goroutines, or only those that other tests race.
-not_raced='alert/rules|checks/verdict|leader/(connectivity|failover|placement)|internal/(fence|model/manifest)'
+not_raced='alert/rules|checks/(uptime|verdict)|leader/(connectivity|failover|placement)|internal/(fence|model/manifest)'
 not_raced="$not_raced|test/(guest|kubernetes|mutants|promise|release|structure|workloads)"
 
 raced_packages() {

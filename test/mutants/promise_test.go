@@ -12,8 +12,8 @@ var promiseMutants = []mutant{
 	// Each new leader starts the waits of the verdicts again.
 	{"promise", "coordinator/checks/verdict/target.go", `target.resumeWaits(now)`, ``},
 	// A maintenance window clears the bad time.
-	{"promise", "coordinator/checks/verdict/badtime.go", `isCurrent := i == len(l.Transitions)-1`,
-		`if state.Paused { return }; isCurrent := i == len(l.Transitions)-1`},
+	{"promise", "coordinator/checks/uptime/badtime.go", `isCurrent := i == len(l.transitions)-1`,
+		`if state.Paused { return }; isCurrent := i == len(l.transitions)-1`},
 	// A drain does not cover the coordinator of its machine.
 	{"promise", "coordinator/alert/rules/cluster.go", `covered: named || drained}`, `covered: named || (drained && false)}`},
 	// A step of the clock is a time without a leader.
@@ -43,5 +43,5 @@ var promiseMutants = []mutant{
 	// A dependency covers its dependents although a silence has withheld its alert.
 	{"promise", "coordinator/alert/rules/checks.go", `c.Silences != nil && c.Silences.Withholds(key, alert, id)`, `false`},
 	// The times of a clock that was ahead stay in the record.
-	{"promise", "coordinator/checks/verdict/evaluate.go", `t.rewind(target, now)`, ``},
+	{"promise", "coordinator/checks/verdict/evaluate.go", `target.past.Rewind(t.calendar, now)`, ``},
 }

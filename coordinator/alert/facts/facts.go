@@ -18,7 +18,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/coordinator/alert/rules"
-	"github.com/musterhq/muster/coordinator/checks/verdict"
+	"github.com/musterhq/muster/coordinator/checks/uptime"
 	"github.com/musterhq/muster/coordinator/clock"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/excerpt"
@@ -63,7 +63,7 @@ type Deps struct {
 	Why     func(context.Context, spec.ObjectName) string
 	// ReportGaps calls its argument for each monitoring gap (a time without a leader) that is not
 	// reported yet. Set it to the method checks.Checks.ReportGaps.
-	ReportGaps func(func(verdict.Gap) (done bool))
+	ReportGaps func(func(uptime.Gap) (done bool))
 	Log        *slog.Logger
 }
 
@@ -231,7 +231,7 @@ func (c *Collector) followJobs(ctx context.Context) {
 // Rule runs the rules about the cluster, and reports monitoring gaps. Add it to alert.Deps.Rules.
 func (c *Collector) Rule(e *rules.Evaluation) {
 	unwanted := c.deps.Off || len(e.Route(nil)) == 0
-	c.deps.ReportGaps(func(gap verdict.Gap) bool {
+	c.deps.ReportGaps(func(gap uptime.Gap) bool {
 		done := unwanted || gap.From.Before(c.deps.PlannedStart)
 		if key := rules.GapKey(gap); !done && !c.firedGaps[key] {
 			c.firedGaps[key] = true
@@ -278,5 +278,5 @@ func (c *Collector) Rule(e *rules.Evaluation) {
 // Delivered marks a monitoring gap (a time without a leader) as reported when a receiver has accepted its alert. Until
 // then, each new leader reports the gap again. Pass it as alert.Deps.Delivered.
 func (c *Collector) Delivered(alerts map[rules.Key]*rules.Alert) {
-	c.deps.ReportGaps(func(gap verdict.Gap) bool { return alerts[rules.GapKey(gap)] != nil })
+	c.deps.ReportGaps(func(gap uptime.Gap) bool { return alerts[rules.GapKey(gap)] != nil })
 }

@@ -4,12 +4,13 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/musterhq/muster/coordinator/checks/uptime"
 	"github.com/musterhq/muster/coordinator/checks/verdict"
 	"github.com/musterhq/muster/internal/model/check"
 )
 
 const (
-	// windowParts sets the limit of bad time in a target's window (see verdict.Window). An alert is due if more than one of this many
+	// windowParts sets the limit of bad time in a target's window (see uptime.Window). An alert is due if more than one of this many
 	// parts was bad. That is a quarter of the share that docs/reference/alerts.md promises, because the attempts miss many short spells.
 	windowParts = 20
 	// chanceOutagePeriods and chanceBreakPeriods are the longest outage and the longest good time that a flaky target has by chance, as
@@ -20,16 +21,16 @@ const (
 // badTime is the measure by which the alerts about a target begin and end. It has the target's recent bad spells, in watched time.
 type badTime struct {
 	// spells has the newest spell first.
-	spells []verdict.Spell
+	spells []uptime.Spell
 	// window is the watched time in which the spells add up.
 	window time.Duration
 }
 
 // measure returns a target's bad time up to the given time. The function bad says which states count.
 func measure(target *verdict.Facts, bad func(check.Transition) bool, until time.Time) badTime {
-	window := verdict.Window(target.Check)
+	window := uptime.Window(target.Check)
 	// The end of an alert looks at the time before the recovery, so the spells must reach back further than one window.
-	horizon := max(2*window, verdict.FlapSpells*chanceBreakPeriods*target.Check.Spec.Probe.Period)
+	horizon := max(2*window, uptime.FlapSpells*chanceBreakPeriods*target.Check.Spec.Probe.Period)
 	return badTime{target.Spells(bad, horizon, until), window}
 }
 
@@ -67,7 +68,7 @@ func (b badTime) oftenBad(age time.Duration) bool {
 }
 
 // flapping reports whether the target has been bad three times within a window, up to its latest spell.
-func (b badTime) flapping() bool { return verdict.Flapping(b.spells, b.window) }
+func (b badTime) flapping() bool { return uptime.Flapping(b.spells, b.window) }
 
 // describeFlapping returns a text such as "4 times in 12m5s, for 3m40s in all". The target must be flapping.
 func (b badTime) describeFlapping() string {
@@ -104,7 +105,7 @@ func (b badTime) series(limit time.Duration) (count int, longestBreak time.Durat
 // 0 if the target does not look flaky, because it had too few outages or its last outage was too long.
 func (b badTime) chanceBreak(period time.Duration) time.Duration {
 	outages, _ := b.series(chanceBreakPeriods * period)
-	if outages < verdict.FlapSpells || b.spells[0].Length() > chanceOutagePeriods*period {
+	if outages < uptime.FlapSpells || b.spells[0].Length() > chanceOutagePeriods*period {
 		return 0
 	}
 	return chanceBreakPeriods * period

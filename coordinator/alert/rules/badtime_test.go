@@ -8,13 +8,14 @@ import (
 
 	"pgregory.net/rapid"
 
+	"github.com/musterhq/muster/coordinator/checks/uptime"
 	"github.com/musterhq/muster/coordinator/checks/verdict"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // takeOver starts a new leader, which knows only the stored records and the firing alerts.
-func (f *checkFixture) takeOver(gaps ...verdict.Gap) {
+func (f *checkFixture) takeOver(gaps ...uptime.Gap) {
 	old := f.table
 	f.table = verdict.New(gaps)
 	f.TermStart = f.Now
@@ -55,7 +56,7 @@ func TestAFifthOfBadTimeIsNamedWithinTwentyWaitsWhateverInterruptsIt(t *testing.
 		longest := rapid.IntRange(1, int(wait/time.Second)-1).Draw(t, "longest")
 		f := newCheckFixture(wait, shopURL)
 		f.run(time.Second, spec.OutcomeSuccess)
-		var gaps []verdict.Gap
+		var gaps []uptime.Gap
 		for watched := time.Duration(0); len(f.sent) == 0; {
 			if watched > 20*wait {
 				t.Fatalf("no alert after %v", watched)
@@ -68,7 +69,7 @@ func TestAFifthOfBadTimeIsNamedWithinTwentyWaitsWhateverInterruptsIt(t *testing.
 			case 1:
 				f.takeOver(gaps...)
 			case 2:
-				gaps = append(gaps, verdict.Gap{From: f.Now, To: f.Now.Add(time.Hour)})
+				gaps = append(gaps, uptime.Gap{From: f.Now, To: f.Now.Add(time.Hour)})
 				f.Now = f.Now.Add(time.Hour)
 				f.takeOver(gaps...)
 			case 3:
@@ -149,9 +150,9 @@ func TestAFlappingTargetDoesNotKeepTheOthersInTheirSharedAlert(t *testing.T) {
 
 func TestAGapAddsNoBadTimeAndIsNoRecovery(t *testing.T) {
 	f := newCheckFixture(time.Minute, shopURL)
-	var gaps []verdict.Gap
+	var gaps []uptime.Gap
 	gap := func() {
-		gaps = append(gaps, verdict.Gap{From: f.Now, To: f.Now.Add(time.Hour)})
+		gaps = append(gaps, uptime.Gap{From: f.Now, To: f.Now.Add(time.Hour)})
 		f.Now = f.Now.Add(time.Hour)
 		f.takeOver(gaps...)
 	}

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/musterhq/muster/coordinator/checks/uptime"
 	"github.com/musterhq/muster/coordinator/checks/verdict"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
@@ -392,7 +393,7 @@ func pageOf(id verdict.TargetID) string {
 
 func describeVotes(target *verdict.Facts) string {
 	text := fmt.Sprintf("%d of %d nodes warn", target.Warning, target.Nodes)
-	if verdict.IsDown(target.State) || target.State.Reason == check.ReasonPartial {
+	if uptime.IsDown(target.State) || target.State.Reason == check.ReasonPartial {
 		text = fmt.Sprintf("%d of %d nodes fail", target.Failing, target.Nodes)
 	}
 	if missing := target.Nodes - target.Passing - target.Failing; missing > 0 {

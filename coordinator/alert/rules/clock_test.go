@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/musterhq/muster/coordinator/checks/verdict"
+	"github.com/musterhq/muster/coordinator/checks/uptime"
 )
 
 func TestStepsOfTheClockChangeNoWaitAndNoLengthOfAnAlert(t *testing.T) {
@@ -39,7 +39,7 @@ func TestStepsOfTheClockChangeNoWaitAndNoLengthOfAnAlert(t *testing.T) {
 
 func TestGapKeepsItsKeyUnderAnotherClock(t *testing.T) {
 	end := time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
-	gap := verdict.Gap{From: end.Add(-time.Minute), To: end}
+	gap := uptime.Gap{From: end.Add(-time.Minute), To: end}
 	e := &Evaluation{ClockOffset: time.Hour, Firing: map[Key]*Alert{}, Changed: map[Key]*Alert{}}
 	ReportGap(e, gap)
 	if alert := e.Changed[GapKey(gap)]; alert == nil || alert.StartsAt.Sub(gap.From) != time.Hour || alert.EndsAt.Sub(gap.To) != time.Hour {

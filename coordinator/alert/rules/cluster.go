@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/musterhq/muster/coordinator/checks/verdict"
+	"github.com/musterhq/muster/coordinator/checks/uptime"
 )
 
 const (
@@ -340,11 +340,11 @@ func (c *Cluster) judgeCoordinator(coordinator Coordinator) {
 }
 
 // GapKey returns the key of the alert about a monitoring gap, which is a time in which no leader has watched the targets.
-func GapKey(gap verdict.Gap) Key { return keyOf(MonitoringGap, gap.To.UTC().Format(time.RFC3339)) }
+func GapKey(gap uptime.Gap) Key { return keyOf(MonitoringGap, gap.To.UTC().Format(time.RFC3339)) }
 
 // ReportGap reports a past time in which no leader has watched the targets. The alert begins and ends in the same evaluation. The gap is
 // in steady time, so its key stays the same when the clock steps.
-func ReportGap(e *Evaluation, gap verdict.Gap) {
+func ReportGap(e *Evaluation, gap uptime.Gap) {
 	key := GapKey(gap)
 	summary := fmt.Sprint("muster could not watch for ", gap.To.Sub(gap.From).Round(time.Second))
 	from, to := gap.From.Add(e.ClockOffset), gap.To.Add(e.ClockOffset)

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/coordinator/checks/push"
+	"github.com/musterhq/muster/coordinator/checks/uptime"
 	"github.com/musterhq/muster/coordinator/checks/verdict"
 	"github.com/musterhq/muster/internal/model/check"
 )
@@ -98,7 +99,7 @@ func (c *checkEvaluation) decideRunEnd(target *verdict.Facts) ending {
 	if fromSnapshot {
 		return end
 	}
-	past := measure(target, verdict.IsDown, c.Now)
+	past := measure(target, uptime.IsDown, c.Now)
 	mayRelapse := past.flapping() && past.spells[0].End < flappingJobHold
 	// A receiver gets only the latest state of an alert. So the alert must not end while a chat still collects its beginning.
 	if c.unsent(target) || mayRelapse {

@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/musterhq/muster/coordinator/checks/uptime"
 	"github.com/musterhq/muster/coordinator/checks/verdict"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
@@ -42,7 +43,7 @@ type targetRule struct {
 
 func isWarning(s check.Transition) bool { return s.Verdict == check.Warning }
 func isNotUp(s check.Transition) bool   { return s.Verdict != check.Up }
-func isFailing(s check.Transition) bool { return verdict.IsDown(s) || verdict.MayBeDown(s.Reason) }
+func isFailing(s check.Transition) bool { return uptime.IsDown(s) || verdict.MayBeDown(s.Reason) }
 
 // isFailingOrWarning reports whether a state shows trouble of the target itself. A time in which no node could probe it does not, and
 // may have been planned by a drain.
@@ -53,8 +54,8 @@ func isNotPassing(s check.Transition) bool { return isNotUp(s) && !isWarning(s) 
 
 // isFlaky reports whether a target has the reason Flaky, or had it right before it went Down.
 func isFlaky(target *verdict.Facts) bool {
-	for _, state := range slices.Backward(target.Transitions) {
-		if !verdict.IsDown(state) {
+	for _, state := range target.Backward() {
+		if !uptime.IsDown(state) {
 			return state.Reason == check.ReasonFlaky || target.State.Reason == check.ReasonFlaky
 		}
 	}
@@ -63,7 +64,7 @@ func isFlaky(target *verdict.Facts) bool {
 
 // targetRules has a rule for every state other than Up. A target gets the first rule whose function "begins" accepts its state.
 var targetRules = []*targetRule{
-	{name: CheckDown, severity: Critical, title: "Down", adjective: "Down", begins: verdict.IsDown, continues: isNotPassing},
+	{name: CheckDown, severity: Critical, title: "Down", adjective: "Down", begins: uptime.IsDown, continues: isNotPassing},
 	{
 		name: ChecksUnconfirmed, severity: Critical, title: "Unconfirmed outage", adjective: "failing, but unconfirmed",
 		begins: isFailing, continues: isNotPassing, replacedBy: []string{CheckDown}, grouped: true,
@@ -278,7 +279,7 @@ func (c *checkEvaluation) lasted(rule *targetRule, target *verdict.Facts, extra 
 		if rule != unknownRule && measure(target, isFailingOrWarning, until).oftenBad(extra) {
 			return true
 		}
-		longUnwell = measure(target, verdict.IsUnwell, until).mostlyBad(wait + extra)
+		longUnwell = measure(target, uptime.IsUnwell, until).mostlyBad(wait + extra)
 	}
 	ageUnknown := c.Now.Sub(target.Rewound) < relapseTime
 	waitIsOver := longUnwell || ageUnknown
@@ -353,7 +354,7 @@ func (c *checkEvaluation) decideEnd(rule *targetRule, target *verdict.Facts) end
 // recoveryOf returns since when a target has had no state that keeps a rule's alert firing. The target must not have such a state now.
 func recoveryOf(rule *targetRule, target *verdict.Facts) time.Time {
 	since := target.State.Time
-	for _, state := range slices.Backward(target.Transitions) {
+	for _, state := range target.Backward() {
 		if rule.continues(state) {
 			break
 		}

@@ -27,6 +27,7 @@ const (
 // or an objective, or if it has lost a target or an outage. An Archive is not safe for concurrent use.
 type Archive struct {
 	entries map[spec.ObjectName]*entry
+	held    map[spec.ObjectName]map[TargetID]*held
 	// Lacking has the months of which Prune has dropped a deleted check to save space, oldest first.
 	Lacking []check.Month
 }
@@ -62,7 +63,9 @@ func (e *entry) objectiveIn(month check.Month) float64 {
 }
 
 // NewArchive returns an empty Archive.
-func NewArchive() *Archive { return &Archive{entries: map[spec.ObjectName]*entry{}} }
+func NewArchive() *Archive {
+	return &Archive{entries: map[spec.ObjectName]*entry{}, held: map[spec.ObjectName]map[TargetID]*held{}}
+}
 
 // Load adds an entry from the result of Encode. After an error, the Archive is unchanged.
 func (a *Archive) Load(name spec.ObjectName, data []byte) error {
@@ -85,8 +88,10 @@ func (a *Archive) Encode(name spec.ObjectName) []byte {
 	return data
 }
 
-// Names returns the checks that have an entry, in any order.
-func (a *Archive) Names() []spec.ObjectName { return slices.Collect(maps.Keys(a.entries)) }
+// Names returns the checks that have an entry or a held target, in any order. A name may appear twice.
+func (a *Archive) Names() []spec.ObjectName {
+	return slices.AppendSeq(slices.Collect(maps.Keys(a.entries)), maps.Keys(a.held))
+}
 
 // Describe notes the labels, the display name and the objective that a check has now. It reports whether its entry has changed.
 func (a *Archive) Describe(c *check.Check, running check.Month) bool {
@@ -174,12 +179,22 @@ func (a *Archive) Labels(name spec.ObjectName) map[string]string { return a.look
 func (a *Archive) Row(name spec.ObjectName, month check.Month) Row {
 	e := a.lookup(name)
 	row := Row{Name: name, DisplayName: e.DisplayName, Objective: e.objectiveIn(month), Totals: Totals{Month: month}}
-	for _, totals := range e.Months {
-		if totals.Month == month {
-			row.Add(totals)
+	row.addOwnMonth(e.Months)
+	for _, h := range a.held[name] {
+		row.addOwnMonth(h.dropped)
+		for _, target := range h.removed {
+			row.Add(target.Totals(month))
 		}
 	}
 	return row
+}
+
+func (r *Row) addOwnMonth(months []Totals) {
+	for _, totals := range months {
+		if totals.Month == r.Month {
+			r.Add(totals)
+		}
+	}
 }
 
 // Prune drops the deleted checks whose months are all too old, and returns their names. It drops more while the deleted checks exceed

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/coordinator/checks/push"
+	"github.com/musterhq/muster/coordinator/checks/uptime"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
@@ -18,7 +19,7 @@ var unmoved = []string{
 	// Users or certificates state these.
 	"checkState.Check", "checkState.pausedUntil", "checkState.absence", "Attempt.CertificateExpiry",
 	// These are in steady time.
-	"Table.Series", "TargetRecord.SlotTime",
+	"Table.Series", "TargetRecord.SlotTime", "Position.SlotTime",
 	// These are set again before they are read, or are never read.
 	"checkState.idleUntil", "Table.recentStep", "Table.pathVotes", "Table.traceRequests", "recentAttempt.rest",
 }
@@ -87,7 +88,12 @@ func wantAllTimesMoved(t *testing.T, value any, fills bool, moveByAnHour func())
 
 func TestEveryTimeOfARecordMovesWithTheClock(t *testing.T) {
 	var record check.TargetRecord
-	wantAllTimesMoved(t, &record, true, func() { moveRecord(&record, check.MoveBy(time.Hour)) })
+	wantAllTimesMoved(t, &record, true, func() {
+		past := uptime.Load(uptime.Calendar{Offset: time.Hour}, &record)
+		job := movedJob(record.LastPing, time.Hour)
+		record = past.Record(uptime.Calendar{})
+		record.LastPing = job
+	})
 }
 
 func TestEveryTimeOfTheTableMovesOnceWithTheClock(t *testing.T) {
@@ -100,7 +106,7 @@ func TestEveryTimeOfTheTableMovesOnceWithTheClock(t *testing.T) {
 	w.setReady("n4", false)
 	w.failAll()
 	w.run(5 * time.Minute)
-	w.table.SetGaps([]Gap{{}})
+	w.table.SetGaps([]uptime.Gap{{}})
 	wantAllTimesMoved(t, w.table, false, func() { w.table.SetClock(time.Hour, push.ClockStep{}) })
 
 	f := newPathFixture(t, "10.0.0.1", "10.0.0.2")

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/musterhq/muster/coordinator/checks/uptime"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
@@ -35,7 +36,7 @@ func (t *Table) decide(target *targetState, now time.Time) conclusion {
 	target.outvoted.update(failing != nil && passing > 0, now)
 	// This wait runs only while row 7 is reached, which starts it again.
 	target.firstVote.update(false, now)
-	if !up(unchanged.verdict) {
+	if !uptime.IsUp(unchanged.verdict) {
 		target.outvoted.total = 0
 	}
 
@@ -138,7 +139,7 @@ func (t *Table) wait(target *targetState, now time.Time) bool {
 	}
 	// The votes of a flapping target could start one wait after another, and so keep the target Up forever. So the total time
 	// of these waits is also limited to Grace.
-	waitedOften := target.undecided.running && target.undecided.total >= Grace && up(target.current().Verdict)
+	waitedOften := target.undecided.running && target.undecided.total >= Grace && uptime.IsUp(target.current().Verdict)
 	return now.Sub(target.waiting) < Grace && !waitedOften
 }
 

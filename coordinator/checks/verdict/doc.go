@@ -12,13 +12,12 @@
 //     four steps in order.
 //  4. paths.go requests traces for failing votes, with the rules of package paths.
 //  5. decide.go concludes the verdict from the votes. For a push check, push.go does that with the rules of package push.
-//  6. history.go records a new verdict and counts the uptime. outages.go keeps the list of outages, and months.go the totals for
-//     reports. If the verdict still waits for evidence, waits.go records for how long.
+//  6. transition.go appends a new verdict to the target's past. Package uptime keeps that past, and explains how it becomes a month's
+//     uptime. If the verdict still waits for evidence, waits.go records for how long.
 //  7. idle.go decides whether the next ticks may skip the target.
 //
 // After each tick, suspect.go looks for nodes whose own network is broken. read.go describes targets for the API, and facts.go
-// describes them for the alert rules. Those also use badtime.go, which measures how long a target has been bad, and warnings.go.
-// runs.go adds the failed runs of jobs, and takes back an outage that a late ping refutes. clock.go moves all times
+// describes them for the alert rules, with warnings.go and runs.go. reports.go passes them to package report. clock.go moves all times
 // after a step of the clock. sweep.go makes the nodes of a check with eachNode probe early if several of them change their vote.
 //
 // The steps share four files, which start no step themselves. target.go and vote.go have the state of a target and of its votes.

@@ -2,6 +2,7 @@ package verdict
 
 import (
 	"fmt"
+	"maps"
 	"net/netip"
 	"slices"
 	"testing"
@@ -74,8 +75,8 @@ func TestThePreviousURLDecidesNothingAboutTheNewOne(t *testing.T) {
 		t.Error("the new address gets traffic without a vote")
 	}
 	got := w.table.Targets(name, w.now)[0]
-	if facts := w.table.Facts(TargetID{Check: name, URL: got.Target}); len(facts.Transitions) != 1 || got.Flapping || !got.Since.Equal(w.now) {
-		t.Errorf("got %+v, and the alert rules see %+v", got, facts.Transitions)
+	if facts := w.table.Facts(TargetID{Check: name, URL: got.Target}); len(maps.Collect(facts.Backward())) != 1 || got.Flapping || !got.Since.Equal(w.now) {
+		t.Errorf("got %+v, and the alert rules see %+v", got, maps.Collect(facts.Backward()))
 	}
 }
 

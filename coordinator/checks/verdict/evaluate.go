@@ -23,7 +23,7 @@ func (t *Table) Observe(node string, report check.VoteReport, now time.Time) (Ta
 	vote.apply(report, len(target.votes))
 	// The target's first attempt gives it a slot (a position in the latency history), which changes its record. Store the record now, unless
 	// it has no transition yet. In that case, the slot is stored with the first transition.
-	if vote.measures(report) && t.Series.Add(&target.position, report.Attempt, now) && len(target.record.Transitions) > 0 {
+	if vote.measures(report) && t.Series.Add(&target.position, report.Attempt, now) && !target.past.IsEmpty() {
 		t.publishRecord(target)
 	}
 	// A node with errored attempts gets another node as a substitute, so the nodes must be chosen again.
@@ -68,7 +68,9 @@ func (t *Table) Tick(now time.Time) {
 // evaluate brings the verdict of a target up to date. The package comment lists its steps.
 func (t *Table) evaluate(target *targetState, now time.Time) {
 	if target.current().Time.After(now) {
-		t.rewind(target, now)
+		target.past.Rewind(t.calendar, now)
+		target.rewound = now
+		t.publishRecord(target)
 	}
 	t.updateVotes(target, now)
 	t.updatePaths(target, now)

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/musterhq/muster/coordinator/checks/uptime"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
@@ -16,8 +17,8 @@ type Facts struct {
 	Check *check.Check
 	// State is the last transition, with the current reason and message.
 	State check.Transition
-	// Timeline has the target's past since it got its current URL. Its Transitions are never empty.
-	Timeline
+	// Timeline has the target's past since it got its current URL. It has at least one transition.
+	uptime.Timeline
 	// Confirmed is the latest time at which the target is known to have been in its state. For a state that rests on failing votes or
 	// on warnings, that is the start of the latest such attempt. It is zero for other states, which need no attempt as evidence.
 	Confirmed time.Time
@@ -85,7 +86,7 @@ func (t *Table) AwaitsOnly(id TargetID, nodes map[string]bool) bool {
 func (t *Table) factsOf(target *targetState) *Facts {
 	facts := &Facts{
 		ID: target.id(), Check: target.checkAt(t.ticked), State: target.current(), Rewound: target.rewound, Undecided: target.undecided.total,
-		Timeline: t.timelineOf(target), Confirmed: target.confirmed(), ExpiringCertificate: target.expiringCertificate(),
+		Confirmed: target.confirmed(), ExpiringCertificate: target.expiringCertificate(),
 		Nodes:   len(target.votes),
 		Passing: target.count((*voteState).passes), Warning: target.count((*voteState).warns), Failing: target.count((*voteState).fails),
 		Errored: target.has((*voteState).errored), LastHop: target.lastHop(),
@@ -96,9 +97,7 @@ func (t *Table) factsOf(target *targetState) *Facts {
 	} else if target.push != nil {
 		facts.Passing = 1
 	}
-	if len(facts.Transitions) == 0 {
-		facts.Transitions = []check.Transition{facts.State}
-	}
+	facts.Timeline = target.past.Timeline(t.calendar).Or(facts.State)
 	for _, vote := range target.votes {
 		if !vote.node.Ready {
 			facts.Unready = append(facts.Unready, vote.node.Name)

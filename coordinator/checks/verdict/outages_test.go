@@ -9,6 +9,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/musterhq/muster/coordinator/checks/series"
+	"github.com/musterhq/muster/coordinator/checks/uptime"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
@@ -38,9 +39,9 @@ func healthyWeb(t *testing.T) *world {
 
 func TestATargetKeepsItsLastFiftyOutagesWithTheirReasons(t *testing.T) {
 	w := healthyWeb(t)
-	for i := 1; i <= maxOutages+2; i++ {
-		w.outage(time.Minute, flapWindow/2)
-		if got := w.history(); len(got.Outages) != min(i, maxOutages) || got.OutagesSince.IsZero() != (i <= maxOutages) {
+	for i := 1; i <= uptime.MaxOutages+2; i++ {
+		w.outage(time.Minute, uptime.FlapWindow/2)
+		if got := w.history(); len(got.Outages) != min(i, uptime.MaxOutages) || got.OutagesSince.IsZero() != (i <= uptime.MaxOutages) {
 			t.Fatalf("after %d outages: got %d, complete since %v", i, len(got.Outages), got.OutagesSince)
 		}
 	}
@@ -55,10 +56,10 @@ func TestATargetKeepsItsLastFiftyOutagesWithTheirReasons(t *testing.T) {
 func TestATimeOfFlappingIsOneOutage(t *testing.T) {
 	w := healthyWeb(t)
 	w.outage(time.Minute, time.Hour)
-	for range 2 * maxOutages {
+	for range 2 * uptime.MaxOutages {
 		w.outage(time.Minute, 3*time.Minute)
 	}
-	w.run(flapWindow)
+	w.run(uptime.FlapWindow)
 	w.outage(time.Minute, time.Minute)
 	w.outage(time.Minute, 0)
 	history := w.history()
@@ -68,7 +69,7 @@ func TestATimeOfFlappingIsOneOutage(t *testing.T) {
 		counts = append(counts, outage.Count)
 		total += outage.Duration
 	}
-	if _, down := history.Uptime(time.Time{}, w.now); !slices.Equal(counts, []int32{1, 2 * maxOutages, 1, 1}) || total != down {
+	if _, down := history.Uptime(time.Time{}, w.now); !slices.Equal(counts, []int32{1, 2 * uptime.MaxOutages, 1, 1}) || total != down {
 		t.Fatalf("got the counts %v and %v in all, want %v", counts, total, down)
 	}
 	if last := history.Outages[3]; !last.EndTime.IsZero() || len(w.table.Record(idOf("web", 0)).Outages) != 3 {
@@ -84,7 +85,7 @@ func TestFlappingDoesNotHideALongerOutage(t *testing.T) {
 	target := w.table.target(idOf("web", 0))
 	target.reason, target.message = check.ReasonStatus, "got 401"
 	w.table.transition(target, check.Down, false, w.now)
-	for after, want := range map[time.Duration]int{flapWindow / 2: 1, flapWindow: 2} {
+	for after, want := range map[time.Duration]int{uptime.FlapWindow / 2: 1, uptime.FlapWindow: 2} {
 		if got, _ := w.table.Outages(idOf("web", 0), w.now.Add(after)); len(got) != want || got[want-1].Message != "got 401" {
 			t.Errorf("after %v: got %+v", after, got)
 		}
@@ -140,7 +141,7 @@ func TestAnOutageHasItsVotesAfterSixtyNightlyWindows(t *testing.T) {
 		}
 		got := w.history()
 		outage := got.Transitions[slices.IndexFunc(got.Transitions, func(s check.Transition) bool { return s.Verdict == check.Down })]
-		if outage.Paused || len(outage.Votes) != 3 || outage.Message == "" || len(got.Outages) != 1 || len(got.Transitions) > maxTransitions {
+		if outage.Paused || len(outage.Votes) != 3 || outage.Message == "" || len(got.Outages) != 1 || len(got.Transitions) > uptime.MaxTransitions {
 			t.Errorf("stops at night %t: the first Down is %+v, and the outages are %+v", stopsAtNight, outage, got.Outages)
 		}
 	}
@@ -155,7 +156,7 @@ func TestRecurringPausesMoveNeitherTheStartNorTheEndOfAnOutage(t *testing.T) {
 		w.now = w.now.Add(10 * time.Second)
 	}
 	start := w.now
-	for i := range 4 * maxTransitions {
+	for i := range 4 * uptime.MaxTransitions {
 		become(check.Down, i%2 == 1)
 		outages, since := w.history().Outages, w.target("web", 0).Since
 		if len(outages) != 1 || !outages[0].EndTime.IsZero() || !since.Equal(start) {
@@ -174,11 +175,11 @@ func TestRecurringPausesMoveNeitherTheStartNorTheEndOfAnOutage(t *testing.T) {
 
 func TestChangesOfThePauseAreNoFlapping(t *testing.T) {
 	w := healthyWeb(t)
-	for range 2 * FlapSpells {
+	for range 2 * uptime.FlapSpells {
 		w.apply("web", 1, pausedUntil(w.now.Add(5*time.Second)))
 		w.run(10 * time.Second)
 	}
-	if got := w.target("web", 0); got.Flapping || len(w.history().Transitions) < 4*FlapSpells {
+	if got := w.target("web", 0); got.Flapping || len(w.history().Transitions) < 4*uptime.FlapSpells {
 		t.Errorf("got %+v", got)
 	}
 }
@@ -207,7 +208,7 @@ func TestUptimeOfAnyRangeAgreesWithTheStates(t *testing.T) {
 			if state.Measured() {
 				measured += time.Minute
 			}
-			if isOutage(state) {
+			if uptime.IsOutage(state) {
 				down += time.Minute
 			}
 		}

@@ -51,7 +51,9 @@ func (t *Table) updatePaths(target *targetState, now time.Time) {
 		t.publish(target)
 		if stored, index := target.storedVote(vote.node); index >= 0 && votes[i].Replaces(stored[index]) {
 			// Store the whole vote with the path, because the vote may have begun to fail after the transition.
-			target.replaceStoredVote(index, target.nodeVote(vote, now))
+			stored = slices.Clone(stored)
+			stored[index] = target.nodeVote(vote, now)
+			target.past.Annotate(stored, target.current().NotifyTime)
 			t.publishRecord(target)
 		}
 	}
@@ -64,14 +66,6 @@ func (t *targetState) storedVote(node *nodeState) ([]check.NodeVote, int) {
 	return state.Votes, slices.IndexFunc(state.Votes, func(vote check.NodeVote) bool {
 		return vote.Node == node.Name && state.Verdict != check.Up
 	})
-}
-
-// replaceStoredVote replaces a vote of the current transition. It copies the record's slices first, because readers share them.
-func (t *targetState) replaceStoredVote(index int, vote check.NodeVote) {
-	t.record.Transitions = slices.Clone(t.record.Transitions)
-	current := &t.record.Transitions[len(t.record.Transitions)-1]
-	current.Votes = slices.Clone(current.Votes)
-	current.Votes[index] = vote
 }
 
 // restorePath gives a new vote the traced network path that is stored for its node in the target's last transition. So a new leader still

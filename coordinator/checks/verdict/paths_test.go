@@ -168,7 +168,7 @@ func TestPathsAfterTheVerdictAreStoredWithOneWriteAndSurviveATakeover(t *testing
 	}
 	f.run(time.Second, "")
 	f.want(f.first().Votes)
-	transitions := f.targetsOf(f.check.Key())[0].record.Transitions
+	transitions := f.Record(f.targetsOf(f.check.Key())[0].id()).Transitions
 	f.want(transitions[len(transitions)-2].Votes, "ends", "ends", "ends")
 }
 

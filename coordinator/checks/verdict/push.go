@@ -69,7 +69,7 @@ func (t *Table) setTokenUsers(token string, targets []*targetState) {
 		return
 	}
 	slices.SortFunc(targets, func(a, b *targetState) int {
-		return cmp.Or(a.record.CreateTime.Compare(b.record.CreateTime), a.check.Key().Compare(b.check.Key()))
+		return cmp.Or(a.past.CreateTime().Compare(b.past.CreateTime()), a.check.Key().Compare(b.check.Key()))
 	})
 	t.tokenUsers[token] = targets
 	// If several checks have the same token, only the oldest gets the pings. That may have just changed from the second target in the list to
@@ -107,10 +107,11 @@ func (t *Table) ObservePing(id TargetID, ping push.Ping, now time.Time) *check.A
 	// Since the last Tick, the clock may have been set back, a deadline may have passed, or a pause may have ended.
 	job.Rewind(now)
 	t.judgeJobAt(target, ping.Time, now)
-	ping.Paused = target.pausedAt(ping.Time)
+	ping.Paused = target.past.PausedAt(ping.Time)
 	receipt := job.Receive(ping, t.lastPingGap, *target.storedJob, now)
 	for _, refuted := range receipt.Refuted {
-		t.takeBack(target, refuted, now)
+		target.past.TakeBack(t.calendar, refuted.From, refuted.To, now)
+		t.publishRecord(target)
 	}
 	if attempt := receipt.Attempt; attempt != nil {
 		target.push.recent.add(attempt, 1)
@@ -176,7 +177,7 @@ func (t *Table) concludePush(target *targetState, now time.Time) conclusion {
 	}
 	if paused := now.Before(target.pausedUntil()); !paused {
 		if target.current().Paused {
-			job.NotePause(target.pauseStart(), now)
+			job.NotePause(target.past.PauseStart(), now)
 		}
 		job.CheckDeadline(now)
 	}

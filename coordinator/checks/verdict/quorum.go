@@ -54,8 +54,8 @@ func (t *targetState) suffices(selected func(*voteState) bool) bool {
 // may then have a broken uplink, which cuts it off from both that node and the target.
 func (t *targetState) otherZoneCounts(zone string, since time.Time) bool {
 	// The failure may be older than its votes, because an edit or a restart replaces the votes.
-	if t.current().Verdict == check.Unknown && t.lastKnown() != check.Unknown {
-		since = spec.Earlier(since, t.verdictSince().Add(-2*Grace))
+	if t.current().Verdict == check.Unknown && t.past.LastKnown() != check.Unknown {
+		since = spec.Earlier(since, t.past.VerdictSince().Add(-2*Grace))
 	}
 	if t.undecided.running {
 		since = spec.Earlier(since, t.undecided.lastRun.Add(-t.undecided.total))

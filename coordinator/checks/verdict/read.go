@@ -6,13 +6,17 @@ import (
 	"slices"
 	"time"
 
+	"github.com/musterhq/muster/coordinator/checks/uptime"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
+// CheckNames returns the names of all checks, in any order.
+func (t *Table) CheckNames() []spec.ObjectName { return slices.Collect(maps.Keys(t.checks)) }
+
 // IDs returns the targets of the checks whose names match, sorted by namespace, check, node and URL.
 func (t *Table) IDs(match func(spec.ObjectName) bool) (ids []TargetID) {
-	names := slices.DeleteFunc(slices.Collect(maps.Keys(t.checks)), func(name spec.ObjectName) bool { return !match(name) })
+	names := slices.DeleteFunc(t.CheckNames(), func(name spec.ObjectName) bool { return !match(name) })
 	slices.SortFunc(names, spec.ObjectName.Compare)
 	for _, name := range names {
 		for _, target := range t.checks[name].targets {
@@ -65,15 +69,13 @@ func (t *Table) Target(id TargetID, now time.Time) *check.TargetStatus {
 		return nil
 	}
 	state := target.current()
-	steadyNow := now.Add(-t.offset)
-	counted := check.TargetRecord{CreateTime: target.record.CreateTime.Add(-t.offset), Days: t.countDays(target.record.Days, state, now, 1)}
-	recent := counted.Measure(startOf(dayOf(steadyNow)-uptimeDays+1), steadyNow)
+	recent := target.past.Recent(t.calendar, now)
 	result := &check.TargetStatus{
 		Check: id.Check, CheckUID: target.check.UID, Target: target.url, Node: target.node,
-		Verdict: state.Verdict, Reason: target.reason, Message: target.message, Since: target.shownSince(), Paused: state.Paused,
+		Verdict: state.Verdict, Reason: target.reason, Message: target.message, Since: target.past.ShownSince(), Paused: state.Paused,
 		Votes: target.nodeVotes(now), Last: target.latestEvidence(state.Verdict),
-		Uptime: recent.Uptime(), UptimeStart: recent.Start.Add(t.offset), Measured: recent.Measured,
-		Flapping: t.flapping(target, now), FailureRatio: target.failureRatio(), LastHop: target.lastHop(),
+		Uptime: recent.Uptime(), UptimeStart: recent.Start, Measured: recent.Measured,
+		Flapping: target.past.IsFlapping(t.calendar, now), FailureRatio: target.failureRatio(), LastHop: target.lastHop(),
 	}
 	if target.push != nil {
 		job := target.push.job
@@ -101,7 +103,7 @@ func (t *targetState) failureRatio() (mean float64) {
 // latestEvidence returns the newest attempt that agrees with a verdict, or nil.
 func (t *targetState) latestEvidence(verdict check.Verdict) (latest *check.Attempt) {
 	for _, vote := range t.votes {
-		provesUp := up(verdict) && vote.passes()
+		provesUp := uptime.IsUp(verdict) && vote.passes()
 		provesDown := verdict == check.Down && vote.fails()
 		if !provesUp && !provesDown {
 			continue
@@ -127,8 +129,8 @@ func (t *Table) Record(id TargetID) *check.TargetRecord {
 	if target == nil {
 		return nil
 	}
-	record := target.complete(*shiftedRecord(&target.record, -t.offset))
-	record.LastPing = movedJob(target.storedJob, -t.offset)
+	record := target.complete(target.past.Record(t.calendar))
+	record.LastPing = movedJob(target.storedJob, -t.calendar.Offset)
 	record.Waits = target.storedWaits
 	return record
 }
@@ -140,20 +142,13 @@ func (t *targetState) complete(record check.TargetRecord) *check.TargetRecord {
 	return &record
 }
 
-// History is like Record, but for users. It is in wall time, its counters and outages include the time since the last transition, and each
-// gap appears as a transition to Unknown. It lacks the fields that only the next leader needs.
+// History is like Record, but for users; see uptime.Past.History.
 func (t *Table) History(id TargetID, now time.Time) *check.TargetRecord {
 	target := t.target(id)
 	if target == nil {
 		return nil
 	}
-	record := target.record
-	record.Days = t.wallDays(target, now)
-	record.Outages, record.OutagesSince = t.Outages(id, now)
-	record.Transitions = withGaps(record.Transitions, t.gaps)
-	record.Earlier = nil
-	record.Months, record.MonthsSince, record.MonthsOffset = nil, time.Time{}, 0
-	record.Waits = check.VerdictWaits{}
+	record := target.past.History(t.calendar, now)
 	record.LastPing = target.storedJob
 	return target.complete(record)
 }
@@ -164,14 +159,7 @@ func (t *Table) Outages(id TargetID, now time.Time) (outages []check.Outage, sin
 	if target == nil {
 		return nil, since
 	}
-	record := target.record
-	addOutage(&record, record.Transitions, now, t.gaps)
-	dropOutage(&record)
-	if len(record.Outages) > 0 && outageGoesOn(record.Transitions) {
-		record.Outages = slices.Clone(record.Outages)
-		record.Outages[len(record.Outages)-1].EndTime = time.Time{}
-	}
-	return record.Outages, record.OutagesSince
+	return target.past.Outages(t.calendar, now)
 }
 
 // Points returns a target's latency history; see series.Recorder.Points. The result kept is false if no history is kept for the target,
@@ -188,12 +176,11 @@ func (t *Table) Points(id TargetID, from, now time.Time, step time.Duration) (po
 // the given verdict is not the current one.
 func (t *Table) SetNotified(id TargetID, verdict check.Verdict, now time.Time) {
 	target := t.target(id)
-	if target == nil || len(target.record.Transitions) == 0 {
+	if target == nil || target.past.IsEmpty() {
 		return
 	}
 	if state := target.current(); state.Verdict == verdict && state.NotifyTime.IsZero() {
-		target.record.Transitions = slices.Clone(target.record.Transitions)
-		target.record.Transitions[len(target.record.Transitions)-1].NotifyTime = now
+		target.past.Annotate(state.Votes, now)
 		t.publishRecord(target)
 	}
 }
@@ -326,7 +313,7 @@ func (t *Table) Serving(name spec.ObjectName) map[netip.Addr]bool {
 	for _, target := range t.targetsOf(name) {
 		if ip, _ := netip.ParseAddr(target.host); ip.Is4() {
 			if othersServe, seen := serving[ip]; othersServe || !seen {
-				serving[ip] = up(target.lastKnown())
+				serving[ip] = uptime.IsUp(target.past.LastKnown())
 			}
 		}
 	}

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/musterhq/muster/coordinator/checks/uptime"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
@@ -174,7 +175,7 @@ func (s *simulation) checkCounters() {
 			d := want[dayOf(at)]
 			d.Day = dayOf(at)
 			switch {
-			case verdict == check.Unknown || slices.ContainsFunc(s.gaps, func(g Gap) bool { return !at.Before(g.From) && at.Before(g.To) }):
+			case verdict == check.Unknown || slices.ContainsFunc(s.gaps, func(g uptime.Gap) bool { return !at.Before(g.From) && at.Before(g.To) }):
 				d.NotMeasured += time.Second
 			case verdict == check.Down:
 				d.Down += time.Second

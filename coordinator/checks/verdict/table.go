@@ -10,6 +10,7 @@ import (
 	"github.com/musterhq/muster/coordinator/checks/push"
 	"github.com/musterhq/muster/coordinator/checks/report"
 	"github.com/musterhq/muster/coordinator/checks/series"
+	"github.com/musterhq/muster/coordinator/checks/uptime"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
@@ -48,17 +49,15 @@ type Table struct {
 	// Series records the latencies of the attempts. New sets it to a Recorder that keeps nothing. To keep
 	// latencies, replace it before the first SetCheck.
 	Series *series.Recorder
+	// Archive gets the removed targets, and the outages that a target's past drops. The caller loads, settles and stores it.
+	Archive *report.Archive
 
-	nodes   map[string]*nodeState
-	checks  map[spec.ObjectName]*checkState
-	handles map[uint64]*targetState
-	pools   map[string]*pool
-	gaps    []Gap
-	changes Changes
-	// removed has the targets for TakeRemoved. A URL may have been added and removed several times.
-	removed map[spec.ObjectName]map[TargetID][]removal
-	// droppedOutages has the outages for TakeRemoved. Each item has one outage, and no times.
-	droppedOutages map[TargetID][]report.Totals
+	nodes    map[string]*nodeState
+	checks   map[spec.ObjectName]*checkState
+	handles  map[uint64]*targetState
+	pools    map[string]*pool
+	calendar uptime.Calendar
+	changes  Changes
 
 	// eachNodeChecks has the checks with from.eachNode. They get no further pairs while the Table has maxTargets targets.
 	eachNodeChecks map[spec.ObjectName]*checkState
@@ -77,8 +76,7 @@ type Table struct {
 
 	// active has the targets that each Tick evaluates. The other targets are idle: they are steadily Up. See updateActive.
 	active map[*targetState]bool
-	// offset and recentStep are the last arguments of SetClock.
-	offset     time.Duration
+	// recentStep is from the last call of SetClock.
 	recentStep push.ClockStep
 	// ticked is the time of the last Tick. It has no monotonic reading, because it is compared with pauses and stored times.
 	ticked time.Time
@@ -126,18 +124,20 @@ type checkState struct {
 }
 
 // New returns an empty Table. gaps are the intervals in which no coordinator ran, oldest first and in steady time.
-func New(gaps []Gap) *Table {
+func New(gaps []uptime.Gap) *Table {
 	return &Table{
 		nodes: map[string]*nodeState{}, checks: map[spec.ObjectName]*checkState{}, handles: map[uint64]*targetState{}, pools: map[string]*pool{},
-		unsettled: map[spec.ObjectName]*checkState{}, active: map[*targetState]bool{}, gaps: gaps, changes: newChanges(),
+		unsettled: map[spec.ObjectName]*checkState{}, active: map[*targetState]bool{}, changes: newChanges(),
 		tokenUsers: map[string][]*targetState{}, eachNodeChecks: map[spec.ObjectName]*checkState{}, maxTargets: check.MaxClusterTargets,
-		removed: map[spec.ObjectName]map[TargetID][]removal{}, droppedOutages: map[TargetID][]report.Totals{},
+		calendar: uptime.Calendar{Gaps: gaps}, Archive: report.NewArchive(),
 		Series: series.New(series.Config{}, func(int) []byte { return nil }, nil),
 	}
 }
 
 // SetGaps replaces the intervals in which no coordinator ran. They are in steady time.
-func (t *Table) SetGaps(gaps []Gap) { t.gaps = moveGaps(gaps, check.MoveBy(t.offset)) }
+func (t *Table) SetGaps(gaps []uptime.Gap) {
+	t.calendar = uptime.Calendar{Gaps: gaps}.WithOffset(t.calendar.Offset)
+}
 
 // SetNode adds or updates a node. A new node that is not Ready has the time replaceAfter to connect before other nodes get its targets.
 func (t *Table) SetNode(update Node, now time.Time) {
@@ -273,7 +273,8 @@ func (t *Table) renewHandle(target *targetState) {
 func (t *Table) remove(target *targetState, targets int, now time.Time) {
 	t.drop(target)
 	t.Series.Release(&target.position)
-	t.keepRemoved(target.id(), removal{target.record, now, targets})
+	t.Archive.HoldRemoved(t.snapshot(target.id(), target.past, targets, now))
+	t.publishRecord(target)
 }
 
 // drop takes a target away from its nodes, and invalidates its handle.

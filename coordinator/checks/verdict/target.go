@@ -1,12 +1,12 @@
 package verdict
 
 import (
-	"cmp"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/musterhq/muster/coordinator/checks/series"
+	"github.com/musterhq/muster/coordinator/checks/uptime"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
@@ -44,7 +44,7 @@ type targetState struct {
 	unsettled bool
 
 	// These four fields are what Table.Record returns for the store. storedJob is nil unless the check is a push check.
-	record      check.TargetRecord
+	past        uptime.Past
 	position    series.Position
 	storedWaits check.VerdictWaits
 	storedJob   *check.PingRecord
@@ -55,7 +55,7 @@ type targetState struct {
 	// decided is when the coordinator made the last change of the verdict. The transition's own time may be earlier, because an outage is
 	// dated back to its first failed attempt. It is zero if the last transition must not be undone.
 	decided time.Time
-	// rewound is when Table.rewind last corrected the record, or zero.
+	// rewound is when uptime.Past.Rewind last corrected the past, or zero.
 	rewound time.Time
 	// waiting is when the target began to keep its old verdict while it waits for more evidence. It is zero outside of such a wait.
 	waiting time.Time
@@ -77,14 +77,12 @@ type targetState struct {
 func (t *Table) newTarget(c *checkState, id TargetID, stored *check.TargetRecord, now time.Time) *targetState {
 	parsed, _ := check.ParseTarget(id.URL) // the check is valid
 	target := &targetState{check: c, url: id.URL, node: id.Node, host: parsed.Host, hash: hash(c.Key().String() + " " + id.URL)}
-	target.record = check.TargetRecord{
-		CheckUID: c.UID, Target: id.URL, Node: id.Node, CreateTime: now, MonthsSince: now, MonthsOffset: t.offset,
-	}
+	target.past = uptime.New(t.calendar, now)
 	if stored != nil && stored.CheckUID == c.UID {
-		target.record = *t.loadRecord(stored)
+		target.past = uptime.Load(t.calendar, stored)
 		target.position = series.Position{Slot: stored.Slot, SlotTime: stored.SlotTime}
 		target.storedWaits = stored.Waits
-		target.storedJob = movedJob(stored.LastPing, t.offset)
+		target.storedJob = movedJob(stored.LastPing, t.calendar.Offset)
 		target.resumeWaits(now)
 	}
 	target.reason, target.message = target.current().Reason, target.current().Message
@@ -142,52 +140,8 @@ func (t *targetState) nodeVote(v *voteState, now time.Time) check.NodeVote {
 	return vote
 }
 
-// current returns the last transition. Before the first one, a target is Unknown.
-func (t *targetState) current() check.Transition {
-	if count := len(t.record.Transitions); count > 0 {
-		last := t.record.Transitions[count-1]
-		// A stored transition may lack the verdict.
-		last.Verdict = cmp.Or(last.Verdict, check.Unknown)
-		return last
-	}
-	return check.Transition{Time: t.record.CreateTime, Verdict: check.Unknown, Reason: check.ReasonNoNodes, Message: "no result yet"}
-}
-
-// sinceURLChange returns the transitions of a record's current URL. Only these may influence its verdict and its alerts.
-func sinceURLChange(record *check.TargetRecord) []check.Transition {
-	for i, transition := range slices.Backward(record.Transitions) {
-		if transition.URLChanged {
-			return record.Transitions[i:]
-		}
-	}
-	return record.Transitions
-}
-
-// lastKnown returns the target's latest verdict other than Unknown, or Unknown.
-func (t *targetState) lastKnown() check.Verdict {
-	for _, transition := range slices.Backward(sinceURLChange(&t.record)) {
-		if transition.Verdict != check.Unknown {
-			return transition.Verdict
-		}
-	}
-	return check.Unknown
-}
-
-// verdictSince returns when the current verdict began. A pause does not change it.
-func (t *targetState) verdictSince() time.Time {
-	first := t.current()
-	for _, transition := range slices.Backward(sinceURLChange(&t.record)) {
-		if transition.Verdict != first.Verdict {
-			break
-		}
-		first = transition
-	}
-	return first.Time
-}
-
-func up(verdict check.Verdict) bool {
-	return verdict == check.Up || verdict == check.Warning
-}
+// current returns the last transition.
+func (t *targetState) current() check.Transition { return t.past.Current() }
 
 // MayBeDown reports whether an Unknown target with this reason has failing votes or a failing dependency.
 func MayBeDown(reason check.Reason) bool {

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/musterhq/muster/coordinator/checks/uptime"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
@@ -503,25 +504,12 @@ func TestHistoryIsBounded(t *testing.T) {
 	}
 	history := w.table.History(idOf("web", 0), w.now.Add(200*spec.Day))
 	explained := slices.IndexFunc(history.Transitions, func(t check.Transition) bool { return t.Votes != nil })
-	if len(history.Transitions) != maxTransitions || explained != maxTransitions-explainedTransitions || len(history.Days) != check.KeptDays {
+	if len(history.Transitions) != uptime.MaxTransitions || explained != uptime.MaxTransitions-uptime.ExplainedTransitions || len(history.Days) != check.KeptDays {
 		t.Errorf("%d transitions, explained from %d, %d days", len(history.Transitions), explained, len(history.Days))
 	}
 	if results := w.table.Results(idOf("web", 0), 100); len(results) != RecentAttempts ||
 		!results[0].Attempt.Time.Before(results[1].Attempt.Time) {
 		t.Errorf("%d results", len(results))
-	}
-}
-
-func TestHistoryShowsEachGapSinceTheFirstVerdict(t *testing.T) {
-	at := func(second int64) time.Time { return time.Unix(second, 0) }
-	table := New([]Gap{{From: at(1), To: at(5)}, {From: at(20), To: at(30)}, {From: at(40), To: at(50)}, {From: at(60), To: at(70)}})
-	got := ""
-	stored := []check.Transition{{Time: at(10), Verdict: check.Up}, {Time: at(45), Verdict: check.Down}}
-	for _, state := range withGaps(stored, table.gaps) {
-		got += fmt.Sprintf("%d %s, ", state.Time.Unix(), state.Verdict)
-	}
-	if want := "10 Up, 20 Unknown, 30 Up, 40 Unknown, 45 Down, 60 Unknown, 70 Down, "; got != want {
-		t.Errorf("got %s, want %s", got, want)
 	}
 }
 

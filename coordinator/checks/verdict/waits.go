@@ -3,6 +3,7 @@ package verdict
 import (
 	"time"
 
+	"github.com/musterhq/muster/coordinator/checks/uptime"
 	"github.com/musterhq/muster/internal/model/check"
 )
 
@@ -14,7 +15,7 @@ const (
 	waitStep = 10 * time.Second
 	// forgetAfter is how long the condition of a stopwatch must be absent before its total is forgotten. It is as long as the breaks of
 	// a flapping target can be. Otherwise short spells would never change a verdict that needs a wait, and would add no bad time.
-	forgetAfter = windowWaits * minWait / 2
+	forgetAfter = uptime.MinWindow / 2
 )
 
 // progress returns what is stored of a wait that has lasted for the given time. Each such wait ends after Grace. The result leaves

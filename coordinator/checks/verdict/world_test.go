@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/musterhq/muster/coordinator/checks/uptime"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
@@ -23,7 +24,7 @@ type world struct {
 	agents map[string]*agent
 	checks map[string]*check.Check
 	stored map[TargetID]*check.TargetRecord
-	gaps   []Gap
+	gaps   []uptime.Gap
 	writes int
 	// outcome returns the result of an attempt that starts now.
 	outcome func(node, url string) spec.Outcome
@@ -122,7 +123,7 @@ func (w *world) setCheck(c *check.Check) {
 // restart replaces the coordinator after a downtime. The agents keep probing, and reconnect one per second.
 func (w *world) restart(downtime time.Duration) {
 	if downtime >= Grace {
-		w.gaps = append(w.gaps, Gap{From: w.now, To: w.now.Add(downtime)})
+		w.gaps = append(w.gaps, uptime.Gap{From: w.now, To: w.now.Add(downtime)})
 	}
 	w.table = nil
 	w.run(downtime)
@@ -355,3 +356,5 @@ func (w *world) nodesOf(check string, i int) (nodes []string) {
 	}
 	return nodes
 }
+
+func dayOf(t time.Time) int32 { return int32(t.Unix() / int64(spec.Day/time.Second)) }

@@ -1,4 +1,4 @@
-package verdict
+package uptime
 
 import (
 	"iter"
@@ -12,33 +12,45 @@ import (
 const (
 	// windowWaits is the length of the window in which bad time adds up, as a multiple of the check's wait for an alert.
 	windowWaits = 20
-	// minWait replaces a shorter wait when the window is computed.
-	minWait = time.Minute
+	// MinWindow is the window of a check that waits for a minute or less.
+	MinWindow = windowWaits * time.Minute
 	// FlapSpells is the number of bad spells within a window from which a target is flapping.
 	FlapSpells = 3
 )
 
 // Window returns how much of a target's watched time the alert rules look at. It is 20 times the check's alertAfter, and at least 20
 // minutes.
-func Window(c *check.Check) time.Duration { return windowWaits * max(*c.Spec.AlertAfter, minWait) }
+func Window(c *check.Check) time.Duration { return max(*c.Spec.AlertAfter*windowWaits, MinWindow) }
 
 // Timeline is what is stored about the past of a target's current URL. It is the only source for the target's bad time, so every leader
-// computes the same. Its slices must not be modified.
+// computes the same.
 type Timeline struct {
-	// Transitions has the changes of the verdict, oldest first.
-	Transitions []check.Transition
+	// transitions has the changes of the verdict, oldest first.
+	transitions []check.Transition
 	// earlier sums up the time before the oldest transition; see check.TargetRecord.Earlier.
 	earlier []check.WatchedTime
 	gaps    []Gap
 }
 
-func (t *Table) timelineOf(target *targetState) Timeline {
-	timeline := Timeline{Transitions: sinceURLChange(&target.record), gaps: t.gaps}
-	if len(timeline.Transitions) == len(target.record.Transitions) {
-		timeline.earlier = target.record.Earlier
+// Timeline returns the part of the Past that belongs to the current URL.
+func (p *Past) Timeline(cal Calendar) Timeline {
+	timeline := Timeline{transitions: p.sinceURLChange(), gaps: cal.Gaps}
+	if len(timeline.transitions) == len(p.transitions) {
+		timeline.earlier = p.earlier
 	}
 	return timeline
 }
+
+// Or returns the Timeline, with the given state as its only one if it has no transition yet.
+func (l Timeline) Or(state check.Transition) Timeline {
+	if len(l.transitions) == 0 {
+		l.transitions = []check.Transition{state}
+	}
+	return l
+}
+
+// Backward yields the transitions with their indexes, newest first.
+func (l Timeline) Backward() iter.Seq2[int, check.Transition] { return slices.Backward(l.transitions) }
 
 // Spell is a time in which a target was bad, without good time in between.
 //
@@ -96,8 +108,8 @@ func (l Timeline) watched(now time.Time) iter.Seq2[check.Transition, time.Durati
 	return func(yield func(check.Transition, time.Duration) bool) {
 		gaps := l.gaps
 		end := now
-		for i, state := range slices.Backward(l.Transitions) {
-			isCurrent := i == len(l.Transitions)-1
+		for i, state := range slices.Backward(l.transitions) {
+			isCurrent := i == len(l.transitions)-1
 			if isCurrent && !state.Paused && !yield(state, 0) {
 				return
 			}
@@ -132,36 +144,35 @@ func IsUnwell(state check.Transition) bool {
 // IsDown reports whether a state has the verdict Down.
 func IsDown(state check.Transition) bool { return state.Verdict == check.Down }
 
-// flapping computes check.TargetStatus.Flapping. A target may flap between Up and any other verdict, or between Warning and Down.
-func (t *Table) flapping(target *targetState, now time.Time) bool {
-	const window = windowWaits * minWait
-	timeline := t.timelineOf(target)
+// IsFlapping computes check.TargetStatus.Flapping. A target may flap between Up and any other verdict, or between Warning and Down.
+func (p *Past) IsFlapping(cal Calendar, now time.Time) bool {
+	timeline := p.Timeline(cal)
 	// Fast path: most targets have too few transitions.
-	if len(timeline.Transitions) < 2*FlapSpells-1 {
+	if len(timeline.transitions) < 2*FlapSpells-1 {
 		return false
 	}
 	for _, bad := range []func(check.Transition) bool{IsUnwell, IsDown} {
-		spells := timeline.Spells(bad, window, now)
-		if len(spells) >= FlapSpells && spells[FlapSpells-1].End < window {
+		spells := timeline.Spells(bad, MinWindow, now)
+		if len(spells) >= FlapSpells && spells[FlapSpells-1].End < MinWindow {
 			return true
 		}
 	}
 	return false
 }
 
-// sumUpOldest returns the value of check.TargetRecord.Earlier for the record without its oldest transition. The record must have at
+// sumUpOldest returns the value of check.TargetRecord.Earlier for the Past without its oldest transition. The Past must have at
 // least two transitions.
-func sumUpOldest(record *check.TargetRecord, gaps []Gap, window time.Duration) []check.WatchedTime {
-	oldest, kept := record.Transitions[0], record.Transitions[1:]
+func (p *Past) sumUpOldest(gaps []Gap, window time.Duration) []check.WatchedTime {
+	oldest, kept := p.transitions[0], p.transitions[1:]
 	newest := kept[len(kept)-1]
-	uncovered := window - Timeline{Transitions: kept, gaps: gaps}.length(newest.Time)
+	uncovered := window - Timeline{transitions: kept, gaps: gaps}.length(newest.Time)
 	hasOtherURL := slices.ContainsFunc(kept, func(state check.Transition) bool { return state.URLChanged })
 	if uncovered <= 0 || hasOtherURL {
 		return nil
 	}
 
 	// Spells takes the bad time of a part for one spell at the part's start. So a new part always begins with a bad state.
-	parts := slices.Clone(record.Earlier)
+	parts := slices.Clone(p.earlier)
 	lastIsFull := len(parts) == 0 || parts[len(parts)-1].Total >= window/(2*windowWaits)
 	if lastIsFull && IsUnwell(oldest) {
 		parts = append(parts, check.WatchedTime{})
@@ -169,7 +180,7 @@ func sumUpOldest(record *check.TargetRecord, gaps []Gap, window time.Duration) [
 	if len(parts) == 0 {
 		return nil
 	}
-	length := Timeline{Transitions: record.Transitions[:1], gaps: gaps}.length(kept[0].Time)
+	length := Timeline{transitions: p.transitions[:1], gaps: gaps}.length(kept[0].Time)
 	last := &parts[len(parts)-1]
 	last.Total += length
 	if IsUnwell(oldest) {

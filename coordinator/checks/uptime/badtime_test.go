@@ -1,4 +1,4 @@
-package verdict
+package uptime
 
 import (
 	"slices"
@@ -12,15 +12,15 @@ import (
 )
 
 // drawPast gives a target random states, pauses and gaps. It returns the verdict of each watched second, newest first.
-func drawPast(rt *rapid.T, w *world, target *targetState, states, longest int) (watched []check.Verdict) {
+func drawPast(rt *rapid.T, w *world, states, longest int) (watched []check.Verdict) {
 	for range states {
 		verdict := rapid.SampledFrom([]check.Verdict{check.Up, check.Up, check.Down, check.Unknown}).Draw(rt, "verdict")
 		paused := rapid.IntRange(0, 5).Draw(rt, "paused") == 0
-		w.table.transition(target, verdict, paused, w.now)
+		w.become(verdict, paused)
 		for range rapid.IntRange(1, 2).Draw(rt, "pieces") {
 			if rapid.IntRange(0, 7).Draw(rt, "gap") == 0 {
 				gap := Gap{From: w.now, To: w.now.Add(time.Duration(rapid.IntRange(60, 4000).Draw(rt, "length")) * time.Second)}
-				w.table.SetGaps(append(w.table.gaps, gap))
+				w.cal.Gaps = append(w.cal.Gaps, gap)
 				w.now = gap.To
 			}
 			seconds := rapid.IntRange(1, longest).Draw(rt, "seconds")
@@ -36,11 +36,8 @@ func drawPast(rt *rapid.T, w *world, target *targetState, states, longest int) (
 
 func TestSpellsAreTheBadSecondsOfTheWatchedTime(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
-		w := newWorld(t)
-		w.apply("web", 1)
-		target := w.table.target(idOf("web", 0))
-		target.record.Transitions = nil
-		watched := drawPast(rt, w, target, rapid.IntRange(1, maxTransitions).Draw(rt, "states"), 100)
+		w := newWorld()
+		watched := drawPast(rt, w, rapid.IntRange(1, MaxTransitions).Draw(rt, "states"), 100)
 		var want []Spell
 		for i, verdict := range watched {
 			age := time.Duration(i) * time.Second
@@ -52,7 +49,7 @@ func TestSpellsAreTheBadSecondsOfTheWatchedTime(t *testing.T) {
 				want = append(want, Spell{Start: age + time.Second, End: age})
 			}
 		}
-		if got := w.table.timelineOf(target).Spells(IsDown, spec.Day, w.now); !slices.Equal(got, want) {
+		if got := w.Timeline(w.cal).Spells(IsDown, spec.Day, w.now); !slices.Equal(got, want) {
 			rt.Fatalf("got %v, want %v", got, want)
 		}
 	})
@@ -60,16 +57,14 @@ func TestSpellsAreTheBadSecondsOfTheWatchedTime(t *testing.T) {
 
 func TestBadTimeOutlivesTheTransitionsThatAreDropped(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
-		w := newWorld(t)
+		w := newWorld()
 		wait := time.Duration(rapid.IntRange(10, 20).Draw(rt, "minutes")) * time.Minute
-		w.apply("web", 1, func(c *check.Check) { c.Spec.AlertAfter = &wait })
-		target := w.table.target(idOf("web", 0))
-		target.record.Transitions = nil
+		w.window = windowWaits * wait
 		// All of this past fits into the window. It has gaps, so it may be longer by the clock.
-		watched := drawPast(rt, w, target, rapid.IntRange(maxTransitions, 150).Draw(rt, "states"), 20)
+		watched := drawPast(rt, w, rapid.IntRange(MaxTransitions, 150).Draw(rt, "states"), 20)
 		for verdicts, bad := range map[[2]check.Verdict]func(check.Transition) bool{{check.Down}: IsDown, {check.Down, check.Unknown}: IsUnwell} {
 			var got, want time.Duration
-			for _, spell := range w.table.timelineOf(target).Spells(bad, spec.Day, w.now) {
+			for _, spell := range w.Timeline(w.cal).Spells(bad, spec.Day, w.now) {
 				got += spell.Length()
 			}
 			for _, verdict := range watched {
@@ -85,21 +80,19 @@ func TestBadTimeOutlivesTheTransitionsThatAreDropped(t *testing.T) {
 }
 
 func TestTheSumsOfDroppedTransitionsStayFew(t *testing.T) {
-	w := newWorld(t)
-	w.apply("web", 1)
-	target := w.table.target(idOf("web", 0))
+	w := newWorld()
 	change := func(times int, every time.Duration) {
 		for i := range times {
-			w.table.transition(target, []check.Verdict{check.Down, check.Up}[i%2], false, w.now)
+			w.become([]check.Verdict{check.Down, check.Up}[i%2], false)
 			w.now = w.now.Add(every)
 		}
 	}
 	change(3000, time.Second)
-	if parts := len(target.record.Earlier); parts == 0 || parts > 2*windowWaits+1 {
+	if parts := len(w.earlier); parts == 0 || parts > 2*windowWaits+1 {
 		t.Errorf("after quick changes: %d parts", parts)
 	}
 	change(2, time.Hour)
-	if parts := len(target.record.Earlier); parts > 0 {
+	if parts := len(w.earlier); parts > 0 {
 		t.Errorf("after slow changes: %d parts", parts)
 	}
 }
