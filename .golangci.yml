@@ -64,6 +64,7 @@ linters:
             - "${base-path}/coordinator/checks/series/*.go"
             - "${base-path}/coordinator/checks/uptime/*.go"
             - "${base-path}/coordinator/checks/verdict/*.go"
+            - "${base-path}/coordinator/checks/voters/*.go"
             - "${base-path}/coordinator/leader/claims/*.go"
             - "${base-path}/coordinator/leader/connectivity/*.go"
             - "${base-path}/coordinator/leader/departure/*.go"
@@ -98,6 +99,7 @@ linters:
             - github.com/musterhq/muster/coordinator/checks/series
             - github.com/musterhq/muster/coordinator/checks/uptime
             - github.com/musterhq/muster/coordinator/checks/verdict
+            - github.com/musterhq/muster/coordinator/checks/voters
             - github.com/musterhq/muster/integrations/kube/core
             - github.com/dustin/go-humanize/english
             - github.com/robfig/cron/v3 # only its parser is used
@@ -315,7 +317,7 @@ linters:
     rules:
       # Only the pure packages are forbidden to read the clock.
       - linters: [forbidigo]
-        path-except: ^(agent/pod|agent/probing/health|coordinator/api/disruption|coordinator/alert/(delivery|rules)|coordinator/checks/(paths|push|report|series|uptime|verdict)|coordinator/leader/claims|coordinator/leader/connectivity|coordinator/leader/departure|coordinator/leader/failover|coordinator/leader/placement|coordinator/network/podnet|coordinator/restarts/restartlimit|coordinator/leader/workload|internal/probelint|integrations/operator/failover/plan|internal/model/(check|schedule|silence|spec|validation)|internal/diagnosis|internal/fence)/
+        path-except: ^(agent/pod|agent/probing/health|coordinator/api/disruption|coordinator/alert/(delivery|rules)|coordinator/checks/(paths|push|report|series|uptime|verdict|voters)|coordinator/leader/claims|coordinator/leader/connectivity|coordinator/leader/departure|coordinator/leader/failover|coordinator/leader/placement|coordinator/network/podnet|coordinator/restarts/restartlimit|coordinator/leader/workload|internal/probelint|integrations/operator/failover/plan|internal/model/(check|schedule|silence|spec|validation)|internal/diagnosis|internal/fence)/
       - linters: [forbidigo]
         path: _test\.go$
       # Errors from Close only matter for written files, and that code checks them explicitly.

@@ -18,6 +18,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/alert/rules"    //nolint:depguard // the simulation needs the unexported tally
 	"github.com/musterhq/muster/coordinator/checks/verdict" //nolint:depguard // as above
+	"github.com/musterhq/muster/coordinator/checks/voters"  //nolint:depguard // as above
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
@@ -56,7 +57,7 @@ func newLossyWorldOf(seed uint64, probe check.Probe, nodes ...string) *lossyWorl
 	check.Default(&w.check)
 	w.table.SetCheck(&w.check, "", func(verdict.TargetID) *check.TargetRecord { return nil }, w.Now)
 	for _, name := range nodes {
-		w.table.SetNode(verdict.Node{Name: name, Handlers: check.Handlers(), Version: check.Version, Ready: true}, w.Now)
+		w.table.SetNode(voters.Node{Name: name, Handlers: check.Handlers(), Version: check.Version, Ready: true}, w.Now)
 		w.table.Reassign(w.Now)
 		_, targets := w.table.Assignment(name, w.check.Key())
 		phase := time.Duration(w.random.Int64N(int64(2 * w.check.Spec.Probe.Period)))

@@ -10,6 +10,7 @@ import (
 	"github.com/musterhq/muster/coordinator/alert/receiver"
 	"github.com/musterhq/muster/coordinator/alert/rules"
 	"github.com/musterhq/muster/coordinator/checks/verdict"
+	"github.com/musterhq/muster/coordinator/checks/voters"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
@@ -25,7 +26,7 @@ type fleet struct {
 
 // simulatedNode applies the thresholds, retries after 2 s and obeys triggers, like an agent.
 type simulatedNode struct {
-	verdict.Node
+	voters.Node
 	outcome spec.Outcome
 	report  check.VoteReport
 	due     time.Time
@@ -40,7 +41,7 @@ func startFleet(f *fixture, count int, period time.Duration) *fleet {
 	now := time.Now()
 	for i := range count {
 		n := &simulatedNode{outcome: spec.OutcomeSuccess, due: now.Add(period * time.Duration(i*7919%count) / time.Duration(count))}
-		n.Node = verdict.Node{Name: fmt.Sprintf("n%04d", i), Handlers: []spec.CheckHandler{check.HandlerHTTP}, Ready: true}
+		n.Node = voters.Node{Name: fmt.Sprintf("n%04d", i), Handlers: []spec.CheckHandler{check.HandlerHTTP}, Ready: true}
 		n.report.Vote = check.VoteMissing
 		w.nodes = append(w.nodes, n)
 		w.table.SetNode(n.Node, now)

@@ -7,6 +7,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/alert/rules"
 	"github.com/musterhq/muster/coordinator/checks/verdict"
+	"github.com/musterhq/muster/coordinator/checks/voters"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/silence"
@@ -23,7 +24,7 @@ type shops struct {
 // startShops begins with the passing checks apple, berry and cherry.
 func startShops(f *fixture) *shops {
 	s := &shops{fixture: f, table: verdict.New(nil), outcomes: map[string]spec.Outcome{}}
-	s.table.SetNode(verdict.Node{Name: "n1", Handlers: []spec.CheckHandler{check.HandlerHTTP}, Ready: true}, time.Now())
+	s.table.SetNode(voters.Node{Name: "n1", Handlers: []spec.CheckHandler{check.HandlerHTTP}, Ready: true}, time.Now())
 	f.deps.Rules = append(f.deps.Rules, s.step)
 	f.cfg.RepeatInterval = 10 * time.Minute
 	f.restart()

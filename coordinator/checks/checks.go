@@ -26,6 +26,7 @@ import (
 	"github.com/musterhq/muster/coordinator/checks/series"
 	"github.com/musterhq/muster/coordinator/checks/uptime"
 	"github.com/musterhq/muster/coordinator/checks/verdict"
+	"github.com/musterhq/muster/coordinator/checks/voters"
 	"github.com/musterhq/muster/coordinator/clock"
 	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/store"
@@ -328,7 +329,7 @@ func (c *Checks) syncNode(view *store.View, name string, now time.Time) {
 		c.table.RemoveNode(name)
 		return
 	}
-	update := verdict.Node{
+	update := voters.Node{
 		Name: name, Labels: node.Meta().Labels, Handlers: node.Info.CheckHandlers, Version: node.Info.CheckVersion, Outpost: node.Outpost(),
 		Trace: node.Info.CheckTrace,
 	}

@@ -15,6 +15,7 @@ import (
 	"github.com/musterhq/muster/coordinator/checks/report"
 	"github.com/musterhq/muster/coordinator/checks/uptime"
 	"github.com/musterhq/muster/coordinator/checks/verdict"
+	"github.com/musterhq/muster/coordinator/checks/voters"
 	"github.com/musterhq/muster/coordinator/clock"
 	"github.com/musterhq/muster/coordinator/clock/clocktest"
 	"github.com/musterhq/muster/coordinator/store"
@@ -54,7 +55,7 @@ func (f *calendarFixture) takeOver(downtime time.Duration) {
 	// The node comes before the checks. Otherwise each target would get a transition, and its record would be written.
 	now := f.termClock.Read().Wall
 	handlers := []spec.CheckHandler{check.HandlerHTTP}
-	f.table.SetNode(verdict.Node{Name: "n1", Handlers: handlers, Version: check.Version, Ready: true, Connected: now.Add(-time.Hour)}, now)
+	f.table.SetNode(voters.Node{Name: "n1", Handlers: handlers, Version: check.Version, Ready: true, Connected: now.Add(-time.Hour)}, now)
 	f.Do(func(*verdict.Table, time.Time) {})
 }
 

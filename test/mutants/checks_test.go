@@ -2,7 +2,7 @@ package mutants
 
 var checkMutants = []mutant{
 	// A check with a Secret shares its pool of nodes with a check that outposts may probe.
-	{"verdicts", "coordinator/checks/verdict/assign.go", `check.NeededVersion(), allowsOutposts(check), check.Spec.From.NodeSelector)`,
+	{"verdicts", "coordinator/checks/voters/pool.go", `check.NeededVersion(), allowsOutposts(check), check.Spec.From.NodeSelector)`,
 		`check.NeededVersion(), true, check.Spec.From.NodeSelector)`},
 	// A new leader blames a job for the pings that only the previous one knew.
 	{"push", "coordinator/checks/push/job.go", `lostPingGrace: writePause`, `lostPingGrace: 0`},
@@ -33,7 +33,7 @@ var checkMutants = []mutant{
 	// A lost node gives an alert about its pairs.
 	{"alerts", "coordinator/alert/rules/target.go", `rule == unknownRule && c.ownNodeIsAway(target)`, `false`},
 	// The pairs of a suspect node lose their only vote.
-	{"verdicts", "coordinator/checks/verdict/vote.go", `v.node.suspect() && !v.ofPair`, `v.node.suspect()`},
+	{"verdicts", "coordinator/checks/verdict/vote.go", `v.node.Suspect() && !v.ofPair`, `v.node.Suspect()`},
 	// A failure counts as the first success toward successThreshold.
 	{"verdicts", "agent/checks/tally.go", `t.passed = 0`, `t.passed = 1`},
 

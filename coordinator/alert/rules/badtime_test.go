@@ -10,6 +10,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/checks/uptime"
 	"github.com/musterhq/muster/coordinator/checks/verdict"
+	"github.com/musterhq/muster/coordinator/checks/voters"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
@@ -19,7 +20,7 @@ func (f *checkFixture) takeOver(gaps ...uptime.Gap) {
 	old := f.table
 	f.table = verdict.New(gaps)
 	f.TermStart = f.Now
-	f.table.SetNode(verdict.Node{Name: "n1", Handlers: []spec.CheckHandler{check.HandlerHTTP}, Ready: true}, f.Now)
+	f.table.SetNode(voters.Node{Name: "n1", Handlers: []spec.CheckHandler{check.HandlerHTTP}, Ready: true}, f.Now)
 	f.table.SetCheck(new(f.check), "", old.Record, f.Now)
 }
 

@@ -4,14 +4,14 @@ import (
 	"testing"
 	"time"
 
-	"github.com/musterhq/muster/coordinator/checks/verdict"
+	"github.com/musterhq/muster/coordinator/checks/voters"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
 func TestATargetOfADrainedNodeIsQuietOnlyWhileThatNodeHasNoResult(t *testing.T) {
 	idle := func(f *checkFixture, ready bool) {
-		f.table.SetNode(verdict.Node{Name: "n1", Handlers: []spec.CheckHandler{check.HandlerHTTP}, Ready: ready}, f.Now)
+		f.table.SetNode(voters.Node{Name: "n1", Handlers: []spec.CheckHandler{check.HandlerHTTP}, Ready: ready}, f.Now)
 		for range 300 {
 			f.table.Reassign(f.Now)
 			f.table.Tick(f.Now)

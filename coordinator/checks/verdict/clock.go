@@ -1,11 +1,11 @@
 package verdict
 
 import (
-	"maps"
 	"time"
 
 	"github.com/musterhq/muster/coordinator/checks/paths"
 	"github.com/musterhq/muster/coordinator/checks/push"
+	"github.com/musterhq/muster/coordinator/checks/voters"
 	"github.com/musterhq/muster/internal/model/check"
 )
 
@@ -25,12 +25,9 @@ func (t *Table) SetClock(offset time.Duration, recent push.ClockStep) {
 	t.recentStep = recent
 	move.Each(&t.ticked, &t.lastPingGap.From, &t.lastPingGap.To)
 	for _, node := range t.nodes {
-		move.Each(&node.Connected, &node.UnreadySince, &node.unready, &node.away, &node.suspectSince, &node.lastDoubt)
+		node.lastDoubt = move(node.lastDoubt)
 	}
-	pools := map[*pool]bool{}
-	for pool := range maps.Values(t.pools) {
-		pools[pool] = true
-	}
+	pools := map[*voters.Pool]bool{}
 	var evidence []*paths.Evidence
 	for _, c := range t.checks {
 		if c.pool != nil {
@@ -53,11 +50,7 @@ func (t *Table) SetClock(offset time.Duration, recent push.ClockStep) {
 			t.publish(target)
 		}
 	}
-	for pool := range pools {
-		for zone, since := range pool.lost {
-			pool.lost[zone] = move(since)
-		}
-	}
+	t.fleet.MoveTimes(move, pools)
 	t.traces.MoveTimes(move, evidence)
 }
 

@@ -71,7 +71,7 @@ func (t *Table) decide(target *targetState, now time.Time) conclusion {
 		return t.unknown(target, now)
 	}
 
-	// Row 5: a node fails, and the only passing node is an outpost (an agent outside of the cluster). An outpost is not trusted, so
+	// Row 5: a node fails, and the only passing node is an outpost. An outpost is not trusted, so
 	// its vote alone can't make the target Up.
 	if failing != nil && passing == 1 && target.find((*voteState).passes).node.Outpost {
 		if target.undecided.total < Grace && !Unjudged(target.current()) {
@@ -256,21 +256,4 @@ func (t *targetState) whyUnconfirmed() string {
 	}
 	cause := t.commonest(check.Unknown, (*voteState).fails).message
 	return fmt.Sprintf("%d of %d nodes fail, but %s: %s", failing, t.size(), obstacle, cause)
-}
-
-func (c *checkState) whyNoNodes() string {
-	if c.Spec.From.EachNode && len(c.Spec.From.NodeSelector) > 0 {
-		return "no node matches from.nodeSelector"
-	}
-	if c.Spec.From.EachNode {
-		return "the cluster has no node, and outposts take part only if from.nodeSelector matches them"
-	}
-	if c.pool.lacksTrust {
-		return "only outposts could probe the check, and they get a check with a Secret or a login only with from.secretsOnOutposts"
-	}
-	message := c.WhyNoNode()
-	if c.pool.lacksUpgrade {
-		message += "; agents of an older build don't know the check's settings, so upgrade them"
-	}
-	return message
 }

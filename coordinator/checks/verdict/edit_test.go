@@ -75,8 +75,9 @@ func TestThePreviousURLDecidesNothingAboutTheNewOne(t *testing.T) {
 		t.Error("the new address gets traffic without a vote")
 	}
 	got := w.table.Targets(name, w.now)[0]
-	if facts := w.table.Facts(TargetID{Check: name, URL: got.Target}); len(maps.Collect(facts.Backward())) != 1 || got.Flapping || !got.Since.Equal(w.now) {
-		t.Errorf("got %+v, and the alert rules see %+v", got, maps.Collect(facts.Backward()))
+	seen := maps.Collect(w.table.Facts(TargetID{Check: name, URL: got.Target}).Backward())
+	if len(seen) != 1 || got.Flapping || !got.Since.Equal(w.now) {
+		t.Errorf("got %+v, and the alert rules see %+v", got, seen)
 	}
 }
 

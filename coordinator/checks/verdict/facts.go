@@ -106,7 +106,7 @@ func (t *Table) factsOf(target *targetState) *Facts {
 		}
 	}
 	if node := t.nodes[target.node]; node != nil {
-		facts.NodeAway = node.away
+		facts.NodeAway = node.Away
 	}
 	if target.blamesDependency() {
 		facts.Dependencies = t.failingDependencies(target.check, target.node)

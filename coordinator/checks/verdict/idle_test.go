@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/musterhq/muster/coordinator/checks/voters"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
@@ -68,9 +69,10 @@ func (w *twins) both(change func(*Table)) {
 }
 
 func (w *twins) setNode(i int, ready bool) {
-	node := Node{
-		Name: fmt.Sprint("n", i), Labels: map[string]string{zoneLabel: fmt.Sprint(i % 2)}, Handlers: []spec.CheckHandler{check.HandlerHTTP},
-		Outpost: i == 0, Ready: ready, Lost: !ready && w.IntN(3) == 0, Connected: w.now,
+	node := voters.Node{
+		Name: fmt.Sprint("n", i), Labels: map[string]string{voters.ZoneLabel: fmt.Sprint(i % 2)},
+		Handlers: []spec.CheckHandler{check.HandlerHTTP},
+		Outpost:  i == 0, Ready: ready, Lost: !ready && w.IntN(3) == 0, Connected: w.now,
 	}
 	w.both(func(t *Table) { t.SetNode(node, w.now) })
 }

@@ -141,7 +141,8 @@ func TestAnOutageHasItsVotesAfterSixtyNightlyWindows(t *testing.T) {
 		}
 		got := w.history()
 		outage := got.Transitions[slices.IndexFunc(got.Transitions, func(s check.Transition) bool { return s.Verdict == check.Down })]
-		if outage.Paused || len(outage.Votes) != 3 || outage.Message == "" || len(got.Outages) != 1 || len(got.Transitions) > uptime.MaxTransitions {
+		if outage.Paused || len(outage.Votes) != 3 || outage.Message == "" || len(got.Outages) != 1 ||
+			len(got.Transitions) > uptime.MaxTransitions {
 			t.Errorf("stops at night %t: the first Down is %+v, and the outages are %+v", stopsAtNight, outage, got.Outages)
 		}
 	}

@@ -6,8 +6,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/musterhq/muster/coordinator/checks/voters"
 	"github.com/musterhq/muster/internal/model/check"
-	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // A check with from.eachNode has one target for each URL and selected node. Such a target is called a pair, and only its own node votes
@@ -64,19 +64,6 @@ func (t *Table) registerEachNode(c *checkState) {
 	}
 }
 
-// selectedNodes returns the sorted names of the nodes that a check with eachNode selects.
-func (t *Table) selectedNodes(c *check.Check) (names []string) {
-	selector := spec.Selector{Labels: c.Spec.From.NodeSelector}
-	for name, node := range t.nodes {
-		unnamedOutpost := node.Outpost && len(selector.Labels) == 0
-		if !unnamedOutpost && selector.Matches(node.Labels) {
-			names = append(names, name)
-		}
-	}
-	slices.Sort(names)
-	return names
-}
-
 // nodesToKeep returns the sorted nodes for which SetCheck gives a check its targets. With eachNode, these are only the nodes that already
 // have a target or a stored record. Reassign adds the others. So after a takeover, no new pair takes the room of a stored one.
 func (t *Table) nodesToKeep(c *checkState, update *check.Check, stored func(TargetID) *check.TargetRecord) []string {
@@ -90,13 +77,13 @@ func (t *Table) nodesToKeep(c *checkState, update *check.Check, stored func(Targ
 		}
 		return len(c.targetsOn(node)) == 0 && !slices.ContainsFunc(update.Spec.Targets, isStored)
 	}
-	return slices.DeleteFunc(slices.Insert(t.selectedNodes(update), 0, noNode), isNew)
+	return slices.DeleteFunc(slices.Insert(t.fleet.Selected(update), 0, noNode), isNew)
 }
 
 // admitNodes returns the sorted nodes for which a check with eachNode must have targets, with noNode if it needs placeholders. leftOut is
 // the number of selected nodes for which the cluster has no room. A node that has its pairs keeps them.
 func (t *Table) admitNodes(c *checkState) (nodes []string, leftOut int) {
-	selected := t.selectedNodes(c.Check)
+	selected := t.fleet.Selected(c.Check)
 	room := (t.maxTargets - t.Len() + len(c.targets)) / len(c.Spec.Targets)
 	for _, node := range selected {
 		if len(c.targetsOn(node)) > 0 {
@@ -142,13 +129,13 @@ func (t *Table) reassignPairs(c *checkState, now time.Time) {
 	}
 	c.targets = targets
 
-	needs := requirementsOf(c.Check)
+	needs := voters.RequirementsOf(c.Check)
 	for _, target := range c.targets {
-		var voters []*nodeState
-		if node := t.nodes[target.node]; node != nil && needs.obstacle(node) == "" {
-			voters = []*nodeState{node}
+		var own []*voters.Candidate
+		if node := t.nodes[target.node]; node != nil && needs.Obstacle(node.Candidate) == "" {
+			own = []*voters.Candidate{node.Candidate}
 		}
-		t.setNodes(target, voters, now)
+		t.setNodes(target, own, now)
 	}
 }
 
@@ -163,37 +150,10 @@ func (t *Table) tickPairs() {
 	}
 }
 
-// requirements is what a node needs to probe a check.
-type requirements struct {
-	check           *check.Check
-	handler         spec.CheckHandler
-	version         int32
-	outpostsAllowed bool
-}
-
-func requirementsOf(c *check.Check) requirements {
-	return requirements{check: c, handler: c.Handler(), version: c.NeededVersion(), outpostsAllowed: allowsOutposts(c)}
-}
-
-// obstacle returns why a node can't probe the check, or "" if it can.
-func (r requirements) obstacle(node *nodeState) string {
-	switch {
-	case len(node.Handlers) == 0:
-		return "the agent of " + node.Name + " probes no checks: start it without --checks=false"
-	case node.Version < r.version:
-		return "the agent of " + node.Name + " is of an older build, and does not know the check's settings: upgrade it"
-	case !slices.Contains(node.Handlers, r.handler):
-		return "the agent of " + node.Name + " lacks " + r.check.DescribeHandler()
-	case node.Outpost && !r.outpostsAllowed:
-		return "the outpost " + node.Name + " gets a check with a Secret only with from.secretsOnOutposts"
-	}
-	return ""
-}
-
 // Obstacle returns why a node can't probe a valid check. It returns "" if the node can, or does not exist.
 func (t *Table) Obstacle(c *check.Check, name string) string {
 	if node := t.nodes[name]; node != nil {
-		return requirementsOf(c).obstacle(node)
+		return voters.RequirementsOf(c).Obstacle(node.Candidate)
 	}
 	return ""
 }
@@ -206,7 +166,7 @@ func (t *Table) whyNoVoter(target *targetState) string {
 	if leftOut := target.check.leftOut; leftOut > 0 {
 		return fmt.Sprintf("%d selected nodes are left out, because a cluster has at most %d targets", leftOut, t.maxTargets)
 	}
-	return target.check.whyNoNodes()
+	return voters.WhyNone(target.check.Check, target.check.pool)
 }
 
 // LenWith returns the number of targets that the cluster would have after the creation or the update of a check. It also reports whether
@@ -214,7 +174,7 @@ func (t *Table) whyNoVoter(target *targetState) string {
 func (t *Table) LenWith(update *check.Check) (total int, grows bool) {
 	needed := func(c *check.Check) int {
 		if c.Spec.From.EachNode {
-			return len(c.Spec.Targets) * max(1, len(t.selectedNodes(c)))
+			return len(c.Spec.Targets) * max(1, len(t.fleet.Selected(c)))
 		}
 		return len(c.Spec.Targets)
 	}

@@ -9,6 +9,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"github.com/musterhq/muster/coordinator/checks/voters"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
@@ -16,7 +17,7 @@ import (
 func eachNode(c *check.Check) { c.Spec.From.EachNode = true }
 
 func inZone(zone string) func(*check.Check) {
-	return func(c *check.Check) { c.Spec.From.NodeSelector = map[string]string{zoneLabel: zone} }
+	return func(c *check.Check) { c.Spec.From.NodeSelector = map[string]string{voters.ZoneLabel: zone} }
 }
 
 func pairOf(name, node string) TargetID {
@@ -40,7 +41,7 @@ func (w *world) wantPairs(name, want string) []*check.TargetStatus {
 }
 
 // changeNode changes a node without a restart.
-func (w *world) changeNode(name string, change func(*Node)) {
+func (w *world) changeNode(name string, change func(*voters.Node)) {
 	change(&w.agents[name].Node)
 	w.table.SetNode(w.agents[name].Node, w.now)
 	w.run(5 * time.Second)
@@ -82,8 +83,8 @@ func TestPairKeepsItsHistoryUntilItsNodeIsDeletedOrUnselected(t *testing.T) {
 		t.Errorf("the node that was lost has the outages %v", outages)
 	}
 
-	w.changeNode("n2", func(n *Node) { n.Labels = nil })
-	w.changeNode("n3", func(n *Node) { n.Labels = map[string]string{zoneLabel: "a"} })
+	w.changeNode("n2", func(n *voters.Node) { n.Labels = nil })
+	w.changeNode("n3", func(n *voters.Node) { n.Labels = map[string]string{voters.ZoneLabel: "a"} })
 	w.deleteNode("n1")
 	w.wantPairs("disk", "n3=Up n4=Up")
 	if w.stored[pairOf("disk", "n1")] != nil || w.stored[pairOf("disk", "n2")] != nil || len(w.agents["n2"].probes) > 0 {
@@ -106,14 +107,14 @@ func TestReplacedURLKeepsTheHistoryOfEachNode(t *testing.T) {
 }
 
 func TestSelectedNodeThatCannotProbeIsUnknownAndNamesTheCause(t *testing.T) {
-	for cause, change := range map[string]func(*Node){
-		"lacks the handler http": func(n *Node) { n.Handlers = []spec.CheckHandler{check.HandlerTCP} },
-		"--checks=false":         func(n *Node) { n.Handlers = nil },
-		"upgrade it":             func(n *Node) { n.Version = 0 },
-		"secretsOnOutposts":      func(n *Node) { n.Outpost = true },
+	for cause, change := range map[string]func(*voters.Node){
+		"lacks the handler http": func(n *voters.Node) { n.Handlers = []spec.CheckHandler{check.HandlerTCP} },
+		"--checks=false":         func(n *voters.Node) { n.Handlers = nil },
+		"upgrade it":             func(n *voters.Node) { n.Version = 0 },
+		"secretsOnOutposts":      func(n *voters.Node) { n.Outpost = true },
 	} {
 		w := newWorld(t, "a")
-		w.changeNode("n1", func(n *Node) { n.Version = check.Version })
+		w.changeNode("n1", func(n *voters.Node) { n.Version = check.Version })
 		w.apply("disk", 1, eachNode, inZone("a"), func(c *check.Check) {
 			c.Spec.Probe.TLS = &check.TLS{SecretName: "ca", CertificateOnly: true}
 		})
@@ -128,7 +129,7 @@ func TestSelectedNodeThatCannotProbeIsUnknownAndNamesTheCause(t *testing.T) {
 
 func TestOutpostHasPairsOnlyIfASelectorMatchesIt(t *testing.T) {
 	w := newWorld(t, "a", "home")
-	w.changeNode("n2", func(n *Node) { n.Outpost = true })
+	w.changeNode("n2", func(n *voters.Node) { n.Outpost = true })
 	w.apply("all", 1, eachNode)
 	w.apply("home", 1, eachNode, inZone("home"))
 	w.apply("none", 1, eachNode, inZone("moon"))

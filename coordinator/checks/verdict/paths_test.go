@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/coordinator/checks/paths"
+	"github.com/musterhq/muster/coordinator/checks/voters"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
@@ -47,7 +48,7 @@ func (f *pathFixture) takeOver() {
 	old := f.Table
 	f.Table = New(nil)
 	for _, node := range []string{"n1", "n2", "n3"} {
-		f.SetNode(Node{Name: node, Handlers: []spec.CheckHandler{check.HandlerHTTP}, Ready: true, Trace: true}, f.now)
+		f.SetNode(voters.Node{Name: node, Handlers: []spec.CheckHandler{check.HandlerHTTP}, Ready: true, Trace: true}, f.now)
 	}
 	f.SetCheck(f.check, "", func(id TargetID) *check.TargetRecord {
 		if old == nil {

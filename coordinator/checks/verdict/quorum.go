@@ -38,12 +38,12 @@ func (t *targetState) suffices(selected func(*voteState) bool) bool {
 		if !selected(vote) {
 			continue
 		}
-		if vote.node.zone != first.node.zone {
+		if vote.node.Zone != first.node.Zone {
 			return true
 		}
 		since = spec.Earlier(since, vote.since)
 	}
-	return !t.otherZoneCounts(first.node.zone, since)
+	return !t.otherZoneCounts(first.node.Zone, since)
 }
 
 // otherZoneCounts reports whether another zone must confirm a failure that only the given zone has seen. The
@@ -60,17 +60,17 @@ func (t *targetState) otherZoneCounts(zone string, since time.Time) bool {
 	if t.undecided.running {
 		since = spec.Earlier(since, t.undecided.lastRun.Add(-t.undecided.total))
 	}
-	for other, lost := range t.check.pool.lost {
+	for other, lost := range t.check.pool.Lost {
 		lostTogether := since.Sub(lost) < t.check.voteLifetime()
 		if other != zone && lostTogether && t.current().Verdict != check.Down {
 			return true
 		}
 	}
 	return t.has(func(vote *voteState) bool {
-		if vote.node.zone == zone || !vote.node.available {
+		if vote.node.Zone == zone || !vote.node.Available {
 			return false
 		}
-		if !t.unsound(vote.node) {
+		if !t.unsound(vote.node.Candidate) {
 			return true
 		}
 		return t.retryWait.total < t.check.voteLifetime() && t.failedBeforeReturnOf(vote.node)
@@ -88,7 +88,7 @@ func (t *targetState) failedBeforeReturnOf(node *nodeState) bool {
 		return false
 	}
 	return t.has(func(vote *voteState) bool {
-		return vote.fails() && vote.node.zone != node.zone && vote.cause.Time.Before(node.Connected)
+		return vote.fails() && vote.node.Zone != node.Zone && vote.cause.Time.Before(node.Connected)
 	})
 }
 
@@ -102,7 +102,7 @@ func (t *targetState) updateRetryWait(now time.Time) {
 		return
 	}
 	waits := t.has(func(vote *voteState) bool {
-		return vote.node.available && t.unsound(vote.node) && t.failedBeforeReturnOf(vote.node)
+		return vote.node.Available && t.unsound(vote.node.Candidate) && t.failedBeforeReturnOf(vote.node)
 	})
 	t.retryWait.update(waits, now)
 }

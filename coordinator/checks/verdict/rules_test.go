@@ -13,6 +13,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"github.com/musterhq/muster/coordinator/checks/voters"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
@@ -127,13 +128,13 @@ func TestVoteExpiresAfterTwoPeriodsAndTheTimeout(t *testing.T) {
 func TestEachCheckGetsExactlyItsEligibleNodesAfterAnyChange(test *testing.T) {
 	rapid.Check(test, func(t *rapid.T) {
 		w := newWorld(test)
-		nodes := map[string]Node{}
+		nodes := map[string]voters.Node{}
 		anyName := rapid.SampledFrom([]string{"a", "b", "c"})
 		anyLabels := rapid.SampledFrom([]map[string]string{nil, {"site": "x"}, {"site": "y"}})
 		anyURL := rapid.SampledFrom([]string{"https://host/", "tls://host:1"})
 		t.Repeat(map[string]func(*rapid.T){
 			"set node": func(t *rapid.T) {
-				node := Node{
+				node := voters.Node{
 					Name: anyName.Draw(t, "name"), Labels: anyLabels.Draw(t, "labels"), Outpost: rapid.Bool().Draw(t, "outpost"), Ready: true,
 					Handlers: []spec.CheckHandler{check.HandlerOf(anyURL.Draw(t, "handler"))},
 				}
@@ -182,7 +183,7 @@ func TestLostNodeIsReplacedAtOnceAndAnUnreadyOneAfterAWait(t *testing.T) {
 		name := w.nodesOf("web", 0)[0]
 		w.agents[name].Lost = lost
 		w.setReady(name, false)
-		w.skip(replaceAfter - time.Second)
+		w.skip(voters.ReplaceAfter - time.Second)
 		if slices.Contains(w.nodesOf("web", 0), name) == lost {
 			t.Errorf("%s is lost: %t; nodes %v", name, lost, w.nodesOf("web", 0))
 		}

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/coordinator/checks/uptime"
+	"github.com/musterhq/muster/coordinator/checks/voters"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
@@ -151,8 +152,9 @@ func (s *simulation) checkVerdicts() {
 // checkAssignments compares the nodes that were chosen step by step with a choice from all nodes.
 func (s *simulation) checkAssignments() {
 	for _, g := range s.table.checks[idOf("web", 0).Check].targets {
-		want := choose(g.hash, g.check.pool.nodes, g.check.size(), g.unsound)
-		if !g.unsettled && (len(want) != len(g.votes) || slices.ContainsFunc(want, func(n *nodeState) bool { return g.voteOf(n.Name) == nil })) {
+		want := g.check.pool.Choose(g.hash, g.check.size(), g.unsound)
+		lacksVote := func(n *voters.Candidate) bool { return g.voteOf(n.Name) == nil }
+		if !g.unsettled && (len(want) != len(g.votes) || slices.ContainsFunc(want, lacksVote)) {
 			s.t.Fatalf("%s has the votes %+v, want %d others", g.url, g.nodeVotes(s.now), len(want))
 		}
 	}

@@ -21,9 +21,8 @@ const (
 
 // suspicion is the evidence that a node's own network is broken.
 type suspicion struct {
-	// suspectSince is when the node became suspect, so that its votes stopped counting. It is zero if the node is not suspect. lastDoubt is
-	// the last time at which the node failed at a quarter or more of the targets that most nodes reach.
-	suspectSince, lastDoubt time.Time
+	// lastDoubt is the last time at which the node failed at a quarter or more of the targets that most nodes reach.
+	lastDoubt time.Time
 	// cleared is true if the node was suspect earlier, and this Table has ended that suspicion.
 	cleared bool
 	// agreed and outvoted count only targets that most nodes reach, because other targets prove nothing about this node. agreed is the number
@@ -34,8 +33,6 @@ type suspicion struct {
 	// They need their own counter, because Tick skips idle targets and does not call tally for them.
 	idleVotes int
 }
-
-func (s *suspicion) suspect() bool { return !s.suspectSince.IsZero() }
 
 // tally counts, for each node of the target, whether it agrees with a passing majority. It uses the votes as the nodes have reported them.
 // The effective vote of a suspect node is always missing, and could never show that the node has recovered.
@@ -82,14 +79,12 @@ func (t *Table) judgeNodes(now time.Time) {
 			node.lastDoubt = now
 		}
 		switch {
-		case !node.suspect() && len(node.outvotedHosts) == suspectHosts && node.outvoted >= node.agreed:
-			node.suspectSince = now
-			t.move(node)
+		case !node.Suspect() && len(node.outvotedHosts) == suspectHosts && node.outvoted >= node.agreed:
+			t.fleet.SetSuspect(node.Candidate, now)
 			newSuspects = append(newSuspects, node)
-		case node.suspect() && now.Sub(node.lastDoubt) >= clearAfter:
-			node.suspectSince = time.Time{}
+		case node.Suspect() && now.Sub(node.lastDoubt) >= clearAfter:
+			t.fleet.SetSuspect(node.Candidate, time.Time{})
 			node.cleared = true
-			t.move(node)
 		}
 		node.agreed = 0
 		node.outvoted = 0
@@ -110,7 +105,7 @@ func (t *Table) cancelOutages(node *nodeState, now time.Time) {
 			if vote == nil || !vote.fails() {
 				continue
 			}
-			trustedFailure := func(other *voteState) bool { return other.fails() && !other.node.suspect() }
+			trustedFailure := func(other *voteState) bool { return other.fails() && !other.node.Suspect() }
 			recentlyDown := target.current().Verdict == check.Down && now.Sub(target.decided) < cancelWithin
 			if recentlyDown && !target.suffices(trustedFailure) {
 				t.undoTransition(target)
@@ -124,8 +119,8 @@ func (t *Table) cancelOutages(node *nodeState, now time.Time) {
 func (t *Table) Suspects() map[string]time.Time {
 	suspects := map[string]time.Time{}
 	for name, node := range t.nodes {
-		if node.suspect() {
-			suspects[name] = node.suspectSince
+		if node.Suspect() {
+			suspects[name] = node.SuspectSince
 		}
 	}
 	return suspects
@@ -134,7 +129,7 @@ func (t *Table) Suspects() map[string]time.Time {
 // Agreement returns for how long a suspect node has agreed with the other nodes again, in steps of 10 s and up to 50 s. It returns 0 for
 // any other node.
 func (t *Table) Agreement(name string, now time.Time) time.Duration {
-	if node := t.nodes[name]; node != nil && node.suspect() {
+	if node := t.nodes[name]; node != nil && node.Suspect() {
 		return progress(now.Sub(node.lastDoubt))
 	}
 	return 0
@@ -146,9 +141,9 @@ func (t *Table) Agreement(name string, now time.Time) time.Duration {
 //
 // The parameter agreed is the last result of Agreement under the earlier leader.
 func (t *Table) InheritSuspect(name string, agreed time.Duration, now time.Time) {
-	if node := t.nodes[name]; node != nil && !node.suspect() && !node.cleared {
-		node.suspectSince = now
+	if node := t.nodes[name]; node != nil && !node.Suspect() && !node.cleared {
+		t.fleet.SetSuspect(node.Candidate, now)
 		node.lastDoubt = now.Add(-agreed)
-		t.move(node)
+		node.expireChecks()
 	}
 }

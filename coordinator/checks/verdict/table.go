@@ -1,7 +1,6 @@
 package verdict
 
 import (
-	"maps"
 	"reflect"
 	"slices"
 	"time"
@@ -11,37 +10,10 @@ import (
 	"github.com/musterhq/muster/coordinator/checks/report"
 	"github.com/musterhq/muster/coordinator/checks/series"
 	"github.com/musterhq/muster/coordinator/checks/uptime"
+	"github.com/musterhq/muster/coordinator/checks/voters"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
-
-// Node is a node that may probe targets.
-type Node struct {
-	Name     string
-	Labels   map[string]string
-	Handlers []spec.CheckHandler
-	// Version is the node's check.Version.
-	Version int32
-	Outpost bool
-	// Trace means that the node traces paths on request.
-	Trace bool
-	// Ready is true if the node is connected and healthy. The votes of a node that is not Ready count as missing.
-	Ready bool
-	// Lost means that the node is known to be dead, so it is replaced without a wait.
-	Lost bool
-	// Connected is when the node's stream opened. A failed attempt from before that time does not count, because the node's own link may
-	// have been down.
-	Connected time.Time
-	// UnreadySince is when the node stopped being Ready according to its stored status, which may be from an earlier leader. It may be
-	// zero.
-	UnreadySince time.Time
-}
-
-// isAway reports whether the cluster knows that the node is not Ready. That is not so if only its stream of votes is closed.
-func (n *Node) isAway() bool {
-	hasBadStatus := n.Lost || !n.UnreadySince.IsZero()
-	return hasBadStatus && !n.Ready
-}
 
 // Table is the state of all checks. It is not safe for concurrent use. The times that its methods get must never decrease,
 // except after SetClock.
@@ -55,7 +27,7 @@ type Table struct {
 	nodes    map[string]*nodeState
 	checks   map[spec.ObjectName]*checkState
 	handles  map[uint64]*targetState
-	pools    map[string]*pool
+	fleet    *voters.Fleet
 	calendar uptime.Calendar
 	changes  Changes
 
@@ -82,26 +54,12 @@ type Table struct {
 	ticked time.Time
 
 	lastHandle uint64
-	// moved and unsettled tell the next Reassign what to do. moved is true if the rank or eligibility of any node has changed. unsettled has
-	// the checks with a target whose nodes must be chosen again.
-	moved     bool
+	// unsettled has the checks with a target whose nodes the next Reassign must choose again.
 	unsettled map[spec.ObjectName]*checkState
 }
 
 type nodeState struct {
-	Node
-	zone string
-	hash uint64
-	// unready is when the node stopped being Ready.
-	unready time.Time
-	// away is the last time at which the node was known to be away, or zero; see Node.isAway.
-	away time.Time
-	// available is true until the node has been unready for replaceAfter.
-	available bool
-	// returning is true while the node waits for its turn to connect to a new leader; see Table.Await.
-	returning bool
-	// moved means that the node's rank or eligibility has changed since the last Reassign.
-	moved bool
+	*voters.Candidate
 	// checks counts the node's targets per check.
 	checks map[*checkState]int
 	suspicion
@@ -115,7 +73,7 @@ type checkState struct {
 	targets     []*targetState // sorted by compareTargets
 	poolKey     string
 	// pool is nil for a check with eachNode.
-	pool *pool
+	pool *voters.Pool
 	// leftOut and sweeps are only for a check with eachNode. leftOut is the number of selected nodes for whose pairs there is no room.
 	leftOut int
 	sweeps  map[check.Vote]*sweep
@@ -126,10 +84,10 @@ type checkState struct {
 // New returns an empty Table. gaps are the intervals in which no coordinator ran, oldest first and in steady time.
 func New(gaps []uptime.Gap) *Table {
 	return &Table{
-		nodes: map[string]*nodeState{}, checks: map[spec.ObjectName]*checkState{}, handles: map[uint64]*targetState{}, pools: map[string]*pool{},
+		nodes: map[string]*nodeState{}, checks: map[spec.ObjectName]*checkState{}, handles: map[uint64]*targetState{},
 		unsettled: map[spec.ObjectName]*checkState{}, active: map[*targetState]bool{}, changes: newChanges(),
 		tokenUsers: map[string][]*targetState{}, eachNodeChecks: map[spec.ObjectName]*checkState{}, maxTargets: check.MaxClusterTargets,
-		calendar: uptime.Calendar{Gaps: gaps}, Archive: report.NewArchive(),
+		calendar: uptime.Calendar{Gaps: gaps}, Archive: report.NewArchive(), fleet: voters.NewFleet(),
 		Series: series.New(series.Config{}, func(int) []byte { return nil }, nil),
 	}
 }
@@ -139,31 +97,23 @@ func (t *Table) SetGaps(gaps []uptime.Gap) {
 	t.calendar = uptime.Calendar{Gaps: gaps}.WithOffset(t.calendar.Offset)
 }
 
-// SetNode adds or updates a node. A new node that is not Ready has the time replaceAfter to connect before other nodes get its targets.
-func (t *Table) SetNode(update Node, now time.Time) {
+// SetNode adds or updates a node; see voters.Fleet.Set.
+func (t *Table) SetNode(update voters.Node, now time.Time) {
 	node := t.nodes[update.Name]
 	if node == nil {
-		node = &nodeState{hash: hash(update.Name), unready: now, checks: map[*checkState]int{}}
+		node = &nodeState{checks: map[*checkState]int{}}
 		t.nodes[update.Name] = node
-		t.move(node)
-	}
-	sameAbilities := node.Version == update.Version && slices.Equal(node.Handlers, update.Handlers)
-	if node.Outpost != update.Outpost || !maps.Equal(node.Labels, update.Labels) || !sameAbilities {
-		t.move(node)
-	}
-	if node.Ready && !update.Ready {
-		node.unready = now
+	} else if node.Ready && !update.Ready {
 		node.expireChecks()
 	}
-	node.Node = update
-	node.zone = update.Labels[zoneLabel]
+	node.Candidate = t.fleet.Set(update, now)
 }
 
 // RemoveNode forgets a deleted node. It ignores an unknown name.
 func (t *Table) RemoveNode(name string) {
 	if node := t.nodes[name]; node != nil {
-		node.Ready = false
-		t.move(node)
+		t.fleet.Remove(node.Candidate)
+		node.expireChecks()
 		delete(t.nodes, name)
 		t.traces.RemoveNode(name)
 	}
@@ -189,7 +139,7 @@ func (t *Table) SetCheck(update *check.Check, secrets string, stored func(Target
 	check.secrets = secrets
 	check.pausedUntil = update.PausedUntil()
 	check.absence = absenceOf(update)
-	check.poolKey = poolKey(update)
+	check.poolKey = voters.PoolKey(update)
 	t.unsettled[check.Key()] = check
 	t.registerEachNode(check)
 

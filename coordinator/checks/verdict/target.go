@@ -7,6 +7,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/checks/series"
 	"github.com/musterhq/muster/coordinator/checks/uptime"
+	"github.com/musterhq/muster/coordinator/checks/voters"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
@@ -76,7 +77,7 @@ type targetState struct {
 // newTarget returns a target that continues a stored record, which is in steady time and may be nil.
 func (t *Table) newTarget(c *checkState, id TargetID, stored *check.TargetRecord, now time.Time) *targetState {
 	parsed, _ := check.ParseTarget(id.URL) // the check is valid
-	target := &targetState{check: c, url: id.URL, node: id.Node, host: parsed.Host, hash: hash(c.Key().String() + " " + id.URL)}
+	target := &targetState{check: c, url: id.URL, node: id.Node, host: parsed.Host, hash: voters.Hash(c.Key().String() + " " + id.URL)}
 	target.past = uptime.New(t.calendar, now)
 	if stored != nil && stored.CheckUID == c.UID {
 		target.past = uptime.Load(t.calendar, stored)
@@ -116,10 +117,10 @@ func (t *targetState) has(selected func(*voteState) bool) bool { return t.find(s
 
 // unsound reports whether a node's attempts say nothing about the target. That is the case if the node can't run them (they are errored),
 // or if its own network seems broken (it is suspect).
-func (t *targetState) unsound(node *nodeState) bool {
+func (t *targetState) unsound(node *voters.Candidate) bool {
 	vote := t.voteOf(node.Name)
 	errored := vote != nil && vote.errored()
-	return errored || node.suspect()
+	return errored || node.Suspect()
 }
 
 func (t *targetState) nodeVotes(now time.Time) []check.NodeVote {
@@ -132,7 +133,7 @@ func (t *targetState) nodeVotes(now time.Time) []check.NodeVote {
 }
 
 func (t *targetState) nodeVote(v *voteState, now time.Time) check.NodeVote {
-	vote := check.NodeVote{Node: v.node.Name, Zone: v.node.zone, Vote: v.reported, Since: v.since, Cause: v.cause, Path: v.evidence.Path()}
+	vote := check.NodeVote{Node: v.node.Name, Zone: v.node.Zone, Vote: v.reported, Since: v.since, Cause: v.cause, Path: v.evidence.Path()}
 	if why := v.missing(t.check, now); why != "" {
 		vote.Vote, vote.Missing = check.VoteMissing, why
 		vote.Cause = v.last

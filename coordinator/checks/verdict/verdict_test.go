@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/coordinator/checks/uptime"
+	"github.com/musterhq/muster/coordinator/checks/voters"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
@@ -363,7 +364,7 @@ func TestOneDeadHostOfTheDependencySuppressesNothing(t *testing.T) {
 func TestRestartChangesNoVerdictAndWritesNothing(t *testing.T) {
 	w := newWorld(t, "a", "b", "c", "a", "b")
 	w.outcome = func(_, url string) spec.Outcome {
-		return []spec.Outcome{spec.OutcomeSuccess, spec.OutcomeWarning, spec.OutcomeFailure}[hash(url)%3]
+		return []spec.Outcome{spec.OutcomeSuccess, spec.OutcomeWarning, spec.OutcomeFailure}[voters.Hash(url)%3]
 	}
 	w.apply("web", 30)
 	w.run(2 * time.Minute)
@@ -390,7 +391,7 @@ func TestKilledNodeIsReplacedWithinAPeriodAndOnlyItsTargetsMove(t *testing.T) {
 		before = append(before, w.nodesOf("web", i))
 	}
 	w.setReady("n3", false)
-	w.run(replaceAfter + 31*time.Second)
+	w.run(voters.ReplaceAfter + 31*time.Second)
 	for i, old := range before {
 		now := w.nodesOf("web", i)
 		if slices.ContainsFunc(old, func(n string) bool { return slices.Contains(now, n) == (n == "n3") }) {
@@ -429,7 +430,7 @@ func TestOnlyMatchingNodesGetACheck(t *testing.T) {
 	w.setReady("n3", true)
 	secret := func(c *check.Check) { c.Spec.Probe.TLS = &check.TLS{SecretName: "s"} }
 	for want, changes := range map[string][]func(*check.Check){
-		"[n1]":       {func(c *check.Check) { c.Spec.From.NodeSelector = map[string]string{zoneLabel: "a"} }},
+		"[n1]":       {func(c *check.Check) { c.Spec.From.NodeSelector = map[string]string{voters.ZoneLabel: "a"} }},
 		"[n1 n2]":    {secret},
 		"[n1 n2 n3]": {secret, func(c *check.Check) { c.Spec.From.SecretsOnOutposts = true }},
 	} {
@@ -504,7 +505,8 @@ func TestHistoryIsBounded(t *testing.T) {
 	}
 	history := w.table.History(idOf("web", 0), w.now.Add(200*spec.Day))
 	explained := slices.IndexFunc(history.Transitions, func(t check.Transition) bool { return t.Votes != nil })
-	if len(history.Transitions) != uptime.MaxTransitions || explained != uptime.MaxTransitions-uptime.ExplainedTransitions || len(history.Days) != check.KeptDays {
+	if len(history.Transitions) != uptime.MaxTransitions || explained != uptime.MaxTransitions-uptime.ExplainedTransitions ||
+		len(history.Days) != check.KeptDays {
 		t.Errorf("%d transitions, explained from %d, %d days", len(history.Transitions), explained, len(history.Days))
 	}
 	if results := w.table.Results(idOf("web", 0), 100); len(results) != RecentAttempts ||
@@ -523,7 +525,7 @@ func TestNodesThatWaitForTheirTurnKeepTheirTargets(t *testing.T) {
 	}
 	dead := before[0]
 	w.eachStep = func() { w.table.Await(func(node string) bool { return node != dead }, w.now) }
-	w.run(6 * replaceAfter)
+	w.run(6 * voters.ReplaceAfter)
 	after := w.nodesOf("web", 0)
 	for _, name := range before {
 		if slices.Contains(after, name) == (name == dead) {

@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/musterhq/muster/coordinator/checks/voters"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
@@ -16,7 +17,7 @@ func TestCheckWithANewerSettingWaitsForAnUpgradedAgent(t *testing.T) {
 	check.Default(c)
 	table.SetCheck(c, "", func(TargetID) *check.TargetRecord { return nil }, now)
 	for _, version := range []int32{0, check.Version, 0} {
-		table.SetNode(Node{Name: "n1", Handlers: check.Handlers(), Version: version, Ready: true}, now)
+		table.SetNode(voters.Node{Name: "n1", Handlers: check.Handlers(), Version: version, Ready: true}, now)
 		table.Tick(now)
 		got := table.Target(TargetID{Check: c.Key(), URL: c.Spec.Targets[0]}, now)
 		if isOld := version == 0; isOld != (len(got.Votes) == 0) || isOld != strings.Contains(got.Message, "upgrade") {

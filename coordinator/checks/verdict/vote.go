@@ -58,7 +58,7 @@ func (v *voteState) apply(report check.VoteReport, nodes int) {
 	}
 }
 
-// earliestSince returns the earliest start time that is accepted for a vote of an outpost (an untrusted agent). Without this limit, an
+// earliestSince returns the earliest start time that is accepted for a vote of an outpost. Without this limit, an
 // outpost could backdate an outage. An unchanged vote keeps its start. A new vote can't be older than the attempts that it needs to reach
 // the failure threshold, plus Grace. Each of those attempts takes at most the timeout or two seconds, whichever is longer.
 func (v *voteState) earliestSince(vote check.Vote, probe *check.Probe, now time.Time) time.Time {
@@ -69,7 +69,7 @@ func (v *voteState) earliestSince(vote check.Vote, probe *check.Probe, now time.
 }
 
 // spendTrigger reports whether a change of this vote may make the other nodes probe at once, and counts that use. Only an outpost
-// (an untrusted agent) is limited, because it could otherwise make the other nodes flood a target. It gets two uses in each
+// is limited, because it could otherwise make the other nodes flood a target. It gets two uses in each
 // period, for the start and the end of an outage.
 func (v *voteState) spendTrigger(period time.Duration, now time.Time) bool {
 	if v.node.Outpost && v.triggersPaid.Sub(now) > period {
@@ -88,7 +88,7 @@ func (v *voteState) measures(report check.VoteReport) bool {
 }
 
 // distrusted reports whether the vote is ignored because its node is suspect. The verdict of a pair is about its node, so that vote counts.
-func (v *voteState) distrusted() bool { return v.node.suspect() && !v.ofPair }
+func (v *voteState) distrusted() bool { return v.node.Suspect() && !v.ofPair }
 
 // reportsFailure reports whether the node has sent a failing vote. Unlike the method fails, it is also true if that vote does not count.
 func (v *voteState) reportsFailure() bool { return v.reported == check.VoteFail }

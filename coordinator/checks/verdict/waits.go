@@ -39,7 +39,7 @@ func (t *Table) storeWaits(target *targetState, now time.Time) {
 		return
 	}
 	// In a large cluster, the nodes reconnect to a new leader in batches. Nearly all targets then wait, which is not worth a write.
-	if target.has(func(vote *voteState) bool { return vote.node.returning }) {
+	if target.has(func(vote *voteState) bool { return vote.node.Returning }) {
 		return
 	}
 	target.storedWaits = waits

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/coordinator/checks/uptime"
+	"github.com/musterhq/muster/coordinator/checks/voters"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
@@ -33,7 +34,7 @@ type world struct {
 }
 
 type agent struct {
-	Node
+	voters.Node
 	probes map[TargetID]*probe
 	// ordered has the same probes, sorted by their handles.
 	ordered []*probe
@@ -65,8 +66,9 @@ func newWorld(t testing.TB, zones ...string) *world {
 }
 
 func (w *world) addNode(name, zone string) {
-	labels := map[string]string{zoneLabel: zone}
-	w.agents[name] = &agent{Node: Node{Name: name, Labels: labels, Handlers: []spec.CheckHandler{check.HandlerHTTP}, Version: check.Version}}
+	labels := map[string]string{voters.ZoneLabel: zone}
+	node := voters.Node{Name: name, Labels: labels, Handlers: []spec.CheckHandler{check.HandlerHTTP}, Version: check.Version}
+	w.agents[name] = &agent{Node: node}
 	w.setReady(name, true)
 }
 
@@ -200,7 +202,7 @@ func (w *world) assign(a *agent) {
 			if p == nil || p.spec.Period != c.Spec.Probe.Period {
 				p = &probe{VoteReport: check.VoteReport{Vote: check.VoteMissing}, url: g.URL, spec: c.Spec.Probe, due: w.now}
 				if !g.Urgent {
-					p.due = w.now.Add(time.Duration(hash(a.Name+g.URL) % uint64(p.spec.Period)))
+					p.due = w.now.Add(time.Duration(voters.Hash(a.Name+g.URL) % uint64(p.spec.Period)))
 				}
 			}
 			a.probes[id] = p
