@@ -70,8 +70,7 @@ func (p *Past) stateStart(transitions []check.Transition) time.Time {
 }
 
 // countState returns the counters of one month for the time from the last of the transitions until end.
-func (p *Past) countState(cal Calendar, transitions []check.Transition, month check.Month,
-	end time.Time) check.MonthSummary {
+func (p *Past) countState(cal Calendar, transitions []check.Transition, month check.Month, end time.Time) check.MonthSummary {
 	counters := check.MonthSummary{Month: month}
 	from, to := spec.Later(p.stateStart(transitions), month.Start()), spec.Earlier(end, month.End())
 	if !from.Before(to) {
@@ -122,7 +121,7 @@ func addMonth(months []check.MonthSummary, added check.MonthSummary, sign int32)
 }
 
 // countKnownMonths adds the time up to the last transition to the months, as far back as no transition was dropped. With sign -1,
-// it subtracts that time. To change the past, subtract it, change the transitions, and add it again.
+// it subtracts that time.
 func (p *Past) countKnownMonths(cal Calendar, sign int32) {
 	known := p.knownTransitions()
 	for i := 1; i < len(known); i++ {

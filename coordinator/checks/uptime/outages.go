@@ -1,6 +1,7 @@
 package uptime
 
 import (
+	"cmp"
 	"slices"
 	"time"
 
@@ -72,6 +73,54 @@ func (p *Past) addOutage(cal Calendar, end time.Time) {
 		outages[first].Count += part.Count
 	}
 	p.outages = outages[:first+1]
+}
+
+// subtractOutage is the reverse of addOutage. Rows that were merged stay one row.
+func (p *Past) subtractOutage(cal Calendar, end time.Time) {
+	state := p.Current()
+	last := len(p.outages) - 1
+	if !IsOutage(state) || last < 0 {
+		return
+	}
+	row := p.outages[last]
+	p.outages = p.outages[:last]
+	down, _ := measure(cal.Gaps, state, state.Time, end)
+	row.Duration -= down
+	if !continuesOutage(p.transitions) {
+		row.Count--
+	}
+	// The row now ends with the previous state that was an outage.
+	row.EndTime = state.Time
+	for i, earlier := range p.transitions[:len(p.transitions)-1] {
+		if IsOutage(earlier) {
+			row.EndTime = p.transitions[i+1].Time
+		}
+	}
+	hasEarlierPart := row.Count > 0 && !row.EndTime.Before(row.StartTime)
+	if hasEarlierPart || row.Duration > 0 {
+		row.Count = max(1, row.Count)
+		row.EndTime = spec.Later(row.EndTime, row.StartTime.Add(row.Duration))
+		p.outages = append(slices.Clip(p.outages), row)
+	}
+}
+
+// restoreOutageTexts completes the rows that a correction has built again. An old transition has no message and no URL, so these come from
+// the rows before the correction.
+func (p *Past) restoreOutageTexts(before []check.Outage) {
+	p.outages = slices.Clone(p.outages)
+	for i := range p.outages {
+		row := &p.outages[i]
+		var source check.Outage
+		for _, old := range before {
+			if !old.StartTime.After(row.StartTime) && !old.EndTime.Before(row.StartTime) {
+				source = old
+			}
+		}
+		row.PreviousTarget = cmp.Or(row.PreviousTarget, source.PreviousTarget)
+		if row.Reason == source.Reason {
+			row.Message = cmp.Or(row.Message, source.Message)
+		}
+	}
 }
 
 // dropOutage removes the oldest outage from a Past that has more than MaxOutages, and returns it.

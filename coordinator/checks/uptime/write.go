@@ -25,24 +25,6 @@ func (p *Past) Append(cal Calendar, next check.Transition, window time.Duration)
 	return dropped
 }
 
-// push adds a transition, and counts the state that it ends.
-func (p *Past) push(cal Calendar, next check.Transition) {
-	ended := p.Current()
-	next.Time = spec.Later(next.Time, ended.Time)
-	p.days = cal.countDays(p.days, ended, next.Time, 1)
-	p.countMonths(cal, p.transitions, next.Time, 1)
-	p.addOutage(cal, next.Time)
-	p.transitions = slices.Concat(p.transitions, []check.Transition{next})
-}
-
-// Undo removes the last transition, as if it had never been made. Call it at most once after each Append.
-func (p *Past) Undo(cal Calendar) {
-	end := p.Current().Time
-	p.transitions = p.transitions[:len(p.transitions)-1]
-	p.days = cal.countDays(p.days, p.Current(), end, -1)
-	p.countMonths(cal, p.transitions, end, -1)
-}
-
 // ChangeURL is like Append, for the first state of a target that has replaced the one with previousURL. The months begin again, because
 // reports count the previous target like any other that was removed.
 func (p *Past) ChangeURL(cal Calendar, previousURL string, first check.Transition, window time.Duration) {
@@ -74,95 +56,110 @@ func (p *Past) Shift(cal Calendar, step time.Duration) {
 	p.alignMonths(cal)
 }
 
-// Rewind corrects a Past whose last transition is in the future. Such times would delay alerts. They come from a clock that was ahead
-// by an unknown amount, under an older build or before a restore. Rewind moves all future times back by the same amount, so that the last
-// transition is now.
-func (p *Past) Rewind(cal Calendar, now time.Time) {
-	ahead := p.Current().Time.Sub(now)
-	p.countKnownMonths(cal, -1)
-	p.move(func(at time.Time) time.Time {
-		if !at.After(now) {
-			return at
-		}
-		return spec.Earlier(at.Add(-ahead), now)
-	})
-	// The times that were not in the future have stayed, so restore the order.
-	previous := p.createTime
-	for i := range p.transitions {
-		previous = spec.Later(previous, p.transitions[i].Time)
-		p.transitions[i].Time = previous
-	}
-	for i := range p.outages {
-		outage := &p.outages[i]
-		outage.StartTime = spec.Earlier(outage.StartTime, outage.EndTime.Add(-outage.Duration))
-	}
-	p.countKnownMonths(cal, 1)
-}
+// Undo removes the last transition, as if it had never been made. Call it at most once after each Append.
+func (p *Past) Undo(cal Calendar) { p.truncate(cal, len(p.transitions)-1) }
 
-// TakeBack removes a time in which a job was wrongly Late from the target's transitions, its uptime and its outages.
+// TakeBack removes the time between from and to, in which a job was wrongly Late. The state before it lasts longer instead. The time of a
+// previous URL stays, because reports have counted it. So does the time before a dropped transition.
 func (p *Past) TakeBack(cal Calendar, from, to, now time.Time) {
-	p.countTransitions(cal, -1)
-	var kept []check.Transition
+	// The transition comes a moment after its deadline, and both ends of a short outage may have the same time.
+	isWrong := func(state check.Transition) bool {
+		return state.Reason == check.ReasonLate && !state.Time.Before(from) && !state.Time.After(to)
+	}
+	old := *p
+	first := max(p.finalTransitions(), len(p.transitions)-len(p.sinceURLChange()))
+	for first < len(old.transitions) && !isWrong(old.transitions[first]) {
+		first++
+	}
+	p.truncate(cal, first)
 	afterRemoval := false
-	for i, state := range p.transitions {
+	for i := first; i < len(old.transitions); i++ {
+		state := old.transitions[i]
 		end := now
-		if i+1 < len(p.transitions) {
-			end = p.transitions[i+1].Time
+		if i+1 < len(old.transitions) {
+			end = old.transitions[i+1].Time
 		}
-		// The transition comes a moment after its deadline, and both ends of a short outage may have the same time.
-		wrong := state.Reason == check.ReasonLate && !state.Time.Before(from) && !state.Time.After(to)
-		if wrong && !state.Paused {
-			p.shortenOutage(cal, state, spec.Earlier(end, to), end)
-		}
-		if wrong && !end.After(to) {
+		if isWrong(state) && !end.After(to) {
 			afterRemoval = true
 			continue
 		}
-		if wrong {
+		if isWrong(state) {
 			state.Time = to
 		}
-		repeatsPrevious := afterRemoval && len(kept) > 0 && sameState(kept[len(kept)-1], state)
+		repeatsPrevious := afterRemoval && sameState(p.Current(), state)
 		if !repeatsPrevious {
-			kept = append(kept, state)
+			p.push(cal, state)
 		}
 		afterRemoval = false
 	}
-	p.transitions = kept
-	p.countTransitions(cal, 1)
+	p.restoreOutageTexts(old.outages)
 }
 
 func sameState(a, b check.Transition) bool {
-	return a.Verdict == b.Verdict && a.Reason == b.Reason && a.Paused == b.Paused && !b.URLChanged
+	return a.Verdict == b.Verdict && a.Reason == b.Reason && a.Paused == b.Paused
 }
 
-// countTransitions adds the time between the first and the last transition to the days and the months. With sign -1, it subtracts it.
-func (p *Past) countTransitions(cal Calendar, sign time.Duration) {
-	for i := 1; i < len(p.transitions); i++ {
-		p.days = cal.countDays(p.days, p.transitions[i-1], p.transitions[i].Time, sign)
-		p.countMonths(cal, p.transitions[:i], p.transitions[i].Time, int32(sign))
+// Rewind corrects a Past whose last transition is in the future. Such times would delay alerts. They come from a clock that was ahead
+// by an unknown amount, for example before a restore. Rewind moves all future times back by the same amount, so that the last
+// transition is now. The other times stay, and no time moves back past a transition that stays.
+func (p *Past) Rewind(cal Calendar, now time.Time) {
+	ahead := p.Current().Time.Sub(now)
+	first := slices.IndexFunc(p.transitions, func(state check.Transition) bool { return state.Time.After(now) })
+	var earliest time.Time
+	if first > 0 {
+		earliest = p.transitions[first-1].Time
+	} else if !p.createTime.After(now) {
+		earliest = p.createTime
+	}
+	back := func(at time.Time) time.Time {
+		if !at.After(now) {
+			return at
+		}
+		return spec.Earlier(spec.Later(at.Add(-ahead), earliest), now)
+	}
+	moved := *p
+	moved.move(back)
+
+	first = max(first, p.finalTransitions())
+	p.truncate(cal, first)
+	p.move(back)
+	// The outages of final transitions keep their downtime, so they may have to begin earlier.
+	for i, outage := range p.outages {
+		p.outages[i].StartTime = spec.Earlier(outage.StartTime, outage.EndTime.Add(-outage.Duration))
+	}
+	for _, state := range moved.transitions[first:] {
+		p.push(cal, state)
+		// The outages of the previous URL need their mark now, or they would merge with later ones.
+		if state.URLChanged {
+			p.restoreOutageTexts(moved.outages)
+		}
+	}
+	p.restoreOutageTexts(moved.outages)
+}
+
+// push adds a transition, and counts the state that it ends.
+func (p *Past) push(cal Calendar, next check.Transition) {
+	ended := p.Current()
+	next.Time = spec.Later(next.Time, ended.Time)
+	p.days = cal.countDays(p.days, ended, next.Time, 1)
+	p.countMonths(cal, p.transitions, next.Time, 1)
+	p.addOutage(cal, next.Time)
+	p.transitions = slices.Concat(p.transitions, []check.Transition{next})
+}
+
+// truncate is the reverse of push. It removes transitions from the end until count are left, which must be at least finalTransitions.
+// Every correction truncates the Past to its first wrong transition, and pushes the right ones. So all summaries change together.
+func (p *Past) truncate(cal Calendar, count int) {
+	for len(p.transitions) > count {
+		end := p.Current().Time
+		p.transitions = p.transitions[:len(p.transitions)-1]
+		p.days = cal.countDays(p.days, p.Current(), end, -1)
+		p.countMonths(cal, p.transitions, end, -1)
+		p.subtractOutage(cal, end)
 	}
 }
 
-// shortenOutage removes the beginning of a Down state from the row of outages that includes it. The state lasts until end, and now
-// begins at start. A state that has not ended has no row yet.
-func (p *Past) shortenOutage(cal Calendar, state check.Transition, start, end time.Time) {
-	i := slices.IndexFunc(p.outages, func(row check.Outage) bool {
-		return !state.Time.Before(row.StartTime) && !end.After(row.EndTime)
-	})
-	if i < 0 {
-		return
-	}
-	p.outages = slices.Clone(p.outages)
-	row := &p.outages[i]
-	down, _ := measure(cal.Gaps, state, state.Time, start)
-	row.Duration -= down
-	if row.StartTime.Equal(state.Time) {
-		row.StartTime = start
-	}
-	if !start.Before(end) {
-		row.Count = max(1, row.Count-1)
-	}
-	if row.Duration <= 0 {
-		p.outages = slices.Delete(p.outages, i, i+1)
-	}
+// finalTransitions returns how many of the oldest transitions can't be corrected, because a state before them may have been dropped.
+func (p *Past) finalTransitions() int {
+	return min(len(p.transitions), len(p.transitions)+1-len(p.knownTransitions()))
 }
