@@ -92,7 +92,6 @@ func (s *clusterService) GetStatus(ctx context.Context, _ *musterv1.GetStatusReq
 			break
 		}
 	}
-	resp.Warnings = append(resp.Warnings, dialectWarnings(s.deps.Cache.View())...)
 	for _, w := range s.deps.Leader.ColocationWarnings() {
 		resp.Warnings = append(resp.Warnings, w)
 		explainLast(musterv1.WarningReason_WARNING_REASON_REPLICAS_ON_ONE_NODE)

@@ -2,15 +2,12 @@ package api
 
 import (
 	"fmt"
-	"maps"
-	"slices"
 
 	"google.golang.org/protobuf/proto"
 
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/kind"
-	"github.com/musterhq/muster/internal/model/schedule"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/model/validation"
 	"github.com/musterhq/muster/internal/model/wire"
@@ -32,8 +29,8 @@ func (a *API) notices() *resource {
 	}
 }
 
-// keepsNoticeSpec implements resource.keepsSpec. An older version of muster may have stored a schedule that this version refuses, such as
-// one with "?". Users can still resume and annotate such a notice.
+// keepsNoticeSpec implements resource.keepsSpec. An older version of muster may have stored a spec that this version refuses.
+// Users can still resume and annotate such a notice.
 func (a *API) keepsNoticeSpec(object spec.Object) bool {
 	n := object.(*check.Notice)
 	old, _, exists := store.Get[*check.Notice](a.deps.Cache.View(), a.notices().key(n.Key()))
@@ -42,10 +39,10 @@ func (a *API) keepsNoticeSpec(object spec.Object) bool {
 
 // prepareNotice implements resource.beforeWrite.
 func (a *API) prepareNotice(req kind.Request, old, object spec.Object, _ *kind.Response) {
-	// A manifest lacks the annotations that commands and the coordinator have set. Keep them when the manifest is applied again. Otherwise a
-	// window that a user has ended would reopen, and the warning about the dialect would return.
+	// A manifest lacks the annotations that commands have set. Keep them when the manifest is applied again. Otherwise a
+	// window that a user has ended would reopen.
 	if old != nil && req.AllowMissing {
-		keepAnnotations(old, object, spec.AnnotationResumed, spec.AnnotationScheduleDialect)
+		keepAnnotations(old, object, spec.AnnotationResumed)
 	}
 	n := object.(*check.Notice)
 	var stored check.NoticeSpec
@@ -53,39 +50,6 @@ func (a *API) prepareNotice(req kind.Request, old, object spec.Object, _ *kind.R
 		stored = old.(*check.Notice).Spec
 	}
 	n.Spec.Updates = check.DateUpdates(n.Spec.Updates, stored.Updates, a.deps.Now())
-	// A schedule that is written now never had windows in Kubernetes' dialect, so dialectWarnings must skip it.
-	isNewSchedule := stored.Schedule != n.Spec.Schedule
-	if _, differs := schedule.FromKubernetes(n.Spec.Schedule); differs && isNewSchedule {
-		annotations := map[string]string{spec.AnnotationScheduleDialect: spec.DialectDebian}
-		maps.Copy(annotations, n.Annotations)
-		n.Annotations = annotations
-	}
-}
-
-// maxDialectWarnings limits how many notices dialectWarnings names. It is enough for a full namespace.
-const maxDialectWarnings = check.MaxNotices
-
-// dialectWarnings returns a warning for each notice whose windows have changed with an upgrade of muster. Older versions read the schedule
-// of a notice in Kubernetes' dialect. The warning ends when a user changes the schedule, or confirms it with an annotation.
-func dialectWarnings(v *store.View) (warnings []string) {
-	for n := range store.AllOf[*check.Notice](v, store.Notices) {
-		if n.Spec.Schedule == "" || n.Annotations[spec.AnnotationScheduleDialect] == spec.DialectDebian {
-			continue
-		}
-		former, differs := schedule.FromKubernetes(n.Spec.Schedule)
-		if !differs {
-			continue
-		}
-		warnings = append(warnings, fmt.Sprintf(
-			`the windows of notice %s have changed, because muster now combines the day fields of %q as Debian's cron does. `+
-				`For the former windows, set spec.schedule to %q. To keep the new ones, run "muster annotate notice/%s -n %s %s=%s"`,
-			n.Key(), n.Spec.Schedule, former, n.Name, n.Namespace, spec.AnnotationScheduleDialect, spec.DialectDebian))
-	}
-	slices.Sort(warnings)
-	if more := len(warnings) - maxDialectWarnings; more > 0 {
-		warnings = append(warnings[:maxDialectWarnings], fmt.Sprintf("the windows of %d more notices have changed in the same way", more))
-	}
-	return warnings
 }
 
 func countSelected(v *store.View, n *check.Notice) (count int32) {

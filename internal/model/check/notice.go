@@ -136,7 +136,7 @@ func (n *Notice) Window(at time.Time) (start, end time.Time, ok bool) {
 	if resumed := n.AnnotatedTime(spec.AnnotationResumed); resumed.After(after) {
 		after = resumed
 	}
-	crontab, err := schedule.ParseStoredCrontab(s.Schedule)
+	crontab, err := schedule.ParseCrontab(s.Schedule)
 	zone, zoneErr := time.LoadLocation(s.TimeZone)
 	if err != nil || zoneErr != nil {
 		return start, end, false
@@ -174,9 +174,6 @@ func ValidateNotice(n *Notice) []validation.FieldError {
 	s := &n.Spec
 	errs := spec.ValidateMeta(&n.Meta)
 	errs = append(errs, spec.ValidateTimeAnnotation(&n.Meta, spec.AnnotationResumed)...)
-	if dialect, ok := n.Annotations[spec.AnnotationScheduleDialect]; ok {
-		errs.OneOf("metadata.annotations["+spec.AnnotationScheduleDialect+"]", dialect, spec.DialectDebian)
-	}
 	errs.OneOf("spec.type", string(s.Type), string(NoticeIncident), string(NoticeMaintenance))
 	errs = append(errs, validateNoticeChecks(s)...)
 	errs = append(errs, validateNoticeTexts(s)...)

@@ -136,9 +136,6 @@ func TestNoticeValidationNamesTheField(t *testing.T) {
 		{"warning spec.schedule", func(n *Notice) { n.Spec.Schedule = "0 0 1-7 * 3" }},
 		{"", func(n *Notice) { n.Spec.Schedule = "0 0 * 2 3#5" }},
 		{"spec.schedule", func(n *Notice) { n.Spec.Schedule = "0 0 ? * 3" }},
-		{"metadata.annotations[muster.dev/schedule-dialect]", func(n *Notice) {
-			n.Annotations = map[string]string{spec.AnnotationScheduleDialect: "kubernetes"}
-		}},
 		{"warning spec.duration", func(n *Notice) { n.Spec.Duration = 168 * time.Hour }},
 		{"warning spec.duration", func(n *Notice) { n.Spec.Schedule, n.Spec.Duration = "* * * * *", time.Minute }},
 	} {

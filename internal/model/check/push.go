@@ -206,7 +206,7 @@ func validateMethods(at string, methods []string) validation.List {
 // time of a report (ping), and returns a time at most five years later. Daylight saving time can repeat or skip a local time. If a
 // scheduled time is repeated, only its first occurrence is due. If it is skipped, it is not due.
 func (p *Probe) Timetable() func(t time.Time) time.Time {
-	crontab, err := schedule.ParseStoredCrontab(p.Push.Schedule)
+	crontab, err := schedule.ParseCrontab(p.Push.Schedule)
 	zone, zoneErr := time.LoadLocation(p.Push.TimeZone)
 	if err != nil || zoneErr != nil {
 		// The check has a period instead of a schedule, or this machine lacks the time zone.

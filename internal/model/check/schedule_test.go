@@ -8,8 +8,6 @@ import (
 func TestNoticeAndPushCheckReadAScheduleAlike(t *testing.T) {
 	for schedule, want := range map[string]int{
 		"0 19 */100,1-7 * 3": 12, "0 19 * * 3#1": 12, "0 19 * * 5L": 12, "0 19 L * *": 12, "0 19 1,* * 3": 365, "0 19 1-7 * 3": 124,
-		// Only an earlier version of muster has stored these spellings.
-		"0 19 ? * 3": 52, "+0 19, 1 *-5 *": 12,
 	} {
 		notice := Notice{Spec: NoticeSpec{Schedule: schedule, TimeZone: "Europe/Berlin", Duration: time.Hour}}
 		nextPing := (&Probe{Push: &Push{Schedule: schedule, TimeZone: "Europe/Berlin"}}).Timetable()

@@ -109,8 +109,7 @@ func (c *Crontab) Next(t time.Time, zone *time.Location) time.Time {
 // It differs from Next only when the clocks change. A schedule with a fixed hour and minute still runs exactly once on such a day. A
 // schedule with a star in the hour or minute runs whenever the clock shows a matching time.
 //
-// Debian's cron counts only a star at the start of these fields. Timetable also counts one as in "5,*/20", like the function Timetable. So
-// a notice that an earlier version of muster has stored keeps its windows on such a day.
+// Debian's cron counts only a star at the start of these fields. Timetable also counts one as in "5,*/20", like the function Timetable.
 func (c *Crontab) Timetable(zone *time.Location) func(t time.Time) time.Time {
 	if strings.Contains(c.minute.text, "*") || strings.Contains(c.hour.text, "*") {
 		return intervalTimetable(c.nextMatch, zone)
@@ -119,13 +118,10 @@ func (c *Crontab) Timetable(zone *time.Location) func(t time.Time) time.Time {
 }
 
 // HasDay reports whether any day of the calendar matches the schedule. For example, it is false for 30 February.
-func (c *Crontab) HasDay() bool { return anyDay(c.matchesDay) }
-
-// anyDay reports whether the condition holds for any day of the calendar.
-func anyDay(condition func(date time.Time) bool) bool {
+func (c *Crontab) HasDay() bool {
 	// Within these 28 years, each date falls on each weekday.
 	for date := time.Date(2000, 1, 1, 0, 0, 0, 0, time.UTC); date.Year() < 2028; date = date.Add(day) {
-		if condition(date) {
+		if c.matchesDay(date) {
 			return true
 		}
 	}

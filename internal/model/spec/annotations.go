@@ -43,10 +43,3 @@ const AnnotationCheck = "muster.dev/check"
 // AnnotationResumed is an annotation of a Notice, and ends the notice's maintenance early. Its value is a time in RFC 3339 format. Each
 // maintenance window that began at or before that time is over. Later windows of the notice's schedule begin as usual.
 const AnnotationResumed = "muster.dev/resumed-at"
-
-// AnnotationScheduleDialect is an annotation of a Notice, and its only value is DialectDebian. It confirms that the notice's schedule is
-// meant in Debian's dialect, although Kubernetes' dialect gives other windows. Earlier versions of muster used Kubernetes' dialect.
-const AnnotationScheduleDialect = "muster.dev/schedule-dialect"
-
-// DialectDebian is the value of AnnotationScheduleDialect.
-const DialectDebian = "debian"

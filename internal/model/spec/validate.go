@@ -205,8 +205,9 @@ func ValidateLabels(at string, labels map[string]string) validation.List {
 // knownAnnotations lists the annotations that muster reads or writes.
 var knownAnnotations = []string{
 	AnnotationAlert, AnnotationCheck, AnnotationDisplayName, AnnotationFailover, AnnotationPauseReason, AnnotationPauseUntil,
-	AnnotationProbeOverride, AnnotationRestartLimit, AnnotationResumed, AnnotationScheduleDialect, AnnotationSetByOperator,
+	AnnotationProbeOverride, AnnotationRestartLimit, AnnotationResumed, AnnotationSetByOperator,
 	AnnotationUnreadable, AnnotationAbsentTargets, AnnotationAbsentUntil, AnnotationApplied, AnnotationFailoverSteps,
+	"muster.dev/schedule-dialect", // version 0.1.0 adds it to some notices
 }
 
 // meantForMuster matches the annotation keys that are probably meant for muster. Besides the correct prefix "muster.dev/", it matches
