@@ -94,7 +94,7 @@ func (a *aliveFile) load(bootID string) time.Time {
 	if err == nil {
 		err = a.memory.Load(data, bootID)
 	}
-	// The file has no usable content after a restore or an older build. Its modification time is still right.
+	// The file has no usable content after a restore. Its modification time is still right.
 	if err != nil {
 		return time.Now().Add(-max(0, time.Since(file.ModTime())))
 	}

@@ -240,11 +240,8 @@ func (a *Alerter) load(records iter.Seq[*spec.Blob]) {
 }
 
 func (a *Alerter) loadAlert(s *stored) {
-	if s.Alert.ID == "" { // an older build has stored the alert
-		s.Alert.ID = rules.NewID(s.Key, s.Alert.StartsAt)
-	}
 	for id, d := range s.Deliveries {
-		// Under an older build or before a restore, a clock may have been ahead by an unknown amount. No wait must become longer for that.
+		// Before a restore, a clock may have been ahead by an unknown amount. No wait must become longer for that.
 		if ahead := d.Since.Sub(a.now()); ahead > 0 && !d.HoldUntil.IsZero() {
 			d.HoldUntil = d.HoldUntil.Add(-ahead)
 		}

@@ -197,16 +197,15 @@ func TestRestoreRepeatsTheAlertsThatStillFireOnce(t *testing.T) {
 	}
 }
 
-func TestRecordsOfAnOlderBuildLoadWithoutRepeatOrLoss(t *testing.T) {
+func TestStoredRecordsLoadWithoutRepeatOrLoss(t *testing.T) {
 	run(t, func(f *fixture) {
 		f.stop()
-		// The build 9872dbbf also lists the waiting receivers in a field of the record, which is no longer read.
 		id := string(receiver.Webhook) + "/" + receiver.ShortHash(hookURL)
-		for name, waiting := range map[string]string{"sent": "null", "waits": `["` + receiver.ShortHash(hookURL) + `"]`} {
-			f.put(rules.Key{Subject: name}, fmt.Sprintf(`{"Key":{"Subject":%[1]q},"Generation":3,"Waiting":%s,`+
-				`"Deliveries":{%q:{"Waiting":%t,"Begun":true}},"Alert":{"labels":{"alertname":%[1]q},`+
+		for _, name := range []string{"sent", "waits"} {
+			f.put(rules.Key{Subject: name}, fmt.Sprintf(`{"Key":{"Subject":%[1]q},"Generation":3,`+
+				`"Deliveries":{%q:{"Waiting":%t,"Begun":true}},"Alert":{"id":%[1]q,"labels":{"alertname":%[1]q},`+
 				`"annotations":{"summary":"x"},"startsAt":"1999-01-01T00:00:00Z","endsAt":"0001-01-01T00:00:00Z"}}`,
-				name, waiting, id, name == "waits"))
+				name, id, name == "waits"))
 		}
 		for _, broken := range []string{``, `null`, `{}`, `{"Alert":{}}`, `{"Alert":{"annotations":{}}}`} {
 			f.put(rules.Key{Name: broken}, broken)

@@ -60,7 +60,7 @@ func (a *API) keepsCheckSpec(object spec.Object) bool {
 }
 
 // keepPause keeps a check paused when its manifest is applied again, although the manifest lacks the annotations of the pause. To end a
-// pause, a client must read the check and update it. "muster apply" does that, but its earlier builds and other clients need this rule.
+// pause, a client must read the check and update it. "muster apply" does that, but other clients need this rule.
 func keepPause(req kind.Request, old, object spec.Object, _ *kind.Response) {
 	if was, _ := old.(*check.Check); was != nil && req.AllowMissing && time.Now().Before(was.PausedUntil()) {
 		keepAnnotations(old, object, spec.AnnotationPauseUntil, spec.AnnotationPauseReason)

@@ -78,7 +78,7 @@ func (a *API) hasPod(node string, matches func(*fleet.Pod) bool) (found bool) {
 func needsEviction(p *fleet.Pod) bool { return !p.Phase().Final() && !p.OwnerRules().PerNode }
 
 // BeginDrains gives the default drain to each cordoned node that is empty and has had no drain, until ctx ends. Such a node is left by an
-// interrupted "muster drain", by a client that only evicts, and by an older build.
+// interrupted "muster drain", and by a client that only evicts.
 func (a *API) BeginDrains(ctx context.Context) error {
 	var emptyBefore map[string]bool
 	for {

@@ -136,7 +136,7 @@ func TestACordonedNodeGetsADrainOnlyIfItBecomesEmptyByPlan(t *testing.T) {
 			w.wantDrainLeft(tt.want)
 		})
 	}
-	withNode(t, "an older build has drained it, and it is off", func(w *fixture) {
+	withNode(t, "another client has drained it, and it is off", func(w *fixture) {
 		w.setVerdict(spec.VerdictLost)
 		w.put(store.Key{Family: store.Nodes, Name: "n1"}, &spec.Node{Meta: spec.Meta{Name: "n1"}, Unschedulable: true})
 		time.Sleep(3 * drainInterval)

@@ -163,7 +163,7 @@ func (c *Checks) loadGaps(now time.Time) {
 			c.deps.Log.Warn("cannot read the downtimes of the coordinator: uptime counts them as measured", "err", err)
 		}
 	}
-	// An older build took a step of its clock for a gap. If the clock was set back later, that gap would hide the outages that follow.
+	// Before a restore, a clock may have been ahead. A gap that ends in the future would hide the outages that follow.
 	stored := len(c.gaps)
 	c.gaps = slices.DeleteFunc(c.gaps, func(gap uptime.Gap) bool { return gap.To.Sub(now) > maxGapLead })
 	if len(c.gaps) < stored {

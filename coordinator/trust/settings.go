@@ -14,8 +14,7 @@ var SettingsKey = store.Key{Family: store.Config, Name: "settings"}
 type SealedSettings struct {
 	KeyID  string `json:"KeyID"`
 	Sealed []byte `json:"Sealed"`
-	// OnlyDefaults is true if no flag has set any of the settings. A restore without the key then loses nothing. Older builds did not
-	// write this field.
+	// OnlyDefaults is true if no flag has set any of the settings. A restore without the key then loses nothing.
 	OnlyDefaults bool `json:"OnlyDefaults,omitempty"`
 }
 

@@ -190,11 +190,6 @@ func (d *drain) run(ctx context.Context) error {
 // the user may reboot the machine with them.
 func (d *drain) setEnd(ctx context.Context) error {
 	r, err := d.c.Nodes.SetDrainEnd(ctx, &musterv1.SetDrainEndRequest{Name: d.node, Duration: durationpb.New(d.flags.duration)})
-	// A drain is often the first step of an upgrade, so it must also succeed with an older coordinator.
-	if status.Code(err) == codes.Unimplemented {
-		fmt.Fprintln(d.o.Env.Stderr, "Warning: the coordinator is too old to store the end of a drain, so the machine may raise an alert")
-		return nil
-	}
 	if err != nil {
 		return err
 	}

@@ -132,11 +132,7 @@ type warning struct {
 // warningsOf returns the warnings in the response to a write.
 func warningsOf(r kind.Response) (warnings []warning) {
 	for i, text := range r.Warnings {
-		detail := kind.DetailOfWarning(r.WarningDetails, i)
-		// A coordinator of an older build warns that it does not know the mark. The mark works nevertheless, because only clients read it.
-		if detail.GetField() != "metadata.annotations["+spec.AnnotationApplied+"]" {
-			warnings = append(warnings, warning{text, detail})
-		}
+		warnings = append(warnings, warning{text, kind.DetailOfWarning(r.WarningDetails, i)})
 	}
 	return warnings
 }

@@ -225,8 +225,6 @@ func TestADrainStoresItsEndAfterTheEvictionsThatArePossible(t *testing.T) {
 
 	s.ok("uncordon", "n1")
 	s.shows("get node n1", `<none>\nexit 0`)
-	fail[*musterv1.SetDrainEndRequest](f, status.Error(codes.Unimplemented, "unknown method"))
-	s.shows("drain n1 --pod-selector app=none", `(?s)node/n1 drained.*coordinator is too old.*exit 0`)
 }
 
 func TestCordonPrintsTheEndOfADrainOnlyIfItHasBegunOne(t *testing.T) {

@@ -76,7 +76,7 @@ type Alert struct {
 	Labels map[string]string `json:"labels"`
 	// Annotations has the texts. All of them may quote a target, a node or a pod, so a receiver must escape them.
 	//
-	//	title        a few words, such as "Down: shop". Alerts that an older build has stored have none.
+	//	title        a few words, such as "Down: shop".
 	//	summary      one sentence that names what is wrong
 	//	description  the cause
 	//	votes        such as "3 of 3 nodes fail". It is optional, like the following ones.
@@ -104,7 +104,7 @@ type Alert struct {
 	Receivers []string `json:"receivers,omitempty"`
 	// Targets is set in an alert about a group of targets. It has the same targets as the annotation "targets".
 	Targets []verdict.TargetID `json:"targets,omitempty"`
-	// Reasons says for the first of these targets why they are not Up. It is empty in alerts that an older build has stored.
+	// Reasons says for the first of these targets why they are not Up.
 	Reasons []string `json:"reasons,omitempty"`
 	// Nodes has the nodes that an alert without the label "node" is about. The alert is silenced if each of them is.
 	Nodes []string `json:"nodes,omitempty"`
@@ -129,8 +129,8 @@ func New(name, severity string, since time.Time, title, summary, description str
 	}
 }
 
-// NewID returns the ID for an alert that begins at a steady time.
-func NewID(key Key, begin time.Time) string {
+// newID returns the ID for an alert that begins at a steady time.
+func newID(key Key, begin time.Time) string {
 	return fmt.Sprintf("%.8x", sha256.Sum256(fmt.Appendf(nil, "%q %q %q %q %q %d",
 		key.Name, key.Target.Check, key.Target.URL, key.Target.Node, key.Subject, begin.UnixNano())))
 }
@@ -185,7 +185,7 @@ func (e *Evaluation) Fire(key Key, alert *Alert) {
 	if old := e.Firing[key]; old != nil && maps.Equal(old.Labels, alert.Labels) {
 		alert.ID = old.ID
 	} else {
-		alert.ID = NewID(key, e.SteadyNow())
+		alert.ID = newID(key, e.SteadyNow())
 	}
 	e.Firing[key] = alert
 	e.Changed[key] = alert

@@ -275,16 +275,3 @@ func TestFailuresDoNotHideAnExpiringCertificate(t *testing.T) {
 		t.Error(got)
 	}
 }
-
-func TestAWarningThatAnEarlierBuildHasStoredGoesOn(t *testing.T) {
-	f := newCheckFixture(time.Minute, shopURL)
-	stored := New(CheckWarning, Warning, f.Now, "", "", "")
-	stored.Annotations["reason"] = string(check.ReasonSlow)
-	f.Firing[Key{Name: CheckWarning, Target: verdict.TargetID{Check: f.check.Key(), URL: shopURL}}] = stored
-	f.attempt.Reason = check.ReasonSlow
-	f.run(3*time.Minute, spec.OutcomeWarning)
-	f.run(3*time.Minute, spec.OutcomeSuccess)
-	if len(f.sent) != 1 || slices.ContainsFunc(f.sent, (*Alert).Firing) {
-		t.Errorf("the receivers got %v", f.sent)
-	}
-}

@@ -61,7 +61,7 @@ func Checks(e *Evaluation, table *verdict.Table) {
 	c.beginAlerts()
 	for _, rule := range targetRules {
 		for key, alert := range e.Firing {
-			if key.Name == rule.name && e.Changed[key] == nil && ruleOf(key, alert) == rule {
+			if key.Name == rule.name && e.Changed[key] == nil && ruleOf(key) == rule {
 				c.updateAlert(rule, key, alert)
 			}
 		}
@@ -94,7 +94,7 @@ func TargetsOf(key Key, alert *Alert) []verdict.TargetID {
 }
 
 func (c *checkEvaluation) index(key Key, alert *Alert) {
-	rule := ruleOf(key, alert)
+	rule := ruleOf(key)
 	if rule == nil {
 		return
 	}

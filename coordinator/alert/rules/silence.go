@@ -49,7 +49,7 @@ func (c *checkEvaluation) silencesOf(rule *targetRule, target *verdict.Facts) st
 // LabelsAlone returns the labels by which silences match one target of an alert. They are those of an alert about this target alone, and
 // the further labels that its check has now.
 func LabelsAlone(key Key, alert *Alert, id verdict.TargetID, of *check.Check) map[string]string {
-	rule := ruleOf(key, alert)
+	rule := ruleOf(key)
 	if rule == nil || !rule.grouped {
 		return withAllLabels(maps.Clone(alert.Labels), of)
 	}
@@ -72,7 +72,7 @@ func withAllLabels(labels map[string]string, of *check.Check) map[string]string 
 // Without returns an alert about a group of targets as a receiver gets it while some of them are silenced. Its texts name the hidden
 // targets neither as bad nor as recovered. Its labels stay, because they identify it.
 func Without(key Key, alert *Alert, hidden []verdict.TargetID) *Alert {
-	rule := ruleOf(key, alert)
+	rule := ruleOf(key)
 	if len(hidden) == 0 || rule == nil || !rule.grouped {
 		return alert
 	}

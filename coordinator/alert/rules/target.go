@@ -101,14 +101,12 @@ func warningRule(label string, cause verdict.WarningCause) *targetRule {
 }
 
 // ruleOf returns the rule that has begun an alert, or nil if the alert is not about targets.
-func ruleOf(key Key, alert *Alert) *targetRule {
-	// Earlier builds have stored a CheckWarning without the label "cause", so its reason selects the rule.
-	warning := check.Transition{Verdict: check.Warning, Reason: check.Reason(alert.Annotations["reason"])}
+func ruleOf(key Key) *targetRule {
 	for _, rule := range targetRules {
 		if rule.name != key.Name {
 			continue
 		}
-		if rule.name != CheckWarning || rule.begins(warning) {
+		if rule.name != CheckWarning || rule.cause == key.Subject {
 			return rule
 		}
 	}

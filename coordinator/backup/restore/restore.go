@@ -125,7 +125,7 @@ type Recovery struct {
 // given clock must be monotonic. The returned Recovery has no effect if the store was never restored, or if the period ended
 // before this coordinator started. The view must have all writes of earlier leaders, and no lease that this leader has written.
 func New(v *store.View, ttl time.Duration, now func() time.Duration) (*Recovery, error) {
-	s, written, _, err := Load(v)
+	s, _, _, err := Load(v)
 	if err != nil {
 		return nil, err
 	}
@@ -134,15 +134,9 @@ func New(v *store.View, ttl time.Duration, now func() time.Duration) (*Recovery,
 		now: now, until: now() + longest + fence.Margin(longest), names: map[string]spec.ObjectName{}, seen: &store.View{},
 		confirmed: map[binding]bool{}, rewriting: map[binding]bool{}, superseded: map[string]bool{}, reported: map[string]bool{},
 	}
-	switch {
-	case s.Pending:
+	w.termStart = s.RecoveryTermStart
+	if s.Pending {
 		w.termStart = v.Revision()
-	case s.RecoveryTermStart != 0:
-		w.termStart = s.RecoveryTermStart
-	default:
-		// An older build has ended the period without storing RecoveryTermStart. The end itself is a later revision, so it refuses more
-		// leases and is safe. If the store was never restored, written is 0.
-		w.termStart = written
 	}
 	return w, nil
 }

@@ -229,12 +229,6 @@ func TestLaterLeadersResumeOnlyTheLeasesOfTheLeaderThatEndsTheRecovery(t *testin
 			}
 		}
 
-		// The build 9872dbbf ends a recovery without the field RecoveryTermStart.
-		endedByOlderBuild := commit(rewrite(State{Generation: 10}, cache.View().Lookup(Key).Revision))
-		if got := nextLeader().TermStart(); got != endedByOlderBuild {
-			t.Errorf("after an older build, the leases up to %d are refused, want %d", got, endedByOlderBuild)
-		}
-
 		commit(store.Txn{Then: []store.Write{{Key: Key}}}, nil)
 		if got := nextLeader().TermStart(); got != 0 {
 			t.Errorf("without a restore, the leases up to %d are refused", got)

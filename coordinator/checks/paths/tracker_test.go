@@ -281,20 +281,16 @@ func TestOnlyFailuresBeforeAConnectionAreTraced(t *testing.T) {
 		change func(*attempt)
 		want   bool
 	}{
-		"timeout":                   {"http", func(*attempt) {}, true},
-		"unreachable":               {"tcp", func(a *attempt) { a.Reason = check.ReasonUnreachable }, true},
-		"misleading message":        {"http", func(a *attempt) { a.Message = "response: timed out (after a redirect)" }, true},
-		"refused":                   {"http", func(a *attempt) { a.Reason = check.ReasonRefused }, false},
-		"no address":                {"http", func(a *attempt) { a.Address = "" }, false},
-		"connected":                 {"http", func(a *attempt) { a.FailedPhase = check.PhaseExchange }, false},
-		"redirected":                {"http", func(a *attempt) { a.Redirected = true }, false},
-		"echo":                      {"icmp", func(a *attempt) { a.FailedPhase, a.Phases.Processing = "", 1 }, true},
-		"echo without an address":   {"icmp", func(a *attempt) { a.Address = "" }, false},
-		"query":                     {"dns", func(a *attempt) { a.FailedPhase = check.PhaseExchange }, true},
-		"older agent":               {"http", func(a *attempt) { a.FailedPhase = "" }, true},
-		"older agent, in TLS":       {"https", func(a *attempt) { a.FailedPhase, a.Phases.TLS = "", 1 }, false},
-		"older agent, in a request": {"http", func(a *attempt) { a.FailedPhase, a.Phases.Processing = "", 1 }, false},
-		"older agent, in a body":    {"ws", func(a *attempt) { a.FailedPhase, a.Phases.Transfer = "", 1 }, false},
+		"timeout":                 {"http", func(*attempt) {}, true},
+		"unreachable":             {"tcp", func(a *attempt) { a.Reason = check.ReasonUnreachable }, true},
+		"misleading message":      {"http", func(a *attempt) { a.Message = "response: timed out (after a redirect)" }, true},
+		"refused":                 {"http", func(a *attempt) { a.Reason = check.ReasonRefused }, false},
+		"no address":              {"http", func(a *attempt) { a.Address = "" }, false},
+		"connected":               {"http", func(a *attempt) { a.FailedPhase = check.PhaseExchange }, false},
+		"redirected":              {"http", func(a *attempt) { a.Redirected = true }, false},
+		"echo":                    {"icmp", func(a *attempt) { a.FailedPhase, a.Phases.Processing = "", 1 }, true},
+		"echo without an address": {"icmp", func(a *attempt) { a.Address = "" }, false},
+		"query":                   {"dns", func(a *attempt) { a.FailedPhase = check.PhaseExchange }, true},
 	} {
 		failure := &attempt{
 			Reason: check.ReasonTimeout, Address: "10.0.0.1", FailedPhase: check.PhaseConnect, Phases: check.Phases{Resolve: 1, Connect: 1},

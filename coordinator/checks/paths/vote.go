@@ -87,11 +87,6 @@ func unconnected(url string, attempt *check.Attempt) bool {
 	if handler := check.HandlerOf(url); handler == check.HandlerICMP || handler == check.HandlerDNS {
 		return true
 	}
-	if attempt.FailedPhase == "" {
-		// An agent of an older build sends neither the failed phase nor the redirect, but it sends the duration of each phase.
-		// Time in a phase after the TCP handshake shows that a connection existed. That includes the connection of a redirect.
-		return attempt.Phases.TLS == 0 && attempt.Phases.Processing == 0 && attempt.Phases.Transfer == 0
-	}
 	// A trace goes to the port in the target's URL. After a redirect, the attempt may have failed at another port.
 	return attempt.FailedPhase == check.PhaseConnect && !attempt.Redirected
 }

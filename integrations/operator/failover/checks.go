@@ -322,6 +322,6 @@ func evidenceOf(vote *musterv1.NodeVote) plan.Evidence {
 	case phase == musterv1.CheckFailedPhase_CHECK_FAILED_PHASE_CONNECT:
 		return plan.CannotConnect
 	}
-	// An outpost of an older build does not report the phase.
+	// The attempt has no phase, for example because it had no address.
 	return plan.NoEvidence
 }

@@ -11,7 +11,7 @@ const MaxPathHops = 30
 // Values of Path.Message.
 const (
 	// NoTrace is the message for a node that can't run traceroutes. NodeInfo.CheckTrace is false for such a node.
-	NoTrace = "the node's agent has --check-trace=false, or is of an older build"
+	NoTrace = "the node's agent has --check-trace=false"
 	// TooManyTraces is the message for a request that the coordinator or the agent has dropped, because its queue was full.
 	TooManyTraces = "too many traces are waiting on the node"
 )
@@ -25,7 +25,7 @@ type Path struct {
 	// Reached is true if the traced address itself has answered. That address is then the last entry of Hops.
 	Reached bool
 	// Hops has the TTLs 1, 2, 3 and so on, without a gap. It ends with the reply of the target or of a router that rejects the
-	// packet. Without such a reply, it has MaxPathHops entries. An agent of an older build stops after three silent hops.
+	// packet. Without such a reply, it has MaxPathHops entries.
 	Hops []PathHop
 	// Message says why the trace could not run, in one line of at most MaxMessage bytes. There are no hops then.
 	Message string
@@ -52,8 +52,8 @@ func (p *Path) Answered() int {
 	return 0
 }
 
-// StoppedEarly reports whether the trace has stopped although a later hop might have answered. That has two causes. An agent of an older
-// build gives up after three silent hops, and a route may have more than MaxPathHops routers.
+// StoppedEarly reports whether the trace has stopped although a later hop might have answered. For example, a route may
+// have more than MaxPathHops routers.
 func (p *Path) StoppedEarly() bool {
 	if p == nil || p.Reached || len(p.Hops) == 0 {
 		return false

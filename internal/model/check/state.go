@@ -79,7 +79,7 @@ type Attempt struct {
 	// Requests and LostRequests count the ICMP echo requests of this attempt.
 	Requests, LostRequests int32
 	// FailedPhase is the phase in which an attempt over TCP has failed. It is empty unless the outcome is OutcomeFailure and the
-	// attempt used TCP. Agents of older builds never set it.
+	// attempt used TCP.
 	FailedPhase FailedPhase
 	// Redirected is true if the attempt has followed an HTTP redirect. Address and FailedPhase then describe the last request.
 	Redirected bool

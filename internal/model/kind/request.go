@@ -43,10 +43,9 @@ type Request struct {
 
 // Response combines the response fields of Get, List, Watch, Create, Update and Delete for all kinds.
 type Response struct {
-	Object   Message
-	Result   musterv1.WriteResult `proto:"result"`
-	Warnings []string             `proto:"warnings"`
-	// WarningDetails is always empty if the coordinator is of an older build.
+	Object         Message
+	Result         musterv1.WriteResult      `proto:"result"`
+	Warnings       []string                  `proto:"warnings"`
 	WarningDetails []*musterv1.WarningDetail `proto:"warning_details"`
 
 	Objects       []Message

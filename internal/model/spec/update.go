@@ -21,10 +21,8 @@ func ValidatePodUpdate(old, pod *Pod) []validation.FieldError {
 	if limit := pod.Spec.ActiveDeadline; limit != 0 && (was.ActiveDeadline == 0 || limit < was.ActiveDeadline) {
 		was.ActiveDeadline = limit
 	}
-	// Older versions of muster did not store serviceAccountName, so a stored pod may lack this field although its manifest has it. Applying
-	// the unchanged manifest again must still work. So an update may set the field if it is empty. An update may also add or omit the name
-	// "default", which means the same as an empty field.
-	if was.ServiceAccountName == "" || was.ServiceAccount() == pod.Spec.ServiceAccount() {
+	// An update may add or omit the name "default", which means the same as an empty field.
+	if was.ServiceAccount() == pod.Spec.ServiceAccount() {
 		was.ServiceAccountName = pod.Spec.ServiceAccountName
 	}
 	var d changes

@@ -72,7 +72,7 @@ func Uptime(share *float64) string {
 	return fmt.Sprint(math.Floor(*share*1e4)/100, "%")
 }
 
-// UptimeOf formats an uptime with the measured time that it covers, as in "99.95% of 29d". An older coordinator does not send that time.
+// UptimeOf formats an uptime with the measured time that it covers, as in "99.95% of 29d".
 func UptimeOf(share *float64, measured *durationpb.Duration) string {
 	if share == nil || measured == nil {
 		return Uptime(share)
