@@ -17,8 +17,7 @@ import (
 const maxReportedPeers = 16
 
 // startupStates has the values of NodeInfo.NetworkUnavailable that every agent reports before its first test of the pod network.
-// Only the text distinguishes them from failures, also in version 0.1.0.
-var startupStates = []string{"this node has no pod CIDR yet", "the pod network has not been tested yet"}
+var startupStates = []string{spec.NetworkLacksCIDR, spec.NetworkUntested}
 
 // networkReport returns what "muster join" and "muster doctor" need to know about a node's network.
 func (t *term) networkReport(name string) *agentv1.GetNetworkReportResponse {

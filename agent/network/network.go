@@ -41,7 +41,7 @@ var (
 	// ErrExhausted means that every address is in use or was released less than ReuseDelay ago.
 	ErrExhausted = errors.New("no pod address is free")
 	// ErrNoNetwork means that the coordinator has not assigned a pod CIDR to this node yet.
-	ErrNoNetwork = errors.New("this node has no pod CIDR yet")
+	ErrNoNetwork = errors.New(spec.NetworkLacksCIDR)
 )
 
 // Mode validates the --network setting and returns spec.NetworkHostGW or spec.NetworkNone. An empty setting selects host-gw if

@@ -116,7 +116,7 @@ type Network struct {
 	unsaved  bool // state has changes that are not on disk yet
 	problems string
 	// unavailable is the result of the last test of the pod network (see RunSelfTest). It is "" if the test passed, and otherwise the reason
-	// for the failure. Before the first test, its value is the constant named untested.
+	// for the failure. Before the first test, its value is spec.NetworkUntested.
 	unavailable string
 	forwarding  forwarding
 
@@ -181,7 +181,7 @@ func build(cfg Config, addresses Addresses, log *slog.Logger) (*Network, error) 
 	n := &Network{
 		cfg: cfg, names: namesOf(cfg.ID), addresses: addresses, log: log, wake: make(chan struct{}, 1), changes: newChangeTracker(),
 		now: time.Now, self: cfg.Address, unclaimed: map[string]time.Time{}, stale: true, newCIDR: make(chan struct{}, 1),
-		unavailable: untested,
+		unavailable: spec.NetworkUntested,
 	}
 	var err error
 	if n.state, err = load(cfg.Path); err != nil {

@@ -13,6 +13,7 @@ import (
 
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/network"
+	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/wake"
 )
 
@@ -26,8 +27,6 @@ const (
 	// selfTestPackets is how many packets a self-test sends to one destination at most. selfTestPause is the time between two packets. The
 	// test fails if no packet arrives. A failing test thus takes 2 s, so a lost ARP request or a briefly busy DNS server causes no failure.
 	selfTestPackets, selfTestPause = 20, 100 * time.Millisecond
-	// untested is the result of Network.Unavailable before the first self-test.
-	untested = "the pod network has not been tested yet"
 )
 
 // forwarding is what a self-test has shown about the packets between pods.
@@ -103,7 +102,7 @@ func (n *Network) RunSelfTest(ctx context.Context, changed func()) error {
 				result = n.repairAndTest(ctx, ends, own)
 			}
 			// Confirm a new failure with a second test, because the network may have been changing during the first one.
-			if result.failure != "" && (last == "" || last == untested) {
+			if result.failure != "" && (last == "" || last == spec.NetworkUntested) {
 				result = n.repairAndTest(ctx, ends, own)
 			}
 			if ctx.Err() != nil {

@@ -36,6 +36,13 @@ func ValidateDrainTime(d time.Duration) error {
 	return nil
 }
 
+// Each agent reports these values of NodeInfo.NetworkUnavailable before its first test of the pod network. They must not change, because
+// only the text distinguishes them from failures.
+const (
+	NetworkLacksCIDR = "this node has no pod CIDR yet"
+	NetworkUntested  = "the pod network has not been tested yet"
+)
+
 // NodeInfo is the information that an agent reports about its node.
 type NodeInfo struct {
 	// Address is the IP address at which coordinators, other nodes and the pods on other nodes reach this node.
