@@ -25,7 +25,7 @@ func (a *Agent) nodeInfoFunc() func() spec.NodeInfo {
 		BootID: proc.BootID(), DataDirID: a.lease.Incarnation().DataDirID, Version: version.Version, OS: "linux", Arch: arch,
 		Network: a.networkMode, PrivilegedPods: a.cfg.AllowPrivilegedPods, HostPathAllow: podconfig.WithResolvedPaths(a.cfg.HostPathAllow),
 		HostPolicy: a.hostPolicy(), MissingCapabilities: missingCapabilities(), CheckHandlers: a.checkHandlers, CheckVersion: check.Version,
-		CheckTrace: a.cfg.Checks.Trace, TestsPaths: true, ReportsImports: true, Capability: spec.OwnCapability,
+		CheckTrace: a.cfg.Checks.Trace, Capability: spec.OwnCapability,
 	}
 	if uts := new(unix.Utsname); unix.Uname(uts) == nil {
 		fixed.Kernel = unix.ByteSliceToString(uts.Release[:])

@@ -128,9 +128,8 @@ type Deps struct {
 	Leases Leases
 	// TestPaths tests the network paths from the coordinator's own machine to a node.
 	TestPaths func(ctx context.Context, test *spec.NodePathTest) spec.NodePathReport
-	// AskInSession asks a node to run a network test, and sends the request over the node's session. It
-	// works only if the node has NodeInfo.TestsPaths.
-	// AskByGossip sends the request by gossip. It works with any agent, but only for tests of the mode TestPoll.
+	// AskInSession asks a node to run a network test, and sends the request over the node's session.
+	// AskByGossip sends the request by gossip. It needs no session, but works only for tests of the mode TestPoll.
 	AskInSession, AskByGossip WitnessFunc
 	// GossipName and GossipAddress identify this coordinator in the gossip.
 	GossipName, GossipAddress string

@@ -70,8 +70,9 @@ func placementNode(n *fleet.Node, pods []*fleet.Pod) placement.Node {
 	node := placement.Node{
 		Name: n.Name, Labels: n.Meta().Labels, Ready: n.Verdict() == spec.VerdictReady, CannotStart: n.Info.CannotStart,
 		Lacks: placement.MissingFeatures(n.Info), AnyHostPath: n.Info.PrivilegedPods, HostPaths: n.Info.HostPathAllow,
-		NoImages: n.Info.NoImages, Images: n.Info.StoredImages, ReportsImports: n.Info.ReportsImports, NoSpaceFor: n.Info.NoSpaceFor,
-		HostPolicy: n.Info.HostPolicy, Rights: n.Info.Rights(), ReservedPorts: n.Info.ReservedPorts,
+		NoImages: n.Info.NoImages, Images: n.Info.StoredImages, NoSpaceFor: n.Info.NoSpaceFor,
+		ReportsImports: n.Info.Capability >= spec.CapabilityImports,
+		HostPolicy:     n.Info.HostPolicy, Rights: n.Info.Rights(), ReservedPorts: n.Info.ReservedPorts,
 		LacksNetwork: n.InNetwork() && n.Network == nil, SharesNetwork: !n.InNetwork(),
 		NetworkUnavailable: n.Info.NetworkUnavailable != "", ShuttingDown: n.Info.ShuttingDown,
 		Allocatable: n.Info.Allocatable, MaxPods: int(n.Info.MaxPods), Bound: boundPods(pods, nil),

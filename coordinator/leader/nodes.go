@@ -146,7 +146,7 @@ func (t *loop) collectSignals(now, lag time.Duration) failover.Input {
 func factsOf(now time.Duration, n *fleet.Node, s *failover.Signals) connectivity.Facts {
 	facts := connectivity.Facts{
 		Zone: s.Domain, Local: s.Local, Renewing: s.OnTime(now), Member: s.Member,
-		TestsPaths: n.Info != nil && n.Info.TestsPaths, PodNetwork: hasPodNetwork(n), PodsTestable: !n.InNetwork(),
+		HasGossipPort: n.Info != nil && n.Info.GossipAddress != "", PodNetwork: hasPodNetwork(n), PodsTestable: !n.InNetwork(),
 	}
 	if facts.PodNetwork {
 		facts.TestsPods = n.Info.Capability >= spec.CapabilityTunnel

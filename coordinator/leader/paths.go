@@ -166,7 +166,6 @@ func (d *Deps) pathTest(n *fleet.Node, mode spec.NodePathTestMode, paths ...spec
 	test.Address = n.Info.Address
 	test.GuardAddress = n.Info.GuardAddress
 	test.GossipAddress = n.Info.GossipAddress
-	test.Echoes = n.Info.TestsPaths
 	if hasPodNetwork(n) {
 		test.PodCIDR = n.Network.PodCIDR.String()
 		// If the node's own test fails for another reason than forwarding or DNS, its listener may not be attached to the pod network.

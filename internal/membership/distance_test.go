@@ -56,7 +56,7 @@ func TestATestWaitsForTheLeadersEstimate(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			a, _, roundTrip := startSlowPair(t)
 			roundTrip.Store(int64(farApart))
-			test := &spec.NodePathTest{Mode: mode, Paths: gossipPaths, Target: "b", Echoes: true, RoundTrip: farApart}
+			test := &spec.NodePathTest{Mode: mode, Paths: gossipPaths, Target: "b", RoundTrip: farApart}
 			if got := a.TestPaths(t.Context(), test); got != gossipWorks {
 				t.Errorf("%s: got %+v", mode, got)
 			}

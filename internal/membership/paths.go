@@ -178,7 +178,7 @@ func (r GuardResult) report(bootID string) spec.NodePathReport {
 func (m *Membership) testUDP(ctx context.Context, t *spec.NodePathTest) spec.NodePathOutcome {
 	small := func(ctx context.Context) spec.NodePathOutcome { return m.echo(ctx, t, false) }
 	datagrams := effortOf(t).datagrams
-	if t.Mode != spec.TestEach || !t.Echoes {
+	if t.Mode != spec.TestEach {
 		return repeat(ctx, datagrams, small)
 	}
 	large := func(ctx context.Context) spec.NodePathOutcome { return m.echo(ctx, t, true) }

@@ -88,7 +88,7 @@ func TestEachGossipPathIsTestedWithPacketsOfFullSize(t *testing.T) {
 				wall.maxWrite.Store(c.maxWrite)
 				began := time.Now()
 				got := tester.TestPaths(t.Context(), &spec.NodePathTest{
-					Mode: spec.TestEach, Paths: gossipPaths, Target: c.target, GossipAddress: c.address, Echoes: true,
+					Mode: spec.TestEach, Paths: gossipPaths, Target: c.target, GossipAddress: c.address,
 				})
 				if want := (spec.NodePathReport{GossipUDP: c.udp, GossipTCP: c.tcp}); got != want {
 					t.Errorf("got %+v, want %+v", got, want)
@@ -134,7 +134,7 @@ func TestEveryModeEndsInTimeIfNothingAnswers(t *testing.T) {
 			began := time.Now()
 			got := ms[1].TestPaths(t.Context(), &spec.NodePathTest{
 				Mode: mode, Paths: spec.AllNodePaths, Target: "n2", GuardAddress: "10.0.0.3:7704", GossipAddress: "10.0.0.3:7702",
-				PodCIDR: "10.77.3.0/24", Echoes: true,
+				PodCIDR: "10.77.3.0/24",
 			})
 			silent := spec.PathSilent
 			want := spec.NodePathReport{Guard: silent, GossipUDP: silent, GossipTCP: silent, PodNetwork: silent}

@@ -204,7 +204,6 @@ func (f *fleet) newAgent(i int, creds *identity.Credentials) *simulatedAgent {
 	}
 	if ports := f.job.Ports; ports != nil {
 		info.BootID = boot
-		info.TestsPaths = true
 		info.GuardAddress = ports.GuardAddress(i)
 		info.GossipAddress = ports.GossipAddress(i)
 	}

@@ -39,7 +39,7 @@ const (
 type node struct {
 	name, zone string
 	machine    int
-	// old is true for an agent of a build that tests no paths.
+	// old is true for an agent of version 0.1.0. It reports no capability and no cause of a failed test of its own.
 	old bool
 
 	state   machineState
@@ -69,7 +69,7 @@ type layout struct {
 	nodes, zones int
 	// zoneOf, if set, replaces the even spread over the zones.
 	zoneOf func(machine int) string
-	// old is the number of agents of an older build.
+	// old is the number of agents of version 0.1.0.
 	old int
 	// maxPods is the capacity of each node. Each has two pods at first.
 	maxPods int32
@@ -175,10 +175,14 @@ func (c *cluster) put(key store.Key, value store.Value) {
 func address(machine int) string { return fmt.Sprintf("10.0.%d.%d", machine/250, machine%250+1) }
 
 func (c *cluster) putInfo(n *node, fault ownFault) {
+	capability := spec.OwnCapability
+	if n.old {
+		capability = 0
+	}
 	c.put(store.Key{Family: store.NodeInfo, Name: n.name}, &spec.NodeInfo{
 		Address: address(n.machine), GuardAddress: address(n.machine) + ":7704", GossipAddress: address(n.machine) + ":7702",
 		Labels: map[string]string{"topology.kubernetes.io/zone": n.zone}, MaxPods: c.maxPods, Images: spec.ImagesIgnore,
-		Network: spec.NetworkHostGW, TestsPaths: !n.old, DataDirID: n.name, Capability: spec.OwnCapability, PrivilegedPods: true,
+		Network: spec.NetworkHostGW, DataDirID: n.name, Capability: capability, PrivilegedPods: true,
 		NetworkUnavailable: string(fault), ForwardingFails: fault == noForwarding && !n.old,
 	})
 }

@@ -335,7 +335,7 @@ func (j *judge) inspectGroups() {
 	if allRun && !j.filtered && remoteNodes >= 2 && wasTested {
 		j.meshed = true
 	}
-	// With packet loss, a survey can miss the only witness that reaches a node. Older agents are no witnesses in surveys.
+	// With packet loss, a survey can miss the only witness that reaches a node. An agent of 0.1.0 proves no broken pod network.
 	onlyEveryFewSeconds := j.now()%(4*time.Second) < step
 	if !onlyEveryFewSeconds || j.stableFor() < j.timeToFindGroups() || j.lossy || !allRun || j.old > 0 || !j.meshed || remoteNodes < 2 {
 		return

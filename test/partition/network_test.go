@@ -164,9 +164,6 @@ var errNoAnswer = errors.New("the witness does not answer")
 
 func (c *cluster) askInSession(ctx context.Context, witness string, test *spec.NodePathTest) (spec.NodePathReport, error) {
 	n := c.byName[witness]
-	if n.old {
-		c.failf("%s is of an older build, and was asked in its session", witness)
-	}
 	wake.Sleep(ctx, c.sessionDelay()+c.roundTripToLeader(n)/2)
 	report := c.test(ctx, n.machine, test)
 	wake.Sleep(ctx, c.sessionDelay()+c.roundTripToLeader(n)/2)
@@ -175,9 +172,9 @@ func (c *cluster) askInSession(ctx context.Context, witness string, test *spec.N
 
 func (c *cluster) askByGossip(ctx context.Context, witness string, test *spec.NodePathTest) (spec.NodePathReport, error) {
 	n := c.byName[witness]
-	older := *test
-	older.Paths = []spec.NodePath{spec.PathGuard, spec.PathGossipUDP}
-	report := c.test(ctx, n.machine, &older)
+	poll := *test
+	poll.Paths = []spec.NodePath{spec.PathGuard, spec.PathGossipUDP}
+	report := c.test(ctx, n.machine, &poll)
 	return c.deliver(ctx, report, func() bool {
 		return n.state == running && c.filterLocked(c.leaderMachine, n.machine, spec.PathGossipUDP).Reached()
 	})
@@ -207,7 +204,7 @@ func (c *cluster) probe(from *node) string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	to := c.nodes[c.random.IntN(len(c.nodes))]
-	if from.old || c.agentsNameNoSuspects || to.member == "dead" || c.gossipsLocked(from, to) {
+	if c.agentsNameNoSuspects || to.member == "dead" || c.gossipsLocked(from, to) {
 		return ""
 	}
 	return to.name

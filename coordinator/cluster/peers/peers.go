@@ -305,7 +305,7 @@ func (p *Peers) Heartbeat(_ context.Context, req *peerv1.HeartbeatRequest) (*pee
 	resp := &peerv1.HeartbeatResponse{
 		Id: p.cfg.ID, Revision: p.deps.Cache.View().Revision(), DiskFull: p.deps.Raft != nil && p.deps.Raft.DiskFull(),
 		Time: timestamppb.Now(), CertificateExpiry: p.certificateExpiry(), Capability: int32(spec.OwnCapability),
-		// A leader of an older build stores the verdict Partitioned only if all followers set this field.
+		// A leader of version 0.1.0 stores the verdict Partitioned only if all followers set this field.
 		ReadsPartitioned: true,
 	}
 	p.mu.Lock()

@@ -33,8 +33,8 @@ type Facts struct {
 	Lost bool
 	// Member is the node's state in the gossip: "alive", "dead", "left", or empty if unknown.
 	Member string
-	// TestsPaths is true if the node's agent can test network paths at the leader's request. It is a copy of NodeInfo.TestsPaths.
-	TestsPaths bool
+	// HasGossipPort is false for the nodes of a load test that simulates no gossip. They can't test paths.
+	HasGossipPort bool
 	// PodsTestable is false if the node waits for its pod CIDR, or if ForwardingFails. A Round then leaves out the pod network.
 	PodsTestable bool
 	// PodNetwork is true if the node is part of the pod network, and has its pod CIDR.
@@ -47,7 +47,7 @@ type Facts struct {
 }
 
 // servesTests reports whether the leader can ask the node, through its session, to test a path.
-func (f *Facts) servesTests() bool { return f.Session != 0 && f.TestsPaths }
+func (f *Facts) servesTests() bool { return f.Session != 0 && f.HasGossipPort }
 
 // Node is a Tracker's state for one node.
 type Node struct {

@@ -23,7 +23,7 @@ type fleet struct {
 	questions int
 }
 
-var healthy = Facts{Renewing: true, Session: 1, Member: "alive", TestsPaths: true, PodNetwork: true, TestsPods: true}
+var healthy = Facts{Renewing: true, Session: 1, Member: "alive", HasGossipPort: true, PodNetwork: true, TestsPods: true}
 
 // reports has a report for each answer of a healthy witness.
 var reports = map[answer]spec.NodePathReport{
@@ -231,12 +231,12 @@ func TestWitnessesAreChosenInOrderOfTrust(t *testing.T) {
 	facts := []Facts{
 		{Member: "alive"}, // the silent node
 		healthy,
-		{Renewing: true, Session: 1, Member: "dead"}, // an older agent
+		{Renewing: true, Member: "dead"}, // it has no session with this leader yet
 		{Member: "alive"},
 		{Member: "dead"},
 		{Member: "alive", Lost: true},
 		{Renewing: true, Session: 1}, // it can be asked in no way
-		{Renewing: true, Session: 1, Member: "alive", TestsPaths: true, Local: true},
+		{Renewing: true, Session: 1, Member: "alive", HasGossipPort: true, Local: true},
 	}
 	f := newFleet(len(facts), 1, func(i int, f *Facts) { *f = facts[i] })
 	f.Observe(f.all[1], f.now, f.now+1, healthy)

@@ -243,7 +243,7 @@ func (t *Tracker) newRound(n *Node, now time.Duration) *Round {
 	n.tests.due = now + t.roundInterval()
 	r := &Round{
 		Node: n.Name, Paths: []spec.NodePath{spec.PathGuard, spec.PathGossipUDP, spec.PathGossipTCP},
-		TestCoordinator: n.facts.TestsPaths && !n.facts.Local, node: n, session: n.facts.Session, wasUnavailable: n.facts.Unavailable,
+		TestCoordinator: n.facts.HasGossipPort && !n.facts.Local, node: n, session: n.facts.Session, wasUnavailable: n.facts.Unavailable,
 	}
 	if n.facts.PodsTestable {
 		r.Paths = append(r.Paths, spec.PathPodNetwork)

@@ -2967,7 +2967,7 @@ type CheckAttempt struct {
 	Requests int32 `protobuf:"varint,13,opt,name=requests,proto3" json:"requests,omitempty"`
 	// The number of those that got no reply.
 	LostRequests int32 `protobuf:"varint,14,opt,name=lost_requests,json=lostRequests,proto3" json:"lost_requests,omitempty"`
-	// How far a FAILURE at a TCP address got. It is unset for other attempts, and if the agent is of an older build.
+	// How far a FAILURE at a TCP address got. It is unset for other attempts.
 	FailedPhase CheckFailedPhase `protobuf:"varint,15,opt,name=failed_phase,json=failedPhase,proto3,enum=muster.v1.CheckFailedPhase" json:"failed_phase,omitempty"`
 	// Whether the attempt has followed an HTTP redirect. The address and the failed phase are then those of the last request.
 	Redirected bool `protobuf:"varint,16,opt,name=redirected,proto3" json:"redirected,omitempty"`
@@ -4081,10 +4081,6 @@ type TargetRecord struct {
 	Transitions []*CheckTransition `protobuf:"bytes,4,rep,name=transitions,proto3" json:"transitions,omitempty"`
 	// Up to 90 days, oldest first. Days with two zeros are omitted.
 	Days []*CheckDay `protobuf:"bytes,5,rep,name=days,proto3" json:"days,omitempty"`
-	// Only earlier builds set this field.
-	//
-	// Deprecated: Marked as deprecated in muster/v1/check.proto.
-	UnsteadySince *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=unsteady_since,json=unsteadySince,proto3" json:"unsteady_since,omitempty"`
 	// Up to 50 outages, oldest first. They have no namespace, check, target and node.
 	Outages []*Outage `protobuf:"bytes,7,rep,name=outages,proto3" json:"outages,omitempty"`
 	// Outages before this time are no longer stored. It is unset if all are.
@@ -4175,14 +4171,6 @@ func (x *TargetRecord) GetTransitions() []*CheckTransition {
 func (x *TargetRecord) GetDays() []*CheckDay {
 	if x != nil {
 		return x.Days
-	}
-	return nil
-}
-
-// Deprecated: Marked as deprecated in muster/v1/check.proto.
-func (x *TargetRecord) GetUnsteadySince() *timestamppb.Timestamp {
-	if x != nil {
-		return x.UnsteadySince
 	}
 	return nil
 }
@@ -7757,15 +7745,14 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\aoutages\x18\x02 \x01(\x05R\aoutages\x12-\n" +
 	"\x04down\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x04down\x121\n" +
 	"\x06paused\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x06paused\x123\n" +
-	"\aunknown\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\aunknown\"\x89\a\n" +
+	"\aunknown\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\aunknown\"\xd8\x06\n" +
 	"\fTargetRecord\x12\x1b\n" +
 	"\tcheck_uid\x18\x01 \x01(\tR\bcheckUid\x12\x16\n" +
 	"\x06target\x18\x02 \x01(\tR\x06target\x12;\n" +
 	"\vcreate_time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
 	"createTime\x12<\n" +
 	"\vtransitions\x18\x04 \x03(\v2\x1a.muster.v1.CheckTransitionR\vtransitions\x12'\n" +
-	"\x04days\x18\x05 \x03(\v2\x13.muster.v1.CheckDayR\x04days\x12E\n" +
-	"\x0eunsteady_since\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampB\x02\x18\x01R\runsteadySince\x12+\n" +
+	"\x04days\x18\x05 \x03(\v2\x13.muster.v1.CheckDayR\x04days\x12+\n" +
 	"\aoutages\x18\a \x03(\v2\x11.muster.v1.OutageR\aoutages\x12?\n" +
 	"\routages_since\x18\b \x01(\v2\x1a.google.protobuf.TimestampR\foutagesSince\x12G\n" +
 	"\x11transitions_since\x18\t \x01(\v2\x1a.google.protobuf.TimestampR\x10transitionsSince\x12\x12\n" +
@@ -7778,7 +7765,7 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\x04node\x18\x0f \x01(\tR\x04node\x12-\n" +
 	"\x06months\x18\x10 \x03(\v2\x15.muster.v1.CheckMonthR\x06months\x12=\n" +
 	"\fmonths_since\x18\x11 \x01(\v2\x1a.google.protobuf.TimestampR\vmonthsSince\x12>\n" +
-	"\rmonths_offset\x18\x12 \x01(\v2\x19.google.protobuf.DurationR\fmonthsOffset\"\x9a\x01\n" +
+	"\rmonths_offset\x18\x12 \x01(\v2\x19.google.protobuf.DurationR\fmonthsOffsetJ\x04\b\x06\x10\aR\x0eunsteady_since\"\x9a\x01\n" +
 	"\vWatchedTime\x12/\n" +
 	"\x05total\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\x05total\x12+\n" +
 	"\x03bad\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x03bad\x12-\n" +
@@ -8325,128 +8312,127 @@ var file_muster_v1_check_proto_depIdxs = []int32{
 	93,  // 94: muster.v1.TargetRecord.create_time:type_name -> google.protobuf.Timestamp
 	41,  // 95: muster.v1.TargetRecord.transitions:type_name -> muster.v1.CheckTransition
 	42,  // 96: muster.v1.TargetRecord.days:type_name -> muster.v1.CheckDay
-	93,  // 97: muster.v1.TargetRecord.unsteady_since:type_name -> google.protobuf.Timestamp
-	50,  // 98: muster.v1.TargetRecord.outages:type_name -> muster.v1.Outage
-	93,  // 99: muster.v1.TargetRecord.outages_since:type_name -> google.protobuf.Timestamp
-	93,  // 100: muster.v1.TargetRecord.transitions_since:type_name -> google.protobuf.Timestamp
-	93,  // 101: muster.v1.TargetRecord.slot_time:type_name -> google.protobuf.Timestamp
-	47,  // 102: muster.v1.TargetRecord.last_ping:type_name -> muster.v1.PingRecord
-	45,  // 103: muster.v1.TargetRecord.earlier:type_name -> muster.v1.WatchedTime
-	46,  // 104: muster.v1.TargetRecord.waits:type_name -> muster.v1.VerdictWaits
-	43,  // 105: muster.v1.TargetRecord.months:type_name -> muster.v1.CheckMonth
-	93,  // 106: muster.v1.TargetRecord.months_since:type_name -> google.protobuf.Timestamp
-	91,  // 107: muster.v1.TargetRecord.months_offset:type_name -> google.protobuf.Duration
-	91,  // 108: muster.v1.WatchedTime.total:type_name -> google.protobuf.Duration
-	91,  // 109: muster.v1.WatchedTime.bad:type_name -> google.protobuf.Duration
-	91,  // 110: muster.v1.WatchedTime.down:type_name -> google.protobuf.Duration
-	91,  // 111: muster.v1.VerdictWaits.evidence:type_name -> google.protobuf.Duration
-	91,  // 112: muster.v1.VerdictWaits.undecided:type_name -> google.protobuf.Duration
-	91,  // 113: muster.v1.VerdictWaits.outvoted:type_name -> google.protobuf.Duration
-	91,  // 114: muster.v1.VerdictWaits.first_vote:type_name -> google.protobuf.Duration
-	93,  // 115: muster.v1.PingRecord.since:type_name -> google.protobuf.Timestamp
-	34,  // 116: muster.v1.PingRecord.attempt:type_name -> muster.v1.CheckAttempt
-	93,  // 117: muster.v1.PingRecord.start_time:type_name -> google.protobuf.Timestamp
-	93,  // 118: muster.v1.PingRecord.gap_time:type_name -> google.protobuf.Timestamp
-	48,  // 119: muster.v1.PingRecord.open_runs:type_name -> muster.v1.OpenRun
-	49,  // 120: muster.v1.PingRecord.failures:type_name -> muster.v1.RunFailure
-	93,  // 121: muster.v1.PingRecord.pause_limit:type_name -> google.protobuf.Timestamp
-	93,  // 122: muster.v1.OpenRun.start_time:type_name -> google.protobuf.Timestamp
-	93,  // 123: muster.v1.RunFailure.time:type_name -> google.protobuf.Timestamp
-	5,   // 124: muster.v1.RunFailure.reason:type_name -> muster.v1.CheckReason
-	93,  // 125: muster.v1.RunFailure.start_time:type_name -> google.protobuf.Timestamp
-	93,  // 126: muster.v1.RunFailure.end_time:type_name -> google.protobuf.Timestamp
-	93,  // 127: muster.v1.Outage.start_time:type_name -> google.protobuf.Timestamp
-	93,  // 128: muster.v1.Outage.end_time:type_name -> google.protobuf.Timestamp
-	91,  // 129: muster.v1.Outage.duration:type_name -> google.protobuf.Duration
-	5,   // 130: muster.v1.Outage.reason:type_name -> muster.v1.CheckReason
-	93,  // 131: muster.v1.CheckReport.start_time:type_name -> google.protobuf.Timestamp
-	93,  // 132: muster.v1.CheckReport.end_time:type_name -> google.protobuf.Timestamp
-	91,  // 133: muster.v1.CheckReport.measured:type_name -> google.protobuf.Duration
-	91,  // 134: muster.v1.CheckReport.downtime:type_name -> google.protobuf.Duration
-	91,  // 135: muster.v1.CheckReport.excluded:type_name -> google.protobuf.Duration
-	91,  // 136: muster.v1.CheckReport.paused:type_name -> google.protobuf.Duration
-	91,  // 137: muster.v1.CheckReport.error_budget:type_name -> google.protobuf.Duration
-	91,  // 138: muster.v1.CheckReport.error_budget_left:type_name -> google.protobuf.Duration
-	50,  // 139: muster.v1.CheckReport.outages:type_name -> muster.v1.Outage
-	93,  // 140: muster.v1.CheckPoint.time:type_name -> google.protobuf.Timestamp
-	91,  // 141: muster.v1.CheckPoint.step:type_name -> google.protobuf.Duration
-	91,  // 142: muster.v1.CheckPoint.mean:type_name -> google.protobuf.Duration
-	91,  // 143: muster.v1.CheckPoint.max:type_name -> google.protobuf.Duration
-	34,  // 144: muster.v1.CheckResult.attempt:type_name -> muster.v1.CheckAttempt
-	38,  // 145: muster.v1.CheckResult.path:type_name -> muster.v1.Path
-	91,  // 146: muster.v1.CheckFilter.since:type_name -> google.protobuf.Duration
-	4,   // 147: muster.v1.CheckTargetFilter.verdict:type_name -> muster.v1.CheckVerdict
-	91,  // 148: muster.v1.CheckTargetFilter.since:type_name -> google.protobuf.Duration
-	55,  // 149: muster.v1.ListCheckTargetsRequest.filter:type_name -> muster.v1.CheckTargetFilter
-	40,  // 150: muster.v1.ListCheckTargetsResponse.targets:type_name -> muster.v1.CheckTarget
-	55,  // 151: muster.v1.WatchCheckTargetsRequest.filter:type_name -> muster.v1.CheckTargetFilter
-	95,  // 152: muster.v1.WatchCheckTargetsResponse.type:type_name -> muster.v1.ChangeType
-	40,  // 153: muster.v1.WatchCheckTargetsResponse.target:type_name -> muster.v1.CheckTarget
-	44,  // 154: muster.v1.GetCheckHistoryResponse.history:type_name -> muster.v1.TargetRecord
-	91,  // 155: muster.v1.GetCheckSeriesRequest.since:type_name -> google.protobuf.Duration
-	91,  // 156: muster.v1.GetCheckSeriesRequest.step:type_name -> google.protobuf.Duration
-	52,  // 157: muster.v1.GetCheckSeriesResponse.points:type_name -> muster.v1.CheckPoint
-	55,  // 158: muster.v1.ListOutagesRequest.filter:type_name -> muster.v1.CheckTargetFilter
-	50,  // 159: muster.v1.ListOutagesResponse.outages:type_name -> muster.v1.Outage
-	51,  // 160: muster.v1.ListCheckReportsResponse.reports:type_name -> muster.v1.CheckReport
-	53,  // 161: muster.v1.ListCheckResultsResponse.results:type_name -> muster.v1.CheckResult
-	53,  // 162: muster.v1.WatchCheckResultsResponse.results:type_name -> muster.v1.CheckResult
-	9,   // 163: muster.v1.RunCheckRequest.check:type_name -> muster.v1.Check
-	53,  // 164: muster.v1.RunCheckResponse.results:type_name -> muster.v1.CheckResult
-	8,   // 165: muster.v1.PingCheckRequest.signal:type_name -> muster.v1.PingSignal
-	91,  // 166: muster.v1.PingCheckRequest.age:type_name -> google.protobuf.Duration
-	91,  // 167: muster.v1.PingCheckRequest.dropped_age:type_name -> google.protobuf.Duration
-	9,   // 168: muster.v1.GetCheckResponse.check:type_name -> muster.v1.Check
-	54,  // 169: muster.v1.ListChecksRequest.filter:type_name -> muster.v1.CheckFilter
-	9,   // 170: muster.v1.ListChecksResponse.checks:type_name -> muster.v1.Check
-	54,  // 171: muster.v1.WatchChecksRequest.filter:type_name -> muster.v1.CheckFilter
-	95,  // 172: muster.v1.WatchChecksResponse.type:type_name -> muster.v1.ChangeType
-	9,   // 173: muster.v1.WatchChecksResponse.check:type_name -> muster.v1.Check
-	9,   // 174: muster.v1.CreateCheckRequest.check:type_name -> muster.v1.Check
-	9,   // 175: muster.v1.CreateCheckResponse.check:type_name -> muster.v1.Check
-	96,  // 176: muster.v1.CreateCheckResponse.warning_details:type_name -> muster.v1.WarningDetail
-	9,   // 177: muster.v1.UpdateCheckRequest.check:type_name -> muster.v1.Check
-	9,   // 178: muster.v1.UpdateCheckResponse.check:type_name -> muster.v1.Check
-	97,  // 179: muster.v1.UpdateCheckResponse.result:type_name -> muster.v1.WriteResult
-	96,  // 180: muster.v1.UpdateCheckResponse.warning_details:type_name -> muster.v1.WarningDetail
-	9,   // 181: muster.v1.DeleteCheckResponse.check:type_name -> muster.v1.Check
-	76,  // 182: muster.v1.CheckService.GetCheck:input_type -> muster.v1.GetCheckRequest
-	78,  // 183: muster.v1.CheckService.ListChecks:input_type -> muster.v1.ListChecksRequest
-	80,  // 184: muster.v1.CheckService.WatchChecks:input_type -> muster.v1.WatchChecksRequest
-	82,  // 185: muster.v1.CheckService.CreateCheck:input_type -> muster.v1.CreateCheckRequest
-	84,  // 186: muster.v1.CheckService.UpdateCheck:input_type -> muster.v1.UpdateCheckRequest
-	86,  // 187: muster.v1.CheckService.DeleteCheck:input_type -> muster.v1.DeleteCheckRequest
-	56,  // 188: muster.v1.CheckService.ListCheckTargets:input_type -> muster.v1.ListCheckTargetsRequest
-	58,  // 189: muster.v1.CheckService.WatchCheckTargets:input_type -> muster.v1.WatchCheckTargetsRequest
-	60,  // 190: muster.v1.CheckService.GetCheckHistory:input_type -> muster.v1.GetCheckHistoryRequest
-	62,  // 191: muster.v1.CheckService.GetCheckSeries:input_type -> muster.v1.GetCheckSeriesRequest
-	64,  // 192: muster.v1.CheckService.ListOutages:input_type -> muster.v1.ListOutagesRequest
-	66,  // 193: muster.v1.CheckService.ListCheckReports:input_type -> muster.v1.ListCheckReportsRequest
-	68,  // 194: muster.v1.CheckService.ListCheckResults:input_type -> muster.v1.ListCheckResultsRequest
-	70,  // 195: muster.v1.CheckService.WatchCheckResults:input_type -> muster.v1.WatchCheckResultsRequest
-	72,  // 196: muster.v1.CheckService.RunCheck:input_type -> muster.v1.RunCheckRequest
-	74,  // 197: muster.v1.CheckService.PingCheck:input_type -> muster.v1.PingCheckRequest
-	77,  // 198: muster.v1.CheckService.GetCheck:output_type -> muster.v1.GetCheckResponse
-	79,  // 199: muster.v1.CheckService.ListChecks:output_type -> muster.v1.ListChecksResponse
-	81,  // 200: muster.v1.CheckService.WatchChecks:output_type -> muster.v1.WatchChecksResponse
-	83,  // 201: muster.v1.CheckService.CreateCheck:output_type -> muster.v1.CreateCheckResponse
-	85,  // 202: muster.v1.CheckService.UpdateCheck:output_type -> muster.v1.UpdateCheckResponse
-	87,  // 203: muster.v1.CheckService.DeleteCheck:output_type -> muster.v1.DeleteCheckResponse
-	57,  // 204: muster.v1.CheckService.ListCheckTargets:output_type -> muster.v1.ListCheckTargetsResponse
-	59,  // 205: muster.v1.CheckService.WatchCheckTargets:output_type -> muster.v1.WatchCheckTargetsResponse
-	61,  // 206: muster.v1.CheckService.GetCheckHistory:output_type -> muster.v1.GetCheckHistoryResponse
-	63,  // 207: muster.v1.CheckService.GetCheckSeries:output_type -> muster.v1.GetCheckSeriesResponse
-	65,  // 208: muster.v1.CheckService.ListOutages:output_type -> muster.v1.ListOutagesResponse
-	67,  // 209: muster.v1.CheckService.ListCheckReports:output_type -> muster.v1.ListCheckReportsResponse
-	69,  // 210: muster.v1.CheckService.ListCheckResults:output_type -> muster.v1.ListCheckResultsResponse
-	71,  // 211: muster.v1.CheckService.WatchCheckResults:output_type -> muster.v1.WatchCheckResultsResponse
-	73,  // 212: muster.v1.CheckService.RunCheck:output_type -> muster.v1.RunCheckResponse
-	75,  // 213: muster.v1.CheckService.PingCheck:output_type -> muster.v1.PingCheckResponse
-	198, // [198:214] is the sub-list for method output_type
-	182, // [182:198] is the sub-list for method input_type
-	182, // [182:182] is the sub-list for extension type_name
-	182, // [182:182] is the sub-list for extension extendee
-	0,   // [0:182] is the sub-list for field type_name
+	50,  // 97: muster.v1.TargetRecord.outages:type_name -> muster.v1.Outage
+	93,  // 98: muster.v1.TargetRecord.outages_since:type_name -> google.protobuf.Timestamp
+	93,  // 99: muster.v1.TargetRecord.transitions_since:type_name -> google.protobuf.Timestamp
+	93,  // 100: muster.v1.TargetRecord.slot_time:type_name -> google.protobuf.Timestamp
+	47,  // 101: muster.v1.TargetRecord.last_ping:type_name -> muster.v1.PingRecord
+	45,  // 102: muster.v1.TargetRecord.earlier:type_name -> muster.v1.WatchedTime
+	46,  // 103: muster.v1.TargetRecord.waits:type_name -> muster.v1.VerdictWaits
+	43,  // 104: muster.v1.TargetRecord.months:type_name -> muster.v1.CheckMonth
+	93,  // 105: muster.v1.TargetRecord.months_since:type_name -> google.protobuf.Timestamp
+	91,  // 106: muster.v1.TargetRecord.months_offset:type_name -> google.protobuf.Duration
+	91,  // 107: muster.v1.WatchedTime.total:type_name -> google.protobuf.Duration
+	91,  // 108: muster.v1.WatchedTime.bad:type_name -> google.protobuf.Duration
+	91,  // 109: muster.v1.WatchedTime.down:type_name -> google.protobuf.Duration
+	91,  // 110: muster.v1.VerdictWaits.evidence:type_name -> google.protobuf.Duration
+	91,  // 111: muster.v1.VerdictWaits.undecided:type_name -> google.protobuf.Duration
+	91,  // 112: muster.v1.VerdictWaits.outvoted:type_name -> google.protobuf.Duration
+	91,  // 113: muster.v1.VerdictWaits.first_vote:type_name -> google.protobuf.Duration
+	93,  // 114: muster.v1.PingRecord.since:type_name -> google.protobuf.Timestamp
+	34,  // 115: muster.v1.PingRecord.attempt:type_name -> muster.v1.CheckAttempt
+	93,  // 116: muster.v1.PingRecord.start_time:type_name -> google.protobuf.Timestamp
+	93,  // 117: muster.v1.PingRecord.gap_time:type_name -> google.protobuf.Timestamp
+	48,  // 118: muster.v1.PingRecord.open_runs:type_name -> muster.v1.OpenRun
+	49,  // 119: muster.v1.PingRecord.failures:type_name -> muster.v1.RunFailure
+	93,  // 120: muster.v1.PingRecord.pause_limit:type_name -> google.protobuf.Timestamp
+	93,  // 121: muster.v1.OpenRun.start_time:type_name -> google.protobuf.Timestamp
+	93,  // 122: muster.v1.RunFailure.time:type_name -> google.protobuf.Timestamp
+	5,   // 123: muster.v1.RunFailure.reason:type_name -> muster.v1.CheckReason
+	93,  // 124: muster.v1.RunFailure.start_time:type_name -> google.protobuf.Timestamp
+	93,  // 125: muster.v1.RunFailure.end_time:type_name -> google.protobuf.Timestamp
+	93,  // 126: muster.v1.Outage.start_time:type_name -> google.protobuf.Timestamp
+	93,  // 127: muster.v1.Outage.end_time:type_name -> google.protobuf.Timestamp
+	91,  // 128: muster.v1.Outage.duration:type_name -> google.protobuf.Duration
+	5,   // 129: muster.v1.Outage.reason:type_name -> muster.v1.CheckReason
+	93,  // 130: muster.v1.CheckReport.start_time:type_name -> google.protobuf.Timestamp
+	93,  // 131: muster.v1.CheckReport.end_time:type_name -> google.protobuf.Timestamp
+	91,  // 132: muster.v1.CheckReport.measured:type_name -> google.protobuf.Duration
+	91,  // 133: muster.v1.CheckReport.downtime:type_name -> google.protobuf.Duration
+	91,  // 134: muster.v1.CheckReport.excluded:type_name -> google.protobuf.Duration
+	91,  // 135: muster.v1.CheckReport.paused:type_name -> google.protobuf.Duration
+	91,  // 136: muster.v1.CheckReport.error_budget:type_name -> google.protobuf.Duration
+	91,  // 137: muster.v1.CheckReport.error_budget_left:type_name -> google.protobuf.Duration
+	50,  // 138: muster.v1.CheckReport.outages:type_name -> muster.v1.Outage
+	93,  // 139: muster.v1.CheckPoint.time:type_name -> google.protobuf.Timestamp
+	91,  // 140: muster.v1.CheckPoint.step:type_name -> google.protobuf.Duration
+	91,  // 141: muster.v1.CheckPoint.mean:type_name -> google.protobuf.Duration
+	91,  // 142: muster.v1.CheckPoint.max:type_name -> google.protobuf.Duration
+	34,  // 143: muster.v1.CheckResult.attempt:type_name -> muster.v1.CheckAttempt
+	38,  // 144: muster.v1.CheckResult.path:type_name -> muster.v1.Path
+	91,  // 145: muster.v1.CheckFilter.since:type_name -> google.protobuf.Duration
+	4,   // 146: muster.v1.CheckTargetFilter.verdict:type_name -> muster.v1.CheckVerdict
+	91,  // 147: muster.v1.CheckTargetFilter.since:type_name -> google.protobuf.Duration
+	55,  // 148: muster.v1.ListCheckTargetsRequest.filter:type_name -> muster.v1.CheckTargetFilter
+	40,  // 149: muster.v1.ListCheckTargetsResponse.targets:type_name -> muster.v1.CheckTarget
+	55,  // 150: muster.v1.WatchCheckTargetsRequest.filter:type_name -> muster.v1.CheckTargetFilter
+	95,  // 151: muster.v1.WatchCheckTargetsResponse.type:type_name -> muster.v1.ChangeType
+	40,  // 152: muster.v1.WatchCheckTargetsResponse.target:type_name -> muster.v1.CheckTarget
+	44,  // 153: muster.v1.GetCheckHistoryResponse.history:type_name -> muster.v1.TargetRecord
+	91,  // 154: muster.v1.GetCheckSeriesRequest.since:type_name -> google.protobuf.Duration
+	91,  // 155: muster.v1.GetCheckSeriesRequest.step:type_name -> google.protobuf.Duration
+	52,  // 156: muster.v1.GetCheckSeriesResponse.points:type_name -> muster.v1.CheckPoint
+	55,  // 157: muster.v1.ListOutagesRequest.filter:type_name -> muster.v1.CheckTargetFilter
+	50,  // 158: muster.v1.ListOutagesResponse.outages:type_name -> muster.v1.Outage
+	51,  // 159: muster.v1.ListCheckReportsResponse.reports:type_name -> muster.v1.CheckReport
+	53,  // 160: muster.v1.ListCheckResultsResponse.results:type_name -> muster.v1.CheckResult
+	53,  // 161: muster.v1.WatchCheckResultsResponse.results:type_name -> muster.v1.CheckResult
+	9,   // 162: muster.v1.RunCheckRequest.check:type_name -> muster.v1.Check
+	53,  // 163: muster.v1.RunCheckResponse.results:type_name -> muster.v1.CheckResult
+	8,   // 164: muster.v1.PingCheckRequest.signal:type_name -> muster.v1.PingSignal
+	91,  // 165: muster.v1.PingCheckRequest.age:type_name -> google.protobuf.Duration
+	91,  // 166: muster.v1.PingCheckRequest.dropped_age:type_name -> google.protobuf.Duration
+	9,   // 167: muster.v1.GetCheckResponse.check:type_name -> muster.v1.Check
+	54,  // 168: muster.v1.ListChecksRequest.filter:type_name -> muster.v1.CheckFilter
+	9,   // 169: muster.v1.ListChecksResponse.checks:type_name -> muster.v1.Check
+	54,  // 170: muster.v1.WatchChecksRequest.filter:type_name -> muster.v1.CheckFilter
+	95,  // 171: muster.v1.WatchChecksResponse.type:type_name -> muster.v1.ChangeType
+	9,   // 172: muster.v1.WatchChecksResponse.check:type_name -> muster.v1.Check
+	9,   // 173: muster.v1.CreateCheckRequest.check:type_name -> muster.v1.Check
+	9,   // 174: muster.v1.CreateCheckResponse.check:type_name -> muster.v1.Check
+	96,  // 175: muster.v1.CreateCheckResponse.warning_details:type_name -> muster.v1.WarningDetail
+	9,   // 176: muster.v1.UpdateCheckRequest.check:type_name -> muster.v1.Check
+	9,   // 177: muster.v1.UpdateCheckResponse.check:type_name -> muster.v1.Check
+	97,  // 178: muster.v1.UpdateCheckResponse.result:type_name -> muster.v1.WriteResult
+	96,  // 179: muster.v1.UpdateCheckResponse.warning_details:type_name -> muster.v1.WarningDetail
+	9,   // 180: muster.v1.DeleteCheckResponse.check:type_name -> muster.v1.Check
+	76,  // 181: muster.v1.CheckService.GetCheck:input_type -> muster.v1.GetCheckRequest
+	78,  // 182: muster.v1.CheckService.ListChecks:input_type -> muster.v1.ListChecksRequest
+	80,  // 183: muster.v1.CheckService.WatchChecks:input_type -> muster.v1.WatchChecksRequest
+	82,  // 184: muster.v1.CheckService.CreateCheck:input_type -> muster.v1.CreateCheckRequest
+	84,  // 185: muster.v1.CheckService.UpdateCheck:input_type -> muster.v1.UpdateCheckRequest
+	86,  // 186: muster.v1.CheckService.DeleteCheck:input_type -> muster.v1.DeleteCheckRequest
+	56,  // 187: muster.v1.CheckService.ListCheckTargets:input_type -> muster.v1.ListCheckTargetsRequest
+	58,  // 188: muster.v1.CheckService.WatchCheckTargets:input_type -> muster.v1.WatchCheckTargetsRequest
+	60,  // 189: muster.v1.CheckService.GetCheckHistory:input_type -> muster.v1.GetCheckHistoryRequest
+	62,  // 190: muster.v1.CheckService.GetCheckSeries:input_type -> muster.v1.GetCheckSeriesRequest
+	64,  // 191: muster.v1.CheckService.ListOutages:input_type -> muster.v1.ListOutagesRequest
+	66,  // 192: muster.v1.CheckService.ListCheckReports:input_type -> muster.v1.ListCheckReportsRequest
+	68,  // 193: muster.v1.CheckService.ListCheckResults:input_type -> muster.v1.ListCheckResultsRequest
+	70,  // 194: muster.v1.CheckService.WatchCheckResults:input_type -> muster.v1.WatchCheckResultsRequest
+	72,  // 195: muster.v1.CheckService.RunCheck:input_type -> muster.v1.RunCheckRequest
+	74,  // 196: muster.v1.CheckService.PingCheck:input_type -> muster.v1.PingCheckRequest
+	77,  // 197: muster.v1.CheckService.GetCheck:output_type -> muster.v1.GetCheckResponse
+	79,  // 198: muster.v1.CheckService.ListChecks:output_type -> muster.v1.ListChecksResponse
+	81,  // 199: muster.v1.CheckService.WatchChecks:output_type -> muster.v1.WatchChecksResponse
+	83,  // 200: muster.v1.CheckService.CreateCheck:output_type -> muster.v1.CreateCheckResponse
+	85,  // 201: muster.v1.CheckService.UpdateCheck:output_type -> muster.v1.UpdateCheckResponse
+	87,  // 202: muster.v1.CheckService.DeleteCheck:output_type -> muster.v1.DeleteCheckResponse
+	57,  // 203: muster.v1.CheckService.ListCheckTargets:output_type -> muster.v1.ListCheckTargetsResponse
+	59,  // 204: muster.v1.CheckService.WatchCheckTargets:output_type -> muster.v1.WatchCheckTargetsResponse
+	61,  // 205: muster.v1.CheckService.GetCheckHistory:output_type -> muster.v1.GetCheckHistoryResponse
+	63,  // 206: muster.v1.CheckService.GetCheckSeries:output_type -> muster.v1.GetCheckSeriesResponse
+	65,  // 207: muster.v1.CheckService.ListOutages:output_type -> muster.v1.ListOutagesResponse
+	67,  // 208: muster.v1.CheckService.ListCheckReports:output_type -> muster.v1.ListCheckReportsResponse
+	69,  // 209: muster.v1.CheckService.ListCheckResults:output_type -> muster.v1.ListCheckResultsResponse
+	71,  // 210: muster.v1.CheckService.WatchCheckResults:output_type -> muster.v1.WatchCheckResultsResponse
+	73,  // 211: muster.v1.CheckService.RunCheck:output_type -> muster.v1.RunCheckResponse
+	75,  // 212: muster.v1.CheckService.PingCheck:output_type -> muster.v1.PingCheckResponse
+	197, // [197:213] is the sub-list for method output_type
+	181, // [181:197] is the sub-list for method input_type
+	181, // [181:181] is the sub-list for extension type_name
+	181, // [181:181] is the sub-list for extension extendee
+	0,   // [0:181] is the sub-list for field type_name
 }
 
 func init() { file_muster_v1_check_proto_init() }

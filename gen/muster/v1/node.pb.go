@@ -826,12 +826,10 @@ type NodeInfo struct {
 	Shared *SharedStorage `protobuf:"bytes,49,opt,name=shared,proto3" json:"shared,omitempty"`
 	// The version of the settings that the handlers know. The node gets no check with a newer setting, which it would ignore.
 	CheckVersion int32 `protobuf:"varint,50,opt,name=check_version,json=checkVersion,proto3" json:"check_version,omitempty"`
-	// Whether the node traces paths on request. It is false for an older agent, and with --check-trace=false.
+	// Whether the node traces paths on request. It is false with --check-trace=false.
 	CheckTrace bool `protobuf:"varint,51,opt,name=check_trace,json=checkTrace,proto3" json:"check_trace,omitempty"`
-	// Whether the agent tests the paths to other nodes on request, and echoes their large datagrams. It is false for an older agent.
+	// Whether the agent tests the paths to other nodes on request, and echoes their large datagrams. Only version 0.1.0 reads it.
 	TestsPaths bool `protobuf:"varint,52,opt,name=tests_paths,json=testsPaths,proto3" json:"tests_paths,omitempty"`
-	// Whether the agent sets imported_names in stored_images. Agents of version 0.1.0 do not.
-	ReportsImports bool `protobuf:"varint,53,opt,name=reports_imports,json=reportsImports,proto3" json:"reports_imports,omitempty"`
 	// What the agent's build can do. Each number includes the lower ones. It is 0 for version 0.1.0, and 1 adds the VXLAN tunnel.
 	Capability    int32 `protobuf:"varint,54,opt,name=capability,proto3" json:"capability,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -1137,13 +1135,6 @@ func (x *NodeInfo) GetCheckTrace() bool {
 func (x *NodeInfo) GetTestsPaths() bool {
 	if x != nil {
 		return x.TestsPaths
-	}
-	return false
-}
-
-func (x *NodeInfo) GetReportsImports() bool {
-	if x != nil {
-		return x.ReportsImports
 	}
 	return false
 }
@@ -2504,7 +2495,7 @@ const file_muster_v1_node_proto_rawDesc = "" +
 	"\x04pods\x18\a \x01(\x05R\x04pods\x12\x19\n" +
 	"\bpod_cidr\x18\b \x01(\tR\apodCidr\x12(\n" +
 	"\x06taints\x18\x14 \x03(\v2\x10.muster.v1.TaintR\x06taints\x12@\n" +
-	"\x0edrain_end_time\x18\x15 \x01(\v2\x1a.google.protobuf.TimestampR\fdrainEndTime\"\x8f\x0e\n" +
+	"\x0edrain_end_time\x18\x15 \x01(\v2\x1a.google.protobuf.TimestampR\fdrainEndTime\"\xfd\r\n" +
 	"\bNodeInfo\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12#\n" +
 	"\rguard_address\x18\x02 \x01(\tR\fguardAddress\x12%\n" +
@@ -2548,8 +2539,7 @@ const file_muster_v1_node_proto_rawDesc = "" +
 	"\vcheck_trace\x183 \x01(\bR\n" +
 	"checkTrace\x12\x1f\n" +
 	"\vtests_paths\x184 \x01(\bR\n" +
-	"testsPaths\x12'\n" +
-	"\x0freports_imports\x185 \x01(\bR\x0ereportsImports\x12\x1e\n" +
+	"testsPaths\x12\x1e\n" +
 	"\n" +
 	"capability\x186 \x01(\x05R\n" +
 	"capability\x1a9\n" +
@@ -2558,7 +2548,7 @@ const file_muster_v1_node_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a:\n" +
 	"\fVolumesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01J\x04\b\b\x10\tR\bruntimes\"t\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01J\x04\b\b\x10\tJ\x04\b5\x106R\bruntimesR\x0freports_imports\"t\n" +
 	"\rSharedStorage\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1f\n" +
 	"\vlate_writes\x18\x02 \x01(\bR\n" +

@@ -139,7 +139,7 @@ func TestLivingNodePassesTheTestsOfItsPaths(t *testing.T) {
 	nodes := startNodes(t, 2, m.Address())
 	test := &spec.NodePathTest{
 		Mode: spec.TestEach, Paths: []spec.NodePath{spec.PathGuard, spec.PathGossipUDP, spec.PathGossipTCP}, Target: name(1), BootID: BootID(1),
-		GuardAddress: nodes.Ports().GuardAddress(1), GossipAddress: nodes.Ports().GossipAddress(1), Echoes: true,
+		GuardAddress: nodes.Ports().GuardAddress(1), GossipAddress: nodes.Ports().GossipAddress(1),
 	}
 	await(t, "all paths work with packets of full size", func() bool {
 		got := m.TestPaths(t.Context(), test)

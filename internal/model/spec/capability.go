@@ -7,6 +7,8 @@ type Capability int32
 const (
 	// CapabilityTunnel adds the settings pod-network and pod-access-from.
 	CapabilityTunnel Capability = 1
+	// CapabilityImports adds NodeImage.ImportedNames. It came with the same version.
+	CapabilityImports Capability = 1
 	// OwnCapability is the number of this build.
 	OwnCapability = CapabilityTunnel
 )

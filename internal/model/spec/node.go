@@ -70,8 +70,6 @@ type NodeInfo struct {
 	NoImages string
 	// StoredImages lists the node's images, sorted by name and limited by MaxNodeImages and MaxNodeImageBytes.
 	StoredImages []NodeImage
-	// ReportsImports is true if the agent sets NodeImage.ImportedNames. Agents of version 0.1.0 do not.
-	ReportsImports bool
 	// NoSpaceFor lists the full references of images that recently could not be pulled because the disk was full. It has at most
 	// MaxNoSpaceFor entries.
 	NoSpaceFor []string
@@ -91,9 +89,6 @@ type NodeInfo struct {
 	CheckVersion int32
 	// CheckTrace is true if the node runs a traceroute to a check's target when the coordinator asks for one.
 	CheckTrace bool `json:",omitempty"`
-	// TestsPaths is true if the agent can test the network paths to another machine when the coordinator asks for it; see NodePathTest. Such an
-	// agent also answers the large datagrams that other nodes send in their tests.
-	TestsPaths bool `json:",omitempty"`
 	// Capability says what the agent's build can do.
 	Capability Capability `json:",omitempty"`
 	// Outpost is true if the node only probes the targets of checks. Such a node runs no pods, and the leader ignores it

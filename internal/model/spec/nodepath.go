@@ -77,9 +77,6 @@ type NodePathTest struct {
 	PodCIDR string
 	// PodsListen is true if the target accepts test connections in its PodCIDR. If it is false, a refused connection counts as an answer.
 	PodsListen bool
-	// Echoes is true if the target answers large test datagrams; see NodeInfo.TestsPaths. If it is false, the test sends only small
-	// datagrams over UDP.
-	Echoes bool
 	// RoundTrip is the leader's estimate of the round trip from the testing machine to the target, or 0. The testing machine uses its own
 	// measurement if that is longer.
 	RoundTrip time.Duration

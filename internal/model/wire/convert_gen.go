@@ -608,7 +608,6 @@ func (c *decoding) nodeInfo(context *parser, source *v11.NodeInfo) *spec.NodeInf
 				specNodeInfo.StoredImages[i] = c.pMusterv1NodeImageToSpecNodeImage((*source).StoredImages[i])
 			}
 		}
-		specNodeInfo.ReportsImports = (*source).ReportsImports
 		specNodeInfo.NoSpaceFor = (*source).NoSpaceFor
 		specNodeInfo.PrivilegedPods = (*source).PrivilegedPods
 		specNodeInfo.HostPathAllow = (*source).HostPathAllow
@@ -617,7 +616,6 @@ func (c *decoding) nodeInfo(context *parser, source *v11.NodeInfo) *spec.NodeInf
 		specNodeInfo.CheckHandlers = decodeCheckHandlers((*source).CheckHandlers)
 		specNodeInfo.CheckVersion = (*source).CheckVersion
 		specNodeInfo.CheckTrace = (*source).CheckTrace
-		specNodeInfo.TestsPaths = (*source).TestsPaths
 		specNodeInfo.Capability = spec.Capability((*source).Capability)
 		specNodeInfo.Outpost = (*source).Outpost
 		specNodeInfo.ReservedPorts = c.pMusterv1ReservedPortsToSpecReservedPorts((*source).ReservedPorts)
@@ -2136,7 +2134,6 @@ func (c *decoding) pathTest(context *parser, source *v1.PathTest) *spec.NodePath
 		specNodePathTest.GossipAddress = (*source).GossipAddress
 		specNodePathTest.PodCIDR = (*source).PodCidr
 		specNodePathTest.PodsListen = (*source).PodsListen
-		specNodePathTest.Echoes = (*source).Echoes
 		specNodePathTest.RoundTrip = decodeDuration(context, (*source).RoundTrip)
 		pSpecNodePathTest = &specNodePathTest
 	}
@@ -3636,8 +3633,7 @@ func (c *encoding) nodeInfo(source *spec.NodeInfo) *v11.NodeInfo {
 		musterv1NodeInfo.Shared = encodeSharedStorage((*source).Shared)
 		musterv1NodeInfo.CheckVersion = (*source).CheckVersion
 		musterv1NodeInfo.CheckTrace = (*source).CheckTrace
-		musterv1NodeInfo.TestsPaths = (*source).TestsPaths
-		musterv1NodeInfo.ReportsImports = (*source).ReportsImports
+		musterv1NodeInfo.TestsPaths = hasGossipPort((*source).GossipAddress)
 		musterv1NodeInfo.Capability = int32((*source).Capability)
 		pMusterv1NodeInfo = &musterv1NodeInfo
 	}
@@ -4107,7 +4103,7 @@ func (c *encoding) pathTest(source *spec.NodePathTest) *v1.PathTest {
 		agentv1PathTest.GossipAddress = (*source).GossipAddress
 		agentv1PathTest.PodCidr = (*source).PodCIDR
 		agentv1PathTest.PodsListen = (*source).PodsListen
-		agentv1PathTest.Echoes = (*source).Echoes
+		agentv1PathTest.Echoes = hasGossipPort((*source).GossipAddress)
 		agentv1PathTest.RoundTrip = durationpb.New((*source).RoundTrip)
 		pAgentv1PathTest = &agentv1PathTest
 	}

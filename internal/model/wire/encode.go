@@ -101,8 +101,10 @@ type encoder interface {
 	// goverter:ignore Info Status Lease SessionUp Pods PodCidr
 	node(*spec.Node) *musterv1.Node
 	taints([]spec.Taint) []*musterv1.Taint
+	// goverter:map GossipAddress TestsPaths | hasGossipPort
 	nodeInfo(*spec.NodeInfo) *musterv1.NodeInfo
 	nodeStatus(*spec.NodeStatus) *musterv1.NodeStatus
+	// goverter:map GossipAddress Echoes | hasGossipPort
 	pathTest(*spec.NodePathTest) *agentv1.PathTest
 	pathReport(*spec.NodePathReport) *agentv1.PathReport
 	nodeLease(*spec.NodeLease) *musterv1.NodeLease
@@ -194,7 +196,6 @@ type encoder interface {
 	// goverter:map Check.Name Check
 	// goverter:ignore History HistoryTime RecentOutcomes RecentSince
 	checkTarget(*check.TargetStatus) *musterv1.CheckTarget
-	// goverter:ignore UnsteadySince
 	targetRecord(*check.TargetRecord) *musterv1.TargetRecord
 	// goverter:ignore Namespace Check Target Node
 	outage(check.Outage) *musterv1.Outage
@@ -305,6 +306,9 @@ func encodeOptionalDuration(d *time.Duration) *durationpb.Duration {
 	}
 	return durationpb.New(*d)
 }
+
+// hasGossipPort gives the flags tests_paths and echoes, which only version 0.1.0 reads. Without them, it would test fewer paths.
+func hasGossipPort(address string) bool { return address != "" }
 
 func unsetIfZero(d time.Duration) *durationpb.Duration { return encodeOptionalDuration(nonZero(&d)) }
 

@@ -415,3 +415,12 @@ func TestZeroStructsAreLeftOutOfRecords(t *testing.T) {
 		}
 	}
 }
+
+func TestFlagsThatOnlyVersion010ReadsAreStillSent(t *testing.T) {
+	if !NodeInfoToProto(&spec.NodeInfo{GossipAddress: "10.0.0.1:7702"}).GetTestsPaths() {
+		t.Error("a node lacks tests_paths")
+	}
+	if !enc.pathTest(&spec.NodePathTest{GossipAddress: "10.0.0.1:7702"}).GetEchoes() {
+		t.Error("a test lacks echoes")
+	}
+}

@@ -3687,7 +3687,7 @@ type Ask_Image struct {
 }
 
 type Ask_PathTest struct {
-	// Tests the paths to another machine. Only an agent with NodeInfo.tests_paths gets this request.
+	// Tests the paths to another machine.
 	PathTest *PathTest `protobuf:"bytes,51,opt,name=path_test,json=pathTest,proto3,oneof"`
 }
 
@@ -3735,7 +3735,7 @@ type PathTest struct {
 	PodCidr string `protobuf:"bytes,8,opt,name=pod_cidr,json=podCidr,proto3" json:"pod_cidr,omitempty"`
 	// Whether the target accepts test connections in its pod subnet. If not, a refused connection counts as an answer.
 	PodsListen bool `protobuf:"varint,10,opt,name=pods_listen,json=podsListen,proto3" json:"pods_listen,omitempty"`
-	// Whether the target echoes large datagrams. If not, UDP is tested only with small ones.
+	// Whether the target echoes large datagrams. Only version 0.1.0 reads it.
 	Echoes bool `protobuf:"varint,9,opt,name=echoes,proto3" json:"echoes,omitempty"`
 	// The leader's estimate of the round trip to the target. The waits of the test grow with it, up to a round trip of 1 s.
 	RoundTrip     *durationpb.Duration `protobuf:"bytes,20,opt,name=round_trip,json=roundTrip,proto3" json:"round_trip,omitempty"`

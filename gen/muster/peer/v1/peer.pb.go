@@ -342,7 +342,7 @@ type HeartbeatRequest struct {
 	Revision int64 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
 	// The address of the leader's API, as HOST:PORT.
 	Address string `protobuf:"bytes,3,opt,name=address,proto3" json:"address,omitempty"`
-	// The cluster's steady time, which never steps, and which the next leader continues. Older builds don't set it.
+	// The cluster's steady time, which never steps, and which the next leader continues.
 	SteadyTime    *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=steady_time,json=steadyTime,proto3" json:"steady_time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -419,13 +419,13 @@ type HeartbeatResponse struct {
 	DiskFull bool `protobuf:"varint,4,opt,name=disk_full,json=diskFull,proto3" json:"disk_full,omitempty"`
 	// The time since it last had contact with a leader. It is not set if that is unknown.
 	SinceLeader *durationpb.Duration `protobuf:"bytes,5,opt,name=since_leader,json=sinceLeader,proto3" json:"since_leader,omitempty"`
-	// The time on its clock. Older builds don't set it.
+	// The time on its clock.
 	Time *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=time,proto3" json:"time,omitempty"`
-	// When its certificate expires. Older builds don't set it.
+	// When its certificate expires.
 	CertificateExpiry *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=certificate_expiry,json=certificateExpiry,proto3" json:"certificate_expiry,omitempty"`
-	// Whether it is certain of its term, and is not handing over. Older builds don't set it.
+	// Whether it is certain of its term, and is not handing over.
 	KeepsTerm bool `protobuf:"varint,8,opt,name=keeps_term,json=keepsTerm,proto3" json:"keeps_term,omitempty"`
-	// Whether it can read the verdict Partitioned in the store. Older builds don't set it, and exit when they read that verdict.
+	// Whether it can read the verdict Partitioned in the store. It is always true, and only version 0.1.0 reads it.
 	ReadsPartitioned bool `protobuf:"varint,9,opt,name=reads_partitioned,json=readsPartitioned,proto3" json:"reads_partitioned,omitempty"`
 	// The steady_time of the last heartbeat that it has sent or received. It is not set if there was none since its start.
 	LeaderSteadyTime *timestamppb.Timestamp `protobuf:"bytes,10,opt,name=leader_steady_time,json=leaderSteadyTime,proto3" json:"leader_steady_time,omitempty"`
