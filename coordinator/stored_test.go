@@ -1,6 +1,8 @@
 package coordinator
 
 import (
+	"encoding/json"
+	"maps"
 	"testing"
 
 	"github.com/musterhq/muster/coordinator/alert/receiver"
@@ -12,4 +14,19 @@ func TestStoredFormatIsUnchanged(t *testing.T) {
 	storedtest.JSON[storedSettings](t, "settings.json")
 	storedtest.JSON[receiver.Message](t, "message.json")
 	storedtest.JSON[receiver.Error](t, "failure.json")
+}
+
+func TestStoredSettingsKeepTheirNamesAndValues(t *testing.T) {
+	var stored storedSettings
+	if err := json.Unmarshal(storedtest.Read(t, "settings.json"), &stored); err != nil {
+		t.Fatal(err)
+	}
+	settings, err := stored.settings()
+	if err != nil {
+		t.Fatal(err)
+	}
+	settings.Given = func(string) bool { return true }
+	if got := settings.changed(); !maps.Equal(got, stored.Values) {
+		t.Errorf("got %v, want %v", got, stored.Values)
+	}
 }

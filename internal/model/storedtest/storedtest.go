@@ -10,23 +10,53 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"reflect"
+	"slices"
 	"strings"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
 )
 
-// Read returns the content of the golden record testdata/stored/FILE.
+// Path returns the path of a golden record, relative to its package.
+func Path(file string) string { return filepath.Join("testdata", "stored", file) }
+
+// Read returns the content of a golden record.
 func Read(t testing.TB, file string) []byte {
 	t.Helper()
-	data, err := os.ReadFile(filepath.Join("testdata", "stored", file))
+	data, err := os.ReadFile(Path(file))
 	if err != nil {
 		t.Fatal(err)
 	}
 	return data
+}
+
+// Equal compares what this build writes with a golden record. If the record does not exist, Equal creates it and fails.
+func Equal(t testing.TB, file string, written []byte) {
+	t.Helper()
+	if _, err := os.Stat(Path(file)); errors.Is(err, fs.ErrNotExist) {
+		t.Errorf("%s is new: review and commit it", Path(file))
+		if err := os.WriteFile(Path(file), written, 0o644); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if diff := cmp.Diff(Read(t, file), written); diff != "" {
+		t.Errorf("%s: the format has changed (-stored +written):\n%s", Path(file), diff)
+	}
+}
+
+// Complete checks that value sets each exported field of its structs at least once. notStored names the exceptions, as in
+// "spec.Secret.Unreadable".
+func Complete(t testing.TB, value any, notStored ...string) {
+	t.Helper()
+	for _, f := range fieldsOf(value) {
+		if !f.isSet && !slices.Contains(notStored, f.name) {
+			t.Errorf("%s is set in no golden record", f.name)
+		}
+	}
 }
 
 // JSON checks the type T and its nested types against a golden record. Each field must have an explicit name, the record must set each
@@ -34,7 +64,7 @@ func Read(t testing.TB, file string) []byte {
 func JSON[T any](t testing.TB, file string) {
 	t.Helper()
 	if err := checkJSON(Read(t, file), new(T)); err != nil {
-		t.Errorf("testdata/stored/%s: %v", file, err)
+		t.Errorf("%s: %v", Path(file), err)
 	}
 }
 
@@ -43,12 +73,12 @@ func checkJSON(golden []byte, value any) error {
 		return err
 	}
 	var problems []error
-	for _, f := range Fields(value) {
+	for _, f := range fieldsOf(value) {
 		if name, _, _ := strings.Cut(f.tag, ","); name == "" {
-			problems = append(problems, fmt.Errorf("%s has no explicit name: give it a json tag", f.Name))
+			problems = append(problems, fmt.Errorf("%s has no explicit name: give it a json tag", f.name))
 		}
-		if !f.IsSet {
-			problems = append(problems, fmt.Errorf("%s is not set: restore its stored name, or add it to the record if it is new", f.Name))
+		if !f.isSet {
+			problems = append(problems, fmt.Errorf("%s is not set: restore its stored name, or add it to the record if it is new", f.name))
 		}
 	}
 	got, err := json.Marshal(value)
@@ -68,25 +98,25 @@ func lines(data []byte) []string {
 	return strings.Split(text.String(), "\n")
 }
 
-// Field describes an exported field of a struct type.
-type Field struct {
-	// Name includes the type, as in "report.Totals.Down".
-	Name string
-	// IsSet is true if the field is neither zero nor empty in at least one place.
-	IsSet bool
+// fieldUse describes an exported field of a struct type.
+type fieldUse struct {
+	// name includes the type, as in "report.Totals.Down".
+	name string
+	// isSet is true if the field is neither zero nor empty in at least one place.
+	isSet bool
 	tag   string
 }
 
-// Fields returns the fields of all structs in value, each once. It leaves out those with the tag `json:"-"`.
-func Fields(value any) []*Field {
-	w := walker{byName: map[string]*Field{}}
+// fieldsOf returns the fields of all structs in value, each once. It leaves out those with the tag `json:"-"`.
+func fieldsOf(value any) []*fieldUse {
+	w := walker{byName: map[string]*fieldUse{}}
 	w.walk(reflect.ValueOf(value))
 	return w.fields
 }
 
 type walker struct {
-	fields []*Field
-	byName map[string]*Field
+	fields []*fieldUse
+	byName map[string]*fieldUse
 }
 
 // walk collects the fields in v, and reports whether v is set. A list or a map is only set if one of its elements is.
@@ -119,11 +149,11 @@ func (w *walker) walkStruct(v reflect.Value) {
 		case field.IsExported():
 			name := v.Type().String() + "." + field.Name
 			if w.byName[name] == nil {
-				w.byName[name] = &Field{Name: name, tag: tag}
+				w.byName[name] = &fieldUse{name: name, tag: tag}
 				w.fields = append(w.fields, w.byName[name])
 			}
 			if w.walk(value) {
-				w.byName[name].IsSet = true
+				w.byName[name].isSet = true
 			}
 		}
 	}
