@@ -41,7 +41,9 @@ func startFleet(f *fixture, count int, period time.Duration) *fleet {
 	now := time.Now()
 	for i := range count {
 		n := &simulatedNode{outcome: spec.OutcomeSuccess, due: now.Add(period * time.Duration(i*7919%count) / time.Duration(count))}
-		n.Node = voters.Node{Name: fmt.Sprintf("n%04d", i), Handlers: []spec.CheckHandler{check.HandlerHTTP}, Ready: true}
+		n.Node = voters.Node{
+			Name: fmt.Sprintf("n%04d", i), Version: check.Version, Handlers: []spec.CheckHandler{check.HandlerHTTP}, Ready: true,
+		}
 		n.report.Vote = check.VoteMissing
 		w.nodes = append(w.nodes, n)
 		w.table.SetNode(n.Node, now)

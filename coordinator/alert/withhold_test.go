@@ -24,7 +24,9 @@ type shops struct {
 // startShops begins with the passing checks apple, berry and cherry.
 func startShops(f *fixture) *shops {
 	s := &shops{fixture: f, table: verdict.New(nil), outcomes: map[string]spec.Outcome{}}
-	s.table.SetNode(voters.Node{Name: "n1", Handlers: []spec.CheckHandler{check.HandlerHTTP}, Ready: true}, time.Now())
+	s.table.SetNode(voters.Node{
+		Name: "n1", Version: check.Version, Handlers: []spec.CheckHandler{check.HandlerHTTP}, Ready: true,
+	}, time.Now())
 	f.deps.Rules = append(f.deps.Rules, s.step)
 	f.cfg.RepeatInterval = 10 * time.Minute
 	f.restart()

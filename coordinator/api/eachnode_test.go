@@ -19,7 +19,9 @@ import (
 func serveNodes(t *testing.T, count int) musterv1.CheckServiceClient {
 	w := serve(t)
 	for i := range count {
-		w.put(store.Key{Family: store.NodeInfo, Name: fmt.Sprint("n", i)}, &spec.NodeInfo{CheckHandlers: []spec.CheckHandler{check.HandlerHTTP}})
+		w.put(store.Key{Family: store.NodeInfo, Name: fmt.Sprint("n", i)}, &spec.NodeInfo{
+			CheckVersion: check.Version, CheckHandlers: []spec.CheckHandler{check.HandlerHTTP},
+		})
 	}
 	service := &spec.Service{Meta: spec.Meta{Namespace: "default", Name: "db", Annotations: map[string]string{spec.AnnotationCheck: "disk"}}}
 	w.put(store.Key{Family: store.Services, Namespace: "default", Name: "db"}, service)

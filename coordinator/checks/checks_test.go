@@ -368,7 +368,7 @@ func TestChangedOrDeletedSecretOfAVariableReachesTheNodes(t *testing.T) {
 func TestNodesGetOnlyTheSecretValuesThatTheirCheckNames(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := start(t, "n1")
-		outpost := f.connect("outpost", &spec.NodeInfo{CheckHandlers: []spec.CheckHandler{check.HandlerHTTP}})
+		outpost := f.connect("outpost", &spec.NodeInfo{CheckVersion: check.Version, CheckHandlers: []spec.CheckHandler{check.HandlerHTTP}})
 		setSecret := func(namespace, token string) {
 			f.put(store.Key{Family: store.Secrets, Namespace: namespace, Name: "api"},
 				&spec.Secret{Data: map[string][]byte{"token": []byte(token), "other": []byte("unused")}})

@@ -89,7 +89,9 @@ func TestEachSeriesOfAPairHasTheLabelNodeOnce(t *testing.T) {
 func TestTrialWithEachNodeHasAResultOfEverySelectedNode(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := start(t, "n1", "n2", "n3", "n4", "n5")
-		f.put(store.Key{Family: store.NodeInfo, Name: "n5"}, &spec.NodeInfo{CheckHandlers: []spec.CheckHandler{check.HandlerTCP}})
+		f.put(store.Key{Family: store.NodeInfo, Name: "n5"}, &spec.NodeInfo{
+			CheckVersion: check.Version, CheckHandlers: []spec.CheckHandler{check.HandlerTCP},
+		})
 		f.sleep(time.Second)
 		results, err := f.Try(t.Context(), newCheck(eachNode), TryOptions{})
 		if err != nil || len(results) != 5 {

@@ -93,7 +93,7 @@ func (f *fixture) open(node string) *rawCall {
 func (f *fixture) openAndGreet(node string) *rawCall {
 	call := f.open(node)
 	if node == "outpost" {
-		info := &spec.NodeInfo{CheckHandlers: []spec.CheckHandler{check.HandlerHTTP}}
+		info := &spec.NodeInfo{CheckVersion: check.Version, CheckHandlers: []spec.CheckHandler{check.HandlerHTTP}}
 		if err := call.send(&agentv1.VoteRequest{Outpost: wire.NodeInfoToProto(info)}); err != nil {
 			f.t.Fatal(err)
 		}

@@ -18,7 +18,9 @@ func TestOutageIsNoticedDespiteUnknownValuesAndInvalidReports(t *testing.T) {
 	for path := range wiretest.WithUnknownEnum(&agentv1.VoteReport{}) {
 		synctest.Test(t, func(t *testing.T) {
 			f := start(t)
-			f.put(store.Key{Family: store.NodeInfo, Name: "n1"}, &spec.NodeInfo{CheckHandlers: []spec.CheckHandler{check.HandlerHTTP}})
+			f.put(store.Key{Family: store.NodeInfo, Name: "n1"}, &spec.NodeInfo{
+				CheckVersion: check.Version, CheckHandlers: []spec.CheckHandler{check.HandlerHTTP},
+			})
 			call := f.open("n1")
 			f.apply()
 			var handle uint64

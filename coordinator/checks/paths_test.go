@@ -14,7 +14,7 @@ func TestPathsOfNodesAndOutpostsAreStoredForTheNextLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := start(t)
 		for _, name := range []string{"outpost1", "outpost2", "outpost3"} {
-			f.connect(name, &spec.NodeInfo{CheckHandlers: []spec.CheckHandler{check.HandlerHTTP}, CheckTrace: true})
+			f.connect(name, &spec.NodeInfo{CheckVersion: check.Version, CheckHandlers: []spec.CheckHandler{check.HandlerHTTP}, CheckTrace: true})
 		}
 		f.apply()
 		f.locked(func() { f.silent = true })

@@ -397,7 +397,7 @@ func TestEditKeepsThePingsAndANewScheduleAppliesOnlyToLaterTimes(t *testing.T) {
 
 func TestAgentsGetNoPushTargetAndMetricsHaveItsLastPing(t *testing.T) {
 	testJob(t, pushing(time.Minute, time.Minute, ""), func(t *testing.T, f *jobFixture) {
-		f.put(store.Key{Family: store.NodeInfo, Name: "n1"}, &spec.NodeInfo{CheckHandlers: check.Handlers()})
+		f.put(store.Key{Family: store.NodeInfo, Name: "n1"}, &spec.NodeInfo{CheckVersion: check.Version, CheckHandlers: check.Handlers()})
 		agent := f.connect("n1", nil)
 		f.ping(succeeded)
 		f.wait(5 * time.Second)

@@ -56,9 +56,11 @@ func TestTrialOfAStoredCheckUsesTheNodesOfItsTarget(t *testing.T) {
 func TestTrialOnAllNodesObeysTheSelectorAndKeepsSecretsFromOutposts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := start(t, "n1", "n2", "n3", "n4")
-		f.connect("outpost", &spec.NodeInfo{CheckHandlers: []spec.CheckHandler{check.HandlerHTTP}})
+		f.connect("outpost", &spec.NodeInfo{CheckVersion: check.Version, CheckHandlers: []spec.CheckHandler{check.HandlerHTTP}})
 		f.put(store.Key{Family: store.NodeInfo, Name: "n2"},
-			&spec.NodeInfo{CheckHandlers: []spec.CheckHandler{check.HandlerHTTP}, Labels: map[string]string{"site": "office"}})
+			&spec.NodeInfo{
+				CheckVersion: check.Version, CheckHandlers: []spec.CheckHandler{check.HandlerHTTP}, Labels: map[string]string{"site": "office"},
+			})
 		f.sleep(time.Second)
 		for want, change := range map[string]func(*check.Check){
 			"[n1 n2 n3 n4 outpost]": func(*check.Check) {},
@@ -75,7 +77,7 @@ func TestTrialOnAllNodesObeysTheSelectorAndKeepsSecretsFromOutposts(t *testing.T
 func TestTrialWithOnlyOutpostsBlamesTheSecret(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := start(t)
-		f.connect("outpost", &spec.NodeInfo{CheckHandlers: []spec.CheckHandler{check.HandlerHTTP}})
+		f.connect("outpost", &spec.NodeInfo{CheckVersion: check.Version, CheckHandlers: []spec.CheckHandler{check.HandlerHTTP}})
 		f.sleep(time.Second)
 		_, err := f.Try(t.Context(), newCheck(usesSecret), TryOptions{})
 		if !errors.Is(err, ErrCannotTry) || !strings.Contains(err.Error(), "secretsOnOutposts") || strings.Contains(err.Error(), "handler") {
@@ -113,7 +115,7 @@ func TestTrialWaitsForPathsAndSaysWhyOneIsMissing(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			f := start(t)
-			info := &spec.NodeInfo{CheckHandlers: []spec.CheckHandler{check.HandlerHTTP}, CheckTrace: c.traces}
+			info := &spec.NodeInfo{CheckVersion: check.Version, CheckHandlers: []spec.CheckHandler{check.HandlerHTTP}, CheckTrace: c.traces}
 			f.put(store.Key{Family: store.NodeInfo, Name: "n1"}, info)
 			call, began := f.open("n1"), time.Now()
 			path := &check.Path{Time: began, Address: "10.0.0.1", Hops: []check.PathHop{{TTL: 1, Address: "10.0.0.9"}}}
@@ -169,7 +171,7 @@ func TestAttemptsOfAnInterruptedTrialCountUntilTheNodeIsDone(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			f := start(t)
-			info := &spec.NodeInfo{CheckHandlers: []spec.CheckHandler{check.HandlerHTTP}, CheckTrace: true}
+			info := &spec.NodeInfo{CheckVersion: check.Version, CheckHandlers: []spec.CheckHandler{check.HandlerHTTP}, CheckTrace: true}
 			f.put(store.Key{Family: store.NodeInfo, Name: "n1"}, info)
 			call := f.open("n1")
 			if got := f.interruptTrials(TryOptions{Trace: c.trace}); got != maxTrialAttempts {

@@ -141,7 +141,7 @@ func run(t *testing.T, w *world) []message {
 func (n node) info() *spec.NodeInfo {
 	return &spec.NodeInfo{
 		Address: n.name, Outpost: n.outpost,
-		Labels: map[string]string{zoneLabel: n.zone}, CheckHandlers: []spec.CheckHandler{check.HandlerHTTP},
+		Labels: map[string]string{zoneLabel: n.zone}, CheckVersion: check.Version, CheckHandlers: []spec.CheckHandler{check.HandlerHTTP},
 	}
 }
 

@@ -20,7 +20,7 @@ func (f *checkFixture) takeOver(gaps ...uptime.Gap) {
 	old := f.table
 	f.table = verdict.New(gaps)
 	f.TermStart = f.Now
-	f.table.SetNode(voters.Node{Name: "n1", Handlers: []spec.CheckHandler{check.HandlerHTTP}, Ready: true}, f.Now)
+	f.table.SetNode(voters.Node{Name: "n1", Version: check.Version, Handlers: []spec.CheckHandler{check.HandlerHTTP}, Ready: true}, f.Now)
 	f.table.SetCheck(new(f.check), "", old.Record, f.Now)
 }
 

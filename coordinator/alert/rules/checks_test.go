@@ -32,7 +32,7 @@ func newCheckFixture(wait time.Duration, urls ...string) *checkFixture {
 	f.check.Name = "shop"
 	f.check.Spec = check.Spec{Targets: urls, AlertAfter: &wait, Probe: check.Probe{Period: time.Second}}
 	check.Default(&f.check)
-	f.table.SetNode(voters.Node{Name: "n1", Handlers: []spec.CheckHandler{check.HandlerHTTP}, Ready: true}, f.Now)
+	f.table.SetNode(voters.Node{Name: "n1", Version: check.Version, Handlers: []spec.CheckHandler{check.HandlerHTTP}, Ready: true}, f.Now)
 	return f
 }
 
@@ -204,7 +204,9 @@ func TestAlertGetsTheLastHopBeforeOrAfterItBegins(t *testing.T) {
 		f := newCheckFixture(wait, shopURL)
 		nodes := []string{"n1", "n2"}
 		for _, node := range nodes {
-			f.table.SetNode(voters.Node{Name: node, Handlers: []spec.CheckHandler{check.HandlerHTTP}, Ready: true, Trace: true}, f.Now)
+			f.table.SetNode(voters.Node{
+				Name: node, Version: check.Version, Handlers: []spec.CheckHandler{check.HandlerHTTP}, Ready: true, Trace: true,
+			}, f.Now)
 		}
 		f.run(0, spec.OutcomeSuccess)
 		since := f.Now

@@ -11,7 +11,7 @@ import (
 
 func TestATargetOfADrainedNodeIsQuietOnlyWhileThatNodeHasNoResult(t *testing.T) {
 	idle := func(f *checkFixture, ready bool) {
-		f.table.SetNode(voters.Node{Name: "n1", Handlers: []spec.CheckHandler{check.HandlerHTTP}, Ready: ready}, f.Now)
+		f.table.SetNode(voters.Node{Name: "n1", Version: check.Version, Handlers: []spec.CheckHandler{check.HandlerHTTP}, Ready: ready}, f.Now)
 		for range 300 {
 			f.table.Reassign(f.Now)
 			f.table.Tick(f.Now)

@@ -71,8 +71,8 @@ func (w *twins) both(change func(*Table)) {
 func (w *twins) setNode(i int, ready bool) {
 	node := voters.Node{
 		Name: fmt.Sprint("n", i), Labels: map[string]string{voters.ZoneLabel: fmt.Sprint(i % 2)},
-		Handlers: []spec.CheckHandler{check.HandlerHTTP},
-		Outpost:  i == 0, Ready: ready, Lost: !ready && w.IntN(3) == 0, Connected: w.now,
+		Version: check.Version, Handlers: []spec.CheckHandler{check.HandlerHTTP},
+		Outpost: i == 0, Ready: ready, Lost: !ready && w.IntN(3) == 0, Connected: w.now,
 	}
 	w.both(func(t *Table) { t.SetNode(node, w.now) })
 }

@@ -48,7 +48,9 @@ func (f *pathFixture) takeOver() {
 	old := f.Table
 	f.Table = New(nil)
 	for _, node := range []string{"n1", "n2", "n3"} {
-		f.SetNode(voters.Node{Name: node, Handlers: []spec.CheckHandler{check.HandlerHTTP}, Ready: true, Trace: true}, f.now)
+		f.SetNode(voters.Node{
+			Name: node, Version: check.Version, Handlers: []spec.CheckHandler{check.HandlerHTTP}, Ready: true, Trace: true,
+		}, f.now)
 	}
 	f.SetCheck(f.check, "", func(id TargetID) *check.TargetRecord {
 		if old == nil {

@@ -136,7 +136,7 @@ func TestEachCheckGetsExactlyItsEligibleNodesAfterAnyChange(test *testing.T) {
 			"set node": func(t *rapid.T) {
 				node := voters.Node{
 					Name: anyName.Draw(t, "name"), Labels: anyLabels.Draw(t, "labels"), Outpost: rapid.Bool().Draw(t, "outpost"), Ready: true,
-					Handlers: []spec.CheckHandler{check.HandlerOf(anyURL.Draw(t, "handler"))},
+					Version: check.Version, Handlers: []spec.CheckHandler{check.HandlerOf(anyURL.Draw(t, "handler"))},
 				}
 				nodes[node.Name] = node
 				w.table.SetNode(node, w.now)

@@ -1,10 +1,12 @@
 package check
 
 import (
+	"fmt"
 	"reflect"
-	"slices"
 	"strings"
 	"testing"
+
+	"github.com/musterhq/muster/internal/model/storedtest"
 )
 
 // eachSetting sets one field below v at a time, and calls do with the names of the fields that lead to it.
@@ -36,35 +38,16 @@ func eachSetting(v reflect.Value, path []string, do func(path []string)) {
 	do(path)
 }
 
-func TestEachSettingThatOlderAgentsIgnoreNeedsANewerVersion(t *testing.T) {
-	// Version 0 accepts every empty DNS answer, so it needs no AllowEmpty.
-	known := strings.Fields(`Period Timeout FailureThreshold SuccessThreshold WarnAfter CertificateWarningDays IPFamily SecretName ServerName
-		InsecureSkipVerify Method Name Value Key Body NoRedirects ValidStatusCodes FailIfBodyMatchesRegexp FailIfBodyNotMatchesRegexp Path
-		Equals Expect Send StartTLS QueryName QueryType ValidRcodes FailIfNoneMatchesRegexp AllowEmpty Service Command`)
-	known = append(known, "Schedule", "TimeZone", "Grace", "Methods") // no agent gets a push check
-	check := &Check{Spec: Spec{Targets: []string{"http://shop.test/bücher"}}}
+// An older agent would ignore a new setting. So raise Version and extend NeededVersion, before you add the setting to versions.txt.
+func TestEachSettingNeedsItsStoredVersion(t *testing.T) {
+	var check Check
+	var lines []byte
 	eachSetting(reflect.ValueOf(&check.Spec.Probe).Elem(), nil, func(path []string) {
-		inVersion2 := func(name string) bool {
-			return slices.Contains([]string{"Env", "HTTPSteps", "BasicAuth", "OAuth2"}, name)
+		setting := strings.Join(path, ".")
+		if check.NeededVersion() > Version {
+			t.Errorf("%s needs the version %d, but agents report %d", setting, check.NeededVersion(), Version)
 		}
-		want := int32(1)
-		switch {
-		case slices.ContainsFunc(path, inVersion2):
-			want = 2
-		// An agent that does not know the settings of databases lacks their handler.
-		case path[0] == "Database", slices.Contains(known, path[len(path)-1]):
-			want = 0
-		}
-		if got := check.NeededVersion(); got != want {
-			t.Errorf("%s needs the version %d, want %d", strings.Join(path, "."), got, want)
-		}
+		lines = fmt.Appendln(lines, setting, check.NeededVersion())
 	})
-	query := &Check{Spec: Spec{Probe: Probe{DNS: &DNS{QueryName: "bücher.test"}}}}
-	if query.NeededVersion() == 0 {
-		t.Error("an international queryName needs no newer version")
-	}
-	check.Spec.Targets = append(check.Spec.Targets, "http://bücher.test/")
-	if check.NeededVersion() == 0 {
-		t.Error("an international name needs no newer version")
-	}
+	storedtest.Equal(t, "versions.txt", lines)
 }
