@@ -435,3 +435,22 @@ func TestASilenceEndsByTheLeadersClock(t *testing.T) {
 		f.want(3*time.Second, "hook", "a")
 	})
 }
+
+func TestAnAlertThatReturnsBeforeItsEndIsSentInheritsNoAcknowledgement(t *testing.T) {
+	withAndWithoutTakeovers(t, func(f *fixture, interrupt func()) {
+		f.fire("a")
+		f.sleep(time.Minute)
+		for range 2 {
+			f.acknowledge()
+			f.forget(time.Minute)
+			f.on("chat", status(500))
+			f.end("a")
+			f.sleep(5 * time.Second)
+			interrupt()
+			f.fire("a")
+			f.sleep(5 * time.Second)
+			f.on("chat", nil)
+			f.wantText(2*time.Minute, "chat", "a is Down", "!alice", "!Still open")
+		}
+	})
+}

@@ -175,3 +175,22 @@ func TestAnAcknowledgementNeedsAFiringAlertThatMayBeSilenced(t *testing.T) {
 		}
 	})
 }
+
+func TestAnotherUserCanTakeAnAlertAsSoonAsItsAcknowledgementHasEnded(t *testing.T) {
+	withAlerts(t, func(alice, bob user, alerts *alertService) {
+		// Only the API's clock advances, so the Alerter has not yet deleted an acknowledgement that has ended.
+		now := time.Now()
+		alerts.api.deps.Now = func() time.Time { return now }
+		req := &musterv1.AcknowledgeAlertsRequest{Id: alerts.Alerts()[0].ID}
+		for i, step := range []struct {
+			caller user
+			owner  string
+		}{{alice, "alice"}, {bob, "alice"}, {bob, "bob"}, {bob, "bob"}, {alice, "alice"}} {
+			resp, err := alerts.AcknowledgeAlerts(step.caller.ctx, req)
+			if err != nil || resp.GetSilences()[0].GetSpec().GetCreatedBy() != step.owner {
+				t.Fatalf("step %d: got %v and %v, want an acknowledgement by %s", i, resp, err, step.owner)
+			}
+			now = now.Add(silence.AcknowledgementDuration / 2)
+		}
+	})
+}
