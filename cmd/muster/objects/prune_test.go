@@ -375,3 +375,50 @@ func TestPruningLeavesAnObjectThatChangesAfterTheList(t *testing.T) {
 		r.want(r.sync("apply"), 1, k.Singular()+"/x: not pruned: ", "modified concurrently")
 	}
 }
+
+// The same two checks are created and pruned once for each pair of faults.
+func TestPruningKeepsTheSecretAfterAnyFailedDeletionAndTheNextRunFinishes(t *testing.T) {
+	if testing.Short() {
+		t.Skip("runs 60 commands")
+	}
+	type fault struct {
+		// isGone is true if the check is deleted despite the error. Without an error, another client was faster.
+		isGone bool
+		err    error
+	}
+	broken := status.Error(codes.Internal, "broken")
+	faults := []fault{{}, {err: broken}, {isGone: true, err: broken}, {isGone: true}}
+	r := newRepository(t)
+	var current map[string]fault
+	intercept(r.cluster, func(req *musterv1.DeleteCheckRequest) (proto.Message, error) {
+		if current[req.GetName()].isGone {
+			r.cluster.write(store.Write{Key: store.Key{Family: store.Checks, Namespace: "default", Name: req.GetName()}})
+		}
+		return nil, current[req.GetName()].err
+	})
+	for _, first := range faults {
+		for _, second := range faults {
+			t.Logf("the faults are %v and %v", first, second)
+			r.applyElsewhere(ours("Secret", "key"), oursWith("Check", "first", checkWithSecret), oursWith("Check", "second", checkWithSecret))
+			set(r.cluster, &current, map[string]fault{"first": first, "second": second})
+			if first.err != nil || second.err != nil {
+				r.want(r.sync("apply"), 1, "--prune has stopped", "!secret/key")
+				set(r.cluster, &current, nil)
+			}
+			r.want(r.sync("apply"), 0, "secret/key pruned")
+			r.want(r.run("get", "checks"), 0, "stays", "!first", "!second")
+		}
+	}
+}
+
+func TestATerminatingWorkloadIsNotPrunedAgainAndKeepsNoSecret(t *testing.T) {
+	r := newRepository(t)
+	const job = "spec: {template: {spec: " + podWithSecret + "}}"
+	r.applyElsewhere(ours("Secret", "key"), oursWith("Job", "early", job), oursWith("Job", "late", job))
+	early, _, _ := store.Get[spec.Object](r.cluster.cache.View(), store.Key{Family: store.Jobs, Namespace: "default", Name: "early"})
+	terminating := kind.Job.ToProto(early)
+	terminating.GetMeta().DeleteTime = timestamppb.Now()
+	r.cluster.write(objectWrite(kind.Job, terminating))
+	r.want(r.sync("apply"), 0, "job/late pruned", "secret/key pruned", "!job/early")
+	r.want(r.sync("diff"), 0, "!Job")
+}
