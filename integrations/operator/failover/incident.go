@@ -103,7 +103,7 @@ func (i *incident) round(ctx context.Context) (isOver bool, err error) {
 	i.wasReached = facts.IsReached()
 	decision := plan.Decide(*facts)
 	if i.Mode == plan.Report {
-		i.report(ctx, facts, decision.Writes)
+		i.report(ctx, facts, decision)
 	} else {
 		err = errors.Join(err, i.apply(ctx, facts, decision.Writes))
 	}

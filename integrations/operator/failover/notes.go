@@ -70,8 +70,14 @@ func (i *incident) noteWrite(ctx context.Context, facts *plan.Facts, write plan.
 }
 
 // report explains the writes that the mode Report leaves out. Each plan repeats them, so it skips those that it has explained.
-func (i *incident) report(ctx context.Context, facts *plan.Facts, writes []plan.Write) {
-	for _, write := range writes {
+func (i *incident) report(ctx context.Context, facts *plan.Facts, decision plan.Plan) {
+	// A machine can return with a kubelet that still fails, so the incident goes on. The other modes would now remove the taint, and
+	// begin again at the next loss.
+	isAlive := slices.Contains([]plan.Cause{plan.MachineAnswers, plan.LeaseRenewed, plan.OutpostAnswers}, decision.Refusal.Cause)
+	if isAlive && i.notes.said[fmt.Sprint(plan.AddTaint)] {
+		clear(i.notes.said)
+	}
+	for _, write := range decision.Writes {
 		isNew := i.notes.isFirst(fmt.Sprint(write.Step))
 		write.Pods = slices.DeleteFunc(write.Pods, func(pod core.Pod) bool { return !i.notes.isFirst(fmt.Sprint(write.Step, pod.Metadata.UID)) })
 		if isNew || len(write.Pods) > 0 {
