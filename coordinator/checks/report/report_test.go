@@ -115,3 +115,22 @@ func TestManyDeletedChecksPushOutTheOldestWithoutAnObjective(t *testing.T) {
 		t.Errorf("dropped %v, lacking %v", dropped, archive.Lacking)
 	}
 }
+
+func TestAMonthKeepsItsLastObjectiveAfterAnyNumberOfChanges(t *testing.T) {
+	const changes = 2 * check.KeptMonths
+	c := &check.Check{Meta: spec.Meta{Name: "shop"}}
+	archive := NewArchive()
+	want := map[check.Month]float64{}
+	for month := november; month <= november+check.KeptMonths; month++ {
+		for range changes {
+			c.Spec.Objective += 0.01
+			archive.Describe(c, month)
+		}
+		want[month] = c.Spec.Objective
+	}
+	for month, objective := range want {
+		if got := archive.Row(c.Key(), month).Objective; got != objective {
+			t.Errorf("%v: got %v, want %v", month, got, objective)
+		}
+	}
+}
