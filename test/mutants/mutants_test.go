@@ -32,6 +32,7 @@ var mutants = slices.Concat(
 	clusterAlertMutants,
 	partitionMutants,
 	renewalMutants,
+	deadlineMutants,
 )
 
 // selections has a pattern for "go test -run" for the packages with slow tests. Other packages run all their tests.
@@ -125,6 +126,9 @@ func (m *mutant) testRuns() []testRun {
 func (m *mutant) testedBy() string {
 	if m.rule == "promise" {
 		return "test/promise"
+	}
+	if m.rule == "reports" {
+		return "coordinator/checks"
 	}
 	if m.rule == "partition" {
 		return "test/partition"
