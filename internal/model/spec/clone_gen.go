@@ -204,7 +204,14 @@ func (c *generatedCopier) pSpecResourceRefToPSpecResourceRef(source *ResourceRef
 func (c *generatedCopier) pSpecSelectorToPSpecSelector(source *Selector) *Selector {
 	var pSpecSelector *Selector
 	if source != nil {
-		specSelector := c.specSelectorToSpecSelector((*source))
+		var specSelector Selector
+		specSelector.Labels = copyLabels((*source).Labels)
+		if (*source).Expressions != nil {
+			specSelector.Expressions = make([]SelectorExpression, len((*source).Expressions))
+			for i := 0; i < len((*source).Expressions); i++ {
+				specSelector.Expressions[i] = c.specSelectorExpressionToSpecSelectorExpression((*source).Expressions[i])
+			}
+		}
 		pSpecSelector = &specSelector
 	}
 	return pSpecSelector
@@ -679,17 +686,6 @@ func (c *generatedCopier) specSelectorExpressionToSpecSelectorExpression(source 
 		}
 	}
 	return specSelectorExpression
-}
-func (c *generatedCopier) specSelectorToSpecSelector(source Selector) Selector {
-	var specSelector Selector
-	specSelector.Labels = copyLabels(source.Labels)
-	if source.Expressions != nil {
-		specSelector.Expressions = make([]SelectorExpression, len(source.Expressions))
-		for i := 0; i < len(source.Expressions); i++ {
-			specSelector.Expressions[i] = c.specSelectorExpressionToSpecSelectorExpression(source.Expressions[i])
-		}
-	}
-	return specSelector
 }
 func (c *generatedCopier) specSpreadConstraintToSpecSpreadConstraint(source SpreadConstraint) SpreadConstraint {
 	var specSpreadConstraint SpreadConstraint
