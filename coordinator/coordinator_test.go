@@ -25,6 +25,7 @@ import (
 	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/sys/datadir"
 	"github.com/musterhq/muster/internal/sys/proc"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 func TestADiskThatFillsUpIsReportedInTime(t *testing.T) {
@@ -57,7 +58,7 @@ func TestBridgeAddressIsNotAdvertisedDuringNetworkOutage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		runtime.LockOSThread() // never unlocked, so the thread exits together with its network namespace
 		if err := unix.Unshare(unix.CLONE_NEWNET); err != nil {
-			t.Skip("no network namespace: ", err)
+			testenv.Unprivileged(t, "no network namespace: "+err.Error())
 		}
 		machine, err := netlink.NewHandle(unix.NETLINK_ROUTE)
 		if err != nil {

@@ -25,6 +25,7 @@ import (
 	"github.com/musterhq/muster/coordinator/trust"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/model/wire"
+	"github.com/musterhq/muster/internal/tools/testenv"
 	"github.com/musterhq/muster/internal/version"
 )
 
@@ -88,9 +89,7 @@ func revisionOf(t *testing.T, s store.Store) int64 {
 }
 
 func TestEmbeddedStoreOfFormat1IsRefusedAndUnchanged(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts a real etcd several times")
-	}
+	testenv.Slow(t, "starts a real etcd several times")
 	dir := t.TempDir()
 	db := openEmbedded(t, dir)
 	createCluster(t, db, 0)

@@ -29,6 +29,7 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/reason"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 // pods is a stub PodService whose CreatePod always succeeds.
@@ -105,9 +106,7 @@ func dial(t *testing.T, address string, client *tls.Config) *grpc.ClientConn {
 
 // This test must not run in parallel, because it measures the memory of the whole process.
 func TestIncompleteUnauthenticatedMessagesUseLittleMemory(t *testing.T) {
-	if testing.Short() {
-		t.Skip("floods a real server")
-	}
+	testenv.Slow(t, "floods a real server")
 	address, authority := serveTest(t)
 	user, err := authority.IssueUser("ada", identity.RoleAdmin)
 	if err != nil {
@@ -252,9 +251,7 @@ func TestOutpostHasFewSmallCallsAndARevokedOneSmallerOnes(t *testing.T) {
 }
 
 func TestFakeAgentsDelayRealAgentsOnlyBriefly(t *testing.T) {
-	if testing.Short() {
-		t.Skip("opens 800 connections, and waits for their timeouts")
-	}
+	testenv.Slow(t, "opens 800 connections, and waits for their timeouts")
 	address, authority := serveTest(t)
 	var hello recorder
 	_ = tls.Client(&hello, identity.AgentTLS(nil, authority.CA())).HandshakeContext(t.Context())
@@ -279,9 +276,7 @@ func TestFakeAgentsDelayRealAgentsOnlyBriefly(t *testing.T) {
 }
 
 func TestSilentConnectionsDoNotDelayShutdown(t *testing.T) {
-	if testing.Short() {
-		t.Skip("waits for the timeout of a shutdown")
-	}
+	testenv.Slow(t, "waits for the timeout of a shutdown")
 	var silent []net.Conn
 	defer func() {
 		for _, conn := range silent {

@@ -20,6 +20,7 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/fence"
 	"github.com/musterhq/muster/internal/sys/datadir"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 // running is a coordinator in the test's process.
@@ -124,9 +125,7 @@ func TestTermEndsInARunningProcessAndTheNextStartsFromNothing(t *testing.T) {
 }
 
 func TestLeaderWaitsForEarlierLeadersOnceTheClusterHasHadSeveral(t *testing.T) {
-	if testing.Short() {
-		t.Skip("waits for the elections of real coordinators")
-	}
+	testenv.Slow(t, "waits for the elections of real coordinators")
 	a := startInProcess(t, "a", nil)
 	if wait := a.nextTerm(t, nil).elected.Wait; wait != 0 {
 		t.Errorf("a lone coordinator waits %v", wait)

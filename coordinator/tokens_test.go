@@ -27,6 +27,7 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/reason"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 // tokenWorld is a server with stubs of some methods, on a network in memory. It runs on the clock of package synctest.
@@ -294,9 +295,7 @@ func TestRevokingATokenEndsOnlyItsOwnWatchEachTime(t *testing.T) {
 }
 
 func TestAUserHasALimitedNumberOfConnections(t *testing.T) {
-	if testing.Short() {
-		t.Skip("makes 260 TLS handshakes")
-	}
+	testenv.Slow(t, "makes 260 TLS handshakes")
 	inTokenWorld(t, func(t *testing.T, w *tokenWorld) {
 		ada := w.user("ada", 0)
 		first := w.dial()

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 func pair(field, key, value string) string {
@@ -33,9 +34,7 @@ func TestGroupsHaveTitlesAndCountsAndProblemsComeFirst(t *testing.T) {
 }
 
 func TestEveryTargetIsOnExactlyOnePageOfItsGroup(t *testing.T) {
-	if testing.Short() {
-		t.Skip("renders many views")
-	}
+	testenv.Slow(t, "renders many views")
 	synctest.Test(t, func(t *testing.T) {
 		f := newCluster(0, "x")
 		for i := range 250 {

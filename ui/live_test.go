@@ -19,6 +19,7 @@ import (
 
 	"github.com/musterhq/muster/client"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 // handle replaces a method of the cluster. The function gets the request, and a function that sends a response.
@@ -138,9 +139,7 @@ func TestDetailsAreReplacedUnlessAllTheirCallsFail(t *testing.T) {
 }
 
 func TestHangingCallsForDetailsAreLimitedAndDelayNoPage(t *testing.T) {
-	if testing.Short() {
-		t.Skip("renders many views")
-	}
+	testenv.Slow(t, "renders many views")
 	synctest.Test(t, func(t *testing.T) {
 		cache := newDetailCache(t)
 		var calls atomic.Int32
@@ -237,9 +236,7 @@ func TestPublicPageAsksOnlyForItsSelection(t *testing.T) {
 }
 
 func TestPageIsStaleWhileAnyOfItsSourcesFails(t *testing.T) {
-	if testing.Short() {
-		t.Skip("simulates many polls")
-	}
+	testenv.Slow(t, "simulates many polls")
 	for method := range strings.FieldsSeq("WatchPods WatchCheckTargets ListCheckTargets GetStatus ListFailovers ListCoordinators " +
 		"ListNotices ListOutages") {
 		synctest.Test(t, func(t *testing.T) {

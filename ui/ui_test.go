@@ -33,6 +33,7 @@ import (
 	"github.com/musterhq/muster/client"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/model/kind/display"
+	"github.com/musterhq/muster/internal/tools/testenv"
 	"github.com/musterhq/muster/ui/uitest"
 )
 
@@ -381,9 +382,7 @@ func TestPublicPageReadsAndShowsNothingButChecks(t *testing.T) {
 }
 
 func TestManyOpenPagesCauseNoMoreCallsThanOne(t *testing.T) {
-	if testing.Short() {
-		t.Skip("takes too many steps for the race detector")
-	}
+	testenv.Slow(t, "takes too many steps for the race detector")
 	for name, view := range map[string]func(int) string{
 		"the same pod":   func(int) string { return "pod?name=n001" },
 		"different pods": func(i int) string { return fmt.Sprintf("pod?name=n%03d", i) },

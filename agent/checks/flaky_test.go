@@ -21,6 +21,7 @@ import (
 	"github.com/musterhq/muster/coordinator/checks/voters"  //nolint:depguard // as above
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 // lossyWorld has one target and some nodes, with the real tallies, verdicts and alert rules. It has no goroutines, so a month is cheap.
@@ -152,9 +153,7 @@ func TestSteadyShareOfFailuresRaisesAtMostThreeAlerts(t *testing.T) {
 
 // This is cheap enough for a month at a period of 2 s, because it leaves out the coordinator.
 func TestMajorityOfNodesRarelyBecomesFlakyAgainNearAnyThreshold(t *testing.T) {
-	if testing.Short() {
-		t.Skip("simulates a month of attempts")
-	}
+	testenv.Slow(t, "simulates a month of attempts")
 	for _, threshold := range []int32{2, 10, 30} {
 		for _, part := range []float64{0.3, 0.45, 0.6, 0.75} {
 			if begins := majorityBegins(0, threshold, part*float64(threshold)/100); begins > 3 {
@@ -188,9 +187,7 @@ func majorityBegins(seed uint64, threshold int32, share float64) (begins int) {
 }
 
 func TestSharesOfFailuresShowAsSoonAsTheDocsSay(t *testing.T) {
-	if testing.Short() {
-		t.Skip("simulates hundreds of histories")
-	}
+	testenv.Slow(t, "simulates hundreds of histories")
 	docs, err := os.ReadFile("../../docs/reference/alerts.md")
 	if err != nil {
 		t.Fatal(err)
@@ -287,9 +284,7 @@ func TestOutageOfAFlakyTargetAlertsWithItsUsualWait(t *testing.T) {
 }
 
 func TestHighShareOfFailuresDoesNotAlternateBetweenAlerts(t *testing.T) {
-	if testing.Short() {
-		t.Skip("simulates many hours of attempts")
-	}
+	testenv.Slow(t, "simulates many hours of attempts")
 	for _, period := range []time.Duration{2 * time.Second, 30 * time.Second} {
 		for _, share := range []float64{0.4, 0.5, 0.6, 0.8} {
 			w := newLossyWorld(1, check.Probe{Period: period})

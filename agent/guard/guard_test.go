@@ -24,6 +24,7 @@ import (
 	"github.com/musterhq/muster/agent/supervisor"
 	"github.com/musterhq/muster/internal/fence"
 	"github.com/musterhq/muster/internal/sys/proc"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 func TestMain(m *testing.M) {
@@ -331,9 +332,7 @@ func TestKilledGuardIsReplacedAndThePageStays(t *testing.T) {
 }
 
 func TestGuardOfAnotherBuildIsReplaced(t *testing.T) {
-	if testing.Short() {
-		t.Skip("waits 5 s for the first ping")
-	}
+	testenv.Slow(t, "waits 5 s for the first ping")
 	t.Parallel()
 	dir, old := t.TempDir(), filepath.Join(t.TempDir(), "supervisor")
 	program, err := os.ReadFile(containertest.BuildSupervisor(t))

@@ -19,6 +19,7 @@ import (
 
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/image/imagetest"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 // smallDiskPercent is one percent of the size of the tmpfs that onSmallDisk creates, in bytes.
@@ -100,9 +101,7 @@ func TestGarbageCollectionDeletesLeastRecentlyUsedFirst(t *testing.T) {
 }
 
 func TestFullDiskCollectsGarbageThenFailsCleanly(t *testing.T) {
-	if testing.Short() {
-		t.Skip("moves too many bytes for the race detector")
-	}
+	testenv.Slow(t, "moves too many bytes for the race detector")
 	onSmallDisk(t, func(s *Store, reg *imagetest.Registry) {
 		fillTo(s, 70)
 		uncompressed := imagetest.Tar(t, file{Name: "f", Content: strings.Repeat("x", 29*smallDiskPercent)})
@@ -153,9 +152,7 @@ func noise(percent int) string {
 func filling(percent int) string { return strings.Repeat("x", percent*smallDiskPercent) }
 
 func TestImageThatCanNeverFitDeletesNoOtherImage(t *testing.T) {
-	if testing.Short() {
-		t.Skip("moves too many bytes for the race detector")
-	}
+	testenv.Slow(t, "moves too many bytes for the race detector")
 	onSmallDisk(t, func(s *Store, reg *imagetest.Registry) {
 		check(t, unix.Mount("", s.cfg.Dir, "", unix.MS_REMOUNT, "nr_inodes=200"))
 		s.Acquire(pullImage(t, s, reg.Push(t, "running:1", imageOf(t, filling(20)))).ID)
@@ -195,9 +192,7 @@ func TestImageThatCanNeverFitDeletesNoOtherImage(t *testing.T) {
 }
 
 func TestGarbageCollectionWaitsForAPullThatFillsTheDisk(t *testing.T) {
-	if testing.Short() {
-		t.Skip("fills a disk with real layers")
-	}
+	testenv.Slow(t, "fills a disk with real layers")
 	onSmallDisk(t, func(s *Store, reg *imagetest.Registry) {
 		pullImage(t, s, reg.Push(t, "old:1", imageOf(t, "old")))
 		ageImages(s)
@@ -221,9 +216,7 @@ func TestImageWithAMissingFileIsDroppedAtStart(t *testing.T) {
 }
 
 func TestKillAtAnyMomentLeavesNoPartialImage(t *testing.T) {
-	if testing.Short() {
-		t.Skip("moves too many bytes for the race detector")
-	}
+	testenv.Slow(t, "moves too many bytes for the race detector")
 	t.Parallel()
 	s, reg := newStore(t), imagetest.NewRegistry(t)
 	var layers []v1.Layer
@@ -275,9 +268,7 @@ func eventually(t *testing.T, what string, done func() bool) {
 }
 
 func TestImagesAreCollectedWhenInodesRunOut(t *testing.T) {
-	if testing.Short() {
-		t.Skip("runs the test binary again, and unpacks an image")
-	}
+	testenv.Slow(t, "runs the test binary again, and unpacks an image")
 	onSmallDisk(t, func(s *Store, registry *imagetest.Registry) {
 		must(s.Pull(t.Context(), registry.Push(t, "old:1", sizedImage(t, "old", 1)), nil, nil))
 		ageImages(s)

@@ -15,6 +15,7 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/mutate"
 
 	"github.com/musterhq/muster/agent/image/imagetest"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 const refName, containerdName = "org.opencontainers.image.ref.name", "io.containerd.image.name"
@@ -127,9 +128,7 @@ func TestImportDirectoryLoadsEachVersionOnce(t *testing.T) {
 }
 
 func TestRunImportsArchivesAndSavesTheLastUse(t *testing.T) {
-	if testing.Short() {
-		t.Skip("waits for scans of the import directory")
-	}
+	testenv.Slow(t, "waits for scans of the import directory")
 	t.Parallel()
 	s := newStore(t)
 	ctx, cancel := context.WithCancel(t.Context())

@@ -19,15 +19,14 @@ import (
 	"github.com/klauspost/compress/zstd"
 
 	"github.com/musterhq/muster/agent/image/imagetest"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 func zstdOf(data []byte) []byte { return must(zstd.NewWriter(nil)).EncodeAll(data, nil) }
 
 // The expected files follow layer.md of the OCI image specification. For other cases, they record muster's own choice.
 func TestUnusualLayersGiveTheSpecifiedFiles(t *testing.T) {
-	if testing.Short() {
-		t.Skip("moves too many bytes for the race detector")
-	}
+	testenv.Slow(t, "moves too many bytes for the race detector")
 	t.Parallel()
 	const gone = ""
 	layer := func(files ...file) []v1.Layer { return []v1.Layer{imagetest.Layer(t, files...)} }
@@ -130,9 +129,7 @@ func TestUnusualLayersGiveTheSpecifiedFiles(t *testing.T) {
 }
 
 func TestNonRootUserGetsTheSameFiles(t *testing.T) {
-	if testing.Short() {
-		t.Skip("moves too many bytes for the race detector")
-	}
+	testenv.Slow(t, "moves too many bytes for the race detector")
 	if os.Geteuid() != 0 {
 		t.Skip("all tests run as an ordinary user already")
 	}
@@ -164,9 +161,7 @@ func TestTimesAndHardLinksAreKept(t *testing.T) {
 }
 
 func TestDockerImagesWithNoOrManyLayersMount(t *testing.T) {
-	if testing.Short() {
-		t.Skip("moves too many bytes for the race detector")
-	}
+	testenv.Slow(t, "moves too many bytes for the race detector")
 	t.Parallel()
 	s, reg := newStore(t), imagetest.NewRegistry(t)
 	for _, n := range []int{0, 141} {
@@ -182,11 +177,9 @@ func TestDockerImagesWithNoOrManyLayersMount(t *testing.T) {
 }
 
 func TestOwnersAbove65535AreReported(t *testing.T) {
-	if testing.Short() {
-		t.Skip("unpacks and searches several images")
-	}
+	testenv.Slow(t, "unpacks and searches several images")
 	if os.Geteuid() != 0 {
-		t.Skip("only a root agent keeps the owners of an image")
+		testenv.Unprivileged(t, "only a root agent keeps the owners of an image")
 	}
 	t.Parallel()
 	s, reg := newStore(t), imagetest.NewRegistry(t)

@@ -21,6 +21,7 @@ import (
 
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/image/imagetest"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 func layerDigest(img v1.Image, i int) string { return must(img.Manifest()).Layers[i].Digest.String() }
@@ -100,9 +101,7 @@ func TestPullChoosesTheNodesPlatform(t *testing.T) {
 }
 
 func TestInvalidImagesAreRefusedAndLeaveNothing(t *testing.T) {
-	if testing.Short() {
-		t.Skip("moves too many bytes for the race detector")
-	}
+	testenv.Slow(t, "moves too many bytes for the race detector")
 	s, reg := newStore(t), imagetest.NewRegistry(t)
 	good := imagetest.Layer(t, file{Name: "f"})
 	with := func(layers ...v1.Layer) v1.Image {

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/internal/fence"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 // fakePage is a Page in ordinary memory.
@@ -346,9 +347,7 @@ func TestSlotsAreAssignedAgainOnNewPage(t *testing.T) {
 }
 
 func TestNothingIsKeptOfPodsThatAreGone(t *testing.T) {
-	if testing.Short() {
-		t.Skip("syncs a file a thousand times")
-	}
+	testenv.Slow(t, "syncs a file a thousand times")
 	b := newFixture(t)
 	for i := range int64(1000) {
 		x := fence.Binding{UID: "p", Epoch: i + 1}

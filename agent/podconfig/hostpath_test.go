@@ -10,6 +10,7 @@ import (
 
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 // mounting returns a pod with an image that mounts a hostPath.
@@ -106,7 +107,7 @@ func TestMissingHostPathWithoutATypeIsCreatedOnAPrivilegedNode(t *testing.T) {
 
 func TestLinkThatOnlyRootCanChangeIsAnEntryInsideAnotherEntry(t *testing.T) {
 	if os.Geteuid() != 0 {
-		t.Skip("the directory must belong to root")
+		testenv.Unprivileged(t, "the directory must belong to root")
 	}
 	dir := tree(t, "etc/", "utc", "etc/localtime -> ../utc")
 	allow := func(b *Builder) { b.Node.HostPathAllow = []string{dir + "/etc", dir + "/etc/localtime"} }
@@ -117,7 +118,7 @@ func TestLinkThatOnlyRootCanChangeIsAnEntryInsideAnotherEntry(t *testing.T) {
 
 func TestWarningNamesTheOwnerOfAHostPathAndTheRemedy(t *testing.T) {
 	if os.Geteuid() != 0 {
-		t.Skip("chown needs root")
+		testenv.Unprivileged(t, "chown needs root")
 	}
 	const root = container.FirstMappedID
 	for name, tt := range map[string]struct {
@@ -187,7 +188,7 @@ func TestWarningUnderANonRootAgentNamesItsUser(t *testing.T) {
 
 func TestSocketOfRootGetsAWarningEvenIfItIsReadOnly(t *testing.T) {
 	if os.Geteuid() != 0 {
-		t.Skip("the socket must belong to root")
+		testenv.Unprivileged(t, "the socket must belong to root")
 	}
 	path := tree(t) + "/s"
 	socket, err := net.Listen("unix", path)

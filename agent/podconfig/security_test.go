@@ -11,6 +11,7 @@ import (
 
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 func TestContainerSecurityContextOverridesPod(t *testing.T) {
@@ -61,7 +62,7 @@ func TestOnlyNodesThatAllowPrivilegedPodsAllowPrivilegeEscalation(t *testing.T) 
 
 func TestPodCannotRunAsOwnerOfMusterDirectory(t *testing.T) {
 	if os.Geteuid() != 0 {
-		t.Skip("only root can run containers as another user")
+		testenv.Unprivileged(t, "only root can run containers as another user")
 	}
 	dirs := []string{filepath.Join(t.TempDir(), "missing"), t.TempDir(), t.TempDir()}
 	admins := filepath.Join(dirs[2], "client.yaml")
@@ -133,7 +134,7 @@ func TestOnlyRootAgentCanSwitchUser(t *testing.T) {
 
 func TestOwnerOfAStoppedServerIsRefusedOnlyIfItsDirectoryCannotBeHidden(t *testing.T) {
 	if os.Geteuid() != 0 {
-		t.Skip("only root can run containers as another user")
+		testenv.Unprivileged(t, "only root can run containers as another user")
 	}
 	dir := t.TempDir()
 	if err := os.Chown(dir, 65534, 65534); err != nil {

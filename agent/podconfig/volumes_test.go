@@ -9,6 +9,7 @@ import (
 
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 func TestAMemoryVolumeIsNoLargerThanThePodsMemoryLimit(t *testing.T) {
@@ -67,7 +68,7 @@ func TestHostPathIsCreatedAccordingToItsType(t *testing.T) {
 
 func TestCreatedHostPathBelongsToTheImagesRoot(t *testing.T) {
 	if os.Geteuid() != 0 {
-		t.Skip("chown needs root")
+		testenv.Unprivileged(t, "chown needs root")
 	}
 	dir := t.TempDir()
 	for path, want := range map[string]uint32{dir: 0, dir + "/new": container.FirstMappedID} {

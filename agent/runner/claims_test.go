@@ -13,6 +13,7 @@ import (
 	"github.com/musterhq/muster/agent/runner"
 	"github.com/musterhq/muster/agent/volume"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 const claimUID = "0b0e7c5e-1111-4222-8333-444455556666"
@@ -143,9 +144,7 @@ func TestAPodWithASharedClaimHasStoppedOnlyWhenItsWritesAreFlushed(t *testing.T)
 
 // Time is real here, because a goroutine in a system call stops the clock of a synctest bubble.
 func TestASharedDirectoryThatHangsDelaysNeitherLocalClaimsNorTheExit(t *testing.T) {
-	if testing.Short() {
-		t.Skip("is slow: simulates a hanging file server")
-	}
+	testenv.Slow(t, "is slow: simulates a hanging file server")
 	must := func(err error) {
 		t.Helper()
 		if err != nil {

@@ -10,6 +10,7 @@ import (
 	"github.com/musterhq/muster/agent/probing/prober"
 	"github.com/musterhq/muster/agent/runner"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 // replica returns an assignment at epoch 1 for a pod of the Deployment "site" that has a liveness probe.
@@ -114,9 +115,7 @@ func TestPodWithoutLimiterRestartsImmediately(t *testing.T) {
 }
 
 func TestDisconnectedRunnerKeepsPermitsAndReleasesRestartsSlowly(t *testing.T) {
-	if testing.Short() {
-		t.Skip("simulates a long outage of the coordinator")
-	}
+	testenv.Slow(t, "simulates a long outage of the coordinator")
 	withFixture(t, func(t *testing.T, b *fixture) {
 		b.fullSync(1, replica("a"), replica("b"), replica("c"))
 		b.r.SetRestartPermits([]spec.RestartPermit{permit("a", 1, true), permit("b", 0, false), permit("c", 0, false)})

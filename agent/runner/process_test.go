@@ -20,6 +20,7 @@ import (
 	"github.com/musterhq/muster/internal/event"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/sys/datadir"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 func TestMain(m *testing.M) {
@@ -104,9 +105,7 @@ func (n *node) until(t *testing.T, what string, ok func(spec.ReportedStatus, boo
 }
 
 func TestRealPodLivesThroughCrashAndRestartOfTheAgent(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts processes")
-	}
+	testenv.Slow(t, "starts processes")
 	dir := t.TempDir()
 	n := startNode(t, dir)
 	defer func() { n.stop() }()
@@ -183,9 +182,7 @@ func TestRealPodLivesThroughCrashAndRestartOfTheAgent(t *testing.T) {
 }
 
 func TestRealInitContainersAndSidecarsRunInOrder(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts processes")
-	}
+	testenv.Slow(t, "starts processes")
 	dir := t.TempDir()
 	n := startNode(t, dir)
 	defer func() { n.stop() }()

@@ -17,6 +17,7 @@ import (
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/podconfig"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 // imageStore is a fake image store. The image names "slow", "down", "full" and "private" simulate different problems during a pull.
@@ -249,9 +250,7 @@ func TestRestartAfterTheFenceDoesNotWaitForTheRegistry(t *testing.T) {
 }
 
 func TestMovedPodReturnsToItsPullPolicyAfterTheFailover(t *testing.T) {
-	if testing.Short() {
-		t.Skip("simulates an hour")
-	}
+	testenv.Slow(t, "simulates an hour")
 	withImages(t, func(_ *testing.T, b *fixture, s *imageStore) {
 		s.local.Store("down", true)
 		a := fast(imagePod("down"), 1)

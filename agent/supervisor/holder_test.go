@@ -7,11 +7,13 @@ import (
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 func TestSharedHolderHasItsNameBeforeAContainerStarts(t *testing.T) {
 	if os.Geteuid() != 0 {
-		t.Skip("a shared PID namespace needs root")
+		testenv.Unprivileged(t, "a shared PID namespace needs root")
 	}
 	runtime.LockOSThread() // the holder dies with this thread
 	defer runtime.UnlockOSThread()

@@ -10,12 +10,11 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/internal/sys/proc"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 func TestFindByEnvFindsProcessDuringExec(t *testing.T) {
-	if testing.Short() {
-		t.Skip("keeps a CPU busy to provoke a race")
-	}
+	testenv.Slow(t, "keeps a CPU busy to provoke a race")
 	script := filepath.Join(t.TempDir(), "again")
 	if err := os.WriteFile(script, []byte("exec sh \"$0\"\n"), 0o600); err != nil {
 		t.Fatal(err)

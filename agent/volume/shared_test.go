@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 const someClaim = "01234567-0123-0123-0123-0123456789ab"
@@ -67,8 +68,9 @@ func TestANewSharedClaimDoesNotHideEarlierDataWithItsName(t *testing.T) {
 
 // "make soak SUITE=guest-amd64" runs this test on a kernel that certainly has quotas.
 func TestAProjectQuotaEnforcesAClaimsSize(t *testing.T) {
-	if os.Geteuid() != 0 || testing.Short() {
-		t.Skip("needs root and a loop device")
+	testenv.Slow(t, "makes a file system")
+	if os.Geteuid() != 0 {
+		testenv.Unprivileged(t, "needs root and a loop device")
 	}
 	mustEnforceSize(t, "mkfs.ext4 -q -I 256 -O quota,project")
 	if _, err := exec.LookPath("mkfs.xfs"); err == nil {

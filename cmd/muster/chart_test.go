@@ -15,6 +15,7 @@ import (
 	"sigs.k8s.io/yaml"
 
 	"github.com/musterhq/muster/cmd/muster/cli"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 const chartDir = "../../deploy/helm/muster"
@@ -31,9 +32,7 @@ const (
 
 func helm(t *testing.T, args ...string) (string, error) {
 	t.Helper()
-	if _, err := exec.LookPath("helm"); err != nil && os.Getenv("CI") != "true" {
-		t.Skip(err)
-	}
+	testenv.Program(t, "helm")
 	out, err := exec.CommandContext(t.Context(), "helm", args...).CombinedOutput()
 	return string(out), err
 }
@@ -72,9 +71,7 @@ func decodeStrictly[T any](t *testing.T, text string) (object T) {
 }
 
 func TestChartHasValidObjectsInEachMode(t *testing.T) {
-	if testing.Short() {
-		t.Skip("runs helm")
-	}
+	testenv.Slow(t, "runs helm")
 	t.Parallel()
 	const least = "coordinator.replicas=1,page.enabled=false,discovery.enabled=false"
 	for _, values := range []string{"image.tag=1", least, allValues, remoteValues} {
@@ -140,9 +137,7 @@ func TestChartInstallsOnlyAnOutpostForARemoteCluster(t *testing.T) {
 
 // Helm 4.2 reads a number in a file, and each one of "helm upgrade --reuse-values", as a float.
 func TestChartKeepsTheDigitsOfANumericTag(t *testing.T) {
-	if testing.Short() {
-		t.Skip("runs helm")
-	}
+	testenv.Slow(t, "runs helm")
 	t.Parallel()
 	for _, flag := range []string{"--set", "--set-string", "--set-json"} {
 		if out, err := helm(t, "template", chartDir, flag, "image.tag=20260101"); err != nil || !strings.Contains(out, `"muster:20260101"`) {
@@ -153,9 +148,7 @@ func TestChartKeepsTheDigitsOfANumericTag(t *testing.T) {
 
 // Only a new container gets the current token. The kubelet delays a restart if the container has run for less than 10 minutes.
 func TestChartRestartsAnOutpostThatStaysDisconnected(t *testing.T) {
-	if testing.Short() {
-		t.Skip("runs helm")
-	}
+	testenv.Slow(t, "runs helm")
 	t.Parallel()
 	outposts := decodeStrictly[appsv1.DaemonSet](t, renderChart(t, "image.tag=1")["DaemonSet/muster-outpost"])
 	probe := outposts.Spec.Template.Spec.Containers[0].LivenessProbe
@@ -165,9 +158,7 @@ func TestChartRestartsAnOutpostThatStaysDisconnected(t *testing.T) {
 }
 
 func TestChartOpensOnlyTheHealthPaths(t *testing.T) {
-	if testing.Short() {
-		t.Skip("runs helm")
-	}
+	testenv.Slow(t, "runs helm")
 	t.Parallel()
 	objects := renderChart(t, "serviceMonitor.enabled=true")
 	for _, c := range []struct{ object, text string }{
@@ -184,9 +175,7 @@ func TestChartOpensOnlyTheHealthPaths(t *testing.T) {
 }
 
 func TestChartRefusesBadValues(t *testing.T) {
-	if testing.Short() {
-		t.Skip("runs helm")
-	}
+	testenv.Slow(t, "runs helm")
 	t.Parallel()
 	for values, field := range map[string]string{
 		"coordinator.replicas=2":                          "replicas",
@@ -212,9 +201,7 @@ func TestChartRefusesBadValues(t *testing.T) {
 }
 
 func TestChartGivesEachFailoverModeOnlyItsRights(t *testing.T) {
-	if testing.Short() {
-		t.Skip("runs helm")
-	}
+	testenv.Slow(t, "runs helm")
 	t.Parallel()
 	const reads = "[create] [events] in default; [get] [leases] in kube-node-lease; [list] [pods] in "
 	const patches = reads + "; [patch] [nodes pods/status] in "
@@ -252,9 +239,7 @@ func TestChartGivesEachFailoverModeOnlyItsRights(t *testing.T) {
 }
 
 func TestChartRefusesWritesWithoutAnAdmissionPolicy(t *testing.T) {
-	if testing.Short() {
-		t.Skip("runs helm")
-	}
+	testenv.Slow(t, "runs helm")
 	t.Parallel()
 	// The second one is a cluster that lists its kinds, and has turned that API off.
 	for _, cluster := range []string{"--kube-version=1.29.0", "--api-versions=v1/Pod"} {
@@ -268,9 +253,7 @@ func TestChartRefusesWritesWithoutAnAdmissionPolicy(t *testing.T) {
 }
 
 func TestChartHasTheRulesForPrometheus(t *testing.T) {
-	if testing.Short() {
-		t.Skip("runs helm")
-	}
+	testenv.Slow(t, "runs helm")
 	t.Parallel()
 	type groups struct {
 		Groups []struct{ Rules []map[string]any }

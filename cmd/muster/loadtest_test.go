@@ -9,6 +9,7 @@ import (
 	"github.com/rogpeppe/go-internal/testscript"
 
 	"github.com/musterhq/muster/cmd/muster/cli"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 func TestFailedCleanupIsReportedAfterInterrupt(t *testing.T) {
@@ -33,8 +34,6 @@ func TestFailedCleanupIsReportedAfterInterrupt(t *testing.T) {
 }
 
 func TestLoadtestScript(t *testing.T) {
-	if testing.Short() {
-		t.Skip("runs timed load tests")
-	}
+	testenv.Slow(t, "runs timed load tests")
 	testscript.Run(t, testscript.Params{Dir: "testdata"})
 }

@@ -15,6 +15,7 @@ import (
 
 	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/internal/sys/datadir"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 const installed = "/usr/local/bin/muster"
@@ -52,10 +53,7 @@ func analyze(t *testing.T, args ...string) (string, error) {
 	t.Helper()
 	program, err := exec.LookPath("systemd-analyze")
 	if err != nil {
-		if os.Getenv("CI") != "" {
-			t.Fatal(`systemd-analyze is missing: run "make ci STAGE=tools"`)
-		}
-		t.Skip("systemd-analyze is not installed")
+		testenv.Unavailable(t, "systemd-analyze is not installed")
 	}
 	self, err := os.Executable()
 	if err != nil {
@@ -83,9 +81,7 @@ func analyze(t *testing.T, args ...string) (string, error) {
 }
 
 func TestSystemdUnderstandsTheUnits(t *testing.T) {
-	if testing.Short() {
-		t.Skip("runs systemd-analyze for each unit")
-	}
+	testenv.Slow(t, "runs systemd-analyze for each unit")
 	for _, command := range units {
 		// systemd-analyze only warns about a misspelled setting, so check its output too.
 		if out, err := analyze(t, "verify", "--man=no", command); err != nil || strings.Contains(out, ".service:") {

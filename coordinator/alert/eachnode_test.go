@@ -13,6 +13,7 @@ import (
 	"github.com/musterhq/muster/coordinator/checks/voters"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 // fleet runs one check with eachNode on simulated nodes, and the real rules about checks and nodes. Its state belongs to the Alerter's
@@ -137,9 +138,7 @@ func (w *fleet) wantHook(want ...string) {
 }
 
 func TestChatGetsAtMostThreeMessagesIf300Of1000NodesFailTogether(t *testing.T) {
-	if testing.Short() {
-		t.Skip("simulates 1,000 nodes for half an hour")
-	}
+	testenv.Slow(t, "simulates 1,000 nodes for half an hour")
 	for _, period := range []time.Duration{30 * time.Second, 5 * time.Minute} {
 		run(t, func(f *fixture) {
 			w := startFleet(f, 1000, period)

@@ -13,6 +13,7 @@ import (
 	"github.com/musterhq/muster/coordinator/alert/delivery"
 	"github.com/musterhq/muster/coordinator/alert/receiver"
 	"github.com/musterhq/muster/coordinator/alert/rules"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 func TestAlertReachesItsNamedReceiversOrTheDefault(t *testing.T) {
@@ -92,9 +93,7 @@ func TestAnAlertGetsNoReminderInARecurringWindow(t *testing.T) {
 }
 
 func TestChatCollectsChangesForALimitedTime(t *testing.T) {
-	if testing.Short() {
-		t.Skip("stores and sends 2,000 alerts")
-	}
+	testenv.Slow(t, "stores and sends 2,000 alerts")
 	run(t, func(f *fixture) {
 		for i := range 100 {
 			f.fireMany(fmt.Sprint(i, "-"), 20)

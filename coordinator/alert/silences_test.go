@@ -14,6 +14,7 @@ import (
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/model/silence"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 func silenceKey(name string) store.Key { return store.Key{Family: store.Silences, Name: name} }
@@ -398,9 +399,7 @@ func TestAnAcknowledgementDuringARequestIsSent(t *testing.T) {
 }
 
 func TestAnAcknowledgementEndsAfterADay(t *testing.T) {
-	if testing.Short() {
-		t.Skip("simulates a day")
-	}
+	testenv.Slow(t, "simulates a day")
 	run(t, func(f *fixture) {
 		f.cfg = Config{Chats: f.cfg.Chats, RepeatInterval: time.Hour}
 		f.restart()

@@ -16,6 +16,7 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/model/kind"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 // putObject stores an object of the given kind directly. Its annotation has the given text.
@@ -149,9 +150,7 @@ func TestBlockedWatchKeepsNoOldObjects(t *testing.T) {
 }
 
 func TestPagesOfEveryKindEndAt2MiB(t *testing.T) {
-	if testing.Short() {
-		t.Skip("moves too many bytes for the race detector")
-	}
+	testenv.Slow(t, "moves too many bytes for the race detector")
 	for _, k := range kind.All() {
 		t.Run(k.Name, func(t *testing.T) {
 			w := serve(t)

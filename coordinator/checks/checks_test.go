@@ -33,6 +33,7 @@ import (
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/model/wire"
+	"github.com/musterhq/muster/internal/tools/testenv"
 	"github.com/musterhq/muster/internal/wake"
 )
 
@@ -511,9 +512,7 @@ func TestLargestTrialKeepsAllResultsDespiteASuspectNode(t *testing.T) {
 }
 
 func TestSlowTailDropsAttemptsAndCountsThem(t *testing.T) {
-	if testing.Short() {
-		t.Skip("makes thousands of attempts")
-	}
+	testenv.Slow(t, "makes thousands of attempts")
 	synctest.Test(t, func(t *testing.T) {
 		f := start(t, "n1", "n2", "n3")
 		f.apply()

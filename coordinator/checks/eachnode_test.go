@@ -15,6 +15,7 @@ import (
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 func eachNode(c *check.Check) { c.Spec.From.EachNode = true }
@@ -29,9 +30,7 @@ func (f *fixture) storedPairs() map[string]*check.TargetRecord {
 }
 
 func TestEachOf1000NodesHasAStoredVerdict(t *testing.T) {
-	if testing.Short() {
-		t.Skip("opens 1,000 streams")
-	}
+	testenv.Slow(t, "opens 1,000 streams")
 	synctest.Test(t, func(t *testing.T) {
 		var nodes []string
 		for i := range 1000 {

@@ -39,6 +39,7 @@ import (
 	"github.com/musterhq/muster/internal/model/kind/display"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/model/wire"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 // rawCall is a call of Vote whose messages the test writes itself. It only counts the responses.
@@ -267,9 +268,7 @@ func TestReconnectsOfAnOutpostCauseFewSmallWrites(t *testing.T) {
 }
 
 func TestReportsOfAnOutpostHaveARate(t *testing.T) {
-	if testing.Short() {
-		t.Skip("sends thousands of reports")
-	}
+	testenv.Slow(t, "sends thousands of reports")
 	for size, perSecond := range map[int]int{0: 200, 1: 200, wire.MaxVoteReports: 20} {
 		synctest.Test(t, func(t *testing.T) {
 			f := start(t)

@@ -12,6 +12,7 @@ import (
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 func inTeam(c *check.Check) { c.Labels = map[string]string{"team": "shop"} }
@@ -60,9 +61,7 @@ func (f *fixture) takeOver() {
 
 // The time of a bubble begins in the year 2000. The clocks in Berlin skipped 02:30 on March 26, and showed it twice on October 29.
 func TestWindowOpensOnceWhenTheClocksChange(t *testing.T) {
-	if testing.Short() {
-		t.Skip("takes too many steps for the race detector")
-	}
+	testenv.Slow(t, "takes too many steps for the race detector")
 	for _, opens := range []time.Time{time.Date(2000, 3, 26, 1, 0, 0, 0, time.UTC), time.Date(2000, 10, 29, 0, 30, 0, 0, time.UTC)} {
 		for _, length := range []time.Duration{20 * time.Minute, 90 * time.Minute} {
 			for _, takeovers := range []bool{false, true} {
@@ -87,9 +86,7 @@ func TestWindowOpensOnceWhenTheClocksChange(t *testing.T) {
 }
 
 func TestAdjacentWindowsAndAManualPauseAreOnePause(t *testing.T) {
-	if testing.Short() {
-		t.Skip("simulates three nodes for ten minutes")
-	}
+	testenv.Slow(t, "simulates three nodes for ten minutes")
 	synctest.Test(t, func(t *testing.T) {
 		f := start(t, "n1", "n2", "n3")
 		begin := time.Now()

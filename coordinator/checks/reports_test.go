@@ -23,6 +23,7 @@ import (
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/silence"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 // The clock of a bubble begins in January 2000.
@@ -197,9 +198,7 @@ func (l *timeline) outages(month check.Month) (count int32) {
 }
 
 func TestReportEqualsTheHistoryOfVerdictsToTheSecond(t *testing.T) {
-	if testing.Short() {
-		t.Skip("simulates five weeks")
-	}
+	testenv.Slow(t, "simulates five weeks")
 	synctest.Test(t, func(t *testing.T) {
 		f := startAt(t, february.Start().Add(-2*spec.Day))
 		random := rand.New(rand.NewPCG(68, 1))
@@ -345,9 +344,7 @@ func (f *calendarFixture) compare(name string, month check.Month, lines []*timel
 }
 
 func TestRemovedTargetsCountOnceWhereverTheLeaderDies(t *testing.T) {
-	if testing.Short() {
-		t.Skip("deletes many targets, many times")
-	}
+	testenv.Slow(t, "deletes many targets, many times")
 	var urls []string
 	for i := range 2*store.MaxOps + 10 {
 		urls = append(urls, fmt.Sprint("http://shop/", i))
@@ -396,9 +393,7 @@ func TestRemovedTargetsCountOnceWhereverTheLeaderDies(t *testing.T) {
 }
 
 func TestMonthKeepsItsLongestOutagesWhateverFollows(t *testing.T) {
-	if testing.Short() {
-		t.Skip("simulates 340 outages")
-	}
+	testenv.Slow(t, "simulates 340 outages")
 	synctest.Test(t, func(t *testing.T) {
 		f := startAt(t, february.Start().Add(-spec.Day))
 		f.set("shop", 0, shopURL)

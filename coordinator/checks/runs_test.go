@@ -29,6 +29,7 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 // runFixture has one push check, and a real Alerter with a webhook and a chat.
@@ -277,9 +278,7 @@ func TestAReceiverThatWasAwayLearnsOfEachFailedRun(t *testing.T) {
 }
 
 func TestEachFailureIsCountedByOneAlert(t *testing.T) {
-	if testing.Short() {
-		t.Skip("it simulates hours")
-	}
+	testenv.Slow(t, "it simulates hours")
 	for seed := range uint64(30) {
 		testRuns(t, daily, func(t *testing.T, f *runFixture) {
 			random := rand.New(rand.NewPCG(seed, 0))
@@ -317,9 +316,7 @@ func TestEachFailureIsCountedByOneAlert(t *testing.T) {
 }
 
 func TestNoSeriesOfPingsCausesMuchMoreThanOneWriteAMinute(t *testing.T) {
-	if testing.Short() {
-		t.Skip("it sends many pings")
-	}
+	testenv.Slow(t, "it sends many pings")
 	patterns := map[string]func(f *runFixture, i int){
 		"failure and success": func(f *runFixture, i int) { f.ping([]musterv1.PingSignal{failed, succeeded}[i%2]) },
 		"failures":            func(f *runFixture, i int) { f.failWith(fmt.Sprint(i)) },

@@ -13,6 +13,7 @@ import (
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/model/wire"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 // service creates a Service that selects the pods whose "app" label has the given value.
@@ -194,9 +195,7 @@ func TestAssignmentMarksAPodThatHasMoved(t *testing.T) {
 }
 
 func TestOneChangeAmongManyServicesSendsOneService(t *testing.T) {
-	if testing.Short() {
-		t.Skip("takes too many steps for the race detector")
-	}
+	testenv.Slow(t, "takes too many steps for the race detector")
 	const services, changes = 5000, 100
 	w := serve(t)
 	for i := range 4 * services {

@@ -20,6 +20,7 @@ import (
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/memory"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 // world is a test fixture that runs a leader on an in-memory store. The test controls the health of its nodes.
@@ -681,9 +682,7 @@ func TestDeploymentPodsAreCreatedAndDeleted(t *testing.T) {
 }
 
 func TestNodePollsAreFairAndRateLimited(t *testing.T) {
-	if testing.Short() {
-		t.Skip("takes too many steps for the race detector")
-	}
+	testenv.Slow(t, "takes too many steps for the race detector")
 	const nodes = 1200
 	lead(t, nodes, func(w *world) {
 		w.mu.Lock()

@@ -30,16 +30,13 @@ import (
 	"github.com/musterhq/muster/agent/checks/handler"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 func TestTranslatedModulesGiveTheVerdictsOfBlackboxExporter(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts a real blackbox_exporter")
-	}
+	testenv.Slow(t, "starts a real blackbox_exporter")
 	const program = "prometheus-blackbox-exporter"
-	if _, err := exec.LookPath(program); err != nil && os.Getenv("CI") != "true" {
-		t.Skip(program + " is not installed")
-	}
+	testenv.Program(t, program)
 	plain, secure := httptest.NewServer(http.HandlerFunc(serveSite)), httptest.NewUnstartedServer(http.HandlerFunc(serveSite))
 	secure.Config.ErrorLog = log.New(io.Discard, "", 0)
 	secure.StartTLS()

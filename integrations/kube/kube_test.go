@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/integrations/kube"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 func serve(t *testing.T, handler http.HandlerFunc) *kube.Client {
@@ -193,9 +194,7 @@ func TestAFailedPageFailsTheList(t *testing.T) {
 }
 
 func TestAllPagesShareTheLimitOfBytes(t *testing.T) {
-	if testing.Short() {
-		t.Skip("decodes 64 MiB of JSON")
-	}
+	testenv.Slow(t, "decodes 64 MiB of JSON")
 	endless := `{"kind": "NodeList", "metadata": {"continue": "a"}}` + strings.Repeat(" ", 8<<20)
 	got, err := listWithSecondPage(t, func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, endless) })
 	if want := "list /api/v1/nodes: the response is larger than 64 MiB"; got != nil || fmt.Sprint(err) != want {

@@ -22,6 +22,7 @@ import (
 	"github.com/musterhq/muster/integrations/kube"
 	"github.com/musterhq/muster/internal/apicall/object"
 	"github.com/musterhq/muster/internal/clientconfig"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 var quiet = slog.New(slog.DiscardHandler)
@@ -158,9 +159,7 @@ type pod struct {
 }
 
 func startPod(t *testing.T, api *fakeAPI, all []string, i int, settings coordinator.Settings) *pod {
-	if testing.Short() {
-		t.Skip("it starts coordinators")
-	}
+	testenv.Slow(t, "it starts coordinators")
 	p := &pod{dir: must(os.MkdirTemp("", "muster-")), metrics: freeAddress()} // t.TempDir is too long for a socket
 	t.Cleanup(func() { os.RemoveAll(p.dir) })
 	p.stop = background(t, func(ctx context.Context) error {

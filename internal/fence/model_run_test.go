@@ -8,6 +8,8 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 // histories returns the number of simulations to run. The default is n, and MUSTER_MODEL_HISTORIES overrides it.
@@ -59,9 +61,7 @@ func TestHistoriesThatOnceBrokeTheFenceAreSafe(t *testing.T) {
 }
 
 func TestRandomHistoriesReachEverySituation(t *testing.T) {
-	if testing.Short() {
-		t.Skip("plays thousands of histories")
-	}
+	testenv.Slow(t, "plays thousands of histories")
 	const want, limit = 2, 5000
 	var counts [situations]int
 	for seed := uint64(0); slices.Min(counts[:]) < want; seed++ {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/hashicorp/memberlist"
 
+	"github.com/musterhq/muster/internal/tools/testenv"
 	"github.com/musterhq/muster/internal/wake"
 )
 
@@ -73,9 +74,7 @@ func (m *member) hasAlive(others ...*member) bool {
 }
 
 func TestStartingAgentJoinsOnce(t *testing.T) {
-	if testing.Short() {
-		t.Skip("simulates minutes of gossip")
-	}
+	testenv.Slow(t, "simulates minutes of gossip")
 	for name, before := range map[string]func(earlier *member){
 		"new":                   nil,
 		"after a graceful stop": func(earlier *member) { earlier.stop() },
@@ -119,9 +118,7 @@ func TestJoinSkipsDeadSeeds(t *testing.T) {
 // memberlist 0.7.0 queues a broadcast for each member that a join adds to the list (aliveNode in state.go). It sends the longest
 // messages first (limitedBroadcast.Less in queue.go), so a refutation can wait behind all of them.
 func TestJoinDoesNotRepeatTheListByGossip(t *testing.T) {
-	if testing.Short() {
-		t.Skip("simulates 200 members")
-	}
+	testenv.Slow(t, "simulates 200 members")
 	synctest.Test(t, func(t *testing.T) {
 		t.Cleanup(func() { time.Sleep(30 * time.Second) })
 		const size = 200
@@ -134,9 +131,7 @@ func TestJoinDoesNotRepeatTheListByGossip(t *testing.T) {
 }
 
 func TestTakeoverCausesNoJoinsOfAgents(t *testing.T) {
-	if testing.Short() {
-		t.Skip("simulates minutes of gossip")
-	}
+	testenv.Slow(t, "simulates minutes of gossip")
 	synctest.Test(t, func(t *testing.T) {
 		c, coordinators, agents := startThreeAndAgents(t, 8)
 		coordinators[0].crash()
@@ -183,9 +178,7 @@ func (s *session) cutFor(c *cluster, agent *member, lasts time.Duration, keepsSe
 }
 
 func TestInvitedAgentBacksOff(t *testing.T) {
-	if testing.Short() {
-		t.Skip("simulates minutes of gossip")
-	}
+	testenv.Slow(t, "simulates minutes of gossip")
 	for name, flaps := range map[string]bool{"lasting cut": false, "flapping link": true} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

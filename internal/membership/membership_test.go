@@ -21,6 +21,7 @@ import (
 
 	"github.com/musterhq/muster/internal/membership/simnet"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 var key = []byte("0123456789abcdef0123456789abcdef")
@@ -239,9 +240,7 @@ func TestQuickRestartChangesRunAndBootID(t *testing.T) {
 }
 
 func TestMemberRejoinsFromNewAddress(t *testing.T) {
-	if testing.Short() {
-		t.Skip("simulates minutes of gossip")
-	}
+	testenv.Slow(t, "simulates minutes of gossip")
 	for _, pause := range []time.Duration{0, 2 * time.Second, 4 * time.Second} {
 		t.Run(pause.String(), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -268,9 +267,7 @@ func TestMemberRejoinsFromNewAddress(t *testing.T) {
 }
 
 func TestAPartitionHealsByItself(t *testing.T) {
-	if testing.Short() {
-		t.Skip("simulates minutes of gossip")
-	}
+	testenv.Slow(t, "simulates minutes of gossip")
 	for _, lasts := range []time.Duration{20 * time.Second, 3 * time.Minute} {
 		t.Run(lasts.String(), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -293,9 +290,7 @@ func TestAPartitionHealsByItself(t *testing.T) {
 
 // Each of three machines has a coordinator and an agent, so both sides of a partition have a live seed.
 func TestAPartitionHealsWhenBothSidesHaveSeeds(t *testing.T) {
-	if testing.Short() {
-		t.Skip("simulates minutes of gossip")
-	}
+	testenv.Slow(t, "simulates minutes of gossip")
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t)
 		seeds := []string{"10.0.0.1:7702", "10.0.0.1:7706", "10.0.0.2:7702", "10.0.0.2:7706", "10.0.0.3:7702", "10.0.0.3:7706"}
@@ -434,9 +429,7 @@ func TestIgnoresOtherClustersAndKeys(t *testing.T) {
 }
 
 func TestDuplicateNameIsIgnoredAndLogged(t *testing.T) {
-	if testing.Short() {
-		t.Skip("simulates minutes of gossip")
-	}
+	testenv.Slow(t, "simulates minutes of gossip")
 	synctest.Test(t, func(t *testing.T) {
 		c, ms := startFive(t)
 		var log strings.Builder
@@ -656,9 +649,7 @@ func bound(t *testing.T, listen string) *Sockets {
 }
 
 func TestTwoMembersMeetOnLoopback(t *testing.T) {
-	if testing.Short() {
-		t.Skip("waits for real sockets")
-	}
+	testenv.Slow(t, "waits for real sockets")
 	var seeds []string
 	ms := map[string]*Membership{}
 	for name, listen := range map[string]string{"c": ":0", "n1": "localhost:0"} {
@@ -753,9 +744,7 @@ func TestQueryGuardClassifiesResponses(t *testing.T) {
 }
 
 func TestKeysChangeWithoutADepartureAndTheOldKeyEnds(t *testing.T) {
-	if testing.Short() {
-		t.Skip("simulates minutes of gossip")
-	}
+	testenv.Slow(t, "simulates minutes of gossip")
 	synctest.Test(t, func(t *testing.T) {
 		_, all := startFive(t)
 		next, stays := []byte("another key of thirty-two bytes."), all[4]

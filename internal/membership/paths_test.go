@@ -15,6 +15,7 @@ import (
 
 	"github.com/musterhq/muster/internal/fence"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 // firewall drops some of a member's outgoing traffic.
@@ -220,9 +221,7 @@ func TestAgentsSuspectAMemberThatOnlyTheCoordinatorReaches(t *testing.T) {
 }
 
 func TestBlockedUDPRaisesNoSuspicion(t *testing.T) {
-	if testing.Short() {
-		t.Skip("simulates minutes of gossip")
-	}
+	testenv.Slow(t, "simulates minutes of gossip")
 	synctest.Test(t, func(t *testing.T) {
 		c, ms := startFive(t)
 		var wall firewall

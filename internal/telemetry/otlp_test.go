@@ -18,6 +18,7 @@ import (
 	sdktrace "go.opentelemetry.io/otel/sdk/trace"
 
 	"github.com/musterhq/muster/internal/telemetry/collectortest"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 // clearOTelEnv unsets all OpenTelemetry variables for the duration of the test.
@@ -195,9 +196,7 @@ func TestErrorNamesTheInvalidVariable(t *testing.T) {
 }
 
 func TestUnresponsiveCollectorDoesNotBlockShutdown(t *testing.T) {
-	if testing.Short() {
-		t.Skip("waits for the timeout of three shutdowns")
-	}
+	testenv.Slow(t, "waits for the timeout of three shutdowns")
 	hung, err := net.Listen("tcp", "127.0.0.1:0") // accepts connections and never responds
 	if err != nil {
 		t.Fatal(err)

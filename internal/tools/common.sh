@@ -47,8 +47,9 @@ run_step() {
 }
 
 # go_test ARGUMENT... runs "go test", and names the failed tests at the end. The linter includes "go vet".
+# Slow tests run only if -run selects them. A later -run replaces this one.
 go_test() {
-	internal/tools/flaky/summary.sh go test -vet=off "$@"
+	internal/tools/flaky/summary.sh go test -vet=off -run . "$@"
 }
 
 # test_packages ARGUMENT... runs package tests. These wait more than they compute, so more of them run at a time than there are cores.
@@ -65,7 +66,7 @@ test_packages() {
 test_properties() {
 	cases=$1
 	shift
-	go test -count=1 -v -timeout 0 -exec 'timeout --verbose --foreground --signal=QUIT 1h' "$@" -rapid.checks="$cases"
+	go test -run . -count=1 -v -timeout 0 -exec 'timeout --verbose --foreground --signal=QUIT 1h' "$@" -rapid.checks="$cases"
 }
 
 # test_cluster ARGUMENT... runs tests with real processes against bin/muster. Only those that mostly wait run in parallel.

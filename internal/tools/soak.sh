@@ -95,7 +95,7 @@ step_flaky() { # "make test" four times on the idle machine, and four times on a
 	# Selected packages run all their tests, also the slow ones.
 	build_bench
 	MUSTER_BIN=$PWD/bin/muster internal/tools/flaky/repeat.sh "${ROUNDS:-4}" "$cache/flaky" \
-		internal/tools/flaky/summary.sh go test -vet=off -count=1 -timeout 30m $PACKAGES
+		internal/tools/flaky/summary.sh go test -vet=off -run . -count=1 -timeout 30m $PACKAGES
 }
 
 step_failover() { # as root: 20 rounds of each way to lose a node, with the times that the README gives; 10 power losses under real clients

@@ -14,6 +14,7 @@ import (
 	"github.com/musterhq/muster/internal/fence"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/model/wire"
+	"github.com/musterhq/muster/internal/tools/testenv"
 	"github.com/musterhq/muster/loadtest/harness"
 )
 
@@ -80,9 +81,7 @@ func (s *externalFixture) checkClean(t *testing.T) {
 }
 
 func TestMeasuresAndCleansUpExternalCoordinator(t *testing.T) {
-	if testing.Short() {
-		t.Skip("runs a real coordinator")
-	}
+	testenv.Slow(t, "runs a real coordinator")
 	t.Parallel()
 	s := startExternal(t)
 	cfg := ingestConfig()
@@ -126,9 +125,7 @@ func TestMeasuresAndCleansUpExternalCoordinator(t *testing.T) {
 }
 
 func TestInterruptedTestCleansUpExternalCoordinator(t *testing.T) {
-	if testing.Short() {
-		t.Skip("runs a real coordinator")
-	}
+	testenv.Slow(t, "runs a real coordinator")
 	t.Parallel()
 	s := startExternal(t)
 	cfg := ingestConfig()
@@ -151,9 +148,7 @@ func TestInterruptedTestCleansUpExternalCoordinator(t *testing.T) {
 }
 
 func TestFleetDoesNotRestartExternalCoordinator(t *testing.T) {
-	if testing.Short() {
-		t.Skip("runs a real coordinator")
-	}
+	testenv.Slow(t, "runs a real coordinator")
 	t.Parallel()
 	s := startExternal(t)
 	cfg := ingestConfig()
@@ -200,9 +195,7 @@ func TestUnknownUsageIsNullAndExplained(t *testing.T) {
 }
 
 func TestUnreadableMetricsReturnError(t *testing.T) {
-	if testing.Short() {
-		t.Skip("runs a real coordinator")
-	}
+	testenv.Slow(t, "runs a real coordinator")
 	s := startExternal(t)
 	status, err := s.tokens.GetStatus(t.Context(), &musterv1.GetStatusRequest{})
 	if err != nil {

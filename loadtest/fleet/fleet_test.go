@@ -17,6 +17,7 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/clientconfig"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/tools/testenv"
 	"github.com/musterhq/muster/loadtest/harness"
 	"github.com/musterhq/muster/loadtest/harness/harnesstest"
 )
@@ -113,9 +114,7 @@ func TestResultHasTheRatesOfTheAgentsAndOfTheCoordinator(t *testing.T) {
 }
 
 func TestCoordinatorIngestsOfferedResults(t *testing.T) {
-	if testing.Short() {
-		t.Skip("runs a real coordinator")
-	}
+	testenv.Slow(t, "runs a real coordinator")
 	t.Parallel()
 	s := startExternal(t)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -147,9 +146,7 @@ func TestCoordinatorIngestsOfferedResults(t *testing.T) {
 }
 
 func TestIngestMeasuresEachRunAndCleansUp(t *testing.T) {
-	if testing.Short() {
-		t.Skip("runs a real coordinator")
-	}
+	testenv.Slow(t, "runs a real coordinator")
 	t.Parallel()
 	cfg := ingestConfig()
 	cfg.TempDir = t.TempDir()
@@ -172,9 +169,7 @@ func TestIngestMeasuresEachRunAndCleansUp(t *testing.T) {
 }
 
 func TestInterruptedIngestReturnsCompletedRuns(t *testing.T) {
-	if testing.Short() {
-		t.Skip("runs a real coordinator")
-	}
+	testenv.Slow(t, "runs a real coordinator")
 	t.Parallel()
 	cfg := ingestConfig()
 	cfg.Duration = time.Second
@@ -200,9 +195,7 @@ func TestInterruptedIngestReturnsCompletedRuns(t *testing.T) {
 }
 
 func TestChildrenExitWhenParentIsKilled(t *testing.T) {
-	if testing.Short() {
-		t.Skip("runs a real coordinator")
-	}
+	testenv.Slow(t, "runs a real coordinator")
 	t.Parallel()
 	dir := t.TempDir()
 	harnesstest.CheckKilledParent(t, dir, "parent", dir)

@@ -17,6 +17,7 @@ import (
 	"github.com/musterhq/muster/agent/runner"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/tools/testenv"
 	"github.com/musterhq/muster/loadtest/harness/harnesstest"
 )
 
@@ -84,9 +85,7 @@ func TestHarmInAnyPhaseFailsTheRunButAThrottleExcusesLeasesAndVerdicts(t *testin
 }
 
 func TestThrottledProcessGetsLittleCPUAndContinuesAfterwards(t *testing.T) {
-	if testing.Short() {
-		t.Skip("throttles a busy process for seconds")
-	}
+	testenv.Slow(t, "throttles a busy process for seconds")
 	t.Parallel()
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()

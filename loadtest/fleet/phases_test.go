@@ -16,6 +16,7 @@ import (
 	"github.com/musterhq/muster/internal/clientconfig"
 	"github.com/musterhq/muster/internal/fence"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 func TestRecoveryTrackerCountsFlipsAndLateVerdicts(t *testing.T) {
@@ -155,9 +156,7 @@ func measureFleet(t *testing.T, cfg Config) *Result {
 }
 
 func TestFleetHasNoSteadyStateWritesAndRecoversWithoutFlips(t *testing.T) {
-	if testing.Short() {
-		t.Skip("takes half a minute")
-	}
+	testenv.Slow(t, "takes half a minute")
 	t.Parallel()
 	cfg := ingestConfig()
 	cfg.Agents = 20

@@ -20,6 +20,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/musterhq/muster/internal/tools/testenv"
 	"github.com/musterhq/muster/loadtest/harness"
 	"github.com/musterhq/muster/loadtest/harness/harnesstest"
 	"github.com/musterhq/muster/loadtest/probes"
@@ -36,10 +37,7 @@ func browser(t *testing.T) string {
 	t.Helper()
 	program, err := exec.LookPath("chromium")
 	if err != nil {
-		if os.Getenv("CI") == "true" {
-			t.Fatal(`chromium is missing: run "make ci STAGE=tools"`)
-		}
-		t.Skip("no chromium here")
+		testenv.Unavailable(t, "no chromium here")
 	}
 	return program
 }
@@ -252,9 +250,7 @@ var reports = []struct {
 
 func TestReportsRenderInBrowser(t *testing.T) {
 	t.Parallel()
-	if testing.Short() {
-		t.Skip("it starts browsers")
-	}
+	testenv.Slow(t, "it starts browsers")
 	for _, r := range reports {
 		t.Run(r.name, func(t *testing.T) {
 			var page strings.Builder
@@ -269,9 +265,7 @@ func TestReportsRenderInBrowser(t *testing.T) {
 }
 
 func TestBrowserCheckDetectsBrokenReports(t *testing.T) {
-	if testing.Short() {
-		t.Skip("it starts browsers")
-	}
+	testenv.Slow(t, "it starts browsers")
 	empty := aResult()
 	empty.Series, empty.Curves = [][]probes.Sample{{}}, [][]harness.Point{{}}
 	for name, c := range map[string]struct {

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/internal/sys/proc"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 const ms = time.Millisecond
@@ -89,9 +90,7 @@ func TestThrottlingIsReadInBothVersionsOfCgroups(t *testing.T) {
 }
 
 func TestMeterTellsItsOwnProcessesFromOtherPrograms(t *testing.T) {
-	if testing.Short() {
-		t.Skip("fills a CPU")
-	}
+	testenv.Slow(t, "fills a CPU")
 	cpu, _, err := SplitCPUs(1)
 	if err != nil {
 		t.Fatal(err)

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/agent/container/containertest"
+	"github.com/musterhq/muster/internal/tools/testenv"
 	"github.com/musterhq/muster/loadtest/harness"
 	"github.com/musterhq/muster/loadtest/harness/harnesstest"
 )
@@ -121,9 +122,7 @@ func probeUntil(t *testing.T, cfg Config, n int64) *Result {
 func attempts(r *Result) float64 { return math.Round(r.ProbesPerSecond * r.Duration) }
 
 func TestEveryKindIsProbedAtItsRate(t *testing.T) {
-	if testing.Short() {
-		t.Skip("runs a timed load test")
-	}
+	testenv.Slow(t, "runs a timed load test")
 	for _, kind := range []string{KindHTTP, KindHTTPS, KindTCP, KindGRPC} {
 		t.Run(kind, func(t *testing.T) {
 			t.Parallel()
@@ -150,9 +149,7 @@ func TestEveryKindIsProbedAtItsRate(t *testing.T) {
 }
 
 func TestClosedLoopResult(t *testing.T) {
-	if testing.Short() {
-		t.Skip("runs a timed load test")
-	}
+	testenv.Slow(t, "runs a timed load test")
 	t.Parallel()
 	cfg := config(KindTCP)
 	cfg.Period = 0
@@ -173,9 +170,7 @@ func TestClosedLoopResult(t *testing.T) {
 }
 
 func TestResultShowsSlowAndFailingTargets(t *testing.T) {
-	if testing.Short() {
-		t.Skip("runs a timed load test")
-	}
+	testenv.Slow(t, "runs a timed load test")
 	t.Parallel()
 	cfg := config(KindHTTP)
 	cfg.Slow = 100
@@ -231,9 +226,7 @@ func TestProbesExistingTarget(t *testing.T) {
 }
 
 func TestExecProbesRunInPodsAndCleanUp(t *testing.T) {
-	if testing.Short() {
-		t.Skip("it builds the supervisor")
-	}
+	testenv.Slow(t, "it builds the supervisor")
 	cfg := config(KindExec)
 	cfg.Targets, cfg.TempDir = 4, t.TempDir()
 	if os.Geteuid() != 0 {
@@ -258,9 +251,7 @@ func TestExecProbesRunInPodsAndCleanUp(t *testing.T) {
 }
 
 func TestInterruptedTestReturnsPartialResult(t *testing.T) {
-	if testing.Short() {
-		t.Skip("runs a timed load test")
-	}
+	testenv.Slow(t, "runs a timed load test")
 	cfg := config(KindHTTP)
 	cfg.Runs = 3
 	if r := probeUntil(t, cfg, 50); !r.Interrupted || len(r.Runs) != 1 || r.Duration <= 0 {
@@ -272,9 +263,7 @@ func TestInterruptedTestReturnsPartialResult(t *testing.T) {
 }
 
 func TestFailureKeepsEarlierRuns(t *testing.T) {
-	if testing.Short() {
-		t.Skip("runs a timed load test")
-	}
+	testenv.Slow(t, "runs a timed load test")
 	t.Parallel()
 	cfg := config(KindTCP)
 	cfg.Runs, cfg.Profile = 3, "/no/such/profile" // only the last run writes the profile
@@ -285,9 +274,7 @@ func TestFailureKeepsEarlierRuns(t *testing.T) {
 }
 
 func TestInterruptedWarmUpReturnsErrNoData(t *testing.T) {
-	if testing.Short() {
-		t.Skip("runs a timed load test")
-	}
+	testenv.Slow(t, "runs a timed load test")
 	t.Parallel()
 	cfg := config(KindHTTP)
 	cfg.Warmup = time.Hour
@@ -298,9 +285,7 @@ func TestInterruptedWarmUpReturnsErrNoData(t *testing.T) {
 }
 
 func TestChildrenExitWhenParentIsKilled(t *testing.T) {
-	if testing.Short() {
-		t.Skip("runs a timed load test")
-	}
+	testenv.Slow(t, "runs a timed load test")
 	dir := t.TempDir()
 	harnesstest.CheckKilledParent(t, dir, "parent", KindHTTP, dir)
 	if os.Geteuid() == 0 {
@@ -355,9 +340,7 @@ func TestChildFailureIncludesStderr(t *testing.T) {
 }
 
 func TestResultHasStableJSONKeys(t *testing.T) {
-	if testing.Short() {
-		t.Skip("runs a timed load test")
-	}
+	testenv.Slow(t, "runs a timed load test")
 	t.Parallel()
 	open, cfg := probes(t, config(KindTCP)), config(KindTCP)
 	cfg.Period, cfg.Targets = 0, 10
@@ -370,9 +353,7 @@ func TestResultHasStableJSONKeys(t *testing.T) {
 }
 
 func TestReportIsSelfContained(t *testing.T) {
-	if testing.Short() {
-		t.Skip("runs a timed load test")
-	}
+	testenv.Slow(t, "runs a timed load test")
 	t.Parallel()
 	cfg := config(KindHTTP)
 	cfg.Runs = 2

@@ -34,6 +34,7 @@ import (
 	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/sys/datadir"
 	"github.com/musterhq/muster/internal/sys/proc"
+	"github.com/musterhq/muster/internal/tools/testenv"
 	"github.com/musterhq/muster/machine/teardown"
 )
 
@@ -369,9 +370,7 @@ func TestDevStartsAndStopsAllProcesses(t *testing.T) {
 }
 
 func TestContainersGetSIGTERMBeforeSIGKILL(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts and stops a cluster of processes")
-	}
+	testenv.Slow(t, "starts and stops a cluster of processes")
 	c := newCluster(t, "good")
 	c.start()
 	c.untilReady()
@@ -448,9 +447,7 @@ func TestKillAffectsOnlyOneNode(t *testing.T) {
 }
 
 func TestStartBringsBackAKilledServerOnItsPortUntilTheClusterStops(t *testing.T) {
-	if testing.Short() {
-		t.Skip("waits for servers to stop")
-	}
+	testenv.Slow(t, "waits for servers to stop")
 	c := newCluster(t, "good")
 	c.dir = filepath.Join(c.dir, strings.Repeat("long", 30))
 	wantError := func(name, want string) {
@@ -499,9 +496,7 @@ func TestFailedStartIsReportedAndCleanedUp(t *testing.T) {
 }
 
 func TestLogIsBoundedAndCleanupRemovesIt(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts and stops a cluster of processes")
-	}
+	testenv.Slow(t, "starts and stops a cluster of processes")
 	c := newCluster(t, "noisy")
 	c.start()
 	c.untilReady()
@@ -521,9 +516,7 @@ func TestLogIsBoundedAndCleanupRemovesIt(t *testing.T) {
 }
 
 func TestStoppingDuringTheStartLeavesNothing(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts and stops a cluster of processes")
-	}
+	testenv.Slow(t, "starts and stops a cluster of processes")
 	for _, after := range []time.Duration{0, 20 * time.Millisecond, 60 * time.Millisecond, 150 * time.Millisecond} {
 		c := newCluster(t, "good")
 		c.start()
@@ -538,9 +531,7 @@ func TestStoppingDuringTheStartLeavesNothing(t *testing.T) {
 }
 
 func TestLeftoverProcessesAreKilled(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts and stops a cluster of processes")
-	}
+	testenv.Slow(t, "starts and stops a cluster of processes")
 	c := newCluster(t, "good")
 	c.start()
 	c.untilReady()

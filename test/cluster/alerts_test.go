@@ -18,6 +18,7 @@ import (
 	"github.com/musterhq/muster/coordinator/backup/snapshot"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/model/wire"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 // prometheusHost is the simulated host that runs Prometheus. It has no agent, so the failures that the test injects do not affect it.
@@ -26,9 +27,7 @@ const prometheusHost = "node-4"
 // The test uses the Prometheus configuration and alert rules in deploy/. It only shortens their intervals and "for" durations.
 func TestAlertsFireInPrometheus(t *testing.T) {
 	Binary(t)
-	if _, err := exec.LookPath("prometheus"); err != nil && os.Getenv("CI") == "" {
-		t.Skip("prometheus is not installed")
-	}
+	testenv.Program(t, "prometheus")
 	t.Parallel()
 	c := Start(t, 2, OnHosts(t, 4), WithCoordinator("--snapshot-every=2s", "--snapshot-keep=2"))
 	c.runOn("node-3", "sh", "-c", `mkdir "$0" && mount -t tmpfs -o size=48m,mode=755 none "$0"`, c.dataDir("node-3"))

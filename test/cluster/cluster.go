@@ -130,9 +130,9 @@ func Binary(t testing.TB) string {
 	}
 	if bin == "" {
 		if os.Getenv("CI") != "" {
-			t.Fatal("MUSTER_BIN is not set: run this through make")
+			t.Fatal(`MUSTER_BIN is not set: "make ci STAGE=cluster" runs it`)
 		}
-		t.Skip("MUSTER_BIN is not set: run this through make")
+		t.Skip(`MUSTER_BIN is not set: "make ci STAGE=cluster" runs it`)
 	}
 	return bin
 }

@@ -8,6 +8,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 // onlyNode is the name of the node in a cluster of one node.
@@ -259,7 +261,7 @@ func TestBarePodStaysWithItsHostPath(t *testing.T) {
 
 func TestCleanupUnmountsMemoryVolumes(t *testing.T) {
 	if os.Geteuid() != 0 {
-		t.Skip("an emptyDir in memory needs a root agent")
+		testenv.Unprivileged(t, "an emptyDir in memory needs a root agent")
 	}
 	t.Parallel()
 	c := Start(t, 1) // when the test ends, Cluster.stop runs "muster dev cleanup", which fails on a mount point

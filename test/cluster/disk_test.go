@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 // startWithSmallDisk marks the test as parallel and starts a cluster with two nodes. It also returns the data directory of
@@ -19,7 +21,7 @@ import (
 func startWithSmallDisk(t *testing.T, opts ...Option) (*Cluster, string) {
 	t.Helper()
 	if os.Geteuid() != 0 {
-		t.Skip("only root can mount a file system")
+		testenv.Unprivileged(t, "only root can mount a file system")
 	}
 	Binary(t)
 	t.Parallel()

@@ -11,12 +11,14 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 // Each fault is set up in new network and mount namespaces, which the command then sees as its machine.
 func TestDoctorFindsEachFaultAndNothingOnAGoodMachine(t *testing.T) {
 	if os.Geteuid() != 0 {
-		t.Skip("needs root")
+		testenv.Unprivileged(t, "needs root")
 	}
 	t.Parallel()
 	const chain = `nft add table inet t; nft "add chain inet t c { type filter hook `
@@ -59,7 +61,7 @@ func TestDoctorFindsEachFaultAndNothingOnAGoodMachine(t *testing.T) {
 
 func TestDoctorPassesWithoutRoot(t *testing.T) {
 	if os.Geteuid() != 0 {
-		t.Skip("needs root")
+		testenv.Unprivileged(t, "needs root")
 	}
 	t.Parallel()
 	s := newShell(t, "")

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/agent/container/cgroup"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 // rounds returns how many times tests repeat a simulated failure. The default is 2, and MUSTER_ROUNDS overrides it.
@@ -125,10 +126,7 @@ func TestTheKernelFencesAPodWhoseSupervisorAndAgentAreStopped(t *testing.T) {
 	t.Parallel()
 	c := Start(t, 3)
 	if iso := c.isolation(); iso == "none" {
-		if os.Getenv("CI") != "" {
-			t.Fatal("kernel fencing needs namespaces, which are unavailable")
-		}
-		t.Skip("kernel fencing needs namespaces, which are unavailable")
+		testenv.Unavailable(t, "kernel fencing needs namespaces, which are unavailable")
 	}
 	c.mustMove(stoppedSupervisors)
 }
@@ -137,7 +135,7 @@ func TestABusyPodWithASmallCPULimitNeverHasTwoWriters(t *testing.T) {
 	t.Parallel()
 	c := Start(t, 2)
 	if c.isolation() != "full" {
-		t.Skip("resource limits require root")
+		testenv.Unprivileged(t, "resource limits require root")
 	}
 	// Each script first starts all of its processes or threads. Only then do they begin their busy loops.
 	const processes = `busy() { while :; do echo $MUSTER_EPOCH >> $COUNTER; done; }

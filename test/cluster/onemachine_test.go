@@ -20,6 +20,7 @@ import (
 	"github.com/musterhq/muster/agent/image/imagetest"
 	"github.com/musterhq/muster/client"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/tools/testenv"
 	"github.com/musterhq/muster/test/bench/simhost/simhosttest"
 )
 
@@ -131,7 +132,7 @@ func startSmallMachine(t *testing.T) *Cluster {
 	t.Helper()
 	Binary(t)
 	if os.Geteuid() != 0 {
-		t.Skip("only root can mount a file system")
+		testenv.Unprivileged(t, "only root can mount a file system")
 	}
 	archive := imagetest.Archive(t, machineImage, imagetest.BusyBox(t, sleepForever))
 	disk := mountSmallDisk(t) // a host sees only the mounts that exist when it boots

@@ -16,6 +16,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 // Postfix refuses one of the three addresses. That must neither silence the others nor repeat their mails.
@@ -101,7 +103,7 @@ postlog unix-dgram n - n - 1 postlogd
 // startRealReceivers makes the test parallel, and starts the servers and one coordinator.
 func startRealReceivers(t *testing.T, mailTo string) *realReceivers {
 	if os.Geteuid() != 0 {
-		t.Skip("Postfix needs root")
+		testenv.Unprivileged(t, "Postfix needs root")
 	}
 	r := &realReceivers{localGroup: newLocalGroup(t), ip: fmt.Sprintf("127.25.%d.%d", rand.N(250), 1+rand.N(250))}
 	for _, command := range receiverCommands {

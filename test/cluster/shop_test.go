@@ -7,7 +7,6 @@ import (
 	"io"
 	"net"
 	"net/http"
-	"os"
 	"os/exec"
 	"strings"
 	"sync"
@@ -15,6 +14,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 // serviceCluster is a cluster on simulated hosts, from which a test sends requests to Services.
@@ -70,10 +71,8 @@ func (c serviceCluster) serviceField(name, path string) string {
 func TestOnHostsTheShopWorksWithRealRedis(t *testing.T) {
 	Binary(t)
 	redis, err := exec.LookPath("redis-server")
-	if err != nil && os.Getenv("CI") != "true" {
-		t.Skip(err)
-	} else if err != nil {
-		t.Fatal(err)
+	if err != nil {
+		testenv.Unavailable(t, err)
 	}
 	t.Parallel()
 	c, program := serviceCluster{Start(t, 3, OnHosts(t, 3))}, sample(t)

@@ -25,6 +25,7 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/clientconfig"
 	"github.com/musterhq/muster/internal/fence"
+	"github.com/musterhq/muster/internal/tools/testenv"
 	"github.com/musterhq/muster/test/bench/simhost"
 	"github.com/musterhq/muster/test/bench/simhost/simhosttest"
 )
@@ -113,7 +114,7 @@ func startFirstCoordinator(t *testing.T, cfg machinesConfig) *machines {
 	t.Helper()
 	Binary(t)
 	if os.Geteuid() != 0 {
-		t.Skip("simulated hosts require root")
+		testenv.Unprivileged(t, "simulated hosts require root")
 	}
 	if !cfg.timed || !soak(t) {
 		t.Parallel()

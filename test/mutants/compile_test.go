@@ -14,14 +14,14 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 // A replacement can still fit its file and no longer compile, for example because it removes the last use of an import. A type check
 // finds that in seconds, so it does not have to wait for the next run of the suite.
 func TestEveryMutantCompiles(t *testing.T) {
-	if testing.Short() {
-		t.Skip("checks the types of a package for each fault")
-	}
+	testenv.Slow(t, "checks the types of a package for each fault")
 	byFolder := map[string][]mutant{}
 	for _, m := range mutants {
 		byFolder[filepath.Dir(m.file)] = append(byFolder[filepath.Dir(m.file)], m)

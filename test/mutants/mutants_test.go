@@ -1,6 +1,7 @@
 package mutants
 
 import (
+	"cmp"
 	"encoding/json"
 	"os"
 	"os/exec"
@@ -153,7 +154,7 @@ func (r testRun) start(t *testing.T, flags ...string) (string, error) {
 	if r.pkg == "test/promise" {
 		timeout = "10m"
 	}
-	args := []string{"test", "./" + r.pkg, short, "-failfast", "-vet=off", "-timeout", timeout, "-run", selections[r.pkg]}
+	args := []string{"test", "./" + r.pkg, short, "-failfast", "-vet=off", "-timeout", timeout, "-run", cmp.Or(selections[r.pkg], ".")}
 	cmd := exec.CommandContext(t.Context(), "go", append(args, flags...)...)
 	cmd.Dir = root
 	cmd.Env = append(os.Environ(), "RAPID_NOFAILFILE=true", "RAPID_SHRINKTIME=0s", "MUSTER_ALERT_HISTORIES=200",

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 // generator draws one history.
@@ -185,9 +186,7 @@ func runHistory(t *testing.T, seed uint64) map[string]int {
 }
 
 func TestRandomHistoriesKeepTheRulesOfVerdicts(t *testing.T) {
-	if testing.Short() {
-		t.Skip("the scripted histories are enough for the race detector")
-	}
+	testenv.Slow(t, "the scripted histories are enough for the race detector")
 	histories := 40
 	if text := os.Getenv("MUSTER_NODE_HISTORIES"); text != "" {
 		var err error

@@ -15,6 +15,8 @@ import (
 	"time"
 
 	"golang.org/x/sync/errgroup"
+
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 // defaultHistories is the number of random histories without MUSTER_ALERT_HISTORIES.
@@ -28,8 +30,8 @@ func TestMain(m *testing.M) {
 
 func TestPromiseHoldsInRandomHistories(t *testing.T) {
 	histories, err := strconv.ParseUint(os.Getenv("MUSTER_ALERT_HISTORIES"), 10, 64)
-	if err != nil && testing.Short() {
-		t.Skip("simulates 200 histories of about an hour, unless MUSTER_ALERT_HISTORIES has another number")
+	if err != nil {
+		testenv.Slow(t, "simulates 200 histories of about an hour, unless MUSTER_ALERT_HISTORIES has another number")
 	}
 	if err != nil {
 		histories = defaultHistories

@@ -3,6 +3,8 @@ package promise
 import (
 	"testing"
 	"time"
+
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 // exactly returns a fault between two times, such as "1m25s".
@@ -19,9 +21,7 @@ func exactly(from, to, subject string, kind faultKind) fault {
 
 // Random histories have found these cases. Each depends on the moments of the attempts, so it keeps its seed, periods and exact times.
 func TestPromiseHoldsInHistoriesThatOnceBrokeIt(t *testing.T) {
-	if testing.Short() {
-		t.Skip("simulates up to an hour for each history")
-	}
+	testenv.Slow(t, "simulates up to an hour for each history")
 	for name, history := range map[string]struct {
 		seed   uint64
 		layout string

@@ -7,6 +7,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 const web1, web2 = "http://web1.test/", "http://web2.test/"
@@ -166,8 +168,8 @@ func TestEachCauseGivesOneMessageAndOneAtItsEnd(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			if testing.Short() && !slices.Contains(shortStories, name) {
-				t.Skip("simulates half an hour")
+			if !slices.Contains(shortStories, name) {
+				testenv.Slow(t, "simulates half an hour")
 			}
 			t.Parallel()
 			w := newWorld(story.layout)
@@ -199,9 +201,7 @@ func (j *judge) alerts() string {
 }
 
 func TestManyTargetsThatFailTogetherGiveAtMostFiveChatMessages(t *testing.T) {
-	if testing.Short() {
-		t.Skip("simulates 2,000 targets")
-	}
+	testenv.Slow(t, "simulates 2,000 targets")
 	for _, kind := range []faultKind{hangs, noSecret} {
 		w := newWorld("aaa")
 		w.addCheck(simulatedCheck{name: "east"}, 1000)

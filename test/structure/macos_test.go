@@ -12,6 +12,8 @@ import (
 	"os/exec"
 	"path/filepath"
 	"testing"
+
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 // listedPackage is a package in the output of "go list".
@@ -30,9 +32,7 @@ func (f importerFunc) Import(path string) (*types.Package, error) { return f(pat
 // A build for another system shares nothing with the build cache, and takes minutes. A check of the types finds the same mistakes in
 // seconds, such as a system call that only Linux has.
 func TestTheCommandHasNoTypeErrorsOnMacOS(t *testing.T) {
-	if testing.Short() {
-		t.Skip("reads all dependencies: make ci STAGE=unit-untimed")
-	}
+	testenv.Slow(t, "reads all dependencies: make ci STAGE=unit-untimed")
 	t.Parallel()
 	list := exec.CommandContext(t.Context(), "go", "list", "-deps", "-json=ImportPath,Dir,Standard,GoFiles,ImportMap", root+"/cmd/muster")
 	list.Env = append(os.Environ(), "GOOS=darwin", "GOARCH=arm64", "CGO_ENABLED=0")

@@ -16,6 +16,7 @@ import (
 	"github.com/musterhq/muster/agent/checks/race"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 func atAll(target string) testCheck {
@@ -45,9 +46,7 @@ func everyHandler(t *testing.T) []testCheck {
 
 // The dialer of Go 1.26 gives each address at least 2 s (partialDeadline in net/dial.go), and a UDP socket connects to any address.
 func TestOneLiveAddressPassesAnyAndWarnsAll(t *testing.T) {
-	if testing.Short() {
-		t.Skip("waits for the timeouts of every handler")
-	}
+	testenv.Slow(t, "waits for the timeouts of every handler")
 	if !inNamespace(t) {
 		return
 	}
@@ -118,9 +117,7 @@ func TestProxyMakesChoiceOfAddressesErrored(t *testing.T) {
 }
 
 func TestFamilyFallsBackOnlyForNameWithoutSuchAddress(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts a process in a network namespace")
-	}
+	testenv.Slow(t, "starts a process in a network namespace")
 	if !inNamespace(t) {
 		return
 	}
@@ -145,9 +142,7 @@ func TestFamilyFallsBackOnlyForNameWithoutSuchAddress(t *testing.T) {
 
 // Linux also reports EACCES for the ICMPv6 error "administratively prohibited" of another machine (icmpv6_err_convert).
 func TestOnlyPolicyOfNodeIsErrored(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts a process in a network namespace")
-	}
+	testenv.Slow(t, "starts a process in a network namespace")
 	if !inNamespace(t) {
 		return
 	}
@@ -164,9 +159,7 @@ func TestOnlyPolicyOfNodeIsErrored(t *testing.T) {
 }
 
 func TestUnjudgedResponseOfOneAddressIsNoPass(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts a process in a network namespace")
-	}
+	testenv.Slow(t, "starts a process in a network namespace")
 	if !inNamespace(t) { // the servers need the same port
 		return
 	}

@@ -16,6 +16,7 @@ import (
 
 	"github.com/musterhq/muster/agent/checks/database/databasetest"
 	"github.com/musterhq/muster/internal/model/check"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 // These tests use real servers: PostgreSQL 15, PgBouncer 1.18, MariaDB 10.11, MySQL 9.6 and Redis 7.0.
@@ -334,9 +335,7 @@ func TestMySQLLoginsAndQueries(t *testing.T) {
 // MariaDB 10.11 counts a TLS handshake that the client aborts toward max_connect_errors, and also a login method that the client leaves.
 // So an expired certificate would lock out all clients on the node.
 func TestFailingLoginsDoNotLockOutTheNode(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts a database server")
-	}
+	testenv.Slow(t, "starts a database server")
 	if !inNamespace(t) {
 		return
 	}

@@ -17,6 +17,7 @@ import (
 
 	"github.com/musterhq/muster/agent/checks/resolve"
 	"github.com/musterhq/muster/internal/model/check"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 // politeListener makes a server close its connections only after the client, so that the server causes no reset. The server sends last
@@ -76,9 +77,7 @@ func TestIPv6TargetsWork(t *testing.T) {
 
 // blackbox_exporter 0.23 tries one address of a name. In our trial it failed for localhost, where curl succeeded with the other family.
 func TestBothFamiliesAreTriedUnlessOneIsForced(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts a process in a network namespace")
-	}
+	testenv.Slow(t, "starts a process in a network namespace")
 	if !inNamespace(t) { // on the machine's loopback, another process may have the port in the other family
 		return
 	}
@@ -147,9 +146,7 @@ func TestMissingRouteIsErroredOnlyForIPv6(t *testing.T) {
 }
 
 func TestLackOfDescriptorsIsErrored(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts a process in a network namespace")
-	}
+	testenv.Slow(t, "starts a process in a network namespace")
 	if !inNamespace(t) {
 		return
 	}
@@ -191,9 +188,7 @@ func wantNoResets(t *testing.T, after string) {
 // server on Node 20 without an error handler, and HAProxy 2.6 logged an error each time. grpc-js 1.14 got a reset in
 // 50 of 50 attempts if the client closed right after its GOAWAY.
 func TestAttemptsEndWithoutReset(t *testing.T) {
-	if testing.Short() {
-		t.Skip("makes many TLS handshakes")
-	}
+	testenv.Slow(t, "makes many TLS handshakes")
 	if !inNamespace(t) {
 		return
 	}
@@ -237,9 +232,7 @@ func serveNginx(t *testing.T, options, directives string) string {
 // nginx 1.22 compresses a body if the check sends Accept-Encoding. In our trial, blackbox_exporter 0.23 applied its patterns to the
 // compressed bytes, so a forbidden text was not found.
 func TestPatternsSeeDecodedBodyOfNginx(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts real servers")
-	}
+	testenv.Slow(t, "starts real servers")
 	if !inNamespace(t) {
 		return
 	}
@@ -252,9 +245,7 @@ func TestPatternsSeeDecodedBodyOfNginx(t *testing.T) {
 
 // nginx 1.22 sends no alert for a missing client certificate. In our trial it completed the handshake and responded with status 400.
 func TestNginxRefusesMissingClientCertificateWithStatus(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts real servers")
-	}
+	testenv.Slow(t, "starts real servers")
 	if !inNamespace(t) {
 		return
 	}
@@ -265,9 +256,7 @@ func TestNginxRefusesMissingClientCertificateWithStatus(t *testing.T) {
 
 // nginx 1.22 sends tickets after a TLS 1.3 handshake. In our trial, a client that closed at once caused a reset in 10 of 10 attempts.
 func TestNginxGetsNoResetAfterItsTickets(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts real servers")
-	}
+	testenv.Slow(t, "starts real servers")
 	if !inNamespace(t) {
 		return
 	}

@@ -14,6 +14,7 @@ import (
 
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 // publicDir returns a directory that the user of plugins can use.
@@ -75,9 +76,7 @@ func TestBrokenPluginIsErrored(t *testing.T) {
 // check_http of monitoring-plugins 2.3.3 exits with 1 for status 404, with 2 for status 500 and for a refusal, and with 3 for a wrong
 // flag. We saw that in a trial, and the project's development guidelines define the codes.
 func TestMonitoringPluginsGiveAllOutcomes(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts real plugins")
-	}
+	testenv.Slow(t, "starts real plugins")
 	t.Parallel()
 	plugin := program(t, "/usr/lib/nagios/plugins/check_http")
 	address := serveHTTP(t, nil, func(w http.ResponseWriter, r *http.Request) { w.WriteHeader(must(strconv.Atoi(r.URL.Path[1:]))) })

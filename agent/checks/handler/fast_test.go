@@ -20,6 +20,7 @@ import (
 	"golang.org/x/net/http2"
 
 	"github.com/musterhq/muster/internal/model/check"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 // generalNode returns a node that uses only the sockets of package net.
@@ -140,9 +141,7 @@ func TestEachIPv6AddressGetsItsOwnSource(t *testing.T) {
 }
 
 func TestRequestLargerThanTheSocketsBufferArrivesOnce(t *testing.T) {
-	if testing.Short() {
-		t.Skip("moves many megabytes")
-	}
+	testenv.Slow(t, "moves many megabytes")
 	t.Parallel()
 	const size = 8 << 20
 	target := "http://" + serveHTTP(t, nil, func(w http.ResponseWriter, r *http.Request) {

@@ -33,6 +33,7 @@ import (
 	fast "github.com/musterhq/muster/agent/probing/attempt"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 const (
@@ -96,8 +97,8 @@ func must[T any](v T, err error) T {
 
 // Many tests use these helpers, so they have short names.
 var (
-	unavailable = netnstest.Unavailable
-	program     = netnstest.Program
+	unavailable = testenv.Unavailable
+	program     = testenv.Program
 	inNamespace = netnstest.Enter
 )
 

@@ -22,6 +22,7 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 const okHeader = "HTTP/1.1 200 OK\r\n"
@@ -125,9 +126,7 @@ func TestMessageIsOneShortLine(t *testing.T) {
 }
 
 func TestHostileTargetsCostBoundedMemoryAndLeakNothing(t *testing.T) {
-	if testing.Short() {
-		t.Skip("moves many megabytes")
-	}
+	testenv.Slow(t, "moves many megabytes")
 	if !inNamespace(t) {
 		return
 	}

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/internal/model/check"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 const undecidedAtBound = "errored: … is undecided: muster reads a body only up to 1 MiB, and until the timeout"
@@ -80,9 +81,7 @@ func TestBodyThatStallsFails(t *testing.T) {
 }
 
 func TestDownloadThatStallsLateFails(t *testing.T) {
-	if testing.Short() {
-		t.Skip("waits for several seconds")
-	}
+	testenv.Slow(t, "waits for several seconds")
 	t.Parallel()
 	c := testCheck{target: "http://" + serve(t, func(c net.Conn) {
 		c.SetWriteDeadline(time.Now().Add(2200 * time.Millisecond))
@@ -94,9 +93,7 @@ func TestDownloadThatStallsLateFails(t *testing.T) {
 }
 
 func TestDownloadWithLongSteadyPausesPasses(t *testing.T) {
-	if testing.Short() {
-		t.Skip("waits for several seconds")
-	}
+	testenv.Slow(t, "waits for several seconds")
 	t.Parallel()
 	c := testCheck{target: "http://" + serve(t, func(c net.Conn) {
 		for _, err := io.WriteString(c, withLength(maxBody)); err == nil; time.Sleep(2200 * time.Millisecond) {
@@ -119,9 +116,7 @@ func TestAttemptAtStreamEndsAtTimeout(t *testing.T) {
 }
 
 func TestBodyThatKeepsArrivingPassesUnlessAssertionIsOpen(t *testing.T) {
-	if testing.Short() {
-		t.Skip("moves many megabytes")
-	}
+	testenv.Slow(t, "moves many megabytes")
 	t.Parallel()
 	for name, server := range map[string]func(net.Conn){
 		"fast":          repeats(chunkedHeader+"\r\n", chunk("tick and more")),
@@ -174,9 +169,7 @@ func TestResponseWithoutBodyIsComplete(t *testing.T) {
 }
 
 func TestOnlyOpenAssertionsAreErroredAtSizeLimit(t *testing.T) {
-	if testing.Short() {
-		t.Skip("moves many megabytes")
-	}
+	testenv.Slow(t, "moves many megabytes")
 	t.Parallel()
 	whole := okHeader + "\r\nstart" + strings.Repeat(" ", maxBody-len("startend")) + "end"
 	for _, tc := range []struct {

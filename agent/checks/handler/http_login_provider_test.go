@@ -12,6 +12,7 @@ import (
 	"testing"
 
 	"github.com/musterhq/muster/internal/model/check"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 // providerDir is where internal/tools/install.sh puts npm's oidc-provider, and a version of Node that it supports.
@@ -32,9 +33,7 @@ new Provider('http://127.0.0.1', {
 
 // oidc-provider 9.13.3 decodes the Basic header as RFC 6749, section 2.3.1, demands. So it refuses a secret with "+" that is not escaped.
 func TestLoginAtOIDCProvider(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts Node")
-	}
+	testenv.Slow(t, "starts Node")
 	if _, err := os.Stat(providerDir + "/node_modules/oidc-provider"); err != nil {
 		unavailable(t, "oidc-provider is missing: run make ci STAGE=tools")
 	}

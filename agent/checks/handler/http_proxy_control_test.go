@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/internal/model/check"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 // The behaviours of a scripted proxy, in addition to the head of a response.
@@ -122,8 +123,8 @@ func TestTimeoutIsFailureOnlyIfProxyRespondsToControlRequest(t *testing.T) {
 			{"an address needs no name server", "192.0.2.200", "CONNECT 0.0.0.0:0", "Timeout: …"},
 		} {
 			t.Run(scheme+"/"+tc.name, func(t *testing.T) {
-				if testing.Short() && tc.want == hangs {
-					t.Skip("waits for the control request")
+				if tc.want == hangs {
+					testenv.Slow(t, "waits for the control request")
 				}
 				t.Parallel()
 				node := behindProxy(t, tc.answered, "500 X", "", staysSilent)
@@ -146,9 +147,7 @@ func TestProxyIsToldToSkipItsCache(t *testing.T) {
 }
 
 func TestSilentLookupsDelayOnlyFirstRequestThroughProxy(t *testing.T) {
-	if testing.Short() {
-		t.Skip("waits for a silent name server")
-	}
+	testenv.Slow(t, "waits for a silent name server")
 	t.Parallel()
 	var script []string
 	hosts := []string{"quiet-0.test", "quiet-1.test", "quiet-2.test", "quiet-3.test", "quiet-4.test"}

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/internal/model/check"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 func withSteps(target string, h check.HTTP, steps ...check.Step) testCheck {
@@ -225,9 +226,7 @@ func TestRedirectShowsOnlyThePathOfAStep(t *testing.T) {
 }
 
 func TestStepsShareOneTimeout(t *testing.T) {
-	if testing.Short() {
-		t.Skip("waits for timeouts")
-	}
+	testenv.Slow(t, "waits for timeouts")
 	t.Parallel()
 	site := "http://" + serveHTTP(t, nil, func(w http.ResponseWriter, r *http.Request) {
 		for r.URL.Path == "/endless" && r.Context().Err() == nil {
@@ -244,9 +243,7 @@ func TestStepsShareOneTimeout(t *testing.T) {
 }
 
 func TestSlowExtractionIsErroredAndNotATimeout(t *testing.T) {
-	if testing.Short() {
-		t.Skip("uses a second of CPU time")
-	}
+	testenv.Slow(t, "uses a second of CPU time")
 	t.Parallel()
 	step := check.Step{Name: "x", URL: "/", Extract: []check.Extraction{{Name: "V", Regexp: `(.{1000}.{1000})b`}}}
 	c := withSteps("http://"+serveHTTP(t, nil, page(strings.Repeat("a", maxBody))), check.HTTP{}, step)

@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/musterhq/muster/internal/model/check"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 const (
@@ -192,9 +193,7 @@ func TestFailIfNotSSLJudgesLastResponse(t *testing.T) {
 }
 
 func TestHTTP2WorksWithNginx(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts real servers")
-	}
+	testenv.Slow(t, "starts real servers")
 	if !inNamespace(t) {
 		return
 	}

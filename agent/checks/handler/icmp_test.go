@@ -13,6 +13,7 @@ import (
 
 	"github.com/musterhq/muster/agent/checks/netnstest"
 	"github.com/musterhq/muster/internal/model/check"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 // sysctl changes a setting of the test's own network namespace.
@@ -29,9 +30,7 @@ func sysctl(t *testing.T, name, value string) {
 // In a new network namespace of Linux 7.3, even root can't open a ping socket, because ping_group_range is empty. On a ping socket,
 // the kernel replaces the ID of an echo request. We saw both in a trial; icmp(7) describes the setting.
 func TestPingWorksWithRawAndPingSockets(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts a process in a network namespace")
-	}
+	testenv.Slow(t, "starts a process in a network namespace")
 	if !inNamespace(t) {
 		return
 	}
@@ -89,9 +88,7 @@ func TestPingWithoutPermissionIsErrored(t *testing.T) {
 }
 
 func TestPingCountsLostRequestsAndFailsOnlyWithoutReply(t *testing.T) {
-	if testing.Short() {
-		t.Skip("waits for several seconds")
-	}
+	testenv.Slow(t, "waits for several seconds")
 	if !inNamespace(t) {
 		return
 	}

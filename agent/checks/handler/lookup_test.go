@@ -14,6 +14,7 @@ import (
 
 	"github.com/musterhq/muster/agent/checks/resolve"
 	"github.com/musterhq/muster/internal/model/check"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 // serveNames starts a name server, and returns its address.
@@ -69,9 +70,7 @@ func (c testCheck) wantWithin(t *testing.T, timeout time.Duration, want string) 
 
 // Go 1.26 and glibc wait 5 s for each name server, which is a whole attempt; see "timeout" in resolv.conf(5).
 func TestFaultyFirstNameServersMakeNoTargetFailOrSlow(t *testing.T) {
-	if testing.Short() {
-		t.Skip("repeats package resolve with real sockets, for every handler")
-	}
+	testenv.Slow(t, "repeats package resolve with real sockets, for every handler")
 	t.Parallel()
 	names.Store("site.a.test", "NXDOMAIN")
 	names.Store("site.b.test", "NXDOMAIN")
@@ -106,9 +105,7 @@ func TestFaultyFirstNameServersMakeNoTargetFailOrSlow(t *testing.T) {
 }
 
 func TestControlQueryDecidesWhoseFaultItIs(t *testing.T) {
-	if testing.Short() {
-		t.Skip("repeats package resolve with real sockets, for every handler")
-	}
+	testenv.Slow(t, "repeats package resolve with real sockets, for every handler")
 	t.Parallel()
 	fails, refuses := answersCode(dns.RcodeServerFailure), answersCode(dns.RcodeRefused)
 	const ofNode, ofTarget = "errored: resolve: no name server works (SERVER, 127.0.0.1:1): ", "DNS: resolve: the name server SERVER works…"
@@ -209,9 +206,7 @@ func TestNodeMayResolveOnlyOverTCP(t *testing.T) {
 // In our trial, dnsmasq 2.90 refused a name without an upstream server, and gave an extended error. It also refused queries above
 // --dns-forward-max while its upstream server was silent, without that error.
 func TestRefusalOfDnsmasqClearsItOnlyIfItHasNoUpstream(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts real servers")
-	}
+	testenv.Slow(t, "starts real servers")
 	if !inNamespace(t) {
 		return
 	}

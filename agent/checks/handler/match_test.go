@@ -12,6 +12,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/musterhq/muster/internal/model/check"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 // slowPattern is an ordinary pattern that must look at each character of slowText.
@@ -43,9 +44,7 @@ func TestMatchAgreesWithPackageRegexp(t *testing.T) {
 }
 
 func TestExpensivePatternsEndSoonAfterTimeout(t *testing.T) {
-	if testing.Short() {
-		t.Skip("keeps all cores busy")
-	}
+	testenv.Slow(t, "keeps all cores busy")
 	t.Parallel()
 	// Without a limit, they would take several seconds. Being forbidden, they would also pass if they were only cut short.
 	patterns := slices.Repeat([]string{slowPattern}, 320)
@@ -59,9 +58,7 @@ func TestExpensivePatternsEndSoonAfterTimeout(t *testing.T) {
 }
 
 func TestPatternsTakeTurns(t *testing.T) {
-	if testing.Short() {
-		t.Skip("keeps all cores busy")
-	}
+	testenv.Slow(t, "keeps all cores busy")
 	t.Parallel()
 	node, re := newNode(Config{}), regexp.MustCompile(slowPattern)
 	node.judges = semaphore.NewWeighted(1)

@@ -8,12 +8,11 @@ import (
 	"github.com/miekg/dns"
 
 	"github.com/musterhq/muster/internal/model/check"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 func TestInternationalNamesAreSentInPunycode(t *testing.T) {
-	if testing.Short() {
-		t.Skip("makes many TLS handshakes")
-	}
+	testenv.Slow(t, "makes many TLS handshakes")
 	t.Parallel()
 	for name, ascii := range map[string]string{
 		"müller.test": "xn--mller-kva.test", "MÜLLER.test": "xn--mller-kva.test", "mu\u0308ller。test": "xn--mller-kva.test",

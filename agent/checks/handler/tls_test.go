@@ -12,6 +12,7 @@ import (
 
 	"github.com/musterhq/muster/agent/checks/resolve"
 	"github.com/musterhq/muster/internal/model/check"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 func tlsTarget(t *testing.T, cfg *tls.Config) testCheck {
@@ -170,9 +171,7 @@ func TestChainCacheHoldsOnlyForSameNameRootsAndTime(t *testing.T) {
 }
 
 func TestChainCacheNeverChangesResult(t *testing.T) {
-	if testing.Short() {
-		t.Skip("makes 72 TLS handshakes")
-	}
+	testenv.Slow(t, "makes 72 TLS handshakes")
 	t.Parallel()
 	issuer := testCA.issue("Issuer", 100*day)
 	lapsed := *issuer.Certificate

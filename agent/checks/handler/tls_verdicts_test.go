@@ -19,6 +19,7 @@ import (
 	"golang.org/x/crypto/ocsp"
 
 	"github.com/musterhq/muster/internal/model/check"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 const clientHint = "; the target asks for a client certificate: give tlsConfig a Secret with tls.crt, or set certificateOnly"
@@ -141,9 +142,7 @@ func TestCertificateOnlyJudgesServerThatRefusesTheClient(t *testing.T) {
 }
 
 func TestOutdatedTLSFollowsAllowLegacy(t *testing.T) {
-	if testing.Short() {
-		t.Skip("generates an RSA key")
-	}
+	testenv.Slow(t, "generates an RSA key")
 	t.Parallel()
 	key := must(rsa.GenerateKey(rand.Reader, 2048))
 	der := must(x509.CreateCertificate(rand.Reader, siteCert.Certificate, testCA.Certificate, key.Public(), testCA.key))
@@ -226,9 +225,7 @@ func TestSecondHandshakeRepeatsNoRequest(t *testing.T) {
 // Go's servers can't renegotiate. OpenSSL 3.0 does it for the path /reneg, and asks for a client certificate with /renegcert.
 // It sends its response during the renegotiation, which Go 1.26.8 refuses as an unexpected message.
 func TestServerMayRenegotiate(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts real servers")
-	}
+	testenv.Slow(t, "starts real servers")
 	if !inNamespace(t) {
 		return
 	}

@@ -20,6 +20,7 @@ import (
 
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 type message = check.WebSocketStep
@@ -200,9 +201,7 @@ func TestWebSocketGetsTunnelFromProxy(t *testing.T) {
 // The server is Node's library ws, which shares no code with the client. nginx 1.22 drops the headers Upgrade and Connection unless its
 // configuration passes them on (nginx.org/en/docs/http/websocket.html), so the second location is a common fault.
 func TestWebSocketWorksWithRealServerBehindNginx(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts real servers")
-	}
+	testenv.Slow(t, "starts real servers")
 	if !inNamespace(t) {
 		return
 	}

@@ -10,6 +10,8 @@ import (
 	"testing"
 
 	"github.com/vishvananda/netlink"
+
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 // childVariable is set in a test binary that Enter has started.
@@ -50,32 +52,11 @@ func Enter(t *testing.T) bool {
 	}
 	switch out, err := cmd.CombinedOutput(); {
 	case cmd.Process == nil:
-		Unavailable(t, fmt.Sprint("cannot create a network namespace: ", err))
+		testenv.Unavailable(t, fmt.Sprint("cannot create a network namespace: ", err))
 	case err == nil && strings.Contains(string(out), "--- SKIP: "+t.Name()+" "):
 		t.Skipf("%s", out)
 	case err != nil || !strings.Contains(string(out), "--- PASS: "+t.Name()+" "):
 		t.Errorf("%v\n%s", err, out)
 	}
 	return false
-}
-
-// Unavailable skips a test that this machine can't run. In CI, it fails the test.
-func Unavailable(t *testing.T, why any) {
-	t.Helper()
-	if os.Getenv("CI") == "true" {
-		t.Fatal(why)
-	}
-	t.Skip(why)
-}
-
-// Program returns the path of an installed program. If the program is missing, it calls Unavailable.
-func Program(t *testing.T, name string) string {
-	t.Helper()
-	for _, path := range []string{name, "/usr/sbin/" + name} {
-		if found, err := exec.LookPath(path); err == nil {
-			return found
-		}
-	}
-	Unavailable(t, name+" is missing: run make ci STAGE=tools")
-	return ""
 }

@@ -26,6 +26,7 @@ import (
 
 	"github.com/musterhq/muster/agent/checks/netnstest"
 	"github.com/musterhq/muster/internal/model/check"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 func TestMain(m *testing.M) {
@@ -48,7 +49,7 @@ func find(ctx context.Context, finder *Finder, url, address string) *check.Path 
 func listen(t *testing.T, ip string) net.Listener {
 	l, err := net.Listen("tcp", net.JoinHostPort(ip, "0"))
 	if err != nil {
-		netnstest.Unavailable(t, err)
+		testenv.Unavailable(t, err)
 	}
 	t.Cleanup(func() { l.Close() })
 	return l
@@ -99,13 +100,13 @@ type network struct {
 
 func startNetwork(t *testing.T) *network {
 	out, err := exec.Command("sh", "-ec", `"$0" link add out type veth peer name in; "$0" link set out arp off up; "$0" link set in up
-		"$0" address add 192.0.2.1/24 dev out; "$0" address add 2001:db8::1/64 dev out nodad`, netnstest.Program(t, "ip")).CombinedOutput()
+		"$0" address add 192.0.2.1/24 dev out; "$0" address add 2001:db8::1/64 dev out nodad`, testenv.Program(t, "ip")).CombinedOutput()
 	if err != nil {
-		netnstest.Unavailable(t, string(out))
+		testenv.Unavailable(t, string(out))
 	}
 	for _, family := range []string{"ipv4", "ipv6"} {
 		if err := os.WriteFile("/proc/sys/net/"+family+"/ip_nonlocal_bind", []byte("1"), 0); err != nil {
-			netnstest.Unavailable(t, err)
+			testenv.Unavailable(t, err)
 		}
 	}
 	fd := must(unix.Socket(unix.AF_PACKET, unix.SOCK_DGRAM, 0))
@@ -329,9 +330,7 @@ func TestTraceGoesOnWhileAChildProcessHasACopyOfItsSocket(t *testing.T) {
 }
 
 func TestStalledNodeStillSeesAReplyThatHasArrived(t *testing.T) {
-	if testing.Short() {
-		t.Skip("stops the process for two seconds")
-	}
+	testenv.Slow(t, "stops the process for two seconds")
 	if !netnstest.Enter(t) {
 		return
 	}

@@ -18,6 +18,7 @@ import (
 
 	"github.com/musterhq/muster/agent/checks/netnstest"
 	"github.com/musterhq/muster/internal/model/check"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 // chainCase is the way to one address through a chain of Linux routers.
@@ -204,7 +205,7 @@ func (c chainCase) addTo(chain []*chainHost, number int) {
 
 // startChain applies the hosts' settings, and waits until packets of both families can pass all links.
 func startChain(t *testing.T, chain []*chainHost) {
-	ip, nft := netnstest.Program(t, "ip"), netnstest.Program(t, "nft")
+	ip, nft := testenv.Program(t, "ip"), testenv.Program(t, "nft")
 	run := func(input []string, program string, args ...string) {
 		cmd := exec.Command(program, args...)
 		cmd.Stdin = strings.NewReader(strings.Join(input, "\n") + "\n")
@@ -249,13 +250,11 @@ func (c chainCase) traceroute(program, target string) (hops []string, _ error) {
 }
 
 func TestTraceFindsTheSameHopsAsTraceroute(t *testing.T) {
-	if testing.Short() {
-		t.Skip("waits for silent routers")
-	}
+	testenv.Slow(t, "waits for silent routers")
 	if !netnstest.Enter(t) {
 		return
 	}
-	program, cases := netnstest.Program(t, "traceroute"), chainCases()
+	program, cases := testenv.Program(t, "traceroute"), chainCases()
 	longest := slices.MaxFunc(cases, func(a, b chainCase) int { return len(a.script) - len(b.script) })
 	chain := newChain(t, len(longest.script))
 	for i, c := range cases {

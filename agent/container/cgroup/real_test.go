@@ -10,6 +10,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 // realManager returns a manager for this machine's cgroups. The cgroups that it creates are removed when the test ends.
@@ -43,9 +45,9 @@ func realManagerV1(t *testing.T) *Manager {
 
 func manager(t *testing.T, mountinfo string) *Manager {
 	t.Helper()
-	skip := t.Skip
-	if os.Getenv("CI") == "true" && os.Geteuid() == 0 {
-		skip = t.Fatal
+	skip := testenv.Unprivileged
+	if os.Geteuid() == 0 {
+		skip = testenv.Unavailable
 	}
 	m, err := New(Config{Mountinfo: mountinfo, DataDir: t.TempDir(), Parent: fmt.Sprintf("/muster-cgroup-test-%d", os.Getpid())})
 	if err != nil {
@@ -64,7 +66,7 @@ func manager(t *testing.T, mountinfo string) *Manager {
 	})
 	for _, c := range controllers {
 		if err := m.Available(c); err != nil {
-			skip("needs all cgroup controllers: ", err)
+			skip(t, "needs all cgroup controllers: "+err.Error())
 		}
 	}
 	return m

@@ -10,6 +10,8 @@ import (
 	"sync"
 	"syscall"
 	"testing"
+
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 var supervisorBinary struct {
@@ -57,12 +59,8 @@ func BuildSupervisor(t testing.TB) string {
 // compiler it skips the test, unless CI is set. It also skips the test with -short.
 func BuildSupervisorWithC(t testing.TB) string {
 	t.Helper()
-	if testing.Short() {
-		t.Skip("compiles and links with cgo")
-	}
-	if _, err := exec.LookPath("cc"); err != nil && os.Getenv("CI") == "" {
-		t.Skip("there is no C compiler")
-	}
+	testenv.Slow(t, "compiles and links with cgo")
+	testenv.Program(t, "cc")
 	dir := t.TempDir()
 	path := filepath.Join(dir, "muster-supervisor")
 	cmd := exec.Command("go", "build", "-trimpath", "-o", path, "github.com/musterhq/muster/cmd/muster-supervisor")

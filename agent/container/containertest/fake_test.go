@@ -12,6 +12,7 @@ import (
 
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/container/containertest"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 // programs lists the commands that the tests in containertest.Run start. newFake simulates each command based on its name.
@@ -143,9 +144,7 @@ func succeedsIf(f func(*containertest.Inside) bool) containertest.Behaviour {
 func TestFakeConforms(t *testing.T) { containertest.Run(t, newFake) }
 
 func TestFakeOfEachIsolationConforms(t *testing.T) {
-	if testing.Short() {
-		t.Skip("repeats the conformance suite, which waits in real time")
-	}
+	testenv.Slow(t, "repeats the conformance suite, which waits in real time")
 	for _, isolation := range []string{"user", "none"} {
 		t.Run(isolation, func(t *testing.T) {
 			containertest.Run(t, func(t *testing.T) (container.Runtime, containertest.Programs) {

@@ -13,6 +13,7 @@ import (
 
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/container/process"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 func TestDirectoryInAHostPathIsHiddenAtAnyTarget(t *testing.T) {
@@ -60,7 +61,7 @@ func TestMountPointCreatesNoCgroup(t *testing.T) {
 	groups := cgroups(t)
 	b := newImageFixture(t, userNamespace, func(c *process.Config) { c.Cgroups = groups(c.DataDir) })
 	if info, _ := b.Info(b.ctx); !info.Limits {
-		t.Skip("cgroups are unavailable")
+		testenv.Unprivileged(t, "cgroups are unavailable")
 	}
 	_, err := b.trySh("true", func(c *container.ContainerConfig) {
 		c.Mounts = []container.Mount{{Source: t.TempDir(), Target: "/sys/fs/cgroup/memory/new"}}

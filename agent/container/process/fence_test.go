@@ -3,6 +3,7 @@ package process_test
 import (
 	"context"
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
@@ -18,6 +19,7 @@ import (
 	"github.com/musterhq/muster/agent/supervisor"
 	"github.com/musterhq/muster/internal/fence"
 	"github.com/musterhq/muster/internal/sys/proc"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 const killLead = fence.KillLead
@@ -96,7 +98,7 @@ func TestKernelFencesAStoppedSupervisor(t *testing.T) {
 	t.Run("Isolated", func(t *testing.T) { testStoppedSupervisor(t, nil) })
 	t.Run("SharedPIDs", func(t *testing.T) {
 		if os.Geteuid() != 0 {
-			t.Skip("a shared PID namespace needs root")
+			testenv.Unprivileged(t, "a shared PID namespace needs root")
 		}
 		testStoppedSupervisor(t, sharePID)
 	})
@@ -148,7 +150,7 @@ func TestThrottledContainerDiesWithSupervisor(t *testing.T) {
 	b := newFixture(t, func(c *process.Config) { c.Cgroups = groups(c.DataDir) })
 	b.needs("full")
 	if info, err := b.Info(b.ctx); err != nil || !info.Limits {
-		t.Skipf("this machine enforces no limits: %+v, %v", info, err)
+		testenv.Unprivileged(t, fmt.Sprintf("this machine enforces no limits: %+v, %v", info, err))
 	}
 	beat, group := filepath.Join(b.Dirs(b.ref).Pod, "beat"), groups(b.dir).Pod(cgroup.PodName(b.ref.UID, b.ref.Epoch))
 	b.sh(`exec perl -e '
@@ -185,7 +187,7 @@ func TestThrottledContainerStopsQuickly(t *testing.T) {
 	b := newFixture(t, func(c *process.Config) { c.Cgroups = groups(c.DataDir) })
 	b.needs("full")
 	if info, err := b.Info(b.ctx); err != nil || !info.Limits {
-		t.Skipf("this machine enforces no limits: %+v, %v", info, err)
+		testenv.Unprivileged(t, fmt.Sprintf("this machine enforces no limits: %+v, %v", info, err))
 	}
 	group := groups(b.dir).Pod(cgroup.PodName(b.ref.UID, b.ref.Epoch))
 	busy := func() container.Container {

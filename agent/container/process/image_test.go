@@ -19,6 +19,7 @@ import (
 	"github.com/musterhq/muster/agent/container/process"
 	"github.com/musterhq/muster/agent/image"
 	"github.com/musterhq/muster/agent/image/imagetest"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 func openStore(t testing.TB, dir string) *image.Store {
@@ -43,10 +44,8 @@ func load(t testing.TB, store container.Images, img v1.Image) string {
 // needsImages skips the test if the machine cannot run images. In CI, it fails the test instead.
 func needsImages(t testing.TB, r container.Runtime) {
 	t.Helper()
-	if info, _ := r.Info(t.Context()); info.NoImages != "" && os.Getenv("CI") == "true" {
-		t.Fatal(info.NoImages)
-	} else if info.NoImages != "" {
-		t.Skip(info.NoImages)
+	if info, _ := r.Info(t.Context()); info.NoImages != "" {
+		testenv.Unavailable(t, info.NoImages)
 	}
 }
 
@@ -321,7 +320,7 @@ func TestImageSeesItsOwnLimits(t *testing.T) {
 	groups := cgroups(t)
 	b := newImageFixture(t, userNamespace, func(c *process.Config) { c.Cgroups = groups(c.DataDir) })
 	if info, _ := b.Info(b.ctx); !info.Limits {
-		t.Skip("cgroups are unavailable")
+		testenv.Unprivileged(t, "cgroups are unavailable")
 	}
 	b.expect(`cd /sys/fs/cgroup; f=$(ls memory.max memory/memory.limit_in_bytes 2>/dev/null); cat $f; may "echo 67108864 > $f"
 		cut -d: -f3 /proc/self/cgroup | sort -u`, "67108864 no /", func(c *container.ContainerConfig) { c.Limits.MemoryBytes = 64 << 20 })

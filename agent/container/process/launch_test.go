@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/musterhq/muster/agent/supervisor/embedded"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 func TestInstallIsIdempotentAndRemovesUnusedBinaries(t *testing.T) {
@@ -76,7 +77,7 @@ func TestInstallIsIdempotentAndRemovesUnusedBinaries(t *testing.T) {
 
 func TestInstallRejectsNoexecDirectory(t *testing.T) {
 	if os.Geteuid() != 0 {
-		t.Skip("only root may mount")
+		testenv.Unprivileged(t, "only root may mount")
 	}
 	dir := t.TempDir()
 	if err := unix.Mount("tmpfs", dir, "tmpfs", unix.MS_NOEXEC, ""); err != nil {

@@ -21,6 +21,7 @@ import (
 	"github.com/musterhq/muster/agent/container/process"
 	"github.com/musterhq/muster/agent/supervisor"
 	"github.com/musterhq/muster/internal/sys/proc"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 // fixture is a runtime with one pod.
@@ -233,7 +234,7 @@ func eachMode(t *testing.T, test func(t *testing.T, b *fixture)) {
 		t.Run(mode.name, func(t *testing.T) {
 			t.Parallel()
 			if mode.name == "SharedPIDs" && os.Geteuid() != 0 {
-				t.Skip("a shared PID namespace needs root")
+				testenv.Unprivileged(t, "a shared PID namespace needs root")
 			}
 			test(t, newFixtureOf(t, mode.shape, mode.change...))
 		})

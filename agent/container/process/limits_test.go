@@ -17,6 +17,7 @@ import (
 	"github.com/musterhq/muster/agent/supervisor"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/sys/proc"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 func TestAllProcessesOfAContainerHaveItsOOMScore(t *testing.T) {
@@ -55,7 +56,7 @@ func TestHitsOfCgroupLimitsAreCounted(t *testing.T) {
 		b := newFixtureOf(t, func(c *container.PodConfig) { c.Limits.PIDs = 20 }, func(c *process.Config) { c.Cgroups = groups(c.DataDir) })
 		b.removeOnCleanup()
 		if info, _ := b.Info(b.ctx); !info.Limits {
-			t.Skip("this user can't create cgroups")
+			testenv.Unprivileged(t, "this user can't create cgroups")
 		}
 		b.sh(c.script, func(c *container.ContainerConfig) { c.Limits.MemoryBytes = 32 << 20 })
 		b.awaitHit(c.container, c.reason)
@@ -68,7 +69,7 @@ func TestOOMKillOfAChildIsTheReasonOfTheExit(t *testing.T) {
 	b := newFixture(t, func(c *process.Config) { c.Cgroups = groups(c.DataDir) })
 	b.removeOnCleanup()
 	if info, _ := b.Info(b.ctx); !info.Limits {
-		t.Skip("this user can't create cgroups")
+		testenv.Unprivileged(t, "this user can't create cgroups")
 	}
 	for _, run := range [][2]string{{"tail /dev/zero; exit 1", "OOMKilled"}, {"exit 1", "Error"}} {
 		c := b.sh(run[0], func(c *container.ContainerConfig) { c.Limits.MemoryBytes = 32 << 20 })

@@ -19,6 +19,7 @@ import (
 	"github.com/musterhq/muster/agent/container/process"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/sys/proc"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 // addPod creates another pod on the fixture's runtime.
@@ -72,7 +73,7 @@ func (b *fixture) needs(isolation string) {
 		b.t.Fatal(err)
 	}
 	if info.Isolation != "full" && (isolation == "full" || info.Isolation != isolation) {
-		b.t.Skipf("isolation is %s: a pod's own namespaces need %s", info.Isolation, isolation)
+		testenv.Unprivileged(b.t, fmt.Sprintf("isolation is %s: a pod's own namespaces need %s", info.Isolation, isolation))
 	}
 }
 
@@ -638,7 +639,7 @@ func TestErrorNamesUnsupportedFeature(t *testing.T) {
 func TestSharedPIDNamespaceShowsOnlyThePod(t *testing.T) {
 	t.Parallel()
 	if os.Geteuid() != 0 {
-		t.Skip("a shared PID namespace needs root")
+		testenv.Unprivileged(t, "a shared PID namespace needs root")
 	}
 	b := newFixtureOf(t, sharePID)
 	sleep := unique()
@@ -665,7 +666,7 @@ func TestSharedPIDNamespaceShowsOnlyThePod(t *testing.T) {
 func TestExitInASharedPIDNamespaceKillsOnlyTheContainersDaemons(t *testing.T) {
 	t.Parallel()
 	if os.Geteuid() != 0 {
-		t.Skip("a shared PID namespace needs root")
+		testenv.Unprivileged(t, "a shared PID namespace needs root")
 	}
 	groups := cgroups(t)
 	for _, change := range [][]func(*process.Config){nil, {func(c *process.Config) { c.Cgroups = groups(c.DataDir) }}} {
@@ -684,7 +685,7 @@ func TestExitInASharedPIDNamespaceKillsOnlyTheContainersDaemons(t *testing.T) {
 func TestKilledHolderIsRestarted(t *testing.T) {
 	t.Parallel()
 	if os.Geteuid() != 0 {
-		t.Skip("a shared PID namespace needs root")
+		testenv.Unprivileged(t, "a shared PID namespace needs root")
 	}
 	b := newFixtureOf(t, sharePID)
 	sleep := unique()
@@ -796,7 +797,7 @@ func TestLimitsAreEnforced(t *testing.T) {
 	b := newFixture(t, func(c *process.Config) { c.Cgroups = groups(c.DataDir) })
 	b.needs("full")
 	if info, err := b.Info(b.ctx); err != nil || !info.Limits {
-		t.Skipf("this machine enforces no limits: %+v, %v", info, err)
+		testenv.Unprivileged(t, fmt.Sprintf("this machine enforces no limits: %+v, %v", info, err))
 	}
 	ref := b.addPod(func(c *container.PodConfig) { c.Limits = container.Limits{PIDs: 64} })
 	limited := func(l container.Limits) func(*container.ContainerConfig) {

@@ -17,6 +17,7 @@ import (
 	"github.com/musterhq/muster/agent/container/containertest"
 	"github.com/musterhq/muster/agent/container/process"
 	"github.com/musterhq/muster/agent/supervisor"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 func TestMain(m *testing.M) {
@@ -62,8 +63,8 @@ var quickTests = []string{
 func skipUnlessQuick(t testing.TB) {
 	t.Helper()
 	topLevel, _, _ := strings.Cut(t.Name(), "/")
-	if testing.Short() && !slices.Contains(quickTests, t.Name()) && !slices.Contains(quickTests, topLevel) {
-		t.Skip("starts real containers, and is not in quickTests")
+	if !slices.Contains(quickTests, t.Name()) && !slices.Contains(quickTests, topLevel) {
+		testenv.Slow(t, "starts real containers, and is not in quickTests")
 	}
 }
 
@@ -126,9 +127,7 @@ func repeatAsNonRootUser(t *testing.T, pattern string) {
 	if os.Geteuid() != 0 || os.Getenv(envNonRoot) != "" {
 		t.Skip("the tests already run as a non-root user")
 	}
-	if testing.Short() {
-		t.Skip("repeats other tests")
-	}
+	testenv.Slow(t, "repeats other tests")
 	dir, err := os.MkdirTemp("", "muster-ordinary-")
 	if err != nil {
 		t.Fatal(err)

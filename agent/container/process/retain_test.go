@@ -9,6 +9,7 @@ import (
 
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/supervisor"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 func inVolume(c *container.ContainerConfig) {
@@ -27,7 +28,7 @@ func (b *fixture) newSandbox() {
 // PostgreSQL 15 refuses to start unless it owns its data directory, and the mode is 0700 or 0750.
 func TestVolumeKeepsItsOwnerAndModeInANewSandbox(t *testing.T) {
 	if os.Geteuid() != 0 {
-		t.Skip("a container can change owners only under a root agent")
+		testenv.Unprivileged(t, "a container can change owners only under a root agent")
 	}
 	for name, v := range map[string]container.PodVolume{
 		"on disk": {GID: -1}, "on disk with a group": {GID: 2000}, "in memory with a group": {Memory: true, GID: 2000},

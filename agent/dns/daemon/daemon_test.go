@@ -23,6 +23,7 @@ import (
 	"github.com/musterhq/muster/agent/supervisor"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/sys/proc"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 func TestMain(m *testing.M) {
@@ -243,9 +244,7 @@ func TestAgentWithoutRecordsRestoresThoseOfADeadServer(t *testing.T) {
 }
 
 func TestStuckServerIsReplaced(t *testing.T) {
-	if testing.Short() {
-		t.Skip("waits 5 s for a reply")
-	}
+	testenv.Slow(t, "waits 5 s for a reply")
 	n := newNode(t)
 	a, _ := n.startServing()
 	old := n.servers()

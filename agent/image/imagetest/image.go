@@ -22,6 +22,8 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/mutate"
 	"github.com/google/go-containerregistry/pkg/v1/tarball"
 	"github.com/google/go-containerregistry/pkg/v1/types"
+
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 // Config has an image's defaults for its containers: Entrypoint, Cmd, Env, User and so on.
@@ -122,10 +124,9 @@ func BusyBox(t testing.TB, config Config, extra ...File) v1.Image {
 func BusyBoxFiles(t testing.TB) []File {
 	t.Helper()
 	files, err := readBusyBox()
-	if err != nil && os.Getenv("CI") != "true" {
-		t.Skipf("install busybox-static: %v", err)
+	if err != nil {
+		testenv.Unavailable(t, "busybox-static: "+err.Error())
 	}
-	check(t, err)
 	return append([]File(nil), files...)
 }
 

@@ -20,6 +20,7 @@ import (
 	"github.com/musterhq/muster/agent/checks/netnstest"
 	"github.com/musterhq/muster/agent/network"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 var (
@@ -39,7 +40,7 @@ func check(t *testing.T, err error) {
 // namespace also counts as that of the client's pod.
 func start(t *testing.T, inPod bool) *Closer {
 	if os.Geteuid() != 0 {
-		t.Skip("conntrack needs root")
+		testenv.Unprivileged(t, "conntrack needs root")
 	}
 	if !netnstest.Enter(t) {
 		return nil
@@ -101,7 +102,7 @@ func mustFail(t *testing.T, got, want error) {
 func firewall(t *testing.T, rules string) {
 	t.Helper()
 	table := "table ip firewall { chain input { type filter hook input priority 0; " + rules + "; }; }"
-	if out, err := exec.Command(netnstest.Program(t, "nft"), table).CombinedOutput(); err != nil {
+	if out, err := exec.Command(testenv.Program(t, "nft"), table).CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
 }
@@ -238,9 +239,7 @@ func TestAListenerSurvivesOnThePortOfAConnectionThatIsGone(t *testing.T) {
 }
 
 func TestAWaitingClientGetsAResetAlthoughItsPromptAndTheRulesWereLost(t *testing.T) {
-	if testing.Short() {
-		t.Skip("waits for the second prompt")
-	}
+	testenv.Slow(t, "waits for the second prompt")
 	c := start(t, false)
 	if c == nil {
 		return
@@ -252,7 +251,7 @@ func TestAWaitingClientGetsAResetAlthoughItsPromptAndTheRulesWereLost(t *testing
 	go c.Run(t.Context())
 	c.Announce(1, func(int64) (spec.DeadEndpoints, error) { return spec.DeadEndpoints{Revision: 1}, nil })
 	time.Sleep(closeTimeout / 2)
-	check(t, exec.Command(netnstest.Program(t, "nft"), "flush ruleset").Run())
+	check(t, exec.Command(testenv.Program(t, "nft"), "flush ruleset").Run())
 	time.Sleep(closeTimeout / 2)
 	mustFail(t, wait(conn), unix.ECONNRESET)
 	check(t, echo(other))
@@ -266,7 +265,7 @@ func TestAPodOnAFilteredBridgeIsRefusedAtTheAddressOfAService(t *testing.T) {
 		return
 	}
 	for _, program := range []string{"ip", "nft", "nsenter"} {
-		netnstest.Program(t, program)
+		testenv.Program(t, program)
 	}
 	pod := exec.CommandContext(t.Context(), "sleep", "60")
 	pod.SysProcAttr = &unix.SysProcAttr{Cloneflags: unix.CLONE_NEWNET, Pdeathsig: unix.SIGKILL}

@@ -18,6 +18,7 @@ import (
 
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/network"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 // fakeAddresses implements Addresses with a map from pod UID to address.
@@ -221,9 +222,7 @@ func cpu() time.Duration {
 }
 
 func TestManyPodsComeAndGoAndLeaveNothing(t *testing.T) {
-	if testing.Short() {
-		t.Skip("attaches many pods")
-	}
+	testenv.Slow(t, "attaches many pods")
 	hosts, _ := segment(t, 1)
 	setCluster(t, hosts)
 	h := hosts[0]

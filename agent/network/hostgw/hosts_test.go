@@ -25,6 +25,7 @@ import (
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/network"
 	"github.com/musterhq/muster/internal/sys/localaddr"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 // namespace is a network namespace created by a test. The kernel removes it when its last descriptor is closed.
@@ -55,7 +56,7 @@ func newNamespace(t *testing.T) *namespace {
 		done <- err
 	}()
 	if err := <-done; err != nil {
-		t.Skipf("cannot create a network namespace: %v", err)
+		testenv.Unprivileged(t, fmt.Sprintf("cannot create a network namespace: %v", err))
 	}
 	var err error
 	if s.handle, err = netlink.NewHandleAt(s.ns, unix.NETLINK_ROUTE); err != nil {
@@ -223,7 +224,7 @@ func (h *host) Write(p []byte) (int, error) {
 func segment(t *testing.T, n int) (hosts []*host, outsider *namespace) {
 	t.Helper()
 	if os.Geteuid() != 0 {
-		t.Skip("network namespaces with links between them need root")
+		testenv.Unprivileged(t, "network namespaces with links between them need root")
 	}
 	lan := newNamespace(t)
 	attrs := netlink.NewLinkAttrs()
@@ -531,9 +532,7 @@ func TestReconcileRepairsDamage(t *testing.T) {
 }
 
 func TestHostPortsForwardToPods(t *testing.T) {
-	if testing.Short() {
-		t.Skip("waits for a periodic check in real time")
-	}
+	testenv.Slow(t, "waits for a periodic check in real time")
 	t.Parallel()
 	for name, filtered := range map[string]string{"bridged frames filtered": "1", "bridged frames not filtered": "0"} {
 		t.Run(name, func(t *testing.T) {
@@ -659,9 +658,7 @@ func (s sender) misses(h *host, p *pod) func() error {
 }
 
 func TestUDPFlowMovesToNewOwnerOfHostPort(t *testing.T) {
-	if testing.Short() {
-		t.Skip("waits for the kernel in real time")
-	}
+	testenv.Slow(t, "waits for the kernel in real time")
 	t.Parallel()
 	hosts, outsider := segment(t, 1)
 	setCluster(t, hosts)
@@ -773,9 +770,7 @@ func TestAttachReplacesIncompleteAndOutdatedLinks(t *testing.T) {
 }
 
 func TestTwoAgentsShareAMachine(t *testing.T) {
-	if testing.Short() {
-		t.Skip("runs two agents in real namespaces")
-	}
+	testenv.Slow(t, "runs two agents in real namespaces")
 	t.Parallel()
 	hosts, _ := segment(t, 2)
 	one, other := hosts[0], &host{name: "n1b", address: "192.0.2.3", log: &bytes.Buffer{}, dir: t.TempDir()}
@@ -995,9 +990,7 @@ func TestNodeBehindRouterIsReportedOnce(t *testing.T) {
 }
 
 func TestAThousandPortsAndNodesFitTheTable(t *testing.T) {
-	if testing.Short() {
-		t.Skip("writes a large table to the kernel")
-	}
+	testenv.Slow(t, "writes a large table to the kernel")
 	hosts, _ := segment(t, 1)
 	h := hosts[0]
 	want := &desired{names: names{table: "big"}, cluster: Cluster{Own: cidr("10.77.1.0/24")}}
@@ -1059,9 +1052,7 @@ func TestPodsAreRefusedOutsideThePodCIDRsOfNodes(t *testing.T) {
 }
 
 func TestLeftoverTableOfAnotherAgentRefusesNothing(t *testing.T) {
-	if testing.Short() {
-		t.Skip("runs two agents in real namespaces")
-	}
+	testenv.Slow(t, "runs two agents in real namespaces")
 	t.Parallel()
 	hosts, _ := segment(t, 2)
 	setCluster(t, hosts)
@@ -1081,9 +1072,7 @@ func TestLeftoverTableOfAnotherAgentRefusesNothing(t *testing.T) {
 }
 
 func TestConnectionsToUnusedPodAddressesAreRefused(t *testing.T) {
-	if testing.Short() {
-		t.Skip("opens many connections through real namespaces")
-	}
+	testenv.Slow(t, "opens many connections through real namespaces")
 	t.Parallel()
 	hosts, _ := segment(t, 2)
 	setCluster(t, hosts)

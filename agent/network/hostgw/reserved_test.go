@@ -4,12 +4,12 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 func TestUDPFlowLeavesThePodWhileItsHostPortIsReserved(t *testing.T) {
-	if testing.Short() {
-		t.Skip("waits for a periodic check in real time")
-	}
+	testenv.Slow(t, "waits for a periodic check in real time")
 	t.Parallel()
 	hosts, outsider := segment(t, 1)
 	h := hosts[0]

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
-	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
@@ -14,15 +13,14 @@ import (
 	"testing"
 	"time"
 
+	"github.com/musterhq/muster/internal/tools/testenv"
 	"github.com/musterhq/muster/internal/wake"
 )
 
 // run executes a program in the namespace and returns its output.
 func (s *namespace) run(program string, args ...string) string {
 	s.t.Helper()
-	if _, err := exec.LookPath(program); err != nil && os.Getenv("CI") == "" {
-		s.t.Skip(program + " is not installed")
-	}
+	testenv.Program(s.t, program)
 	var out []byte
 	if err := s.do(func() (err error) {
 		out, err = exec.Command(program, args...).CombinedOutput()
@@ -65,9 +63,7 @@ func (h *host) awaitResult(parts ...string) {
 }
 
 func TestSelfTestReportsFirewallThatComesAndGoes(t *testing.T) {
-	if testing.Short() {
-		t.Skip("waits for the self-test in real time")
-	}
+	testenv.Slow(t, "waits for the self-test in real time")
 	t.Parallel()
 	const forwarding, dns = "does not forward", "DNS server at 10.77.1.1"
 	for name, tc := range map[string]struct{ chain, want string }{
@@ -120,9 +116,7 @@ func TestSelfTestReportsNetworkThatCannotBeSetUp(t *testing.T) {
 }
 
 func TestSelfTestSurvivesDeletedBridge(t *testing.T) {
-	if testing.Short() {
-		t.Skip("waits for a periodic check in real time")
-	}
+	testenv.Slow(t, "waits for a periodic check in real time")
 	t.Parallel()
 	hosts, _ := segment(t, 1)
 	h := hosts[0]
@@ -138,9 +132,7 @@ func TestSelfTestSurvivesDeletedBridge(t *testing.T) {
 
 // Docker 20.10 sets the policy DROP if it starts while IP forwarding is off.
 func TestPodsWorkDespiteDropPolicyOfIptables(t *testing.T) {
-	if testing.Short() {
-		t.Skip("waits for the self-test in real time")
-	}
+	testenv.Slow(t, "waits for the self-test in real time")
 	t.Parallel()
 	for _, iptables := range []string{"iptables-nft", "iptables-legacy"} {
 		t.Run(iptables, func(t *testing.T) {

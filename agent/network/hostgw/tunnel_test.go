@@ -15,6 +15,8 @@ import (
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
+
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 func tunnelOn(c *Cluster)      { c.Tunnel = TunnelOn }
@@ -22,9 +24,7 @@ func tunnelStandby(c *Cluster) { c.Tunnel = TunnelStandby }
 
 func needTools(t *testing.T) {
 	t.Helper()
-	if testing.Short() {
-		t.Skip("needs a kernel with VXLAN, and the programs ip and nft")
-	}
+	testenv.Slow(t, "needs a kernel with VXLAN, and the programs ip and nft")
 }
 
 // configure gives each host the cluster with the changes, and waits until the kernel matches.

@@ -25,6 +25,7 @@ import (
 	"github.com/musterhq/muster/agent/network/hostgw"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/sys/localaddr"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 const (
@@ -80,7 +81,7 @@ func restoringNamespace(t testing.TB, f func()) {
 func newMachine(t testing.TB, ip string) *machine {
 	t.Helper()
 	if !hostgw.Permitted() {
-		t.Skip("network namespaces need root")
+		testenv.Unprivileged(t, "network namespaces need root")
 	}
 	m := &machine{t: t, ip: ip}
 	var err error

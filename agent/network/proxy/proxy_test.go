@@ -15,6 +15,7 @@ import (
 
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 const nodePort1, nodePort2 = "192.0.2.1:30080", "192.0.2.2:30080"
@@ -24,8 +25,8 @@ func withAndWithoutBridgeFilter(t *testing.T, test func(*testing.T, *cluster)) {
 	t.Parallel()
 	for _, on := range []string{"0", "1"} {
 		t.Run("br_netfilter="+on, func(t *testing.T) {
-			if testing.Short() && on == "1" {
-				t.Skip("runs the same code in seven more network namespaces")
+			if on == "1" {
+				testenv.Slow(t, "runs the same code in seven more network namespaces")
 			}
 			c := newCluster(t)
 			c.n1.do(func() {
@@ -49,9 +50,7 @@ func (m *machine) mustBeRefused(to string) {
 }
 
 func TestEveryClientReachesEveryKindOfEndpoint(t *testing.T) {
-	if testing.Short() {
-		t.Skip("opens many connections through real namespaces")
-	}
+	testenv.Slow(t, "opens many connections through real namespaces")
 	withAndWithoutBridgeFilter(t, func(t *testing.T, c *cluster) {
 		for _, endpoints := range [][]*machine{{c.a, c.b, c.c}, {c.n1.machine, c.n2.machine, c.outside}} {
 			c.set(service(clusterIP, endpoints...))
@@ -80,9 +79,7 @@ func TestRejectsConnectionsWithoutEndpoint(t *testing.T) {
 }
 
 func TestLocalPoliciesUseTheNodesOwnEndpoints(t *testing.T) {
-	if testing.Short() {
-		t.Skip("opens many connections through real namespaces")
-	}
+	testenv.Slow(t, "opens many connections through real namespaces")
 	t.Parallel()
 	c := newCluster(t)
 	s := service(clusterIP, c.a, c.c)
@@ -105,9 +102,7 @@ func TestLocalPoliciesUseTheNodesOwnEndpoints(t *testing.T) {
 }
 
 func TestTerminatingPodsGetTrafficOnlyIfNoReadyPodCan(t *testing.T) {
-	if testing.Short() {
-		t.Skip("opens many connections through real namespaces")
-	}
+	testenv.Slow(t, "opens many connections through real namespaces")
 	t.Parallel()
 	c := newCluster(t)
 	route := func(local bool, ready ...*machine) *spec.ServiceRoute {
@@ -138,9 +133,7 @@ func sticky(timeout time.Duration, endpoints ...*machine) *spec.ServiceRoute {
 }
 
 func TestAffinityLastsUntilTheEndpointLeaves(t *testing.T) {
-	if testing.Short() {
-		t.Skip("waits for the kernel and the proxy in real time")
-	}
+	testenv.Slow(t, "waits for the kernel and the proxy in real time")
 	withAndWithoutBridgeFilter(t, func(t *testing.T, c *cluster) {
 		for _, first := range []*machine{c.b, c.c, c.n1.machine} {
 			c.set(sticky(time.Hour, first))
@@ -185,9 +178,7 @@ func TestAffinityTimeoutsThatAreNoLongerUsedLeaveNoChain(t *testing.T) {
 }
 
 func TestAffinityExpiresOnlyForAnIdleClient(t *testing.T) {
-	if testing.Short() {
-		t.Skip("waits for the kernel and the proxy in real time")
-	}
+	testenv.Slow(t, "waits for the kernel and the proxy in real time")
 	t.Parallel()
 	c := newCluster(t)
 	c.set(sticky(2*time.Second, c.c))
@@ -249,9 +240,7 @@ func TestAReusedSourcePortDoesNotLeadToAnUnreachablePod(t *testing.T) {
 }
 
 func TestARemovedEndpointKeepsTCPConnectionsAndLosesUDPFlows(t *testing.T) {
-	if testing.Short() {
-		t.Skip("waits for the kernel and the proxy in real time")
-	}
+	testenv.Slow(t, "waits for the kernel and the proxy in real time")
 	t.Parallel()
 	c := newCluster(t)
 	for client, to := range map[*machine]string{c.a: web, c.n1.machine: web, c.outside: nodePort1} {
@@ -275,9 +264,7 @@ func TestARemovedEndpointKeepsTCPConnectionsAndLosesUDPFlows(t *testing.T) {
 }
 
 func TestNoConnectionFailsDuringUpdatesAndRestarts(t *testing.T) {
-	if testing.Short() {
-		t.Skip("opens many connections through real namespaces")
-	}
+	testenv.Slow(t, "opens many connections through real namespaces")
 	t.Parallel()
 	c := newCluster(t)
 	c.set(service(clusterIP, c.b))
@@ -384,9 +371,7 @@ func TestProxyWithoutATableRepairsItAfterTheFirstService(t *testing.T) {
 }
 
 func TestAgentsAndClustersShareLoopback(t *testing.T) {
-	if testing.Short() {
-		t.Skip("waits for the kernel and the proxy in real time")
-	}
+	testenv.Slow(t, "waits for the kernel and the proxy in real time")
 	t.Parallel()
 	m, id := newMachine(t, "127.0.0.1"), newClusterID()
 	x, y := m.serve("127.77.1.1"), m.serve("127.77.2.1")
@@ -418,9 +403,7 @@ func TestAgentsAndClustersShareLoopback(t *testing.T) {
 }
 
 func TestLeavesAddressesInUseAlone(t *testing.T) {
-	if testing.Short() {
-		t.Skip("waits for the kernel and the proxy in real time")
-	}
+	testenv.Slow(t, "waits for the kernel and the proxy in real time")
 	t.Parallel()
 	c := newCluster(t)
 	c.set(service(clusterIP, c.a))
@@ -473,14 +456,10 @@ func TestEndpointsGetEqualShares(t *testing.T) {
 }
 
 func TestTheNftToolListsTheRules(t *testing.T) {
-	if testing.Short() {
-		t.Skip("runs nft in real namespaces")
-	}
+	testenv.Slow(t, "runs nft in real namespaces")
 	t.Parallel()
 	c := newCluster(t)
-	if _, err := exec.LookPath("nft"); err != nil && os.Getenv("CI") != "true" {
-		t.Skip(err)
-	}
+	testenv.Program(t, "nft")
 	c.set(sticky(time.Hour, c.a))
 	c.n1.do(func() {
 		out, err := exec.Command("nft", "list", "ruleset").CombinedOutput()

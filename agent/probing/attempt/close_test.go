@@ -12,7 +12,6 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
-	"os"
 	"os/exec"
 	"runtime"
 	"strings"
@@ -26,6 +25,7 @@ import (
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 func tcpProbe(port int32) *Request {
@@ -263,12 +263,8 @@ func TestWaitReturnsAfterServerClosesOrAtItsLimit(t *testing.T) {
 
 // Node 20 ends the process if a socket without an error handler is reset (https://nodejs.org/api/events.html#error-events).
 func TestNodeServerThatGreetsFirstSurvivesTCPProbes(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts a real Node.js server")
-	}
-	if _, err := exec.LookPath("node"); err != nil && os.Getenv("CI") != "true" {
-		t.Skip("node is not installed")
-	}
+	testenv.Slow(t, "starts a real Node.js server")
+	testenv.Program(t, "node")
 	const probes = 1000
 	node := exec.CommandContext(t.Context(), "node", "-e", `
 		let closed = 0;

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 // The ways in which a test server ends a connection after its response.
@@ -158,9 +159,7 @@ var responses = []string{
 }
 
 func TestFastAndStandardHTTPPathsAgree(t *testing.T) {
-	if testing.Short() {
-		t.Skip("makes hundreds of attempts; the seeds of the fuzz tests compare the paths too")
-	}
+	testenv.Slow(t, "makes hundreds of attempts; the seeds of the fuzz tests compare the paths too")
 	for i, result := range responses {
 		for ending := range endings {
 			for _, splits := range [][]byte{nil, {1, 7, 5, 1}, {16, 1, 1, 1}} {

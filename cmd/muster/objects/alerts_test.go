@@ -14,6 +14,7 @@ import (
 	"github.com/musterhq/muster/coordinator/checks/verdict"
 	"github.com/musterhq/muster/internal/model/silence"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 // fixedAlerter has alerts and receivers that never change.
@@ -113,9 +114,7 @@ func TestEachReceiverHasOneLineWithItsState(t *testing.T) {
 }
 
 func TestAlertsAreListedInFullAndWhyShowsThoseOfItsTarget(t *testing.T) {
-	if testing.Short() {
-		t.Skip("lists many alerts")
-	}
+	testenv.Slow(t, "lists many alerts")
 	target := func(namespace, check string) verdict.TargetID {
 		return verdict.TargetID{Check: spec.ObjectName{Namespace: namespace, Name: check}, URL: "http://x/"}
 	}

@@ -19,12 +19,11 @@ import (
 	"github.com/musterhq/muster/internal/apicall/object"
 	"github.com/musterhq/muster/internal/model/kind"
 	"github.com/musterhq/muster/internal/model/manifest"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 func TestLargeFilesAreReadAndLargeDocumentsRefused(t *testing.T) {
-	if testing.Short() {
-		t.Skip("46 MiB of YAML take half a minute under the race detector")
-	}
+	testenv.Slow(t, "46 MiB of YAML take half a minute under the race detector")
 	s := newShell(t, newCluster(t))
 	pod := func(name string, size int) string {
 		return fmt.Sprintf("apiVersion: v1\nkind: Pod\nmetadata: {name: %s}\nspec: {containers: [{name: c, command: [x]}]}\n# %s\n",
@@ -124,9 +123,7 @@ func TestBatchEndsAtNewKind(t *testing.T) {
 }
 
 func TestOutputOfGetAppliesWithoutWarnings(t *testing.T) {
-	if testing.Short() {
-		t.Skip("runs many commands")
-	}
+	testenv.Slow(t, "runs many commands")
 	s := newShell(t, aCluster(t))
 	for _, what := range []string{"pods", "pod/web", "deployments"} {
 		for _, format := range []string{"yaml", "json"} {
@@ -192,9 +189,7 @@ func shellWithAlerter(t *testing.T, alerter fixedAlerter) *shell {
 }
 
 func TestReplaceChangesEveryImmutableField(t *testing.T) {
-	if testing.Short() {
-		t.Skip("runs many commands")
-	}
+	testenv.Slow(t, "runs many commands")
 	s := realShell(t)
 	for i, c := range []struct{ version, kind, body, from, to string }{
 		{"v1", "Pod", "spec: {containers: [{name: c, command: [VALUE]}]}", "a", "b"},
@@ -226,9 +221,7 @@ func TestReplaceChangesEveryImmutableField(t *testing.T) {
 }
 
 func TestReplaceReportsDeletionAfterTimeout(t *testing.T) {
-	if testing.Short() {
-		t.Skip("waits for a timeout")
-	}
+	testenv.Slow(t, "waits for a timeout")
 	t.Parallel()
 	s := realShell(t)
 	s.runWith(stored, "apply", "-f", "-")

@@ -21,6 +21,7 @@ import (
 	api "github.com/musterhq/muster/client"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 // checkShell returns a shell for a real API with three real outposts, and a web server whose status the test sets.
@@ -152,9 +153,7 @@ func TestAnEditSaysWhenItDeletesHistory(t *testing.T) {
 }
 
 func TestWaitSeesEachVerdictOfAFlappingTarget(t *testing.T) {
-	if testing.Short() {
-		t.Skip("waits for real probes")
-	}
+	testenv.Slow(t, "waits for real probes")
 	t.Parallel()
 	s, url, status := checkShell(t)
 	s.runWith(`{apiVersion: muster.dev/v1, kind: Check, metadata: {name: shop}, spec: {periodSeconds: 1, failureThreshold: 1, targets: ["`+
@@ -261,9 +260,7 @@ func TestApplyChecksTheObjectsThatACheckNames(t *testing.T) {
 }
 
 func TestTargetsOfAllChecksArePagedInOrder(t *testing.T) {
-	if testing.Short() {
-		t.Skip("lists 1,600 targets")
-	}
+	testenv.Slow(t, "lists 1,600 targets")
 	s := realShell(t)
 	var want []string
 	for _, name := range []string{"a", "a-b", "a.b", "b"} {

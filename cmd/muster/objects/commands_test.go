@@ -17,6 +17,7 @@ import (
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 // lines splits a table into rows of words.
@@ -186,9 +187,7 @@ func TestStatusAsTextAndJSON(t *testing.T) {
 }
 
 func TestDeleteWaitsUntilObjectIsGone(t *testing.T) {
-	if testing.Short() {
-		t.Skip("waits for a timeout")
-	}
+	testenv.Slow(t, "waits for a timeout")
 	t.Parallel()
 	f := aCluster(t)
 	s := newShell(t, f)
@@ -342,9 +341,7 @@ func TestWatchResumesAfterCoordinatorRestart(t *testing.T) {
 }
 
 func TestGetWatchPrintsListAndThenChanges(t *testing.T) {
-	if testing.Short() {
-		t.Skip("waits for a timeout")
-	}
+	testenv.Slow(t, "waits for a timeout")
 	t.Parallel()
 	f := aCluster(t)
 	s := newShell(t, f)
@@ -500,9 +497,7 @@ func TestDescribeShowsProbesConditionsAndEvents(t *testing.T) {
 }
 
 func TestObjectsHaveKubernetesShape(t *testing.T) {
-	if testing.Short() {
-		t.Skip("runs a command for each field")
-	}
+	testenv.Slow(t, "runs a command for each field")
 	f := aCluster(t)
 	p := webPod("full", "n1", true)
 	p.Meta.DeleteTime, p.Meta.DeleteGrace = timestamppb.New(time.Date(2026, 1, 2, 3, 4, 5, 600e6, time.UTC)), seconds(2)

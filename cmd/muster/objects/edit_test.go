@@ -11,6 +11,7 @@ import (
 
 	"github.com/musterhq/muster/internal/model/kind"
 	"github.com/musterhq/muster/internal/model/manifest"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 const editedPod = `{containers: [{name: c, command: [x]}]}`
@@ -55,9 +56,7 @@ func editShell(t *testing.T, kindName string) *shell {
 }
 
 func TestEditChangesEveryKindThatApplyAccepts(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts a cluster and an editor for each kind")
-	}
+	testenv.Slow(t, "starts a cluster and an editor for each kind")
 	temp := t.TempDir()
 	for _, k := range kind.Listable() {
 		if !manifest.IsStoredKind(k.Name) {

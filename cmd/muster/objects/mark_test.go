@@ -11,12 +11,11 @@ import (
 	"github.com/musterhq/muster/internal/clientconfig"
 	"github.com/musterhq/muster/internal/model/kind"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 func TestApplyRemovesOnlyItsOwnKeys(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts a cluster for each kind")
-	}
+	testenv.Slow(t, "starts a cluster for each kind")
 	for _, k := range kind.All() {
 		if k.Form == nil {
 			continue
@@ -140,9 +139,7 @@ func (r *repository) diffAsViewer(flags ...string) result {
 }
 
 func TestAViewerGetsTheSameDiffAsAnEditor(t *testing.T) {
-	if testing.Short() {
-		t.Skip("runs many commands")
-	}
+	testenv.Slow(t, "runs many commands")
 	r := newRepository(t)
 	compare := func(exit int, flags ...string) {
 		t.Helper()

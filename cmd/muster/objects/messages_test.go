@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/musterhq/muster/internal/clientconfig"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 var update = flag.Bool("update", false, "update the golden files in testdata")
@@ -235,9 +236,7 @@ spec: {targets: ["https://shop.example.test/"], alert: false, http: {followRedir
 `
 
 func TestEveryKindSupportsLabelDiffAndReapply(t *testing.T) {
-	if testing.Short() {
-		t.Skip("runs the same commands for every kind")
-	}
+	testenv.Slow(t, "runs the same commands for every kind")
 	s := realShell(t)
 	if a := s.runWith(everyKind, "apply", "-f", "-"); a.status != 0 || strings.Count(a.stdout, "created") != 7 {
 		t.Fatalf("%+v", a)

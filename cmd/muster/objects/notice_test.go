@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/internal/model/check"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 func noticeManifest(name, fields string) string {
@@ -15,9 +16,7 @@ func noticeManifest(name, fields string) string {
 }
 
 func TestNoticePausesChecksUntilItIsResumed(t *testing.T) {
-	if testing.Short() {
-		t.Skip("waits for real probes")
-	}
+	testenv.Slow(t, "waits for real probes")
 	t.Parallel()
 	s, url, _ := checkShell(t)
 	s.shows("create notice work -l team=shop --message Upgrade --for 1d", `(?s)^notice/work created\n.*selects no check.*exit 0`)
@@ -66,9 +65,7 @@ func TestResumeClosesOnlyTheOpenWindowOfASchedule(t *testing.T) {
 }
 
 func TestNamespaceHasALimitOfNotices(t *testing.T) {
-	if testing.Short() {
-		t.Skip("creates as many notices as a namespace may have")
-	}
+	testenv.Slow(t, "creates as many notices as a namespace may have")
 	t.Parallel()
 	s, _, _ := checkShell(t)
 	var all strings.Builder

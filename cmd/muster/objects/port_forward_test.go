@@ -15,6 +15,7 @@ import (
 	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/model/kind"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 // syncBuffer is a buffer that is safe for concurrent use.
@@ -127,9 +128,7 @@ func TestPortForwardSurvivesFailedConnection(t *testing.T) {
 }
 
 func TestPortForwardLimitsConnections(t *testing.T) {
-	if testing.Short() {
-		t.Skip("opens more than 100 connections")
-	}
+	testenv.Slow(t, "opens more than 100 connections")
 	s := newShell(t, aCluster(t))
 	stdout, stderr, stop := s.background("port-forward", "pod/web", ":80", "--address=127.0.0.1")
 	defer stop()

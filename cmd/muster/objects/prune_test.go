@@ -16,6 +16,7 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/model/kind"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 // repository is a directory of manifests, with an empty cluster to apply them to.
@@ -104,9 +105,7 @@ func (r *repository) meddle(k *kind.Kind, name string) {
 }
 
 func TestEveryKindIsPrunedOrOnlyNamed(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts a cluster for each kind")
-	}
+	testenv.Slow(t, "starts a cluster for each kind")
 	for _, k := range kind.All() {
 		if k.Form == nil || !k.Namespaced {
 			continue
@@ -357,9 +356,7 @@ func TestPruningDeletesNothingWithoutInput(t *testing.T) {
 }
 
 func TestPruningLeavesAnObjectThatChangesAfterTheList(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts a cluster for each kind")
-	}
+	testenv.Slow(t, "starts a cluster for each kind")
 	for _, k := range kind.All() {
 		if k.Form == nil || !k.Namespaced || k == kind.PersistentVolumeClaim || k == kind.StatefulSet || k == kind.Pod {
 			continue
@@ -378,9 +375,7 @@ func TestPruningLeavesAnObjectThatChangesAfterTheList(t *testing.T) {
 
 // The same two checks are created and pruned once for each pair of faults.
 func TestPruningKeepsTheSecretAfterAnyFailedDeletionAndTheNextRunFinishes(t *testing.T) {
-	if testing.Short() {
-		t.Skip("runs 60 commands")
-	}
+	testenv.Slow(t, "runs 60 commands")
 	type fault struct {
 		// isGone is true if the check is deleted despite the error. Without an error, another client was faster.
 		isGone bool

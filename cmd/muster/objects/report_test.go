@@ -4,12 +4,12 @@ import (
 	"net/http"
 	"testing"
 	"time"
+
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 func TestReportOutlivesTheCheck(t *testing.T) {
-	if testing.Short() {
-		t.Skip("waits for an outage")
-	}
+	testenv.Slow(t, "waits for an outage")
 	t.Parallel()
 	s, url, status := checkShell(t)
 	s.shows("report", `^no checks of 20\d\d-\d\d in namespace "default"`)

@@ -15,6 +15,7 @@ import (
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 func TestRolloutStatusMatchesKubectl(t *testing.T) {
@@ -246,9 +247,7 @@ func TestCordonPrintsTheEndOfADrainOnlyIfItHasBegunOne(t *testing.T) {
 }
 
 func TestDrainRetriesBudgetRefusalsAndReportsRemainingPods(t *testing.T) {
-	if testing.Short() {
-		t.Skip("waits for retries and a timeout")
-	}
+	testenv.Slow(t, "waits for retries and a timeout")
 	t.Parallel()
 	f := aCluster(t)
 	s := newShell(t, f)
@@ -287,9 +286,7 @@ func TestDrainRetriesBudgetRefusalsAndReportsRemainingPods(t *testing.T) {
 }
 
 func TestDrainSkipsPodThatFinishesDuringEviction(t *testing.T) {
-	if testing.Short() {
-		t.Skip("waits for a drain")
-	}
+	testenv.Slow(t, "waits for a drain")
 	t.Parallel()
 	f := aCluster(t)
 	s := newShell(t, f)
@@ -310,9 +307,7 @@ func TestDrainSkipsPodThatFinishesDuringEviction(t *testing.T) {
 }
 
 func TestDrainNeedsFlagForPodsWithEmptyDir(t *testing.T) {
-	if testing.Short() {
-		t.Skip("waits for two drains")
-	}
+	testenv.Slow(t, "waits for two drains")
 	t.Parallel()
 	f := aCluster(t)
 	p := webPod("web", "n1", true)
@@ -332,9 +327,7 @@ func TestDrainNeedsFlagForPodsWithEmptyDir(t *testing.T) {
 }
 
 func TestDrainNeedsForceForPodsWithLocalData(t *testing.T) {
-	if testing.Short() {
-		t.Skip("waits for a drain")
-	}
+	testenv.Slow(t, "waits for a drain")
 	t.Parallel()
 	f := aCluster(t)
 	p := webPod("web", "n1", true)

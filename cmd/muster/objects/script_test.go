@@ -11,6 +11,7 @@ import (
 
 	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/internal/clientconfig"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 func TestMain(m *testing.M) {
@@ -22,9 +23,7 @@ func TestMain(m *testing.M) {
 
 // TestScripts runs the client commands as processes. Each script has a separate cluster.
 func TestScripts(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts a process for each command")
-	}
+	testenv.Slow(t, "starts a process for each command")
 	testscript.Run(t, testscript.Params{
 		Dir: filepath.Join("testdata", "script"),
 		Setup: func(e *testscript.Env) error {

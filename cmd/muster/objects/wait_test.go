@@ -3,12 +3,12 @@ package objects
 import (
 	"strings"
 	"testing"
+
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 func TestWaitPrintsObjectsInArgumentOrder(t *testing.T) {
-	if testing.Short() {
-		t.Skip("waits for a timeout")
-	}
+	testenv.Slow(t, "waits for a timeout")
 	t.Parallel()
 	f := aCluster(t)
 	f.setPod(webPod("web3", "n1", true))

@@ -12,6 +12,7 @@ import (
 	"github.com/musterhq/muster/coordinator/alert/rules"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 const someMinutes = 5 * time.Minute
@@ -60,9 +61,7 @@ var faults = []struct {
 }
 
 func TestAProblemGivesOneAlertAndOneEndDespiteFlappingAndTakeovers(t *testing.T) {
-	if testing.Short() {
-		t.Skip("takes too many steps for the race detector")
-	}
+	testenv.Slow(t, "takes too many steps for the race detector")
 	for seed := range 10 * len(faults) {
 		fault := faults[seed%len(faults)]
 		inCluster(t, fmt.Sprint(fault.alert, seed), func(f *fixture) {

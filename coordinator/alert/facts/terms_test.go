@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/coordinator/alert/rules"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 // killLeaders lets some leaders die, each after a term of the given length.
@@ -132,9 +133,7 @@ func TestLeadersThatDieAgainAndAgainAreOneAlert(t *testing.T) {
 }
 
 func TestNoWaitStartsAgainWithANewLeader(t *testing.T) {
-	if testing.Short() {
-		t.Skip("takes too many steps for the race detector")
-	}
+	testenv.Slow(t, "takes too many steps for the race detector")
 	// Each step measures the seconds until the alert begins or ends. A wait that outlasts the rest would make the third step faster.
 	steps := []struct {
 		bad  bool

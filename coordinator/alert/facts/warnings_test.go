@@ -7,6 +7,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 var (
@@ -139,9 +140,7 @@ func TestAReadyNodeWithoutItsDaemonPodIsOneAlert(t *testing.T) {
 }
 
 func TestDaemonPodsWithAnotherAlertOrAPlannedAbsenceAreNotReported(t *testing.T) {
-	if testing.Short() {
-		t.Skip("takes too many steps for the race detector")
-	}
+	testenv.Slow(t, "takes too many steps for the race detector")
 	for want, pods := range map[string]map[string]*spec.PodStatus{
 		"+PodCrashLooping":     {"n1": &ready, "n2": &crashing},
 		"+ProbeErrored":        {"n1": &ready, "n2": &badReadiness},
@@ -256,9 +255,7 @@ func TestADeploymentPastItsDeadlineIsOneAlert(t *testing.T) {
 }
 
 func TestOtherRolloutsAreStuckAfterTenMinutesWithoutProgress(t *testing.T) {
-	if testing.Short() {
-		t.Skip("takes too many steps for the race detector")
-	}
+	testenv.Slow(t, "takes too many steps for the race detector")
 	// roll writes a StatefulSet with three pods, of which the pod with the given revision is not ready.
 	roll := func(f *fixture, strategy spec.UpdateStrategy, updated int32, revision string) {
 		f.put(store.StatefulSets, "db", &spec.StatefulSet{Meta: meta("db"), Spec: spec.StatefulSetSpec{Replicas: 3, UpdateStrategy: strategy}})

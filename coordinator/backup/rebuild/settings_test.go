@@ -12,6 +12,7 @@ import (
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/trust"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 // saveSettings returns a snapshot that has settings and no Secrets, and the file with its key.
@@ -33,9 +34,7 @@ func saveSettings(t *testing.T, onlyDefaults bool) (file, keyFile string) {
 }
 
 func TestRestoreNeverLosesSettingsSilently(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts etcd several times")
-	}
+	testenv.Slow(t, "starts etcd several times")
 	withSettings, key := saveSettings(t, false)
 	withDefaults, otherKey := saveSettings(t, true)
 	for name, c := range map[string]struct {

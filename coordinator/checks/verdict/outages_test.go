@@ -12,6 +12,7 @@ import (
 	"github.com/musterhq/muster/coordinator/checks/uptime"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 // outage fails all attempts for a time, and then lets them pass for a time.
@@ -124,9 +125,7 @@ func TestOnlyARecoveryOrANewURLEndsAnOutage(t *testing.T) {
 }
 
 func TestAnOutageHasItsVotesAfterSixtyNightlyWindows(t *testing.T) {
-	if testing.Short() {
-		t.Skip("simulates 120 nights")
-	}
+	testenv.Slow(t, "simulates 120 nights")
 	for _, stopsAtNight := range []bool{false, true} {
 		w := healthyWeb(t)
 		w.outage(time.Minute, time.Minute)

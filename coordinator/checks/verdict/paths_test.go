@@ -12,6 +12,7 @@ import (
 	"github.com/musterhq/muster/coordinator/checks/voters"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 // pathFixture has one check, whose targets are addresses. The nodes n1 to n3 report each of them every second, without thresholds.
@@ -210,9 +211,7 @@ func TestOneFailingNodeIsComparedWithOnePassingNode(t *testing.T) {
 }
 
 func TestOneTraceCountsForAllTargetsOfItsNetwork(t *testing.T) {
-	if testing.Short() {
-		t.Skip("simulates 200 targets")
-	}
+	testenv.Slow(t, "simulates 200 targets")
 	for _, format := range []string{"10.80.6.%d", "2001:db8:1:%d::1"} {
 		var addresses []string
 		for i := range 200 {
@@ -350,9 +349,7 @@ func TestFailingVoteDoesNotKeepTheCompletePathToANeighbour(t *testing.T) {
 }
 
 func TestRequestsBeyondTheQueueAreDroppedAndSayWhy(t *testing.T) {
-	if testing.Short() {
-		t.Skip("simulates 40 targets for minutes")
-	}
+	testenv.Slow(t, "simulates 40 targets for minutes")
 	var addresses []string
 	for i := range 40 {
 		addresses = append(addresses, fmt.Sprintf("10.80.%d.2", 10+i))

@@ -34,6 +34,7 @@ import (
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/reason"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 // method is a method of the API, with the URI of a caller that may use it.
@@ -279,9 +280,7 @@ func TestACallWaitsAsLongAsTheTermIsBeingBuilt(t *testing.T) {
 }
 
 func TestAnUnsentCallWaitsFiveSecondsForAnotherLeader(t *testing.T) {
-	if testing.Short() {
-		t.Skip("retries a connection hundreds of times")
-	}
+	testenv.Slow(t, "retries a connection hundreds of times")
 	forEach(t, forwardable, func(m method, a, b *coordinator) {
 		a.listener.Close()
 		b.follow(a)

@@ -7,13 +7,12 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 // The largest supported fleet has 450,000 probes. This test measures a tenth of them.
 func TestProbesOfLargeFleetFitInOneGibibyte(t *testing.T) {
-	if testing.Short() {
-		t.Skip("moves too many bytes for the race detector")
-	}
+	testenv.Slow(t, "moves too many bytes for the race detector")
 	const fleet, part = 450_000, 10
 	used := func() uint64 {
 		runtime.GC()

@@ -16,6 +16,7 @@ import (
 	"github.com/musterhq/muster/coordinator/store/etcd/etcdtest"
 	"github.com/musterhq/muster/coordinator/store/storetest"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 func TestMain(m *testing.M) {
@@ -73,9 +74,7 @@ func withUser(t *testing.T, s *etcdtest.Server) string {
 }
 
 func TestExternalEtcdConforms(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts etcd in child processes")
-	}
+	testenv.Slow(t, "starts etcd in child processes")
 	t.Parallel()
 	suite := func(start func(t *testing.T) ClientConfig) func(t *testing.T) {
 		return func(t *testing.T) {
@@ -150,9 +149,7 @@ func TestConnectWarnsAboutVersionWithStaleReads(t *testing.T) {
 }
 
 func TestConnectFailsOnAuthErrorAndWaitsForServer(t *testing.T) {
-	if testing.Short() {
-		t.Skip("waits for a real etcd")
-	}
+	testenv.Slow(t, "waits for a real etcd")
 	t.Parallel()
 	s := etcdtest.Start(t, etcdtest.Config{})
 	cfg := configFor(s)
@@ -190,9 +187,7 @@ func TestConnectFailsOnAuthErrorAndWaitsForServer(t *testing.T) {
 }
 
 func TestStoreRecoversAfterEtcdOutage(t *testing.T) {
-	if testing.Short() {
-		t.Skip("takes most of a minute")
-	}
+	testenv.Slow(t, "takes most of a minute")
 	t.Parallel()
 	s := etcdtest.Start(t, etcdtest.Config{})
 	db := connect(t, configFor(s))
@@ -237,9 +232,7 @@ func TestStoreRecoversAfterEtcdOutage(t *testing.T) {
 }
 
 func TestFullExternalEtcdReturnsErrFull(t *testing.T) {
-	if testing.Short() {
-		t.Skip("moves too many bytes for the race detector")
-	}
+	testenv.Slow(t, "moves too many bytes for the race detector")
 	t.Parallel()
 	db := connect(t, configFor(etcdtest.Start(t, etcdtest.Config{QuotaBytes: minQuota})))
 	var err error

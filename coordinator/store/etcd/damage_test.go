@@ -10,6 +10,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 // populatedDir returns the data directory of a cleanly stopped etcd with some records.
@@ -80,9 +81,7 @@ func TestDamagedFilesAreReported(t *testing.T) {
 }
 
 func TestAMemberWhoseLogEndsBeforeItsDatabaseIsReadySoon(t *testing.T) {
-	if testing.Short() {
-		t.Skip("makes many writes, and restarts etcd")
-	}
+	testenv.Slow(t, "makes many writes, and restarts etcd")
 	t.Parallel()
 	dir := populatedDir(t)
 	if err := os.RemoveAll(filepath.Join(dir, "member", "wal")); err != nil {

@@ -25,6 +25,7 @@ import (
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/storetest"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 // jsonCodec is a minimal Codec. It supports only the records that the conformance suite writes.
@@ -134,9 +135,7 @@ func TestRecordsOutliveTheProcess(t *testing.T) {
 }
 
 func TestUsedBytesFallAfterCompaction(t *testing.T) {
-	if testing.Short() {
-		t.Skip("writes many megabytes")
-	}
+	testenv.Slow(t, "writes many megabytes")
 	s := open(t, t.TempDir(), minQuota)
 	put := func(size int) int64 {
 		key := store.Key{Family: store.Config, Name: "a"}
@@ -289,9 +288,7 @@ func TestAListLongerThanAPageIsOfOneRevision(t *testing.T) {
 }
 
 func TestEveryListIsOfOneRevisionWhileOthersWrite(t *testing.T) {
-	if testing.Short() {
-		t.Skip("makes many writes")
-	}
+	testenv.Slow(t, "makes many writes")
 	s := open(t, t.TempDir(), 0)
 	s.page = 1000
 	key := func(name string) store.Key { return store.Key{Family: store.Config, Name: name} }

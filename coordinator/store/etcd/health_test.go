@@ -3,6 +3,7 @@ package etcd
 import (
 	"context"
 	"errors"
+	"fmt"
 	"strings"
 	"sync"
 	"testing"
@@ -12,6 +13,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 // After an error, ext4 with errors=remount-ro refuses to open a file for writing. But it keeps the flag rw, and the removal of an absent
@@ -21,11 +23,11 @@ func TestWritableReportsAFileSystemThatHasStoppedAfterAnError(t *testing.T) {
 	s := open(t, t.TempDir(), 0)
 	file := databaseFile(s.reserve.dir)
 	if err := unix.Mount(file, file, "", unix.MS_BIND, ""); err != nil {
-		t.Skipf("cannot mount a file: %v", err)
+		testenv.Unprivileged(t, fmt.Sprintf("cannot mount a file: %v", err))
 	}
 	defer unix.Unmount(file, unix.MNT_DETACH)
 	if err := unix.Mount("", file, "", unix.MS_BIND|unix.MS_REMOUNT|unix.MS_RDONLY, ""); err != nil {
-		t.Skipf("cannot make the mount read-only: %v", err)
+		testenv.Unprivileged(t, fmt.Sprintf("cannot make the mount read-only: %v", err))
 	}
 	if err := s.Writable(t.Context()); !errors.Is(err, unix.EROFS) {
 		t.Errorf("got %v, want %v", err, unix.EROFS)
@@ -33,9 +35,7 @@ func TestWritableReportsAFileSystemThatHasStoppedAfterAnError(t *testing.T) {
 }
 
 func TestWritableReportsAHangAndItsEnd(t *testing.T) {
-	if testing.Short() {
-		t.Skip("waits for timeouts")
-	}
+	testenv.Slow(t, "waits for timeouts")
 	t.Parallel()
 	for name, lock := range map[string]func(*Store) sync.Locker{
 		"database": func(s *Store) sync.Locker { return s.server.Server.Backend().BatchTx() },

@@ -12,6 +12,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 func liveMiB() int {
@@ -35,9 +36,7 @@ func putBlob(t *testing.T, s *Store, name string, size int) int64 {
 
 // etcd 3.7 keeps 5,000 Raft entries in memory by default, and loads up to 10,000 at a start (etcdserver/server.go).
 func TestOldVersionsAreNotKeptInMemory(t *testing.T) {
-	if testing.Short() {
-		t.Skip("moves too many bytes for the race detector")
-	}
+	testenv.Slow(t, "moves too many bytes for the race detector")
 	const writes, size, limitMiB = 640, 128 << 10, 40 // 80 MiB are written
 	dir, before := t.TempDir(), liveMiB()
 	s := open(t, dir, 0)
@@ -64,9 +63,7 @@ func TestOldVersionsAreNotKeptInMemory(t *testing.T) {
 }
 
 func TestPreloadFreesEachValueAfterDecodingIt(t *testing.T) {
-	if testing.Short() {
-		t.Skip("writes many megabytes")
-	}
+	testenv.Slow(t, "writes many megabytes")
 	f, err := readFile(databaseFile(populatedDir(t)), jsonCodec{})
 	if err == nil {
 		err = f.reading.Wait()
@@ -80,9 +77,7 @@ func TestPreloadFreesEachValueAfterDecodingIt(t *testing.T) {
 }
 
 func TestPagesOfLargeRecordsAreLimitedInBytes(t *testing.T) {
-	if testing.Short() {
-		t.Skip("moves too many bytes for the race detector")
-	}
+	testenv.Slow(t, "moves too many bytes for the race detector")
 	const small, large = 10 * store.MaxOps, 64
 	s := open(t, t.TempDir(), 0)
 	for i := 0; i < small; i += store.MaxOps { // they come first, and must not enlarge the pages of the next family
@@ -116,9 +111,7 @@ func TestPagesOfLargeRecordsAreLimitedInBytes(t *testing.T) {
 }
 
 func TestSubscriberIsDroppedAtItsLimitInBytes(t *testing.T) {
-	if testing.Short() {
-		t.Skip("writes more than 64 MiB")
-	}
+	testenv.Slow(t, "writes more than 64 MiB")
 	s := open(t, t.TempDir(), 0)
 	cache := store.NewCache(s, slog.New(slog.DiscardHandler))
 	go func() { _ = cache.Run(t.Context()) }()

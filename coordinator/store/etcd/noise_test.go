@@ -4,13 +4,13 @@ import (
 	"os/exec"
 	"strings"
 	"testing"
+
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 // isNoise depends on the texts of etcd. This test fails if an upgrade changes one of them.
 func TestEtcdStillLogsTheNoise(t *testing.T) {
-	if testing.Short() {
-		t.Skip("reads etcd's source code")
-	}
+	testenv.Slow(t, "reads etcd's source code")
 	dir, err := exec.CommandContext(t.Context(), "go", "list", "-m", "-f", "{{.Dir}}", "go.etcd.io/etcd/server/v3").Output()
 	if err != nil {
 		t.Fatal(err)

@@ -14,6 +14,7 @@ import (
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/etcd/etcdtest"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 // samples returns large writes for each priority.
@@ -42,9 +43,7 @@ func settleSize(s *Store) {
 // fillUp writes new keys until the store refuses the priority.
 func fillUp(t *testing.T, s *Store, p priority) {
 	t.Helper()
-	if testing.Short() {
-		t.Skip("moves too many bytes for the race detector")
-	}
+	testenv.Slow(t, "moves too many bytes for the race detector")
 	w := samples()[p][0]
 	for i := range 1000 {
 		w.Key.Name = fmt.Sprint(i)
@@ -60,9 +59,7 @@ func fillUp(t *testing.T, s *Store, p priority) {
 
 // At its own quota, etcd 3.7.5 refuses every put and every lease (etcdserver/apply/capped.go).
 func TestNoWritesTakeTheRoomOfAHigherPriority(t *testing.T) {
-	if testing.Short() {
-		t.Skip("fills a store")
-	}
+	testenv.Slow(t, "fills a store")
 	s := open(t, t.TempDir(), minQuota)
 	for filled := range leadership {
 		fillUp(t, s, filled)
@@ -86,9 +83,7 @@ func TestNoWritesTakeTheRoomOfAHigherPriority(t *testing.T) {
 // The quota of etcd 3.7.5 limits the file, and not the size in use (storage/quota.go). bbolt needs adjacent pages for a value, so with
 // values of 400 KiB the file grows although up to a fifth of it is free.
 func TestAnExternalEtcdWithALargeFileKeepsRoomForElections(t *testing.T) {
-	if testing.Short() {
-		t.Skip("moves too many bytes for the race detector")
-	}
+	testenv.Slow(t, "moves too many bytes for the race detector")
 	t.Parallel()
 	const quota = 16 << 20
 	server := etcdtest.Start(t, etcdtest.Config{QuotaBytes: quota})
@@ -131,9 +126,7 @@ func TestAnExternalEtcdWithALargeFileKeepsRoomForElections(t *testing.T) {
 }
 
 func TestFramesOfLatenciesLeaveAFifthOfTheQuota(t *testing.T) {
-	if testing.Short() {
-		t.Skip("fills a store")
-	}
+	testenv.Slow(t, "fills a store")
 	s := open(t, t.TempDir(), minQuota)
 	var err error
 	for i := 0; err == nil; i++ {
@@ -151,9 +144,7 @@ func TestFramesOfLatenciesLeaveAFifthOfTheQuota(t *testing.T) {
 // later. A page has up to four values. So after large writes, the size falls by megabytes although nothing was deleted.
 // On a busy machine it includes more commits, because etcd ends its own read in the background. So the test keeps a read open too.
 func TestAFullStoreStaysFullUntilRecordsAreDeleted(t *testing.T) {
-	if testing.Short() {
-		t.Skip("moves too many bytes for the race detector")
-	}
+	testenv.Slow(t, "moves too many bytes for the race detector")
 	s := open(t, t.TempDir(), 4*fullMargin) // the least quota that has the margin of a coordinator's store
 	database := s.server.Server.Backend()
 	read := database.ConcurrentReadTx()
@@ -190,9 +181,7 @@ func fillAndDelete(t *testing.T, s *Store) (revision int64) {
 
 // etcd 3.7.5 measures its database only at a commit, and commits only after a write (storage/backend/backend.go).
 func TestAFullStoreHasRoomAfterEachCompactionAndThenWritesNothing(t *testing.T) {
-	if testing.Short() {
-		t.Skip("fills a store")
-	}
+	testenv.Slow(t, "fills a store")
 	t.Parallel()
 	s := open(t, t.TempDir(), minQuota)
 	var maintaining sync.WaitGroup
@@ -220,9 +209,7 @@ func TestAFullStoreHasRoomAfterEachCompactionAndThenWritesNothing(t *testing.T) 
 }
 
 func TestReclaimingOutlastsAnOpenRead(t *testing.T) {
-	if testing.Short() {
-		t.Skip("fills a store")
-	}
+	testenv.Slow(t, "fills a store")
 	s := open(t, t.TempDir(), minQuota)
 	fillAndDelete(t, s)
 	time.AfterFunc(300*time.Millisecond, s.server.Server.Backend().ConcurrentReadTx().RUnlock)
@@ -233,9 +220,7 @@ func TestReclaimingOutlastsAnOpenRead(t *testing.T) {
 }
 
 func TestAStartFreesSpace(t *testing.T) {
-	if testing.Short() {
-		t.Skip("fills a store")
-	}
+	testenv.Slow(t, "fills a store")
 	dir := t.TempDir()
 	s := open(t, dir, minQuota)
 	fillAndDelete(t, s)

@@ -15,6 +15,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 // smallDisk mounts a file system of 200 MiB and 200 inodes.
@@ -22,7 +23,7 @@ func smallDisk(t *testing.T) string {
 	t.Helper()
 	dir := t.TempDir()
 	if err := unix.Mount("none", dir, "tmpfs", 0, "size=200m,nr_inodes=200"); err != nil {
-		t.Skipf("cannot mount a file system: %v", err)
+		testenv.Unprivileged(t, fmt.Sprintf("cannot mount a file system: %v", err))
 	}
 	t.Cleanup(func() { _ = unix.Unmount(dir, unix.MNT_DETACH) })
 	return dir
@@ -67,9 +68,7 @@ func keepFull(t *testing.T, dir string) (stop func()) {
 // etcd 3.7.5 exits if it can't grow its database or allocate a WAL segment, and panics with "failed to save snapshot" if it can't
 // create a snapshot file (etcdserver/raft.go, etcdserver/server.go and storage/backend/batch_tx.go).
 func TestStoreSurvivesAFullDisk(t *testing.T) {
-	if testing.Short() {
-		t.Skip("fills a disk")
-	}
+	testenv.Slow(t, "fills a disk")
 	dir := smallDisk(t)
 	s := open(t, dir, 0)
 	key := store.Key{Family: store.Config, Name: "object"}
@@ -145,9 +144,7 @@ func TestStoreSurvivesAFullDisk(t *testing.T) {
 }
 
 func TestObsoleteSegmentsAreDeleted(t *testing.T) {
-	if testing.Short() {
-		t.Skip("moves too many bytes for the race detector")
-	}
+	testenv.Slow(t, "moves too many bytes for the race detector")
 	dir := t.TempDir()
 	s := open(t, dir, 0)
 	var revision int64

@@ -16,6 +16,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 // Harness is a store under test.
@@ -78,8 +79,8 @@ var slow = map[string]bool{
 func Run(t *testing.T, newStore func(t *testing.T) Harness) {
 	for name, test := range tests {
 		t.Run(name, func(t *testing.T) {
-			if testing.Short() && slow[name] {
-				t.Skip("waits for a lease, or makes many writes")
+			if slow[name] {
+				testenv.Slow(t, "waits for a lease, or makes many writes")
 			}
 			test(t, newStore(t))
 		})

@@ -10,6 +10,7 @@ import (
 
 	"github.com/musterhq/muster/integrations/operator/failover/plan"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 // losses has the state of two machines in each second. Each has three losses, of which one is too short for a deletion.
@@ -35,9 +36,7 @@ func TestTheModeReportNamesTheStepsOfEachLoss(t *testing.T) {
 }
 
 func TestAnInterruptionOnlyDelaysTheSteps(t *testing.T) {
-	if testing.Short() {
-		t.Skip("sends a thousand requests")
-	}
+	testenv.Slow(t, "sends a thousand requests")
 	for _, interruptions := range []string{
 		"...O.................O..................O........................O.....",
 		".KKK.......KK.......KKK..............W....W......KKKK......W...........",

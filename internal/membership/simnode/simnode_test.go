@@ -20,6 +20,7 @@ import (
 
 	"github.com/musterhq/muster/internal/membership"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 const clusterID = "test"
@@ -87,9 +88,7 @@ func await(t *testing.T, what string, done func() bool) {
 }
 
 func TestCoordinatorThatJoinsThroughANodeLearnsAllMembers(t *testing.T) {
-	if testing.Short() {
-		t.Skip("waits for real members")
-	}
+	testenv.Slow(t, "waits for real members")
 	t.Parallel()
 	const count = 1500 // their list is too large for one exchange with a new member
 	first := startCoordinator(t, "first")

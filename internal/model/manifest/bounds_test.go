@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 func TestEscapedSurrogatePairsOfJSONAreRead(t *testing.T) {
@@ -60,9 +61,7 @@ func countErrors(t *testing.T, objects []Object) int {
 }
 
 func TestErrorsPerDocumentAreLimited(t *testing.T) {
-	if testing.Short() {
-		t.Skip("decodes thousands of mistakes")
-	}
+	testenv.Slow(t, "decodes thousands of mistakes")
 	mistakes := 20 * MaxErrors
 	var fields, containers, annotations, items, warnings strings.Builder
 	for i := range mistakes {
@@ -143,9 +142,7 @@ func TestItemFailsEvenIfItsErrorsAreOmitted(t *testing.T) {
 }
 
 func TestLongStringsInErrorsAreTruncated(t *testing.T) {
-	if testing.Short() {
-		t.Skip("decodes very long strings")
-	}
+	testenv.Slow(t, "decodes very long strings")
 	long := strings.Repeat("é", 100000)
 	o := decodeOne(t,
 		fmt.Sprintf(`{"apiVersion":"v1","kind":"Pod","metadata":{"name":%q},"spec":{"restartPolicy":%q,%q:1}}`, long, long, long), Options{})

@@ -11,6 +11,7 @@ import (
 	"github.com/google/go-cmp/cmp/cmpopts"
 
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 // emptyValues returns the ways to leave a field of the type t empty, as JSON.
@@ -43,9 +44,7 @@ func emptyValues(t reflect.Type, support fieldSupport, key string) []string {
 // Each field of each Kubernetes type gets each empty value, and the result must equal that of the same manifest without the field. Most of
 // these manifests are incomplete, so the test compares their errors, and also the values that the mappings read.
 func TestEmptyFieldEqualsAbsentField(t *testing.T) {
-	if testing.Short() {
-		t.Skip("decodes thousands of manifests")
-	}
+	testenv.Slow(t, "decodes thousands of manifests")
 	t.Parallel()
 	type result struct {
 		Errors []string

@@ -20,6 +20,7 @@ import (
 
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/model/validation"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 const minimalPod = `
@@ -349,9 +350,7 @@ func fillLeaf(v reflect.Value) {
 // The test sets each field of the Kubernetes types in turn. Either the decoded object must change, or an error must name the
 // field or one of its parents.
 func TestNoFieldIsDroppedSilently(t *testing.T) {
-	if testing.Short() {
-		t.Skip("converts every field of every kind")
-	}
+	testenv.Slow(t, "converts every field of every kind")
 	for _, c := range forms {
 		for _, ignore := range []bool{false, true} {
 			t.Run(fmt.Sprintf("%s ignore=%v", c.Kind, ignore), func(t *testing.T) {

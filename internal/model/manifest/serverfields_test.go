@@ -10,6 +10,7 @@ import (
 	"sigs.k8s.io/yaml"
 
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 const printed = `
@@ -89,9 +90,7 @@ func TestPrintedListDecodesWithoutWarnings(t *testing.T) {
 }
 
 func TestListMayExceedTheDocumentLimit(t *testing.T) {
-	if testing.Short() {
-		t.Skip("decodes several megabytes")
-	}
+	testenv.Slow(t, "decodes several megabytes")
 	var items []any
 	for i := range 1000 {
 		items = append(items, map[string]any{

@@ -14,6 +14,7 @@ import (
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/model/validation"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 func webCheck(fields string) string {
@@ -50,9 +51,7 @@ func placesOf(p place) (places []place) {
 
 // The test compares with the same manifest in a spelling that has only one meaning. New fields are included automatically.
 func TestEachFieldReadsASpellingAsMeantOrNamesItself(t *testing.T) {
-	if testing.Short() {
-		t.Skip("decodes thousands of manifests")
-	}
+	testenv.Slow(t, "decodes thousands of manifests")
 	numbers := map[string]string{"010": "10", "+010": "10", "0_10": "10", "0x1F": "31", "1_000": "1000", "1e3": "1000", "2.0": "2"}
 	booleans := map[string]string{"off": "false", "Yes": "true", "n": "false", "TRUE": "true"}
 	texts := strings.Fields("off y True 010 0x1F 1e3 1.10 1_000 12:30 2030-01-31 .inf .nan NULL Null !word 18446744073709551616")
@@ -161,9 +160,7 @@ func TestKeysStayAsWrittenOnlyInOwnKinds(t *testing.T) {
 }
 
 func TestAliasesOfALongNumberAreBounded(t *testing.T) {
-	if testing.Short() {
-		t.Skip("parses megabytes of digits")
-	}
+	testenv.Slow(t, "parses megabytes of digits")
 	number := "0." + strings.Repeat("0", 100_000)
 	text := webCheck(`http: {json: [{path: a, in: [&n ` + number + strings.Repeat(", *n", 50) + `]}]}`)
 	if o := decodeOne(t, text, Options{}); !o.Failed() || !strings.Contains(o.Errors[0].Message, "aliases") {

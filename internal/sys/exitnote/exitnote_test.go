@@ -15,6 +15,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 // TestMain also plays the process that dies.
@@ -72,7 +74,7 @@ func TestDeadProcessLeavesItsLastNumber(t *testing.T) {
 				err = child.Start()
 			}
 			if errors.Is(err, syscall.EPERM) {
-				t.Skip("no PID namespace: ", err)
+				testenv.Unprivileged(t, "no PID namespace: "+err.Error())
 			}
 			if err == nil {
 				_, err = bufio.NewReader(out).ReadString('\n')

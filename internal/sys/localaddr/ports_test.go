@@ -1,6 +1,7 @@
 package localaddr
 
 import (
+	"fmt"
 	"io"
 	"net"
 	"runtime"
@@ -9,6 +10,8 @@ import (
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
+
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 func TestPortsAreThoseOfLocalAddresses(t *testing.T) {
@@ -21,7 +24,7 @@ func TestPortsAreThoseOfLocalAddresses(t *testing.T) {
 func TestListeningFindsServersThatOtherMachinesReach(t *testing.T) {
 	runtime.LockOSThread() // the thread ends with the test, and so does its namespace
 	if err := unix.Unshare(unix.CLONE_NEWNET); err != nil {
-		t.Skipf("cannot create a network namespace: %v", err)
+		testenv.Unprivileged(t, fmt.Sprintf("cannot create a network namespace: %v", err))
 	}
 	keep := func(c io.Closer, err error) {
 		t.Helper()

@@ -3,12 +3,15 @@ package localaddr
 import (
 	"context"
 	"errors"
+	"fmt"
 	"runtime"
 	"testing"
 	"time"
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
+
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 // enterNewNetwork moves the test's goroutine into a new network namespace, and returns its loopback device.
@@ -16,7 +19,7 @@ func enterNewNetwork(t *testing.T) netlink.Link {
 	t.Helper()
 	runtime.LockOSThread() // the thread ends with the test, and so does its namespace
 	if err := unix.Unshare(unix.CLONE_NEWNET); err != nil {
-		t.Skipf("cannot create a network namespace: %v", err)
+		testenv.Unprivileged(t, fmt.Sprintf("cannot create a network namespace: %v", err))
 	}
 	return &netlink.Device{LinkAttrs: netlink.LinkAttrs{Index: 1}}
 }

@@ -15,6 +15,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/musterhq/muster/internal/tools/testenv"
 	"github.com/musterhq/muster/loadtest/harness"
 	"github.com/musterhq/muster/loadtest/probes"
 	"github.com/musterhq/muster/test/bench/report"
@@ -170,9 +171,7 @@ func testComparison(t *testing.T) *comparison {
 }
 
 func TestProbersAreMeasuredInRotatingOrder(t *testing.T) {
-	if testing.Short() {
-		t.Skip("takes 12 s")
-	}
+	testenv.Slow(t, "takes 12 s")
 	t.Parallel()
 	p := testComparison(t)
 	var order []string
@@ -204,15 +203,11 @@ func TestProbersAreMeasuredInRotatingOrder(t *testing.T) {
 
 // The test is not parallel, because the roots reach the probers through the environment.
 func TestHTTPSChecksPassOnlyWithTheRootOfTheirTarget(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts blackbox_exporter")
-	}
+	testenv.Slow(t, "starts blackbox_exporter")
 	p := testComparison(t)
 	var err error
-	if p.contenders[1].program, err = exec.LookPath("prometheus-blackbox-exporter"); err != nil && os.Getenv("CI") == "true" {
-		t.Fatal(`blackbox_exporter is missing: run "make ci STAGE=tools"`)
-	} else if err != nil {
-		t.Skip(err)
+	if p.contenders[1].program, err = exec.LookPath("prometheus-blackbox-exporter"); err != nil {
+		testenv.Unavailable(t, err)
 	}
 	ca := filepath.Join(t.TempDir(), "ca.pem")
 	l := load{checkHTTPS, 10, time.Second}
@@ -245,9 +240,7 @@ func TestHTTPSChecksPassOnlyWithTheRootOfTheirTarget(t *testing.T) {
 }
 
 func TestEachAttemptAtAHostNameQueriesThePrivateNameServer(t *testing.T) {
-	if testing.Short() {
-		t.Skip("takes 4 s")
-	}
+	testenv.Slow(t, "takes 4 s")
 	t.Parallel()
 	if err := withPrivateResolver(t.TempDir(), func() error { return nil }); errors.Is(err, os.ErrPermission) {
 		t.Skip(err)

@@ -20,6 +20,7 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
+	"github.com/musterhq/muster/internal/tools/testenv"
 	"github.com/musterhq/muster/test/bench/simhost"
 	"github.com/musterhq/muster/test/bench/simhost/simhosttest"
 )
@@ -44,9 +45,7 @@ func (n *network) check(err error, format string, args ...any) {
 
 func short(t *testing.T) {
 	t.Helper()
-	if testing.Short() {
-		t.Skip("real processes: not with -short")
-	}
+	testenv.Slow(t, "starts real processes")
 }
 
 // eventually polls until cond returns true, and fails the test on timeout.
@@ -540,7 +539,7 @@ func TestCgroupsArePrivateAndRemovedByKill(t *testing.T) {
 	short(t)
 	found, err := simhost.Hierarchies()
 	if err != nil || len(found) == 0 {
-		t.Skipf("no cgroups here: %v", err)
+		testenv.Unprivileged(t, fmt.Sprintf("no cgroups here: %v", err))
 	}
 	n := newNetwork(t, "a", "b")
 	for _, h := range found {
@@ -613,7 +612,7 @@ func TestHostsExitWhenCreatorIsKilled(t *testing.T) {
 		beVictim(t)
 	}
 	if os.Geteuid() != 0 {
-		t.Skip("simulated hosts require root")
+		testenv.Unprivileged(t, "simulated hosts require root")
 	}
 	// The test kills a child process. Become a subreaper, so that the test can reap the orphans without depending on init.
 	if err := unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0); err != nil {

@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/musterhq/muster/agent/checks/netnstest"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 // Each server has the account User with Password. Each SQL server has Database, with the table "orders (id int)" and one row with the id 7.
@@ -55,9 +55,7 @@ type Files map[string]string
 
 func newServer(t *testing.T, files Files) *Server {
 	t.Helper()
-	if testing.Short() {
-		t.Skip("starts a database server")
-	}
+	testenv.Slow(t, "starts a database server")
 	// Other users can't enter the parent of t.TempDir.
 	dir, err := os.MkdirTemp("", "database")
 	s := &Server{Dir: dir, t: t, stopSignal: syscall.SIGKILL}
@@ -99,7 +97,7 @@ func (s *Server) WriteFile(name, content string) {
 }
 
 func (s *Server) command(words ...string) *exec.Cmd {
-	cmd := exec.Command(netnstest.Program(s.t, words[0]), words[1:]...)
+	cmd := exec.Command(testenv.Program(s.t, words[0]), words[1:]...)
 	cmd.Dir = s.Dir
 	cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "HOME=" + s.Dir, "LC_ALL=C.UTF-8"}
 	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: s.owner}
@@ -189,7 +187,7 @@ func Postgres(t *testing.T, files Files, arguments ...string) *Server {
 	s := newServer(t, files)
 	found, _ := filepath.Glob("/usr/lib/postgresql/*/bin/initdb")
 	if len(found) == 0 {
-		netnstest.Unavailable(t, "PostgreSQL is missing: run make ci STAGE=tools")
+		testenv.Unavailable(t, "PostgreSQL is missing: run make ci STAGE=tools")
 	}
 	bin := filepath.Dir(found[len(found)-1])
 	s.run(bin+"/initdb", "--no-sync", "--username=admin", "--auth=trust", "data")

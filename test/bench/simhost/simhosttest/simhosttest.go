@@ -9,6 +9,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/musterhq/muster/internal/tools/testenv"
 	"github.com/musterhq/muster/test/bench/simhost"
 )
 
@@ -41,10 +42,10 @@ func NewOn(t testing.TB, fabric simhost.Fabric, names ...string) *Net {
 	t.Helper()
 	fabric.Shape = cmp.Or(fabric.Shape, simhost.Filtered)
 	if err := errors.Join(simhost.CheckSupport(), fabric.CheckPrograms()); err != nil {
-		if os.Geteuid() == 0 && os.Getenv("CI") != "" {
-			t.Fatal(err)
+		if os.Geteuid() == 0 {
+			testenv.Unavailable(t, err)
 		}
-		t.Skip(err)
+		testenv.Unprivileged(t, err)
 	}
 	program, err := os.Executable()
 	if err != nil {
