@@ -83,11 +83,13 @@ bench: ## run a benchmark (NAME=NAME selects it, NAME=list lists them, ARGS='...
 	@internal/tools/bench.sh '$(NAME)' $(ARGS)
 
 .PHONY: fmt
-fmt: ## format the code
+fmt: ## format the code, and wrap its comments at 100 columns
+	go run ./internal/tools/wrap
 	$(lint) fmt
 
 .PHONY: lint
 lint: ## check style and import rules (PACKAGES=./agent/... selects)
+	go run ./internal/tools/wrap -check
 	$(lint) run $(PACKAGES)
 
 .PHONY: gen
