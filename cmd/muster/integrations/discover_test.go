@@ -20,7 +20,7 @@ func TestEachFlagOfDiscoverReachesItsSetting(t *testing.T) {
 	}{
 		"file a.yml":                                           {cli.ExitFailed, "tcp://a:1"},
 		"file a.yml --module=http_2xx -n shop":                 {0, "namespace: shop"},
-		"file a.yml --scheme=https":                            {0, "https://no-port"},
+		"file a.yml --scheme=https --module=other":             {0, "https://no-port"},
 		"file a.yml --name=a.b":                                {cli.ExitUsage, "--name"},
 		"file a.yml --template=missing":                        {cli.ExitUsage, "--template"},
 		"file a.yml --host-suffix=.":                           {cli.ExitUsage, "--host-suffix"},

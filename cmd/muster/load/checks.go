@@ -52,7 +52,8 @@ func checksCommand(o *Options) *cobra.Command {
 }
 
 func runChecks(cmd *cobra.Command, o *Options, cfg *checks.Config) (err error) {
-	if err := errors.Join(harness.CheckRange("agents", cfg.Agents, 1, devcluster.MaxNodes), harness.CheckRange("targets", cfg.Targets, 1, 100_000),
+	if err := errors.Join(harness.CheckRange("agents", cfg.Agents, 1, devcluster.MaxNodes),
+		harness.CheckRange("targets", cfg.Targets, 1, 100_000),
 		harness.CheckRange("per-check", cfg.PerCheck, 1, 1000), harness.CheckRange("failures", cfg.Failures, 0, 100_000),
 		harness.CheckRange("period", cfg.Period, time.Second, time.Hour),
 		harness.CheckRange("duration", cfg.Duration, time.Second, harness.MaxDuration)); err != nil {

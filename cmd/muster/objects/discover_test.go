@@ -14,7 +14,7 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 )
 
-// These are the tests of "muster discover" that need an API. The others are in the package discover.
+// These are the tests of "muster discover" that need an API. The others are in integrations/discovery.
 
 const oneTarget = "- targets: [a:1]\n"
 
