@@ -215,6 +215,7 @@ func TestAlertGetsTheLastHopBeforeOrAfterItBegins(t *testing.T) {
 				_, targets := f.table.Assignment(node, f.check.Key())
 				attempt := &check.Attempt{
 					Time: f.Now, Outcome: spec.OutcomeFailure, Reason: check.ReasonTimeout, Message: "connect: timed out", Address: "10.80.6.2",
+					FailedPhase: check.PhaseConnect,
 				}
 				f.table.Observe(node, check.VoteReport{Handle: targets[0].Handle, Vote: check.VoteFail, Since: since, Attempt: attempt}, f.Now)
 			}
