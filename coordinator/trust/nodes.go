@@ -194,7 +194,7 @@ func (a *Authority) startSeries(ctx context.Context, node string, token *tokenRe
 	if err != nil {
 		return 0, err
 	}
-	// An outpost (an agent that only probes checks) without a persistent disk joins again at each start, with an
+	// An outpost without a persistent disk joins again at each start, with an
 	// ephemeral token. It may replace the old outpost of that name only if both tokens have the same labels. Otherwise
 	// the new outpost would gain the labels of the old outpost.
 	replaces := token.Ephemeral && r.Ephemeral && maps.Equal(token.Labels, r.Labels)

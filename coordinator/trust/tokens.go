@@ -92,7 +92,7 @@ type tokenRecord struct {
 	Users []string `json:"users,omitempty"`
 	// Joins counts the joins of nodes, including retries.
 	Joins int `json:"joins,omitempty"`
-	// Labels are given to each outpost (an agent that only probes checks) that joins with the token.
+	// Labels are given to each outpost that joins with the token.
 	Labels map[string]string `json:"labels,omitempty"`
 	// Ephemeral is true if the token is for outposts without a persistent disk; see Create. Such an outpost has a new key at each start,
 	// so the entries of Users are hashes of only the name.
