@@ -34,10 +34,11 @@ func (c *Config) checkAccess() error {
 	return nil
 }
 
-// hostPolicy returns the node's policy for containers without an image. Such a container runs a program of the host.
+// hostPolicy returns the node's policy for containers without an image. Such a container runs a
+// program of the host.
 func (a *Agent) hostPolicy() spec.HostPolicy {
-	// With --allow-privileged-pods, a host program may run as any user. The agent must run as the root
-	// user for that, because no other user can switch users.
+	// With --allow-privileged-pods, a host program may run as any user. The agent must run as the
+	// root user for that, because no other user can switch users.
 	if a.cfg.AllowPrivilegedPods && os.Geteuid() == 0 {
 		return spec.HostPolicy{RequireImage: a.cfg.RequireImage}
 	}
@@ -51,7 +52,8 @@ func (a *Agent) hostPolicy() spec.HostPolicy {
 	}
 }
 
-// missingCapabilities returns the capabilities that the agent can't give to containers. An agent in a container usually lacks some.
+// missingCapabilities returns the capabilities that the agent can't give to containers. An agent in
+// a container usually lacks some.
 func missingCapabilities() []string {
 	if os.Geteuid() != 0 {
 		return []string{"ALL"}

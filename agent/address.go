@@ -15,25 +15,30 @@ import (
 )
 
 const (
-	// addressSettleTime is the pause between a change of the machine's addresses and the check of the node's address. It gives a
-	// program that deletes the address time to add it again, and limits the rate of checks.
+	// addressSettleTime is the pause between a change of the machine's addresses and the check of
+	// the node's address. It gives a program that deletes the address time to add it again, and
+	// limits the rate of checks.
 	addressSettleTime = 500 * time.Millisecond
-	// addressRecheckInterval is the longest time between two checks of the node's address. It covers a check that has failed.
+	// addressRecheckInterval is the longest time between two checks of the node's address. It
+	// covers a check that has failed.
 	addressRecheckInterval = time.Minute
 	// addressPollInterval is the time between two checks if the kernel does not report changes.
 	addressPollInterval = time.Second
-	// addressLookupTimeout limits how long the lookup of a name in --join may delay the first session.
+	// addressLookupTimeout limits how long the lookup of a name in --join may delay the first
+	// session.
 	addressLookupTimeout = time.Second
 )
 
-// address is the IP address at which other machines reach this node. It can change, unless it was set with --advertise. If the IP
-// disappears from the machine, the agent reconnects to a coordinator. The source IP of that connection becomes the new address.
+// address is the IP address at which other machines reach this node. It can change, unless it was
+// set with --advertise. If the IP disappears from the machine, the agent reconnects to a
+// coordinator. The source IP of that connection becomes the new address.
 type address struct {
 	fixed bool
 	log   *slog.Logger
 	// lost is notified when the machine loses the address.
 	lost chan struct{}
-	// choose repeats the choice of the initial address. It is nil after the first connection, and only update uses it.
+	// choose repeats the choice of the initial address. It is nil after the first connection, and
+	// only update uses it.
 	choose func() netip.Addr
 
 	mu sync.Mutex
@@ -58,12 +63,15 @@ func (a *address) withPortOf(listening string) string {
 	return net.JoinHostPort(a.String(), port)
 }
 
-// update is called with the local address of each new coordinator connection. If the node's address is gone, update replaces it
-// with that local address. It reports whether the node's address changed.
+// update is called with the local address of each new coordinator connection. If the node's address
+// is gone, update replaces it with that local address. It reports whether the node's address
+// changed.
 func (a *address) update(local netip.Addr) bool {
-	// Drop any old notification of a lost address. Otherwise that notification would end the new session.
+	// Drop any old notification of a lost address. Otherwise that notification would end the new
+	// session.
 	wake.Clear(a.lost)
-	// At boot, a private link or a VPN may come up after the agent. The initial address then belongs to the default route.
+	// At boot, a private link or a VPN may come up after the agent. The initial address then
+	// belongs to the default route.
 	choseTooEarly := a.choose != nil && !a.fixed && local != a.IP() && local == a.choose()
 	a.choose = nil
 	a.mu.Lock()
@@ -78,15 +86,17 @@ func (a *address) update(local netip.Addr) bool {
 
 // shouldFollow reports whether the local address of a connection should replace the node's address.
 //
-// The node keeps its address while the network interface with that address is connected. A different local address alone is no
-// reason to switch, because a machine may reach each coordinator from a different address. The node never switches to a loopback
-// address, which other nodes cannot reach. It also never switches between IPv4 and IPv6.
+// The node keeps its address while the network interface with that address is connected. A
+// different local address alone is no reason to switch, because a machine may reach each
+// coordinator from a different address. The node never switches to a loopback address, which other
+// nodes cannot reach. It also never switches between IPv4 and IPv6.
 func shouldFollow(current, local netip.Addr, connected bool) bool {
 	return !connected && local.IsValid() && !local.IsLoopback() && local.Is4() == current.Is4()
 }
 
-// Run notifies the channel a.lost when the node's address disappears from the machine. Without that, the session would need several
-// seconds to notice the loss. Run returns when ctx ends, or at once if the address is fixed.
+// Run notifies the channel a.lost when the node's address disappears from the machine. Without
+// that, the session would need several seconds to notice the loss. Run returns when ctx ends, or at
+// once if the address is fixed.
 func (a *address) Run(ctx context.Context) error {
 	if a.fixed {
 		return nil
@@ -126,7 +136,8 @@ func (a *address) watch(ctx context.Context, changed chan<- struct{}) {
 	}
 }
 
-// initialAddress resolves --advertise. Without that setting it returns the source address of the route to the cluster.
+// initialAddress resolves --advertise. Without that setting it returns the source address of the
+// route to the cluster.
 func (a *Agent) initialAddress(ctx context.Context) (netip.Addr, error) {
 	if a.cfg.Advertise != "" {
 		a.names.Refresh(ctx, a.cfg.Advertise)
@@ -146,7 +157,8 @@ func (a *Agent) initialAddress(ctx context.Context) (netip.Addr, error) {
 	return ip, nil
 }
 
-// addHairpin implements Config.BehindNAT. It precedes the join, because the coordinator may have the same address.
+// addHairpin implements Config.BehindNAT. It precedes the join, because the coordinator may have
+// the same address.
 func (a *Agent) addHairpin(ctx context.Context) error {
 	if !a.cfg.BehindNAT || a.cfg.Outpost {
 		return nil
@@ -161,8 +173,8 @@ func (a *Agent) addHairpin(ctx context.Context) error {
 	return localaddr.SetHairpin(ip)
 }
 
-// followAddress is called with the local address of each new session. If the node switches to this address, followAddress updates
-// the agent's components.
+// followAddress is called with the local address of each new session. If the node switches to this
+// address, followAddress updates the agent's components.
 func (a *Agent) followAddress(ip netip.Addr) {
 	if !a.address.update(ip) {
 		return

@@ -1,9 +1,10 @@
-// Package agent is the server that runs on every node. It receives pod assignments from a coordinator, runs and probes the pods, and
-// reports their status. It also probes the targets of checks.
+// Package agent is the server that runs on every node. It receives pod assignments from a
+// coordinator, runs and probes the pods, and reports their status. It also probes the targets of
+// checks.
 //
-// This package only builds the parts and runs them; [Agent.Run] lists them in order. The main parts are the
-// subpackages session (the coordinator connection), runner (pods), probing (their probes), checks, lease (deadlines
-// for pods that must never run twice) and container (the runtime).
+// This package only builds the parts and runs them; [Agent.Run] lists them in order. The main parts
+// are the subpackages session (the coordinator connection), runner (pods), probing (their probes),
+// checks, lease (deadlines for pods that must never run twice) and container (the runtime).
 package agent
 
 import (
@@ -56,8 +57,8 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// Agent contains the parts of a running agent. The fields are listed in the order in which Run sets them. Run sets all fields
-// before it starts any part.
+// Agent contains the parts of a running agent. The fields are listed in the order in which Run sets
+// them. Run sets all fields before it starts any part.
 type Agent struct {
 	cfg          Config
 	log          *slog.Logger
@@ -114,11 +115,13 @@ type Agent struct {
 	https          *telemetry.HTTPS
 }
 
-// Run builds the agent's parts and serves until ctx ends or a part fails. Call Run only once. The pods and the helper processes (the
-// supervisors, the guard and the DNS server) keep running after Run returns, unless the machine shuts down.
+// Run builds the agent's parts and serves until ctx ends or a part fails. Call Run only once. The
+// pods and the helper processes (the supervisors, the guard and the DNS server) keep running after
+// Run returns, unless the machine shuts down.
 func (a *Agent) Run(ctx context.Context) error {
 	defer a.cleanUp()
-	// The order matters: each function may use only the components that earlier functions have built.
+	// The order matters: each function may use only the components that earlier functions have
+	// built.
 	steps := []func(context.Context) error{
 		a.exportLogs,
 		a.findUser,
@@ -156,7 +159,8 @@ func (a *Agent) Run(ctx context.Context) error {
 	return nil
 }
 
-// onStop registers a function to call when Run returns. Like deferred calls, the functions run in reverse order.
+// onStop registers a function to call when Run returns. Like deferred calls, the functions run in
+// reverse order.
 func (a *Agent) onStop(f func()) { a.cleanups = append(a.cleanups, f) }
 
 func (a *Agent) cleanUp() {
@@ -191,7 +195,8 @@ func (a *Agent) joinCluster(ctx context.Context) (err error) {
 	return err
 }
 
-// findAddress determines the node's address. It also chooses the network mode, because the mode depends on the address.
+// findAddress determines the node's address. It also chooses the network mode, because the mode
+// depends on the address.
 func (a *Agent) findAddress(ctx context.Context) error {
 	ip, err := a.initialAddress(ctx)
 	if err != nil {
@@ -208,8 +213,9 @@ func (a *Agent) findAddress(ctx context.Context) error {
 	return err
 }
 
-// startGuard checks the data directory and connects to the node's guard, which it starts if necessary. The guard is a small process that
-// outlives the agent, so that other nodes can distinguish a dead agent from a dead machine.
+// startGuard checks the data directory and connects to the node's guard, which it starts if
+// necessary. The guard is a small process that outlives the agent, so that other nodes can
+// distinguish a dead agent from a dead machine.
 func (a *Agent) startGuard(ctx context.Context) (err error) {
 	a.disk = newDiskCheck(a.dir.Path(), a.infoChanged, a.nodeEvent, a.log)
 	a.guard, err = guard.Ensure(ctx, guard.Config{
@@ -247,7 +253,8 @@ func newDataDirID() string {
 	return hex.EncodeToString(b[:])
 }
 
-// exportLogs sends a copy of the agent's log to an OpenTelemetry collector, if one is configured in the environment variables.
+// exportLogs sends a copy of the agent's log to an OpenTelemetry collector, if one is configured in
+// the environment variables.
 func (a *Agent) exportLogs(context.Context) error {
 	log, flush, err := telemetry.ExportLogs("agent", a.cfg.Node, version.Version, a.log)
 	if err == nil {
@@ -313,8 +320,8 @@ func (a *Agent) buildRunner(context.Context) error {
 // firstPod calls runner.Runner.FirstPod, for the parts that are built before the runner.
 func (a *Agent) firstPod() <-chan struct{} { return a.runner.FirstPod() }
 
-// bindGossip binds the gossip port. It does this early, because the first session reports the port to the coordinator. Gossip
-// itself starts later, when the agent has received the gossip key.
+// bindGossip binds the gossip port. It does this early, because the first session reports the port
+// to the coordinator. Gossip itself starts later, when the agent has received the gossip key.
 func (a *Agent) bindGossip(context.Context) error {
 	sockets, err := membership.Bind(a.cfg.GossipListen)
 	if err != nil {
@@ -342,15 +349,17 @@ func (a *Agent) buildHTTPS(context.Context) (err error) {
 	return err
 }
 
-// serve runs all parts of the agent until the context stop ends or a part fails. It then waits for all parts to return.
+// serve runs all parts of the agent until the context stop ends or a part fails. It then waits for
+// all parts to return.
 func (a *Agent) serve(stop context.Context) error {
 	if err := a.dir.WriteAddresses(a.advertised()); err != nil {
 		return err
 	}
 	a.log.Info("agent is running", "node", a.cfg.Node, "address", a.address.String(), "isolation", a.runtimeInfo.Isolation,
 		"fence", a.runtimeInfo.Fence, "images", a.images.mode, "note", a.runtimeInfo.Note)
-	// When the machine shuts down, the context named stop ends first, and the agent then stops its pods. All parts must keep running during
-	// that time. So the parts get their own context, which ends only after shutDownNode has returned.
+	// When the machine shuts down, the context named stop ends first, and the agent then stops its
+	// pods. All parts must keep running during that time. So the parts get their own context, which
+	// ends only after shutDownNode has returned.
 	ctx, cancel := context.WithCancel(context.WithoutCancel(stop))
 	defer cancel()
 	g, ctx := errgroup.WithContext(ctx)
@@ -390,8 +399,8 @@ func (a *Agent) serve(stop context.Context) error {
 	return g.Wait()
 }
 
-// watchGuard keeps the guard process running. Whenever that process is replaced, watchGuard publishes the
-// address of the new process, because the port may have changed.
+// watchGuard keeps the guard process running. Whenever that process is replaced, watchGuard
+// publishes the address of the new process, because the port may have changed.
 func (a *Agent) watchGuard(ctx context.Context) error {
 	return a.guard.Run(ctx, func(err error) {
 		a.log.Warn("guard replaced", "err", errors.Join(err, a.dir.WriteAddresses(a.advertised())))
@@ -399,7 +408,8 @@ func (a *Agent) watchGuard(ctx context.Context) error {
 	})
 }
 
-// UnmountVolumes unmounts the memory volumes that the pods of a stopped agent have left in its data directory. Their content is lost.
+// UnmountVolumes unmounts the memory volumes that the pods of a stopped agent have left in its data
+// directory. Their content is lost.
 func UnmountVolumes(dataDir string) {
 	pods, _ := os.ReadDir(filepath.Join(dataDir, "pods")) // the directory may not exist
 	for _, pod := range pods {

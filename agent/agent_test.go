@@ -22,7 +22,8 @@ func TestGivenNodeLabelsOverrideDefaults(t *testing.T) {
 	}
 }
 
-// With an invalid label, each update of the node fails. Without the label, an anti-affinity would not apply.
+// With an invalid label, each update of the node fails. Without the label, an anti-affinity would
+// not apply.
 func TestNodesWithLongNamesHaveValidAndDifferentHostnameLabels(t *testing.T) {
 	seen := map[string]bool{"": true}
 	for racks := range 40 {

@@ -30,8 +30,9 @@ func (a *Agent) buildVoter(context.Context) error {
 	files := syscall.Rlimit{Cur: 1024}
 	_ = syscall.Getrlimit(syscall.RLIMIT_NOFILE, &files) // never fails
 	a.voter = checks.New(checks.Config{
-		// One attempt at a target usually has up to two sockets open, and each needs a second descriptor to wait. MaxInFlight is at most an
-		// eighth of the file descriptor limit, so checks use at most half of the descriptors. The other half is left for the pods.
+		// One attempt at a target usually has up to two sockets open, and each needs a second
+		// descriptor to wait. MaxInFlight is at most an eighth of the file descriptor limit, so
+		// checks use at most half of the descriptors. The other half is left for the pods.
 		MaxInFlight: int(min(checks.MaxInFlight, files.Cur/8)), FindRoute: a.handlers.FindRoute, Log: a.log,
 		Compile: func(name spec.CheckHandler, probe *check.Probe, secrets map[string][]byte) checks.AttemptFunc {
 			if a.cfg.SimulateAttempt != nil {
@@ -46,13 +47,15 @@ func (a *Agent) buildVoter(context.Context) error {
 	return nil
 }
 
-// serveOutpost runs an agent that only probes the targets of checks. The only processes that it starts are monitoring plugins.
+// serveOutpost runs an agent that only probes the targets of checks. The only processes that it
+// starts are monitoring plugins.
 func (a *Agent) serveOutpost(ctx context.Context) (err error) {
 	if a.cfg.OutpostListen != "" {
 		if err := a.openTelemetry(ctx); err != nil {
 			return err
 		}
-		// An outpost learns of no revocations, and may not have tokens reviewed. So it refuses all credentials.
+		// An outpost learns of no revocations, and may not have tokens reviewed. So it refuses all
+		// credentials.
 		refusal := errors.New("an outpost can't check credentials")
 		cfg := telemetry.HTTPSConfig{
 			Listener: a.listener, TLS: a.cert.serverTLS(), Open: !a.cfg.OpenHealth, OpenHealth: true,
@@ -94,8 +97,9 @@ func (a *Agent) serveOutpost(ctx context.Context) (err error) {
 	return g.Wait()
 }
 
-// voteAsOutpost connects to a coordinator, probes the targets that the coordinator assigns, and streams the results back. It returns the
-// error that has ended the stream. lastErr is the result of the previous call, or nil.
+// voteAsOutpost connects to a coordinator, probes the targets that the coordinator assigns, and
+// streams the results back. It returns the error that has ended the stream. lastErr is the result
+// of the previous call, or nil.
 func (a *Agent) voteAsOutpost(ctx context.Context, lastErr error, opened func()) error {
 	conn, err := a.dialCoordinator(ctx, lastErr)
 	if err != nil {

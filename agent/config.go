@@ -27,79 +27,98 @@ type Config struct {
 	Join []string
 	// Token is a join token. It is required if DataDir has no certificate yet.
 	Token string
-	// Outpost is true if the agent runs no pods and only probes the targets of checks. Such an agent uses only the
-	// fields DataDir, Node, Join, Token, Checks and OutpostListen.
+	// Outpost is true if the agent runs no pods and only probes the targets of checks. Such an
+	// agent uses only the fields DataDir, Node, Join, Token, Checks and OutpostListen.
 	Outpost bool
 	// OutpostListen applies only if Outpost is true. It is the optional address at which the agent
 	// serves its health and metrics without authentication.
 	OutpostListen string
-	// NoPods is true if no new pods may be placed on the node. The default of Network is then "none".
+	// NoPods is true if no new pods may be placed on the node. The default of Network is then
+	// "none".
 	NoPods bool
 	// NoChecks is true if the node does not probe the targets of checks.
 	NoChecks bool
 	Checks   handler.Config
-	// SimulateAttempt is for load tests. If it is set, the agent calls it instead of sending real requests to the targets of checks.
+	// SimulateAttempt is for load tests. If it is set, the agent calls it instead of sending real
+	// requests to the targets of checks.
 	SimulateAttempt checks.AttemptFunc
-	// GossipListen is the listen address for gossip. HTTPListen is the listen address for metrics and health. GuardListen is the listen
-	// address of the guard, a small process that outlives the agent and so shows that the machine is still up.
+	// GossipListen is the listen address for gossip. HTTPListen is the listen address for metrics
+	// and health. GuardListen is the listen address of the guard, a small process that outlives the
+	// agent and so shows that the machine is still up.
 	GossipListen, HTTPListen, GuardListen string
-	// Advertise is the host name or IP address at which other machines reach this node. It defaults to the local address of the
-	// coordinator connection.
+	// Advertise is the host name or IP address at which other machines reach this node. It defaults
+	// to the local address of the coordinator connection.
 	Advertise string
-	// BehindNAT makes the agent add a local route for Advertise, so that the machine reaches itself there. It needs CAP_NET_ADMIN.
+	// BehindNAT makes the agent add a local route for Advertise, so that the machine reaches itself
+	// there. It needs CAP_NET_ADMIN.
 	BehindNAT bool
-	// Images is spec.ImagesRun, ImagesIgnore or ImagesRefuse. By default the node runs images if it can, and otherwise refuses them.
+	// Images is spec.ImagesRun, ImagesIgnore or ImagesRefuse. By default the node runs images if it
+	// can, and otherwise refuses them.
 	Images string
-	// RegistryConfig is an optional directory with registry settings, in containerd's layout HOST/hosts.toml.
+	// RegistryConfig is an optional directory with registry settings, in containerd's layout
+	// HOST/hosts.toml.
 	RegistryConfig string
 	// RegistryAuth is the optional path of a Docker config.json with registry credentials.
 	RegistryAuth string
-	// InsecureRegistries lists the registries (HOST or HOST:PORT) that may use plain HTTP or an untrusted certificate.
+	// InsecureRegistries lists the registries (HOST or HOST:PORT) that may use plain HTTP or an
+	// untrusted certificate.
 	InsecureRegistries []string
 	// Network is "host-gw" or "none". The default is host-gw if the machine supports it.
 	Network string
 	Labels  map[string]string
-	// RunAs is the user for containers that run a host program instead of an image. If the agent runs as root, the default is
-	// "nobody". Otherwise the default is the agent's own user.
+	// RunAs is the user for containers that run a host program instead of an image. If the agent
+	// runs as root, the default is "nobody". Otherwise the default is the agent's own user.
 	RunAs string
 	// AllowPrivilegedPods lets pods request privileges and mount any host path.
 	AllowPrivilegedPods bool
-	// HostPathAllow lists the files and directory trees that any pod may mount. The paths are absolute.
+	// HostPathAllow lists the files and directory trees that any pod may mount. The paths are
+	// absolute.
 	HostPathAllow []string
-	// SharedVolumeDir is the absolute path of the directory for PersistentVolumeClaims of the storage class "shared". It may be empty.
+	// SharedVolumeDir is the absolute path of the directory for PersistentVolumeClaims of the
+	// storage class "shared". It may be empty.
 	SharedVolumeDir string
-	// HostPortAllow lists ports that a pod or Service may use as a host port or node port, even if another program on the node listens
-	// there. The ports of muster's own servers stay reserved in any case.
+	// HostPortAllow lists ports that a pod or Service may use as a host port or node port, even if
+	// another program on the node listens there. The ports of muster's own servers stay reserved in
+	// any case.
 	HostPortAllow []int32
-	// HostUserAllow lists the user IDs that a manifest may choose for a container without an image. HostGroupAllow lists the group
-	// IDs for such a container. The IDs of the user in RunAs are always allowed.
+	// HostUserAllow lists the user IDs that a manifest may choose for a container without an image.
+	// HostGroupAllow lists the group IDs for such a container. The IDs of the user in RunAs are
+	// always allowed.
 	HostUserAllow, HostGroupAllow []int64
 	// RequireImage is true if the node refuses containers that have no image.
 	RequireImage bool
-	// AllowCloudMetadata is true if pods with their own network may connect to a cloud's metadata service (spec.MetadataServices).
+	// AllowCloudMetadata is true if pods with their own network may connect to a cloud's metadata
+	// service (spec.MetadataServices).
 	AllowCloudMetadata bool
-	// PodPIDs limits the number of processes and threads in a pod. The effective limit is at most half of the limit for all pods together.
+	// PodPIDs limits the number of processes and threads in a pod. The effective limit is at most
+	// half of the limit for all pods together.
 	// Zero means no limit.
 	PodPIDs int64
-	// SystemReserved is the amount of each resource that is reserved for the system, so that pods can't use it. The keys are "cpu" (in
-	// thousandths of a core), "memory" (in bytes) and "pid". For a missing key, the default depends on the machine's size.
+	// SystemReserved is the amount of each resource that is reserved for the system, so that pods
+	// can't use it. The keys are "cpu" (in thousandths of a core), "memory" (in bytes) and "pid".
+	// For a missing key, the default depends on the machine's size.
 	SystemReserved map[string]int64
-	// TimerSlack is how long the kernel may delay the timers of a pod's processes. If it is zero, pods inherit the agent's value.
+	// TimerSlack is how long the kernel may delay the timers of a pod's processes. If it is zero,
+	// pods inherit the agent's value.
 	TimerSlack time.Duration
-	// ProbeCPUWarning is a percentage of a container's CPU limit. The agent warns if the container's probes use more CPU than
-	// that. Zero disables the warning.
+	// ProbeCPUWarning is a percentage of a container's CPU limit. The agent warns if the
+	// container's probes use more CPU than that. Zero disables the warning.
 	ProbeCPUWarning int
-	// ProbeHistoryMiB is the size of the probe history file. If it is zero, the history is kept in memory only.
+	// ProbeHistoryMiB is the size of the probe history file. If it is zero, the history is kept in
+	// memory only.
 	ProbeHistoryMiB int
-	// ShutdownGracePeriod limits the grace period of pods when systemd shuts the machine down. If it is zero, the agent does not stop the
-	// pods at a shutdown. It never stops them when only the agent itself is stopped.
+	// ShutdownGracePeriod limits the grace period of pods when systemd shuts the machine down. If
+	// it is zero, the agent does not stop the pods at a shutdown. It never stops them when only the
+	// agent itself is stopped.
 	ShutdownGracePeriod time.Duration
-	// Program is the path of this executable. If no supervisor binary is embedded, the agent starts this executable as the supervisor
-	// and as the DNS server.
+	// Program is the path of this executable. If no supervisor binary is embedded, the agent starts
+	// this executable as the supervisor and as the DNS server.
 	Program string
-	// OpenMetrics, if true, lets clients read the metrics and health endpoints without authentication.
+	// OpenMetrics, if true, lets clients read the metrics and health endpoints without
+	// authentication.
 	OpenMetrics bool
-	// OpenHealth, if true, lets clients read only the health endpoints without authentication. An outpost then serves no metrics.
+	// OpenHealth, if true, lets clients read only the health endpoints without authentication. An
+	// outpost then serves no metrics.
 	OpenHealth bool
 	Log        *slog.Logger
 }
@@ -110,7 +129,8 @@ const MaxProbeCPUWarningPercent = 100
 // MinProbeHistoryMiB and MaxProbeHistoryMiB are the limits of a non-zero Config.ProbeHistoryMiB.
 const MinProbeHistoryMiB, MaxProbeHistoryMiB = history.MinFile >> 20, history.MaxFile >> 20
 
-// New validates the configuration and returns an Agent. It opens no ports. Its errors name the flags of "muster agent".
+// New validates the configuration and returns an Agent. It opens no ports. Its errors name the
+// flags of "muster agent".
 func New(cfg Config) (*Agent, error) {
 	switch {
 	case cfg.Node == "":
@@ -154,7 +174,8 @@ func New(cfg Config) (*Agent, error) {
 	}, nil
 }
 
-// lookupUser resolves the --run-as setting. It returns -1, -1 if containers run as the agent's own user.
+// lookupUser resolves the --run-as setting. It returns -1, -1 if containers run as the agent's own
+// user.
 func lookupUser(name string) (uid, gid int, err error) {
 	if name == "" {
 		if os.Geteuid() != 0 {

@@ -18,18 +18,23 @@ import (
 )
 
 const (
-	// checkInterval is the time between two checks of the data directory. Most checks write nothing; see depth.
+	// checkInterval is the time between two checks of the data directory. Most checks write
+	// nothing; see depth.
 	checkInterval = 5 * time.Second
-	// writeInterval is the time between two checks that write to the disk. Together with hangTimeout and the minute for which the alert
-	// MusterNodeDiskPressure is pending, it must stay well below 5 minutes.
+	// writeInterval is the time between two checks that write to the disk. Together with
+	// hangTimeout and the minute for which the alert MusterNodeDiskPressure is pending, it must
+	// stay well below 5 minutes.
 	writeInterval = 2 * time.Minute
-	// createInterval is the time between two checks that create a file on a node without pods. With pods, writeInterval applies.
+	// createInterval is the time between two checks that create a file on a node without pods. With
+	// pods, writeInterval applies.
 	createInterval = 30 * time.Minute
-	// hangTimeout is how long a check may take before the disk counts as hanging. A pod's start times out after the same time.
+	// hangTimeout is how long a check may take before the disk counts as hanging. A pod's start
+	// times out after the same time.
 	hangTimeout = 30 * time.Second
-	// minFree is the number of free bytes that a pod needs to start and write its first logs. minInodes is the number of
-	// free inodes for that. After a shortage, twice these amounts must be free before pods can start again. This keeps
-	// the node from switching back and forth between full and usable.
+	// minFree is the number of free bytes that a pod needs to start and write its first logs.
+	// minInodes is the number of free inodes for that. After a shortage, twice these amounts must
+	// be free before pods can start again. This keeps the node from switching back and forth
+	// between full and usable.
 	minFree, minInodes = 16 << 20, 256
 )
 
@@ -39,16 +44,20 @@ const diskCheckFile = "disk-check"
 // errHangs means that a check has not ended within hangTimeout.
 var errHangs = errors.New("the disk does not respond")
 
-// depth is how much a check does. Each depth includes the lower ones. The costs are those of an ext4 file system with a journal.
+// depth is how much a check does. Each depth includes the lower ones. The costs are those of an
+// ext4 file system with a journal.
 type depth int
 
 const (
-	// depthOpen opens diskCheckFile for writing, and reads the free space. It finds a missing, read-only or full disk, and writes nothing.
+	// depthOpen opens diskCheckFile for writing, and reads the free space. It finds a missing,
+	// read-only or full disk, and writes nothing.
 	depthOpen depth = iota
-	// depthWrite overwrites and syncs diskCheckFile, which costs 20 KiB. It finds a failing or hanging device. It also finds an ext4 file
-	// system that has stopped after an error, which statfs(2) and access(2) still show as writable.
+	// depthWrite overwrites and syncs diskCheckFile, which costs 20 KiB. It finds a failing or
+	// hanging device. It also finds an ext4 file system that has stopped after an error, which
+	// statfs(2) and access(2) still show as writable.
 	depthWrite
-	// depthCreate also creates and deletes a file, which costs 50 KiB in all. It finds an exhausted quota and wrong permissions.
+	// depthCreate also creates and deletes a file, which costs 50 KiB in all. It finds an exhausted
+	// quota and wrong permissions.
 	depthCreate
 )
 
@@ -79,7 +88,8 @@ func (r *diskCheck) Problem() string {
 	return r.problem
 }
 
-// space returns the size and the free space of the file system. After an error, all values are 0. The method check reports such errors.
+// space returns the size and the free space of the file system. After an error, all values are 0.
+// The method check reports such errors.
 func (r *diskCheck) space() datadir.Space {
 	space, _ := datadir.SpaceOf(r.dir)
 	return space
@@ -88,7 +98,8 @@ func (r *diskCheck) space() datadir.Space {
 // request triggers a check without blocking. It is called when a pod fails to start.
 func (r *diskCheck) request() { wake.Notify(r.requested) }
 
-// run checks the directory periodically and on request, until ctx ends. firstPod is runner.Runner.FirstPod, and must not block.
+// run checks the directory periodically and on request, until ctx ends. firstPod is
+// runner.Runner.FirstPod, and must not block.
 func (r *diskCheck) run(ctx context.Context, firstPod func() <-chan struct{}) error {
 	written, created := time.Now(), time.Now()
 	for {
@@ -119,7 +130,8 @@ func (r *diskCheck) run(ctx context.Context, firstPod func() <-chan struct{}) er
 	}
 }
 
-// check tests the directory and reports the result. A system call on a hanging disk can't be cancelled, so a timer reports that case.
+// check tests the directory and reports the result. A system call on a hanging disk can't be
+// cancelled, so a timer reports that case.
 func (r *diskCheck) check(d depth) {
 	hangReported := make(chan struct{})
 	hang := time.AfterFunc(hangTimeout, func() {
@@ -131,11 +143,13 @@ func (r *diskCheck) check(d depth) {
 		r.report(err)
 		return
 	}
-	// Only a check that ends in time may clear the problem. Otherwise a very slow disk would be reported as usable after each check.
+	// Only a check that ends in time may clear the problem. Otherwise a very slow disk would be
+	// reported as usable after each check.
 	<-hangReported
 }
 
-// report publishes the result of a check if it differs from the previous one. It logs last, because the log may be on the same disk.
+// report publishes the result of a check if it differs from the previous one. It logs last, because
+// the log may be on the same disk.
 func (r *diskCheck) report(err error) {
 	why := describeProblem(err)
 	if why == r.Problem() {
@@ -154,7 +168,8 @@ func (r *diskCheck) report(err error) {
 	}
 }
 
-// checkDataDir verifies that dir is writable, as far as the depth shows it, and that enough space is left.
+// checkDataDir verifies that dir is writable, as far as the depth shows it, and that enough space
+// is left.
 func checkDataDir(dir string, d depth, recovering bool) error {
 	// The disk may have been unmounted, or dir may have been deleted and recreated.
 	if !datadir.Is(dir) {
@@ -186,7 +201,8 @@ func checkDataDir(dir string, d depth, recovering bool) error {
 	return checkSpace(space, recovering)
 }
 
-// createAndDelete writes a temporary file in dir. It needs no sync, because the write already reserves the space and the quota.
+// createAndDelete writes a temporary file in dir. It needs no sync, because the write already
+// reserves the space and the quota.
 func createAndDelete(dir string) error {
 	f, err := os.CreateTemp(dir, ".room-")
 	if err != nil {
@@ -197,7 +213,8 @@ func createAndDelete(dir string) error {
 	return errors.Join(err, f.Close())
 }
 
-// checkSpace fails with ENOSPC if too few bytes or inodes are free. It skips the inode check if the file system does not count inodes.
+// checkSpace fails with ENOSPC if too few bytes or inodes are free. It skips the inode check if the
+// file system does not count inodes.
 func checkSpace(s datadir.Space, recovering bool) error {
 	times := uint64(1)
 	if recovering {
@@ -212,8 +229,8 @@ func checkSpace(s datadir.Space, recovering bool) error {
 	return nil
 }
 
-// describeProblem turns an error into a fixed message. The message is part of the node info that the agent
-// sends to the coordinator, so it must not change with every check.
+// describeProblem turns an error into a fixed message. The message is part of the node info that
+// the agent sends to the coordinator, so it must not change with every check.
 func describeProblem(err error) string {
 	switch {
 	case err == nil:

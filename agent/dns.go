@@ -27,7 +27,8 @@ func (a *Agent) buildServices(context.Context) error {
 	if a.podNet != nil {
 		server.Address = a.podNet.Gateway
 	} else {
-		// Without a pod network, the DNS server listens on one of the loopback addresses reserved for this node.
+		// Without a pod network, the DNS server listens on one of the loopback addresses reserved
+		// for this node.
 		ip := netip.AddrFrom4([4]byte{127, 77, byte(cmp.Or(a.guard.Info().Node, 255)), 53})
 		server.Address = func() netip.Addr { return ip }
 		server.AnyPort = true
@@ -46,8 +47,8 @@ func (a *Agent) dnsClients() []netip.Prefix {
 	return clients
 }
 
-// dnsThrottled records an event about the pod that has hit a limit of the DNS server. Pods without their own network share the node's
-// addresses, so the event for such an address is about the node.
+// dnsThrottled records an event about the pod that has hit a limit of the DNS server. Pods without
+// their own network share the node's addresses, so the event for such an address is about the node.
 func (a *Agent) dnsThrottled(from netip.Addr, message string) {
 	if !a.runner.WarnPodAt(from.String(), spec.ReasonDNSThrottled, message) {
 		a.nodeEvent(true, spec.ReasonDNSThrottled, message+" (from "+from.String()+")")
@@ -62,7 +63,8 @@ func (a *Agent) dnsAddress() string {
 	return ""
 }
 
-// resolvConf returns a pod's /etc/resolv.conf. server is the address of the DNS server, and nodeResolv is usually dns.NodeResolv.
+// resolvConf returns a pod's /etc/resolv.conf. server is the address of the DNS server, and
+// nodeResolv is usually dns.NodeResolv.
 func (a *Agent) resolvConf(p *spec.Pod, server netip.AddrPort, nodeResolv func(ownNetwork bool) string) string {
 	at := ""
 	switch {

@@ -16,7 +16,8 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// gossip makes the node a member of the gossip cluster. It starts when the first session delivers the encryption key.
+// gossip makes the node a member of the gossip cluster. It starts when the first session delivers
+// the encryption key.
 type gossip struct {
 	cfg        Config
 	address    *address
@@ -24,7 +25,8 @@ type gossip struct {
 	// pingPods is nil on a node without a pod network.
 	pingPods membership.PodPinger
 	log      *slog.Logger
-	// bound is the listen address, including the port that was actually chosen. When gossip restarts, it binds this address again.
+	// bound is the listen address, including the port that was actually chosen. When gossip
+	// restarts, it binds this address again.
 	bound   string
 	sockets *membership.Sockets
 	moved   chan struct{} // notified when the node's address changes
@@ -36,7 +38,8 @@ type gossip struct {
 	member *membership.Membership // nil until the first key has arrived
 }
 
-// welcomed stores the gossip key and the addresses of the initial peers. The coordinator sends them at the start of each session.
+// welcomed stores the gossip key and the addresses of the initial peers. The coordinator sends them
+// at the start of each session.
 func (g *gossip) welcomed(w session.Welcome) {
 	if g.welcome.Swap(&w) == nil {
 		close(g.keyReceived)
@@ -44,7 +47,8 @@ func (g *gossip) welcomed(w session.Welcome) {
 	g.updateKeys()
 }
 
-// updateKeys passes the gossip keys of the latest session to the running gossip member. It does nothing if no member is running yet.
+// updateKeys passes the gossip keys of the latest session to the running gossip member. It does
+// nothing if no member is running yet.
 func (g *gossip) updateKeys() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -80,7 +84,8 @@ func (g *gossip) TakeSuspect() string {
 	return ""
 }
 
-// runToConfirm returns the ID of the gossip member's current run while the member would accept an invitation from the leader to rejoin.
+// runToConfirm returns the ID of the gossip member's current run while the member would accept an
+// invitation from the leader to rejoin.
 // Otherwise, or if there is no member yet, it returns "". See membership.Membership.RunToConfirm.
 func (g *gossip) runToConfirm() string {
 	if member := g.current(); member != nil {
@@ -89,8 +94,9 @@ func (g *gossip) runToConfirm() string {
 	return ""
 }
 
-// invited is called when the leader invites this node to join the gossip cluster through the given address. It passes the
-// invitation to the running member. See membership.Membership.AcceptInvitation.
+// invited is called when the leader invites this node to join the gossip cluster through the given
+// address. It passes the invitation to the running member. See
+// membership.Membership.AcceptInvitation.
 func (g *gossip) invited(address string) {
 	if member := g.current(); member != nil {
 		member.AcceptInvitation(address)
@@ -100,8 +106,8 @@ func (g *gossip) invited(address string) {
 // rebindInterval is the pause between attempts to bind the gossip port again.
 const rebindInterval = 10 * time.Second
 
-// Run waits for the encryption key, and then runs gossip until ctx ends. A gossip member cannot change its address. Run therefore
-// starts a new member whenever the node's address changes.
+// Run waits for the encryption key, and then runs gossip until ctx ends. A gossip member cannot
+// change its address. Run therefore starts a new member whenever the node's address changes.
 func (g *gossip) Run(ctx context.Context) error {
 	if !wake.Wait(ctx, g.keyReceived) {
 		return nil
@@ -125,7 +131,8 @@ func (g *gossip) Run(ctx context.Context) error {
 
 // runMember takes part in the gossip cluster until ctx ends or the node's address changes.
 func (g *gossip) runMember(ctx context.Context) error {
-	// Discard any pending notification of an address change. The code below reads the node's current address anyway.
+	// Discard any pending notification of an address change. The code below reads the node's
+	// current address anyway.
 	wake.Clear(g.moved)
 	welcome := g.welcome.Load()
 	m, err := membership.New(membership.Config{

@@ -11,8 +11,8 @@ import (
 	"github.com/musterhq/muster/internal/sys/datadir"
 )
 
-// imageMode describes how a node treats images. The mode is "run", "ignore" or "refuse". If the node refuses images because it
-// cannot run them, imageMode.reason explains why.
+// imageMode describes how a node treats images. The mode is "run", "ignore" or "refuse". If the
+// node refuses images because it cannot run them, imageMode.reason explains why.
 type imageMode struct{ mode, reason string }
 
 // refusal returns why the node refuses to run images. It returns "" unless the mode is "refuse".
@@ -23,8 +23,9 @@ func (m imageMode) refusal() string {
 	return cmp.Or(m.reason, "its agent runs with --images refuse")
 }
 
-// resolveImages decides how the node treats container images. The parameter setting is the value of --images. The parameter works is true
-// if the runtime can run images. Otherwise the parameter reason explains why it can't.
+// resolveImages decides how the node treats container images. The parameter setting is the value of
+// --images. The parameter works is true if the runtime can run images. Otherwise the parameter
+// reason explains why it can't.
 func resolveImages(setting string, works bool, reason string) (imageMode, error) {
 	switch {
 	case works:
@@ -37,7 +38,8 @@ func resolveImages(setting string, works bool, reason string) (imageMode, error)
 	return imageMode{mode: setting}, nil
 }
 
-// hiddenPaths returns a function that lists the paths to hide from pods: muster's directories and the node's registry credentials.
+// hiddenPaths returns a function that lists the paths to hide from pods: muster's directories and
+// the node's registry credentials.
 func (a *Agent) hiddenPaths(machine *datadir.Machine) (func() []string, error) {
 	var credentials []string
 	for _, path := range []string{a.cfg.RegistryConfig, a.cfg.RegistryAuth} {

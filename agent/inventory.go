@@ -18,20 +18,23 @@ import (
 )
 
 const (
-	// inventoryPause is the minimum time between two updates of the list of stored images, except for imports. Changes within that time
-	// are reported together, because each report causes a write to etcd.
+	// inventoryPause is the minimum time between two updates of the list of stored images, except
+	// for imports. Changes within that time are reported together, because each report causes a
+	// write to etcd.
 	inventoryPause = 250 * time.Millisecond
-	// inventoryInterval is how often the list is updated while it has images or failed pulls. The store does not announce that an image
-	// is now kept for a failover, or that space was freed.
+	// inventoryInterval is how often the list is updated while it has images or failed pulls. The
+	// store does not announce that an image is now kept for a failover, or that space was freed.
 	inventoryInterval = 5 * time.Second
-	// noSpaceTime is how long the node reports that it has no space for an image, after a pull failed on a full disk.
+	// noSpaceTime is how long the node reports that it has no space for an image, after a pull
+	// failed on a full disk.
 	noSpaceTime = 5 * time.Minute
-	// freedEnough applies after a pull has failed on a full disk. When this many bytes have been freed, the
-	// node stops reporting that it has no space for the image.
+	// freedEnough applies after a pull has failed on a full disk. When this many bytes have been
+	// freed, the node stops reporting that it has no space for the image.
 	freedEnough = 2 * minFree
 )
 
-// inventory tracks which images a node has stored and which did not fit on its disk. It is safe for concurrent use.
+// inventory tracks which images a node has stored and which did not fit on its disk. It is safe for
+// concurrent use.
 type inventory struct {
 	// free returns the number of free bytes on the image store's file system.
 	free  func() uint64
@@ -48,7 +51,8 @@ type inventory struct {
 	noSpace []failedPull // oldest first
 }
 
-// failedPull is a pull that ran out of disk space. It records how many bytes were free after the pull's files were deleted.
+// failedPull is a pull that ran out of disk space. It records how many bytes were free after the
+// pull's files were deleted.
 type failedPull struct {
 	image string
 	at    time.Time
@@ -92,8 +96,8 @@ func (v *inventory) forgetLocked(match func(failedPull) bool) {
 	}
 }
 
-// run keeps the inventory up to date until ctx ends. The callback onStandby reports whether an image is kept for pods that may
-// fail over to this node.
+// run keeps the inventory up to date until ctx ends. The callback onStandby reports whether an
+// image is kept for pods that may fail over to this node.
 func (v *inventory) run(ctx context.Context, store container.Images, onStandby func(name string) bool) error {
 	for {
 		if !wake.Sleep(ctx, inventoryPause) {
@@ -128,8 +132,9 @@ func (v *inventory) refresh(ctx context.Context, store container.Images, onStand
 	v.forgetLocked(func(f failedPull) bool { return time.Since(f.at) >= noSpaceTime || v.free() >= f.free+freedEnough })
 }
 
-// reportedImages selects the images to list in NodeInfo. It first takes the images that pods need, then the imported ones, and then the
-// largest others. It ignores when images were last used, so that the list of an idle node does not change.
+// reportedImages selects the images to list in NodeInfo. It first takes the images that pods need,
+// then the imported ones, and then the largest others. It ignores when images were last used, so
+// that the list of an idle node does not change.
 func reportedImages(images []container.Image, onStandby func(name string) bool) (reported []spec.NodeImage) {
 	slices.SortFunc(images, func(a, b container.Image) int {
 		return cmp.Or(cmp.Compare(b.SizeBytes, a.SizeBytes), cmp.Compare(a.ID, b.ID))

@@ -38,38 +38,42 @@ const (
 	renewTimeout = 10 * time.Second
 	// joinRetry is the pause between attempts to join.
 	joinRetry = time.Second
-	// renewSpread is the longest random delay before the agent renews its certificate after a rotation of the cluster's CA. All agents must
-	// renew at that time, and the delay keeps them from sending their requests at once.
+	// renewSpread is the longest random delay before the agent renews its certificate after a
+	// rotation of the cluster's CA. All agents must renew at that time, and the delay keeps them
+	// from sending their requests at once.
 	renewSpread = 2 * time.Second
 )
 
-// certificate manages the node's certificate on disk and in memory. The certificate is renewed after two thirds of its lifetime.
+// certificate manages the node's certificate on disk and in memory. The certificate is renewed
+// after two thirds of its lifetime.
 // An expired or revoked certificate is replaced.
 type certificate struct {
 	cfg    *Config
 	path   string
 	holder identity.Holder
 	creds  atomic.Pointer[identity.Credentials]
-	// otherCAs is notified when a TLS handshake shows that the coordinator has a different set of CAs than creds. The node must then renew
-	// its certificate.
+	// otherCAs is notified when a TLS handshake shows that the coordinator has a different set of
+	// CAs than creds. The node must then renew its certificate.
 	otherCAs chan struct{}
-	// lockedOut is true if the last handshake showed that the cluster no longer trusts the node's CA. The node must then join again.
+	// lockedOut is true if the last handshake showed that the cluster no longer trusts the node's
+	// CA. The node must then join again.
 	lockedOut    atomic.Bool
 	revokedUsers atomic.Pointer[identity.Revocations]
 	// locator finds a coordinator. Its connections authenticate with this certificate.
 	locator *locator.Locator
 
 	mu sync.Mutex // held while the certificate is replaced
-	// key is the private key for all attempts to join. Requests with the same key count as one use of the join token, so it is
-	// safe to retry after a lost response.
+	// key is the private key for all attempts to join. Requests with the same key count as one use
+	// of the join token, so it is safe to retry after a lost response.
 	key *ecdsa.PrivateKey
-	// requests is the number of join requests sent so far. It is used to try the coordinators in turn.
+	// requests is the number of join requests sent so far. It is used to try the coordinators in
+	// turn.
 	requests int
 }
 
-// openCertificate loads the node's certificate. If the node has no certificate yet, it requests one with the join token. It
-// retries while no coordinator is reachable. It also retries while the node name is taken, because an administrator may free the
-// name. It returns nil, nil if ctx ends.
+// openCertificate loads the node's certificate. If the node has no certificate yet, it requests one
+// with the join token. It retries while no coordinator is reachable. It also retries while the node
+// name is taken, because an administrator may free the name. It returns nil, nil if ctx ends.
 func openCertificate(ctx context.Context, cfg *Config, dir string, names *dnscache.Cache) (*certificate, error) {
 	c := &certificate{cfg: cfg, path: filepath.Join(dir, identityFile), otherCAs: make(chan struct{}, 1)}
 	c.locator = newLocator(cfg, dir, names, c.dial)
@@ -129,8 +133,9 @@ func (c *certificate) join(ctx context.Context) error {
 
 func (c *certificate) joinKeyPath() string { return filepath.Join(filepath.Dir(c.path), joinKeyFile) }
 
-// loadJoinKey returns the key of an unfinished join, or else saves a new one. An earlier process may have used up the token without
-// getting the response. The cluster then accepts only the same key.
+// loadJoinKey returns the key of an unfinished join, or else saves a new one. An earlier process
+// may have used up the token without getting the response. The cluster then accepts only the same
+// key.
 func loadJoinKey(path string) (*ecdsa.PrivateKey, error) {
 	saved, _ := os.ReadFile(path) // the file usually does not exist
 	if key, err := x509.ParseECPrivateKey(saved); err == nil {
@@ -147,8 +152,8 @@ func loadJoinKey(path string) (*ecdsa.PrivateKey, error) {
 	return key, identity.WriteKeyFile(path, der)
 }
 
-// request sends a join request to the next coordinator and installs the certificate in the response. The connection uses no TLS
-// client certificate.
+// request sends a join request to the next coordinator and installs the certificate in the
+// response. The connection uses no TLS client certificate.
 func (c *certificate) request(ctx context.Context, cfg *tls.Config, key *ecdsa.PrivateKey, req *agentv1.JoinRequest) (err error) {
 	req.Node = c.cfg.Node
 	req.Capability = int32(spec.OwnCapability)
@@ -189,8 +194,8 @@ func (c *certificate) use(creds *identity.Credentials) {
 	c.locator.DropSpares()
 }
 
-// noticeRotation adds a check to cfg that detects a rotation of the cluster's CA. In each handshake, it compares the coordinator's CAs with
-// those that the node has. It returns cfg.
+// noticeRotation adds a check to cfg that detects a rotation of the cluster's CA. In each
+// handshake, it compares the coordinator's CAs with those that the node has. It returns cfg.
 func (c *certificate) noticeRotation(cfg *tls.Config) *tls.Config {
 	verify := cfg.VerifyConnection
 	cfg.VerifyConnection = func(s tls.ConnectionState) error {
@@ -207,8 +212,8 @@ func (c *certificate) noticeRotation(cfg *tls.Config) *tls.Config {
 	return cfg
 }
 
-// serverTLS returns the TLS configuration of the node's HTTPS server. Each handshake uses the current certificate and CAs, so the server
-// keeps working after a rotation of the CA.
+// serverTLS returns the TLS configuration of the node's HTTPS server. Each handshake uses the
+// current certificate and CAs, so the server keeps working after a rotation of the CA.
 func (c *certificate) serverTLS() *tls.Config {
 	current := func(*tls.ClientHelloInfo) (*tls.Config, error) {
 		return identity.ServerTLS(&c.holder, c.creds.Load().Roots()...), nil
@@ -216,7 +221,8 @@ func (c *certificate) serverTLS() *tls.Config {
 	return &tls.Config{GetConfigForClient: current}
 }
 
-// verifyClient fails if the CA or the user of an open connection has been revoked since its handshake.
+// verifyClient fails if the CA or the user of an open connection has been revoked since its
+// handshake.
 func (c *certificate) verifyClient(s tls.ConnectionState) error {
 	trusted := func(chain []*x509.Certificate) bool {
 		return slices.ContainsFunc(c.creds.Load().Roots(), chain[len(chain)-1].Equal)
@@ -231,9 +237,10 @@ func (c *certificate) verifyClient(s tls.ConnectionState) error {
 	return err
 }
 
-// replace gets a new certificate if the current one has expired, was revoked or has missed a rotation of the CA.
-// After expiry, the node authenticates with its existing key. In the other two cases, it needs the join token. The
-// parameter last is the error that ended the previous session, or nil.
+// replace gets a new certificate if the current one has expired, was revoked or has missed a
+// rotation of the CA.
+// After expiry, the node authenticates with its existing key. In the other two cases, it needs the
+// join token. The parameter last is the error that ended the previous session, or nil.
 func (c *certificate) replace(ctx context.Context, last error) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -247,8 +254,8 @@ func (c *certificate) replace(ctx context.Context, last error) error {
 		if reason.Of(err) == reason.Revoked {
 			return true
 		}
-		// If the node has missed a rotation of the CA, it needs a token from the new CA. The token with which it first joined is from
-		// the old CA, and would be refused.
+		// If the node has missed a rotation of the CA, it needs a token from the new CA. The token
+		// with which it first joined is from the old CA, and would be refused.
 		return c.lockedOut.Swap(false) && token.CAHash != identity.CAHash(creds.CA)
 	}
 	rejoin := rejoins(last)
@@ -266,24 +273,28 @@ func (c *certificate) replace(ctx context.Context, last error) error {
 			return status.Errorf(status.Code(err), "join again: %s", status.Convert(err).Message())
 		}
 		if !c.creds.Load().CA.Equal(creds.CA) {
-			// The node has joined under a new CA. Trigger a renewal of the certificate. The renewal connects with the new certificate,
-			// and so proves to the coordinator that the node uses this certificate.
+			// The node has joined under a new CA. Trigger a renewal of the certificate. The renewal
+			// connects with the new certificate, and so proves to the coordinator that the node
+			// uses this certificate.
 			wake.Notify(c.otherCAs)
 		}
 	}
 	return nil
 }
 
-// rotate renews the certificate after two thirds of its lifetime, and retries every minute if that fails. It runs until ctx ends.
+// rotate renews the certificate after two thirds of its lifetime, and retries every minute if that
+// fails. It runs until ctx ends.
 //
-// When the cluster's CAs have changed, rotate renews the certificate twice within seconds. The first renewal still connects with
-// the old credentials, so its handshake notifies c.otherCAs again. The second renewal connects with the new certificate. This
-// proves to the coordinator that the node has saved the new certificate.
+// When the cluster's CAs have changed, rotate renews the certificate twice within seconds. The
+// first renewal still connects with the old credentials, so its handshake notifies c.otherCAs
+// again. The second renewal connects with the new certificate. This proves to the coordinator that
+// the node has saved the new certificate.
 func (c *certificate) rotate(ctx context.Context, dial func(context.Context) (locator.Conn, error)) error {
 	due := func() bool { return !time.Now().Before(identity.RenewAt(c.holder.Get())) }
 	var repeats telemetry.Repeats
-	// During a rotation of the CA, the node must renew its certificate twice. The previous agent process may have ended between
-	// the two renewals. So if a rotation is in progress, renew immediately.
+	// During a rotation of the CA, the node must renew its certificate twice. The previous agent
+	// process may have ended between the two renewals. So if a rotation is in progress, renew
+	// immediately.
 	urgent := c.creds.Load().Previous != nil
 	for {
 		if !urgent {

@@ -17,9 +17,9 @@ import (
 	"github.com/musterhq/muster/internal/telemetry"
 )
 
-// metrics records probe results under the kubelet's metric names and labels. It does not use OpenTelemetry for these metrics,
-// because OpenTelemetry can't delete the series of a removed probe (rule 13.1 of docs/reference/probes.md). Each probe uses about 200
-// bytes.
+// metrics records probe results under the kubelet's metric names and labels. It does not use
+// OpenTelemetry for these metrics, because OpenTelemetry can't delete the series of a removed probe
+// (rule 13.1 of docs/reference/probes.md). Each probe uses about 200 bytes.
 type metrics struct {
 	lag metric.Float64Histogram
 
@@ -32,7 +32,8 @@ type metrics struct {
 type series struct {
 	next *series
 	id   spec.ProbeID
-	// runs counts how often the probe had each result. 32 bits are enough for 13 years at ten results per second.
+	// runs counts how often the probe had each result. 32 bits are enough for 13 years at ten
+	// results per second.
 	runs [spec.ResultFailure + 1]uint32
 	took durations
 }
@@ -101,14 +102,15 @@ func (d *durations) merge(other *durations) {
 	d.sum += other.sum
 }
 
-// sharesHistogram reports whether two probes are counted in the same histogram. The caller must pass probes whose pods have the same
-// name. The pods' UIDs may differ, because the histogram has no pod_uid label.
+// sharesHistogram reports whether two probes are counted in the same histogram. The caller must
+// pass probes whose pods have the same name. The pods' UIDs may differ, because the histogram has
+// no pod_uid label.
 func (s *series) sharesHistogram(other *series) bool {
 	return s.id.Container == other.id.Container && s.id.Kind == other.id.Kind
 }
 
-// Forget deletes the metrics of a removed probe. Pods with the same name share their probe histograms. If another pod still uses
-// this probe's histogram, the counts in it are kept.
+// Forget deletes the metrics of a removed probe. Pods with the same name share their probe
+// histograms. If another pod still uses this probe's histogram, the counts in it are kept.
 func (m *metrics) Forget(pod spec.ObjectName, id spec.ProbeID) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -144,8 +146,9 @@ type podSeries struct {
 	series
 }
 
-// snapshot copies the counters, so that a slow scrape can't block probes. It merges histograms that have the same labels. The
-// first of these histograms gets the sum, and the others are returned empty.
+// snapshot copies the counters, so that a slow scrape can't block probes. It merges histograms that
+// have the same labels. The first of these histograms gets the sum, and the others are returned
+// empty.
 func (m *metrics) snapshot() []podSeries {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -163,7 +166,8 @@ func (m *metrics) snapshot() []podSeries {
 	return all
 }
 
-// write implements telemetry.Text. The label values are validated names and UIDs, so they need no escaping.
+// write implements telemetry.Text. The label values are validated names and UIDs, so they need no
+// escaping.
 func (m *metrics) write(w io.Writer, openMetrics bool) {
 	all := m.snapshot()
 	if len(all) == 0 {
@@ -212,7 +216,8 @@ func (m *metrics) write(w io.Writer, openMetrics bool) {
 	}
 }
 
-// bucketLabels returns the "le" label value of each histogram bucket. OpenMetrics requires "1.0" instead of "1".
+// bucketLabels returns the "le" label value of each histogram bucket. OpenMetrics requires "1.0"
+// instead of "1".
 func bucketLabels(openMetrics bool) (les []string) {
 	for _, bound := range buckets {
 		decimals := -1

@@ -12,8 +12,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// openNetwork opens the allocator of pod addresses. In host-gw mode, it also opens the pod network. In other modes, it removes
-// any pod network that an earlier agent process has left behind.
+// openNetwork opens the allocator of pod addresses. In host-gw mode, it also opens the pod network.
+// In other modes, it removes any pod network that an earlier agent process has left behind.
 func (a *Agent) openNetwork(context.Context) (err error) {
 	routed := a.networkMode == spec.NetworkHostGW
 	a.podIPs, err = network.Open(network.Config{
@@ -39,8 +39,8 @@ func (a *Agent) openNetwork(context.Context) (err error) {
 	return err
 }
 
-// buildCloser builds the part that ends connections to dead endpoints. It needs the same rights as the Service proxy. A node on loopback
-// has none, because it forwards nothing to other machines.
+// buildCloser builds the part that ends connections to dead endpoints. It needs the same rights as
+// the Service proxy. A node on loopback has none, because it forwards nothing to other machines.
 func (a *Agent) buildCloser(context.Context) error {
 	if a.services.proxy == nil || a.services.loopback {
 		return nil
@@ -54,7 +54,8 @@ func (a *Agent) buildCloser(context.Context) error {
 	return nil
 }
 
-// updateNetwork configures the pod network with the node addresses and pod CIDRs that the coordinator has sent.
+// updateNetwork configures the pod network with the node addresses and pod CIDRs that the
+// coordinator has sent.
 func (a *Agent) updateNetwork(n session.Network) {
 	if err := a.podNet.Set(updatedCluster(a.podNet.Cluster(), n)); err != nil {
 		a.log.Error("cannot update the pod network", "err", err)
@@ -62,8 +63,8 @@ func (a *Agent) updateNetwork(n session.Network) {
 	a.dns.Refresh()
 }
 
-// updatedCluster applies the coordinator's view to c. An older leader sends no settings. The node then keeps its tunnel and its filter,
-// because the cluster's settings have not changed.
+// updatedCluster applies the coordinator's view to c. An older leader sends no settings. The node
+// then keeps its tunnel and its filter, because the cluster's settings have not changed.
 func updatedCluster(c hostgw.Cluster, n session.Network) hostgw.Cluster {
 	c.Own = n.PodCIDR
 	c.All = n.ClusterCIDR
@@ -89,7 +90,8 @@ func updatedCluster(c hostgw.Cluster, n session.Network) hostgw.Cluster {
 	return c
 }
 
-// reportNetwork records a problem of the pod network as a node event. An empty problem means that the network has recovered.
+// reportNetwork records a problem of the pod network as a node event. An empty problem means that
+// the network has recovered.
 func (a *Agent) reportNetwork(problem string) {
 	if problem == "" {
 		a.nodeEvent(false, "NetworkReady", "Pods on all nodes are reachable")
@@ -98,7 +100,8 @@ func (a *Agent) reportNetwork(problem string) {
 	}
 }
 
-// publishPorts forwards the host ports of a pod. The port numbers have been validated, so they fit in a uint16.
+// publishPorts forwards the host ports of a pod. The port numbers have been validated, so they fit
+// in a uint16.
 func (a *Agent) publishPorts(uid string, ports []spec.Port) error {
 	var out []hostgw.Port
 	for _, p := range ports {

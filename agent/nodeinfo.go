@@ -16,7 +16,8 @@ import (
 	"github.com/musterhq/muster/internal/version"
 )
 
-// nodeInfoFunc returns a function that describes the node for the coordinator. Properties that never change are read only once.
+// nodeInfoFunc returns a function that describes the node for the coordinator. Properties that
+// never change are read only once.
 func (a *Agent) nodeInfoFunc() func() spec.NodeInfo {
 	fixed := spec.NodeInfo{
 		Labels: nodeLabels(a.cfg.Node, a.cfg.Labels), MaxPods: container.MaxPods,

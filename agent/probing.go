@@ -17,7 +17,8 @@ import (
 	"github.com/musterhq/muster/internal/telemetry"
 )
 
-// Probing combines a prober with its history and metrics. It is exported so that the load test measures the same code as the agent runs.
+// Probing combines a prober with its history and metrics. It is exported so that the load test
+// measures the same code as the agent runs.
 type Probing struct {
 	*prober.Prober
 	*history.History
@@ -25,8 +26,9 @@ type Probing struct {
 	Metrics http.Handler
 }
 
-// NewProbing builds a prober that records its attempts in a history and in metrics. It overwrites cfg.Last, cfg.Removed and
-// cfg.Metrics. If file is nil, the history is kept in memory only. Probing starts when Run is called.
+// NewProbing builds a prober that records its attempts in a history and in metrics. It overwrites
+// cfg.Last, cfg.Removed and cfg.Metrics. If file is nil, the history is kept in memory only.
+// Probing starts when Run is called.
 func NewProbing(cfg prober.Config, registry *telemetry.Metrics, file *history.File) (*Probing, error) {
 	metrics, err := newMetrics(registry)
 	if err != nil {
@@ -47,7 +49,8 @@ func NewProbing(cfg prober.Config, registry *telemetry.Metrics, file *history.Fi
 	return &Probing{Prober: prober.New(cfg), History: attempts, Metrics: metrics.handler()}, nil
 }
 
-// buildProber builds the prober and its two output queues: a.reports for the agent's pod runner, and a.results for the coordinator.
+// buildProber builds the prober and its two output queues: a.reports for the agent's pod runner,
+// and a.results for the coordinator.
 func (a *Agent) buildProber(context.Context) (err error) {
 	a.attempter = attempt.New(a.runtime)
 	a.reports = runner.NewProbeReports()
@@ -60,8 +63,8 @@ func (a *Agent) buildProber(context.Context) (err error) {
 	return err
 }
 
-// historyFile opens the probe history file. It returns nil if the file is disabled or cannot be opened. That is not fatal,
-// because pods can run without the file.
+// historyFile opens the probe history file. It returns nil if the file is disabled or cannot be
+// opened. That is not fatal, because pods can run without the file.
 func (a *Agent) historyFile(path string) *history.File {
 	if a.cfg.ProbeHistoryMiB == 0 {
 		return nil

@@ -20,8 +20,9 @@ import (
 	"github.com/musterhq/muster/internal/sys/dirtree"
 )
 
-// findSupervisor determines the command line that starts a supervisor, the parent process of a pod's containers. The function is in this
-// file because a lint rule lets no other file import the implementation of container.Runtime.
+// findSupervisor determines the command line that starts a supervisor, the parent process of a
+// pod's containers. The function is in this file because a lint rule lets no other file import the
+// implementation of container.Runtime.
 
 func (a *Agent) findSupervisor(context.Context) (err error) {
 	a.supervisorArgv, a.supervisorNote, err = process.SupervisorArgv(a.dir.Path(), []string{a.cfg.Program, supervisor.Subcommand})
@@ -31,7 +32,8 @@ func (a *Agent) findSupervisor(context.Context) (err error) {
 // dnsProgram returns the executable of the DNS server.
 func (a *Agent) dnsProgram() string {
 	path, err := process.InstallDNS(a.dir.Path())
-	// The agent must start even if the disk is full. So fall back to the agent's own executable, which can also run the DNS server.
+	// The agent must start even if the disk is full. So fall back to the agent's own executable,
+	// which can also run the DNS server.
 	if err != nil {
 		a.log.Warn("cannot install the DNS server's binary, so the server needs more memory", "err", err)
 		return a.cfg.Program
@@ -46,8 +48,8 @@ type observedStore struct {
 	imported func(context.Context)
 }
 
-// Import updates the inventory before it returns. A script applies its manifests right after an import, and their pods would avoid a
-// node that reports the image later than the others.
+// Import updates the inventory before it returns. A script applies its manifests right after an
+// import, and their pods would avoid a node that reports the image later than the others.
 func (s observedStore) Import(ctx context.Context, archive io.Reader) ([]container.Image, error) {
 	images, err := s.Store.Import(ctx, archive)
 	s.imported(ctx)
@@ -128,8 +130,9 @@ func (a *Agent) checkRuntime(ctx context.Context) (err error) {
 	return nil
 }
 
-// TryImages tests whether an agent could run images if its data directory were inside the directory given as parent. It returns nil if so,
-// and otherwise the reason. The parameter privileged is the agent's Config.AllowPrivilegedPods. The test removes all files that it creates.
+// TryImages tests whether an agent could run images if its data directory were inside the directory
+// given as parent. It returns nil if so, and otherwise the reason. The parameter privileged is the
+// agent's Config.AllowPrivilegedPods. The test removes all files that it creates.
 func TryImages(ctx context.Context, parent string, privileged bool) error {
 	dir, err := os.MkdirTemp(parent, ".muster-try-")
 	if err != nil {

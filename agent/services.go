@@ -33,8 +33,8 @@ type services struct {
 	status   atomic.Pointer[string] // reported as NodeInfo.ServiceProxyUnavailable
 }
 
-// newServices fills in the remaining fields of cfg and builds the Service proxy. The channel changed is notified whenever the
-// proxy's status changes.
+// newServices fills in the remaining fields of cfg and builds the Service proxy. The channel
+// changed is notified whenever the proxy's status changes.
 func newServices(cfg proxy.Config, podNet *hostgw.Network, names *dns.Names, changed chan struct{}, log *slog.Logger) *services {
 	s := &services{names: names, loopback: cfg.Address().IsLoopback()}
 	set := func(status string) {
@@ -62,8 +62,9 @@ func newServices(cfg proxy.Config, podNet *hostgw.Network, names *dns.Names, cha
 	return s
 }
 
-// obeysReservedPorts reports whether the node has a proxy that closes reserved node ports. Agents with loopback addresses on one machine
-// share one nftables table, so they must all write the same rules. Each of them has different reserved ports, so their proxies get none.
+// obeysReservedPorts reports whether the node has a proxy that closes reserved node ports. Agents
+// with loopback addresses on one machine share one nftables table, so they must all write the same
+// rules. Each of them has different reserved ports, so their proxies get none.
 func (s *services) obeysReservedPorts() bool { return s.proxy != nil && !s.loopback }
 
 func (s *services) run(ctx context.Context) error {
@@ -79,8 +80,9 @@ func (s *services) update(u spec.ServiceUpdate) {
 	}
 	u.Services = maps.Clone(u.Services)
 	for name, route := range u.Services {
-		// A node with a loopback address can't forward Service traffic to other machines. If the Service has endpoints on other
-		// machines, hide its cluster IP from DNS, so that clients dial the endpoints directly.
+		// A node with a loopback address can't forward Service traffic to other machines. If the
+		// Service has endpoints on other machines, hide its cluster IP from DNS, so that clients
+		// dial the endpoints directly.
 		if s.loopback && route != nil && slices.ContainsFunc(slices.Concat(route.Endpoints, route.Terminating), onOtherMachine) {
 			direct := *route
 			direct.ClusterIP = netip.Addr{}
@@ -99,19 +101,20 @@ func onOtherMachine(e spec.Endpoint) bool {
 	return !local
 }
 
-// leave removes the proxy rules after the node was deleted. If the node has a loopback address, the rules stay, because other
-// agents on this machine share them.
+// leave removes the proxy rules after the node was deleted. If the node has a loopback address, the
+// rules stay, because other agents on this machine share them.
 func (s *services) leave() {
 	if s.proxy != nil && !s.loopback {
 		s.proxy.Update(spec.ServiceUpdate{Full: true})
 	}
 }
 
-// ErrNoIdentity means that a data directory contains no readable agent identity, for example because its agent never joined a cluster.
+// ErrNoIdentity means that a data directory contains no readable agent identity, for example
+// because its agent never joined a cluster.
 var ErrNoIdentity = errors.New("the data directory contains no agent identity")
 
-// CleanNetwork removes the links, routes, nftables rules and DNS server that a stopped agent has left behind. dataDir is that
-// agent's data directory. It fails if the agent is still running.
+// CleanNetwork removes the links, routes, nftables rules and DNS server that a stopped agent has
+// left behind. dataDir is that agent's data directory. It fails if the agent is still running.
 func CleanNetwork(dataDir string) error {
 	creds, err := identity.Load(filepath.Join(dataDir, identityFile))
 	if err != nil {
@@ -125,7 +128,8 @@ func CleanNetwork(dataDir string) error {
 		return fmt.Errorf("the agent of %s is running as process %d: stop it first", dataDir, pid)
 	}
 	if err := daemon.Stop(dataDir); err != nil || !hostgw.Permitted() {
-		// If the agent lacks the privileges for a pod network, it has created no links, routes or rules. So nothing is left to remove.
+		// If the agent lacks the privileges for a pod network, it has created no links, routes or
+		// rules. So nothing is left to remove.
 		return err
 	}
 	podNet := hostgw.Config{ID: id, Path: filepath.Join(dataDir, "network")}

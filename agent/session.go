@@ -53,8 +53,8 @@ func (a *Agent) buildSession(context.Context) error {
 	return a.registerMetrics()
 }
 
-// dialSession is like dialCoordinator. If lastErr shows that the node was deleted from the cluster, dialSession first
-// removes the node's Service proxy rules and leaves the pod network.
+// dialSession is like dialCoordinator. If lastErr shows that the node was deleted from the cluster,
+// dialSession first removes the node's Service proxy rules and leaves the pod network.
 func (a *Agent) dialSession(ctx context.Context, lastErr error) (locator.Conn, error) {
 	if reason.Of(lastErr) == reason.Revoked {
 		a.services.leave()
@@ -68,7 +68,8 @@ func (a *Agent) dialSession(ctx context.Context, lastErr error) (locator.Conn, e
 	return a.dialCoordinator(ctx, lastErr)
 }
 
-// dialCoordinator connects to a coordinator. If the agent's certificate is expired or revoked, it replaces the certificate first.
+// dialCoordinator connects to a coordinator. If the agent's certificate is expired or revoked, it
+// replaces the certificate first.
 // lastErr is the error that ended the previous session.
 func (a *Agent) dialCoordinator(ctx context.Context, lastErr error) (locator.Conn, error) {
 	if reason.Of(lastErr) == reason.Revoked {
@@ -98,13 +99,15 @@ func (a *Agent) checkSession(context.Context) error {
 	}
 }
 
-// coordinatorsFile is the file in the data directory that has the learned addresses of the coordinators, one per line.
+// coordinatorsFile is the file in the data directory that has the learned addresses of the
+// coordinators, one per line.
 const coordinatorsFile = "coordinators"
 
-// newLocator returns a locator that saves the coordinators' addresses on disk. After a restart, the agent can then find the cluster even if
-// all coordinators in --join are gone.
+// newLocator returns a locator that saves the coordinators' addresses on disk. After a restart, the
+// agent can then find the cluster even if all coordinators in --join are gone.
 //
-// The parameter names is the agent's DNS cache. newLocator makes it keep the host names of the coordinators and of --advertise.
+// The parameter names is the agent's DNS cache. newLocator makes it keep the host names of the
+// coordinators and of --advertise.
 func newLocator(cfg *Config, dir string, names *dnscache.Cache, dial func(address string) (locator.Conn, error)) *locator.Locator {
 	path := filepath.Join(dir, coordinatorsFile)
 	// If the file can't be read, the agent starts with the addresses in --join.
@@ -125,7 +128,8 @@ func newLocator(cfg *Config, dir string, names *dnscache.Cache, dial func(addres
 
 // dial connects to a coordinator with the node's certificate.
 func (c *certificate) dial(address string) (locator.Conn, error) {
-	// Build a new TLS config each time. Its server name (SNI) is derived from the agent's certificate, which can change.
+	// Build a new TLS config each time. Its server name (SNI) is derived from the agent's
+	// certificate, which can change.
 	creds := credentials.NewTLS(c.noticeRotation(identity.AgentTLS(&c.holder, c.creds.Load().Roots()...)))
 	return grpc.NewClient("passthrough:///"+address, append(session.DialOptions(c.cfg.Outpost), grpc.WithTransportCredentials(creds))...)
 }
@@ -135,7 +139,8 @@ func (c *certificate) dialCurrent(context.Context) (locator.Conn, error) {
 	return c.dial(c.locator.Current())
 }
 
-// leasedPods wraps a runner.Runner. A fenced pod must never run twice, so it may start only with a deadline from the node's lease.
+// leasedPods wraps a runner.Runner. A fenced pod must never run twice, so it may start only with a
+// deadline from the node's lease.
 // leasedPods therefore registers such pods with the lease before it passes them to the Runner.
 type leasedPods struct {
 	*runner.Runner

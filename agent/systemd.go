@@ -9,12 +9,13 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// rejoinTimeout applies to an agent that has joined in an earlier run. Such an agent reports readiness to systemd after this time, even if
-// it has no session yet. Without the limit, an outage of the coordinator would block the machine's boot.
+// rejoinTimeout applies to an agent that has joined in an earlier run. Such an agent reports
+// readiness to systemd after this time, even if it has no session yet. Without the limit, an outage
+// of the coordinator would block the machine's boot.
 const rejoinTimeout = 10 * time.Second
 
-// notifySystemd reports readiness to systemd. It first waits until a coordinator has accepted a session, because only then does the node
-// exist in the cluster.
+// notifySystemd reports readiness to systemd. It first waits until a coordinator has accepted a
+// session, because only then does the node exist in the cluster.
 func (a *Agent) notifySystemd(ctx context.Context) error {
 	if a.firstStart {
 		wake.Wait(ctx, a.joined)
@@ -24,8 +25,8 @@ func (a *Agent) notifySystemd(ctx context.Context) error {
 	return telemetry.NotifySystemd(ctx, &a.health, a.log)
 }
 
-// shutDownNode stops the node's pods if the agent is being stopped because the machine shuts down. All parts must still be running. It
-// is the equivalent of the kubelet's graceful node shutdown.
+// shutDownNode stops the node's pods if the agent is being stopped because the machine shuts down.
+// All parts must still be running. It is the equivalent of the kubelet's graceful node shutdown.
 func (a *Agent) shutDownNode(ctx context.Context) {
 	grace := a.cfg.ShutdownGracePeriod
 	if grace == 0 || !telemetry.SystemStopping(ctx, a.log) {

@@ -18,22 +18,26 @@ import (
 )
 
 const (
-	// tokenCacheTTL is how long the agent trusts an accepted token before it asks the coordinator again. A revoked or expired token
-	// can keep working for this long.
+	// tokenCacheTTL is how long the agent trusts an accepted token before it asks the coordinator
+	// again. A revoked or expired token can keep working for this long.
 	tokenCacheTTL = time.Minute
-	// maxCachedTokens limits the number of cached tokens. Each monitoring system needs only one entry.
+	// maxCachedTokens limits the number of cached tokens. Each monitoring system needs only one
+	// entry.
 	maxCachedTokens = 64
-	// reviewTimeout limits the wait for the coordinator to validate a token. It is half of Prometheus' default scrape timeout.
+	// reviewTimeout limits the wait for the coordinator to validate a token. It is half of
+	// Prometheus' default scrape timeout.
 	reviewTimeout = 5 * time.Second
 )
 
-// tokenCache authenticates bearer tokens on the agent's HTTPS port. It asks the coordinator to validate them, and caches the valid ones.
+// tokenCache authenticates bearer tokens on the agent's HTTPS port. It asks the coordinator to
+// validate them, and caches the valid ones.
 type tokenCache struct {
 	review   func(ctx context.Context, token string) error
 	accepted *lru.Cache[[sha256.Size]byte, time.Time]
-	// unknown limits how often the agent asks the coordinator to validate a token that is not cached. Without a limit,
-	// unauthenticated clients could overload the coordinator. The limit is low, because a client can attack through all agents at
-	// once, and each validation costs a TLS handshake.
+	// unknown limits how often the agent asks the coordinator to validate a token that is not
+	// cached. Without a limit, unauthenticated clients could overload the coordinator. The limit is
+	// low, because a client can attack through all agents at once, and each validation costs a TLS
+	// handshake.
 	unknown *rate.Limiter
 	checks  singleflight.Group
 }
@@ -48,12 +52,14 @@ func (c *tokenCache) check(ctx context.Context, token string) error {
 	if !identity.IsAPIToken(token) {
 		return telemetry.ErrBearer
 	}
-	// A scraper may request several paths at once. Those requests share one review, which goes on if the first of them is canceled.
+	// A scraper may request several paths at once. Those requests share one review, which goes on
+	// if the first of them is canceled.
 	_, err, _ := c.checks.Do(token, func() (any, error) { return nil, c.reviewIfDue(context.WithoutCancel(ctx), token) })
 	return err
 }
 
-// reviewIfDue asks the coordinator about a token, unless it has accepted the token within tokenCacheTTL.
+// reviewIfDue asks the coordinator about a token, unless it has accepted the token within
+// tokenCacheTTL.
 func (c *tokenCache) reviewIfDue(ctx context.Context, token string) error {
 	key := sha256.Sum256([]byte(token))
 	reviewed, known := c.accepted.Get(key)
@@ -68,8 +74,8 @@ func (c *tokenCache) reviewIfDue(ctx context.Context, token string) error {
 	if err == nil {
 		c.accepted.Add(key, time.Now())
 	} else if code := status.Code(err); known && (code == codes.Unavailable || code == codes.DeadlineExceeded) {
-		// The coordinator did not answer. Keep the token in the cache with its old review time, so that it is not rate-limited
-		// as an unknown token.
+		// The coordinator did not answer. Keep the token in the cache with its old review time, so
+		// that it is not rate-limited as an unknown token.
 		c.accepted.Add(key, reviewed)
 	}
 	return err

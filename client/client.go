@@ -1,9 +1,11 @@
 // Package client connects Go programs to the gRPC API of a muster cluster.
 //
-// [FromConfig] and [FromPEM] return a [Client], which has a field for each service. [List] reads all pages of a list. [Watch]
-// follows a set of objects across lost connections. Errors keep their gRPC status, and match a [Reason] with [errors.Is].
+// [FromConfig] and [FromPEM] return a [Client], which has a field for each service. [List] reads
+// all pages of a list. [Watch] follows a set of objects across lost connections. Errors keep their
+// gRPC status, and match a [Reason] with [errors.Is].
 //
-// The messages are in package [musterv1]. The file docs/reference/api.md in muster's repository describes the API.
+// The messages are in package [musterv1]. The file docs/reference/api.md in muster's repository
+// describes the API.
 package client
 
 import (
@@ -22,7 +24,8 @@ import (
 	"github.com/musterhq/muster/internal/clientconfig"
 )
 
-// minBackoff is the first delay before a connection or a watch is retried. The delay doubles with each retry, and maxBackoff is its limit.
+// minBackoff is the first delay before a connection or a watch is retried. The delay doubles with
+// each retry, and maxBackoff is its limit.
 const minBackoff, maxBackoff = 100 * time.Millisecond, 2 * time.Second
 
 // Client is a connection to a cluster. It is safe for concurrent use. Call Close to release it.
@@ -61,33 +64,41 @@ type Client struct {
 
 // Config is the address of a coordinator and the credentials for it.
 type Config struct {
-	// Server is HOST:PORT of the coordinator's API. The host does not have to be in the coordinator's certificate.
+	// Server is HOST:PORT of the coordinator's API. The host does not have to be in the
+	// coordinator's certificate.
 	Server string
-	// Coordinators has the addresses of further coordinators to try. It is optional, because the client learns all
-	// addresses from the first coordinator that answers.
+	// Coordinators has the addresses of further coordinators to try. It is optional, because the
+	// client learns all addresses from the first coordinator that answers.
 	Coordinators []string
-	// Learned is called with the addresses of all coordinators whenever they change, so that a program can save them. It may be nil.
+	// Learned is called with the addresses of all coordinators whenever they change, so that a
+	// program can save them. It may be nil.
 	Learned func(coordinators []string)
 	// CA is the PEM-encoded certificate of the cluster's CA.
 	CA []byte
-	// Certificate and Key are the client's PEM-encoded certificate and private key. Both are empty if the client uses tokens.
+	// Certificate and Key are the client's PEM-encoded certificate and private key. Both are empty
+	// if the client uses tokens.
 	Certificate, Key []byte
-	// Token is a named API token, as "muster token create --api" prints it. All calls carry it, unless [WithToken] gives another one.
-	// A client with neither a certificate nor a Token can't ask for the leader. It then leaves a coordinator only when its connection
-	// fails, and knows only the addresses above.
+	// Token is a named API token, as "muster token create --api" prints it. All calls carry it,
+	// unless [WithToken] gives another one.
+	// A client with neither a certificate nor a Token can't ask for the leader. It then leaves a
+	// coordinator only when its connection fails, and knows only the addresses above.
 	Token string
-	// File is the path of the client config that has these credentials, and Context is the name of their context in that file.
-	// Both are optional. If the cluster refuses the credentials, the client reads them again from the file. The program can
-	// therefore use a renewed certificate without a restart. A client without a certificate ignores the file.
+	// File is the path of the client config that has these credentials, and Context is the name of
+	// their context in that file.
+	// Both are optional. If the cluster refuses the credentials, the client reads them again from
+	// the file. The program can therefore use a renewed certificate without a restart. A client
+	// without a certificate ignores the file.
 	File, Context string
 }
 
-// FromConfig is like [New], but reads a context of a client config, such as the client.yaml in a coordinator's data directory.
+// FromConfig is like [New], but reads a context of a client config, such as the client.yaml in a
+// coordinator's data directory.
 // Empty arguments select the same cluster as the muster command:
 //   - path defaults to $MUSTER_CONFIG, and then to ~/.config/muster/config.yaml.
 //   - context defaults to $MUSTER_CONTEXT, and then to the file's current context.
 //
-// The context's namespace is not applied to requests. If the cluster's coordinators change, the client updates them in the file.
+// The context's namespace is not applied to requests. If the cluster's coordinators change, the
+// client updates them in the file.
 func FromConfig(path, context string, opts ...grpc.DialOption) (*Client, error) {
 	path = cmp.Or(path, os.Getenv(clientconfig.PathEnv), clientconfig.DefaultPath(os.Getenv("HOME")))
 	if path == "" {
@@ -109,7 +120,8 @@ func FromConfig(path, context string, opts ...grpc.DialOption) (*Client, error) 
 	return c, nil
 }
 
-// FromPEM is like [New], but reads ca.pem, cert.pem and key.pem in dir. "muster config export DIR" writes these files.
+// FromPEM is like [New], but reads ca.pem, cert.pem and key.pem in dir. "muster config export DIR"
+// writes these files.
 func FromPEM(server, dir string, opts ...grpc.DialOption) (*Client, error) {
 	ca, err := os.ReadFile(filepath.Join(dir, "ca.pem"))
 	if err != nil {
@@ -126,14 +138,16 @@ func FromPEM(server, dir string, opts ...grpc.DialOption) (*Client, error) {
 	return New(Config{Server: server, CA: ca, Certificate: cert, Key: key}, opts...)
 }
 
-// New returns a client. It checks the format of the credentials, but only the first call connects to the server.
+// New returns a client. It checks the format of the credentials, but only the first call connects
+// to the server.
 //
-// If its coordinator dies, stops responding or loses the quorum, the client moves to another one within about 2 s. Running streams
-// then fail with the code Unavailable, and running writes fail with [ErrOutcomeUnknown]. The client repeats a Get or List up to three
-// times. It does the same for any unary call that fails with [ErrNotLeader].
+// If its coordinator dies, stops responding or loses the quorum, the client moves to another one
+// within about 2 s. Running streams then fail with the code Unavailable, and running writes fail
+// with [ErrOutcomeUnknown]. The client repeats a Get or List up to three times. It does the same
+// for any unary call that fails with [ErrNotLeader].
 //
-// While no coordinator is reachable, calls fail with Unavailable, and the client reconnects about every 2 s. With one coordinator, a
-// running call fails if the server is silent for 25 s.
+// While no coordinator is reachable, calls fail with Unavailable, and the client reconnects about
+// every 2 s. With one coordinator, a running call fails if the server is silent for 25 s.
 //
 // A response may have up to 64 MiB. The options override these settings.
 func New(cfg Config, opts ...grpc.DialOption) (*Client, error) {
@@ -150,7 +164,8 @@ func New(cfg Config, opts ...grpc.DialOption) (*Client, error) {
 func dial(target clientconfig.Context, opts []grpc.DialOption) (*Client, error) {
 	connection, err := target.Open(append([]grpc.DialOption{
 		grpc.WithChainUnaryInterceptor(unaryErrors), grpc.WithChainStreamInterceptor(streamErrors),
-		// By default, gRPC waits up to 120 s between attempts to connect, and fails all calls during that time.
+		// By default, gRPC waits up to 120 s between attempts to connect, and fails all calls
+		// during that time.
 		grpc.WithConnectParams(grpc.ConnectParams{
 			Backoff:           backoff.Config{BaseDelay: minBackoff, Multiplier: 2, Jitter: 0.2, MaxDelay: maxBackoff},
 			MinConnectTimeout: 20 * time.Second,

@@ -74,7 +74,8 @@ func selfSigned(server string) Config {
 	return Config{Server: server, CA: cert, Certificate: cert, Key: private}
 }
 
-// podServer lists the pods "0" to "4" in pages of two. In the namespace "broken", the second page fails.
+// podServer lists the pods "0" to "4" in pages of two. In the namespace "broken", the second page
+// fails.
 type podServer struct {
 	musterv1.UnimplementedPodServiceServer
 	lists atomic.Int32
@@ -241,7 +242,8 @@ func TestClosingTheClientEndsItsWatches(t *testing.T) {
 	}
 }
 
-// With the defaults of grpc-go 1.85, the pause grows to 120 s (doc/connection-backoff.md in the gRPC repository).
+// With the defaults of grpc-go 1.85, the pause grows to 120 s (doc/connection-backoff.md in the
+// gRPC repository).
 func TestClientRedialsOftenDuringLongOutage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var last atomic.Int64

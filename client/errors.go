@@ -17,16 +17,19 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// Reason is the cause of a failed call, as the server reports it in a google.rpc.ErrorInfo detail. Test for one reason with
-// [errors.Is], or extract it with [errors.As]. An error of the connection has the gRPC code Unavailable, and no reason.
+// Reason is the cause of a failed call, as the server reports it in a google.rpc.ErrorInfo detail.
+// Test for one reason with [errors.Is], or extract it with [errors.As]. An error of the connection
+// has the gRPC code Unavailable, and no reason.
 // The exception is a unary write whose connection broke: it has [ErrOutcomeUnknown].
 //
-// A call that was canceled or timed out also matches [context.Canceled] or [context.DeadlineExceeded].
+// A call that was canceled or timed out also matches [context.Canceled] or
+// [context.DeadlineExceeded].
 type Reason string
 
 func (r Reason) Error() string { return string(r) }
 
-// These are the reasons that a client can receive. docs/reference/api.md lists the gRPC code of each.
+// These are the reasons that a client can receive. docs/reference/api.md lists the gRPC code of
+// each.
 const (
 	ErrAlreadyExists      Reason = "ALREADY_EXISTS"       // an object with this name exists
 	ErrCanceled           Reason = "CANCELED"             // the call was canceled
@@ -83,7 +86,8 @@ const (
 // callError wraps a gRPC error, so that errors.Is and errors.As also find its Reason.
 type callError struct{ error }
 
-// withReason wraps a gRPC error. It returns nil and io.EOF unchanged, because callers compare them with ==.
+// withReason wraps a gRPC error. It returns nil and io.EOF unchanged, because callers compare them
+// with ==.
 func withReason(err error) error {
 	if _, ok := status.FromError(err); err == nil || !ok {
 		return err
@@ -112,9 +116,10 @@ func isRead(method string) bool {
 	return strings.HasPrefix(path.Base(method), "Get") || strings.HasPrefix(path.Base(method), "List")
 }
 
-// unaryErrors is an interceptor that adds the Reason to errors. It also repeats a failed call up to three times, but only if the call
-// has certainly changed nothing. That is true in two cases: the server has answered NOT_LEADER, or the connection broke during a
-// read. If the connection broke during a write, the write may have happened, so the error is ErrOutcomeUnknown.
+// unaryErrors is an interceptor that adds the Reason to errors. It also repeats a failed call up to
+// three times, but only if the call has certainly changed nothing. That is true in two cases: the
+// server has answered NOT_LEADER, or the connection broke during a read. If the connection broke
+// during a write, the write may have happened, so the error is ErrOutcomeUnknown.
 func unaryErrors(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker,
 	opts ...grpc.CallOption) error {
 	for retries := 0; ; retries++ {
@@ -144,7 +149,8 @@ func streamErrors(ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientCon
 	return reasonStream{s}, nil
 }
 
-// reasonStream wraps only RecvMsg, because gRPC returns the server's error there. SendMsg returns io.EOF instead.
+// reasonStream wraps only RecvMsg, because gRPC returns the server's error there. SendMsg returns
+// io.EOF instead.
 type reasonStream struct{ grpc.ClientStream }
 
 func (s reasonStream) RecvMsg(m any) error { return withReason(s.ClientStream.RecvMsg(m)) }

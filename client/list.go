@@ -13,14 +13,16 @@ import (
 	"google.golang.org/protobuf/reflect/protoregistry"
 )
 
-// List returns the objects of all pages of a list. The request selects the method, and T is the type of its objects:
+// List returns the objects of all pages of a list. The request selects the method, and T is the
+// type of its objects:
 //
 //	for probe, err := range client.List[*musterv1.ProbeState](ctx, c, &musterv1.ListProbesRequest{}) {
 //
-// It accepts the request of every List method, and does not modify it. An error is the last element of the sequence.
+// It accepts the request of every List method, and does not modify it. An error is the last element
+// of the sequence.
 //
-// List fetches a page when the loop reaches it, so the pages are not one snapshot. An object that exists during the whole loop
-// appears exactly once.
+// List fetches a page when the loop reaches it, so the pages are not one snapshot. An object that
+// exists during the whole loop appears exactly once.
 func List[T proto.Message](ctx context.Context, conn grpc.ClientConnInterface, req proto.Message) iter.Seq2[T, error] {
 	return func(yield func(T, error) bool) {
 		for page, err := range Pages[T](ctx, conn, req) {
@@ -40,7 +42,8 @@ func List[T proto.Message](ctx context.Context, conn grpc.ClientConnInterface, r
 // Page is one response of a List method.
 type Page[T proto.Message] struct {
 	Objects []T
-	// Revision is the store's revision at the time of the response. It is 0 for lists without a revision, such as the list of probes.
+	// Revision is the store's revision at the time of the response. It is 0 for lists without a
+	// revision, such as the list of probes.
 	Revision int64
 	// Warnings should be shown to the user. Only lists of outages and of reports have them.
 	Warnings []string
@@ -83,7 +86,8 @@ type method struct {
 	objects protoreflect.FieldDescriptor
 }
 
-// findMethod returns the method that takes req. It fails unless the method's name starts with verb and its objects have the type T.
+// findMethod returns the method that takes req. It fails unless the method's name starts with verb
+// and its objects have the type T.
 func findMethod[T proto.Message](verb string, req proto.Message) (method, error) {
 	if req == nil || !req.ProtoReflect().IsValid() {
 		return method{}, fmt.Errorf("client.%s: the request is nil", verb)

@@ -29,7 +29,8 @@ import (
 	"github.com/musterhq/muster/internal/identity"
 )
 
-// recordingServer records each call with its credentials. It refuses calls without any, and never responds to GetLeader.
+// recordingServer records each call with its credentials. It refuses calls without any, and never
+// responds to GetLeader.
 type recordingServer struct {
 	config Config
 	dialer grpc.DialOption

@@ -28,16 +28,20 @@ type EventType string
 
 // The types of events.
 const (
-	// Added means that the object is new to the caller: it is in the first list, was created, or started to match the filter.
+	// Added means that the object is new to the caller: it is in the first list, was created, or
+	// started to match the filter.
 	Added EventType = "Added"
 	// Modified means that the object differs from the last event about it.
 	Modified EventType = "Modified"
-	// Deleted means that the object is gone or no longer matches the filter. The event has its last known state.
+	// Deleted means that the object is gone or no longer matches the filter. The event has its last
+	// known state.
 	Deleted EventType = "Deleted"
-	// Synced means that the caller has received all events that lead to the server's current state. Watch sends it after the first list of
-	// objects. After a Disconnected event, Watch lists the objects again, and sends Synced again.
+	// Synced means that the caller has received all events that lead to the server's current state.
+	// Watch sends it after the first list of objects. After a Disconnected event, Watch lists the
+	// objects again, and sends Synced again.
 	Synced EventType = "Synced"
-	// Disconnected means that the caller's view may be out of date until the next Synced. It repeats for each failed retry.
+	// Disconnected means that the caller's view may be out of date until the next Synced. It
+	// repeats for each failed retry.
 	Disconnected EventType = "Disconnected"
 )
 
@@ -46,32 +50,37 @@ type Event[T proto.Message] struct {
 	Type EventType
 	// Key identifies the object within the watch, for use as a map key. Its format may change.
 	Key string
-	// Object is set for Added, Modified and Deleted. The watch keeps it for comparison, so clone it before you modify it.
+	// Object is set for Added, Modified and Deleted. The watch keeps it for comparison, so clone it
+	// before you modify it.
 	Object T
 	// Err is the cause of Disconnected.
 	Err error
 }
 
-// Watch returns an Added event for each matching object, then Synced, and then the changes. The request selects the method, and T
-// is the type of its objects:
+// Watch returns an Added event for each matching object, then Synced, and then the changes. The
+// request selects the method, and T is the type of its objects:
 //
 //	for event, err := range client.Watch[*musterv1.ProbeState](ctx, c, &musterv1.WatchProbesRequest{}) {
 //
-// It accepts the request of every Watch method except WatchProbeResults. The request's revision must be 0.
+// It accepts the request of every Watch method except WatchProbeResults. The request's revision
+// must be 0.
 //
-// If a stream breaks, Watch first tries to resume it, without an event for the caller. This has three conditions. The API
-// must be able to resume this kind of watch. The same coordinator process must accept a new stream within 1 s. The leadership
-// must not have changed since the old stream began.
+// If a stream breaks, Watch first tries to resume it, without an event for the caller. This has
+// three conditions. The API must be able to resume this kind of watch. The same coordinator process
+// must accept a new stream within 1 s. The leadership must not have changed since the old stream
+// began.
 //
-// Otherwise Watch reports Disconnected, and retries without limit after pauses of 50 ms to 2 s. It then lists the objects again, and
-// reports the differences to the last known state, deletions first. The last of these events is Synced. To find the differences,
-// Watch keeps all objects in memory.
+// Otherwise Watch reports Disconnected, and retries without limit after pauses of 50 ms to 2 s. It
+// then lists the objects again, and reports the differences to the last known state, deletions
+// first. The last of these events is Synced. To find the differences, Watch keeps all objects in
+// memory.
 //
-// An object that was replaced by one with the same name is Deleted and then Added. A probe causes no Modified event if only its latest
-// attempts or its RunLength (the number of equal results in a row) have changed. Several changes of an object may be merged into one event.
+// An object that was replaced by one with the same name is Deleted and then Added. A probe causes
+// no Modified event if only its latest attempts or its RunLength (the number of equal results in a
+// row) have changed. Several changes of an object may be merged into one event.
 //
-// An error is the last element of the sequence. It is the error of ctx, or one that a retry can't fix, such as [ErrInvalid] or
-// [ErrDenied]. Leaving the loop closes the stream.
+// An error is the last element of the sequence. It is the error of ctx, or one that a retry can't
+// fix, such as [ErrInvalid] or [ErrDenied]. Leaving the loop closes the stream.
 func Watch[T proto.Message](ctx context.Context, conn grpc.ClientConnInterface, req proto.Message) iter.Seq2[Event[T], error] {
 	return func(yield func(Event[T], error) bool) {
 		m, err := findMethod[T]("Watch", req)
@@ -98,11 +107,13 @@ var (
 )
 
 // watcher is the state of one call of Watch. It is in one of two states:
-//   - listing (revision is 0): the next stream starts with a list of all objects. The view changes only when that list is complete.
-//   - following (revision is not 0): the view has all changes up to that revision, and the next stream resumes from there.
+//   - listing (revision is 0): the next stream starts with a list of all objects. The view changes
+//     only when that list is complete.
+//   - following (revision is not 0): the view has all changes up to that revision, and the next
+//     stream resumes from there.
 //
-// The end of a list leads to following. Each Disconnected event leads back to listing. A watch that the API can't resume never gets a
-// revision, so each of its streams starts with a list.
+// The end of a list leads to following. Each Disconnected event leads back to listing. A watch that
+// the API can't resume never gets a revision, so each of its streams starts with a list.
 type watcher[T proto.Message] struct {
 	conn   grpc.ClientConnInterface
 	method method
@@ -110,7 +121,8 @@ type watcher[T proto.Message] struct {
 	yield  func(Event[T], error) bool
 	// view has the objects that the caller knows, by key.
 	view map[string]T
-	// revision is the point from which the next stream resumes. If it is 0, the next stream starts with a list.
+	// revision is the point from which the next stream resumes. If it is 0, the next stream starts
+	// with a list.
 	revision int64
 	// server identifies the coordinator process that has sent the objects in view. See serverOf.
 	server string
@@ -134,12 +146,14 @@ func (w *watcher[T]) run(ctx context.Context) error {
 		if lasted {
 			pause = minBackoff
 		}
-		// Give up resuming if the last stream ended soon and without progress, or if the server can't continue from the revision.
+		// Give up resuming if the last stream ended soon and without progress, or if the server
+		// can't continue from the revision.
 		madeNoProgress := w.revision == from && !lasted
 		cannotResume := w.revision == 0 || errors.Is(err, ErrRevisionCompacted) || errors.Is(err, ErrNotLeader)
 		if cannotResume || madeNoProgress {
-			// After Disconnected, the caller waits for Synced. The server sends that only at the end of a list, and not when a resumed
-			// stream has caught up. So the next stream must start with a list.
+			// After Disconnected, the caller waits for Synced. The server sends that only at the
+			// end of a list, and not when a resumed stream has caught up. So the next stream must
+			// start with a list.
 			w.revision = 0
 			if err := w.emit(Event[T]{Type: Disconnected, Err: err}); err != nil {
 				return err
@@ -164,10 +178,12 @@ func (w *watcher[T]) stream(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	// A watch of Endpoints can't be resumed: its request has a field for the revision, but the server ignores that field.
+	// A watch of Endpoints can't be resumed: its request has a field for the revision, but the
+	// server ignores that field.
 	_, isEndpoints := w.req.(*musterv1.WatchEndpointsRequest)
-	// Without a revision, the stream starts with a list of all objects. Collect the whole list before passing it to the caller, so that w.view
-	// stays unchanged if the stream breaks in the middle.
+	// Without a revision, the stream starts with a list of all objects. Collect the whole list
+	// before passing it to the caller, so that w.view stays unchanged if the stream breaks in the
+	// middle.
 	listing := w.revision == 0
 	listed := map[string]T{}
 	order := []string{}
@@ -220,8 +236,9 @@ func (w *watcher[T]) open(ctx context.Context, cancel func()) (grpc.ClientStream
 	if err != nil {
 		return nil, err
 	}
-	// Another coordinator process may have a different history, for example if it was started from a copy of the data directory. The
-	// same revision would mean another state there, so the watch must not resume.
+	// Another coordinator process may have a different history, for example if it was started from
+	// a copy of the data directory. The same revision would mean another state there, so the watch
+	// must not resume.
 	server := serverOf(s)
 	if w.revision != 0 && server != w.server {
 		return nil, errOtherServer
@@ -236,8 +253,8 @@ func (w *watcher[T]) open(ctx context.Context, cancel func()) (grpc.ClientStream
 	return s, s.CloseSend()
 }
 
-// serverOf returns the certificate of a stream's server. A coordinator creates a new certificate at each start, so
-// the result identifies one coordinator process.
+// serverOf returns the certificate of a stream's server. A coordinator creates a new certificate at
+// each start, so the result identifies one coordinator process.
 func serverOf(s grpc.ClientStream) string {
 	if p, ok := peer.FromContext(s.Context()); ok {
 		if info, ok := p.AuthInfo.(credentials.TLSInfo); ok && len(info.State.PeerCertificates) > 0 {
@@ -247,7 +264,8 @@ func serverOf(s grpc.ClientStream) string {
 	return ""
 }
 
-// replace replaces w.view, the objects that the caller knows, with a complete list. It sends an event for each difference, and then Synced.
+// replace replaces w.view, the objects that the caller knows, with a complete list. It sends an
+// event for each difference, and then Synced.
 func (w *watcher[T]) replace(listed map[string]T, order []string) error {
 	for _, key := range slices.Sorted(maps.Keys(w.view)) {
 		if object, ok := listed[key]; !ok || uidOf(object) != uidOf(w.view[key]) {
@@ -266,7 +284,8 @@ func (w *watcher[T]) replace(listed map[string]T, order []string) error {
 	return w.emit(Event[T]{Type: Synced})
 }
 
-// put stores an object in w.view. If the object is new or has changed, put sends an event to the caller.
+// put stores an object in w.view. If the object is new or has changed, put sends an event to the
+// caller.
 func (w *watcher[T]) put(key string, object T) error {
 	if old, ok := w.view[key]; ok && uidOf(old) != uidOf(object) {
 		if err := w.remove(key); err != nil {
@@ -286,7 +305,8 @@ func (w *watcher[T]) put(key string, object T) error {
 
 func (w *watcher[T]) remove(key string) error {
 	old, known := w.view[key]
-	// A resumed stream may report the deletion of an object that never matched the filter. The caller does not know that object.
+	// A resumed stream may report the deletion of an object that never matched the filter. The
+	// caller does not know that object.
 	if !known {
 		return nil
 	}
@@ -321,7 +341,8 @@ func keyOf(object proto.Message) string {
 	return metaOf(object).GetNamespace() + "/" + metaOf(object).GetName()
 }
 
-// withoutAttempts returns a probe or target without the fields that change with every attempt. It returns other objects unchanged.
+// withoutAttempts returns a probe or target without the fields that change with every attempt. It
+// returns other objects unchanged.
 func withoutAttempts(object proto.Message) proto.Message {
 	if t, ok := object.(*musterv1.CheckTarget); ok {
 		t = proto.CloneOf(t)

@@ -24,7 +24,8 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 )
 
-// script is a connection whose streams are written as text. Each stream is a list of steps with commas between them:
+// script is a connection whose streams are written as text. Each stream is a list of steps with
+// commas between them:
 //
 //	refuse, hang     as the only step: the stream can't be opened
 //	restarted        as the first step: another process serves this and all later streams

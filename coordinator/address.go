@@ -31,8 +31,9 @@ func (r *run) listen() (err error) {
 		return fmt.Errorf("listen for HTTPS: %w", err)
 	}
 	r.onExit(func() { r.httpListener.Close() })
-	// Announce the coordinator's ports to muster's other processes on this machine, so that they know that the ports are reserved. Include the
-	// gossip port, although the coordinator binds it only later, when the store answers.
+	// Announce the coordinator's ports to muster's other processes on this machine, so that they
+	// know that the ports are reserved. Include the gossip port, although the coordinator binds it
+	// only later, when the store answers.
 	used := []string{r.apiListener.Addr().String(), r.httpListener.Addr().String(), r.cfg.GossipListen}
 	return localaddr.Announce(localaddr.Ports(append(used, r.etcdAddresses()...)...), r.onExit)
 }
@@ -68,7 +69,8 @@ func (r *run) chooseAddresses() (err error) {
 // detectIP returns the address of a coordinator that has none in its settings.
 func (r *run) detectIP() (netip.Addr, error) {
 	isMember := HasCluster(r.dir.Path())
-	// The other members know the previous address, so keep it. The route to --join may give another one, also after an upgrade.
+	// The other members know the previous address, so keep it. The route to --join may give another
+	// one, also after an upgrade.
 	if previous, err := netip.ParseAddrPort(r.known.Address); err == nil && isMember && r.known.Joined {
 		if assigned, _ := localaddr.State(previous.Addr()); assigned {
 			return previous.Addr(), nil
@@ -112,8 +114,8 @@ func (r *run) awaitRoute() (netip.Addr, error) {
 
 // nextIP returns the new address of a joined coordinator whose machine has lost the old one.
 //
-// While a private link or a VPN is down, the route to the cluster is the default route, which has the wrong address. So the new address
-// must reach another coordinator, or the external etcd.
+// While a private link or a VPN is down, the route to the cluster is the default route, which has
+// the wrong address. So the new address must reach another coordinator, or the external etcd.
 func (r *run) nextIP(ctx context.Context) (netip.Addr, error) {
 	var all []string
 	if r.hasPeers.Load() {
@@ -135,8 +137,8 @@ func (r *run) nextIP(ctx context.Context) (netip.Addr, error) {
 	return netip.Addr{}, errors.New("no other coordinator answers")
 }
 
-// pinPorts saves the actual listening ports in r.cfg. If Run restarts the components, they then get the same ports, even if port
-// 0 was configured.
+// pinPorts saves the actual listening ports in r.cfg. If Run restarts the components, they then get
+// the same ports, even if port 0 was configured.
 func (r *run) pinPorts() {
 	r.cfg.Listen = withPort(r.cfg.Listen, r.addresses.Listen)
 	r.cfg.HTTPListen = withPort(r.cfg.HTTPListen, r.addresses.HTTP)
@@ -159,19 +161,21 @@ var loopback = netip.MustParseAddr("127.0.0.1")
 // errAddressChanged makes Run restart the coordinator with the machine's new address.
 var errAddressChanged = errors.New("the address of this machine has changed")
 
-// addressCheckInterval is how often the coordinator checks that the machine still has the advertised address.
+// addressCheckInterval is how often the coordinator checks that the machine still has the
+// advertised address.
 const addressCheckInterval = 2 * time.Second
 
 // addressDialTimeout limits each connection of nextIP.
 const addressDialTimeout = time.Second
 
-// watchAddress returns errAddressChanged when the machine has a new address in place of the advertised one. It returns nil when ctx
-// is canceled.
+// watchAddress returns errAddressChanged when the machine has a new address in place of the
+// advertised one. It returns nil when ctx is canceled.
 func watchAddress(ctx context.Context, advertised netip.Addr) error {
 	find := localaddr.Advertised
 	if ip, err := localaddr.OfDefaultRoute(); err == nil && ip == advertised {
-		// The advertised address belongs to the default route, so look for a new address only on that route. During a network
-		// outage, localaddr.Advertised might return the address of a container bridge.
+		// The advertised address belongs to the default route, so look for a new address only on
+		// that route. During a network outage, localaddr.Advertised might return the address of a
+		// container bridge.
 		find = localaddr.OfDefaultRoute
 	}
 	return awaitNewAddress(ctx, advertised, find)
@@ -202,8 +206,8 @@ func awaitNewAddress(ctx context.Context, advertised netip.Addr, find func() (ne
 // localAddressTTL is how long the list of this machine's addresses is cached.
 const localAddressTTL = 10 * time.Second
 
-// localAddresses returns a function that reports whether HOST:PORT is on this machine. Behind NAT, no link has the advertised
-// IP addresses, so the caller passes them.
+// localAddresses returns a function that reports whether HOST:PORT is on this machine. Behind NAT,
+// no link has the advertised IP addresses, so the caller passes them.
 func localAddresses(advertised ...string) func(address string) bool {
 	var mu sync.Mutex
 	var read time.Time

@@ -22,24 +22,29 @@ import (
 )
 
 const (
-	// saveInterval is how often a coordinator writes datadir.AliveFile while the cluster has a leader. A write costs about 20 kB on ext4,
-	// with the journal. After a loss of power, a gap begins at the last write. So this interval and a restart within 10 s must stay below
-	// the minute from which a gap is reported.
+	// saveInterval is how often a coordinator writes datadir.AliveFile while the cluster has a
+	// leader. A write costs about 20 kB on ext4, with the journal. After a loss of power, a gap
+	// begins at the last write. So this interval and a restart within 10 s must stay below the
+	// minute from which a gap is reported.
 	saveInterval = 45 * time.Second
-	// noteInterval is how often the exit note gets the time since that write. So a crash of the process loses at most this much time.
+	// noteInterval is how often the exit note gets the time since that write. So a crash of the
+	// process loses at most this much time.
 	noteInterval = 5 * time.Second
 	// maxSaveTime is how long a write may take before the disk counts as hanging.
 	maxSaveTime = 10 * time.Second
 
-	// aliveBytes is the size of datadir.AliveFile. A disk writes one sector completely or not at all.
+	// aliveBytes is the size of datadir.AliveFile. A disk writes one sector completely or not at
+	// all.
 	aliveBytes = 512
-	// exitNoteFile is a file in the data directory. It exists while the cluster has a leader, and after a crash. Its number is the seconds
-	// for which the cluster had a leader after the time in datadir.AliveFile.
+	// exitNoteFile is a file in the data directory. It exists while the cluster has a leader, and
+	// after a crash. Its number is the seconds for which the cluster had a leader after the time in
+	// datadir.AliveFile.
 	exitNoteFile = "alive.note"
 )
 
-// aliveFile carries the last time at which the cluster had a leader across a restart. After the next start, it shows since when no leader
-// has evaluated the checks. Only the method checkDisk is safe for concurrent use.
+// aliveFile carries the last time at which the cluster had a leader across a restart. After the
+// next start, it shows since when no leader has evaluated the checks. Only the method checkDisk is
+// safe for concurrent use.
 type aliveFile struct {
 	dir    string
 	source clock.Source
@@ -83,7 +88,8 @@ func (r *run) keepAliveFile(ctx context.Context) error {
 	}
 }
 
-// load fills the memory. It returns the last wall time at which the cluster is known to have had a leader, or zero for a new coordinator.
+// load fills the memory. It returns the last wall time at which the cluster is known to have had a
+// leader, or zero for a new coordinator.
 func (a *aliveFile) load(bootID string) time.Time {
 	path := filepath.Join(a.dir, datadir.AliveFile)
 	file, err := os.Stat(path)
@@ -105,7 +111,8 @@ func (a *aliveFile) load(bootID string) time.Time {
 	return time.Now().Add(-a.memory.Last().Age)
 }
 
-// keep records the contact with the leader, until hasLeader returns false or ctx ends. It then writes the exact end of that contact.
+// keep records the contact with the leader, until hasLeader returns false or ctx ends. It then
+// writes the exact end of that contact.
 func (a *aliveFile) keep(ctx context.Context, hasLeader func() bool) {
 	setNote := func(seconds int) {}
 	if note, err := exitnote.Create(filepath.Join(a.dir, exitNoteFile)); err == nil {
@@ -114,14 +121,16 @@ func (a *aliveFile) keep(ctx context.Context, hasLeader func() bool) {
 	} else {
 		a.log.Warn("cannot create the exit note: after a crash, uptime counts less time as measured", "err", err)
 	}
-	// period is the interval of the wall clock in which the file was written, and saved is the steady time in the file.
+	// period is the interval of the wall clock in which the file was written, and saved is the
+	// steady time in the file.
 	var period, saved time.Time
 	written := func() {
 		saved = a.memory.Last().Steady
 		setNote(0)
 	}
 	for {
-		// A large step of the wall clock also begins a new period, so the file gets the new offset soon.
+		// A large step of the wall clock also begins a new period, so the file gets the new offset
+		// soon.
 		if now := a.source.Wall().Truncate(saveInterval); !now.Equal(period) {
 			period = now
 			a.save(written)
@@ -136,11 +145,13 @@ func (a *aliveFile) keep(ctx context.Context, hasLeader func() bool) {
 	}
 }
 
-// save writes the memory to the disk, and logs a failure. It calls written when the file has the new content, before the slow sync.
+// save writes the memory to the disk, and logs a failure. It calls written when the file has the
+// new content, before the slow sync.
 func (a *aliveFile) save(written func()) {
 	a.savingSince.Store(new(a.source.Boot()))
 	defer a.savingSince.Store(nil)
-	// Overwrite the content in place. A truncation would free and allocate a block, and a loss of power could leave the file empty.
+	// Overwrite the content in place. A truncation would free and allocate a block, and a loss of
+	// power could leave the file empty.
 	file, err := os.OpenFile(filepath.Join(a.dir, datadir.AliveFile), os.O_WRONLY|os.O_CREATE, 0o600)
 	if err == nil {
 		defer file.Close()
@@ -155,7 +166,8 @@ func (a *aliveFile) save(written func()) {
 	}
 }
 
-// checkDisk fails while a write hangs. An idle store can't notice that, because it may not write for hours.
+// checkDisk fails while a write hangs. An idle store can't notice that, because it may not write
+// for hours.
 func (a *aliveFile) checkDisk() error {
 	if since := a.savingSince.Load(); since != nil && a.source.Boot()-*since > maxSaveTime {
 		return fmt.Errorf("its disk has not finished a write within %v", maxSaveTime)
@@ -163,7 +175,8 @@ func (a *aliveFile) checkDisk() error {
 	return nil
 }
 
-// buildClock builds the clock of the term, and finds the end of the previous term. It must run before the first heartbeat.
+// buildClock builds the clock of the term, and finds the end of the previous term. It must run
+// before the first heartbeat.
 func (t *term) buildClock() {
 	t.clock = t.leaderMemory.Continue(checks.StoredClockOffset(t.cache.View()))
 	now := t.clock.Read().Steady()

@@ -25,7 +25,8 @@ func newAliveFile(dir string, machine *clocktest.Machine) *aliveFile {
 	return &aliveFile{dir: dir, source: machine.Source(), memory: clock.NewMemory(machine.Source()), log: slog.New(slog.DiscardHandler)}
 }
 
-// keepWithLeader keeps the files in dir until the test ends. The cluster has a leader until the result is set to false.
+// keepWithLeader keeps the files in dir until the test ends. The cluster has a leader until the
+// result is set to false.
 func keepWithLeader(t *testing.T, dir string, machine *clocktest.Machine) *atomic.Bool {
 	file := newAliveFile(dir, machine)
 	hasLeader := &atomic.Bool{}

@@ -1,9 +1,11 @@
-// Package coordinator assembles and runs muster's control plane: the store and its cache, the gRPC API, the agent sessions, the
-// gossip and the leader loop. The components themselves are in the subpackages.
+// Package coordinator assembles and runs muster's control plane: the store and its cache, the gRPC
+// API, the agent sessions, the gossip and the leader loop. The components themselves are in the
+// subpackages.
 //
-// Start with run.go, which has the parts that live as long as the process, in start-up order. term.go has those that live for one
-// term of leadership. storage.go opens etcd, join.go joins other coordinators, and settings.go keeps the cluster's settings in
-// the store. noleader.go sends an alert if this coordinator cannot reach a leader. pings.go opens the port for push checks.
+// Start with run.go, which has the parts that live as long as the process, in start-up order.
+// term.go has those that live for one term of leadership. storage.go opens etcd, join.go joins
+// other coordinators, and settings.go keeps the cluster's settings in the store. noleader.go sends
+// an alert if this coordinator cannot reach a leader. pings.go opens the port for push checks.
 package coordinator
 
 import (
@@ -28,22 +30,24 @@ import (
 	"github.com/musterhq/muster/internal/version"
 )
 
-// Heap is notified when the coordinator's start-up begins and ends. The heap grows quickly during that time, so an implementation
-// may tune memory management for it.
+// Heap is notified when the coordinator's start-up begins and ends. The heap grows quickly during
+// that time, so an implementation may tune memory management for it.
 type Heap interface {
 	// BeginStartup is called before the store is loaded, with the size of the database file in
 	// bytes. The size is 0 for a new or external store.
 	BeginStartup(store int64)
-	// EndStartup is called one minute after the coordinator begins to serve. If the cluster has no nodes, it is called without
-	// this delay.
+	// EndStartup is called one minute after the coordinator begins to serve. If the cluster has no
+	// nodes, it is called without this delay.
 	EndStartup()
 	// BeginTakeover is called when the coordinator becomes the leader of a cluster that has nodes.
 	BeginTakeover()
 }
 
-// Config configures a coordinator. Addresses have the form HOST:PORT, and port 0 selects a free port.
+// Config configures a coordinator. Addresses have the form HOST:PORT, and port 0 selects a free
+// port.
 type Config struct {
-	// DataDir contains the embedded etcd, the encryption key for Secrets and the admin's client config. It is required.
+	// DataDir contains the embedded etcd, the encryption key for Secrets and the admin's client
+	// config. It is required.
 	DataDir string
 	// Listen is the address on which the gRPC API listens, for both users and agents.
 	Listen string
@@ -51,21 +55,24 @@ type Config struct {
 	HTTPListen string
 	// GossipListen is the TCP and UDP address for gossip.
 	GossipListen string
-	// PingListen is the address for the pings of push checks, or empty. PingTLS is nil for plain HTTP.
+	// PingListen is the address for the pings of push checks, or empty. PingTLS is nil for plain
+	// HTTP.
 	PingListen string
 	PingTLS    *tls.Config
-	// Advertise is the host that agents connect to. It defaults to the host in Listen. If Listen has no specific host, the source
-	// address of the default route is used. Without such a route, the machine's only address is used.
+	// Advertise is the host that agents connect to. It defaults to the host in Listen. If Listen
+	// has no specific host, the source address of the default route is used. Without such a route,
+	// the machine's only address is used.
 	Advertise string
-	// Name is unique among the coordinators and nodes. It defaults to "coordinator-" followed by the hostname.
+	// Name is unique among the coordinators and nodes. It defaults to "coordinator-" followed by
+	// the hostname.
 	Name string
 	// Join has the API addresses of an existing cluster, to join. Token is a join token with the
 	// role "coordinator". Both are used only for the first start.
 	Join  []string
 	Token string
-	// Replace is meant for coordinators that a program starts, all with the same flags. If it is set, joining replaces an
-	// unreachable coordinator that has the same name and address. This coordinator's Settings then also replace those of the
-	// cluster.
+	// Replace is meant for coordinators that a program starts, all with the same flags. If it is
+	// set, joining replaces an unreachable coordinator that has the same name and address. This
+	// coordinator's Settings then also replace those of the cluster.
 	Replace bool
 	// Settings has this coordinator's values for the cluster-wide settings. Start with the
 	// result of DefaultSettings, and change single fields.
@@ -76,13 +83,14 @@ type Config struct {
 	OpenMetrics bool
 	// OpenHealth allows access to only the health checks without authentication.
 	OpenHealth bool
-	// StorageFenceCommand is a program that revokes a lost node's access to the shared directory, or "". Its arguments are the
-	// node's name and address.
+	// StorageFenceCommand is a program that revokes a lost node's access to the shared directory,
+	// or "". Its arguments are the node's name and address.
 	StorageFenceCommand string
-	// PlannedStart is when "muster dev" started the whole cluster, or zero. The cluster was stopped on purpose before that time,
-	// so the pause does not raise the alert MonitoringGap.
+	// PlannedStart is when "muster dev" started the whole cluster, or zero. The cluster was stopped
+	// on purpose before that time, so the pause does not raise the alert MonitoringGap.
 	PlannedStart time.Time
-	// ForwardRenewalsFrom is the number of nodes from which agents renew their leases through followers, while this coordinator leads.
+	// ForwardRenewalsFrom is the number of nodes from which agents renew their leases through
+	// followers, while this coordinator leads.
 	// 0 means 200. Only tests need another value.
 	ForwardRenewalsFrom int
 	// Heap is notified when start-up begins and ends. It may be nil.
@@ -102,8 +110,9 @@ func New(cfg Config) (*Coordinator, error) {
 		return nil, errors.New("--token requires --join")
 	}
 	own := cfg.Settings
-	// Clear the snapshot directory before the validation. The validation refuses a directory without a snapshot interval, but the
-	// interval may come from the cluster's stored settings and not from these flags.
+	// Clear the snapshot directory before the validation. The validation refuses a directory
+	// without a snapshot interval, but the interval may come from the cluster's stored settings and
+	// not from these flags.
 	own.Snapshots.Dir = ""
 	if err := own.check(); err != nil {
 		return nil, err
@@ -134,8 +143,8 @@ func New(cfg Config) (*Coordinator, error) {
 	return &Coordinator{cfg: cfg}, nil
 }
 
-// defaultName derives a coordinator's name from a host name. Linux allows any character in a host name, but the result must be a
-// DNS subdomain.
+// defaultName derives a coordinator's name from a host name. Linux allows any character in a host
+// name, but the result must be a DNS subdomain.
 func defaultName(host string) string {
 	labels := strings.FieldsFunc("coordinator-"+strings.ToLower(host), func(r rune) bool { return r == '.' })
 	for i, label := range labels {
@@ -146,8 +155,8 @@ func defaultName(host string) string {
 
 var notInLabel = regexp.MustCompile(`[^a-z0-9-]`)
 
-// Run serves until ctx is canceled, and then shuts down within 10 s. It restarts all components if the machine's address or
-// the cluster's CA changes.
+// Run serves until ctx is canceled, and then shuts down within 10 s. It restarts all components if
+// the machine's address or the cluster's CA changes.
 func (c *Coordinator) Run(ctx context.Context) error {
 	log, flush, err := telemetry.ExportLogs("coordinator", c.cfg.Name, version.Version, c.cfg.Log)
 	if err != nil {

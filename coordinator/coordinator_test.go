@@ -125,7 +125,8 @@ func TestACertificateIsReplacedSoonAfterTheClockWasSet(t *testing.T) {
 		if !h.Get().Leaf.Equal(fresh.Certificate) {
 			t.Error("a fresh certificate was replaced")
 		}
-		// The fake clock cannot jump, so simulate a clock change with certificates that have a shifted validity period.
+		// The fake clock cannot jump, so simulate a clock change with certificates that have a
+		// shifted validity period.
 		for name, distance := range map[string]time.Duration{"forward": -80 * 24 * time.Hour, "back": 24 * time.Hour} {
 			begin := time.Now().Add(distance)
 			h.Set(&tls.Certificate{Leaf: &x509.Certificate{NotBefore: begin, NotAfter: begin.Add(90 * 24 * time.Hour)}})

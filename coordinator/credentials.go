@@ -29,13 +29,15 @@ const identityFile, caFile = "identity.pem", "ca.pem"
 // clientFile is the admin's client config in the data directory.
 const clientFile = "client.yaml"
 
-// errOtherCA means that etcd was started with a CA from the data directory, but the store contains a different one. This happens
-// if the store is older than the coordinator's files. Run then restarts the coordinator once, with the store's CA.
+// errOtherCA means that etcd was started with a CA from the data directory, but the store contains
+// a different one. This happens if the store is older than the coordinator's files. Run then
+// restarts the coordinator once, with the store's CA.
 var errOtherCA = errors.New("the store has another CA than the one with which etcd was started")
 
-// loadCredentials reads the keys in the data directory. The embedded etcd needs a certificate before it starts, but the cluster's
-// CA is stored in etcd. A new coordinator therefore first creates a CA of its own. If the store already has a CA, or the
-// coordinator joins a cluster, that CA replaces the new one.
+// loadCredentials reads the keys in the data directory. The embedded etcd needs a certificate
+// before it starts, but the cluster's CA is stored in etcd. A new coordinator therefore first
+// creates a CA of its own. If the store already has a CA, or the coordinator joins a cluster, that
+// CA replaces the new one.
 func (r *run) loadCredentials() (err error) {
 	if r.secretKey, err = trust.FindSecretKey(r.dir.Path()); err != nil {
 		return err
@@ -63,16 +65,18 @@ func (r *run) setCredentials(c *identity.Credentials) error {
 	return errors.Join(atomicfile.Write(r.path(caFile), identity.EncodePEM(c.Roots()...), 0o600), c.Save(r.path(identityFile)))
 }
 
-// loadAuthority loads the cluster's CA, and issues a new certificate for this coordinator. It reads the local copy of the
-// store, and must not wait for a quorum. After a long downtime, the old certificate may have expired. The other coordinators
-// refuse an expired certificate, so a quorum can form only after the new one is issued.
+// loadAuthority loads the cluster's CA, and issues a new certificate for this coordinator. It reads
+// the local copy of the store, and must not wait for a quorum. After a long downtime, the old
+// certificate may have expired. The other coordinators refuse an expired certificate, so a quorum
+// can form only after the new one is issued.
 func (r *run) loadAuthority() error {
 	local, err := r.db.Local(r.starting)
 	if err != nil {
 		return err
 	}
-	// Check the format of the store itself, although the data directory's format is already checked. The store may have been
-	// copied into the directory, or created by another coordinator.
+	// Check the format of the store itself, although the data directory's format is already
+	// checked. The store may have been copied into the directory, or created by another
+	// coordinator.
 	if err := trust.CheckFormat(r.starting, local); err != nil {
 		return err
 	}
@@ -80,8 +84,9 @@ func (r *run) loadAuthority() error {
 	if err := r.authority.Load(r.starting, local, netmode.Create(r.cfg.PodNetwork.Mode)); err != nil {
 		return err
 	}
-	// While the embedded etcd still replays its log, the local store may return an old CA that has since been replaced. The other coordinators
-	// would refuse a certificate from that CA, so wait until the local store has caught up.
+	// While the embedded etcd still replays its log, the local store may return an old CA that has
+	// since been replaced. The other coordinators would refuse a certificate from that CA, so wait
+	// until the local store has caught up.
 	for r.several && r.cfg.Etcd == nil && r.authority.Behind(r.credentials) {
 		if !wake.Sleep(r.starting, joinRetry) {
 			return r.starting.Err()
@@ -116,7 +121,8 @@ func (r *run) issueCertificate(by *trust.Authority) (*identity.Credentials, erro
 	return issued, issued.Save(r.path(identityFile))
 }
 
-// renewCredentials replaces the coordinator's certificate. It also renews client.yaml, because a coordinator may run for years.
+// renewCredentials replaces the coordinator's certificate. It also renews client.yaml, because a
+// coordinator may run for years.
 func (r *run) renewCredentials() error {
 	_, err := r.issueCertificate(r.authority)
 	return errors.Join(err, r.writeClientConfig(r.peers.Addresses()))
@@ -126,8 +132,8 @@ func (r *run) serverTLS() *tls.Config {
 	return identity.ServerTLS(&r.certificate, r.credentials.Roots()...)
 }
 
-// rotateCertificate calls the callback renew after two thirds of the certificate's lifetime. It also calls renew if
-// the clock was set back so far that the certificate is not valid yet.
+// rotateCertificate calls the callback renew after two thirds of the certificate's lifetime. It
+// also calls renew if the clock was set back so far that the certificate is not valid yet.
 func rotateCertificate(ctx context.Context, h *identity.Holder, log *slog.Logger, renew func() error) error {
 	failed := false
 	for {
@@ -148,7 +154,8 @@ func rotateCertificate(ctx context.Context, h *identity.Holder, log *slog.Logger
 // adminName is the user in client.yaml.
 const adminName = "admin"
 
-// writeClientConfig writes client.yaml, which has an admin's credentials and the addresses of all coordinators.
+// writeClientConfig writes client.yaml, which has an admin's credentials and the addresses of all
+// coordinators.
 func (r *run) writeClientConfig(coordinators []string) error {
 	admin, err := r.authority.IssueUser(adminName, identity.RoleAdmin)
 	if err != nil {
@@ -165,7 +172,8 @@ func (r *run) writeClientConfig(coordinators []string) error {
 	return (&clientconfig.Config{CurrentContext: context.Name, Contexts: []clientconfig.Context{context}}).Save(r.path(clientFile))
 }
 
-// tokenAdapter implements api.Tokens by converting between the types of package trust and proto messages.
+// tokenAdapter implements api.Tokens by converting between the types of package trust and proto
+// messages.
 type tokenAdapter struct {
 	*trust.Authority
 	cache *store.Cache
@@ -197,7 +205,8 @@ func (t tokenAdapter) List(ctx context.Context) ([]*musterv1.Token, error) {
 	return out, nil
 }
 
-// Revoke returns when this coordinator refuses the token. It checks API tokens in its cache, which is a moment behind the store.
+// Revoke returns when this coordinator refuses the token. It checks API tokens in its cache, which
+// is a moment behind the store.
 func (t tokenAdapter) Revoke(ctx context.Context, id string) error {
 	if err := t.Authority.Revoke(ctx, id); err != nil {
 		return err

@@ -41,7 +41,8 @@ func must[T any](v T, err error) T {
 	return v
 }
 
-// createCluster writes a cluster's CA record with the given format number. 0 leaves the number out, as format 1 does.
+// createCluster writes a cluster's CA record with the given format number. 0 leaves the number out,
+// as format 1 does.
 func createCluster(t *testing.T, s store.Store, format int) {
 	must(0, must(trust.New(nil)).Load(t.Context(), s))
 	rec := must(s.Get(t.Context(), store.Key{Family: store.Config, Name: "ca"}))

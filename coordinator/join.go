@@ -30,8 +30,8 @@ import (
 )
 
 const (
-	// clusterFile is the file in the data directory that stores a knownCluster as JSON. The file does
-	// not exist if this coordinator has always been the only one.
+	// clusterFile is the file in the data directory that stores a knownCluster as JSON. The file
+	// does not exist if this coordinator has always been the only one.
 	clusterFile = "cluster.json"
 	// joinRetry is the pause between attempts to join.
 	joinRetry = 250 * time.Millisecond
@@ -41,7 +41,8 @@ const (
 
 // knownCluster is what a coordinator must know about the others before it can read the store.
 type knownCluster struct {
-	// Coordinators lists the API addresses of all coordinators. Address is the API address of this one.
+	// Coordinators lists the API addresses of all coordinators. Address is the API address of this
+	// one.
 	Coordinators []string `json:"Coordinators"`
 	Address      string   `json:"Address"`
 	// Joined is true if the coordinator has joined with a token.
@@ -54,8 +55,9 @@ func (k *knownCluster) several() bool { return len(k.Coordinators) > 1 }
 
 func (r *run) path(name string) string { return filepath.Join(r.dir.Path(), name) }
 
-// loadCluster reads clusterFile and opens the DNS cache. If the API's port is configured as 0 and there are other coordinators,
-// it selects the port of the previous start, because the others know that port.
+// loadCluster reads clusterFile and opens the DNS cache. If the API's port is configured as 0 and
+// there are other coordinators, it selects the port of the previous start, because the others know
+// that port.
 func (r *run) loadCluster() error {
 	data, err := os.ReadFile(r.path(clusterFile))
 	if err == nil {
@@ -73,7 +75,8 @@ func (r *run) loadCluster() error {
 	return nil
 }
 
-// namesToKeep returns the addresses whose host names must work without DNS: those of all coordinators, and those in the flags.
+// namesToKeep returns the addresses whose host names must work without DNS: those of all
+// coordinators, and those in the flags.
 func namesToKeep(cfg *Config, coordinators []string) []string {
 	return slices.Concat([]string{cfg.Advertise}, coordinators, cfg.Join)
 }
@@ -96,8 +99,8 @@ func (r *run) saveCluster(addresses []string) error {
 	return nil
 }
 
-// mustJoin reports whether this coordinator has to join a cluster before it opens the store. It fails if the data directory does not
-// fit the flags.
+// mustJoin reports whether this coordinator has to join a cluster before it opens the store. It
+// fails if the data directory does not fit the flags.
 func (r *run) mustJoin() (bool, error) {
 	external := r.cfg.Etcd != nil || r.known.Etcd != nil
 	hasStore := etcd.HasLog(r.etcdDir())
@@ -119,9 +122,9 @@ func rejoinHint(name string) string {
 	return fmt.Sprintf(`run "muster delete coordinator %s", and join again with a new token and an empty data directory`, name)
 }
 
-// join asks the cluster to add this coordinator, and opens the store. It retries until it succeeds or the cluster refuses. The
-// request is made with a key that is already on disk. After a crash, the cluster recognizes that key, so the retry does not count
-// as another use of the token.
+// join asks the cluster to add this coordinator, and opens the store. It retries until it succeeds
+// or the cluster refuses. The request is made with a key that is already on disk. After a crash,
+// the cluster recognizes that key, so the retry does not count as another use of the token.
 func (r *run) join(ctx context.Context) error {
 	if r.cfg.Token == "" {
 		return &RepairError{errors.New("--join needs --token at the first start"), tokenHint}
@@ -156,7 +159,8 @@ func (r *run) join(ctx context.Context) error {
 			if err := r.install(resp); err != nil {
 				return err
 			}
-			// The embedded etcd fails to start if the list of members has changed since the response. In that case, join again.
+			// The embedded etcd fails to start if the list of members has changed since the
+			// response. In that case, join again.
 			if err = r.openStore(ctx, resp.GetCoordinators()); err == nil || r.cfg.Etcd != nil {
 				return err
 			}
@@ -173,15 +177,16 @@ func (r *run) join(ctx context.Context) error {
 	}
 }
 
-// reportNotJoined passes the cause of a failed attempt to systemd, where "muster join" reads it. err may be nil.
+// reportNotJoined passes the cause of a failed attempt to systemd, where "muster join" reads it.
+// err may be nil.
 func (r *run) reportNotJoined(ctx context.Context, err error) {
 	if err != nil && ctx.Err() == nil {
 		telemetry.NotifySystemdNotJoined(status.Convert(err).Message(), r.log)
 	}
 }
 
-// install saves the certificate, the encryption key and the addresses from the response to a join. It also
-// removes the files of an earlier, failed attempt to start the embedded etcd.
+// install saves the certificate, the encryption key and the addresses from the response to a join.
+// It also removes the files of an earlier, failed attempt to start the embedded etcd.
 func (r *run) install(resp *peerv1.JoinResponse) error {
 	credentials, err := identity.NewCredentials(r.credentials.Key, resp.GetCertificate(), resp.GetCa())
 	if err != nil {
@@ -206,7 +211,8 @@ func (r *run) install(resp *peerv1.JoinResponse) error {
 	return r.saveCluster(resp.GetCoordinators())
 }
 
-// admit runs on the leader, and handles the request of another coordinator to join the cluster. It implements peers.TermDeps.Admit.
+// admit runs on the leader, and handles the request of another coordinator to join the cluster. It
+// implements peers.TermDeps.Admit.
 func (t *term) admit(ctx context.Context, req *peerv1.JoinRequest, check func() error) (resp *peerv1.JoinResponse, err error) {
 	resp = &peerv1.JoinResponse{}
 	if resp.SecretsKey, err = os.ReadFile(t.secretKey.Path()); err != nil {

@@ -48,8 +48,9 @@ func (r *run) buildTelemetry() (err error) {
 	cfg.OpenHealth = r.cfg.OpenHealth
 	cfg.Verify = r.authority.VerifyConnection
 	checks := http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
-		// Only the leader has the metrics of checks, so any other coordinator sends an empty response. Set the content type in
-		// both cases, because Prometheus needs the header even for an empty response.
+		// Only the leader has the metrics of checks, so any other coordinator sends an empty
+		// response. Set the content type in both cases, because Prometheus needs the header even
+		// for an empty response.
 		w.Header().Set("Content-Type", "text/plain; version=0.0.4; charset=utf-8")
 		if t := r.term.Load(); t != nil {
 			t.checks.ServeHTTP(w, req)
@@ -61,8 +62,9 @@ func (r *run) buildTelemetry() (err error) {
 		r.meters.ObserveServer(&r.certificate, r.dir.Path()), monitor.Register(r.meters, r.fleet, func() bool { return r.term.Load() != nil }))
 }
 
-// storeResponds is the readiness check of the store. A full store or disk passes it. The coordinator then still takes pings, sends
-// alerts and serves the deletions that make room, so a load balancer must keep it.
+// storeResponds is the readiness check of the store. A full store or disk passes it. The
+// coordinator then still takes pings, sends alerts and serves the deletions that make room, so a
+// load balancer must keep it.
 func storeResponds(ctx context.Context, db store.Store) error {
 	if err := db.Writable(ctx); !errors.Is(err, store.ErrFull) {
 		return err
@@ -70,14 +72,15 @@ func storeResponds(ctx context.Context, db store.Store) error {
 	return nil
 }
 
-// checkBearer checks a named token against this coordinator's own copy of the store. It needs no quorum, because operators need the
-// metrics most when the cluster has none.
+// checkBearer checks a named token against this coordinator's own copy of the store. It needs no
+// quorum, because operators need the metrics most when the cluster has none.
 func (r *run) checkBearer(ctx context.Context, token string) error {
 	_, err := r.authority.VerifyAPIToken(ctx, token)
 	return err
 }
 
-// ownHelp has the metrics that every coordinator reports. docs/reference/monitoring.md lists all metrics.
+// ownHelp has the metrics that every coordinator reports. docs/reference/monitoring.md lists all
+// metrics.
 var ownHelp = telemetry.Help{
 	"muster_coordinator_is_leader":                 "1 if this coordinator leads.",
 	"muster_coordinator_has_leader":                "1 if this coordinator leads or has contact with the leader.",

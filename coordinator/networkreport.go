@@ -13,10 +13,12 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// maxReportedPeers limits the other nodes in a report, so that its cost does not grow with the cluster.
+// maxReportedPeers limits the other nodes in a report, so that its cost does not grow with the
+// cluster.
 const maxReportedPeers = 16
 
-// startupStates has the values of NodeInfo.NetworkUnavailable that every agent reports before its first test of the pod network.
+// startupStates has the values of NodeInfo.NetworkUnavailable that every agent reports before its
+// first test of the pod network.
 var startupStates = []string{spec.NetworkLacksCIDR, spec.NetworkUntested}
 
 // networkReport returns what "muster join" and "muster doctor" need to know about a node's network.
@@ -62,7 +64,8 @@ func (t *term) networkReport(name string) *agentv1.GetNetworkReportResponse {
 	return report
 }
 
-// addPodNetworkState adds the result of a node's own test to its report. The report counts as untested while a result is still to come.
+// addPodNetworkState adds the result of a node's own test to its report. The report counts as
+// untested while a result is still to come.
 func addPodNetworkState(report *agentv1.GetNetworkReportResponse, unavailable string, hasWitness bool) {
 	switch {
 	case slices.Contains(startupStates, unavailable):
@@ -75,7 +78,8 @@ func addPodNetworkState(report *agentv1.GetNetworkReportResponse, unavailable st
 	}
 }
 
-// canTestPods reports whether a node of the pod network can test the pods of another node, now or after its start.
+// canTestPods reports whether a node of the pod network can test the pods of another node, now or
+// after its start.
 func (t *term) canTestPods(n *fleet.Node) bool {
 	why := n.Info.NetworkUnavailable
 	isHealthy := why == "" || slices.Contains(startupStates, why)

@@ -16,16 +16,18 @@ import (
 )
 
 const (
-	// settingsFile is a file in the data directory. It has an encrypted copy of the cluster's settings (the record trust.SettingsKey).
+	// settingsFile is a file in the data directory. It has an encrypted copy of the cluster's
+	// settings (the record trust.SettingsKey).
 	settingsFile = "settings.json"
 	// alertsFile is a file in the data directory with the state of the alert NoLeader.
 	alertsFile = "alerts.json"
-	// maxContactAge is how long after the leader's last heartbeat the rule for NoLeader still assumes that there is a leader.
+	// maxContactAge is how long after the leader's last heartbeat the rule for NoLeader still
+	// assumes that there is a leader.
 	maxContactAge = 2 * time.Second
 )
 
-// watchLeader starts the goroutine that sends the alert NoLeader. It uses only files in the data directory, because the store may
-// never open if there is no quorum.
+// watchLeader starts the goroutine that sends the alert NoLeader. It uses only files in the data
+// directory, because the store may never open if there is no quorum.
 func (r *run) watchLeader() {
 	settings, err := r.savedSettings()
 	if err != nil {
@@ -46,8 +48,8 @@ func (r *run) watchLeader() {
 	})
 }
 
-// savedSettings returns the cluster's settings from settingsFile. If a flag of this coordinator has changed since the file was
-// written, the flag's new value replaces the saved one.
+// savedSettings returns the cluster's settings from settingsFile. If a flag of this coordinator has
+// changed since the file was written, the flag's new value replaces the saved one.
 func (r *run) savedSettings() (Settings, error) {
 	data, err := os.ReadFile(r.path(settingsFile))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -66,8 +68,9 @@ func (r *run) savedSettings() (Settings, error) {
 	return stored.settings()
 }
 
-// copySettings copies the cluster's settings to r.alertConfig and to settingsFile after each change, until ctx ends. With
-// these copies, the alert NoLeader can be sent while the store is unavailable.
+// copySettings copies the cluster's settings to r.alertConfig and to settingsFile after each
+// change, until ctx ends. With these copies, the alert NoLeader can be sent while the store is
+// unavailable.
 func (r *run) copySettings(ctx context.Context) error {
 	for ctx.Err() == nil {
 		settings, awaitChange, err := r.clusterSettings()

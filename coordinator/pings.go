@@ -18,8 +18,8 @@ import (
 	"github.com/musterhq/muster/internal/sys/localaddr"
 )
 
-// listenForPings opens the port for pings (the requests with which jobs report to push checks), if the port is
-// configured. Until servePings runs, new connections wait in the kernel's backlog.
+// listenForPings opens the port for pings (the requests with which jobs report to push checks), if
+// the port is configured. Until servePings runs, new connections wait in the kernel's backlog.
 func (r *run) listenForPings() (err error) {
 	if r.cfg.PingListen == "" {
 		return nil
@@ -44,8 +44,9 @@ func (r *run) servePings() error {
 		return nil
 	}
 	deps := ping.Deps{Cache: r.cache, Send: r.sendPing, Contact: r.leaderContact, Log: r.log}
-	// If there are several coordinators, tell the ping server when this coordinator stopped. Pings that jobs sent to it after that time may
-	// have been lost. A lone coordinator does not need this, because it records its downtime when it becomes the leader again.
+	// If there are several coordinators, tell the ping server when this coordinator stopped. Pings
+	// that jobs sent to it after that time may have been lost. A lone coordinator does not need
+	// this, because it records its downtime when it becomes the leader again.
 	if r.several {
 		deps.Stopped = r.lastAlive
 	}

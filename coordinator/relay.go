@@ -13,8 +13,9 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// relay asks the followers, one after another, to send a notification that the leader could not deliver. It skips a follower
-// whose call fails, or that cannot connect to the receiver either. It implements alert.Deps.Relay.
+// relay asks the followers, one after another, to send a notification that the leader could not
+// deliver. It skips a follower whose call fails, or that cannot connect to the receiver either. It
+// implements alert.Deps.Relay.
 func (t *term) relay(ctx context.Context, id string, message receiver.Message) *receiver.Error {
 	data, _ := json.Marshal(message) // never fails
 	for _, address := range t.followers.Reachable() {

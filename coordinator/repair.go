@@ -11,7 +11,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// RepairError means that an operator must repair the store or the data directory. Restarting does not help.
+// RepairError means that an operator must repair the store or the data directory. Restarting does
+// not help.
 type RepairError struct {
 	Err error
 	// Hint describes the repair.
@@ -33,8 +34,9 @@ func withRestoreHint(err error, external bool) error {
 	return &RepairError{err, `restore your last snapshot with "muster snapshot restore"`}
 }
 
-// saveKey writes a newly generated encryption key to disk. It does nothing if the key was read from disk. A new key means that the old key
-// file is missing, so saveKey fails if stored Secrets or other coordinators depend on the old key.
+// saveKey writes a newly generated encryption key to disk. It does nothing if the key was read from
+// disk. A new key means that the old key file is missing, so saveKey fails if stored Secrets or
+// other coordinators depend on the old key.
 func saveKey(ctx context.Context, s store.Store, key *trust.SecretKey, others bool) error {
 	if !key.New() {
 		return nil

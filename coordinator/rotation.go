@@ -18,12 +18,14 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// errNewKeys makes Run restart the coordinator gracefully after the cluster's CAs have changed. The restart is needed because the embedded
-// etcd reads its CAs only at the start. The restart also ends all connections that the old CA has authenticated. See decision 67.
+// errNewKeys makes Run restart the coordinator gracefully after the cluster's CAs have changed. The
+// restart is needed because the embedded etcd reads its CAs only at the start. The restart also
+// ends all connections that the old CA has authenticated. See decision 67.
 var errNewKeys = errors.New("the cluster has new keys")
 
-// followRotation restarts this coordinator after a rotation of the CA has advanced by a step. The coordinators restart one at a
-// time. Each waits until it is the first in pendingMembers, and until all others answer.
+// followRotation restarts this coordinator after a rotation of the CA has advanced by a step. The
+// coordinators restart one at a time. Each waits until it is the first in pendingMembers, and until
+// all others answer.
 func (r *run) followRotation(ctx context.Context) error {
 	for {
 		if !wake.Sleep(ctx, time.Second) {
@@ -51,8 +53,9 @@ func (r *run) followRotation(ctx context.Context) error {
 	}
 }
 
-// pendingMembers returns the coordinators that must still restart to apply the current step of a CA rotation. The result is in the order
-// of their restarts. pendingMembers overwrites the elements of the parameter members.
+// pendingMembers returns the coordinators that must still restart to apply the current step of a CA
+// rotation. The result is in the order of their restarts. pendingMembers overwrites the elements of
+// the parameter members.
 func pendingMembers(members []peers.Member, stored *trust.Authority) []peers.Member {
 	all := slices.DeleteFunc(members, func(m peers.Member) bool { return m.Version == "" || m.RotationStep >= stored.Step() })
 	if i := slices.IndexFunc(all, func(m peers.Member) bool { return m.ID == stored.RestartsLast() }); i >= 0 {
@@ -61,7 +64,8 @@ func pendingMembers(members []peers.Member, stored *trust.Authority) []peers.Mem
 	return all
 }
 
-// credentialService implements CredentialService for one term (one period in which this coordinator is the leader).
+// credentialService implements CredentialService for one term (one period in which this coordinator
+// is the leader).
 type credentialService struct {
 	musterv1.UnsafeCredentialServiceServer
 	// id identifies this coordinator in the stored list of coordinators.
@@ -77,7 +81,8 @@ func (s credentialService) GetRotation(context.Context, *musterv1.GetRotationReq
 	return s.rotation()
 }
 
-// rotation returns the progress of the CA rotation that is under way. All fields are empty if there is none.
+// rotation returns the progress of the CA rotation that is under way. All fields are empty if there
+// is none.
 func (s credentialService) rotation() (*musterv1.GetRotationResponse, error) {
 	view := s.cache.View()
 	stored, err := s.tokens.Stored(view)
@@ -135,8 +140,9 @@ func (s credentialService) FinishRotation(ctx context.Context, req *musterv1.Fin
 	return &musterv1.FinishRotationResponse{}, err
 }
 
-// advance stores the next step of a CA rotation. Each coordinator must restart to apply the step. So advance fails if a
-// coordinator is unreachable, has another version, or has not applied the previous step.
+// advance stores the next step of a CA rotation. Each coordinator must restart to apply the step.
+// So advance fails if a coordinator is unreachable, has another version, or has not applied the
+// previous step.
 func (s credentialService) advance(ctx context.Context, progress *musterv1.GetRotationResponse) error {
 	if pending := progress.GetPendingCoordinators(); len(pending) > 0 {
 		return fmt.Errorf("%w: these coordinators have not applied its last step yet: %s", trust.ErrRotationBlocked, strings.Join(pending, ", "))

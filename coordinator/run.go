@@ -39,14 +39,16 @@ import (
 )
 
 const (
-	// extendTimeout limits how long a graceful shutdown tries to extend the node leases. See run.awaitShutdown.
+	// extendTimeout limits how long a graceful shutdown tries to extend the node leases. See
+	// run.awaitShutdown.
 	extendTimeout = 3 * time.Second
-	// reconnectTime is how long most agents of a large cluster need to reconnect after the coordinator has started.
+	// reconnectTime is how long most agents of a large cluster need to reconnect after the
+	// coordinator has started.
 	reconnectTime = time.Minute
 )
 
-// run contains the components that live as long as the coordinator, whether it leads or not. Start-up consists of steps, and each
-// step uses only the fields that earlier steps have set.
+// run contains the components that live as long as the coordinator, whether it leads or not.
+// Start-up consists of steps, and each step uses only the fields that earlier steps have set.
 type run struct {
 	cfg   *Config
 	log   *slog.Logger
@@ -55,23 +57,28 @@ type run struct {
 
 	// group runs the goroutines of the components.
 	group *errgroup.Group
-	// work is the context in which the coordinator's components run. A shutdown request does not cancel it immediately, because the
-	// coordinator must first hand its leadership to another coordinator, or extend the nodes' leases.
+	// work is the context in which the coordinator's components run. A shutdown request does not
+	// cancel it immediately, because the coordinator must first hand its leadership to another
+	// coordinator, or extend the nodes' leases.
 	work context.Context
-	// starting is the context of the start-up steps. It ends when a shutdown is requested, or when the context "work" ends.
+	// starting is the context of the start-up steps. It ends when a shutdown is requested, or when
+	// the context "work" ends.
 	starting context.Context
 	// stop cancels r.work.
 	stop context.CancelFunc
-	// restart requests a graceful shutdown. If the cause is errNewKeys, Coordinator.Run then starts all components again.
+	// restart requests a graceful shutdown. If the cause is errNewKeys, Coordinator.Run then starts
+	// all components again.
 	restart  context.CancelCauseFunc
 	cleanups []func()
 
 	known knownCluster
-	// names is a DNS cache for the host names of all coordinators. With it, they stay reachable while DNS is down.
+	// names is a DNS cache for the host names of all coordinators. With it, they stay reachable
+	// while DNS is down.
 	names *dnscache.Cache
 	// hasOthers is true while the field known lists several coordinators.
 	hasOthers atomic.Bool
-	// directory is the ID of the data directory. id is the ID of this coordinator in the stored list of coordinators.
+	// directory is the ID of the data directory. id is the ID of this coordinator in the stored
+	// list of coordinators.
 	directory, id string
 
 	apiListener  *net.TCPListener
@@ -86,18 +93,19 @@ type run struct {
 
 	secretKey *trust.SecretKey
 	authority *trust.Authority
-	// credentials has the key and certificate with which this run started. It is not updated when the certificate is
-	// renewed. The field certificate always has the current certificate.
+	// credentials has the key and certificate with which this run started. It is not updated when
+	// the certificate is renewed. The field certificate always has the current certificate.
 	credentials *identity.Credentials
 	certificate identity.Holder
 	users       *trust.Users
-	// lastGossipKey is the previous gossip key if this coordinator has just restarted for a CA rotation, and
-	// otherwise nil. Other gossip members may still use that key for a short time.
+	// lastGossipKey is the previous gossip key if this coordinator has just restarted for a CA
+	// rotation, and otherwise nil. Other gossip members may still use that key for a short time.
 	lastGossipKey []byte
 
 	db *etcd.Store
-	// several is true if the cluster had other coordinators when this one started. This coordinator must then accept their
-	// connections before it can use the store, because the store needs a quorum.
+	// several is true if the cluster had other coordinators when this one started. This coordinator
+	// must then accept their connections before it can use the store, because the store needs a
+	// quorum.
 	several bool
 	cache   *store.Cache
 	fleet   *fleet.SharedIndex
@@ -108,7 +116,8 @@ type run struct {
 	// renewals passes the lease renewals of agents on to the leader.
 	renewals *renewals.Forwarder
 
-	// hasPeers is true once the field peers is set. The sender of the alert NoLeader starts earlier, and must check this first.
+	// hasPeers is true once the field peers is set. The sender of the alert NoLeader starts
+	// earlier, and must check this first.
 	hasPeers atomic.Bool
 	// alertConfig contains the receivers of the alert NoLeader.
 	alertConfig atomic.Pointer[alert.Config]
@@ -119,7 +128,8 @@ type run struct {
 	health  telemetry.Health
 	https   *telemetry.HTTPS
 
-	// lastAlive is when this coordinator last saw a leader before the current start. It comes from datadir.AliveFile.
+	// lastAlive is when this coordinator last saw a leader before the current start. It comes from
+	// datadir.AliveFile.
 	lastAlive time.Time
 	alive     *aliveFile
 	// leaderMemory carries the steady time from one leader to the next.
@@ -132,11 +142,13 @@ type run struct {
 	firstTerm chan struct{}
 }
 
-// startAndServe builds and starts all components, serves until ctx is canceled or a component fails, and shuts down.
+// startAndServe builds and starts all components, serves until ctx is canceled or a component
+// fails, and shuts down.
 //
-// A lone coordinator accepts connections last, because thousands of agents would slow down its start. If there are
-// several coordinators, each accepts connections as early as it can. The other coordinators need the connections to form
-// a quorum. Until there is a quorum, clients must get an error that says so.
+// A lone coordinator accepts connections last, because thousands of agents would slow down its
+// start. If there are several coordinators, each accepts connections as early as it can. The other
+// coordinators need the connections to form a quorum. Until there is a quorum, clients must get an
+// error that says so.
 func (r *run) startAndServe(ctx context.Context) error {
 	defer r.cleanUp()
 	r.spawn(r.gate.Run)
@@ -175,7 +187,8 @@ func newRun(ctx context.Context, cfg *Config, dir *datadir.Dir) *run {
 	return r
 }
 
-// now returns the time on the coordinator's monotonic clock. The result is always positive, because the components use 0 to mean "never".
+// now returns the time on the coordinator's monotonic clock. The result is always positive, because
+// the components use 0 to mean "never".
 func (r *run) now() time.Duration { return time.Since(r.start) + time.Second }
 
 // spawn runs each function in a goroutine. The first error stops all components.
@@ -234,7 +247,8 @@ func (r *run) buildPeers() error {
 }
 
 func (r *run) buildGossip() error {
-	// Refresh the cached DNS entry of the advertised host first, because the gossip resolves that name only once.
+	// Refresh the cached DNS entry of the advertised host first, because the gossip resolves that
+	// name only once.
 	r.names.Refresh(r.starting, r.host)
 	sockets, err := membership.Bind(r.cfg.GossipListen)
 	if err != nil {
@@ -248,8 +262,9 @@ func (r *run) buildGossip() error {
 	if err != nil {
 		return err
 	}
-	// After a CA rotation, other gossip members may still use the previous gossip key. So install that key first, and the current keys with a
-	// second call. The second call of SetKeys keeps the previous key for a while, so that messages of those members can still be decrypted.
+	// After a CA rotation, other gossip members may still use the previous gossip key. So install
+	// that key first, and the current keys with a second call. The second call of SetKeys keeps the
+	// previous key for a while, so that messages of those members can still be decrypted.
 	key := r.authority.GossipKey()
 	if err := errors.Join(r.gossip.SetKeys(key, r.lastGossipKey), r.gossip.SetKeys(key, r.authority.NextGossipKey())); err != nil {
 		return errors.Join(err, r.gossip.Close())
@@ -270,7 +285,8 @@ func (r *run) coordinatorSeeds() (seeds []string) {
 	return seeds
 }
 
-// agentSeeds returns the gossip addresses of up to 16 agents. A restarted coordinator rejoins the gossip through them.
+// agentSeeds returns the gossip addresses of up to 16 agents. A restarted coordinator rejoins the
+// gossip through them.
 func agentSeeds(v *store.View) []string {
 	var out []string
 	for rec := range v.All(store.NodeInfo) {
@@ -296,7 +312,8 @@ func (r *run) startWorkers() error {
 	return nil
 }
 
-// register waits for a quorum, and stores this coordinator's addresses and its changes of the settings.
+// register waits for a quorum, and stores this coordinator's addresses and its changes of the
+// settings.
 func (r *run) register() error {
 	if !wake.Wait(r.starting, r.cache.Ready()) {
 		return r.starting.Err()
@@ -322,7 +339,8 @@ func (r *run) register() error {
 			}
 			err = step(r.starting)
 		}
-		// A full store must not prevent the start, because users need a running coordinator to delete objects.
+		// A full store must not prevent the start, because users need a running coordinator to
+		// delete objects.
 		if errors.Is(err, store.ErrFull) {
 			r.log.Warn("the coordinator's new settings or addresses take effect at a later start", "err", err)
 		} else if err != nil {
@@ -330,7 +348,8 @@ func (r *run) register() error {
 		}
 	}
 	logUnreadable(r.cache.View(), r.log)
-	// A node can have the same name as this coordinator if the node joined before the coordinator got the name.
+	// A node can have the same name as this coordinator if the node joined before the coordinator
+	// got the name.
 	if _, taken := fleet.LookupNode(r.cache.View(), r.cfg.Name); taken {
 		r.log.Warn("a node has the name of this coordinator, and gossip will confuse them: choose another --name", "name", r.cfg.Name)
 	}
@@ -340,8 +359,9 @@ func (r *run) register() error {
 
 // othersListed reports whether the stored list of coordinators has another coordinator.
 //
-// There is one exception. With an external etcd, the only coordinator may lose its data directory, and start again with a new one. The list
-// then still has the coordinator's old entry. That entry counts as another coordinator only while it holds the leadership.
+// There is one exception. With an external etcd, the only coordinator may lose its data directory,
+// and start again with a new one. The list then still has the coordinator's old entry. That entry
+// counts as another coordinator only while it holds the leadership.
 func (r *run) othersListed() bool {
 	all := r.peers.Members()
 	replaces := r.cfg.Etcd != nil && len(all) == 1 && r.cache.View().Lookup(election.Key) == nil
@@ -411,9 +431,10 @@ func (r *run) announce() error {
 	return nil
 }
 
-// awaitShutdown blocks until ctx is canceled or a component fails, and then stops all components. In a graceful shutdown, a leader first
-// hands its leadership to another coordinator. If that is impossible, the leader extends the node leases. Otherwise the leases could expire
-// during its restart, and the nodes would kill their fenced pods (pods that must never run twice).
+// awaitShutdown blocks until ctx is canceled or a component fails, and then stops all components.
+// In a graceful shutdown, a leader first hands its leadership to another coordinator. If that is
+// impossible, the leader extends the node leases. Otherwise the leases could expire during its
+// restart, and the nodes would kill their fenced pods (pods that must never run twice).
 func (r *run) awaitShutdown(ctx context.Context) error {
 	select {
 	case <-r.work.Done():

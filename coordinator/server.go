@@ -31,17 +31,20 @@ const (
 	flowControlWindow = 1 << 20
 	// maxUserMessage limits a user's request, in bytes.
 	maxUserMessage = 4 << 20
-	// maxUserStreams limits the concurrent calls on a user's connection. Each watch and each port-forward connection uses one stream.
+	// maxUserStreams limits the concurrent calls on a user's connection. Each watch and each
+	// port-forward connection uses one stream.
 	maxUserStreams = 1000
-	// maxUnauthIdle is how long a connection without a valid certificate stays open without a call that passes trust.Screen.
+	// maxUnauthIdle is how long a connection without a valid certificate stays open without a call
+	// that passes trust.Screen.
 	maxUnauthIdle = 10 * time.Second
-	// keepaliveTime is how long a connection may be silent before the server sends a ping, and keepaliveTimeout limits the response.
+	// keepaliveTime is how long a connection may be silent before the server sends a ping, and
+	// keepaliveTimeout limits the response.
 	keepaliveTime, keepaliveTimeout = 15 * time.Second, 10 * time.Second
 )
 
-// server serves the API and the agent sessions. Separate gRPC servers with tight limits handle outposts, clients without a certificate, and
-// revoked certificates. The limits are needed
-// because gRPC reads a whole message into memory before a handler can refuse it.
+// server serves the API and the agent sessions. Separate gRPC servers with tight limits handle
+// outposts, clients without a certificate, and revoked certificates. The limits are needed because
+// gRPC reads a whole message into memory before a handler can refuse it.
 type server struct {
 	handshakes                                        *dispatch.Handshakes
 	authenticated, outposts, unauthenticated, revoked *grpc.Server
@@ -51,20 +54,21 @@ type server struct {
 func newServer(
 	cfg *tls.Config, leaseTTL time.Duration, users *trust.Users, log *slog.Logger, register func(reflection.GRPCServer),
 ) *server {
-	// Limit how long a connection waits for its TLS handshake. An agent must be able to reconnect well before its lease expires,
-	// and before its connection attempt times out.
+	// Limit how long a connection waits for its TLS handshake. An agent must be able to reconnect
+	// well before its lease expires, and before its connection attempt times out.
 	s := &server{handshakes: dispatch.NewHandshakes(cfg, min(leaseTTL/5, dispatch.ConnectionTimeout), users.CheckRevoked)}
 	build := func(options ...grpc.ServerOption) (server *grpc.Server) {
-		// Each gRPC server gets its own rate limit for logging. A flood of calls to one server then can't suppress the log of another.
+		// Each gRPC server gets its own rate limit for logging. A flood of calls to one server then
+		// can't suppress the log of another.
 		unary, streams := trust.Access(log, users)
 		screen := trust.Screen(log, users)
 		defaults := []grpc.ServerOption{
 			grpc.Creds(s.handshakes.Diverted()),
 			grpc.InTapHandle(func(ctx context.Context, call *tap.Info) (context.Context, error) {
 				caller, err := screen(ctx, call.FullMethodName)
-				// Count the call against the rate limit of an outpost, but only on the
-				// gRPC server for outposts. A client with a revoked certificate reaches another gRPC server. Its calls
-				// must not use up the rate limit of a new outpost with the same name.
+				// Count the call against the rate limit of an outpost, but only on the gRPC server
+				// for outposts. A client with a revoked certificate reaches another gRPC server.
+				// Its calls must not use up the rate limit of a new outpost with the same name.
 				if server == s.outposts {
 					s.handshakes.ChargeCall(caller)
 				}
@@ -76,10 +80,12 @@ func newServer(
 				}
 				return ctx, nil
 			}),
-			// The interceptor that converts errors comes first, so that it also converts errors from the permission check.
+			// The interceptor that converts errors comes first, so that it also converts errors
+			// from the permission check.
 			grpc.ChainUnaryInterceptor(api.UnaryErrors(log), unary),
 			grpc.ChainStreamInterceptor(api.StreamErrors(log), streams),
-			// There are thousands of mostly idle connections. gRPC would keep a read buffer for each, although TLS already has one.
+			// There are thousands of mostly idle connections. gRPC would keep a read buffer for
+			// each, although TLS already has one.
 			// Write buffers are shared.
 			grpc.ReadBufferSize(0), grpc.WriteBufferSize(8 << 10),
 			grpc.ConnectionTimeout(dispatch.ConnectionTimeout),
@@ -92,9 +98,9 @@ func newServer(
 	s.authenticated = build(
 		grpc.Creds(s.handshakes),
 		grpc.MaxRecvMsgSize(maxUserMessage), grpc.MaxHeaderListSize(64<<10), grpc.MaxConcurrentStreams(maxUserStreams),
-		// Use static flow control windows. With dynamic windows, gRPC sends a ping for each received message, which more than
-		// doubles the cost of a lease renewal. The static windows are large enough for any agent response, and they limit the
-		// amount of unread data.
+		// Use static flow control windows. With dynamic windows, gRPC sends a ping for each
+		// received message, which more than doubles the cost of a lease renewal. The static windows
+		// are large enough for any agent response, and they limit the amount of unread data.
 		grpc.StaticStreamWindowSize(flowControlWindow), grpc.StaticConnWindowSize(flowControlWindow),
 	)
 	// An outpost needs few streams. One stream carries its
@@ -104,8 +110,8 @@ func newServer(
 		grpc.StaticStreamWindowSize(256<<10), grpc.StaticConnWindowSize(flowControlWindow),
 		grpc.RPCDecompressor(refuseGzip{}), //nolint:staticcheck // its replacement applies to the whole process
 	)
-	// A client without a certificate may have an API token. So this server has the limits of users, and dispatch.Handshakes applies
-	// those of strangers until it has seen a valid token.
+	// A client without a certificate may have an API token. So this server has the limits of users,
+	// and dispatch.Handshakes applies those of strangers until it has seen a valid token.
 	s.unauthenticated = build(
 		grpc.MaxRecvMsgSize(maxUserMessage), grpc.MaxHeaderListSize(8<<10), grpc.MaxConcurrentStreams(maxUserStreams),
 		grpc.StaticStreamWindowSize(64<<10), grpc.StaticConnWindowSize(64<<10),
@@ -116,7 +122,8 @@ func newServer(
 	s.revoked = build(
 		grpc.MaxRecvMsgSize(dispatch.MaxAnonymousMessage), grpc.MaxHeaderListSize(8<<10), grpc.MaxConcurrentStreams(dispatch.MaxAnonymousCalls),
 		grpc.StaticStreamWindowSize(64<<10), grpc.StaticConnWindowSize(64<<10),
-		// Close connections gracefully before they reach the age at which dispatch.Handshakes closes them by force.
+		// Close connections gracefully before they reach the age at which dispatch.Handshakes
+		// closes them by force.
 		grpc.KeepaliveParams(keepalive.ServerParameters{MaxConnectionIdle: maxUnauthIdle, MaxConnectionAge: 40 * time.Second}),
 	)
 	for _, one := range []reflection.GRPCServer{s.authenticated, s.outposts, dispatch.GuestServer{GRPCServer: s.unauthenticated}, s.revoked} {
@@ -125,8 +132,9 @@ func newServer(
 	return s
 }
 
-// refuseGzip rejects compressed messages. The OTLP exporter registers a gzip decompressor for the whole process. With that decompressor, a
-// stranger or an outpost could send 1 KiB that expands to 1 MiB, and so get around its limits.
+// refuseGzip rejects compressed messages. The OTLP exporter registers a gzip decompressor for the
+// whole process. With that decompressor, a stranger or an outpost could send 1 KiB that expands to
+// 1 MiB, and so get around its limits.
 type refuseGzip struct{}
 
 func (refuseGzip) Type() string                 { return "gzip" }
@@ -148,7 +156,8 @@ func (r *run) serve() error {
 	return nil
 }
 
-// serve runs the gRPC servers, and the given handler for the other members of the embedded etcd, until ctx is canceled.
+// serve runs the gRPC servers, and the given handler for the other members of the embedded etcd,
+// until ctx is canceled.
 func (s *server) serve(ctx context.Context, l net.Listener, members http.Handler) error {
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error {
@@ -165,7 +174,8 @@ func (s *server) serve(ctx context.Context, l net.Listener, members http.Handler
 	for server, from := range listeners {
 		g.Go(func() error {
 			defer context.AfterFunc(ctx, func() { s.stop(server) })()
-			// ErrServerStopped is no failure. Serve returns it if the coordinator is stopped before Serve begins.
+			// ErrServerStopped is no failure. Serve returns it if the coordinator is stopped before
+			// Serve begins.
 			if err := server.Serve(from); !errors.Is(err, grpc.ErrServerStopped) {
 				return err
 			}

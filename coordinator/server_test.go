@@ -165,7 +165,8 @@ func TestIncompleteUnauthenticatedMessagesUseLittleMemory(t *testing.T) {
 	})
 }
 
-// serveOutposts returns the connections of an outpost, and of a former one whose certificate is revoked.
+// serveOutposts returns the connections of an outpost, and of a former one whose certificate is
+// revoked.
 func serveOutposts(t *testing.T) (valid, revoked *grpc.ClientConn) {
 	kept := memory.New()
 	cache := store.NewCache(kept, slog.New(slog.DiscardHandler))
@@ -265,8 +266,8 @@ func TestFakeAgentsDelayRealAgentsOnlyBriefly(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	// The fake agents should delay this handshake by at most 2 s. Allow 8 s in case the machine is busy. That is still shorter
-	// than the lease TTL of 10 s.
+	// The fake agents should delay this handshake by at most 2 s. Allow 8 s in case the machine is
+	// busy. That is still shorter than the lease TTL of 10 s.
 	ctx, cancel := context.WithTimeout(t.Context(), 8*time.Second)
 	defer cancel()
 	conn := dial(t, address, identity.AgentTLS(nil, authority.CA()))
@@ -295,7 +296,8 @@ func TestSilentConnectionsDoNotDelayShutdown(t *testing.T) {
 			t.Fatal(err)
 		}
 		silent = append(silent, tcp, secure)
-		// The server accepts connections in order. So once Join succeeds, the server has also accepted the two idle connections above.
+		// The server accepts connections in order. So once Join succeeds, the server has also
+		// accepted the two idle connections above.
 		conn := dial(t, address, identity.ClientTLS(nil, authority.CA()))
 		if _, err := agentv1.NewAgentServiceClient(conn).Join(t.Context(), &agentv1.JoinRequest{}); err != nil {
 			t.Fatal(err)

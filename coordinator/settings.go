@@ -30,15 +30,16 @@ import (
 // maxGrace is the largest allowed Settings.AgentGrace.
 const maxGrace = time.Hour
 
-// These are the flags of Settings.PodNetwork. Their defaults depend on the cluster's netmode.Record.
+// These are the flags of Settings.PodNetwork. Their defaults depend on the cluster's
+// netmode.Record.
 const podNetworkFlag, podAccessFlag = "pod-network", "pod-access-from"
 
-// Settings must be the same on all coordinators, so they are kept in the store. At its start, a coordinator updates them by these
-// rules:
+// Settings must be the same on all coordinators, so they are kept in the store. At its start, a
+// coordinator updates them by these rules:
 //   - If one of its flags has changed since its previous start, it stores the new value.
 //   - If it has a flag for which the cluster has no value yet, it stores that value too.
-//   - If it starts without a flag that it had before, and no other coordinator has that flag, the setting goes back to its
-//     default. Only pod-network keeps its value.
+//   - If it starts without a flag that it had before, and no other coordinator has that flag, the
+//     setting goes back to its default. Only pod-network keeps its value.
 type Settings struct {
 	// LeaseTTL is the duration of node leases, from 3 s to 10 min.
 	LeaseTTL time.Duration
@@ -46,7 +47,8 @@ type Settings struct {
 	AgentGrace time.Duration
 	// PodCIDR is the pool from which nodes get their pod CIDRs.
 	PodCIDR netip.Prefix
-	// ServiceCIDR is the range of cluster IPs. The zero value selects the result of servicenet.ChooseCIDR.
+	// ServiceCIDR is the range of cluster IPs. The zero value selects the result of
+	// servicenet.ChooseCIDR.
 	ServiceCIDR netip.Prefix
 	// PodNetwork selects how the packets of pods travel, and who may reach pods.
 	PodNetwork netmode.Config
@@ -59,7 +61,8 @@ type Settings struct {
 	Alerts alert.Config
 	// CheckHistory configures the stored latency history of the targets of checks.
 	CheckHistory series.Config
-	// Given reports whether the user has set a flag. If Given is nil, a flag counts as set only if its value differs from the default.
+	// Given reports whether the user has set a flag. If Given is nil, a flag counts as set only if
+	// its value differs from the default.
 	Given func(flag string) bool
 }
 
@@ -72,8 +75,8 @@ func DefaultSettings() Settings {
 	}
 }
 
-// check validates the settings, except for Alerts. Another version may have stored a receiver URL that this version rejects, and
-// that must not keep this coordinator from starting.
+// check validates the settings, except for Alerts. Another version may have stored a receiver URL
+// that this version rejects, and that must not keep this coordinator from starting.
 func (s *Settings) check() error {
 	if s.AgentGrace < 0 || s.AgentGrace > maxGrace {
 		return fmt.Errorf("agent grace: %v, must be 0 to %v", s.AgentGrace, maxGrace)
@@ -130,7 +133,8 @@ func (s Settings) changed() map[string]string {
 	return values
 }
 
-// hashes replaces each value with its hash. A value may be a secret URL, and the hashes allow a comparison without revealing it.
+// hashes replaces each value with its hash. A value may be a secret URL, and the hashes allow a
+// comparison without revealing it.
 func hashes(values map[string]string) map[string]string {
 	out := map[string]string{}
 	for flag, value := range values {
@@ -139,29 +143,33 @@ func hashes(values map[string]string) map[string]string {
 	return out
 }
 
-// storedSettings is the record trust.SettingsKey. It is encrypted like a Secret, so a coordinator with another key can't start.
+// storedSettings is the record trust.SettingsKey. It is encrypted like a Secret, so a coordinator
+// with another key can't start.
 type storedSettings struct {
-	// Values has the cluster's settings that were set by a flag. Each key is the name of a flag, and each value
-	// is JSON. Values may include flags that only newer versions know.
+	// Values has the cluster's settings that were set by a flag. Each key is the name of a flag,
+	// and each value is JSON. Values may include flags that only newer versions know.
 	Values map[string]string `json:"Values"`
-	// Flags has the hashes of the flag values with which each coordinator last started. The outer key is the ID of the
-	// coordinator's data directory, and the inner key is the name of the flag.
+	// Flags has the hashes of the flag values with which each coordinator last started. The outer
+	// key is the ID of the coordinator's data directory, and the inner key is the name of the flag.
 	Flags map[string]map[string]string `json:"Flags"`
-	// Own has the flag values with which each coordinator last started, under the same keys as Flags. A coordinator has
-	// no entry if its last start was with a version that lacked this field.
+	// Own has the flag values with which each coordinator last started, under the same keys as
+	// Flags. A coordinator has no entry if its last start was with a version that lacked this
+	// field.
 	Own map[string]map[string]string `json:"Own"`
 
 	revision int64
 }
 
-// merge adds the flags of a starting coordinator to s, by the rules on Settings. directory is the ID of that coordinator's data
-// directory, and own has its flags. The results are the names of flags:
+// merge adds the flags of a starting coordinator to s, by the rules on Settings. directory is the
+// ID of that coordinator's data directory, and own has its flags. The results are the names of
+// flags:
 //   - changed: the cluster gets a new value.
 //   - inherited: the cluster keeps a value that differs from the coordinator's own.
 //   - dropped: the setting goes back to its default.
 func (s *storedSettings) merge(directory string, own map[string]string, members []peers.Member) (changed, inherited, dropped []string) {
 	previous, current := s.Flags[directory], hashes(own)
-	// Keep only the values of current members, so that a removed coordinator no longer affects the settings.
+	// Keep only the values of current members, so that a removed coordinator no longer affects the
+	// settings.
 	listed := map[string]map[string]string{}
 	for _, m := range members {
 		listed[m.Directory] = s.Own[m.Directory]
@@ -191,9 +199,9 @@ func (s *storedSettings) merge(directory string, own map[string]string, members 
 	return changed, inherited, dropped
 }
 
-// remaining returns the cluster's new value for a flag that a coordinator has just stopped passing. The result is
-// the value that another coordinator still passes, or "" if no coordinator passes the flag. If the other
-// coordinators pass different values, the cluster's current value is preferred.
+// remaining returns the cluster's new value for a flag that a coordinator has just stopped passing.
+// The result is the value that another coordinator still passes, or "" if no coordinator passes the
+// flag. If the other coordinators pass different values, the cluster's current value is preferred.
 func (s *storedSettings) remaining(flag string, members []peers.Member) (value string) {
 	for _, m := range members {
 		if hash, ok := s.Flags[m.Directory][flag]; ok && hash == hashes(s.Values)[flag] {
@@ -204,7 +212,8 @@ func (s *storedSettings) remaining(flag string, members []peers.Member) (value s
 	return value
 }
 
-// overridden returns those of the flags, such as "--notify", for which a coordinator passes a value that is not the cluster's.
+// overridden returns those of the flags, such as "--notify", for which a coordinator passes a value
+// that is not the cluster's.
 func (s *storedSettings) overridden(m peers.Member, flags []string) (found []string) {
 	current := hashes(s.Values)
 	for _, flag := range flags {
@@ -217,14 +226,15 @@ func (s *storedSettings) overridden(m peers.Member, flags []string) (found []str
 	return found
 }
 
-// readSettings returns the stored settings from the cache. After an error, the result has no values. It still has the record's
-// revision, so that the caller can replace the record.
+// readSettings returns the stored settings from the cache. After an error, the result has no
+// values. It still has the record's revision, so that the caller can replace the record.
 func (r *run) readSettings() (storedSettings, error) {
 	blob, revision, _ := store.Get[*spec.Blob](r.cache.View(), trust.SettingsKey)
 	return r.openSettings(cmp.Or(blob, &spec.Blob{}).Data, revision)
 }
 
-// openSettings decrypts the data of the record trust.SettingsKey. If data is nil, it returns empty settings.
+// openSettings decrypts the data of the record trust.SettingsKey. If data is nil, it returns empty
+// settings.
 func (r *run) openSettings(data []byte, revision int64) (storedSettings, error) {
 	stored := storedSettings{Values: map[string]string{}, Flags: map[string]map[string]string{}, revision: revision}
 	if data == nil {
@@ -254,7 +264,8 @@ func (s *storedSettings) settings() (Settings, error) {
 	return all, nil
 }
 
-// decode returns the cluster's settings, with this coordinator's snapshot directory and the final Service CIDR.
+// decode returns the cluster's settings, with this coordinator's snapshot directory and the final
+// Service CIDR.
 func (r *run) decode(stored storedSettings) (Settings, error) {
 	s, err := stored.settings()
 	s.Snapshots.Dir = r.cfg.Snapshots.Dir
@@ -262,12 +273,13 @@ func (r *run) decode(stored storedSettings) (Settings, error) {
 	return s, err
 }
 
-// FlagsKey is the attribute of a log record that lists flags. At the level WARN, they are settings of the cluster that a restart has
-// removed or replaced. "muster dev" shows such a record on the terminal.
+// FlagsKey is the attribute of a log record that lists flags. At the level WARN, they are settings
+// of the cluster that a restart has removed or replaced. "muster dev" shows such a record on the
+// terminal.
 const FlagsKey = "flags"
 
-// storeSettings merges this coordinator's flags into the cluster's settings, and stores the result. It fails if the
-// result is invalid, or if the Service CIDR does not fit the stored objects.
+// storeSettings merges this coordinator's flags into the cluster's settings, and stores the result.
+// It fails if the result is invalid, or if the Service CIDR does not fit the stored objects.
 func (r *run) storeSettings(ctx context.Context) error {
 	stored, err := r.readSettings()
 	if err != nil && r.othersListed() {
@@ -284,8 +296,9 @@ func (r *run) storeSettings(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	// Clear this coordinator's snapshot directory before the validation, which refuses a directory while snapshots are off. Another
-	// coordinator may have turned snapshots off, and that must not keep this coordinator from starting.
+	// Clear this coordinator's snapshot directory before the validation, which refuses a directory
+	// while snapshots are off. Another coordinator may have turned snapshots off, and that must not
+	// keep this coordinator from starting.
 	if r.othersListed() {
 		s.Snapshots.Dir = ""
 	}
@@ -326,8 +339,8 @@ func (r *run) storeSettings(ctx context.Context) error {
 
 var errSettingsChanged = errors.New("the cluster's settings have changed")
 
-// clusterSettings returns the cluster's settings, and a function that waits. That function returns errSettingsChanged when the settings
-// change, and nil when its context ends.
+// clusterSettings returns the cluster's settings, and a function that waits. That function returns
+// errSettingsChanged when the settings change, and nil when its context ends.
 func (r *run) clusterSettings() (Settings, func(context.Context) error, error) {
 	stored, readErr := r.readSettings()
 	s, err := r.decode(stored)
@@ -353,8 +366,8 @@ func (r *run) clusterSettings() (Settings, func(context.Context) error, error) {
 	}, err
 }
 
-// checkJoinSettings fails if a flag of a joining coordinator differs from the cluster's setting. The
-// parameter given maps the name of each flag to the hash of its value.
+// checkJoinSettings fails if a flag of a joining coordinator differs from the cluster's setting.
+// The parameter given maps the name of each flag to the hash of its value.
 func (r *run) checkJoinSettings(given map[string]string, network netmode.Record) error {
 	stored, err := r.readSettings()
 	defaults := DefaultSettings()

@@ -22,7 +22,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// listedOn returns the parts of a coordinator that read and store the settings, as on an external etcd. The roster gets the named others.
+// listedOn returns the parts of a coordinator that read and store the settings, as on an external
+// etcd. The roster gets the named others.
 func listedOn(t *testing.T, db store.Store, others ...string) *run {
 	r := &run{cfg: &Config{Settings: DefaultSettings(), Etcd: &etcd.ClientConfig{}}, log: slog.New(slog.DiscardHandler), id: "self"}
 	r.cache = store.NewCache(db, r.log)
@@ -55,7 +56,8 @@ func TestNewDirectoryReplacesOnlyAStoppedLoneCoordinatorOfAnExternalEtcd(t *test
 	}
 }
 
-// startingPeer returns a coordinator of r's cluster that starts with this data directory and the default settings.
+// startingPeer returns a coordinator of r's cluster that starts with this data directory and the
+// default settings.
 func (r *run) startingPeer(directory string) *run {
 	return &run{
 		cfg: &Config{Settings: DefaultSettings()}, log: r.log, directory: directory, id: directory, db: r.db, cache: r.cache,
@@ -65,7 +67,8 @@ func (r *run) startingPeer(directory string) *run {
 
 func TestOwnFlagsMeetTheSettingsOfOtherCoordinators(t *testing.T) {
 	r := startInProcess(t, "a", nil)
-	// start stores the settings as if a coordinator with this data directory and these flags started.
+	// start stores the settings as if a coordinator with this data directory and these flags
+	// started.
 	start := func(directory string, flags func(*Settings)) error {
 		other := r.startingPeer(directory)
 		flags(&other.cfg.Settings)

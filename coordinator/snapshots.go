@@ -16,7 +16,8 @@ import (
 	"github.com/musterhq/muster/internal/telemetry"
 )
 
-// startSnapshots starts the periodic snapshots and registers their metrics. Every coordinator saves its own, so each machine has a backup.
+// startSnapshots starts the periodic snapshots and registers their metrics. Every coordinator saves
+// its own, so each machine has a backup.
 func (r *run) startSnapshots() error {
 	var current atomic.Pointer[snapshot.Scheduler]
 	r.spawn(func(ctx context.Context) error {
@@ -65,8 +66,9 @@ func (r *run) newScheduler(schedule snapshot.Schedule) *snapshot.Scheduler {
 	}, r.log)
 }
 
-// checkSnapshotSpace fails if a snapshot of the given size, in bytes, would leave less than minFreeBytes on the store's disk. The
-// store would refuse writes if that disk filled up. If dir is on another disk, its free space is not checked.
+// checkSnapshotSpace fails if a snapshot of the given size, in bytes, would leave less than
+// minFreeBytes on the store's disk. The store would refuse writes if that disk filled up. If dir is
+// on another disk, its free space is not checked.
 func checkSnapshotSpace(dir, storeDir string, size int64) error {
 	var a, b syscall.Stat_t
 	space, err := datadir.SpaceOf(dir)

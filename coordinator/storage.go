@@ -32,8 +32,9 @@ import (
 )
 
 const (
-	// minFreeBytes is the disk space that a new embedded etcd needs, including the space that the data directory keeps in
-	// reserve. An existing store may start with less, because it can use that reserve.
+	// minFreeBytes is the disk space that a new embedded etcd needs, including the space that the
+	// data directory keeps in reserve. An existing store may start with less, because it can use
+	// that reserve.
 	minFreeBytes = 80 << 20
 	// warnFreeBytes is the free disk space below which the coordinator logs a warning.
 	warnFreeBytes = 512 << 20
@@ -41,9 +42,11 @@ const (
 
 func (r *run) etcdDir() string { return r.path("etcd") }
 
-// HasCluster reports whether a coordinator's data directory belongs to a cluster. It looks for two signs:
+// HasCluster reports whether a coordinator's data directory belongs to a cluster. It looks for two
+// signs:
 //   - The embedded store. Directly after a restore, the directory contains nothing else.
-//   - The client config, which a coordinator writes when it begins to serve. With an external etcd, this is the only sign.
+//   - The client config, which a coordinator writes when it begins to serve. With an external etcd,
+//     this is the only sign.
 //
 // Key files are no sign, because a failed join leaves them behind too.
 func HasCluster(dir string) bool {
@@ -51,8 +54,8 @@ func HasCluster(dir string) bool {
 	return err == nil || etcd.HasLog(filepath.Join(dir, "etcd"))
 }
 
-// joinAndOpenStore opens the store, after a join if that is needed. Call it after opening the coordinator's ports, so that etcd's log
-// output cannot hide an error about a port conflict.
+// joinAndOpenStore opens the store, after a join if that is needed. Call it after opening the
+// coordinator's ports, so that etcd's log output cannot hide an error about a port conflict.
 func (r *run) joinAndOpenStore() error {
 	if r.cfg.Heap != nil {
 		r.cfg.Heap.BeginStartup(etcd.Size(r.etcdDir()))
@@ -66,7 +69,8 @@ func (r *run) joinAndOpenStore() error {
 		defer refuseConnections(r.apiListener)()
 	}
 	if join {
-		// Start to watch for a leader only after the join, so that a long wait for the join does not raise the alert NoLeader.
+		// Start to watch for a leader only after the join, so that a long wait for the join does
+		// not raise the alert NoLeader.
 		defer r.watchLeader()
 		return r.join(r.starting)
 	}
@@ -74,8 +78,9 @@ func (r *run) joinAndOpenStore() error {
 	return r.openStore(r.starting, nil)
 }
 
-// refuseConnections closes each new connection at once, until the caller calls stop. Without it, a peer that connects would wait
-// until the store has opened. Two members that join etcd at the same time would then wait for each other for several seconds.
+// refuseConnections closes each new connection at once, until the caller calls stop. Without it, a
+// peer that connects would wait until the store has opened. Two members that join etcd at the same
+// time would then wait for each other for several seconds.
 func refuseConnections(l *net.TCPListener) (stop func()) {
 	var refusing sync.WaitGroup
 	refusing.Go(func() {
@@ -94,8 +99,8 @@ func refuseConnections(l *net.TCPListener) (stop func()) {
 	}
 }
 
-// openStore connects to the external etcd, or starts the embedded one. If this coordinator is joining a cluster, the
-// parameter join has the addresses of all members. Otherwise join is nil.
+// openStore connects to the external etcd, or starts the embedded one. If this coordinator is
+// joining a cluster, the parameter join has the addresses of all members. Otherwise join is nil.
 func (r *run) openStore(ctx context.Context, join []string) (err error) {
 	var codec etcd.Codec = wire.Codec{Kinds: kind.Records(), Secrets: r.secretKey, Specs: &wire.SpecCache{}}
 	codec = tolerantCodec{codec, &r.hasOthers}
@@ -129,9 +134,9 @@ func (r *run) openStore(ctx context.Context, join []string) (err error) {
 	return nil
 }
 
-// tolerantCodec decodes a record of an unknown kind as an empty value, if the cluster has several coordinators. During a rolling
-// upgrade, a newer coordinator may write such records, and the older ones must keep running. A lone coordinator still refuses
-// them.
+// tolerantCodec decodes a record of an unknown kind as an empty value, if the cluster has several
+// coordinators. During a rolling upgrade, a newer coordinator may write such records, and the older
+// ones must keep running. A lone coordinator still refuses them.
 type tolerantCodec struct {
 	etcd.Codec
 	hasOthers *atomic.Bool
@@ -170,7 +175,8 @@ func (r *run) writeSnapshot(ctx context.Context, out io.Writer) error {
 	return w.Close()
 }
 
-// watchDisk logs a warning when free space drops below warnFreeBytes, and again whenever the remaining space halves.
+// watchDisk logs a warning when free space drops below warnFreeBytes, and again whenever the
+// remaining space halves.
 func watchDisk(ctx context.Context, free func() (int64, error), log *slog.Logger) error {
 	limit := int64(warnFreeBytes)
 	for {
@@ -192,9 +198,10 @@ func watchDisk(ctx context.Context, free func() (int64, error), log *slog.Logger
 // directoryIDFile stores the random ID of a data directory.
 const directoryIDFile = "directory.id"
 
-// directoryIdentity returns a string that identifies a data directory. It combines the directory's ID, the boot ID and the
-// directory's location on disk. A copy of the directory must get a different identity, because two coordinators can run on the
-// original and the copy at the same time.
+// directoryIdentity returns a string that identifies a data directory. It combines the directory's
+// ID, the boot ID and the directory's location on disk. A copy of the directory must get a
+// different identity, because two coordinators can run on the original and the copy at the same
+// time.
 func directoryIdentity(dir, boot string) (string, error) {
 	if boot == proc.UnknownBoot {
 		return "", errors.New("cannot read the boot ID in /proc/sys/kernel/random/boot_id")

@@ -9,8 +9,9 @@ import (
 	"time"
 )
 
-// storageFence returns the function for leader.Deps.FenceStorage. That function runs the admin's program, which revokes a lost node's
-// access to the shared directory. storageFence returns nil if the parameter program is empty.
+// storageFence returns the function for leader.Deps.FenceStorage. That function runs the admin's
+// program, which revokes a lost node's access to the shared directory. storageFence returns nil if
+// the parameter program is empty.
 func storageFence(program string) func(ctx context.Context, node, address string) error {
 	if program == "" {
 		return nil
@@ -30,7 +31,8 @@ func storageFence(program string) func(ctx context.Context, node, address string
 	}
 }
 
-// firstBytes is a writer that keeps the first 512 bytes of a program's output. If the program fails, an event shows these bytes.
+// firstBytes is a writer that keeps the first 512 bytes of a program's output. If the program
+// fails, an event shows these bytes.
 type firstBytes []byte
 
 func (b *firstBytes) Write(p []byte) (int, error) {

@@ -49,8 +49,9 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// term contains the components that live for one term, which is one period in which this coordinator is the leader. Each term builds its
-// components from the store. So no in-memory state of these components survives from an earlier term.
+// term contains the components that live for one term, which is one period in which this
+// coordinator is the leader. Each term builds its components from the store. So no in-memory state
+// of these components survives from an earlier term.
 type term struct {
 	*run
 	elected *election.Term
@@ -62,7 +63,8 @@ type term struct {
 	// lastLeader is when the cluster last had a leader before this election, or zero.
 	lastLeader time.Time
 	clock      *clock.Clock
-	// lastRun is like lastLeader, but in steady time. It is also known after a restart of all coordinators.
+	// lastRun is like lastLeader, but in steady time. It is also known after a restart of all
+	// coordinators.
 	lastRun    time.Time
 	followers  *peers.Followers
 	generation int64
@@ -86,8 +88,9 @@ type term struct {
 	services  router.Services
 }
 
-// lead runs the leader's components for one term (one period of leadership), until ctx ends or a component fails. If the cluster's
-// settings change, lead ends the term. The next term then starts with the new settings.
+// lead runs the leader's components for one term (one period of leadership), until ctx ends or a
+// component fails. If the cluster's settings change, lead ends the term. The next term then starts
+// with the new settings.
 func (r *run) lead(ctx context.Context, elected *election.Term) (err error) {
 	t := &term{run: r, elected: elected, store: elected.Store(), lastLeader: r.peers.LastLeader(ctx), services: router.Services{}}
 	var awaitChange func(context.Context) error
@@ -104,7 +107,8 @@ func (r *run) lead(ctx context.Context, elected *election.Term) (err error) {
 	if r.cfg.Heap != nil && r.cache.View().Len(store.NodeLeases) > 0 {
 		r.cfg.Heap.BeginTakeover()
 	}
-	// A network partition may have caused this election. Contact the gossip members that were out of reach.
+	// A network partition may have caused this election. Contact the gossip members that were out
+	// of reach.
 	t.gossip.Rejoin()
 	t.buildClock()
 	t.buildFollowers()
@@ -132,8 +136,9 @@ func (r *run) lead(ctx context.Context, elected *election.Term) (err error) {
 	})
 	spawn(ctx, g, t.leases.Run, t.events.Run, t.forwardEvents, t.endpoints.Run, t.restarts.Run, t.dispatch.Run, t.checks.Run, t.alerter.Run)
 
-	// Wait until the stored objects are indexed. Until then, agents can renew their existing leases, but can't open new sessions. The two
-	// calls of Wait fail only if this coordinator has lost the leadership, which the code below handles.
+	// Wait until the stored objects are indexed. Until then, agents can renew their existing
+	// leases, but can't open new sessions. The two calls of Wait fail only if this coordinator has
+	// lost the leadership, which the code below handles.
 	var indexing sync.WaitGroup
 	indexing.Go(func() { r.fleet.Read(func(*fleet.Index) {}) })
 	_ = t.endpoints.Wait(ctx)
@@ -153,8 +158,9 @@ func (r *run) lead(ctx context.Context, elected *election.Term) (err error) {
 	return g.Wait()
 }
 
-// buildLeases builds the component that grants node leases. It also checks whether the store was restored from a snapshot. If so, fenced
-// pods (pods that must never run twice) may have to wait until the node leases from before the restore have expired.
+// buildLeases builds the component that grants node leases. It also checks whether the store was
+// restored from a snapshot. If so, fenced pods (pods that must never run twice) may have to wait
+// until the node leases from before the restore have expired.
 func (t *term) buildLeases() (err error) {
 	if t.generation, err = restore.Generation(t.cache.View()); err != nil {
 		return err
@@ -173,8 +179,8 @@ func (t *term) buildLeases() (err error) {
 	return err
 }
 
-// restoreNotice returns a message that says how much longer fenced pods (pods that must never run twice) must wait
-// after a restore from a snapshot. It returns "" if they do not have to wait.
+// restoreNotice returns a message that says how much longer fenced pods (pods that must never run
+// twice) must wait after a restore from a snapshot. It returns "" if they do not have to wait.
 func (t *term) restoreNotice() string {
 	left, pending := t.restore.Pending(t.cache.View())
 	if !pending {
@@ -193,23 +199,25 @@ func (t *term) buildFollowers() {
 		SteadyTime: func() time.Time { return t.clock.Read().Steady() },
 		Admit:      t.admit, Reach: peers.ReachJoining, HandingOver: t.announceTermEnd, Nodes: func() (int, bool) {
 			queued := time.Now()
-			// If this coordinator is busy, lease renewals wait in the queue for reads from agents (t.gate). Wait in the same queue, so that those
-			// renewals pass first. Then add the waiting time to the allowed age of a renewal, so that the nodes do not count as late.
+			// If this coordinator is busy, lease renewals wait in the queue for reads from agents
+			// (t.gate). Wait in the same queue, so that those renewals pass first. Then add the
+			// waiting time to the allowed age of a renewal, so that the nodes do not count as late.
 			t.gate.Wait()
 			return t.leases.Renewing(failover.MaxRenewalAge + time.Since(queued))
 		},
 	})
 }
 
-// announceTermEnd tells the next leader that this one ends its term on purpose. It does nothing unless this coordinator leads.
+// announceTermEnd tells the next leader that this one ends its term on purpose. It does nothing
+// unless this coordinator leads.
 func (r *run) announceTermEnd(ctx context.Context) {
 	if t := r.term.Load(); t != nil {
 		t.facts.EndInOrder(ctx)
 	}
 }
 
-// handOverForShutdown hands the leadership to another coordinator, if the cluster can keep serving without this one. It reports
-// whether that has succeeded.
+// handOverForShutdown hands the leadership to another coordinator, if the cluster can keep serving
+// without this one. It reports whether that has succeeded.
 func (t *term) handOverForShutdown() bool {
 	return t.followers.List().GetFailuresTolerated() > 0 && t.followers.HandOver(t.work, "it is stopping")
 }
@@ -315,8 +323,9 @@ func (t *term) buildLeader() {
 	})
 }
 
-// askInSession asks a node (the witness) to test whether it can reach another node. The request goes through the witness's connection to
-// the leader. If the witness cannot run the test, the report is empty. askInSession implements leader.WitnessFunc.
+// askInSession asks a node (the witness) to test whether it can reach another node. The request
+// goes through the witness's connection to the leader. If the witness cannot run the test, the
+// report is empty. askInSession implements leader.WitnessFunc.
 func (t *term) askInSession(ctx context.Context, witness string, test *spec.NodePathTest) (spec.NodePathReport, error) {
 	report := &spec.NodePathReport{}
 	ask := &agentv1.Ask{Question: &agentv1.Ask_PathTest{PathTest: wire.PathTestToProto(test)}}
@@ -348,7 +357,8 @@ func (t *term) buildSessions() {
 	})
 }
 
-// buildAPI builds the gRPC services for users, and collects all services of the leader in t.services.
+// buildAPI builds the gRPC services for users, and collects all services of the leader in
+// t.services.
 func (t *term) buildAPI() *api.API {
 	addresses := map[string]string{"listen": t.addresses.Listen, "http": t.addresses.HTTP, "gossip": t.addresses.Gossip}
 	if t.addresses.Ping != "" {
@@ -376,7 +386,8 @@ func (t *term) buildAPI() *api.API {
 	return users
 }
 
-// warnings returns the problems that "muster status" shows in addition to those in the store and those of the alerter.
+// warnings returns the problems that "muster status" shows in addition to those in the store and
+// those of the alerter.
 func (t *term) warnings() []string {
 	warnings := append(t.followers.ClockWarnings(), t.facts.Warnings()...)
 	warnings = append(warnings, t.followers.DistanceWarnings()...)

@@ -30,7 +30,8 @@ import (
 	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
-// tokenWorld is a server with stubs of some methods, on a network in memory. It runs on the clock of package synctest.
+// tokenWorld is a server with stubs of some methods, on a network in memory. It runs on the clock
+// of package synctest.
 type tokenWorld struct {
 	musterv1.UnimplementedCheckServiceServer
 	musterv1.UnimplementedClusterServiceServer

@@ -12,11 +12,12 @@ import (
 	"github.com/musterhq/muster/coordinator/leader/failover"
 )
 
-// traces records an OpenTelemetry trace for each move of a pod to another node. It has a root span "failover" and one child span
-// per phase.
+// traces records an OpenTelemetry trace for each move of a pod to another node. It has a root span
+// "failover" and one child span per phase.
 type traces struct{ tracer trace.Tracer }
 
-// Moved emits the trace of a pod's move after the move has ended. The spans are backdated to the times of its phases.
+// Moved emits the trace of a pod's move after the move has ended. The spans are backdated to the
+// times of its phases.
 func (t *traces) Moved(m *failover.Move, now time.Duration, outcome string) {
 	spans := m.Spans(now, time.Now())
 	if len(spans) == 0 {

@@ -19,7 +19,8 @@ import (
 )
 
 const (
-	// tokenSpreadTimeout limits how long CreateApiToken waits until the followers know the new token.
+	// tokenSpreadTimeout limits how long CreateApiToken waits until the followers know the new
+	// token.
 	tokenSpreadTimeout = 2 * time.Second
 	// tokenSpreadPause is the pause before a follower is asked again.
 	tokenSpreadPause = 20 * time.Millisecond
@@ -35,7 +36,8 @@ func (s credentialService) ListUsers(context.Context, *musterv1.ListUsersRequest
 		}
 	}
 	for name, tokens := range s.users.APITokens() {
-		// A revoked name is in use again if it has a valid token. The time of its revocation no longer matters then.
+		// A revoked name is in use again if it has a valid token. The time of its revocation no
+		// longer matters then.
 		if users[name].GetRole() == musterv1.Role_ROLE_UNSPECIFIED {
 			users[name] = &musterv1.User{Name: name}
 		}
@@ -102,8 +104,9 @@ func (s credentialService) CreateApiToken(ctx context.Context, req *musterv1.Cre
 	return &musterv1.CreateApiTokenResponse{Token: text, ExpireTime: timestamppb.New(token.Expires)}, nil
 }
 
-// awaitFollowers waits until the reachable followers accept the user of a new API token. A follower checks tokens in its own copy of the
-// store, so it could otherwise refuse a token that is used at once. The wait ends early for a follower that fails or lags far behind.
+// awaitFollowers waits until the reachable followers accept the user of a new API token. A follower
+// checks tokens in its own copy of the store, so it could otherwise refuse a token that is used at
+// once. The wait ends early for a follower that fails or lags far behind.
 func (s credentialService) awaitFollowers(ctx context.Context, user identity.Principal) {
 	ctx, cancel := context.WithTimeout(trust.OnBehalf(trust.WithPrincipal(ctx, user)), tokenSpreadTimeout)
 	defer cancel()
@@ -116,7 +119,8 @@ func (s credentialService) awaitFollowers(ctx context.Context, user identity.Pri
 	waiting.Wait()
 }
 
-// awaitFollower repeats a call that the follower answers itself, for as long as it refuses the caller in ctx.
+// awaitFollower repeats a call that the follower answers itself, for as long as it refuses the
+// caller in ctx.
 func (s credentialService) awaitFollower(ctx context.Context, address string) {
 	conn, err := s.peers.Conn(address)
 	if err != nil {

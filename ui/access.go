@@ -44,12 +44,14 @@ func (s *Server) Link() string {
 func (s *Server) address() netip.AddrPort { return s.listener.Addr().(*net.TCPAddr).AddrPort() }
 func (s *Server) port() string            { return strconv.Itoa(int(s.address().Port())) }
 
-// isBehindHTTPS reports whether browsers use HTTPS, although a proxy may pass their requests on without it.
+// isBehindHTTPS reports whether browsers use HTTPS, although a proxy may pass their requests on
+// without it.
 func (s *Server) isBehindHTTPS() bool {
 	return s.cfg.ExternalURL != nil && s.cfg.ExternalURL.Scheme == "https"
 }
 
-// acceptsTokens reports whether named tokens reach this server without crossing a network in plain text.
+// acceptsTokens reports whether named tokens reach this server without crossing a network in plain
+// text.
 func (s *Server) acceptsTokens() bool {
 	external := s.cfg.ExternalURL
 	// A proxy on this machine can bring plain HTTP from the network to a loopback address.
@@ -62,7 +64,8 @@ func isLoopbackHost(host string) bool {
 	return strings.EqualFold(host, "localhost") || net.ParseIP(host).IsLoopback()
 }
 
-// refusal decides whether to refuse a request, regardless of its token. If so, it returns the HTTP status and a text for the user.
+// refusal decides whether to refuse a request, regardless of its token. If so, it returns the HTTP
+// status and a text for the user.
 // Otherwise, the status is 0.
 func (s *Server) refusal(w http.ResponseWriter, r *http.Request) (code int, why string) {
 	switch {
@@ -82,8 +85,8 @@ func (s *Server) refusal(w http.ResponseWriter, r *http.Request) (code int, why 
 	return 0, ""
 }
 
-// newOriginCheck returns the check that refuses a POST from another origin. A proxy may change the header Host, so the external URL,
-// which may be nil, counts as the page's own origin.
+// newOriginCheck returns the check that refuses a POST from another origin. A proxy may change the
+// header Host, so the external URL, which may be nil, counts as the page's own origin.
 func newOriginCheck(external *url.URL) *http.CrossOriginProtection {
 	check := http.NewCrossOriginProtection()
 	if external != nil {
@@ -96,9 +99,11 @@ func (s *Server) isSharedToken(token string) bool {
 	return subtle.ConstantTimeCompare([]byte(token), []byte(s.cfg.Token)) == 1
 }
 
-// hasSharedToken reports whether a request has the token of the shared link. If that is in the URL, it also stores it in a cookie.
+// hasSharedToken reports whether a request has the token of the shared link. If that is in the URL,
+// it also stores it in a cookie.
 func (s *Server) hasSharedToken(w http.ResponseWriter, r *http.Request) bool {
-	// The cookie's name includes the port, because a browser sends its cookies to all ports of a host.
+	// The cookie's name includes the port, because a browser sends its cookies to all ports of a
+	// host.
 	name := "muster_" + s.port()
 	if s.isSharedToken(r.URL.Query().Get("token")) {
 		s.setCookie(w, r, name, s.cfg.Token)
@@ -119,8 +124,8 @@ func bearerToken(r *http.Request) (token string, found bool) {
 
 // setCookie stores a token in the browser. An empty token removes the cookie.
 func (s *Server) setCookie(w http.ResponseWriter, r *http.Request, name, token string) {
-	// The cookie has no Path attribute on purpose. The browser then uses the directory of the URL that it has
-	// requested. That directory is correct even if a proxy adds a path prefix.
+	// The cookie has no Path attribute on purpose. The browser then uses the directory of the URL
+	// that it has requested. That directory is correct even if a proxy adds a path prefix.
 	cookie := &http.Cookie{
 		Name: name, Value: token, MaxAge: int(cookieAge.Seconds()), HttpOnly: true, Secure: r.TLS != nil || s.isBehindHTTPS(),
 		SameSite: http.SameSiteLaxMode,
@@ -131,9 +136,10 @@ func (s *Server) setCookie(w http.ResponseWriter, r *http.Request, name, token s
 	http.SetCookie(w, cookie)
 }
 
-// ownHost reports whether the Host header of a request is a name or address of this server. This prevents DNS
-// rebinding, in which a foreign site points its own name at this server and then reads the page. A public page that
-// listens on the network accepts every name, unless it has an external URL.
+// ownHost reports whether the Host header of a request is a name or address of this server. This
+// prevents DNS rebinding, in which a foreign site points its own name at this server and then reads
+// the page. A public page that listens on the network accepts every name, unless it has an external
+// URL.
 func (s *Server) ownHost(r *http.Request) bool {
 	host := strings.TrimSuffix((&url.URL{Host: r.Host}).Hostname(), ".")
 	loopback := s.address().Addr().IsLoopback()
@@ -154,7 +160,8 @@ func (s *Server) ownHost(r *http.Request) bool {
 
 var validToken = regexp.MustCompile(`^[A-Za-z0-9._~-]{16,256}$`)
 
-// LoadToken returns the token in a file. If the file does not exist, LoadToken creates the file with a random token.
+// LoadToken returns the token in a file. If the file does not exist, LoadToken creates the file
+// with a random token.
 func LoadToken(path string) (string, error) {
 	text, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {

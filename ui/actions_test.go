@@ -149,7 +149,8 @@ func (f *fakeWrites) write(method, user string, stream grpc.ServerStream) (proto
 			message: "got 503, want 2xx: <no database>"}}`), nil
 }
 
-// newTeam returns a cluster whose check n000 is Down with a firing alert, and that knows the tokens of three users.
+// newTeam returns a cluster whose check n000 is Down with a firing alert, and that knows the tokens
+// of three users.
 func newTeam() *fakeCluster {
 	f := newCluster(2, "x")
 	f.users = map[string]*musterv1.GetCallerResponse{
@@ -173,7 +174,8 @@ func post(s *Server, view string, fields url.Values, headers ...string) *httptes
 	return requestWithBody(s, "POST http://localhost/"+view, fields.Encode(), headers...)
 }
 
-// filled returns the hidden fields of the first form in a page that has the given button, with that button and pairs of further fields.
+// filled returns the hidden fields of the first form in a page that has the given button, with that
+// button and pairs of further fields.
 func filled(t *testing.T, page *httptest.ResponseRecorder, button string, typed ...string) url.Values {
 	t.Helper()
 	for _, form := range regexp.MustCompile(`(?s)<form.*?</form>`).FindAllString(page.Body.String(), -1) {
@@ -203,7 +205,8 @@ func tapTwice(t *testing.T, s *Server, view, button string, typed ...string) *ht
 	return look(s, ann, view)
 }
 
-// wantPage checks the status and the texts of a response. A text that begins with "!" must be absent.
+// wantPage checks the status and the texts of a response. A text that begins with "!" must be
+// absent.
 func wantPage(t *testing.T, w *httptest.ResponseRecorder, code int, texts ...string) {
 	t.Helper()
 	if w.Code != code {

@@ -21,7 +21,8 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 )
 
-// serveAPI runs a page with its real HTTP server, and returns its port. The API reaches only the cluster "visitors".
+// serveAPI runs a page with its real HTTP server, and returns its port. The API reaches only the
+// cluster "visitors".
 func serveAPI(t *testing.T, cfg Config, visitors *fakeCluster) *bufconn.Listener {
 	port := bufconn.Listen(32 << 10)
 	for _, method := range []string{"GetCaller", "ListProbes", "DeleteCheck"} {

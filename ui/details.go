@@ -18,24 +18,27 @@ import (
 )
 
 const (
-	// refreshInterval is the time between two periodic refreshes of details from the coordinator. All open views share
-	// this rate: with n open views, each view is refreshed every n intervals.
+	// refreshInterval is the time between two periodic refreshes of details from the coordinator.
+	// All open views share this rate: with n open views, each view is refreshed every n intervals.
 	refreshInterval = time.Second
-	// openTime is how long a view counts as open in a browser after its last HTTP request. keepTime is how
-	// long the view's details stay in the cache after that request.
+	// openTime is how long a view counts as open in a browser after its last HTTP request. keepTime
+	// is how long the view's details stay in the cache after that request.
 	openTime, keepTime = 5 * time.Second, 2 * time.Minute
-	// maxViews limits the number of views whose details are kept. That also limits the number of concurrent calls.
+	// maxViews limits the number of views whose details are kept. That also limits the number of
+	// concurrent calls.
 	maxViews = 256
-	// detailTimeout limits the duration of the calls to the coordinator for one view. detailWait is how long an HTTP request waits for
-	// these calls. If the calls take longer, the request gets the previous details.
+	// detailTimeout limits the duration of the calls to the coordinator for one view. detailWait is
+	// how long an HTTP request waits for these calls. If the calls take longer, the request gets
+	// the previous details.
 	detailTimeout, detailWait = 5 * time.Second, 500 * time.Millisecond
 	// maxEvents limits the events that a view shows. logLines limits the lines of a container's
 	// log in a view, and maxLogBytes limits their size in bytes.
 	maxEvents, logLines, maxLogBytes = 20, 50, 32 << 10
 )
 
-// details is the extra data for the view of one target, node or pod, such as events and logs. The shared snapshot lacks this data, so it is
-// read from the coordinator on request. A details value is never modified after it has been read.
+// details is the extra data for the view of one target, node or pod, such as events and logs. The
+// shared snapshot lacks this data, so it is read from the coordinator on request. A details value
+// is never modified after it has been read.
 type details struct {
 	Time time.Time
 	// Errors has the error of each part that could not be read, by the name of its field.
@@ -52,15 +55,17 @@ type details struct {
 	Log       string
 }
 
-// parts maps each field of details that a view needs to the function that reads it. The functions run concurrently.
+// parts maps each field of details that a view needs to the function that reads it. The functions
+// run concurrently.
 type parts map[string]func(context.Context, *client.Client, *details) error
 
-// detailCache shares details among all pages that show the same object. With n open views, each is refreshed every n
-// refreshIntervals. So the coordinator gets the same rate of calls, however many views are open. Only a new view, or a
-// change of an object's state, causes additional calls.
+// detailCache shares details among all pages that show the same object. With n open views, each is
+// refreshed every n refreshIntervals. So the coordinator gets the same rate of calls, however many
+// views are open. Only a new view, or a change of an object's state, causes additional calls.
 type detailCache struct {
 	client *client.Client
-	// work is the context of all calls to the coordinator. The field running tracks the goroutines of these calls.
+	// work is the context of all calls to the coordinator. The field running tracks the goroutines
+	// of these calls.
 	work    context.Context
 	running sync.WaitGroup
 
@@ -70,7 +75,8 @@ type detailCache struct {
 
 type cachedView struct {
 	current *details
-	// version is the object's status at the start of the last refresh. A different status causes a new refresh.
+	// version is the object's status at the start of the last refresh. A different status causes a
+	// new refresh.
 	version        string
 	began, lastUse time.Time
 	// done is closed when the last refresh has finished.
@@ -78,9 +84,9 @@ type cachedView struct {
 	busy bool
 }
 
-// get returns the details of a view, and starts a refresh if one is due. The details are empty if the view's
-// first calls are still running, or if too many views are open. If the parameter needs is nil, get makes no
-// calls. If all calls of a refresh fail, the previous details are kept.
+// get returns the details of a view, and starts a refresh if one is due. The details are empty if
+// the view's first calls are still running, or if too many views are open. If the parameter needs
+// is nil, get makes no calls. If all calls of a refresh fail, the previous details are kept.
 func (c *detailCache) get(ctx context.Context, view, version string, needs parts) *details {
 	c.mu.Lock()
 	open := 0
@@ -156,8 +162,9 @@ func targetParts(t *target, since time.Duration) parts {
 			return err
 		},
 		"Record": func(ctx context.Context, c *client.Client, d *details) error {
-			// Read the clock before the call. The target's history reaches only up to the moment when the coordinator reads it. With a later
-			// value of now, the uptime would count the time after that moment as measured.
+			// Read the clock before the call. The target's history reaches only up to the moment
+			// when the coordinator reads it. With a later value of now, the uptime would count the
+			// time after that moment as measured.
 			now := time.Now()
 			r, err := c.Checks.GetCheckHistory(ctx, &musterv1.GetCheckHistoryRequest{Namespace: namespace, Name: name, Target: url, Node: node})
 			if err != nil {

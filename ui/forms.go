@@ -19,11 +19,13 @@ import (
 )
 
 const (
-	// maxFormBytes limits the body of a POST. It has room for the longest message of an incident, and the names of 100 checks.
+	// maxFormBytes limits the body of a POST. It has room for the longest message of an incident,
+	// and the names of 100 checks.
 	maxFormBytes = 64 << 10
 	// sendTime is how long a browser may take to read the response, after the longest action.
 	sendTime = 15 * time.Second
-	// showWait is how long an action waits for the mirror to have its result, so that the next view shows it.
+	// showWait is how long an action waits for the mirror to have its result, so that the next view
+	// shows it.
 	showWait = 2 * time.Second
 )
 
@@ -37,12 +39,14 @@ type visit struct {
 // form is a form as a view shows it. The zero value is a form that was not submitted.
 type form struct {
 	action.Form
-	// Homeless is true if the view no longer has this form, for example because its problem is over. The outcome then comes first.
+	// Homeless is true if the view no longer has this form, for example because its problem is
+	// over. The outcome then comes first.
 	Homeless bool
 	shown    bool
 }
 
-// FormOf returns the submitted form if it has the given ID and the visitor sees forms. Otherwise it returns an empty form.
+// FormOf returns the submitted form if it has the given ID and the visitor sees forms. Otherwise it
+// returns an empty form.
 func (v *view) FormOf(id string) *form {
 	if v.Form == nil || v.Form.Get("form") != id || !v.Visitor.CanAct {
 		return &form{}
@@ -51,8 +55,8 @@ func (v *view) FormOf(id string) *form {
 	return v.Form
 }
 
-// Deletable returns the check of a target if the view offers to delete it, or else nil. Other checks than those of responders may come
-// from manifests, so the page leaves them alone.
+// Deletable returns the check of a target if the view offers to delete it, or else nil. Other
+// checks than those of responders may come from manifests, so the page leaves them alone.
 func (v *view) Deletable(t *target) *musterv1.Check {
 	c := v.All.checks[key(t.GetNamespace(), t.GetCheck(), "")]
 	if !v.Visitor.CanAct || c.GetResponder() == "" {
@@ -93,11 +97,13 @@ func (f *form) Attempts() (list []trialResult) {
 	return first(list, pageRows)
 }
 
-// act carries out the action of a POST with the visitor's token. After a successful write, it responds with a redirect and returns
-// nil. Otherwise it returns the form with its errors or results, and the caller renders the view.
+// act carries out the action of a POST with the visitor's token. After a successful write, it
+// responds with a redirect and returns nil. Otherwise it returns the form with its errors or
+// results, and the caller renders the view.
 func (s *Server) act(w http.ResponseWriter, r *http.Request, path, token, user string) *form {
 	checks := s.look(r.Context()).checks
-	// An attempt may take longer than the server allows for a response. The call fails only for a writer without deadlines.
+	// An attempt may take longer than the server allows for a response. The call fails only for a
+	// writer without deadlines.
 	_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(action.Timeout + sendTime))
 	request := action.Request{Fields: r.PostForm, User: user, Checks: maps.Values(checks)}
 	outcome, change := action.Do(client.WithToken(r.Context(), token), s.visitors, request)
@@ -133,12 +139,14 @@ func (s *snapshot) shows(change *action.Change) bool {
 	return !slices.ContainsFunc(s.Silences, func(quiet *musterv1.Silence) bool { return quiet.GetMeta().GetName() == change.EndedSilence })
 }
 
-// isAtLeast reports whether have describes the same object as want, in the same version or a later one.
+// isAtLeast reports whether have describes the same object as want, in the same version or a later
+// one.
 func isAtLeast(have, want *musterv1.ObjectMeta) bool {
 	return have.GetUid() == want.GetUid() && have.GetRevision() >= want.GetRevision()
 }
 
-// await polls the alerts, silences and notices at once. It returns when a snapshot meets the condition, or after showWait.
+// await polls the alerts, silences and notices at once. It returns when a snapshot meets the
+// condition, or after showWait.
 func (m *mirror) await(ctx context.Context, condition func(*snapshot) bool) {
 	ctx, cancel := context.WithTimeout(ctx, showWait)
 	defer cancel()
@@ -152,7 +160,8 @@ func (m *mirror) await(ctx context.Context, condition func(*snapshot) bool) {
 	}
 }
 
-// readForm reads the body of a POST into r.PostForm. If that fails, or if the path has no forms, it responds and returns false.
+// readForm reads the body of a POST into r.PostForm. If that fails, or if the path has no forms, it
+// responds and returns false.
 func readForm(w http.ResponseWriter, r *http.Request, path string) bool {
 	if !isView(path) {
 		w.Header().Set("Allow", "GET, HEAD")
@@ -172,7 +181,8 @@ func readForm(w http.ResponseWriter, r *http.Request, path string) bool {
 // isView reports whether a path, without its first slash, is that of a view of the team's page.
 func isView(path string) bool { return path == "" || slices.Contains(views, path) }
 
-// sameView returns a relative link to the view that a POST was sent to. The path must be that of a view.
+// sameView returns a relative link to the view that a POST was sent to. The path must be that of a
+// view.
 func sameView(r *http.Request, path string) string {
 	query := r.URL.Query()
 	query.Del("token")
@@ -180,13 +190,15 @@ func sameView(r *http.Request, path string) string {
 	return strings.TrimSuffix("./"+path+"?"+query.Encode(), "?")
 }
 
-// redirect sends the browser to a relative link. http.Redirect would make it absolute, and lose a prefix that a proxy has removed.
+// redirect sends the browser to a relative link. http.Redirect would make it absolute, and lose a
+// prefix that a proxy has removed.
 func redirect(w http.ResponseWriter, link string) {
 	w.Header().Set("Location", link)
 	w.WriteHeader(http.StatusSeeOther)
 }
 
-// renderOutcome renders a view as the response to a POST. Such a view has what one visitor has typed, so it is never cached.
+// renderOutcome renders a view as the response to a POST. Such a view has what one visitor has
+// typed, so it is never cached.
 func (s *Server) renderOutcome(v *view) (*response, error) {
 	resp, err := s.render(v)
 	if err != nil || v.Form.shown {

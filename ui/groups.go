@@ -11,11 +11,13 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// maxGroups limits the groups that the overview shows. The overview divides pageRows rows among these groups.
+// maxGroups limits the groups that the overview shows. The overview divides pageRows rows among
+// these groups.
 // minGroupRows is the smallest number of rows that a group gets in this division.
 const maxGroups, minGroupRows = 24, 6
 
-// maxUnfolded is the largest number of targets for which the overview folds no group, because they all fit on a screen.
+// maxUnfolded is the largest number of targets for which the overview folds no group, because they
+// all fit on a screen.
 const maxUnfolded = 12
 
 // group has the rows whose checks have the same label "group".
@@ -32,9 +34,10 @@ type group[R hasRow] struct {
 
 func (r *row) group() string { return r.meta.GetLabels()[check.LabelGroup] }
 
-// groupTitle returns the name of a row's group for display. The label "group" can't have spaces, so an annotation with the
-// same key may have a readable spelling. groupTitle uses the annotation only if converting it to a label gives the label's
-// current value. So an old annotation is ignored after the label has changed.
+// groupTitle returns the name of a row's group for display. The label "group" can't have spaces, so
+// an annotation with the same key may have a readable spelling. groupTitle uses the annotation only
+// if converting it to a label gives the label's current value. So an old annotation is ignored
+// after the label has changed.
 func (r *row) groupTitle() string {
 	if text := r.meta.GetAnnotations()[check.LabelGroup]; text != "" && r.group() != "" && display.LabelText(text) == r.group() {
 		return excerpt.Truncate(text, spec.MaxDisplayName)
@@ -42,8 +45,8 @@ func (r *row) groupTitle() string {
 	return r.group()
 }
 
-// grouped splits a sorted list into groups. The groups are ordered by their worst level, and then by label. Within one
-// level, the rows without a group come last.
+// grouped splits a sorted list into groups. The groups are ordered by their worst level, and then
+// by label. Within one level, the rows without a group come last.
 func grouped[R hasRow](list []R) (groups []*group[R]) {
 	byLabel := map[string]*group[R]{}
 	for _, r := range list {
@@ -69,8 +72,9 @@ func grouped[R hasRow](list []R) (groups []*group[R]) {
 	return groups
 }
 
-// overviewGroups returns the groups for the overview, at most maxGroups. If there are more
-// than pageRows targets, each group keeps only its first rows. If mayFold is true, the groups without a problem are folded.
+// overviewGroups returns the groups for the overview, at most maxGroups. If there are more than
+// pageRows targets, each group keeps only its first rows. If mayFold is true, the groups without a
+// problem are folded.
 func overviewGroups(list []*target, mayFold bool) []*group[*target] {
 	groups := first(grouped(list), maxGroups)
 	for _, g := range groups {
@@ -82,7 +86,8 @@ func overviewGroups(list []*target, mayFold bool) []*group[*target] {
 	return groups
 }
 
-// pagedGroups returns the groups with their rows on the view's page. A group may continue on the next page.
+// pagedGroups returns the groups with their rows on the view's page. A group may continue on the
+// next page.
 func pagedGroups[R hasRow](v *view, list []R) (shown []*group[R]) {
 	room := len(paged(v, list, pageRows))
 	skip := v.Pager.First - 1

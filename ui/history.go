@@ -17,7 +17,8 @@ import (
 	"github.com/musterhq/muster/ui/phrase"
 )
 
-// timeRange is a period that ends now. Name is its value in a URL, and Text is its description on the page.
+// timeRange is a period that ends now. Name is its value in a URL, and Text is its description on
+// the page.
 type timeRange struct {
 	Name, Text string
 	Length     time.Duration
@@ -25,8 +26,8 @@ type timeRange struct {
 
 var timeRanges = []timeRange{{"1h", "1 hour", time.Hour}, {"24h", "24 hours", day}, {"7d", "7 days", 7 * day}, {"30d", "30 days", 30 * day}}
 
-// selectRange returns the time range that the query parameter "range" names. If that name is missing or
-// invalid, selectRange uses the name in the parameter otherwise.
+// selectRange returns the time range that the query parameter "range" names. If that name is
+// missing or invalid, selectRange uses the name in the parameter otherwise.
 func selectRange(query url.Values, otherwise string) timeRange {
 	index := func(name string) int {
 		return slices.IndexFunc(timeRanges, func(r timeRange) bool { return r.Name == name })
@@ -52,7 +53,8 @@ type outage struct {
 	Link string
 }
 
-// outageTable is the data of the template "outage rows". Quote formats their reasons; see view.onceFor.
+// outageTable is the data of the template "outage rows". Quote formats their reasons; see
+// view.onceFor.
 type outageTable struct {
 	Rows  []*outage
 	Quote func(link, reason string) phrase.Quote
@@ -83,7 +85,8 @@ func endOf(o *musterv1.Outage, now time.Time) time.Time {
 // history is the past of a target, as its page shows it.
 type history struct {
 	chart.Plot
-	// Outages and Changes have all stored outages and transitions, not only those in the range. The newest come first.
+	// Outages and Changes have all stored outages and transitions, not only those in the range. The
+	// newest come first.
 	Outages []*outage
 	Changes []change
 }
@@ -109,7 +112,8 @@ func newTiles(pb *musterv1.TargetRecord, now time.Time) (tiles []tile, err error
 	return tiles, nil
 }
 
-// Uptimes returns the tiles for a target's page. It leaves out the hour, and the ranges that would repeat the whole life of a young target.
+// Uptimes returns the tiles for a target's page. It leaves out the hour, and the ranges that would
+// repeat the whole life of a young target.
 func (d *details) Uptimes() (tiles []tile) {
 	for _, t := range d.Tiles {
 		if t.Length < day {
@@ -123,7 +127,8 @@ func (d *details) Uptimes() (tiles []tile) {
 	return tiles
 }
 
-// UptimeOf returns the uptime of a target in the view's range, with the time that was measured, as in "99.9% of 24h".
+// UptimeOf returns the uptime of a target in the view's range, with the time that was measured, as
+// in "99.9% of 24h".
 func (v *view) UptimeOf(t *target) string {
 	// The API has the uptime of the longest range.
 	if v.Range == timeRanges[len(timeRanges)-1] || t.GetHistory() == nil {
@@ -140,14 +145,15 @@ func (v *view) UptimeOf(t *target) string {
 	return display.UptimeOf(m.Uptime(), durationpb.New(m.Measured))
 }
 
-// change is a transition of the verdict. Lasted is the time until the next transition, or zero for the current verdict.
+// change is a transition of the verdict. Lasted is the time until the next transition, or zero for
+// the current verdict.
 type change struct {
 	*musterv1.CheckTransition
 	Lasted time.Duration
 }
 
-// newHistory converts the details of a target for its page. It returns nil if the target's record has not been read
-// yet. The parameter period is the time between two attempts of one node.
+// newHistory converts the details of a target for its page. It returns nil if the target's record
+// has not been read yet. The parameter period is the time between two attempts of one node.
 func newHistory(d *details, selected timeRange, period *durationpb.Duration) (*history, error) {
 	if d.Record == nil {
 		return nil, nil

@@ -35,7 +35,8 @@ func wantWords(t *testing.T, s *Server, view string, texts ...string) {
 	}
 }
 
-// addCheck adds a check that is Up to a cluster that has not started. meta has more fields of its metadata.
+// addCheck adds a check that is Up to a cluster that has not started. meta has more fields of its
+// metadata.
 func (f *fakeCluster) addCheck(name, meta string, urls ...string) {
 	check := parse[musterv1.WatchChecksResponse](`type: 1 check {meta {namespace: "default" name: %q %s} status {verdict: 1}}`, name, meta)
 	check.Check.Spec = &musterv1.CheckSpec{Targets: urls}

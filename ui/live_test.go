@@ -22,7 +22,8 @@ import (
 	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
-// handle replaces a method of the cluster. The function gets the request, and a function that sends a response.
+// handle replaces a method of the cluster. The function gets the request, and a function that sends
+// a response.
 func handle[T any](f *fakeCluster, method string, serve func(ctx context.Context, req *T, send func(any) error)) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

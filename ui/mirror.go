@@ -23,47 +23,55 @@ import (
 )
 
 const (
-	// contactInterval is the time between two calls of ListCoordinators. These calls show whether the cluster answers,
-	// and which coordinator leads.
+	// contactInterval is the time between two calls of ListCoordinators. These calls show whether
+	// the cluster answers, and which coordinator leads.
 	contactInterval = 400 * time.Millisecond
-	// contactTimeout limits one call of ListCoordinators or GetPodDiagnosis. It is longer than an ordinary election of a leader.
+	// contactTimeout limits one call of ListCoordinators or GetPodDiagnosis. It is longer than an
+	// ordinary election of a leader.
 	contactTimeout = 3 * time.Second
 	// listTimeout limits one poll of the status, alerts, notices, outages or uptime.
 	listTimeout = time.Minute
-	// usageInterval is the time between two polls of the usage of nodes. Their agents measure it as often.
+	// usageInterval is the time between two polls of the usage of nodes. Their agents measure it as
+	// often.
 	usageInterval = 15 * time.Second
 	// buildInterval is the shortest time between two snapshots.
 	buildInterval = 100 * time.Millisecond
-	// maxExplained limits the number of pods for which the mirror keeps a diagnosis (the result of "muster why").
+	// maxExplained limits the number of pods for which the mirror keeps a diagnosis (the result of
+	// "muster why").
 	// diagnosisAge is the age at which the mirror requests a diagnosis again.
 	maxExplained, diagnosisAge = 50, 10 * time.Second
-	// maxOutages is how many of the newest outages the mirror keeps. outageAge is how far into the past the mirror looks for them.
+	// maxOutages is how many of the newest outages the mirror keeps. outageAge is how far into the
+	// past the mirror looks for them.
 	maxOutages, outageAge = 2000, 30 * day
-	// contactSource is the name of the poll that calls ListCoordinators. If this poll fails, the cluster counts as unreachable.
+	// contactSource is the name of the poll that calls ListCoordinators. If this poll fails, the
+	// cluster counts as unreachable.
 	contactSource = "coordinators"
 )
 
 var errConnecting = errors.New("connecting")
 
-// mirror keeps a copy of the cluster's state, and publishes it as snapshots. It makes the same calls however many pages
-// are open. While no page is open, it rests: it makes no calls, and keeps its last copy (rest.go).
+// mirror keeps a copy of the cluster's state, and publishes it as snapshots. It makes the same
+// calls however many pages are open. While no page is open, it rests: it makes no calls, and keeps
+// its last copy (rest.go).
 //
-// The state comes from several sources. A source is a watch or a poll that runs in its own goroutine, and has a name.
+// The state comes from several sources. A source is a watch or a poll that runs in its own
+// goroutine, and has a name.
 type mirror struct {
 	client  *client.Client
 	cfg     *Config
 	log     *slog.Logger
 	changed chan struct{}
 	current atomic.Pointer[snapshot]
-	// due ends the pause of the polls whose results an action changes. The key is the name of the source.
+	// due ends the pause of the polls whose results an action changes. The key is the name of the
+	// source.
 	due map[string]chan struct{}
 
 	mu sync.Mutex
 	copied
 }
 
-// copied is the mirror's copy of the cluster's state. Snapshots point to the same proto messages, so
-// a message is never modified. An update replaces the message.
+// copied is the mirror's copy of the cluster's state. Snapshots point to the same proto messages,
+// so a message is never modified. An update replaces the message.
 type copied struct {
 	checks       map[string]*musterv1.Check
 	targets      map[string]*musterv1.CheckTarget
@@ -81,16 +89,18 @@ type copied struct {
 	notices      []*musterv1.Notice
 	outages      outageList
 
-	// behind has an entry for each source (a watch or a poll) that is out of date. The key is the source's name, and the value is the
-	// cause. contact is the last time at which all sources were up to date, or zero.
+	// behind has an entry for each source (a watch or a poll) that is out of date. The key is the
+	// source's name, and the value is the cause. contact is the last time at which all sources were
+	// up to date, or zero.
 	behind  map[string]error
 	contact time.Time
-	// graceEnd is the time until which the public page hides that a source is out of date. It is zero after a rest.
+	// graceEnd is the time until which the public page hides that a source is out of date. It is
+	// zero after a rest.
 	graceEnd time.Time
 }
 
-// alertList has the firing alerts and the silences. If they can't be listed, only the view of alerts shows the error. The other views do
-// not become stale.
+// alertList has the firing alerts and the silences. If they can't be listed, only the view of
+// alerts shows the error. The other views do not become stale.
 type alertList struct {
 	Alerts      []*musterv1.Alert
 	Silences    []*musterv1.Silence
@@ -118,13 +128,15 @@ func newMirror(c *client.Client, cfg *Config, log *slog.Logger) *mirror {
 	return m
 }
 
-// rest marks the copy as out of date, and publishes it. The page shows that copy if the next run can't reach the cluster.
+// rest marks the copy as out of date, and publishes it. The page shows that copy if the next run
+// can't reach the cluster.
 // Call rest only while run is not running.
 func (m *mirror) rest() {
 	m.update(func() {
 		m.behind = map[string]error{contactSource: errConnecting}
 		m.graceEnd = time.Time{}
-		// The next run replaces these only step by step. Their old values would look current until then.
+		// The next run replaces these only step by step. Their old values would look current until
+		// then.
 		m.diagnoses = nil
 		m.latencies = nil
 	})
@@ -174,14 +186,15 @@ func (m *mirror) run(ctx context.Context, loaded func()) {
 		began := time.Now()
 		s := m.snapshot()
 		m.logChanges(m.current.Swap(s), s)
-		// The team learns of an outage at once. Public visitors keep waiting, because the cause may be a short change of the leader.
+		// The team learns of an outage at once. Public visitors keep waiting, because the cause may
+		// be a short change of the leader.
 		showsOutage := s.Unreachable && !m.cfg.Public
 		if s.Stale == nil || showsOutage {
 			loaded()
 		}
 		wake.Sleep(ctx, min(max(buildInterval, 5*time.Since(began)), 5*buildInterval))
-		// Build a new snapshot at least every 2 s even without a change, because some states depend on the current
-		// time.
+		// Build a new snapshot at least every 2 s even without a change, because some states depend
+		// on the current time.
 		wake.WaitAtMost(ctx, m.changed, 2*time.Second)
 	}
 }
@@ -220,7 +233,8 @@ func (m *mirror) update(change func()) {
 	wake.Notify(m.changed)
 }
 
-// report records the state of a source (a watch or a poll). A nil error means that the source is up to date.
+// report records the state of a source (a watch or a poll). A nil error means that the source is up
+// to date.
 func (m *mirror) report(source string, err error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -245,11 +259,13 @@ func targetKey(t *musterv1.CheckTarget) string {
 	return key(t.GetNamespace(), t.GetCheck(), display.Target(t))
 }
 
-// key returns the map key of an object, or of a target of a check. The key is unambiguous, because only its last part can contain a space.
+// key returns the map key of an object, or of a target of a check. The key is unambiguous, because
+// only its last part can contain a space.
 func key(namespace, name, target string) string { return namespace + " " + name + " " + target }
 
-// follow returns a function that runs a watch, and keeps the map *into equal to the watched objects. That function returns
-// only if an error ends the watch. A lost connection does not end the watch.
+// follow returns a function that runs a watch, and keeps the map *into equal to the watched
+// objects. That function returns only if an error ends the watch. A lost connection does not end
+// the watch.
 func follow[T proto.Message](
 	m *mirror, into *map[string]T, req proto.Message, key func(T) string,
 ) func(context.Context, string) (time.Duration, error) {
@@ -296,8 +312,8 @@ func (m *mirror) pollCoordinators(ctx context.Context, _ string) (time.Duration,
 	return contactInterval, err
 }
 
-// pollStatus reads the warnings, receivers and failovers, and returns the pause until the next poll. The coordinator
-// counts all pods to answer, so the pause grows with the number of pods.
+// pollStatus reads the warnings, receivers and failovers, and returns the pause until the next
+// poll. The coordinator counts all pods to answer, so the pause grows with the number of pods.
 func (m *mirror) pollStatus(ctx context.Context, _ string) (time.Duration, error) {
 	ctx, cancel := context.WithTimeout(ctx, listTimeout)
 	defer cancel()
@@ -331,7 +347,8 @@ func (m *mirror) pollAlerts(ctx context.Context, _ string) (time.Duration, error
 	return 2*time.Second + time.Duration(len(list.Alerts)+len(list.Silences))*3*time.Millisecond, nil
 }
 
-// pollUsages reads the CPU and memory usage of the nodes. After an error, the page shows only their capacity, and is not stale.
+// pollUsages reads the CPU and memory usage of the nodes. After an error, the page shows only their
+// capacity, and is not stale.
 func (m *mirror) pollUsages(ctx context.Context, _ string) (time.Duration, error) {
 	ctx, cancel := context.WithTimeout(ctx, listTimeout)
 	defer cancel()
@@ -345,8 +362,9 @@ func (m *mirror) pollUsages(ctx context.Context, _ string) (time.Duration, error
 	return usageInterval, nil
 }
 
-// pollNotices reads the notices (maintenances and incidents), and returns the pause until the next poll. The coordinator counts the
-// checks that each notice selects, so the pause grows with the number of notices.
+// pollNotices reads the notices (maintenances and incidents), and returns the pause until the next
+// poll. The coordinator counts the checks that each notice selects, so the pause grows with the
+// number of notices.
 func (m *mirror) pollNotices(ctx context.Context, _ string) (time.Duration, error) {
 	ctx, cancel := context.WithTimeout(ctx, listTimeout)
 	defer cancel()
@@ -362,8 +380,8 @@ func (m *mirror) pollNotices(ctx context.Context, _ string) (time.Duration, erro
 	return 2*time.Second + time.Duration(len(list))*20*time.Millisecond, nil
 }
 
-// pollOutages reads the newest outages, and returns the pause until the next poll. The coordinator visits all
-// targets to answer, so the pause grows with the number of targets.
+// pollOutages reads the newest outages, and returns the pause until the next poll. The coordinator
+// visits all targets to answer, so the pause grows with the number of targets.
 func (m *mirror) pollOutages(ctx context.Context, _ string) (time.Duration, error) {
 	ctx, cancel := context.WithTimeout(ctx, listTimeout)
 	defer cancel()
@@ -384,8 +402,9 @@ func (m *mirror) pollOutages(ctx context.Context, _ string) (time.Duration, erro
 	return 3*time.Second + time.Duration(len(m.targets))*time.Millisecond, nil
 }
 
-// pollUptime refreshes the fields of targets that change without an event of the watch: the latest attempts, the uptime
-// and the daily counters. For the grid of the team's page, it also collects the latencies of each vote.
+// pollUptime refreshes the fields of targets that change without an event of the watch: the latest
+// attempts, the uptime and the daily counters. For the grid of the team's page, it also collects
+// the latencies of each vote.
 func (m *mirror) pollUptime(ctx context.Context, _ string) (time.Duration, error) {
 	ctx, cancel := context.WithTimeout(ctx, listTimeout)
 	defer cancel()
@@ -404,9 +423,10 @@ func (m *mirror) pollUptime(ctx context.Context, _ string) (time.Duration, error
 			// Reading the field needs no lock, because only this goroutine writes it.
 			seen.Add(listed, m.latencies)
 		}
-		// The listed target can be older or newer than the last event of the watch. Use the listed target only if the watch
-		// has not changed the target since this poll began, and if both versions show the same state. So the list never
-		// overwrites a newer event, and never shows a change before the watch does.
+		// The listed target can be older or newer than the last event of the watch. Use the listed
+		// target only if the watch has not changed the target since this poll began, and if both
+		// versions show the same state. So the list never overwrites a newer event, and never shows
+		// a change before the watch does.
 		m.update(func() {
 			if k := targetKey(listed); before[k] != nil && before[k] == m.targets[k] && sameState(before[k], listed) {
 				m.targets[k] = listed
@@ -417,15 +437,16 @@ func (m *mirror) pollUptime(ctx context.Context, _ string) (time.Duration, error
 	return pause, nil
 }
 
-// sameState reports whether two versions of a target agree in all fields whose changes the watch reports.
+// sameState reports whether two versions of a target agree in all fields whose changes the watch
+// reports.
 func sameState(a, b *musterv1.CheckTarget) bool {
 	sameVote := func(x, y *musterv1.NodeVote) bool { return x.GetNode() == y.GetNode() && x.GetVote() == y.GetVote() }
 	return a.GetVerdict() == b.GetVerdict() && a.GetReason() == b.GetReason() && a.GetPaused() == b.GetPaused() &&
 		slices.EqualFunc(a.GetVotes(), b.GetVotes(), sameVote)
 }
 
-// diagnose requests the diagnoses of the pods in snapshot.unexplained, until ctx ends. Each round requests only one:
-// the one that is missing or oldest.
+// diagnose requests the diagnoses of the pods in snapshot.unexplained, until ctx ends. Each round
+// requests only one: the one that is missing or oldest.
 func (m *mirror) diagnose(ctx context.Context) {
 	known := map[string]diagnosis{}
 	for {
@@ -448,7 +469,8 @@ func (m *mirror) diagnose(ctx context.Context) {
 			continue
 		}
 		call, cancel := context.WithTimeout(ctx, contactTimeout)
-		// After an error, the diagnosis is empty, and the page shows the message from the pod's status instead.
+		// After an error, the diagnosis is empty, and the page shows the message from the pod's
+		// status instead.
 		r, _ := m.client.Pods.GetPodDiagnosis(call, &musterv1.GetPodDiagnosisRequest{Namespace: meta.GetNamespace(), Name: meta.GetName()})
 		cancel()
 		next[meta.GetUid()] = diagnosis{p.State.Word, health.Explanation(r.GetDiagnosis()), time.Now()}

@@ -12,12 +12,13 @@ import (
 	"github.com/musterhq/muster/internal/model/wire"
 )
 
-// noticeLead is how long before its start a page shows a notice (a maintenance or an incident). incidentAge is how long a page still
-// shows an incident after its end. maxNotices limits the number of notices on a page.
+// noticeLead is how long before its start a page shows a notice (a maintenance or an incident).
+// incidentAge is how long a page still shows an incident after its end. maxNotices limits the
+// number of notices on a page.
 const noticeLead, incidentAge, maxNotices = 7 * day, 14 * day, 50
 
-// closingTime is how long before the end of an incident an update counts as its closing text. shownUpdates limits the texts of a notice
-// that are not folded.
+// closingTime is how long before the end of an incident an update counts as its closing text.
+// shownUpdates limits the texts of a notice that are not folded.
 const closingTime, shownUpdates = 10 * time.Second, 4
 
 // These are the phases of a notice. The templates and the public JSON have the same words.
@@ -34,8 +35,8 @@ type notice struct {
 	Updates []update  `json:"updates"`
 	Start   time.Time `json:"startTime"`
 	End     time.Time `json:"endTime,omitzero"`
-	// About says what the notice applies to. On the public page, it has the names of the checks. On the private page,
-	// it has the notice's name and its selector.
+	// About says what the notice applies to. On the public page, it has the names of the checks. On
+	// the private page, it has the notice's name and its selector.
 	About []string `json:"checks"`
 	// Meta identifies the notice in the feed, and in the forms of the team's page.
 	Meta *musterv1.ObjectMeta `json:"-"`
@@ -49,7 +50,8 @@ type update struct {
 	Message string    `json:"message"`
 }
 
-// addUpdates sets the texts of a notice whose phase and times are set. The texts of a resolved incident end with its resolution.
+// addUpdates sets the texts of a notice whose phase and times are set. The texts of a resolved
+// incident end with its resolution.
 func (n *notice) addUpdates(pb *musterv1.Notice) {
 	posted := spec.Earlier(n.Start, plainTime(pb.GetMeta().GetCreateTime()))
 	n.Updates = []update{{cmp.Or(posted, n.Start), pb.GetSpec().GetMessage()}}
@@ -71,8 +73,9 @@ func (n *notice) Earlier() []update { return n.Updates[:max(0, len(n.Updates)-sh
 // Latest returns the texts that a page always shows.
 func (n *notice) Latest() []update { return n.Updates[len(n.Earlier()):] }
 
-// currentNotices returns the notices to show, sorted by phase. In each phase, the notice whose start is nearest to the current time comes
-// first. The callback about returns the value for the field About, or nil to leave the notice out.
+// currentNotices returns the notices to show, sorted by phase. In each phase, the notice whose
+// start is nearest to the current time comes first. The callback about returns the value for the
+// field About, or nil to leave the notice out.
 func currentNotices(all []*musterv1.Notice, now time.Time, about func(*musterv1.Notice) []string) (list []*notice) {
 	for _, pb := range all {
 		s := pb.GetSpec()
@@ -120,12 +123,14 @@ type incidentChoices struct {
 	Namespace string
 	// Namespaces has all namespaces that have checks.
 	Namespaces []string
-	// Checks has the worst target of each of the first pageRows checks that match the view's filter, and Total counts all those checks.
+	// Checks has the worst target of each of the first pageRows checks that match the view's
+	// filter, and Total counts all those checks.
 	Checks []*target
 	Total  int
 }
 
-// IncidentChoices returns the choices for the namespace in the view's URL. The default is the namespace of the worst target.
+// IncidentChoices returns the choices for the namespace in the view's URL. The default is the
+// namespace of the worst target.
 func (v *view) IncidentChoices() (c incidentChoices) {
 	for _, t := range v.All.Targets {
 		if !slices.Contains(c.Namespaces, t.GetNamespace()) {

@@ -26,7 +26,8 @@ import (
 
 const (
 	jsonPath, feedPath, badgePrefix = "status.json", "feed.atom", "badge/"
-	// publicOutages limits the outages that the public page lists. feedOutages limits the outages in the page's JSON and Atom feed.
+	// publicOutages limits the outages that the public page lists. feedOutages limits the outages
+	// in the page's JSON and Atom feed.
 	publicOutages, feedOutages = 10, 100
 	// feedTexts limits the entries of one notice in the feed.
 	feedTexts = 10
@@ -34,13 +35,14 @@ const (
 	maxLogo = 256 << 10
 )
 
-// publicLists is what the public page shows in addition to its notices. It exports no targets, nodes or reasons, so a
-// template can't reveal them by mistake.
+// publicLists is what the public page shows in addition to its notices. It exports no targets,
+// nodes or reasons, so a template can't reveal them by mistake.
 type publicLists struct {
 	Checks []*publicCheck
 	// hasAllTransitions is false if the oldest changes of some target are no longer stored.
 	hasAllTransitions bool
-	// PastOutages is sorted newest first. OutagesOmitted is true if some outages are missing from that list.
+	// PastOutages is sorted newest first. OutagesOmitted is true if some outages are missing from
+	// that list.
 	PastOutages    []*publicOutage
 	OutagesOmitted bool
 }
@@ -48,7 +50,8 @@ type publicLists struct {
 // publicCheck is a row of the public page.
 type publicCheck struct {
 	row
-	// Uptime and Measured are the means of the targets that were measured. uptimeStart is the start of the time that they cover.
+	// Uptime and Measured are the means of the targets that were measured. uptimeStart is the start
+	// of the time that they cover.
 	Uptime      *float64
 	Measured    *durationpb.Duration
 	uptimeStart time.Time
@@ -62,8 +65,8 @@ type publicCheck struct {
 	outages []*publicOutage
 }
 
-// publicOutage is a period in which at least one target of a check was Down. The fields with tags appear in the public
-// JSON.
+// publicOutage is a period in which at least one target of a check was Down. The fields with tags
+// appear in the public JSON.
 type publicOutage struct {
 	Title      string        `json:"check"`
 	Name       string        `json:"name"`
@@ -94,7 +97,8 @@ func (s *snapshot) addPublic(c *copied) {
 	for _, ch := range checks {
 		h.Add("service", len(checks), ch.State)
 	}
-	// An Incident may be about a fault that no check detects. The headline must then not say that all services are up.
+	// An Incident may be about a fault that no check detects. The headline must then not say that
+	// all services are up.
 	if slices.ContainsFunc(s.Notices, func(n *notice) bool { return n.Phase == phaseActive && n.Type == string(check.NoticeIncident) }) {
 		h.Add("", 0, health.State{Level: health.Warning, Claim: "there is an incident"})
 	}
@@ -149,10 +153,12 @@ func (c *publicCheck) addUptime() {
 	}
 }
 
-// selectedBy returns the titles of the public checks that a notice selects, or nil if the notice is private.
+// selectedBy returns the titles of the public checks that a notice selects, or nil if the notice is
+// private.
 func (s *snapshot) selectedBy(pb *musterv1.Notice) (titles []string) {
 	n, err := wire.NoticeFromProto(pb)
-	// A newer coordinator may send a notice with a selector that this version can't convert. Such a notice is hidden.
+	// A newer coordinator may send a notice with a selector that this version can't convert. Such a
+	// notice is hidden.
 	if err != nil || !n.Spec.Public {
 		return nil
 	}
@@ -166,8 +172,9 @@ func (s *snapshot) selectedBy(pb *musterv1.Notice) (titles []string) {
 	return titles
 }
 
-// mergeOutages stores each outage in its check, and returns the outages of all checks. It merges the overlapping
-// outages of one check, so that visitors can't count its targets. The argument and the result are sorted newest first.
+// mergeOutages stores each outage in its check, and returns the outages of all checks. It merges
+// the overlapping outages of one check, so that visitors can't count its targets. The argument and
+// the result are sorted newest first.
 func mergeOutages(all []*musterv1.Outage, checks map[string]*publicCheck, now time.Time) (list []*publicOutage) {
 	for _, o := range slices.Backward(all) {
 		c := checks[key(o.GetNamespace(), o.GetCheck(), "")]
@@ -182,9 +189,10 @@ func mergeOutages(all []*musterv1.Outage, checks map[string]*publicCheck, now ti
 		}
 		merged := c.outages[len(c.outages)-1]
 		down := o.GetDuration().AsDuration()
-		// room is the most Down time that the outage o may add to the merged outage. If the target was flapping, o
-		// consists of several Down periods whose times are unknown. These periods probably overlap with those of the
-		// check's other targets, so only the time after merged.end may be added.
+		// room is the most Down time that the outage o may add to the merged outage. If the target
+		// was flapping, o consists of several Down periods whose times are unknown. These periods
+		// probably overlap with those of the check's other targets, so only the time after
+		// merged.end may be added.
 		room := end.Sub(merged.end)
 		if o.GetCount() <= 1 {
 			room = spec.Later(merged.end, end).Sub(merged.start) - merged.Duration
@@ -256,8 +264,9 @@ type feedLink struct {
 	Href string `xml:"href,attr"`
 }
 
-// publicFeed returns the feed of notices and outages, newest first. An entry keeps its ID when the outage ends. Each text of a notice has
-// its own entry and ID, so that feed readers show it as new. The parameter external is the page's URL, and may be nil.
+// publicFeed returns the feed of notices and outages, newest first. An entry keeps its ID when the
+// outage ends. Each text of a notice has its own entry and ID, so that feed readers show it as new.
+// The parameter external is the page's URL, and may be nil.
 func publicFeed(v *view, external *url.URL) *feed {
 	page := feedLink{cmp.Or(external, &url.URL{Path: "./"}).String()}
 	f := &feed{ID: "urn:muster:" + url.QueryEscape(v.Site), Title: v.Site, Author: v.Site, Updated: time.Unix(0, 0).UTC(), Link: page}
@@ -319,7 +328,8 @@ func LoadLogo(path string) (*Logo, error) {
 	return &Logo{newResponse(contentType, string(data))}, nil
 }
 
-// badge has the data for the small SVG picture that shows a check's name and status. The widths are in pixels.
+// badge has the data for the small SVG picture that shows a check's name and status. The widths are
+// in pixels.
 type badge struct {
 	Name, Value, Colour    string
 	NameWidth, ValueWidth  int

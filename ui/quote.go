@@ -13,11 +13,13 @@ import (
 
 var digits = regexp.MustCompile(`\d+`)
 
-// Once is like phrase.QuoteOf, but leaves out a body that the view has already shown. Some reasons are stored with only the start of
-// their body. Bodies that differ only in their digits count as the same, because many have the time or the number of the request.
+// Once is like phrase.QuoteOf, but leaves out a body that the view has already shown. Some reasons
+// are stored with only the start of their body. Bodies that differ only in their digits count as
+// the same, because many have the time or the number of the request.
 func (v *view) Once(reason string) phrase.Quote { return v.onceFor("", reason) }
 
-// onceFor is like Once, but leaves out only the repeats of one target. link is that of the target, or empty on the target's own view.
+// onceFor is like Once, but leaves out only the repeats of one target. link is that of the target,
+// or empty on the target's own view.
 func (v *view) onceFor(link, reason string) phrase.Quote {
 	if v.bodies == nil {
 		v.bodies = map[string][]string{}
@@ -32,7 +34,8 @@ func (v *view) onceFor(link, reason string) phrase.Quote {
 	return q
 }
 
-// Adds returns what a vote adds to the message of its verdict. If both have the same cause, that is only the address that the node used.
+// Adds returns what a vote adds to the message of its verdict. If both have the same cause, that is
+// only the address that the node used.
 func (v *view) Adds(vote *musterv1.NodeVote, message string) phrase.Quote {
 	cause := vote.GetCause()
 	reason := health.OfVote(vote).Reason

@@ -1,21 +1,27 @@
-// Package ui serves a page about a cluster, a public status page, and the API as JSON. It is a client of the gRPC API.
+// Package ui serves a page about a cluster, a public status page, and the API as JSON. It is a
+// client of the gRPC API.
 // "muster ui" calls [Run].
 //
-// One mirror follows the cluster, however many pages are open (mirror.go). It publishes snapshots, which say what is wrong
-// (snapshot.go). A request renders a part of the latest snapshot (views.go and the templates in assets). The view of one object adds
-// shared details (details.go, history.go). The public page has its own rows (public.go).
-// An open page reloads its own HTML twice a second, and merges the changes into the document. Without such requests, the mirror
-// rests (rest.go).
+// One mirror follows the cluster, however many pages are open (mirror.go). It publishes snapshots,
+// which say what is wrong (snapshot.go). A request renders a part of the latest snapshot (views.go
+// and the templates in assets). The view of one object adds shared details (details.go,
+// history.go). The public page has its own rows (public.go).
+// An open page reloads its own HTML twice a second, and merges the changes into the document.
+// Without such requests, the mirror rests (rest.go).
 //
-// A visitor with a named token can also act (signin.go). Each action is a POST to the URL of its view, and calls the API with that
-// token, never with the mirror's certificate (forms.go). subjects.go finds the alerts and silences that belong to a problem.
+// A visitor with a named token can also act (signin.go). Each action is a POST to the URL of its
+// view, and calls the API with that token, never with the mirror's certificate (forms.go).
+// subjects.go finds the alerts and silences that belong to a problem.
 //
 // The packages below this one know nothing of the mirror, the snapshots or the templates:
 //   - health decides the status of each object, and phrase has shared wording.
-//   - chart, places and monthly prepare the pictures, the grid of places, and the report of a month for the templates.
-//   - session verifies named tokens, action carries out the forms, and gateway serves JSON over HTTP.
+//   - chart, places and monthly prepare the pictures, the grid of places, and the report of a month
+//     for the templates.
+//   - session verifies named tokens, action carries out the forms, and gateway serves JSON over
+//     HTTP.
 //
-// This file serves HTTP, and access.go decides who gets a response. docs/reference/page.md describes the page for users.
+// This file serves HTTP, and access.go decides who gets a response. docs/reference/page.md
+// describes the page for users.
 package ui
 
 import (
@@ -55,12 +61,14 @@ import (
 const (
 	// DefaultAddress is where the page listens by default.
 	DefaultAddress = "127.0.0.1:7707"
-	// maxConns limits the open connections. At the limit, the oldest one of the address with the most is closed.
+	// maxConns limits the open connections. At the limit, the oldest one of the address with the
+	// most is closed.
 	maxConns = 1000
 	// contentPolicy lets a page load only its own files, and forbids inline scripts and styles.
 	contentPolicy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; connect-src 'self'; " +
 		"form-action 'self'; base-uri 'none'; frame-ancestors 'none'"
-	// logoPolicy lets an SVG logo have styles. It runs no script, even if a visitor opens it as a document.
+	// logoPolicy lets an SVG logo have styles. It runs no script, even if a visitor opens it as a
+	// document.
 	logoPolicy = "default-src 'none'; style-src 'unsafe-inline'; img-src data:; sandbox"
 )
 
@@ -68,9 +76,11 @@ const (
 type Config struct {
 	// Cluster has the address of the API, and the certificate with which the page reads.
 	Cluster clientconfig.Context
-	// Listen is HOST:PORT. If it is empty, the page uses DefaultAddress. If DefaultAddress is in use too, the page takes a free port.
+	// Listen is HOST:PORT. If it is empty, the page uses DefaultAddress. If DefaultAddress is in
+	// use too, the page takes a free port.
 	Listen string
-	// ExternalURL is the address that browsers use, if it differs from Listen. Its path ends with a slash. It may be nil.
+	// ExternalURL is the address that browsers use, if it differs from Listen. Its path ends with a
+	// slash. It may be nil.
 	ExternalURL *url.URL
 	// TLS is nil for plain HTTP.
 	TLS *tls.Config
@@ -78,8 +88,8 @@ type Config struct {
 	Token string
 	// Site is the name at the top. The default is the name of the client's context.
 	Site string
-	// Public is true for the public status page, which shows only the checks that match Selector. If
-	// Namespace is set, the checks must also be in that namespace.
+	// Public is true for the public status page, which shows only the checks that match Selector.
+	// If Namespace is set, the checks must also be in that namespace.
 	Public              bool
 	Selector, Namespace string
 	// Logo is the picture at the top, from [LoadLogo]. It may be nil.
@@ -90,9 +100,11 @@ type Config struct {
 	Ready func(link string)
 }
 
-// Run serves the page until ctx ends. The cluster does not have to be reachable. Run fails if the port fails, or if cfg.Cluster is invalid.
+// Run serves the page until ctx ends. The cluster does not have to be reachable. Run fails if the
+// port fails, or if cfg.Cluster is invalid.
 //
-// A caller that must know the port before the cluster exists uses [Listen], [New] and [Server.Run] instead.
+// A caller that must know the port before the cluster exists uses [Listen], [New] and [Server.Run]
+// instead.
 func Run(ctx context.Context, cfg Config) error {
 	listener, err := Listen(cfg.Listen)
 	if err != nil {
@@ -120,7 +132,8 @@ type Server struct {
 	listener net.Listener
 	mirror   *mirror
 	viewers  *viewers
-	// visitors is a client without a certificate. Its calls have only the rights of the token that client.WithToken adds.
+	// visitors is a client without a certificate. Its calls have only the rights of the token that
+	// client.WithToken adds.
 	// It is nil on the public page, and so is sessions.
 	visitors  *client.Client
 	sessions  *session.Cache
@@ -140,7 +153,8 @@ func Listen(address string) (net.Listener, error) {
 	return listener, err
 }
 
-// New returns a Server that serves the page on the given listener, which comes from [Listen]. The cluster does not have to be reachable.
+// New returns a Server that serves the page on the given listener, which comes from [Listen]. The
+// cluster does not have to be reachable.
 func New(cfg Config, listener net.Listener) (*Server, error) {
 	cluster := cfg.Cluster
 	c, err := client.New(client.Config{
@@ -209,7 +223,8 @@ func (s *Server) Run(ctx context.Context) error {
 	return nil
 }
 
-// withAPI returns a handler that serves JSON over HTTP, and passes all other requests to the page. The public page has no API.
+// withAPI returns a handler that serves JSON over HTTP, and passes all other requests to the page.
+// The public page has no API.
 // A request for a foreign host name also goes to the page, which refuses it.
 func (s *Server) withAPI(page http.Handler) http.Handler {
 	if s.cfg.Public {
@@ -232,7 +247,8 @@ func (s *Server) withAPI(page http.Handler) http.Handler {
 	})
 }
 
-// response is a rendered body with its headers. missing is true if the body says that an object does not exist.
+// response is a rendered body with its headers. missing is true if the body says that an object
+// does not exist.
 type response struct {
 	contentType, body, etag string
 	missing                 bool
@@ -243,8 +259,8 @@ func newResponse(contentType, body string) *response {
 	return &response{contentType: contentType + "; charset=utf-8", body: body, etag: fmt.Sprintf(`W/"%x"`, sum[:12])}
 }
 
-// ServeHTTP implements http.Handler. All links are relative, and all views are in one directory. So the page works
-// under any path prefix.
+// ServeHTTP implements http.Handler. All links are relative, and all views are in one directory. So
+// the page works under any path prefix.
 func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	h := w.Header()
 	h.Set("Content-Security-Policy", contentPolicy)
@@ -252,7 +268,8 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	h.Set("Referrer-Policy", "no-referrer")
 	h.Set("Cache-Control", "private, no-cache")
 	if code, why := s.refusal(w, r); code != 0 {
-		// A refused client could otherwise keep the server busy with many requests whose responses it never reads.
+		// A refused client could otherwise keep the server busy with many requests whose responses
+		// it never reads.
 		h.Set("Connection", "close")
 		http.Error(w, why, code)
 		return
@@ -297,8 +314,8 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	default:
 		h.Set("Content-Type", resp.contentType)
 		h.Set("ETag", resp.etag)
-		// A missing object gives 404 only on the first load. The page's polls send If-None-Match and get 200, because
-		// the browser would log each 404 as an error.
+		// A missing object gives 404 only on the first load. The page's polls send If-None-Match
+		// and get 200, because the browser would log each 404 as an error.
 		if resp.missing && has == "" {
 			w.WriteHeader(http.StatusNotFound)
 		}
@@ -333,7 +350,8 @@ func (s *Server) respond(ctx context.Context, path string, query url.Values, fro
 	v := &view{snapshot: all, All: all, Name: path, Site: s.cfg.Site, Public: s.cfg.Public, HasLogo: s.cfg.Logo != nil, Details: &details{}}
 	v.visit = from
 	v.path = path
-	// Remove the token from the query. The links in a view copy the query, and would otherwise contain the token.
+	// Remove the token from the query. The links in a view copy the query, and would otherwise
+	// contain the token.
 	query.Del("token")
 	name, isBadge := strings.CutPrefix(path, badgePrefix)
 	switch {
@@ -342,7 +360,8 @@ func (s *Server) respond(ctx context.Context, path string, query url.Values, fro
 		if i := slices.IndexFunc(v.Checks, func(c *publicCheck) bool { return c.name == name }); svg && i >= 0 {
 			v.Object = v.Checks[i]
 		} else if svg && v.Contact.IsZero() {
-			// The checks have not been read yet, so this one may exist. Serve a badge with an unknown status.
+			// The checks have not been read yet, so this one may exist. Serve a badge with an
+			// unknown status.
 			v.Object = &publicCheck{row: row{Title: "status"}}
 			path = badgePrefix
 		} else {
@@ -355,8 +374,8 @@ func (s *Server) respond(ctx context.Context, path string, query url.Values, fro
 		if u := s.cfg.ExternalURL; u != nil {
 			v.Feed = u.JoinPath(feedPath).String()
 		}
-		// Reduce the query to a valid page number. The query is part of the cache key, so anonymous visitors could
-		// otherwise bypass the cache.
+		// Reduce the query to a valid page number. The query is part of the cache key, so anonymous
+		// visitors could otherwise bypass the cache.
 		page, _ := strconv.Atoi(query.Get("page"))
 		query = url.Values{"page": {strconv.Itoa(min(max(page, 1), len(v.Checks)/pageRows+1))}}
 	default:

@@ -15,11 +15,13 @@ import (
 const (
 	// signInStyle is the style sheet for the sign-in form.
 	signInStyle = "signin.css"
-	// healthPath is for the health checks of load balancers. It says nothing about the cluster, so it does not wake the mirror.
+	// healthPath is for the health checks of load balancers. It says nothing about the cluster, so
+	// it does not wake the mirror.
 	healthPath = "healthz"
 )
 
-// visitor describes who looks at a view. A rendered view depends on nothing else of the visitor, so this is part of its cache key.
+// visitor describes who looks at a view. A rendered view depends on nothing else of the visitor, so
+// this is part of its cache key.
 type visitor struct {
 	// Name and Role are empty unless the visitor has a named token.
 	Name, Role string
@@ -37,16 +39,20 @@ func newVisitor(user *musterv1.GetCallerResponse) visitor {
 // signInPage is the data of the template "sign in".
 type signInPage struct {
 	Site string
-	// AcceptsTokens is false if a named token would cross the network in plain text. The page then has no form.
+	// AcceptsTokens is false if a named token would cross the network in plain text. The page then
+	// has no form.
 	AcceptsTokens bool
-	// Note says why the visitor sees the form, and Error says what is wrong with the submitted token. Both may be empty.
+	// Note says why the visitor sees the form, and Error says what is wrong with the submitted
+	// token. Both may be empty.
 	Note, Error string
-	// Unverified is why the coordinator could not verify the token in the visitor's cookie, or nil. The page then reloads itself.
+	// Unverified is why the coordinator could not verify the token in the visitor's cookie, or nil.
+	// The page then reloads itself.
 	Unverified error
 }
 
-// admit decides who has sent a request, and carries out the action of a POST. If answered is true, admit has
-// written the response: a redirect, or the sign-in form. Otherwise the caller renders the view for the returned visit.
+// admit decides who has sent a request, and carries out the action of a POST. If answered is true,
+// admit has written the response: a redirect, or the sign-in form. Otherwise the caller renders the
+// view for the returned visit.
 func (s *Server) admit(w http.ResponseWriter, r *http.Request, path string) (v visit, answered bool) {
 	isPost := r.Method == http.MethodPost
 	needsNoToken := s.cfg.Public || path == signInStyle || path == healthPath
@@ -68,7 +74,8 @@ func (s *Server) admit(w http.ResponseWriter, r *http.Request, path string) (v v
 	hasSharedToken := s.hasSharedToken(w, r)
 	token := s.namedToken(r)
 	user, err := s.userOf(r, token)
-	// With the shared token, the page stays open. Without this, each of its polls would ask the coordinator about the wrong token again.
+	// With the shared token, the page stays open. Without this, each of its polls would ask the
+	// coordinator about the wrong token again.
 	if hasSharedToken && token != "" && session.IsWrongToken(err) {
 		s.setCookie(w, r, s.userCookie(), "")
 	}
@@ -96,8 +103,9 @@ func (s *Server) admit(w http.ResponseWriter, r *http.Request, path string) (v v
 // userCookie returns the name of the cookie that has a visitor's named token.
 func (s *Server) userCookie() string { return "muster_user_" + s.port() }
 
-// namedToken returns the visitor's own token from the cookie or the header Authorization, or "". It is not verified yet. The cookie
-// comes first, because a proxy with its own login may set the header.
+// namedToken returns the visitor's own token from the cookie or the header Authorization, or "". It
+// is not verified yet. The cookie comes first, because a proxy with its own login may set the
+// header.
 func (s *Server) namedToken(r *http.Request) string {
 	if !s.acceptsTokens() {
 		return ""
@@ -111,13 +119,15 @@ func (s *Server) namedToken(r *http.Request) string {
 	return ""
 }
 
-// userOf returns the user of a named token. It asks the coordinator only if the token is new, or was last verified before the page woke.
+// userOf returns the user of a named token. It asks the coordinator only if the token is new, or
+// was last verified before the page woke.
 func (s *Server) userOf(r *http.Request, token string) (*musterv1.GetCallerResponse, error) {
 	if !identity.IsAPIToken(token) {
 		return nil, session.ErrNotAToken
 	}
 	user, isCurrent := s.sessions.User(token)
-	// An open page sends two requests a second. None of them should wait for a coordinator that is known to be down.
+	// An open page sends two requests a second. None of them should wait for a coordinator that is
+	// known to be down.
 	// The snapshot of a resting mirror is never Unreachable.
 	switch now := s.mirror.current.Load(); {
 	case isCurrent, user != nil && now.Unreachable:
@@ -130,8 +140,8 @@ func (s *Server) userOf(r *http.Request, token string) (*musterv1.GetCallerRespo
 	return s.sessions.Verify(r.Context(), token)
 }
 
-// signIn verifies the submitted token, and stores it in a cookie. The form is sent to the URL that the visitor has asked for, so no
-// parameter says where to return to.
+// signIn verifies the submitted token, and stores it in a cookie. The form is sent to the URL that
+// the visitor has asked for, so no parameter says where to return to.
 func (s *Server) signIn(w http.ResponseWriter, r *http.Request, path string) {
 	if !s.acceptsTokens() {
 		s.askForToken(w, path, signInPage{})
@@ -166,7 +176,8 @@ func (s *Server) askForToken(w http.ResponseWriter, path string, page signInPage
 	} else {
 		w.Header().Set("WWW-Authenticate", "Bearer")
 	}
-	// A refused client could otherwise keep the server busy with many requests whose responses it never reads.
+	// A refused client could otherwise keep the server busy with many requests whose responses it
+	// never reads.
 	w.Header().Set("Connection", "close")
 	if !isView(path) {
 		http.Error(w, "This needs a valid token. Open the page in a browser to sign in.", code)

@@ -32,8 +32,9 @@ const (
 	labelZone = "topology.kubernetes.io/zone"
 )
 
-// snapshot is the cluster's state at one moment, prepared for display. It has everything that the views show, except the data in the type
-// details. It is never modified. In its lists, the objects with problems come first.
+// snapshot is the cluster's state at one moment, prepared for display. It has everything that the
+// views show, except the data in the type details. It is never modified. In its lists, the objects
+// with problems come first.
 type snapshot struct {
 	Time     time.Time
 	Headline health.State // only Level and Word are set
@@ -77,8 +78,8 @@ type snapshot struct {
 // row has what all kinds of rows have in common.
 type row struct {
 	State health.State
-	// Title is a check's display name, or else the object's name. It has the namespace as a prefix, unless that is
-	// "default".
+	// Title is a check's display name, or else the object's name. It has the namespace as a prefix,
+	// unless that is "default".
 	Title string
 	meta  *musterv1.ObjectMeta
 	// order is the sort key among the rows that have the same State.Level.
@@ -89,8 +90,8 @@ func newRow(meta *musterv1.ObjectMeta, s health.State) row {
 	return row{State: s, Title: title(meta.GetNamespace(), meta.GetName()), meta: meta}
 }
 
-// checkRow returns a row about a check. meta may be nil, because the watch of targets can be ahead of the watch of
-// checks.
+// checkRow returns a row about a check. meta may be nil, because the watch of targets can be ahead
+// of the watch of checks.
 func checkRow(namespace, name string, meta *musterv1.ObjectMeta, s health.State) row {
 	text := cmp.Or(strings.TrimSpace(meta.GetAnnotations()[spec.AnnotationDisplayName]), title(namespace, name))
 	return row{State: s, Title: text, meta: meta, order: strings.ToLower(text) + " "}
@@ -106,7 +107,8 @@ type (
 		*musterv1.Node
 		row
 		Bound []*pod
-		// Failing has the targets that fail when this node probes them. Others has the remaining targets that this node probes.
+		// Failing has the targets that fail when this node probes them. Others has the remaining
+		// targets that this node probes.
 		Failing, Others []nodeTarget
 		// Outvoted counts the targets in Failing that are not Down, and pass on another node.
 		Outvoted int
@@ -123,15 +125,18 @@ type (
 	}
 )
 
-// problem is one line of the overview. Objects that have the same owner and the same status share one line.
+// problem is one line of the overview. Objects that have the same owner and the same status share
+// one line.
 type problem struct {
 	State health.State
 	// Kind and Title name the first object, and URL is set if that is a target.
 	Kind, Title, URL string
-	// Of names the owner of the objects on this line, such as "check shop". Count is the number of these objects.
+	// Of names the owner of the objects on this line, such as "check shop". Count is the number of
+	// these objects.
 	Of    string
 	Count int
-	// Link is the URL of the first object's view. Others is the URL of a view that lists all objects of this line.
+	// Link is the URL of the first object's view. Others is the URL of a view that lists all
+	// objects of this line.
 	Link, Others string
 	// Runbook is the URL of the check's runbook, or "".
 	Runbook string
@@ -154,7 +159,8 @@ func link(view string, query ...string) string {
 	return strings.TrimSuffix("./"+view+"?"+values.Encode(), "?")
 }
 
-// targetLink returns the URL of a target's view. With eachNode and an empty node, that view lists the targets of all nodes.
+// targetLink returns the URL of a target's view. With eachNode and an empty node, that view lists
+// the targets of all nodes.
 func targetLink(t *musterv1.CheckTarget, node string) string {
 	return link("target", "namespace", t.GetNamespace(), "name", t.GetCheck(), "target", t.GetTarget(), "node", node)
 }
@@ -188,7 +194,8 @@ func (n *node) Memory() string {
 	return share(float64(n.Usage.GetMemoryBytes())/gibibyte, float64(n.GetInfo().GetCapacity().GetMemoryBytes())/gibibyte, "GiB")
 }
 
-// share formats a usage with its capacity. Without a measurement, used is 0, and the text has only the capacity.
+// share formats a usage with its capacity. Without a measurement, used is 0, and the text has only
+// the capacity.
 func share(used, capacity float64, unit string) string {
 	if capacity == 0 {
 		return ""
@@ -220,7 +227,8 @@ func (r *row) base() *row { return r }
 // Labels returns the object's labels as KEY=VALUE.
 func (r *row) Labels() []string { return display.Labels(r.meta.GetLabels()) }
 
-// rows converts each object to a row. It returns the rows twice: as a map with the objects' keys, and as a list in display order.
+// rows converts each object to a row. It returns the rows twice: as a map with the objects' keys,
+// and as a list in display order.
 func rows[M any, R hasRow](objects map[string]M, convert func(M) R) (map[string]R, []R) {
 	byKey := make(map[string]R, len(objects))
 	list := make([]R, 0, len(objects))
@@ -246,8 +254,8 @@ func newSnapshot(c *copied, public bool, now time.Time) *snapshot {
 	if err := c.behind[contactSource]; err != nil && !errors.Is(err, errConnecting) {
 		s.Stale, s.Unreachable = err, true
 	} else if len(c.behind) > 0 {
-		// Several watches or polls may be out of date. Show the error of the one whose name sorts first, so
-		// that the text does not change from one snapshot to the next.
+		// Several watches or polls may be out of date. Show the error of the one whose name sorts
+		// first, so that the text does not change from one snapshot to the next.
 		s.Stale = c.behind[slices.Min(slices.Collect(maps.Keys(c.behind)))]
 	}
 	if public {
@@ -260,8 +268,8 @@ func newSnapshot(c *copied, public bool, now time.Time) *snapshot {
 	s.targets, s.Targets = rows(c.targets, func(t *musterv1.CheckTarget) *target {
 		check := c.checks[key(t.GetNamespace(), t.GetCheck(), "")]
 		r := checkRow(t.GetNamespace(), t.GetCheck(), check.GetMeta(), health.OfTarget(t))
-		// Put the namespace in front of the title, even if the title is a custom display name. The title may
-		// already begin with the namespace, so remove that prefix first.
+		// Put the namespace in front of the title, even if the title is a custom display name. The
+		// title may already begin with the namespace, so remove that prefix first.
 		r.Title = title(t.GetNamespace(), strings.TrimPrefix(r.Title, t.GetNamespace()+"/"))
 		return &target{t, r, check.GetSpec()}
 	})
@@ -314,7 +322,8 @@ func (s *snapshot) addVotes() {
 	}
 }
 
-// newGrid arranges a sorted list of targets by place. The other parameters are those of places.NewGrid.
+// newGrid arranges a sorted list of targets by place. The other parameters are those of
+// places.NewGrid.
 func (s *snapshot) newGrid(targets []*target, by, zone string) *places.Grid {
 	c := places.Cluster{Targets: make([]places.Target, len(targets)), Lost: map[string]places.LostNode{}, Latencies: s.latencies}
 	for i, t := range targets {
@@ -341,7 +350,8 @@ func counts[R hasRow](list []R) (all []count) {
 	return all
 }
 
-// addProblems builds the overview's list and its headline. Causes come before their effects: the cluster, nodes, targets and pods.
+// addProblems builds the overview's list and its headline. Causes come before their effects: the
+// cluster, nodes, targets and pods.
 func (s *snapshot) addProblems(c *copied) {
 	var h health.Headline
 	groups := map[string]*problem{}
@@ -369,12 +379,14 @@ func (s *snapshot) addProblems(c *copied) {
 	}
 	for i, w := range c.status.GetWarnings() {
 		reason := kind.DetailOfWarning(c.status.GetWarningDetails(), i).GetReason()
-		// This warning gets its own banner. It is not a problem of health, so it stays out of the headline.
+		// This warning gets its own banner. It is not a problem of health, so it stays out of the
+		// headline.
 		if reason == musterv1.WarningReason_WARNING_REASON_NO_RECEIVER {
 			s.NoReceiver = true
 			continue
 		}
-		// Replicas on one node are healthy, and the user may want them there. The overview lists only faults.
+		// Replicas on one node are healthy, and the user may want them there. The overview lists
+		// only faults.
 		if reason == musterv1.WarningReason_WARNING_REASON_REPLICAS_ON_ONE_NODE {
 			continue
 		}
@@ -397,8 +409,8 @@ func (s *snapshot) addProblems(c *copied) {
 		add(len(c.coordinators.GetCoordinators()), line)
 	}
 	for _, n := range s.Nodes {
-		// Count this node in the headline, but give it no line. The cluster's warnings already have one line for all
-		// nodes that are blocked for the same reason.
+		// Count this node in the headline, but give it no line. The cluster's warnings already have
+		// one line for all nodes that are blocked for the same reason.
 		if n.State.Claim == health.ClaimBlocked {
 			h.Add("node", len(s.Nodes), n.State)
 			continue
@@ -452,7 +464,8 @@ func problemsOf[R hasRow](list []R) []R {
 	return list
 }
 
-// firstAdded returns the time at which the oldest of the targets was added, or zero if no target has a history.
+// firstAdded returns the time at which the oldest of the targets was added, or zero if no target
+// has a history.
 func firstAdded(targets map[string]*musterv1.CheckTarget) (oldest time.Time) {
 	for _, t := range targets {
 		created := t.GetHistory().GetCreateTime()

@@ -17,14 +17,17 @@ import (
 	"github.com/musterhq/muster/ui/action"
 )
 
-// maxBeside limits the silences that are shown under one problem, and the alerts that are shown at the top of a view.
+// maxBeside limits the silences that are shown under one problem, and the alerts that are shown at
+// the top of a view.
 const maxBeside = 3
 
-// subject is the thing that the buttons under a problem act on: a check or one of its targets, a node, a workload or an alert.
+// subject is the thing that the buttons under a problem act on: a check or one of its targets, a
+// node, a workload or an alert.
 type subject struct {
 	// Text names the subject, such as "check shop".
 	Text string
-	// labels are those that all alerts about the subject have. A silence for the subject has one matcher for each.
+	// labels are those that all alerts about the subject have. A silence for the subject has one
+	// matcher for each.
 	labels map[string]string
 	// alert is set if the subject is one alert, and not all alerts with the labels.
 	alert *musterv1.Alert
@@ -44,7 +47,8 @@ func checkSubject(namespace, name string) subject {
 
 func nodeSubject(name string) subject { return newSubject("node "+name, silence.ForNode(name)) }
 
-// targetSubject returns the subject for one target. That is the whole check, unless a silence for it would also hide other targets.
+// targetSubject returns the subject for one target. That is the whole check, unless a silence for
+// it would also hide other targets.
 func (s *snapshot) targetSubject(namespace, name, target, node string) subject {
 	about := checkSubject(namespace, name)
 	hasOneURL := len(s.checks[key(namespace, name, "")].GetSpec().GetTargets()) == 1
@@ -59,7 +63,8 @@ func (s *snapshot) targetSubject(namespace, name, target, node string) subject {
 	return about
 }
 
-// workloadSubject returns the subject for the topmost owner of an object, because alerts about pods and Jobs name that owner.
+// workloadSubject returns the subject for the topmost owner of an object, because alerts about pods
+// and Jobs name that owner.
 func (s *snapshot) workloadSubject(kind string, meta *musterv1.ObjectMeta) subject {
 	namespace, name := meta.GetNamespace(), meta.GetName()
 	if owner := meta.GetOwner(); owner != nil {
@@ -72,7 +77,8 @@ func (s *snapshot) workloadSubject(kind string, meta *musterv1.ObjectMeta) subje
 	return newSubject(text, silence.ForWorkload(kind, spec.ObjectName{Namespace: namespace, Name: name}))
 }
 
-// alertSubject returns the subject for one alert. Its silence covers the object that the alert is about, or else alerts of the same kind.
+// alertSubject returns the subject for one alert. Its silence covers the object that the alert is
+// about, or else alerts of the same kind.
 func (s *snapshot) alertSubject(a *musterv1.Alert) (about subject) {
 	switch labels, targets := a.GetLabels(), a.GetTargets(); {
 	case len(targets) == 1:
@@ -95,7 +101,8 @@ func (s *snapshot) alertSubject(a *musterv1.Alert) (about subject) {
 	return about
 }
 
-// subjectOf returns the subject for a line of the overview, an object or an alert. It has no labels if nothing can be done.
+// subjectOf returns the subject for a line of the overview, an object or an alert. It has no labels
+// if nothing can be done.
 func (s *snapshot) subjectOf(object any) subject {
 	switch o := object.(type) {
 	case *problem:
@@ -132,7 +139,8 @@ func (s subject) has(a *musterv1.Alert) bool {
 	if s.labels["check"] != "" {
 		return slices.ContainsFunc(a.GetTargets(), s.hasTarget)
 	}
-	// An alert about targets has the labels of their checks. These can be named like those of nodes or workloads.
+	// An alert about targets has the labels of their checks. These can be named like those of nodes
+	// or workloads.
 	if len(s.labels) == 0 || len(a.GetTargets()) > 0 {
 		return false
 	}
@@ -152,7 +160,8 @@ func (s subject) hasTarget(t *musterv1.AlertTarget) bool {
 	return isCheck && isCovered
 }
 
-// isSilencedBy reports whether a silence was made for the subject, or for something that contains it. That needs no firing alert.
+// isSilencedBy reports whether a silence was made for the subject, or for something that contains
+// it. That needs no firing alert.
 func (s subject) isSilencedBy(quiet *musterv1.Silence) bool {
 	differs := func(m *musterv1.Matcher) bool {
 		value, has := s.labels[m.GetName()]
@@ -161,14 +170,17 @@ func (s subject) isSilencedBy(quiet *musterv1.Silence) bool {
 	return quiet.GetSpec().GetAcknowledgement() == nil && !slices.ContainsFunc(quiet.GetSpec().GetMatchers(), differs)
 }
 
-// actions is the data of the template "actions": the buttons under a problem, and who has taken or silenced it.
+// actions is the data of the template "actions": the buttons under a problem, and who has taken or
+// silenced it.
 type actions struct {
 	subject
-	// View is the view that has the buttons. ID identifies their form in it, and Form is that form as it was submitted.
+	// View is the view that has the buttons. ID identifies their form in it, and Form is that form
+	// as it was submitted.
 	View *view
 	ID   string
 	Form *form
-	// Matchers has the subject's labels as NAME=VALUE. It is empty if the subject can't be silenced.
+	// Matchers has the subject's labels as NAME=VALUE. It is empty if the subject can't be
+	// silenced.
 	Matchers []string
 	// Unacknowledged has the IDs of the subject's firing alerts that no one has taken.
 	Unacknowledged []string
@@ -178,7 +190,8 @@ type actions struct {
 	Urgent bool
 }
 
-// Actions returns the actions for a *problem, *target, *node, *pod or *musterv1.Alert. It returns nil if there are none.
+// Actions returns the actions for a *problem, *target, *node, *pod or *musterv1.Alert. It returns
+// nil if there are none.
 func (v *view) Actions(object any) *actions {
 	about := v.All.subjectOf(object)
 	if len(about.labels) == 0 || !silence.CanSilence(about.alert.GetName()) {
@@ -199,8 +212,8 @@ func (v *view) Actions(object any) *actions {
 	return a
 }
 
-// addAlertsAndSilences sets the fields Unacknowledged and Silences. The list of silences decides which ones exist, because an
-// alert's own list can be a moment older.
+// addAlertsAndSilences sets the fields Unacknowledged and Silences. The list of silences decides
+// which ones exist, because an alert's own list can be a moment older.
 func (a *actions) addAlertsAndSilences(all alertList) {
 	var firing []string
 	matching := map[string]bool{}
@@ -231,8 +244,8 @@ func (a *actions) addAlertsAndSilences(all alertList) {
 	a.Silences = first(a.Silences, maxBeside)
 }
 
-// newFormID returns an ID for a form that is unique in the view. It depends only on the text and on earlier calls with the same text,
-// so a form keeps its ID while other problems come and go.
+// newFormID returns an ID for a form that is unique in the view. It depends only on the text and on
+// earlier calls with the same text, so a form keeps its ID while other problems come and go.
 func (v *view) newFormID(text string) string {
 	if v.formIDs == nil {
 		v.formIDs = map[string]int{}
@@ -241,7 +254,8 @@ func (v *view) newFormID(text string) string {
 	return fmt.Sprintf("act-%.6x", sha256.Sum256(fmt.Append(nil, text, " ", v.formIDs[text])))
 }
 
-// Landed returns the firing alerts whose messages link to this view, unless the view has other actions for them.
+// Landed returns the firing alerts whose messages link to this view, unless the view has other
+// actions for them.
 func (v *view) Landed() (alerts []*musterv1.Alert) {
 	var subjects []subject
 	if v.Name == "overview" {
@@ -263,7 +277,8 @@ func (v *view) Landed() (alerts []*musterv1.Alert) {
 // isPageOf reports whether the link in an alert's messages leads to this view.
 func (v *view) isPageOf(a *musterv1.Alert) bool {
 	path, rawQuery, _ := strings.Cut(cmp.Or(a.GetPage(), "/"), "?")
-	// A message with several alerts links to the overview. Its lines have no actions for the alerts about the whole cluster.
+	// A message with several alerts links to the overview. Its lines have no actions for the alerts
+	// about the whole cluster.
 	if v.Name == "overview" && path == "/nodes" {
 		return true
 	}

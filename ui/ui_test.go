@@ -43,7 +43,8 @@ func parse[T any, M uitest.Message[T]](format string, args ...any) M {
 	return uitest.Parse[T, M](format, args...)
 }
 
-// fakeCluster is an API whose responses a test sets. A watch sends its responses, and then stays open.
+// fakeCluster is an API whose responses a test sets. A watch sends its responses, and then stays
+// open.
 type fakeCluster struct {
 	mu        sync.Mutex
 	responses map[string][]proto.Message // by method
@@ -116,8 +117,8 @@ func (f *fakeCluster) count() (n int) {
 	return n
 }
 
-// newCluster returns a cluster with n of each: nodes, ready pods, and checks with one target. The first target is Down. All free text
-// is the given one.
+// newCluster returns a cluster with n of each: nodes, ready pods, and checks with one target. The
+// first target is Down. All free text is the given one.
 func newCluster(n int, text string) *fakeCluster {
 	f := &fakeCluster{calls: map[string]int{}, responses: map[string][]proto.Message{
 		"GetStatus":        {parse[musterv1.GetStatusResponse](`writable: true receivers {name: "ops" destination: %q error: %[1]q}`, text)},

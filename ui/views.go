@@ -32,8 +32,8 @@ import (
 const (
 	// pageRows is the number of rows on a page of a table.
 	pageRows = 100
-	// The list of nodes draws each pod as a square. pageSquares is the approximate number of squares on one
-	// page of that list. nodeSquares limits the squares of one node.
+	// The list of nodes draws each pod as a square. pageSquares is the approximate number of
+	// squares on one page of that list. nodeSquares limits the squares of one node.
 	pageSquares, nodeSquares = 400, 120
 	// maxFilter limits the text of a filter, in bytes. The rest is ignored.
 	maxFilter = 256
@@ -117,7 +117,8 @@ var views = []string{
 
 // view is the data of a template.
 type view struct {
-	// The embedded snapshot is a copy whose lists have only the rows that this view shows. All is the original, with the complete lists.
+	// The embedded snapshot is a copy whose lists have only the rows that this view shows. All is
+	// the original, with the complete lists.
 	*snapshot
 	All *snapshot
 	// Name selects the template, and Site is the name of the cluster or of the public page.
@@ -163,8 +164,8 @@ func (v *view) Top() health.State {
 	return health.State{Level: health.Unknown, Word: "Reading the state of the cluster"}
 }
 
-// With returns a link to the same view with a new value for one query parameter. Changing any parameter other than
-// "page" leads back to the first page.
+// With returns a link to the same view with a new value for one query parameter. Changing any
+// parameter other than "page" leads back to the first page.
 func (v *view) With(name, value string) string {
 	query := maps.Clone(v.query)
 	query.Del("page")
@@ -179,7 +180,8 @@ type pager struct {
 	Previous, Next     string
 }
 
-// paged returns the part of a list that the query's "page" selects. A number beyond the end selects the last page.
+// paged returns the part of a list that the query's "page" selects. A number beyond the end selects
+// the last page.
 func paged[T any](v *view, list []T, size int) []T {
 	last := max(1, (len(list)+size-1)/size)
 	// A missing or invalid number gives 0, which selects the first page.
@@ -195,9 +197,9 @@ func paged[T any](v *view, list []T, size int) []T {
 	return list[v.Pager.First-1 : v.Pager.Last]
 }
 
-// filtered returns the rows that contain every word of the filter, ignoring case. It searches a row's title, state and
-// labels, and the text that the callback returns. A word such as "group=web" must match a whole word, so it does not
-// find "group=webmail".
+// filtered returns the rows that contain every word of the filter, ignoring case. It searches a
+// row's title, state and labels, and the text that the callback returns. A word such as "group=web"
+// must match a whole word, so it does not find "group=webmail".
 func filtered[R hasRow](list []R, filter string, more func(R) string) []R {
 	words := strings.Fields(strings.ToLower(filter))
 	if len(words) == 0 {
@@ -215,8 +217,9 @@ func filtered[R hasRow](list []R, filter string, more func(R) string) []R {
 	})
 }
 
-// targetWords returns more text in which the filter searches for a target: its URL, check, group, nodes and zones. For a target
-// without a group, the text has the word "group=", so that a user can search for such targets.
+// targetWords returns more text in which the filter searches for a target: its URL, check, group,
+// nodes and zones. For a target without a group, the text has the word "group=", so that a user can
+// search for such targets.
 func targetWords(t *target) string {
 	words := []string{t.GetTarget(), "check=" + title(t.GetNamespace(), t.GetCheck()), "group=" + t.group()}
 	if t.GetNode() != "" {
@@ -303,7 +306,8 @@ type hasBar interface {
 func (t *target) barTargets() []*musterv1.CheckTarget      { return []*musterv1.CheckTarget{t.CheckTarget} }
 func (c *publicCheck) barTargets() []*musterv1.CheckTarget { return c.targets }
 
-// Bar draws the verdicts of a row on the view's axis. Old data says nothing about the time since the last contact.
+// Bar draws the verdicts of a row on the view's axis. Old data says nothing about the time since
+// the last contact.
 func (v *view) Bar(r hasBar) chart.Strip {
 	if v.Stale != nil {
 		return chart.VerdictBar(v.Axis, v.Contact, r.barTargets(), health.State{Level: health.Unknown, Word: "Unknown"})
@@ -329,7 +333,8 @@ func (v *view) selectFailovers(match func(*musterv1.Failover) bool) {
 	v.Failovers = first(slices.DeleteFunc(slices.Clone(v.Failovers), func(f *musterv1.Failover) bool { return !match(f) }), 10)
 }
 
-// selectObject finds the object of a view, and its details. If the object does not exist, the view becomes "missing".
+// selectObject finds the object of a view, and its details. If the object does not exist, the view
+// becomes "missing".
 func (v *view) selectObject(ctx context.Context, cache *detailCache, query url.Values) {
 	namespace, name := cmp.Or(query.Get("namespace"), "default"), query.Get("name")
 	id := key(namespace, name, check.TargetName(query.Get("target"), query.Get("node")))
@@ -337,7 +342,8 @@ func (v *view) selectObject(ctx context.Context, cache *detailCache, query url.V
 	checkSpec := v.checks[key(namespace, name, "")].GetSpec()
 	urls := checkSpec.GetTargets()
 	hasSeveral := len(urls) > 1 || checkSpec.GetFrom().GetEachNode()
-	// The link in an alert may have a target's old URL. If the check has only one target, show that one.
+	// The link in an alert may have a target's old URL. If the check has only one target, show that
+	// one.
 	if t == nil && len(urls) == 1 {
 		t = v.targets[key(namespace, name, check.TargetName(urls[0], query.Get("node")))]
 	}
@@ -382,7 +388,8 @@ func containers(p *pod) (names []string) {
 	return names
 }
 
-// certificate returns the expiry time of the target's TLS certificate, or nil. If nodes have seen different times, it returns the earliest.
+// certificate returns the expiry time of the target's TLS certificate, or nil. If nodes have seen
+// different times, it returns the earliest.
 func certificate(t *musterv1.CheckTarget) (expiry *timestamppb.Timestamp) {
 	for _, v := range t.GetVotes() {
 		seen := v.GetCause().GetCertificateExpiry()

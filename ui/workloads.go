@@ -10,8 +10,9 @@ import (
 	"github.com/musterhq/muster/ui/chart"
 )
 
-// maxProbedPods is the largest cluster whose list of pods has the attempts of their probes. The API can't select the probes of one page
-// of that list, so the view reads all of them, and at most maxProbes.
+// maxProbedPods is the largest cluster whose list of pods has the attempts of their probes. The API
+// can't select the probes of one page of that list, so the view reads all of them, and at most
+// maxProbes.
 const maxProbedPods, maxProbes = 500, 2000
 
 // Workload returns the pod's owner as KIND/NAME, or "" if it has none.
@@ -26,7 +27,8 @@ func (p *pod) Workload() string {
 // podWords returns more text in which the filter searches for a pod.
 func podWords(p *pod) string { return p.GetNode() + " workload=" + p.Workload() }
 
-// workloads returns the first maxGroups owners of a sorted list of pods. So those with problems come first.
+// workloads returns the first maxGroups owners of a sorted list of pods. So those with problems
+// come first.
 func workloads(pods []*pod) (list []*group[*pod]) {
 	byName := map[string]*group[*pod]{}
 	for _, p := range pods {
@@ -60,7 +62,8 @@ type probeBar struct {
 	chart.Strip
 }
 
-// ProbeBars draws the probes of a pod for a list of pods. A startup probe that has passed is over, and gets no bar.
+// ProbeBars draws the probes of a pod for a list of pods. A startup probe that has passed is over,
+// and gets no bar.
 func (v *view) ProbeBars(p *pod) (bars []probeBar) {
 	for _, probe := range v.Details.Probes {
 		ofPod := probe.GetPod().GetName() == p.GetMeta().GetName() && probe.GetPod().GetNamespace() == p.GetMeta().GetNamespace()

@@ -7,13 +7,15 @@ import (
 	"github.com/musterhq/muster/internal/model/check"
 )
 
-// minClockStep is the smallest step of the wall clock for which the times of a report are corrected.
+// minClockStep is the smallest step of the wall clock for which the times of a report are
+// corrected.
 const minClockStep = 100 * time.Millisecond
 
 // followClock corrects the times of reports if the wall clock has stepped since they were taken.
 //
-// The coordinator gets the age of an attempt by subtracting its wall time from that of the message. So both must come from the clock as
-// it is now. The monotonic readings of the times give their true age.
+// The coordinator gets the age of an attempt by subtracting its wall time from that of the message.
+// So both must come from the clock as it is now. The monotonic readings of the times give their
+// true age.
 func followClock(reports []check.VoteReport, now time.Time) {
 	var correct check.Move = func(t time.Time) time.Time {
 		if t.IsZero() {

@@ -10,8 +10,9 @@ import (
 	"github.com/musterhq/muster/internal/model/wire"
 )
 
-// afterStep returns what time.Now would have returned instead of t, if the wall clock had been set ahead by whole seconds. Package time
-// can't build such a value, so this writes the monotonic reading, which is the second word of a time.Time.
+// afterStep returns what time.Now would have returned instead of t, if the wall clock had been set
+// ahead by whole seconds. Package time can't build such a value, so this writes the monotonic
+// reading, which is the second word of a time.Time.
 func afterStep(t *testing.T, now time.Time, step time.Duration) time.Time {
 	stepped := now.Add(step)
 	(*[2]int64)(unsafe.Pointer(&stepped))[1] -= int64(step)

@@ -14,9 +14,11 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// The tests of this file begin with one case, and then change one part of a key or of a condition at a time.
+// The tests of this file begin with one case, and then change one part of a key or of a condition
+// at a time.
 
-// idleVoter returns a Voter that does not run, with an open stream and the check "t". The check's only target has the handle 1.
+// idleVoter returns a Voter that does not run, with an open stream and the check "t". The check's
+// only target has the handle 1.
 func idleVoter(t *testing.T) (*Voter, *target) {
 	pass := func(context.Context, *check.Target) *check.Attempt {
 		return &check.Attempt{Time: time.Now(), Outcome: spec.OutcomeSuccess}
@@ -31,7 +33,8 @@ func idleVoter(t *testing.T) (*Voter, *target) {
 	return v, v.handles[1]
 }
 
-// recordAll records one attempt for each letter: success, failure or errored. It reports whether the last report is urgent.
+// recordAll records one attempt for each letter: success, failure or errored. It reports whether
+// the last report is urgent.
 func recordAll(v *Voter, target *target, letters string) (urgent bool) {
 	outcomes := map[rune]spec.Outcome{'s': spec.OutcomeSuccess, 'f': spec.OutcomeFailure, 'e': spec.OutcomeErrored}
 	for _, letter := range letters {
@@ -147,7 +150,8 @@ func TestPhaseFollowsTheSeedAndTheHost(t *testing.T) {
 func TestUpdateKeepsTheVoteAndResendsItOnlyForANewHandle(t *testing.T) {
 	for name, tc := range map[string]struct {
 		change func(*agentv1.CheckAssignment)
-		// want has the handles, the vote of the first one, the number of resent reports, and whether an attempt is awaited.
+		// want has the handles, the vote of the first one, the number of resent reports, and
+		// whether an attempt is awaited.
 		want string
 	}{
 		"nothing":     {func(*agentv1.CheckAssignment) {}, "[1] Pass 0 false"},

@@ -10,50 +10,58 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// docs/design/decisions/0069-flaky-targets.md has the reasons, and flaky_test.go has the simulation behind these numbers.
+// docs/design/decisions/0069-flaky-targets.md has the reasons, and flaky_test.go has the simulation
+// behind these numbers.
 const (
 	defaultFailurePercent = 10
-	// usualWindow is the default number of recent attempts from which the share of failures is computed. The window is shorter if
-	// each attempt sends several requests. minWindow is the shortest window.
+	// usualWindow is the default number of recent attempts from which the share of failures is
+	// computed. The window is shorter if each attempt sends several requests. minWindow is the
+	// shortest window.
 	usualWindow, minWindow = 64, 16
-	// baselineWindows is the period of the moving average flakiness.baseline, as a multiple of the window's length.
+	// baselineWindows is the period of the moving average flakiness.baseline, as a multiple of the
+	// window's length.
 	baselineWindows = 16
-	// baselineMargin prevents false warnings for a target that usually fails a little less often than the threshold. One window
-	// of such a target can exceed the threshold by chance. So the window's share of failures must reach the threshold plus
-	// baselineMargin times the target's usual share (flakiness.baseline).
+	// baselineMargin prevents false warnings for a target that usually fails a little less often
+	// than the threshold. One window of such a target can exceed the threshold by chance. So the
+	// window's share of failures must reach the threshold plus baselineMargin times the target's
+	// usual share (flakiness.baseline).
 	baselineMargin = 3
-	// minShortSeries is how many separate series of failures the window must contain before a target is flaky. Only
-	// series that are shorter than an outage (flakyRule.outage) are counted.
+	// minShortSeries is how many separate series of failures the window must contain before a
+	// target is flaky. Only series that are shorter than an outage (flakyRule.outage) are counted.
 	minShortSeries = 3
 	// suspiciousPasses is the number of passes in a row for which a target stays suspicious.
 	suspiciousPasses = 6
 )
 
-// flakiness decides whether a target fails often, although it passes in between. It looks at a window of the latest attempts. The zero
-// value is ready for use. There are two states:
+// flakiness decides whether a target fails often, although it passes in between. It looks at a
+// window of the latest attempts. The zero value is ready for use. There are two states:
 //
 //	steady  The target becomes flaky when the share of failures in the window is high, and the failures are scattered.
 //	flaky   Each pass becomes a warning. The target becomes steady after a long series of passes, or when both the share of
 //	        failures and the baseline are below half of the threshold.
 type flakiness struct {
 	flaky bool
-	// suspicious is true if a steady target has just recovered from a failure, and the window has an earlier one.
+	// suspicious is true if a steady target has just recovered from a failure, and the window has
+	// an earlier one.
 	suspicious bool
-	// attempts is the number of attempts so far. It omits the attempts by which a series of failures is longer than flakyRule.outage.
+	// attempts is the number of attempts so far. It omits the attempts by which a series of
+	// failures is longer than flakyRule.outage.
 	attempts int
 	// began is the value that the field attempts had when the target became flaky.
 	began int
-	// window lists the recent attempts that have failed or have lost an ICMP echo request, oldest first.
+	// window lists the recent attempts that have failed or have lost an ICMP echo request, oldest
+	// first.
 	window []loss
-	// baseline is the target's usual share of failures. It is a moving average over the attempts that are older than the window.
+	// baseline is the target's usual share of failures. It is a moving average over the attempts
+	// that are older than the window.
 	baseline float64
-	// failures is the length of the current series of failed attempts. passes is the length of the current series of attempts that have
-	// passed without a lost request.
+	// failures is the length of the current series of failed attempts. passes is the length of the
+	// current series of attempts that have passed without a lost request.
 	failures, passes int
 	// lastFailure is the message of the latest failure.
 	lastFailure string
-	// recovering is the message while a flaky target has passed for half of the window or longer, and otherwise "". It is written once, so
-	// that it stays the same from one attempt to the next.
+	// recovering is the message while a flaky target has passed for half of the window or longer,
+	// and otherwise "". It is written once, so that it stays the same from one attempt to the next.
 	recovering string
 }
 
@@ -72,14 +80,16 @@ type flakyRule struct {
 	// window is the number of recent attempts from which the share of failures is computed.
 	// requests is the number of requests that each attempt sends.
 	window, requests int
-	// outage is the number of failed attempts in a row that make an outage. Fewer failures in a row are called a short series.
+	// outage is the number of failed attempts in a row that make an outage. Fewer failures in a row
+	// are called a short series.
 	outage int
 }
 
 func flakyRuleOf(probe *check.Probe, requests int) flakyRule {
 	percent := int(*cmp.Or(probe.WarnFailurePercent, new(int32(defaultFailurePercent))))
 	window := usualWindow
-	// Make the window longer for a threshold below the default. The number of failures that reaches the threshold then stays the same.
+	// Make the window longer for a threshold below the default. The number of failures that reaches
+	// the threshold then stays the same.
 	if percent > 0 {
 		window = max(window, usualWindow*defaultFailurePercent/percent)
 	}
@@ -91,8 +101,9 @@ func flakyRuleOf(probe *check.Probe, requests int) flakyRule {
 	}
 }
 
-// judge counts an attempt, and sets its FailureRatio. While the target is flaky, it turns a pass into a warning. The
-// FailureRatio of a recovering target is 0, because none of its attempts fail now.
+// judge counts an attempt, and sets its FailureRatio. While the target is flaky, it turns a pass
+// into a warning. The FailureRatio of a recovering target is 0, because none of its attempts fail
+// now.
 func (f *flakiness) judge(attempt *check.Attempt, probe *check.Probe) {
 	rule := flakyRuleOf(probe, int(max(1, cmp.Or(probe.ICMP, &check.ICMP{}).Count)))
 	passed := attempt.Outcome == spec.OutcomeSuccess || attempt.Outcome == spec.OutcomeWarning
@@ -141,7 +152,8 @@ func (f *flakiness) passesLeft(rule flakyRule) (passes int) {
 	return passes
 }
 
-// record adds one attempt to the window. A failed attempt counts as only one lost request, even if it has sent several.
+// record adds one attempt to the window. A failed attempt counts as only one lost request, even if
+// it has sent several.
 // This keeps a full outage from raising the share of failures much.
 func (f *flakiness) record(rule flakyRule, failed bool, lost int) {
 	if failed {
@@ -167,7 +179,8 @@ func (f *flakiness) record(rule flakyRule, failed bool, lost int) {
 	f.baseline += (oldest - f.baseline) / float64(baselineWindows*rule.window)
 }
 
-// decide sets or clears f.flaky and f.suspicious. It returns the number of lost requests in the window.
+// decide sets or clears f.flaky and f.suspicious. It returns the number of lost requests in the
+// window.
 func (f *flakiness) decide(rule flakyRule) (lost int) {
 	var shortSeries, outages int
 	for _, loss := range f.window {
@@ -183,8 +196,8 @@ func (f *flakiness) decide(rule flakyRule) (lost int) {
 	share := float64(lost) / float64(rule.window*rule.requests)
 	hasRisen := share >= rule.threshold+baselineMargin*f.baseline
 	staysHigh := min(share, f.baseline) >= rule.threshold
-	// Require at least twice as many short series of failures as outages. A target with more outages is flapping
-	// between up and down, and there is a separate alert for that.
+	// Require at least twice as many short series of failures as outages. A target with more
+	// outages is flapping between up and down, and there is a separate alert for that.
 	isScattered := shortSeries >= max(minShortSeries, 2*outages)
 	isHigh := hasRisen || staysHigh
 	switch {
@@ -204,8 +217,9 @@ func (f *flakiness) decide(rule flakyRule) (lost int) {
 	return lost
 }
 
-// recovery returns the number of passes in a row that end the warning. A target that has been flaky for a long time has had more chances
-// to pass many times in a row by luck, so it needs a longer series.
+// recovery returns the number of passes in a row that end the warning. A target that has been flaky
+// for a long time has had more chances to pass many times in a row by luck, so it needs a longer
+// series.
 func (f *flakiness) recovery(rule flakyRule) int {
 	if f.attempts-f.passes-f.began > baselineWindows*rule.window {
 		return 4 * rule.window

@@ -24,7 +24,8 @@ import (
 	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
-// lossyWorld has one target and some nodes, with the real tallies, verdicts and alert rules. It has no goroutines, so a month is cheap.
+// lossyWorld has one target and some nodes, with the real tallies, verdicts and alert rules. It has
+// no goroutines, so a month is cheap.
 type lossyWorld struct {
 	rules.Evaluation
 	check  check.Check
@@ -298,7 +299,8 @@ func TestHighShareOfFailuresDoesNotAlternateBetweenAlerts(t *testing.T) {
 	}
 }
 
-// Linux reports an error for an echo request that the node's own output chain drops, so such an attempt is errored.
+// Linux reports an error for an echo request that the node's own output chain drops, so such an
+// attempt is errored.
 func TestScatteredLossesCountWithoutFailedAttempt(t *testing.T) {
 	probe := &check.Probe{FailureThreshold: 3, SuccessThreshold: 1}
 	for _, tc := range []struct {

@@ -10,30 +10,37 @@ import (
 )
 
 const (
-	// retryAfter is the time from the start of an attempt to the start of a quick retry. A target gets such a retry when an
-	// attempt disagrees with the node's current result for the target (its vote).
+	// retryAfter is the time from the start of an attempt to the start of a quick retry. A target
+	// gets such a retry when an attempt disagrees with the node's current result for the target
+	// (its vote).
 	retryAfter = 2 * time.Second
-	// hurryGap is the minimum time between two attempts that start ahead of their schedule. If thousands started at once, they would slow
-	// each other down, and report wrong durations.
+	// hurryGap is the minimum time between two attempts that start ahead of their schedule. If
+	// thousands started at once, they would slow each other down, and report wrong durations.
 	hurryGap = time.Millisecond
-	// maxTick is the longest time between two batches of scheduled attempts. Attempts start in batches, because waking the process
-	// costs more CPU time than one attempt. A busy node halves the tick once or several times.
+	// maxTick is the longest time between two batches of scheduled attempts. Attempts start in
+	// batches, because waking the process costs more CPU time than one attempt. A busy node halves
+	// the tick once or several times.
 	maxTick = 250 * time.Millisecond
-	// batchCost limits the estimated CPU time of an average batch. The attempts of a batch compete for the CPU, which increases their
-	// measured durations.
+	// batchCost limits the estimated CPU time of an average batch. The attempts of a batch compete
+	// for the CPU, which increases their measured durations.
 	batchCost = 4 * time.Millisecond
-	// plainCost estimates the CPU time of an HTTP or TCP attempt without TLS. otherCost estimates the CPU time of any other attempt.
+	// plainCost estimates the CPU time of an HTTP or TCP attempt without TLS. otherCost estimates
+	// the CPU time of any other attempt.
 	plainCost, otherCost = 100 * time.Microsecond, time.Millisecond
-	// maxIdle limits the number of idle worker goroutines. This many workers are enough for one batch of attempts.
+	// maxIdle limits the number of idle worker goroutines. This many workers are enough for one
+	// batch of attempts.
 	maxIdle = 64
-	// driftPerMille is how far an attempt's place in the period moves from one period to the next, in thousandths of the period. It is a
-	// prime, so that the places don't repeat soon.
+	// driftPerMille is how far an attempt's place in the period moves from one period to the next,
+	// in thousandths of the period. It is a prime, so that the places don't repeat soon.
 	driftPerMille = 97
-	// minDriftPeriod is the shortest period in which attempts drift. In a shorter one, the drift would be less than a tick or two.
+	// minDriftPeriod is the shortest period in which attempts drift. In a shorter one, the drift
+	// would be less than a tick or two.
 	minDriftPeriod = 5 * time.Second
-	// suspiciousPercent is the longest time between two attempts at a suspicious target, in percent of the period. It is also a prime.
+	// suspiciousPercent is the longest time between two attempts at a suspicious target, in percent
+	// of the period. It is also a prime.
 	suspiciousPercent = 31
-	// minSuspiciousPeriod is the shortest period in which a suspicious target gets extra attempts. A shorter one has enough of them.
+	// minSuspiciousPeriod is the shortest period in which a suspicious target gets extra attempts.
+	// A shorter one has enough of them.
 	minSuspiciousPeriod = 15 * time.Second
 )
 
@@ -58,8 +65,8 @@ func (v *Voter) scheduleLocked(target *target, after time.Duration) {
 
 // nextAttempt returns the time of the next attempt, unless that is a quick retry.
 //
-// The regular attempts of 20 minutes are too few to tell a target that fails one request in five from one that has had bad luck. So
-// a suspicious target gets further attempts between them.
+// The regular attempts of 20 minutes are too few to tell a target that fails one request in five
+// from one that has had bad luck. So a suspicious target gets further attempts between them.
 func (t *tally) nextAttempt(after, period, phase time.Duration) time.Duration {
 	regular := nextRegularAttempt(after, period, phase)
 	if period >= minSuspiciousPeriod && t.flakiness.suspicious && !t.errored() {
@@ -68,7 +75,8 @@ func (t *tally) nextAttempt(after, period, phase time.Duration) time.Duration {
 	return regular
 }
 
-// nextRegularAttempt returns the time of the first regular attempt after the given time. Each period has exactly one.
+// nextRegularAttempt returns the time of the first regular attempt after the given time. Each
+// period has exactly one.
 func nextRegularAttempt(after, period, phase time.Duration) time.Duration {
 	start := after.Truncate(period)
 	if next := start + placeInPeriod(start, period, phase); next > after {
@@ -78,10 +86,12 @@ func nextRegularAttempt(after, period, phase time.Duration) time.Duration {
 	return start + placeInPeriod(start, period, phase)
 }
 
-// placeInPeriod returns the time from the start of a period to its attempt. The result is less than the period.
+// placeInPeriod returns the time from the start of a period to its attempt. The result is less than
+// the period.
 //
-// A target may fail in a regular cycle, for example while a job runs at the start of each minute. Attempts that are exactly one period
-// apart could miss all of these failures. So the place drifts to the end of the period, back to its start, and so on.
+// A target may fail in a regular cycle, for example while a job runs at the start of each minute.
+// Attempts that are exactly one period apart could miss all of these failures. So the place drifts
+// to the end of the period, back to its start, and so on.
 func placeInPeriod(start, period, phase time.Duration) time.Duration {
 	if period >= minDriftPeriod {
 		phase += start / 1000 * driftPerMille
@@ -102,7 +112,8 @@ func (v *Voter) queueLocked(target *target, at, tick time.Duration) {
 	}
 }
 
-// hurryLocked starts a target's next attempt as soon as possible. The result is then sent to the coordinator at once.
+// hurryLocked starts a target's next attempt as soon as possible. The result is then sent to the
+// coordinator at once.
 func (v *Voter) hurryLocked(target *target) {
 	target.awaited = true
 	due := max(v.hurried+hurryGap, time.Since(v.start))
@@ -127,8 +138,9 @@ func (v *Voter) Run(ctx context.Context) error {
 		v.mu.Unlock()
 		for i, target := range due {
 			v.begin(target)
-			// After the process has stalled, thousands of targets are due at once. Yield regularly, so that the existing workers can finish and take
-			// the next targets. Otherwise each target would start a new worker goroutine.
+			// After the process has stalled, thousands of targets are due at once. Yield regularly,
+			// so that the existing workers can finish and take the next targets. Otherwise each
+			// target would start a new worker goroutine.
 			if (i+1)%maxIdle == 0 {
 				runtime.Gosched()
 			}
@@ -144,7 +156,8 @@ func (v *Voter) Run(ctx context.Context) error {
 	return nil
 }
 
-// begin passes a target to a worker if the target is still due. It blocks while Config.MaxInFlight attempts are running.
+// begin passes a target to a worker if the target is still due. It blocks while Config.MaxInFlight
+// attempts are running.
 func (v *Voter) begin(target *target) {
 	v.mu.Lock()
 	settings := target.settings
@@ -164,8 +177,8 @@ func (v *Voter) begin(target *target) {
 	}
 }
 
-// work runs a job, and then waits for further ones, unless maxIdle workers are waiting already. Reusing a worker is cheaper than starting
-// a goroutine, whose stack would have to grow again.
+// work runs a job, and then waits for further ones, unless maxIdle workers are waiting already.
+// Reusing a worker is cheaper than starting a goroutine, whose stack would have to grow again.
 func (v *Voter) work(job func()) {
 	for job != nil {
 		job()

@@ -10,7 +10,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// regularAttempts draws a target's phase and the age of its agent. It returns the times of the next regular attempts.
+// regularAttempts draws a target's phase and the age of its agent. It returns the times of the next
+// regular attempts.
 func regularAttempts(t *rapid.T, period time.Duration, count int) (times []time.Duration) {
 	phase := time.Duration(rapid.Int64Range(0, int64(2*period-1)).Draw(t, "phase"))
 	at := time.Duration(rapid.Int64Range(0, int64(10*365*24*time.Hour)).Draw(t, "age"))

@@ -26,7 +26,8 @@ func eachLayout(t *testing.T, test func(t *testing.T, newWorld func(seed uint64)
 	}
 }
 
-// repeat lets all attempts fail for the time bad, and then pass for the time good, until the given duration is over.
+// repeat lets all attempts fail for the time bad, and then pass for the time good, until the given
+// duration is over.
 func (w *lossyWorld) repeat(bad, good, duration time.Duration) {
 	end := w.Now.Add(duration)
 	for w.Now.Before(end) {

@@ -22,23 +22,27 @@ import (
 )
 
 const (
-	// sendEvery is how long a report may wait for others, so that they are sent together. sendPause is the shortest time between two sends.
+	// sendEvery is how long a report may wait for others, so that they are sent together. sendPause
+	// is the shortest time between two sends.
 	// An urgent report, such as a changed result for a target, waits only until that pause is over.
 	sendEvery, sendPause = 500 * time.Millisecond, 10 * time.Millisecond
 	// maxRoutineDelay limits how long the report of a repeated success may wait; see routineDelay.
 	maxRoutineDelay = 3 * time.Second
-	// enoughReports is the number of waiting reports from which none waits longer than sendEvery. A larger message would save little, and
-	// the coordinator's rate limit for outposts would delay the next one.
+	// enoughReports is the number of waiting reports from which none waits longer than sendEvery. A
+	// larger message would save little, and the coordinator's rate limit for outposts would delay
+	// the next one.
 	enoughReports = 16
-	// maxUnsent limits the reports that wait for a slow coordinator. It is enough to resend the results for all targets of a cluster. At the
-	// limit, the agent ends the stream and drops the waiting reports. The next stream sends only each target's current result.
+	// maxUnsent limits the reports that wait for a slow coordinator. It is enough to resend the
+	// results for all targets of a cluster. At the limit, the agent ends the stream and drops the
+	// waiting reports. The next stream sends only each target's current result.
 	maxUnsent = 3 * check.MaxClusterTargets
 )
 
 // outbox has the reports that the open stream has not sent yet. Voter.mu guards it.
 type outbox struct {
 	reports, trials []check.VoteReport
-	// due is when the reports must be sent. It is zero if there are none. sooner is notified when it is set or becomes earlier.
+	// due is when the reports must be sent. It is zero if there are none. sooner is notified when
+	// it is set or becomes earlier.
 	due    time.Time
 	sooner chan struct{}
 	abort  context.CancelCauseFunc
@@ -52,8 +56,9 @@ func (o *outbox) sendWithin(delay time.Duration) {
 	}
 }
 
-// routineDelay returns how long the report of a repeated success may wait. Such a report changes no vote. It only has to arrive
-// before the vote expires, which takes more than two periods. The delay saves messages, each of which wakes the coordinator.
+// routineDelay returns how long the report of a repeated success may wait. Such a report changes no
+// vote. It only has to arrive before the vote expires, which takes more than two periods. The delay
+// saves messages, each of which wakes the coordinator.
 func routineDelay(period time.Duration) time.Duration {
 	return min(max(period/10, sendEvery), maxRoutineDelay)
 }
@@ -72,9 +77,11 @@ func (v *Voter) Serve(ctx context.Context, conn grpc.ClientConnInterface) {
 	}
 }
 
-// Vote opens one stream to the coordinator, on which it receives targets and reports results. It returns the error that has ended the
-// stream. Vote must not be called concurrently. An outpost passes its node info as the parameter outpost.
-// Vote calls the function accepted when the coordinator has accepted the stream. Other nodes pass nil for both parameters.
+// Vote opens one stream to the coordinator, on which it receives targets and reports results. It
+// returns the error that has ended the stream. Vote must not be called concurrently. An outpost
+// passes its node info as the parameter outpost.
+// Vote calls the function accepted when the coordinator has accepted the stream. Other nodes pass
+// nil for both parameters.
 func (v *Voter) Vote(ctx context.Context, conn grpc.ClientConnInterface, outpost *spec.NodeInfo, accepted func()) error {
 	ctx, abort := context.WithCancelCause(ctx)
 	defer abort(nil)
@@ -95,13 +102,15 @@ func (v *Voter) Vote(ctx context.Context, conn grpc.ClientConnInterface, outpost
 		return nil
 	})
 	group.Go(func() error { return v.receive(stream, out, accepted) })
-	// Ignore the result of Wait. The group also stores its first error as the cause of ctx, and the next line returns that cause.
+	// Ignore the result of Wait. The group also stores its first error as the cause of ctx, and the
+	// next line returns that cause.
 	_ = group.Wait()
 	return context.Cause(ctx)
 }
 
-// setOutbox installs the outbox of a new stream, or removes the outbox if out is nil. It also resets all handles. A handle is the number by
-// which the coordinator identifies a target, and it is valid only within one stream.
+// setOutbox installs the outbox of a new stream, or removes the outbox if out is nil. It also
+// resets all handles. A handle is the number by which the coordinator identifies a target, and it
+// is valid only within one stream.
 func (v *Voter) setOutbox(out *outbox) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -112,8 +121,9 @@ func (v *Voter) setOutbox(out *outbox) {
 	v.handles = map[uint64]*target{}
 }
 
-// reportLocked queues a report with an attempt and with the node's current result for the target (its vote). It does
-// nothing unless the coordinator has assigned the target on the open stream. The report waits for others for at most the delay.
+// reportLocked queues a report with an attempt and with the node's current result for the target
+// (its vote). It does nothing unless the coordinator has assigned the target on the open stream.
+// The report waits for others for at most the delay.
 func (v *Voter) reportLocked(target *target, attempt *check.Attempt, resent bool, delay time.Duration) {
 	out := v.out
 	if out == nil || target.handle == 0 {
@@ -133,7 +143,8 @@ func (v *Voter) reportLocked(target *target, attempt *check.Attempt, resent bool
 	out.sendWithin(delay)
 }
 
-// awaitDue waits until the outbox must be sent, but at least until the given time. It returns false if ctx ends.
+// awaitDue waits until the outbox must be sent, but at least until the given time. It returns false
+// if ctx ends.
 func (v *Voter) awaitDue(ctx context.Context, out *outbox, earliest time.Time) bool {
 	for ctx.Err() == nil {
 		v.mu.Lock()
@@ -167,15 +178,17 @@ func (v *Voter) send(ctx context.Context, stream agentv1.VoterService_VoteClient
 		for len(reports)+len(trials) > 0 {
 			// The result of a trial may have steps, so it counts as two reports.
 			trialCount := min(len(trials), wire.MaxVoteReports/2)
-			// The reports and the trial results in one message share one limit. With a separate limit for each list, the message could exceed the
-			// size that the coordinator accepts from an outpost.
+			// The reports and the trial results in one message share one limit. With a separate
+			// limit for each list, the message could exceed the size that the coordinator accepts
+			// from an outpost.
 			reportCount := min(len(reports), wire.MaxVoteReports-2*trialCount)
 			now := time.Now()
 			followClock(reports[:reportCount], now)
 			followClock(trials[:trialCount], now)
 			request := wire.VoteRequestToProto(reports[:reportCount], trials[:trialCount], now)
 			if err := stream.Send(request); err != nil {
-				// The stream has failed. The goroutine that calls Recv gets the cause and reports it.
+				// The stream has failed. The goroutine that calls Recv gets the cause and reports
+				// it.
 				return
 			}
 			reports = reports[reportCount:]
@@ -228,8 +241,8 @@ func (v *Voter) assignLocked(update *agentv1.CheckAssignments, listed map[string
 	}
 }
 
-// setCheckLocked adds or updates a check, with the targets that this node probes. A target keeps its vote and its schedule unless the
-// check's settings have changed.
+// setCheckLocked adds or updates a check, with the targets that this node probes. A target keeps
+// its vote and its schedule unless the check's settings have changed.
 func (v *Voter) setCheckLocked(assignment *agentv1.CheckAssignment) {
 	uid := assignment.GetUid()
 	check := v.checks[uid]
@@ -238,7 +251,8 @@ func (v *Voter) setCheckLocked(assignment *agentv1.CheckAssignment) {
 		check = v.newCheckLocked(key, assignment)
 		v.checks[uid] = check
 	}
-	// This map is built for each update and is not stored. Most checks have one target, and a map would almost double their memory.
+	// This map is built for each update and is not stored. Most checks have one target, and a map
+	// would almost double their memory.
 	byURL := map[string]*target{}
 	for _, target := range check.targets {
 		byURL[target.url] = target
@@ -261,9 +275,10 @@ func (v *Voter) setCheckLocked(assignment *agentv1.CheckAssignment) {
 	check.targets = slices.DeleteFunc(check.targets, func(t *target) bool { return t.settings == nil })
 }
 
-// setHandleLocked stores a target's handle, the number by which the coordinator identifies the target on this stream. If the handle is
-// new, the coordinator may not know this node's result for the target (its vote). So setHandleLocked sends the vote again, with the
-// latest attempt that agrees with the vote and with the latest attempt of all.
+// setHandleLocked stores a target's handle, the number by which the coordinator identifies the
+// target on this stream. If the handle is new, the coordinator may not know this node's result for
+// the target (its vote). So setHandleLocked sends the vote again, with the latest attempt that
+// agrees with the vote and with the latest attempt of all.
 func (v *Voter) setHandleLocked(target *target, handle uint64) {
 	if target.handle == handle {
 		return
@@ -290,7 +305,8 @@ func (v *Voter) newCheckLocked(key settingsKey, assignment *agentv1.CheckAssignm
 	return &assignedCheck{settings: shared}
 }
 
-// keyOf returns the key of a check's settings. Checks that differ only in their UIDs and their targets' addresses have the same key.
+// keyOf returns the key of a check's settings. Checks that differ only in their UIDs and their
+// targets' addresses have the same key.
 func keyOf(assignment *agentv1.CheckAssignment) settingsKey {
 	relevant := &agentv1.CheckAssignment{Probe: assignment.GetProbe(), Secrets: assignment.GetSecrets()}
 	// Marshal can't fail, because the message has arrived as protobuf.
@@ -303,7 +319,8 @@ func keyOf(assignment *agentv1.CheckAssignment) settingsKey {
 	return settingsKey{handler: check.HandlerOf(firstURL), digest: sha256.Sum256(encoded)}
 }
 
-// compile prepares a check's settings. If the agent can't read the settings, every attempt gets the outcome "errored".
+// compile prepares a check's settings. If the agent can't read the settings, every attempt gets the
+// outcome "errored".
 func (v *Voter) compile(key settingsKey, assignment *agentv1.CheckAssignment) *settings {
 	probe, err := wire.CheckProbeFromProto(assignment.GetProbe())
 	s := &settings{key: key, probe: probe}
@@ -318,9 +335,9 @@ func (v *Voter) compile(key settingsKey, assignment *agentv1.CheckAssignment) *s
 	return s
 }
 
-// tryLocked runs a trial: a one-time request of the coordinator, which does not affect the regular results
-// for the targets. For each target, it makes an attempt, traces the route, or does both. The coordinator
-// limits the number of trials. ctx is the context of the stream.
+// tryLocked runs a trial: a one-time request of the coordinator, which does not affect the regular
+// results for the targets. For each target, it makes an attempt, traces the route, or does both.
+// The coordinator limits the number of trials. ctx is the context of the stream.
 func (v *Voter) tryLocked(ctx context.Context, trial *agentv1.Trial, out *outbox) {
 	assignment := trial.GetCheck()
 	if assignment == nil || v.ctx.Err() != nil {
@@ -338,8 +355,8 @@ func (v *Voter) tryLocked(ctx context.Context, trial *agentv1.Trial, out *outbox
 			out.sendWithin(0)
 		}
 		v.attempts.Go(func() {
-			// The results can only be sent on this stream, and the next leader does not count this trial against its limit. So the
-			// trial ends with the stream.
+			// The results can only be sent on this stream, and the next leader does not count this
+			// trial against its limit. So the trial ends with the stream.
 			ctx, cancel := context.WithCancel(ctx)
 			defer cancel()
 			defer context.AfterFunc(v.ctx, cancel)()
@@ -362,8 +379,9 @@ func (v *Voter) tryLocked(ctx context.Context, trial *agentv1.Trial, out *outbox
 	}
 }
 
-// attemptForTrial makes one attempt. It returns nil if ctx ends, or if the node is too busy to begin the attempt while the coordinator
-// still waits for it. The coordinator then allows new trials, and these must not queue up in front of the node's checks.
+// attemptForTrial makes one attempt. It returns nil if ctx ends, or if the node is too busy to
+// begin the attempt while the coordinator still waits for it. The coordinator then allows new
+// trials, and these must not queue up in front of the node's checks.
 func (v *Voter) attemptForTrial(ctx context.Context, settings *settings, target *check.Target) *check.Attempt {
 	waiting, cancel := context.WithTimeout(ctx, settings.probe.Timeout+check.TrialMargin)
 	defer cancel()

@@ -1,10 +1,12 @@
-// Package checks runs an agent's side of checks. A [Voter] gets its targets from the coordinator and probes them. It
-// applies the check's thresholds to the attempts, and the result is the node's vote on a target. It reports both the
-// attempts and the votes. It keeps probing while the coordinator is unreachable.
+// Package checks runs an agent's side of checks. A [Voter] gets its targets from the coordinator
+// and probes them. It applies the check's thresholds to the attempts, and the result is the node's
+// vote on a target. It reports both the attempts and the votes. It keeps probing while the
+// coordinator is unreachable.
 //
-// schedule.go starts the attempts, tally.go applies the thresholds, flaky.go counts scattered failures, and stream.go
-// talks to the coordinator. Package handler makes the attempts. A Voter shares no queue, limit or stream with the
-// probes of pods, so targets that don't respond can't delay these probes.
+// schedule.go starts the attempts, tally.go applies the thresholds, flaky.go counts scattered
+// failures, and stream.go talks to the coordinator. Package handler makes the attempts. A Voter
+// shares no queue, limit or stream with the probes of pods, so targets that don't respond can't
+// delay these probes.
 package checks
 
 import (
@@ -26,22 +28,27 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// MaxInFlight is the usual limit of concurrent attempts. It keeps 4,096 targets on schedule, even if each attempt lasts a whole period.
+// MaxInFlight is the usual limit of concurrent attempts. It keeps 4,096 targets on schedule, even
+// if each attempt lasts a whole period.
 const MaxInFlight = 4096
 
-// AttemptFunc makes one attempt at a target. It is called concurrently, and must return soon after ctx ends.
+// AttemptFunc makes one attempt at a target. It is called concurrently, and must return soon after
+// ctx ends.
 type AttemptFunc func(ctx context.Context, target *check.Target) *check.Attempt
 
 // Config configures a Voter.
 type Config struct {
-	// Compile prepares the attempts of all checks with the same settings. secrets has the values of Secrets by "NAME/KEY".
+	// Compile prepares the attempts of all checks with the same settings. secrets has the values of
+	// Secrets by "NAME/KEY".
 	Compile func(handler spec.CheckHandler, probe *check.Probe, secrets map[string][]byte) AttemptFunc
-	// FindRoute finds the routers on the way to an address of a target. The function must limit its own concurrency. It may be nil if the
-	// node does not offer route traces to the coordinator (spec.NodeInfo.CheckTrace).
+	// FindRoute finds the routers on the way to an address of a target. The function must limit its
+	// own concurrency. It may be nil if the node does not offer route traces to the coordinator
+	// (spec.NodeInfo.CheckTrace).
 	FindRoute func(ctx context.Context, target *check.Target, address string) *check.Path
 	// MaxInFlight limits the number of concurrent attempts. Further attempts start late.
 	MaxInFlight int
-	// Seed makes the schedule of each target repeatable, for simulations. If Seed is 0, the schedule is random.
+	// Seed makes the schedule of each target repeatable, for simulations. If Seed is 0, the
+	// schedule is random.
 	Seed uint64
 	Log  *slog.Logger
 }
@@ -80,8 +87,8 @@ type assignedCheck struct {
 	targets []*target
 }
 
-// settings is the compiled form of a check's probe settings and Secrets. It takes more memory than a target, so all
-// checks with equal settings (the same settingsKey) share one value.
+// settings is the compiled form of a check's probe settings and Secrets. It takes more memory than
+// a target, so all checks with equal settings (the same settingsKey) share one value.
 type settings struct {
 	key     settingsKey
 	probe   check.Probe
@@ -95,24 +102,29 @@ type settingsKey struct {
 	digest  [sha256.Size]byte
 }
 
-// target is one URL of a check. Voter.mu guards it, except for url and parsed, which never change. It has three states:
+// target is one URL of a check. Voter.mu guards it, except for url and parsed, which never change.
+// It has three states:
 //
 //	queued   The wheel has the target, and its next attempt starts at the time due.
 //	running  An attempt runs or waits for its slots. No second attempt starts. Voter.record queues the target again.
 //	removed  settings is nil. No attempt starts, and the result of a running one is dropped.
 type target struct {
-	// settings becomes nil when the target is removed, which releases the check's Secrets. The timer wheel keeps a removed target until
-	// its next attempt is due, and the Secrets must not stay in memory that long.
+	// settings becomes nil when the target is removed, which releases the check's Secrets. The
+	// timer wheel keeps a removed target until its next attempt is due, and the Secrets must not
+	// stay in memory that long.
 	settings *settings
 	url      string
 	parsed   check.Target
-	// handle is the number by which the coordinator identifies the target on the open stream. It is 0 until the coordinator assigns one.
+	// handle is the number by which the coordinator identifies the target on the open stream. It is
+	// 0 until the coordinator assigns one.
 	handle uint64
-	// phase is a random offset of the target's schedule, below two periods; see placeInPeriod. It spreads the attempts of all targets.
+	// phase is a random offset of the target's schedule, below two periods; see placeInPeriod. It
+	// spreads the attempts of all targets.
 	phase   time.Duration
 	due     time.Duration
 	running bool
-	// awaited is true if the coordinator waits for the next attempt, so its result must be sent at once.
+	// awaited is true if the coordinator waits for the next attempt, so its result must be sent at
+	// once.
 	awaited bool
 	tally
 }
@@ -172,7 +184,8 @@ func (v *Voter) record(target *target, attempt *check.Attempt) {
 	if target.settings == nil || attempt == nil {
 		return
 	}
-	// Only trials show the steps. In a vote, they would cost memory on the coordinator for each target and node.
+	// Only trials show the steps. In a vote, they would cost memory on the coordinator for each
+	// target and node.
 	attempt.Steps = nil
 	before := target.tally
 	probe := &target.settings.probe
@@ -194,10 +207,11 @@ func (v *Voter) record(target *target, attempt *check.Attempt) {
 	target.awaited = false
 }
 
-// slotsOf returns how many units of the semaphore v.slots an attempt must acquire before it starts. An attempt needs
-// one slot for each address that it probes. If a check probes all addresses of a name, their number is known only
-// after the DNS lookup. Waiting for more slots at that point would use up the attempt's timeout. So such an attempt
-// acquires the maximum first, and releases the unused slots later.
+// slotsOf returns how many units of the semaphore v.slots an attempt must acquire before it starts.
+// An attempt needs one slot for each address that it probes. If a check probes all addresses of a
+// name, their number is known only after the DNS lookup. Waiting for more slots at that point would
+// use up the attempt's timeout. So such an attempt acquires the maximum first, and releases the
+// unused slots later.
 func (v *Voter) slotsOf(settings *settings) int {
 	if settings.probe.Addresses == check.AllAddresses {
 		return min(handler.MaxAddresses, v.cfg.MaxInFlight)

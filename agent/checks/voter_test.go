@@ -118,7 +118,8 @@ func (f *fixture) Vote(call agentv1.VoterService_VoteServer) error {
 	}
 }
 
-// assignment returns a check with default settings and the hosts t0, t1 and so on. Their handles count from firstHandle.
+// assignment returns a check with default settings and the hosts t0, t1 and so on. Their handles
+// count from firstHandle.
 func assignment(uid string, targets int, firstHandle uint64, urgent bool) *agentv1.CheckAssignment {
 	var c check.Check
 	check.Default(&c)
@@ -139,7 +140,8 @@ func (f *fixture) assignAll(checks ...*agentv1.CheckAssignment) {
 	f.assign(&agentv1.CheckAssignments{Full: true, Checks: checks})
 }
 
-// after lets time pass, and returns the reports that have arrived as "HANDLE:VOTE:OUTCOME". A resent report has a "*".
+// after lets time pass, and returns the reports that have arrived as "HANDLE:VOTE:OUTCOME". A
+// resent report has a "*".
 func (f *fixture) after(d time.Duration) string {
 	time.Sleep(d)
 	synctest.Wait()
@@ -169,7 +171,8 @@ func (f *fixture) trigger(handle uint64) {
 	f.out <- &agentv1.VoteResponse{Message: &agentv1.VoteResponse_Trigger{Trigger: &agentv1.Trigger{Handles: []uint64{handle, 999}}}}
 }
 
-// settle waits until t0 has just had a scheduled attempt, so that the next one is almost a period away.
+// settle waits until t0 has just had a scheduled attempt, so that the next one is almost a period
+// away.
 func (f *fixture) settle() {
 	for n := f.count("t0"); f.count("t0") == n; {
 		time.Sleep(100 * time.Millisecond)
@@ -456,7 +459,8 @@ func TestTrialEndsWhenTheCoordinatorNoLongerCountsIt(t *testing.T) {
 				t.Errorf("%d attempts have begun and %d still run, want 2 and 1", len(f.attempts), f.running)
 			}
 		})
-		// The end of the stream cancels the attempts one after another. So a waiting one may still get the free slot, and end at once.
+		// The end of the stream cancels the attempts one after another. So a waiting one may still
+		// get the free slot, and end at once.
 		f.out <- nil
 		synctest.Wait()
 		f.locked(func() {

@@ -21,21 +21,24 @@ import (
 
 // These limits apply to each client address, so that one pod can't overload the server.
 const (
-	// clientRate limits the queries per second, and is also the size of a burst. Further queries are dropped. Answering at this rate
-	// takes about a tenth of a core.
+	// clientRate limits the queries per second, and is also the size of a burst. Further queries
+	// are dropped. Answering at this rate takes about a tenth of a core.
 	clientRate = 5000
-	// muteTime is how long the kernel drops all UDP queries of an address that has exceeded clientRate.
+	// muteTime is how long the kernel drops all UDP queries of an address that has exceeded
+	// clientRate.
 	muteTime = 100 * time.Millisecond
-	// receiveBuffer is the size of the UDP socket's buffer in bytes. If a client floods the server, the buffer must store its queries until
-	// the server tells the kernel to drop that client's packets.
+	// receiveBuffer is the size of the UDP socket's buffer in bytes. If a client floods the server,
+	// the buffer must store its queries until the server tells the kernel to drop that client's
+	// packets.
 	receiveBuffer = 4 << 20
-	// clientForwards limits the queries that wait for an upstream resolver. Further ones get SERVFAIL. The value is dnsmasq's default
-	// for a whole machine.
+	// clientForwards limits the queries that wait for an upstream resolver. Further ones get
+	// SERVFAIL. The value is dnsmasq's default for a whole machine.
 	clientForwards = 150
-	// clientConns limits the TCP connections of one client. At the limit, a new connection replaces the oldest one.
+	// clientConns limits the TCP connections of one client. At the limit, a new connection replaces
+	// the oldest one.
 	clientConns = 50
-	// maxClients limits the number of client addresses whose usage the server tracks. At the limit, the server
-	// forgets the address whose last query is the oldest.
+	// maxClients limits the number of client addresses whose usage the server tracks. At the limit,
+	// the server forgets the address whose last query is the oldest.
 	maxClients = 4096
 	// reportInterval is the minimum time between two calls of Config.Throttled for one address.
 	reportInterval = 10 * time.Second
@@ -64,8 +67,9 @@ func (s *Server) client(from net.Addr) *client {
 			addr: addr, queries: rate.NewLimiter(clientRate, clientRate), forwards: semaphore.NewWeighted(clientForwards),
 			conns: connlimit.Limit{Total: clientConns, PerConn: 1}, report: rate.Sometimes{Interval: reportInterval},
 		}
-		// If a client's first two queries arrive at the same time, each creates an entry, and the second entry replaces the first. This race is
-		// accepted, because it only leaves one query uncounted by the rate limit.
+		// If a client's first two queries arrive at the same time, each creates an entry, and the
+		// second entry replaces the first. This race is accepted, because it only leaves one query
+		// uncounted by the rate limit.
 		s.clients.Add(addr, c)
 	}
 	return c
@@ -77,8 +81,8 @@ func (s *Server) throttled(c *client, format string, limit int) {
 	}
 }
 
-// admit counts a query against its client's rate limit, and reports whether the server should answer it. The parameter udp is the socket
-// on which the query arrived, or nil for a TCP query.
+// admit counts a query against its client's rate limit, and reports whether the server should
+// answer it. The parameter udp is the socket on which the query arrived, or nil for a TCP query.
 func (s *Server) admit(from net.Addr, udp *net.UDPConn) bool {
 	c := s.client(from)
 	if c == nil {
@@ -94,11 +98,11 @@ func (s *Server) admit(from net.Addr, udp *net.UDPConn) bool {
 	return false
 }
 
-// mute sets a socket filter, so that the kernel drops all packets from the given address for muteTime. If the
-// parameter on is false, mute lets these packets pass again.
+// mute sets a socket filter, so that the kernel drops all packets from the given address for
+// muteTime. If the parameter on is false, mute lets these packets pass again.
 //
-// The filter is needed because a pod can send faster than the server reads. Such a pod would otherwise
-// fill the socket's buffer, which all clients share.
+// The filter is needed because a pod can send faster than the server reads. Such a pod would
+// otherwise fill the socket's buffer, which all clients share.
 func (s *Server) mute(conn *net.UDPConn, from [4]byte, on bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -117,7 +121,8 @@ func (s *Server) mute(conn *net.UDPConn, from [4]byte, on bool) {
 	}
 	// Assemble fails only for invalid instructions, and these instructions are valid.
 	filter, _ := bpf.Assemble(append(program, bpf.RetConstant{Val: math.MaxUint32}))
-	// Ignore an error. Without the filter, reader.ReadUDP still drops the queries that exceed the limit.
+	// Ignore an error. Without the filter, reader.ReadUDP still drops the queries that exceed the
+	// limit.
 	_ = ipv4.NewPacketConn(conn).SetBPF(filter)
 }
 
@@ -130,7 +135,8 @@ type reader struct {
 func (r reader) ReadUDP(conn *net.UDPConn, timeout time.Duration) ([]byte, *dns.SessionUDP, error) {
 	query, from, err := r.Reader.ReadUDP(conn, timeout)
 	if err == nil && !r.server.admit(from.RemoteAddr(), conn) {
-		// Drop the query by returning an empty packet. dns.Server ignores such a packet, and reuses its buffer.
+		// Drop the query by returning an empty packet. dns.Server ignores such a packet, and reuses
+		// its buffer.
 		query = query[:0]
 	}
 	return query, from, err
@@ -145,7 +151,8 @@ func (r reader) ReadTCP(conn net.Conn, timeout time.Duration) ([]byte, error) {
 	return query, err
 }
 
-// lookUp answers a query for a name outside the cluster. It fails with errThrottled if too many queries wait for a resolver.
+// lookUp answers a query for a name outside the cluster. It fails with errThrottled if too many
+// queries wait for a resolver.
 func (s *Server) lookUp(ctx context.Context, c *client, question *dns.Msg) (*dns.Msg, error) {
 	if answer := s.forward.cached(question); answer != nil {
 		return answer, nil

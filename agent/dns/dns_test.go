@@ -376,7 +376,8 @@ func startWithUpstream(
 	return r
 }
 
-// checkStops runs the callback with the address of a server, and checks that the server then shuts down.
+// checkStops runs the callback with the address of a server, and checks that the server then shuts
+// down.
 func checkStops(t *testing.T, exchange func(context.Context, *dns.Msg, string, string) (*dns.Msg, error), use func(at string)) {
 	t.Helper()
 	r := startWithUpstream(t, 0, exchange)
@@ -561,7 +562,8 @@ func TestDisallowedClientsGetNoResponse(t *testing.T) {
 	}
 }
 
-// resolvers returns a forwarder that uses fake upstream resolvers. The second result records each query that the forwarder sends.
+// resolvers returns a forwarder that uses fake upstream resolvers. The second result records each
+// query that the forwarder sends.
 // The third is the forwarder's clock, which the test can set.
 func resolvers(t *testing.T, file string, answers map[string]func(*dns.Msg, string) (*dns.Msg, error)) (*forwarder, *[]string, *time.Time) {
 	t.Helper()

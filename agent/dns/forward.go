@@ -19,11 +19,11 @@ const (
 	upstreamTimeout = 2 * time.Second
 	// maxCache limits the number of cached responses.
 	maxCache = 4096
-	// maxCachedBytes limits the size of a cached response. Without it, a pod could query a domain that its owner controls, and fill the
-	// cache with 256 MiB (maxCache responses of 64 KiB each).
+	// maxCachedBytes limits the size of a cached response. Without it, a pod could query a domain
+	// that its owner controls, and fill the cache with 256 MiB (maxCache responses of 64 KiB each).
 	maxCachedBytes = 4096
-	// maxTTL limits how long a response with records is cached. maxNegativeTTL limits how long a response is
-	// cached that says that the name or record does not exist.
+	// maxTTL limits how long a response with records is cached. maxNegativeTTL limits how long a
+	// response is cached that says that the name or record does not exist.
 	maxTTL, maxNegativeTTL = 5 * time.Minute, 30 * time.Second
 	// reloadInterval is how often resolv.conf is checked for changes.
 	reloadInterval = 5 * time.Second
@@ -52,7 +52,8 @@ type forwarder struct {
 type cacheKey struct {
 	name  string
 	qtype uint16
-	// dnssecOK and checkingDisabled are the DNSSEC flags DO and CD of the query. They are part of the key, because they affect the response.
+	// dnssecOK and checkingDisabled are the DNSSEC flags DO and CD of the query. They are part of
+	// the key, because they affect the response.
 	dnssecOK, checkingDisabled bool
 }
 
@@ -74,13 +75,15 @@ func exchange(ctx context.Context, m *dns.Msg, network, server string) (*dns.Msg
 		return nil, err
 	}
 	defer conn.Close()
-	// dns.Client honors the context's deadline, but ignores cancellation. Closing the connection interrupts it.
+	// dns.Client honors the context's deadline, but ignores cancellation. Closing the connection
+	// interrupts it.
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
 	answer, _, err := client.ExchangeWithConnContext(ctx, m, conn)
 	return answer, err
 }
 
-// exclude removes this server's own address from the upstream resolvers, which prevents a forwarding loop.
+// exclude removes this server's own address from the upstream resolvers, which prevents a
+// forwarding loop.
 func (f *forwarder) exclude(own netip.AddrPort) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -9,13 +9,14 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// maxLinkBytes limits the total size of the Service environment variables in a container. It is enough for about 120 Services. Without a
-// limit, many Services could make the environment so large that starting a program fails with E2BIG. Kubernetes has that problem.
+// maxLinkBytes limits the total size of the Service environment variables in a container. It is
+// enough for about 120 Services. Without a limit, many Services could make the environment so large
+// that starting a program fails with E2BIG. Kubernetes has that problem.
 const maxLinkBytes = 32 << 10
 
-// ServiceLinks returns the environment variables for the Services of a namespace, as "NAME=value". It adds Services in the order
-// of their names, and stops before the total size exceeds 32 KiB. The second result reports whether Update has received the full
-// list of Services yet.
+// ServiceLinks returns the environment variables for the Services of a namespace, as "NAME=value".
+// It adds Services in the order of their names, and stops before the total size exceeds 32 KiB. The
+// second result reports whether Update has received the full list of Services yet.
 func (n *Names) ServiceLinks(namespace string) (links []string, known bool) {
 	n.mu.RLock()
 	defer n.mu.RUnlock()
@@ -33,8 +34,9 @@ func (n *Names) ServiceLinks(namespace string) (links []string, known bool) {
 
 func variableName(label string) string { return strings.ToUpper(strings.ReplaceAll(label, "-", "_")) }
 
-// serviceLinks returns the environment variables that the kubelet would set for a Service. A Service without a working cluster IP
-// gets only the NAME_SERVICE_* variables. They then contain the Service's DNS name and the ports of its pods.
+// serviceLinks returns the environment variables that the kubelet would set for a Service. A
+// Service without a working cluster IP gets only the NAME_SERVICE_* variables. They then contain
+// the Service's DNS name and the ports of its pods.
 func serviceLinks(namespace, service string, r *spec.ServiceRoute, virtual bool) (links []string) {
 	if len(r.Ports) == 0 {
 		return nil

@@ -1,8 +1,10 @@
-// Package dns is the DNS server for a node's pods. [Server] answers queries for the cluster domain itself, and forwards all
-// others to the node's resolvers. The type [Names] stores the cluster's Services, and keeps them while the coordinator is
-// unreachable. The package daemon runs the server in its own process.
+// Package dns is the DNS server for a node's pods. [Server] answers queries for the cluster domain
+// itself, and forwards all others to the node's resolvers. The type [Names] stores the cluster's
+// Services, and keeps them while the coordinator is unreachable. The package daemon runs the server
+// in its own process.
 //
-// These names exist below cluster.local, as in Kubernetes' DNS specification and with CoreDNS' usual settings:
+// These names exist below cluster.local, as in Kubernetes' DNS specification and with CoreDNS'
+// usual settings:
 //
 //	NAME.NAMESPACE.svc                  a Service's cluster IP, or its ready pods if it has no working cluster IP
 //	HOST.NAME.NAMESPACE.svc             one pod of the Service, by its host name or by its address with dashes
@@ -10,7 +12,8 @@
 //	A-B-C-D.NAMESPACE.pod               the address A.B.C.D, even if no pod has it
 //	dns-version                         the version of the specification, as a TXT record
 //
-// The package also generates a pod's resolv.conf (resolv.go) and its Service environment variables (links.go).
+// The package also generates a pod's resolv.conf (resolv.go) and its Service environment variables
+// (links.go).
 package dns
 
 import (
@@ -31,7 +34,8 @@ const (
 	pods     = "pod." + zone
 	// versionName has a TXT record with the version of Kubernetes' DNS specification.
 	versionName, specVersion = "dns-version." + zone, "1.1.0"
-	// ttl is the TTL of cluster records in seconds. It is short so that clients quickly stop using a pod that is no longer ready.
+	// ttl is the TTL of cluster records in seconds. It is short so that clients quickly stop using
+	// a pod that is no longer ready.
 	ttl = 1
 )
 
@@ -46,14 +50,17 @@ type Names struct {
 	all map[string]map[string]*spec.ServiceRoute
 	// hosts maps addresses to names, for PTR queries. A pod has a name in each of its Services.
 	hosts map[netip.Addr][]string
-	// pending contains the Services that have changed since the last call of Take. A nil value means that the Service was deleted.
+	// pending contains the Services that have changed since the last call of Take. A nil value
+	// means that the Service was deleted.
 	pending map[spec.ObjectName]*spec.ServiceRoute
-	// replaced is true if a full list has replaced all Services since the last call of Take. Take then returns all Services.
+	// replaced is true if a full list has replaced all Services since the last call of Take. Take
+	// then returns all Services.
 	replaced bool
 	changed  chan struct{}
 }
 
-// NewNames returns an empty Names. Queries fail with SERVFAIL until Update has received the full list of Services.
+// NewNames returns an empty Names. Queries fail with SERVFAIL until Update has received the full
+// list of Services.
 func NewNames() *Names {
 	return &Names{
 		all: map[string]map[string]*spec.ServiceRoute{}, hosts: map[netip.Addr][]string{},
@@ -61,8 +68,8 @@ func NewNames() *Names {
 	}
 }
 
-// SetVirtual sets whether cluster IPs work on this node. If they do not, the name of each Service resolves to
-// the addresses of its pods, as for a headless Service.
+// SetVirtual sets whether cluster IPs work on this node. If they do not, the name of each Service
+// resolves to the addresses of its pods, as for a headless Service.
 func (n *Names) SetVirtual(works bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -70,7 +77,8 @@ func (n *Names) SetVirtual(works bool) {
 	wake.Notify(n.changed)
 }
 
-// Update adds, replaces or removes the Services in u. Its cost does not depend on the number of other Services.
+// Update adds, replaces or removes the Services in u. Its cost does not depend on the number of
+// other Services.
 func (n *Names) Update(u spec.ServiceUpdate) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -151,8 +159,8 @@ func dashed(s string) string {
 // inClusterDomain reports whether a lower-case name is in the cluster domain.
 func inClusterDomain(name string) bool { return name == zone || strings.HasSuffix(name, "."+zone) }
 
-// answer fills in the reply to a query in the cluster domain. It shuffles the records to balance load, because many clients use
-// only the first address.
+// answer fills in the reply to a query in the cluster domain. It shuffles the records to balance
+// load, because many clients use only the first address.
 func (n *Names) answer(q dns.Question, reply *dns.Msg, shuffle func(n int, swap func(i, j int))) {
 	n.mu.RLock()
 	defer n.mu.RUnlock()
@@ -178,13 +186,15 @@ func (n *Names) answer(q dns.Question, reply *dns.Msg, shuffle func(n int, swap 
 	}
 }
 
-// lookupResult is the data for one DNS name. It has no records if the name is only a parent of other names, like svc.cluster.local.
+// lookupResult is the data for one DNS name. It has no records if the name is only a parent of
+// other names, like svc.cluster.local.
 type lookupResult struct {
 	// service is the Service's full DNS name.
 	service string
 	// alias is the target of an ExternalName Service.
 	alias string
-	// virtual is true if the Service has a working cluster IP. SRV records then point to the Service itself instead of its pods.
+	// virtual is true if the Service has a working cluster IP. SRV records then point to the
+	// Service itself instead of its pods.
 	virtual bool
 	// addresses is the data for A and AAAA records.
 	addresses []spec.Endpoint
@@ -219,8 +229,9 @@ func (n *Names) lookupLocked(name string) (lookupResult, bool) {
 	f := lookupResult{service: service + "." + namespace + "." + services, alias: route.ExternalName}
 	f.virtual = n.virtual && route.ClusterIP.IsValid()
 	endpoints := route.Endpoints
-	// If a Service has no ready pod, use its terminating pods. The Service proxy has the same rule, and DNS does the proxy's job on nodes
-	// where cluster IPs don't work. Headless Services are not affected, because their list of terminating endpoints is always empty.
+	// If a Service has no ready pod, use its terminating pods. The Service proxy has the same rule,
+	// and DNS does the proxy's job on nodes where cluster IPs don't work. Headless Services are not
+	// affected, because their list of terminating endpoints is always empty.
 	if len(endpoints) == 0 {
 		endpoints = route.Terminating
 	}
@@ -237,8 +248,8 @@ func (n *Names) lookupLocked(name string) (lookupResult, bool) {
 		// The name of a headless Service exists only while it has a ready pod.
 		return f, len(endpoints) > 0 || route.ClusterIP.IsValid() || f.alias != ""
 	case 1:
-		// A name such as _tcp.SERVICE has no DNS records. It exists only if there is an SRV name below it, such as
-		// _http._tcp.SERVICE.
+		// A name such as _tcp.SERVICE has no DNS records. It exists only if there is an SRV name
+		// below it, such as _http._tcp.SERVICE.
 		if protocol, ok := strings.CutPrefix(host[0], "_"); ok {
 			return f, len(portsOf(endpoints, func(p spec.EndpointPort) bool { return p.Name != "" && strings.EqualFold(p.Protocol, protocol) })) > 0
 		}
@@ -268,8 +279,9 @@ func (n *Names) lookupLocked(name string) (lookupResult, bool) {
 	return lookupResult{}, false
 }
 
-// lookupPod resolves a name such as 10-0-0-1.NAMESPACE.pod.cluster.local, given the labels before "pod". It reads the address from the
-// first label, and does not check that a pod has this address. CoreDNS does the same with the setting "pods insecure".
+// lookupPod resolves a name such as 10-0-0-1.NAMESPACE.pod.cluster.local, given the labels before
+// "pod". It reads the address from the first label, and does not check that a pod has this address.
+// CoreDNS does the same with the setting "pods insecure".
 func lookupPod(labels []string) (lookupResult, bool) {
 	for _, separator := range []string{".", ":"} {
 		if ip, err := netip.ParseAddr(strings.ReplaceAll(labels[0], "-", separator)); err == nil && len(labels) == 2 {
@@ -343,8 +355,9 @@ func (f *lookupResult) records(q dns.Question, shuffle func(n int, swap func(i, 
 	return answer, extra
 }
 
-// hostNames returns the DNS names of the Service or the endpoints that have the given address. Programs use only the first name. Names that
-// start with a host name (web-0) therefore come before names that start with an address (10-0-0-1).
+// hostNames returns the DNS names of the Service or the endpoints that have the given address.
+// Programs use only the first name. Names that start with a host name (web-0) therefore come before
+// names that start with an address (10-0-0-1).
 func (n *Names) hostNames(ip netip.Addr) []string {
 	n.mu.RLock()
 	defer n.mu.RUnlock()

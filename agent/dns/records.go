@@ -2,10 +2,12 @@ package dns
 
 import "github.com/musterhq/muster/internal/model/spec"
 
-// Records is a message that copies Services from one [Names] value to another. Processes of different versions exchange it as JSON, so the
-// fields of Records and of spec.ServiceRoute must keep their names and types.
+// Records is a message that copies Services from one [Names] value to another. Processes of
+// different versions exchange it as JSON, so the fields of Records and of spec.ServiceRoute must
+// keep their names and types.
 type Records struct {
-	// Full is true if Services lists every Service. If it is false, Services lists only the Services that have changed.
+	// Full is true if Services lists every Service. If it is false, Services lists only the
+	// Services that have changed.
 	Full bool `json:"Full"`
 	// Virtual is true if cluster IPs work on the node.
 	Virtual  bool      `json:"Virtual"`
@@ -21,8 +23,9 @@ type Service struct {
 // Changed returns a channel that is notified by Update and SetVirtual.
 func (n *Names) Changed() <-chan struct{} { return n.changed }
 
-// Take returns the changes that Update has made since the last call of Take. If the parameter all is true, Take returns every Service
-// instead. It returns nil until n has received the full list of Services.
+// Take returns the changes that Update has made since the last call of Take. If the parameter all
+// is true, Take returns every Service instead. It returns nil until n has received the full list of
+// Services.
 func (n *Names) Take(all bool) *Records {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -46,7 +49,8 @@ func (n *Names) Take(all bool) *Records {
 	return r
 }
 
-// Apply stores the Services in r, which Take has returned for another [Names] value. It does nothing if r is nil.
+// Apply stores the Services in r, which Take has returned for another [Names] value. It does
+// nothing if r is nil.
 func (n *Names) Apply(r *Records) {
 	if r == nil {
 		return

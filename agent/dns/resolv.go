@@ -7,14 +7,15 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// maxDomain limits the length of a search domain in bytes. Some versions of glibc abort the program if a search domain is longer.
+// maxDomain limits the length of a search domain in bytes. Some versions of glibc abort the program
+// if a search domain is longer.
 const maxDomain = 253
 
 // resolv is the part of a resolv.conf that the kubelet passes to pods.
 type resolv struct{ servers, searches, options []string }
 
-// parseResolv reads a resolv.conf as the kubelet does. If there are several "search" lines, only the last one is used. Lines
-// that start with "domain" or "sortlist" are ignored.
+// parseResolv reads a resolv.conf as the kubelet does. If there are several "search" lines, only
+// the last one is used. Lines that start with "domain" or "sortlist" are ignored.
 func parseResolv(text string) (r resolv) {
 	for line := range strings.Lines(text) {
 		switch words := strings.Fields(line); {
@@ -23,8 +24,9 @@ func parseResolv(text string) (r resolv) {
 		case len(words) > 0 && words[0] == "search":
 			r.searches = nil
 			for _, domain := range words[1:] {
-				// Skip the search domain ".", which systemd-resolved writes. With that domain, programs that use the C library
-				// musl 1.2.3 can't resolve names outside the cluster.
+				// Skip the search domain ".", which systemd-resolved writes. With that domain,
+				// programs that use the C library musl 1.2.3 can't resolve names outside the
+				// cluster.
 				if domain != "." {
 					r.searches = append(r.searches, strings.TrimSuffix(domain, "."))
 				}
@@ -44,11 +46,12 @@ func (r *resolv) setOption(option string) {
 	r.options = append(slices.DeleteFunc(r.options, func(o string) bool { return strings.HasPrefix(o+":", name+":") }), option)
 }
 
-// ResolvConf returns the content of a pod's /etc/resolv.conf. The result named omitted lists the name servers and search domains that
-// were left out because they exceed Kubernetes' limits.
+// ResolvConf returns the content of a pod's /etc/resolv.conf. The result named omitted lists the
+// name servers and search domains that were left out because they exceed Kubernetes' limits.
 //
-// The argument server is the IP address of the cluster's DNS server. Pass "" if that server does not listen on port 53, because
-// resolv.conf cannot specify a port. The pod then gets the node's resolvers. The argument node is the content of the node's resolv.conf.
+// The argument server is the IP address of the cluster's DNS server. Pass "" if that server does
+// not listen on port 53, because resolv.conf cannot specify a port. The pod then gets the node's
+// resolvers. The argument node is the content of the node's resolv.conf.
 func ResolvConf(p *spec.Pod, server, node string) (text string, omitted []string) {
 	r := parseResolv(node)
 	switch {

@@ -9,7 +9,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// systemd-resolved 252 writes "search ." if the machine has no domain. With that entry after others, musl 1.2.3 finds no outside name.
+// systemd-resolved 252 writes "search ." if the machine has no domain. With that entry after
+// others, musl 1.2.3 finds no outside name.
 // The kubelet drops it too (Kubernetes issue 112135).
 func TestResolvConfDropsTheRootFromTheNodesSearchList(t *testing.T) {
 	p := &spec.Pod{Meta: spec.Meta{Namespace: "shop"}, Spec: &spec.PodSpec{DNSPolicy: spec.DNSClusterFirst}}

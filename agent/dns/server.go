@@ -21,17 +21,19 @@ import (
 const (
 	// Port is the standard DNS port.
 	Port = 53
-	// maxForwards limits how many queries, from all clients together, may wait for an upstream resolver. Further queries get SERVFAIL. Queries
-	// for cluster names or cached names are not affected. See clients.go for the limits of one client.
+	// maxForwards limits how many queries, from all clients together, may wait for an upstream
+	// resolver. Further queries get SERVFAIL. Queries for cluster names or cached names are not
+	// affected. See clients.go for the limits of one client.
 	maxForwards = 1024
-	// drainTime is how long a stopping server may take to answer the queries that it has read. A longer wait would
-	// be useless, because clients give up after this time.
+	// drainTime is how long a stopping server may take to answer the queries that it has read. A
+	// longer wait would be useless, because clients give up after this time.
 	drainTime = 5 * time.Second
 	// maxUDP is the largest UDP response in bytes. This size avoids IP fragmentation.
 	maxUDP = 1232
 	// tcpIdle is the read and write timeout of a TCP connection.
 	tcpIdle = 10 * time.Second
-	// maxConns limits the TCP connections of all clients together. This limits memory, because each connection can buffer a query of 64 KiB.
+	// maxConns limits the TCP connections of all clients together. This limits memory, because each
+	// connection can buffer a query of 64 KiB.
 	maxConns = 200
 	// maxQueries limits the queries on one TCP connection.
 	maxQueries = 128
@@ -39,9 +41,11 @@ const (
 
 // Config configures a Server.
 type Config struct {
-	// Allow reports whether a client may send queries. Queries from other clients are dropped. If Allow is nil, all clients are allowed.
+	// Allow reports whether a client may send queries. Queries from other clients are dropped. If
+	// Allow is nil, all clients are allowed.
 	Allow func(netip.Addr) bool
-	// Throttled, if set, is called when a client has sent too many queries. message describes the limit to the user.
+	// Throttled, if set, is called when a client has sent too many queries. message describes the
+	// limit to the user.
 	Throttled func(client netip.Addr, message string)
 	// Resolv is the file that lists the upstream resolvers. The default is /etc/resolv.conf.
 	Resolv string
@@ -70,13 +74,15 @@ func New(cfg Config, names *Names) *Server {
 	}
 }
 
-// Serve answers queries on two IPv4 sockets until ctx is done. It then stops reading from them, finishes its queries and TCP
-// connections within 5 s, and closes the sockets. No query is lost if another process serves the same sockets.
+// Serve answers queries on two IPv4 sockets until ctx is done. It then stops reading from them,
+// finishes its queries and TCP connections within 5 s, and closes the sockets. No query is lost if
+// another process serves the same sockets.
 func (s *Server) Serve(ctx context.Context, packets *net.UDPConn, conns net.Listener) error {
 	s.forward.exclude(packets.LocalAddr().(*net.UDPAddr).AddrPort())
 	_ = packets.SetReadBuffer(receiveBuffer) // the kernel limits the size to net.core.rmem_max
-	// This socket may come from an earlier server process, whose socket filter still drops the packets of some clients (see mute). So reset
-	// the filter. The earlier server may set the filter again while it stops, so reset it once more after drainTime.
+	// This socket may come from an earlier server process, whose socket filter still drops the
+	// packets of some clients (see mute). So reset the filter. The earlier server may set the
+	// filter again while it stops, so reset it once more after drainTime.
 	resetFilter := func() { s.mute(packets, [4]byte{}, false) }
 	resetFilter()
 	defer time.AfterFunc(drainTime, resetFilter).Stop()
@@ -85,7 +91,8 @@ func (s *Server) Serve(ctx context.Context, packets *net.UDPConn, conns net.List
 	defer abort()
 	g, ctx := errgroup.WithContext(ctx)
 	context.AfterFunc(ctx, func() {
-		// Close only the listener. dns.Server.Shutdown would also drop the connections whose query has not arrived yet.
+		// Close only the listener. dns.Server.Shutdown would also drop the connections whose query
+		// has not arrived yet.
 		conns.Close()
 		time.AfterFunc(s.drain, abort)
 	})
@@ -109,8 +116,9 @@ func (s *Server) Serve(ctx context.Context, packets *net.UDPConn, conns net.List
 	return g.Wait()
 }
 
-// listener prevents a client that does not read from blocking the shutdown. It closes a connection when a write times out, and
-// closes all connections when its context is done. By itself, dns.Server has no write timeout and would wait for such a client.
+// listener prevents a client that does not read from blocking the shutdown. It closes a connection
+// when a write times out, and closes all connections when its context is done. By itself,
+// dns.Server has no write timeout and would wait for such a client.
 type listener struct {
 	net.Listener
 	until context.Context
@@ -133,7 +141,8 @@ func (c *conn) Write(answer []byte) (int, error) {
 	_ = c.SetWriteDeadline(time.Now().Add(tcpIdle))
 	n, err := c.Conn.Write(answer)
 	if err != nil {
-		// Close the connection. After a partial write, the client could not find the start of the next message.
+		// Close the connection. After a partial write, the client could not find the start of the
+		// next message.
 		c.Close()
 	}
 	return n, err
@@ -166,7 +175,8 @@ func (s *Server) answer(ctx context.Context, w dns.ResponseWriter, question *dns
 	s.write(w, question, reply)
 }
 
-// resolve fills in reply. It answers for the cluster's Services itself, and asks the upstream resolvers for all other names.
+// resolve fills in reply. It answers for the cluster's Services itself, and asks the upstream
+// resolvers for all other names.
 func (s *Server) resolve(ctx context.Context, c *client, question, reply *dns.Msg) {
 	q := question.Question[0]
 	name := strings.ToLower(q.Name)
@@ -200,11 +210,12 @@ func (s *Server) resolve(ctx context.Context, c *client, question, reply *dns.Ms
 	}
 }
 
-// maxAliases limits how many ExternalName Services are followed for one query, because they may point to each other in a loop.
+// maxAliases limits how many ExternalName Services are followed for one query, because they may
+// point to each other in a loop.
 const maxAliases = 8
 
-// followAlias checks whether the reply ends with an unresolved CNAME record. If so, it adds the records of the CNAME's target,
-// because clients do not look up the target themselves.
+// followAlias checks whether the reply ends with an unresolved CNAME record. If so, it adds the
+// records of the CNAME's target, because clients do not look up the target themselves.
 func (s *Server) followAlias(ctx context.Context, c *client, question, reply *dns.Msg) {
 	q := question.Question[0]
 	n := len(reply.Answer)

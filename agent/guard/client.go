@@ -21,13 +21,15 @@ import (
 )
 
 const (
-	// requestTimeout is how long a guard may take to respond before it is considered stuck and replaced.
+	// requestTimeout is how long a guard may take to respond before it is considered stuck and
+	// replaced.
 	requestTimeout = 2 * time.Second
 	// launchTimeout is how long a new guard may take to become ready.
 	launchTimeout = 10 * time.Second
 	// pingInterval is how often Run checks that the guard responds.
 	pingInterval = 5 * time.Second
-	// idlePingInterval replaces pingInterval on a node without pods. No pod's failover depends on the guard there.
+	// idlePingInterval replaces pingInterval on a node without pods. No pod's failover depends on
+	// the guard there.
 	idlePingInterval = 30 * time.Second
 )
 
@@ -35,18 +37,20 @@ const (
 type Config struct {
 	// DataDir is the absolute path of the agent's data directory.
 	DataDir string
-	// Argv is the command that runs the supervisor binary, such as {"/path/muster-supervisor"}. The path must be absolute.
+	// Argv is the command that runs the supervisor binary, such as {"/path/muster-supervisor"}. The
+	// path must be absolute.
 	Argv []string
-	// Listen is the guard's TCP address. If a guard is already running, it switches to this address. If the port is 0 and the
-	// host is unchanged, the guard keeps its current port.
+	// Listen is the guard's TCP address. If a guard is already running, it switches to this
+	// address. If the port is 0 and the host is unchanged, the guard keeps its current port.
 	Listen string
-	// Loopback must be true if the node's address is a loopback address. The guard process then reserves a number
-	// N, and the node's pods use the addresses 127.77.N.x.
+	// Loopback must be true if the node's address is a loopback address. The guard process then
+	// reserves a number N, and the node's pods use the addresses 127.77.N.x.
 	Loopback bool
-	// Linger is how long the guard keeps running after the agent and all supervisors have exited. Zero means 30 seconds.
+	// Linger is how long the guard keeps running after the agent and all supervisors have exited.
+	// Zero means 30 seconds.
 	Linger time.Duration
-	// FirstPod returns nil if the node has pods, and otherwise a channel that the first pod closes. Run then checks the guard less
-	// often until that pod arrives. FirstPod may be nil.
+	// FirstPod returns nil if the node has pods, and otherwise a channel that the first pod closes.
+	// Run then checks the guard less often until that pod arrives. FirstPod may be nil.
 	FirstPod func() <-chan struct{}
 }
 
@@ -55,7 +59,8 @@ type Info struct {
 	PID int
 	// Addr is the TCP address in use.
 	Addr string
-	// Node selects the node's pod addresses, 127.77.<Node>.x. It is between 1 and 254, or 0 if Config.Loopback was not set.
+	// Node selects the node's pod addresses, 127.77.<Node>.x. It is between 1 and 254, or 0 if
+	// Config.Loopback was not set.
 	Node int
 }
 
@@ -70,9 +75,10 @@ type Client struct {
 	page *supervisor.MappedPage
 }
 
-// Ensure connects to the guard process of cfg.DataDir, and registers this process as the agent. It starts a guard if none is
-// running, and replaces a guard that does not respond. It also maps the guard's shared memory, which contains the pods'
-// lease deadlines. The caller must close the client.
+// Ensure connects to the guard process of cfg.DataDir, and registers this process as the agent. It
+// starts a guard if none is running, and replaces a guard that does not respond. It also maps the
+// guard's shared memory, which contains the pods' lease deadlines. The caller must close the
+// client.
 func Ensure(ctx context.Context, cfg Config) (*Client, error) {
 	if !filepath.IsAbs(cfg.DataDir) || len(cfg.Argv) == 0 || !filepath.IsAbs(cfg.Argv[0]) {
 		return nil, fmt.Errorf("guard: data directory %q and argv %q: want absolute paths", cfg.DataDir, cfg.Argv)
@@ -92,7 +98,8 @@ func (c *Client) ensure(ctx context.Context) error {
 		if _, refused := errors.AsType[*refusedError](err); err == nil || refused {
 			return err
 		}
-		// Either no guard is running, or it is stuck. Kill a stuck guard, because its file lock would keep a new guard from starting.
+		// Either no guard is running, or it is stuck. Kill a stuck guard, because its file lock
+		// would keep a new guard from starting.
 		if rec, rerr := supervisor.ReadProcessRecord(filepath.Join(c.cfg.DataDir, guardFile)); rerr == nil && rec.Alive() {
 			if kerr := rec.Kill(); kerr != nil {
 				return kerr
@@ -126,7 +133,8 @@ func decodeError(reply string) error {
 	return &refusedError{text, syscall.Errno(errno)}
 }
 
-// connect registers this agent with the guard and keeps that connection open. It also maps the shared memory with the lease deadlines.
+// connect registers this agent with the guard and keeps that connection open. It also maps the
+// shared memory with the lease deadlines.
 func (c *Client) connect(ctx context.Context) error {
 	reqCtx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
@@ -251,25 +259,27 @@ func (c *Client) Info() Info {
 	return c.info
 }
 
-// Page returns the shared memory with the pods' lease deadlines, mapped for writing. Do not cache the result, because it can change when
-// the guard process is replaced. A new guard creates new memory, unless a pod's supervisor process still has the old memory open.
+// Page returns the shared memory with the pods' lease deadlines, mapped for writing. Do not cache
+// the result, because it can change when the guard process is replaced. A new guard creates new
+// memory, unless a pod's supervisor process still has the old memory open.
 func (c *Client) Page() *supervisor.MappedPage {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.page
 }
 
-// Expired implements process.Fence. It reports whether a pod has reached the time at which it must be killed because the node's
-// lease was not renewed. The parameter slot is the pod's FenceSlot, the index of its deadline in shared memory. The parameter
-// epoch identifies the pod's placement on this node.
+// Expired implements process.Fence. It reports whether a pod has reached the time at which it must
+// be killed because the node's lease was not renewed. The parameter slot is the pod's FenceSlot,
+// the index of its deadline in shared memory. The parameter epoch identifies the pod's placement on
+// this node.
 func (c *Client) Expired(slot int, epoch int64) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.page.Expired(slot, epoch)
 }
 
-// Run monitors the guard until ctx is done. If the guard dies or stops responding, Run starts a new one, and retries if that
-// fails. The callback receives the result of each try.
+// Run monitors the guard until ctx is done. If the guard dies or stops responding, Run starts a new
+// one, and retries if that fails. The callback receives the result of each try.
 func (c *Client) Run(ctx context.Context, replaced func(error)) error {
 	pause := 100 * time.Millisecond
 	outdated := c.outdated()
@@ -297,9 +307,10 @@ func (c *Client) Run(ctx context.Context, replaced func(error)) error {
 
 // monitor blocks until the guard exits, the guard is stuck, or ctx is done. It kills a stuck guard.
 //
-// If outdated is true, the guard process runs an old binary and must be replaced. monitor then kills the guard, but only after
-// pingInterval. This delay lets the agent connect to the coordinator first. While the agent is disconnected, the coordinator needs the
-// guard to find out whether the machine is still alive.
+// If outdated is true, the guard process runs an old binary and must be replaced. monitor then
+// kills the guard, but only after pingInterval. This delay lets the agent connect to the
+// coordinator first. While the agent is disconnected, the coordinator needs the guard to find out
+// whether the machine is still alive.
 func (c *Client) monitor(ctx context.Context, outdated bool) {
 	c.mu.Lock()
 	conn, rec := c.conn, c.rec
@@ -338,7 +349,8 @@ func (c *Client) monitor(ctx context.Context, outdated bool) {
 	}
 }
 
-// outdated reports whether the running guard's executable differs from Config.Argv[0], as it does after an upgrade.
+// outdated reports whether the running guard's executable differs from Config.Argv[0], as it does
+// after an upgrade.
 func (c *Client) outdated() bool {
 	running, err := os.Stat("/proc/" + strconv.Itoa(c.Info().PID) + "/exe")
 	if err != nil {
@@ -360,7 +372,8 @@ func (c *Client) ping(ctx context.Context) error {
 	return err
 }
 
-// Close disconnects from the guard and unmaps the shared memory with the lease deadlines. The guard keeps running.
+// Close disconnects from the guard and unmaps the shared memory with the lease deadlines. The guard
+// keeps running.
 func (c *Client) Close() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()

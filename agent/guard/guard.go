@@ -38,16 +38,17 @@ const (
 	checkInterval = time.Second
 	// statusTimeout limits the lifetime of a TCP connection that reads the guard's status.
 	statusTimeout = 500 * time.Millisecond
-	// maxStatusConns limits the number of TCP connections that read the guard's status. At the limit, the oldest connection of the address
-	// with the most is closed.
+	// maxStatusConns limits the number of TCP connections that read the guard's status. At the
+	// limit, the oldest connection of the address with the most is closed.
 	maxStatusConns = 512
-	// maxClients limits the connections on the Unix socket. It is enough for the agent and 1,000 supervisors. Further connections
-	// are closed immediately.
+	// maxClients limits the connections on the Unix socket. It is enough for the agent and 1,000
+	// supervisors. Further connections are closed immediately.
 	maxClients = 1100
-	// numberPort is a UDP port that serves as a lock. To reserve the pod addresses 127.77.N.x for its node, the guard binds this
-	// port on 127.77.N.0.
+	// numberPort is a UDP port that serves as a lock. To reserve the pod addresses 127.77.N.x for
+	// its node, the guard binds this port on 127.77.N.0.
 	numberPort = 7704
-	// MaxNode is the largest node number. With number N, a node's pods use the loopback addresses 127.77.N.x.
+	// MaxNode is the largest node number. With number N, a node's pods use the loopback addresses
+	// 127.77.N.x.
 	MaxNode = 254
 )
 
@@ -64,10 +65,12 @@ type server struct {
 
 	mu    sync.Mutex
 	agent supervisor.ProcessRecord
-	// agentConn is the connection on which the agent has registered. It is nil when that connection is closed.
+	// agentConn is the connection on which the agent has registered. It is nil when that connection
+	// is closed.
 	agentConn *net.UnixConn
 	listen    net.Listener
-	// listenAddr is the address as it was configured. The listener's Addr method may return the same address in another form.
+	// listenAddr is the address as it was configured. The listener's Addr method may return the
+	// same address in another form.
 	listenAddr string
 	number     int
 	numberConn *net.UDPConn
@@ -79,8 +82,9 @@ type server struct {
 	statusAt time.Time
 }
 
-// RunSupervisorBinary runs a subcommand of the supervisor binary and returns its exit status. The subcommand is args[0], and self
-// is the command line before it. The "guard" subcommand runs [Main], and all others run supervisor.Main.
+// RunSupervisorBinary runs a subcommand of the supervisor binary and returns its exit status. The
+// subcommand is args[0], and self is the command line before it. The "guard" subcommand runs
+// [Main], and all others run supervisor.Main.
 func RunSupervisorBinary(self, args []string) int {
 	supervisor.CloseInheritedOnExec()
 	if len(args) > 0 && args[0] == "guard" {
@@ -89,8 +93,9 @@ func RunSupervisorBinary(self, args []string) int {
 	return supervisor.Main(self, args)
 }
 
-// Main runs the guard with the arguments DATA LISTEN [LINGER] and returns its exit status. It reports the result of startup on
-// file descriptor 3: "ok", "busy" if another guard has locked the directory, or an error message.
+// Main runs the guard with the arguments DATA LISTEN [LINGER] and returns its exit status. It
+// reports the result of startup on file descriptor 3: "ok", "busy" if another guard has locked the
+// directory, or an error message.
 func Main(args []string) int {
 	if len(args) != 2 && len(args) != 3 {
 		os.Stderr.WriteString("usage: muster-supervisor guard DATA LISTEN [LINGER]\n")
@@ -125,7 +130,8 @@ func Main(args []string) int {
 // errBusy means that another guard has locked the data directory.
 const errBusy = unix.EALREADY
 
-// encodeError returns "ERRNO TEXT", which decodeError reads. ERRNO is 0 if no system call caused the error.
+// encodeError returns "ERRNO TEXT", which decodeError reads. ERRNO is 0 if no system call caused
+// the error.
 func encodeError(err error) string {
 	errno, _ := errors.AsType[unix.Errno](err)
 	return strconv.Itoa(int(errno)) + " " + err.Error()
@@ -165,7 +171,8 @@ func (s *server) start(listen string) (*net.UnixListener, error) {
 	return l, s.self.Write(guardFile)
 }
 
-// pod describes a pod and its supervisor, as stored in the data directory. The supervisor may be dead.
+// pod describes a pod and its supervisor, as stored in the data directory. The supervisor may be
+// dead.
 type pod struct {
 	supervisor.PodRecord
 	sup supervisor.ProcessRecord
@@ -174,15 +181,18 @@ type pod struct {
 // podCache caches the result of readPods.
 type podCache struct {
 	pods []pod
-	// modTime is the modification time of the pods directory at the last read. If it is zero, the directory is read again.
+	// modTime is the modification time of the pods directory at the last read. If it is zero, the
+	// directory is read again.
 	modTime time.Time
 }
 
-// mtimeGranularity is the assumed precision of file timestamps. Two changes within this interval may get the same modification
-// time, so the cache trusts only modification times that are at least this old.
+// mtimeGranularity is the assumed precision of file timestamps. Two changes within this interval
+// may get the same modification time, so the cache trusts only modification times that are at least
+// this old.
 const mtimeGranularity = time.Second
 
-// list returns all pods. It reuses the previous result unless the pods' directories may have changed.
+// list returns all pods. It reuses the previous result unless the pods' directories may have
+// changed.
 func (i *podCache) list() []pod {
 	now := time.Now()
 	fi, err := os.Stat(podsDir)
@@ -203,8 +213,8 @@ func (i *podCache) list() []pod {
 
 const podsDir = "pods"
 
-// readPods reads all pods from the data directory, and reports whether the list is complete. It skips a pod whose files are
-// unreadable, usually because the pod is still being created.
+// readPods reads all pods from the data directory, and reports whether the list is complete. It
+// skips a pod whose files are unreadable, usually because the pod is still being created.
 func readPods() (pods []pod, complete bool) {
 	entries, err := os.ReadDir(podsDir)
 	if err != nil {
@@ -238,15 +248,16 @@ func liveSupervisors(dataDir string) (alive []supervisor.ProcessRecord) {
 	return alive
 }
 
-// InUse reports whether a helper process of the data directory is alive: either the node's guard or the supervisor of a pod.
+// InUse reports whether a helper process of the data directory is alive: either the node's guard or
+// the supervisor of a pod.
 func InUse(dataDir string) bool {
 	rec, err := supervisor.ReadProcessRecord(filepath.Join(dataDir, guardFile))
 	guardAlive := err == nil && rec.Alive()
 	return guardAlive || len(liveSupervisors(dataDir)) > 0
 }
 
-// watch is the guard's main loop. It periodically calls enforce, which kills pods whose lease deadline has passed. It returns the exit
-// status when the guard is stopped or no longer needed.
+// watch is the guard's main loop. It periodically calls enforce, which kills pods whose lease
+// deadline has passed. It returns the exit status when the guard is stopped or no longer needed.
 func (s *server) watch(stop <-chan os.Signal) int {
 	needed := time.Now()
 	var known podCache
@@ -282,9 +293,10 @@ func (s *server) watch(stop <-chan os.Signal) int {
 	}
 }
 
-// idle reports whether the agent is connected, and no pod has a directory. The guard then needs no timer, because s.changed announces both
-// events that give it work. The agent's connection closes when the agent exits. The supervisor of a fenced pod requests the fence page
-// after the pod's directory is created, and before a container starts.
+// idle reports whether the agent is connected, and no pod has a directory. The guard then needs no
+// timer, because s.changed announces both events that give it work. The agent's connection closes
+// when the agent exits. The supervisor of a fenced pod requests the fence page after the pod's
+// directory is created, and before a container starts.
 func (s *server) idle() bool {
 	entries, err := os.ReadDir(podsDir)
 	hasNoPods := len(entries) == 0 && (err == nil || errors.Is(err, os.ErrNotExist))
@@ -293,11 +305,12 @@ func (s *server) idle() bool {
 	return hasNoPods && s.agentConn != nil
 }
 
-// enforce kills a fenced pod (a pod that must never run twice) if its lease deadline has passed or its supervisor process has died. It
-// handles only pods without a PID namespace (FenceBestEffort). In a PID namespace, the kernel kills all processes with the supervisor.
+// enforce kills a fenced pod (a pod that must never run twice) if its lease deadline has passed or
+// its supervisor process has died. It handles only pods without a PID namespace (FenceBestEffort).
+// In a PID namespace, the kernel kills all processes with the supervisor.
 //
-// enforce first kills the supervisors of all affected pods, which stops most processes quickly. Only then does it
-// start the slow search for the remaining processes.
+// enforce first kills the supervisors of all affected pods, which stops most processes quickly.
+// Only then does it start the slow search for the remaining processes.
 func (s *server) enforce(pods []pod) {
 	var expired []*pod
 	for i := range pods {
@@ -392,8 +405,9 @@ func (s *server) serveStatus(l net.Listener) {
 	}
 }
 
-// cachedStatus returns the guard's status as one line of text. It reuses the cached status only if that was computed after the given time
-// of the request. Concurrent requests thus share one result. This saves work, because computing the status reads files of every pod.
+// cachedStatus returns the guard's status as one line of text. It reuses the cached status only if
+// that was computed after the given time of the request. Concurrent requests thus share one result.
+// This saves work, because computing the status reads files of every pod.
 func (s *server) cachedStatus(requested time.Time) string {
 	s.statusMu.Lock()
 	defer s.statusMu.Unlock()
@@ -522,8 +536,8 @@ func pidText(r supervisor.ProcessRecord) string {
 	return strconv.Itoa(r.PID) + " " + strconv.FormatUint(r.StartTime, 10)
 }
 
-// takeNumberLocked reserves a number N for the node's pod addresses 127.77.N.x. It prefers the number that the node had before,
-// and otherwise takes the lowest free one.
+// takeNumberLocked reserves a number N for the node's pod addresses 127.77.N.x. It prefers the
+// number that the node had before, and otherwise takes the lowest free one.
 func (s *server) takeNumberLocked() error {
 	try := make([]int, 0, MaxNode+1)
 	if b, err := os.ReadFile(numberFile); err == nil {
@@ -554,8 +568,8 @@ func (s *server) takeNumberLocked() error {
 // maxLine is the maximum length in bytes of a request or response on the Unix socket.
 const maxLine = 512
 
-// readLine reads one line, one byte at a time. A buffered read could consume the next message and lose the file descriptor
-// attached to it.
+// readLine reads one line, one byte at a time. A buffered read could consume the next message and
+// lose the file descriptor attached to it.
 func readLine(c io.Reader) (string, error) {
 	var b [maxLine]byte
 	for n := range b {

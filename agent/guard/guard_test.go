@@ -291,7 +291,8 @@ func TestIdleConnectionsDoNotDelayStatus(t *testing.T) {
 	}
 }
 
-// This test cannot run in parallel. A new guard finds the shared memory with the lease deadlines among a supervisor's open files.
+// This test cannot run in parallel. A new guard finds the shared memory with the lease deadlines
+// among a supervisor's open files.
 // Here, the test process acts as the supervisor, so the guard could find another test's memory.
 func TestKilledGuardIsReplacedAndThePageStays(t *testing.T) {
 	dir := t.TempDir()
@@ -363,8 +364,8 @@ func TestGuardOfAnotherBuildIsReplaced(t *testing.T) {
 	}
 }
 
-// pageHolder registers the test process as a supervisor. A new guard then finds this process, and gets the shared lease deadlines
-// from it.
+// pageHolder registers the test process as a supervisor. A new guard then finds this process, and
+// gets the shared lease deadlines from it.
 func pageHolder(t *testing.T, dir string) {
 	t.Helper()
 	self, err := os.FindProcess(os.Getpid())
@@ -374,8 +375,8 @@ func pageHolder(t *testing.T, dir string) {
 	record(t, dir, "holder-1", &exec.Cmd{Process: self})
 }
 
-// suspend sends SIGSTOP and waits until all threads have stopped. On a busy machine, threads can keep serving requests for a
-// while after the signal was sent.
+// suspend sends SIGSTOP and waits until all threads have stopped. On a busy machine, threads can
+// keep serving requests for a while after the signal was sent.
 func suspend(t *testing.T, pid int) {
 	t.Helper()
 	if err := syscall.Kill(pid, syscall.SIGSTOP); err != nil {
@@ -425,7 +426,8 @@ func TestErrorNamesPortInUse(t *testing.T) {
 	}
 }
 
-// freePort returns an unused port below the ephemeral range, so that the kernel does not assign it to another socket.
+// freePort returns an unused port below the ephemeral range, so that the kernel does not assign it
+// to another socket.
 func freePort(t *testing.T) string {
 	t.Helper()
 	syscall.ForkLock.RLock() // a child of a parallel test would keep the listener open until its execve
@@ -510,7 +512,8 @@ func TestNodeNumbersAreDistinctAndKept(t *testing.T) {
 		if again == number {
 			return
 		}
-		// The guard got a different node number. That is correct only if another agent on this machine has taken the old one.
+		// The guard got a different node number. That is correct only if another agent on this
+		// machine has taken the old one.
 		l, err := net.ListenUDP("udp4", &net.UDPAddr{IP: net.IPv4(127, 77, byte(number), 0), Port: 7704})
 		if err == nil {
 			l.Close()
@@ -541,7 +544,8 @@ func TestGuardExitsAfterAgentAndSupervisors(t *testing.T) {
 	c.Close()
 }
 
-// awaitIdle waits until the guard's threads have not run for many times its Config.Linger, which must be 10 ms.
+// awaitIdle waits until the guard's threads have not run for many times its Config.Linger, which
+// must be 10 ms.
 func awaitIdle(t *testing.T, pid int) {
 	t.Helper()
 	runTimes := func() (all string) {

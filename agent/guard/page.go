@@ -11,8 +11,8 @@ import (
 	"github.com/musterhq/muster/agent/supervisor"
 )
 
-// openPage opens the shared memory that contains the lease deadlines. If a running supervisor already has this memory open,
-// openPage reuses it. Otherwise openPage creates the memory.
+// openPage opens the shared memory that contains the lease deadlines. If a running supervisor
+// already has this memory open, openPage reuses it. Otherwise openPage creates the memory.
 func openPage(sups []supervisor.ProcessRecord) (fd int, err error) {
 	for _, s := range sups {
 		if fd := pageOf(s); fd >= 0 {
@@ -27,7 +27,8 @@ func openPage(sups []supervisor.ProcessRecord) (fd int, err error) {
 		unix.Close(fd)
 		return -1, os.NewSyscallError("ftruncate", err)
 	}
-	// Forbid changes of the size, because truncation would crash every process that has mapped this memory.
+	// Forbid changes of the size, because truncation would crash every process that has mapped this
+	// memory.
 	if _, err := unix.FcntlInt(uintptr(fd), unix.F_ADD_SEALS, unix.F_SEAL_SHRINK|unix.F_SEAL_GROW|unix.F_SEAL_SEAL); err != nil {
 		unix.Close(fd)
 		return -1, os.NewSyscallError("seal page", err)
@@ -35,8 +36,9 @@ func openPage(sups []supervisor.ProcessRecord) (fd int, err error) {
 	return fd, nil
 }
 
-// pageOf opens the shared memory from which a supervisor reads its lease deadline. It returns a file descriptor, or -1 if the
-// supervisor has no such memory. It uses /proc/PID/fd, so it works even if the supervisor is suspended.
+// pageOf opens the shared memory from which a supervisor reads its lease deadline. It returns a
+// file descriptor, or -1 if the supervisor has no such memory. It uses /proc/PID/fd, so it works
+// even if the supervisor is suspended.
 func pageOf(s supervisor.ProcessRecord) int {
 	dir := "/proc/" + strconv.Itoa(s.PID) + "/fd"
 	d, err := os.Open(dir)
@@ -54,8 +56,8 @@ func pageOf(s supervisor.ProcessRecord) int {
 		if err != nil {
 			continue
 		}
-		// Check Alive after opening the file. If the supervisor has died, the file may belong to another process that has reused its
-		// PID.
+		// Check Alive after opening the file. If the supervisor has died, the file may belong to
+		// another process that has reused its PID.
 		if s.Alive() && supervisor.CheckPage(fd) == nil {
 			return fd
 		}

@@ -17,22 +17,27 @@ import (
 )
 
 const (
-	// maxArchiveFiles limits the number of files in an image archive, because all their names are kept in memory.
+	// maxArchiveFiles limits the number of files in an image archive, because all their names are
+	// kept in memory.
 	maxArchiveFiles = 50_000
-	// maxArchiveName limits the combined length of a file's name and link target. Files above the limit are skipped.
+	// maxArchiveName limits the combined length of a file's name and link target. Files above the
+	// limit are skipped.
 	maxArchiveName = 512
-	// maxArchiveLinks limits how many links in a row are followed to open a file in an archive. "docker save" stores a duplicate layer as a
-	// link, and such a link points directly to the file.
+	// maxArchiveLinks limits how many links in a row are followed to open a file in an archive.
+	// "docker save" stores a duplicate layer as a link, and such a link points directly to the
+	// file.
 	maxArchiveLinks = 8
 )
 
 var errNotArchive = errors.New(`not an image archive: want the output of "docker save" or an OCI layout, as tar, tar.gz or tar.zst`)
 
-// archive gives random access to the files of a tar file or a directory. It is not safe for concurrent use.
+// archive gives random access to the files of a tar file or a directory. It is not safe for
+// concurrent use.
 type archive struct {
 	files map[string]unpack.Blob
 	links map[string]string
-	// dir is set if the archive is a directory instead of a tar file. The files in the directory are opened on demand.
+	// dir is set if the archive is a directory instead of a tar file. The files in the directory
+	// are opened on demand.
 	dir *os.Root
 }
 

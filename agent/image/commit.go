@@ -21,12 +21,14 @@ type naming struct {
 	ref registry.Reference
 	// digest is the digest of the top-level manifest, if there is one.
 	digest string
-	// key determines which pods may use this image name. It is the ID of the pull secret, or "*" for all pods.
+	// key determines which pods may use this image name. It is the ID of the pull secret, or "*"
+	// for all pods.
 	key      string
 	imported bool
 }
 
-// changes returns the entries of index.Names to add or update, so that the name n refers to the given image ID.
+// changes returns the entries of index.Names to add or update, so that the name n refers to the
+// given image ID.
 func (n naming) changes(names map[string]nameEntry, id string) map[string]nameEntry {
 	changed := map[string]nameEntry{}
 	byDigest := n.ref.Repository() + "@" + n.digest
@@ -45,16 +47,17 @@ func (n naming) changes(names map[string]nameEntry, id string) map[string]nameEn
 		}
 	}
 	if n.digest != "" {
-		// Never mark the name REPOSITORY@DIGEST as imported. Garbage collection keeps every image that has an imported name. Unlike a tag, a
-		// digest never moves to a newer image, so the mark would keep the old image forever.
+		// Never mark the name REPOSITORY@DIGEST as imported. Garbage collection keeps every image
+		// that has an imported name. Unlike a tag, a digest never moves to a newer image, so the
+		// mark would keep the old image forever.
 		set(byDigest, false)
 	}
 	set(n.ref.String(), n.imported)
 	return changed
 }
 
-// commit adds an image and its name to the store's index. The layers must be unpacked, and the caller must have retained them
-// with retainChain.
+// commit adds an image and its name to the store's index. The layers must be unpacked, and the
+// caller must have retained them with retainChain.
 func (s *Store) commit(ctx context.Context, meta *metadata, layers []*layer, name naming) (container.Image, error) {
 	var rec *record
 	if _, release, err := s.Acquire(meta.id); err == nil {
@@ -91,7 +94,8 @@ func (s *Store) commit(ctx context.Context, meta *metadata, layers []*layer, nam
 	}
 	img, err := s.useLocked(s.index.Names[name.ref.String()])
 	if rec == nil {
-		// The image was already stored, so the call of Acquire above has added one user. Report the image as in use only if it has another user.
+		// The image was already stored, so the call of Acquire above has added one user. Report the
+		// image as in use only if it has another user.
 		img.InUse = s.index.Images[meta.id].users > 1
 	}
 	return img, err

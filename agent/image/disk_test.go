@@ -142,7 +142,8 @@ func TestOnlyAnImportThatGoesOnDeletesImagesForRoom(t *testing.T) {
 	})
 }
 
-// noise returns content that can't be compressed, with the given percentage of the small disk's size.
+// noise returns content that can't be compressed, with the given percentage of the small disk's
+// size.
 func noise(percent int) string {
 	data := make([]byte, percent*smallDiskPercent)
 	rand.NewChaCha8([32]byte{}).Read(data)

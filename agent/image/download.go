@@ -18,21 +18,23 @@ import (
 // parallelDownloads limits the downloads that one pull runs at a time, like containerd's default.
 const parallelDownloads = 3
 
-// downloadKey identifies a download that several pulls can share. It includes the registry, so that a slow registry can't delay
-// pulls from other registries.
+// downloadKey identifies a download that several pulls can share. It includes the registry, so that
+// a slow registry can't delay pulls from other registries.
 type downloadKey struct {
 	host   string
 	digest v1.Hash
 	size   int64
 }
 
-// download is the transfer of one blob. All pulls that need the blob share the download. When the last of these pulls calls
-// leaveDownload, that call cancels the download and waits for its goroutine to exit.
+// download is the transfer of one blob. All pulls that need the blob share the download. When the
+// last of these pulls calls leaveDownload, that call cancels the download and waits for its
+// goroutine to exit.
 type download struct {
 	key downloadKey
 	// session is the registry connection of the pull that started the download.
 	session *registry.Session
-	// keys contains the pull secret's ID and the repository of the pull that started the download, or "*" if that pull used no pull secret.
+	// keys contains the pull secret's ID and the repository of the pull that started the download,
+	// or "*" if that pull used no pull secret.
 	// Another pull may share the download only if this list allows it (see the type access).
 	keys   access
 	cancel context.CancelFunc
@@ -41,7 +43,8 @@ type download struct {
 	// pulls counts the pulls that use the download. It is guarded by Store.mu.
 	pulls int
 
-	// done is closed when the download has ended. After that, download.file and download.err do not change.
+	// done is closed when the download has ended. After that, download.file and download.err do not
+	// change.
 	done chan struct{}
 	file *os.File
 	err  error
@@ -62,8 +65,9 @@ func (d *download) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// joinDownloadLocked returns a download of the blob. It reuses the download of another pull if p has permission to read that
-// data. Otherwise, it starts a new download. The caller must call leaveDownload afterwards.
+// joinDownloadLocked returns a download of the blob. It reuses the download of another pull if p
+// has permission to read that data. Otherwise, it starts a new download. The caller must call
+// leaveDownload afterwards.
 func (p *pull) joinDownloadLocked(blob v1.Descriptor) *download {
 	s := p.store
 	key := downloadKey{p.ref.Host, blob.Digest, blob.Size}
@@ -88,8 +92,9 @@ func (p *pull) joinDownloadLocked(blob v1.Descriptor) *download {
 		}
 		d.err = d.fetch(ctx, s.layersDir, blob)
 		if resumed && errors.Is(d.err, errMismatch) {
-			// This download continued a partial file from an earlier pull. That part may have come from another server, and may be the cause of the
-			// wrong digest or size. Download the whole blob again.
+			// This download continued a partial file from an earlier pull. That part may have come
+			// from another server, and may be the cause of the wrong digest or size. Download the
+			// whole blob again.
 			d.received.Store(0)
 			d.err = d.fetch(ctx, s.layersDir, blob)
 		}
@@ -112,8 +117,10 @@ func (d *download) fetch(ctx context.Context, dir string, blob v1.Descriptor) er
 	return verify(io.MultiReader(io.NewSectionReader(d.file, 0, start), rest), blob)
 }
 
-// leaveDownload records that one image pull no longer needs d, which may be nil. It cancels the download if no other pull needs it.
-// If keep is true, the store keeps the received bytes, so that a later pull can resume the download.
+// leaveDownload records that one image pull no longer needs d, which may be nil. It cancels the
+// download if no other pull needs it.
+// If keep is true, the store keeps the received bytes, so that a later pull can resume the
+// download.
 func (s *Store) leaveDownload(d *download, keep bool) {
 	if d == nil {
 		return
@@ -140,7 +147,8 @@ func (s *Store) leaveDownload(d *download, keep bool) {
 	}
 }
 
-// downloadQueue starts the downloads of a pull in layer order, because the layers must be unpacked in that order.
+// downloadQueue starts the downloads of a pull in layer order, because the layers must be unpacked
+// in that order.
 type downloadQueue struct {
 	slots chan struct{}
 	// lastStarted is closed when the most recently queued download has started.
@@ -153,8 +161,9 @@ func newDownloadQueue() downloadQueue {
 	return q
 }
 
-// add queues a download, which the callback performs in a new goroutine. Downloads start in order, with at most parallelDownloads
-// at a time. If ctx ends while the download is queued, the callback is called immediately.
+// add queues a download, which the callback performs in a new goroutine. Downloads start in order,
+// with at most parallelDownloads at a time. If ctx ends while the download is queued, the callback
+// is called immediately.
 func (q *downloadQueue) add(ctx context.Context, run func()) {
 	previous := q.lastStarted
 	started := make(chan struct{})

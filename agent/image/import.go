@@ -25,15 +25,15 @@ const maxArchiveImages = 1000
 
 var errUnnamed = errors.New(`an image in the archive has no name; save it by name, as in "docker save NAME:TAG"`)
 
-// Import implements container.Images. All pods may use imported images, and garbage collection does not delete them. Images for
-// other platforms are skipped. Import fails if it skips every image. After an error, the images that were already imported stay
-// in the store.
+// Import implements container.Images. All pods may use imported images, and garbage collection does
+// not delete them. Images for other platforms are skipped. Import fails if it skips every image.
+// After an error, the images that were already imported stay in the store.
 func (s *Store) Import(ctx context.Context, r io.Reader) ([]container.Image, error) {
 	return s.importStream(ctx, r, "")
 }
 
-// importStream imports the archive that it reads from r. It first copies the archive to disk, because the manifest may be the
-// last file in the stream.
+// importStream imports the archive that it reads from r. It first copies the archive to disk,
+// because the manifest may be the last file in the stream.
 func (s *Store) importStream(ctx context.Context, r io.Reader, defaultName string) ([]container.Image, error) {
 	plain, err := unpack.Decompress(r)
 	if err != nil {
@@ -55,8 +55,8 @@ func (s *Store) importStream(ctx context.Context, r io.Reader, defaultName strin
 	return s.importArchive(ctx, a, defaultName)
 }
 
-// spool writes a stream to a file. If the disk fills up, it deletes unused images and continues writing. Starting over is not
-// possible, because the stream can be read only once.
+// spool writes a stream to a file. If the disk fills up, it deletes unused images and continues
+// writing. Starting over is not possible, because the stream can be read only once.
 type spool struct {
 	ctx   context.Context
 	store *Store
@@ -66,8 +66,8 @@ type spool struct {
 func (w *spool) Write(p []byte) (int, error) {
 	check := func(dryRun *room) error {
 		if dryRun != nil {
-			// In a dry run, withSpace asks whether the data would fit after deleting the unused images. The length of the
-			// stream is unknown, so assume that the data would fit.
+			// In a dry run, withSpace asks whether the data would fit after deleting the unused
+			// images. The length of the stream is unknown, so assume that the data would fit.
 			return nil
 		}
 		return unpack.CheckSpace(w.store.layersDir, int64(len(p)))
@@ -81,19 +81,22 @@ func (w *spool) Write(p []byte) (int, error) {
 	return w.file.Write(p)
 }
 
-// savedImage is an entry of the manifest.json that "docker save" writes. Config and Layers are file names.
+// savedImage is an entry of the manifest.json that "docker save" writes. Config and Layers are file
+// names.
 type savedImage struct {
 	Config           string
 	RepoTags, Layers []string
 }
 
-// archivedImage is a named image in an archive. It is described either by OCI index entries or by a "docker save" manifest entry.
+// archivedImage is a named image in an archive. It is described either by OCI index entries or by a
+// "docker save" manifest entry.
 type archivedImage struct {
 	entries []v1.Descriptor
 	saved   savedImage
 }
 
-// images returns the archive's images by full name. defaultName, if set, is the repository name for unnamed images.
+// images returns the archive's images by full name. defaultName, if set, is the repository name for
+// unnamed images.
 func (a *archive) images(defaultName string) (map[string]archivedImage, error) {
 	var layout manifest
 	var saved []savedImage
@@ -110,7 +113,8 @@ func (a *archive) images(defaultName string) (map[string]archivedImage, error) {
 		}
 		unnamed[defaultName+":latest"] = archivedImage{saved: img}
 	}
-	// Current versions of Docker write both index.json (OCI) and manifest.json. Prefer index.json, because it contains the digests.
+	// Current versions of Docker write both index.json (OCI) and manifest.json. Prefer index.json,
+	// because it contains the digests.
 	for _, d := range layout.Manifests {
 		name, refName := d.Annotations["io.containerd.image.name"], d.Annotations["org.opencontainers.image.ref.name"]
 		switch {
@@ -170,8 +174,8 @@ func (s *Store) importArchive(ctx context.Context, a *archive, defaultName strin
 	return images, nil
 }
 
-// resolve returns the image's metadata and the digest of its top-level manifest. The digest is empty for the "docker save"
-// format, which does not record the digests of manifests or blobs.
+// resolve returns the image's metadata and the digest of its top-level manifest. The digest is
+// empty for the "docker save" format, which does not record the digests of manifests or blobs.
 func (img archivedImage) resolve(ctx context.Context, a *archive) (*metadata, string, error) {
 	if img.entries != nil {
 		return (&resolver{source: a}).choose(ctx, img.entries)
@@ -183,7 +187,8 @@ func (img archivedImage) resolve(ctx context.Context, a *archive) (*metadata, st
 	if err != nil {
 		return nil, "", err
 	}
-	// The name of the configuration file usually contains the file's digest: HEX.json, sha256:HEX or blobs/sha256/HEX. If so, verify it.
+	// The name of the configuration file usually contains the file's digest: HEX.json, sha256:HEX
+	// or blobs/sha256/HEX. If so, verify it.
 	digits := strings.TrimPrefix(strings.TrimSuffix(path.Base(img.saved.Config), ".json"), "sha256:")
 	if want, err := v1.NewHash("sha256:" + digits); err == nil && want.String() != digestOf(config) {
 		return nil, "", fmt.Errorf("digest mismatch: the configuration is %s, want %s", digestOf(config), want)

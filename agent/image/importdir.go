@@ -20,16 +20,18 @@ import (
 )
 
 const (
-	// scanInterval is how often the import directory is scanned. Unlike file notifications, polling also detects changes in
-	// symlink targets and subdirectories.
+	// scanInterval is how often the import directory is scanned. Unlike file notifications, polling
+	// also detects changes in symlink targets and subdirectories.
 	scanInterval = time.Second
-	// emptyScanInterval is the longest wait for a notification while the import directory is empty. Notifications miss the files that
-	// other machines write to a network file system.
+	// emptyScanInterval is the longest wait for a notification while the import directory is empty.
+	// Notifications miss the files that other machines write to a network file system.
 	emptyScanInterval = 30 * time.Second
-	// quietScans delays the error report for an invalid archive, because the file may only be an unfinished copy. The error is reported when
-	// the file has stayed unchanged for this many scans of the import directory.
+	// quietScans delays the error report for an invalid archive, because the file may only be an
+	// unfinished copy. The error is reported when the file has stayed unchanged for this many scans
+	// of the import directory.
 	quietScans = 3
-	// retryScans is the number of directory scans to wait before retrying an import that failed because the disk was full.
+	// retryScans is the number of directory scans to wait before retrying an import that failed
+	// because the disk was full.
 	retryScans = 60
 )
 
@@ -58,8 +60,9 @@ func (s *Store) watchImports(ctx context.Context) {
 	}
 }
 
-// awaitEntry returns at once if the directory has an archive. Otherwise it blocks until the directory changes, the timeout passes or
-// ctx ends. It fails if inotify(7) is not available, for example because the user has too many instances.
+// awaitEntry returns at once if the directory has an archive. Otherwise it blocks until the
+// directory changes, the timeout passes or ctx ends. It fails if inotify(7) is not available, for
+// example because the user has too many instances.
 func awaitEntry(ctx context.Context, dir string, timeout time.Duration) error {
 	fd, err := syscall.InotifyInit1(syscall.IN_NONBLOCK | syscall.IN_CLOEXEC)
 	if err != nil {
@@ -83,12 +86,13 @@ func awaitEntry(ctx context.Context, dir string, timeout time.Duration) error {
 	return nil
 }
 
-// isArchive reports whether an entry of the import directory counts as an archive. Temporary files, such as those of rsync, don't.
+// isArchive reports whether an entry of the import directory counts as an archive. Temporary files,
+// such as those of rsync, don't.
 func isArchive(entry fs.DirEntry) bool { return !strings.HasPrefix(entry.Name(), ".") }
 
-// scanImports loads the new archives in the import directory. It skips an archive that has changed since the last scan, because
-// the file may be incomplete. The argument previous is the result of the previous call. If it is nil, all new archives are loaded
-// immediately.
+// scanImports loads the new archives in the import directory. It skips an archive that has changed
+// since the last scan, because the file may be incomplete. The argument previous is the result of
+// the previous call. If it is nil, all new archives are loaded immediately.
 func (s *Store) scanImports(ctx context.Context, previous map[string]importFile) map[string]importFile {
 	entries, err := os.ReadDir(s.importDir())
 	if err != nil {
@@ -139,8 +143,8 @@ func (s *Store) scanImports(ctx context.Context, previous map[string]importFile)
 	return files
 }
 
-// fingerprint returns a value that changes when the given file, or any file in the given directory tree, is written or replaced. It
-// uses ctime because copy programs can preserve mtime.
+// fingerprint returns a value that changes when the given file, or any file in the given directory
+// tree, is written or replaced. It uses ctime because copy programs can preserve mtime.
 func fingerprint(root string) string {
 	if target, err := filepath.EvalSymlinks(root); err == nil {
 		root = target

@@ -19,8 +19,8 @@ import (
 
 const (
 	indexVersion = 1
-	// serialBase is the numeric base of layer names, which are serial numbers. container.Layers limits a name to 6 characters,
-	// which in base 36 gives two billion names.
+	// serialBase is the numeric base of layer names, which are serial numbers. container.Layers
+	// limits a name to 6 characters, which in base 36 gives two billion names.
 	serialBase = 36
 )
 
@@ -33,36 +33,40 @@ type index struct {
 	Images map[string]*record `json:"Images"`
 	// Names is keyed by full image reference, with a tag or a digest.
 	Names map[string]nameEntry `json:"Names"`
-	// Imports maps the name of each archive that was loaded from the import directory to its fingerprint, which changes with the file.
+	// Imports maps the name of each archive that was loaded from the import directory to its
+	// fingerprint, which changes with the file.
 	Imports map[string]string `json:"Imports"`
 }
 
 // record is a stored image.
 type record struct {
-	// ConfigFile is the name of the image's configuration file in layers/. Deleting this file removes the image, even if
-	// index.json still lists it. That also works on a full disk, where index.json cannot be rewritten.
+	// ConfigFile is the name of the image's configuration file in layers/. Deleting this file
+	// removes the image, even if index.json still lists it. That also works on a full disk, where
+	// index.json cannot be rewritten.
 	ConfigFile string `json:"ConfigFile"`
 	// Layers lists the image's layers, lowest first.
 	Layers   []*layer  `json:"Layers"`
 	LastUsed time.Time `json:"LastUsed"`
-	// HighOwner describes a file in the image whose user or group ID is above 65535, or is "" if there is no such file. It caches
-	// container.Image.HighOwner, and is nil until the image's files have been searched.
+	// HighOwner describes a file in the image whose user or group ID is above 65535, or is "" if
+	// there is no such file. It caches container.Image.HighOwner, and is nil until the image's
+	// files have been searched.
 	HighOwner *string `json:"HighOwner"`
 
 	users int
-	// searching is locked while Store.highOwner searches the image's files. Pods that start at the same time therefore share one search. If
-	// you need both locks, lock searching before Store.mu.
+	// searching is locked while Store.highOwner searches the image's files. Pods that start at the
+	// same time therefore share one search. If you need both locks, lock searching before Store.mu.
 	searching sync.Mutex
 }
 
 // nameEntry records which image a tag or digest refers to.
 type nameEntry struct {
 	ID string `json:"ID"`
-	// Digest is the image's full reference in the form REPOSITORY@DIGEST. It is empty if the image came from an archive without
-	// manifests.
+	// Digest is the image's full reference in the form REPOSITORY@DIGEST. It is empty if the image
+	// came from an archive without manifests.
 	Digest string `json:"Digest"`
 	Access access `json:"Access"`
-	// Imported is true if the name came from an archive instead of a registry. Garbage collection then keeps the image.
+	// Imported is true if the name came from an archive instead of a registry. Garbage collection
+	// then keeps the image.
 	Imported bool `json:"Imported"`
 }
 
@@ -95,7 +99,8 @@ func (s *Store) load() error {
 	for id, rec := range s.index.Images {
 		if !exists[rec.ConfigFile] || slices.ContainsFunc(rec.Layers, func(l *layer) bool { return !exists[l.Name] }) {
 			s.dropLocked(id)
-			// One of the archives in the import directory may contain the dropped image, so import all of them again.
+			// One of the archives in the import directory may contain the dropped image, so import
+			// all of them again.
 			clear(s.index.Imports)
 			continue
 		}
@@ -116,8 +121,8 @@ func (s *Store) dropLocked(id string) {
 	s.dirty = true
 }
 
-// update applies a change to a copy of s.index, and writes the copy to disk. Readers see the change only after the write is
-// durable. The caller must hold writeMu.
+// update applies a change to a copy of s.index, and writes the copy to disk. Readers see the change
+// only after the write is durable. The caller must hold writeMu.
 func (s *Store) update(change func(*index)) error {
 	s.mu.Lock()
 	next := s.index
@@ -139,7 +144,8 @@ func (s *Store) update(change func(*index)) error {
 	return nil
 }
 
-// flush writes index.json if s.index has unsaved changes. Such changes, for example last-used times, are safe to lose in a crash.
+// flush writes index.json if s.index has unsaved changes. Such changes, for example last-used
+// times, are safe to lose in a crash.
 func (s *Store) flush() {
 	s.writeMu.Lock()
 	defer s.writeMu.Unlock()

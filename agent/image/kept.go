@@ -6,18 +6,21 @@ import (
 	"time"
 )
 
-// If a pull is interrupted, the store keeps the unpacked layers and the partial downloads, so that the next pull can continue. These layers
-// and downloads are not in the index, so they do not survive a restart of the agent.
+// If a pull is interrupted, the store keeps the unpacked layers and the partial downloads, so that
+// the next pull can continue. These layers and downloads are not in the index, so they do not
+// survive a restart of the agent.
 const (
-	// keepFor limits how long the store keeps the layers and downloads of an interrupted pull. The next pull comes much earlier than that: at
-	// the latest after a pod's longest back-off plus the longest pause that a registry can demand with Retry-After.
+	// keepFor limits how long the store keeps the layers and downloads of an interrupted pull. The
+	// next pull comes much earlier than that: at the latest after a pod's longest back-off plus the
+	// longest pause that a registry can demand with Retry-After.
 	keepFor = time.Hour
-	// maxKeptDownloads limits how many downloads of interrupted pulls the store keeps, because each of them has an open file.
+	// maxKeptDownloads limits how many downloads of interrupted pulls the store keeps, because each
+	// of them has an open file.
 	maxKeptDownloads = 128
 )
 
-// keepLayers keeps the unpacked layers of an interrupted pull. It adds a reference to each of them, and skips the layers that are not
-// unpacked yet.
+// keepLayers keeps the unpacked layers of an interrupted pull. It adds a reference to each of them,
+// and skips the layers that are not unpacked yet.
 func (s *Store) keepLayers(layers []*layer) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -28,8 +31,9 @@ func (s *Store) keepLayers(layers []*layer) {
 	}
 }
 
-// takeKept removes the given layers from s.keptLayers, the layers that interrupted pulls have left. It returns the layers that it found
-// there. Each of them still has a reference, which the caller must drop with Store.release.
+// takeKept removes the given layers from s.keptLayers, the layers that interrupted pulls have left.
+// It returns the layers that it found there. Each of them still has a reference, which the caller
+// must drop with Store.release.
 func (s *Store) takeKept(layers []*layer) (taken []*layer) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -42,8 +46,8 @@ func (s *Store) takeKept(layers []*layer) (taken []*layer) {
 	return taken
 }
 
-// keepDownload keeps the file of a download that has ended, so that a later pull can resume it. It reports whether the file was kept. If
-// not, the caller must close the file.
+// keepDownload keeps the file of a download that has ended, so that a later pull can resume it. It
+// reports whether the file was kept. If not, the caller must close the file.
 func (s *Store) keepDownload(d *download) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -54,9 +58,10 @@ func (s *Store) keepDownload(d *download) bool {
 	return keep
 }
 
-// resumeLocked lets the new download d continue an interrupted download of the same blob, if the store has kept one. It moves the partial
-// file to d. Both downloads must have the same access list (download.keys). Otherwise, bytes that were fetched with one credential would
-// become available to the users of another, because the finished layer gets the list of d.
+// resumeLocked lets the new download d continue an interrupted download of the same blob, if the
+// store has kept one. It moves the partial file to d. Both downloads must have the same access list
+// (download.keys). Otherwise, bytes that were fetched with one credential would become available to
+// the users of another, because the finished layer gets the list of d.
 func (s *Store) resumeLocked(d *download) {
 	for kept := range s.keptDownloads {
 		if kept.key == d.key && slices.Equal(kept.keys, d.keys) {
@@ -68,7 +73,8 @@ func (s *Store) resumeLocked(d *download) {
 	}
 }
 
-// dropKept deletes the layers and downloads that interrupted pulls left at least the given time ago. It reports whether it found any.
+// dropKept deletes the layers and downloads that interrupted pulls left at least the given time
+// ago. It reports whether it found any.
 func (s *Store) dropKept(age time.Duration) bool {
 	var layers []*layer
 	var downloads []*download

@@ -19,8 +19,9 @@ func layerBytes(img v1.Image, i int) []byte {
 	return must(io.ReadAll(must(must(img.Layers())[i].Compressed())))
 }
 
-// interrupt lets a pull fail after it has received the given first part of the image's second layer. It returns a channel with the
-// Range headers of the later requests for that layer, which succeed.
+// interrupt lets a pull fail after it has received the given first part of the image's second
+// layer. It returns a channel with the Range headers of the later requests for that layer, which
+// succeed.
 func interrupt(t *testing.T, s *Store, reg *imagetest.Registry, img v1.Image, part []byte, auth ...container.DockerConfig) <-chan string {
 	digest := layerDigest(img, 1)
 	blob := layerBytes(img, 1)

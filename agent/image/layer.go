@@ -11,21 +11,24 @@ import (
 	"github.com/musterhq/muster/internal/sys/dirtree"
 )
 
-// layer is an unpacked image layer in the directory layers/. Its unpacked content depends on the layers below it. It is therefore
-// identified by its chain ID, a hash of this layer and all lower layers. Store.mu protects the fields.
+// layer is an unpacked image layer in the directory layers/. Its unpacked content depends on the
+// layers below it. It is therefore identified by its chain ID, a hash of this layer and all lower
+// layers. Store.mu protects the fields.
 type layer struct {
 	ChainID string `json:"ChainID"`
 	// Name is the layer's directory in layers/. It is set once, when the layer is unpacked.
 	Name string `json:"Name"`
 	// SizeBytes is the unpacked size. It is set together with Name.
 	SizeBytes int64 `json:"SizeBytes"`
-	// Access restricts which image pulls may reuse the layer, by pull secret or repository. It is empty until the layer is unpacked.
+	// Access restricts which image pulls may reuse the layer, by pull secret or repository. It is
+	// empty until the layer is unpacked.
 	Access access `json:"Access"`
 
-	// refs counts the references to the layer. Each image and each running pull that needs the layer has one. An entry in
-	// Store.keptLayers also has one.
+	// refs counts the references to the layer. Each image and each running pull that needs the
+	// layer has one. An entry in Store.keptLayers also has one.
 	refs int
-	// unpacking is a lock that is held while the layer is being unpacked. It is a channel so that waiting can be cancelled.
+	// unpacking is a lock that is held while the layer is being unpacked. It is a channel so that
+	// waiting can be cancelled.
 	unpacking chan struct{}
 }
 
@@ -39,8 +42,8 @@ func topFirst(layers []*layer) []string {
 	return names
 }
 
-// retainLocked returns the known layer with the same ChainID as l, and increments its reference count. If there is no such layer,
-// it first adds l to s.layers.
+// retainLocked returns the known layer with the same ChainID as l, and increments its reference
+// count. If there is no such layer, it first adds l to s.layers.
 func (s *Store) retainLocked(l *layer) *layer {
 	if s.layers[l.ChainID] == nil {
 		l.unpacking = make(chan struct{}, 1)
@@ -51,16 +54,17 @@ func (s *Store) retainLocked(l *layer) *layer {
 	return l
 }
 
-// retainChain adds a reference to each layer of an image and returns the layers, which may not be unpacked yet. The caller must
-// release them.
+// retainChain adds a reference to each layer of an image and returns the layers, which may not be
+// unpacked yet. The caller must release them.
 func (s *Store) retainChain(diffIDs []string) []*layer {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	var layers []*layer
 	chainID := ""
 	for _, diffID := range diffIDs {
-		// In the OCI specification, the lowest layer's chain ID is simply its diff ID (the digest of its content). This code hashes that diff ID
-		// once more. Otherwise, an attacker could craft one layer whose diff ID equals the chain ID of a stack of other layers.
+		// In the OCI specification, the lowest layer's chain ID is simply its diff ID (the digest
+		// of its content). This code hashes that diff ID once more. Otherwise, an attacker could
+		// craft one layer whose diff ID equals the chain ID of a stack of other layers.
 		chainID = digestOf([]byte(chainID + " " + diffID))
 		layers = append(layers, s.retainLocked(&layer{ChainID: chainID}))
 	}
@@ -93,11 +97,12 @@ func (s *Store) canReuse(l *layer, keys access) bool {
 	return l.Access.allows(keys)
 }
 
-// unpackTop unpacks the last layer in chain. It adds the given access keys to layer.Access, so that later pulls with these keys
-// can reuse the layer.
+// unpackTop unpacks the last layer in chain. It adds the given access keys to layer.Access, so that
+// later pulls with these keys can reuse the layer.
 //
-// The layer may already be stored, while layer.Access does not allow the given keys. The caller must then prove that it has the layer's
-// content. So unpackTop unpacks blob to verify its digest, and discards the new copy.
+// The layer may already be stored, while layer.Access does not allow the given keys. The caller
+// must then prove that it has the layer's content. So unpackTop unpacks blob to verify its digest,
+// and discards the new copy.
 func (s *Store) unpackTop(ctx context.Context, chain []*layer, blob unpack.Blob, diffID string, keys access) error {
 	lower, l := chain[:len(chain)-1], chain[len(chain)-1]
 	select {
@@ -137,7 +142,8 @@ func (s *Store) tempFile() (*os.File, error) {
 	return f, err
 }
 
-// deleteFiles deletes the named files and directories in layers/. If a deletion fails, the agent tries again at its next start.
+// deleteFiles deletes the named files and directories in layers/. If a deletion fails, the agent
+// tries again at its next start.
 func (s *Store) deleteFiles(names ...string) {
 	for _, name := range names {
 		if err := dirtree.RemoveAll(s.path(name)); err != nil {

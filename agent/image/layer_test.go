@@ -24,7 +24,8 @@ import (
 
 func zstdOf(data []byte) []byte { return must(zstd.NewWriter(nil)).EncodeAll(data, nil) }
 
-// The expected files follow layer.md of the OCI image specification. For other cases, they record muster's own choice.
+// The expected files follow layer.md of the OCI image specification. For other cases, they record
+// muster's own choice.
 func TestUnusualLayersGiveTheSpecifiedFiles(t *testing.T) {
 	testenv.Slow(t, "moves too many bytes for the race detector")
 	t.Parallel()

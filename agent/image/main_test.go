@@ -36,8 +36,8 @@ func self(t testing.TB, role string, args ...string) *exec.Cmd {
 	return cmd
 }
 
-// mayMount returns process attributes that let a child process mount file systems in a private mount namespace. The child keeps
-// its user ID.
+// mayMount returns process attributes that let a child process mount file systems in a private
+// mount namespace. The child keeps its user ID.
 func mayMount() *syscall.SysProcAttr {
 	if os.Geteuid() == 0 {
 		return &syscall.SysProcAttr{Unshareflags: unix.CLONE_NEWNS}
@@ -60,8 +60,8 @@ func rerun(t *testing.T, test string, attr *syscall.SysProcAttr) {
 	}
 }
 
-// tree maps each path to a description of the file: "dir MODE", "fifo MODE", "-> TARGET" or "MODE CONTENT". The owner ("uid=N")
-// and extended attributes may follow.
+// tree maps each path to a description of the file: "dir MODE", "fifo MODE", "-> TARGET" or "MODE
+// CONTENT". The owner ("uid=N") and extended attributes may follow.
 type tree map[string]string
 
 // treeOf mounts an image as a container would, and returns its files.

@@ -34,8 +34,8 @@ var (
 	errMismatch      = errors.New("mismatch")
 )
 
-// source provides manifests and blobs from a registry or an archive. The returned content is not verified, so the caller must
-// check its digest.
+// source provides manifests and blobs from a registry or an archive. The returned content is not
+// verified, so the caller must check its digest.
 type source interface {
 	Manifest(ctx context.Context, version string) (io.ReadCloser, error)
 	Blob(ctx context.Context, digest string) (io.ReadCloser, error)
@@ -52,7 +52,8 @@ type manifest struct {
 type metadata struct {
 	id     string
 	config container.ImageConfig
-	// blobs describes the layers to fetch, lowest first. There is at least one. A blob of size 0 does not have to be fetched.
+	// blobs describes the layers to fetch, lowest first. There is at least one. A blob of size 0
+	// does not have to be fetched.
 	blobs []v1.Descriptor
 	// diffIDs contains the digest of each blob's uncompressed content.
 	diffIDs []string
@@ -64,7 +65,8 @@ type resolver struct {
 	reads  int
 }
 
-// resolve looks up an image by tag or digest. It returns the image's metadata and the digest of its top-level manifest.
+// resolve looks up an image by tag or digest. It returns the image's metadata and the digest of its
+// top-level manifest.
 func (r *resolver) resolve(ctx context.Context, version string) (meta *metadata, digest string, err error) {
 	r.reads++
 	if r.reads > maxManifests {
@@ -90,8 +92,9 @@ func (r *resolver) resolve(ctx context.Context, version string) (meta *metadata,
 	return meta, digestOf(data), err
 }
 
-// choose picks the entry of an OCI image index that best fits this node's platform, and resolves it. It prefers the oldest CPU
-// variant, which is the most compatible. Entries without a platform are tried last.
+// choose picks the entry of an OCI image index that best fits this node's platform, and resolves
+// it. It prefers the oldest CPU variant, which is the most compatible. Entries without a platform
+// are tried last.
 func (r *resolver) choose(ctx context.Context, entries []v1.Descriptor) (*metadata, string, error) {
 	var matching, unlabelled []v1.Descriptor
 	var others []string
@@ -118,7 +121,8 @@ func (r *resolver) choose(ctx context.Context, entries []v1.Descriptor) (*metada
 	return nil, "", mismatch
 }
 
-// isImage reports whether an entry of an OCI image index is an image or another index. It returns false for attestations and signatures.
+// isImage reports whether an entry of an OCI image index is an image or another index. It returns
+// false for attestations and signatures.
 func isImage(d v1.Descriptor) bool {
 	isManifest := d.MediaType.IsImage() || d.MediaType.IsIndex()
 	isArtifact := d.ArtifactType != "" && !isConfigType(d.ArtifactType)
@@ -199,8 +203,8 @@ func parseConfig(data []byte, blobs []v1.Descriptor) (*metadata, error) {
 	return meta, nil
 }
 
-// fetchDocument reads a manifest or an image configuration by tag or by digest. If a digest is given, it checks that the content
-// matches the digest.
+// fetchDocument reads a manifest or an image configuration by tag or by digest. If a digest is
+// given, it checks that the content matches the digest.
 func fetchDocument(ctx context.Context, open func(context.Context, string) (io.ReadCloser, error), version string) ([]byte, error) {
 	algorithm, _, isDigest := strings.Cut(version, ":")
 	if isDigest && algorithm != "sha256" {

@@ -19,8 +19,8 @@ import (
 // progressInterval is the time between progress reports during a download.
 const progressInterval = 250 * time.Millisecond
 
-// Pull implements container.Images. The progress callback runs on the caller's goroutine, and is called only if layers must be
-// downloaded. Error messages do not include the image's name.
+// Pull implements container.Images. The progress callback runs on the caller's goroutine, and is
+// called only if layers must be downloaded. Error messages do not include the image's name.
 func (s *Store) Pull(
 	ctx context.Context, name string, auth []container.DockerConfig, progress func(container.PullProgress),
 ) (img container.Image, err error) {
@@ -48,18 +48,21 @@ type pull struct {
 	ref      registry.Reference
 	session  *registry.Session
 	progress func(container.PullProgress)
-	// keys contains the ID of the pull secret and the repository's name, or "*" (everyone) if the pull uses no pull secret. These keys are
-	// added to layer.Access of each downloaded layer. A later pull may reuse the layer if it has one of the keys.
+	// keys contains the ID of the pull secret and the repository's name, or "*" (everyone) if the
+	// pull uses no pull secret. These keys are added to layer.Access of each downloaded layer. A
+	// later pull may reuse the layer if it has one of the keys.
 	keys access
 
 	meta *metadata
-	// downloads has one entry per layer. An entry is nil if the layer needs no download or has already been unpacked.
+	// downloads has one entry per layer. An entry is nil if the layer needs no download or has
+	// already been unpacked.
 	downloads []*download
 	queue     downloadQueue
 	// finished is the pull's progress, counting only the layers that are already unpacked.
 	finished container.PullProgress
-	// interrupted is true if a download has failed for a reason other than wrong content or a full disk. The store then keeps the pull's
-	// layers and downloads, so that the next pull can continue.
+	// interrupted is true if a download has failed for a reason other than wrong content or a full
+	// disk. The store then keeps the pull's layers and downloads, so that the next pull can
+	// continue.
 	interrupted bool
 }
 
@@ -91,7 +94,8 @@ func (p *pull) run(ctx context.Context, version string, dryRun *room) (_ contain
 	}
 	missing := p.startDownloads(layers)
 	defer func() {
-		// Cancel in reverse order. Otherwise each cancellation would let the next queued download start.
+		// Cancel in reverse order. Otherwise each cancellation would let the next queued download
+		// start.
 		for _, d := range slices.Backward(p.downloads) {
 			s.leaveDownload(d, p.interrupted)
 		}
@@ -110,9 +114,10 @@ func (p *pull) run(ctx context.Context, version string, dryRun *room) (_ contain
 	return s.commit(ctx, p.meta, layers, name)
 }
 
-// simulate is the dry run of a pull. It fails with ENOSPC if the pull needs more disk space than r describes. A manifest does not list the
-// unpacked sizes of the layers, so simulate downloads the layers and measures them without storing them. It assumes the worst case for disk
-// space: all compressed layers are on disk before the first layer is unpacked.
+// simulate is the dry run of a pull. It fails with ENOSPC if the pull needs more disk space than r
+// describes. A manifest does not list the unpacked sizes of the layers, so simulate downloads the
+// layers and measures them without storing them. It assumes the worst case for disk space: all
+// compressed layers are on disk before the first layer is unpacked.
 func (p *pull) simulate(ctx context.Context, layers []*layer, r *room) error {
 	var missing []v1.Descriptor
 	for i, blob := range p.meta.blobs {
@@ -134,12 +139,13 @@ func (p *pull) simulate(ctx context.Context, layers []*layer, r *room) error {
 	return nil
 }
 
-// heldKeys returns the keys that are compared with layer.Access to decide whether this pull may reuse a stored layer. They include the
-// repository's name, because the registry has just granted this pull access to that repository.
+// heldKeys returns the keys that are compared with layer.Access to decide whether this pull may
+// reuse a stored layer. They include the repository's name, because the registry has just granted
+// this pull access to that repository.
 func (p *pull) heldKeys() access { return append(access{p.ref.Repository()}, p.keys...) }
 
-// startDownloads starts a download for each missing layer, or shares a download that is already running. It returns the indexes
-// of the missing layers.
+// startDownloads starts a download for each missing layer, or shares a download that is already
+// running. It returns the indexes of the missing layers.
 func (p *pull) startDownloads(layers []*layer) (missing []int) {
 	p.store.mu.Lock()
 	defer p.store.mu.Unlock()
@@ -159,7 +165,8 @@ func (p *pull) startDownloads(layers []*layer) (missing []int) {
 	return missing
 }
 
-// fetchTop waits until the last of the given layers has been downloaded, and then unpacks that layer.
+// fetchTop waits until the last of the given layers has been downloaded, and then unpacks that
+// layer.
 func (p *pull) fetchTop(ctx context.Context, chain []*layer) error {
 	s := p.store
 	i := len(chain) - 1
@@ -185,8 +192,8 @@ func (p *pull) fetchTop(ctx context.Context, chain []*layer) error {
 				p.interrupted = !errors.Is(d.err, errMismatch) && !errors.Is(d.err, syscall.ENOSPC)
 				return d.err
 			}
-			// Another pull started the failed download, and used a different server, repository or credential. Retry with this
-			// pull's own settings.
+			// Another pull started the failed download, and used a different server, repository or
+			// credential. Retry with this pull's own settings.
 			s.mu.Lock()
 			p.downloads[i] = p.joinDownloadLocked(blob)
 			s.mu.Unlock()

@@ -40,7 +40,8 @@ func indexOf(entries ...mutate.IndexAddendum) v1.ImageIndex {
 	return mutate.AppendManifests(empty.Index, entries...)
 }
 
-// answer makes the registry respond with the given body to every request whose path has the given suffix.
+// answer makes the registry respond with the given body to every request whose path has the given
+// suffix.
 func answer(reg *imagetest.Registry, suffix string, body []byte) {
 	reg.SetHook(func(w http.ResponseWriter, r *http.Request) bool {
 		if !strings.HasSuffix(r.URL.Path, suffix) {
@@ -192,7 +193,8 @@ func TestPrivateLayerIsSharedOnlyAfterProof(t *testing.T) {
 	equal(t, "files in the store", len(must(os.ReadDir(s.layersDir))), files)
 }
 
-// startPull starts a pull in the background and waits until its downloads have begun. The channel receives the pull's result.
+// startPull starts a pull in the background and waits until its downloads have begun. The channel
+// receives the pull's result.
 func startPull(ctx context.Context, s *Store, ref string) <-chan error {
 	result, started := make(chan error, 1), make(chan struct{})
 	signal := sync.OnceFunc(func() { close(started) })
@@ -205,7 +207,8 @@ func startPull(ctx context.Context, s *Store, ref string) <-chan error {
 	return result
 }
 
-// delay blocks the registry requests whose path has the given suffix. The returned function lets them continue to the handler.
+// delay blocks the registry requests whose path has the given suffix. The returned function lets
+// them continue to the handler.
 func delay(reg *imagetest.Registry, suffix string, handler http.Handler) (resume func()) {
 	gate := make(chan struct{})
 	reg.SetHook(func(w http.ResponseWriter, r *http.Request) bool {

@@ -20,21 +20,23 @@ import (
 )
 
 const (
-	// Garbage collection starts when the disk usage exceeds highPercent, and stops when the usage has fallen to lowPercent. The
-	// kubelet does the same.
+	// Garbage collection starts when the disk usage exceeds highPercent, and stops when the usage
+	// has fallen to lowPercent. The kubelet does the same.
 	highPercent, lowPercent = 85, 80
 	collectInterval         = 30 * time.Second
-	// minUnused is how long an image must be unused before garbage collection may delete it. This gives the agent time to start a
-	// container after Find or Pull has returned the image.
+	// minUnused is how long an image must be unused before garbage collection may delete it. This
+	// gives the agent time to start a container after Find or Pull has returned the image.
 	minUnused = 2 * time.Minute
-	// overshootBytes is how much of the reserved disk space pulls may use by accident. Pulls must leave that space free (see
-	// unpack.CheckSpace), but each writer checks the free space only once per MiB.
+	// overshootBytes is how much of the reserved disk space pulls may use by accident. Pulls must
+	// leave that space free (see unpack.CheckSpace), but each writer checks the free space only
+	// once per MiB.
 	overshootBytes = 16 << 20
 	// shortIDLength is the minimum number of hexadecimal digits in an abbreviated image ID.
 	shortIDLength = 12
 )
 
-// Remove implements container.Images. An ID may be shortened to 12 digits, with or without "sha256:".
+// Remove implements container.Images. An ID may be shortened to 12 digits, with or without
+// "sha256:".
 func (s *Store) Remove(_ context.Context, name string) error {
 	rec, err := s.removeName(name)
 	if err != nil {
@@ -47,8 +49,8 @@ func (s *Store) Remove(_ context.Context, name string) error {
 	return err
 }
 
-// removeName removes the named image from s.index and returns it, so that the caller can delete its files. If name is one of
-// several tags of the image, it removes only that tag and returns nil.
+// removeName removes the named image from s.index and returns it, so that the caller can delete its
+// files. If name is one of several tags of the image, it removes only that tag and returns nil.
 func (s *Store) removeName(name string) (*record, error) {
 	s.writeMu.Lock()
 	defer s.writeMu.Unlock()
@@ -72,8 +74,8 @@ func (s *Store) removeName(name string) (*record, error) {
 	return rec, nil
 }
 
-// lookupLocked finds an image by its reference or by a unique prefix of its ID. If the image was found by ID, the result fullName
-// is empty.
+// lookupLocked finds an image by its reference or by a unique prefix of its ID. If the image was
+// found by ID, the result fullName is empty.
 func (s *Store) lookupLocked(name string) (id, fullName string, err error) {
 	ref, err := registry.ParseReference(name)
 	if err != nil {
@@ -95,8 +97,9 @@ func (s *Store) lookupLocked(name string) (id, fullName string, err error) {
 	return matches[0], "", nil
 }
 
-// deleteImage deletes the files of an image that was removed from s.index. It deletes the configuration file first. After a
-// crash, an image without that file is ignored, so its half-deleted layers are never used.
+// deleteImage deletes the files of an image that was removed from s.index. It deletes the
+// configuration file first. After a crash, an image without that file is ignored, so its
+// half-deleted layers are never used.
 func (s *Store) deleteImage(rec *record) (freedBytes int64, err error) {
 	if err := os.Remove(s.path(rec.ConfigFile)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return 0, err
@@ -108,7 +111,8 @@ func (s *Store) deleteImage(rec *record) (freedBytes int64, err error) {
 	return s.release(rec.Layers), nil
 }
 
-// diskUse returns the percentage of the file system's bytes or inodes that is in use, whichever is higher, or 0 if it is unknown.
+// diskUse returns the percentage of the file system's bytes or inodes that is in use, whichever is
+// higher, or 0 if it is unknown.
 func (s *Store) diskUse() float64 {
 	space, err := datadir.SpaceOf(s.layersDir)
 	if err != nil || space.Bytes == 0 {
@@ -121,13 +125,15 @@ func (s *Store) diskUse() float64 {
 	return 100 - 100*free
 }
 
-// CollectIfFull deletes unused images if more than 85% of the disk's bytes or inodes are in use. It stops at 80%.
+// CollectIfFull deletes unused images if more than 85% of the disk's bytes or inodes are in use. It
+// stops at 80%.
 //
-// CollectIfFull postpones the deletion while a pull or an import is writing. The new image may turn out to be too large, and the
-// failed pull or import then frees its space anyway.
+// CollectIfFull postpones the deletion while a pull or an import is writing. The new image may turn
+// out to be too large, and the failed pull or import then frees its space anyway.
 //
-// There is one exception. Images always leave a reserve of disk space free (see unpack.CheckSpace). If even that reserve is in use,
-// something other than images is filling the disk, and CollectIfFull does not postpone the deletion.
+// There is one exception. Images always leave a reserve of disk space free (see unpack.CheckSpace).
+// If even that reserve is in use, something other than images is filling the disk, and
+// CollectIfFull does not postpone the deletion.
 func (s *Store) CollectIfFull() (postponed bool) {
 	postponed = s.writers.Load() > 0 && unpack.CheckSpace(s.layersDir, -overshootBytes) == nil
 	if !postponed && s.diskUse() > highPercent {
@@ -136,8 +142,8 @@ func (s *Store) CollectIfFull() (postponed bool) {
 	return postponed
 }
 
-// collect deletes unused images until the disk usage is at most targetPercent. It first deletes the layers and downloads that
-// interrupted pulls have left.
+// collect deletes unused images until the disk usage is at most targetPercent. It first deletes the
+// layers and downloads that interrupted pulls have left.
 func (s *Store) collect(targetPercent float64) {
 	var images, freedBytes int64
 	s.dropKept(0)
@@ -164,8 +170,8 @@ func (s *Store) collect(targetPercent float64) {
 	}
 }
 
-// unusedLocked returns the IDs of the images that garbage collection may delete, least recently used first. It skips images that
-// are imported, in use, or unused for less than minUnused.
+// unusedLocked returns the IDs of the images that garbage collection may delete, least recently
+// used first. It skips images that are imported, in use, or unused for less than minUnused.
 func (s *Store) unusedLocked() (ids []string) {
 	imported := map[string]bool{}
 	for _, entry := range s.index.Names {
@@ -181,7 +187,8 @@ func (s *Store) unusedLocked() (ids []string) {
 	return ids
 }
 
-// dropLeastRecentlyUsed removes the first of the unused images from s.index and returns it. It returns nil if there is none.
+// dropLeastRecentlyUsed removes the first of the unused images from s.index and returns it. It
+// returns nil if there is none.
 func (s *Store) dropLeastRecentlyUsed() *record {
 	s.writeMu.Lock()
 	defer s.writeMu.Unlock()

@@ -18,9 +18,11 @@ type room struct {
 }
 
 func (s *Store) room() *room {
-	// If the free space can't be read, SpaceOf returns the zero value. The later space checks treat that value as a disk without limits.
+	// If the free space can't be read, SpaceOf returns the zero value. The later space checks treat
+	// that value as a disk without limits.
 	space, _ := datadir.SpaceOf(s.layersDir)
-	// The index does not record how many files a layer has. So assume the best case, in which all inodes become free.
+	// The index does not record how many files a layer has. So assume the best case, in which all
+	// inodes become free.
 	space.FreeInodes = space.Inodes
 	r := &room{space, map[*layer]bool{}}
 	s.mu.Lock()
@@ -38,10 +40,11 @@ func (s *Store) room() *room {
 	return r
 }
 
-// withSpace calls write(nil), which stores data on the disk. If the disk is full, withSpace checks whether deleting the unused
-// images would help. For this check, it calls write again and passes the free space that the disk would have after the deletion.
-// That call is a dry run: it stores nothing, and fails with ENOSPC if the data would not fit. If the dry run succeeds, withSpace
-// deletes all unused images and calls write(nil) again.
+// withSpace calls write(nil), which stores data on the disk. If the disk is full, withSpace checks
+// whether deleting the unused images would help. For this check, it calls write again and passes
+// the free space that the disk would have after the deletion.
+// That call is a dry run: it stores nothing, and fails with ENOSPC if the data would not fit. If
+// the dry run succeeds, withSpace deletes all unused images and calls write(nil) again.
 func (s *Store) withSpace(write func(dryRun *room) error) error {
 	s.deleteLeftovers()
 	s.writers.Add(1)

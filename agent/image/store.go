@@ -1,5 +1,5 @@
-// Package image is a node's image store. It pulls and imports images, keeps their layers unpacked, and deletes unused images when
-// the disk fills. docs/reference/images.md describes its behaviour.
+// Package image is a node's image store. It pulls and imports images, keeps their layers unpacked,
+// and deletes unused images when the disk fills. docs/reference/images.md describes its behaviour.
 //
 // The store's directory contains:
 //
@@ -8,8 +8,8 @@
 //	layers/N.json   an image's configuration
 //	import/         archives to load
 //
-// The index is written only after the files that it lists are on disk. Anything in layers/ that the index does not list is
-// ignored, and is deleted when the store is next opened.
+// The index is written only after the files that it lists are on disk. Anything in layers/ that the
+// index does not list is ignored, and is deleted when the store is next opened.
 package image
 
 import (
@@ -35,17 +35,19 @@ import (
 
 // Config configures a Store. Only Dir is required.
 type Config struct {
-	// Dir is the store's directory. It is created with mode 0700. Only one Store may use it at a time.
+	// Dir is the store's directory. It is created with mode 0700. Only one Store may use it at a
+	// time.
 	Dir string
 	// RegistryConfig is a directory with registry settings, in containerd's layout HOST/hosts.toml.
 	RegistryConfig string
 	// RegistryAuth is the path of a Docker config.json, whose credentials are used for all pods.
 	RegistryAuth string
-	// InsecureRegistries lists the registries that may use plain HTTP or an untrusted certificate. An entry is HOST:PORT, or just
-	// HOST to allow all ports.
+	// InsecureRegistries lists the registries that may use plain HTTP or an untrusted certificate.
+	// An entry is HOST:PORT, or just HOST to allow all ports.
 	InsecureRegistries []string
 	Log                *slog.Logger
-	// Event receives node events about the import directory and garbage collection. It must not block.
+	// Event receives node events about the import directory and garbage collection. It must not
+	// block.
 	Event func(warning bool, reason, message string)
 }
 
@@ -55,27 +57,32 @@ type Store struct {
 	layersDir string
 	registry  *registry.Client
 	changes   chan struct{}
-	// deleteLeftovers deletes incomplete files that the previous agent left behind. Only the first call has an effect. It can be
-	// slow, so it is not called by New, but by Run and before a pull or import.
+	// deleteLeftovers deletes incomplete files that the previous agent left behind. Only the first
+	// call has an effect. It can be slow, so it is not called by New, but by Run and before a pull
+	// or import.
 	deleteLeftovers func()
-	// writers counts the pulls and imports that may be writing to the disk. It is the number of running calls of withSpace.
+	// writers counts the pulls and imports that may be writing to the disk. It is the number of
+	// running calls of withSpace.
 	writers atomic.Int32
 
-	// writeMu serializes changes to the index, in memory and on disk. Lock it before mu. Unlike mu, it stays locked while the
-	// index is written to disk.
+	// writeMu serializes changes to the index, in memory and on disk. Lock it before mu. Unlike mu,
+	// it stays locked while the index is written to disk.
 	writeMu sync.Mutex
 
 	mu    sync.Mutex
 	index index
 	// dirty is true if Store.index has changes that are not yet saved in index.json.
 	dirty bool
-	// layers contains every layer that a stored image or a running pull needs. The key is layer.ChainID.
+	// layers contains every layer that a stored image or a running pull needs. The key is
+	// layer.ChainID.
 	layers    map[string]*layer
 	downloads map[downloadKey][]*download
-	// keptLayers contains the unpacked layers that interrupted pulls have left for the next pull (see kept.go).
+	// keptLayers contains the unpacked layers that interrupted pulls have left for the next pull
+	// (see kept.go).
 	// Each value is the time at which the layer was added.
 	keptLayers map[*layer]time.Time
-	// keptDownloads contains the downloads that interrupted pulls have left. Each value is the time at which the download was added.
+	// keptDownloads contains the downloads that interrupted pulls have left. Each value is the time
+	// at which the download was added.
 	keptDownloads map[*download]time.Time
 }
 
@@ -126,8 +133,9 @@ func (s *Store) createDirs() error {
 	return os.MkdirAll(s.importDir(), 0o755)
 }
 
-// Run imports the archives in the import directory and collects garbage, until ctx ends. The other methods work even if Run is
-// not called. Before calling Run, call Acquire for the images of running containers, so that they are not deleted.
+// Run imports the archives in the import directory and collects garbage, until ctx ends. The other
+// methods work even if Run is not called. Before calling Run, call Acquire for the images of
+// running containers, so that they are not deleted.
 func (s *Store) Run(ctx context.Context) error {
 	s.deleteLeftovers()
 	var wg sync.WaitGroup
@@ -156,8 +164,9 @@ func (s *Store) Find(ctx context.Context, name string, auth []container.DockerCo
 	return img, err
 }
 
-// highOwner describes a file in the image whose user or group ID is above 65535, for container.Image.HighOwner. It returns "" if there is
-// no such file. It searches the files when the image is first used, and caches the result in the image's record.
+// highOwner describes a file in the image whose user or group ID is above 65535, for
+// container.Image.HighOwner. It returns "" if there is no such file. It searches the files when the
+// image is first used, and caches the result in the image's record.
 func (s *Store) highOwner(ctx context.Context, id string) string {
 	s.mu.Lock()
 	rec := s.index.Images[id]
@@ -170,7 +179,8 @@ func (s *Store) highOwner(ctx context.Context, id string) string {
 	if rec.HighOwner == nil {
 		owner, err := unpack.FindHighOwner(ctx, s.layersDir, topFirst(rec.Layers))
 		if err != nil {
-			// The result is used only for a warning, so ignore the error. The next use of the image searches again.
+			// The result is used only for a warning, so ignore the error. The next use of the image
+			// searches again.
 			return ""
 		}
 		s.mu.Lock()
@@ -190,7 +200,8 @@ func (s *Store) find(ref registry.Reference, secretIDs []string) (container.Imag
 	return s.useLocked(entry)
 }
 
-// useLocked updates the time at which an image was last used. It returns the image, including its configuration.
+// useLocked updates the time at which an image was last used. It returns the image, including its
+// configuration.
 func (s *Store) useLocked(entry nameEntry) (container.Image, error) {
 	rec := s.index.Images[entry.ID]
 	s.touchLocked(rec)
@@ -256,8 +267,9 @@ func (s *Store) List(context.Context) ([]container.Image, error) {
 	return images, nil
 }
 
-// Acquire returns the layers of the image with the given ID. The image cannot be removed until the returned function is called or
-// this process exits. Acquire fails with container.ErrNotFound if the image is missing.
+// Acquire returns the layers of the image with the given ID. The image cannot be removed until the
+// returned function is called or this process exits. Acquire fails with container.ErrNotFound if
+// the image is missing.
 func (s *Store) Acquire(id string) (layers container.Layers, release func(), err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

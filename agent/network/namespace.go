@@ -7,8 +7,8 @@ import (
 	"github.com/vishvananda/netns"
 )
 
-// InNamespace runs f on a thread that has temporarily entered the network namespace ns. Sockets that f creates stay
-// in that namespace. Goroutines that f starts run outside it.
+// InNamespace runs f on a thread that has temporarily entered the network namespace ns. Sockets
+// that f creates stay in that namespace. Goroutines that f starts run outside it.
 func InNamespace(ns netns.NsHandle, f func() error) error {
 	done := make(chan error, 1)
 	go func() {
@@ -25,8 +25,8 @@ func InNamespace(ns netns.NsHandle, f func() error) error {
 		}
 		err = f()
 		if back := netns.Set(was); back == nil {
-			// Unlock the thread only if it is back in its original namespace. Otherwise it stays locked, and Go terminates it
-			// when the goroutine exits.
+			// Unlock the thread only if it is back in its original namespace. Otherwise it stays
+			// locked, and Go terminates it when the goroutine exits.
 			runtime.UnlockOSThread()
 		}
 		done <- err

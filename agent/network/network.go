@@ -1,11 +1,12 @@
 // Package network allocates pod IP addresses. The source of the addresses depends on the node:
 //
 //   - With the host-gw pod network (the "flat" network), they come from the node's pod CIDR.
-//   - If the node has a loopback address, its guard reserves a number N. Pods get 127.77.N.1 to 127.77.N.250. Further
-//     addresses come from 127.76.N.x, 127.75.N.x and 127.74.N.x.
+//   - If the node has a loopback address, its guard reserves a number N. Pods get 127.77.N.1 to
+//     127.77.N.250. Further addresses come from 127.76.N.x, 127.75.N.x and 127.74.N.x.
 //   - Otherwise all pods use the node's address.
 //
-// This package does not configure the kernel. Package hostgw sets up the pod network, and package proxy implements Service addresses.
+// This package does not configure the kernel. Package hostgw sets up the pod network, and package
+// proxy implements Service addresses.
 package network
 
 import (
@@ -25,7 +26,8 @@ import (
 )
 
 const (
-	// MaxPods is the number of pod addresses in a pod CIDR. Pods get .2 to .251, and the node has .1.
+	// MaxPods is the number of pod addresses in a pod CIDR. Pods get .2 to .251, and the node has
+	// .1.
 	MaxPods = 250
 	// MaxLoopbackPods is the number of pod addresses on a node whose pods use loopback addresses.
 	MaxLoopbackPods = 4 * MaxPods
@@ -44,8 +46,9 @@ var (
 	ErrNoNetwork = errors.New(spec.NetworkLacksCIDR)
 )
 
-// Mode validates the --network setting and returns spec.NetworkHostGW or spec.NetworkNone. An empty setting selects host-gw if
-// the agent is permitted to configure the network and has a non-loopback IPv4 address.
+// Mode validates the --network setting and returns spec.NetworkHostGW or spec.NetworkNone. An empty
+// setting selects host-gw if the agent is permitted to configure the network and has a non-loopback
+// IPv4 address.
 func Mode(setting string, permitted bool, address netip.Addr) (string, error) {
 	switch {
 	case setting == "" && permitted && !address.IsLoopback() && address.Is4():
@@ -69,11 +72,13 @@ func Mode(setting string, permitted bool, address netip.Addr) (string, error) {
 type Config struct {
 	// Path is the file in which allocations persist across agent restarts.
 	Path string
-	// Node is the third byte of the pods' loopback addresses, from 1 to 254: node 3 uses 127.77.3.x. If it is 0, pods use NodeAddress.
+	// Node is the third byte of the pods' loopback addresses, from 1 to 254: node 3 uses
+	// 127.77.3.x. If it is 0, pods use NodeAddress.
 	Node int
 	// NodeAddress returns the node's own IP address. Pods share this address if Config.Node is 0.
 	NodeAddress func() string
-	// Flat is true if pods get their addresses from the node's pod CIDR, which Allocator.Use sets. Node and NodeAddress are then ignored.
+	// Flat is true if pods get their addresses from the node's pod CIDR, which Allocator.Use sets.
+	// Node and NodeAddress are then ignored.
 	Flat bool
 }
 
@@ -93,16 +98,17 @@ type cooldown struct {
 	until time.Time
 }
 
-// file is the stored form of the allocated addresses. Pods maps each pod's UID to the position of its address in the node's
-// range, counted from 1.
+// file is the stored form of the allocated addresses. Pods maps each pod's UID to the position of
+// its address in the node's range, counted from 1.
 type file struct {
 	Node int               `json:"node,omitempty"`
 	CIDR netip.Prefix      `json:"cidr,omitzero"`
 	Pods map[string]uint16 `json:"pods"`
 }
 
-// Open returns an allocator with the stored allocations. If the file is corrupt, Open logs that and starts without allocations. This is
-// safe, because the agent registers the address of each running pod again with Allocator.Claim.
+// Open returns an allocator with the stored allocations. If the file is corrupt, Open logs that and
+// starts without allocations. This is safe, because the agent registers the address of each running
+// pod again with Allocator.Claim.
 func Open(cfg Config, log *slog.Logger) (*Allocator, error) {
 	if cfg.Node < 0 || cfg.Node > MaxNode {
 		return nil, fmt.Errorf("node number %d: must be 0 to %d", cfg.Node, MaxNode)
@@ -138,7 +144,8 @@ func Open(cfg Config, log *slog.Logger) (*Allocator, error) {
 	return a, nil
 }
 
-// Use sets the pod CIDR, an IPv4 network from /8 to /24. If the CIDR changes, all allocations are dropped.
+// Use sets the pod CIDR, an IPv4 network from /8 to /24. If the CIDR changes, all allocations are
+// dropped.
 func (a *Allocator) Use(cidr netip.Prefix) error {
 	if err := checkCIDR(cidr); err != nil {
 		return err
@@ -177,7 +184,8 @@ func (a *Allocator) Pods() map[string]netip.Addr {
 	return out
 }
 
-// nth returns the n-th pod address in cidr, counted from 1. It skips the network address (.0) and the node's address (.1).
+// nth returns the n-th pod address in cidr, counted from 1. It skips the network address (.0) and
+// the node's address (.1).
 func nth(cidr netip.Prefix, n uint16) netip.Addr {
 	b := cidr.Addr().As4()
 	b[3] += byte(n + 1) // cannot overflow, because the last byte of the network address is 0
@@ -210,9 +218,11 @@ func decode(data []byte, f *file) error {
 	return nil
 }
 
-// Allocate returns an address for the pod. If the pod has an address or has recently released one, it gets that address again.
-// Otherwise it gets the lowest free address. Allocate fails with ErrExhausted if no address is free, and with ErrNoNetwork if the
-// pod CIDR is not known yet. If the allocation cannot be saved, it is undone.
+// Allocate returns an address for the pod. If the pod has an address or has recently released one,
+// it gets that address again.
+// Otherwise it gets the lowest free address. Allocate fails with ErrExhausted if no address is
+// free, and with ErrNoNetwork if the pod CIDR is not known yet. If the allocation cannot be saved,
+// it is undone.
 func (a *Allocator) Allocate(uid string) (string, error) {
 	if a.cfg.Node == 0 && !a.cfg.Flat {
 		return a.cfg.NodeAddress(), nil
@@ -261,8 +271,8 @@ func (a *Allocator) pickLocked(uid string, now time.Time) (uint16, error) {
 	return 0, fmt.Errorf("%w: all %d from %s to %s are taken", ErrExhausted, a.capacity(), a.addressLocked(1), a.addressLocked(a.capacity()))
 }
 
-// Claim records that a running pod uses the given address. It returns false if the address is allocated to another pod. Addresses
-// outside this node's range are accepted but not recorded.
+// Claim records that a running pod uses the given address. It returns false if the address is
+// allocated to another pod. Addresses outside this node's range are accepted but not recorded.
 func (a *Allocator) Claim(uid, address string) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -316,8 +326,8 @@ func (a *Allocator) addressLocked(n uint16) string {
 	return netip.AddrFrom4([4]byte{127, byte(77 - n/MaxPods), byte(a.cfg.Node), byte(1 + n%MaxPods)}).String()
 }
 
-// numberLocked returns the position of an address in this node's pod address range, starting at 1. It returns 0 if the address is
-// outside the range.
+// numberLocked returns the position of an address in this node's pod address range, starting at 1.
+// It returns 0 if the address is outside the range.
 func (a *Allocator) numberLocked(address string) uint16 {
 	for n := uint16(1); n <= a.capacity(); n++ {
 		if (a.cfg.Node != 0 || a.cidr.IsValid()) && a.addressLocked(n) == address {

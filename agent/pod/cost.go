@@ -10,7 +10,8 @@ import (
 const (
 	// CostWindow is the minimum time over which the CPU cost of probes is averaged.
 	CostWindow = time.Minute
-	// costWarningInterval is the minimum time between ProbesExpensive events for the same container instance.
+	// costWarningInterval is the minimum time between ProbesExpensive events for the same container
+	// instance.
 	costWarningInterval = time.Hour
 )
 
@@ -20,7 +21,8 @@ type ProbeUsage struct {
 	Attempts int
 }
 
-// ProbeCost tracks how much of a container's CPU limit its probes use. The zero value is ready to use.
+// ProbeCost tracks how much of a container's CPU limit its probes use. The zero value is ready to
+// use.
 type ProbeCost struct {
 	// instance is the container instance that the other fields refer to.
 	instance        string
@@ -28,11 +30,12 @@ type ProbeCost struct {
 	spent           map[spec.ProbeKind]ProbeUsage
 }
 
-// Check computes how much CPU an instance's probes have used since the previous check. It returns a warning if that is more than
-// the given percentage of the CPU limit, milliCPU. It warns at most once per costWarningInterval.
+// Check computes how much CPU an instance's probes have used since the previous check. It returns a
+// warning if that is more than the given percentage of the CPU limit, milliCPU. It warns at most
+// once per costWarningInterval.
 //
-// Check does nothing if less than CostWindow has passed since the previous check. If the instance has changed, the measurement
-// starts again.
+// Check does nothing if less than CostWindow has passed since the previous check. If the instance
+// has changed, the measurement starts again.
 func (p *ProbeCost) Check(now time.Time, instance string, spent map[spec.ProbeKind]ProbeUsage, milliCPU int64, percent int) (Event, bool) {
 	over := now.Sub(p.since)
 	if instance == p.instance && over < CostWindow {

@@ -10,8 +10,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// costSample is one measurement of the probes' CPU cost. It has the time since the previous sample, and each probe's total CPU
-// time so far.
+// costSample is one measurement of the probes' CPU cost. It has the time since the previous sample,
+// and each probe's total CPU time so far.
 type costSample struct {
 	after               time.Duration
 	instance            string

@@ -6,13 +6,14 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// AssumeStartTime tells a new Machine that the pod first started at t, on an earlier node. The pod's active deadline then counts from t. A
-// zero t has no effect.
+// AssumeStartTime tells a new Machine that the pod first started at t, on an earlier node. The
+// pod's active deadline then counts from t. A zero t has no effect.
 func (m *Machine) AssumeStartTime(t time.Time) { m.status.StartTime = wall(t) }
 
-// enforceDeadline fails a pod that has exceeded activeDeadlineSeconds, with the kubelet's reason and message. If the
-// deadline is still in the future, enforceDeadline sets plan.Recheck to the deadline. The pod's start time is saved in the
-// Checkpoint, so the deadline survives a restart of the agent.
+// enforceDeadline fails a pod that has exceeded activeDeadlineSeconds, with the kubelet's reason
+// and message. If the deadline is still in the future, enforceDeadline sets plan.Recheck to the
+// deadline. The pod's start time is saved in the Checkpoint, so the deadline survives a restart of
+// the agent.
 func (m *Machine) enforceDeadline(now time.Time, w *Desired, plan *Plan) {
 	limit := w.Pod.Spec.ActiveDeadline
 	if limit == 0 || m.evictedMessage != "" || m.status.Phase.Final() || w.stopping() || m.finished(w) {
@@ -29,7 +30,8 @@ func (m *Machine) enforceDeadline(now time.Time, w *Desired, plan *Plan) {
 	m.event(spec.EventNormal, m.evictedReason, m.evictedMessage, "")
 }
 
-// planDeadline stops the containers of a pod that has exceeded its deadline. They get the pod's grace period, and sidecars stop last.
+// planDeadline stops the containers of a pod that has exceeded its deadline. They get the pod's
+// grace period, and sidecars stop last.
 func (m *Machine) planDeadline(now time.Time, w *Desired, plan *Plan) {
 	if m.stopSince.IsZero() {
 		m.stopSince = now

@@ -7,12 +7,12 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// DetailRequest asks the caller of Decide for data that explains why an instance ended. The caller answers with
-// Machine.AddDetails, which adds the data to the container's history.
+// DetailRequest asks the caller of Decide for data that explains why an instance ended. The caller
+// answers with Machine.AddDetails, which adds the data to the container's history.
 type DetailRequest struct {
 	Container, Instance string
-	// Probe is the kind of probe whose last attempts are requested. If Probe is zero, the request is for
-	// the container's last measured memory use instead.
+	// Probe is the kind of probe whose last attempts are requested. If Probe is zero, the request
+	// is for the container's last measured memory use instead.
 	Probe spec.ProbeKind
 }
 
@@ -27,7 +27,8 @@ type StopRequest struct {
 	Attempts []spec.Attempt `json:"Attempts"`
 }
 
-// recordStop records a stop request and reports whether it is the first for this instance. Later requests only update the grace period.
+// recordStop records a stop request and reports whether it is the first for this instance. Later
+// requests only update the grace period.
 func (c *container) recordStop(now time.Time, g time.Duration, why string, probe spec.ProbeKind) (first bool) {
 	if c.Stop != nil && c.Stop.Instance == c.Instance.ID {
 		c.Stop.Grace = now.Add(g).Sub(c.Stop.Time)
@@ -37,7 +38,8 @@ func (c *container) recordStop(now time.Time, g time.Duration, why string, probe
 	return true
 }
 
-// recordTermination appends a termination record for the instance, unless its termination is already recorded.
+// recordTermination appends a termination record for the instance, unless its termination is
+// already recorded.
 func (c *container) recordTermination(in *Instance) {
 	if n := len(c.Terminations); n > 0 && c.Terminations[n-1].Attempt >= in.Attempt {
 		return
@@ -53,14 +55,15 @@ func (c *container) recordTermination(in *Instance) {
 	}
 	c.Stop = nil
 	c.needsMemoryUsage = in.Reason == spec.ReasonOOMKilled
-	// Append the record, and keep only the newest MaxTerminationRecords. Copy the slice first, because a Checkpoint may share the old slice.
+	// Append the record, and keep only the newest MaxTerminationRecords. Copy the slice first,
+	// because a Checkpoint may share the old slice.
 	c.Terminations = append(slices.Clone(c.Terminations[max(0, len(c.Terminations)-spec.MaxTerminationRecords+1):]), end)
 }
 
 // AddDetails adds the requested data to a container's history, to explain why an instance ended.
 //
-// If a.Probe is set, attempts must contain that probe's attempts, oldest first. Otherwise, memory must be the instance's memory
-// use in bytes, measured at the given time.
+// If a.Probe is set, attempts must contain that probe's attempts, oldest first. Otherwise, memory
+// must be the instance's memory use in bytes, measured at the given time.
 func (m *Machine) AddDetails(a DetailRequest, attempts []spec.Attempt, memory int64, at time.Time) {
 	c := m.containers[a.Container]
 	if c == nil {
@@ -90,7 +93,8 @@ func (m *Machine) requestMemory(plan *Plan) {
 	}
 }
 
-// History returns a container's termination records and current back-off, or nil for an unknown container.
+// History returns a container's termination records and current back-off, or nil for an unknown
+// container.
 func (m *Machine) History(now time.Time, name string) *spec.ContainerHistory {
 	c := m.containers[name]
 	if c == nil {
@@ -108,7 +112,8 @@ func (m *Machine) History(now time.Time, name string) *spec.ContainerHistory {
 	return e
 }
 
-// DropAttempts removes the recorded probe attempts, to shrink a checkpoint that is too large to store.
+// DropAttempts removes the recorded probe attempts, to shrink a checkpoint that is too large to
+// store.
 func (m *Checkpoint) DropAttempts() {
 	for name, cm := range m.Containers {
 		ends := slices.Clone(cm.Terminations)

@@ -19,14 +19,16 @@ const (
 // pullErrorShown is how long the status shows ErrImagePull before it changes to ImagePullBackOff.
 const pullErrorShown = 3 * time.Second
 
-// failoverRecovery is how long after a failover a pod's image pulls remain urgent (see Action.Urgent). Pulls for container restarts
-// are included, because a pod that has just moved may crash until its dependencies are available again.
+// failoverRecovery is how long after a failover a pod's image pulls remain urgent (see
+// Action.Urgent). Pulls for container restarts are included, because a pod that has just moved may
+// crash until its dependencies are available again.
 const failoverRecovery = 5 * time.Minute
 
-// pull tracks the image pull for a container's next start. It is not saved, so an agent restart resets the back-off.
+// pull tracks the image pull for a container's next start. It is not saved, so an agent restart
+// resets the back-off.
 type pull struct {
-	// imageID is set once the image is ready. It is cleared when the container starts, so that the pull policy applies again to
-	// the next start.
+	// imageID is set once the image is ready. It is cleared when the container starts, so that the
+	// pull policy applies again to the next start.
 	imageID string
 	// failedAt is when the last pull failed.
 	failedAt time.Time
@@ -40,8 +42,9 @@ func (c *container) needsImage(w *Desired, sc *spec.Container) bool {
 	return w.RunImages && sc.Image != "" && c.pull.imageID == ""
 }
 
-// recovering reports whether the container has to start because of a problem with a node. There are three cases: the pod has moved here in
-// a failover, the node's lease has expired, or the pod's sandbox was lost.
+// recovering reports whether the container has to start because of a problem with a node. There are
+// three cases: the pod has moved here in a failover, the node's lease has expired, or the pod's
+// sandbox was lost.
 func (m *Machine) recovering(now time.Time, w *Desired, c *container) bool {
 	if w.Failover && now.Sub(m.status.StartTime) < failoverRecovery {
 		return true
@@ -55,13 +58,15 @@ func (m *Machine) recovering(now time.Time, w *Desired, c *container) bool {
 	return !c.needsBackoff() && !c.reset()
 }
 
-// keepsOrder reports whether later containers in the pod's spec must wait while the image of container c is pulled. They wait so that
-// containers start in spec order. They stop waiting once c has started in this sandbox, or once a pull or a start of c has failed.
+// keepsOrder reports whether later containers in the pod's spec must wait while the image of
+// container c is pulled. They wait so that containers start in spec order. They stop waiting once c
+// has started in this sandbox, or once a pull or a start of c has failed.
 func (c *container) keepsOrder(s *Observed) bool {
 	return !c.inSandbox(s) && c.waiting.Reason == "" && (c.Instance == nil || c.Instance.Reason != ReasonStartError)
 }
 
-// planPulls plans image pulls for all containers that are about to start. The pulls run in parallel.
+// planPulls plans image pulls for all containers that are about to start. The pulls run in
+// parallel.
 func (m *Machine) planPulls(now time.Time, w *Desired, due []*spec.Container, plan *Plan) {
 	for _, sc := range due {
 		c := m.containers[sc.Name]
@@ -123,5 +128,6 @@ func (m *Machine) PullProgress(name, text string) {
 	}
 }
 
-// RetryPull ends a container's pull back-off early. Call it when the image or new credentials become available.
+// RetryPull ends a container's pull back-off early. Call it when the image or new credentials
+// become available.
 func (m *Machine) RetryPull(name string) { m.containers[name].pull.failedAt = time.Time{} }

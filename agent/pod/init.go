@@ -7,7 +7,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// done reports whether an init container has completed in the current sandbox. Init containers run again in each new sandbox.
+// done reports whether an init container has completed in the current sandbox. Init containers run
+// again in each new sandbox.
 func (c *container) done(s *Observed) bool {
 	return c.succeeded() && c.inSandbox(s) && !c.reset()
 }
@@ -17,8 +18,8 @@ func (c *container) inSandbox(s *Observed) bool {
 	return c.Instance != nil && s.Exists && !s.Dead && c.Sandbox.Equal(wall(s.CreatedAt))
 }
 
-// initialized reports whether a regular container has started in the current sandbox. Once the pod is initialized, other containers
-// no longer wait for a sidecar that restarts.
+// initialized reports whether a regular container has started in the current sandbox. Once the pod
+// is initialized, other containers no longer wait for a sidecar that restarts.
 func (m *Machine) initialized(w *Desired, s *Observed) bool {
 	return slices.ContainsFunc(w.Pod.Spec.Containers, func(sc spec.Container) bool {
 		c := m.containers[sc.Name]
@@ -26,8 +27,8 @@ func (m *Machine) initialized(w *Desired, s *Observed) bool {
 	})
 }
 
-// incomplete returns the names of the init containers that still block the regular containers (rules 7.3 and 9.1 of
-// docs/reference/probes.md).
+// incomplete returns the names of the init containers that still block the regular containers
+// (rules 7.3 and 9.1 of docs/reference/probes.md).
 func (m *Machine) incomplete(w *Desired, s *Observed) []string {
 	if m.initialized(w, s) {
 		return nil
@@ -41,7 +42,8 @@ func (m *Machine) incomplete(w *Desired, s *Observed) []string {
 	return names
 }
 
-// initFailed reports whether an init container has failed and will not restart (rule 9.4 of docs/reference/probes.md).
+// initFailed reports whether an init container has failed and will not restart (rule 9.4 of
+// docs/reference/probes.md).
 func (m *Machine) initFailed(w *Desired) bool {
 	for sc, c := range m.inOrder(w) {
 		if c.role == plainInit && c.exited() && c.Instance.ExitCode != 0 && !c.willStart(w, sc) {
@@ -51,8 +53,8 @@ func (m *Machine) initFailed(w *Desired) bool {
 	return false
 }
 
-// finished reports whether the pod's work is over: no regular container is running, and none will start again. The sidecars must
-// then stop (rule 9.3).
+// finished reports whether the pod's work is over: no regular container is running, and none will
+// start again. The sidecars must then stop (rule 9.3).
 func (m *Machine) finished(w *Desired) bool {
 	if m.initFailed(w) {
 		return true
@@ -63,7 +65,8 @@ func (m *Machine) finished(w *Desired) bool {
 	})
 }
 
-// markEnding checks whether the pod's work is over. If so, it sets the flag "ending" on the sidecars, so that they do not restart.
+// markEnding checks whether the pod's work is over. If so, it sets the flag "ending" on the
+// sidecars, so that they do not restart.
 func (m *Machine) markEnding(w *Desired) {
 	over := m.finished(w)
 	for _, c := range m.containers {
@@ -71,8 +74,8 @@ func (m *Machine) markEnding(w *Desired) {
 	}
 }
 
-// due returns the containers to start now, in spec order. For a container that is still in back-off, it records an event and sets
-// plan.Recheck to the end of the back-off.
+// due returns the containers to start now, in spec order. For a container that is still in
+// back-off, it records an event and sets plan.Recheck to the end of the back-off.
 func (m *Machine) due(now time.Time, w *Desired, s *Observed, plan *Plan) (due []*spec.Container) {
 	want := func(sc *spec.Container, c *container) {
 		if c.needsBackoff() {
@@ -118,7 +121,8 @@ func (m *Machine) due(now time.Time, w *Desired, s *Observed, plan *Plan) (due [
 	return due
 }
 
-// needsBackoff reports whether the restart back-off applies to the container's next start. It does not apply if:
+// needsBackoff reports whether the restart back-off applies to the container's next start. It does
+// not apply if:
 //   - the container was killed because the node's lease expired,
 //   - another container triggered RestartAllContainers, or
 //   - a completed init container runs again in a new sandbox.
@@ -126,8 +130,9 @@ func (c *container) needsBackoff() bool {
 	return c.Instance != nil && !c.expired() && (!c.reset() || c.CausedReset) && (c.role != plainInit || c.Instance.ExitCode != 0)
 }
 
-// stopSidecar stops the last running sidecar and returns it, or nil if none is running. Sidecars stop one at a time in reverse
-// order. Each gets the rest of the pod's grace period, but at least MinGrace (rule 10.4 of docs/reference/probes.md).
+// stopSidecar stops the last running sidecar and returns it, or nil if none is running. Sidecars
+// stop one at a time in reverse order. Each gets the rest of the pod's grace period, but at least
+// MinGrace (rule 10.4 of docs/reference/probes.md).
 func (m *Machine) stopSidecar(now time.Time, w *Desired, plan *Plan) *container {
 	for _, sc := range slices.Backward(w.Pod.Spec.AllContainers()) {
 		c := m.containers[sc.Name]

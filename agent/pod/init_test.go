@@ -126,7 +126,8 @@ func idOf(w *world, name string, attempt int) string {
 	return ""
 }
 
-// Rule 9.1 of docs/reference/probes.md for sidecars: the next container waits for a startup probe, if there is one, but not for readiness.
+// Rule 9.1 of docs/reference/probes.md for sidecars: the next container waits for a startup probe,
+// if there is one, but not for readiness.
 func TestStartedSidecarUnblocksNextContainer(t *testing.T) {
 	w := newWorld(t, onePod(withInit("s+", "a"), sidecarProbe(0, spec.Startup)))
 	w.step()
@@ -224,8 +225,8 @@ func TestNewSandboxRerunsInitContainersWithoutBackOff(t *testing.T) {
 	w.wantActions(t, "start container s", "start container web")
 }
 
-// Regular containers only run after the init containers have completed in the same sandbox. No container runs once the pod is
-// Succeeded or Failed.
+// Regular containers only run after the init containers have completed in the same sandbox. No
+// container runs once the pod is Succeeded or Failed.
 func TestStartOrderHoldsUnderRandomEvents(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		policy := rapid.SampledFrom([]spec.RestartPolicy{spec.RestartAlways, spec.RestartOnFailure, spec.RestartNever}).Draw(t, "policy")

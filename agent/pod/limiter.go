@@ -7,27 +7,31 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// deferralReportDelay is how long a container must wait for the coordinator's permission to restart before the pod's status and an
-// event report the wait. Usually the permission arrives sooner.
+// deferralReportDelay is how long a container must wait for the coordinator's permission to restart
+// before the pod's status and an event report the wait. Usually the permission arrives sooner.
 const deferralReportDelay = time.Second
 
-// Limiter is the restart limiter's decision for this pod. The restart limiter (coordinator/restarts/restartlimit) keeps liveness probes
-// from restarting too many pods of a Deployment at once. With the zero value, a liveness failure restarts the container immediately.
+// Limiter is the restart limiter's decision for this pod. The restart limiter
+// (coordinator/restarts/restartlimit) keeps liveness probes from restarting too many pods of a
+// Deployment at once. With the zero value, a liveness failure restarts the container immediately.
 type Limiter struct {
 	On bool
 	// Allowed means that this pod may restart after a liveness failure.
 	Allowed bool
-	// Limiting means that restarts are being deferred, because too many pods of the Deployment are failing.
+	// Limiting means that restarts are being deferred, because too many pods of the Deployment are
+	// failing.
 	Limiting bool
 }
 
-// Restarts describes a pod's restarts after liveness failures. The agent sends it to the coordinator's restart limiter.
+// Restarts describes a pod's restarts after liveness failures. The agent sends it to the
+// coordinator's restart limiter.
 type Restarts struct {
-	// DeferredSince is when a container began to wait for the restart limiter's permission to restart. If several containers are waiting, it
-	// is the earliest of these times. It is zero if no container is waiting.
+	// DeferredSince is when a container began to wait for the restart limiter's permission to
+	// restart. If several containers are waiting, it is the earliest of these times. It is zero if
+	// no container is waiting.
 	DeferredSince time.Time
-	// Last is the time of the latest restart that a liveness probe caused while the limiter was on. It is zero if there was no
-	// such restart.
+	// Last is the time of the latest restart that a liveness probe caused while the limiter was on.
+	// It is zero if there was no such restart.
 	Last time.Time
 	// Live means that every restarted container has passed its liveness probe since its restart.
 	Live bool
@@ -55,8 +59,9 @@ func (m *Machine) Restarts() Restarts {
 	return r
 }
 
-// deferRestart is called for a container that has failed its liveness probe. It reports whether the restart must wait, because the
-// coordinator's restart limiter has not allowed it yet. If so, it records the wait.
+// deferRestart is called for a container that has failed its liveness probe. It reports whether the
+// restart must wait, because the coordinator's restart limiter has not allowed it yet. If so, it
+// records the wait.
 func (m *Machine) deferRestart(now time.Time, w *Desired, sc *spec.Container, c *container, plan *Plan) bool {
 	if !w.Limiter.On || w.Limiter.Allowed || c.stopping == c.Instance.ID {
 		return false
@@ -76,7 +81,8 @@ func (m *Machine) deferRestart(now time.Time, w *Desired, sc *spec.Container, c 
 	return true
 }
 
-// killedByLiveness records that a failed liveness probe is restarting the container. The restart limiter needs to know this.
+// killedByLiveness records that a failed liveness probe is restarting the container. The restart
+// limiter needs to know this.
 func (c *container) killedByLiveness(now time.Time, w *Desired) {
 	if w.Limiter.On && c.stopping != c.Instance.ID {
 		c.killed = now
@@ -85,8 +91,8 @@ func (c *container) killedByLiveness(now time.Time, w *Desired) {
 	}
 }
 
-// clearDeferrals resets the wait state of each container that no longer waits for the restart limiter's permission to
-// restart. Decide calls it after it has planned all containers.
+// clearDeferrals resets the wait state of each container that no longer waits for the restart
+// limiter's permission to restart. Decide calls it after it has planned all containers.
 func (m *Machine) clearDeferrals() {
 	for _, c := range m.containers {
 		if !c.stillDeferred {
@@ -108,8 +114,9 @@ func deferralReason(w *Desired) (reason, text string) {
 	return "NotAllowed", "the coordinator has not allowed it"
 }
 
-// livenessUnknown reports whether some container has had no liveness verdict since the agent restarted. That container may still be failing
-// and waiting for permission to restart, so the RestartDeferred condition must not change yet.
+// livenessUnknown reports whether some container has had no liveness verdict since the agent
+// restarted. That container may still be failing and waiting for permission to restart, so the
+// RestartDeferred condition must not change yet.
 func (m *Machine) livenessUnknown(w *Desired) bool {
 	for sc, c := range m.inOrder(w) {
 		if sc.Liveness != nil && c.running() && c.restored.ID == c.Instance.ID && c.verdicts[spec.Liveness].result == spec.ResultUnknown {

@@ -12,7 +12,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// limited returns a simulation of a running pod of a Deployment, with the given restart limiter state.
+// limited returns a simulation of a running pod of a Deployment, with the given restart limiter
+// state.
 func limited(t fataler, g pod.Limiter, kinds ...spec.ProbeKind) *world {
 	w := newWorld(t, onePod(withProbes(kinds...), withContainer("other"), func(p *spec.Pod, _ *spec.Container) {
 		p.Owner = &spec.OwnerRef{Kind: "Deployment", Name: "site", UID: "d"}
@@ -188,7 +189,8 @@ func TestLimiterIgnoresCrashesStartupFailuresAndDeletion(t *testing.T) {
 	}
 }
 
-// Several state machines get the same input, but different limiter states. As long as the limiter is off, they must all behave the same.
+// Several state machines get the same input, but different limiter states. As long as the limiter
+// is off, they must all behave the same.
 func TestInactiveLimiterChangesNothing(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var worlds []*world

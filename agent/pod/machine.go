@@ -12,20 +12,25 @@ import (
 )
 
 const (
-	// retryFirst is the first delay before a failed action is retried. The delay doubles after each failure, up to retryMax.
+	// retryFirst is the first delay before a failed action is retried. The delay doubles after each
+	// failure, up to retryMax.
 	retryFirst = time.Second
 	retryMax   = 30 * time.Second
-	// retryFenced is the delay before an action is retried if the node's lease was the reason for its failure. A pod that must never run twice
-	// can't start while the lease has expired or is about to expire.
+	// retryFenced is the delay before an action is retried if the node's lease was the reason for
+	// its failure. A pod that must never run twice can't start while the lease has expired or is
+	// about to expire.
 	retryFenced = 200 * time.Millisecond
-	// extraReadinessInterval is how often an unready container gets an extra readiness probe, in addition to the probe's own period.
+	// extraReadinessInterval is how often an unready container gets an extra readiness probe, in
+	// addition to the probe's own period.
 	// A change of the pod's state also triggers an extra probe.
 	extraReadinessInterval = time.Minute
-	// sandboxKillDelay is how long a container may keep running after its grace period before the whole sandbox is removed.
+	// sandboxKillDelay is how long a container may keep running after its grace period before the
+	// whole sandbox is removed.
 	sandboxKillDelay = 5 * time.Second
 	// maxText limits external text, such as errors and probe output, in a status or an event.
 	maxText = 1024
-	// maxMessages limits the total bytes of a pod's termination messages. As in the kubelet, each container gets an equal share.
+	// maxMessages limits the total bytes of a pod's termination messages. As in the kubelet, each
+	// container gets an equal share.
 	maxMessages = 12 << 10
 )
 
@@ -45,47 +50,55 @@ const (
 //
 // These invariants hold:
 //   - stopped, a final phase and evictedMessage never revert.
-//   - stopped becomes true only when the pod has no sandbox, and no action other than an image pull is in flight.
+//   - stopped becomes true only when the pod has no sandbox, and no action other than an image pull
+//     is in flight.
 //   - At most one StartContainer action is in flight.
 //   - Decide plans no action unless Observed.Known is true.
 type Machine struct {
 	containers map[string]*container
 	status     spec.PodStatus
 	stopped    bool
-	// fenced is true if the pod was killed because the node's lease (its time-limited right to run the pod) expired. The pod
-	// cannot run until the coordinator assigns it to this node again.
+	// fenced is true if the pod was killed because the node's lease (its time-limited right to run
+	// the pod) expired. The pod cannot run until the coordinator assigns it to this node again.
 	fenced bool
-	// fencedSandbox is the creation time of the sandbox that was killed when the lease expired. It prevents the Machine from
-	// handling the same expiry twice.
+	// fencedSandbox is the creation time of the sandbox that was killed when the lease expired. It
+	// prevents the Machine from handling the same expiry twice.
 	fencedSandbox time.Time
-	// evictedMessage is the pod's status message if the node has terminated the pod permanently. Otherwise it is empty.
+	// evictedMessage is the pod's status message if the node has terminated the pod permanently.
+	// Otherwise it is empty.
 	evictedMessage string
-	// evictedReason is the pod's status reason if the node has terminated the pod permanently. It defaults to ReasonEvicted.
+	// evictedReason is the pod's status reason if the node has terminated the pod permanently. It
+	// defaults to ReasonEvicted.
 	evictedReason string
-	// mayHaveStarted means that a container's command may have run, although the runtime never confirmed the start.
+	// mayHaveStarted means that a container's command may have run, although the runtime never
+	// confirmed the start.
 	mayHaveStarted bool
 	// rebuild means that the sandbox must be removed before any container starts.
 	rebuild bool
-	// resetting is true while a RestartAllContainers action is still stopping containers. No container may start during that time.
+	// resetting is true while a RestartAllContainers action is still stopping containers. No
+	// container may start during that time.
 	resetting bool
-	// unassigned is true if the pod must never run twice (failover class "fenced"), and the agent has only loaded it from disk at startup. The
-	// pod gets no new sandbox until the coordinator assigns it to this node again.
+	// unassigned is true if the pod must never run twice (failover class "fenced"), and the agent
+	// has only loaded it from disk at startup. The pod gets no new sandbox until the coordinator
+	// assigns it to this node again.
 	unassigned bool
-	// deadSandbox is the creation time of the last sandbox whose supervisor process died. It ensures that each
-	// dead sandbox causes only one SupervisorDied event.
+	// deadSandbox is the creation time of the last sandbox whose supervisor process died. It
+	// ensures that each dead sandbox causes only one SupervisorDied event.
 	deadSandbox time.Time
-	// stopSince is when the pod began to terminate, either on request or because its regular containers finished.
+	// stopSince is when the pod began to terminate, either on request or because its regular
+	// containers finished.
 	stopSince time.Time
 	// seq is the sequence number of the last planned action.
 	seq int
-	// inflight has the actions that were planned but whose results have not arrived, by sequence number.
+	// inflight has the actions that were planned but whose results have not arrived, by sequence
+	// number.
 	inflight map[int]Action
 	// retry is the back-off for creating and removing the sandbox.
 	retry retry
 	// events collects the events for the next Plan.
 	events []Event
-	// changed is true if the pod's state has changed. Decide then runs the readiness probes of unready containers early, and
-	// clears the flag.
+	// changed is true if the pod's state has changed. Decide then runs the readiness probes of
+	// unready containers early, and clears the flag.
 	changed bool
 	// triggered is when Decide last ran readiness probes early.
 	triggered time.Time
@@ -116,10 +129,11 @@ const (
 type container struct {
 	ContainerCheckpoint
 	role role
-	// ending is true if the container is a sidecar and the pod's work is over. The sidecar then does not restart.
+	// ending is true if the container is a sidecar and the pod's work is over. The sidecar then
+	// does not restart.
 	ending bool
-	// restored is the container's status from before the agent restarted. It is ignored once the container
-	// itself has restarted (rule 11.3 of docs/reference/probes.md).
+	// restored is the container's status from before the agent restarted. It is ignored once the
+	// container itself has restarted (rule 11.3 of docs/reference/probes.md).
 	restored spec.ContainerStatus
 	verdicts [spec.Startup + 1]verdict
 	// ended is the instance's exit time on the monotonic clock.
@@ -128,27 +142,33 @@ type container struct {
 	stopping string
 	// deadline is when the grace period of the stopping instance ends.
 	deadline time.Time
-	// deferredSince is when the container, after a liveness failure, began to wait for the coordinator's permission to
-	// restart. It is zero if the container is not waiting.
+	// deferredSince is when the container, after a liveness failure, began to wait for the
+	// coordinator's permission to restart. It is zero if the container is not waiting.
 	deferredSince time.Time
-	// deferralReported is true once an event has reported that the container is waiting for permission to restart.
+	// deferralReported is true once an event has reported that the container is waiting for
+	// permission to restart.
 	deferralReported bool
-	// stillDeferred is true if the current call of Decide has found that the restart must keep waiting.
+	// stillDeferred is true if the current call of Decide has found that the restart must keep
+	// waiting.
 	stillDeferred bool
-	// killed is the time at which a failed liveness probe last killed the container, on the monotonic clock. It is zero if the
-	// agent has restarted since then.
+	// killed is the time at which a failed liveness probe last killed the container, on the
+	// monotonic clock. It is zero if the agent has restarted since then.
 	killed time.Time
-	// preStopStarted is the ID of the instance whose preStop hook has already started or must be skipped.
+	// preStopStarted is the ID of the instance whose preStop hook has already started or must be
+	// skipped.
 	preStopStarted string
-	// backoffReported is the number of the last restart that got a BackOff event. It limits these events to one per restart.
+	// backoffReported is the number of the last restart that got a BackOff event. It limits these
+	// events to one per restart.
 	backoffReported int32
 	// waiting is the reason why the container cannot start now.
 	waiting spec.Waiting
 	retry   retry
 	pull    pull
-	// due is true if the last call of Decide found that the container should start, and that its back-off is over.
+	// due is true if the last call of Decide found that the container should start, and that its
+	// back-off is over.
 	due bool
-	// needsMemoryUsage means that the container was OOM-killed, and its last measured memory usage has not been requested yet.
+	// needsMemoryUsage means that the container was OOM-killed, and its last measured memory usage
+	// has not been requested yet.
 	needsMemoryUsage bool
 }
 
@@ -161,9 +181,10 @@ type verdict struct {
 	unhealthy bool
 }
 
-// New returns the state machine for a pod. The machine resumes from the checkpoint m, which is nil for a new pod.
-// restartCounts may be nil; it holds each container's restart count from the pod's previous nodes. If the parameter assigned
-// is false, the pod gets no sandbox until Reassigned is called.
+// New returns the state machine for a pod. The machine resumes from the checkpoint m, which is nil
+// for a new pod.
+// restartCounts may be nil; it holds each container's restart count from the pod's previous nodes.
+// If the parameter assigned is false, the pod gets no sandbox until Reassigned is called.
 func New(p *spec.Pod, m *Checkpoint, restartCounts map[string]int32, assigned bool) *Machine {
 	mc := &Machine{containers: map[string]*container{}, inflight: map[int]Action{}, unassigned: !assigned, changed: true}
 	for i, sc := range p.Spec.AllContainers() {
@@ -217,9 +238,10 @@ func (m *Machine) Checkpoint() Checkpoint {
 	return mem
 }
 
-// Reassigned tells the Machine that the coordinator has assigned the pod to this node again. A pod that was killed
-// because the node's lease expired may then start again. For such a pod, the assignment must come from a session (a
-// connection to the coordinator) that began after the lease expired.
+// Reassigned tells the Machine that the coordinator has assigned the pod to this node again. A pod
+// that was killed because the node's lease expired may then start again. For such a pod, the
+// assignment must come from a session (a connection to the coordinator) that began after the lease
+// expired.
 func (m *Machine) Reassigned() {
 	m.unassigned = false
 	if m.fenced {
@@ -228,8 +250,9 @@ func (m *Machine) Reassigned() {
 	}
 }
 
-// Evict terminates the pod permanently. After its containers have exited, the pod has the phase Failed and the given status
-// message. Evict does nothing if the pod is already finished, stopped or evicted.
+// Evict terminates the pod permanently. After its containers have exited, the pod has the phase
+// Failed and the given status message. Evict does nothing if the pod is already finished, stopped
+// or evicted.
 func (m *Machine) Evict(why string) {
 	if m.evictedMessage != "" || m.stopped || m.status.Phase.Final() {
 		return
@@ -239,7 +262,8 @@ func (m *Machine) Evict(why string) {
 	m.event(spec.EventWarning, ReasonEvicted, m.evictedMessage, "")
 }
 
-// Idle reports whether all actions have finished. It ignores image pulls, because they do not touch the sandbox.
+// Idle reports whether all actions have finished. It ignores image pulls, because they do not touch
+// the sandbox.
 func (m *Machine) Idle() bool {
 	for _, a := range m.inflight {
 		if a.Kind != PullImage {
@@ -249,7 +273,8 @@ func (m *Machine) Idle() bool {
 	return true
 }
 
-// Done records the result of an action. The caller must then observe the pod again before it calls Decide.
+// Done records the result of an action. The caller must then observe the pod again before it calls
+// Decide.
 func (m *Machine) Done(now time.Time, w Desired, seq int, r Result) {
 	a, ok := m.inflight[seq]
 	if !ok {
@@ -365,7 +390,8 @@ func (m *Machine) Probe(n ProbeReport) (changed bool) {
 	case spec.OutcomeInconclusive:
 		errored = v.errored
 	}
-	// Update the message only when the probe begins or stops having errors. Repeated errors then cause no status updates.
+	// Update the message only when the probe begins or stops having errors. Repeated errors then
+	// cause no status updates.
 	if (v.errored == "") != (errored == "") {
 		v.errored = errored
 		changed = true
@@ -385,7 +411,8 @@ func (m *Machine) Probe(n ProbeReport) (changed bool) {
 	return changed || len(m.events) > 0
 }
 
-// Decide compares the desired state w with the observed state s, and returns the actions to take and the status to report.
+// Decide compares the desired state w with the observed state s, and returns the actions to take
+// and the status to report.
 func (m *Machine) Decide(now time.Time, w Desired, s Observed) Plan {
 	var plan Plan
 	if m.status.StartTime.IsZero() {
@@ -432,7 +459,8 @@ func (m *Machine) Decide(now time.Time, w Desired, s Observed) Plan {
 	return plan
 }
 
-// observe updates the recorded instances from the runtime's state, and detects an expired lease or a dead supervisor.
+// observe updates the recorded instances from the runtime's state, and detects an expired lease or
+// a dead supervisor.
 func (m *Machine) observe(now time.Time, w *Desired, s *Observed) {
 	expired := s.Dead && s.DeadReason == ReasonLeaseExpired
 	seen := map[string]bool{}
@@ -449,15 +477,15 @@ func (m *Machine) observe(now time.Time, w *Desired, s *Observed) {
 			in.Reason = s.DeadReason
 		}
 		expired = expired || (!in.Running && in.Reason == ReasonLeaseExpired)
-		// The runtime lists only the latest instance of each container. If it lists an instance older than c.Instance, then
-		// c.Instance has disappeared.
+		// The runtime lists only the latest instance of each container. If it lists an instance
+		// older than c.Instance, then c.Instance has disappeared.
 		seen[in.Name] = c.Instance == nil || in.Attempt >= c.Instance.Attempt
 		m.observeInstance(now, c, in)
 		c.Sandbox = wall(s.CreatedAt)
 	}
 	for name, c := range m.containers {
-		// Find the running instances that the runtime no longer lists. Skip a container that is being started, because
-		// Machine.Done will record its new instance.
+		// Find the running instances that the runtime no longer lists. Skip a container that is
+		// being started, because Machine.Done will record its new instance.
 		if c.Instance == nil || !c.Instance.Running || seen[name] || m.pending(StartContainer, name) {
 			continue
 		}
@@ -495,8 +523,8 @@ func (m *Machine) observe(now time.Time, w *Desired, s *Observed) {
 	}
 }
 
-// reportHints shows the user the FailureHint of each instance that has exited with an error. The hint goes into one event and
-// into the container's history.
+// reportHints shows the user the FailureHint of each instance that has exited with an error. The
+// hint goes into one event and into the container's history.
 func (m *Machine) reportHints() {
 	for name, c := range m.containers {
 		if c.FailureHint == "" || c.running() || len(c.Terminations) == 0 {
@@ -511,7 +539,8 @@ func (m *Machine) reportHints() {
 	}
 }
 
-// observeInstance records the state of an instance. It ignores instances that are older than the recorded one.
+// observeInstance records the state of an instance. It ignores instances that are older than the
+// recorded one.
 func (m *Machine) observeInstance(now time.Time, c *container, in Instance) {
 	in.StartedAt = wall(in.StartedAt)
 	in.FinishedAt = wall(in.FinishedAt)
@@ -575,13 +604,15 @@ func (c *container) nextAttempt() int32 {
 	return c.Instance.Attempt + 1
 }
 
-// expired reports whether the container's newest instance was killed because the node's lease expired.
+// expired reports whether the container's newest instance was killed because the node's lease
+// expired.
 // The restart policy does not apply to such an exit.
 func (c *container) expired() bool {
 	return c.exited() && c.Instance.Reason == ReasonLeaseExpired
 }
 
-// willStart reports whether a container that is not running will be started, now or after a back-off.
+// willStart reports whether a container that is not running will be started, now or after a
+// back-off.
 func (c *container) willStart(w *Desired, sc *spec.Container) bool {
 	switch {
 	case w.stopping():
@@ -671,7 +702,8 @@ func (m *Machine) planEviction(now time.Time, w *Desired, plan *Plan) {
 	}
 }
 
-// planKills stops containers whose liveness probe, startup probe or postStart hook has failed (rules 8.1 and 8.3.1).
+// planKills stops containers whose liveness probe, startup probe or postStart hook has failed
+// (rules 8.1 and 8.3.1).
 func (m *Machine) planKills(now time.Time, w *Desired, plan *Plan) {
 	type kill struct {
 		sc   *spec.Container
@@ -703,7 +735,8 @@ func (m *Machine) planKills(now time.Time, w *Desired, plan *Plan) {
 			continue
 		}
 		switch {
-		// Only a sidecar can fail a probe here, because other init containers have no probes (rule 9.2 of docs/reference/probes.md).
+		// Only a sidecar can fail a probe here, because other init containers have no probes (rule
+		// 9.2 of docs/reference/probes.md).
 		case c.role != regular:
 			if kind != 0 {
 				m.stop(now, w, sc, c, kind, grace(w, sc, kind), fmt.Sprintf("Init container %s failed %s probe", sc.Name, kind), plan)
@@ -730,8 +763,9 @@ func (m *Machine) planKills(now time.Time, w *Desired, plan *Plan) {
 	}
 }
 
-// stop adds an action to the plan that stops a running container, with the grace period g. If the container is already stopping,
-// the grace period can only become shorter. If a failed probe caused the stop, pass the probe's kind. Otherwise pass 0.
+// stop adds an action to the plan that stops a running container, with the grace period g. If the
+// container is already stopping, the grace period can only become shorter. If a failed probe caused
+// the stop, pass the probe's kind. Otherwise pass 0.
 func (m *Machine) stop(
 	now time.Time, w *Desired, sc *spec.Container, c *container, probe spec.ProbeKind, g time.Duration, why string, plan *Plan,
 ) {
@@ -746,7 +780,8 @@ func (m *Machine) stop(
 			return
 		}
 		m.event(spec.EventNormal, "Killing", why, sc.Name)
-		// A deletion with a grace period of 0 skips the preStop hook (rule 8.2 of docs/reference/probes.md).
+		// A deletion with a grace period of 0 skips the preStop hook (rule 8.2 of
+		// docs/reference/probes.md).
 		hook = sc.PreStop != nil && c.preStopStarted != c.Instance.ID && (!w.Pod.Deleting() || w.Pod.DeleteGrace > 0)
 	}
 	if c.recordStop(now, g, why, probe) && probe != 0 {
@@ -760,7 +795,8 @@ func (m *Machine) stop(
 	m.act(plan, Action{Kind: StopContainer, Container: sc.Name, ID: c.Instance.ID, Grace: g, PreStop: hook, Why: why})
 }
 
-// planStop terminates a pod that is deleted or must leave the node, or whose node shuts down (section 10 of docs/reference/probes.md).
+// planStop terminates a pod that is deleted or must leave the node, or whose node shuts down
+// (section 10 of docs/reference/probes.md).
 func (m *Machine) planStop(now time.Time, w *Desired, s *Observed, plan *Plan) {
 	if m.stopSince.IsZero() {
 		m.stopSince = now
@@ -837,8 +873,8 @@ func (m *Machine) act(plan *Plan, a Action) {
 	plan.Actions = append(plan.Actions, a)
 }
 
-// pending reports whether an action of kind k is in progress for the named container. If name is empty, it
-// checks the actions of all containers and of the sandbox.
+// pending reports whether an action of kind k is in progress for the named container. If name is
+// empty, it checks the actions of all containers and of the sandbox.
 func (m *Machine) pending(k ActionKind, name string) bool {
 	for _, a := range m.inflight {
 		if a.Kind == k && (name == "" || a.Container == name) {
@@ -866,8 +902,8 @@ func (p *Plan) recheck(t time.Time) {
 	}
 }
 
-// planProbes lists the probes that should run. It also triggers the readiness probes of unready containers (rule 5.5.1 of
-// docs/reference/probes.md).
+// planProbes lists the probes that should run. It also triggers the readiness probes of unready
+// containers (rule 5.5.1 of docs/reference/probes.md).
 func (m *Machine) planProbes(now time.Time, w *Desired, plan *Plan) {
 	trigger := m.changed || now.Sub(m.triggered) >= extraReadinessInterval
 	for sc, c := range m.inOrder(w) {
@@ -875,8 +911,8 @@ func (m *Machine) planProbes(now time.Time, w *Desired, plan *Plan) {
 			continue
 		}
 		for _, kind := range spec.ProbeKinds {
-			// An exited container that will not restart has no probes (rule 5.1.4). A terminating pod keeps only its
-			// readiness probes (rule 10.1).
+			// An exited container that will not restart has no probes (rule 5.1.4). A terminating
+			// pod keeps only its readiness probes (rule 10.1).
 			if sc.Probe(kind) == nil || c.waitsForHook(sc) || (w.stopping() && kind != spec.Readiness) || (!c.running() && !c.willStart(w, sc)) {
 				continue
 			}
@@ -897,8 +933,9 @@ func (m *Machine) planProbes(now time.Time, w *Desired, plan *Plan) {
 	m.changed = false
 }
 
-// started reports whether the container is running, has finished its postStart hook and has passed its startup probe, if it has them. After
-// each restart, the container must pass the startup probe again (rules 7.1 and 11.3 of docs/reference/probes.md).
+// started reports whether the container is running, has finished its postStart hook and has passed
+// its startup probe, if it has them. After each restart, the container must pass the startup probe
+// again (rules 7.1 and 11.3 of docs/reference/probes.md).
 func (c *container) started(sc *spec.Container) bool {
 	switch {
 	case !c.running(), c.waitsForHook(sc):
@@ -911,8 +948,8 @@ func (c *container) started(sc *spec.Container) bool {
 	return sc.Startup == nil
 }
 
-// ready reports whether the container is ready (rule 7.2). After an agent restart, each container keeps its own saved readiness
-// until its probe reaches a verdict (rule 11.3).
+// ready reports whether the container is ready (rule 7.2). After an agent restart, each container
+// keeps its own saved readiness until its probe reaches a verdict (rule 11.3).
 func (c *container) ready(sc *spec.Container) bool {
 	switch {
 	case c.role == plainInit:
@@ -930,5 +967,6 @@ func (c *container) ready(sc *spec.Container) bool {
 // podText formats a pod's identity as in the kubelet's events.
 func podText(p *spec.Pod) string { return fmt.Sprintf("%s_%s(%s)", p.Name, p.Namespace, p.UID) }
 
-// wall returns t in UTC without its monotonic reading, so that it compares equal after being stored and loaded.
+// wall returns t in UTC without its monotonic reading, so that it compares equal after being stored
+// and loaded.
 func wall(t time.Time) time.Time { return t.Round(0).UTC() }

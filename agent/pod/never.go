@@ -2,18 +2,20 @@ package pod
 
 import "github.com/musterhq/muster/internal/model/spec"
 
-// AssumeStarted makes the Machine assume that the pod may already have run, even if no instance is recorded on this node.
+// AssumeStarted makes the Machine assume that the pod may already have run, even if no instance is
+// recorded on this node.
 func (m *Machine) AssumeStarted() { m.mayHaveStarted = true }
 
-// cannotRerun reports whether the pod has restartPolicy Never and has possibly run already. Such a pod must not run again in a
-// new sandbox.
+// cannotRerun reports whether the pod has restartPolicy Never and has possibly run already. Such a
+// pod must not run again in a new sandbox.
 func (m *Machine) cannotRerun(w *Desired) bool {
 	started := m.mayHaveStarted || m.any(func(c *container) bool { return c.Instance != nil })
 	return started && w.Pod.Spec.RestartPolicy == spec.RestartNever
 }
 
-// failInterrupted fails a pod that has lost its sandbox or must leave the node. It applies only if the pod has restartPolicy
-// Never and may have started. The phase becomes Failed only after all containers have stopped.
+// failInterrupted fails a pod that has lost its sandbox or must leave the node. It applies only if
+// the pod has restartPolicy Never and may have started. The phase becomes Failed only after all
+// containers have stopped.
 func (m *Machine) failInterrupted(w *Desired, s *Observed) {
 	if !m.cannotRerun(w) || m.evictedMessage != "" || m.status.Phase.Final() || w.Pod.Deleting() || m.completed(w.Pod) {
 		return
@@ -46,8 +48,8 @@ func (m *Machine) failInterrupted(w *Desired, s *Observed) {
 	m.event(kind, reason, m.evictedMessage, "")
 }
 
-// completed reports whether the pod's containers have finished by themselves, and were not lost in a reboot or with the pod's
-// supervisor. If so, their exit codes decide the pod's phase.
+// completed reports whether the pod's containers have finished by themselves, and were not lost in
+// a reboot or with the pod's supervisor. If so, their exit codes decide the pod's phase.
 func (m *Machine) completed(p *spec.Pod) bool {
 	for _, c := range m.containers {
 		if in := c.Instance; in != nil && c.role != sidecar && (in.Reason == ReasonSupervisorDied || in.Reason == ReasonUnknown) {

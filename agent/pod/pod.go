@@ -12,14 +12,17 @@ type Desired struct {
 	Pod *spec.Pod
 	// HostIP is the node's address.
 	HostIP string
-	// Stop requests that the pod stop permanently on this node. A deletion time on the pod has the same effect.
+	// Stop requests that the pod stop permanently on this node. A deletion time on the pod has the
+	// same effect.
 	Stop bool
-	// Blocked prevents the creation of a sandbox. It is true while an earlier instance of the pod is still stopping on this node.
+	// Blocked prevents the creation of a sandbox. It is true while an earlier instance of the pod
+	// is still stopping on this node.
 	Blocked bool
-	// Limiter says whether a container may restart now after a liveness failure. The coordinator limits such restarts per Deployment.
+	// Limiter says whether a container may restart now after a liveness failure. The coordinator
+	// limits such restarts per Deployment.
 	Limiter Limiter
-	// RunImages means that this node supports container images, not only host programs. An image pull must then precede each
-	// container start.
+	// RunImages means that this node supports container images, not only host programs. An image
+	// pull must then precede each container start.
 	RunImages bool
 	// Failover means that the pod has moved here from another node.
 	Failover bool
@@ -30,8 +33,9 @@ type Desired struct {
 type Shutdown struct {
 	// Unready makes the pod's Ready condition false.
 	Unready bool
-	// MaxGrace, if positive, stops the pod and limits its grace period. Unlike with Desired.Stop, the stop is not permanent: after the
-	// reboot, a new Machine resumes from the Checkpoint and starts the pod again.
+	// MaxGrace, if positive, stops the pod and limits its grace period. Unlike with Desired.Stop,
+	// the stop is not permanent: after the reboot, a new Machine resumes from the Checkpoint and
+	// starts the pod again.
 	MaxGrace time.Duration
 }
 
@@ -86,13 +90,16 @@ const (
 	ReasonStartError = "StartError"
 	// ReasonEvicted means that the node has terminated the pod.
 	ReasonEvicted = "Evicted"
-	// ReasonDeadlineExceeded means that the pod was active for longer than its activeDeadlineSeconds.
+	// ReasonDeadlineExceeded means that the pod was active for longer than its
+	// activeDeadlineSeconds.
 	ReasonDeadlineExceeded = "DeadlineExceeded"
-	// ReasonRestartDeferred is the event reason for a restart after a liveness failure that must wait for the coordinator's permission.
+	// ReasonRestartDeferred is the event reason for a restart after a liveness failure that must
+	// wait for the coordinator's permission.
 	ReasonRestartDeferred = "RestartDeferred"
 	// ReasonNodeShutdown means that the pod is not ready because its node shuts down.
 	ReasonNodeShutdown = "NodeShutdown"
-	// ReasonTerminated means that a shutdown of the node has ended a pod with restartPolicy Never. The kubelet uses the same reason.
+	// ReasonTerminated means that a shutdown of the node has ended a pod with restartPolicy Never.
+	// The kubelet uses the same reason.
 	ReasonTerminated = "Terminated"
 	// ReasonUnknown means that the instance has disappeared, for example in a reboot.
 	ReasonUnknown = "ContainerStatusUnknown"
@@ -107,8 +114,9 @@ type ProbeReport struct {
 	Outcome  spec.Outcome
 	// Output is the attempt's output or error message, at most 1 KiB.
 	Output string
-	// Verdict is the probe's state after successThreshold and failureThreshold are applied. It is ResultUnknown until the instance reaches one
-	// of these thresholds, and becomes unknown again when the agent restarts.
+	// Verdict is the probe's state after successThreshold and failureThreshold are applied. It is
+	// ResultUnknown until the instance reaches one of these thresholds, and becomes unknown again
+	// when the agent restarts.
 	Verdict spec.Result
 }
 
@@ -119,22 +127,24 @@ type ActionKind string
 const (
 	// EnsureSandbox creates the sandbox.
 	EnsureSandbox ActionKind = "ensure sandbox"
-	// StartContainer starts a new instance of Action.Container. Action.Attempt is its restart count.
+	// StartContainer starts a new instance of Action.Container. Action.Attempt is its restart
+	// count.
 	StartContainer ActionKind = "start container"
-	// StopContainer stops the instance Action.ID with the grace period Action.Grace. A second action for the same instance
-	// shortens the grace period.
+	// StopContainer stops the instance Action.ID with the grace period Action.Grace. A second
+	// action for the same instance shortens the grace period.
 	StopContainer ActionKind = "stop container"
 	// RemoveSandbox kills any remaining processes and removes the sandbox.
 	RemoveSandbox ActionKind = "remove sandbox"
-	// RunPostStart runs the postStart hook of the instance Action.ID. The hook is canceled if the instance exits.
+	// RunPostStart runs the postStart hook of the instance Action.ID. The hook is canceled if the
+	// instance exits.
 	RunPostStart ActionKind = "run postStart hook"
-	// PullImage makes the image of Action.Container available, according to the container's pull policy. The action is canceled
-	// if Plan.CancelPulls is set.
+	// PullImage makes the image of Action.Container available, according to the container's pull
+	// policy. The action is canceled if Plan.CancelPulls is set.
 	PullImage ActionKind = "pull image"
 )
 
-// Action is an operation for the caller to execute. The caller must pass the result to Machine.Done. Until then, the Machine does
-// not plan the same action again.
+// Action is an operation for the caller to execute. The caller must pass the result to
+// Machine.Done. Until then, the Machine does not plan the same action again.
 type Action struct {
 	// Seq is the action's sequence number. Machine.Done uses it to identify the action.
 	Seq       int
@@ -143,11 +153,11 @@ type Action struct {
 	Attempt   int32
 	ID        string
 	Grace     time.Duration
-	// PreStop, if true, runs the preStop hook before the container is stopped. The hook's duration is subtracted from Grace, but
-	// the container always has at least MinGrace left to exit.
+	// PreStop, if true, runs the preStop hook before the container is stopped. The hook's duration
+	// is subtracted from Grace, but the container always has at least MinGrace left to exit.
 	PreStop bool
-	// Urgent marks a PullImage for a pod that is recovering, for example after a failover. If the registry is slow or down, an
-	// urgent pull may use the image that the node already has.
+	// Urgent marks a PullImage for a pod that is recovering, for example after a failover. If the
+	// registry is slow or down, an urgent pull may use the image that the node already has.
 	Urgent bool
 	// Why explains the action in log messages.
 	Why string
@@ -159,14 +169,18 @@ type Failure uint8
 const (
 	// None means that the action succeeded.
 	None Failure = iota
-	// CannotStart means that the container's command cannot be executed. The container is treated as if it had exited with an error.
+	// CannotStart means that the container's command cannot be executed. The container is treated
+	// as if it had exited with an error.
 	CannotStart
-	// Misconfigured means that something the container needs, such as a volume, is missing or not allowed. The action is retried.
+	// Misconfigured means that something the container needs, such as a volume, is missing or not
+	// allowed. The action is retried.
 	Misconfigured
-	// UnusableImage means that the image has no command to run, or that the image's user is not in its /etc/passwd. The action is retried.
+	// UnusableImage means that the image has no command to run, or that the image's user is not in
+	// its /etc/passwd. The action is retried.
 	UnusableImage
-	// Fenced means that the pod cannot start, because the node's lease has too little time left. This applies only to pods that must never run
-	// twice (failover class "fenced"). The action is retried shortly.
+	// Fenced means that the pod cannot start, because the node's lease has too little time left.
+	// This applies only to pods that must never run twice (failover class "fenced"). The action is
+	// retried shortly.
 	Fenced
 	// Other is any other error. The action is retried.
 	Other
@@ -185,7 +199,8 @@ type Result struct {
 	Text string
 	// Instance is the instance that StartContainer created.
 	Instance Instance
-	// FailureHint is optional advice from StartContainer. The user sees it only if the new instance later exits with an error.
+	// FailureHint is optional advice from StartContainer. The user sees it only if the new instance
+	// later exits with an error.
 	FailureHint string
 	// ImageID is set after a successful PullImage.
 	ImageID string
@@ -210,17 +225,17 @@ type Probe struct {
 	Instance  string
 	StartedAt time.Time
 	Running   bool
-	// Started has the same meaning as in a container's status. Once it is true, the startup probe stops, and liveness and
-	// readiness probes run (rule 5.2.9 of docs/reference/probes.md).
+	// Started has the same meaning as in a container's status. Once it is true, the startup probe
+	// stops, and liveness and readiness probes run (rule 5.2.9 of docs/reference/probes.md).
 	Started bool
-	// Adopted means that the instance was started before the agent restarted. The probe's verdict then starts as unknown (rule
-	// 11.2 of docs/reference/probes.md).
+	// Adopted means that the instance was started before the agent restarted. The probe's verdict
+	// then starts as unknown (rule 11.2 of docs/reference/probes.md).
 	Adopted bool
-	// ReportFirst makes the prober report the first verdict for an instance, even if it equals the probe's initial state. For a
-	// liveness probe, the initial state is success.
+	// ReportFirst makes the prober report the first verdict for an instance, even if it equals the
+	// probe's initial state. For a liveness probe, the initial state is success.
 	ReportFirst bool
-	// Deferred is true if the container has failed its liveness probe, but must wait for the coordinator's permission
-	// to restart. The probe keeps running during the wait.
+	// Deferred is true if the container has failed its liveness probe, but must wait for the
+	// coordinator's permission to restart. The probe keeps running during the wait.
 	Deferred bool
 }
 
@@ -233,35 +248,39 @@ type Plan struct {
 	StatusChanged bool
 	// Stopped means that the pod has no processes and will never start any.
 	Stopped bool
-	// Fenced means that the pod was killed because the node's lease expired. It starts again only after the agent has reconnected
-	// and the coordinator has assigned it again.
+	// Fenced means that the pod was killed because the node's lease expired. It starts again only
+	// after the agent has reconnected and the coordinator has assigned it again.
 	Fenced bool
-	// CancelPulls tells the caller to cancel the pod's image pulls, because no more containers will start.
+	// CancelPulls tells the caller to cancel the pod's image pulls, because no more containers will
+	// start.
 	CancelPulls bool
 	Events      []Event
 	// Probes lists all probes that should run.
 	Probes []Probe
 	// Trigger lists the probes that should also run immediately, without waiting for their period.
 	Trigger []Probe
-	// DetailRequests asks for data that explains why containers terminate, such as their last probe attempts. The caller must
-	// answer each request immediately with Machine.AddDetails.
+	// DetailRequests asks for data that explains why containers terminate, such as their last probe
+	// attempts. The caller must answer each request immediately with Machine.AddDetails.
 	DetailRequests []DetailRequest
-	// Recheck is the time at which Decide must be called again, even if nothing has changed. If it is zero, no such call is needed.
+	// Recheck is the time at which Decide must be called again, even if nothing has changed. If it
+	// is zero, no such call is needed.
 	Recheck time.Time
 }
 
-// Checkpoint is the state that survives an agent restart. It is stored as JSON, so its JSON names must not change.
+// Checkpoint is the state that survives an agent restart. It is stored as JSON, so its JSON names
+// must not change.
 type Checkpoint struct {
 	Status        spec.PodStatus `json:"Status"`
 	Stopped       bool           `json:"Stopped"`
 	Fenced        bool           `json:"Fenced"`
 	FencedSandbox time.Time      `json:"FencedSandbox"`
-	// Evicted is set if the node has terminated the pod permanently. It contains the message for the pod's status.
+	// Evicted is set if the node has terminated the pod permanently. It contains the message for
+	// the pod's status.
 	Evicted string `json:"Evicted,omitempty"`
 	// EvictedReason is the pod's status reason if Evicted is set. It defaults to ReasonEvicted.
 	EvictedReason string `json:"EvictedReason,omitempty"`
-	// MayHaveStarted is set while a container is starting, and stays set if the result of the start is unknown. With
-	// restartPolicy Never, it must be saved to disk before StartContainer runs.
+	// MayHaveStarted is set while a container is starting, and stays set if the result of the start
+	// is unknown. With restartPolicy Never, it must be saved to disk before StartContainer runs.
 	MayHaveStarted bool                           `json:"MayHaveStarted,omitempty"`
 	Containers     map[string]ContainerCheckpoint `json:"Containers"`
 }
@@ -274,25 +293,31 @@ type ContainerCheckpoint struct {
 	ImageID string `json:"ImageID,omitempty"`
 	// FailureHint is advice to show the user if the newest instance exits with an error.
 	FailureHint string `json:"FailureHint,omitempty"`
-	// Sandbox identifies the sandbox in which the newest instance was last seen. The value is the sandbox's creation time.
+	// Sandbox identifies the sandbox in which the newest instance was last seen. The value is the
+	// sandbox's creation time.
 	Sandbox time.Time `json:"Sandbox"`
 	// Last is the termination state of the previous instance.
 	Last *spec.Terminated `json:"Last"`
-	// First is the container's initial restart count on this node. A pod that has moved keeps the count from its previous node.
+	// First is the container's initial restart count on this node. A pod that has moved keeps the
+	// count from its previous node.
 	First int32 `json:"First"`
 	// PostStartDone is the ID of the instance whose postStart hook has finished.
 	PostStartDone string `json:"PostStartDone,omitempty"`
-	// HookFailed is true if the postStart hook failed. It applies to the instance named in PostStartDone.
+	// HookFailed is true if the postStart hook failed. It applies to the instance named in
+	// PostStartDone.
 	HookFailed bool `json:"HookFailed,omitempty"`
-	// LivenessKill is when a failed liveness probe last killed the container. It is recorded only while the restart limiter is on.
+	// LivenessKill is when a failed liveness probe last killed the container. It is recorded only
+	// while the restart limiter is on.
 	LivenessKill time.Time `json:"LivenessKill,omitzero"`
-	// Recovered is true if the liveness probe has passed since it last caused the container to be killed.
+	// Recovered is true if the liveness probe has passed since it last caused the container to be
+	// killed.
 	Recovered bool `json:"Recovered,omitzero"`
-	// MustRestart is the ID of an instance that muster has stopped, for example after a failed probe. The container restarts
-	// regardless of that instance's exit code (rule 8.1).
+	// MustRestart is the ID of an instance that muster has stopped, for example after a failed
+	// probe. The container restarts regardless of that instance's exit code (rule 8.1).
 	MustRestart string `json:"MustRestart"`
-	// Reset identifies the container's last instance that had to restart because of a restart rule with the action RestartAllContainers. The
-	// value is that instance's Attempt + 1, or 0 if there was no such instance.
+	// Reset identifies the container's last instance that had to restart because of a restart rule
+	// with the action RestartAllContainers. The value is that instance's Attempt + 1, or 0 if there
+	// was no such instance.
 	Reset int32 `json:"Reset,omitempty"`
 	// CausedReset is true if this container's exit triggered RestartAllContainers.
 	CausedReset bool    `json:"CausedReset,omitempty"`

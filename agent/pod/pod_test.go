@@ -194,7 +194,8 @@ func TestBackoffSurvivesAgentRestartAndClockJump(t *testing.T) {
 	if len(w.starts) != n+1 {
 		t.Error("not restarted after the back-off")
 	}
-	// After the clock is set back, the exit time is in the future. That must not extend the back-off.
+	// After the clock is set back, the exit time is in the future. That must not extend the
+	// back-off.
 	in := w.instance("web")
 	in.Running, in.FinishedAt, in.ExitCode = false, w.now.Add(time.Hour), 1
 	w.step()
@@ -255,7 +256,8 @@ func TestProbeKills(t *testing.T) {
 	}
 }
 
-// The back-off is reset once a container has run long enough. A jump of the wall clock must not count as running time.
+// The back-off is reset once a container has run long enough. A jump of the wall clock must not
+// count as running time.
 func TestBackoffUsesMonotonicClock(t *testing.T) {
 	w := newWorld(t, onePod())
 	w.now = time.Now()
@@ -267,8 +269,9 @@ func TestBackoffUsesMonotonicClock(t *testing.T) {
 	}
 }
 
-// When a probe kills a container for the second time, the restart waits for the back-off. This differs from the kubelet. The
-// container must still restart afterwards, even if the agent restarts during the back-off.
+// When a probe kills a container for the second time, the restart waits for the back-off. This
+// differs from the kubelet. The container must still restart afterwards, even if the agent restarts
+// during the back-off.
 func TestSecondProbeKillWaitsAndIsNotForgotten(t *testing.T) {
 	w := newWorld(t, onePod(withProbes(spec.Liveness), withPolicy(spec.RestartOnFailure)))
 	w.term = 0
@@ -342,8 +345,9 @@ func TestStartedAndReadyFollowVerdicts(t *testing.T) {
 	}
 }
 
-// Rules 5.5, 5.5.1 and 5.5.2 of docs/reference/probes.md: an unready container gets an extra readiness probe whenever the pod's state
-// changes. Without such changes, it gets an extra probe once a minute.
+// Rules 5.5, 5.5.1 and 5.5.2 of docs/reference/probes.md: an unready container gets an extra
+// readiness probe whenever the pod's state changes. Without such changes, it gets an extra probe
+// once a minute.
 func TestChangesTriggerReadinessProbe(t *testing.T) {
 	w := newWorld(t, onePod(withProbes(spec.Readiness)))
 	w.step()
@@ -428,7 +432,8 @@ func TestDeletionStopsAllContainersTogetherAndPermanently(t *testing.T) {
 	}
 }
 
-// Rule 7.8 of docs/reference/probes.md: a deleted pod is Failed unless all containers exited with 0. A pod that moves keeps its phase.
+// Rule 7.8 of docs/reference/probes.md: a deleted pod is Failed unless all containers exited
+// with 0. A pod that moves keeps its phase.
 func TestPhaseAfterAStop(t *testing.T) {
 	for name, tt := range map[string]struct {
 		deleted bool
@@ -510,8 +515,9 @@ func TestFailedStartIsNotConfusedWithPreviousInstance(t *testing.T) {
 	}
 }
 
-// listedWhileItStarts returns a simulated pod in the middle of a container restart. The StartContainer action has not finished,
-// but the runtime already lists the new instance. The function also returns the previous instance.
+// listedWhileItStarts returns a simulated pod in the middle of a container restart. The
+// StartContainer action has not finished, but the runtime already lists the new instance. The
+// function also returns the previous instance.
 func listedWhileItStarts(t *testing.T) (*world, pod.Instance) {
 	t.Helper()
 	w := newWorld(t, onePod())
@@ -556,8 +562,8 @@ func TestSandboxThatOutlivedItsLeaseIsNotUsedAgain(t *testing.T) {
 	w := newWorld(t, onePod())
 	w.step()
 	w.exit("web", 143)
-	// Simulate a late lease renewal. The container has already exited on SIGTERM, because the lease was about to expire. The renewal
-	// came just in time to keep the sandbox alive.
+	// Simulate a late lease renewal. The container has already exited on SIGTERM, because the lease
+	// was about to expire. The renewal came just in time to keep the sandbox alive.
 	w.instance("web").Reason = pod.ReasonLeaseExpired
 	w.after(time.Minute)
 	w.m.Reassigned()
@@ -670,7 +676,8 @@ func TestDeadSupervisorRebuildsThePodOnce(t *testing.T) {
 	}
 }
 
-// Rules 11.1, 11.3 and 11.4 of docs/reference/probes.md: an agent restart does not change the pod's status.
+// Rules 11.1, 11.3 and 11.4 of docs/reference/probes.md: an agent restart does not change the pod's
+// status.
 func TestAgentRestartChangesNothing(t *testing.T) {
 	w := newWorld(t, onePod(withContainer("b"), withProbes(spec.Liveness, spec.Readiness, spec.Startup)))
 	w.step()

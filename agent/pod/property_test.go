@@ -10,9 +10,9 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// The test applies random exits, verdicts, runtime failures, supervisor deaths, lease expiries, agent restarts and stops. The
-// fake runtime also fails the test if two instances of a container overlap, a container starts without a sandbox, or Decide never
-// stops returning actions.
+// The test applies random exits, verdicts, runtime failures, supervisor deaths, lease expiries,
+// agent restarts and stops. The fake runtime also fails the test if two instances of a container
+// overlap, a container starts without a sandbox, or Decide never stops returning actions.
 func TestInvariantsHoldUnderRandomEvents(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		policy := rapid.SampledFrom([]spec.RestartPolicy{spec.RestartAlways, spec.RestartOnFailure, spec.RestartNever}).Draw(t, "policy")

@@ -7,7 +7,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// restartsAll reports whether the first restart rule that matches exitCode has the action RestartAllContainers.
+// restartsAll reports whether the first restart rule that matches exitCode has the action
+// RestartAllContainers.
 func restartsAll(c *spec.Container, exitCode int32) bool {
 	for _, r := range c.RestartRules {
 		if slices.Contains(r.ExitCodes, exitCode) == r.In {
@@ -23,15 +24,16 @@ const (
 	restartingAllText   = "another container's exit restarts all containers of the pod"
 )
 
-// reset reports whether the container's newest instance must be replaced because a restart rule has triggered RestartAllContainers.
+// reset reports whether the container's newest instance must be replaced because a restart rule has
+// triggered RestartAllContainers.
 func (c *container) reset() bool { return c.Instance != nil && c.Reset == c.Instance.Attempt+1 }
 
 func hasResetRule(c *spec.Container) bool {
 	return slices.ContainsFunc(c.RestartRules, func(r spec.RestartRule) bool { return r.Action == spec.ActionRestartAll })
 }
 
-// markResets checks whether a container's exit has triggered RestartAllContainers. If so, it marks all containers to be restarted
-// (rule 8.4).
+// markResets checks whether a container's exit has triggered RestartAllContainers. If so, it marks
+// all containers to be restarted (rule 8.4).
 func (m *Machine) markResets(w *Desired) {
 	m.resetting = false
 	if w.stopping() || m.fenced || m.evictedMessage != "" || m.status.Phase.Final() {
@@ -65,7 +67,8 @@ func (m *Machine) markResets(w *Desired) {
 	}
 }
 
-// planResets stops the remaining containers for RestartAllContainers, with the minimum grace period and without preStop hooks.
+// planResets stops the remaining containers for RestartAllContainers, with the minimum grace period
+// and without preStop hooks.
 func (m *Machine) planResets(now time.Time, w *Desired, plan *Plan) {
 	for sc, c := range m.inOrder(w) {
 		if c.reset() && c.running() {

@@ -160,7 +160,8 @@ func TestRestartAllSurvivesAgentRestartAndYieldsToDeletion(t *testing.T) {
 	}
 }
 
-// After each RestartAllContainers, regular containers start only when the init container has completed again.
+// After each RestartAllContainers, regular containers start only when the init container has
+// completed again.
 func TestRestartAllKeepsInitOrderUnderRandomExits(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w := newWorld(t, onePod(withInit("a"), withContainer("b"), withPolicy(spec.RestartOnFailure), resetOn(88)))

@@ -8,8 +8,9 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// These constants define the restart back-off (rule 8.5 of docs/reference/probes.md) and the minimum grace period (rule 8.3). The back-off
-// starts at BackoffFirst, and doubles with each restart up to BackoffMax.
+// These constants define the restart back-off (rule 8.5 of docs/reference/probes.md) and the
+// minimum grace period (rule 8.3). The back-off starts at BackoffFirst, and doubles with each
+// restart up to BackoffMax.
 const (
 	BackoffFirst = 10 * time.Second
 	BackoffMax   = 300 * time.Second
@@ -19,19 +20,21 @@ const (
 	MinGrace = 2 * time.Second
 )
 
-// Backoff is a container's restart back-off. It differs from the kubelet's back-off in two ways. It survives an agent restart,
-// and it also delays the restart that directly follows a failed probe.
+// Backoff is a container's restart back-off. It differs from the kubelet's back-off in two ways. It
+// survives an agent restart, and it also delays the restart that directly follows a failed probe.
 type Backoff struct {
 	// Delay is the time between an exit and the next start. It is 0 before the first restart.
 	Delay time.Duration `json:"Delay"`
-	// Stamp is when the last restart began. After it is loaded from disk, it has only a wall clock reading.
+	// Stamp is when the last restart began. After it is loaded from disk, it has only a wall clock
+	// reading.
 	Stamp time.Time `json:"Stamp"`
-	// Attempt is the number of the container's last restart. Retrying a restart does not change its number, and needs no new back-off.
+	// Attempt is the number of the container's last restart. Retrying a restart does not change its
+	// number, and needs no new back-off.
 	Attempt int32 `json:"Attempt"`
 }
 
-// wait returns the remaining back-off before a container may restart. The argument "ended" is when the previous instance exited,
-// and "attempt" is the restart count of the new instance.
+// wait returns the remaining back-off before a container may restart. The argument "ended" is when
+// the previous instance exited, and "attempt" is the restart count of the new instance.
 func (b *Backoff) wait(now, ended time.Time, attempt int32) time.Duration {
 	if b.Delay == 0 || b.Attempt == attempt || ended.Sub(b.Stamp) > BackoffReset {
 		return 0
@@ -39,7 +42,8 @@ func (b *Backoff) wait(now, ended time.Time, attempt int32) time.Duration {
 	return max(0, b.Delay-now.Sub(ended))
 }
 
-// begin records the start of a container restart, and computes the next delay. It takes the same arguments as wait.
+// begin records the start of a container restart, and computes the next delay. It takes the same
+// arguments as wait.
 func (b *Backoff) begin(now, ended time.Time, attempt int32) {
 	switch {
 	case b.Delay > 0 && b.Attempt == attempt: // a retry of the same start
@@ -57,7 +61,8 @@ func policy(p *spec.Pod, c *spec.Container) spec.RestartPolicy {
 	return cmp.Or(c.RestartPolicy, p.Spec.RestartPolicy, spec.RestartAlways)
 }
 
-// restarts reports whether the container restarts after exiting with exitCode (rule 8.4 of docs/reference/probes.md).
+// restarts reports whether the container restarts after exiting with exitCode (rule 8.4 of
+// docs/reference/probes.md).
 func restarts(p *spec.Pod, c *spec.Container, exitCode int32) bool {
 	if c.RestartPolicy != "" {
 		for _, r := range c.RestartRules {
@@ -75,7 +80,8 @@ func restarts(p *spec.Pod, c *spec.Container, exitCode int32) bool {
 	return true
 }
 
-// grace returns the grace period for stopping a container (rule 8.3). killedBy is the kind of probe that caused the stop, or 0.
+// grace returns the grace period for stopping a container (rule 8.3). killedBy is the kind of probe
+// that caused the stop, or 0.
 func grace(w *Desired, c *spec.Container, killedBy spec.ProbeKind) time.Duration {
 	g := w.Pod.Spec.TerminationGrace
 	switch probe := c.Probe(killedBy); {

@@ -8,7 +8,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// Rules 5.1.4 and 5.2.2 of docs/reference/probes.md: a container's probes are removed only if it will not restart.
+// Rules 5.1.4 and 5.2.2 of docs/reference/probes.md: a container's probes are removed only if it
+// will not restart.
 func TestProbesEndWithTheLastInstanceOfTheirContainer(t *testing.T) {
 	for name, tt := range map[string]struct {
 		policy spec.RestartPolicy
@@ -64,7 +65,8 @@ func TestTheRestartCountRisesWithTheNewInstanceAndNotWithTheKill(t *testing.T) {
 	}
 }
 
-// Rule 10.3 of docs/reference/probes.md: unlike in the kubelet, deletion also ends the liveness and startup probes of sidecars.
+// Rule 10.3 of docs/reference/probes.md: unlike in the kubelet, deletion also ends the liveness and
+// startup probes of sidecars.
 func TestASidecarsProbesEndWithItsPodsDeletion(t *testing.T) {
 	w := newWorld(t, onePod(withInit("side+"), sidecarProbe(0, spec.Liveness)))
 	w.step()
@@ -101,7 +103,8 @@ func TestFinalPhaseNeverChanges(t *testing.T) {
 	}
 }
 
-// Rule 8.2 of docs/reference/probes.md: unlike the kubelet, muster kills failing containers in parallel.
+// Rule 8.2 of docs/reference/probes.md: unlike the kubelet, muster kills failing containers in
+// parallel.
 func TestContainersThatFailTogetherAreKilledTogether(t *testing.T) {
 	both := func(p *spec.Pod, c *spec.Container) { p.Spec.Containers[1].Liveness = c.Liveness }
 	w := newWorld(t, onePod(withContainer("b"), withProbes(spec.Liveness), both))
@@ -115,8 +118,8 @@ func TestContainersThatFailTogetherAreKilledTogether(t *testing.T) {
 	}
 }
 
-// Rules 10.4 and 8.2 of docs/reference/probes.md: when a pod is deleted, a sidecar's preStop hook waits until the regular containers have
-// stopped.
+// Rules 10.4 and 8.2 of docs/reference/probes.md: when a pod is deleted, a sidecar's preStop hook
+// waits until the regular containers have stopped.
 func TestASidecarsPreStopHookWaitsForItsTurn(t *testing.T) {
 	w := newWorld(t, onePod(withInit("side+"), withPreStopOn("side")))
 	w.step()

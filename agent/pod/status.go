@@ -98,15 +98,16 @@ func terminated(in *Instance) *spec.Terminated {
 		StartedAt: in.StartedAt, FinishedAt: in.FinishedAt, ID: in.ID}
 }
 
-// phase computes the pod's phase (rules 7.7 and 7.8). A pod that is stopped in order to run on another node keeps its phase. The
-// phase becomes final only after all containers, including sidecars, have exited.
+// phase computes the pod's phase (rules 7.7 and 7.8). A pod that is stopped in order to run on
+// another node keeps its phase. The phase becomes final only after all containers, including
+// sidecars, have exited.
 func (m *Machine) phase(w *Desired, s *Observed) spec.Phase {
 	if m.status.Phase.Final() {
 		return m.status.Phase
 	}
 	running := m.pending(StartContainer, "") || m.any((*container).running)
-	// A Job must not repeat work that is done. So if all containers of its pod have succeeded, the pod succeeds, even if it was asked to
-	// stop.
+	// A Job must not repeat work that is done. So if all containers of its pod have succeeded, the
+	// pod succeeds, even if it was asked to stop.
 	workDone := w.Pod.InJob() && m.completed(w.Pod) && m.allExitedZero()
 	if workDone && !running && m.evictedReason != ReasonDeadlineExceeded {
 		return spec.PhaseSucceeded
@@ -265,8 +266,9 @@ func (m *Machine) unmetGates(w *Desired) []string {
 	return blocked
 }
 
-// probeErrors returns the reason and the message of the condition ProbeErrored. The message describes the probes of running containers
-// that currently cannot be executed. It is empty if there are none.
+// probeErrors returns the reason and the message of the condition ProbeErrored. The message
+// describes the probes of running containers that currently cannot be executed. It is empty if
+// there are none.
 func (m *Machine) probeErrors(w *Desired, st *spec.PodStatus) (reason, message string) {
 	reason = "ProbeErrored"
 	var all []string

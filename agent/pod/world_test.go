@@ -14,7 +14,8 @@ import (
 
 var epoch = time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
 
-// world drives a Machine with a minimal fake runtime. By default it completes each action immediately.
+// world drives a Machine with a minimal fake runtime. By default it completes each action
+// immediately.
 type world struct {
 	t    fataler
 	m    *pod.Machine
@@ -31,7 +32,8 @@ type world struct {
 	ids int
 	// fail maps a kind of action to the failure that the next such action returns.
 	fail map[pod.ActionKind]pod.Result
-	// hold selects the kinds of action that are not completed immediately. They are collected in w.pending.
+	// hold selects the kinds of action that are not completed immediately. They are collected in
+	// w.pending.
 	hold    map[pod.ActionKind]bool
 	pending []pod.Action
 	// term is the exit code after SIGTERM. If it is negative, containers ignore SIGTERM.

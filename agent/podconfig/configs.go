@@ -17,7 +17,8 @@ import (
 
 // ConfigUpdate is an update of the ConfigMaps and Secrets that the node's pods use.
 type ConfigUpdate struct {
-	// Full means that Values is complete. If a pod refers to an object that is not in Values, that object does not exist.
+	// Full means that Values is complete. If a pod refers to an object that is not in Values, that
+	// object does not exist.
 	Full bool
 	// Values has the data of new and changed objects. The sender must not modify it afterwards.
 	Values map[spec.ConfigKey]map[string][]byte
@@ -28,7 +29,8 @@ type ConfigUpdate struct {
 // configs caches ConfigMaps and Secrets. The cache is never written to disk.
 type configs struct {
 	mu sync.Mutex
-	// known is true once the coordinator has sent the complete set of objects. Before that, an object that is not cached may still exist.
+	// known is true once the coordinator has sent the complete set of objects. Before that, an
+	// object that is not cached may still exist.
 	known   bool
 	objects map[spec.ConfigKey]map[string][]byte
 }
@@ -36,7 +38,8 @@ type configs struct {
 // ErrConfigsUnknown means that a ConfigMap or Secret is needed before the first full ConfigUpdate.
 var ErrConfigsUnknown = errors.New("not yet received from the coordinator")
 
-// Configure updates the cache of ConfigMaps and Secrets. Later calls of the Builder's methods use the new data. Configure does not block.
+// Configure updates the cache of ConfigMaps and Secrets. Later calls of the Builder's methods use
+// the new data. Configure does not block.
 func (b *Builder) Configure(c ConfigUpdate) {
 	b.configs.mu.Lock()
 	defer b.configs.mu.Unlock()
@@ -50,7 +53,8 @@ func (b *Builder) Configure(c ConfigUpdate) {
 	maps.Copy(b.configs.objects, c.Values)
 }
 
-// values returns the data of a referenced ConfigMap or Secret, or nil if it is optional and missing.
+// values returns the data of a referenced ConfigMap or Secret, or nil if it is optional and
+// missing.
 func (c *configs) values(k spec.ConfigKey, optional bool) (map[string][]byte, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -64,7 +68,8 @@ func (c *configs) values(k spec.ConfigKey, optional bool) (map[string][]byte, er
 	}
 }
 
-// key returns the value of a configMapKeyRef or secretKeyRef, or false if it is optional and missing.
+// key returns the value of a configMapKeyRef or secretKeyRef, or false if it is optional and
+// missing.
 func (b *Builder) key(p *spec.Pod, ref *spec.KeyRef) (string, bool, error) {
 	values, err := b.configs.values(spec.ConfigKey{Kind: ref.Kind, Namespace: p.Namespace, Name: ref.Name}, ref.Optional)
 	if err != nil {
@@ -77,8 +82,8 @@ func (b *Builder) key(p *spec.Pod, ref *spec.KeyRef) (string, bool, error) {
 	return string(value), ok, nil
 }
 
-// envFrom adds the container's envFrom variables to env. It skips keys that are reserved or cannot be used as environment
-// variables, and returns the skipped keys.
+// envFrom adds the container's envFrom variables to env. It skips keys that are reserved or cannot
+// be used as environment variables, and returns the skipped keys.
 func (b *Builder) envFrom(p *spec.Pod, sc *spec.Container, env *environment) (skipped []string, err error) {
 	for _, from := range sc.EnvFrom {
 		values, err := b.configs.values(spec.ConfigKey{Kind: from.Kind, Namespace: p.Namespace, Name: from.Name}, from.Optional)
@@ -97,15 +102,17 @@ func (b *Builder) envFrom(p *spec.Pod, sc *spec.Container, env *environment) (sk
 	return skipped, nil
 }
 
-// resource returns the value of a resourceFieldRef. The last argument names the container to use if ref names none.
+// resource returns the value of a resourceFieldRef. The last argument names the container to use if
+// ref names none.
 func (b *Builder) resource(p *spec.Pod, ref *spec.ResourceRef, own string) (int64, error) {
 	name := cmp.Or(ref.Container, own)
 	c := p.Spec.Container(name)
 	if c == nil {
 		return 0, fmt.Errorf("resourceFieldRef: there is no container %q", name)
 	}
-	// If the container has no limit for a resource, use the node's allocatable amount as the limit. muster does not store requests for
-	// ephemeral storage. For that request, use the container's limit, which is the default in Kubernetes.
+	// If the container has no limit for a resource, use the node's allocatable amount as the limit.
+	// muster does not store requests for ephemeral storage. For that request, use the container's
+	// limit, which is the default in Kubernetes.
 	r := &c.Resources
 	node := &b.Node
 	amount := map[string]int64{
@@ -117,8 +124,8 @@ func (b *Builder) resource(p *spec.Pod, ref *spec.ResourceRef, own string) (int6
 	if strings.HasSuffix(ref.Resource, ".cpu") {
 		return (amount + divisor - 1) / divisor, nil
 	}
-	// The divisor is in thousandths of a byte, but the amount is in bytes. Prefer to divide the divisor by 1000, because
-	// multiplying the amount could overflow.
+	// The divisor is in thousandths of a byte, but the amount is in bytes. Prefer to divide the
+	// divisor by 1000, because multiplying the amount could overflow.
 	if divisor%1000 == 0 {
 		divisor /= 1000
 		return (amount + divisor - 1) / divisor, nil
@@ -126,8 +133,9 @@ func (b *Builder) resource(p *spec.Pod, ref *spec.ResourceRef, own string) (int6
 	return int64(float64(amount) * 1000 / float64(divisor)), nil
 }
 
-// Files returns the content of a ConfigMap, Secret, downward API or projected volume, sorted by path. It fails if a required object or key
-// is missing. If the coordinator has not sent the ConfigMaps and Secrets yet, the error wraps ErrConfigsUnknown.
+// Files returns the content of a ConfigMap, Secret, downward API or projected volume, sorted by
+// path. It fails if a required object or key is missing. If the coordinator has not sent the
+// ConfigMaps and Secrets yet, the error wraps ErrConfigsUnknown.
 func (b *Builder) Files(p *spec.Pod, f *spec.Files) ([]container.File, error) {
 	byPath := map[string]container.File{}
 	mode := func(m *int32) fs.FileMode {
@@ -203,7 +211,8 @@ func (b *Builder) downward(p *spec.Pod, item *spec.FileItem) (string, error) {
 	return b.field(p, "", item.FieldPath)
 }
 
-// PullSecrets returns a pod's registry credentials, and the names of pull secrets that are missing or contain no credentials.
+// PullSecrets returns a pod's registry credentials, and the names of pull secrets that are missing
+// or contain no credentials.
 func (b *Builder) PullSecrets(p *spec.Pod) (auth []container.DockerConfig, missing []string) {
 	for _, name := range p.Spec.ImagePullSecrets {
 		// A Secret that has not arrived yet counts as missing.

@@ -9,12 +9,13 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// reserved lists the environment variables that pods may not set. muster sets them itself, and the node's
-// guard process uses them to find the processes of a pod.
+// reserved lists the environment variables that pods may not set. muster sets them itself, and the
+// node's guard process uses them to find the processes of a pod.
 var reserved = []string{"MUSTER_EPOCH", "MUSTER_POD_UID", "MUSTER_POD_DIR", "MUSTER_SANDBOX"}
 
-// variables adds the environment variables that $(NAME) can refer to, and returns the envFrom keys that it skipped. Later sources
-// override earlier ones, in this order: Service links, envFrom, the MUSTER_ variables, and the container's env.
+// variables adds the environment variables that $(NAME) can refer to, and returns the envFrom keys
+// that it skipped. Later sources override earlier ones, in this order: Service links, envFrom, the
+// MUSTER_ variables, and the container's env.
 func (b *Builder) variables(p Pod, sc *spec.Container, env *environment) ([]string, error) {
 	env.add(p.ServiceLinks...)
 	skipped, err := b.envFrom(p.Pod, sc, env)
@@ -46,7 +47,8 @@ func (b *Builder) variables(p Pod, sc *spec.Container, env *environment) ([]stri
 	return skipped, nil
 }
 
-// variable returns the value of an environment variable, or false if its source is optional and missing.
+// variable returns the value of an environment variable, or false if its source is optional and
+// missing.
 func (b *Builder) variable(p Pod, sc *spec.Container, v *spec.EnvVar, get func(string) (string, bool)) (string, bool, error) {
 	switch {
 	case v.FieldPath != "":
@@ -99,7 +101,8 @@ func (e *environment) get(name string) (string, bool) {
 	return e.list[i][len(name)+1:], true
 }
 
-// expand replaces $(NAME) with the variable's value and $$ with $. References to unknown variables are left unchanged.
+// expand replaces $(NAME) with the variable's value and $$ with $. References to unknown variables
+// are left unchanged.
 func expand(s string, get func(string) (string, bool)) string {
 	if !strings.Contains(s, "$") {
 		return s
@@ -161,9 +164,9 @@ func (b *Builder) field(p *spec.Pod, ip, path string) (string, error) {
 	return "", fmt.Errorf("fieldPath %q is not supported", path)
 }
 
-// ExpandProbe returns the container's probe of the given kind, or nil if there is no such probe. In an exec command, it replaces
-// $(NAME) with the value of that environment variable. As in the kubelet (ExpandContainerCommandOnlyStatic), a variable with
-// valueFrom counts as empty.
+// ExpandProbe returns the container's probe of the given kind, or nil if there is no such probe. In
+// an exec command, it replaces $(NAME) with the value of that environment variable. As in the
+// kubelet (ExpandContainerCommandOnlyStatic), a variable with valueFrom counts as empty.
 func ExpandProbe(sc *spec.Container, kind spec.ProbeKind) *spec.Probe {
 	p := sc.Probe(kind)
 	if p == nil || p.Exec == nil || !slices.ContainsFunc(p.Exec.Command, func(s string) bool { return strings.Contains(s, "$") }) {
@@ -186,9 +189,10 @@ func ExpandProbe(sc *spec.Container, kind spec.ProbeKind) *spec.Probe {
 	return &expanded
 }
 
-// LocalEnvironment returns the environment for running a probe outside a pod. It adds the container's variables to the base
-// environment, and uses the callback to resolve each fieldRef. It skips variables that only a node can resolve, such as those
-// from a Secret, and returns their names as the second result.
+// LocalEnvironment returns the environment for running a probe outside a pod. It adds the
+// container's variables to the base environment, and uses the callback to resolve each fieldRef. It
+// skips variables that only a node can resolve, such as those from a Secret, and returns their
+// names as the second result.
 func LocalEnvironment(sc *spec.Container, base []string, field func(path string) (string, bool)) (env, missing []string) {
 	e := newEnvironment(base...)
 	for _, v := range sc.Env {

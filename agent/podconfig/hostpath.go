@@ -18,7 +18,8 @@ import (
 	"github.com/musterhq/muster/internal/sys/datadir"
 )
 
-// hostPathTypes maps each type of hostPath volume to the file type that the path must have, and to a name of that file type for errors.
+// hostPathTypes maps each type of hostPath volume to the file type that the path must have, and to
+// a name of that file type for errors.
 var hostPathTypes = map[string]struct {
 	mode fs.FileMode
 	name string
@@ -28,8 +29,9 @@ var hostPathTypes = map[string]struct {
 	"BlockDevice": {fs.ModeDevice, "block device"},
 }
 
-// hostPath checks or creates the path of a hostPath volume. It returns the values for the fields Source and Within of container.Mount. Pass
-// mapped=true if the container runs in the pod's user namespace. A newly created path is then owned by that namespace's root user.
+// hostPath checks or creates the path of a hostPath volume. It returns the values for the fields
+// Source and Within of container.Mount. Pass mapped=true if the container runs in the pod's user
+// namespace. A newly created path is then owned by that namespace's root user.
 func (b *Builder) hostPath(v *spec.Volume, mapped bool) (source, within string, err error) {
 	if !filepath.IsAbs(v.HostPath) || slices.Contains(strings.Split(v.HostPath, "/"), "..") {
 		return "", "", errors.New("must be an absolute path without ..")
@@ -47,15 +49,15 @@ func (b *Builder) hostPath(v *spec.Volume, mapped bool) (source, within string, 
 		if within, err = b.allowed(source, real); err != nil {
 			return "", "", err
 		}
-		// Mount the path with its symbolic links resolved. A node without isolation makes no mounts, so there the
-		// container uses the path as it is written in the spec.
+		// Mount the path with its symbolic links resolved. A node without isolation makes no
+		// mounts, so there the container uses the path as it is written in the spec.
 		if b.Node.Isolation != container.IsolationNone {
 			source = real
 		}
 	}
 	info, err := os.Stat(source)
-	// Create a missing path if the type asks for that. Also do so if the volume has no type, because containerd and CRI-O create a
-	// directory in that case.
+	// Create a missing path if the type asks for that. Also do so if the volume has no type,
+	// because containerd and CRI-O create a directory in that case.
 	if errors.Is(err, fs.ErrNotExist) && (!known || strings.HasSuffix(v.HostPathType, "OrCreate")) {
 		err = create(real, cmp.Or(within, filepath.Dir(real)), v.HostPathType != "FileOrCreate", mapped)
 		// If the path exists now, another pod has created it at the same time.
@@ -72,11 +74,12 @@ func (b *Builder) hostPath(v *spec.Volume, mapped bool) (source, within string, 
 	return source, within, err
 }
 
-// allowed returns an error unless the node allows pods to mount the given host path. The parameter real is
-// the same path with its symbolic links resolved.
+// allowed returns an error unless the node allows pods to mount the given host path. The parameter
+// real is the same path with its symbolic links resolved.
 //
-// The result is the outermost entry of --host-path-allow that contains the resolved path. If the resolved path is itself that entry, the
-// result is "". In that case no pod can mount the parent directory, so no pod can replace the path with a link.
+// The result is the outermost entry of --host-path-allow that contains the resolved path. If the
+// resolved path is itself that entry, the result is "". In that case no pod can mount the parent
+// directory, so no pod can replace the path with a link.
 func (b *Builder) allowed(path, real string) (within string, err error) {
 	for _, entry := range resolveAllowed(b.Node.HostPathAllow) {
 		if contains(entry, real) && (within == "" || len(entry) < len(within)) {
@@ -99,8 +102,9 @@ func (b *Builder) allowed(path, real string) (within string, err error) {
 	return within, nil
 }
 
-// create creates a directory with its parents, or an empty file. The parameter top is a directory above path, and create never follows a
-// symbolic link to a place outside that directory. If mapped is true, the root user of the pod's user namespace becomes the owner.
+// create creates a directory with its parents, or an empty file. The parameter top is a directory
+// above path, and create never follows a symbolic link to a place outside that directory. If mapped
+// is true, the root user of the pod's user namespace becomes the owner.
 func create(path, top string, isDir, mapped bool) error {
 	if isDir {
 		if err := os.MkdirAll(top, 0o755); err != nil {
@@ -131,8 +135,9 @@ func create(path, top string, isDir, mapped bool) error {
 	if !mapped {
 		return nil
 	}
-	// Another pod may have the parent directory mounted. That pod could just have replaced the new directory with an existing directory, whose
-	// owner must not change. So change the owner only if the opened directory is empty, and was not reached through a link.
+	// Another pod may have the parent directory mounted. That pod could just have replaced the new
+	// directory with an existing directory, whose owner must not change. So change the owner only
+	// if the opened directory is empty, and was not reached through a link.
 	if isDir {
 		if _, err := f.Readdirnames(1); err != io.EOF || !isAt(f, root, name) {
 			return nil
@@ -141,9 +146,9 @@ func create(path, top string, isDir, mapped bool) error {
 	return f.Chown(container.FirstMappedID, container.FirstMappedID)
 }
 
-// readPublic returns the first MiB of a file that a pod may have created or replaced. It returns "" unless the file is a regular file,
-// readable for all users, and inside the directory top. These checks keep a pod from making the agent open a device or a pipe, or reveal a
-// private file.
+// readPublic returns the first MiB of a file that a pod may have created or replaced. It returns ""
+// unless the file is a regular file, readable for all users, and inside the directory top. These
+// checks keep a pod from making the agent open a device or a pipe, or reveal a private file.
 func readPublic(path, top string) string {
 	path, _ = resolve(path)
 	fd, err := unix.Openat2(unix.AT_FDCWD, path, &unix.OpenHow{Flags: unix.O_PATH | unix.O_CLOEXEC, Resolve: unix.RESOLVE_NO_SYMLINKS})
@@ -161,7 +166,8 @@ func readPublic(path, top string) string {
 	return string(data)
 }
 
-// isAt reports whether the path "name" in the directory "root" is the open file f itself. It returns false for a symbolic link to f.
+// isAt reports whether the path "name" in the directory "root" is the open file f itself. It
+// returns false for a symbolic link to f.
 func isAt(f *os.File, root *os.Root, name string) bool {
 	opened, _ := f.Stat()
 	found, _ := root.Lstat(name)
@@ -179,8 +185,9 @@ func contains(dir, path string) bool {
 // maxLinks limits the symbolic links in one path, as Linux does.
 const maxLinks = 40
 
-// resolve returns an absolute path with all its symbolic links resolved. The path need not exist. linkDirs lists the directories that
-// contain the followed links. If the path has too many links, resolve returns "".
+// resolve returns an absolute path with all its symbolic links resolved. The path need not exist.
+// linkDirs lists the directories that contain the followed links. If the path has too many links,
+// resolve returns "".
 func resolve(path string) (real string, linkDirs []string) {
 	real = "/"
 	for rest := path; rest != ""; {
@@ -204,11 +211,12 @@ func resolve(path string) (real string, linkDirs []string) {
 	return real, linkDirs
 }
 
-// resolveAllowed resolves the symbolic links in the entries of --host-path-allow. It omits an entry whose path contains a link that a pod
-// could have created or moved.
+// resolveAllowed resolves the symbolic links in the entries of --host-path-allow. It omits an entry
+// whose path contains a link that a pod could have created or moved.
 //
-// For example, assume that /srv and /srv/data are both entries. A pod that mounts /srv could replace /srv/data with a link to /etc. If the
-// agent trusted that link, pods could then mount /etc.
+// For example, assume that /srv and /srv/data are both entries. A pod that mounts /srv could
+// replace /srv/data with a link to /etc. If the agent trusted that link, pods could then mount
+// /etc.
 func resolveAllowed(allow []string) (trusted []string) {
 	all := make([]string, len(allow))
 	linkDirs := make([][]string, len(allow))
@@ -218,8 +226,9 @@ func resolveAllowed(allow []string) (trusted []string) {
 	isAllowed := func(dir string) bool {
 		return slices.ContainsFunc(all, func(entry string) bool { return contains(entry, dir) })
 	}
-	// podsCanChange reports whether a pod could change the content of dir. It checks dir and its parents, as far as pods may mount them. A
-	// directory is safe only if the root user owns it, and if neither its group nor other users may write to it.
+	// podsCanChange reports whether a pod could change the content of dir. It checks dir and its
+	// parents, as far as pods may mount them. A directory is safe only if the root user owns it,
+	// and if neither its group nor other users may write to it.
 	podsCanChange := func(dir string) bool {
 		for ; isAllowed(dir); dir = filepath.Dir(dir) {
 			if st := new(unix.Stat_t); unix.Lstat(dir, st) != nil || st.Uid != 0 || st.Mode&0o022 != 0 {
@@ -239,7 +248,8 @@ func resolveAllowed(allow []string) (trusted []string) {
 	return trusted
 }
 
-// WithResolvedPaths returns the entries of --host-path-allow as they are written, and also with their symbolic links resolved.
+// WithResolvedPaths returns the entries of --host-path-allow as they are written, and also with
+// their symbolic links resolved.
 func WithResolvedPaths(allow []string) []string {
 	all := resolveAllowed(allow)
 	for _, entry := range allow {
@@ -249,7 +259,8 @@ func WithResolvedPaths(allow []string) []string {
 	return slices.Compact(all)
 }
 
-// unmappedFileSystems lists the common file systems that do not support ID-mapped mounts. The values are their type numbers in statfs(2).
+// unmappedFileSystems lists the common file systems that do not support ID-mapped mounts. The
+// values are their type numbers in statfs(2).
 var unmappedFileSystems = []uint32{
 	unix.NFS_SUPER_MAGIC, unix.CIFS_SUPER_MAGIC, unix.SMB2_SUPER_MAGIC, unix.V9FS_MAGIC, unix.FUSE_SUPER_MAGIC, unix.OVERLAYFS_SUPER_MAGIC,
 	unix.RAMFS_MAGIC,
@@ -258,22 +269,25 @@ var unmappedFileSystems = []uint32{
 // deniedWrite is the value of foreignPath.denied for a path that the container may only read.
 const deniedWrite = "write to"
 
-// foreignPath describes a mounted host path that a container may be unable to use because of its owner. There are two causes. The path's
-// owner or group may not exist in the container's user namespace. Or the container may run as a user other than root, to whom the path's
-// mode denies access.
+// foreignPath describes a mounted host path that a container may be unable to use because of its
+// owner. There are two causes. The path's owner or group may not exist in the container's user
+// namespace. Or the container may run as a user other than root, to whom the path's mode denies
+// access.
 type foreignPath struct {
-	// owner is text for the user that says who owns the path. remedy is text that says how to give the container access.
+	// owner is text for the user that says who owns the path. remedy is text that says how to give
+	// the container access.
 	owner, remedy string
-	// denied is "read", "write to" or "connect to" if the path's mode denies that access, and otherwise empty.
+	// denied is "read", "write to" or "connect to" if the path's mode denies that access, and
+	// otherwise empty.
 	denied string
 	isDir  bool
 }
 
-// foreign checks whether the owner of a mounted host path may keep the container from using that path. If so,
-// it describes the problem. Otherwise it returns nil.
+// foreign checks whether the owner of a mounted host path may keep the container from using that
+// path. If so, it describes the problem. Otherwise it returns nil.
 //
-// If the container has no user namespace, foreign checks only the volumes of PersistentVolumeClaims, and
-// only if the container does not run as the root user.
+// If the container has no user namespace, foreign checks only the volumes of
+// PersistentVolumeClaims, and only if the container does not run as the root user.
 func (b *Builder) foreign(p *spec.Pod, cfg *container.ContainerConfig, m container.Mount) *foreignPath {
 	oneUser := b.Node.Isolation == container.IsolationUser
 	st := new(unix.Stat_t)
@@ -286,7 +300,8 @@ func (b *Builder) foreign(p *spec.Pod, cfg *container.ContainerConfig, m contain
 	}
 	source, _ := resolve(m.Source)
 	path, _ := resolve(filepath.Join(source, m.SubPath))
-	// Skip a subPath that leads out of the volume, because the runtime refuses it. Also skip a missing one, because the runtime creates it.
+	// Skip a subPath that leads out of the volume, because the runtime refuses it. Also skip a
+	// missing one, because the runtime creates it.
 	if !contains(source, path) || unix.Stat(path, st) != nil {
 		return nil
 	}
@@ -311,8 +326,9 @@ func (b *Builder) foreign(p *spec.Pod, cfg *container.ContainerConfig, m contain
 		uid, gid = ids.of(cfg.UID), ids.of(cfg.GID)
 		foreign = !ids.has(st.Uid) || !ids.has(st.Gid)
 		permitted = noACL == nil || ids.permits(cfg.UID, append([]int{cfg.GID}, cfg.Groups...), st, need)
-		// The container's root user can access a path regardless of its mode, if the path's owner exists in the user namespace. Other users need
-		// the capability DAC_OVERRIDE for that. Without it, report a mode that denies access, even if muster has created the path.
+		// The container's root user can access a path regardless of its mode, if the path's owner
+		// exists in the user namespace. Other users need the capability DAC_OVERRIDE for that.
+		// Without it, report a mode that denies access, even if muster has created the path.
 		overridesMode := cfg.UID == 0 || slices.Contains(cfg.AddCapabilities, "DAC_OVERRIDE")
 		if !permitted && !overridesMode {
 			foreign = true
@@ -321,8 +337,8 @@ func (b *Builder) foreign(p *spec.Pod, cfg *container.ContainerConfig, m contain
 			out.remedy = fmt.Sprintf("add %d to supplementalGroups, or ", group)
 		}
 	}
-	// Do not report a file in a PersistentVolumeClaim that belongs to the container's own user. The program
-	// may have restricted the file's mode deliberately.
+	// Do not report a file in a PersistentVolumeClaim that belongs to the container's own user. The
+	// program may have restricted the file's mode deliberately.
 	isOwnFileInClaim := m.Claim && int(st.Uid) == uid
 	if !foreign || isOwnFileInClaim {
 		return nil
@@ -342,11 +358,13 @@ func (b *Builder) foreign(p *spec.Pod, cfg *container.ContainerConfig, m contain
 	return out
 }
 
-// maxCheckedFiles limits how many files of a PersistentVolumeClaim are checked for access problems at each start of a container.
+// maxCheckedFiles limits how many files of a PersistentVolumeClaim are checked for access problems
+// at each start of a container.
 const maxCheckedFiles = 100
 
-// deniedInClaim returns a file in a mounted claim that the container can't access, or nil if it finds none. The top directory of a claim is
-// open to all users, so checking the mounted directory is not enough. deniedInClaim also checks the entries of that directory.
+// deniedInClaim returns a file in a mounted claim that the container can't access, or nil if it
+// finds none. The top directory of a claim is open to all users, so checking the mounted directory
+// is not enough. deniedInClaim also checks the entries of that directory.
 func (b *Builder) deniedInClaim(p *spec.Pod, cfg *container.ContainerConfig, m container.Mount) *foreignPath {
 	// If the open fails, dir is nil, and Readdirnames returns no names.
 	dir, _ := os.OpenFile(filepath.Join(m.Source, m.SubPath), unix.O_DIRECTORY, 0)
@@ -362,14 +380,18 @@ func (b *Builder) deniedInClaim(p *spec.Pod, cfg *container.ContainerConfig, m c
 	return nil
 }
 
-// diskIDs translates between the user and group IDs inside a pod's user namespace and the IDs that are stored on disk in a host path.
+// diskIDs translates between the user and group IDs inside a pod's user namespace and the IDs that
+// are stored on disk in a host path.
 //
-// Normally the path is mounted with an ID mapping, which the supervisor's hostPathMap defines. The IDs on disk then equal those in the pod,
-// except that the pod's root is stored as container.FirstMappedID.
+// Normally the path is mounted with an ID mapping, which the supervisor's hostPathMap defines. The
+// IDs on disk then equal those in the pod, except that the pod's root is stored as
+// container.FirstMappedID.
 type diskIDs struct {
-	// shifted is true if the file system does not support ID-mapped mounts. Every ID is then stored with container.FirstMappedID added.
+	// shifted is true if the file system does not support ID-mapped mounts. Every ID is then stored
+	// with container.FirstMappedID added.
 	shifted bool
-	// unchanged is true if the container has no user namespace. Its IDs are then stored on disk without translation.
+	// unchanged is true if the container has no user namespace. Its IDs are then stored on disk
+	// without translation.
 	unchanged bool
 }
 
@@ -396,8 +418,9 @@ func (d diskIDs) has(onDisk uint32) bool {
 	return id < spec.UserNamespaceIDs && d.of(id) == int(onDisk)
 }
 
-// permits reports whether the mode of a file allows an access by a container's user. The parameter need has the required permission bits,
-// such as unix.W_OK. permits ignores capabilities, because they have no effect on a file whose owner is outside the user namespace.
+// permits reports whether the mode of a file allows an access by a container's user. The parameter
+// need has the required permission bits, such as unix.W_OK. permits ignores capabilities, because
+// they have no effect on a file whose owner is outside the user namespace.
 func (d diskIDs) permits(user int, groups []int, st *unix.Stat_t, need uint32) bool {
 	unknown := func(id uint32) bool { return !d.shifted && id != 0 && !d.has(id) }
 	mode := st.Mode

@@ -22,7 +22,8 @@ func mounting(path, kind string) *spec.Pod {
 	return p
 }
 
-// tree creates directories ("dir/"), links ("name -> target") and files in a new directory. In a target, @ stands for that directory.
+// tree creates directories ("dir/"), links ("name -> target") and files in a new directory. In a
+// target, @ stands for that directory.
 func tree(t *testing.T, names ...string) string {
 	t.Helper()
 	dir, _ := resolve(t.TempDir())

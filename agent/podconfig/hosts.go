@@ -12,7 +12,8 @@ import (
 )
 
 const (
-	// maxHostname is the length to which the kubelet cuts a host name. It is the limit of a DNS label.
+	// maxHostname is the length to which the kubelet cuts a host name. It is the limit of a DNS
+	// label.
 	maxHostname = 63
 	// maxFQDN is the longest host name that Linux accepts (HOST_NAME_MAX).
 	maxFQDN   = 64
@@ -22,7 +23,8 @@ const (
 		"fe00::0\tip6-localnet\nfe00::0\tip6-mcastprefix\nfe00::1\tip6-allnodes\nfe00::2\tip6-allrouters\n"
 )
 
-// hostname returns the host name inside a pod. With hostNetwork it is the machine's, even if the pod sets a name.
+// hostname returns the host name inside a pod. With hostNetwork it is the machine's, even if the
+// pod sets a name.
 func hostname(p *spec.Pod) string {
 	if p.Spec.HostNetwork {
 		name, _ := os.Hostname() // uname does not fail
@@ -35,8 +37,9 @@ func hostname(p *spec.Pod) string {
 	return names[len(names)-1]
 }
 
-// podNames returns the host names that /etc/hosts lists for the pod's address. The first name is what "hostname -f" prints in the pod. If
-// that name includes a domain, the second name is the short form without the domain.
+// podNames returns the host names that /etc/hosts lists for the pod's address. The first name is
+// what "hostname -f" prints in the pod. If that name includes a domain, the second name is the
+// short form without the domain.
 func podNames(p *spec.Pod) []string {
 	name := cmp.Or(p.Spec.HostnameOverride, p.Spec.Hostname, p.Name)
 	name = strings.TrimRight(name[:min(len(name), maxHostname)], "-.")
@@ -46,8 +49,9 @@ func podNames(p *spec.Pod) []string {
 	return []string{fmt.Sprintf("%s.%s.%s.svc.%s", name, p.Spec.Subdomain, p.Namespace, spec.ClusterDomain), name}
 }
 
-// hosts returns the content of a pod's /etc/hosts. If the pod uses hostNetwork, the content begins with a copy of nodeFile. The comment
-// lines in the result are the same as the kubelet's, because some programs search for them to detect that they run in a pod.
+// hosts returns the content of a pod's /etc/hosts. If the pod uses hostNetwork, the content begins
+// with a copy of nodeFile. The comment lines in the result are the same as the kubelet's, because
+// some programs search for them to detect that they run in a pod.
 func hosts(p Pod, nodeFile string) (string, error) {
 	var b strings.Builder
 	if p.Spec.HostNetwork {

@@ -15,23 +15,26 @@ import (
 )
 
 const (
-	// defaultPath is the value of PATH if the image does not set that variable. Docker and containerd use the same default.
+	// defaultPath is the value of PATH if the image does not set that variable. Docker and
+	// containerd use the same default.
 	defaultPath = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 	passwdFile  = "/etc/passwd"
-	// maxImageGroups limits the groups that an image gives to the container's user. maxImageVolumes limits the volumes that
-	// an image declares. Real images have only a few of each.
+	// maxImageGroups limits the groups that an image gives to the container's user. maxImageVolumes
+	// limits the volumes that an image declares. Real images have only a few of each.
 	maxImageGroups, maxImageVolumes = 1024, 64
 )
 
-// UnusableImageError means that an image lacks something that its container needs, such as a command. The container's status then has the
-// reason CreateContainerError. Kubernetes shows the same reason for these errors.
+// UnusableImageError means that an image lacks something that its container needs, such as a
+// command. The container's status then has the reason CreateContainerError. Kubernetes shows the
+// same reason for these errors.
 type UnusableImageError string
 
 func (e UnusableImageError) Error() string { return string(e) }
 
-// applyImage completes cfg with an image's defaults, following the kubelet and containerd. The caller must first fill in
-// Argv, Env, WorkingDir and StopSignal from the pod's spec. If nothing sets HOME, applyImage leaves it empty. The caller
-// fills it in later, because a mount may replace /etc/passwd.
+// applyImage completes cfg with an image's defaults, following the kubelet and containerd. The
+// caller must first fill in Argv, Env, WorkingDir and StopSignal from the pod's spec. If nothing
+// sets HOME, applyImage leaves it empty. The caller fills it in later, because a mount may replace
+// /etc/passwd.
 func applyImage(cfg *container.ContainerConfig, p *spec.Pod, sc *spec.Container, img *container.ImageConfig) error {
 	if len(sc.Command) == 0 {
 		entrypoint := img.Entrypoint
@@ -95,7 +98,8 @@ func applyImageUser(cfg *container.ContainerConfig, p *spec.Pod, sc *spec.Contai
 	if gid := cmp.Or(cs.RunAsGroup, ps.RunAsGroup); gid != nil {
 		cfg.GID = int(*gid)
 	}
-	// List the primary group as a supplemental group too. Otherwise a process could leave that group by running a setgid program.
+	// List the primary group as a supplemental group too. Otherwise a process could leave that
+	// group by running a setgid program.
 	groups := []int{cfg.GID}
 	for f := range entries(img.Group) {
 		if gid, ok := parseID(f[2]); ok && u.name != "" && slices.Contains(strings.Split(f[3], ","), u.name) {
@@ -111,11 +115,11 @@ func applyImageUser(cfg *container.ContainerConfig, p *spec.Pod, sc *spec.Contai
 	return nil
 }
 
-// passwd returns the content of /etc/passwd as the container sees it. A volume may replace the image's file. If the volume has no such
-// file, passwd returns "".
+// passwd returns the content of /etc/passwd as the container sees it. A volume may replace the
+// image's file. If the volume has no such file, passwd returns "".
 //
-// The result is used only for HOME. That matches Kubernetes, where runc takes HOME from the mounted file, but containerd takes the user and
-// the groups from the image's own file.
+// The result is used only for HOME. That matches Kubernetes, where runc takes HOME from the mounted
+// file, but containerd takes the user and the groups from the image's own file.
 func (b *Builder) passwd(pod Pod, mounts []container.Mount, img *container.Image) string {
 	var top container.Mount
 	for _, m := range mounts {
@@ -129,7 +133,8 @@ func (b *Builder) passwd(pod Pod, mounts []container.Mount, img *container.Image
 	name := path.Join(top.SubPath, "."+passwdFile[len(top.Target):])
 	for _, v := range pod.Spec.Volumes {
 		if v.Name == top.Volume && v.Files != nil {
-			// Ignore an error here. It occurs again when the volume is written, and then fails the start of the container.
+			// Ignore an error here. It occurs again when the volume is written, and then fails the
+			// start of the container.
 			files, _ := b.Files(pod.Pod, v.Files)
 			if i := slices.IndexFunc(files, func(f container.File) bool { return path.Clean(f.Path) == name }); i >= 0 {
 				return string(files[i].Data)
@@ -147,8 +152,8 @@ type account struct {
 	uid, gid   int
 }
 
-// lookupUser finds a user by name or number in the content of a passwd file. A numeric user who is not in the file is accepted,
-// and gets group 0.
+// lookupUser finds a user by name or number in the content of a passwd file. A numeric user who is
+// not in the file is accepted, and gets group 0.
 func lookupUser(passwd, user string) (account, bool) {
 	number, numeric := parseID(user)
 	for f := range entries(passwd) {

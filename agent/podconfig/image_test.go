@@ -20,7 +20,8 @@ func TestImageConfigHasKubernetesMeaning(t *testing.T) {
 		sec   = spec.ContainerSecurity
 		list  = []string
 	)
-	// result contains the fields of a container that the test compares. Each test case sets only the fields that differ from the default.
+	// result contains the fields of a container that the test compares. Each test case sets only
+	// the fields that differ from the default.
 	type result struct {
 		Argv, Dir, Volumes string
 		UID, GID, Signal   int

@@ -1,10 +1,12 @@
-// Package podconfig turns a pod's spec into what the container runtime needs: the configuration of its sandbox and its containers, and
-// the files of its volumes. It follows the kubelet's rules, and refuses what the node's settings do not allow. All errors are written
-// for users. The package starts nothing and keeps no state per pod: agent/runner decides when a configuration is needed.
+// Package podconfig turns a pod's spec into what the container runtime needs: the configuration of
+// its sandbox and its containers, and the files of its volumes. It follows the kubelet's rules, and
+// refuses what the node's settings do not allow. All errors are written for users. The package
+// starts nothing and keeps no state per pod: agent/runner decides when a configuration is needed.
 //
-// Start with [Builder.Sandbox] and [Builder.Container]. environment.go has the variables, configs.go the ConfigMaps, Secrets and
-// downward API, image.go the defaults of an image, security.go the users and privileges, volumes.go the mounts, limits.go the limits,
-// hostpath.go the host paths, and hosts.go the host name and /etc/hosts.
+// Start with [Builder.Sandbox] and [Builder.Container]. environment.go has the variables,
+// configs.go the ConfigMaps, Secrets and downward API, image.go the defaults of an image,
+// security.go the users and privileges, volumes.go the mounts, limits.go the limits, hostpath.go
+// the host paths, and hosts.go the host name and /etc/hosts.
 package podconfig
 
 import (
@@ -26,50 +28,62 @@ type Node struct {
 	Name string
 	// Path is the value of PATH in containers that run a host program instead of an image.
 	Path string
-	// RunAsUID and RunAsGID are the default user and group of containers that run a host program instead of an image. Set both to
-	// -1 to use the agent's own user.
+	// RunAsUID and RunAsGID are the default user and group of containers that run a host program
+	// instead of an image. Set both to -1 to use the agent's own user.
 	RunAsUID, RunAsGID int
-	// AllowPrivileged lets pods request privileges (see spec.PodSpec.Privilege) and mount any hostPath.
+	// AllowPrivileged lets pods request privileges (see spec.PodSpec.Privilege) and mount any
+	// hostPath.
 	AllowPrivileged bool
-	// HostPathAllow lists the files and directory trees that pods may mount as a hostPath without AllowPrivileged.
+	// HostPathAllow lists the files and directory trees that pods may mount as a hostPath without
+	// AllowPrivileged.
 	HostPathAllow []string
-	// MissingCapabilities lists the Linux capabilities that this node can't give to containers; see spec.NodeInfo.
+	// MissingCapabilities lists the Linux capabilities that this node can't give to containers; see
+	// spec.NodeInfo.
 	MissingCapabilities []string
-	// MusterDirs returns muster's data directories on this machine. Unless AllowPrivileged is true, pods cannot see or mount
-	// these directories, and cannot run as the user who owns them. MusterDirs may be nil.
+	// MusterDirs returns muster's data directories on this machine. Unless AllowPrivileged is true,
+	// pods cannot see or mount these directories, and cannot run as the user who owns them.
+	// MusterDirs may be nil.
 	MusterDirs func() []string
-	// ServerStopped reports whether a path in MusterDirs is the data directory of a muster server that is not running. Pods may run as the
-	// owner of such a directory if the node can hide the directory from them. ServerStopped may be nil.
+	// ServerStopped reports whether a path in MusterDirs is the data directory of a muster server
+	// that is not running. Pods may run as the owner of such a directory if the node can hide the
+	// directory from them. ServerStopped may be nil.
 	ServerStopped func(dir string) bool
 	// HostPolicy restricts the containers that run a host program.
 	HostPolicy spec.HostPolicy
-	// RefuseImages explains to users why this node refuses images. If it is set, containers that specify an image fail to start,
-	// even if their pod was already on the node.
+	// RefuseImages explains to users why this node refuses images. If it is set, containers that
+	// specify an image fail to start, even if their pod was already on the node.
 	RefuseImages string
-	// Isolation is the runtime's isolation level. With "none", mounts that need a mount namespace are refused.
+	// Isolation is the runtime's isolation level. With "none", mounts that need a mount namespace
+	// are refused.
 	Isolation string
 	// PodNetwork gives each pod a network namespace.
 	PodNetwork bool
-	// Capacity is the node's total CPU and memory. Allocatable is the part of Capacity that all pods together may use. If a container has no
-	// limit for a resource, the downward API reports the allocatable amount as the container's limit.
+	// Capacity is the node's total CPU and memory. Allocatable is the part of Capacity that all
+	// pods together may use. If a container has no limit for a resource, the downward API reports
+	// the allocatable amount as the container's limit.
 	Capacity, Allocatable spec.ResourceList
 	// Storage is the allocatable ephemeral storage in bytes. Only the downward API uses it.
 	Storage int64
 	// AllocatablePIDs is the number of processes and threads that all pods together may have.
 	AllocatablePIDs int64
-	// PodPIDs limits the number of processes and threads in a pod, up to half of AllocatablePIDs. Zero means no limit.
+	// PodPIDs limits the number of processes and threads in a pod, up to half of AllocatablePIDs.
+	// Zero means no limit.
 	PodPIDs int64
-	// DNS returns the HOST:PORT of the agent's DNS server, or "" while it is not listening. It may be nil.
+	// DNS returns the HOST:PORT of the agent's DNS server, or "" while it is not listening. It may
+	// be nil.
 	DNS func() string
-	// Volumes manages the directories of PersistentVolumeClaims on this node. If it is nil, a container that mounts a claim does not start.
+	// Volumes manages the directories of PersistentVolumeClaims on this node. If it is nil, a
+	// container that mounts a claim does not start.
 	Volumes *volume.Store
-	// Shared manages the directories of the PersistentVolumeClaims that all nodes share. It may be nil.
+	// Shared manages the directories of the PersistentVolumeClaims that all nodes share. It may be
+	// nil.
 	Shared *volume.Shared
 	// Resolv returns the content of a pod's /etc/resolv.conf. It may be nil.
 	Resolv func(*spec.Pod) string
 }
 
-// Builder builds the configurations for one node. Set its fields before the first call. Its methods are safe for concurrent use.
+// Builder builds the configurations for one node. Set its fields before the first call. Its methods
+// are safe for concurrent use.
 type Builder struct {
 	Node Node
 	// RunsImages is false if every container runs a program of the host.
@@ -80,9 +94,11 @@ type Builder struct {
 	configs configs
 }
 
-// Sandbox returns the configuration of a pod's sandbox. It fails if the pod requests a privilege that the node does not allow.
+// Sandbox returns the configuration of a pod's sandbox. It fails if the pod requests a privilege
+// that the node does not allow.
 //
-// The field IP of the result is the node's address. If the pod gets its own address, the caller must replace that field.
+// The field IP of the result is the node's address. If the pod gets its own address, the caller
+// must replace that field.
 // The caller also sets the fields FenceSlot and Inherit.
 func (b *Builder) Sandbox(p *spec.Pod, ref container.PodRef) (container.PodConfig, error) {
 	if err := b.refusePrivileges(p); err != nil {
@@ -119,10 +135,12 @@ type Pod struct {
 	Volumes []spec.AssignedVolume
 }
 
-// Container returns the configuration of one of the pod's containers. img is nil if the container runs a host command. skipped lists
-// the envFrom keys that cannot be used as environment variables. The caller sets cfg.Attempt.
+// Container returns the configuration of one of the pod's containers. img is nil if the container
+// runs a host command. skipped lists the envFrom keys that cannot be used as environment variables.
+// The caller sets cfg.Attempt.
 //
-// Container creates a missing hostPath if the volume's type allows that, and prepares the directories of claims.
+// Container creates a missing hostPath if the volume's type allows that, and prepares the
+// directories of claims.
 // It changes nothing else on the host.
 func (b *Builder) Container(pod Pod, sc *spec.Container, img *container.Image) (
 	cfg container.ContainerConfig, skipped []string, err error,
@@ -131,9 +149,9 @@ func (b *Builder) Container(pod Pod, sc *spec.Container, img *container.Image) (
 	if sc.Image != "" && b.Node.RefuseImages != "" {
 		return cfg, nil, fmt.Errorf("this node refuses images: %s", b.Node.RefuseImages)
 	}
-	// Check the privileges again, because the agent's settings may have changed since the sandbox was created. For example, the
-	// agent may now run commands directly on the host instead of inside images. A container that runs as root would then be root
-	// on the host.
+	// Check the privileges again, because the agent's settings may have changed since the sandbox
+	// was created. For example, the agent may now run commands directly on the host instead of
+	// inside images. A container that runs as root would then be root on the host.
 	if err := b.refusePrivileges(p); err != nil {
 		return cfg, nil, err
 	}

@@ -17,7 +17,8 @@ func pod(uid string) *spec.Pod {
 	}
 }
 
-// configOf returns the configuration of the pod's first container, or the reason why it is refused. set may change the builder.
+// configOf returns the configuration of the pod's first container, or the reason why it is refused.
+// set may change the builder.
 func configOf(t *testing.T, p *spec.Pod, set func(*Builder)) (cfg container.ContainerConfig, refused string) {
 	t.Helper()
 	b := &Builder{

@@ -17,7 +17,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// applySecurity sets the hidden paths, capabilities and other security options in cfg. Errors are shown to users.
+// applySecurity sets the hidden paths, capabilities and other security options in cfg. Errors are
+// shown to users.
 func (b *Builder) applySecurity(p *spec.Pod, sc *spec.Container, cfg *container.ContainerConfig) error {
 	ps, cs := &p.Spec.Security, &sc.Security
 	if !b.Node.AllowPrivileged && b.Node.MusterDirs != nil {
@@ -26,8 +27,9 @@ func (b *Builder) applySecurity(p *spec.Pod, sc *spec.Container, cfg *container.
 	cfg.AddCapabilities = cs.AddCapabilities
 	cfg.DropCapabilities = cs.DropCapabilities
 	cfg.ReadOnlyRoot = cs.ReadOnlyRootFilesystem
-	// Privilege escalation means that a set-user-ID program can make the process run as the root user. Inside the pod's user namespace, the
-	// pod could get the same rights with runAsUser: 0. So a container in a user namespace may escalate if its spec asks for that.
+	// Privilege escalation means that a set-user-ID program can make the process run as the root
+	// user. Inside the pod's user namespace, the pod could get the same rights with runAsUser: 0.
+	// So a container in a user namespace may escalate if its spec asks for that.
 	inUserNamespace := sc.Image != "" && b.userNamespace(p)
 	mayEscalate := b.Node.AllowPrivileged || inUserNamespace
 	wantsToEscalate := b.Node.AllowPrivileged
@@ -42,7 +44,8 @@ func (b *Builder) applySecurity(p *spec.Pod, sc *spec.Container, cfg *container.
 	return nil
 }
 
-// applyHostUser sets the user and groups of a container that runs a host program, not an image. cfg.Hidden must already be set.
+// applyHostUser sets the user and groups of a container that runs a host program, not an image.
+// cfg.Hidden must already be set.
 func (b *Builder) applyHostUser(cfg *container.ContainerConfig, ps *spec.PodSecurity, cs *spec.ContainerSecurity) error {
 	cfg.UID, cfg.GID = b.Node.RunAsUID, b.Node.RunAsGID
 	uid := cmp.Or(cs.RunAsUser, ps.RunAsUser)
@@ -108,7 +111,8 @@ func podGroups(ps *spec.PodSecurity) (groups []int) {
 	return groups
 }
 
-// userNamespace reports whether the pod gets a user namespace. Containers that run a host program do not use that namespace.
+// userNamespace reports whether the pod gets a user namespace. Containers that run a host program
+// do not use that namespace.
 func (b *Builder) userNamespace(p *spec.Pod) bool {
 	return b.RunsImages && p.Spec.HasImage() && b.Node.Isolation == container.IsolationFull && (!b.Node.AllowPrivileged || p.Spec.OwnUsers())
 }
@@ -118,13 +122,15 @@ func (b *Builder) sysctls(p *spec.Pod) (all []string, err error) {
 	for _, s := range p.Spec.Security.Sysctls {
 		switch {
 		case !s.Safe():
-			// Validation rejects such a sysctl, but a newer coordinator may allow more than this agent knows.
+			// Validation rejects such a sysctl, but a newer coordinator may allow more than this
+			// agent knows.
 			return nil, fmt.Errorf("sysctl %s: this agent does not support it", s.Name)
 		case s.OfNetwork() && !b.Node.PodNetwork:
 			return nil, fmt.Errorf("sysctl %s: this node has no pod network", s.Name)
 		case s.Dotted() == "net.ipv4.ping_group_range" && b.userNamespace(p):
-			// The value is a range of group IDs in the pod. The pod's supervisor process writes the value from outside the user namespace,
-			// where these groups have other IDs. So translate the range.
+			// The value is a range of group IDs in the pod. The pod's supervisor process writes the
+			// value from outside the user namespace, where these groups have other IDs. So
+			// translate the range.
 			var low, high int64
 			if _, err := fmt.Sscan(s.Value, &low, &high); err == nil && 0 <= low && low <= min(high, spec.UserNamespaceIDs-1) {
 				s.Value = fmt.Sprint(container.FirstMappedID+low, container.FirstMappedID+min(high, spec.UserNamespaceIDs-1))
@@ -135,7 +141,8 @@ func (b *Builder) sysctls(p *spec.Pod) (all []string, err error) {
 	return all, nil
 }
 
-// refuseUnmapped fails if the container uses a user or group ID that does not exist in the pod's user namespace.
+// refuseUnmapped fails if the container uses a user or group ID that does not exist in the pod's
+// user namespace.
 func refuseUnmapped(cfg *container.ContainerConfig) error {
 	what := "user %d (runAsUser, or the image's)"
 	id := cfg.UID
@@ -155,8 +162,9 @@ type identity struct {
 	id    int64
 }
 
-// refuseOwners fails if the user or one of the groups owns a directory in dirs, or owns the admin credentials (client.yaml) in that
-// directory. It ignores the root user and group (ID 0), which are checked elsewhere.
+// refuseOwners fails if the user or one of the groups owns a directory in dirs, or owns the admin
+// credentials (client.yaml) in that directory. It ignores the root user and group (ID 0), which are
+// checked elsewhere.
 func refuseOwners(dirs []string, user identity, groups []identity) error {
 	for _, dir := range dirs {
 		for _, path := range []string{dir, filepath.Join(dir, "client.yaml")} {
@@ -179,8 +187,8 @@ func refuseOwners(dirs []string, user identity, groups []identity) error {
 	return nil
 }
 
-// groupOf returns the user's primary group on this machine. It falls back to the --run-as group if the user is unknown, or if the
-// group is 0 and privileged pods are not allowed.
+// groupOf returns the user's primary group on this machine. It falls back to the --run-as group if
+// the user is unknown, or if the group is 0 and privileged pods are not allowed.
 func (b *Builder) groupOf(uid int) int {
 	if u, err := user.LookupId(strconv.Itoa(uid)); err == nil {
 		if gid, err := strconv.Atoi(u.Gid); err == nil && (gid != 0 || b.Node.AllowPrivileged) {
@@ -193,7 +201,8 @@ func (b *Builder) groupOf(uid int) int {
 	return os.Getegid()
 }
 
-// refusePrivileges fails if the pod requests a privilege that this node does not allow, or a user namespace that it can't provide.
+// refusePrivileges fails if the pod requests a privilege that this node does not allow, or a user
+// namespace that it can't provide.
 func (b *Builder) refusePrivileges(p *spec.Pod) error {
 	switch {
 	case p.Spec.OwnUsers() && !b.RunsImages:
@@ -209,10 +218,12 @@ func (b *Builder) refusePrivileges(p *spec.Pod) error {
 	return nil
 }
 
-// Warnings returns the events to record when a container starts with cfg, the result of Container. Only Reason and Message are set.
+// Warnings returns the events to record when a container starts with cfg, the result of Container.
+// Only Reason and Message are set.
 //
-// A pod may request rights, such as capabilities, and the scheduler places it only on a node that can grant them. But the node may have
-// been upgraded or reconfigured since then. The pod then gets a warning and still starts, because a right that has no effect does no harm.
+// A pod may request rights, such as capabilities, and the scheduler places it only on a node that
+// can grant them. But the node may have been upgraded or reconfigured since then. The pod then gets
+// a warning and still starts, because a right that has no effect does no harm.
 func (b *Builder) Warnings(p *spec.Pod, sc *spec.Container, img *container.Image, cfg *container.ContainerConfig) (all []spec.Event) {
 	info := spec.NodeInfo{PrivilegedPods: b.Node.AllowPrivileged, Isolation: b.Node.Isolation, MissingCapabilities: b.Node.MissingCapabilities}
 	rights := info.Rights()
@@ -254,8 +265,8 @@ func (b *Builder) Warnings(p *spec.Pod, sc *spec.Container, img *container.Image
 	return all
 }
 
-// FailureHint returns advice about a restriction of this node that may make the container's image fail. It returns "" if no known
-// restriction applies. cfg is the result of Container.
+// FailureHint returns advice about a restriction of this node that may make the container's image
+// fail. It returns "" if no known restriction applies. cfg is the result of Container.
 func (b *Builder) FailureHint(p *spec.Pod, cfg *container.ContainerConfig) string {
 	for _, m := range cfg.Mounts {
 		if f := b.foreign(p, cfg, m); f != nil && f.isDir && f.denied == "" && !m.ReadOnly && cfg.UID == 0 && b.userNamespace(p) {

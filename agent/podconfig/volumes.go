@@ -13,7 +13,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// volumes returns the volumes to create in the pod's sandbox. If the node has full isolation, Secrets are stored in memory.
+// volumes returns the volumes to create in the pod's sandbox. If the node has full isolation,
+// Secrets are stored in memory.
 // Otherwise they are stored on disk.
 func (b *Builder) volumes(p *spec.Pod) (all []container.PodVolume) {
 	secretsInMemory := b.Node.Isolation == container.IsolationFull
@@ -38,11 +39,13 @@ func (b *Builder) volumes(p *spec.Pod) (all []container.PodVolume) {
 			continue
 		}
 		size := v.EmptyDir.SizeLimit
-		// Limit the size of an in-memory volume to the pod's memory limit, as the kubelet does. The memory limit alone is not enough, because it
-		// does not count the data that an earlier sandbox of the pod wrote to the volume.
+		// Limit the size of an in-memory volume to the pod's memory limit, as the kubelet does. The
+		// memory limit alone is not enough, because it does not count the data that an earlier
+		// sandbox of the pod wrote to the volume.
 		//
-		// If the pod has no memory limit, its in-memory volumes together get half of the node's allocatable memory. They must leave memory for
-		// other pods, because killing a process does not free the data in a volume.
+		// If the pod has no memory limit, its in-memory volumes together get half of the node's
+		// allocatable memory. They must leave memory for other pods, because killing a process does
+		// not free the data in a volume.
 		limit := cmp.Or(podLimits(p.Spec, 0).MemoryBytes, b.Node.Allocatable.MemoryBytes/2/max(1, inMemory))
 		if v.EmptyDir.Memory && limit > 0 && (size == 0 || size > limit) {
 			size = limit
@@ -52,8 +55,9 @@ func (b *Builder) volumes(p *spec.Pod) (all []container.PodVolume) {
 	return all
 }
 
-// mount converts a volume mount from the pod's spec to a mount for the runtime. It checks or creates a hostPath according to its
-// type. Pass mapped=true if the container runs in the pod's user namespace.
+// mount converts a volume mount from the pod's spec to a mount for the runtime. It checks or
+// creates a hostPath according to its type. Pass mapped=true if the container runs in the pod's
+// user namespace.
 func (b *Builder) mount(p Pod, m spec.Mount, mapped bool) (container.Mount, error) {
 	i := slices.IndexFunc(p.Spec.Volumes, func(v spec.Volume) bool { return v.Name == m.Volume })
 	if i < 0 {
@@ -67,8 +71,9 @@ func (b *Builder) mount(p Pod, m spec.Mount, mapped bool) (container.Mount, erro
 	case v.Files != nil:
 		out.Volume = v.Name
 		out.ReadOnly = true
-		// If the volume has no file at subPath, mount an empty directory that is outside the volume. This differs from the kubelet, which creates
-		// the directory inside the volume. There, the directory would hide a key with the same name that is added later.
+		// If the volume has no file at subPath, mount an empty directory that is outside the
+		// volume. This differs from the kubelet, which creates the directory inside the volume.
+		// There, the directory would hide a key with the same name that is added later.
 		if b.lacksSubPath(p, v.Files, m.SubPath) {
 			out.SubPath = ""
 			out.Empty = true
@@ -106,14 +111,16 @@ func (b *Builder) lacksSubPath(p Pod, volume *spec.Files, subPath string) bool {
 	if err != nil {
 		return false // The error occurs again when the volume is written, and then fails the start of the container.
 	}
-	// In a ConfigMap, Secret or similar volume, the link "..data" leads to the same files as the volume's top directory. So drop that prefix.
+	// In a ConfigMap, Secret or similar volume, the link "..data" leads to the same files as the
+	// volume's top directory. So drop that prefix.
 	name := filepath.Join(".", strings.TrimPrefix(subPath+"/", "..data/"))
 	found := slices.ContainsFunc(files, func(f container.File) bool { return contains(name, f.Path) })
 	return name != "." && !found
 }
 
-// claim prepares the directory of a PersistentVolumeClaim and returns its path. The runtime mounts that directory like a hostPath, so
-// user and group IDs are translated in the same way; see diskIDs.
+// claim prepares the directory of a PersistentVolumeClaim and returns its path. The runtime mounts
+// that directory like a hostPath, so user and group IDs are translated in the same way; see
+// diskIDs.
 func (b *Builder) claim(p Pod, name string, mapped bool) (string, error) {
 	i := slices.IndexFunc(p.Volumes, func(v spec.AssignedVolume) bool { return v.Claim == name })
 	if i < 0 || b.Node.Volumes == nil {

@@ -12,11 +12,12 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// This file serves users' requests for logs, exec and port forwarding. Its methods only read the Runner's state, and hold no lock while
-// they call the runtime.
+// This file serves users' requests for logs, exec and port forwarding. Its methods only read the
+// Runner's state, and hold no lock while they call the runtime.
 
-// newestLocked returns the pod with the given UID, or ErrNotFound. A pod gets a higher epoch each time it is placed on a node. If this node
-// has several entries for the pod, newestLocked returns the entry with the highest epoch.
+// newestLocked returns the pod with the given UID, or ErrNotFound. A pod gets a higher epoch each
+// time it is placed on a node. If this node has several entries for the pod, newestLocked returns
+// the entry with the highest epoch.
 func (r *Runner) newestLocked(uid string) (newest *podEntry, err error) {
 	for _, pe := range r.pods {
 		if pe.ref.UID == uid && pe.pod != nil && (newest == nil || newest.ref.Epoch < pe.ref.Epoch) {
@@ -29,7 +30,8 @@ func (r *Runner) newestLocked(uid string) (newest *podEntry, err error) {
 	return newest, nil
 }
 
-// Dial connects to a TCP port of a pod. It returns ErrNotFound for an unknown pod and container.ErrNotRunning for a finished one.
+// Dial connects to a TCP port of a pod. It returns ErrNotFound for an unknown pod and
+// container.ErrNotRunning for a finished one.
 func (r *Runner) Dial(ctx context.Context, uid string, port int) (container.Conn, error) {
 	r.mu.Lock()
 	pe, err := r.newestLocked(uid)
@@ -43,7 +45,8 @@ func (r *Runner) Dial(ctx context.Context, uid string, port int) (container.Conn
 	return r.deps.Runtime.Dial(ctx, pe.ref, port)
 }
 
-// containerStatus returns the status of a container. If the pod was placed on this node several times, it uses the latest placement.
+// containerStatus returns the status of a container. If the pod was placed on this node several
+// times, it uses the latest placement.
 func (r *Runner) containerStatus(uid, name string) (spec.ContainerStatus, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -60,8 +63,9 @@ func (r *Runner) containerStatus(uid, name string) (spec.ContainerStatus, error)
 	return spec.ContainerStatus{Name: name}, nil
 }
 
-// Exec runs a command in the newest instance of a container and returns its exit code. It fails with ErrNotFound for an unknown container,
-// and with container.ErrNotRunning if the container is not running.
+// Exec runs a command in the newest instance of a container and returns its exit code. It fails
+// with ErrNotFound for an unknown container, and with container.ErrNotRunning if the container is
+// not running.
 func (r *Runner) Exec(ctx context.Context, uid, name string, cmd container.Interaction) (int32, error) {
 	c, err := r.containerStatus(uid, name)
 	if err != nil {
@@ -73,8 +77,9 @@ func (r *Runner) Exec(ctx context.Context, uid, name string, cmd container.Inter
 	return r.deps.Runtime.Interact(ctx, container.ContainerID(c.ID), cmd)
 }
 
-// Logs writes the log of a container's current or previous instance to w. If there is no log, the error wraps ErrNotFound,
-// ErrNotStarted or container.ErrNotRunning. In the last case, the message says why there is no log.
+// Logs writes the log of a container's current or previous instance to w. If there is no log, the
+// error wraps ErrNotFound, ErrNotStarted or container.ErrNotRunning. In the last case, the message
+// says why there is no log.
 func (r *Runner) Logs(ctx context.Context, uid, name string, previous bool, o container.LogOptions, w io.Writer) error {
 	c, err := r.containerStatus(uid, name)
 	if err != nil {
@@ -104,7 +109,8 @@ func (r *Runner) Logs(ctx context.Context, uid, name string, previous bool, o co
 	return fmt.Errorf("container %s: %w", name, ErrNotStarted)
 }
 
-// noLogError is an error that explains why a container has no log. It wraps container.ErrNotRunning.
+// noLogError is an error that explains why a container has no log. It wraps
+// container.ErrNotRunning.
 type noLogError string
 
 func (e noLogError) Error() string { return string(e) }

@@ -16,7 +16,8 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// action is one step of a pod's plan, which runs in its own goroutine. Only the methods named ...Locked are called with Runner.mu held.
+// action is one step of a pod's plan, which runs in its own goroutine. Only the methods named
+// ...Locked are called with Runner.mu held.
 type action struct {
 	pod.Action
 	r     *Runner
@@ -25,8 +26,9 @@ type action struct {
 	want pod.Desired
 }
 
-// beginLocked starts the action's goroutine. Before a RunPostStart or StopContainer action, it cancels any lifecycle hook that is still
-// running in the container. That can be a preStop hook, because shortening the grace period causes a second StopContainer action.
+// beginLocked starts the action's goroutine. Before a RunPostStart or StopContainer action, it
+// cancels any lifecycle hook that is still running in the container. That can be a preStop hook,
+// because shortening the grace period causes a second StopContainer action.
 func (a *action) beginLocked() {
 	switch a.Kind {
 	case pod.PullImage:
@@ -51,15 +53,16 @@ func (a *action) beginLocked() {
 // container returns the spec of the action's container.
 func (a *action) container() *spec.Container { return a.want.Pod.Spec.Container(a.Container) }
 
-// event records an event about the action's container, or about the pod if the action has no container.
+// event records an event about the action's container, or about the pod if the action has no
+// container.
 func (a *action) event(kind, reason, format string, args ...any) {
 	a.r.mu.Lock()
 	defer a.r.mu.Unlock()
 	a.r.eventLocked(a.entry, pod.Event{Type: kind, Reason: reason, Message: fmt.Sprintf(format, args...), Container: a.Container})
 }
 
-// run executes the action and passes the result to the pod's state machine. Canceling the given context stops the action's
-// lifecycle hook, but not the rest of the action.
+// run executes the action and passes the result to the pod's state machine. Canceling the given
+// context stops the action's lifecycle hook, but not the rest of the action.
 func (a *action) run(hook context.Context) {
 	r, pe, w := a.r, a.entry, a.want
 	ctx, cancel := context.WithTimeout(r.ctx, callTimeout+a.Grace)
@@ -148,11 +151,12 @@ func classifyFailure(err error) pod.Failure {
 	return pod.Other
 }
 
-// startSlots limits the sandboxes and containers that start at the same time. Its capacity is maxStarts.
+// startSlots limits the sandboxes and containers that start at the same time. Its capacity is
+// maxStarts.
 type startSlots chan struct{}
 
-// do calls the function f, but first waits until fewer than maxStarts such calls are in progress. A call that takes
-// longer than slowStart no longer counts against that limit.
+// do calls the function f, but first waits until fewer than maxStarts such calls are in progress. A
+// call that takes longer than slowStart no longer counts against that limit.
 func (s startSlots) do(ctx context.Context, f func() error) error {
 	select {
 	case s <- struct{}{}:
@@ -206,8 +210,9 @@ func (a *action) ensureSandbox(ctx context.Context) (container.Pod, error) {
 	if what := firstLimit(s); what != "" && !r.cfg.Limits {
 		a.event(spec.EventWarning, "LimitsNotEnforced", "%s is not enforced: the agent on this node cannot create cgroups", what)
 	}
-	// Call r.starts.do only after Lease.Slot, which may wait until the node's lease is renewed. Otherwise a waiting pod would count
-	// against the limit on concurrent starts, and delay other pods.
+	// Call r.starts.do only after Lease.Slot, which may wait until the node's lease is renewed.
+	// Otherwise a waiting pod would count against the limit on concurrent starts, and delay other
+	// pods.
 	var sandbox container.Pod
 	err = r.starts.do(ctx, func() error {
 		sandbox, err = r.deps.Runtime.EnsurePod(ctx, cfg)
@@ -241,8 +246,8 @@ func firstLimit(s *spec.PodSpec) string {
 	return ""
 }
 
-// warnOfSharedPorts warns if another pod on this node declares the same port. Without a pod network, the two pods conflict unless
-// each listens only on its own IP address.
+// warnOfSharedPorts warns if another pod on this node declares the same port. Without a pod
+// network, the two pods conflict unless each listens only on its own IP address.
 func (a *action) warnOfSharedPorts() {
 	r := a.r
 	pe := a.entry
@@ -264,7 +269,8 @@ func (a *action) warnOfSharedPorts() {
 	}
 }
 
-// start starts a new instance of a container. If hint is not empty, show it to the user when the instance fails.
+// start starts a new instance of a container. If hint is not empty, show it to the user when the
+// instance fails.
 func (a *action) start(ctx context.Context) (c container.Container, hint string, err error) {
 	r := a.r
 	pe := a.entry
@@ -310,8 +316,8 @@ func (a *action) start(ctx context.Context) (c container.Container, hint string,
 	return c, hint, err
 }
 
-// serviceLinksLocked returns the environment variables that describe Services. Until a coordinator has sent the Services, it returns
-// the values saved at the pod's last start.
+// serviceLinksLocked returns the environment variables that describe Services. Until a coordinator
+// has sent the Services, it returns the values saved at the pod's last start.
 func (a *action) serviceLinksLocked() []string {
 	if a.r.cfg.ServiceLinks == nil || a.want.Pod.Spec.DisableServiceLinks {
 		return nil
@@ -322,7 +328,8 @@ func (a *action) serviceLinksLocked() []string {
 	return a.entry.serviceLinks
 }
 
-// misconfigured marks an error that persists until something outside the pod changes, such as a missing ConfigMap.
+// misconfigured marks an error that persists until something outside the pod changes, such as a
+// missing ConfigMap.
 type misconfigured struct{ error }
 
 func (m misconfigured) Unwrap() error { return m.error }

@@ -12,8 +12,9 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// Assign applies the coordinator's list of pods for this node, or a change to that list. It does not wait for the runtime. It ignores the
-// input if a newer session (connection to the coordinator) has already sent assignments. Otherwise it marks the coordinator as connected.
+// Assign applies the coordinator's list of pods for this node, or a change to that list. It does
+// not wait for the runtime. It ignores the input if a newer session (connection to the coordinator)
+// has already sent assignments. Otherwise it marks the coordinator as connected.
 func (r *Runner) Assign(set Assignments) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -27,8 +28,9 @@ func (r *Runner) Assign(set Assignments) {
 	r.disconnectedAt = time.Time{}
 	r.mayPrune = !set.RetainData
 	r.releasedVolumes = set.ReleasedVolumes
-	// Wake the goroutines that delete the data of deleted PersistentVolumeClaims. Also wake them if the list is empty, but the node still
-	// reports shared claims as deleted. They must then update that report.
+	// Wake the goroutines that delete the data of deleted PersistentVolumeClaims. Also wake them if
+	// the list is empty, but the node still reports shared claims as deleted. They must then update
+	// that report.
 	if len(r.releasedVolumes)+len(r.cfg.Shared.State().Deleted) > 0 {
 		wake.Notify(r.localClaimsChanged)
 		wake.Notify(r.sharedClaimsChanged)
@@ -41,9 +43,10 @@ func (r *Runner) Assign(set Assignments) {
 		named[ref] = true
 		if pe := r.assignLocked(ref, a); pe != nil {
 			touched[pe] = true
-			// Stop this pod's earlier placements on this node (those with a lower epoch), because the pod cannot start while
-			// they run. Older pods with the same name block it too. The last loop over r.pods normally stops those, but not if
-			// SpareOthers is set, so stop them here in that case.
+			// Stop this pod's earlier placements on this node (those with a lower epoch), because
+			// the pod cannot start while they run. Older pods with the same name block it too. The
+			// last loop over r.pods normally stops those, but not if SpareOthers is set, so stop
+			// them here in that case.
 			for _, o := range r.pods {
 				if !o.removed && o.precedes(pe) && (o.ref.UID == ref.UID || set.SpareOthers) {
 					o.removed = true
@@ -97,16 +100,16 @@ func (r *Runner) assignLocked(ref container.PodRef, a *Assignment) *podEntry {
 		r.deps.Events.Record(about, spec.EventWarning, "Failed", "The node can't read the pod, so upgrade its agent: "+a.Unreadable.Error())
 		return nil
 	case pe == nil && a.Finished && !a.Stop && !a.Pod.Deleting():
-		// Ignore a finished pod, so that it does not run again. A pod that is being stopped or deleted is not ignored, because
-		// the coordinator waits for its final status.
+		// Ignore a finished pod, so that it does not run again. A pod that is being stopped or
+		// deleted is not ignored, because the coordinator waits for its final status.
 		return nil
 	case pe == nil && len(r.pods) >= maxEntries:
 		r.deps.Log.Error("assignment refused: too many pods", "pod", a.Pod.Key().String(), "max", maxEntries)
 		return nil
 	case pe == nil:
 		pe = r.addEntry(ref, a.Pod, a.Class)
-		// If r.complete is true, all sandboxes are already in r.pods, so this new pod has no sandbox. Otherwise, the next
-		// Runtime.List call shows whether the pod has a sandbox.
+		// If r.complete is true, all sandboxes are already in r.pods, so this new pod has no
+		// sandbox. Otherwise, the next Runtime.List call shows whether the pod has a sandbox.
 		pe.seen.Known = r.complete
 		pe.minListing = r.listing + 1
 		pe.stale = !r.complete
@@ -144,6 +147,7 @@ func (r *Runner) assignLocked(ref container.PodRef, a *Assignment) *podEntry {
 	return pe
 }
 
-// Reopen returns a channel that is notified when the agent should open a new session with the coordinator. This happens when a pod was
-// killed because the node's lease expired. Such a pod may start again only after a new session assigns it.
+// Reopen returns a channel that is notified when the agent should open a new session with the
+// coordinator. This happens when a pod was killed because the node's lease expired. Such a pod may
+// start again only after a new session assigns it.
 func (r *Runner) Reopen() <-chan struct{} { return r.reopen }

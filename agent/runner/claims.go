@@ -14,14 +14,17 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// claimInterval is the shortest time between two measurements of the disk usage of PersistentVolumeClaims.
+// claimInterval is the shortest time between two measurements of the disk usage of
+// PersistentVolumeClaims.
 const claimInterval = time.Minute
 
-// claimLoop deletes the data of deleted claims, and warns of claims that exceed their size. It returns when ctx ends.
+// claimLoop deletes the data of deleted claims, and warns of claims that exceed their size. It
+// returns when ctx ends.
 //
-// It handles the claims in the shared directory if the parameter shared is true, and otherwise the claims on this node's
-// disk. Each kind needs its own goroutine, because a call to the shared directory may hang. A notification on the channel
-// "changed" makes claimLoop look for deleted claims immediately.
+// It handles the claims in the shared directory if the parameter shared is true, and otherwise the
+// claims on this node's disk. Each kind needs its own goroutine, because a call to the shared
+// directory may hang. A notification on the channel "changed" makes claimLoop look for deleted
+// claims immediately.
 func (r *Runner) claimLoop(ctx context.Context, shared bool, changed chan struct{}) {
 	if r.cfg.Volumes == nil {
 		return
@@ -39,10 +42,11 @@ func (r *Runner) claimLoop(ctx context.Context, shared bool, changed chan struct
 	}
 }
 
-// removeReleased deletes the directories of deleted claims, and reports whether all of them are gone.
+// removeReleased deletes the directories of deleted claims, and reports whether all of them are
+// gone.
 //
-// A pod may still use such a directory, because the coordinator may have removed the pod while this node was unreachable. The directory
-// then stays until that pod has stopped.
+// A pod may still use such a directory, because the coordinator may have removed the pod while this
+// node was unreachable. The directory then stays until that pod has stopped.
 func (r *Runner) removeReleased(shared bool) (done bool) {
 	var unused []string
 	done = true
@@ -71,8 +75,9 @@ func (r *Runner) removeReleased(shared bool) (done bool) {
 	return done && err == nil
 }
 
-// mayUseLocked reports whether a process may still use the PersistentVolumeClaim with the given UID. It also returns true if the answer is
-// unknown. That is the case if a pod has no state file, or if the runtime has not listed all pods yet.
+// mayUseLocked reports whether a process may still use the PersistentVolumeClaim with the given
+// UID. It also returns true if the answer is unknown. That is the case if a pod has no state file,
+// or if the runtime has not listed all pods yet.
 func (r *Runner) mayUseLocked(uid string) bool {
 	for _, pe := range r.pods {
 		if !pe.stopped && (pe.pod == nil || pe.hasClaim(uid)) {
@@ -98,7 +103,8 @@ func (r *Runner) checkClaimSizes(ctx context.Context, shared bool) {
 				continue
 			}
 			store, err := r.cfg.VolumeStore(v)
-			// Do not report an error here. The next start of one of the pod's containers reports it.
+			// Do not report an error here. The next start of one of the pod's containers reports
+			// it.
 			if err != nil || store.Resize(v) != nil {
 				continue
 			}
@@ -118,8 +124,8 @@ func (r *Runner) warn(ref container.PodRef, reason, message string) {
 	}
 }
 
-// claimUsage returns how much space and how many inodes the given claims use on the disk that stores the pods' data. The
-// result is zero if claims are stored on a separate disk.
+// claimUsage returns how much space and how many inodes the given claims use on the disk that
+// stores the pods' data. The result is zero if claims are stored on a separate disk.
 func (r *Runner) claimUsage(ctx context.Context, claims []spec.AssignedVolume) (sum container.DiskUsage) {
 	if r.cfg.Volumes.OwnDisk() {
 		return sum
@@ -132,22 +138,24 @@ func (r *Runner) claimUsage(ctx context.Context, claims []spec.AssignedVolume) (
 	return sum
 }
 
-// unflushed reports whether the pod has ended, but the kernel may still cache some of its writes to a shared claim. The agent must not
-// report the pod's end yet. Otherwise the coordinator could start the pod's replacement, and the cached writes could overwrite what the
-// replacement writes.
+// unflushed reports whether the pod has ended, but the kernel may still cache some of its writes to
+// a shared claim. The agent must not report the pod's end yet. Otherwise the coordinator could
+// start the pod's replacement, and the cached writes could overwrite what the replacement writes.
 func (pe *podEntry) unflushed() bool {
 	shared := func(v spec.AssignedVolume) bool { return v.SharedID != "" }
 	return (pe.stopped || pe.status.Phase.Final()) && !pe.flushed && slices.ContainsFunc(pe.claims, shared)
 }
 
-// flushLocked does nothing unless the pod has ended and the kernel may still cache its writes to a shared volume. It then flushes these
-// writes in the background, and afterwards queues the pod's status for the coordinator.
+// flushLocked does nothing unless the pod has ended and the kernel may still cache its writes to a
+// shared volume. It then flushes these writes in the background, and afterwards queues the pod's
+// status for the coordinator.
 func (r *Runner) flushLocked(pe *podEntry) {
 	if pe.flushing || !pe.unflushed() {
 		return
 	}
 	pe.flushing = true
-	// The kernel can't cancel a flush, so it may block for a long time. Run therefore does not wait for this goroutine.
+	// The kernel can't cancel a flush, so it may block for a long time. Run therefore does not wait
+	// for this goroutine.
 	go func() {
 		r.deps.FlushShared()
 		r.mu.Lock()

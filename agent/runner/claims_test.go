@@ -18,7 +18,8 @@ import (
 
 const claimUID = "0b0e7c5e-1111-4222-8333-444455556666"
 
-// withClaims is like withFixture, for a node with volumes. data is the directory of the claim of claimUser.
+// withClaims is like withFixture, for a node with volumes. data is the directory of the claim of
+// claimUser.
 func withClaims(t *testing.T, f func(b *fixture, data string)) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newFixture(t)

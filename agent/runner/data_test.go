@@ -13,7 +13,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// diary returns a pod with an emptyDir. Its init container appends an "x" to a file in the volume, and prints the file.
+// diary returns a pod with an emptyDir. Its init container appends an "x" to a file in the volume,
+// and prints the file.
 func (b *fixture) diary() *spec.Pod {
 	p := pod("a")
 	p.Spec.Volumes = []spec.Volume{{Name: "v", EmptyDir: &spec.EmptyDir{}}}

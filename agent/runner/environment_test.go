@@ -12,7 +12,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// configOf returns the runtime configuration of the pod's container, or the event that explains why it was refused.
+// configOf returns the runtime configuration of the pod's container, or the event that explains why
+// it was refused.
 func configOf(t *testing.T, p *spec.Pod, set func(*fixture)) (cfg container.ContainerConfig, refused string) {
 	t.Helper()
 	withFixture(t, func(t *testing.T, b *fixture) {

@@ -25,7 +25,8 @@ import (
 	"github.com/musterhq/muster/internal/sys/datadir"
 )
 
-// fixture is a runner on a fake runtime. It also acts as the prober, lease and event recorder, and records their calls.
+// fixture is a runner on a fake runtime. It also acts as the prober, lease and event recorder, and
+// records their calls.
 type fixture struct {
 	flushShared func()
 	t           *testing.T
@@ -169,7 +170,8 @@ func (b *fixture) lease(uid string, epoch int64) {
 
 var _ runner.Lease = (*lease.Lease)(nil)
 
-// leases implements runner.Lease. The fixture itself can't, because Deps.Addresses needs a different method with the name Release.
+// leases implements runner.Lease. The fixture itself can't, because Deps.Addresses needs a
+// different method with the name Release.
 type leases struct{ *fixture }
 
 func (l leases) Live(uid string, epoch int64) bool {

@@ -14,15 +14,17 @@ import (
 
 // Limits for the probe attempts and log lines that explain why a container ended.
 const (
-	// keptAttempts is the number of recent probe attempts that are examined to explain why a container was killed.
+	// keptAttempts is the number of recent probe attempts that are examined to explain why a
+	// container was killed.
 	keptAttempts = 32
-	// logLines limits the number of log lines that are shown for a terminated container. logBytes limits their total size.
+	// logLines limits the number of log lines that are shown for a terminated container. logBytes
+	// limits their total size.
 	logLines = 5
 	logBytes = 4 << 10
 )
 
-// addDetailsLocked looks up details that explain why a container ended: its recent probe attempts or its memory use. It passes
-// them to the pod's state machine, and then saves the pod's state.
+// addDetailsLocked looks up details that explain why a container ended: its recent probe attempts
+// or its memory use. It passes them to the pod's state machine, and then saves the pod's state.
 func (r *Runner) addDetailsLocked(pe *podEntry, requests []pod.DetailRequest) {
 	for _, a := range requests {
 		switch {
@@ -39,9 +41,10 @@ func (r *Runner) addDetailsLocked(pe *podEntry, requests []pod.DetailRequest) {
 	}
 }
 
-// ContainerHistory returns the termination records of the named container, or of all containers in spec order if name is empty.
-// Each history includes the last log lines of the most recently terminated instance. It returns ErrNotFound if the pod or
-// container is not on this node.
+// ContainerHistory returns the termination records of the named container, or of all containers in
+// spec order if name is empty.
+// Each history includes the last log lines of the most recently terminated instance. It returns
+// ErrNotFound if the pod or container is not on this node.
 func (r *Runner) ContainerHistory(ctx context.Context, uid, name string) ([]spec.ContainerHistory, error) {
 	r.mu.Lock()
 	pe, err := r.newestLocked(uid)

@@ -41,8 +41,8 @@ func (a *action) postStartDoneLocked(err error) {
 	a.r.syncLocked(a.entry)
 }
 
-// preStop runs the preStop hook and returns the remaining grace period. It returns no error if the hook times out, or if the
-// container exits during the hook.
+// preStop runs the preStop hook and returns the remaining grace period. It returns no error if the
+// hook times out, or if the container exits during the hook.
 func (a *action) preStop(ctx context.Context) (left time.Duration, err error) {
 	began := time.Now()
 	ctx, cancel := context.WithTimeout(ctx, a.Grace)

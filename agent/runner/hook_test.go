@@ -105,7 +105,8 @@ func TestPreStopHookCountsAgainstGracePeriod(t *testing.T) {
 	for name, tt := range map[string]struct {
 		hook *spec.Hook
 		exec func(ctx context.Context, cmd container.ExecConfig) (container.ExecResult, error)
-		// gone is the expected time until a container that ignores SIGTERM is killed. The grace period is 30 s.
+		// gone is the expected time until a container that ignores SIGTERM is killed. The grace
+		// period is 30 s.
 		gone   time.Duration
 		failed bool
 	}{

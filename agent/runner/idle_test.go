@@ -58,7 +58,8 @@ func TestFirstPodStartsAsFastAsALaterOne(t *testing.T) {
 	})
 }
 
-// The check of the data directory calls FirstPod, and must go on while the runner waits for a hanging disk.
+// The check of the data directory calls FirstPod, and must go on while the runner waits for a
+// hanging disk.
 func TestFirstPodRespondsWhileTheRunnerHangs(t *testing.T) {
 	b := newFixture(t)
 	b.start()

@@ -10,15 +10,17 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// limiterState is one pod's state in the restart limiter, which keeps liveness probes from restarting too many pods of a Deployment at
-// once. It records whether the coordinator allows the pod to restart. It also keeps the agent's last report to the coordinator.
+// limiterState is one pod's state in the restart limiter, which keeps liveness probes from
+// restarting too many pods of a Deployment at once. It records whether the coordinator allows the
+// pod to restart. It also keeps the agent's last report to the coordinator.
 type limiterState struct {
 	spec.RestartPermit
 	on bool
-	// releasedAt is when the agent allowed this pod to restart once, because no coordinator was connected. It is zero if the pod
-	// has no such permission, or has already used it.
+	// releasedAt is when the agent allowed this pod to restart once, because no coordinator was
+	// connected. It is zero if the pod has no such permission, or has already used it.
 	releasedAt time.Time
-	// sent is the last report that was sent to the coordinator. It is valid only if everSent is true.
+	// sent is the last report that was sent to the coordinator. It is valid only if everSent is
+	// true.
 	sent spec.RestartReport
 	// sentRestart is the time of the last restart that was reported to the coordinator.
 	sentRestart time.Time
@@ -27,8 +29,9 @@ type limiterState struct {
 	savedRestart time.Time
 }
 
-// limiterRecord is the part of limiterState that is saved to disk. It keeps the restart limiter enabled if the agent restarts
-// while the coordinator is unreachable. A pod's permission to restart is deliberately not saved.
+// limiterRecord is the part of limiterState that is saved to disk. It keeps the restart limiter
+// enabled if the agent restarts while the coordinator is unreachable. A pod's permission to restart
+// is deliberately not saved.
 type limiterRecord struct {
 	ReleaseAfter time.Duration `json:"ReleaseAfter"`
 }
@@ -51,7 +54,8 @@ func (g *limiterState) restore(k *limiterRecord) {
 	}
 }
 
-// enable turns the restart limiter on or off for the pod. Permission to restart arrives separately, through SetRestartPermits.
+// enable turns the restart limiter on or off for the pod. Permission to restart arrives separately,
+// through SetRestartPermits.
 func (g *limiterState) enable(on bool) {
 	switch {
 	case !on:
@@ -62,8 +66,8 @@ func (g *limiterState) enable(on bool) {
 	}
 }
 
-// SetRestartPermits applies the coordinator's decisions about which pods may restart after a liveness failure. Pods that are not
-// in the list may restart without limit.
+// SetRestartPermits applies the coordinator's decisions about which pods may restart after a
+// liveness failure. Pods that are not in the list may restart without limit.
 func (r *Runner) SetRestartPermits(all []spec.RestartPermit) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -92,8 +96,9 @@ func (r *Runner) SetRestartPermits(all []spec.RestartPermit) {
 	}
 }
 
-// Disconnected records that the connection to the coordinator has ended. Pods that already have permission to restart after a liveness
-// failure keep it. Until the next connection, the Runner itself gives that permission to other waiting pods, at a slow rate.
+// Disconnected records that the connection to the coordinator has ended. Pods that already have
+// permission to restart after a liveness failure keep it. Until the next connection, the Runner
+// itself gives that permission to other waiting pods, at a slow rate.
 func (r *Runner) Disconnected() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -102,9 +107,10 @@ func (r *Runner) Disconnected() {
 	}
 }
 
-// releaseDeferredLocked handles the pods that have failed a liveness probe and wait for the coordinator's permission to
-// restart. While no coordinator is connected, it gives that permission itself. It allows one restart per Deployment in each
-// ReleaseAfter interval, and chooses the pod that has waited longest.
+// releaseDeferredLocked handles the pods that have failed a liveness probe and wait for the
+// coordinator's permission to restart. While no coordinator is connected, it gives that permission
+// itself. It allows one restart per Deployment in each ReleaseAfter interval, and chooses the pod
+// that has waited longest.
 func (r *Runner) releaseDeferredLocked(now time.Time) {
 	if r.disconnectedAt.IsZero() {
 		clear(r.releasedAt)
@@ -143,8 +149,8 @@ func (r *Runner) releaseDeferredLocked(now time.Time) {
 	}
 }
 
-// syncLimiterLocked saves the pod's state to disk if a liveness probe has caused a new restart. If there is anything new to
-// report to the coordinator, it wakes the caller of NextRestarts.
+// syncLimiterLocked saves the pod's state to disk if a liveness probe has caused a new restart. If
+// there is anything new to report to the coordinator, it wakes the caller of NextRestarts.
 func (r *Runner) syncLimiterLocked(pe *podEntry) {
 	if !pe.limiter.on {
 		return
@@ -161,9 +167,10 @@ func (r *Runner) syncLimiterLocked(pe *podEntry) {
 	}
 }
 
-// restartReport builds the pod's report for the coordinator's restart limiter. It leaves the report's field Ago unset.
-// Instead, the second result is the time of the last restart after a liveness failure. The third result is true if the
-// report or that time has not been sent to the coordinator yet.
+// restartReport builds the pod's report for the coordinator's restart limiter. It leaves the
+// report's field Ago unset.
+// Instead, the second result is the time of the last restart after a liveness failure. The third
+// result is true if the report or that time has not been sent to the coordinator yet.
 func (pe *podEntry) restartReport() (w spec.RestartReport, last time.Time, changed bool) {
 	s := pe.machine.Restarts()
 	w = spec.RestartReport{
@@ -173,9 +180,9 @@ func (pe *podEntry) restartReport() (w spec.RestartReport, last time.Time, chang
 	return w, s.Last, !pe.limiter.everSent || w != pe.limiter.sent || !s.Last.Equal(pe.limiter.sentRestart)
 }
 
-// NextRestarts waits until the RestartReport of any pod changes, and returns the changed reports. The caller sends them to the
-// coordinator's restart limiter. With all=true, NextRestarts immediately returns a report for every pod that uses the limiter. It
-// fails only when ctx ends.
+// NextRestarts waits until the RestartReport of any pod changes, and returns the changed reports.
+// The caller sends them to the coordinator's restart limiter. With all=true, NextRestarts
+// immediately returns a report for every pod that uses the limiter. It fails only when ctx ends.
 func (r *Runner) NextRestarts(ctx context.Context, all bool) ([]spec.RestartReport, error) {
 	for {
 		if reports := r.takeRestartReports(all); all || len(reports) > 0 {

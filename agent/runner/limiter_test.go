@@ -13,7 +13,8 @@ import (
 	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
-// replica returns an assignment at epoch 1 for a pod of the Deployment "site" that has a liveness probe.
+// replica returns an assignment at epoch 1 for a pod of the Deployment "site" that has a liveness
+// probe.
 func replica(uid string) runner.Assignment {
 	p := pod(uid)
 	p.Owner = &spec.OwnerRef{Kind: "Deployment", Name: "site", UID: "d"}
@@ -140,7 +141,8 @@ func TestDisconnectedRunnerKeepsPermitsAndReleasesRestartsSlowly(t *testing.T) {
 		starts(5, "no second pod is released")
 		b.settle(time.Minute)
 		starts(6, "the next is released 10 minutes later")
-		// While disconnected, the agent allowed one restart of pod "b". If the pod fails again, the next restart is deferred.
+		// While disconnected, the agent allowed one restart of pod "b". If the pod fails again, the
+		// next restart is deferred.
 		b.fail("b", true)
 		b.settle(time.Minute)
 		starts(6, "failing again")

@@ -12,8 +12,9 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// reportLimitHits records a warning event each time a pod hits its limit for memory, processes or log output, until ctx ends. The first
-// pass records no events. It only remembers the hits so far, so that a restarted agent does not report them again.
+// reportLimitHits records a warning event each time a pod hits its limit for memory, processes or
+// log output, until ctx ends. The first pass records no events. It only remembers the hits so far,
+// so that a restarted agent does not report them again.
 func (r *Runner) reportLimitHits(ctx context.Context) {
 	if !wake.Wait(ctx, r.listedOnce) {
 		return
@@ -59,7 +60,8 @@ func (r *Runner) hitText(p *spec.Pod, hit container.LimitHit) string {
 	return text + fmt.Sprintf("All pods of the node together may use %dMi", r.cfg.Allocatable.MemoryBytes>>20)
 }
 
-// WarnPodAt records a warning event about the pod that has the given address on the pod network. It reports whether such a pod exists.
+// WarnPodAt records a warning event about the pod that has the given address on the pod network. It
+// reports whether such a pod exists.
 func (r *Runner) WarnPodAt(ip, reason, message string) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()

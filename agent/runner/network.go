@@ -17,7 +17,8 @@ func (r *Runner) HostNetworkPorts() (ports []spec.HostPort) {
 	return ports
 }
 
-// ReportPortConflicts records an event for each running pod with a host port that has become reserved since the last call.
+// ReportPortConflicts records an event for each running pod with a host port that has become
+// reserved since the last call.
 func (r *Runner) ReportPortConflicts(reserved *spec.ReservedPorts) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

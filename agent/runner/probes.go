@@ -52,7 +52,8 @@ func (r *Runner) applyProbesLocked(pe *podEntry, plan *pod.Plan) {
 	}
 }
 
-// checkProbeCostLocked returns warnings about containers whose probes use too much of their CPU limit.
+// checkProbeCostLocked returns warnings about containers whose probes use too much of their CPU
+// limit.
 func (r *Runner) checkProbeCostLocked(pe *podEntry, now time.Time) (warnings []pod.Event) {
 	pe.nextCostCheck = now.Add(pod.CostWindow)
 	for _, c := range pe.pod.Spec.AllContainers() {
@@ -87,9 +88,10 @@ func (r *Runner) checkProbeCostLocked(pe *podEntry, now time.Time) (warnings []p
 	return warnings
 }
 
-// dialerLocked returns the dial function for a pod's probes and hooks that set the field "host". That function restricts access to
-// cloud metadata services and to the node's loopback addresses. dialerLocked returns nil if the pod shares the node's network, because
-// such a pod can already reach everything that the agent can reach.
+// dialerLocked returns the dial function for a pod's probes and hooks that set the field "host".
+// That function restricts access to cloud metadata services and to the node's loopback addresses.
+// dialerLocked returns nil if the pod shares the node's network, because such a pod can already
+// reach everything that the agent can reach.
 func (r *Runner) dialerLocked(pe *podEntry) attempt.DialFunc {
 	if !r.cfg.PodNetwork || pe.pod.Spec.HostNetwork {
 		return nil
@@ -98,8 +100,9 @@ func (r *Runner) dialerLocked(pe *podEntry) attempt.DialFunc {
 		host, portText, _ := net.SplitHostPort(address)
 		port, _ := strconv.Atoi(portText)
 		ip, err := netip.ParseAddr(host)
-		// Validation allows only IP addresses and "localhost" as the host, so a parse error means "localhost". Treat that name as 127.0.0.1. Do
-		// the same for the unspecified address (0.0.0.0 or ::), because Linux connects it to loopback.
+		// Validation allows only IP addresses and "localhost" as the host, so a parse error means
+		// "localhost". Treat that name as 127.0.0.1. Do the same for the unspecified address
+		// (0.0.0.0 or ::), because Linux connects it to loopback.
 		ip = ip.WithZone("").Unmap()
 		if err != nil || ip.IsUnspecified() {
 			ip = netip.AddrFrom4([4]byte{127, 0, 0, 1})

@@ -190,7 +190,8 @@ func TestRealInitContainersAndSidecarsRunInOrder(t *testing.T) {
 	out := filepath.Join(dir, "out")
 	log := filepath.Join(out, "log")
 	p.Spec.Volumes = []spec.Volume{{Name: "v", HostPath: out, HostPathType: "DirectoryOrCreate"}}
-	// serve returns a shell command that logs one line when it starts. On SIGTERM, the command logs another line and exits.
+	// serve returns a shell command that logs one line when it starts. On SIGTERM, the command logs
+	// another line and exits.
 	serve := func(name string) []string {
 		return []string{
 			"/bin/sh", "-c",

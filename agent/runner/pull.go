@@ -18,13 +18,14 @@ import (
 )
 
 const (
-	// urgentPullTimeout limits how long a failover waits for the registry if the node already has the image.
+	// urgentPullTimeout limits how long a failover waits for the registry if the node already has
+	// the image.
 	urgentPullTimeout = 500 * time.Millisecond
-	// progressFirst is the time from the start of an image pull to its first progress report. progressEvery is the interval
-	// between later reports. Each report causes a write to etcd.
+	// progressFirst is the time from the start of an image pull to its first progress report.
+	// progressEvery is the interval between later reports. Each report causes a write to etcd.
 	progressFirst, progressEvery = time.Second, 5 * time.Second
-	// imagePoll is the polling interval after a failed pull. Each poll checks whether the image has appeared on the node or the
-	// pull secrets have changed.
+	// imagePoll is the polling interval after a failed pull. Each poll checks whether the image has
+	// appeared on the node or the pull secrets have changed.
 	imagePoll = time.Second
 )
 
@@ -38,7 +39,8 @@ type puller struct {
 	stored bool
 }
 
-// pullLocked starts the PullImage action. A pull has no time limit and does not count towards maxStarts.
+// pullLocked starts the PullImage action. A pull has no time limit and does not count towards
+// maxStarts.
 func (p *puller) pullLocked() {
 	r, pe := p.r, p.entry
 	if cancel := pe.pulls[p.Container]; cancel != nil {
@@ -60,8 +62,8 @@ func (p *puller) pullLocked() {
 	})
 }
 
-// update calls the given function while holding Runner.mu, and then runs the pod's state machine. It does nothing if the pod was
-// removed during the pull.
+// update calls the given function while holding Runner.mu, and then runs the pod's state machine.
+// It does nothing if the pod was removed during the pull.
 func (p *puller) update(change func()) {
 	p.r.mu.Lock()
 	defer p.r.mu.Unlock()
@@ -123,8 +125,9 @@ func (p *puller) pull(ctx context.Context) (container.Image, error) {
 	return img, err
 }
 
-// reportProgress shows the pull's progress in the container's waiting message, until the given channel is closed. A pod's events
-// are rate-limited, so only updates 1, 4, 16 and so on are also recorded as events.
+// reportProgress shows the pull's progress in the container's waiting message, until the given
+// channel is closed. A pod's events are rate-limited, so only updates 1, 4, 16 and so on are also
+// recorded as events.
 func (p *puller) reportProgress(latest *atomic.Pointer[container.PullProgress], done <-chan struct{}) {
 	reports, nextEvent := 0, 1
 	for wait := progressFirst; ; wait = progressEvery {
@@ -171,7 +174,8 @@ func (p *puller) result(ctx context.Context, img *container.Image, err error) po
 	return pod.Result{Failure: pod.Other, Text: err.Error()}
 }
 
-// awaitChange polls after a failed pull until the image appears or the pull secrets change. It returns false if ctx ends first.
+// awaitChange polls after a failed pull until the image appears or the pull secrets change. It
+// returns false if ctx ends first.
 func (p *puller) awaitChange(ctx context.Context) bool {
 	for {
 		if !wake.Sleep(ctx, imagePoll) {

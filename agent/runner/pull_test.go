@@ -20,7 +20,8 @@ import (
 	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
-// imageStore is a fake image store. The image names "slow", "down", "full" and "private" simulate different problems during a pull.
+// imageStore is a fake image store. The image names "slow", "down", "full" and "private" simulate
+// different problems during a pull.
 type imageStore struct {
 	container.Images
 	local         sync.Map
@@ -68,7 +69,8 @@ func (s *imageStore) Pull(ctx context.Context, ref string, auth []container.Dock
 	return testImage("pulled"), nil
 }
 
-// withImages runs f in a synctest bubble, with a fixture that has a fake image store. f must call fixture.start or fixture.run.
+// withImages runs f in a synctest bubble, with a fixture that has a fake image store. f must call
+// fixture.start or fixture.run.
 func withImages(t *testing.T, f func(*testing.T, *fixture, *imageStore)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
@@ -94,8 +96,8 @@ func (b *fixture) run(p *spec.Pod) {
 	b.fullSync(1, fast(p, 1))
 }
 
-// wantAfter waits for the duration d, and then checks the containers of pod "a". Pass one string per container: the reason if the
-// container is waiting, and otherwise its image ID.
+// wantAfter waits for the duration d, and then checks the containers of pod "a". Pass one string
+// per container: the reason if the container is waiting, and otherwise its image ID.
 func (b *fixture) wantAfter(d time.Duration, want ...string) {
 	b.t.Helper()
 	b.settle(d)

@@ -8,8 +8,9 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// ProbeReports is a queue that passes probe reports from the prober to the Runner. It has its own lock. Using Runner.mu could
-// deadlock, because the Runner holds Runner.mu while it calls the prober.
+// ProbeReports is a queue that passes probe reports from the prober to the Runner. It has its own
+// lock. Using Runner.mu could deadlock, because the Runner holds Runner.mu while it calls the
+// prober.
 type ProbeReports struct {
 	added chan struct{}
 

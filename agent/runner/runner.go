@@ -14,7 +14,8 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// Runner runs the pods of a node. Its methods are safe for concurrent use and may be called before Run.
+// Runner runs the pods of a node. Its methods are safe for concurrent use and may be called before
+// Run.
 type Runner struct {
 	cfg  Config
 	deps Deps
@@ -34,42 +35,51 @@ type Runner struct {
 	statusReady   chan struct{} // wakes the method Next
 	reopen        chan struct{} // asks the agent to reconnect; see Reopen
 	restartsReady chan struct{} // wakes NextRestarts
-	// listedOnce is closed when the runtime has returned a complete list of its pods for the first time.
+	// listedOnce is closed when the runtime has returned a complete list of its pods for the first
+	// time.
 	listedOnce chan struct{}
 
 	mu   sync.Mutex
 	ctx  context.Context // the context of Run; nil before Run
 	pods map[container.PodRef]*podEntry
-	// firstPod is nil while pods has entries. Otherwise it points to an open channel, which the next entry closes. Only writes need mu.
+	// firstPod is nil while pods has entries. Otherwise it points to an open channel, which the
+	// next entry closes. Only writes need mu.
 	firstPod atomic.Pointer[chan struct{}]
-	// session is the number of the newest connection to the coordinator that has delivered assignments.
+	// session is the number of the newest connection to the coordinator that has delivered
+	// assignments.
 	session int64
 	// listing counts the calls of Runtime.List, including one that is in progress.
 	listing uint64
-	// removed lists the pods that the Runner has forgotten since the latest call of Runtime.List began. The result of that call may still
-	// contain them, and they must not be added again.
+	// removed lists the pods that the Runner has forgotten since the latest call of Runtime.List
+	// began. The result of that call may still contain them, and they must not be added again.
 	removed []container.PodRef
 	// complete is true once a call of Runtime.List has returned all pods.
 	complete bool
-	// releasedVolumes has the UIDs of the deleted PersistentVolumeClaims whose data the node must delete.
+	// releasedVolumes has the UIDs of the deleted PersistentVolumeClaims whose data the node must
+	// delete.
 	releasedVolumes []string
-	// mayPrune is true if the Runner may delete the data of pods that are not assigned to this node. It is false until the first
-	// assignments arrive, and while they have the flag RetainData.
+	// mayPrune is true if the Runner may delete the data of pods that are not assigned to this
+	// node. It is false until the first assignments arrive, and while they have the flag
+	// RetainData.
 	mayPrune bool
-	// pruning is true while the Runner is deleting the data of pods that are not assigned to this node.
+	// pruning is true while the Runner is deleting the data of pods that are not assigned to this
+	// node.
 	pruning     bool
 	diskFailed  bool
 	statusQueue []*podEntry
-	// disconnectedAt is when the last connection to the coordinator ended, or when the agent started. It is zero while the agent is connected.
+	// disconnectedAt is when the last connection to the coordinator ended, or when the agent
+	// started. It is zero while the agent is connected.
 	disconnectedAt time.Time
-	// releasedAt is when the Runner itself last allowed a pod to restart after a liveness failure, because no coordinator was connected to
-	// give that permission. The key is the UID of the pod's Deployment.
+	// releasedAt is when the Runner itself last allowed a pod to restart after a liveness failure,
+	// because no coordinator was connected to give that permission. The key is the UID of the pod's
+	// Deployment.
 	releasedAt map[string]time.Time
 	shutdown   pod.Shutdown
 }
 
-// podEntry is the Runner's state for one placement of a pod on this node. The pod's UID and the epoch identify the placement; a later
-// placement has a higher epoch. A podEntry is guarded by Runner.mu.
+// podEntry is the Runner's state for one placement of a pod on this node. The pod's UID and the
+// epoch identify the placement; a later placement has a higher epoch. A podEntry is guarded by
+// Runner.mu.
 //
 // When a pod leaves the node, its entry goes through these states in order:
 //
@@ -79,11 +89,12 @@ type Runner struct {
 //	saved      stopSaved is set: the state file records the stop
 //	forgotten  the entry is no longer in Runner.pods; this happens only if the flag removed is set
 //
-// The Runner reports a pod as stopped to the coordinator only from the state "saved" on. A restarted agent therefore never starts a pod
-// that the coordinator believes to be stopped.
+// The Runner reports a pod as stopped to the coordinator only from the state "saved" on. A
+// restarted agent therefore never starts a pod that the coordinator believes to be stopped.
 type podEntry struct {
 	ref container.PodRef
-	// pod and machine are nil for an orphan: a pod that the runtime lists, but that has neither a state file nor an assignment.
+	// pod and machine are nil for an orphan: a pod that the runtime lists, but that has neither a
+	// state file nor an assignment.
 	pod        *spec.Pod
 	machine    *pod.Machine
 	class      spec.FailoverClass
@@ -93,37 +104,42 @@ type podEntry struct {
 	stopReason string
 	// claims identifies the directories of the pod's PersistentVolumeClaims.
 	claims []spec.AssignedVolume
-	// flushing is true once flushLocked has started to flush the pod's cached writes to a shared volume.
+	// flushing is true once flushLocked has started to flush the pod's cached writes to a shared
+	// volume.
 	// flushed is true once that flush has finished.
 	flushing, flushed bool
-	// restored is true if the pod was assigned again only because the cluster's store was restored from a snapshot; see
-	// Assignment.Restored. It does not change once the pod has a state machine.
+	// restored is true if the pod was assigned again only because the cluster's store was restored
+	// from a snapshot; see Assignment.Restored. It does not change once the pod has a state
+	// machine.
 	restored bool
-	// removed means that the pod is no longer assigned to this node. The Runner forgets the pod after it has stopped.
+	// removed means that the pod is no longer assigned to this node. The Runner forgets the pod
+	// after it has stopped.
 	removed bool
-	// spared is true if the pod may keep running although it is not assigned. See Assignments.SpareOthers.
+	// spared is true if the pod may keep running although it is not assigned. See
+	// Assignments.SpareOthers.
 	spared bool
 
 	seen pod.Observed
-	// minListing is the sequence number of the oldest Runtime.List call whose result is valid for this pod. Older calls may not
-	// show the effect of the Runner's last action on the pod.
+	// minListing is the sequence number of the oldest Runtime.List call whose result is valid for
+	// this pod. Older calls may not show the effect of the Runner's last action on the pod.
 	minListing uint64
-	// stale means that the pod's observed state (podEntry.seen) may be outdated. No actions are planned for the pod until
-	// Runtime.List has refreshed that state.
+	// stale means that the pod's observed state (podEntry.seen) may be outdated. No actions are
+	// planned for the pod until Runtime.List has refreshed that state.
 	stale bool
 
 	status spec.PodStatus
 	// stopped means that the pod has stopped permanently.
 	stopped bool
-	// stopSaved means that the state file records the pod as stopped. Only then may the agent report the stop to the coordinator.
+	// stopSaved means that the state file records the pod as stopped. Only then may the agent
+	// report the stop to the coordinator.
 	stopSaved bool
 	// leaseExpired is true if the pod was killed because the node's lease expired.
 	leaseExpired bool
-	// expiredInSession is the number of the session (connection to the coordinator) during which the node's lease expired. Only an
-	// assignment from a later session lets the pod start again.
+	// expiredInSession is the number of the session (connection to the coordinator) during which
+	// the node's lease expired. Only an assignment from a later session lets the pod start again.
 	expiredInSession int64
-	// slot is the pod's index in the fence page, or 0 if the pod has none. The fence page is shared memory with the
-	// lease deadlines of the pods that must never run twice.
+	// slot is the pod's index in the fence page, or 0 if the pod has none. The fence page is shared
+	// memory with the lease deadlines of the pods that must never run twice.
 	slot int
 	// decided is when the pod's state machine last ran.
 	decided time.Time
@@ -135,22 +151,24 @@ type podEntry struct {
 	written map[string]volumeVersion
 	limiter limiterState
 	storage limitCheck
-	// portConflict describes the conflict that ReportPortConflicts last found for the pod's host ports. It is empty if there was none.
+	// portConflict describes the conflict that ReportPortConflicts last found for the pod's host
+	// ports. It is empty if there was none.
 	portConflict string
 	// costs tracks the CPU time used by probes, for each container that has a CPU limit.
 	costs         map[string]*pod.ProbeCost
 	nextCostCheck time.Time
 	// hooks has the cancel functions of running hooks, by instance ID.
 	hooks map[string]context.CancelFunc
-	// serviceLinks contains the environment variables for Services, as they were when a container last started.
+	// serviceLinks contains the environment variables for Services, as they were when a container
+	// last started.
 	serviceLinks []string
 	// pulls maps each container to the function that cancels its latest image pull.
 	pulls map[string]context.CancelFunc
 	// images maps each container to the image from its latest pull.
 	images map[string]*container.Image
 
-	// dirty is true if the pod's state file is out of date. saving is true while a goroutine is writing that file. After a
-	// failed write, the next write waits until the time saveAfter.
+	// dirty is true if the pod's state file is out of date. saving is true while a goroutine is
+	// writing that file. After a failed write, the next write waits until the time saveAfter.
 	dirty, saving bool
 	saveAfter     time.Time
 	// saved, if not nil, receives the result of the next write of the pod's state file.
@@ -164,7 +182,8 @@ type podEntry struct {
 	sentAt time.Time
 }
 
-// New returns a Runner with the pods saved in cfg.StateDir. It fails if that directory cannot be created or read.
+// New returns a Runner with the pods saved in cfg.StateDir. It fails if that directory cannot be
+// created or read.
 func New(cfg Config, deps Deps) (*Runner, error) {
 	r := &Runner{
 		cfg: cfg, deps: deps, pods: map[container.PodRef]*podEntry{},
@@ -197,8 +216,9 @@ func (r *Runner) addEntry(ref container.PodRef, p *spec.Pod, class spec.Failover
 	return pe
 }
 
-// FirstPod lets periodic work for pods pause on an empty node. It returns nil if the node has a pod in any state. Otherwise it returns
-// a channel that is closed when a pod arrives, before that pod starts. It never blocks, even if the runner waits for a hanging disk.
+// FirstPod lets periodic work for pods pause on an empty node. It returns nil if the node has a pod
+// in any state. Otherwise it returns a channel that is closed when a pod arrives, before that pod
+// starts. It never blocks, even if the runner waits for a hanging disk.
 func (r *Runner) FirstPod() <-chan struct{} {
 	if firstPod := r.firstPod.Load(); firstPod != nil {
 		return *firstPod
@@ -206,7 +226,8 @@ func (r *Runner) FirstPod() <-chan struct{} {
 	return nil
 }
 
-// sleepForPods waits until the node has a pod, and then sleeps for d. It returns false if ctx ends first.
+// sleepForPods waits until the node has a pod, and then sleeps for d. It returns false if ctx ends
+// first.
 func (r *Runner) sleepForPods(ctx context.Context, d time.Duration) bool {
 	if firstPod := r.FirstPod(); firstPod != nil {
 		wake.Wait(ctx, firstPod)
@@ -214,7 +235,8 @@ func (r *Runner) sleepForPods(ctx context.Context, d time.Duration) bool {
 	return wake.Sleep(ctx, d)
 }
 
-// Run manages the pods until ctx ends. It then waits for its goroutines and saves all state. The pods keep running.
+// Run manages the pods until ctx ends. It then waits for its goroutines and saves all state. The
+// pods keep running.
 func (r *Runner) Run(ctx context.Context) error {
 	r.mu.Lock()
 	r.ctx = ctx
@@ -224,7 +246,8 @@ func (r *Runner) Run(ctx context.Context) error {
 	r.wg.Go(func() { r.volumeLoop(ctx) })
 	r.wg.Go(func() { r.reportLimitHits(ctx) })
 	r.wg.Go(func() { r.claimLoop(ctx, false, r.localClaimsChanged) })
-	// A call to a file server can hang, and the kernel can't cancel it. Run therefore does not wait for this goroutine.
+	// A call to a file server can hang, and the kernel can't cancel it. Run therefore does not wait
+	// for this goroutine.
 	go r.claimLoop(ctx, true, r.sharedClaimsChanged)
 	timer := time.NewTimer(0)
 	defer timer.Stop()
@@ -255,8 +278,8 @@ func (r *Runner) Run(ctx context.Context) error {
 	return nil
 }
 
-// syncDue applies the queued probe reports and runs the state machines of the pods that need it. It returns the time at which it
-// should be called again.
+// syncDue applies the queued probe reports and runs the state machines of the pods that need it. It
+// returns the time at which it should be called again.
 func (r *Runner) syncDue() (next time.Time) {
 	byUID := r.deps.ProbeReports.take()
 	r.mu.Lock()
@@ -292,7 +315,8 @@ func (r *Runner) syncDue() (next time.Time) {
 	return next
 }
 
-// listLoop lists the runtime's pods after changes, until ctx ends. Unless the node is known to be empty, it also lists them periodically.
+// listLoop lists the runtime's pods after changes, until ctx ends. Unless the node is known to be
+// empty, it also lists them periodically.
 func (r *Runner) listLoop(ctx context.Context) {
 	failed := false
 	for {
@@ -336,7 +360,8 @@ func (r *Runner) listLoop(ctx context.Context) {
 	}
 }
 
-// applyListing updates the pods with the result of the nth call of Runtime.List, and runs the state machines of those that changed.
+// applyListing updates the pods with the result of the nth call of Runtime.List, and runs the state
+// machines of those that changed.
 func (r *Runner) applyListing(n uint64, l container.List) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -375,8 +400,8 @@ func (r *Runner) applyListing(n uint64, l container.List) {
 				r.deps.Lease.Adopt(pe.ref.UID, pe.ref.Epoch, pe.slot)
 			}
 		}
-		// Sync an unchanged pod at most once per resyncInterval. This loop runs whenever any pod changes, and there may be
-		// hundreds of pods.
+		// Sync an unchanged pod at most once per resyncInterval. This loop runs whenever any pod
+		// changes, and there may be hundreds of pods.
 		resyncDue := pe.recheck.IsZero() && time.Since(pe.decided) >= resyncInterval
 		if changed || resyncDue {
 			r.syncLocked(pe)
@@ -399,8 +424,8 @@ func (r *Runner) SetHostIP(ip string) {
 
 func (r *Runner) hostIP() string { return *r.host.Load() }
 
-// observed converts p, the container runtime's view of a pod, into input for the pod's state machine. p is nil if the sandbox
-// does not exist.
+// observed converts p, the container runtime's view of a pod, into input for the pod's state
+// machine. p is nil if the sandbox does not exist.
 func (r *Runner) observed(pe *podEntry, p *container.Pod) pod.Observed {
 	if p == nil {
 		return pod.Observed{Known: true}
@@ -425,14 +450,15 @@ func sameObserved(a, b *pod.Observed) bool {
 		a.DeadReason == b.DeadReason && a.Fence == b.Fence && a.IP == b.IP && slices.Equal(a.Instances, b.Instances)
 }
 
-// precedes reports whether this pod must stop before the given pod can start. If two entries have the same pod UID or name, the entry that
-// was placed on the node earlier (the lower epoch) must stop first.
+// precedes reports whether this pod must stop before the given pod can start. If two entries have
+// the same pod UID or name, the entry that was placed on the node earlier (the lower epoch) must
+// stop first.
 func (pe *podEntry) precedes(next *podEntry) bool {
 	return pe.ref.Epoch < next.ref.Epoch && pe.sameUIDOrName(next)
 }
 
-// sameUIDOrName reports whether two entries belong to the same pod, or to pods with the same name. If an entry has no pod
-// spec, its name is unknown, and only the UIDs are compared.
+// sameUIDOrName reports whether two entries belong to the same pod, or to pods with the same name.
+// If an entry has no pod spec, its name is unknown, and only the UIDs are compared.
 func (pe *podEntry) sameUIDOrName(other *podEntry) bool {
 	if pe.ref.UID == other.ref.UID {
 		return true
@@ -440,8 +466,9 @@ func (pe *podEntry) sameUIDOrName(other *podEntry) bool {
 	return pe.pod != nil && other.pod != nil && pe.pod.Key() == other.pod.Key()
 }
 
-// blocked reports whether the pod pe can't start yet, because an older pod on this node has not stopped. An older pod blocks pe if it has
-// the same UID or name. It also blocks pe if it is no longer assigned and both use the same PersistentVolumeClaim.
+// blocked reports whether the pod pe can't start yet, because an older pod on this node has not
+// stopped. An older pod blocks pe if it has the same UID or name. It also blocks pe if it is no
+// longer assigned and both use the same PersistentVolumeClaim.
 func (r *Runner) blocked(pe *podEntry) bool {
 	for _, o := range r.pods {
 		if o.stopped {
@@ -520,8 +547,8 @@ func (r *Runner) syncLocked(pe *podEntry) {
 	}
 }
 
-// syncOrphanLocked handles a pod that the runtime lists, but that has no state file. It removes the pod once the coordinator has
-// confirmed that it is not assigned.
+// syncOrphanLocked handles a pod that the runtime lists, but that has no state file. It removes the
+// pod once the coordinator has confirmed that it is not assigned.
 func (r *Runner) syncOrphanLocked(pe *podEntry) {
 	switch {
 	case pe.seen.Known && !pe.seen.Exists && !pe.removing:
@@ -565,7 +592,8 @@ func (pe *podEntry) active() bool {
 	return pe.pod != nil && pe.seen.Exists && !pe.stopped && !pe.status.Phase.Final()
 }
 
-// forgetLocked removes a pod from r.pods and deletes its state file. The pod must have no processes left.
+// forgetLocked removes a pod from r.pods and deletes its state file. The pod must have no processes
+// left.
 func (r *Runner) forgetLocked(pe *podEntry) {
 	for id := range pe.probes {
 		r.deps.Prober.Remove(id)
@@ -588,7 +616,8 @@ func (r *Runner) forgetLocked(pe *podEntry) {
 	}
 }
 
-// releaseLocked frees a pod's IP address, and removes the pod from the node's lease. The pod must have no processes left.
+// releaseLocked frees a pod's IP address, and removes the pod from the node's lease. The pod must
+// have no processes left.
 func (r *Runner) releaseLocked(pe *podEntry) {
 	r.releaseAddressLocked(pe)
 	if pe.slot != 0 && r.deps.Lease != nil {

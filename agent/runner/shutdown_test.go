@@ -45,7 +45,8 @@ func TestShutdownMakesPodsUnreadyAndThenLimitsTheirGracePeriod(t *testing.T) {
 	})
 }
 
-// The coordinator of this test acknowledges nothing. It also sends no restart permits, because the node has no pod of a Deployment.
+// The coordinator of this test acknowledges nothing. It also sends no restart permits, because the
+// node has no pod of a Deployment.
 func TestShutdownWaitsForAnAcknowledgementOnlyWhileConnected(t *testing.T) {
 	for connected, wantStops := range map[bool]int{true: 0, false: 1} {
 		withFixture(t, func(t *testing.T, b *fixture) {

@@ -25,7 +25,8 @@ const maxStateBytes = 2 << 20
 // stateVersion is the format version of state files.
 const stateVersion = 2
 
-// record is the content of a pod's state file. Its JSON names must not change, because a newer agent reads the file after an upgrade.
+// record is the content of a pod's state file. Its JSON names must not change, because a newer
+// agent reads the file after an upgrade.
 type record struct {
 	Version      int                   `json:"Version"`
 	Ref          container.PodRef      `json:"Ref"`
@@ -46,15 +47,16 @@ type record struct {
 // validUID matches the pod UIDs that are safe to use in a file name.
 var validUID = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9-]{0,63}$`)
 
-// stateDir is the directory of the state files. Its methods need no lock, but calls for the same pod must not overlap.
+// stateDir is the directory of the state files. Its methods need no lock, but calls for the same
+// pod must not overlap.
 type stateDir string
 
 func (d stateDir) path(ref container.PodRef) string {
 	return filepath.Join(string(d), ref.UID+"."+strconv.FormatInt(ref.Epoch, 10)+".json")
 }
 
-// write replaces the pod's state file atomically. If the pod must not run again, write also calls fsync, so that the file
-// survives a power failure.
+// write replaces the pod's state file atomically. If the pod must not run again, write also calls
+// fsync, so that the file survives a power failure.
 func (d stateDir) write(rec *record) error {
 	durable := rec.Checkpoint.Stopped || rec.Checkpoint.Status.Phase.Final() || rec.Pod.Spec.RestartPolicy == spec.RestartNever
 	data, err := json.Marshal(rec)
@@ -121,7 +123,8 @@ func (r *Runner) load() error {
 			r.deps.Log.Info("pod waits to be assigned again", "pod", rec.Pod.Key().String(), "epoch", rec.Ref.Epoch)
 		}
 	}
-	// Release the addresses of pods that have ended. The previous run of the agent may have exited before it released them.
+	// Release the addresses of pods that have ended. The previous run of the agent may have exited
+	// before it released them.
 	for _, pe := range r.pods {
 		if pe.stopped || pe.status.Phase.Final() {
 			r.releaseAddressLocked(pe)
@@ -157,7 +160,8 @@ func (d stateDir) read(path string) (*record, error) {
 	return &rec, nil
 }
 
-// saveLocked writes the pod's state file in the background. Calls that arrive during a write are merged into one more write.
+// saveLocked writes the pod's state file in the background. Calls that arrive during a write are
+// merged into one more write.
 func (r *Runner) saveLocked(pe *podEntry) {
 	if pe.pod == nil {
 		return
@@ -201,7 +205,8 @@ func (r *Runner) saveLocked(pe *podEntry) {
 	})
 }
 
-// save writes the pod's state file and waits for the result. Calls for the same pod must not overlap.
+// save writes the pod's state file and waits for the result. Calls for the same pod must not
+// overlap.
 func (r *Runner) save(ctx context.Context, pe *podEntry) error {
 	saved := make(chan error, 1)
 	r.mu.Lock()
@@ -218,8 +223,9 @@ func (r *Runner) save(ctx context.Context, pe *podEntry) error {
 
 // erase deletes a pod's state file, and reports whether the file is gone.
 //
-// It is the fallback when the file cannot be written, as on a full disk. It is used only for a pod that was stopped before it
-// ever ran. A restarted agent will not start such a pod, because the assignment still says that the pod must stop.
+// It is the fallback when the file cannot be written, as on a full disk. It is used only for a pod
+// that was stopped before it ever ran. A restarted agent will not start such a pod, because the
+// assignment still says that the pod must stop.
 func (d stateDir) erase(ref container.PodRef) bool {
 	_ = atomicfile.Remove(d.path(ref)) // ignore the error: on a read-only disk, it occurs even for a missing file
 	_, err := os.Lstat(d.path(ref))
@@ -250,7 +256,8 @@ func (r *Runner) writeDoneLocked(pe *podEntry, rec *record, err error) {
 	r.durableLocked(pe, rec)
 }
 
-// durableLocked takes the steps that must wait until rec is on disk: releasing resources and reporting that the pod has stopped.
+// durableLocked takes the steps that must wait until rec is on disk: releasing resources and
+// reporting that the pod has stopped.
 func (r *Runner) durableLocked(pe *podEntry, rec *record) {
 	if rec.Checkpoint.Status.Phase.Final() {
 		r.releaseAddressLocked(pe) // a finished pod is kept only for its logs, and needs no address
@@ -268,7 +275,8 @@ func (r *Runner) durableLocked(pe *podEntry, rec *record) {
 // unlinkLocked deletes the state file of a pod whose entry has been removed from r.pods.
 func (r *Runner) unlinkLocked(pe *podEntry) {
 	if pe.saving || r.pods[pe.ref] != nil {
-		// If the file is being saved, the writer deletes it afterwards. If the pod was added again, it still needs the file.
+		// If the file is being saved, the writer deletes it afterwards. If the pod was added again,
+		// it still needs the file.
 		return
 	}
 	if err := atomicfile.Remove(r.state.path(pe.ref)); err != nil {

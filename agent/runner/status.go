@@ -36,9 +36,9 @@ func (pe *podEntry) reportedStatus() spec.ReportedStatus {
 	return s
 }
 
-// All returns the status of every local pod, and empties the queue that [Runner.Next] reads. It first waits up to
-// firstListWait for the container runtime to list its pods. If the runtime has not listed all pods by then, the result
-// complete is false, and some running pods may be missing.
+// All returns the status of every local pod, and empties the queue that [Runner.Next] reads. It
+// first waits up to firstListWait for the container runtime to list its pods. If the runtime has
+// not listed all pods by then, the result complete is false, and some running pods may be missing.
 func (r *Runner) All(ctx context.Context) (statuses []spec.ReportedStatus, complete bool) {
 	wake.WaitAtMost(ctx, r.listedOnce, firstListWait)
 	r.mu.Lock()
@@ -59,9 +59,10 @@ func (r *Runner) All(ctx context.Context) (statuses []spec.ReportedStatus, compl
 	return statuses, r.complete
 }
 
-// LocalPods lists the pods on this node, each with its UID and epoch. A fenced pod (one that must never run twice) is marked
-// Live if its lease has not expired. Any other pod is marked Live if its sandbox is running. LocalPods first waits up to
-// firstListWait for the container runtime to list all pods.
+// LocalPods lists the pods on this node, each with its UID and epoch. A fenced pod (one that must
+// never run twice) is marked Live if its lease has not expired. Any other pod is marked Live if its
+// sandbox is running. LocalPods first waits up to firstListWait for the container runtime to list
+// all pods.
 func (r *Runner) LocalPods(ctx context.Context) []spec.LocalPod {
 	wake.WaitAtMost(ctx, r.listedOnce, firstListWait)
 	r.mu.Lock()
@@ -82,8 +83,8 @@ func (r *Runner) LocalPods(ctx context.Context) []spec.LocalPod {
 	return all
 }
 
-// Next waits for status changes and returns the latest status of at most n pods. A status is returned again if it is not
-// acknowledged within resendAfter. Next fails only when ctx ends.
+// Next waits for status changes and returns the latest status of at most n pods. A status is
+// returned again if it is not acknowledged within resendAfter. Next fails only when ctx ends.
 func (r *Runner) Next(ctx context.Context, n int) ([]spec.ReportedStatus, error) {
 	for {
 		if s := r.takeStatuses(n); len(s) > 0 {
@@ -117,10 +118,11 @@ func (r *Runner) takeStatuses(n int) (statuses []spec.ReportedStatus) {
 	return statuses
 }
 
-// Acked handles the coordinator's reply to a status report. committed lists the pods whose status was stored.
+// Acked handles the coordinator's reply to a status report. committed lists the pods whose status
+// was stored.
 //
-// notYours lists pods that are not bound to this node. Acked stops them, unless the coordinator has allowed them to keep running
-// (see Assignments.SpareOthers).
+// notYours lists pods that are not bound to this node. Acked stops them, unless the coordinator has
+// allowed them to keep running (see Assignments.SpareOthers).
 func (r *Runner) Acked(committed, notYours []container.PodRef) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

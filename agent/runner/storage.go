@@ -21,24 +21,28 @@ type storageUser struct {
 	ref   container.PodRef
 	spec  *spec.PodSpec
 	class spec.FailoverClass
-	// limits schedules the checks of the pod's storage limits. claims lists the pod's volume claims. Both are nil unless the pod is active.
+	// limits schedules the checks of the pod's storage limits. claims lists the pod's volume
+	// claims. Both are nil unless the pod is active.
 	limits *limitCheck
 	claims []spec.AssignedVolume
 }
 
-// limitCheck schedules the checks of a pod's storage limits. Only the goroutine of evictLoop uses it, so it needs no lock.
+// limitCheck schedules the checks of a pod's storage limits. Only the goroutine of evictLoop uses
+// it, so it needs no lock.
 type limitCheck struct {
-	// earliest is the time before which no check happens. latest is the time of the next regular check. Between these two times, a
-	// check happens only if headroom becomes negative.
+	// earliest is the time before which no check happens. latest is the time of the next regular
+	// check. Between these two times, a check happens only if headroom becomes negative.
 	earliest, latest time.Time
-	// headroom is the number of bytes that the pod can certainly still write without exceeding a limit. A check sets it to the
-	// distance to the nearest limit. When the disk's free space shrinks afterwards, headroom shrinks by the same amount,
-	// because this pod may have written those bytes.
+	// headroom is the number of bytes that the pod can certainly still write without exceeding a
+	// limit. A check sets it to the distance to the nearest limit. When the disk's free space
+	// shrinks afterwards, headroom shrinks by the same amount, because this pod may have written
+	// those bytes.
 	headroom int64
 }
 
-// evictLoop evicts pods that exceed their storage limits or fill the disk, until ctx ends. It reads the free space often, because that is
-// cheap, and measures pods only when necessary. Measuring can be slow, so evictLoop works on snapshots of the pods and does not hold r.mu.
+// evictLoop evicts pods that exceed their storage limits or fill the disk, until ctx ends. It reads
+// the free space often, because that is cheap, and measures pods only when necessary. Measuring can
+// be slow, so evictLoop works on snapshots of the pods and does not hold r.mu.
 func (r *Runner) evictLoop(ctx context.Context) {
 	var shortages [len(signals)]shortage
 	var last datadir.Space
@@ -87,15 +91,17 @@ func (r *Runner) diskUsage(ctx context.Context, ref container.PodRef) container.
 	return used
 }
 
-// nextMeasurement returns the earliest time for repeating a measurement that began at the given time and has just ended. The wait is at
-// least pause. It is also at least 20 times as long as the measurement took, so that measuring uses at most 5% of the time.
+// nextMeasurement returns the earliest time for repeating a measurement that began at the given
+// time and has just ended. The wait is at least pause. It is also at least 20 times as long as the
+// measurement took, so that measuring uses at most 5% of the time.
 func nextMeasurement(begun time.Time, pause time.Duration) time.Time {
 	return time.Now().Add(max(pause, 20*time.Since(begun)))
 }
 
-// checkLimits evicts the pod if a check is due and the pod exceeds a limit. Like the kubelet, it checks volumes, then the
-// pod, then containers. It only measures pods that have a limit. The parameter lost is the number of bytes by which the
-// disk's free space has shrunk since the last call.
+// checkLimits evicts the pod if a check is due and the pod exceeds a limit. Like the kubelet, it
+// checks volumes, then the pod, then containers. It only measures pods that have a limit. The
+// parameter lost is the number of bytes by which the disk's free space has shrunk since the last
+// call.
 func (r *Runner) checkLimits(ctx context.Context, u storageUser, lost int64) {
 	c := u.limits
 	begun := time.Now()
@@ -146,8 +152,9 @@ func (r *Runner) runningInstances(ref container.PodRef) []pod.Instance {
 	return nil
 }
 
-// evict ends a pod permanently and deletes its volumes and logs. It kills the containers without a grace period, because they could fill
-// the disk in that time. If the pod has already finished, evict only deletes its data.
+// evict ends a pod permanently and deletes its volumes and logs. It kills the containers without a
+// grace period, because they could fill the disk in that time. If the pod has already finished,
+// evict only deletes its data.
 func (r *Runner) evict(ctx context.Context, ref container.PodRef, why string) {
 	r.mu.Lock()
 	pe := r.pods[ref]
@@ -166,8 +173,9 @@ func (r *Runner) evict(ctx context.Context, ref container.PodRef, why string) {
 
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	// Kill the containers, and wait until the Runner has seen them exit. RemovePod deletes the runtime's records of the exits, so it must
-	// not run earlier. Errors can be ignored here, because RemovePod kills all processes that are left.
+	// Kill the containers, and wait until the Runner has seen them exit. RemovePod deletes the
+	// runtime's records of the exits, so it must not run earlier. Errors can be ignored here,
+	// because RemovePod kills all processes that are left.
 	end := time.Now().Add(pod.MinGrace)
 	for len(r.runningInstances(ref)) > 0 && time.Now().Before(end) {
 		if !wake.Sleep(ctx, minRecheck) {

@@ -15,8 +15,8 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// Configure updates ConfigMaps and Secrets without blocking. Volumes are refreshed in the background. Environment variables
-// change at the next start of a container.
+// Configure updates ConfigMaps and Secrets without blocking. Volumes are refreshed in the
+// background. Environment variables change at the next start of a container.
 func (r *Runner) Configure(c podconfig.ConfigUpdate) {
 	r.builder.Configure(c)
 	wake.Notify(r.volumesChanged)
@@ -46,7 +46,8 @@ func (r *Runner) writeVolume(ctx context.Context, pe *podEntry, p *spec.Pod, v *
 
 // volumeVersion identifies the content that was last written to a volume.
 type volumeVersion struct {
-	// sandbox is the creation time of the sandbox. A new sandbox starts with empty volumes, which must be written again.
+	// sandbox is the creation time of the sandbox. A new sandbox starts with empty volumes, which
+	// must be written again.
 	sandbox int64
 	sum     [sha256.Size]byte
 }
@@ -60,8 +61,8 @@ func sumOf(files []container.File) [sha256.Size]byte {
 	return [sha256.Size]byte(hash.Sum(nil))
 }
 
-// volumeLoop keeps the files of ConfigMap, Secret, downward API and projected volumes up to date, until ctx ends. It rewrites the
-// volumes of running pods whenever their sources change.
+// volumeLoop keeps the files of ConfigMap, Secret, downward API and projected volumes up to date,
+// until ctx ends. It rewrites the volumes of running pods whenever their sources change.
 func (r *Runner) volumeLoop(ctx context.Context) {
 	for {
 		if !wake.Wait(ctx, r.volumesChanged) {
@@ -90,17 +91,20 @@ func (r *Runner) volumeLoop(ctx context.Context) {
 			if err == nil || ctx.Err() != nil || errors.Is(err, container.ErrNotFound) || errors.Is(err, podconfig.ErrConfigsUnknown) {
 				continue
 			}
-			// The update has failed, so the volume keeps its old files. Warn the user with an event.
+			// The update has failed, so the volume keeps its old files. Warn the user with an
+			// event.
 			r.wg.Go(func() { r.warnOfFailedMount(ctx, x.pe, err) })
 		}
 	}
 }
 
-// mountWarningDelay is how long to wait before warning that a volume cannot be updated. The delay avoids a false warning during
-// "muster delete -f", which may delete a ConfigMap just before the pods that use it.
+// mountWarningDelay is how long to wait before warning that a volume cannot be updated. The delay
+// avoids a false warning during "muster delete -f", which may delete a ConfigMap just before the
+// pods that use it.
 const mountWarningDelay = 2 * time.Second
 
-// warnOfFailedMount records FailedMount after mountWarningDelay, unless the pod is terminating by then.
+// warnOfFailedMount records FailedMount after mountWarningDelay, unless the pod is terminating by
+// then.
 func (r *Runner) warnOfFailedMount(ctx context.Context, pe *podEntry, err error) {
 	if !wake.Sleep(ctx, mountWarningDelay) {
 		return
@@ -112,9 +116,10 @@ func (r *Runner) warnOfFailedMount(ctx context.Context, pe *podEntry, err error)
 	}
 }
 
-// pruneLocked deletes the volumes and logs of the pods that have left this node. The parameter retained lists the pods that have no sandbox
-// any more, but still have data on the disk. Only this function and an eviction delete a pod's data. So without an eviction, the data
-// survives for as long as the pod is assigned to this node.
+// pruneLocked deletes the volumes and logs of the pods that have left this node. The parameter
+// retained lists the pods that have no sandbox any more, but still have data on the disk. Only this
+// function and an eviction delete a pod's data. So without an eviction, the data survives for as
+// long as the pod is assigned to this node.
 func (r *Runner) pruneLocked(retained []container.PodRef) {
 	if !r.mayPrune || r.pruning || len(retained) == 0 {
 		return

@@ -19,27 +19,31 @@ import (
 const (
 	// connectTimeout limits the time to open a TCP connection.
 	connectTimeout = 2 * time.Second
-	// handshakeTimeout limits the whole connection setup. It is long because TLS handshakes are slow while all agents reconnect, and a
-	// retry would only add load.
+	// handshakeTimeout limits the whole connection setup. It is long because TLS handshakes are
+	// slow while all agents reconnect, and a retry would only add load.
 	handshakeTimeout = time.Minute
-	// pingAfter is how long a connection may be without data before the agent sends a gRPC ping. ackTimeout is how long the coordinator's
-	// kernel may take to acknowledge sent data. After ackTimeout, the connection fails.
+	// pingAfter is how long a connection may be without data before the agent sends a gRPC ping.
+	// ackTimeout is how long the coordinator's kernel may take to acknowledge sent data. After
+	// ackTimeout, the connection fails.
 	pingAfter, ackTimeout = 10 * time.Second, 5 * time.Second
-	// nodePingTimeout is how long a node waits for the response to a ping. If the coordinator's kernel acknowledges the ping but no
-	// response comes, the coordinator is probably overloaded. Reconnecting would add a TLS handshake for each node to that load, so the
-	// timeout is long.
+	// nodePingTimeout is how long a node waits for the response to a ping. If the coordinator's
+	// kernel acknowledges the ping but no response comes, the coordinator is probably overloaded.
+	// Reconnecting would add a TLS handshake for each node to that load, so the timeout is long.
 	nodePingTimeout = 30 * time.Second
 	// searchTimeout limits one search for the leader.
 	searchTimeout = 20 * time.Second
-	// maxSilence is how long the agent waits for a response from the leader. After that, it asks the other coordinators which of them
-	// leads. It keeps its session until it has found another leader. The agent waits longer in a large fleet, and after a slow response.
+	// maxSilence is how long the agent waits for a response from the leader. After that, it asks
+	// the other coordinators which of them leads. It keeps its session until it has found another
+	// leader. The agent waits longer in a large fleet, and after a slow response.
 	maxSilence = 750 * time.Millisecond
-	// window is the size of the flow control window in bytes. The size is fixed, because with a dynamic size gRPC sends a ping
-	// for each received message. That ping would cost more than a lease renewal does.
+	// window is the size of the flow control window in bytes. The size is fixed, because with a
+	// dynamic size gRPC sends a ping for each received message. That ping would cost more than a
+	// lease renewal does.
 	window = 1 << 20
 )
 
-// Dialer returns the dialer of an agent. Its connections fail if sent data is not acknowledged within 5 s (TCP_USER_TIMEOUT).
+// Dialer returns the dialer of an agent. Its connections fail if sent data is not acknowledged
+// within 5 s (TCP_USER_TIMEOUT).
 func Dialer() *net.Dialer {
 	return &net.Dialer{Timeout: connectTimeout, Control: func(_, _ string, socket syscall.RawConn) error {
 		return socket.Control(func(fd uintptr) {
@@ -49,8 +53,9 @@ func Dialer() *net.Dialer {
 	}}
 }
 
-// dial opens a TCP connection with Dialer. If gRPC gets a *net.TCPConn, gRPC overwrites TCP_USER_TIMEOUT with its own ping timeout. To
-// prevent this, dial wraps the connection in another type.
+// dial opens a TCP connection with Dialer. If gRPC gets a *net.TCPConn, gRPC overwrites
+// TCP_USER_TIMEOUT with its own ping timeout. To prevent this, dial wraps the connection in another
+// type.
 func dial(ctx context.Context, address string) (net.Conn, error) {
 	conn, err := Dialer().DialContext(ctx, "tcp", address)
 	if err != nil {
@@ -59,12 +64,14 @@ func dial(ctx context.Context, address string) (net.Conn, error) {
 	return struct{ net.Conn }{conn}, nil
 }
 
-// DialOptions returns the gRPC options for an agent's connection to a coordinator, except for the credentials. The parameter outpost is
-// true for an agent that runs no pods and only probes the targets of checks.
+// DialOptions returns the gRPC options for an agent's connection to a coordinator, except for the
+// credentials. The parameter outpost is true for an agent that runs no pods and only probes the
+// targets of checks.
 func DialOptions(outpost bool) []grpc.DialOption {
 	pings := keepalive.ClientParameters{Time: pingAfter, Timeout: nodePingTimeout}
-	// An outpost often connects through a proxy. The proxy's kernel acknowledges data even if the coordinator is
-	// gone. Only an unanswered ping then shows that the coordinator is gone, so use the short timeout for pings.
+	// An outpost often connects through a proxy. The proxy's kernel acknowledges data even if the
+	// coordinator is gone. Only an unanswered ping then shows that the coordinator is gone, so use
+	// the short timeout for pings.
 	if outpost {
 		pings.Timeout = ackTimeout
 	}
@@ -81,18 +88,21 @@ func DialOptions(outpost bool) []grpc.DialOption {
 	}
 }
 
-// Connect returns a connection to the coordinator that l finds. lastErr is the error that ended the previous connection, or nil.
+// Connect returns a connection to the coordinator that l finds. lastErr is the error that ended the
+// previous connection, or nil.
 func Connect(ctx context.Context, l *locator.Locator, lastErr error) (locator.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, searchTimeout)
 	defer cancel()
 	return l.Connect(ctx, reason.Of(lastErr) == reason.NotLeader)
 }
 
-// leaderSearch looks for another leader while a response from the current leader is overdue. It is safe for concurrent use.
+// leaderSearch looks for another leader while a response from the current leader is overdue. It is
+// safe for concurrent use.
 //
-// A leaderSearch is idle, waiting or searching. While it is idle, the field asked is zero. The method expect starts the wait: it sets
-// asked and starts the timer. When the timer fires, the search runs and holds the mutex named searching. The method answered ends the wait
-// or the search, and the leaderSearch is idle again.
+// A leaderSearch is idle, waiting or searching. While it is idle, the field asked is zero. The
+// method expect starts the wait: it sets asked and starts the timer. When the timer fires, the
+// search runs and holds the mutex named searching. The method answered ends the wait or the search,
+// and the leaderSearch is idle again.
 type leaderSearch struct {
 	ctx     context.Context
 	locator *locator.Locator
@@ -104,17 +114,20 @@ type leaderSearch struct {
 	mu    sync.Mutex
 	timer *time.Timer
 	term  string
-	// asked is when the agent sent the oldest request that the leader has not answered. It is zero if there is no such request.
+	// asked is when the agent sent the oldest request that the leader has not answered. It is zero
+	// if there is no such request.
 	asked time.Time
-	// minTimeout is the shortest time to wait before the next search. It is derived from the delay of the last response. A leader that
-	// stays slow therefore causes only one search, and not one for each request.
+	// minTimeout is the shortest time to wait before the next search. It is derived from the delay
+	// of the last response. A leader that stays slow therefore causes only one search, and not one
+	// for each request.
 	minTimeout time.Duration
 	stop       context.CancelFunc // ends the latest search
 }
 
-// expect records that the agent waits for a response from the leader. The parameter term identifies that leader's period of
-// leadership, and may be empty. If the response does not arrive within the timeout, the search for another leader begins. While an
-// earlier request is still unanswered, expect does nothing.
+// expect records that the agent waits for a response from the leader. The parameter term identifies
+// that leader's period of leadership, and may be empty. If the response does not arrive within the
+// timeout, the search for another leader begins. While an earlier request is still unanswered,
+// expect does nothing.
 func (l *leaderSearch) expect(term string, timeout time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -141,9 +154,9 @@ func (l *leaderSearch) run() {
 	}
 }
 
-// answered records that the leader has responded, and ends any search. ttl is the TTL of the node's lease. The wait before
-// the next search grows with this response's delay, but only up to a third of ttl. This limit leaves the agent enough time
-// to find a new leader before the lease expires.
+// answered records that the leader has responded, and ends any search. ttl is the TTL of the node's
+// lease. The wait before the next search grows with this response's delay, but only up to a third
+// of ttl. This limit leaves the agent enough time to find a new leader before the lease expires.
 func (l *leaderSearch) answered(ttl time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

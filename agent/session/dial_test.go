@@ -7,7 +7,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// grpc-go 1.85.1 sets TCP_USER_TIMEOUT of a *net.TCPConn to its ping timeout, and leaves other types alone (internal/syscall, gRFC A18).
+// grpc-go 1.85.1 sets TCP_USER_TIMEOUT of a *net.TCPConn to its ping timeout, and leaves other
+// types alone (internal/syscall, gRFC A18).
 func TestDeadMachineIsNoticedSoonerThanASlowCoordinator(t *testing.T) {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {

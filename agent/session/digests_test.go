@@ -16,7 +16,8 @@ import (
 	"github.com/musterhq/muster/internal/reason"
 )
 
-// next ends session number n with err, and returns the next one. The coordinator begins that with the given assignments.
+// next ends session number n with err, and returns the next one. The coordinator begins that with
+// the given assignments.
 func (w *world) next(n int, err error, assigned ...*agentv1.Assignment) *link {
 	w.t.Helper()
 	l := w.link(n)
@@ -41,7 +42,8 @@ func TestHelloHasTheDigestsOfCompleteUpdatesOnly(t *testing.T) {
 		kept.PodDigest, removed.PodDigest = 1, 2
 		w.assign(l, &agentv1.Assignments{Assignments: []*agentv1.Assignment{kept, removed}})
 		w.assign(l, &agentv1.Assignments{Removed: []*agentv1.PodRef{{Uid: "u-b", Epoch: 3}}})
-		// The agent applies the parts of a network update one by one, but those of other updates only together.
+		// The agent applies the parts of a network update one by one, but those of other updates
+		// only together.
 		for _, m := range []*agentv1.Network{{Full: true, Digest: 3}, {More: true}} {
 			l.send(&agentv1.ConnectResponse{Message: &agentv1.ConnectResponse_Network{Network: m}})
 		}

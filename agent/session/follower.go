@@ -12,15 +12,18 @@ import (
 )
 
 const (
-	// followerTimeout is how long the agent waits for an acknowledgement through a follower, before it renews directly. The direct renewal
-	// must still arrive before the leader counts the node as late, which is 0.6 s after the renewal was due.
+	// followerTimeout is how long the agent waits for an acknowledgement through a follower, before
+	// it renews directly. The direct renewal must still arrive before the leader counts the node as
+	// late, which is 0.6 s after the renewal was due.
 	followerTimeout = 300 * time.Millisecond
-	// maxUnanswered limits the renewals that wait at a follower. So a follower that hangs can't fill the stream, and block the sender.
+	// maxUnanswered limits the renewals that wait at a follower. So a follower that hangs can't
+	// fill the stream, and block the sender.
 	maxUnanswered = 2
 )
 
-// follower is a stream to a coordinator that passes the renewals of one session on to the leader. The stream outlives the session's
-// connection, so that the agent can keep its lease during a takeover. Only one goroutine at a time may send.
+// follower is a stream to a coordinator that passes the renewals of one session on to the leader.
+// The stream outlives the session's connection, so that the agent can keep its lease during a
+// takeover. Only one goroutine at a time may send.
 type follower struct {
 	address string
 	stream  agentv1.FollowerService_ForwardRenewalsClient
@@ -41,12 +44,13 @@ type follower struct {
 	bridging bool
 }
 
-// openFollower opens a stream for the renewals of a session, or returns nil. The stream passes each acknowledgement to the lease, also a
-// late one. The caller must close the result.
+// openFollower opens a stream for the renewals of a session, or returns nil. The stream passes each
+// acknowledgement to the lease, also a late one. The caller must close the result.
 func (s *Session) openFollower(address string, conn locator.Conn, session int64) *follower {
 	f := &follower{address: address, hello: s.hello(session), responses: make(chan *agentv1.ForwardRenewalsResponse, 1)}
 	f.ctx, f.cancel = context.WithCancel(context.Background())
-	// If the connection has just broken, gRPC dials it again. The next renewal must not wait for that.
+	// If the connection has just broken, gRPC dials it again. The next renewal must not wait for
+	// that.
 	watchdog := time.AfterFunc(followerTimeout/3, f.cancel)
 	stream, err := agentv1.NewFollowerServiceClient(conn).ForwardRenewals(f.ctx)
 	watchdog.Stop()
@@ -85,7 +89,8 @@ func (f *follower) send(renewal *agentv1.RenewRequest, resume bool) bool {
 	return f.stream.Send(req) == nil
 }
 
-// renew sends a renewal, and waits up to followerTimeout for its acknowledgement. It returns the lease's TTL, or 0 if none has come.
+// renew sends a renewal, and waits up to followerTimeout for its acknowledgement. It returns the
+// lease's TTL, or 0 if none has come.
 func (f *follower) renew(renewal *agentv1.RenewRequest) time.Duration {
 	var ttl time.Duration
 	if f.send(renewal, false) {
@@ -99,7 +104,8 @@ func (f *follower) renew(renewal *agentv1.RenewRequest) time.Duration {
 	return ttl
 }
 
-// awaitResponse returns the response to the renewal with the given number, or nil if it does not come in time.
+// awaitResponse returns the response to the renewal with the given number, or nil if it does not
+// come in time.
 func (f *follower) awaitResponse(number uint64) *agentv1.ForwardRenewalsResponse {
 	timeout := time.NewTimer(followerTimeout)
 	defer timeout.Stop()
@@ -117,11 +123,12 @@ func (f *follower) awaitResponse(number uint64) *agentv1.ForwardRenewalsResponse
 	}
 }
 
-// resume asks a new leader, if there is one, to resume the lease. It does not wait for the response.
+// resume asks a new leader, if there is one, to resume the lease. It does not wait for the
+// response.
 func (f *follower) resume(number uint64) { f.send(&agentv1.RenewRequest{Number: number}, true) }
 
-// waitWhileAcknowledged waits for the given time, but only while a leader acknowledges each renewal of Session.bridge. It returns at
-// once if no response has come yet.
+// waitWhileAcknowledged waits for the given time, but only while a leader acknowledges each renewal
+// of Session.bridge. It returns at once if no response has come yet.
 func (f *follower) waitWhileAcknowledged(ctx context.Context, length, renewEvery time.Duration) {
 	hasResponded := len(f.responses) > 0
 	if !hasResponded {
@@ -145,7 +152,8 @@ func (f *follower) waitWhileAcknowledged(ctx context.Context, length, renewEvery
 	}
 }
 
-// failed reports whether the agent should look for another follower. One miss is not enough, because the leader may have caused it.
+// failed reports whether the agent should look for another follower. One miss is not enough,
+// because the leader may have caused it.
 func (f *follower) failed() bool { return f.ctx.Err() != nil || f.misses >= 2 }
 
 // closeFollower ends the stream to the follower, if there is one, and waits for its goroutines.
@@ -157,8 +165,9 @@ func (s *Session) closeFollower() {
 	}
 }
 
-// bridge starts to renew the lease of the previous session through its follower. A new leader then gets all leases back in a few batches,
-// long before each agent has found it. The renewals pause while a leader answers directly, and end with closeFollower.
+// bridge starts to renew the lease of the previous session through its follower. A new leader then
+// gets all leases back in a few batches, long before each agent has found it. The renewals pause
+// while a leader answers directly, and end with closeFollower.
 func (s *Session) bridge() {
 	f := s.follower
 	previous := s.previous
@@ -169,7 +178,8 @@ func (s *Session) bridge() {
 	wake.Clear(f.responses)
 	s.resumedDirectly.Store(false)
 	f.working.Go(func() {
-		// Keep the rhythm of the session, so that the renewals of all agents stay spread over the interval.
+		// Keep the rhythm of the session, so that the renewals of all agents stay spread over the
+		// interval.
 		pause := time.Until(previous.renewalDue)
 		for {
 			if !wake.Sleep(f.ctx, pause) {

@@ -92,7 +92,8 @@ func (w *world) ForwardRenewals(stream agentv1.FollowerService_ForwardRenewalsSe
 	}
 }
 
-// withFollowers runs a test when the agent renews through a follower. It passes that follower's address.
+// withFollowers runs a test when the agent renews through a follower. It passes that follower's
+// address.
 func withFollowers(t *testing.T, test func(w *world, preferred string)) {
 	t.Helper()
 	withSession(t, func(w *world) { w.followers = &fakeFollowers{faults: map[string]followerFault{}} }, func(w *world) {
@@ -155,7 +156,8 @@ func (seen traffic) through(address string) int {
 
 func (seen traffic) resumptions() int { return seen.count(func(r forwarded) bool { return r.resume }) }
 
-// unacknowledged returns the renewals without an acknowledgement, except the last one, which may still be under way.
+// unacknowledged returns the renewals without an acknowledgement, except the last one, which may
+// still be under way.
 func (seen traffic) unacknowledged() []string {
 	return slices.DeleteFunc(slices.Clone(seen.sent[:len(seen.sent)-1]), func(id string) bool { return slices.Contains(seen.acked, id+" 5s") })
 }
@@ -177,7 +179,8 @@ func TestNoRenewalIsLostWhileAFollowerFailsAndTheAgentReturnsToIt(t *testing.T) 
 			if tries := seen.through(preferred); tries > 2 || len(seen.forwarded) < 50 || len(seen.unacknowledged()) > 0 {
 				t.Errorf("fault %d: %d tries, %d forwarded, not acknowledged: %v", fault, tries, len(seen.forwarded), seen.unacknowledged())
 			}
-			// If the lease recorded a repeated renewal again, a late acknowledgement of its first copy would count from the wrong time.
+			// If the lease recorded a repeated renewal again, a late acknowledgement of its first
+			// copy would count from the wrong time.
 			if len(slices.Compact(slices.Clone(seen.sent))) != len(seen.sent) {
 				t.Errorf("fault %d: sent %v", fault, seen.sent)
 			}
@@ -202,7 +205,8 @@ func TestAgentRenewsDirectlyWhileAllFollowersHang(t *testing.T) {
 
 func TestSlowLeaderDoesNotDriveTheAgentAwayFromItsFollower(t *testing.T) {
 	withFollowers(t, func(w *world, preferred string) {
-		// The leader is quick for one direct renewal at a time. So each renewal that the follower gets is late.
+		// The leader is quick for one direct renewal at a time. So each renewal that the follower
+		// gets is late.
 		for range 5 {
 			w.followers.change(func(f *fakeFollowers) { f.leaderDelay = followerTimeout + 50*time.Millisecond })
 			w.observe(4 * time.Second)
@@ -231,7 +235,8 @@ func TestSlowLeaderGetsEachRenewalOnlyOnce(t *testing.T) {
 	}
 }
 
-// A late batch makes many agents renew directly in the same second. They must not do that again every 9 s.
+// A late batch makes many agents renew directly in the same second. They must not do that again
+// every 9 s.
 func TestExtraDirectRenewalDoesNotMoveTheRegularOnes(t *testing.T) {
 	withFollowers(t, func(w *world, preferred string) {
 		regular := w.observe(9 * time.Second).direct[0] % 9
@@ -306,8 +311,8 @@ func TestFollowerKeepsTheLeaseFromTheEndOfASessionUntilALeaderAnswers(t *testing
 	})
 }
 
-// returnAfterTakeover ends the session in a fleet of 4,000 nodes, and returns when the agent has opened the next one. The follower gets the
-// fault after the given time.
+// returnAfterTakeover ends the session in a fleet of 4,000 nodes, and returns when the agent has
+// opened the next one. The follower gets the fault after the given time.
 func returnAfterTakeover(t *testing.T, fault followerFault, after time.Duration) (took time.Duration) {
 	t.Helper()
 	withFollowers(t, func(w *world, preferred string) {

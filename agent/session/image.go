@@ -76,6 +76,7 @@ func imageError(err error) *agentv1.AnswerError {
 	case errors.Is(err, container.ErrUnsupported):
 		why = reason.Unsupported
 	}
-	// The error text may include bytes from a registry or an image archive, but protobuf needs valid UTF-8.
+	// The error text may include bytes from a registry or an image archive, but protobuf needs
+	// valid UTF-8.
 	return &agentv1.AnswerError{Reason: why, Message: strings.ToValidUTF8(err.Error(), "?")}
 }

@@ -12,11 +12,12 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// maxInbox is how many bytes of input the agent buffers for one exec, port-forward or image import. The coordinator must not send
-// more than this without an acknowledgement.
+// maxInbox is how many bytes of input the agent buffers for one exec, port-forward or image import.
+// The coordinator must not send more than this without an acknowledgement.
 const maxInbox = 64 << 10
 
-// interact serves an exec, image or port-forward request on a separate bidirectional stream, with flow control in both directions.
+// interact serves an exec, image or port-forward request on a separate bidirectional stream, with
+// flow control in both directions.
 func (o *connection) interact(ctx context.Context, ask *agentv1.Ask) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -24,7 +25,8 @@ func (o *connection) interact(ctx context.Context, ask *agentv1.Ask) {
 	if err != nil {
 		return // the session has ended
 	}
-	// Send errors can be ignored below, because in.receive also sees a broken stream and cancels ctx.
+	// Send errors can be ignored below, because in.receive also sees a broken stream and cancels
+	// ctx.
 	w := &interactWriter{stream: stream, id: ask.GetId()}
 	in := &inbox{more: make(chan struct{}, 1), sizes: make(chan container.TerminalSize, 1), ack: func(n int) {
 		_ = w.send(&agentv1.InteractRequest{Output: &agentv1.InteractRequest_Taken{Taken: uint32(n)}})
@@ -70,7 +72,8 @@ func (o *connection) exec(ctx context.Context, q *agentv1.ExecAsk, in *inbox, w 
 	return w.send(&agentv1.InteractRequest{Output: &agentv1.InteractRequest_ExitCode{ExitCode: code}})
 }
 
-// portForward copies data between the client and a pod's port until both directions are closed, one fails, or ctx ends.
+// portForward copies data between the client and a pod's port until both directions are closed, one
+// fails, or ctx ends.
 func (o *connection) portForward(ctx context.Context, q *agentv1.ForwardAsk, in *inbox, w *interactWriter) error {
 	conn, err := o.deps.Access.Dial(ctx, q.GetUid(), int(q.GetPort()))
 	if err != nil {
@@ -131,7 +134,8 @@ func (w *interactWriter) close() {
 	_ = w.stream.CloseSend()
 }
 
-// inbox buffers a client's input for a single reader. It acknowledges bytes as they are read, which lets the coordinator send more.
+// inbox buffers a client's input for a single reader. It acknowledges bytes as they are read, which
+// lets the coordinator send more.
 type inbox struct {
 	more  chan struct{}
 	sizes chan container.TerminalSize // the latest terminal size that exec has not applied yet
@@ -143,8 +147,8 @@ type inbox struct {
 	err error
 }
 
-// receive buffers the client's input, which the coordinator forwards. It returns when the stream ends, or when the unread input
-// would exceed maxInbox bytes.
+// receive buffers the client's input, which the coordinator forwards. It returns when the stream
+// ends, or when the unread input would exceed maxInbox bytes.
 func (b *inbox) receive(stream agentv1.AgentService_InteractClient) {
 	for {
 		m, err := stream.Recv()

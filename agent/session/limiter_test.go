@@ -13,7 +13,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// restartReports returns the restart reports that the coordinator has received in session n, counted from 0.
+// restartReports returns the restart reports that the coordinator has received in session n,
+// counted from 0.
 func (w *world) restartReports(n int) (reports []*agentv1.RestartReport) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -17,7 +17,8 @@ import (
 
 // Network is the coordinator's view of the pod network.
 type Network struct {
-	// PodCIDR is the address range of this node's pods. It is the zero Prefix until the coordinator assigns a range to the node.
+	// PodCIDR is the address range of this node's pods. It is the zero Prefix until the coordinator
+	// assigns a range to the node.
 	PodCIDR netip.Prefix
 	// ClusterCIDR contains the pod CIDRs of all nodes.
 	ClusterCIDR netip.Prefix
@@ -25,13 +26,15 @@ type Network struct {
 	Nodes []spec.NetworkNode
 	// AllowProbeHosts has the address ranges from the coordinator's flag --allow-probe-host.
 	AllowProbeHosts []netip.Prefix
-	// Settings is nil if no coordinator has sent them to this process. A coordinator of version 0.1.0 sends none.
+	// Settings is nil if no coordinator has sent them to this process. A coordinator of version
+	// 0.1.0 sends none.
 	Settings *NetworkSettings
 }
 
 // NetworkSettings says how the packets of pods travel, and who may reach pods.
 type NetworkSettings struct {
-	// Tunnel is true if the traffic of pods takes the tunnel. TunnelStandby is true if the node needs a tunnel although it uses direct routes.
+	// Tunnel is true if the traffic of pods takes the tunnel. TunnelStandby is true if the node
+	// needs a tunnel although it uses direct routes.
 	Tunnel, TunnelStandby bool
 	// Restricted is true if only pods, Network.Nodes and AccessFrom may reach pods and cluster IPs.
 	Restricted bool
@@ -43,8 +46,8 @@ type NetworkSettings struct {
 // maxNetworkNodes is the number of /24 pod CIDRs in the largest cluster CIDR, a /8.
 const maxNetworkNodes = 1 << 16
 
-// networkParts builds a Network value from the coordinator's updates. The first update has the complete state, and later ones
-// have changes. One update may span several messages.
+// networkParts builds a Network value from the coordinator's updates. The first update has the
+// complete state, and later ones have changes. One update may span several messages.
 type networkParts struct {
 	podCIDR, clusterCIDR netip.Prefix
 	probeHosts           []netip.Prefix
@@ -54,12 +57,14 @@ type networkParts struct {
 	began bool
 	// open is true if more messages of the current update will follow.
 	open bool
-	// digest is the coordinator's hash of the network state. It is 0 unless the last update was applied completely.
+	// digest is the coordinator's hash of the network state. It is 0 unless the last update was
+	// applied completely.
 	digest uint64
 }
 
-// gather applies one part of a network update, and reports whether it was the last part. It leaves out an invalid node
-// or range of probe hosts, and the result dropped names one of them. After the error err, the session must end.
+// gather applies one part of a network update, and reports whether it was the last part. It leaves
+// out an invalid node or range of probe hosts, and the result dropped names one of them. After the
+// error err, the session must end.
 func (p *networkParts) gather(pb *agentv1.Network) (whole bool, dropped, err error) {
 	switch {
 	case pb.GetFull() && !p.open:
@@ -107,7 +112,8 @@ func (p *networkParts) gather(pb *agentv1.Network) (whole bool, dropped, err err
 	return !p.open, dropped, nil
 }
 
-// networkSettings converts the settings. It leaves out invalid networks, and the result dropped names one of them.
+// networkSettings converts the settings. It leaves out invalid networks, and the result dropped
+// names one of them.
 func networkSettings(pb *agentv1.NetworkSettings) (s *NetworkSettings, dropped error) {
 	s = &NetworkSettings{Tunnel: pb.GetTunnel(), TunnelStandby: pb.GetStandby(), Restricted: pb.GetRestricted()}
 	s.ServiceCIDR, dropped = prefix("service_cidr", pb.GetServiceCidr())

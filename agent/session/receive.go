@@ -17,15 +17,16 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// received is the data that the agent keeps from earlier sessions. The agent sends digests of it in Hello, so that the coordinator can skip
-// what has not changed.
+// received is the data that the agent keeps from earlier sessions. The agent sends digests of it in
+// Hello, so that the coordinator can skip what has not changed.
 type received struct {
 	pods map[string]receivedPod // by UID
-	// epochs has the epoch of each assigned pod, by UID. Unlike pods, it includes those that the agent can't read.
+	// epochs has the epoch of each assigned pod, by UID. Unlike pods, it includes those that the
+	// agent can't read.
 	epochs  map[string]int64
 	network networkParts
-	// services is the digest of the received Services. configs is the digest of the received ConfigMaps and Secrets. The objects
-	// themselves are stored in the components that use them.
+	// services is the digest of the received Services. configs is the digest of the received
+	// ConfigMaps and Secrets. The objects themselves are stored in the components that use them.
 	services, configs uint64
 }
 
@@ -118,7 +119,8 @@ func (o *connection) receive(ctx context.Context, synced chan struct{}, watchdog
 		case *agentv1.ConnectResponse_StatusAck:
 			o.deps.Pods.Acked(podRefs(m.StatusAck.GetCommitted()), podRefs(m.StatusAck.GetNotYours()))
 		case *agentv1.ConnectResponse_Ask:
-			// The number of these goroutines needs no limit here, because the coordinator limits its concurrent requests.
+			// The number of these goroutines needs no limit here, because the coordinator limits
+			// its concurrent requests.
 			go o.serveRequest(ctx, m.Ask)
 		}
 	}
@@ -132,9 +134,10 @@ func podRefs(pbs []*agentv1.PodRef) []container.PodRef {
 	return out
 }
 
-// gather adds the assignments from one message to *set. The coordinator may split an update into several messages. gather also records
-// the number that identifies each probe on the wire. The map named known has the pods from earlier sessions, by digest. For such a
-// pod, the coordinator may send only the digest.
+// gather adds the assignments from one message to *set. The coordinator may split an update into
+// several messages. gather also records the number that identifies each probe on the wire. The map
+// named known has the pods from earlier sessions, by digest. For such a pod, the coordinator may
+// send only the digest.
 func (o *connection) gather(set *runner.Assignments, pb *agentv1.Assignments, known map[uint64]*spec.Pod) error {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -165,7 +168,8 @@ func (o *connection) gather(set *runner.Assignments, pb *agentv1.Assignments, kn
 		o.received.pods[pod.UID] = receivedPod{a.GetPodDigest(), pod}
 		o.received.epochs[pod.UID] = a.GetEpoch()
 		if podErr != nil {
-			// Don't offer this pod's digest to the next session, which would take the pod for valid.
+			// Don't offer this pod's digest to the next session, which would take the pod for
+			// valid.
 			delete(o.received.pods, pod.UID)
 		}
 		class, classErr := wire.FailoverClassFromProto(a.GetClass())
@@ -197,8 +201,9 @@ func (o *connection) gather(set *runner.Assignments, pb *agentv1.Assignments, kn
 	return nil
 }
 
-// assignedPod returns the pod of an assignment, or nil if the assignment has only an unknown digest. If the pod has a value that this
-// agent can't read, the result is an error and a pod without that value.
+// assignedPod returns the pod of an assignment, or nil if the assignment has only an unknown
+// digest. If the pod has a value that this agent can't read, the result is an error and a pod
+// without that value.
 func assignedPod(a *agentv1.Assignment, known map[uint64]*spec.Pod) (*spec.Pod, error) {
 	if a.GetPod() == nil {
 		return known[a.GetPodDigest()], nil
@@ -210,8 +215,8 @@ func assignedPod(a *agentv1.Assignment, known map[uint64]*spec.Pod) (*spec.Pod, 
 	return pod, err
 }
 
-// mergeServices adds the Services from one message to the update u. An update may be split into several messages. The agent
-// trusts the coordinator to limit the total size.
+// mergeServices adds the Services from one message to the update u. An update may be split into
+// several messages. The agent trusts the coordinator to limit the total size.
 func mergeServices(u *spec.ServiceUpdate, pb *agentv1.Services) {
 	if u.Services == nil {
 		u.Services = map[spec.ObjectName]*spec.ServiceRoute{}
@@ -227,7 +232,8 @@ func mergeServices(u *spec.ServiceUpdate, pb *agentv1.Services) {
 	}
 }
 
-// mergeConfigs adds the ConfigMaps and Secrets from one message to the update u. An update may be split into several messages.
+// mergeConfigs adds the ConfigMaps and Secrets from one message to the update u. An update may be
+// split into several messages.
 func mergeConfigs(u *podconfig.ConfigUpdate, pb *agentv1.Configs) {
 	if u.Values == nil {
 		u.Values = map[spec.ConfigKey]map[string][]byte{}

@@ -19,24 +19,28 @@ import (
 )
 
 const (
-	// renewalGrid aligns the renewals of all agents: each agent renews when its wall clock is at a multiple of this time. The renewals then
-	// arrive in groups. This saves the coordinator much CPU time, because it wakes up once for a whole group. If the agents' clocks differ,
-	// the saving is smaller, but nothing else changes.
+	// renewalGrid aligns the renewals of all agents: each agent renews when its wall clock is at a
+	// multiple of this time. The renewals then arrive in groups. This saves the coordinator much
+	// CPU time, because it wakes up once for a whole group. If the agents' clocks differ, the
+	// saving is smaller, but nothing else changes.
 	renewalGrid = 50 * time.Millisecond
-	// maxRenewalResults limits the number of probe results that are attached to a lease renewal. The limit keeps a renewal below
-	// 4 KiB. Larger batches are sent on the main stream.
+	// maxRenewalResults limits the number of probe results that are attached to a lease renewal.
+	// The limit keeps a renewal below 4 KiB. Larger batches are sent on the main stream.
 	maxRenewalResults = 128
-	// maxForwarding is the time after which the next regular direct renewal is due. With one renewal a second, every ninth is direct. The
-	// leader demands one in 10 s, and gRPC would ping a connection that is idle for that long.
+	// maxForwarding is the time after which the next regular direct renewal is due. With one
+	// renewal a second, every ninth is direct. The leader demands one in 10 s, and gRPC would ping
+	// a connection that is idle for that long.
 	maxForwarding = 8500 * time.Millisecond
-	// slowResponse marks a slow leader. If a direct response takes longer, a follower's response would often miss followerTimeout.
+	// slowResponse marks a slow leader. If a direct response takes longer, a follower's response
+	// would often miss followerTimeout.
 	slowResponse = followerTimeout / 2
-	// avoidTime is the shortest time for which the agent avoids a follower that has failed. A random time of up to the same length is added,
-	// so that the agents don't all return at once.
+	// avoidTime is the shortest time for which the agent avoids a follower that has failed. A
+	// random time of up to the same length is added, so that the agents don't all return at once.
 	avoidTime = time.Minute
 )
 
-// renewer renews the lease of an open session, directly or through a follower. docs/design/decisions/0082 has the reasons.
+// renewer renews the lease of an open session, directly or through a follower.
+// docs/design/decisions/0082 has the reasons.
 type renewer struct {
 	*connection
 	leader agentv1.AgentService_RenewClient
@@ -46,16 +50,19 @@ type renewer struct {
 
 	// acknowledged is the leader's last direct acknowledgement. It is never nil.
 	acknowledged atomic.Pointer[acknowledgement]
-	// timed is the direct renewal whose round trip is being measured, or nil. roundTrip has the result until a renewal reports it.
+	// timed is the direct renewal whose round trip is being measured, or nil. roundTrip has the
+	// result until a renewal reports it.
 	timed     atomic.Pointer[timedRenewal]
 	roundTrip atomic.Pointer[durationpb.Duration]
-	// Only the sending goroutine uses these fields. direct is the number of the last direct renewal, and directTime is when it was sent.
+	// Only the sending goroutine uses these fields. direct is the number of the last direct
+	// renewal, and directTime is when it was sent.
 	// directDue is when the next regular one is due.
 	direct                uint64
 	directTime, directDue time.Time
 }
 
-// acknowledgement has the number of an acknowledged renewal, and the time at which the acknowledgement arrived.
+// acknowledgement has the number of an acknowledged renewal, and the time at which the
+// acknowledgement arrived.
 type acknowledgement struct {
 	number  uint64
 	arrived time.Time
@@ -66,7 +73,8 @@ type timedRenewal struct {
 	sent   time.Time
 }
 
-// renew starts two goroutines in g. One sends lease renewals with recent probe results, and one passes acknowledgements to the lease.
+// renew starts two goroutines in g. One sends lease renewals with recent probe results, and one
+// passes acknowledgements to the lease.
 func (o *connection) renew(ctx, streamCtx context.Context, g *errgroup.Group, welcome *agentv1.Welcome) error {
 	every := welcome.GetRenewEvery().AsDuration()
 	if every <= 0 {
@@ -111,8 +119,8 @@ func (r *renewer) receiveAcknowledgements() error {
 	}
 }
 
-// measureRoundTrip handles the acknowledgement of a direct renewal. A leader that is unsure of its leadership skips acknowledgements, so a
-// later number ends the measurement without a result.
+// measureRoundTrip handles the acknowledgement of a direct renewal. A leader that is unsure of its
+// leadership skips acknowledgements, so a later number ends the measurement without a result.
 func (r *renewer) measureRoundTrip(acknowledged uint64) {
 	timed := r.timed.Load()
 	if timed == nil || acknowledged < timed.number {
@@ -124,7 +132,8 @@ func (r *renewer) measureRoundTrip(acknowledged uint64) {
 	r.timed.Store(nil)
 }
 
-// followInvitation joins the gossip through an address from the leader. It does nothing if the address is empty.
+// followInvitation joins the gossip through an address from the leader. It does nothing if the
+// address is empty.
 func (s *Session) followInvitation(address string) {
 	if s.cfg.GossipInvited != nil && address != "" {
 		s.cfg.GossipInvited(address)
@@ -135,7 +144,8 @@ func (s *Session) followInvitation(address string) {
 func (r *renewer) sendRenewals(ctx context.Context) error {
 	due := time.NewTimer(r.every)
 	defer due.Stop()
-	// A new pod may be waiting for the acknowledgement. An urgent renewal goes directly, because a follower would delay it.
+	// A new pod may be waiting for the acknowledgement. An urgent renewal goes directly, because a
+	// follower would delay it.
 	urgent := false
 	for {
 		m := r.renewal()
@@ -170,8 +180,8 @@ func (r *renewer) renewal() *agentv1.RenewRequest {
 	if r.cfg.GossipRun != nil {
 		m.GossipRun = r.cfg.GossipRun()
 	}
-	// A lease renewal also carries the queued probe results, but it must stay small. If there are too many results, the
-	// session's main stream sends them instead.
+	// A lease renewal also carries the queued probe results, but it must stay small. If there are
+	// too many results, the session's main stream sends them instead.
 	if r.deps.Results.queued() <= maxRenewalResults {
 		m.Results = r.batch(false)
 	} else {
@@ -181,8 +191,9 @@ func (r *renewer) renewal() *agentv1.RenewRequest {
 	return m
 }
 
-// nextRenewal returns the number for a renewal that is about to be sent, and records its time. Direct and forwarded renewals share one
-// counter, so that no acknowledgement counts for a later renewal.
+// nextRenewal returns the number for a renewal that is about to be sent, and records its time.
+// Direct and forwarded renewals share one counter, so that no acknowledgement counts for a later
+// renewal.
 func (s *Session) nextRenewal(session int64) uint64 {
 	number := s.renewals.Add(1)
 	s.deps.Lease.Sent(session, number)
@@ -193,17 +204,21 @@ func (r *renewer) sendDirectly(m *agentv1.RenewRequest) error {
 	r.direct = m.GetNumber()
 	r.directTime = time.Now()
 	r.timed.CompareAndSwap(nil, &timedRenewal{number: r.direct, sent: r.directTime})
-	// A late batch makes many agents renew directly at once. If that moved their regular renewals, they would stay in step.
+	// A late batch makes many agents renew directly at once. If that moved their regular renewals,
+	// they would stay in step.
 	if r.directTime.After(r.directDue) {
 		r.directDue = r.directTime.Add(maxForwarding)
 	}
 	return r.leader.Send(m)
 }
 
-// forward sends a renewal through a follower if it may, and reports whether the leader has acknowledged the renewal that way.
+// forward sends a renewal through a follower if it may, and reports whether the leader has
+// acknowledged the renewal that way.
 func (r *renewer) forward(m *agentv1.RenewRequest) bool {
-	// The leader has not answered the last direct renewal. Either the session is broken, and the node must not look Ready through a follower.
-	// Or the leader is gone, and the follower may know its successor. A leader that has answered an earlier renewal since then is only slow.
+	// The leader has not answered the last direct renewal. Either the session is broken, and the
+	// node must not look Ready through a follower.
+	// Or the leader is gone, and the follower may know its successor. A leader that has answered an
+	// earlier renewal since then is only slow.
 	if last := r.acknowledged.Load(); last.number < r.direct {
 		leaderIsSilent := !last.arrived.After(r.directTime)
 		if leaderIsSilent && r.follower != nil {
@@ -218,7 +233,8 @@ func (r *renewer) forward(m *agentv1.RenewRequest) bool {
 	if afterDirect && !r.chooseFollower() {
 		return false
 	}
-	// The follower's response would be late, and the agent would repeat the renewal. An overloaded leader must not get each one twice.
+	// The follower's response would be late, and the agent would repeat the renewal. An overloaded
+	// leader must not get each one twice.
 	if r.leaderIsSlow() {
 		return false
 	}
@@ -230,13 +246,15 @@ func (r *renewer) forward(m *agentv1.RenewRequest) bool {
 	return true
 }
 
-// leaderIsSlow reports whether the response to the last direct renewal was slow. That response must have arrived.
+// leaderIsSlow reports whether the response to the last direct renewal was slow. That response must
+// have arrived.
 func (r *renewer) leaderIsSlow() bool {
 	return r.acknowledged.Load().arrived.Sub(r.directTime) > slowResponse
 }
 
-// chooseFollower makes sure that r.follower is the best follower, and reports whether there is one that works. If not, it keeps the stream
-// to the last follower. That one may have failed only because the leader did, and can then still bridge the takeover.
+// chooseFollower makes sure that r.follower is the best follower, and reports whether there is one
+// that works. If not, it keeps the stream to the last follower. That one may have failed only
+// because the leader did, and can then still bridge the takeover.
 func (r *renewer) chooseFollower() bool {
 	followers := r.followers.Load().GetAddresses()
 	if len(followers) == 0 {
@@ -256,9 +274,11 @@ func (r *renewer) chooseFollower() bool {
 	return r.follower != nil
 }
 
-// updateAvoided adds the current follower to r.avoided if it has failed, and removes the addresses whose time is up.
+// updateAvoided adds the current follower to r.avoided if it has failed, and removes the addresses
+// whose time is up.
 func (r *renewer) updateAvoided() {
-	// A slow leader makes every follower late. The agents must return to their followers as soon as it has caught up.
+	// A slow leader makes every follower late. The agents must return to their followers as soon as
+	// it has caught up.
 	if r.follower != nil && r.leaderIsSlow() {
 		r.follower.misses = 0
 	}
@@ -269,8 +289,9 @@ func (r *renewer) updateAvoided() {
 	}
 }
 
-// bestFollower returns the address with the highest hash among those that have a connection and are not avoided. Each agent has its own
-// seed. So the agents spread evenly, and only those of a failed follower move. The connection is nil if there is no such address.
+// bestFollower returns the address with the highest hash among those that have a connection and are
+// not avoided. Each agent has its own seed. So the agents spread evenly, and only those of a failed
+// follower move. The connection is nil if there is no such address.
 func (s *Session) bestFollower(addresses []string) (best string, conn locator.Conn) {
 	var highest uint64
 	for _, address := range addresses {

@@ -15,7 +15,8 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// report sends the status of all local pods and probes. It then starts the goroutines in g that send every change.
+// report sends the status of all local pods and probes. It then starts the goroutines in g that
+// send every change.
 func (o *connection) report(ctx context.Context, g *errgroup.Group) error {
 	statuses, complete := o.deps.Pods.All(ctx)
 	o.deps.Results.resync(o.deps.Probes.States)
@@ -49,8 +50,9 @@ func (o *connection) report(ctx context.Context, g *errgroup.Group) error {
 	return nil
 }
 
-// withoutStored filters out the statuses that the coordinator has already stored, and returns the rest. The filtered statuses are not sent,
-// so the coordinator will not acknowledge them. withoutStored therefore acknowledges them to the runner.
+// withoutStored filters out the statuses that the coordinator has already stored, and returns the
+// rest. The filtered statuses are not sent, so the coordinator will not acknowledge them.
+// withoutStored therefore acknowledges them to the runner.
 func (o *connection) withoutStored(statuses []spec.ReportedStatus) (rest []spec.ReportedStatus) {
 	var stored []container.PodRef
 	o.mu.Lock()
@@ -85,8 +87,8 @@ func (o *connection) sendResults(ctx context.Context) error {
 	}
 }
 
-// sendStatuses sends the queued probe verdicts first, and then the statuses. A verdict often causes a status change. With this order, the
-// coordinator can store both in one transaction.
+// sendStatuses sends the queued probe verdicts first, and then the statuses. A verdict often causes
+// a status change. With this order, the coordinator can store both in one transaction.
 func (o *connection) sendStatuses(ctx context.Context, statuses []spec.ReportedStatus, complete bool) error {
 	if err := o.sendResults(ctx); err != nil {
 		return err
@@ -106,7 +108,8 @@ func (o *connection) sendStatuses(ctx context.Context, statuses []spec.ReportedS
 	return nil
 }
 
-// reportRestarts sends the restart state of every pod whose Deployment limits how many pods the liveness probes may restart at a time.
+// reportRestarts sends the restart state of every pod whose Deployment limits how many pods the
+// liveness probes may restart at a time.
 // After the first report, it sends each change.
 func (o *connection) reportRestarts(ctx context.Context) error {
 	for all := true; ; all = false {
@@ -175,8 +178,8 @@ func (o *connection) reportUsage(ctx context.Context) error {
 	}
 }
 
-// withHandles pairs each container's usage with its handle, the number that identifies the container on the wire. It omits
-// containers of pods that are not assigned.
+// withHandles pairs each container's usage with its handle, the number that identifies the
+// container on the wire. It omits containers of pods that are not assigned.
 func (o *connection) withHandles(containers []spec.ContainerUsage) []wire.HandleUsage {
 	o.mu.Lock()
 	defer o.mu.Unlock()

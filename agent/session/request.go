@@ -30,8 +30,10 @@ func (o *connection) serveRequest(ctx context.Context, ask *agentv1.Ask) {
 	}
 	w := &responseWriter{stream: stream, id: ask.GetId(), done: make(chan struct{})}
 	go func() {
-		// The coordinator closes the stream when the response is complete or the client has disconnected. Wait for that here.
-		// Checking for send errors is not enough, because "logs -f" may send nothing for a long time.
+		// The coordinator closes the stream when the response is complete or the client has
+		// disconnected. Wait for that here.
+		// Checking for send errors is not enough, because "logs -f" may send nothing for a long
+		// time.
 		defer close(w.done)
 		defer cancel()
 		_ = stream.RecvMsg(&agentv1.AnswerResponse{})
@@ -62,7 +64,8 @@ func (o *connection) serveRequest(ctx context.Context, ask *agentv1.Ask) {
 	w.end(err)
 }
 
-// testPaths tests whether this node can reach another machine over the network, and sends the report to the coordinator.
+// testPaths tests whether this node can reach another machine over the network, and sends the
+// report to the coordinator.
 func (o *connection) testPaths(ctx context.Context, w *responseWriter, pb *agentv1.PathTest) error {
 	test, err := wire.PathTestFromProto(pb)
 	if err != nil {
@@ -100,10 +103,12 @@ func (o *connection) probeHistory(q *agentv1.ResultsAsk) []*musterv1.ProbeAttemp
 	return out[max(0, len(out)-limit):]
 }
 
-// historyAttempts is the number of recent attempts per probe that are sent with a container's history.
+// historyAttempts is the number of recent attempts per probe that are sent with a container's
+// history.
 const historyAttempts = 8
 
-// sendHistory sends the past terminations and recent probe attempts of a pod's containers, one message per container.
+// sendHistory sends the past terminations and recent probe attempts of a pod's containers, one
+// message per container.
 func (o *connection) sendHistory(ctx context.Context, w *responseWriter, q *agentv1.HistoryAsk) error {
 	all, err := o.deps.Access.ContainerHistory(ctx, q.GetUid(), q.GetContainer())
 	if err != nil {
@@ -198,7 +203,8 @@ func (w *responseWriter) end(err error) {
 	<-w.done
 }
 
-// chunkWriter is an io.Writer that passes its input to a send function, in chunks of at most chunkBytes.
+// chunkWriter is an io.Writer that passes its input to a send function, in chunks of at most
+// chunkBytes.
 type chunkWriter func([]byte) error
 
 func (send chunkWriter) Write(p []byte) (n int, err error) {

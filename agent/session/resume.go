@@ -12,24 +12,27 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// previous describes the last session that finished its full sync (the first exchange of all pods and statuses).
-// Until a new session opens, the agent can keep renewing the lease of that old session. These renewals keep the pods
-// running that would be killed when the lease expires.
+// previous describes the last session that finished its full sync (the first exchange of all pods
+// and statuses).
+// Until a new session opens, the agent can keep renewing the lease of that old session. These
+// renewals keep the pods running that would be killed when the lease expires.
 type previous struct {
 	session    int64
 	renewEvery time.Duration
 	// renewalDue is when the session would have sent its next renewal.
 	renewalDue time.Time
-	// fenced is true if the agent ended the session itself, in order to restart a pod whose lease had expired.
+	// fenced is true if the agent ended the session itself, in order to restart a pod whose lease
+	// had expired.
 	// Such a pod can restart only in a new session.
 	fenced bool
 }
 
 // resume keeps the node's lease valid while the agent waits for permission to open a new session.
 //
-// Each new session begins with a full sync of all pods. A new leader can't serve the full syncs of all agents at once, so the agents take
-// turns. Until its turn, the agent renews the lease of its previous session. resume returns nil when the turn has come, and the turn lasts
-// until ctx ends. It also returns nil if there is no previous session, or if the coordinator refuses to resume it.
+// Each new session begins with a full sync of all pods. A new leader can't serve the full syncs of
+// all agents at once, so the agents take turns. Until its turn, the agent renews the lease of its
+// previous session. resume returns nil when the turn has come, and the turn lasts until ctx ends.
+// It also returns nil if there is no previous session, or if the coordinator refuses to resume it.
 //
 // resume fails if the coordinator is gone or too slow. The next call then resumes the same session.
 func (s *Session) resume(ctx context.Context, client agentv1.AgentServiceClient, search *leaderSearch) error {
@@ -44,8 +47,9 @@ func (s *Session) resume(ctx context.Context, client agentv1.AgentServiceClient,
 	return nil
 }
 
-// awaitTurn renews the lease of the previous session until the leader gives the agent its turn. It sends each renewal only after the
-// response to the last one, so a slow leader gets fewer renewals. The renewals also carry the probe verdicts (see waitingReport).
+// awaitTurn renews the lease of the previous session until the leader gives the agent its turn. It
+// sends each renewal only after the response to the last one, so a slow leader gets fewer renewals.
+// The renewals also carry the probe verdicts (see waitingReport).
 func (s *Session) awaitTurn(ctx context.Context, client agentv1.AgentServiceClient, search *leaderSearch) error {
 	stream, err := client.ResumeLease(ctx)
 	if err != nil {
@@ -53,9 +57,10 @@ func (s *Session) awaitTurn(ctx context.Context, client agentv1.AgentServiceClie
 	}
 	p := &s.previous
 	hello := s.hello(p.session)
-	// The leader lets only a few agents at a time open a session, and grants such a turn only in the response to a renewal. If all
-	// agents renewed at the same moments, the leader could not grant any turn between those moments. So each agent renews at its
-	// own random offset within the renewal interval.
+	// The leader lets only a few agents at a time open a session, and grants such a turn only in
+	// the response to a renewal. If all agents renewed at the same moments, the leader could not
+	// grant any turn between those moments. So each agent renews at its own random offset within
+	// the renewal interval.
 	offset := rand.N(time.Hour).Truncate(renewalGrid)
 	verdicts := &waitingReport{results: s.deps.Results, probes: s.deps.Probes, epochs: s.received.epochs}
 	for {
@@ -79,7 +84,8 @@ func (s *Session) awaitTurn(ctx context.Context, client agentv1.AgentServiceClie
 			s.deps.Log.Info("lease resumed", "session", p.session)
 			return nil
 		}
-		// Wait for the next renewal. If ctx ends during the wait, the next Recv fails and ends the loop.
+		// Wait for the next renewal. If ctx ends during the wait, the next Recv fails and ends the
+		// loop.
 		wake.SleepToPhase(ctx, p.renewEvery, offset)
 	}
 }

@@ -58,7 +58,8 @@ func TestLeaseIsRenewedThroughTwoTakeoversUntilTheAgentsTurn(t *testing.T) {
 		time.Sleep(time.Minute)
 		synctest.Wait()
 		w.mu.Lock()
-		// Hello has no acknowledgement. The first leader has missed one renewal, and each leader was uncertain about one.
+		// Hello has no acknowledgement. The first leader has missed one renewal, and each leader
+		// was uncertain about one.
 		if w.numbers != 1 || len(w.sent) < 60 || len(w.acked) != len(w.sent)-4 {
 			t.Errorf("%d sessions, %d renewals and %d acknowledgements", w.numbers, len(w.sent), len(w.acked))
 		}

@@ -1,23 +1,27 @@
-// Package session maintains an agent's connection to the leading coordinator. It reconnects when the connection breaks,
-// or when another coordinator becomes the leader.
+// Package session maintains an agent's connection to the leading coordinator. It reconnects when
+// the connection breaks, or when another coordinator becomes the leader.
 //
-// A session has two gRPC streams: one for lease renewals and small batches of probe results, and one for everything else. It begins with a
-// full sync, in which the coordinator sends all assignments and the agent reports all its pods. The two sides compare digests, and skip the
-// data that the other side already has. After that, both send only changes. The next full sync repairs any lost message.
+// A session has two gRPC streams: one for lease renewals and small batches of probe results, and
+// one for everything else. It begins with a full sync, in which the coordinator sends all
+// assignments and the agent reports all its pods. The two sides compare digests, and skip the data
+// that the other side already has. After that, both send only changes. The next full sync repairs
+// any lost message.
 //
 // The agent goes through these states, and returns to the first one after any error:
 //
 //   - Dialing: it finds the leader and connects to it.
-//   - Resuming: it renews the lease of the previous session until the leader has time for its full sync (resume.go). It
-//     reports its probe verdicts with these renewals (waiting.go).
+//   - Resuming: it renews the lease of the previous session until the leader has time for its full
+//     sync (resume.go). It reports its probe verdicts with these renewals (waiting.go).
 //   - Opening: it has sent Hello with a new session number, and waits for Welcome.
-//   - Syncing: it renews the new lease and receives all assignments. It reports no statuses or probe results yet.
+//   - Syncing: it renews the new lease and receives all assignments. It reports no statuses or
+//     probe results yet.
 //   - Synced: it has reported all its pods, and both sides send changes.
 //
-// session.go opens sessions, and renew.go renews the lease. In a large fleet, most renewals go through a follower (follower.go).
-// receive.go handles incoming messages, and report.go sends statuses, probe results and events. request.go and interact.go serve
-// requests such as logs and exec. The package only transports data; the decisions are in agent/lease, agent/runner and
-// agent/probing/prober.
+// session.go opens sessions, and renew.go renews the lease. In a large fleet, most renewals go
+// through a follower (follower.go).
+// receive.go handles incoming messages, and report.go sends statuses, probe results and events.
+// request.go and interact.go serve requests such as logs and exec. The package only transports
+// data; the decisions are in agent/lease, agent/runner and agent/probing/prober.
 package session
 
 import (
@@ -57,28 +61,31 @@ import (
 )
 
 const (
-	// welcomeTimeout limits the wait for the coordinator's Welcome message. It is long because a coordinator admits reconnecting
-	// agents in batches, and a retry would go to the back of the queue. gRPC keepalives detect a dead coordinator sooner.
+	// welcomeTimeout limits the wait for the coordinator's Welcome message. It is long because a
+	// coordinator admits reconnecting agents in batches, and a retry would go to the back of the
+	// queue. gRPC keepalives detect a dead coordinator sooner.
 	welcomeTimeout = time.Minute
 	// fullSyncTimeout limits the time from the Welcome message until all assignments have arrived.
 	fullSyncTimeout = 15 * time.Second
-	// minRetry is the first back-off before a reconnect. maxRetry is the longest back-off. The agent waits a
-	// random time between zero and the current back-off.
+	// minRetry is the first back-off before a reconnect. maxRetry is the longest back-off. The
+	// agent waits a random time between zero and the current back-off.
 	minRetry, maxRetry = 100 * time.Millisecond, 5 * time.Second
-	// stableAfter is how long a session must last before the back-off is reset. This avoids frequent reconnects, each of which
-	// costs a disk sync and a write to the store.
+	// stableAfter is how long a session must last before the back-off is reset. This avoids
+	// frequent reconnects, each of which costs a disk sync and a write to the store.
 	stableAfter = 5 * time.Second
-	// quickRetry is the longest back-off in two cases: no coordinator can be reached, or a coordinator has temporarily refused a session. It
-	// is short because the agent must reconnect before the node's lease expires.
+	// quickRetry is the longest back-off in two cases: no coordinator can be reached, or a
+	// coordinator has temporarily refused a session. It is short because the agent must reconnect
+	// before the node's lease expires.
 	quickRetry = 500 * time.Millisecond
-	// restartTime is the expected downtime that an agent announces when it stops. The coordinator does not move the node's pods
-	// during this time.
+	// restartTime is the expected downtime that an agent announces when it stops. The coordinator
+	// does not move the node's pods during this time.
 	restartTime = 30 * time.Second
 	// batchStatuses limits the number of pod statuses in one message.
 	batchStatuses = 200
 	// batchEvents limits the number of events in one message.
 	batchEvents = 200
-	// batchBytes is the message size at which no more pod statuses are added. A coordinator accepts at most 4 MiB.
+	// batchBytes is the message size at which no more pod statuses are added. A coordinator accepts
+	// at most 4 MiB.
 	batchBytes = 1 << 20
 )
 
@@ -104,7 +111,8 @@ type Pods interface {
 	Reopen() <-chan struct{}
 }
 
-// Access is the part of runner.Runner that serves users' requests. The methods are documented on that type.
+// Access is the part of runner.Runner that serves users' requests. The methods are documented on
+// that type.
 type Access interface {
 	Logs(ctx context.Context, uid, container string, previous bool, o container.LogOptions, w io.Writer) error
 	ContainerHistory(ctx context.Context, uid, container string) ([]spec.ContainerHistory, error)
@@ -112,7 +120,8 @@ type Access interface {
 	Dial(ctx context.Context, uid string, port int) (container.Conn, error)
 }
 
-// Probes is the part of prober.Prober and history.History that a session uses. The methods are documented on those types.
+// Probes is the part of prober.Prober and history.History that a session uses. The methods are
+// documented on those types.
 type Probes interface {
 	States() []spec.ProbeState
 	Last(id spec.ProbeID, n int) []spec.Attempt
@@ -125,8 +134,8 @@ type Events interface {
 	Next(ctx context.Context, n int) ([]spec.Event, error)
 }
 
-// Witness tests for the coordinator whether this node can reach other nodes. It is the part of membership.Membership that a session
-// uses. The methods are documented on that type.
+// Witness tests for the coordinator whether this node can reach other nodes. It is the part of
+// membership.Membership that a session uses. The methods are documented on that type.
 type Witness interface {
 	TestPaths(ctx context.Context, test *spec.NodePathTest) spec.NodePathReport
 	TakeSuspect() string
@@ -135,8 +144,8 @@ type Witness interface {
 // Welcome is the coordinator's first message in a session.
 type Welcome struct {
 	ClusterID string
-	// GossipKey is the current key for the gossip between the nodes. NextGossipKey is the key that will replace
-	// it, and is nil unless the key is being rotated.
+	// GossipKey is the current key for the gossip between the nodes. NextGossipKey is the key that
+	// will replace it, and is nil unless the key is being rotated.
 	GossipKey, NextGossipKey []byte
 	GossipSeeds              []string
 }
@@ -149,36 +158,46 @@ type Config struct {
 	NodeInfo func() spec.NodeInfo
 	// NodeInfoChanged is notified when the result of NodeInfo changes. It may be nil.
 	NodeInfoChanged <-chan struct{}
-	// AddressLost is notified when the node's IP address is removed from the machine. The session then ends. The channel may be nil.
+	// AddressLost is notified when the node's IP address is removed from the machine. The session
+	// then ends. The channel may be nil.
 	AddressLost <-chan struct{}
-	// Locator learns the addresses of the coordinators, and looks for another leader if the current one stops responding. The function in the
-	// field Dial must use the same Locator. The field Locator may be nil.
+	// Locator learns the addresses of the coordinators, and looks for another leader if the current
+	// one stops responding. The function in the field Dial must use the same Locator. The field
+	// Locator may be nil.
 	Locator *locator.Locator
-	// Connected is called with the local address of each connection, before NodeInfo. It may be nil.
+	// Connected is called with the local address of each connection, before NodeInfo. It may be
+	// nil.
 	Connected func(local netip.Addr)
-	// Dial connects to a coordinator for a new session. lastErr is the error that ended the previous session, or nil.
+	// Dial connects to a coordinator for a new session. lastErr is the error that ended the
+	// previous session, or nil.
 	Dial func(ctx context.Context, lastErr error) (locator.Conn, error)
 	// Welcomed is called at the start of each session. It must not block.
 	Welcomed func(Welcome)
-	// GossipRun is Membership.RunToConfirm, whose result the agent sends with each lease renewal. GossipInvited is
-	// Membership.AcceptInvitation, and is called when the leader invites this node to join the gossip through an address.
+	// GossipRun is Membership.RunToConfirm, whose result the agent sends with each lease renewal.
+	// GossipInvited is Membership.AcceptInvitation, and is called when the leader invites this node
+	// to join the gossip through an address.
 	// Both functions must not block, and may be nil.
 	GossipRun     func() string
 	GossipInvited func(address string)
-	// RevokedUsers receives the revoked certificates of users, if there are any. It must not block, and may be nil.
+	// RevokedUsers receives the revoked certificates of users, if there are any. It must not block,
+	// and may be nil.
 	RevokedUsers func(identity.Revocations)
-	// Services receives all Services at the start of each session, then each change. Calls are sequential and must not block.
+	// Services receives all Services at the start of each session, then each change. Calls are
+	// sequential and must not block.
 	Services func(spec.ServiceUpdate)
-	// Network receives the full configuration of the pod network at the start of each session and after each change. Calls are
-	// sequential and should return quickly. The field is nil on a node without a pod network.
+	// Network receives the full configuration of the pod network at the start of each session and
+	// after each change. Calls are sequential and should return quickly. The field is nil on a node
+	// without a pod network.
 	Network func(Network)
-	// TestTunnel tests the tunnel to the node with a pod CIDR. Calls are concurrent. The field is nil on a node without a pod network.
+	// TestTunnel tests the tunnel to the node with a pod CIDR. Calls are concurrent. The field is
+	// nil on a node without a pod network.
 	TestTunnel func(ctx context.Context, pods netip.Prefix) error
-	// DeadEndpoints is called when the leader has dead endpoints up to a revision. The function list requests them, and returns
-	// context.Canceled once the session has ended. DeadEndpoints may be nil, and must not block.
+	// DeadEndpoints is called when the leader has dead endpoints up to a revision. The function
+	// list requests them, and returns context.Canceled once the session has ended. DeadEndpoints
+	// may be nil, and must not block.
 	DeadEndpoints func(revision int64, list func(after int64) (spec.DeadEndpoints, error))
-	// Vote probes the targets of checks, and reports the results over the given connection. It is called once for each session, and must
-	// return when its context ends. It may be nil.
+	// Vote probes the targets of checks, and reports the results over the given connection. It is
+	// called once for each session, and must return when its context ends. It may be nil.
 	Vote func(context.Context, grpc.ClientConnInterface)
 }
 
@@ -195,39 +214,45 @@ type Deps struct {
 	Usage Usage
 	// Images is nil on a node that does not run images.
 	Images container.Images
-	// StandbyImages receives the images that this node should pull in advance, because their pods may move here when another node fails. It is
-	// called only if Images is set, and must not block.
+	// StandbyImages receives the images that this node should pull in advance, because their pods
+	// may move here when another node fails. It is called only if Images is set, and must not
+	// block.
 	StandbyImages func([]prepull.Image)
 	Log           *slog.Logger
 }
 
-// Session keeps the agent connected to a coordinator. It opens a new session whenever the previous session ends.
+// Session keeps the agent connected to a coordinator. It opens a new session whenever the previous
+// session ends.
 type Session struct {
 	cfg  Config
 	deps Deps
-	// generation increases each time the cluster is restored from a snapshot. The value comes from the coordinator's last Welcome
-	// message. Only Run accesses this field.
+	// generation increases each time the cluster is restored from a snapshot. The value comes from
+	// the coordinator's last Welcome message. Only Run accesses this field.
 	generation int64
-	// spread is the period, in nanoseconds, over which the agents spread their reconnects after they have lost the leader. The leader sends
-	// it, and it grows with the size of the fleet.
+	// spread is the period, in nanoseconds, over which the agents spread their reconnects after
+	// they have lost the leader. The leader sends it, and it grows with the size of the fleet.
 	spread atomic.Int64
-	// previous describes the last session, whose lease the agent renews until a new session opens. It is zero if there is no such lease. Only
-	// Run and the goroutine that sends renewals access it.
+	// previous describes the last session, whose lease the agent renews until a new session opens.
+	// It is zero if there is no such lease. Only Run and the goroutine that sends renewals access
+	// it.
 	previous previous
 	// renewals is the number of the last renewal in the latest session.
 	renewals atomic.Uint64
-	// resumedDirectly is set when a leader answers ResumeLease. The bridge clears it, and skips one renewal.
+	// resumedDirectly is set when a leader answers ResumeLease. The bridge clears it, and skips one
+	// renewal.
 	resumedDirectly atomic.Bool
-	// followers has the coordinators through which the leader wants to get renewals. It is nil until the leader names some.
+	// followers has the coordinators through which the leader wants to get renewals. It is nil
+	// until the leader names some.
 	followers atomic.Pointer[agentv1.Followers]
-	// follower is the stream for the renewals of the latest session, or nil. avoided has the addresses of the followers that have failed,
-	// each with the time of its next try. Only Run and the goroutine that sends renewals access the two fields.
+	// follower is the stream for the renewals of the latest session, or nil. avoided has the
+	// addresses of the followers that have failed, each with the time of its next try. Only Run and
+	// the goroutine that sends renewals access the two fields.
 	follower *follower
 	avoided  map[string]time.Time
 	// seed decides which follower this agent prefers.
 	seed maphash.Seed
-	// received has the data from the coordinator that the agent keeps from one session to the next. Run reads
-	// it, and only the receiving goroutine changes it.
+	// received has the data from the coordinator that the agent keeps from one session to the next.
+	// Run reads it, and only the receiving goroutine changes it.
 	received received
 
 	mu      sync.Mutex
@@ -240,19 +265,20 @@ func New(cfg Config, deps Deps) *Session {
 	return &Session{cfg: cfg, deps: deps, avoided: map[string]time.Time{}, seed: maphash.MakeSeed()}
 }
 
-// Up reports whether a session is open. If not, it also returns why the last session ended or could not be opened.
+// Up reports whether a session is open. If not, it also returns why the last session ended or could
+// not be opened.
 func (s *Session) Up() (bool, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.up, s.lastErr
 }
 
-// nodes estimates the number of nodes in the fleet. It uses s.spread, the period over which the agents spread their
-// reconnects, because that period grows with the fleet.
+// nodes estimates the number of nodes in the fleet. It uses s.spread, the period over which the
+// agents spread their reconnects, because that period grows with the fleet.
 func (s *Session) nodes() int { return int(time.Duration(s.spread.Load()) / locator.SpreadPerNode) }
 
-// nodesForSpares is like nodes, for Locator.KeepSpares. Renewals through followers need the spare connections of a large fleet, also if
-// the leader asks for them in a small one.
+// nodesForSpares is like nodes, for Locator.KeepSpares. Renewals through followers need the spare
+// connections of a large fleet, also if the leader asks for them in a small one.
 func (s *Session) nodesForSpares() int {
 	if len(s.followers.Load().GetAddresses()) > 0 {
 		return max(s.nodes(), locator.LargeFleet)
@@ -260,15 +286,17 @@ func (s *Session) nodesForSpares() int {
 	return s.nodes()
 }
 
-// responseTimeout returns how long the agent waits for the leader's response before it looks for another leader. It applies while the
-// agent opens a session. All other agents may be reconnecting to the same leader. So the timeout includes s.spread, the whole period
-// over which the agents spread their reconnects.
+// responseTimeout returns how long the agent waits for the leader's response before it looks for
+// another leader. It applies while the agent opens a session. All other agents may be reconnecting
+// to the same leader. So the timeout includes s.spread, the whole period over which the agents
+// spread their reconnects.
 func (s *Session) responseTimeout() time.Duration { return maxSilence + time.Duration(s.spread.Load()) }
 
-// renewalTimeout returns how long the agent waits for the response to a lease renewal before it looks for another leader. It
-// includes half of s.spread, the period over which the agents spread their reconnects. The reason is that a new leader waits
-// for the same time after the old leader stops responding, and then begins to serve. With a longer timeout, the agent would use
-// up its lease although the new leader is ready.
+// renewalTimeout returns how long the agent waits for the response to a lease renewal before it
+// looks for another leader. It includes half of s.spread, the period over which the agents spread
+// their reconnects. The reason is that a new leader waits for the same time after the old leader
+// stops responding, and then begins to serve. With a longer timeout, the agent would use up its
+// lease although the new leader is ready.
 func (s *Session) renewalTimeout() time.Duration {
 	return maxSilence + time.Duration(s.spread.Load())/2
 }
@@ -280,8 +308,8 @@ func (s *Session) setUp(up bool, err error) {
 	s.lastErr = err
 }
 
-// Run keeps a session open, reconnecting with back-off. When ctx ends, Run returns. If it is still connected, it first tells the
-// coordinator that the agent is stopping.
+// Run keeps a session open, reconnecting with back-off. When ctx ends, Run returns. If it is still
+// connected, it first tells the coordinator that the agent is stopping.
 func (s *Session) Run(ctx context.Context) error {
 	if s.cfg.Locator != nil {
 		var spares sync.WaitGroup
@@ -323,9 +351,10 @@ func (s *Session) Run(ctx context.Context) error {
 	}
 }
 
-// stagger returns a random delay before the agent reconnects. When the leader of a large fleet fails, all agents lose it at the same
-// moment, and must not all reconnect at once. Even the shortest delay is above zero, because the coordinators need their CPUs for the
-// election first. stagger returns 0 if the fleet is small, or if err does not mean that the leader is gone.
+// stagger returns a random delay before the agent reconnects. When the leader of a large fleet
+// fails, all agents lose it at the same moment, and must not all reconnect at once. Even the
+// shortest delay is above zero, because the coordinators need their CPUs for the election first.
+// stagger returns 0 if the fleet is small, or if err does not mean that the leader is gone.
 func (s *Session) stagger(err error) time.Duration {
 	if !leaderGone(err) || s.nodes() < locator.LargeFleet {
 		return 0
@@ -334,16 +363,19 @@ func (s *Session) stagger(err error) time.Duration {
 	return spread/4 + rand.N(spread)
 }
 
-// staggerSpread returns the length of the period in which the results of stagger lie. It is limited, so that none exceeds maxRetry.
+// staggerSpread returns the length of the period in which the results of stagger lie. It is
+// limited, so that none exceeds maxRetry.
 func (s *Session) staggerSpread() time.Duration {
 	return min(time.Duration(s.spread.Load()), maxRetry*4/5)
 }
 
-// yieldToFollower waits some more after the given stagger, if the agent has a follower. It returns false if ctx ends.
+// yieldToFollower waits some more after the given stagger, if the agent has a follower. It returns
+// false if ctx ends.
 //
-// A new leader gets all leases back in a few batches from its followers, unless a crowd of agents takes its CPUs. So the first agents of
-// the crowd wait for those batches. An agent whose lease is back has time, and spreads the crowd further. An agent whose
-// follower has not renewed the lease waits no longer than the longest stagger.
+// A new leader gets all leases back in a few batches from its followers, unless a crowd of agents
+// takes its CPUs. So the first agents of the crowd wait for those batches. An agent whose lease is
+// back has time, and spreads the crowd further. An agent whose follower has not renewed the lease
+// waits no longer than the longest stagger.
 func (s *Session) yieldToFollower(ctx context.Context, stagger time.Duration) bool {
 	f := s.follower
 	if f == nil || f.ctx.Err() != nil {
@@ -358,8 +390,9 @@ func (s *Session) yieldToFollower(ctx context.Context, stagger time.Duration) bo
 	return ctx.Err() == nil
 }
 
-// leaderGone reports whether err means that the connection to the leader has broken, or that this coordinator no longer leads. Such errors
-// have the code Unavailable. The leader also returns that code when it has sealed the node's lease (it refuses further renewals).
+// leaderGone reports whether err means that the connection to the leader has broken, or that this
+// coordinator no longer leads. Such errors have the code Unavailable. The leader also returns that
+// code when it has sealed the node's lease (it refuses further renewals).
 // leaderGone returns false for that error, because the leader still works.
 func leaderGone(err error) bool {
 	return status.Code(err) == codes.Unavailable && reason.Of(err) != reason.LeaseSealed
@@ -381,12 +414,13 @@ var (
 	errAddressLost = errors.New("this machine no longer has the node's address")
 )
 
-// runOnce opens one session and runs it until it ends. The first result reports whether the coordinator accepted the session.
+// runOnce opens one session and runs it until it ends. The first result reports whether the
+// coordinator accepted the session.
 func (s *Session) runOnce(ctx context.Context) (opened bool, err error) {
 	_, lastErr := s.Up()
 	if reason.Of(lastErr) == reason.Revoked {
-		// The node was deleted from the cluster, and the agent then drops its Services and routes. Forget their digests too, so
-		// that the next session receives all data again.
+		// The node was deleted from the cluster, and the agent then drops its Services and routes.
+		// Forget their digests too, so that the next session receives all data again.
 		s.received = received{}
 	}
 	conn, err := s.cfg.Dial(ctx, lastErr)
@@ -425,7 +459,8 @@ func (s *Session) runOnce(ctx context.Context) (opened bool, err error) {
 	}
 	// The agent never renews an older session after the Hello of a new one.
 	s.closeFollower()
-	// Lease.Hello is slow, because it syncs the new session number to the disk. So call it only after the connection has succeeded.
+	// Lease.Hello is slow, because it syncs the new session number to the disk. So call it only
+	// after the connection has succeeded.
 	number, err := s.deps.Lease.Hello()
 	if err != nil {
 		return false, fmt.Errorf("save the session number: %w", err)
@@ -463,9 +498,10 @@ func (s *Session) runOnce(ctx context.Context) (opened bool, err error) {
 	})
 	s.setStandbyImages(nil)
 	if welcome.GetAskLocalPods() {
-		// The coordinator was restored from a snapshot, and asks which pods still run here. Make this list only after Welcome, when
-		// the old coordinator is gone. An earlier list could include a pod that the old coordinator then moved to another node. That
-		// pod would run twice (docs/design/decisions/0029).
+		// The coordinator was restored from a snapshot, and asks which pods still run here. Make
+		// this list only after Welcome, when the old coordinator is gone. An earlier list could
+		// include a pod that the old coordinator then moved to another node. That pod would run
+		// twice (docs/design/decisions/0029).
 		pods := localPodsToProto(s.deps.Pods.LocalPods(ctx))
 		if err := o.send(&agentv1.ConnectRequest{Message: &agentv1.ConnectRequest_LocalPods{LocalPods: pods}}); err != nil {
 			return false, recvError(stream, err)
@@ -486,8 +522,9 @@ func (s *Session) runOnce(ctx context.Context) (opened bool, err error) {
 	return true, o.run(ctx, streamCtx, welcome, watchdog)
 }
 
-// release handles the connection of a session that has ended. Normally it returns the connection to the Locator for reuse, because the same
-// coordinator may lead again. It closes the connection if the coordinator refused its credentials, or if its local address is gone.
+// release handles the connection of a session that has ended. Normally it returns the connection to
+// the Locator for reuse, because the same coordinator may lead again. It closes the connection if
+// the coordinator refused its credentials, or if its local address is gone.
 func (s *Session) release(conn locator.Conn, cause error) {
 	refused := status.Code(cause) == codes.Unauthenticated || status.Code(cause) == codes.PermissionDenied
 	if s.cfg.Locator == nil || refused || errors.Is(cause, errAddressLost) {
@@ -514,7 +551,8 @@ func localPodsToProto(all []spec.LocalPod) *agentv1.LocalPods {
 	return pb
 }
 
-// recvError returns the real cause of a failed Send. gRPC returns io.EOF from Send and the cause from Recv.
+// recvError returns the real cause of a failed Send. gRPC returns io.EOF from Send and the cause
+// from Recv.
 func recvError(stream agentv1.AgentService_ConnectClient, err error) error {
 	if !errors.Is(err, io.EOF) {
 		return err
@@ -531,7 +569,8 @@ type connection struct {
 	stream agentv1.AgentService_ConnectClient
 	cancel context.CancelFunc
 	search *leaderSearch
-	// endTurn tells the leader that this agent has finished its full sync, so that the next agent can begin. See Session.resume.
+	// endTurn tells the leader that this agent has finished its full sync, so that the next agent
+	// can begin. See Session.resume.
 	endTurn context.CancelFunc
 
 	// sending is a lock for stream.Send, which is not safe for concurrent use.
@@ -539,17 +578,18 @@ type connection struct {
 	// sendingResults is held while probe results are sent, so that the verdicts arrive in order.
 	sendingResults sync.Mutex
 
-	// assigned is notified when assignments arrive. It triggers an immediate lease renewal, because a new pod that needs the lease
-	// (a fenced pod) can start only after a renewal.
+	// assigned is notified when assignments arrive. It triggers an immediate lease renewal, because
+	// a new pod that needs the lease (a fenced pod) can start only after a renewal.
 	assigned chan struct{}
 
 	mu sync.Mutex
 	// synced is true once the complete list of assignments has arrived in this session.
 	synced  bool
 	handles map[spec.ProbeID]uint32
-	// storedStatuses has the digests of the pod statuses that the coordinator had when the session began, by pod UID. storedVerdicts has
-	// the same for probe verdicts, by the probe's number in handles. The agent uses each digest once, to check whether its first report
-	// about the pod or probe contains anything new.
+	// storedStatuses has the digests of the pod statuses that the coordinator had when the session
+	// began, by pod UID. storedVerdicts has the same for probe verdicts, by the probe's number in
+	// handles. The agent uses each digest once, to check whether its first report about the pod or
+	// probe contains anything new.
 	storedStatuses map[string]uint64
 	storedVerdicts map[uint32]uint64
 }
@@ -560,7 +600,8 @@ func (o *connection) send(m *agentv1.ConnectRequest) error {
 	return o.stream.Send(m)
 }
 
-// push sends a message. If the stream is broken, push waits until the receiving goroutine has read the real error and ended the session.
+// push sends a message. If the stream is broken, push waits until the receiving goroutine has read
+// the real error and ended the session.
 func (o *connection) push(ctx context.Context, m *agentv1.ConnectRequest) error {
 	if o.send(m) == nil {
 		return nil
@@ -591,8 +632,9 @@ func (o *connection) run(ctx, streamCtx context.Context, welcome *agentv1.Welcom
 		}
 		o.endTurn()
 		g.Go(func() error { return o.report(gctx, g) })
-		// Reopen asks for a new session, which a pod needs to restart after its lease has expired. Read Reopen only after the full
-		// sync, because the full sync clears any request from before this session.
+		// Reopen asks for a new session, which a pod needs to restart after its lease has expired.
+		// Read Reopen only after the full sync, because the full sync clears any request from
+		// before this session.
 		select {
 		case <-gctx.Done():
 			return gctx.Err()
@@ -605,7 +647,8 @@ func (o *connection) run(ctx, streamCtx context.Context, welcome *agentv1.Welcom
 	return g.Wait()
 }
 
-// bye tells the coordinator that the agent is stopping and expects to restart soon. It waits up to 1.5 s for the message to be delivered.
+// bye tells the coordinator that the agent is stopping and expects to restart soon. It waits up to
+// 1.5 s for the message to be delivered.
 func (o *connection) bye() {
 	done := make(chan struct{})
 	go func() {

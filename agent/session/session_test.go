@@ -58,11 +58,13 @@ type world struct {
 	t *testing.T
 	s *Session
 
-	// opening handles each Hello. If it is nil, the coordinator sends Welcome and an empty list of assignments.
+	// opening handles each Hello. If it is nil, the coordinator sends Welcome and an empty list of
+	// assignments.
 	opening func(l *link) error
 	// resuming serves ResumeLease. If it is nil, the coordinator is of a build without that call.
 	resuming func(agentv1.AgentService_ResumeLeaseServer) error
-	// silent keeps the coordinator from acknowledging renewals. successor is the term that the coordinator "other" leads, or nil.
+	// silent keeps the coordinator from acknowledging renewals. successor is the term that the
+	// coordinator "other" leads, or nil.
 	silent    atomic.Bool
 	successor atomic.Pointer[string]
 	// followers has the coordinators that the leader names for renewals, or is nil.
@@ -134,7 +136,8 @@ func (w *world) Sent(session int64, n uint64) {
 
 func (w *world) Longest() time.Duration { return 7 * time.Second }
 
-// lease is a fake Lease. It needs its own type, because the interfaces Lease and Pods have different methods named Acked.
+// lease is a fake Lease. It needs its own type, because the interfaces Lease and Pods have
+// different methods named Acked.
 type lease struct{ *world }
 
 func (l lease) Acked(session int64, n uint64, ttl time.Duration) {
@@ -552,7 +555,8 @@ func TestSessionSendsHelloThenAllStatuses(t *testing.T) {
 		if len(messages) != 1 || !messages[0].GetStatuses().GetComplete() || messages[0].GetStatuses().GetStatuses()[0].GetUid() != "u1" {
 			t.Errorf("sent %v, want the statuses of all local pods", messages)
 		}
-		// When the agent reconnects, its Hello message repeats the value of Welcome.generation from the previous session.
+		// When the agent reconnects, its Hello message repeats the value of Welcome.generation from
+		// the previous session.
 		l.ended <- status.Error(codes.Unavailable, "restart")
 		time.Sleep(time.Second)
 		if h := w.link(2).hello; h.GetGeneration() != 4 || h.GetSession() != 2 {
@@ -703,7 +707,8 @@ func TestShortSessionsBackOff(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			withSession(t, func(w *world) { w.opening = opening }, func(w *world) {
 				time.Sleep(time.Minute)
-				// The agent waits a random time before it reconnects. The maximum wait starts at 0.1 s and doubles up to 5 s.
+				// The agent waits a random time before it reconnects. The maximum wait starts at
+				// 0.1 s and doubles up to 5 s.
 				// That gives about 31 sessions in a minute.
 				if n := w.sessionCount(); n < 10 || n > 100 {
 					t.Errorf("%d sessions in a minute", n)
@@ -713,7 +718,8 @@ func TestShortSessionsBackOff(t *testing.T) {
 	}
 }
 
-// outage ends the first session, and refuses all connections for a minute. It returns the pauses between the attempts to connect.
+// outage ends the first session, and refuses all connections for a minute. It returns the pauses
+// between the attempts to connect.
 func (w *world) outage() (pauses []time.Duration) {
 	l := w.link(1)
 	w.mu.Lock()
@@ -771,7 +777,8 @@ func TestSessionWithASilentLeaderEndsOnlyWhenAnotherLeads(t *testing.T) {
 }
 
 func TestAgentOfALargeFleetLeavesASilentLeaderAsSoonAsASuccessorCanServe(t *testing.T) {
-	// An election takes less than 750 ms. The successor then waits 0.25 ms per node for the old leader.
+	// An election takes less than 750 ms. The successor then waits 0.25 ms per node for the old
+	// leader.
 	for nodes, want := range map[int]time.Duration{3000: 1500 * time.Millisecond, 5000: 2 * time.Second} {
 		withSession(t, func(w *world) {
 			w.opening = func(l *link) error {

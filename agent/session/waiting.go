@@ -8,10 +8,12 @@ import (
 	"github.com/musterhq/muster/internal/model/wire"
 )
 
-// waitingReport reports the probe verdicts on one ResumeLease stream, so that they don't wait for the agent's turn.
+// waitingReport reports the probe verdicts on one ResumeLease stream, so that they don't wait for
+// the agent's turn.
 //
-// A new leader has most verdicts from the store. So the agent sends only digests, until the leader has compared them. It then sends the
-// states that differ, and each later change. An older leader ignores the digests, and gets all verdicts in the next session.
+// A new leader has most verdicts from the store. So the agent sends only digests, until the leader
+// has compared them. It then sends the states that differ, and each later change. An older leader
+// ignores the digests, and gets all verdicts in the next session.
 type waitingReport struct {
 	results *Results
 	probes  Probes
@@ -24,7 +26,8 @@ type waitingReport struct {
 	// differing has the probes whose states the leader lacks, until next has queued them.
 	differing map[spec.ProbeID]bool
 
-	// These fields describe the last request. digests has the probe of each digest, and taken has the states from the queue.
+	// These fields describe the last request. digests has the probe of each digest, and taken has
+	// the states from the queue.
 	digests map[uint64]spec.ProbeID
 	taken   []spec.ProbeState
 	more    bool
@@ -73,7 +76,8 @@ func (w *waitingReport) nextChanges() *agentv1.VerdictReport {
 	return report
 }
 
-// answered handles the leader's receipt for the last request. It is nil if the leader has not accepted a report, or has not responded.
+// answered handles the leader's receipt for the last request. It is nil if the leader has not
+// accepted a report, or has not responded.
 func (w *waitingReport) answered(receipt *agentv1.VerdictReceipt) {
 	switch {
 	case receipt == nil:

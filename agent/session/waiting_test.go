@@ -19,7 +19,8 @@ type newLeader struct {
 	requests chan *agentv1.ResumeLeaseRequest
 }
 
-// withNewLeader runs a test from the moment at which the agent loses its leader. The agent has the pod "a" with epoch 3, and these states.
+// withNewLeader runs a test from the moment at which the agent loses its leader. The agent has the
+// pod "a" with epoch 3, and these states.
 // The function receipt answers each report.
 func withNewLeader(
 	t *testing.T, states []spec.ProbeState, receipt func(*agentv1.VerdictReport) *agentv1.VerdictReceipt, test func(*world, *newLeader),
@@ -54,7 +55,8 @@ func withNewLeader(
 	})
 }
 
-// sessionVerdicts gives the agent its turn, and returns the verdicts that its new session begins with.
+// sessionVerdicts gives the agent its turn, and returns the verdicts that its new session begins
+// with.
 func (l *newLeader) sessionVerdicts(w *world) (verdicts []musterv1.ProbeResult) {
 	l.turn.Store(true)
 	time.Sleep(2 * renewEvery)

@@ -9,12 +9,14 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// syscallList is a list of system calls that is prepared before a fork and executed in the child. Some calls work only in a
-// process with a single thread, such as those that join a user namespace or drop the privileges of the whole process. A Go
-// program has a single thread only after a fork, and syscall.ForkExec has no hook for making calls at that point.
+// syscallList is a list of system calls that is prepared before a fork and executed in the child.
+// Some calls work only in a process with a single thread, such as those that join a user namespace
+// or drop the privileges of the whole process. A Go program has a single thread only after a fork,
+// and syscall.ForkExec has no hook for making calls at that point.
 type syscallList struct {
 	calls []plannedSyscall
-	// memory keeps the pointer arguments of the system calls alive. Their data stays on the heap, where it is neither freed nor moved.
+	// memory keeps the pointer arguments of the system calls alive. Their data stays on the heap,
+	// where it is neither freed nor moved.
 	memory []unsafe.Pointer
 }
 
@@ -40,7 +42,8 @@ type signalAction struct {
 // ignoreHandler is SIG_IGN.
 const ignoreHandler = 1
 
-// add appends a system call. op describes it in error messages. Each argument must be an int, a string or an unsafe.Pointer.
+// add appends a system call. op describes it in error messages. Each argument must be an int, a
+// string or an unsafe.Pointer.
 func (c *syscallList) add(op string, trap uintptr, args ...any) {
 	call := plannedSyscall{op: op, trap: trap}
 	for i, arg := range args {
@@ -69,8 +72,9 @@ func (c *syscallList) blockSignals(set uint64) {
 	c.add("set the signal mask", unix.SYS_RT_SIGPROCMASK, unix.SIG_SETMASK, unsafe.Pointer(&set), 0, signalSetSize)
 }
 
-// resetSignals adds the system calls that restore the default action of all signals. This is necessary for two reasons. Go's signal
-// handlers can't run after a fork, and a container must not start with an ignored signal.
+// resetSignals adds the system calls that restore the default action of all signals. This is
+// necessary for two reasons. Go's signal handlers can't run after a fork, and a container must not
+// start with an ignored signal.
 func (c *syscallList) resetSignals() {
 	defaultAction := unsafe.Pointer(new(signalAction))
 	for s := syscall.Signal(1); s <= 8*signalSetSize; s++ {
@@ -80,7 +84,8 @@ func (c *syscallList) resetSignals() {
 	}
 }
 
-// closeOthers adds the calls that close all file descriptors, except for the standard streams and the given descriptors.
+// closeOthers adds the calls that close all file descriptors, except for the standard streams and
+// the given descriptors.
 func (c *syscallList) closeOthers(keep ...int) {
 	slices.Sort(keep)
 	next := unix.Stderr + 1

@@ -13,7 +13,8 @@ import (
 // CgroupDir is the path at which a container that runs from an image sees its own cgroups.
 const CgroupDir = "/sys/fs/cgroup"
 
-// joinCgroups prepares the system calls that move a forked process into the container's cgroups. It appends them to the given list.
+// joinCgroups prepares the system calls that move a forked process into the container's cgroups. It
+// appends them to the given list.
 func (c *initConfig) joinCgroups(child *syscallList) error {
 	for _, f := range c.Cgroups {
 		fd, err := unix.Open(f, unix.O_WRONLY|unix.O_CLOEXEC, 0)

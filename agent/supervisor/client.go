@@ -13,8 +13,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Client sends requests to the supervisor of one pod. Each call opens a new connection and honors its context, so a suspended
-// supervisor cannot block the caller indefinitely.
+// Client sends requests to the supervisor of one pod. Each call opens a new connection and honors
+// its context, so a suspended supervisor cannot block the caller indefinitely.
 type Client struct {
 	// Dir is the pod's directory. The path may be of any length.
 	Dir string
@@ -23,8 +23,9 @@ type Client struct {
 // ErrVersion means that the supervisor is too old or too new for this build.
 var ErrVersion = errors.New("supervisor's protocol version is not supported by this agent")
 
-// Dial connects to the Unix socket with the given name in the directory dir. It addresses the socket through /proc/self/fd,
-// because the full path may exceed the 107 bytes that fit in sun_path.
+// Dial connects to the Unix socket with the given name in the directory dir. It addresses the
+// socket through /proc/self/fd, because the full path may exceed the 107 bytes that fit in
+// sun_path.
 func Dial(ctx context.Context, dir, name string) (*net.UnixConn, error) {
 	fd, err := unix.Open(dir, unix.O_PATH|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
 	if err != nil {
@@ -49,7 +50,8 @@ func (c *Client) call(ctx context.Context, kind byte, req []byte) (frame, error)
 	return roundTrip(ctx, conn, conn, kind, req)
 }
 
-// roundTrip sends a request and reads the response. If ctx is cancelled, the connection becomes unusable.
+// roundTrip sends a request and reads the response. If ctx is cancelled, the connection becomes
+// unusable.
 func roundTrip(ctx context.Context, conn net.Conn, in io.Reader, kind byte, req []byte) (frame, error) {
 	if len(req) > MaxFrame {
 		return frame{}, newError(CodeCannotStart, "command and environment take more than "+strconv.Itoa(MaxFrame)+" bytes")
@@ -62,8 +64,8 @@ func roundTrip(ctx context.Context, conn net.Conn, in io.Reader, kind byte, req 
 	return readResponse(ctx, conn, in)
 }
 
-// contextErrorOr returns the error of ctx if ctx is done, and err otherwise. A cancelled request fails with an I/O timeout, but the
-// caller needs the real cause.
+// contextErrorOr returns the error of ctx if ctx is done, and err otherwise. A cancelled request
+// fails with an I/O timeout, but the caller needs the real cause.
 func contextErrorOr(ctx context.Context, err error) error {
 	if ctx.Err() != nil {
 		return ctx.Err()
@@ -71,8 +73,8 @@ func contextErrorOr(ctx context.Context, err error) error {
 	return err
 }
 
-// readResponse reads one response. If the response reports a failure, it returns an *Error. If ctx is cancelled, the connection
-// becomes unusable.
+// readResponse reads one response. If the response reports a failure, it returns an *Error. If ctx
+// is cancelled, the connection becomes unusable.
 func readResponse(ctx context.Context, conn net.Conn, in io.Reader) (frame, error) {
 	stop := context.AfterFunc(ctx, func() { conn.SetDeadline(time.Unix(1, 0)) })
 	defer stop()
@@ -103,8 +105,8 @@ func (c *Client) State(ctx context.Context) (State, error) {
 	return st, err
 }
 
-// Start starts a new instance of a container and waits until its command is running. It fails with CodeCannotStart if the command
-// cannot be executed.
+// Start starts a new instance of a container and waits until its command is running. It fails with
+// CodeCannotStart if the command cannot be executed.
 func (c *Client) Start(ctx context.Context, cfg StartConfig) (ContainerRecord, error) {
 	f, err := c.call(ctx, reqStart, marshal(&cfg))
 	if err != nil {
@@ -115,8 +117,9 @@ func (c *Client) Start(ctx context.Context, cfg StartConfig) (ContainerRecord, e
 	return rec, err
 }
 
-// Stop sends the stop signal to an instance, and kills the instance if it still runs after the grace period. It waits until all
-// processes of the instance have exited. If ctx is cancelled, the supervisor still completes the stop.
+// Stop sends the stop signal to an instance, and kills the instance if it still runs after the
+// grace period. It waits until all processes of the instance have exited. If ctx is cancelled, the
+// supervisor still completes the stop.
 func (c *Client) Stop(ctx context.Context, name, instance string, grace time.Duration) error {
 	_, err := c.call(ctx, reqStop, marshal(&instanceRequest{name, instance, grace}))
 	return err
@@ -128,8 +131,9 @@ func (c *Client) Remove(ctx context.Context) error {
 	return err
 }
 
-// Watch calls the callback with the pod's current state, and again after every change. It returns when ctx is done or the
-// connection closes. Like all requests, it fails with ErrVersion if the supervisor's version is not supported.
+// Watch calls the callback with the pod's current state, and again after every change. It returns
+// when ctx is done or the connection closes. Like all requests, it fails with ErrVersion if the
+// supervisor's version is not supported.
 func (c *Client) Watch(ctx context.Context, changed func(State)) error {
 	conn, err := Dial(ctx, c.Dir, SocketFile)
 	if err != nil {
@@ -148,7 +152,8 @@ func (c *Client) Watch(ctx context.Context, changed func(State)) error {
 	return err
 }
 
-// ExecConn runs commands in one container instance, one at a time. It is not safe for concurrent use.
+// ExecConn runs commands in one container instance, one at a time. It is not safe for concurrent
+// use.
 type ExecConn struct {
 	conn *net.UnixConn
 	in   *bufio.Reader
@@ -167,7 +172,8 @@ func (c *Client) Attach(ctx context.Context, name, instance string) (*ExecConn, 
 	return &ExecConn{conn, bufio.NewReaderSize(conn, 1024)}, nil
 }
 
-// Exec runs a command and waits for it to exit. If it returns an error that is not of type *Error, the caller must close the connection.
+// Exec runs a command and waits for it to exit. If it returns an error that is not of type *Error,
+// the caller must close the connection.
 func (e *ExecConn) Exec(ctx context.Context, req ExecRequest) (ExecReply, error) {
 	f, err := roundTrip(ctx, e.conn, e.in, reqExec, marshal(&req))
 	if err != nil {
@@ -180,8 +186,9 @@ func (e *ExecConn) Exec(ctx context.Context, req ExecRequest) (ExecReply, error)
 
 // Close closes the connection, which kills the command if it is still running.
 func (e *ExecConn) Close() error {
-	// The supervisor must see the end of the connection before the command's terminal hangs up. Close alone does not guarantee this order,
-	// because a forked child of this process may still have a copy of the descriptor. CloseWrite ends the connection for all copies.
+	// The supervisor must see the end of the connection before the command's terminal hangs up.
+	// Close alone does not guarantee this order, because a forked child of this process may still
+	// have a copy of the descriptor. CloseWrite ends the connection for all copies.
 	_ = e.conn.CloseWrite()
 	return e.conn.Close()
 }

@@ -5,16 +5,18 @@ import (
 	"time"
 )
 
-// message is a value that the supervisor's protocol can carry. It is encoded as a sequence of fields. Each field consists of a
-// tag byte, a uvarint length, and the value. Integers are encoded as varints. A slice is encoded as one field per element, all
-// with the same tag. Zero values are omitted, except in slices.
+// message is a value that the supervisor's protocol can carry. It is encoded as a sequence of
+// fields. Each field consists of a tag byte, a uvarint length, and the value. Integers are encoded
+// as varints. A slice is encoded as one field per element, all with the same tag. Zero values are
+// omitted, except in slices.
 type message interface {
-	// fields returns pointers to the message's fields, indexed by tag. Tags start at 1 and must never change or be reused.
+	// fields returns pointers to the message's fields, indexed by tag. Tags start at 1 and must
+	// never change or be reused.
 	fields() []any
 }
 
-// optionalID is a user or group ID, or -1 if the ID is not set. It is encoded as ID+1, so that an omitted field is decoded as -1
-// and not as 0 (root).
+// optionalID is a user or group ID, or -1 if the ID is not set. It is encoded as ID+1, so that an
+// omitted field is decoded as -1 and not as 0 (root).
 type optionalID int
 
 // marshal encodes m. It panics if a field has an unsupported type.
@@ -96,7 +98,8 @@ func appendInt(b []byte, tag byte, value int64) []byte {
 	return appendBytes(b, tag, binary.AppendVarint(buf[:0], value))
 }
 
-// unmarshal decodes b into the empty message m, and skips unknown tags. The byte slices in m share their memory with b.
+// unmarshal decodes b into the empty message m, and skips unknown tags. The byte slices in m share
+// their memory with b.
 func unmarshal(b []byte, m message) error {
 	fields := m.fields()
 	for _, field := range fields {

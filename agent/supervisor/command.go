@@ -20,17 +20,21 @@ type command struct {
 	dir       string
 	// tty makes stdin the controlling terminal.
 	tty bool
-	// timerSlack is how long the kernel may delay the command's timers, in nanoseconds (PR_SET_TIMERSLACK).
+	// timerSlack is how long the kernel may delay the command's timers, in nanoseconds
+	// (PR_SET_TIMERSLACK).
 	timerSlack int
 }
 
-// commandHeader is the start of the file that passes a command to a child of the init process. Three lists of pointers follow the
-// header, and each list ends with 0. The strings come last. In the file, a pointer is stored as an offset from the file's start.
+// commandHeader is the start of the file that passes a command to a child of the init process.
+// Three lists of pointers follow the header, and each list ends with 0. The strings come last. In
+// the file, a pointer is stored as an offset from the file's start.
 type commandHeader struct {
 	tty, timerSlack uintptr
-	// strings is the offset of the first string. Every word between the field dir and this offset is a pointer.
+	// strings is the offset of the first string. Every word between the field dir and this offset
+	// is a pointer.
 	strings uintptr
-	// dir points to the path of the working directory. argv points to the list of arguments, and env to the list of environment variables.
+	// dir points to the path of the working directory. argv points to the list of arguments, and
+	// env to the list of environment variables.
 	// files points to the list of paths at which to look for the program, in order.
 	dir, argv, env, files uintptr
 }
@@ -65,7 +69,8 @@ func (c *command) file() (int, error) {
 	return memoryFile(slices.Concat(bytesOf(&h), unsafe.Slice((*byte)(unsafe.Pointer(&lists[0])), h.strings-head), text))
 }
 
-// searchPath returns the candidate files for the command, in PATH order. The kernel resolves relative paths against c.dir.
+// searchPath returns the candidate files for the command, in PATH order. The kernel resolves
+// relative paths against c.dir.
 func (c *command) searchPath() (files []string) {
 	if strings.Contains(c.argv[0], "/") {
 		return c.argv[:1]
@@ -97,9 +102,10 @@ func (c *command) startError(p *controlPacket) error {
 	return newError(CodeCannotStart, "exec "+strconv.Quote(c.argv[0])+": "+errno.Error())
 }
 
-// execute replaces the calling process with the command in the given file, and never returns. It first sends the packet ctlMain to the
-// socket, which gives the supervisor the command's PID. If the command can't start, it also sends the cause and exits. If the supervisor
-// has closed the socket, the command does not start. See init.go for the rules of nosplit functions.
+// execute replaces the calling process with the command in the given file, and never returns. It
+// first sends the packet ctlMain to the socket, which gives the supervisor the command's PID. If
+// the command can't start, it also sends the cause and exits. If the supervisor has closed the
+// socket, the command does not start. See init.go for the rules of nosplit functions.
 //
 //go:nosplit
 //go:norace
@@ -120,8 +126,9 @@ func (s *initState) execute(file, socket uintptr) {
 		s.check(socket, ctlBadCommand, errno)
 	}
 	_, errno = raw(unix.SYS_CHDIR, c.dir, 0, 0, 0, 0)
-	// The container's user may lack the permission to enter the working directory (EACCES). Ignore that error if tryWorkingDir has already
-	// entered the directory as the root user. The current directory shows whether it has: after a success, the current directory is not "/".
+	// The container's user may lack the permission to enter the working directory (EACCES). Ignore
+	// that error if tryWorkingDir has already entered the directory as the root user. The current
+	// directory shows whether it has: after a success, the current directory is not "/".
 	if errno != unix.EACCES || inRoot() {
 		s.check(socket, ctlBadDir, errno)
 	}
@@ -148,7 +155,8 @@ func (s *initState) execute(file, socket uintptr) {
 	s.check(socket, ctlBadCommand, cause)
 }
 
-// inRoot reports whether the working directory is "/". It calls getcwd(2) with a buffer that is too small for any other path.
+// inRoot reports whether the working directory is "/". It calls getcwd(2) with a buffer that is too
+// small for any other path.
 //
 //go:nosplit
 //go:norace
@@ -161,7 +169,8 @@ func inRoot() bool {
 // atCWD is AT_FDCWD as an argument of a system call.
 const atCWD = ^uintptr(-unix.AT_FDCWD - 1)
 
-// check does nothing if errno is 0. Otherwise it sends errno to the socket, in a packet of the given kind, and exits the process.
+// check does nothing if errno is 0. Otherwise it sends errno to the socket, in a packet of the
+// given kind, and exits the process.
 //
 //go:nosplit
 //go:norace
@@ -172,8 +181,9 @@ func (s *initState) check(socket uintptr, kind byte, errno syscall.Errno) {
 	}
 }
 
-// exitUnusable handles a command whose file exists, but can't be executed in this container. It prints the cause and exits with 1. The
-// supervisor then sees a command that started and failed, and not a start error. runc 1.1 behaves in the same way.
+// exitUnusable handles a command whose file exists, but can't be executed in this container. It
+// prints the cause and exits with 1. The supervisor then sees a command that started and failed,
+// and not a start error. runc 1.1 behaves in the same way.
 //
 //go:nosplit
 //go:norace

@@ -10,9 +10,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// These are the packet types of a container's control socket, and of the socket of each exec. The type is the packet's first byte. The
-// sockets connect the supervisor with the container's helper processes (see doc.go). These processes run as the container's user, so the
-// supervisor does not trust their packets.
+// These are the packet types of a container's control socket, and of the socket of each exec. The
+// type is the packet's first byte. The sockets connect the supervisor with the container's helper
+// processes (see doc.go). These processes run as the container's user, so the supervisor does not
+// trust their packets.
 const (
 	ctlForked     = 'F' // from the init process: it has started and now waits for ctlGo
 	ctlGo         = 'G' // to the init process: start the container's command
@@ -34,11 +35,12 @@ type resultPacket struct {
 	usage syscall.Rusage
 }
 
-// execFiles lists the descriptors of a ctlExec packet in order. stdin is optional, and defaults to /dev/null.
+// execFiles lists the descriptors of a ctlExec packet in order. stdin is optional, and defaults to
+// /dev/null.
 type execFiles struct{ socket, command, stdout, stderr, stdin int32 }
 
-// The supervisor passes these file descriptors to the setup process of a container. That process forks the container's init process,
-// which keeps initCtlFD open.
+// The supervisor passes these file descriptors to the setup process of a container. That process
+// forks the container's init process, which keeps initCtlFD open.
 const (
 	initCtlFD = 3 + iota
 	initConfFD
@@ -57,8 +59,9 @@ type initConfig struct {
 	pids          pidNamespace
 	hostname      string
 	workDir, temp string
-	// timerSlack is how long the kernel may delay the timers of the container's commands, in nanoseconds. The field does not apply to the
-	// container's init process, which uses the constant TimerSlack.
+	// timerSlack is how long the kernel may delay the timers of the container's commands, in
+	// nanoseconds. The field does not apply to the container's init process, which uses the
+	// constant TimerSlack.
 	timerSlack int
 }
 
@@ -107,8 +110,8 @@ func sendControl(kind byte, text string) {
 	unix.Send(initCtlFD, append([]byte{kind}, text...), unix.MSG_NOSIGNAL)
 }
 
-// controlPair returns a pair of connected sockets. The first one is for the supervisor. On that socket, the kernel adds the sender's PID
-// to each packet.
+// controlPair returns a pair of connected sockets. The first one is for the supervisor. On that
+// socket, the kernel adds the sender's PID to each packet.
 func controlPair() ([2]int, error) {
 	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_SEQPACKET|unix.SOCK_CLOEXEC, 0)
 	if err == nil {
@@ -137,13 +140,16 @@ func (p *controlPacket) exitStatus() exitStatus {
 	return statusOf(syscall.WaitStatus(r.value), &r.usage)
 }
 
-// readControl reads one packet into buf. It fails with EAGAIN if none has arrived, and with io.EOF once the other end is closed.
+// readControl reads one packet into buf. It fails with EAGAIN if none has arrived, and with io.EOF
+// once the other end is closed.
 func readControl(fd int, buf []byte) (p controlPacket, err error) {
-	// The supervisor must not receive file descriptors from a container, because even closing one could block. This buffer has room only
-	// for the sender's credentials, so the kernel drops any descriptor that comes with the packet.
+	// The supervisor must not receive file descriptors from a container, because even closing one
+	// could block. This buffer has room only for the sender's credentials, so the kernel drops any
+	// descriptor that comes with the packet.
 	var oob [unix.SizeofCmsghdr + unix.SizeofUcred]byte
 	var n, oobn int
-	// ECONNRESET means that the peer exited before it had read all our packets. Retry, because the peer's own packets can still be read.
+	// ECONNRESET means that the peer exited before it had read all our packets. Retry, because the
+	// peer's own packets can still be read.
 	for err = unix.ECONNRESET; errors.Is(err, unix.ECONNRESET) || errors.Is(err, unix.EINTR); {
 		n, oobn, _, _, err = syscall.Recvmsg(fd, buf, oob[:], unix.MSG_DONTWAIT)
 	}

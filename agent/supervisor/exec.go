@@ -17,26 +17,29 @@ import (
 	"github.com/musterhq/muster/internal/sys/proc"
 )
 
-// An exec is a probe, a hook or "muster exec". The supervisor serves the request, and the container's init process forks the
-// command. That process already has the container's namespaces, limits and privileges, so an exec costs only a fork, or two
-// with a reaper.
+// An exec is a probe, a hook or "muster exec". The supervisor serves the request, and the
+// container's init process forks the command. That process already has the container's namespaces,
+// limits and privileges, so an exec costs only a fork, or two with a reaper.
 
 const (
-	// maxExecs limits the concurrent exec connections of one container. Further connections are refused.
+	// maxExecs limits the concurrent exec connections of one container. Further connections are
+	// refused.
 	maxExecs = 64
-	// maxDrains limits how many output pipes of finished execs stay open in one container. Such a pipe stays open while a background job of
-	// the exec can still write to it (see instance.release). Further pipes are closed.
+	// maxDrains limits how many output pipes of finished execs stay open in one container. Such a
+	// pipe stays open while a background job of the exec can still write to it (see
+	// instance.release). Further pipes are closed.
 	maxDrains = 2 * maxExecs
 )
 
-// envExec is the environment variable that marks an exec command and its descendants, so that all of them can be found and killed.
+// envExec is the environment variable that marks an exec command and its descendants, so that all
+// of them can be found and killed.
 const envExec = "MUSTER_EXEC"
 
 // execSeq numbers the execs of this supervisor.
 var execSeq atomic.Int64
 
-// serveExecs handles the ExecRequests on one connection from the agent, one at a time. If the connection closes, the running
-// command is killed.
+// serveExecs handles the ExecRequests on one connection from the agent, one at a time. If the
+// connection closes, the running command is killed.
 func (in *instance) serveExecs(conn *os.File) {
 	raw, err := conn.SyscallConn()
 	var fd int
@@ -73,11 +76,12 @@ func (in *instance) serveExecs(conn *os.File) {
 	}
 }
 
-// outputPollDelay is how long to wait for a command to exit before also watching its output pipes. Most probes exit sooner, and
-// so need only one poll call.
+// outputPollDelay is how long to wait for a command to exit before also watching its output pipes.
+// Most probes exit sooner, and so need only one poll call.
 const outputPollDelay = 20 * time.Millisecond
 
-// exec runs a command and captures its output. It returns when the command exits, even if a child process keeps the pipes open.
+// exec runs a command and captures its output. It returns when the command exits, even if a child
+// process keeps the pipes open.
 func (in *instance) exec(req *ExecRequest, conn int) (ExecReply, error) {
 	var out, errs capture
 	for _, c := range []*capture{&out, &errs} {
@@ -98,8 +102,8 @@ func (in *instance) exec(req *ExecRequest, conn int) (ExecReply, error) {
 		return ExecReply{}, err
 	}
 	reply, err := run.wait(&out, &errs)
-	// When a container ends, its execs are killed too. Report that the container has ended, so that the
-	// killed exec does not count as a failed probe.
+	// When a container ends, its execs are killed too. Report that the container has ended, so that
+	// the killed exec does not count as a failed probe.
 	if reply.ExitCode == 128+int32(unix.SIGKILL) && in.mainHasExited() {
 		return ExecReply{}, in.errEnded()
 	}
@@ -107,19 +111,21 @@ func (in *instance) exec(req *ExecRequest, conn int) (ExecReply, error) {
 	return reply, err
 }
 
-// mainHasExited reports whether the main process has started to exit. It checks /proc, because the init process reports the exit of the
-// main process only after the exits of all execs.
+// mainHasExited reports whether the main process has started to exit. It checks /proc, because the
+// init process reports the exit of the main process only after the exits of all execs.
 func (in *instance) mainHasExited() bool {
 	in.pod.mu.Lock()
 	pid := in.main
 	in.pod.mu.Unlock()
-	// Read the link cwd and not the file cmdline, because reading cmdline can block on the process's memory.
+	// Read the link cwd and not the file cmdline, because reading cmdline can block on the
+	// process's memory.
 	_, err := os.Readlink("/proc/" + strconv.Itoa(pid) + "/cwd")
 	return errors.Is(err, os.ErrNotExist)
 }
 
-// release closes an output pipe of a command that has exited. A background job of the command may still write to the pipe, and would die
-// of SIGPIPE if the pipe were closed. In that case, a goroutine discards the job's output, and closes the pipe when the job ends.
+// release closes an output pipe of a command that has exited. A background job of the command may
+// still write to the pipe, and would die of SIGPIPE if the pipe were closed. In that case, a
+// goroutine discards the job's output, and closes the pipe when the job ends.
 func (in *instance) release(c *capture) {
 	unix.Close(c.w)
 	if c.ended {
@@ -143,8 +149,8 @@ func (in *instance) release(c *capture) {
 	}()
 }
 
-// throttleDiscard records that size bytes of output were read and discarded. It sleeps if the pod has exceeded its rate limit for
-// discarded output (see DiscardFactor).
+// throttleDiscard records that size bytes of output were read and discarded. It sleeps if the pod
+// has exceeded its rate limit for discarded output (see DiscardFactor).
 func (p *pod) throttleDiscard(size int) {
 	p.mu.Lock()
 	pause := p.discards.charge(time.Now(), max(readCost, size/DiscardFactor))
@@ -162,14 +168,16 @@ type execProcess struct {
 	conn    int // the command is killed if this connection closes
 	timeout time.Duration
 	start   time.Time
-	// pid and reaper are the PIDs of the command and of its reaper. Each is 0 until read has seen that process start.
+	// pid and reaper are the PIDs of the command and of its reaper. Each is 0 until read has seen
+	// that process start.
 	pid, reaper int
-	// reaperKilled is true if the reaper has died before the command, for example by "kill -9" in the container.
+	// reaperKilled is true if the reaper has died before the command, for example by "kill -9" in
+	// the container.
 	reaperKilled bool
 }
 
-// startExec asks the init process to start a command. streams has the descriptors for stdout, stderr and optionally stdin. The caller
-// must close them.
+// startExec asks the init process to start a command. streams has the descriptors for stdout,
+// stderr and optionally stdin. The caller must close them.
 func (in *instance) startExec(req *ExecRequest, conn int, streams ...int) (*execProcess, error) {
 	run := &execProcess{in: in, conn: conn, timeout: req.Timeout, start: time.Now()}
 	run.marker = envExec + "=" + in.rec.Instance + "-" + strconv.FormatInt(execSeq.Add(1), 10)
@@ -209,7 +217,8 @@ func (in *instance) errEnded() error {
 	return newError(CodeNotRunning, "container "+in.rec.Name+" has ended")
 }
 
-// wait collects a command's output until it exits. It kills the command if it times out or the connection closes.
+// wait collects a command's output until it exits. It kills the command if it times out or the
+// connection closes.
 func (run *execProcess) wait(outputs ...*capture) (ExecReply, error) {
 	defer unix.Close(run.socket)
 	if err := run.await(unix.PollFd{Fd: int32(run.socket), Events: unix.POLLRDHUP}, outputs); err != nil {
@@ -225,7 +234,8 @@ func (run *execProcess) wait(outputs ...*capture) (ExecReply, error) {
 	return ExecReply{ExitCode: status.code, Duration: time.Since(run.start), CPU: status.cpu}, nil
 }
 
-// awaitOrphan lets a command finish after its reaper was killed. Only the container's PID 1 can get the command's exit status then.
+// awaitOrphan lets a command finish after its reaper was killed. Only the container's PID 1 can get
+// the command's exit status then.
 func (run *execProcess) awaitOrphan(outputs []*capture) error {
 	process, err := unix.PidfdOpen(run.pid, 0)
 	if err != nil {
@@ -235,7 +245,8 @@ func (run *execProcess) awaitOrphan(outputs []*capture) error {
 	return run.await(unix.PollFd{Fd: int32(process), Events: unix.POLLIN}, outputs)
 }
 
-// await collects the command's output until the event exit occurs. If it returns an error, it has killed the command.
+// await collects the command's output until the event exit occurs. If it returns an error, it has
+// killed the command.
 func (run *execProcess) await(exit unix.PollFd, outputs []*capture) error {
 	wait := make([]unix.PollFd, 0, 4)
 	wait = append(wait, exit, unix.PollFd{Fd: int32(run.conn), Events: unix.POLLRDHUP})
@@ -259,8 +270,9 @@ func (run *execProcess) await(exit unix.PollFd, outputs []*capture) error {
 			run.kill()
 			return os.NewSyscallError("ppoll", err)
 		}
-		// Kill the command if it has timed out or the connection has closed. The command has timed out only if a poll that started after the
-		// deadline still shows no exit. This extra poll avoids a false timeout if the supervisor was stalled while the command exited.
+		// Kill the command if it has timed out or the connection has closed. The command has timed
+		// out only if a poll that started after the deadline still shows no exit. This extra poll
+		// avoids a false timeout if the supervisor was stalled while the command exited.
 		timedOut := n == 0 && run.timeout > 0 && left <= 0
 		disconnected := n > 0 && wait[1].Revents != 0
 		if timedOut || disconnected {
@@ -283,7 +295,8 @@ func (run *execProcess) await(exit unix.PollFd, outputs []*capture) error {
 	return nil
 }
 
-// read reads the packets on the command's socket. It records the PIDs that they report, and returns the command's exit status.
+// read reads the packets on the command's socket. It records the PIDs that they report, and returns
+// the command's exit status.
 func (run *execProcess) read() (exitStatus, error) {
 	var buf resultPacket
 	// Only ctlReaper and ctlMain come before the result.
@@ -296,7 +309,8 @@ func (run *execProcess) read() (exitStatus, error) {
 		case ctlBadDir, ctlBadCommand:
 			return exitStatus{}, run.command.startError(&packet)
 		case ctlExited:
-			// The init process reports the exit of the reaper. That comes first only if the reaper could not report the command's exit.
+			// The init process reports the exit of the reaper. That comes first only if the reaper
+			// could not report the command's exit.
 			run.reaperKilled = run.reaper != 0 && packet.sender != run.reaper
 			return packet.exitStatus(), nil
 		}
@@ -306,8 +320,8 @@ func (run *execProcess) read() (exitStatus, error) {
 
 // kill kills the processes of the exec. It spares the reaper, which must reap them.
 func (run *execProcess) kill() {
-	// The command may not have started yet. It executes only after it has sent the packet ctlMain on this socket. Shut the socket down, so
-	// that this send fails and the command never starts.
+	// The command may not have started yet. It executes only after it has sent the packet ctlMain
+	// on this socket. Shut the socket down, so that this send fails and the command never starts.
 	unix.Shutdown(run.socket, unix.SHUT_RD)
 	run.read()
 	if run.pid == 0 && run.reaper == 0 {
@@ -316,10 +330,12 @@ func (run *execProcess) kill() {
 	killUntilNone(killTimeout, run.processes)
 }
 
-// processes returns the live processes that are in the command's Unix session or have its marker, and their descendants.
+// processes returns the live processes that are in the command's Unix session or have its marker,
+// and their descendants.
 //
-// That omits a daemon which has detached itself and replaced its environment, as after "service start" in a shell. A probe would leave one
-// more at each timeout. So for an exec with a timeout, the result also has all descendants of the reaper.
+// That omits a daemon which has detached itself and replaced its environment, as after "service
+// start" in a shell. A probe would leave one more at each timeout. So for an exec with a timeout,
+// the result also has all descendants of the reaper.
 func (run *execProcess) processes() iter.Seq[int] {
 	pids := run.in.cgroupProcesses()
 	if pids == nil {
@@ -345,8 +361,9 @@ func (run *execProcess) processes() iter.Seq[int] {
 	return slices.Values(descendants(candidates, marked))
 }
 
-// isReaper reports whether a process is the exec's reaper. After the reaper's exit, a process of the node can get its PID. So isReaper
-// also checks the Unix session, which only the container's helper processes share.
+// isReaper reports whether a process is the exec's reaper. After the reaper's exit, a process of
+// the node can get its PID. So isReaper also checks the Unix session, which only the container's
+// helper processes share.
 func (run *execProcess) isReaper(s proc.Stat) bool {
 	run.in.pod.mu.Lock()
 	defer run.in.pod.mu.Unlock()
@@ -371,7 +388,8 @@ func mergeEnv(base, extra []string) []string {
 	return out
 }
 
-// capture is a pipe for a command's output. It saves the output up to a size limit in bytes, and discards the rest.
+// capture is a pipe for a command's output. It saves the output up to a size limit in bytes, and
+// discards the rest.
 type capture struct {
 	r, w  int
 	limit int
@@ -392,8 +410,8 @@ func (c *capture) open(limit int) error {
 	return nil
 }
 
-// drain reads the available output without blocking, and stops after 64 KiB, the capacity of a pipe. It returns the number of
-// bytes that it has discarded.
+// drain reads the available output without blocking, and stops after 64 KiB, the capacity of a
+// pipe. It returns the number of bytes that it has discarded.
 func (c *capture) drain() (discarded int) {
 	var buf [4096]byte
 	for total := 0; total < 64<<10 && !c.ended; {

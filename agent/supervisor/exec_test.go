@@ -45,7 +45,8 @@ func TestStalledSupervisorReportsNoFalseTimeout(t *testing.T) {
 	defer func() { <-away }()
 	time.AfterFunc(outputPollDelay/4, func() { // by this time, execProcess.wait is polling for the command's exit
 		defer close(away)
-		// Stall the supervisor. With GOMAXPROCS=1, no other goroutine can run while a raw system call blocks.
+		// Stall the supervisor. With GOMAXPROCS=1, no other goroutine can run while a raw system
+		// call blocks.
 		new(initState).send(uintptr(pair[1]), ctlExited, 0)
 		raw(unix.SYS_SHUTDOWN, uintptr(pair[1]), unix.SHUT_WR, 0, 0, 0)
 		var times uint64
@@ -56,7 +57,8 @@ func TestStalledSupervisorReportsNoFalseTimeout(t *testing.T) {
 	}
 }
 
-// A child process has copies of all descriptors between fork and execve, and close(2) ends a connection only with the last copy.
+// A child process has copies of all descriptors between fork and execve, and close(2) ends a
+// connection only with the last copy.
 func TestCloseReachesTheSupervisorDespiteACopyOfTheDescriptor(t *testing.T) {
 	fds, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {

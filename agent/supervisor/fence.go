@@ -13,12 +13,13 @@ import (
 	"github.com/musterhq/muster/internal/sys/proc"
 )
 
-// guardTimeout is how long to wait for a response from the guard, a small process on each node that outlives the agent. The response gives
-// access to the shared memory with the lease deadlines.
+// guardTimeout is how long to wait for a response from the guard, a small process on each node that
+// outlives the agent. The response gives access to the shared memory with the lease deadlines.
 const guardTimeout = 5 * time.Second
 
-// podFence stops a pod at its lease deadline. The state machine fence.Supervisor decides what to do, and podFence does it. While
-// any process of the pod runs, a kernel timer is set to kill the pod. The timer is never set later than the lease deadline.
+// podFence stops a pod at its lease deadline. The state machine fence.Supervisor decides what to
+// do, and podFence does it. While any process of the pod runs, a kernel timer is set to kill the
+// pod. The timer is never set later than the lease deadline.
 type podFence struct {
 	slot  int
 	epoch int64
@@ -29,10 +30,11 @@ type podFence struct {
 	steps *fence.Supervisor
 }
 
-// startFence maps the shared memory with the lease deadlines, and sets a timer that kills the pod at its deadline. It fails with
-// CodeFenced if the lease ends in less than fence.MinTimeToStart.
+// startFence maps the shared memory with the lease deadlines, and sets a timer that kills the pod
+// at its deadline. It fails with CodeFenced if the lease ends in less than fence.MinTimeToStart.
 //
-// When the lease is about to expire, another goroutine calls the callback named expired, once. That callback should stop the containers.
+// When the lease is about to expire, another goroutine calls the callback named expired, once. That
+// callback should stop the containers.
 func startFence(dataDir string, rec *PodRecord, expired func()) (*podFence, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), guardTimeout)
 	defer cancel()
@@ -61,8 +63,9 @@ func (f *podFence) deadline() time.Duration {
 	return f.page.Deadline(f.slot, f.epoch)
 }
 
-// advance runs the state machine fence.Supervisor and performs its steps. It stops at the first step that the caller must perform, and
-// returns that step: fence.Wait (sleep) or fence.Term (stop the containers). It reads the lease deadline again before every step.
+// advance runs the state machine fence.Supervisor and performs its steps. It stops at the first
+// step that the caller must perform, and returns that step: fence.Wait (sleep) or fence.Term (stop
+// the containers). It reads the lease deadline again before every step.
 func (f *podFence) advance() (fence.Step, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -98,7 +101,8 @@ func (f *podFence) run(expired func()) {
 	for {
 		step, err := f.advance()
 		if err != nil {
-			// The kill timer may not be set, so the pod could outlive its lease. The supervisor must kill itself.
+			// The kill timer may not be set, so the pod could outlive its lease. The supervisor
+			// must kill itself.
 			unix.Kill(os.Getpid(), unix.SIGKILL)
 		}
 		if step.Action == fence.Term {

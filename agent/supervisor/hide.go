@@ -13,7 +13,8 @@ import (
 	"github.com/musterhq/muster/internal/sys/proc"
 )
 
-// location describes where a file is. It has two paths: one as this process sees it, and one from the root of the file's own file system.
+// location describes where a file is. It has two paths: one as this process sees it, and one from
+// the root of the file's own file system.
 type location struct {
 	device string // the file system, as MAJOR:MINOR
 	root   string // the path from the root of the file's own file system
@@ -41,17 +42,18 @@ func within(path, dir string) bool {
 	return path == dir || dir == "/" || strings.HasPrefix(path, dir+"/")
 }
 
-// hider hides muster's own directories from a container, including when they are reachable through bind mounts.
+// hider hides muster's own directories from a container, including when they are reachable through
+// bind mounts.
 type hider struct {
 	dirs []location
-	// data[path] is true if that path in dirs is a muster data directory. For a data directory, the hider also hides bind mounts of its
-	// subdirectories. The pod's own directory stays visible.
+	// data[path] is true if that path in dirs is a muster data directory. For a data directory, the
+	// hider also hides bind mounts of its subdirectories. The pod's own directory stays visible.
 	data map[string]bool
 	pod  location
 }
 
-// newHider prepares to hide dirs from a container. It must be called before anything is mounted over these directories. It skips
-// directories that are missing or inaccessible.
+// newHider prepares to hide dirs from a container. It must be called before anything is mounted
+// over these directories. It skips directories that are missing or inaccessible.
 func newHider(dirs []string, podDir string) (*hider, error) {
 	h := &hider{data: map[string]bool{}}
 	if len(dirs) == 0 {
@@ -83,7 +85,8 @@ func newHider(dirs []string, podDir string) (*hider, error) {
 	return h, nil
 }
 
-// outermost returns the topmost directory in h.dirs that contains the given path. If there is none, it returns the path itself.
+// outermost returns the topmost directory in h.dirs that contains the given path. If there is none,
+// it returns the path itself.
 func (h *hider) outermost(path string) string {
 	for _, d := range h.dirs {
 		if within(path, d.path) {
@@ -93,9 +96,10 @@ func (h *hider) outermost(path string) string {
 	return path
 }
 
-// hideInVolumes hides muster's own directories inside the volumes that come from the host. To do this, it mounts these volumes temporarily
-// under the directory that the parameter scratch names. It would be unsafe to do the work at the volumes' final mount paths, because the
-// image and the pod's other containers control those paths.
+// hideInVolumes hides muster's own directories inside the volumes that come from the host. To do
+// this, it mounts these volumes temporarily under the directory that the parameter scratch names.
+// It would be unsafe to do the work at the volumes' final mount paths, because the image and the
+// pod's other containers control those paths.
 func (h *hider) hideInVolumes(mounts []openMount, scratch string) (err error) {
 	staged := map[string]*openMount{}
 	for i, m := range mounts {
@@ -126,8 +130,8 @@ func (h *hider) hideInVolumes(mounts []openMount, scratch string) (err error) {
 	return os.NewSyscallError("unmount tmpfs", unix.Unmount(scratch, unix.MNT_DETACH))
 }
 
-// hide covers the directories in h.dirs with empty mounts. A directory may be visible at several paths, so hide checks every
-// mount at or below the given path.
+// hide covers the directories in h.dirs with empty mounts. A directory may be visible at several
+// paths, so hide checks every mount at or below the given path.
 func (h *hider) hide(top string) error {
 	if len(h.dirs) == 0 {
 		return nil
@@ -180,8 +184,9 @@ func maskPath(path string) error {
 	return unix.Mount("tmpfs", path, "tmpfs", unix.MS_RDONLY|unix.MS_NOSUID|unix.MS_NODEV|unix.MS_NOEXEC, "mode=0755")
 }
 
-// hideOtherPods mounts an empty tmpfs over a directory that contains the directories of all pods. It then creates this pod's
-// workDir in the tmpfs, as a mount point. File permissions cannot separate the pods, because most pods run as the same user.
+// hideOtherPods mounts an empty tmpfs over a directory that contains the directories of all pods.
+// It then creates this pod's workDir in the tmpfs, as a mount point. File permissions cannot
+// separate the pods, because most pods run as the same user.
 func hideOtherPods(ancestor, workDir string) error {
 	if err := unix.Mount("tmpfs", ancestor, "tmpfs", unix.MS_NOSUID|unix.MS_NODEV, "mode=0711"); err != nil {
 		return os.NewSyscallError("mount tmpfs", err)

@@ -12,9 +12,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// holder is PID 1 of the pod's PID namespace. Containers either share this namespace or have nested ones. When the supervisor
-// dies, the kernel kills the holder and therefore every process of the pod. The holder runs outside the pod's cgroups, so CPU
-// limits cannot delay this.
+// holder is PID 1 of the pod's PID namespace. Containers either share this namespace or have nested
+// ones. When the supervisor dies, the kernel kills the holder and therefore every process of the
+// pod. The holder runs outside the pod's cgroups, so CPU limits cannot delay this.
 //
 // The holder is started when a container starts and no holder is running.
 type holder struct {
@@ -26,17 +26,19 @@ type holder struct {
 	supervisorNS int // descriptor of the supervisor's PID namespace
 }
 
-// Containers can see the helper process that is PID 1 of their namespace. pausePath is the command line of that process, and pauseName is
-// its name. The values are the same as in Kubernetes.
+// Containers can see the helper process that is PID 1 of their namespace. pausePath is the command
+// line of that process, and pauseName is its name. The values are the same as in Kubernetes.
 const (
 	pausePath = "/" + pauseName
 	pauseName = "pause"
 )
 
-// fork calls start(), which must create a container's setup process. Call fork only on the main thread.
+// fork calls start(), which must create a container's setup process. Call fork only on the main
+// thread.
 //
-// The new process normally runs in the pod's PID namespace. If the parameter shared is true, the containers use that namespace too and
-// would see the setup process. In that case, the process runs outside the namespace.
+// The new process normally runs in the pod's PID namespace. If the parameter shared is true, the
+// containers use that namespace too and would see the setup process. In that case, the process runs
+// outside the namespace.
 func (h *holder) fork(self []string, shared bool, start func() (int, error)) (int, error) {
 	if h.pid == 0 {
 		if err := h.open(self, shared); err != nil {
@@ -51,8 +53,8 @@ func (h *holder) fork(self []string, shared bool, start func() (int, error)) (in
 	}
 	pid, err := start()
 	if back := unix.Setns(h.supervisorNS, unix.CLONE_NEWPID); back != nil {
-		// The supervisor cannot continue. The Go runtime needs to create threads, and Linux forbids that for a thread that is still
-		// set to the pod's PID namespace.
+		// The supervisor cannot continue. The Go runtime needs to create threads, and Linux forbids
+		// that for a thread that is still set to the pod's PID namespace.
 		unix.Kill(os.Getpid(), unix.SIGKILL)
 	}
 	return pid, err
@@ -68,8 +70,9 @@ func (h *holder) open(self []string, shared bool) (err error) {
 	if h.supervisorNS, err = unix.Open("/proc/self/ns/pid", unix.O_RDONLY|unix.O_CLOEXEC, 0); err != nil {
 		return os.NewSyscallError("open own PID namespace", err)
 	}
-	// Start the holder, which is PID 1 of the pod's PID namespace. If the containers share the namespace, the holder must reap orphans. If
-	// they do not share it, the holder has no work, so ptrace keeps it stopped to save memory.
+	// Start the holder, which is PID 1 of the pod's PID namespace. If the containers share the
+	// namespace, the holder must reap orphans. If they do not share it, the holder has no work, so
+	// ptrace keeps it stopped to save memory.
 	argv := holdArgv(self)
 	if shared {
 		argv = []string{pausePath}
@@ -85,8 +88,8 @@ func (h *holder) open(self []string, shared bool) (err error) {
 	return os.NewSyscallError("open the pod's PID namespace", err)
 }
 
-// awaitReady waits until the holder has set its process name and catches signals, at most for startTimeout. Containers must not see the
-// holder before that.
+// awaitReady waits until the holder has set its process name and catches signals, at most for
+// startTimeout. Containers must not see the holder before that.
 func (h *holder) awaitReady() error {
 	timeout := unix.NsecToTimeval(startTimeout.Nanoseconds())
 	unix.SetsockoptTimeval(h.lifeline, unix.SOL_SOCKET, unix.SO_RCVTIMEO, &timeout)
@@ -108,10 +111,12 @@ func readByte(fd int) bool {
 
 func holdArgv(self []string) []string { return append(slices.Clip(self), "hold") }
 
-// startHolder starts a process that only keeps new namespaces alive. The process dies when the calling thread exits.
+// startHolder starts a process that only keeps new namespaces alive. The process dies when the
+// calling thread exits.
 //
-// If sys.Ptrace is true, the process stays paused before its first instruction. This saves the startup time and memory of a Go
-// runtime. If sys.Ptrace is false or ptrace is forbidden, the process runs until the returned descriptor is closed.
+// If sys.Ptrace is true, the process stays paused before its first instruction. This saves the
+// startup time and memory of a Go runtime. If sys.Ptrace is false or ptrace is forbidden, the
+// process runs until the returned descriptor is closed.
 func startHolder(argv []string, sys *syscall.SysProcAttr) (pid, lifeline int, err error) {
 	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
@@ -131,7 +136,8 @@ func startHolder(argv []string, sys *syscall.SysProcAttr) (pid, lifeline int, er
 	return pid, pair[1], nil
 }
 
-// close closes h's file descriptors. Call it after the holder has been reaped or has failed to start.
+// close closes h's file descriptors. Call it after the holder has been reaped or has failed to
+// start.
 func (h *holder) close() {
 	for _, fd := range []int{h.lifeline, h.podNS, h.supervisorNS} {
 		if fd >= 0 {
@@ -158,8 +164,8 @@ func (p *pod) killHolder() {
 	}
 }
 
-// runHolder is the main function of the pod's PID 1. It reaps orphans until the supervisor exits. It catches all signals, because
-// containers in a shared PID namespace can signal it.
+// runHolder is the main function of the pod's PID 1. It reaps orphans until the supervisor exits.
+// It catches all signals, because containers in a shared PID namespace can signal it.
 func runHolder() int {
 	signals := make(chan os.Signal, 1)
 	signal.Notify(signals)

@@ -18,8 +18,8 @@ const noExecFlags = unix.MS_NOSUID | unix.MS_NODEV | unix.MS_NOEXEC
 // nullDevice is the device number of /dev/null: major 1, minor 3.
 const nullDevice = 1<<8 | 3
 
-// These lists define a container's devices and its protected paths. The devices come from the OCI runtime specification. The
-// read-only and masked paths are Kubernetes' defaults.
+// These lists define a container's devices and its protected paths. The devices come from the OCI
+// runtime specification. The read-only and masked paths are Kubernetes' defaults.
 var (
 	devices      = []string{"null", "zero", "full", "random", "urandom", "tty"}
 	readOnlyProc = []string{"bus", "fs", "irq", "sys", "sysrq-trigger"}
@@ -29,8 +29,9 @@ var (
 	maskedSys = []string{"/sys/firmware", "/sys/devices/virtual/powercap"}
 )
 
-// imageMounts makes the image the root of this mount namespace, and mounts everything else into it. The image is untrusted, so
-// its paths are resolved only after the host's root is detached. /proc is mounted last, because its links point back to the host.
+// imageMounts makes the image the root of this mount namespace, and mounts everything else into it.
+// The image is untrusted, so its paths are resolved only after the host's root is detached. /proc
+// is mounted last, because its links point back to the host.
 func imageMounts(c *initConfig) error {
 	if slices.ContainsFunc(c.Mounts, func(m Mount) bool { return filepath.Clean(m.Target) == "/proc" || below(m.Target, "/proc") }) {
 		return errors.New("a volume can't be mounted in /proc")
@@ -66,16 +67,17 @@ func imageMounts(c *initConfig) error {
 	if err := reopenStdin(); err != nil {
 		return err
 	}
-	// The container's first process later mounts the container's own /proc. In a user namespace, the kernel allows that only if a /proc is
-	// already visible. So mount the host's /proc now; the new mount will cover it.
+	// The container's first process later mounts the container's own /proc. In a user namespace,
+	// the kernel allows that only if a /proc is already visible. So mount the host's /proc now; the
+	// new mount will cover it.
 	return attachTree(proc, "/proc")
 }
 
-// reopenStdin switches stdin from the host's /dev/null to the container's /dev/null. Otherwise the container's root user could
-// change the owner and mode of the host's file through /dev/stdin.
+// reopenStdin switches stdin from the host's /dev/null to the container's /dev/null. Otherwise the
+// container's root user could change the owner and mode of the host's file through /dev/stdin.
 //
-// reopenStdin fails if a volume has replaced /dev/null. protectProc hides files by mounting the open device over them, and so relies on
-// this check.
+// reopenStdin fails if a volume has replaced /dev/null. protectProc hides files by mounting the
+// open device over them, and so relies on this check.
 func reopenStdin() error {
 	how := &unix.OpenHow{Flags: unix.O_RDWR | unix.O_NOCTTY | unix.O_CLOEXEC, Resolve: unix.RESOLVE_NO_SYMLINKS}
 	null, err := unix.Openat2(unix.AT_FDCWD, os.DevNull, how)
@@ -89,8 +91,8 @@ func reopenStdin() error {
 	return os.NewSyscallError("dup", unix.Dup3(null, unix.Stdin, 0))
 }
 
-// asRoot runs f with the file system UID and GID of the image's root user, so that this user owns the files that f creates. The
-// thread keeps its capabilities.
+// asRoot runs f with the file system UID and GID of the image's root user, so that this user owns
+// the files that f creates. The thread keeps its capabilities.
 func (i *Image) asRoot(f func() error) error {
 	if i.Users.Size == 0 {
 		return f()
@@ -107,9 +109,9 @@ func (i *Image) asRoot(f func() error) error {
 	return errors.Join(err, unix.Prctl(unix.PR_SET_SECUREBITS, 0, 0, 0, 0))
 }
 
-// mount mounts the image on dir with overlayfs, and changes the working directory to the new mount. The writable layer
-// is also stored in dir, which belongs to one container instance. If i.Users is set, the parameter users must be a
-// file descriptor of the matching user namespace.
+// mount mounts the image on dir with overlayfs, and changes the working directory to the new mount.
+// The writable layer is also stored in dir, which belongs to one container instance. If i.Users is
+// set, the parameter users must be a file descriptor of the matching user namespace.
 func (i *Image) mount(dir string, isolation Isolation, users int) error {
 	if i.Users.Size > 0 {
 		layers, err := cloneTree(&Mount{Source: i.LayerDir})
@@ -123,8 +125,8 @@ func (i *Image) mount(dir string, isolation Isolation, users int) error {
 			return err
 		}
 	}
-	// Use relative paths for the layers, to keep the mount options short. Also, an absolute path might contain a comma or colon,
-	// which would break the options.
+	// Use relative paths for the layers, to keep the mount options short. Also, an absolute path
+	// might contain a comma or colon, which would break the options.
 	if err := os.Chdir(i.LayerDir); err != nil {
 		return err
 	}
@@ -143,8 +145,8 @@ func (i *Image) mount(dir string, isolation Isolation, users int) error {
 	if err := errors.Join(unix.Chown(upper, int(top.Uid), int(top.Gid)), unix.Chmod(upper, top.Mode&0o7777|0o755)); err != nil {
 		return os.NewSyscallError("set the owner of /", err)
 	}
-	// Without the option "volatile", every container exit would sync the whole file system. Skipping the sync is safe, because a
-	// writable layer is never reused after a crash.
+	// Without the option "volatile", every container exit would sync the whole file system.
+	// Skipping the sync is safe, because a writable layer is never reused after a crash.
 	options := "volatile,index=off,lowerdir=" + strings.Join(i.Layers, ":") + ",upperdir=" + upper + ",workdir=" + work
 	if isolation == IsolationUser {
 		options += ",userxattr"
@@ -155,7 +157,8 @@ func (i *Image) mount(dir string, isolation Isolation, users int) error {
 	return os.Chdir(dir)
 }
 
-// systemMounts mounts dev and sys in the working directory, which later becomes the container's root.
+// systemMounts mounts dev and sys in the working directory, which later becomes the container's
+// root.
 func (c *initConfig) systemMounts() error {
 	for _, dir := range []string{"proc", "dev", "sys"} {
 		switch fi, err := os.Lstat(dir); {
@@ -181,10 +184,12 @@ func (c *initConfig) mountDev() error {
 	if err := unix.Mount("tmpfs", "dev", "tmpfs", unix.MS_NOSUID, "mode=755,size=64m"); err != nil {
 		return err
 	}
-	// No device cgroup limits the container, so a device file that the container creates could give access to the host's devices. If the
-	// container may create such files, all its writable file systems need the mount flag nodev, including /dev. Each standard device then
-	// becomes a separate mount without nodev, so that it stays usable. The flag is also needed if the container has no PID namespace of its
-	// own: another container could then create device files here through /proc/PID/root.
+	// No device cgroup limits the container, so a device file that the container creates could give
+	// access to the host's devices. If the container may create such files, all its writable file
+	// systems need the mount flag nodev, including /dev. Each standard device then becomes a
+	// separate mount without nodev, so that it stays usable. The flag is also needed if the
+	// container has no PID namespace of its own: another container could then create device files
+	// here through /proc/PID/root.
 	mayMknod := c.isolation == IsolationFull && !c.mapped() && (c.DropCapabilities&(1<<unix.CAP_MKNOD) == 0 || c.pids != pidsOfContainer)
 	for _, name := range devices {
 		if err := c.makeDevice("dev/"+name, mayMknod); err != nil {
@@ -219,8 +224,9 @@ func (c *initConfig) mountDev() error {
 	return errors.Join(os.Chown("dev/pts", root, root), os.Chown("dev/mqueue", root, root))
 }
 
-// makeDevice creates the container's own copy of the host's device at the same path. If asMount is true, it also mounts the copy on
-// itself. If the agent may not create devices, makeDevice mounts the host's device instead.
+// makeDevice creates the container's own copy of the host's device at the same path. If asMount is
+// true, it also mounts the copy on itself. If the agent may not create devices, makeDevice mounts
+// the host's device instead.
 func (c *initConfig) makeDevice(path string, asMount bool) error {
 	var host unix.Stat_t
 	if err := unix.Stat("/"+path, &host); err != nil {
@@ -233,7 +239,8 @@ func (c *initConfig) makeDevice(path string, asMount bool) error {
 		return unix.Mount(path, path, "", unix.MS_BIND, "")
 	}
 	device, err := cloneTree(&Mount{Source: "/" + path})
-	// A read-only mount prevents chown and chmod of the host's device. Writes to the device still work.
+	// A read-only mount prevents chown and chmod of the host's device. Writes to the device still
+	// work.
 	if err == nil && c.isolation == IsolationFull {
 		err = setMountAttrs(device, unix.MOUNT_ATTR_RDONLY)
 	}
@@ -267,8 +274,9 @@ func (c *initConfig) mountSys() error {
 	return nil
 }
 
-// protectProc adds the system calls that protect /proc. They hide the files that leak information about the host. They also make
-// the files that configure the host read-only. null is a descriptor of the container's /dev/null.
+// protectProc adds the system calls that protect /proc. They hide the files that leak information
+// about the host. They also make the files that configure the host read-only. null is a descriptor
+// of the container's /dev/null.
 func (c *syscallList) protectProc(null int) {
 	readOnly := &unix.MountAttr{Attr_set: unix.MOUNT_ATTR_RDONLY}
 	for _, name := range slices.Concat(readOnlyProc, maskedProc) {
@@ -286,15 +294,16 @@ func (c *syscallList) protectProc(null int) {
 	}
 }
 
-// volumeMounts mounts the volumes and creates the directories that the container expects. The image must
-// already be the root directory of this process.
+// volumeMounts mounts the volumes and creates the directories that the container expects. The image
+// must already be the root directory of this process.
 func (c *initConfig) volumeMounts(mounts []openMount) error {
 	if err := mkdirSticky(privateTmp); err != nil && !errors.Is(err, os.ErrExist) {
 		return err
 	}
 	for _, dir := range c.Image.Volumes {
 		err := makePath(dir, true, maxLinks)
-		// With ReadOnlyRoot, the end of this function makes the root file system read-only. Make dir a separate mount, so that it stays writable.
+		// With ReadOnlyRoot, the end of this function makes the root file system read-only. Make
+		// dir a separate mount, so that it stays writable.
 		if err == nil && c.ReadOnlyRoot {
 			err = unix.Mount(dir, dir, "", unix.MS_BIND|unix.MS_REC, "")
 		}
@@ -334,13 +343,15 @@ func mkdirSticky(dir string) error {
 // maxLinks limits the symbolic links in one path, as Linux does.
 const maxLinks = 40
 
-// makePath creates a directory or an empty file at path if nothing exists there. It also creates missing parent directories. If path is a
-// dangling symbolic link, it creates the link's target, as containerd does. The parameter links limits how many such links it follows.
+// makePath creates a directory or an empty file at path if nothing exists there. It also creates
+// missing parent directories. If path is a dangling symbolic link, it creates the link's target, as
+// containerd does. The parameter links limits how many such links it follows.
 func makePath(path string, isDir bool, links int) error {
 	if _, err := os.Stat(path); !errors.Is(err, os.ErrNotExist) {
 		return err
 	}
-	// Do not use filepath.Clean. It would remove "link/..", which really means the parent of the link's target.
+	// Do not use filepath.Clean. It would remove "link/..", which really means the parent of the
+	// link's target.
 	path = strings.TrimRight(path, "/")
 	parent, _ := filepath.Split(path)
 	err := createEmpty(path, isDir)
@@ -372,8 +383,9 @@ func createEmpty(path string, isDir bool) error {
 	return os.NewSyscallError("create "+path, unix.Mknod(path, unix.S_IFREG|0o644, 0))
 }
 
-// tryImage mounts an empty image in dir, to test whether this machine can run images. It prints any error except a full disk. The
-// calling process must be in new Linux namespaces, as when it sets up a container.
+// tryImage mounts an empty image in dir, to test whether this machine can run images. It prints any
+// error except a full disk. The calling process must be in new Linux namespaces, as when it sets up
+// a container.
 func tryImage(self []string, dir string, isolation Isolation, ids IDRange) int {
 	image := Image{LayerDir: filepath.Join(dir, "layers"), Layers: []string{"1"}, Users: ids}
 	err := stopPropagation()

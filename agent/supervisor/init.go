@@ -13,16 +13,18 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The init process starts a container's main process and its execs, and reports their exits. It has the container's user,
-// privileges, limits and mounts, and its children inherit them. But the container can't see it: only its children are in the
-// container's PID namespace.
+// The init process starts a container's main process and its execs, and reports their exits. It has
+// the container's user, privileges, limits and mounts, and its children inherit them. But the
+// container can't see it: only its children are in the container's PID namespace.
 //
-// The init process is forked in runSetup, and does not call execve(2) afterwards. It therefore has no working Go runtime, and it
-// discards the memory that it has inherited. The functions marked nosplit run in this process and its children. They must not
-// allocate, lock, store pointers or use global variables.
+// The init process is forked in runSetup, and does not call execve(2) afterwards. It therefore has
+// no working Go runtime, and it discards the memory that it has inherited. The functions marked
+// nosplit run in this process and its children. They must not allocate, lock, store pointers or use
+// global variables.
 
-// initPlan lists the system calls that start a container. The init process forks its first child while it still has privileges,
-// because only a process in the container's PID namespace can mount the container's /proc.
+// initPlan lists the system calls that start a container. The init process forks its first child
+// while it still has privileges, because only a process in the container's PID namespace can mount
+// the container's /proc.
 type initPlan struct {
 	// flags has the flags for the clone(2) call that creates the init process.
 	flags uintptr
@@ -30,38 +32,44 @@ type initPlan struct {
 	enter syscallList
 	// mounts lists the calls with which the first child of the init process mounts /proc.
 	mounts syscallList
-	// confine lists the calls that drop privileges. Both the init process and its first child make them.
+	// confine lists the calls that drop privileges. Both the init process and its first child make
+	// them.
 	confine syscallList
-	// pause lists the calls that turn the first child into the pause process, which is PID 1 of a container without an image (see
-	// becomePause). awaitPause lists the calls with which the init process waits for the pause process, before it forks the main process. Both
-	// lists are empty if the first child is the main process itself.
+	// pause lists the calls that turn the first child into the pause process, which is PID 1 of a
+	// container without an image (see becomePause). awaitPause lists the calls with which the init
+	// process waits for the pause process, before it forks the main process. Both lists are empty
+	// if the first child is the main process itself.
 	pause, awaitPause syscallList
 	// pauseReady is a pipe that the pause process closes after it has mounted /proc.
 	pauseReady [2]int
-	// command lists the calls that the container's main process makes before it executes commandFile.
+	// command lists the calls that the container's main process makes before it executes
+	// commandFile.
 	command     syscallList
 	commandFile int
 	// null is a descriptor of the container's /dev/null.
 	null int
-	// held contains the write end of the command's stdin, if stdin is a pipe. The init process keeps it open, so that the command never
-	// reads EOF.
+	// held contains the write end of the command's stdin, if stdin is a pipe. The init process
+	// keeps it open, so that the command never reads EOF.
 	held []int
-	// report is a pipe through which the forked processes send a childFailure to the process that sets up the container. If the
-	// command starts successfully, the pipe closes without any data.
+	// report is a pipe through which the forked processes send a childFailure to the process that
+	// sets up the container. If the command starts successfully, the pipe closes without any data.
 	report  [2]int
 	failure childFailure
 }
 
-// initState contains all data that the main loop of a container's init process uses. It lives in a separate mapping outside the Go heap.
+// initState contains all data that the main loop of a container's init process uses. It lives in a
+// separate mapping outside the Go heap.
 type initState struct {
-	// children has the PID of each child. The array index is the descriptor of the socket on which the child's exit is reported.
+	// children has the PID of each child. The array index is the descriptor of the socket on which
+	// the child's exit is reported.
 	// For the main process, the index is initCtlFD.
 	children [4 * maxExecs]int32
 	// signalTo is the PID to which signals are forwarded.
 	signalTo uintptr
 	// null is a descriptor of the container's /dev/null.
 	null int32
-	// subreaper is true if the container has no PID namespace, so that its orphans become children of the init process.
+	// subreaper is true if the container has no PID namespace, so that its orphans become children
+	// of the init process.
 	subreaper bool
 	// needsReapers is true if each exec runs below a reaper (see reaper.go).
 	needsReapers bool
@@ -70,8 +78,8 @@ type initState struct {
 	// events lists the polled descriptors: a signalfd and the control socket.
 	events [2]unix.PollFd
 	signal unix.SignalfdSiginfo
-	// message, vector, kind and request are the buffers for recvmsg(2). The type of a ctlExec packet is stored in kind, and its file
-	// descriptors in request.
+	// message, vector, kind and request are the buffers for recvmsg(2). The type of a ctlExec
+	// packet is stored in kind, and its file descriptors in request.
 	message unix.Msghdr
 	vector  unix.Iovec
 	kind    byte
@@ -80,19 +88,21 @@ type initState struct {
 		files  execFiles
 	}
 	result resultPacket
-	// title has the addresses of the first and last byte of this process's command line, which ps shows.
+	// title has the addresses of the first and last byte of this process's command line, which ps
+	// shows.
 	title     [2]uintptr
 	noSignals uint64
 	pageSize  uintptr
-	// garbage lists the address ranges that the init process frees after it is forked. They contain the parent's Go heap and
-	// runtime data.
+	// garbage lists the address ranges that the init process frees after it is forked. They contain
+	// the parent's Go heap and runtime data.
 	garbage [32][2]uintptr
 	// entries is a buffer for reading /proc.
 	entries [1 << 10]byte
 }
 
-// newInitState allocates an initState in a new memory mapping. maps is the content of /proc/self/maps, read before this call. The
-// init process later frees all anonymous memory that maps lists, so maps must not list the new mapping.
+// newInitState allocates an initState in a new memory mapping. maps is the content of
+// /proc/self/maps, read before this call. The init process later frees all anonymous memory that
+// maps lists, so maps must not list the new mapping.
 func newInitState(maps string, null int) (*initState, error) {
 	memory, err := unix.Mmap(-1, 0, int(unsafe.Sizeof(initState{})), unix.PROT_READ|unix.PROT_WRITE, unix.MAP_PRIVATE|unix.MAP_ANON)
 	if err != nil {
@@ -103,7 +113,8 @@ func newInitState(maps string, null int) (*initState, error) {
 		return nil, os.NewSyscallError("signalfd", err)
 	}
 	s := (*initState)(unsafe.Pointer(&memory[0]))
-	// Go does not copy the arguments. The strings in os.Args therefore point to the memory that the kernel shows as the command line.
+	// Go does not copy the arguments. The strings in os.Args therefore point to the memory that the
+	// kernel shows as the command line.
 	last := os.Args[len(os.Args)-1]
 	*s = initState{
 		null: int32(null), pageSize: uintptr(os.Getpagesize()),
@@ -114,8 +125,8 @@ func newInitState(maps string, null int) (*initState, error) {
 	}
 	s.ignoreAction.handler = ignoreHandler
 	ranges := anonymousRanges(maps)
-	// In a binary that uses glibc, the kernel writes the child's thread data into one of these ranges. The child of such a binary must
-	// therefore inherit all ranges.
+	// In a binary that uses glibc, the kernel writes the child's thread data into one of these
+	// ranges. The child of such a binary must therefore inherit all ranges.
 	if !isDynamic(maps) {
 		ranges = excludeFromFork(ranges, address(unsafe.StringData(maps)))
 	}
@@ -123,8 +134,9 @@ func newInitState(maps string, null int) (*initState, error) {
 	return s, nil
 }
 
-// excludeFromFork speeds up fork by setting MADV_DONTFORK on the address ranges far above the Go heap. Those ranges contain the Go
-// allocator's metadata. It returns the other ranges. The parameter heap is any address in the Go heap.
+// excludeFromFork speeds up fork by setting MADV_DONTFORK on the address ranges far above the Go
+// heap. Those ranges contain the Go allocator's metadata. It returns the other ranges. The
+// parameter heap is any address in the Go heap.
 func excludeFromFork(ranges [][2]uintptr, heap uintptr) [][2]uintptr {
 	const maxHeap = 1 << 30
 	return slices.DeleteFunc(ranges, func(r [2]uintptr) bool {
@@ -139,8 +151,8 @@ func excludeFromFork(ranges [][2]uintptr, heap uintptr) [][2]uintptr {
 // isDynamic reports whether /proc/self/maps shows a dynamic loader, as in a build with cgo.
 func isDynamic(maps string) bool { return strings.Contains(maps, "/ld-") }
 
-// anonymousRanges returns the writable, unnamed memory ranges in the text of /proc/self/maps. This excludes the main stack, which
-// holds the command line.
+// anonymousRanges returns the writable, unnamed memory ranges in the text of /proc/self/maps. This
+// excludes the main stack, which holds the command line.
 func anonymousRanges(maps string) (all [][2]uintptr) {
 	for line := range strings.Lines(maps) {
 		if f := strings.Fields(line); len(f) == 5 && f[1] == "rw-p" {
@@ -153,7 +165,8 @@ func anonymousRanges(maps string) (all [][2]uintptr) {
 	return all
 }
 
-// start forks the container's init process, and waits until the container's command is running or has failed to start.
+// start forks the container's init process, and waits until the container's command is running or
+// has failed to start.
 func (p *initPlan) start(s *initState) error {
 	errno := p.fork(s)
 	runtime.KeepAlive(p)
@@ -169,7 +182,8 @@ func (p *initPlan) start(s *initState) error {
 	return nil
 }
 
-// fork creates the container's init process. It returns only in the parent; the child runs its main loop forever.
+// fork creates the container's init process. It returns only in the parent; the child runs its main
+// loop forever.
 //
 //go:nosplit
 //go:norace
@@ -214,9 +228,10 @@ func (p *initPlan) forkChild(s *initState) uintptr {
 	return pid
 }
 
-// forkHidden forks a child whose command line appears empty. The container can see the child immediately, and "pgrep -f" must not match
-// it. If the last byte of a command line is not zero, the kernel shows only the text before the first zero byte. So forkHidden sets the
-// first byte to zero and the last byte to a space, and the parent restores both after the fork.
+// forkHidden forks a child whose command line appears empty. The container can see the child
+// immediately, and "pgrep -f" must not match it. If the last byte of a command line is not zero,
+// the kernel shows only the text before the first zero byte. So forkHidden sets the first byte to
+// zero and the last byte to a space, and the parent restores both after the fork.
 //
 //go:nosplit
 //go:norace
@@ -231,8 +246,9 @@ func (s *initState) forkHidden() (uintptr, syscall.Errno) {
 	return pid, errno
 }
 
-// becomePause prepares the first child to be PID 1 of a container without an image. That process reaps orphans and forwards signals to the
-// main process, so that a program of the host behaves as it does on the host.
+// becomePause prepares the first child to be PID 1 of a container without an image. That process
+// reaps orphans and forwards signals to the main process, so that a program of the host behaves as
+// it does on the host.
 //
 //go:nosplit
 //go:norace
@@ -270,8 +286,8 @@ func (p *initPlan) fail(op string, errno syscall.Errno) {
 	raw(unix.SYS_EXIT_GROUP, 1, 0, 0, 0, 0)
 }
 
-// discardGarbage frees the Go memory that the init process inherited when it was forked. It keeps the pages around the current
-// stack frame.
+// discardGarbage frees the Go memory that the init process inherited when it was forked. It keeps
+// the pages around the current stack frame.
 //
 //go:nosplit
 //go:norace
@@ -335,7 +351,8 @@ func (s *initState) reap() {
 			return
 		}
 		if byte(s.result.value) == stoppedStatus {
-			// A reaper can't ignore SIGSTOP. It must continue, or its exec would never report a result.
+			// A reaper can't ignore SIGSTOP. It must continue, or its exec would never report a
+			// result.
 			if s.needsReapers && pid != s.signalTo {
 				raw(unix.SYS_KILL, pid, uintptr(unix.SIGCONT), 0, 0, 0)
 			}
@@ -403,8 +420,8 @@ func (s *initState) handleRequest() {
 	}
 }
 
-// forgetEndedExecs closes the sockets that the supervisor has closed. A reaper lives as long as a daemon of its exec, so such sockets
-// would otherwise fill s.children.
+// forgetEndedExecs closes the sockets that the supervisor has closed. A reaper lives as long as a
+// daemon of its exec, so such sockets would otherwise fill s.children.
 //
 //go:nosplit
 //go:norace
@@ -413,7 +430,8 @@ func (s *initState) forgetEndedExecs() {
 		if s.children[socket] == 0 {
 			continue
 		}
-		// The supervisor never writes to this socket, so a read fails with EAGAIN while the other end is open.
+		// The supervisor never writes to this socket, so a read fails with EAGAIN while the other
+		// end is open.
 		if _, errno := raw(unix.SYS_RECVFROM, socket, 0, 0, unix.MSG_DONTWAIT, 0); errno != unix.EAGAIN {
 			s.children[socket] = 0
 			hangUp(socket)
@@ -421,9 +439,10 @@ func (s *initState) forgetEndedExecs() {
 	}
 }
 
-// killChildren kills the children of the init process and their process groups, and reports whether it has killed any. The init process
-// then adopts the children of the killed processes, so repeated calls kill all descendants. killChildren starts no process or thread. It
-// therefore works even if the pod has reached its limit of processes, where a Go program could not start.
+// killChildren kills the children of the init process and their process groups, and reports whether
+// it has killed any. The init process then adopts the children of the killed processes, so repeated
+// calls kill all descendants. killChildren starts no process or thread. It therefore works even if
+// the pod has reached its limit of processes, where a Go program could not start.
 //
 //go:nosplit
 //go:norace
@@ -439,7 +458,8 @@ func (s *initState) killChildren() (killed bool) {
 			for c := address(&at[unix.Dirent](p).Name); '0' <= *at[byte](c) && *at[byte](c) <= '9'; c++ {
 				pid = 10*pid + uintptr(*at[byte](c)-'0')
 			}
-			// waitid(2) succeeds only if pid is a child of this process. It fails for 0, the value for entries that are not processes.
+			// waitid(2) succeeds only if pid is a child of this process. It fails for 0, the value
+			// for entries that are not processes.
 			// Killing the child is safe, because its PID can't be reused before it is reaped.
 			if _, errno := raw(unix.SYS_WAITID, unix.P_PID, pid, 0, unix.WEXITED|unix.WNOHANG|unix.WNOWAIT, 0); errno == 0 {
 				raw(unix.SYS_KILL, -pid, uintptr(unix.SIGKILL), 0, 0, 0)
@@ -449,7 +469,8 @@ func (s *initState) killChildren() (killed bool) {
 		}
 	}
 	raw(unix.SYS_CLOSE, dir, 0, 0, 0, 0)
-	// Reap the killed children. Only the first call blocks, and the later calls reap the children that have already exited.
+	// Reap the killed children. Only the first call blocks, and the later calls reap the children
+	// that have already exited.
 	for options := uintptr(0); killed; options = unix.WNOHANG {
 		if pid, errno := raw(unix.SYS_WAIT4, anyChild, 0, options, 0, 0); errno != 0 || pid == 0 {
 			break
@@ -466,8 +487,9 @@ func (s *initState) send(socket uintptr, kind byte, value uint32) syscall.Errno 
 	return errno
 }
 
-// hangUp shuts down and closes the socket of an exec. Closing alone is not enough, because a child that is still starting may have a
-// copy of the descriptor. The supervisor would then not see the end of the connection.
+// hangUp shuts down and closes the socket of an exec. Closing alone is not enough, because a child
+// that is still starting may have a copy of the descriptor. The supervisor would then not see the
+// end of the connection.
 //
 //go:nosplit
 //go:norace

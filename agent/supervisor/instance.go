@@ -23,11 +23,13 @@ import (
 //
 //   - Starting: starting is true and started is open. The agent still sees the previous instance.
 //   - Running: started is closed, startErr is nil and starting is false.
-//   - Exited: exited is closed. The setup and init processes are reaped, but output may still be in the pipes.
+//   - Exited: exited is closed. The setup and init processes are reaped, but output may still be in
+//     the pipes.
 //   - Done: done is closed. The log is complete, and rec has the exit status.
 //
-// If the start fails, started is closed with startErr set, and starting stays true. The agent never sees such an instance: pod.start
-// kills it, waits until it is done, and restores the previous one. In all cases, started is closed before done.
+// If the start fails, started is closed with startErr set, and starting stays true. The agent never
+// sees such an instance: pod.start kills it, waits until it is done, and restores the previous one.
+// In all cases, started is closed before done.
 type instance struct {
 	pod *pod
 	rec ContainerRecord
@@ -35,19 +37,22 @@ type instance struct {
 	log *logFile
 	// conf is set before the instance starts, and does not change afterwards.
 	conf *initConfig
-	// execs counts the open connections on which the agent runs commands in this container. drains counts the output pipes of finished
-	// commands that stay open, because a background job can still write to them.
+	// execs counts the open connections on which the agent runs commands in this container. drains
+	// counts the output pipes of finished commands that stay open, because a background job can
+	// still write to them.
 	execs, drains atomic.Int32
 	// oomFile is the cgroup file that counts OOM kills.
 	oomFile string
 	// oomBefore is the value of the cgroup's OOM kill counter when this container instance started.
 	oomBefore int64
-	// started is closed when the start has succeeded or failed. After a failure, startErr has the cause.
+	// started is closed when the start has succeeded or failed. After a failure, startErr has the
+	// cause.
 	started  chan struct{}
 	startErr error
 	// done is closed when the instance has exited and rec is final.
 	done chan struct{}
-	// exited is closed when the instance's processes have exited. Their last output may still be in the pipes.
+	// exited is closed when the instance's processes have exited. Their last output may still be in
+	// the pipes.
 	exited chan struct{}
 	// unreaped waits until the container's setup process and init process have both been reaped.
 	unreaped sync.WaitGroup
@@ -59,15 +64,17 @@ type instance struct {
 	// The remaining fields are guarded by pod.mu.
 	// starting is true until the container's command has started.
 	starting bool
-	// previous is the container's previous instance, or nil. The supervisor keeps reporting it until the new instance has
-	// started.
+	// previous is the container's previous instance, or nil. The supervisor keeps reporting it
+	// until the new instance has started.
 	previous *instance
-	// setup is the PID of the process that sets up the container. The init process inherits this number as its Unix session ID
-	// and process group ID.
+	// setup is the PID of the process that sets up the container. The init process inherits this
+	// number as its Unix session ID and process group ID.
 	setup int
-	// pid is the PID of the init process. It is 0 before that process is ready, and after it is reaped.
+	// pid is the PID of the init process. It is 0 before that process is ready, and after it is
+	// reaped.
 	pid int
-	// main is the PID of the container's command. After the command has exited, another process may have this PID.
+	// main is the PID of the container's command. After the command has exited, another process may
+	// have this PID.
 	main   int
 	killed bool
 	status exitStatus
@@ -121,7 +128,8 @@ func (in *instance) prepare(cfg StartConfig) (*initConfig, error) {
 	}, in.rec.Write(".")
 }
 
-// launch starts the process that sets up the container. It also starts goroutines that copy the container's output and wait for its exit.
+// launch starts the process that sets up the container. It also starts goroutines that copy the
+// container's output and wait for its exit.
 func (in *instance) launch(cfg StartConfig) error {
 	p := in.pod
 	conf, err := in.prepare(cfg)
@@ -178,7 +186,8 @@ func (in *instance) launch(cfg StartConfig) error {
 	forked := make(chan error)
 	p.forks <- func() { forked <- in.fork(&cfg, protected, conffd, pair[1], writers) }
 	err = <-forked
-	// Close the supervisor's copies of the child's descriptors. Otherwise it would not read EOF when the container exits.
+	// Close the supervisor's copies of the child's descriptors. Otherwise it would not read EOF
+	// when the container exits.
 	closeOpened()
 	if err != nil {
 		in.closePipes()
@@ -197,9 +206,10 @@ func (in *instance) launch(cfg StartConfig) error {
 	return nil
 }
 
-// throttle pauses the reading of an output pipe, unless the container has exited. The parameter behind is true if the last
-// read filled the whole buffer, which shows that the container writes faster than the supervisor reads. In that case, throttle
-// sets rec.LogThrottled, at most once per minute.
+// throttle pauses the reading of an output pipe, unless the container has exited. The parameter
+// behind is true if the last read filled the whole buffer, which shows that the container writes
+// faster than the supervisor reads. In that case, throttle sets rec.LogThrottled, at most once per
+// minute.
 func (in *instance) throttle(pause time.Duration, behind bool) {
 	select {
 	case <-in.exited:
@@ -214,8 +224,9 @@ func (in *instance) throttle(pause time.Duration, behind bool) {
 	}
 }
 
-// fork starts the container's setup process. It must be called on the supervisor's main thread, because the calling thread
-// becomes the parent of the container's init process. protected is the result of protectedSelf.
+// fork starts the container's setup process. It must be called on the supervisor's main thread,
+// because the calling thread becomes the parent of the container's init process. protected is the
+// result of protectedSelf.
 func (in *instance) fork(cfg *StartConfig, protected *os.File, conffd, ctlfd int, out [2]int) error {
 	p := in.pod
 	users, err := p.userNamespaces(cfg)
@@ -237,8 +248,9 @@ func (in *instance) fork(cfg *StartConfig, protected *os.File, conffd, ctlfd int
 		program = fdPath(len(attr.Files))
 		attr.Files = append(attr.Files, protected.Fd())
 	}
-	// Save CPU time with a large timer slack, which lets the kernel delay wakeups. The setup process inherits the slack. Without the slack, a
-	// busy Go runtime wakes every 20 µs. The container's own commands use p.timerSlack instead.
+	// Save CPU time with a large timer slack, which lets the kernel delay wakeups. The setup
+	// process inherits the slack. Without the slack, a busy Go runtime wakes every 20 µs. The
+	// container's own commands use p.timerSlack instead.
 	unix.Prctl(unix.PR_SET_TIMERSLACK, uintptr(TimerSlack), 0, 0, 0)
 	argv := append(slices.Clip(p.self), "init", p.data, p.rec.UID)
 	p.mu.Lock()
@@ -265,8 +277,8 @@ func (in *instance) fork(cfg *StartConfig, protected *os.File, conffd, ctlfd int
 	return nil
 }
 
-// admit records the PID of the container's init process, and lets it start the command. If the lease is about to expire or a kill
-// was requested, admit kills the process instead.
+// admit records the PID of the container's init process, and lets it start the command. If the
+// lease is about to expire or a kill was requested, admit kills the process instead.
 func (in *instance) admit(pid int) error {
 	p := in.pod
 	var err error
@@ -298,7 +310,8 @@ func (in *instance) listen() {
 		return
 	}
 	buf := make([]byte, maxCtl)
-	// A container sends at most five control packets. Reading no more than that stops it from flooding the supervisor.
+	// A container sends at most five control packets. Reading no more than that stops it from
+	// flooding the supervisor.
 	for i := range 5 {
 		var packet controlPacket
 		if conn.Read(func(fd uintptr) bool {
@@ -366,8 +379,8 @@ func (in *instance) watch() {
 	switch {
 	case p.fenced:
 		r.Reason = ReasonLeaseExpired
-	// Report OOMKilled if the kernel has killed any process of the container for lack of memory. As in
-	// containerd, this applies even if the exit code is 0.
+	// Report OOMKilled if the kernel has killed any process of the container for lack of memory. As
+	// in containerd, this applies even if the exit code is 0.
 	case oomKills(in.oomFile) > in.oomBefore:
 		r.Reason = ReasonOOMKilled
 	case r.ExitCode == 0:
@@ -375,14 +388,16 @@ func (in *instance) watch() {
 	default:
 		r.Reason = ReasonError
 	}
-	// An instance that failed to start needs no state file. Mark it as stored, so that storeLocked writes nothing.
+	// An instance that failed to start needs no state file. Mark it as stored, so that storeLocked
+	// writes nothing.
 	in.stored = in.starting
 	in.storeLocked()
 	p.changedLocked()
 	close(in.done)
 	p.mu.Unlock()
 	select {
-	// Send an empty function to wake the supervisor's main loop. If the write of the state file has failed, that loop retries it.
+	// Send an empty function to wake the supervisor's main loop. If the write of the state file has
+	// failed, that loop retries it.
 	case p.forks <- func() {}:
 	case <-time.After(time.Second):
 	}
@@ -417,7 +432,8 @@ func (in *instance) closePipes() {
 	}
 }
 
-// term sends the stop signal at most once. If the container is still starting, the signal is sent after the start.
+// term sends the stop signal at most once. If the container is still starting, the signal is sent
+// after the start.
 func (in *instance) term() {
 	in.pod.mu.Lock()
 	defer in.pod.mu.Unlock()
@@ -432,8 +448,9 @@ func (in *instance) term() {
 	}
 }
 
-// termLocked sends the stop signal directly to the container's main process. It bypasses the init process, which may lack
-// permission to forward the signal after the entrypoint has switched to another user.
+// termLocked sends the stop signal directly to the container's main process. It bypasses the init
+// process, which may lack permission to forward the signal after the entrypoint has switched to
+// another user.
 func (in *instance) termLocked() {
 	if in.pid == 0 {
 		return
@@ -446,7 +463,8 @@ func (in *instance) termLocked() {
 	}
 }
 
-// kill kills the container's init process. If the container has its own PID namespace, the kernel then kills its other processes.
+// kill kills the container's init process. If the container has its own PID namespace, the kernel
+// then kills its other processes.
 // Otherwise pod.reap kills them.
 func (in *instance) kill() {
 	in.pod.mu.Lock()
@@ -478,7 +496,8 @@ func (in *instance) prune() error {
 	return err
 }
 
-// cgroupProcesses returns the PIDs in the container's cgroup. It returns nil if the container has no cgroup.
+// cgroupProcesses returns the PIDs in the container's cgroup. It returns nil if the container has
+// no cgroup.
 func (in *instance) cgroupProcesses() (pids []int) {
 	if len(in.conf.Cgroups) == 0 {
 		return nil
@@ -492,9 +511,10 @@ func (in *instance) cgroupProcesses() (pids []int) {
 	return pids
 }
 
-// membersLocked returns the processes of a running container in a shared PID namespace. The parent PID can't identify them, because the
-// pod's PID 1 adopts the orphans of all containers. So membersLocked reads the container's cgroup. If there is no cgroup, it returns the
-// candidates that are in the container's mount namespace.
+// membersLocked returns the processes of a running container in a shared PID namespace. The parent
+// PID can't identify them, because the pod's PID 1 adopts the orphans of all containers. So
+// membersLocked reads the container's cgroup. If there is no cgroup, it returns the candidates that
+// are in the container's mount namespace.
 func (in *instance) membersLocked(candidates []int) []int {
 	if pids := in.cgroupProcesses(); pids != nil {
 		return pids

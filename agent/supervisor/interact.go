@@ -9,12 +9,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// numStreams is the number of file descriptors passed for an interactive command: stdin, stdout and stderr. The client sends them
-// with a one-byte message after the supervisor has accepted the request.
+// numStreams is the number of file descriptors passed for an interactive command: stdin, stdout and
+// stderr. The client sends them with a one-byte message after the supervisor has accepted the
+// request.
 const numStreams = 3
 
-// interact runs a command with the standard streams that the client sends, and returns when the command exits. If the connection
-// closes, the command and its descendants are killed.
+// interact runs a command with the standard streams that the client sends, and returns when the
+// command exits. If the connection closes, the command and its descendants are killed.
 func (in *instance) interact(req *ExecRequest, conn *os.File, connFD int) (ExecReply, error) {
 	if err := writeFrame(conn, msgOK, nil); err != nil {
 		return ExecReply{}, err
@@ -24,7 +25,8 @@ func (in *instance) interact(req *ExecRequest, conn *os.File, connFD int) (ExecR
 		return ExecReply{}, err
 	}
 	streams := []int{files[1], files[2], files[0]}
-	// If the client's stdin is the host's /dev/null, do not pass it on. The command then gets the container's own /dev/null.
+	// If the client's stdin is the host's /dev/null, do not pass it on. The command then gets the
+	// container's own /dev/null.
 	if st := new(unix.Stat_t); unix.Fstat(files[0], st) == nil && st.Rdev == nullDevice {
 		streams = streams[:2]
 	}
@@ -39,7 +41,8 @@ func (in *instance) interact(req *ExecRequest, conn *os.File, connFD int) (ExecR
 	return run.wait()
 }
 
-// receiveFiles receives a message of one byte with exactly count descriptors, which the caller must close.
+// receiveFiles receives a message of one byte with exactly count descriptors, which the caller must
+// close.
 func receiveFiles(conn *os.File, count int) ([]int, error) {
 	raw, err := conn.SyscallConn()
 	if err != nil {
@@ -62,9 +65,9 @@ func receiveFiles(conn *os.File, count int) ([]int, error) {
 	return got, nil
 }
 
-// Interact runs a command and waits for it to exit. The given files become the command's standard streams. Interact calls
-// started() after it has sent the file descriptors over the connection. The caller must close the files and the connection. The
-// connection cannot be reused.
+// Interact runs a command and waits for it to exit. The given files become the command's standard
+// streams. Interact calls started() after it has sent the file descriptors over the connection. The
+// caller must close the files and the connection. The connection cannot be reused.
 func (e *ExecConn) Interact(ctx context.Context, req ExecRequest, files [numStreams]*os.File, started func()) (ExecReply, error) {
 	if _, err := roundTrip(ctx, e.conn, e.in, reqInteract, marshal(&req)); err != nil {
 		return ExecReply{}, err

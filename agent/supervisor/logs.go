@@ -11,30 +11,34 @@ import (
 )
 
 const (
-	// MaxLogLine is the maximum length in bytes of the text of one log entry. Longer lines are split into partial entries, which
-	// have the tag P.
+	// MaxLogLine is the maximum length in bytes of the text of one log entry. Longer lines are
+	// split into partial entries, which have the tag P.
 	MaxLogLine = 16 << 10
-	// MaxLogFile is the size in bytes at which a log is rotated. One rotated file is kept, so an instance's logs use about twice
-	// this size at most.
+	// MaxLogFile is the size in bytes at which a log is rotated. One rotated file is kept, so an
+	// instance's logs use about twice this size at most.
 	MaxLogFile = 10 << 20
-	// LogRate limits the bytes per second that a pod adds to its log files. The pod's CPU limit does not cover the supervisor, so this
-	// rate bounds the supervisor's work. Above the rate, the containers' writes block, and no output is lost.
+	// LogRate limits the bytes per second that a pod adds to its log files. The pod's CPU limit
+	// does not cover the supervisor, so this rate bounds the supervisor's work. Above the rate, the
+	// containers' writes block, and no output is lost.
 	LogRate = 4 << 20
 	// LogBurst is the number of bytes that a pod may log at once before LogRate applies.
 	LogBurst = 2 * MaxLogFile
 	// entryCost is the maximum number of bytes that the log format adds to a line.
 	entryCost = 40
-	// readCost is a fixed number of bytes that each read of a pipe counts against LogRate, in addition to the bytes that were read. LogRate
-	// therefore also limits a container that makes many small writes.
+	// readCost is a fixed number of bytes that each read of a pipe counts against LogRate, in
+	// addition to the bytes that were read. LogRate therefore also limits a container that makes
+	// many small writes.
 	readCost = 1 << 10
-	// DiscardFactor sets the rate limit for output that the supervisor reads from execs, such as probes, and then discards. Discarding takes
-	// less work than logging, so the rate and the burst are DiscardFactor times LogRate and LogBurst. Discarded output has its own budget,
-	// so that a flood of logs does not delay probes.
+	// DiscardFactor sets the rate limit for output that the supervisor reads from execs, such as
+	// probes, and then discards. Discarding takes less work than logging, so the rate and the burst
+	// are DiscardFactor times LogRate and LogBurst. Discarded output has its own budget, so that a
+	// flood of logs does not delay probes.
 	DiscardFactor = 8
 )
 
-// logFile writes the output of one container instance in the CRI log format, "TIME stdout|stderr F|P TEXT". If a write fails, for
-// example on a full disk, the entries are dropped and counted instead of blocking the container.
+// logFile writes the output of one container instance in the CRI log format, "TIME stdout|stderr
+// F|P TEXT". If a write fails, for example on a full disk, the entries are dropped and counted
+// instead of blocking the container.
 type logFile struct {
 	path, old string
 	max       int64
@@ -43,7 +47,8 @@ type logFile struct {
 	f       *os.File
 	size    int64
 	dropped int64
-	// unreported counts the dropped lines that the log does not mention yet. The next successful write adds a notice about them.
+	// unreported counts the dropped lines that the log does not mention yet. The next successful
+	// write adds a notice about them.
 	unreported int64
 	buf        []byte
 }
@@ -58,12 +63,12 @@ type logStream struct {
 	throttle func(pause time.Duration, behind bool)
 }
 
-// maxFinalReads limits how often a container's output pipe is read after the read deadline has passed. This number of reads is enough to
-// empty a full pipe of the default size, 64 KiB.
+// maxFinalReads limits how often a container's output pipe is read after the read deadline has
+// passed. This number of reads is enough to empty a full pipe of the default size, 64 KiB.
 const maxFinalReads = 3
 
-// consume copies a pipe to the log until EOF or the pipe's read deadline. After the deadline it still reads the buffered data,
-// because a container's last output often explains its exit.
+// consume copies a pipe to the log until EOF or the pipe's read deadline. After the deadline it
+// still reads the buffered data, because a container's last output often explains its exit.
 func (s *logStream) consume(pipe *os.File, buf *readBuffer) {
 	defer pipe.Close()
 	rc, err := pipe.SyscallConn()
@@ -123,7 +128,8 @@ type readBuffer struct {
 
 // budget is a rate limiter. It allows a burst of LogBurst bytes, and then LogRate bytes per second.
 type budget struct {
-	// paidUntil is the time at which all output so far would be written, if it were written at exactly LogRate.
+	// paidUntil is the time at which all output so far would be written, if it were written at
+	// exactly LogRate.
 	paidUntil time.Time
 }
 
@@ -260,8 +266,8 @@ type LogEntry struct {
 	Text []byte
 }
 
-// ParseLogEntry parses a log entry, which may end with a newline, and reports whether the entry is valid. The returned Text
-// shares its memory with b.
+// ParseLogEntry parses a log entry, which may end with a newline, and reports whether the entry is
+// valid. The returned Text shares its memory with b.
 func ParseLogEntry(b []byte) (LogEntry, bool) {
 	b = bytes.TrimSuffix(b, []byte{'\n'})
 	when, rest, ok1 := bytes.Cut(b, []byte{' '})

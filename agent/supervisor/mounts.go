@@ -14,12 +14,14 @@ import (
 // privateTmp is the mount point of a container instance's private temporary directory.
 const privateTmp = "/tmp"
 
-// maxShadowEntries limits the number of entries in a directory that shadowDir replaces with a writable copy.
+// maxShadowEntries limits the number of entries in a directory that shadowDir replaces with a
+// writable copy.
 const maxShadowEntries = 4096
 
-// hostMounts sets up the mounts of a container that runs a host program. The container sees the host's files, a private /tmp, the
-// pod's directory and the volumes. If a missing mount point lies inside a volume, it is created in that volume. Other missing
-// mount points are created in a tmpfs (see shadowDir), so that the host is not modified.
+// hostMounts sets up the mounts of a container that runs a host program. The container sees the
+// host's files, a private /tmp, the pod's directory and the volumes. If a missing mount point lies
+// inside a volume, it is created in that volume. Other missing mount points are created in a tmpfs
+// (see shadowDir), so that the host is not modified.
 func hostMounts(c *initConfig) error {
 	podDir := filepath.Dir(c.workDir)
 	hidden, err := newHider(c.Hidden, podDir)
@@ -51,14 +53,16 @@ func hostMounts(c *initConfig) error {
 	}
 	scratch := pods
 	if fi, err := os.Stat(privateTmp); err == nil && fi.IsDir() {
-		// ensureMountPoint below needs an existing directory for temporary mounts. The directory of all pods may be below /tmp, and the private
-		// /tmp would then hide it. So use the private /tmp itself.
+		// ensureMountPoint below needs an existing directory for temporary mounts. The directory of
+		// all pods may be below /tmp, and the private /tmp would then hide it. So use the private
+		// /tmp itself.
 		scratch = privateTmp
 		if err := attachTree(tmp, privateTmp); err != nil {
 			return errors.New("mount private /tmp: " + err.Error())
 		}
 	}
-	// Hide muster's directories before creating the mount points. Otherwise ensureMountPoint could expose their content.
+	// Hide muster's directories before creating the mount points. Otherwise ensureMountPoint could
+	// expose their content.
 	if err := hidden.hide("/"); err != nil {
 		return err
 	}
@@ -92,8 +96,8 @@ type openMount struct {
 	parentResolved string
 }
 
-// openMounts opens the sources of all mounts, before other mounts can hide them. The first element of the result is the pod's
-// shared directory (MUSTER_POD_DIR), which will be mounted at podTarget.
+// openMounts opens the sources of all mounts, before other mounts can hide them. The first element
+// of the result is the pod's shared directory (MUSTER_POD_DIR), which will be mounted at podTarget.
 func (c *initConfig) openMounts(podTarget string, hidden *hider) (all []openMount, err error) {
 	for _, m := range append([]Mount{{Source: c.workDir, Target: podTarget}}, c.Mounts...) {
 		open, err := c.openMount(m)
@@ -115,7 +119,8 @@ func (c *initConfig) openMount(m Mount) (openMount, error) {
 		return openMount{}, err
 	}
 	if m.HostPath && c.mapped() {
-		// Some file systems, such as NFS, do not support ID-mapped mounts. They are mounted without the mapping.
+		// Some file systems, such as NFS, do not support ID-mapped mounts. They are mounted without
+		// the mapping.
 		if err = mapIDs(fd, hostPathUsersFD); errors.Is(err, unix.EINVAL) {
 			err = nil
 		}
@@ -127,8 +132,8 @@ func (c *initConfig) openMount(m Mount) (openMount, error) {
 	return openMount{Mount: m, tree: fd, isDir: st.Mode&unix.S_IFMT == unix.S_IFDIR}, err
 }
 
-// arrange sorts the mounts by path depth, so that /a comes before /a/b. If one mount lies inside another,
-// arrange also creates the inner mount's mount point.
+// arrange sorts the mounts by path depth, so that /a comes before /a/b. If one mount lies inside
+// another, arrange also creates the inner mount's mount point.
 func (c *initConfig) arrange(mounts []openMount) error {
 	cache := map[string]string{"/": "/", ".": "."}
 	for i := range mounts {
@@ -169,7 +174,8 @@ func stopPropagation() error {
 	return os.NewSyscallError("mount / as slave", unix.Mount("", "/", "", unix.MS_REC|unix.MS_SLAVE, ""))
 }
 
-// setMountAttrs sets attributes on a mount and on all mounts below it. The first argument is the mount's file descriptor.
+// setMountAttrs sets attributes on a mount and on all mounts below it. The first argument is the
+// mount's file descriptor.
 func setMountAttrs(tree int, attributes uint64) error {
 	err := unix.MountSetattr(tree, "", unix.AT_EMPTY_PATH|unix.AT_RECURSIVE, &unix.MountAttr{Attr_set: attributes})
 	return os.NewSyscallError("mount_setattr", err)
@@ -203,9 +209,9 @@ func below(path, dir string) bool { return strings.HasPrefix(filepath.Clean(path
 
 func depth(path string) int { return strings.Count(filepath.Clean(path), "/") }
 
-// resolveTarget resolves the symlinks in a mount target. It ignores symlinks below the target of another mount, because that
-// mount will hide them. The path must be clean (see filepath.Clean). The results for the path and its parents are cached. The
-// cache must already contain "/".
+// resolveTarget resolves the symlinks in a mount target. It ignores symlinks below the target of
+// another mount, because that mount will hide them. The path must be clean (see filepath.Clean).
+// The results for the path and its parents are cached. The cache must already contain "/".
 func resolveTarget(path string, all []Mount, cache map[string]string) string {
 	if resolved, ok := cache[path]; ok {
 		return resolved
@@ -261,14 +267,16 @@ func openSource(m *Mount) (int, error) {
 	return unix.Openat2(dir, path, &beneath)
 }
 
-// attachTree attaches a detached mount at the given path. The first argument is the mount's file descriptor; see move_mount(2).
+// attachTree attaches a detached mount at the given path. The first argument is the mount's file
+// descriptor; see move_mount(2).
 func attachTree(tree int, at string) error {
 	err := unix.MoveMount(tree, "", unix.AT_FDCWD, at, unix.MOVE_MOUNT_F_EMPTY_PATH|unix.MOVE_MOUNT_T_SYMLINKS)
 	return os.NewSyscallError("move_mount", err)
 }
 
-// makeNestedMountPoint creates the mount point of m if it lies inside one of the earlier mounts. It may write to a volume that
-// belongs to the pod, even if that volume is mounted read-only. It does not write to a read-only hostPath or cgroup.
+// makeNestedMountPoint creates the mount point of m if it lies inside one of the earlier mounts. It
+// may write to a volume that belongs to the pod, even if that volume is mounted read-only. It does
+// not write to a read-only hostPath or cgroup.
 func makeNestedMountPoint(m *openMount, earlier []openMount) error {
 	i := len(earlier) - 1
 	for i >= 0 && !below(m.parentResolved, earlier[i].resolved) {
@@ -293,7 +301,8 @@ func makeNestedMountPoint(m *openMount, earlier []openMount) error {
 			err = unix.Mknodat(fd, file, unix.S_IFREG|0o644, 0)
 		}
 	}
-	// Ignore these errors, because a later step also creates missing mount points. EXDEV means that a symlink leads out of the volume.
+	// Ignore these errors, because a later step also creates missing mount points. EXDEV means that
+	// a symlink leads out of the volume.
 	for _, ignored := range []error{unix.EEXIST, unix.EROFS, unix.EACCES, unix.EPERM, unix.EXDEV} {
 		if errors.Is(err, ignored) {
 			return nil
@@ -302,11 +311,13 @@ func makeNestedMountPoint(m *openMount, earlier []openMount) error {
 	return err
 }
 
-// beneath contains the options that make openat2 fail if a path leads out of the starting directory.
+// beneath contains the options that make openat2 fail if a path leads out of the starting
+// directory.
 var beneath = unix.OpenHow{Flags: unix.O_PATH | unix.O_CLOEXEC, Resolve: unix.RESOLVE_BENEATH | unix.RESOLVE_NO_MAGICLINKS}
 
-// openSubPath opens path below dir, and fails if a symlink escapes from dir. It creates missing directories. The function mode receives
-// the mode of dir, and returns the mode for the new directories.
+// openSubPath opens path below dir, and fails if a symlink escapes from dir. It creates missing
+// directories. The function mode receives the mode of dir, and returns the mode for the new
+// directories.
 func openSubPath(dir int, path string, mode func(uint32) uint32) (int, error) {
 	fd, err := unix.Openat2(dir, path, &beneath)
 	if !errors.Is(err, unix.ENOENT) {
@@ -337,8 +348,9 @@ func openSubPath(dir int, path string, mode func(uint32) uint32) (int, error) {
 	return at, nil
 }
 
-// makeDir creates a directory and then opens it. Between the two steps, another container could replace the directory with a
-// symlink. makeDir therefore does not follow symlinks, and sets the mode through the open descriptor.
+// makeDir creates a directory and then opens it. Between the two steps, another container could
+// replace the directory with a symlink. makeDir therefore does not follow symlinks, and sets the
+// mode through the open descriptor.
 func makeDir(at int, name string, mode uint32) (int, error) {
 	if err := unix.Mkdirat(at, name, 0o700); err != nil && !errors.Is(err, unix.EEXIST) {
 		return -1, err
@@ -365,7 +377,8 @@ func ensureMountPoint(path string, isDir bool, scratch string) error {
 	parent := privateTmp
 	inTmp := below(path, privateTmp)
 	if !inTmp {
-		// Find the deepest ancestor directory that exists. shadowDir then mounts a writable copy over it.
+		// Find the deepest ancestor directory that exists. shadowDir then mounts a writable copy
+		// over it.
 		parent = filepath.Dir(filepath.Clean(path))
 		for {
 			if unix.Stat(parent, &st) == nil {
@@ -380,8 +393,8 @@ func ensureMountPoint(path string, isDir bool, scratch string) error {
 			return errors.New("create a mount point in " + parent + ": " + err.Error())
 		}
 	}
-	// Access parent only through a descriptor from here on. Its path may include symlinks in a volume, and other containers can
-	// change those at any time.
+	// Access parent only through a descriptor from here on. Its path may include symlinks in a
+	// volume, and other containers can change those at any time.
 	dir, err := unix.Open(parent, unix.O_PATH|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return err
@@ -395,15 +408,17 @@ func ensureMountPoint(path string, isDir bool, scratch string) error {
 		if _, isCopy := shadows[st.Dev]; !isCopy {
 			return errors.New("a link in " + parent + " leads to a directory of the host")
 		}
-		// The path may be missing because of a dangling symlink. For example, /etc/resolv.conf may point to a file in /run that a
-		// volume now hides. Remove such a symlink. This does not affect the host, because dir is a tmpfs copy.
+		// The path may be missing because of a dangling symlink. For example, /etc/resolv.conf may
+		// point to a file in /run that a volume now hides. Remove such a symlink. This does not
+		// affect the host, because dir is a tmpfs copy.
 		missing, _, _ := strings.Cut(rest, "/")
 		unix.Unlinkat(dir, missing, 0)
 	}
 	return makeBeneath(dir, rest, isDir)
 }
 
-// makeBeneath creates a missing directory or empty file below dir, with its parents. It fails if a symlink escapes from dir.
+// makeBeneath creates a missing directory or empty file below dir, with its parents. It fails if a
+// symlink escapes from dir.
 func makeBeneath(dir int, path string, isDir bool) (err error) {
 	if parent := filepath.Dir(path); parent != "." {
 		if err := makeBeneath(dir, parent, true); err != nil {
@@ -429,12 +444,13 @@ func makeBeneath(dir int, path string, isDir bool) (err error) {
 
 // hostDevices is the subdirectory of a container's /dev in which the host's /dev is mounted.
 //
-// Each container that runs a host program gets a new /dev, in order to add /dev/termination-log. Most devices in it are symlinks
-// into hostDevices, which is much faster than mounting each device.
+// Each container that runs a host program gets a new /dev, in order to add /dev/termination-log.
+// Most devices in it are symlinks into hostDevices, which is much faster than mounting each device.
 const hostDevices = ".host"
 
-// shadowDir mounts a writable copy over dir, so that entries can be added without modifying the host. The copy is a tmpfs with a
-// bind mount for each entry of dir. It is assembled in the scratch directory and then moved into place.
+// shadowDir mounts a writable copy over dir, so that entries can be added without modifying the
+// host. The copy is a tmpfs with a bind mount for each entry of dir. It is assembled in the scratch
+// directory and then moved into place.
 func shadowDir(dir, scratch string, st *unix.Stat_t) error {
 	if _, done := shadows[st.Dev]; done {
 		return nil // an earlier call has already made dir writable
@@ -514,13 +530,13 @@ func shadowDir(dir, scratch string, st *unix.Stat_t) error {
 	return pivotRoot()
 }
 
-// shadow describes a directory that shadowDir has replaced with a tmpfs copy. If the original was read-only, the copy is made
-// read-only after all mounts are done.
+// shadow describes a directory that shadowDir has replaced with a tmpfs copy. If the original was
+// read-only, the copy is made read-only after all mounts are done.
 type shadow struct {
 	dir      string
 	readOnly bool
 }
 
-// shadows records each tmpfs that shadowDir has created, by device number. The variable can be global because a setup process
-// handles only one container.
+// shadows records each tmpfs that shadowDir has created, by device number. The variable can be
+// global because a setup process handles only one container.
 var shadows = map[uint64]shadow{}

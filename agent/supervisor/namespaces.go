@@ -10,8 +10,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// enterNamespaces moves the main thread into new namespaces that the pod's containers share. Processes forked from this thread
-// inherit them. The supervisor's other threads and its PID namespace are unaffected.
+// enterNamespaces moves the main thread into new namespaces that the pod's containers share.
+// Processes forked from this thread inherit them. The supervisor's other threads and its PID
+// namespace are unaffected.
 func enterNamespaces(rec *PodRecord) error {
 	if rec.Isolation != IsolationFull {
 		return nil
@@ -45,8 +46,9 @@ func enterNamespaces(rec *PodRecord) error {
 	return mountMemoryDirs(rec.Memory)
 }
 
-// setSysctls sets the parameters of PodRecord.Sysctls. flags lists the namespaces that the calling thread has just created. Each
-// parameter must belong to one of these namespaces. Any other parameter is an error, because setting it would change the node.
+// setSysctls sets the parameters of PodRecord.Sysctls. flags lists the namespaces that the calling
+// thread has just created. Each parameter must belong to one of these namespaces. Any other
+// parameter is an error, because setting it would change the node.
 func setSysctls(all []string, flags int) error {
 	for _, s := range all {
 		name, value, _ := strings.Cut(s, "=")
@@ -63,9 +65,10 @@ func setSysctls(all []string, flags int) error {
 	return nil
 }
 
-// allowLowPortsAndPing lets all users in the pod's network namespace bind ports below 1024 and use ping, as containerd 2 does.
-// Even the root user needs these settings if it runs in a user namespace. The function ignores read-only sysctls, which are
-// normal if the agent itself runs in a container.
+// allowLowPortsAndPing lets all users in the pod's network namespace bind ports below 1024 and use
+// ping, as containerd 2 does.
+// Even the root user needs these settings if it runs in a user namespace. The function ignores
+// read-only sysctls, which are normal if the agent itself runs in a container.
 func allowLowPortsAndPing() error {
 	for name, value := range map[string]string{"ip_unprivileged_port_start": "0", "ping_group_range": "0 2147483647"} {
 		err := os.WriteFile("/proc/sys/net/ipv4/"+name, []byte(value), 0)
@@ -106,7 +109,8 @@ func mountMemoryDirs(dirs []MemoryDir) error {
 	return nil
 }
 
-// MountMemory mounts a tmpfs on a directory, with the directory's owner and mode. size is in bytes, as in [MemoryDir].
+// MountMemory mounts a tmpfs on a directory, with the directory's owner and mode. size is in bytes,
+// as in [MemoryDir].
 func MountMemory(dir string, size int64) error {
 	var st unix.Stat_t
 	if err := unix.Stat(dir, &st); err != nil {
@@ -123,8 +127,9 @@ func MountMemory(dir string, size int64) error {
 	return nil
 }
 
-// UnmountVolumes unmounts the memory volumes in a pod's directory, which frees their content. It ignores errors, because most volumes are
-// not mounted. A real failure is noticed later, because the pod's directory then can't be removed.
+// UnmountVolumes unmounts the memory volumes in a pod's directory, which frees their content. It
+// ignores errors, because most volumes are not mounted. A real failure is noticed later, because
+// the pod's directory then can't be removed.
 func UnmountVolumes(podDir string) {
 	volumes, _ := os.ReadDir(filepath.Join(podDir, VolumesDir))
 	for _, v := range volumes {

@@ -20,14 +20,16 @@ const (
 	PageName = "muster-fence"
 	// PageBytes is the size of the shared memory that contains the lease deadlines.
 	PageBytes = 64 << 10
-	// GuardSocket is the name of a Unix socket in the data directory. The guard listens on it. The guard is a small process on each node that
-	// outlives the agent, and hands out the shared memory with the lease deadlines.
+	// GuardSocket is the name of a Unix socket in the data directory. The guard listens on it. The
+	// guard is a small process on each node that outlives the agent, and hands out the shared
+	// memory with the lease deadlines.
 	GuardSocket = "guard.sock"
 )
 
-// MappedPage is a mapping of the node's fence page, the shared memory through which the agent passes lease deadlines to supervisors. Each
-// pod that must stop when the lease expires (a fenced pod) has one slot. Slots are accessed with atomic loads and stores, so access never
-// blocks and is safe across goroutines and processes.
+// MappedPage is a mapping of the node's fence page, the shared memory through which the agent
+// passes lease deadlines to supervisors. Each pod that must stop when the lease expires (a fenced
+// pod) has one slot. Slots are accessed with atomic loads and stores, so access never blocks and is
+// safe across goroutines and processes.
 type MappedPage struct {
 	words *[PageBytes / 8]uint64
 	mem   []byte
@@ -35,8 +37,8 @@ type MappedPage struct {
 	ino   uint64
 }
 
-// These constants describe the layout of a slot in 64-bit words. A slot is one pod's part of a MappedPage. Slot 0 is reserved for
-// a hash of the boot ID.
+// These constants describe the layout of a slot in 64-bit words. A slot is one pod's part of a
+// MappedPage. Slot 0 is reserved for a hash of the boot ID.
 const (
 	slotWords    = 8
 	wordEpoch    = 0
@@ -44,8 +46,9 @@ const (
 	wordArmed    = 2
 )
 
-// MapPage maps the shared memory with the lease deadlines, given its descriptor. On success it takes ownership of fd. If the page is new,
-// MapPage marks it with the current boot ID. It rejects a page that is marked with another boot ID.
+// MapPage maps the shared memory with the lease deadlines, given its descriptor. On success it
+// takes ownership of fd. If the page is new, MapPage marks it with the current boot ID. It rejects
+// a page that is marked with another boot ID.
 func MapPage(fd int) (*MappedPage, error) {
 	var st unix.Stat_t
 	if err := unix.Fstat(fd, &st); err != nil {
@@ -98,8 +101,9 @@ func (p *MappedPage) Close() {
 
 func (p *MappedPage) word(slot, w int) *uint64 { return &p.words[slot*slotWords+w] }
 
-// Assign reserves a slot for a pod, and clears the slot's lease deadline. The epoch identifies the pod's placement on this node. Only the
-// agent may call Assign. If another pod used the slot before, all its processes must have exited.
+// Assign reserves a slot for a pod, and clears the slot's lease deadline. The epoch identifies the
+// pod's placement on this node. Only the agent may call Assign. If another pod used the slot
+// before, all its processes must have exited.
 func (p *MappedPage) Assign(slot int, epoch int64) {
 	atomic.StoreUint64(p.word(slot, wordEpoch), 0)
 	atomic.StoreUint64(p.word(slot, wordDeadline), 0)
@@ -107,14 +111,15 @@ func (p *MappedPage) Assign(slot int, epoch int64) {
 	atomic.StoreUint64(p.word(slot, wordEpoch), uint64(epoch))
 }
 
-// SetDeadline writes a pod's lease deadline to the given slot. The deadline is on the [proc.Boottime] clock. Only the agent may call
-// SetDeadline.
+// SetDeadline writes a pod's lease deadline to the given slot. The deadline is on the
+// [proc.Boottime] clock. Only the agent may call SetDeadline.
 func (p *MappedPage) SetDeadline(slot int, at time.Duration) {
 	atomic.StoreUint64(p.word(slot, wordDeadline), uint64(at))
 }
 
-// Deadline returns the lease deadline in the given slot, on the [proc.Boottime] clock. The epoch identifies the pod's placement on this
-// node. If the slot is not reserved for that epoch, Deadline returns 0, and the pod must not run.
+// Deadline returns the lease deadline in the given slot, on the [proc.Boottime] clock. The epoch
+// identifies the pod's placement on this node. If the slot is not reserved for that epoch, Deadline
+// returns 0, and the pod must not run.
 func (p *MappedPage) Deadline(slot int, epoch int64) time.Duration {
 	at := time.Duration(atomic.LoadUint64(p.word(slot, wordDeadline)))
 	if int64(atomic.LoadUint64(p.word(slot, wordEpoch))) != epoch {
@@ -123,15 +128,17 @@ func (p *MappedPage) Deadline(slot int, epoch int64) time.Duration {
 	return at
 }
 
-// Armed returns the deadline that the slot's supervisor has published for its kill timer, on the [proc.Boottime] clock. The timer kills
-// the pod fence.KillLead before that deadline. Armed returns 0 if no deadline was published.
+// Armed returns the deadline that the slot's supervisor has published for its kill timer, on the
+// [proc.Boottime] clock. The timer kills the pod fence.KillLead before that deadline. Armed returns
+// 0 if no deadline was published.
 func (p *MappedPage) Armed(slot int) time.Duration {
 	return time.Duration(atomic.LoadUint64(p.word(slot, wordArmed)))
 }
 
-// Latest returns the latest time until which any pod with a lease deadline may run, on the [proc.Boottime] clock. Each slot has two
-// deadlines: one that the agent has granted, and one that the supervisor uses for its kill timer. Latest returns the maximum of both over
-// all slots, including the slots of pods that the agent does not know.
+// Latest returns the latest time until which any pod with a lease deadline may run, on the
+// [proc.Boottime] clock. Each slot has two deadlines: one that the agent has granted, and one that
+// the supervisor uses for its kill timer. Latest returns the maximum of both over all slots,
+// including the slots of pods that the agent does not know.
 func (p *MappedPage) Latest() time.Duration {
 	latest := uint64(0)
 	for slot := 1; slot < PageBytes/8/slotWords; slot++ {
@@ -140,21 +147,21 @@ func (p *MappedPage) Latest() time.Duration {
 	return time.Duration(latest)
 }
 
-// publish sets the deadline that Armed returns. Only the slot's supervisor may call it. The supervisor must publish a deadline before it
-// sets its kill timer for that deadline.
+// publish sets the deadline that Armed returns. Only the slot's supervisor may call it. The
+// supervisor must publish a deadline before it sets its kill timer for that deadline.
 func (p *MappedPage) publish(slot int, at time.Duration) {
 	atomic.StoreUint64(p.word(slot, wordArmed), uint64(at))
 }
 
-// Expired reports whether the kill timer of the given slot has expired. It returns false if the slot has a different epoch, which means
-// that the slot is not reserved for this pod instance.
+// Expired reports whether the kill timer of the given slot has expired. It returns false if the
+// slot has a different epoch, which means that the slot is not reserved for this pod instance.
 func (p *MappedPage) Expired(slot int, epoch int64) bool {
 	armed := p.Armed(slot)
 	return int64(atomic.LoadUint64(p.word(slot, wordEpoch))) == epoch && armed > 0 && proc.Boottime() >= armed-fence.KillLead
 }
 
-// FetchPage gets the shared memory with the lease deadlines, and maps it. The memory comes from the guard, a small process on each node
-// that outlives the agent. The guard's socket is in dataDir.
+// FetchPage gets the shared memory with the lease deadlines, and maps it. The memory comes from the
+// guard, a small process on each node that outlives the agent. The guard's socket is in dataDir.
 func FetchPage(ctx context.Context, dataDir string) (*MappedPage, error) {
 	conn, err := Dial(ctx, dataDir, GuardSocket)
 	if err != nil {
@@ -183,8 +190,8 @@ func FetchPage(ctx context.Context, dataDir string) (*MappedPage, error) {
 	return p, err
 }
 
-// TakeFDs returns the file descriptors in socket control messages, and marks them close-on-exec. Unless there are exactly n, it
-// closes them and returns nil.
+// TakeFDs returns the file descriptors in socket control messages, and marks them close-on-exec.
+// Unless there are exactly n, it closes them and returns nil.
 func TakeFDs(oob []byte, n int) (all []int) {
 	msgs, _ := unix.ParseSocketControlMessage(oob)
 	for i := range msgs {

@@ -27,7 +27,8 @@ import (
 const (
 	// MaxContainers is the maximum number of containers in a pod.
 	MaxContainers = 64
-	// maxConns limits a supervisor's concurrent connections. Further connections are closed immediately.
+	// maxConns limits a supervisor's concurrent connections. Further connections are closed
+	// immediately.
 	maxConns = 256
 	// startTimeout limits the time to set up a container and start its command.
 	startTimeout = 10 * time.Second
@@ -40,13 +41,16 @@ type pod struct {
 	self []string
 	data string
 	rec  PodRecord
-	// fence kills the pod when the node's lease expires. It is nil for a pod that may keep running without a lease.
+	// fence kills the pod when the node's lease expires. It is nil for a pod that may keep running
+	// without a lease.
 	fence *podFence
-	// forks receives functions that must run on the main thread. Containers are forked on that thread because it never exits. If
-	// the forking thread exited, the kernel would send the child its parent death signal (PR_SET_PDEATHSIG).
+	// forks receives functions that must run on the main thread. Containers are forked on that
+	// thread because it never exits. If the forking thread exited, the kernel would send the child
+	// its parent death signal (PR_SET_PDEATHSIG).
 	forks chan func()
 	read  readBuffer
-	// timerSlack is how long the kernel may delay the timers of the containers' commands, in nanoseconds.
+	// timerSlack is how long the kernel may delay the timers of the containers' commands, in
+	// nanoseconds.
 	timerSlack int
 	conns      chan struct{}
 	users      []uintptr // descriptors of the pod's user namespaces; see userNamespaces
@@ -64,8 +68,8 @@ type pod struct {
 
 func runPod(self []string, data, dir string) int {
 	ready := os.NewFile(3, "ready")
-	// Catch these signals, so that they do not end a supervisor that has containers. Do not ignore them with SIG_IGN instead,
-	// because the containers would inherit that setting.
+	// Catch these signals, so that they do not end a supervisor that has containers. Do not ignore
+	// them with SIG_IGN instead, because the containers would inherit that setting.
 	chld := make(chan os.Signal, 1)
 	caught := make(chan os.Signal, 1)
 	term := make(chan os.Signal, 1)
@@ -88,8 +92,9 @@ func runPod(self []string, data, dir string) int {
 	return p.loop(chld, caught)
 }
 
-// exitWhenEmpty waits for SIGTERM, and then exits the process as soon as no container is running. At the end of a shutdown, systemd
-// sends SIGTERM to all processes and waits for them. A supervisor that ignored the signal would delay the shutdown.
+// exitWhenEmpty waits for SIGTERM, and then exits the process as soon as no container is running.
+// At the end of a shutdown, systemd sends SIGTERM to all processes and waits for them. A supervisor
+// that ignored the signal would delay the shutdown.
 func (p *pod) exitWhenEmpty(term <-chan os.Signal) {
 	<-term
 	for empty := false; !empty; {
@@ -109,8 +114,8 @@ func newPod(self []string, data, dir string) (*pod, *net.UnixListener, error) {
 	if err := os.Chdir(dir); err != nil {
 		return nil, nil, err
 	}
-	// Keep the pod locked until this process exits. The agent needs the same lock to delete PodFile, so it cannot remove the pod
-	// while a supervisor is starting or running.
+	// Keep the pod locked until this process exits. The agent needs the same lock to delete
+	// PodFile, so it cannot remove the pod while a supervisor is starting or running.
 	lock, err := unix.Open(LockFile, unix.O_CREAT|unix.O_RDWR|unix.O_CLOEXEC, 0o600)
 	if err != nil {
 		return nil, nil, err
@@ -161,8 +166,8 @@ func newPod(self []string, data, dir string) (*pod, *net.UnixListener, error) {
 	return p, l, nil
 }
 
-// stopForFence is called when the node's lease is about to expire. It sends the stop signal to all containers, and sets
-// p.fenced so that no container can start again.
+// stopForFence is called when the node's lease is about to expire. It sends the stop signal to all
+// containers, and sets p.fenced so that no container can start again.
 func (p *pod) stopForFence() {
 	p.mu.Lock()
 	p.fenced = true
@@ -176,7 +181,8 @@ func (p *pod) stopForFence() {
 	atomicfile.Write(FencedFile, nil, 0o600)
 }
 
-// loop runs on the main thread. It forks and reaps child processes, and retries failed writes of the containers' state files.
+// loop runs on the main thread. It forks and reaps child processes, and retries failed writes of
+// the containers' state files.
 func (p *pod) loop(chld, caught <-chan os.Signal) int {
 	retry := time.NewTimer(time.Hour)
 	for {
@@ -196,14 +202,15 @@ func (p *pod) loop(chld, caught <-chan os.Signal) int {
 	}
 }
 
-// reap reaps all child processes that have exited. If a container has no PID namespace of its own and its init process has
-// exited, reap also kills the container's remaining processes.
+// reap reaps all child processes that have exited. If a container has no PID namespace of its own
+// and its init process has exited, reap also kills the container's remaining processes.
 func (p *pod) reap() {
 	orphans := false
 	for {
 		var ws syscall.WaitStatus
 		var ru syscall.Rusage
-		// Reap while holding the lock. After the reap, another process can reuse the PID, so p.children must change in the same step.
+		// Reap while holding the lock. After the reap, another process can reuse the PID, so
+		// p.children must change in the same step.
 		p.mu.Lock()
 		pid, err := syscall.Wait4(-1, &ws, syscall.WNOHANG, &ru)
 		if err != nil || pid <= 0 {
@@ -232,15 +239,16 @@ func (p *pod) reap() {
 	}
 }
 
-// orphans returns the processes that are left over from containers whose init process has exited. It searches the descendants of
-// the supervisor and of the pod's PID 1.
+// orphans returns the processes that are left over from containers whose init process has exited.
+// It searches the descendants of the supervisor and of the pod's PID 1.
 func (p *pod) orphans() iter.Seq[int] {
 	all := proc.Stats()
 	self := os.Getpid()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	// The search starts from the supervisor, and from the pod's PID 1 (the holder) if that process is running. Never start from PID 0:
-	// unrelated processes have PPID 0 if their parent is in another PID namespace.
+	// The search starts from the supervisor, and from the pod's PID 1 (the holder) if that process
+	// is running. Never start from PID 0: unrelated processes have PPID 0 if their parent is in
+	// another PID namespace.
 	above := map[int]bool{self: true}
 	if p.holder.pid > 0 {
 		above[p.holder.pid] = true
@@ -253,7 +261,8 @@ func (p *pod) orphans() iter.Seq[int] {
 	}
 	spared := map[int]bool{}
 	for _, in := range p.newest {
-		// Skip the processes of a starting container. They would look like orphans until its init process is in p.children.
+		// Skip the processes of a starting container. They would look like orphans until its init
+		// process is in p.children.
 		if in.starting {
 			all = slices.DeleteFunc(all, func(s proc.Stat) bool { return s.Session == in.setup })
 		}
@@ -267,7 +276,8 @@ func (p *pod) orphans() iter.Seq[int] {
 	return slices.Values(descendants(all, above))
 }
 
-// storeAll writes the state file of each container that has unsaved changes, and reports whether all writes succeeded.
+// storeAll writes the state file of each container that has unsaved changes, and reports whether
+// all writes succeeded.
 func (p *pod) storeAll() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -405,13 +415,14 @@ func (p *pod) watch(c *net.UnixConn) {
 	}
 }
 
-// ValidName reports whether the name of a container, an instance or a volume is safe to use in a path: 1 to 128 lower-case letters,
-// digits and dashes.
+// ValidName reports whether the name of a container, an instance or a volume is safe to use in a
+// path: 1 to 128 lower-case letters, digits and dashes.
 func ValidName(s string) bool {
 	return s != "" && len(s) <= 128 && strings.Trim(s, "abcdefghijklmnopqrstuvwxyz0123456789-") == ""
 }
 
-// start creates a new instance of a container, and waits until its command is running or has failed to start.
+// start creates a new instance of a container, and waits until its command is running or has failed
+// to start.
 func (p *pod) start(cfg StartConfig) (ContainerRecord, error) {
 	if !ValidName(cfg.Name) || !ValidName(cfg.Instance) {
 		return ContainerRecord{}, newError(CodeOther, "name or instance: want lower-case letters, digits and dashes")
@@ -445,7 +456,8 @@ func (p *pod) start(cfg StartConfig) (ContainerRecord, error) {
 		p.mu.Unlock()
 		return ContainerRecord{}, newError(CodeFenced, "lease expired")
 	case before != nil && before.starting && before.rec.Attempt == cfg.Attempt:
-		// The agent has restarted and repeats its request. Return the result of the start that is already in progress.
+		// The agent has restarted and repeats its request. Return the result of the start that is
+		// already in progress.
 		p.mu.Unlock()
 		<-before.started
 		p.mu.Lock()
@@ -500,16 +512,19 @@ func (p *pod) markerEnv(image *Image) []string {
 }
 
 const (
-	// TimerSlack is how long the kernel may delay the wakeups of muster's own processes in a pod. It reduces the number of wakeups. It does
-	// not delay the timer that kills a pod when its lease expires, because POSIX timers have no slack.
+	// TimerSlack is how long the kernel may delay the wakeups of muster's own processes in a pod.
+	// It reduces the number of wakeups. It does not delay the timer that kills a pod when its lease
+	// expires, because POSIX timers have no slack.
 	TimerSlack = 10 * time.Millisecond
-	// EnvTimerSlack names an environment variable of the supervisor. It sets the timer slack of containers (see
-	// PR_SET_TIMERSLACK), in nanoseconds. If it is unset, containers inherit the slack that the supervisor started with.
+	// EnvTimerSlack names an environment variable of the supervisor. It sets the timer slack of
+	// containers (see PR_SET_TIMERSLACK), in nanoseconds. If it is unset, containers inherit the
+	// slack that the supervisor started with.
 	EnvTimerSlack = "MUSTER_TIMER_SLACK"
 )
 
-// RuntimeEnv is the environment of the supervisor binary. To save resources, it limits the Go runtime to one CPU and a small
-// heap. It also turns off profiling, and stops the runtime from labeling its memory mappings.
+// RuntimeEnv is the environment of the supervisor binary. To save resources, it limits the Go
+// runtime to one CPU and a small heap. It also turns off profiling, and stops the runtime from
+// labeling its memory mappings.
 var RuntimeEnv = []string{
 	"GOMAXPROCS=1", "GOGC=25",
 	"GODEBUG=containermaxprocs=0,updatemaxprocs=0,memprofilerate=0,profstackdepth=1,decoratemappings=0",
@@ -529,7 +544,8 @@ func (p *pod) find(body []byte) (in *instance, req instanceRequest, err error) {
 	return in, req, nil
 }
 
-// stop handles a reqStop request. If there are several requests for the same instance, the grace period that ends first applies.
+// stop handles a reqStop request. If there are several requests for the same instance, the grace
+// period that ends first applies.
 func (p *pod) stop(b []byte) error {
 	in, req, err := p.find(b)
 	if err != nil {
@@ -576,7 +592,8 @@ func (p *pod) remove() {
 	p.killHolder()
 }
 
-// attach starts to serve exec requests for an instance on the connection. If the instance is still starting, attach waits for it.
+// attach starts to serve exec requests for an instance on the connection. If the instance is still
+// starting, attach waits for it.
 func (p *pod) attach(b []byte, c *net.UnixConn) error {
 	in, req, err := p.find(b)
 	if err != nil {
@@ -595,8 +612,8 @@ func (p *pod) attach(b []byte, c *net.UnixConn) error {
 	if in.startErr != nil {
 		return newError(CodeNotRunning, "container "+req.name+" did not start")
 	}
-	// Serve a copy of the connection, which does not count against maxConns. Otherwise, execs could keep the agent from connecting
-	// to stop the container.
+	// Serve a copy of the connection, which does not count against maxConns. Otherwise, execs could
+	// keep the agent from connecting to stop the container.
 	conn, err := c.File()
 	if err != nil {
 		return err

@@ -43,16 +43,16 @@ type PodRecord struct {
 	Epoch           int64
 	Namespace, Name string
 	Hostname, IP    string
-	// FenceSlot is the index of the pod's lease deadline in the node's [MappedPage], or 0 if the pod may
-	// keep running after the node's lease has expired.
+	// FenceSlot is the index of the pod's lease deadline in the node's [MappedPage], or 0 if the
+	// pod may keep running after the node's lease has expired.
 	FenceSlot int
 	// Grace is the pod's termination grace period. If the pod must stop because the node's lease
 	// expires, the period is limited to fence.MaxTermLead.
 	Grace     time.Duration
 	Created   time.Time
 	Isolation Isolation
-	// WorkDir is the host path of MUSTER_POD_DIR. KillPod uses it to identify the pod's processes. The pod's UID is not enough
-	// for that, because other instances of the pod have the same UID.
+	// WorkDir is the host path of MUSTER_POD_DIR. KillPod uses it to identify the pod's processes.
+	// The pod's UID is not enough for that, because other instances of the pod have the same UID.
 	WorkDir string
 	// OwnNetwork creates a network namespace for the pod. It applies only with IsolationFull.
 	OwnNetwork bool
@@ -60,14 +60,17 @@ type PodRecord struct {
 	HostIPC bool
 	// HostPID runs the containers in the host's PID namespace.
 	HostPID bool
-	// SharePID runs the containers in one shared PID namespace. It does not work with IsolationUser.
+	// SharePID runs the containers in one shared PID namespace. It does not work with
+	// IsolationUser.
 	SharePID bool
-	// UserNamespace gives the pod a user namespace for the containers that run from an image. The root user of that namespace
-	// owns the volumes.
+	// UserNamespace gives the pod a user namespace for the containers that run from an image. The
+	// root user of that namespace owns the volumes.
 	UserNamespace bool
-	// Memory lists the pod's tmpfs directories. The supervisor mounts them, and they disappear when it exits.
+	// Memory lists the pod's tmpfs directories. The supervisor mounts them, and they disappear when
+	// it exits.
 	Memory []MemoryDir
-	// Sysctls are kernel parameters of the pod's own namespaces, each as "NAME=VALUE" with dots in NAME. They apply only with IsolationFull.
+	// Sysctls are kernel parameters of the pod's own namespaces, each as "NAME=VALUE" with dots in
+	// NAME. They apply only with IsolationFull.
 	Sysctls []string
 }
 
@@ -90,8 +93,8 @@ func (p *PodRecord) pids() pidNamespace {
 	return pidsOfContainer
 }
 
-// Contained reports whether the kernel kills all processes of the pod when the supervisor dies. If not, the caller must use
-// KillPod to clean up.
+// Contained reports whether the kernel kills all processes of the pod when the supervisor dies. If
+// not, the caller must use KillPod to clean up.
 func (p *PodRecord) Contained() bool { return p.pids() != pidsOfNode }
 
 func (p *PodRecord) fenceKind() string {
@@ -109,15 +112,15 @@ type MemoryDir struct {
 	Size int64
 }
 
-// ProcessRecord identifies one process, even if its PID is reused later. It is used for muster's own processes: a
-// pod's supervisor, and a node's agent and guard.
+// ProcessRecord identifies one process, even if its PID is reused later. It is used for muster's
+// own processes: a pod's supervisor, and a node's agent and guard.
 type ProcessRecord struct {
 	PID int
 	// StartTime is in clock ticks since the boot (field 22 of /proc/PID/stat).
 	StartTime uint64
 	BootID    string
-	// Fence is the way in which the pod is killed when the node's lease expires: FenceKernel or FenceBestEffort. It is
-	// empty if the pod may keep running without a lease.
+	// Fence is the way in which the pod is killed when the node's lease expires: FenceKernel or
+	// FenceBestEffort. It is empty if the pod may keep running without a lease.
 	Fence string
 	// Version is the supervisor's protocol version.
 	Version int
@@ -131,8 +134,8 @@ type ContainerRecord struct {
 	Instance string
 	Attempt  int32
 	Running  bool
-	// PID identifies the container's init process in the supervisor's PID namespace. It is 0 after that process has exited, and
-	// is not stored on disk.
+	// PID identifies the container's init process in the supervisor's PID namespace. It is 0 after
+	// that process has exited, and is not stored on disk.
 	PID               int
 	Started, Finished time.Time
 	// ExitCode is 128 + Signal if a signal killed the command.
@@ -141,16 +144,17 @@ type ContainerRecord struct {
 	Reason string
 	// DroppedLines counts the lines of output that could not be written.
 	DroppedLines int64
-	// LogThrottled is when the container's output last had to wait for the pod's LogRate, or zero. It is updated at most once per
-	// minute, and is not stored on disk.
+	// LogThrottled is when the container's output last had to wait for the pod's LogRate, or zero.
+	// It is updated at most once per minute, and is not stored on disk.
 	LogThrottled time.Time
-	// Change is the value of the counter State.Changes just after this instance started. A State with a lower counter is older than the start,
-	// so it may not list this instance yet. Only the response to [Client.Start] sets this field.
+	// Change is the value of the counter State.Changes just after this instance started. A State
+	// with a lower counter is older than the start, so it may not list this instance yet. Only the
+	// response to [Client.Start] sets this field.
 	Change int64
 	// Image is the image ID, or empty for a host command.
 	Image string
-	// FallbackToLogs applies if the container fails without writing a termination message. If it is true, the end of the log is
-	// used as the message.
+	// FallbackToLogs applies if the container fails without writing a termination message. If it is
+	// true, the end of the log is used as the message.
 	FallbackToLogs bool
 }
 
@@ -163,12 +167,13 @@ const (
 	ReasonSupervisorDied = "SupervisorDied"
 )
 
-// A fenced pod must never run twice, so it is killed when the node's lease expires. These constants name the ways of killing it.
+// A fenced pod must never run twice, so it is killed when the node's lease expires. These constants
+// name the ways of killing it.
 const (
 	// FenceKernel means that the kernel kills all processes of the pod.
 	FenceKernel = "kernel"
-	// FenceBestEffort means that processes may survive the supervisor, and must be found and killed one by one. The node's guard, a
-	// small process that outlives the agent, does that.
+	// FenceBestEffort means that processes may survive the supervisor, and must be found and killed
+	// one by one. The node's guard, a small process that outlives the agent, does that.
 	FenceBestEffort = "best-effort"
 )
 
@@ -177,7 +182,8 @@ func InstanceDir(name, instance string) string {
 	return filepath.Join(ContainersDir, name+"_"+instance)
 }
 
-// record is a parsed file with one NAME=VALUE line per field, in any order. Readers ignore unknown names.
+// record is a parsed file with one NAME=VALUE line per field, in any order. Readers ignore unknown
+// names.
 type record map[string]string
 
 func readRecord(path string) (record, error) {
@@ -338,11 +344,11 @@ func (s *ProcessRecord) Alive() bool {
 	return err == nil && st.StartTime == s.StartTime && !st.MainThreadExited()
 }
 
-// Write appends the record to the instance's StateFile. Appending is much cheaper than replacing the file. If a field occurs more
-// than once, readers use its last value.
+// Write appends the record to the instance's StateFile. Appending is much cheaper than replacing
+// the file. If a field occurs more than once, readers use its last value.
 //
-// Write is called when the container starts and when it exits. Both records together fit in one disk block, so readers never see
-// a partial write.
+// Write is called when the container starts and when it exits. Both records together fit in one
+// disk block, so readers never see a partial write.
 func (c *ContainerRecord) Write(podDir string) error {
 	var l recordWriter
 	l.str("name", c.Name)
@@ -370,8 +376,8 @@ func (c *ContainerRecord) Write(podDir string) error {
 	return errors.Join(err, f.Close())
 }
 
-// ReadContainerRecords reads the newest instance of each container from a pod's directory, ordered by name. It works without a
-// running supervisor.
+// ReadContainerRecords reads the newest instance of each container from a pod's directory, ordered
+// by name. It works without a running supervisor.
 func ReadContainerRecords(podDir string) ([]ContainerRecord, error) {
 	entries, err := os.ReadDir(filepath.Join(podDir, ContainersDir))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -405,8 +411,9 @@ func ReadContainerRecords(podDir string) ([]ContainerRecord, error) {
 	return all, nil
 }
 
-// newerThan reports whether instance r started after instance o of the same container. It compares the restart counts first,
-// because the clock may have been set back. It compares the start times only if the counts are equal.
+// newerThan reports whether instance r started after instance o of the same container. It compares
+// the restart counts first, because the clock may have been set back. It compares the start times
+// only if the counts are equal.
 func (r record) newerThan(o record) bool {
 	if a, b := r.int("attempt"), o.int("attempt"); a != b {
 		return a > b
@@ -420,7 +427,8 @@ func (s *ProcessRecord) Stopped() bool {
 	return err == nil && st.StartTime == s.StartTime && s.BootID == proc.BootID() && st.Stopped()
 }
 
-// Kill sends SIGKILL to the process. It does nothing if the process has exited, even if its PID was reused.
+// Kill sends SIGKILL to the process. It does nothing if the process has exited, even if its PID was
+// reused.
 func (s *ProcessRecord) Kill() error {
 	fd, err := unix.PidfdOpen(s.PID, 0)
 	if err == unix.ESRCH {
@@ -430,7 +438,8 @@ func (s *ProcessRecord) Kill() error {
 		return os.NewSyscallError("pidfd_open", err)
 	}
 	defer unix.Close(fd)
-	// Check only after opening the pidfd. Otherwise, a new process could reuse the PID between the two steps and be killed.
+	// Check only after opening the pidfd. Otherwise, a new process could reuse the PID between the
+	// two steps and be killed.
 	if !s.Alive() {
 		return nil
 	}

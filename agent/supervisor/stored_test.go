@@ -14,7 +14,8 @@ import (
 	"github.com/musterhq/muster/internal/model/storedtest"
 )
 
-// Supervisors and the guard keep running across upgrades. So a newer agent reads their files, and exchanges messages with them.
+// Supervisors and the guard keep running across upgrades. So a newer agent reads their files, and
+// exchanges messages with them.
 
 var storedContainer = ContainerRecord{
 	Name: "main", Instance: "3-abcd", Attempt: 3, Running: true, Started: time.Unix(5, 6), Finished: time.Unix(7, 8), ExitCode: 137,

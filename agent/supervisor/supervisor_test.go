@@ -238,7 +238,8 @@ const (
 	maxStart = 4 * time.Millisecond
 )
 
-// syncFile flushes a newly built binary to disk. Otherwise its dirty pages would count as private memory of the process that runs it.
+// syncFile flushes a newly built binary to disk. Otherwise its dirty pages would count as private
+// memory of the process that runs it.
 func syncFile(t testing.TB, path string) {
 	t.Helper()
 	f, err := os.OpenFile(path, os.O_RDWR, 0)

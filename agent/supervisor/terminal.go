@@ -8,12 +8,14 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// This file creates the standard streams of a container with StartConfig.Stdin or StartConfig.TTY. A terminal must come from the
-// container's own /dev/pts, so the setup process opens it. In that case, the stdout of the setup process is a socket. The process sends
-// the terminal's master side to the supervisor through this socket.
+// This file creates the standard streams of a container with StartConfig.Stdin or StartConfig.TTY.
+// A terminal must come from the container's own /dev/pts, so the setup process opens it. In that
+// case, the stdout of the setup process is a socket. The process sends the terminal's master side
+// to the supervisor through this socket.
 
-// openInput replaces the standard streams of the setup process, which the container inherits. At the time of the call, stdin must be the
-// container's /dev/null. openInput saves a copy of that descriptor in plan.null, for execs that have no input.
+// openInput replaces the standard streams of the setup process, which the container inherits. At
+// the time of the call, stdin must be the container's /dev/null. openInput saves a copy of that
+// descriptor in plan.null, for execs that have no input.
 func (c *initConfig) openInput(plan *initPlan) (err error) {
 	if plan.null, err = unix.FcntlInt(uintptr(unix.Stdin), unix.F_DUPFD_CLOEXEC, 0); err != nil {
 		return os.NewSyscallError("dup", err)
@@ -42,7 +44,8 @@ func (c *initConfig) openInput(plan *initPlan) (err error) {
 func (c *initConfig) openTerminal() error {
 	path := "/dev/ptmx"
 	how := &unix.OpenHow{Flags: unix.O_RDWR | unix.O_NOCTTY | unix.O_CLOEXEC}
-	// This process is still privileged. Do not follow symlinks, because a symlink in a volume could make it open another file.
+	// This process is still privileged. Do not follow symlinks, because a symlink in a volume could
+	// make it open another file.
 	if c.Image != nil {
 		path = "/dev/pts/ptmx"
 		how.Resolve = unix.RESOLVE_NO_SYMLINKS
@@ -66,7 +69,8 @@ func (c *initConfig) openTerminal() error {
 		unix.Dup3(int(peer), unix.Stdin, 0), unix.Dup3(int(peer), unix.Stdout, 0), unix.Dup3(int(peer), unix.Stderr, 0))
 }
 
-// mountConsole mounts a terminal on /dev/console, as runc does. It ignores errors, because a volume may already use that path.
+// mountConsole mounts a terminal on /dev/console, as runc does. It ignores errors, because a volume
+// may already use that path.
 func mountConsole(terminal int) {
 	how := &unix.OpenHow{Flags: unix.O_CREAT | unix.O_EXCL | unix.O_CLOEXEC, Resolve: unix.RESOLVE_NO_SYMLINKS}
 	target, _ := unix.Openat2(unix.AT_FDCWD, "/dev/console", how)
@@ -83,8 +87,9 @@ func outputPair(terminal bool) (fds [2]int, err error) {
 	return fds, err
 }
 
-// receiveTerminal receives the master side of a terminal from the setup process, and closes the socket. If the setup fails before it
-// sends a terminal, receiveTerminal returns the open socket instead.
+// receiveTerminal receives the master side of a terminal from the setup process, and closes the
+// socket. If the setup fails before it sends a terminal, receiveTerminal returns the open socket
+// instead.
 func receiveTerminal(socket *os.File) *os.File {
 	socket.SetReadDeadline(time.Now().Add(startTimeout))
 	fds, err := receiveFiles(socket, 1)

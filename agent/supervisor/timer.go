@@ -8,7 +8,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// killTimer is a POSIX timer that sends SIGKILL to this process. It works even if the process is suspended or stuck.
+// killTimer is a POSIX timer that sends SIGKILL to this process. It works even if the process is
+// suspended or stuck.
 type killTimer struct{ id int32 }
 
 // sigevent is the kernel's struct sigevent for SIGEV_SIGNAL: 64 bytes.

@@ -11,18 +11,19 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// IDRange maps the user and group IDs 0 to Size-1 of a user namespace to the host IDs starting at First.
+// IDRange maps the user and group IDs 0 to Size-1 of a user namespace to the host IDs starting at
+// First.
 type IDRange struct{ First, Size int }
 
 func (r IDRange) podMap() []syscall.SysProcIDMap {
 	return []syscall.SysProcIDMap{{ContainerID: 0, HostID: r.First, Size: r.Size}}
 }
 
-// hostPathMap returns the user and group ID mapping for hostPath mounts. In a mount's mapping, the ContainerID field is the ID on
-// disk. The entries are:
+// hostPathMap returns the user and group ID mapping for hostPath mounts. In a mount's mapping, the
+// ContainerID field is the ID on disk. The entries are:
 //
-//   - The host's root user maps to an ID outside the pod's range. Without this entry, the kernel would deny writes to
-//     directories owned by root, even with mode 0777.
+//   - The host's root user maps to an ID outside the pod's range. Without this entry, the kernel
+//     would deny writes to directories owned by root, even with mode 0777.
 //   - Non-root users have the same ID on disk as in the container.
 //   - The container's root user has the ID r.First on disk.
 func (r IDRange) hostPathMap() []syscall.SysProcIDMap {
@@ -44,8 +45,9 @@ func (c *StartConfig) nodeID(id int) int {
 	return id
 }
 
-// userNamespaces returns descriptors of the pod's user namespaces: one for its processes (podUsersFD) and, if needed, one for
-// hostPath mounts (hostPathUsersFD). Each namespace is created on first use. The method must run on the main thread.
+// userNamespaces returns descriptors of the pod's user namespaces: one for its processes
+// (podUsersFD) and, if needed, one for hostPath mounts (hostPathUsersFD). Each namespace is created
+// on first use. The method must run on the main thread.
 func (p *pod) userNamespaces(c *StartConfig) ([]uintptr, error) {
 	if !c.mapped() {
 		return nil, nil
@@ -64,19 +66,21 @@ func (p *pod) userNamespaces(c *StartConfig) ([]uintptr, error) {
 	return p.users, nil
 }
 
-// owner returns the host UID that owns this supervisor's user namespaces. The UID is above the range r. It is computed from the
-// supervisor's PID, so no other running pod has the same UID.
+// owner returns the host UID that owns this supervisor's user namespaces. The UID is above the
+// range r. It is computed from the supervisor's PID, so no other running pod has the same UID.
 func (r IDRange) owner() int { return r.First + 2*r.Size + os.Getpid() }
 
-// newUserNamespaceOf is like newUserNamespace, but the namespace belongs to the given user. The kernel has limits per user for some
-// objects, such as inotify instances and watches. Objects that are created in a user namespace count against the limits of the namespace's
-// owner. If the node's root user were the owner, a pod could use up that user's limits.
+// newUserNamespaceOf is like newUserNamespace, but the namespace belongs to the given user. The
+// kernel has limits per user for some objects, such as inotify instances and watches. Objects that
+// are created in a user namespace count against the limits of the namespace's owner. If the node's
+// root user were the owner, a pod could use up that user's limits.
 func newUserNamespaceOf(owner int, self []string, ids []syscall.SysProcIDMap) (fd int, err error) {
 	const noSetuidFixup = 1 << 2 // SECBIT_NO_SETUID_FIXUP: keep the capabilities when the user changes
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		// Only this thread changes its user. The goroutine never unlocks it, so Go terminates the thread when the goroutine returns.
+		// Only this thread changes its user. The goroutine never unlocks it, so Go terminates the
+		// thread when the goroutine returns.
 		runtime.LockOSThread()
 		if err = os.NewSyscallError("keep capabilities", unix.Prctl(unix.PR_SET_SECUREBITS, noSetuidFixup, 0, 0, 0)); err != nil {
 			return
@@ -108,7 +112,8 @@ func newUserNamespace(self []string, ids []syscall.SysProcIDMap) (int, error) {
 	return fd, os.NewSyscallError("open a user namespace", err)
 }
 
-// mapIDs makes a detached mount translate file owners through the given user namespace. Ownership on disk does not change.
+// mapIDs makes a detached mount translate file owners through the given user namespace. Ownership
+// on disk does not change.
 func mapIDs(tree, users int) error {
 	attr := unix.MountAttr{Attr_set: unix.MOUNT_ATTR_IDMAP, Userns_fd: uint64(users)}
 	return unix.MountSetattr(tree, "", unix.AT_EMPTY_PATH, &attr)

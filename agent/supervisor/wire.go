@@ -9,20 +9,22 @@ import (
 
 // Version is the protocol version of this build. Every frame carries its sender's version.
 //
-// Supervisors keep running across agent upgrades, so new versions may only add to the protocol. Message types and fields keep
-// their numbers, unknown fields are skipped, and unknown requests fail with CodeUnsupported. An agent works with supervisors up
-// to two versions older or newer, and must not use features that they lack. A supervisor accepts any agent.
+// Supervisors keep running across agent upgrades, so new versions may only add to the protocol.
+// Message types and fields keep their numbers, unknown fields are skipped, and unknown requests
+// fail with CodeUnsupported. An agent works with supervisors up to two versions older or newer, and
+// must not use features that they lack. A supervisor accepts any agent.
 const Version = 3
 
-// OldestVersion is the oldest supervisor version that this build supports. Versions 1 and 2 were never released.
+// OldestVersion is the oldest supervisor version that this build supports. Versions 1 and 2 were
+// never released.
 const OldestVersion = max(3, Version-2)
 
-// MaxFrame is the maximum size of a message body in bytes. It is twice the 2 MiB of arguments that execve accepts. A larger frame
-// closes the connection.
+// MaxFrame is the maximum size of a message body in bytes. It is twice the 2 MiB of arguments that
+// execve accepts. A larger frame closes the connection.
 const MaxFrame = 4 << 20
 
-// headerSize is the size of a frame's header: the body's length (4 bytes, little endian), the sender's version, and the message
-// type. codec.go describes the body.
+// headerSize is the size of a frame's header: the body's length (4 bytes, little endian), the
+// sender's version, and the message type. codec.go describes the body.
 const headerSize = 6
 
 // The message types. Never reuse a number.
@@ -85,7 +87,8 @@ func writeFrame(w io.Writer, kind byte, body []byte) error {
 	return err
 }
 
-// readFrame reads exactly one frame. It must not read ahead, because the connection may be passed to another process afterwards.
+// readFrame reads exactly one frame. It must not read ahead, because the connection may be passed
+// to another process afterwards.
 func readFrame(r io.Reader) (frame, error) {
 	var h [headerSize]byte
 	if _, err := io.ReadFull(r, h[:]); err != nil {
@@ -125,18 +128,20 @@ func decodeError(b []byte) error {
 type StartConfig struct {
 	// Name is the container's name.
 	Name string
-	// Instance is the instance's ID. It consists of the restart count (Attempt), "-" and a random suffix.
+	// Instance is the instance's ID. It consists of the restart count (Attempt), "-" and a random
+	// suffix.
 	Instance   string
 	Attempt    int32
 	Argv, Env  []string
 	WorkingDir string
-	// UID is the ID of the container's user, and GID is the ID of its group. The value -1 selects the supervisor's own ID.
+	// UID is the ID of the container's user, and GID is the ID of its group. The value -1 selects
+	// the supervisor's own ID.
 	UID, GID int
 	Mounts   []Mount
 	// Groups are supplemental groups.
 	Groups []int64
-	// ReadOnlyRoot makes the container's file system read-only. It does not affect Mounts or the pod's directory. If Image is
-	// nil, /tmp also stays writable.
+	// ReadOnlyRoot makes the container's file system read-only. It does not affect Mounts or the
+	// pod's directory. If Image is nil, /tmp also stays writable.
 	ReadOnlyRoot bool
 	// NoNewPrivileges prevents setuid programs from gaining privileges.
 	NoNewPrivileges bool
@@ -156,14 +161,16 @@ type StartConfig struct {
 	Image *Image
 	// StopSignal is the signal that Stop sends first; 0 means SIGTERM.
 	StopSignal int
-	// TerminationLog is the path in the container at which TerminationFile is mounted. If it is empty, the file is not mounted.
+	// TerminationLog is the path in the container at which TerminationFile is mounted. If it is
+	// empty, the file is not mounted.
 	TerminationLog string
-	// FallbackToLogs uses the end of the log as the termination message, if the container fails without writing such a message.
+	// FallbackToLogs uses the end of the log as the termination message, if the container fails
+	// without writing such a message.
 	FallbackToLogs bool
 	// OOMScoreAdj is the oom_score_adj of the container's processes.
 	OOMScoreAdj int
-	// Stdin is true if the main process's standard input is an open, empty pipe instead of /dev/null. TTY is true if all three
-	// standard streams of the main process are a terminal.
+	// Stdin is true if the main process's standard input is an open, empty pipe instead of
+	// /dev/null. TTY is true if all three standard streams of the main process are a terminal.
 	Stdin, TTY bool
 }
 
@@ -183,14 +190,17 @@ type Image struct {
 	ID string
 	// LayerDir contains one subdirectory per layer.
 	LayerDir string
-	// Layers lists the subdirectories of LayerDir that form this image, top layer first. It must not be empty.
+	// Layers lists the subdirectories of LayerDir that form this image, top layer first. It must
+	// not be empty.
 	Layers []string
-	// Volumes lists the paths that stay writable even if the container's root file system is read-only.
+	// Volumes lists the paths that stay writable even if the container's root file system is
+	// read-only.
 	Volumes []string
 	// PodDir is the container path at which the pod's WorkDir is mounted.
 	PodDir string
-	// Users is the ID range of the pod's user namespace. It is zero if the pod has no user namespace. A nonzero range requires
-	// IsolationFull, and must be the same for all containers of the pod.
+	// Users is the ID range of the pod's user namespace. It is zero if the pod has no user
+	// namespace. A nonzero range requires IsolationFull, and must be the same for all containers of
+	// the pod.
 	Users IDRange
 	// AppArmor names a loaded profile for the container's processes, or is empty.
 	AppArmor string
@@ -203,15 +213,17 @@ func (i *Image) fields() []any {
 // Mount is a bind mount of a host file or directory.
 type Mount struct {
 	Source, Target string
-	// Within is empty, or the path of a directory that contains Source. The mount fails if a symlink in Source leads out of that directory.
+	// Within is empty, or the path of a directory that contains Source. The mount fails if a
+	// symlink in Source leads out of that directory.
 	Within string
-	// SubPath selects a path below Source. It must not escape from Source, and is created if it is missing.
+	// SubPath selects a path below Source. It must not escape from Source, and is created if it is
+	// missing.
 	SubPath  string
 	ReadOnly bool
 	// HostPath means that Source belongs to the node, not to the pod.
 	HostPath bool
-	// Claim means that Source is the data of a volume claim. HostPath is then true too. The data is inside one of muster's directories,
-	// but it is not hidden from the container.
+	// Claim means that Source is the data of a volume claim. HostPath is then true too. The data is
+	// inside one of muster's directories, but it is not hidden from the container.
 	Claim bool
 	// NoExec forbids executing the files of the mount, and also sets nosuid.
 	NoExec bool
@@ -232,11 +244,13 @@ func (r *instanceRequest) fields() []any { return []any{1: &r.name, 2: &r.instan
 // ExecRequest is a command to run in a container.
 type ExecRequest struct {
 	Argv, Env []string
-	// Timeout limits the command's run time. If it is 0, the command may run until the connection closes.
+	// Timeout limits the command's run time. If it is 0, the command may run until the connection
+	// closes.
 	Timeout time.Duration
 	// OutputLimit truncates stdout and stderr to this many bytes each. It is capped at MaxOutput.
 	OutputLimit int
-	// TTY means that the streams passed to Interact are a terminal. That terminal becomes the command's controlling terminal.
+	// TTY means that the streams passed to Interact are a terminal. That terminal becomes the
+	// command's controlling terminal.
 	TTY bool
 }
 
@@ -244,7 +258,8 @@ func (r *ExecRequest) fields() []any {
 	return []any{1: &r.Argv, 2: &r.Env, 3: &r.Timeout, 4: &r.OutputLimit, 5: &r.TTY}
 }
 
-// MaxOutput is the upper bound for ExecRequest.OutputLimit. Larger limits are reduced to this value.
+// MaxOutput is the upper bound for ExecRequest.OutputLimit. Larger limits are reduced to this
+// value.
 const MaxOutput = 1 << 20
 
 // ExecReply is the result of a command.
@@ -261,10 +276,11 @@ func (r *ExecReply) fields() []any {
 
 // State is a pod's state as reported by its supervisor.
 type State struct {
-	// Fence is the way in which the pod is killed when the node's lease expires: FenceKernel or FenceBestEffort. It is
-	// empty if the pod may keep running without a lease.
+	// Fence is the way in which the pod is killed when the node's lease expires: FenceKernel or
+	// FenceBestEffort. It is empty if the pod may keep running without a lease.
 	Fence string
-	// Fenced is true once the pod is being stopped because its lease expired. No container can start after that.
+	// Fenced is true once the pod is being stopped because its lease expired. No container can
+	// start after that.
 	Fenced bool
 	// Containers has the newest instance of each container.
 	Containers []ContainerRecord

@@ -7,7 +7,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Machine returns the usage of the whole machine. CPU time excludes idle and steal time, and memory excludes reclaimable caches.
+// Machine returns the usage of the whole machine. CPU time excludes idle and steal time, and memory
+// excludes reclaimable caches.
 func Machine() Reading { return readMachine(procfs.DefaultMountPoint) }
 
 func readMachine(dir string) Reading {

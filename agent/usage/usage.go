@@ -1,6 +1,8 @@
-// Package usage measures the CPU and memory usage of a node's containers, the whole machine and muster itself, for "muster top".
+// Package usage measures the CPU and memory usage of a node's containers, the whole machine and
+// muster itself, for "muster top".
 //
-// A Meter measures every 15 seconds and reports CPU usage as the average since the previous measurement. It keeps only the latest result.
+// A Meter measures every 15 seconds and reports CPU usage as the average since the previous
+// measurement. It keeps only the latest result.
 package usage
 
 import (
@@ -36,12 +38,13 @@ type Reading struct {
 
 // Config configures a Meter.
 type Config struct {
-	// Node is the node's name. A hash of the name decides when in each interval the node measures, so that nodes do not all
-	// report at the same time.
+	// Node is the node's name. A hash of the name decides when in each interval the node measures,
+	// so that nodes do not all report at the same time.
 	Node string
 	// Machine returns the usage of the whole machine. Self returns the usage of this process.
 	Machine, Self func() Reading
-	// Probes returns statistics on the probes that ran late. Each call covers the time since the previous call. Probes may be nil.
+	// Probes returns statistics on the probes that ran late. Each call covers the time since the
+	// previous call. Probes may be nil.
 	Probes func() spec.ProbeLateness
 }
 
@@ -95,8 +98,8 @@ func (m *Meter) Run(ctx context.Context) error {
 	}
 }
 
-// pause returns the time until the next usage measurement. It is at least half an Interval, because a CPU average over a shorter
-// time would not be meaningful.
+// pause returns the time until the next usage measurement. It is at least half an Interval, because
+// a CPU average over a shorter time would not be meaningful.
 func (m *Meter) pause(now time.Time) time.Duration {
 	h := fnv.New64a()
 	h.Write([]byte(m.cfg.Node))
@@ -108,8 +111,9 @@ func (m *Meter) pause(now time.Time) time.Duration {
 	return next
 }
 
-// Next waits for a measurement whose sequence number is greater than the given number. It returns the latest measurement and its
-// sequence number. Sequence numbers start at 1. Next fails only when ctx ends.
+// Next waits for a measurement whose sequence number is greater than the given number. It returns
+// the latest measurement and its sequence number. Sequence numbers start at 1. Next fails only when
+// ctx ends.
 func (m *Meter) Next(ctx context.Context, after uint64) (spec.NodeUsage, uint64, error) {
 	for {
 		m.mu.Lock()
@@ -124,8 +128,8 @@ func (m *Meter) Next(ctx context.Context, after uint64) (spec.NodeUsage, uint64,
 	}
 }
 
-// Memory returns a container's memory use in bytes at the latest measurement, and the time of that measurement. It returns 0 if
-// the value is unknown.
+// Memory returns a container's memory use in bytes at the latest measurement, and the time of that
+// measurement. It returns 0 if the value is unknown.
 func (m *Meter) Memory(uid, name string) (memory int64, at time.Time) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -137,8 +141,8 @@ func (m *Meter) Memory(uid, name string) (memory int64, at time.Time) {
 	return 0, time.Time{}
 }
 
-// containerTimeout limits the measurement of one container, so that one pod's stuck supervisor process does not
-// block the measurement of the other containers.
+// containerTimeout limits the measurement of one container, so that one pod's stuck supervisor
+// process does not block the measurement of the other containers.
 const containerTimeout = 500 * time.Millisecond
 
 // measure reads the CPU and memory counters, and publishes the usage since the previous call.
@@ -200,8 +204,9 @@ func (m *Meter) measure(ctx context.Context) error {
 	return err
 }
 
-// rate returns the average CPU usage between two readings, and the memory usage of the second reading. The total CPU time of
-// several processes can decrease when a process exits. In that case, the CPU usage is reported as zero.
+// rate returns the average CPU usage between two readings, and the memory usage of the second
+// reading. The total CPU time of several processes can decrease when a process exits. In that case,
+// the CPU usage is reported as zero.
 func rate(prev, cur Reading, window time.Duration) spec.Usage {
 	u := spec.Usage{MicroCPU: -1, MemoryBytes: cur.MemoryBytes}
 	if window > 0 && prev.CPU >= 0 && cur.CPU >= 0 {

@@ -60,7 +60,8 @@ func run(t *testing.T, r *containertest.Fake, name string) container.ContainerID
 	return c.ID
 }
 
-// next waits for the next measurement. *after is the sequence number of the previous one, and is updated by the call.
+// next waits for the next measurement. *after is the sequence number of the previous one, and is
+// updated by the call.
 func next(t *testing.T, m *Meter, after *uint64) spec.NodeUsage {
 	t.Helper()
 	u, n, err := m.Next(t.Context(), *after)

@@ -8,8 +8,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// This file limits the size of a directory with a project quota. ext4 and XFS support project quotas if they are mounted with the option
-// prjquota. The constants and structs are from linux/fs.h and linux/quota.h.
+// This file limits the size of a directory with a project quota. ext4 and XFS support project
+// quotas if they are mounted with the option prjquota. The constants and structs are from
+// linux/fs.h and linux/quota.h.
 const (
 	getXattr, setXattr = 0x801c581f, 0x401c5820
 	inheritProject     = 0x200
@@ -17,8 +18,8 @@ const (
 	getQuota, setQuota = 0x800007<<8 | 2, 0x800008<<8 | 2
 	blockLimits        = 1
 	quotaBlock         = 1024
-	// ownProjects is a bit that marks the project IDs that muster has assigned. The lower bits of such an ID come from the directory's
-	// inode number.
+	// ownProjects is a bit that marks the project IDs that muster has assigned. The lower bits of
+	// such an ID come from the directory's inode number.
 	ownProjects = 1 << 30
 )
 
@@ -48,8 +49,8 @@ func quotactl(dir *os.File, command uintptr, project uint32, quota *dqblk) error
 	return nil
 }
 
-// startProject assigns a new project ID to an empty directory, so that limitSize can set a quota for it. It does nothing if the file
-// system has no project quotas.
+// startProject assigns a new project ID to an empty directory, so that limitSize can set a quota
+// for it. It does nothing if the file system has no project quotas.
 func startProject(path string) error {
 	dir, err := os.Open(path)
 	if err != nil {
@@ -69,8 +70,8 @@ func startProject(path string) error {
 	return ioctl(dir, setXattr, &attr)
 }
 
-// limitSize sets the quota of a directory to which startProject has assigned a project ID. It does nothing for other directories, or if
-// quotas are turned off.
+// limitSize sets the quota of a directory to which startProject has assigned a project ID. It does
+// nothing for other directories, or if quotas are turned off.
 func limitSize(path string, bytes int64) error {
 	dir, err := os.Open(path)
 	if err != nil {
@@ -84,7 +85,8 @@ func limitSize(path string, bytes int64) error {
 	return quotactl(dir, setQuota, attr.project, &dqblk{hardLimit: uint64(bytes+quotaBlock-1) / quotaBlock, valid: blockLimits})
 }
 
-// hasQuotas reports whether the agent can set project quotas. XFS reports ENOENT for a project that has no quota yet.
+// hasQuotas reports whether the agent can set project quotas. XFS reports ENOENT for a project that
+// has no quota yet.
 func hasQuotas(dir *os.File) bool {
 	err := quotactl(dir, getQuota, 0, &dqblk{})
 	return err == nil || errors.Is(err, unix.ENOENT)

@@ -26,24 +26,27 @@ import (
 const (
 	// checkInterval is how often the agent checks that the shared directory is available.
 	checkInterval = 2 * time.Second
-	// checkTimeout is how long a check of the shared directory may block. After that, the node reports a problem, and gets no more pods
-	// with shared claims.
+	// checkTimeout is how long a check of the shared directory may block. After that, the node
+	// reports a problem, and gets no more pods with shared claims.
 	checkTimeout = 10 * time.Second
-	// idFile is the name of the file that identifies a shared directory. Its first line is a random ID. Its second line is the file's
-	// own inode number, which makes it possible to detect a copy of the directory.
+	// idFile is the name of the file that identifies a shared directory. Its first line is a random
+	// ID. Its second line is the file's own inode number, which makes it possible to detect a copy
+	// of the directory.
 	idFile = "muster-id"
 )
 
 var idContent = regexp.MustCompile(`^([A-Z2-7]{26})\n(?:(\d+)\n)?$`)
 
-// directFileSystems lists the types of local file systems. All processes that use such a file system run on one kernel. So a write is
-// visible to all of them immediately, and can't wait in the cache of a network client. The last entry is ZFS.
+// directFileSystems lists the types of local file systems. All processes that use such a file
+// system run on one kernel. So a write is visible to all of them immediately, and can't wait in the
+// cache of a network client. The last entry is ZFS.
 var directFileSystems = []uint32{
 	unix.EXT4_SUPER_MAGIC, unix.XFS_SUPER_MAGIC, unix.BTRFS_SUPER_MAGIC, unix.TMPFS_MAGIC, unix.OVERLAYFS_SUPER_MAGIC, 0x2fc12fc1,
 }
 
-// Shared is the directory of the storage class "shared". Its methods are safe for concurrent use. On a node without such a directory,
-// the *Shared is nil, and its methods can still be called. Open, Sync and Remove block for as long as the file server does not respond.
+// Shared is the directory of the storage class "shared". Its methods are safe for concurrent use.
+// On a node without such a directory, the *Shared is nil, and its methods can still be called.
+// Open, Sync and Remove block for as long as the file server does not respond.
 type Shared struct {
 	dir, seen string
 	changed   func()
@@ -53,9 +56,9 @@ type Shared struct {
 	state spec.SharedStorage
 }
 
-// NewShared returns a Shared for the directory dir. The parameter seen is the path of a file on the node's own disk. That file
-// records that the node has already found the shared directory's ID file in dir. The function changed is called when the
-// result of State has changed, and must not block.
+// NewShared returns a Shared for the directory dir. The parameter seen is the path of a file on the
+// node's own disk. That file records that the node has already found the shared directory's ID file
+// in dir. The function changed is called when the result of State has changed, and must not block.
 func NewShared(dir, seen string, changed func()) *Shared {
 	s := &Shared{dir: dir, seen: seen, changed: changed, state: spec.SharedStorage{Problem: dir + " has not answered yet"}}
 	s.store.Dir = filepath.Join(dir, "volumes")
@@ -65,7 +68,8 @@ func NewShared(dir, seen string, changed func()) *Shared {
 	return s
 }
 
-// State returns the latest known state of the shared directory, which the node reports in spec.NodeInfo.Shared. It never blocks.
+// State returns the latest known state of the shared directory, which the node reports in
+// spec.NodeInfo.Shared. It never blocks.
 func (s *Shared) State() spec.SharedStorage {
 	if s == nil {
 		return spec.SharedStorage{}
@@ -85,8 +89,8 @@ func (s *Shared) update(change func(*spec.SharedStorage)) {
 	}
 }
 
-// Run keeps State up to date until ctx ends. A check can hang in a system call that can't be cancelled. Run does not wait for such a
-// check when ctx ends.
+// Run keeps State up to date until ctx ends. A check can hang in a system call that can't be
+// cancelled. Run does not wait for such a check when ctx ends.
 func (s *Shared) Run(ctx context.Context) error {
 	for s != nil && ctx.Err() == nil {
 		done := make(chan struct{})
@@ -101,7 +105,8 @@ func (s *Shared) Run(ctx context.Context) error {
 		go func() {
 			defer close(done)
 			var disk unix.Statfs_t
-			// A read may be served from the client's cache. statfs(2) always contacts the file server, so it detects an outage.
+			// A read may be served from the client's cache. statfs(2) always contacts the file
+			// server, so it detects an outage.
 			err := unix.Statfs(s.dir, &disk)
 			id, idErr := s.identify()
 			silent.Stop()
@@ -118,8 +123,9 @@ func (s *Shared) Run(ctx context.Context) error {
 	return nil
 }
 
-// identify returns the directory's ID. If the directory has no ID, it may be new, or it may be a mount point whose file system is not
-// mounted. So identify creates an ID only if this node has never seen one there.
+// identify returns the directory's ID. If the directory has no ID, it may be new, or it may be a
+// mount point whose file system is not mounted. So identify creates an ID only if this node has
+// never seen one there.
 func (s *Shared) identify() (string, error) {
 	path := filepath.Join(s.dir, idFile)
 	_, err := os.Stat(path)
@@ -159,7 +165,8 @@ func inodeOf(file *os.File) string {
 	return strconv.FormatUint(stat.Ino, 10)
 }
 
-// createID creates the file with a new ID. If another node has created the file first, createID keeps that file.
+// createID creates the file with a new ID. If another node has created the file first, createID
+// keeps that file.
 func createID(path string) error {
 	draft, err := os.CreateTemp(filepath.Dir(path), idFile+"-")
 	if err != nil {
@@ -191,8 +198,8 @@ func (s *Shared) Open(id string) (*Store, error) {
 	return &s.store, err
 }
 
-// Sync blocks until the kernel has no more cached writes for the directory. The kernel has then either sent them to the file server, or
-// dropped them after an error.
+// Sync blocks until the kernel has no more cached writes for the directory. The kernel has then
+// either sent them to the file server, or dropped them after an error.
 func (s *Shared) Sync() {
 	state := s.State()
 	isDirect := state.ID != "" && !state.LateWrites
@@ -200,14 +207,15 @@ func (s *Shared) Sync() {
 		return
 	}
 	if dir, err := os.Open(s.dir); err == nil {
-		// Ignore a write error here. A pod that must know whether its data was written calls fsync, which returns the error to that pod.
+		// Ignore a write error here. A pod that must know whether its data was written calls fsync,
+		// which returns the error to that pod.
 		_ = unix.Syncfs(int(dir.Fd()))
 		dir.Close()
 	}
 }
 
-// Remove deletes the data of the claims with the given UIDs. Afterwards, the list Deleted in the result of State has
-// only the UIDs from this call whose data is gone.
+// Remove deletes the data of the claims with the given UIDs. Afterwards, the list Deleted in the
+// result of State has only the UIDs from this call whose data is gone.
 func (s *Shared) Remove(uids []string) (err error) {
 	if s == nil {
 		return nil
@@ -216,8 +224,8 @@ func (s *Shared) Remove(uids []string) (err error) {
 	was := s.State()
 	for _, uid := range uids[:min(len(uids), spec.MaxNodeVolumes)] {
 		if !slices.Contains(was.Deleted, uid) {
-			// An empty ID means that the last check of the directory has failed. In that case, do not
-			// access the directory, because the call could hang.
+			// An empty ID means that the last check of the directory has failed. In that case, do
+			// not access the directory, because the call could hang.
 			if was.ID == "" {
 				return errors.New(was.Problem)
 			}

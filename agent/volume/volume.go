@@ -1,6 +1,7 @@
-// Package volume manages the directories of volume claims. A [Store] has the claims on the node's disk, and [Shared] has the claims
-// that all nodes can use. The package never replaces a missing directory with an empty one. It deletes a directory only on request,
-// and agent/runner decides when to request that.
+// Package volume manages the directories of volume claims. A [Store] has the claims on the node's
+// disk, and [Shared] has the claims that all nodes can use. The package never replaces a missing
+// directory with an empty one. It deletes a directory only on request, and agent/runner decides
+// when to request that.
 package volume
 
 import (
@@ -22,13 +23,15 @@ import (
 	"github.com/musterhq/muster/internal/sys/dirtree"
 )
 
-// Store has one directory per claim, named by the claim's UID. Its methods are safe for concurrent use.
+// Store has one directory per claim, named by the claim's UID. Its methods are safe for concurrent
+// use.
 type Store struct {
 	// Dir is the parent of the claims' directories. An admin may mount another file system there.
 	Dir string
-	// Ledger is a directory that records which claims have had data in Dir. It has one file per claim, which contains the
-	// claim's name. Ledger must be outside Dir. The ledger then stays readable when the file system of Dir is not mounted,
-	// so the store can notice that data is missing.
+	// Ledger is a directory that records which claims have had data in Dir. It has one file per
+	// claim, which contains the claim's name. Ledger must be outside Dir. The ledger then stays
+	// readable when the file system of Dir is not mounted, so the store can notice that data is
+	// missing.
 	Ledger string
 	// Changed is called when the result of List has changed. It must not block.
 	Changed func()
@@ -55,8 +58,8 @@ func (s *Store) pathOf(uid string) (string, error) {
 // deleting is the suffix of a directory that is being deleted.
 const deleting = ".deleting"
 
-// Protect creates Dir if necessary, and denies the node's other users access to it. This is necessary because the claims' own
-// directories are writable for all users.
+// Protect creates Dir if necessary, and denies the node's other users access to it. This is
+// necessary because the claims' own directories are writable for all users.
 func (s *Store) Protect() error {
 	return errors.Join(os.MkdirAll(s.Dir, 0o700), os.Chmod(s.Dir, 0o700))
 }
@@ -67,7 +70,8 @@ func (s *Store) OwnDisk() bool {
 	return syscall.Stat(s.Dir, &dir) == nil && syscall.Stat(filepath.Dir(s.Dir), &parent) == nil && dir.Dev != parent.Dev
 }
 
-// List maps the UID of each claim that has a directory here to the claim's name. The node reports the result in spec.NodeInfo.Volumes.
+// List maps the UID of each claim that has a directory here to the claim's name. The node reports
+// the result in spec.NodeInfo.Volumes.
 func (s *Store) List() map[string]string { return s.list(spec.MaxNodeVolumes) }
 
 func (s *Store) list(limit int) map[string]string {
@@ -75,7 +79,8 @@ func (s *Store) list(limit int) map[string]string {
 	claims := map[string]string{}
 	for _, e := range entries {
 		if uid := strings.TrimSuffix(e.Name(), deleting); validUID.MatchString(uid) && len(claims) < limit {
-			// If an admin has put the directory here, the ledger has no file for it. The claim's name is then empty.
+			// If an admin has put the directory here, the ledger has no file for it. The claim's
+			// name is then empty.
 			name, _ := os.ReadFile(filepath.Join(s.Ledger, uid))
 			claims[uid] = strings.TrimSpace(string(name))
 		}
@@ -83,19 +88,21 @@ func (s *Store) list(limit int) map[string]string {
 	return claims
 }
 
-// Owner has the user and group IDs for a claim's directory, as they are stored on disk. The value -1 leaves an ID unchanged.
+// Owner has the user and group IDs for a claim's directory, as they are stored on disk. The value
+// -1 leaves an ID unchanged.
 type Owner struct {
 	// Root is the host ID of the pod's root user. It becomes the user and group of a new directory.
 	Root int
 	// FSGroup is the group that gets read and write access to all files.
 	FSGroup int
-	// Pod identifies the pod's instance. If it is set, FSGroup is applied to all files once for each instance. If it is empty, FSGroup
-	// is applied only if the top directory has the wrong group or mode.
+	// Pod identifies the pod's instance. If it is set, FSGroup is applied to all files once for
+	// each instance. If it is empty, FSGroup is applied only if the top directory has the wrong
+	// group or mode.
 	Pod string
 }
 
-// Prepare returns the path of a claim's directory. It creates a missing directory with the mode 0777, but only if v.Create is set and
-// the directory has never existed.
+// Prepare returns the path of a claim's directory. It creates a missing directory with the mode
+// 0777, but only if v.Create is set and the directory has never existed.
 func (s *Store) Prepare(namespace string, v spec.AssignedVolume, owner Owner) (string, error) {
 	path, err := s.pathOf(v.UID)
 	if err != nil {
@@ -117,11 +124,13 @@ func (s *Store) Prepare(namespace string, v spec.AssignedVolume, owner Owner) (s
 	return path, nil
 }
 
-// ensure creates the claim's directory if it is missing and may be created (see Prepare). It then records the claim in the ledger.
+// ensure creates the claim's directory if it is missing and may be created (see Prepare). It then
+// records the claim in the ledger.
 func (s *Store) ensure(path, claim string, v spec.AssignedVolume, root int) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	// An admin may have mounted another file system on Dir since the agent started, so set the mode again.
+	// An admin may have mounted another file system on Dir since the agent started, so set the mode
+	// again.
 	if err := s.Protect(); err != nil {
 		return err
 	}
@@ -146,9 +155,10 @@ func (s *Store) ensure(path, claim string, v spec.AssignedVolume, root int) erro
 	return errors.Join(atomicfile.SyncParent(s.Ledger), atomicfile.WriteDurable(entry, []byte(claim+"\n"), 0o600))
 }
 
-// checkNoEarlierData fails if the shared directory has the data of a claim with the same name but another UID. Such data can
-// exist after the cluster was restored from an older snapshot. The function checks nothing for claims on the node's own disk,
-// because the leading coordinator checks those claims.
+// checkNoEarlierData fails if the shared directory has the data of a claim with the same name but
+// another UID. Such data can exist after the cluster was restored from an older snapshot. The
+// function checks nothing for claims on the node's own disk, because the leading coordinator checks
+// those claims.
 func (s *Store) checkNoEarlierData(claim, uid string) error {
 	if !s.shared {
 		return nil
@@ -162,9 +172,10 @@ func (s *Store) checkNoEarlierData(claim, uid string) error {
 	return nil
 }
 
-// create creates a claim's directory. It prepares the directory under another name and then renames it, so that the directory never
-// appears with a wrong owner or mode. In a shared store it creates the directory in place, because a rename could replace a directory
-// that another node has just created.
+// create creates a claim's directory. It prepares the directory under another name and then renames
+// it, so that the directory never appears with a wrong owner or mode. In a shared store it creates
+// the directory in place, because a rename could replace a directory that another node has just
+// created.
 func (s *Store) create(path string, root int) error {
 	draft := path
 	if !s.shared {
@@ -183,14 +194,16 @@ func (s *Store) create(path string, root int) error {
 	return errors.Join(err, atomicfile.SyncParent(path), atomicfile.SyncParent(s.Dir))
 }
 
-// groupDirBits gives a directory's group full access to it. The setgid bit makes new files inherit that group.
+// groupDirBits gives a directory's group full access to it. The setgid bit makes new files inherit
+// that group.
 const groupDirBits = fs.ModeSetgid | 0o770
 
 // maxDepth limits how deep giveTree descends, because each level needs open files.
 const maxDepth = 256
 
-// giveToGroup lets a group read and write all files below path. If the parameter always is false and the top directory already has the
-// right group and mode, it does nothing. It changes the top directory last, so that the next call repeats an interrupted run.
+// giveToGroup lets a group read and write all files below path. If the parameter always is false
+// and the top directory already has the right group and mode, it does nothing. It changes the top
+// directory last, so that the next call repeats an interrupted run.
 func giveToGroup(path string, gid int, always bool) error {
 	info, err := os.Stat(path)
 	if err != nil {
@@ -200,7 +213,8 @@ func giveToGroup(path string, gid int, always bool) error {
 	if alreadyGiven && !always {
 		return nil
 	}
-	// Another pod may be using the directory, and could replace a file with a symlink. os.Root keeps all changes inside the directory.
+	// Another pod may be using the directory, and could replace a file with a symlink. os.Root
+	// keeps all changes inside the directory.
 	root, err := os.OpenRoot(path)
 	if err != nil {
 		return err
@@ -209,8 +223,9 @@ func giveToGroup(path string, gid int, always bool) error {
 	return giveTree(root, ".", gid, 0)
 }
 
-// giveTree sets the group of the named file in dir to gid, and lets that group read and write the file. For a directory, it first does the
-// same for all files below it. Running pods may delete files at any time, so a missing file is no error.
+// giveTree sets the group of the named file in dir to gid, and lets that group read and write the
+// file. For a directory, it first does the same for all files below it. Running pods may delete
+// files at any time, so a missing file is no error.
 func giveTree(dir *os.Root, name string, gid, depth int) error {
 	info, err := dir.Lstat(name)
 	bits := fs.FileMode(0o660)
@@ -234,7 +249,8 @@ func giveContent(parent *os.Root, name string, gid, depth int) error {
 	if depth == maxDepth {
 		return fmt.Errorf("%s is more than %d directories deep", name, maxDepth)
 	}
-	// A pod may have replaced the directory with another kind of file. With the suffix "/.", the call opens only a directory.
+	// A pod may have replaced the directory with another kind of file. With the suffix "/.", the
+	// call opens only a directory.
 	dir, err := parent.OpenRoot(name + "/.")
 	if err != nil {
 		return err
@@ -276,7 +292,8 @@ func (s *Store) Usage(ctx context.Context, uid string) (used dirtree.Usage) {
 	return used
 }
 
-// Remove deletes a claim's directory. It renames the directory first, so that no pod can mount partly deleted data.
+// Remove deletes a claim's directory. It renames the directory first, so that no pod can mount
+// partly deleted data.
 func (s *Store) Remove(uid string) error {
 	path, err := s.pathOf(uid)
 	if err != nil {

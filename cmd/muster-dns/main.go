@@ -1,4 +1,5 @@
-// Command muster-dns is the small binary that runs as a node's DNS server. The agent starts it, so users do not need to run it.
+// Command muster-dns is the small binary that runs as a node's DNS server. The agent starts it, so
+// users do not need to run it.
 // See agent/dns/daemon.
 package main
 

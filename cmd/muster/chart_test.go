@@ -37,7 +37,8 @@ func helm(t *testing.T, args ...string) (string, error) {
 	return string(out), err
 }
 
-// renderChart returns the text of each object by KIND/NAME. A second one with that name gets KIND/NAME/NAMESPACE.
+// renderChart returns the text of each object by KIND/NAME. A second one with that name gets
+// KIND/NAME/NAMESPACE.
 func renderChart(t *testing.T, values string) map[string]string {
 	t.Helper()
 	out, err := helm(t, "template", "muster", chartDir, "--kube-version=1.34.0", "--set="+values)
@@ -105,7 +106,8 @@ func TestChartHasValidObjectsInEachMode(t *testing.T) {
 	}
 }
 
-// checkChartPod checks the rules of the pod security level "restricted", and that muster has the commands and flags.
+// checkChartPod checks the rules of the pod security level "restricted", and that muster has the
+// commands and flags.
 func checkChartPod(t *testing.T, name string, pod corev1.PodSpec) {
 	t.Helper()
 	if s := pod.SecurityContext; !*s.RunAsNonRoot || s.SeccompProfile.Type != "RuntimeDefault" || *pod.EnableServiceLinks {
@@ -146,7 +148,8 @@ func TestChartKeepsTheDigitsOfANumericTag(t *testing.T) {
 	}
 }
 
-// Only a new container gets the current token. The kubelet delays a restart if the container has run for less than 10 minutes.
+// Only a new container gets the current token. The kubelet delays a restart if the container has
+// run for less than 10 minutes.
 func TestChartRestartsAnOutpostThatStaysDisconnected(t *testing.T) {
 	testenv.Slow(t, "runs helm")
 	t.Parallel()

@@ -22,8 +22,8 @@ import (
 
 var update = flag.Bool("update", false, "rewrite the config files in deploy/, and docs/reference/commands.md")
 
-// A configFile describes an example file in deploy/. The file sets the name-value pairs in configFile.given. All other settings
-// are commented out.
+// A configFile describes an example file in deploy/. The file sets the name-value pairs in
+// configFile.given. All other settings are commented out.
 type configFile struct {
 	command string
 	head    string
@@ -81,7 +81,8 @@ func TestConfigFilesAreUpToDate(t *testing.T) {
 	}
 }
 
-// compareGenerated fails if a generated file has another content. With -update, it rewrites the file instead.
+// compareGenerated fails if a generated file has another content. With -update, it rewrites the
+// file instead.
 func compareGenerated(t *testing.T, path string, want []byte) {
 	t.Helper()
 	if *update {
@@ -160,8 +161,8 @@ func TestServersAcceptConfigFiles(t *testing.T) {
 	}
 }
 
-// write generates the example file from the flags and their help texts. The settings in f.given come first. All other settings
-// follow as comments.
+// write generates the example file from the flags and their help texts. The settings in f.given
+// come first. All other settings follow as comments.
 func (f configFile) write(w io.Writer) {
 	flags, _ := f.settings()
 	comment(w, f.head)

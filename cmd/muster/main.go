@@ -1,9 +1,11 @@
 //go:build !manuals
 
-// Go's resolver adds EDNS to each query, and some routers drop such queries. glibc adds none, so the other programs of a node work there.
+// Go's resolver adds EDNS to each query, and some routers drop such queries. glibc adds none, so
+// the other programs of a node work there.
 //go:debug netedns0=0
 
-// Command muster is the single binary of muster. The packages below this directory have its commands: their flags, calls and output.
+// Command muster is the single binary of muster. The packages below this directory have its
+// commands: their flags, calls and output.
 // Package cli is the base of all of them. These packages also compile for macOS:
 //
 //   - objects and describe: apply, get and the other commands for every kind

@@ -13,9 +13,9 @@ import (
 	"github.com/musterhq/muster/internal/version"
 )
 
-// main writes the man pages and the shell completions. Its argument is a directory that has the subdirectories man and
-// completions. "make release" builds this variant with the tag "manuals", so that the real binary does not link the
-// generator of man pages.
+// main writes the man pages and the shell completions. Its argument is a directory that has the
+// subdirectories man and completions. "make release" builds this variant with the tag "manuals", so
+// that the real binary does not link the generator of man pages.
 func main() {
 	root := newRoot(cli.Env{Getenv: func(string) string { return "" }})
 	dir := os.Args[1]

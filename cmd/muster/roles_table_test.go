@@ -1,7 +1,8 @@
 package main
 
-// whoMayCall has one row for each method that a coordinator serves. It is written by hand, and shares nothing with the tables of package
-// trust. The limits on the content of a responder's requests have their tests in package api.
+// whoMayCall has one row for each method that a coordinator serves. It is written by hand, and
+// shares nothing with the tables of package trust. The limits on the content of a responder's
+// requests have their tests in package api.
 var whoMayCall = map[string]callers{
 	"grpc.health.v1.Health.Check": members,
 	"grpc.health.v1.Health.List":  members,

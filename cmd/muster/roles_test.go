@@ -63,7 +63,8 @@ const (
 	agents     = nodeCertificate | outpostCertificate
 	members    = viewers | agents | coordinatorCertificate
 	everyone   = members | stranger
-	// withoutToken is for the methods that issue certificates. An API token must not be exchanged for one.
+	// withoutToken is for the methods that issue certificates. An API token must not be exchanged
+	// for one.
 	withoutToken = everyone &^ (viewerToken | responderToken | editorToken | adminToken)
 )
 
@@ -80,7 +81,8 @@ type caller struct {
 // callWait is how long a call may take. No call of the test has a reason to wait.
 const callWait = 30 * time.Second
 
-// outpostCalls is the number of calls after which the test takes a new outpost. The coordinator delays the calls of a busy one.
+// outpostCalls is the number of calls after which the test takes a new outpost. The coordinator
+// delays the calls of a busy one.
 const outpostCalls = 12
 
 // pageToken is the token of the shared link.
@@ -143,8 +145,8 @@ var beforeHandler = []codes.Code{
 	codes.PermissionDenied, codes.Unauthenticated, codes.Unavailable, codes.DeadlineExceeded, codes.ResourceExhausted,
 }
 
-// fitsRow reports whether the code of a call is right for a caller that the method allows or refuses. Most requests are empty, so an
-// allowed call may fail in its handler.
+// fitsRow reports whether the code of a call is right for a caller that the method allows or
+// refuses. Most requests are empty, so an allowed call may fail in its handler.
 func fitsRow(code codes.Code, who caller, isAllowed bool) bool {
 	switch {
 	case isAllowed:
@@ -166,7 +168,8 @@ func statusFitsRow(code int, who caller, isAllowed bool) bool {
 	return code == http.StatusForbidden
 }
 
-// rolesCluster is a real coordinator in the test's process, with credentials for each kind of caller.
+// rolesCluster is a real coordinator in the test's process, with credentials for each kind of
+// caller.
 type rolesCluster struct {
 	t       *testing.T
 	config  clientconfig.Context
@@ -318,8 +321,8 @@ func (c *rolesCluster) methods() (methods []protoreflect.MethodDescriptor) {
 	return methods
 }
 
-// requestFor returns the request for a method. It is empty, unless the method checks a token in it. The refusal of that token would look
-// like a refusal of the caller.
+// requestFor returns the request for a method. It is empty, unless the method checks a token in it.
+// The refusal of that token would look like a refusal of the caller.
 func (c *rolesCluster) requestFor(method protoreflect.MethodDescriptor) proto.Message {
 	csr := func() []byte { return must(identity.Request(must(identity.NewKey()), "someone")) }
 	switch method.FullName() {
@@ -337,7 +340,8 @@ func (c *rolesCluster) requestFor(method protoreflect.MethodDescriptor) proto.Me
 	return &emptypb.Empty{}
 }
 
-// call sends one request, and returns the error of the first response. That works for unary methods and for all kinds of streams.
+// call sends one request, and returns the error of the first response. That works for unary methods
+// and for all kinds of streams.
 func (c *rolesCluster) call(conn *grpc.ClientConn, token string, method protoreflect.MethodDescriptor) error {
 	ctx, cancel := context.WithTimeout(c.t.Context(), callWait)
 	defer cancel()
@@ -358,7 +362,8 @@ func (c *rolesCluster) call(conn *grpc.ClientConn, token string, method protoref
 	return nil
 }
 
-// startPage starts "muster ui" with an admin's config, and returns its URL. A request must get none of the rights of that config.
+// startPage starts "muster ui" with an admin's config, and returns its URL. A request must get none
+// of the rights of that config.
 func (c *rolesCluster) startPage() string {
 	listener := must(ui.Listen("127.0.0.1:0"))
 	cfg := ui.Config{Cluster: c.config, Token: pageToken, Log: slog.New(slog.DiscardHandler)}

@@ -15,7 +15,8 @@ import (
 	"github.com/musterhq/muster/cmd/muster/workloads"
 )
 
-// linuxCommands are the commands that need Linux. All others only call the API or read files, and also compile for macOS.
+// linuxCommands are the commands that need Linux. All others only call the API or read files, and
+// also compile for macOS.
 type linuxCommands struct {
 	setup, servers                      []*cobra.Command
 	loadtest, probeRun, snapshotRestore *cobra.Command
@@ -37,7 +38,8 @@ func rootWith(env cli.Env, linux linuxCommands) *cobra.Command {
 	)...)
 }
 
-// refusingCommands returns what macOS gets in place of the commands that need Linux. It is in this file so that tests on Linux can run it.
+// refusingCommands returns what macOS gets in place of the commands that need Linux. It is in this
+// file so that tests on Linux can run it.
 func refusingCommands() linuxCommands {
 	return linuxCommands{
 		setup:           []*cobra.Command{needsLinux("init"), needsLinux("join"), needsLinux("doctor"), needsLinux("reset")},
@@ -48,7 +50,8 @@ func refusingCommands() linuxCommands {
 	}
 }
 
-// needsLinux returns a command that fails with the same message, whatever its flags and arguments are.
+// needsLinux returns a command that fails with the same message, whatever its flags and arguments
+// are.
 func needsLinux(name string) *cobra.Command {
 	return &cobra.Command{
 		Use: name, Short: "Needs Linux", DisableFlagParsing: true,

@@ -47,8 +47,8 @@ func unit(t *testing.T, command string) map[string][]string {
 	return settings
 }
 
-// analyze runs systemd-analyze on copies of the unit files. In the copies, ExecStart refers to the test binary, because
-// systemd-analyze requires an existing program.
+// analyze runs systemd-analyze on copies of the unit files. In the copies, ExecStart refers to the
+// test binary, because systemd-analyze requires an existing program.
 func analyze(t *testing.T, args ...string) (string, error) {
 	t.Helper()
 	program, err := exec.LookPath("systemd-analyze")

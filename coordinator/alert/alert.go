@@ -1,14 +1,17 @@
-// Package alert runs the rules, and delivers their alerts. Package rules decides when an alert begins and ends. Package delivery decides
-// what is due, retried or split. Package receiver implements the protocols.
+// Package alert runs the rules, and delivers their alerts. Package rules decides when an alert
+// begins and ends. Package delivery decides what is due, retried or split. Package receiver
+// implements the protocols.
 //
-// Delivery is at least once. Each alert is stored with the state of its deliveries before it is sent, so the next leader loses no
-// notification (records.go). Each receiver has its own goroutine, so a broken one delays no other (queue.go, send.go). If delivery fails,
-// the other receivers get an alert, and the heartbeat stops (health.go). Alertmanager needs further steps, so that it passes each alert on
-// to a person (alertmanager.go). A new leader continues the waits for each receiver (takeover.go). Silences and acknowledgements stop
-// some messages (silences.go, withhold.go).
+// Delivery is at least once. Each alert is stored with the state of its deliveries before it is
+// sent, so the next leader loses no notification (records.go). Each receiver has its own goroutine,
+// so a broken one delays no other (queue.go, send.go). If delivery fails, the other receivers get
+// an alert, and the heartbeat stops (health.go). Alertmanager needs further steps, so that it
+// passes each alert on to a person (alertmanager.go). A new leader continues the waits for each
+// receiver (takeover.go). Silences and acknowledgements stop some messages (silences.go,
+// withhold.go).
 //
-// The leader's Alerter can't report that there is no leader. So each coordinator runs a second Alerter for the alert NoLeader, also while
-// it does not lead (local.go).
+// The leader's Alerter can't report that there is no leader. So each coordinator runs a second
+// Alerter for the alert NoLeader, also while it does not lead (local.go).
 package alert
 
 import (
@@ -30,37 +33,43 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// Committer is the part of store.Store that an Alerter uses. Its calls overlap only if Deps.Cache has silences.
+// Committer is the part of store.Store that an Alerter uses. Its calls overlap only if Deps.Cache
+// has silences.
 type Committer interface {
 	Commit(context.Context, store.Txn) (int64, error)
 }
 
 // Deps are the components that an Alerter uses.
 type Deps struct {
-	// Rules are called in this order once per second, even if there is no receiver. They may call the Alerter's methods.
+	// Rules are called in this order once per second, even if there is no receiver. They may call
+	// the Alerter's methods.
 	Rules []func(*rules.Evaluation)
-	// Delivered is called with the alerts that a receiver has accepted, and with the ended ones that a silence has kept from it. It is
-	// not called for reminders. It may be nil.
+	// Delivered is called with the alerts that a receiver has accepted, and with the ended ones
+	// that a silence has kept from it. It is not called for reminders. It may be nil.
 	Delivered func(map[rules.Key]*rules.Alert)
-	// Flush writes the facts that the rules have read to the store. It is called before alerts are stored. It may be nil.
+	// Flush writes the facts that the rules have read to the store. It is called before alerts are
+	// stored. It may be nil.
 	Flush func(context.Context)
 	Store Committer
 	// Cache is nil for the Alerter of RunLocal, which knows no silences.
 	Cache *store.Cache
-	// Clock is the clock of the term, which the sources of the rules must share. If it is nil, the Alerter uses [clock.Runtime].
+	// Clock is the clock of the term, which the sources of the rules must share. If it is nil, the
+	// Alerter uses [clock.Runtime].
 	Clock *clock.Clock
 	// Generation changes when the store is restored from a snapshot.
 	Generation int64
-	// Relay sends a message through another coordinator, which calls [Config.Send]. If no coordinator can connect to the receiver, the
-	// error has the field Unreachable set. Relay may be nil.
+	// Relay sends a message through another coordinator, which calls [Config.Send]. If no
+	// coordinator can connect to the receiver, the error has the field Unreachable set. Relay may
+	// be nil.
 	Relay func(ctx context.Context, id string, message receiver.Message) *receiver.Error
 	Log   *slog.Logger
 }
 
-// Alerter runs the rules and notifies the receivers while this coordinator is the leader. It is safe for concurrent use.
+// Alerter runs the rules and notifies the receivers while this coordinator is the leader. It is
+// safe for concurrent use.
 //
-// Its records, deliveries and health are in steady time, so a step of the clock or a takeover changes no wait. Only the rules, the
-// receivers and the API get wall times.
+// Its records, deliveries and health are in steady time, so a step of the clock or a takeover
+// changes no wait. Only the rules, the receivers and the API get wall times.
 type Alerter struct {
 	cfg    Config
 	deps   Deps
@@ -69,13 +78,15 @@ type Alerter struct {
 	names   []string
 	backlog *backlog.Writer[rules.Key]
 	started time.Time
-	// startDelay is how long this Alerter waits before it sends its first notification. It is 0 except after a restore from a snapshot.
+	// startDelay is how long this Alerter waits before it sends its first notification. It is 0
+	// except after a restore from a snapshot.
 	startDelay time.Duration
 
 	mu      sync.Mutex
 	records map[rules.Key]*record
-	// loaded has the encoded records that this Alerter read from the store at its start. It is used to skip the write of a
-	// record that has not changed. An entry is removed when its record is written.
+	// loaded has the encoded records that this Alerter read from the store at its start. It is used
+	// to skip the write of a record that has not changed. An entry is removed when its record is
+	// written.
 	loaded map[rules.Key][]byte
 	// evaluated is when the rules last finished.
 	evaluated time.Time
@@ -89,7 +100,8 @@ type Alerter struct {
 	counts map[string]int
 }
 
-// New returns an Alerter with the stored alerts. The cache must be ready. An invalid URL becomes a failing receiver.
+// New returns an Alerter with the stored alerts. The cache must be ready. An invalid URL becomes a
+// failing receiver.
 func New(cfg Config, deps Deps) *Alerter {
 	return newAlerter(cfg, deps, store.AllOf[*spec.Blob](deps.Cache.View(), store.Alerts))
 }
@@ -176,8 +188,9 @@ func (a *Alerter) evaluate(e *rules.Evaluation, first bool) {
 	for key, state := range e.Changed {
 		a.queueLocked(key, state.Shifted(-e.ClockOffset))
 	}
-	// The receivers may have changed since the previous leader ran. Queue the firing alerts for the new receivers only now, after the first
-	// run of the rules. The change of the settings that added a receiver may also have ended some of these alerts.
+	// The receivers may have changed since the previous leader ran. Queue the firing alerts for the
+	// new receivers only now, after the first run of the rules. The change of the settings that
+	// added a receiver may also have ended some of these alerts.
 	if first {
 		a.rerouteLocked()
 	}
@@ -194,8 +207,9 @@ func (a *Alerter) wakeQueues() {
 	}
 }
 
-// route returns the names of the existing receivers for an alert that asks for the given names. An unknown name is replaced by the default
-// receiver. If there is no default receiver, an unknown name is replaced by all receivers. route implements rules.Evaluation.Route.
+// route returns the names of the existing receivers for an alert that asks for the given names. An
+// unknown name is replaced by the default receiver. If there is no default receiver, an unknown
+// name is replaced by all receivers. route implements rules.Evaluation.Route.
 func (a *Alerter) route(wanted []string) (names []string) {
 	if len(wanted) == 0 {
 		wanted = []string{rules.DefaultReceiver}
@@ -240,11 +254,13 @@ func (a *Alerter) unsent(key rules.Key) bool {
 type Status struct {
 	*rules.Alert
 	Key rules.Key
-	// Delivered lists the receivers that have accepted this state of the alert. Waiting lists those that still have to get it, and
-	// each Alertmanager that has never passed it on because of a silence or an inhibition.
+	// Delivered lists the receivers that have accepted this state of the alert. Waiting lists those
+	// that still have to get it, and each Alertmanager that has never passed it on because of a
+	// silence or an inhibition.
 	Delivered, Waiting []string
-	// Silences has the silences that match the alert or some of its targets, with its acknowledgement first. Silenced is true if they match
-	// the whole alert. A receiver that lacks such an alert is in neither of the lists above.
+	// Silences has the silences that match the alert or some of its targets, with its
+	// acknowledgement first. Silenced is true if they match the whole alert. A receiver that lacks
+	// such an alert is in neither of the lists above.
 	Silences []*silence.Silence
 	Silenced bool
 }
@@ -252,7 +268,8 @@ type Status struct {
 // Alerts returns the firing alerts, sorted by name and summary.
 func (a *Alerter) Alerts() []Status { return a.alerts(func(*record) bool { return true }) }
 
-// alerts is like Alerts, but returns only the selected alerts. It calls selected with the lock held.
+// alerts is like Alerts, but returns only the selected alerts. It calls selected with the lock
+// held.
 func (a *Alerter) alerts(selected func(*record) bool) (all []Status) {
 	offset := a.clockOffset()
 	a.mu.Lock()

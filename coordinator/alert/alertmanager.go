@@ -12,8 +12,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// alertForAlertmanager returns the alert as Alertmanager gets it. Its times are those for which it fires there. The times of the problem
-// are in the annotations started_at and ended_at.
+// alertForAlertmanager returns the alert as Alertmanager gets it. Its times are those for which it
+// fires there. The times of the problem are in the annotations started_at and ended_at.
 func (n notification) alertForAlertmanager() *rules.Alert {
 	alert := *n.Alert
 	alert.Annotations = maps.Clone(n.Alert.Annotations)
@@ -21,7 +21,8 @@ func (n notification) alertForAlertmanager() *rules.Alert {
 	if !n.Alert.Firing() {
 		alert.Annotations["ended_at"] = n.Alert.EndsAt.UTC().Format(time.RFC3339)
 	}
-	// Started is zero if an older build has begun the alert. That build has sent the start of the problem.
+	// Started is zero if an older build has begun the alert. That build has sent the start of the
+	// problem.
 	alert.StartsAt = cmp.Or(n.Started, n.Alert.StartsAt)
 	alert.EndsAt = spec.Later(n.Alert.EndsAt, alert.StartsAt)
 	if n.sendsFiring {
@@ -33,8 +34,9 @@ func (n notification) alertForAlertmanager() *rules.Alert {
 // attemptAlertmanager implements attempt for an Alertmanager.
 func (a *Alerter) attemptAlertmanager(ctx context.Context, q *queue, all []notification, reminder bool) *receiver.Error {
 	for i, n := range all {
-		// Alertmanager counts its group_wait from an alert's start. With an earlier start, it would pass on the first of many alerts at
-		// once, and the others only after its group_interval. So the start is now, also for an alert that has waited.
+		// Alertmanager counts its group_wait from an alert's start. With an earlier start, it would
+		// pass on the first of many alerts at once, and the others only after its group_interval.
+		// So the start is now, also for an alert that has waited.
 		if n.sendsFiring && !n.Begun {
 			all[i].Started = a.now()
 		}
@@ -43,13 +45,15 @@ func (a *Alerter) attemptAlertmanager(ctx context.Context, q *queue, all []notif
 	failure := a.sendAll(ctx, q, all, reminder, func(batch []notification) { accepted = append(accepted, batch...) })
 	standings := a.readStandings(ctx, q, accepted)
 	if ctx.Err() != nil {
-		// The term has ended before the alerts were verified. The next leader sends them again, which causes no second message.
+		// The term has ended before the alerts were verified. The next leader sends them again,
+		// which causes no second message.
 		return failure
 	}
 	kept := a.applyStandings(q, accepted, standings)
 	switch {
 	case reminder && len(accepted) > 0:
-		// No person reads these requests, so a new leader may repeat them early. Their time is not stored.
+		// No person reads these requests, so a new leader may repeat them early. Their time is not
+		// stored.
 		q.schedule.Reminded = a.now()
 	case len(kept) > 0:
 		a.recordAcceptance(q, kept)
@@ -64,8 +68,8 @@ func (a *Alerter) attemptAlertmanager(ctx context.Context, q *queue, all []notif
 	return failure
 }
 
-// readStandings returns what Alertmanager has done with the notifications that it has accepted as firing. The result is empty if the
-// leader can't find that out.
+// readStandings returns what Alertmanager has done with the notifications that it has accepted as
+// firing. The result is empty if the leader can't find that out.
 func (a *Alerter) readStandings(ctx context.Context, q *queue, accepted []notification) map[*record]receiver.Standing {
 	var sources []*record
 	var alerts []*rules.Alert
@@ -90,8 +94,8 @@ func (a *Alerter) readStandings(ctx context.Context, q *queue, accepted []notifi
 	return standings
 }
 
-// applyStandings queues the dropped alerts again, and notes which alerts are suppressed. It returns the notifications that were not
-// dropped.
+// applyStandings queues the dropped alerts again, and notes which alerts are suppressed. It returns
+// the notifications that were not dropped.
 func (a *Alerter) applyStandings(q *queue, accepted []notification, standings map[*record]receiver.Standing) (kept []notification) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -120,7 +124,8 @@ func (a *Alerter) applyStandings(q *queue, accepted []notification, standings ma
 	return kept
 }
 
-// managerStatus returns the status of an Alertmanager. It returns the defaults if the leader can't connect to it.
+// managerStatus returns the status of an Alertmanager. It returns the defaults if the leader can't
+// connect to it.
 func (q *queue) managerStatus(ctx context.Context) receiver.ManagerStatus {
 	if q.relayed.Load() {
 		return receiver.ManagerStatus{GroupTime: receiver.DefaultGroupInterval}
@@ -128,8 +133,10 @@ func (q *queue) managerStatus(ctx context.Context) receiver.ManagerStatus {
 	return q.Manager.Status(ctx)
 }
 
-// restartHolds queues the alerts again that Alertmanager may have lost before it passed them on, and reports whether there are any.
-// broken is the argument of delivery.State.MayBeLost. If Alertmanager has passed an alert on, its own log prevents a second message.
+// restartHolds queues the alerts again that Alertmanager may have lost before it passed them on,
+// and reports whether there are any.
+// broken is the argument of delivery.State.MayBeLost. If Alertmanager has passed an alert on, its
+// own log prevents a second message.
 func (a *Alerter) restartHolds(q *queue, broken time.Time) (found bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()

@@ -54,7 +54,8 @@ func TestStartInAlertmanagerSurvivesUpdatesTakeoversAndTheEnd(t *testing.T) {
 	})
 }
 
-// Alertmanager 0.25 and 0.35 tell no one of an alert that begins and ends between two flushes of its group (dispatch/dispatch.go).
+// Alertmanager 0.25 and 0.35 tell no one of an alert that begins and ends between two flushes of
+// its group (dispatch/dispatch.go).
 func TestPersonBehindAlertmanagerLearnsOfEachAlertAndOfTheEnd(t *testing.T) {
 	seeds := uint64(30)
 	if testing.Short() {
@@ -123,7 +124,8 @@ func (f *fixture) wantDelivered(want int) {
 	}
 }
 
-// Alertmanager 0.35.0 answers 200 when it drops the alerts above its --alerts.per-alertname-limit (provider/mem/mem.go).
+// Alertmanager 0.35.0 answers 200 when it drops the alerts above its --alerts.per-alertname-limit
+// (provider/mem/mem.go).
 func TestAlertThatAlertmanagerDropsIsNotDeliveredAndComesWhenThereIsRoom(t *testing.T) {
 	for _, limitedLater := range []bool{false, true} {
 		run(t, func(f *fixture) {

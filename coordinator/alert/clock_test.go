@@ -9,7 +9,8 @@ import (
 	"github.com/musterhq/muster/coordinator/clock/clocktest"
 )
 
-// forEachClockChange runs a test with a function that changes the leader's clock, by a step or by a takeover.
+// forEachClockChange runs a test with a function that changes the leader's clock, by a step or by a
+// takeover.
 func forEachClockChange(t *testing.T, test func(f *fixture, ahead time.Duration, change func())) {
 	for _, ahead := range []time.Duration{time.Hour, -time.Hour, 90 * time.Second, -90 * time.Second} {
 		for _, way := range []string{"step", "takeover"} {

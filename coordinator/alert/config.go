@@ -12,16 +12,19 @@ import (
 )
 
 const (
-	// DefaultRepeatInterval is the default time between two reminders of a firing alert. Alertmanager has the same default.
+	// DefaultRepeatInterval is the default time between two reminders of a firing alert.
+	// Alertmanager has the same default.
 	DefaultRepeatInterval = 4 * time.Hour
 	minRepeatInterval     = 10 * time.Second
-	// maxExternalURL limits the length of Config.ExternalURL in bytes. Every link begins with it, and a chat message has little room.
+	// maxExternalURL limits the length of Config.ExternalURL in bytes. Every link begins with it,
+	// and a chat message has little room.
 	maxExternalURL = 256
 )
 
 // Config has the cluster's settings about alerts.
 type Config struct {
-	// These lists have items of the form [NAME=]URL. They may contain credentials, so they never appear in logs or errors.
+	// These lists have items of the form [NAME=]URL. They may contain credentials, so they never
+	// appear in logs or errors.
 	Alertmanagers, Webhooks, Heartbeats, Chats []string
 	// ExternalURL is the address of muster's web page. Without it, messages have no link.
 	ExternalURL string
@@ -51,7 +54,8 @@ func isPlainURL(text string) bool {
 	return parsed.Scheme == "http" || parsed.Scheme == "https"
 }
 
-// Receivers returns the valid receivers, including heartbeats, and the error of the first invalid one.
+// Receivers returns the valid receivers, including heartbeats, and the error of the first invalid
+// one.
 func (c *Config) Receivers() (valid []*receiver.Receiver, err error) {
 	for _, q := range c.queues() {
 		if q.invalid == nil {
@@ -63,7 +67,8 @@ func (c *Config) Receivers() (valid []*receiver.Receiver, err error) {
 	return valid, err
 }
 
-// queues returns a queue for each destination. The stored settings may have a URL that an earlier build accepted and this one refuses.
+// queues returns a queue for each destination. The stored settings may have a URL that an earlier
+// build accepted and this one refuses.
 // Such a URL also gets a queue, so that it shows up as a failing receiver.
 func (c *Config) queues() (all []*queue) {
 	byID := map[string]*queue{}

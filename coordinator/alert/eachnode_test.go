@@ -16,8 +16,8 @@ import (
 	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
-// fleet runs one check with eachNode on simulated nodes, and the real rules about checks and nodes. Its state belongs to the Alerter's
-// goroutine, so tests use the method do.
+// fleet runs one check with eachNode on simulated nodes, and the real rules about checks and nodes.
+// Its state belongs to the Alerter's goroutine, so tests use the method do.
 type fleet struct {
 	*fixture
 	table *verdict.Table
@@ -111,7 +111,8 @@ func (w *fleet) setOutcome(count int, outcome spec.Outcome) {
 	})
 }
 
-// setLost makes the first node lose or regain its power. After its return, its first attempt takes 20 s.
+// setLost makes the first node lose or regain its power. After its return, its first attempt takes
+// 20 s.
 func (w *fleet) setLost(lost bool) {
 	w.do(10*time.Minute, func() {
 		n := w.nodes[0]
@@ -122,7 +123,8 @@ func (w *fleet) setLost(lost bool) {
 	})
 }
 
-// wantHook fails unless the webhook has got these alerts since the last call, each as its name and its resolution.
+// wantHook fails unless the webhook has got these alerts since the last call, each as its name and
+// its resolution.
 func (w *fleet) wantHook(want ...string) {
 	w.t.Helper()
 	var got []string

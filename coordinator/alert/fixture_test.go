@@ -26,7 +26,8 @@ const hookURL = "http://hook/s3cr3t-token"
 // onlyNode keeps the fixture's cluster from being empty.
 var onlyNode = store.Key{Family: store.NodeInfo, Name: "n1"}
 
-// fixture is an Alerter with a scripted rule, and with receivers on the hosts hook, chat, manager and watchdog.
+// fixture is an Alerter with a scripted rule, and with receivers on the hosts hook, chat, manager
+// and watchdog.
 type fixture struct {
 	*Alerter
 	t *testing.T
@@ -153,7 +154,8 @@ func (f *fixture) RoundTrip(req *http.Request) (*http.Response, error) {
 	return resp, err
 }
 
-// on sets how a host answers, and returns the number of its requests since the last call. With nil, the host accepts.
+// on sets how a host answers, and returns the number of its requests since the last call. With nil,
+// the host accepts.
 func (f *fixture) on(host string, handle handler) (attempts int) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

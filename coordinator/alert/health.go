@@ -18,30 +18,35 @@ import (
 )
 
 const (
-	// failingAfter is how long a receiver must fail before the other receivers get an alert about it. It is longer than a restart of the
-	// receiver takes.
+	// failingAfter is how long a receiver must fail before the other receivers get an alert about
+	// it. It is longer than a restart of the receiver takes.
 	failingAfter      = 2 * time.Minute
 	heartbeatInterval = time.Minute
-	// The heartbeat (a periodic call to an outside watchdog) must stop if alerts would not reach a person. maxWait is how long a notification
-	// may stay undelivered before the heartbeat stops. maxStuck is how long the rules may go without finishing a run before it stops.
+	// The heartbeat (a periodic call to an outside watchdog) must stop if alerts would not reach a
+	// person. maxWait is how long a notification may stay undelivered before the heartbeat stops.
+	// maxStuck is how long the rules may go without finishing a run before it stops.
 	maxWait, maxStuck = 3 * time.Minute, 30 * time.Second
-	// minHeartbeatTerm is how long a term must last before it sends a heartbeat, if the leader changes too often. A shorter term may end
-	// before the nodes have voted, so it does not show that muster watches the targets.
+	// minHeartbeatTerm is how long a term must last before it sends a heartbeat, if the leader
+	// changes too often. A shorter term may end before the nodes have voted, so it does not show
+	// that muster watches the targets.
 	minHeartbeatTerm = time.Minute
 	// stoppedPause is the time between two tests of whether a stopped heartbeat can continue.
 	stoppedPause = 10 * time.Second
 )
 
-// health is the result of the latest attempts to reach a receiver. It is stored as JSON. To save writes, the result of a retry or a
-// heartbeat is stored only if the receiver changes between success and failure, or if the next leader needs it (takeover.go).
+// health is the result of the latest attempts to reach a receiver. It is stored as JSON. To save
+// writes, the result of a retry or a heartbeat is stored only if the receiver changes between
+// success and failure, or if the next leader needs it (takeover.go).
 type health struct {
 	LastSuccess  time.Time `json:"LastSuccess"`
 	FailingSince time.Time `json:"FailingSince"`
 	Error        string    `json:"Error"`
-	// Retried is true if the failure was seen in a real delivery, which is retried. It is false if only test messages have failed. A test
-	// is not repeated, so the receiver may have recovered since then.
+	// Retried is true if the failure was seen in a real delivery, which is retried. It is false if
+	// only test messages have failed. A test is not repeated, so the receiver may have recovered
+	// since then.
 	Retried bool `json:"Retried"`
-	// Unanswered is when the running request began. It is zero unless that request has taken slowAfter.
+	// Unanswered is when the running request began. It is zero unless that request has taken
+	// slowAfter.
 	Unanswered time.Time `json:"Unanswered,omitzero"`
 	// NotBefore is the end of the latest pause that the receiver has asked for.
 	NotBefore time.Time `json:"NotBefore,omitzero"`
@@ -54,7 +59,8 @@ type ReceiverStatus struct {
 	*receiver.Receiver
 	// Pending is the number of notifications that wait.
 	Pending int
-	// LastSuccess is zero if the receiver has never accepted anything. FailingSince and Error are set if the last attempt has failed.
+	// LastSuccess is zero if the receiver has never accepted anything. FailingSince and Error are
+	// set if the last attempt has failed.
 	LastSuccess, FailingSince time.Time
 	Error                     string
 }
@@ -91,8 +97,9 @@ func (a *Alerter) setRetrying(q *queue, retrying bool) {
 	}
 }
 
-// failingReceiversLocked is the rule for the alert NotificationsFailing. A failed test message alone does not begin the alert. A test is
-// not retried, so if it began the alert, nothing would end the alert when the receiver recovers.
+// failingReceiversLocked is the rule for the alert NotificationsFailing. A failed test message
+// alone does not begin the alert. A test is not retried, so if it began the alert, nothing would
+// end the alert when the receiver recovers.
 func (a *Alerter) failingReceiversLocked(e *rules.Evaluation, first bool) {
 	if first {
 		for key := range e.Firing {
@@ -114,21 +121,24 @@ func (a *Alerter) failingReceiversLocked(e *rules.Evaluation, first bool) {
 			alert := rules.New(key.Name, rules.Critical, failingSince, "Notifications fail: "+q.Name,
 				"Notifications do not reach the receiver "+q.String(), q.Error)
 			alert.Labels["receiver"] = q.Name
-			// The URL is a secret. The hash is cut so short that it can't be used to confirm a guess of the URL.
+			// The URL is a secret. The hash is cut so short that it can't be used to confirm a
+			// guess of the URL.
 			alert.Labels["receiver_id"] = receiver.ShortHash(q.id)[:6]
 			e.Fire(key, alert)
 		}
 	}
 }
 
-// needsTestLocked reports whether NotificationsFailing fires for a receiver although nothing waits for it, for example because of a
-// silence. Only an accepted message ends that alert, so the receiver gets a test message.
+// needsTestLocked reports whether NotificationsFailing fires for a receiver although nothing waits
+// for it, for example because of a silence. Only an accepted message ends that alert, so the
+// receiver gets a test message.
 func (a *Alerter) needsTestLocked(q *queue) bool {
 	r := a.records[rules.Key{Name: rules.NotificationsFailing, Subject: q.id}]
 	return q.Error != "" && r != nil && r.Alert.Firing() && a.pendingLocked(q) == 0
 }
 
-// beat sends the heartbeat: it calls an outside watchdog every minute, as long as alerts would reach a person.
+// beat sends the heartbeat: it calls an outside watchdog every minute, as long as alerts would
+// reach a person.
 func (a *Alerter) beat(ctx context.Context, q *queue) {
 	// Wait until the rules have run once.
 	wake.Wait(ctx, q.woken)
@@ -175,9 +185,10 @@ func (a *Alerter) heartbeatProblem() stopReason {
 		if r.Silenced.All && r.Alert.Firing() {
 			continue
 		}
-		// If no receiver is configured, any alert stops the heartbeat, because the alert reaches no person. The
-		// exception is NotificationsFailing, which can then only be about a failed heartbeat. Only a successful
-		// heartbeat ends that alert, so stopping the heartbeat would keep it firing forever.
+		// If no receiver is configured, any alert stops the heartbeat, because the alert reaches no
+		// person. The exception is NotificationsFailing, which can then only be about a failed
+		// heartbeat. Only a successful heartbeat ends that alert, so stopping the heartbeat would
+		// keep it firing forever.
 		if len(a.names) == 0 && key.Name != rules.NotificationsFailing {
 			return noReceiver
 		}
@@ -187,15 +198,16 @@ func (a *Alerter) heartbeatProblem() stopReason {
 			}
 		}
 	}
-	// A coordinator that has lost its data starts a new, empty cluster with the old flags. Its heartbeat would hide the loss of the real
-	// cluster from the watchdog.
+	// A coordinator that has lost its data starts a new, empty cluster with the old flags. Its
+	// heartbeat would hide the loss of the real cluster from the watchdog.
 	if view := a.deps.Cache.View(); view.Len(store.Nodes)+view.Len(store.NodeInfo)+view.Len(store.Checks) == 0 {
 		return clusterEmpty
 	}
 	return ""
 }
 
-// Receivers describes all receivers and heartbeats. A URL with several names is listed once for each.
+// Receivers describes all receivers and heartbeats. A URL with several names is listed once for
+// each.
 func (a *Alerter) Receivers() (all []ReceiverStatus) {
 	for _, q := range a.queues {
 		for _, name := range sortedSet(q.names) {
@@ -227,7 +239,8 @@ func (a *Alerter) pendingLocked(q *queue) (count int) {
 type Warning struct {
 	// Text contains no secrets.
 	Text string
-	// ReceiverFails means that a receiver fails or has missed alerts. It is false for a heartbeat that muster has stopped.
+	// ReceiverFails means that a receiver fails or has missed alerts. It is false for a heartbeat
+	// that muster has stopped.
 	ReceiverFails bool
 	// ClusterIsEmpty means that the first node or check ends the problem.
 	ClusterIsEmpty bool
@@ -253,8 +266,9 @@ func (a *Alerter) Warnings() (warnings []Warning) {
 	return warnings
 }
 
-// Test sends a test message to the receivers that have the given name. If the name is empty, it sends to all receivers. In
-// the result, Error is set for each receiver that did not accept the message.
+// Test sends a test message to the receivers that have the given name. If the name is empty, it
+// sends to all receivers. In the result, Error is set for each receiver that did not accept the
+// message.
 func (a *Alerter) Test(ctx context.Context, name string) []ReceiverStatus {
 	queues := slices.DeleteFunc(slices.Clone(a.queues), func(q *queue) bool { return name != "" && !q.hasName(name) })
 	results := make([]ReceiverStatus, len(queues))
@@ -291,7 +305,8 @@ func (a *Alerter) sendTest(ctx context.Context, q *queue, cause string) *receive
 	alert := rules.New("Test", rules.Warning, time.Now(), "Test from muster", "This is a test message from muster",
 		cause+" No action is needed.")
 	if q.Manager != nil {
-		// The alert ends by itself. Its label is unique, or Alertmanager would take a second test for a repeat of the first.
+		// The alert ends by itself. Its label is unique, or Alertmanager would take a second test
+		// for a repeat of the first.
 		hold := delivery.Hold(q.managerStatus(ctx).GroupTime)
 		alert.EndsAt = time.Now().Add(hold)
 		alert.Labels["sent"] = alert.StartsAt.UTC().Format(time.RFC3339)

@@ -19,9 +19,9 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// RunLocal runs a rule on this coordinator and delivers its alerts, until ctx ends. It works without a leader and without the store,
-// because it keeps its alerts in the file at path. It sends no heartbeats. It calls config each second, and starts again when the
-// settings have changed.
+// RunLocal runs a rule on this coordinator and delivers its alerts, until ctx ends. It works
+// without a leader and without the store, because it keeps its alerts in the file at path. It sends
+// no heartbeats. It calls config each second, and starts again when the settings have changed.
 func RunLocal(ctx context.Context, rule func(*rules.Evaluation), config func() *Config, path string, log *slog.Logger) {
 	file := &recordFile{records: map[string]*spec.Blob{}, unsaved: make(chan []byte, 1)}
 	data, err := os.ReadFile(path)
@@ -59,7 +59,8 @@ func RunLocal(ctx context.Context, rule func(*rules.Evaluation), config func() *
 		}
 		own := *cfg
 		own.Heartbeats = nil
-		// Turn off the alert NotificationsFailing for this local Alerter. Only the leader reports failing receivers.
+		// Turn off the alert NotificationsFailing for this local Alerter. Only the leader reports
+		// failing receivers.
 		own.ClusterAlerts = false
 		deps := Deps{Rules: []func(*rules.Evaluation){evaluate}, Store: file, Clock: localClock, Log: log}
 		_ = newAlerter(own, deps, maps.Values(file.records)).Run(running) // it never fails
@@ -67,8 +68,9 @@ func RunLocal(ctx context.Context, rule func(*rules.Evaluation), config func() *
 	}
 }
 
-// recordFile takes the place of the store for RunLocal. It keeps the records in memory, and passes their latest encoding to a goroutine
-// that writes the file. So a hanging disk delays no notification.
+// recordFile takes the place of the store for RunLocal. It keeps the records in memory, and passes
+// their latest encoding to a goroutine that writes the file. So a hanging disk delays no
+// notification.
 type recordFile struct {
 	records map[string]*spec.Blob
 	unsaved chan []byte

@@ -15,13 +15,15 @@ import (
 	"github.com/musterhq/muster/coordinator/alert/rules"
 )
 
-// managerModel is an Alertmanager on fake time, with one group for all alerts. It follows provider/mem, dispatch and the stage for
-// duplicates of Alertmanager 0.35.0. test/cluster has the same scenarios with the real program.
+// managerModel is an Alertmanager on fake time, with one group for all alerts. It follows
+// provider/mem, dispatch and the stage for duplicates of Alertmanager 0.35.0. test/cluster has the
+// same scenarios with the real program.
 type managerModel struct {
 	groupWait, groupInterval time.Duration
 
 	mu sync.Mutex
-	// alerts and told are by the label "alertname". told has the firing alerts of the last message, and survives a restart.
+	// alerts and told are by the label "alertname". told has the firing alerts of the last message,
+	// and survives a restart.
 	alerts  map[string]rules.Alert
 	told    []string
 	started time.Time
@@ -29,7 +31,8 @@ type managerModel struct {
 	flushAt time.Time
 	// messages has what the person has got: the names of the firing alerts, for each message.
 	messages []string
-	// limit is the highest number of firing alerts, or 0. Further ones are dropped. If silenced is true, all alerts are listed as suppressed.
+	// limit is the highest number of firing alerts, or 0. Further ones are dropped. If silenced is
+	// true, all alerts are listed as suppressed.
 	limit    int
 	silenced bool
 }
@@ -137,7 +140,8 @@ func (m *managerModel) loseAlerts() {
 	m.flushAt = time.Time{}
 }
 
-// sent returns all messages that the person has got. A message in which all alerts have ended is empty.
+// sent returns all messages that the person has got. A message in which all alerts have ended is
+// empty.
 func (m *managerModel) sent() []string {
 	m.mu.Lock()
 	defer m.mu.Unlock()

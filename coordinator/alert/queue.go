@@ -16,15 +16,17 @@ import (
 )
 
 const (
-	// maxFlush limits how long a notification waits for its alert to be written to the store. After that time, it is sent anyway.
+	// maxFlush limits how long a notification waits for its alert to be written to the store. After
+	// that time, it is sent anyway.
 	maxFlush = 2 * time.Second
-	// maxRecords limits the number of stored alerts. Above this limit, an ended alert no longer waits for a
-	// failing receiver: its notification to that receiver is dropped.
+	// maxRecords limits the number of stored alerts. Above this limit, an ended alert no longer
+	// waits for a failing receiver: its notification to that receiver is dropped.
 	maxRecords = 3 * check.MaxClusterTargets
 )
 
-// queue is the delivery state of one destination. It does not contain the notifications. They are in Alerter.records: a
-// record belongs to this queue if its map Deliveries has the queue's id as a key.
+// queue is the delivery state of one destination. It does not contain the notifications. They are
+// in Alerter.records: a record belongs to this queue if its map Deliveries has the queue's id as a
+// key.
 type queue struct {
 	*receiver.Receiver
 	id string
@@ -34,16 +36,19 @@ type queue struct {
 	invalid error
 	// woken is notified when an alert has changed, or a test of the receiver has succeeded.
 	woken chan struct{}
-	// relayed is true if the last message was delivered through another coordinator, because the leader could not connect to the receiver.
+	// relayed is true if the last message was delivered through another coordinator, because the
+	// leader could not connect to the receiver.
 	relayed atomic.Bool
 
 	// Only the queue's goroutine uses these fields.
 	schedule delivery.Schedule
-	// firstPause is the rest of a pause that the receiver has asked an earlier leader for. It is not positive if there is none.
+	// firstPause is the rest of a pause that the receiver has asked an earlier leader for. It is
+	// not positive if there is none.
 	firstPause time.Duration
 	// backoff is delivery.Pause.Backoff of the last attempt, or 0 if it has succeeded.
 	backoff time.Duration
-	// refusals counts, for each alert, how often the receiver has refused a message that contained only that alert.
+	// refusals counts, for each alert, how often the receiver has refused a message that contained
+	// only that alert.
 	refusals map[*rules.Alert]int
 	// hold is how long a new alert must fire in an Alertmanager. It is 0 for other receivers.
 	hold time.Duration
@@ -52,9 +57,11 @@ type queue struct {
 
 	// Alerter.mu guards these fields.
 	health
-	// retrying is true if a delivery by this leader has failed and will be retried, and during firstPause.
+	// retrying is true if a delivery by this leader has failed and will be retried, and during
+	// firstPause.
 	retrying bool
-	// dropped counts the ended alerts whose notification was given up, because the receiver kept failing.
+	// dropped counts the ended alerts whose notification was given up, because the receiver kept
+	// failing.
 	dropped int
 }
 
@@ -65,7 +72,8 @@ func (q *queue) String() string {
 	return fmt.Sprintf("%s (%s %s)", q.Name, q.Service, q.Destination)
 }
 
-// notification is a copy of a record and of its state at one receiver. It can be used without the lock.
+// notification is a copy of a record and of its state at one receiver. It can be used without the
+// lock.
 type notification struct {
 	record
 	delivery.State
@@ -75,7 +83,8 @@ type notification struct {
 	sendsFiring bool
 }
 
-// alertFor returns the alert as a receiver gets it. The parameter offset turns a steady time into the wall time.
+// alertFor returns the alert as a receiver gets it. The parameter offset turns a steady time into
+// the wall time.
 func (n notification) alertFor(q *queue, offset time.Duration) *rules.Alert {
 	n.Alert = n.audibleAlert(q).Shifted(offset)
 	n.Started = check.MoveBy(offset)(n.Started)
@@ -101,7 +110,8 @@ func (n notification) alertFor(q *queue, offset time.Duration) *rules.Alert {
 	return &unseen
 }
 
-// deliver sends a receiver's notifications until ctx ends. It is the receiver's only sender, which keeps them in order.
+// deliver sends a receiver's notifications until ctx ends. It is the receiver's only sender, which
+// keeps them in order.
 func (a *Alerter) deliver(ctx context.Context, q *queue) {
 	q.refusals = map[*rules.Alert]int{}
 	wake.Sleep(ctx, max(a.startDelay, q.firstPause))
@@ -120,7 +130,8 @@ func (a *Alerter) deliver(ctx context.Context, q *queue) {
 				continue
 			}
 		}
-		// Store the alerts first, so that the next leader knows them. If the store fails, they are still sent.
+		// Store the alerts first, so that the next leader knows them. If the store fails, they are
+		// still sent.
 		a.flush(ctx)
 
 		failure := a.attempt(ctx, q, changes, false)
@@ -133,7 +144,8 @@ func (a *Alerter) deliver(ctx context.Context, q *queue) {
 	}
 }
 
-// idle waits until the time next, or until an alert changes. If the receiver needs a test, it makes one attempt of that instead.
+// idle waits until the time next, or until an alert changes. If the receiver needs a test, it makes
+// one attempt of that instead.
 func (a *Alerter) idle(ctx context.Context, q *queue, next time.Time) {
 	a.mu.Lock()
 	needsTest := a.needsTestLocked(q)
@@ -179,7 +191,8 @@ func (a *Alerter) pauseAfter(ctx context.Context, q *queue, failure *receiver.Er
 	}
 }
 
-// due returns the notifications that a receiver should get now. If there are none, the result next is the time at which to call due again.
+// due returns the notifications that a receiver should get now. If there are none, the result next
+// is the time at which to call due again.
 // due also marks a delivery as finished if the receiver needs nothing more about an ended alert.
 func (a *Alerter) due(q *queue) (changes, reminders []notification, next time.Time) {
 	a.mu.Lock()
@@ -196,7 +209,8 @@ func (a *Alerter) due(q *queue) (changes, reminders []notification, next time.Ti
 		if !ok || state.Finished || r.withholds(q) {
 			continue
 		}
-		// A silence stops the start of an alert. So a receiver that may have got the start gets only the end.
+		// A silence stops the start of an alert. So a receiver that may have got the start gets
+		// only the end.
 		if r.Silenced.All && state.InDoubt && !to.Alertmanager {
 			state.Begun = true
 		}
@@ -210,7 +224,8 @@ func (a *Alerter) due(q *queue) (changes, reminders []notification, next time.Ti
 			a.finishLocked(q, r, expiry)
 			continue
 		}
-		// Routing allocates, and an outage can have 100,000 records. Skip it for the notifications that never get a reminder.
+		// Routing allocates, and an outage can have 100,000 records. Skip it for the notifications
+		// that never get a reminder.
 		mayRemind := !state.Waiting && !to.Alertmanager
 		n.WantsReminders = mayRemind && r.isCritical() && !r.Alert.Paused && a.routed(r, q)
 		records = append(records, r)

@@ -112,7 +112,8 @@ func TestChatCollectsChangesForALimitedTime(t *testing.T) {
 	})
 }
 
-// Alertmanager 0.35 resolves an alert that is not sent again. It answers 200 to an end that is ahead of its clock, but ignores it.
+// Alertmanager 0.35 resolves an alert that is not sent again. It answers 200 to an end that is
+// ahead of its clock, but ignores it.
 func TestAlertmanagerGetsAlertsEachMinuteAndEndsForSomeMinutes(t *testing.T) {
 	run(t, func(f *fixture) {
 		f.fire("a")

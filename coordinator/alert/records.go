@@ -19,20 +19,23 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// restoreDelay is how long notifications wait after a restore from a snapshot. All firing alerts of the snapshot are then sent again. The
-// delay lets the rules first end those that are out of date.
+// restoreDelay is how long notifications wait after a restore from a snapshot. All firing alerts of
+// the snapshot are then sent again. The delay lets the rules first end those that are out of date.
 const restoreDelay = 15 * time.Second
 
-// record is the latest state of an alert. It exists until the alert has ended and all its receivers have got the end. Earlier states are
-// not kept. An ended alert includes its start time, so a receiver that has missed the start still learns of the outage.
+// record is the latest state of an alert. It exists until the alert has ended and all its receivers
+// have got the end. Earlier states are not kept. An ended alert includes its start time, so a
+// receiver that has missed the start still learns of the outage.
 type record struct {
 	Key   rules.Key    `json:"Key"`
 	Alert *rules.Alert `json:"Alert"`
 	// Deliveries has the receivers that get the alert's changes and its end, by queue.id.
 	Deliveries map[string]delivery.State `json:"Deliveries"`
-	// Silenced is the effect of the silences on the deliveries. It is stored, so that the next leader notices the end of a silence.
+	// Silenced is the effect of the silences on the deliveries. It is stored, so that the next
+	// leader notices the end of a silence.
 	Silenced silenced `json:"Silenced,omitzero"`
-	// Untold has the silenced targets that the receivers with delivery.State.Partial have never got.
+	// Untold has the silenced targets that the receivers with delivery.State.Partial have never
+	// got.
 	Untold []verdict.TargetID `json:"Untold,omitempty"`
 	// changed is when the alert last changed. For a loaded record it is an estimate.
 	changed time.Time
@@ -42,7 +45,8 @@ type record struct {
 	match *match
 }
 
-// isCritical reports whether the alert is important enough for reminders. CheckDown always is, whatever severity its check has set.
+// isCritical reports whether the alert is important enough for reminders. CheckDown always is,
+// whatever severity its check has set.
 func (r *record) isCritical() bool {
 	return r.Key.Name == rules.CheckDown || r.Alert.Labels["severity"] == rules.Critical
 }
@@ -72,12 +76,14 @@ func (a *Alerter) queueLocked(key rules.Key, state *rules.Alert) {
 	r.Alert = state
 	r.match = nil
 	begins := old == nil || !old.Firing()
-	// A job can fail with each ping. Its new count needs no write, because the next leader reads it from the check's record.
+	// A job can fail with each ping. Its new count needs no write, because the next leader reads it
+	// from the check's record.
 	if !begins && onlyCountsRuns(old, state) {
 		return
 	}
-	// Update r.changed only for a change that receivers get. They get no message if only the annotation last_hop (the last router that
-	// answers) has changed. A message to a chat waits for a quiet time after r.changed, so such a change would only delay the message.
+	// Update r.changed only for a change that receivers get. They get no message if only the
+	// annotation last_hop (the last router that answers) has changed. A message to a chat waits for
+	// a quiet time after r.changed, so such a change would only delay the message.
 	if begins || differs(old, state) || !slices.Equal(old.Receivers, state.Receivers) {
 		r.changed = a.now()
 	}
@@ -96,21 +102,24 @@ func (a *Alerter) queueLocked(key rules.Key, state *rules.Alert) {
 	a.markLocked(r)
 }
 
-// onlyCountsRuns reports whether the count of a job's failed runs is the only news in the next state of an alert.
+// onlyCountsRuns reports whether the count of a job's failed runs is the only news in the next
+// state of an alert.
 func onlyCountsRuns(old, next *rules.Alert) bool {
 	counted := old.Annotations[rules.FailedRuns] != next.Annotations[rules.FailedRuns]
 	return counted && !differs(old, next) && slices.Equal(old.Receivers, next.Receivers)
 }
 
-// differs reports whether two states of an alert differ so much that a receiver must get the new one. It need not compare EndsAt, because
-// the end of an alert always adds the annotation "resolution".
+// differs reports whether two states of an alert differ so much that a receiver must get the new
+// one. It need not compare EndsAt, because the end of an alert always adds the annotation
+// "resolution".
 func differs(a, b *rules.Alert) bool {
 	texts := func(alert *rules.Alert) map[string]string {
 		all := maps.Clone(alert.Annotations)
 		delete(all, rules.LastHop)
 		delete(all, rules.FailedRuns)
 		delete(all, rules.LastFailure)
-		// The texts of this alert list its nodes. A node that joins or leaves the list is not worth a message.
+		// The texts of this alert list its nodes. A node that joins or leaves the list is not worth
+		// a message.
 		if alert.Labels["alertname"] == rules.NodeNetworkBlocked {
 			delete(all, "summary")
 			delete(all, "description")
@@ -122,9 +131,10 @@ func differs(a, b *rules.Alert) bool {
 
 // recordLocked returns the record for a new state of an alert, and creates it if needed.
 //
-// Receivers identify an alert by its labels. If the labels have changed, receivers see two alerts, and must be told that the
-// old alert has ended. So the old record is ended and moved to another key (see replacedKey). It stays there until its end
-// is delivered. If the old labels return before then, the record moves back.
+// Receivers identify an alert by its labels. If the labels have changed, receivers see two alerts,
+// and must be told that the old alert has ended. So the old record is ended and moved to another
+// key (see replacedKey). It stays there until its end is delivered. If the old labels return before
+// then, the record moves back.
 func (a *Alerter) recordLocked(key rules.Key, state *rules.Alert) *record {
 	if r := a.records[key]; r != nil {
 		if maps.Equal(r.Alert.Labels, state.Labels) {
@@ -160,7 +170,8 @@ func (a *Alerter) addReceivers(r *record) {
 	}
 }
 
-// markLocked schedules the write of a changed record. It deletes the record if the alert has ended and all deliveries are finished.
+// markLocked schedules the write of a changed record. It deletes the record if the alert has ended
+// and all deliveries are finished.
 func (a *Alerter) markLocked(r *record) {
 	a.backlog.MarkLocked(r.Key)
 	a.records[r.Key] = r
@@ -174,8 +185,9 @@ func (a *Alerter) markLocked(r *record) {
 	}
 }
 
-// rerouteLocked adapts the loaded records to the receivers that are configured now. A new receiver gets the firing alerts. It also gets the
-// ended alerts that were waiting for a removed receiver, because the new receiver may be the removed one with a corrected URL.
+// rerouteLocked adapts the loaded records to the receivers that are configured now. A new receiver
+// gets the firing alerts. It also gets the ended alerts that were waiting for a removed receiver,
+// because the new receiver may be the removed one with a corrected URL.
 func (a *Alerter) rerouteLocked() {
 	orphans := 0
 	for _, r := range a.records {
@@ -223,8 +235,10 @@ func (a *Alerter) load(records iter.Seq[*spec.Blob]) {
 			a.loadAlert(&s)
 		}
 	}
-	// The times of changes are not stored, but a chat must not start its wait for further changes again. All records get the same time.
-	// Their order in a message is then random, so that successive leaders don't all begin with an alert that the receiver refuses.
+	// The times of changes are not stored, but a chat must not start its wait for further changes
+	// again. All records get the same time.
+	// Their order in a message is then random, so that successive leaders don't all begin with an
+	// alert that the receiver refuses.
 	var lastChange time.Time
 	for _, r := range a.records {
 		for _, d := range r.Deliveries {
@@ -241,7 +255,8 @@ func (a *Alerter) load(records iter.Seq[*spec.Blob]) {
 
 func (a *Alerter) loadAlert(s *stored) {
 	for id, d := range s.Deliveries {
-		// Before a restore, a clock may have been ahead by an unknown amount. No wait must become longer for that.
+		// Before a restore, a clock may have been ahead by an unknown amount. No wait must become
+		// longer for that.
 		if ahead := d.Since.Sub(a.now()); ahead > 0 && !d.HoldUntil.IsZero() {
 			d.HoldUntil = d.HoldUntil.Add(-ahead)
 		}
@@ -249,7 +264,8 @@ func (a *Alerter) loadAlert(s *stored) {
 		s.Deliveries[id] = d
 		if s.Generation != a.deps.Generation && s.Alert.Firing() {
 			s.await(id, a.now())
-			// The alert may have ended and begun again since the snapshot. So its receivers learn again who has taken it.
+			// The alert may have ended and begun again since the snapshot. So its receivers learn
+			// again who has taken it.
 			s.Silenced.Taken = acknowledgement{}
 			a.startDelay = restoreDelay
 		}
@@ -257,8 +273,8 @@ func (a *Alerter) loadAlert(s *stored) {
 	a.markLocked(&s.record)
 }
 
-// storedName returns the name of an alert's record in the store. It must never change, because a leader deletes the records of earlier
-// builds by this name.
+// storedName returns the name of an alert's record in the store. It must never change, because a
+// leader deletes the records of earlier builds by this name.
 func storedName(key rules.Key) string {
 	return receiver.ShortHash(fmt.Sprintf("{%q {%q %q} %q}%s", key.Name, key.Target.Check, key.Target.URL, key.Subject, key.Target.Node))
 }
@@ -285,8 +301,9 @@ func (a *Alerter) writeLocked(key rules.Key) (write *store.Write, rest time.Dura
 
 // commit implements backlog.Owner.Commit.
 func (a *Alerter) commit(ctx context.Context, txn store.Txn) (int64, error) {
-	// First store the facts that the rules have read, such as the verdicts of checks. Only then store the alerts. If the next leader found
-	// facts that are older than an alert, it would wrongly end the alert or begin it again.
+	// First store the facts that the rules have read, such as the verdicts of checks. Only then
+	// store the alerts. If the next leader found facts that are older than an alert, it would
+	// wrongly end the alert or begin it again.
 	if a.deps.Flush != nil {
 		a.deps.Flush(ctx)
 	}

@@ -12,7 +12,8 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// attempt makes one attempt to send notifications, and records those that are accepted. It returns nil if all were accepted.
+// attempt makes one attempt to send notifications, and records those that are accepted. It returns
+// nil if all were accepted.
 func (a *Alerter) attempt(ctx context.Context, q *queue, all []notification, reminder bool) *receiver.Error {
 	if q.Manager != nil {
 		return a.attemptAlertmanager(ctx, q, all, reminder)
@@ -27,11 +28,12 @@ func (a *Alerter) attempt(ctx context.Context, q *queue, all []notification, rem
 	})
 }
 
-// sendAll sends notifications in as few messages as the receiver accepts, and calls accepted for each of these. It returns nil if all
-// were accepted.
+// sendAll sends notifications in as few messages as the receiver accepts, and calls accepted for
+// each of these. It returns nil if all were accepted.
 //
-// The receiver may refuse a message because it is too large, or because of one alert in it. That must not block the other alerts, so
-// the message is split; see delivery.Split. Alerts that were refused before come last, so each attempt begins with a different one.
+// The receiver may refuse a message because it is too large, or because of one alert in it. That
+// must not block the other alerts, so the message is split; see delivery.Split. Alerts that were
+// refused before come last, so each attempt begins with a different one.
 func (a *Alerter) sendAll(
 	ctx context.Context, q *queue, all []notification, reminder bool, accepted func(batch []notification),
 ) (failure *receiver.Error) {
@@ -136,8 +138,9 @@ func (a *Alerter) recordAcceptance(q *queue, accepted []notification) {
 	}
 }
 
-// send sends one message. If the leader can't connect to the receiver, it sends the message through another coordinator. Later
-// messages go through a coordinator at once, until that fails too. Otherwise each of them would first wait for a dial to time out.
+// send sends one message. If the leader can't connect to the receiver, it sends the message through
+// another coordinator. Later messages go through a coordinator at once, until that fails too.
+// Otherwise each of them would first wait for a dial to time out.
 func (a *Alerter) send(ctx context.Context, q *queue, message receiver.Message) *receiver.Error {
 	message.ExternalURL = a.cfg.ExternalURL
 	var direct *receiver.Error
@@ -158,7 +161,8 @@ func (a *Alerter) send(ctx context.Context, q *queue, message receiver.Message) 
 	return q.sendDirectly(ctx, message)
 }
 
-// Send sends one message on behalf of the leader, which can't connect to the receiver. The arguments are those of Deps.Relay.
+// Send sends one message on behalf of the leader, which can't connect to the receiver. The
+// arguments are those of Deps.Relay.
 func (c *Config) Send(ctx context.Context, id string, message receiver.Message) *receiver.Error {
 	for _, q := range c.queues() {
 		if q.id == id && !slices.Contains(message.Alerts, nil) {

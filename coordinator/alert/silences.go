@@ -15,9 +15,11 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// This file finds the silences that match each alert, and deletes those that are over. withhold.go applies them to the deliveries.
+// This file finds the silences that match each alert, and deletes those that are over. withhold.go
+// applies them to the deliveries.
 
-// clockMargin is how far the end of a silence may lie beyond its limit before it is moved back. Two leaders' clocks differ a little.
+// clockMargin is how far the end of a silence may lie beyond its limit before it is moved back. Two
+// leaders' clocks differ a little.
 const clockMargin = time.Minute
 
 // silences is the set of silences at one time. It is never modified.
@@ -25,7 +27,8 @@ type silences struct {
 	// plain is sorted by name. acknowledgements has the other silences, by the ID of their alert.
 	plain            []compiledSilence
 	acknowledgements map[string]*silence.Silence
-	// stored and checks are the parts of the store from which the set and its matches follow. firstEnd is when a silence ends next.
+	// stored and checks are the parts of the store from which the set and its matches follow.
+	// firstEnd is when a silence ends next.
 	stored, checks *store.View
 	firstEnd       time.Time
 }
@@ -35,7 +38,8 @@ type compiledSilence struct {
 	filter silence.Filter
 }
 
-// readSilences returns the silences that have not ended at a wall time, or nil if there is none. It reuses the filters of old.
+// readSilences returns the silences that have not ended at a wall time, or nil if there is none. It
+// reuses the filters of old.
 func readSilences(view *store.View, now time.Time, old *silences) *silences {
 	filters := map[*silence.Silence]silence.Filter{}
 	if old != nil {
@@ -70,7 +74,8 @@ func readSilences(view *store.View, now time.Time, old *silences) *silences {
 	return set
 }
 
-// isCurrent reports whether readSilences would return a set with the same matches. The set may be nil.
+// isCurrent reports whether readSilences would return a set with the same matches. The set may be
+// nil.
 func (s *silences) isCurrent(view *store.View, now time.Time) bool {
 	if s == nil {
 		return view.Len(store.Silences) == 0
@@ -86,10 +91,12 @@ func (s *silences) isCurrent(view *store.View, now time.Time) bool {
 	return now.Before(s.firstEnd)
 }
 
-// subject is a part of an alert that silences match on its own: a target, a node, or the whole alert.
+// subject is a part of an alert that silences match on its own: a target, a node, or the whole
+// alert.
 type subject struct {
 	labels map[string]string
-	// target is set only in an alert about a group of targets. deleted is true if the subject is a target whose check is gone.
+	// target is set only in an alert about a group of targets. deleted is true if the subject is a
+	// target whose check is gone.
 	target  verdict.TargetID
 	deleted bool
 }
@@ -115,7 +122,8 @@ func subjectsOf(key rules.Key, alert *rules.Alert, checks *store.View) (subjects
 	return subjects
 }
 
-// match is the result of matching a set of silences with one state of an alert. It is never modified.
+// match is the result of matching a set of silences with one state of an alert. It is never
+// modified.
 type match struct {
 	silenced
 	set *silences
@@ -127,7 +135,8 @@ type match struct {
 // noMatch is the match of all alerts while there is no silence.
 var noMatch = &match{}
 
-// match returns what the silences do to an alert. The set may be nil. before is what they have done to its earlier states.
+// match returns what the silences do to an alert. The set may be nil. before is what they have done
+// to its earlier states.
 func (s *silences) match(key rules.Key, alert *rules.Alert, before silenced) *match {
 	if s == nil || !silence.CanSilence(key.Name) {
 		return noMatch
@@ -148,7 +157,8 @@ func (s *silences) matchPlain(m *match, subjects []subject, before silenced) {
 	m.All = true
 	used := make([]bool, len(s.plain))
 	for _, subject := range subjects {
-		// A deleted check has no labels to match. Its targets stay silenced for the moment until their alert ends.
+		// A deleted check has no labels to match. Its targets stay silenced for the moment until
+		// their alert ends.
 		matched := subject.deleted && before.includes(subject.target)
 		for i, candidate := range s.plain {
 			if candidate.filter.Matches(subject.labels) {
@@ -177,8 +187,9 @@ func (a *Alerter) matchLocked(r *record) *match {
 	return r.match
 }
 
-// followSilencesLocked reads the silences again if they have changed. A new silence stops messages at once. The end of a silence takes
-// effect only in settleSilencesLocked, because the rules must first end the alerts that a withheld one replaces.
+// followSilencesLocked reads the silences again if they have changed. A new silence stops messages
+// at once. The end of a silence takes effect only in settleSilencesLocked, because the rules must
+// first end the alerts that a withheld one replaces.
 func (a *Alerter) followSilencesLocked() {
 	if a.deps.Cache == nil {
 		return
@@ -278,13 +289,15 @@ func (s *ruleSilences) Withholds(key rules.Key, alert *rules.Alert, target verdi
 	return len(r.Deliveries) == 0 && m.stops(target)
 }
 
-// stops reports whether a target, or with the zero target the whole alert, is silenced without an acknowledgement.
+// stops reports whether a target, or with the zero target the whole alert, is silenced without an
+// acknowledgement.
 func (m *match) stops(target verdict.TargetID) bool {
 	isSilenced := m.All || m.targets[target]
 	return isSilenced && m.Taken.UID == ""
 }
 
-// Silenced returns the number of firing alerts that the silence with this name matches, in whole or in part.
+// Silenced returns the number of firing alerts that the silence with this name matches, in whole or
+// in part.
 func (a *Alerter) Silenced(name string) int {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -304,9 +317,10 @@ func (a *Alerter) Silenced(name string) int {
 	return a.counts[name]
 }
 
-// Select returns the firing alerts that a user wants to acknowledge, sorted like those of Alerts. They have the ID unless it is empty, and
-// the valid matchers match at least one of their targets or nodes. Select waits up to 2 s until the alerts are stored, so that the next
-// leader knows them by the same IDs.
+// Select returns the firing alerts that a user wants to acknowledge, sorted like those of Alerts.
+// They have the ID unless it is empty, and the valid matchers match at least one of their targets
+// or nodes. Select waits up to 2 s until the alerts are stored, so that the next leader knows them
+// by the same IDs.
 func (a *Alerter) Select(ctx context.Context, id string, matchers []silence.Matcher) []Status {
 	filter, err := silence.Compile(matchers)
 	if err != nil {
@@ -323,8 +337,8 @@ func (a *Alerter) Select(ctx context.Context, id string, matchers []silence.Matc
 	return selected
 }
 
-// tidySilences deletes the silences that are over, until ctx ends. A failed write is repeated after a second. It sleeps while
-// there is no silence.
+// tidySilences deletes the silences that are over, until ctx ends. A failed write is repeated after
+// a second. It sleeps while there is no silence.
 func (a *Alerter) tidySilences(ctx context.Context) {
 	hasSilences := func(view *store.View) bool { return view.Len(store.Silences) > 0 }
 	for {
@@ -335,7 +349,8 @@ func (a *Alerter) tidySilences(ctx context.Context) {
 		if len(changes) == 0 {
 			continue
 		}
-		// Store the ends of alerts first. Otherwise the next leader might find such an alert without its acknowledgement, and send it again.
+		// Store the ends of alerts first. Otherwise the next leader might find such an alert
+		// without its acknowledgement, and send it again.
 		a.flush(ctx)
 		for _, txn := range changes {
 			_, _ = a.deps.Store.Commit(ctx, txn)
@@ -343,7 +358,8 @@ func (a *Alerter) tidySilences(ctx context.Context) {
 	}
 }
 
-// silenceChanges returns a transaction for each silence that is over, or that a wrong clock has made too long.
+// silenceChanges returns a transaction for each silence that is over, or that a wrong clock has
+// made too long.
 func (a *Alerter) silenceChanges() (changes []store.Txn) {
 	now := a.deps.Clock.Read().Wall
 	for stored := range a.deps.Cache.View().All(store.Silences) {

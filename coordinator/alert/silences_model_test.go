@@ -15,7 +15,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// silenceTick is enough time for a webhook to get the message about a change. Users act at even ticks, and silences end at odd ones.
+// silenceTick is enough time for a webhook to get the message about a change. Users act at even
+// ticks, and silences end at odd ones.
 const silenceTick = 5 * time.Second
 
 // silencedAlert is the model of one alert, its silences, and what a webhook knows of it.
@@ -91,7 +92,8 @@ func TestEachSilenceLastsUntilItsOwnEndInEveryHistory(t *testing.T) {
 	}
 }
 
-// playSilences compares a random history of two alerts with their models. If mayDelete is false, the store keeps ended silences.
+// playSilences compares a random history of two alerts with their models. If mayDelete is false,
+// the store keeps ended silences.
 func playSilences(f *fixture, random *rand.Rand, mayDelete bool) {
 	f.cfg = Config{Webhooks: f.cfg.Webhooks}
 	f.restart()

@@ -49,7 +49,8 @@ func (f *fixture) wantSilences(want int) {
 	}
 }
 
-// wantText lets time pass, and checks that a host got one message. It must have each text, except those that begin with "!".
+// wantText lets time pass, and checks that a host got one message. It must have each text, except
+// those that begin with "!".
 func (f *fixture) wantText(d time.Duration, host string, texts ...string) {
 	f.t.Helper()
 	f.sleep(d)

@@ -11,12 +11,12 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// slowAfter is the time after which a request without a response is recorded for the next leader. Working receivers answer much sooner,
-// so their requests cause no write.
+// slowAfter is the time after which a request without a response is recorded for the next leader.
+// Working receivers answer much sooner, so their requests cause no write.
 const slowAfter = 5 * time.Second
 
-// resume continues the waits of the previous leader for one receiver. Terms may be shorter than any of these waits, so a wait that
-// started again with each leader would never end.
+// resume continues the waits of the previous leader for one receiver. Terms may be shorter than any
+// of these waits, so a wait that started again with each leader would never end.
 func (q *queue) resume(previous health, now time.Time) {
 	q.health = previous
 	if !q.Unanswered.IsZero() && !q.Retried {
@@ -35,8 +35,9 @@ func (q *queue) resume(previous health, now time.Time) {
 	q.retrying = q.firstPause > 0
 }
 
-// sendWatched is like send. If the receiver is slow, it also records the running request. The term may end before the request times out,
-// and the next leader must then know that the receiver does not answer.
+// sendWatched is like send. If the receiver is slow, it also records the running request. The term
+// may end before the request times out, and the next leader must then know that the receiver does
+// not answer.
 func (a *Alerter) sendWatched(ctx context.Context, q *queue, message receiver.Message) *receiver.Error {
 	began := a.now()
 	waiting, stop := context.WithCancel(ctx)

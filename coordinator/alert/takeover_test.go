@@ -13,7 +13,8 @@ import (
 // unsteady is a fixture whose leader changes regularly.
 type unsteady struct {
 	*fixture
-	// cycle is the time between two takeovers. The cluster has no leader in its last part, which has the length gap.
+	// cycle is the time between two takeovers. The cluster has no leader in its last part, which
+	// has the length gap.
 	cycle, gap time.Duration
 }
 

@@ -11,15 +11,17 @@ import (
 	"github.com/musterhq/muster/coordinator/checks/verdict"
 )
 
-// This file applies silences to the deliveries. A silenced notification keeps waiting, but it is not sent and does not count as late. If
-// the silence ends first, all receivers get the alert. If the alert ends first, only those that have it get the end.
+// This file applies silences to the deliveries. A silenced notification keeps waiting, but it is
+// not sent and does not count as late. If the silence ends first, all receivers get the alert. If
+// the alert ends first, only those that have it get the end.
 
-// silenced is the effect of the silences on one alert. It is stored as JSON, and its slice is never modified.
+// silenced is the effect of the silences on one alert. It is stored as JSON, and its slice is never
+// modified.
 type silenced struct {
 	// All is true if the whole alert is silenced or acknowledged.
 	All bool `json:"All,omitempty"`
-	// Targets has the targets of a group that other silences than an acknowledgement match. In a record, it also has those that have left
-	// the alert while they were silenced.
+	// Targets has the targets of a group that other silences than an acknowledgement match. In a
+	// record, it also has those that have left the alert while they were silenced.
 	Targets []verdict.TargetID `json:"Targets,omitempty"`
 	Taken   acknowledgement    `json:"Taken,omitzero"`
 }
@@ -91,7 +93,8 @@ func (r *record) losesSilence(m *match) bool {
 	return r.Silenced.All || len(common(minus(r.Silenced.Targets, m.Targets), r.Alert.Targets)) > 0
 }
 
-// applyLocked makes a match the state of a record, and queues the messages that follow from the difference.
+// applyLocked makes a match the state of a record, and queues the messages that follow from the
+// difference.
 func (a *Alerter) applyLocked(r *record, m *match) {
 	lifted := r.losesSilence(m)
 	// An alert that has ended under a silence stays silenced.
@@ -130,8 +133,8 @@ func (a *Alerter) announceLiftLocked(r *record, m *match) {
 	}
 }
 
-// announceAcknowledgementLocked queues the message about who has taken an alert. An Alertmanager that lacks the alert gets nothing,
-// because it would page a person.
+// announceAcknowledgementLocked queues the message about who has taken an alert. An Alertmanager
+// that lacks the alert gets nothing, because it would page a person.
 func (a *Alerter) announceAcknowledgementLocked(r *record) {
 	r.announcements++
 	for _, q := range a.queues {
@@ -145,7 +148,8 @@ func (a *Alerter) announceAcknowledgementLocked(r *record) {
 	}
 }
 
-// awaitDespiteSilence returns a receiver's state after a change that silences do not stop. The time under a silence is no delay.
+// awaitDespiteSilence returns a receiver's state after a change that silences do not stop. The time
+// under a silence is no delay.
 func (r *record) awaitDespiteSilence(id string, now time.Time) delivery.State {
 	d := r.Deliveries[id].Await(now)
 	if r.Silenced.All {
@@ -154,7 +158,8 @@ func (r *record) awaitDespiteSilence(id string, now time.Time) delivery.State {
 	return d
 }
 
-// targetsThatLeft returns the targets that are in one state of a firing alert, and not in the next one. old may be nil.
+// targetsThatLeft returns the targets that are in one state of a firing alert, and not in the next
+// one. old may be nil.
 func targetsThatLeft(old, next *rules.Alert) []verdict.TargetID {
 	if old == nil || len(next.Targets) >= len(old.Targets) {
 		return nil
@@ -162,8 +167,9 @@ func targetsThatLeft(old, next *rules.Alert) []verdict.TargetID {
 	return minus(old.Targets, next.Targets)
 }
 
-// awaitChange is like await, for a change in which some targets may have left the alert. That is the end for these targets. So it passes
-// all silences, unless the targets were silenced and the receiver has never got them.
+// awaitChange is like await, for a change in which some targets may have left the alert. That is
+// the end for these targets. So it passes all silences, unless the targets were silenced and the
+// receiver has never got them.
 func (r *record) awaitChange(id string, left []verdict.TargetID, now time.Time) {
 	isNews := func(target verdict.TargetID) bool {
 		return r.hasTold(r.Deliveries[id], target) || !r.Silenced.includes(target)
@@ -194,7 +200,8 @@ func (r *record) forgetSilences(queues []*queue) {
 	r.Untold = nil
 }
 
-// doubtWaiting notes for a loaded record that the previous leader may have sent what still waits, without storing the acceptance.
+// doubtWaiting notes for a loaded record that the previous leader may have sent what still waits,
+// without storing the acceptance.
 func (r *record) doubtWaiting(queues []*queue) {
 	for _, q := range queues {
 		if d := r.Deliveries[q.id]; r.waitsFor(q) && !d.Begun && q.Error == "" {
@@ -217,8 +224,9 @@ func (a *Alerter) noteDoubt(q *queue, batch []notification) {
 	}
 }
 
-// dropSilencedEnds finishes the deliveries of the alerts that have ended under a silence, if a receiver has never got them. Only the
-// receiver's goroutine may do that, because a running request could still deliver such an alert.
+// dropSilencedEnds finishes the deliveries of the alerts that have ended under a silence, if a
+// receiver has never got them. Only the receiver's goroutine may do that, because a running request
+// could still deliver such an alert.
 func (a *Alerter) dropSilencedEnds(q *queue) {
 	dropped := map[rules.Key]*rules.Alert{}
 	a.mu.Lock()
@@ -236,9 +244,11 @@ func (a *Alerter) dropSilencedEnds(q *queue) {
 	}
 }
 
-// audibleAlert returns the alert without the targets that a receiver must not get, and with its acknowledgement.
+// audibleAlert returns the alert without the targets that a receiver must not get, and with its
+// acknowledgement.
 //
-// A receiver never gets a silenced target that it lacks. Chats and webhooks also get no repeat of one that they have, but they get its end.
+// A receiver never gets a silenced target that it lacks. Chats and webhooks also get no repeat of
+// one that they have, but they get its end.
 func (n notification) audibleAlert(q *queue) *rules.Alert {
 	var hidden []verdict.TargetID
 	switch {

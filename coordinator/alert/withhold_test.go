@@ -14,7 +14,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// shops runs the real rules for some checks, which one node probes each second. Its state belongs to the Alerter's goroutine.
+// shops runs the real rules for some checks, which one node probes each second. Its state belongs
+// to the Alerter's goroutine.
 type shops struct {
 	*fixture
 	table    *verdict.Table

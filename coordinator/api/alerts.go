@@ -136,7 +136,8 @@ func (a *API) receiverWarnings(c *check.Check) (warnings []string) {
 	return warnings
 }
 
-// lacksReceiver reports whether the cluster has a check that sends alerts, but no receiver for them.
+// lacksReceiver reports whether the cluster has a check that sends alerts, but no receiver for
+// them.
 func (a *API) lacksReceiver() bool {
 	for c := range store.AllOf[*check.Check](a.deps.Cache.View(), store.Checks) {
 		if sendsAlerts(c) {
@@ -146,8 +147,8 @@ func (a *API) lacksReceiver() bool {
 	return false
 }
 
-// LogMissingReceiver logs one warning as soon as the cluster has checks that send alerts, but no receiver. It blocks until then, or until
-// ctx ends.
+// LogMissingReceiver logs one warning as soon as the cluster has checks that send alerts, but no
+// receiver. It blocks until then, or until ctx ends.
 func (a *API) LogMissingReceiver(ctx context.Context) error {
 	for !a.lacksReceiver() {
 		if !wake.Sleep(ctx, 5*time.Second) {

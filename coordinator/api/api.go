@@ -1,25 +1,31 @@
-// Package api implements the gRPC services of muster.v1. It validates and stores the objects that users write, serves reads and
-// watches from the store's cache, and relays requests such as logs and exec to agents. It does not schedule pods: the leader
-// reacts to the stored objects.
+// Package api implements the gRPC services of muster.v1. It validates and stores the objects that
+// users write, serves reads and watches from the store's cache, and relays requests such as logs
+// and exec to agents. It does not schedule pods: the leader reacts to the stored objects.
 //
-// resource.go implements the standard methods for every kind in internal/model/kind, and watch.go implements watches. The files named
-// after kinds add their special behaviour. errors.go maps Go errors to gRPC statuses.
+// resource.go implements the standard methods for every kind in internal/model/kind, and watch.go
+// implements watches. The files named after kinds add their special behaviour. errors.go maps Go
+// errors to gRPC statuses.
 //
 // # ServiceAccounts
 //
-// Many charts list their pull secrets only in a ServiceAccount. So muster stores ServiceAccounts, with imagePullSecrets as their only
-// field. The API stores a pod as the user wrote it, and fleet.Pod.InheritPullSecrets adds the secrets each time the pod is sent to an
-// agent. So the order of applies does not matter, "muster diff" shows only the user's changes, and agents need not know the kind.
+// Many charts list their pull secrets only in a ServiceAccount. So muster stores ServiceAccounts,
+// with imagePullSecrets as their only field. The API stores a pod as the user wrote it, and
+// fleet.Pod.InheritPullSecrets adds the secrets each time the pod is sent to an agent. So the order
+// of applies does not matter, "muster diff" shows only the user's changes, and agents need not know
+// the kind.
 //
-// Kubernetes copies the secrets when it creates the pod. A pod that is applied before its account would then never get them. Copying
-// them in "muster apply" would miss the accounts from other applies, and the other clients of the API.
+// Kubernetes copies the secrets when it creates the pod. A pod that is applied before its account
+// would then never get them. Copying them in "muster apply" would miss the accounts from other
+// applies, and the other clients of the API.
 //
 // # muster why
 //
-// Recent probe results can't explain why a container was killed an hour ago. So the agent keeps a record of how the last three
-// instances of each container terminated, with up to eight probe attempts each. The coordinator builds the explanation (diagnosis.go),
-// because only it knows about placement and lost nodes. If the agent does not respond in time, it uses the stored status and adds a
-// note. Each time in the explanation comes from the clock of the machine that observed the event.
+// Recent probe results can't explain why a container was killed an hour ago. So the agent keeps a
+// record of how the last three instances of each container terminated, with up to eight probe
+// attempts each. The coordinator builds the explanation (diagnosis.go), because only it knows about
+// placement and lost nodes. If the agent does not respond in time, it uses the stored status and
+// adds a note. Each time in the explanation comes from the clock of the machine that observed the
+// event.
 package api
 
 import (
@@ -56,7 +62,8 @@ const (
 	defaultPage = 500
 	// maxPage is the largest number of objects per page of a list response.
 	maxPage = 5000
-	// maxPageBytes ends a page of large objects early, so that the response fits into gRPC's default message limit of 4 MiB.
+	// maxPageBytes ends a page of large objects early, so that the response fits into gRPC's
+	// default message limit of 4 MiB.
 	maxPageBytes = 2 << 20
 	// maxSelector limits the length of a label selector, in bytes.
 	maxSelector = 4 << 10
@@ -66,7 +73,8 @@ const (
 type Config struct {
 	Version, ClusterID string
 	LeaseTTL           time.Duration
-	// Addresses has the coordinator's advertised addresses, under the keys "listen", "http" and "gossip".
+	// Addresses has the coordinator's advertised addresses, under the keys "listen", "http" and
+	// "gossip".
 	Addresses map[string]string
 	// Validation has the validation rules that depend on the coordinator's flags.
 	Validation spec.Options
@@ -80,8 +88,8 @@ type Sessions interface {
 	Connected(node string) bool
 	// Ask sends a request to a node's agent and calls receive for each part of the response.
 	Ask(ctx context.Context, node string, ask *agentv1.Ask, receive func(*agentv1.AnswerRequest) error) error
-	// Exec sends an interactive request to a node's agent. It works like the Ask method, and also forwards the messages from the
-	// input channel to the agent.
+	// Exec sends an interactive request to a node's agent. It works like the Ask method, and also
+	// forwards the messages from the input channel to the agent.
 	Exec(
 		ctx context.Context, node string, ask *agentv1.Ask, input <-chan *agentv1.InteractResponse, receive func(*agentv1.InteractRequest) error,
 	) error
@@ -89,29 +97,35 @@ type Sessions interface {
 
 // Leader schedules and moves pods. Package leader implements it.
 type Leader interface {
-	// Frozen returns the reason why failover is frozen, or "" if it is not. Frozen means that the leader moves no pods off lost
-	// nodes, because the fault may be its own.
+	// Frozen returns the reason why failover is frozen, or "" if it is not. Frozen means that the
+	// leader moves no pods off lost nodes, because the fault may be its own.
 	Frozen() string
 	// Resume unfreezes failover and reports whether it was frozen.
 	Resume() bool
-	// Move moves a pod to another node. If acceptRisk is true, the pod moves even if its old instance may still be running.
+	// Move moves a pod to another node. If acceptRisk is true, the pod moves even if its old
+	// instance may still be running.
 	Move(ctx context.Context, pod spec.ObjectName, acceptRisk bool) error
-	// Forget removes the binding (the record that puts a pod on a node) of a deleted pod. It does not
-	// wait until the pod is known to have stopped.
+	// Forget removes the binding (the record that puts a pod on a node) of a deleted pod. It does
+	// not wait until the pod is known to have stopped.
 	Forget(ctx context.Context, pod spec.ObjectName) error
 	// ExplainMove returns the reason why a pod fits on no other node, or "" if it can move.
 	ExplainMove(pod *fleet.Pod) string
-	// Evict starts to move a pod that no Deployment owns. It adds its writes to txn and commits txn.
+	// Evict starts to move a pod that no Deployment owns. It adds its writes to txn and commits
+	// txn.
 	Evict(ctx context.Context, pod *fleet.Pod, txn store.Txn) error
 	// Explain returns the reason why a pod fits on no node, or "" if it fits.
 	Explain(pod *spec.Pod) string
-	// ExplainWait returns the reason why a pod is not bound, moved or started although it may fit, or "" if there is none.
+	// ExplainWait returns the reason why a pod is not bound, moved or started although it may fit,
+	// or "" if there is none.
 	ExplainWait(pod *fleet.Pod) string
-	// DryRun returns the node on which a new pod would be placed now. If no node fits, it returns the reason.
+	// DryRun returns the node on which a new pod would be placed now. If no node fits, it returns
+	// the reason.
 	DryRun(pod *spec.Pod) (node, why string)
-	// ExplainNodes returns one entry per node. If the pod does not fit on a node, the entry contains the reason.
+	// ExplainNodes returns one entry per node. If the pod does not fit on a node, the entry
+	// contains the reason.
 	ExplainNodes(pod *spec.Pod) []placement.Refusal
-	// ColocationWarnings describes the workloads whose ready replicas all share a node, although another node could take one.
+	// ColocationWarnings describes the workloads whose ready replicas all share a node, although
+	// another node could take one.
 	ColocationWarnings() []string
 }
 
@@ -136,11 +150,13 @@ type Deps struct {
 	Alerter   Alerter
 	Sessions  Sessions
 	Leader    Leader
-	// ResumeRestarts allows the waiting restarts of the Deployment with this UID, and reports whether any were waiting. Restarts wait (are
-	// "deferred") because liveness probes may restart only half of a Deployment's pods at a time.
+	// ResumeRestarts allows the waiting restarts of the Deployment with this UID, and reports
+	// whether any were waiting. Restarts wait (are "deferred") because liveness probes may restart
+	// only half of a Deployment's pods at a time.
 	ResumeRestarts func(uid string) bool
 	Tokens         Tokens
-	// AgentsReturning reports whether the agents are still reconnecting after a takeover. It may be nil.
+	// AgentsReturning reports whether the agents are still reconnecting after a takeover. It may be
+	// nil.
 	AgentsReturning func() bool
 	// PodNetwork describes the pod network. It may be nil.
 	PodNetwork func() podnet.Status
@@ -165,7 +181,8 @@ type API struct {
 	allocator *servicenet.Allocator
 	// snapshotSlots is a semaphore that limits concurrent snapshots.
 	snapshotSlots chan struct{}
-	// responderSlot is a semaphore with one slot, for the writes of responders; see serializeResponders.
+	// responderSlot is a semaphore with one slot, for the writes of responders; see
+	// serializeResponders.
 	responderSlot chan struct{}
 	// versions lets all watches of a kind share the objects that they send, which saves memory.
 	versions map[*kind.Kind]*versions
@@ -210,8 +227,8 @@ func (a *API) Register(s grpc.ServiceRegistrar) {
 	musterv1.RegisterClusterServiceServer(s, &clusterService{API: a})
 }
 
-// handlers returns the implementations of a kind's standard methods, such as Get and List. Kinds without a case here get the
-// generic implementations.
+// handlers returns the implementations of a kind's standard methods, such as Get and List. Kinds
+// without a case here get the generic implementations.
 func (a *API) handlers(k *kind.Kind) kind.Handlers {
 	switch k {
 	case kind.Pod:
@@ -267,8 +284,8 @@ func selectorIn(field, s string) (spec.Selector, error) {
 	return sel, nil
 }
 
-// commit applies the writes in one transaction and returns the new revision. It fails unless the record at writes[0].Key still
-// has the given revision.
+// commit applies the writes in one transaction and returns the new revision. It fails unless the
+// record at writes[0].Key still has the given revision.
 func (a *API) commit(ctx context.Context, revision int64, writes ...store.Write) (int64, error) {
 	key := writes[0].Key
 	rev, err := a.deps.Store.Commit(ctx, store.Txn{If: []store.Cond{{Key: key, Revision: revision}}, Then: writes})
@@ -285,8 +302,8 @@ func (a *API) commit(ctx context.Context, revision int64, writes ...store.Write)
 // conflictTries is the maximum number of times to try a change that conflicts with other writes.
 const conflictTries = 8
 
-// retryOnConflict makes a change and retries it after a write conflict. That is safe only for a request that does not depend on a
-// specific revision, such as a deletion.
+// retryOnConflict makes a change and retries it after a write conflict. That is safe only for a
+// request that does not depend on a specific revision, such as a deletion.
 func retryOnConflict[T any](change func() (T, error)) (result T, err error) {
 	for range conflictTries {
 		if result, err = change(); !errors.Is(err, store.ErrConflict) {
@@ -296,7 +313,8 @@ func retryOnConflict[T any](change func() (T, error)) (result T, err error) {
 	return result, err
 }
 
-// read returns a record's value and revision from the store, or zero values if the record does not exist.
+// read returns a record's value and revision from the store, or zero values if the record does not
+// exist.
 func read[T any](ctx context.Context, s store.Store, key store.Key) (T, int64, error) {
 	var none T
 	rec, err := s.Get(ctx, key)
@@ -313,11 +331,11 @@ func notFound(kind string, name spec.ObjectName) error {
 	return fmt.Errorf("%s %s: %w", kind, name, store.ErrNotFound)
 }
 
-// checkRevision returns store.ErrConflict if the client's revision (given) is older than the revision of the stored record. A
-// client revision of 0 skips the check.
+// checkRevision returns store.ErrConflict if the client's revision (given) is older than the
+// revision of the stored record. A client revision of 0 skips the check.
 //
-// The client's revision may be higher than the record's. An object can consist of several records, and clients see the highest of
-// their revisions.
+// The client's revision may be higher than the record's. An object can consist of several records,
+// and clients see the highest of their revisions.
 func checkRevision(key store.Key, given, stored int64) error {
 	if given != 0 && given < stored {
 		return fmt.Errorf("write %s: %w: the stored revision is %d", key, store.ErrConflict, stored)

@@ -43,7 +43,8 @@ import (
 	"github.com/musterhq/muster/internal/reason"
 )
 
-// fixture serves the API in process, on an in-memory store. It also fakes the leader, the sessions and the tokens.
+// fixture serves the API in process, on an in-memory store. It also fakes the leader, the sessions
+// and the tokens.
 type fixture struct {
 	t         *testing.T
 	api       *API
@@ -664,7 +665,8 @@ func TestAListIsFiltered(t *testing.T) {
 	}
 }
 
-// next receives one watch response and returns it as a text such as "ADDED a on n1", with its revision.
+// next receives one watch response and returns it as a text such as "ADDED a on n1", with its
+// revision.
 func next(t *testing.T, s musterv1.PodService_WatchPodsClient) (string, int64) {
 	t.Helper()
 	m, err := s.Recv()
@@ -903,7 +905,8 @@ func TestNodeIsUpdatedAndDeletedOnlyWhenUnused(t *testing.T) {
 		u.GetNode().GetMeta().GetLabels()["zone"] != "b" || u.GetNode().GetMeta().GetGeneration() != 1 {
 		t.Errorf("%v, %v", u, err)
 	}
-	// The node record stores only the label that the user changed, not the other labels that the agent reported.
+	// The node record stores only the label that the user changed, not the other labels that the
+	// agent reported.
 	if stored, _, _ := store.Get[*spec.Node](w.cache.View(), store.Key{Family: store.Nodes, Name: "n1"}); len(stored.Labels) != 1 ||
 		stored.Labels["zone"] != "b" {
 		t.Errorf("stored labels %v", stored.Labels)

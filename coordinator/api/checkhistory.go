@@ -41,8 +41,8 @@ func (a *API) history(id verdict.TargetID) (record *check.TargetRecord, at time.
 	return record, at
 }
 
-// setUptime sets a target's uptime and downtime. The parameter since is the length of the measured period, which ends
-// now. If it is 0, setUptime does nothing.
+// setUptime sets a target's uptime and downtime. The parameter since is the length of the measured
+// period, which ends now. If it is 0, setUptime does nothing.
 func (a *API) setUptime(target *check.TargetStatus, since time.Duration) {
 	if since == 0 {
 		return
@@ -54,8 +54,8 @@ func (a *API) setUptime(target *check.TargetStatus, since time.Duration) {
 	}
 }
 
-// lookupOneTarget is like lookupTarget, but always selects one target. A request may omit the URL only if the check has exactly one. The
-// same holds for the node.
+// lookupOneTarget is like lookupTarget, but always selects one target. A request may omit the URL
+// only if the check has exactly one. The same holds for the node.
 func (s *checkService) lookupOneTarget(req targetRequest, node string) (verdict.TargetID, error) {
 	id, check, err := s.lookupTarget(req)
 	if err != nil {
@@ -87,8 +87,8 @@ func (s *checkService) GetCheckHistory(_ context.Context, req *musterv1.GetCheck
 		return nil, notFound("check", id.Check)
 	}
 	record.Transitions = slices.Clone(record.Transitions)
-	// To save space, the message of an old transition is deleted, but the outage that began with the transition still has
-	// it. Copy the message back from that outage.
+	// To save space, the message of an old transition is deleted, but the outage that began with
+	// the transition still has it. Copy the message back from that outage.
 	for i, state := range record.Transitions {
 		for _, outage := range record.Outages {
 			if state.Message == "" && outage.StartTime.Equal(state.Time) && outage.Reason == state.Reason {
@@ -151,9 +151,11 @@ func (s *checkService) ListOutages(_ context.Context, req *musterv1.ListOutagesR
 	if filter.since > 0 {
 		from = time.Now().Add(-filter.since)
 	}
-	// Outages are listed newest first. The variables oldest and newest limit the start times of the outages on this page, in Unix nanoseconds.
-	// newest comes from the page token. oldest is raised whenever enough outages for a page have been found. Outages outside of these limits
-	// are skipped early, to save the cost of their sort keys.
+	// Outages are listed newest first. The variables oldest and newest limit the start times of the
+	// outages on this page, in Unix nanoseconds.
+	// newest comes from the page token. oldest is raised whenever enough outages for a page have
+	// been found. Outages outside of these limits are skipped early, to save the cost of their sort
+	// keys.
 	var outages []listedOutage
 	var oldest, rank int64
 	_, _ = fmt.Sscanf(after, "%016x", &rank) // the token of the first page is empty, and rank stays 0

@@ -17,7 +17,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// putOutages stores a check that is Up, with an outage of one minute that began each of these hours ago.
+// putOutages stores a check that is Up, with an outage of one minute that began each of these hours
+// ago.
 func (w *fixture) putOutages(name string, completeSince time.Time, hoursAgo ...time.Duration) {
 	c := &check.Check{Meta: spec.Meta{Namespace: "default", Name: name, UID: name}}
 	c.Spec.Targets = []string{"http://" + name + ".test/"}

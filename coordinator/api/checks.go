@@ -27,8 +27,8 @@ import (
 // These constants are the default and the maximum of ListCheckResultsRequest.limit.
 const defaultCheckResults, maxCheckResults = 50, 2000
 
-// checks returns the standard API methods for Checks. The status of a check is computed from the nodes'
-// probe results, which are kept in memory.
+// checks returns the standard API methods for Checks. The status of a check is computed from the
+// nodes' probe results, which are kept in memory.
 func (a *API) checks() *resource {
 	return &resource{
 		API: a, kind: kind.Check, warn: a.checkProblems, keepsSpec: a.keepsCheckSpec, beforeWrite: keepPause, afterWrite: warnOfLostHistory,
@@ -38,7 +38,8 @@ func (a *API) checks() *resource {
 	}
 }
 
-// checkWithStatus returns a function for resource.withStatus. The parameter since is the length of the period for the uptime in the status.
+// checkWithStatus returns a function for resource.withStatus. The parameter since is the length of
+// the period for the uptime in the status.
 // That period ends now. 0 selects the default of 30 days.
 func (a *API) checkWithStatus(since time.Duration) func(*store.View, spec.Object) kind.Message {
 	return func(_ *store.View, object spec.Object) kind.Message {
@@ -51,16 +52,18 @@ func (a *API) checkWithStatus(since time.Duration) func(*store.View, spec.Object
 	}
 }
 
-// keepsCheckSpec implements resource.keepsSpec. An older version of muster may have stored a check whose spec this version refuses. Users
-// can still pause and label such a check, as long as they leave its spec unchanged.
+// keepsCheckSpec implements resource.keepsSpec. An older version of muster may have stored a check
+// whose spec this version refuses. Users can still pause and label such a check, as long as they
+// leave its spec unchanged.
 func (a *API) keepsCheckSpec(object spec.Object) bool {
 	c := object.(*check.Check)
 	old, _, exists := store.Get[*check.Check](a.deps.Cache.View(), store.Key{Family: store.Checks, Namespace: c.Namespace, Name: c.Name})
 	return exists && reflect.DeepEqual(old.Spec, c.Spec)
 }
 
-// keepPause keeps a check paused when its manifest is applied again, although the manifest lacks the annotations of the pause. To end a
-// pause, a client must read the check and update it. "muster apply" does that, but other clients need this rule.
+// keepPause keeps a check paused when its manifest is applied again, although the manifest lacks
+// the annotations of the pause. To end a pause, a client must read the check and update it. "muster
+// apply" does that, but other clients need this rule.
 func keepPause(req kind.Request, old, object spec.Object, _ *kind.Response) {
 	if was, _ := old.(*check.Check); was != nil && req.AllowMissing && time.Now().Before(was.PausedUntil()) {
 		keepAnnotations(old, object, spec.AnnotationPauseUntil, spec.AnnotationPauseReason)
@@ -79,8 +82,8 @@ func keepAnnotations(old, object spec.Object, keys ...string) {
 	object.ObjectMeta().Annotations = annotations
 }
 
-// warnOfLostHistory warns if an edit removes targets, because that deletes their history. A URL that the edit replaces by
-// another keeps its history; see check.Successors.
+// warnOfLostHistory warns if an edit removes targets, because that deletes their history. A URL
+// that the edit replaces by another keeps its history; see check.Successors.
 func warnOfLostHistory(_ kind.Request, old, object spec.Object, resp *kind.Response) {
 	if old == nil {
 		return
@@ -103,7 +106,8 @@ func warnOfLostHistory(_ kind.Request, old, object spec.Object, resp *kind.Respo
 		"spec.targets: this edit deletes the history of "+what+"; an edit that replaces only one URL by another keeps it")
 }
 
-// lostHistoryOfNodes returns a warning if an edit of the field "from" can remove targets, and otherwise "".
+// lostHistoryOfNodes returns a warning if an edit of the field "from" can remove targets, and
+// otherwise "".
 func lostHistoryOfNodes(before, after check.From) string {
 	narrower := !spec.Selector{Labels: after.NodeSelector}.Matches(before.NodeSelector)
 	switch {
@@ -115,7 +119,8 @@ func lostHistoryOfNodes(before, after check.From) string {
 	return ""
 }
 
-// checkProblems validates a check against the other objects in the cluster, and returns errors and warnings.
+// checkProblems validates a check against the other objects in the cluster, and returns errors and
+// warnings.
 func (a *API) checkProblems(object spec.Object) (problems []validation.FieldError) {
 	c := object.(*check.Check)
 	warn := func(path, message string) {
@@ -174,7 +179,8 @@ func (a *API) checkProblems(object spec.Object) (problems []validation.FieldErro
 	return problems
 }
 
-// servicesWithoutEndpoints returns the names of the Services whose annotation names a check, if that check has eachNode.
+// servicesWithoutEndpoints returns the names of the Services whose annotation names a check, if
+// that check has eachNode.
 func (a *API) servicesWithoutEndpoints(c *check.Check) (names []string) {
 	if !c.Spec.From.EachNode {
 		return nil
@@ -192,14 +198,15 @@ func missingObject(path string, k *kind.Kind, name, message string) validation.F
 	return validation.FieldError{Path: path, Warning: true, Message: message, MissingKind: k.Name, MissingName: name}
 }
 
-// checkWarning is for a Service that takes its endpoints from a check. It warns if the check is missing, or has targets that can't be
-// endpoints.
+// checkWarning is for a Service that takes its endpoints from a check. It warns if the check is
+// missing, or has targets that can't be endpoints.
 func (a *API) checkWarning(service *spec.Service) []validation.FieldError {
 	name := service.Annotations[spec.AnnotationCheck]
 	path := "metadata.annotations[" + spec.AnnotationCheck + "]"
 	c, _, ok := store.Get[*check.Check](a.deps.Cache.View(), store.Key{Family: store.Checks, Namespace: service.Namespace, Name: name})
 	s := service.Spec
-	// The call of Accepts below needs the Service's cluster IP. A new Service has none yet, so use an address from the range of cluster IPs.
+	// The call of Accepts below needs the Service's cluster IP. A new Service has none yet, so use
+	// an address from the range of cluster IPs.
 	s.ClusterIP = cmp.Or(s.ClusterIP, a.cfg.ServiceCIDR.Addr().String())
 	refused := func(url string) bool {
 		// The error is ignored, because the targets of a stored check are valid.
@@ -226,8 +233,9 @@ type checkService struct {
 	*API
 }
 
-// targetFilter selects targets in two steps. The function name first filters by the check's name, which is cheap. The function lookup then
-// gets and filters the state of each remaining target, which is expensive.
+// targetFilter selects targets in two steps. The function name first filters by the check's name,
+// which is cheap. The function lookup then gets and filters the state of each remaining target,
+// which is expensive.
 type targetFilter struct {
 	name   func(spec.ObjectName) bool
 	lookup func(verdict.TargetID) *check.TargetStatus // returns nil unless the target exists and matches
@@ -419,7 +427,8 @@ func (s *checkService) WatchCheckResults(
 	})
 }
 
-// checkToRun returns the check for a request. The request either has the name of a stored check, or contains a whole check.
+// checkToRun returns the check for a request. The request either has the name of a stored check, or
+// contains a whole check.
 func (s *checkService) checkToRun(req *musterv1.RunCheckRequest) (*check.Check, error) {
 	if (req.GetCheck() == nil) == (req.GetName() == "") {
 		return nil, invalid("check", "exactly one of check and name is required")

@@ -32,7 +32,8 @@ func (a *API) claims() *resource {
 	}
 }
 
-// affectedClaims returns the claims whose status may depend on a change of a claim, a volume or a node.
+// affectedClaims returns the claims whose status may depend on a change of a claim, a volume or a
+// node.
 func affectedClaims(v *store.View, c store.Change) (names []spec.ObjectName) {
 	if c.Key.Family == store.Claims {
 		return []spec.ObjectName{c.Key.ObjectName()}

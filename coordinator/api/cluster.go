@@ -103,9 +103,9 @@ func (s *clusterService) GetStatus(ctx context.Context, _ *musterv1.GetStatusReq
 	return resp, nil
 }
 
-// nodeWarning returns one warning about all nodes that have a problem, or nil if there are none. A node has the problem if
-// the function cause returns a text for it. The warning has the number of these nodes, and the cause for the first one. Nodes
-// that don't renew their lease are skipped.
+// nodeWarning returns one warning about all nodes that have a problem, or nil if there are none. A
+// node has the problem if the function cause returns a text for it. The warning has the number of
+// these nodes, and the cause for the first one. Nodes that don't renew their lease are skipped.
 func nodeWarning(nodes []*fleet.Node, problem string, cause func(*spec.NodeInfo) string) []string {
 	affected := slices.DeleteFunc(slices.Clone(nodes), func(n *fleet.Node) bool {
 		return !n.Verdict().Renews() || n.Info == nil || cause(n.Info) == ""
@@ -117,8 +117,9 @@ func nodeWarning(nodes []*fleet.Node, problem string, cause func(*spec.NodeInfo)
 	return []string{fmt.Sprintf("%s on %d of %d nodes; on %s, %s", problem, len(affected), len(nodes), first.Name, cause(first.Info))}
 }
 
-// partitionWarning returns a warning about the Partitioned nodes, or nil if there are none. Such a node reaches the coordinator, but the
-// other nodes can't reach it. The warning names the nodes, and gives the cause for the first one.
+// partitionWarning returns a warning about the Partitioned nodes, or nil if there are none. Such a
+// node reaches the coordinator, but the other nodes can't reach it. The warning names the nodes,
+// and gives the cause for the first one.
 func partitionWarning(nodes []*fleet.Node) []string {
 	affected := slices.DeleteFunc(slices.Clone(nodes), func(n *fleet.Node) bool { return n.Verdict() != spec.VerdictPartitioned })
 	if len(affected) == 0 {
@@ -129,8 +130,8 @@ func partitionWarning(nodes []*fleet.Node) []string {
 	return []string{"the other nodes can't reach " + describeNodes(affected, first.Status.Cause) + remedy}
 }
 
-// blockedWarnings returns one warning for each cause of the condition NetworkBlocked. It omits nodes that are not Ready, because
-// their verdict is the greater problem.
+// blockedWarnings returns one warning for each cause of the condition NetworkBlocked. It omits
+// nodes that are not Ready, because their verdict is the greater problem.
 func blockedWarnings(nodes []*fleet.Node) (warnings []string) {
 	byCause := map[string][]*fleet.Node{}
 	for _, n := range nodes {

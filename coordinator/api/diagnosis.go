@@ -20,8 +20,8 @@ import (
 	"github.com/musterhq/muster/internal/model/wire"
 )
 
-// historyTimeout is how long to wait for an agent to send a pod's history. If the timeout expires, a diagnosis uses only the
-// coordinator's data.
+// historyTimeout is how long to wait for an agent to send a pod's history. If the timeout expires,
+// a diagnosis uses only the coordinator's data.
 const historyTimeout = 5 * time.Second
 
 // GetPodDiagnosis explains how a pod reached its current state, for "muster why".
@@ -43,7 +43,8 @@ func (s *podService) GetPodDiagnosis(ctx context.Context, req *musterv1.GetPodDi
 			f.Events = append(f.Events, *e)
 		}
 	}
-	// When a pod moves and leaves a claim's data on its old node, an event reports that. The event expires, although the data is still there.
+	// When a pod moves and leaves a claim's data on its old node, an event reports that. The event
+	// expires, although the data is still there.
 	// So build the event again from the claim's state.
 	for _, claim := range p.Spec.Claims() {
 		if warning := s.claimWarning(p.Namespace, claim); warning != "" {
@@ -83,7 +84,8 @@ func (s *podService) GetPodDiagnosis(ctx context.Context, req *musterv1.GetPodDi
 	return &musterv1.GetPodDiagnosisResponse{Diagnosis: wire.DiagnosisToProto(&result)}, nil
 }
 
-// Why returns the cause of a pod's state, for the text of an alert. If the pod's node is not Ready, it returns why the pod has not moved.
+// Why returns the cause of a pod's state, for the text of an alert. If the pod's node is not Ready,
+// it returns why the pod has not moved.
 func (a *API) Why(ctx context.Context, name spec.ObjectName) string {
 	view := a.deps.Cache.View()
 	pod, _ := fleet.LookupPod(view, name)
@@ -122,8 +124,8 @@ func movesOf(v *store.View, uid string) (all []spec.Failover) {
 	return all
 }
 
-// fetchHistories requests the container histories of a pod from its agent. If the request fails, the second result explains the
-// failure to the user. An error is returned only if ctx is done.
+// fetchHistories requests the container histories of a pod from its agent. If the request fails,
+// the second result explains the failure to the user. An error is returned only if ctx is done.
 func (s *podService) fetchHistories(
 	ctx context.Context, p *fleet.Pod, container string,
 ) (all []spec.ContainerHistory, unavailable string, err error) {
@@ -157,7 +159,8 @@ func (s *podService) fetchHistories(
 	return nil, err.Error(), nil
 }
 
-// whyNotMoved explains why a pod is still bound to a lost node. It returns "" if nothing prevents the move.
+// whyNotMoved explains why a pod is still bound to a lost node. It returns "" if nothing prevents
+// the move.
 func (a *API) whyNotMoved(p *fleet.Pod) string {
 	if why := p.StayReason(); why != "" {
 		return why
@@ -171,8 +174,8 @@ func (a *API) whyNotMoved(p *fleet.Pod) string {
 	return a.deps.Leader.ExplainWait(p)
 }
 
-// whyStaysPartitioned explains why a pod keeps running on a Partitioned node (one that the other nodes
-// can't reach). It returns "" if the pod moves.
+// whyStaysPartitioned explains why a pod keeps running on a Partitioned node (one that the other
+// nodes can't reach). It returns "" if the pod moves.
 func (a *API) whyStaysPartitioned(p *fleet.Pod, node *spec.NodeStatus) string {
 	if p.Stop != nil {
 		return ""

@@ -77,7 +77,8 @@ func TestDiagnosisUsesAgentHistoryIfAvailable(t *testing.T) {
 	wantStatus(t, "no such pod", err, codes.NotFound, "NOT_FOUND")
 }
 
-// moved creates pod "a" on node n2. Its liveness probe has a stored change on n1, a stored one on n2 and an unstored one on n2.
+// moved creates pod "a" on node n2. Its liveness probe has a stored change on n1, a stored one on
+// n2 and an unstored one on n2.
 func (w *fixture) moved() {
 	a := w.create("a")
 	epoch := w.bind(a, "n2")

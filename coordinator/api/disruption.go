@@ -44,7 +44,8 @@ func budgetStatus(v *store.View, b *spec.PodDisruptionBudget) spec.PodDisruption
 	return disruption.Count(b, pods)
 }
 
-// budgets returns the API implementation for PodDisruptionBudgets. Their status is computed from pods on every read.
+// budgets returns the API implementation for PodDisruptionBudgets. Their status is computed from
+// pods on every read.
 func (a *API) budgets() *resource {
 	families := append([]store.Family{store.NodeStatus}, fleet.PodFamilies...)
 	for _, k := range fleet.Workloads {
@@ -65,8 +66,9 @@ func (a *API) budgets() *resource {
 	}
 }
 
-// affectedBudgets returns the disruption budgets whose status may depend on the change c. If c updates or deletes a pod, it
-// returns all budgets in the namespace, because the pod's previous labels are unknown.
+// affectedBudgets returns the disruption budgets whose status may depend on the change c. If c
+// updates or deletes a pod, it returns all budgets in the namespace, because the pod's previous
+// labels are unknown.
 func affectedBudgets(v *store.View, c store.Change) (names []spec.ObjectName) {
 	in := func(namespace string, which func(*spec.PodDisruptionBudget) bool) {
 		for rec := range v.ByNamespace(store.Budgets, namespace) {

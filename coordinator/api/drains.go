@@ -48,15 +48,16 @@ func (s *nodeService) SetDrainEnd(ctx context.Context, req *musterv1.SetDrainEnd
 
 func (a *API) drainEndAfter(d time.Duration) time.Time { return a.deps.Now().Add(d).Round(time.Second) }
 
-// storeDrainEnd writes a node with a new end of its drain, if its record still has the given revision.
+// storeDrainEnd writes a node with a new end of its drain, if its record still has the given
+// revision.
 func (a *API) storeDrainEnd(ctx context.Context, node spec.Node, revision int64, end time.Time) error {
 	node.DrainEndTime = end
 	_, err := a.commit(ctx, revision, store.Write{Key: store.Key{Family: store.Nodes, Name: node.Name}, Value: &node})
 	return err
 }
 
-// drainEndOfUpdate returns the DrainEndTime for a node that a user writes. old is the stored node, or nil. The cordon of an empty node
-// begins a drain, and the end of a cordon ends it.
+// drainEndOfUpdate returns the DrainEndTime for a node that a user writes. old is the stored node,
+// or nil. The cordon of an empty node begins a drain, and the end of a cordon ends it.
 func (a *API) drainEndOfUpdate(old, node *spec.Node) time.Time {
 	switch {
 	case !node.Unschedulable:
@@ -74,11 +75,13 @@ func (a *API) hasPod(node string, matches func(*fleet.Pod) bool) (found bool) {
 	return found
 }
 
-// needsEviction reports whether a drain must take a pod off its node. Finished pods and the pods of DaemonSets stay.
+// needsEviction reports whether a drain must take a pod off its node. Finished pods and the pods of
+// DaemonSets stay.
 func needsEviction(p *fleet.Pod) bool { return !p.Phase().Final() && !p.OwnerRules().PerNode }
 
-// BeginDrains gives the default drain to each cordoned node that is empty and has had no drain, until ctx ends. Such a node is left by an
-// interrupted "muster drain", and by a client that only evicts.
+// BeginDrains gives the default drain to each cordoned node that is empty and has had no drain,
+// until ctx ends. Such a node is left by an interrupted "muster drain", and by a client that only
+// evicts.
 func (a *API) BeginDrains(ctx context.Context) error {
 	var emptyBefore map[string]bool
 	for {
@@ -96,7 +99,8 @@ func (a *API) BeginDrains(ctx context.Context) error {
 				continue
 			}
 			empty[node.Name] = true
-			// The record of a failover is written a moment after its pod has left. So the node must pass the test twice in a row.
+			// The record of a failover is written a moment after its pod has left. So the node must
+			// pass the test twice in a row.
 			if emptyBefore[node.Name] {
 				_ = a.storeDrainEnd(ctx, *node, record.Revision, a.drainEndAfter(spec.DefaultDrainTime)) // the next round retries
 			}
@@ -109,13 +113,15 @@ func (a *API) BeginDrains(ctx context.Context) error {
 	}
 }
 
-// emptiedByPlan reports whether a node is empty, and no pod has suffered from its loss. A lost node also becomes empty when its pods fail
-// or move. That must not begin a drain, because the drain would hide the loss.
+// emptiedByPlan reports whether a node is empty, and no pod has suffered from its loss. A lost node
+// also becomes empty when its pods fail or move. That must not begin a drain, because the drain
+// would hide the loss.
 func (a *API) emptiedByPlan(view *store.View, name string) bool {
 	if a.hasPod(name, needsEviction) {
 		return false
 	}
-	// A node that shuts down is still Ready while its pods leave, so recent moves count for a Ready node too.
+	// A node that shuts down is still Ready while its pods leave, so recent moves count for a Ready
+	// node too.
 	lost := a.deps.Now()
 	if node, _ := fleet.LookupNode(view, name); node.Status != nil && node.Verdict() != spec.VerdictReady {
 		lost = node.Status.Since

@@ -50,7 +50,8 @@ func (w *fixture) putPod(owner string, phase spec.Phase) {
 	w.put(store.StatusKey(p.Key()), &spec.ReportedStatus{UID: "a", Epoch: epoch, Status: spec.PodStatus{Phase: phase}})
 }
 
-// movePod moves the pod "a" to n2. As in a real failover, the record of the move follows a moment later.
+// movePod moves the pod "a" to n2. As in a real failover, the record of the move follows a moment
+// later.
 func (w *fixture) movePod(cause string) {
 	w.put(store.BindingKey(spec.ObjectName{Namespace: "default", Name: "a"}), &spec.Binding{UID: "a", Node: "n2"})
 	time.Sleep(drainInterval - time.Millisecond)
@@ -66,7 +67,8 @@ func (w *fixture) setCordon(cordoned bool) {
 	}
 }
 
-// wantDrainLeft checks how long the drain of n1 still lasts, within 5 s. 0 means that it has no end.
+// wantDrainLeft checks how long the drain of n1 still lasts, within 5 s. 0 means that it has no
+// end.
 func (w *fixture) wantDrainLeft(want time.Duration) {
 	w.t.Helper()
 	r, err := w.nodes.GetNode(w.t.Context(), &musterv1.GetNodeRequest{Name: "n1"})

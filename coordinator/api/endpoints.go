@@ -14,8 +14,8 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// endpointsService implements the API for Endpoints. Reads return the endpoints that the coordinator has computed. Writes go to
-// the store.
+// endpointsService implements the API for Endpoints. Reads return the endpoints that the
+// coordinator has computed. Writes go to the store.
 type endpointsService struct{ resource }
 
 func (a *API) computesEndpoints(namespace, service string) bool {
@@ -31,8 +31,9 @@ func (a *API) selectorWarning(object spec.Object) []validation.FieldError {
 	return []validation.FieldError{{Path: "subsets", Warning: true, Message: "ignored as long as the Service has a selector or a check"}}
 }
 
-// explainMissing improves the error of a write. Endpoints that the coordinator computes are not in the store, so a write fails with
-// store.ErrNotFound although a user can see them. All other errors are returned unchanged.
+// explainMissing improves the error of a write. Endpoints that the coordinator computes are not in
+// the store, so a write fails with store.ErrNotFound although a user can see them. All other errors
+// are returned unchanged.
 func (s *endpointsService) explainMissing(err error, namespace, name string) error {
 	if errors.Is(err, store.ErrNotFound) && s.computesEndpoints(namespace, name) {
 		return invalid("name", "these endpoints are computed from pods or a check: edit or delete the Service instead")
@@ -84,7 +85,8 @@ func (s *endpointsService) list(ctx context.Context, req kind.Request) (resp kin
 	return resp, err
 }
 
-// watch sends the existing endpoints and then their changes. A slow client is never disconnected, but it may miss intermediate states.
+// watch sends the existing endpoints and then their changes. A slow client is never disconnected,
+// but it may miss intermediate states.
 func (s *endpointsService) watch(ctx context.Context, req kind.Request, send func(kind.Response) error) error {
 	match, err := metaMatcher(req)
 	if err != nil {

@@ -31,7 +31,8 @@ import (
 var (
 	// ErrExists means that an object with this name already exists.
 	ErrExists = errors.New("already exists")
-	// ErrDeleting means that the object is being deleted. It can be created again after the deletion has finished.
+	// ErrDeleting means that the object is being deleted. It can be created again after the
+	// deletion has finished.
 	ErrDeleting = errors.New("is being deleted")
 	// ErrNodeInUse means that a node can't be deleted because it has a session or pods.
 	ErrNodeInUse = errors.New("node is in use")
@@ -39,7 +40,8 @@ var (
 	ErrNotCordoned = errors.New("is not cordoned")
 	// ErrNotFrozen means that Resume was called although failover is not frozen.
 	ErrNotFrozen = errors.New("failover is not frozen")
-	// ErrNotDeferred means that Resume was called for a Deployment in which no container waits for permission to restart.
+	// ErrNotDeferred means that Resume was called for a Deployment in which no container waits for
+	// permission to restart.
 	ErrNotDeferred = errors.New("no restarts are deferred")
 	// ErrWatchTooSlow means that a client fell behind and must resume its watch.
 	ErrWatchTooSlow = errors.New("watch too slow")
@@ -49,7 +51,8 @@ var (
 	ErrNotRunning = errors.New("not running")
 	// ErrCannotStart is an agent's response if it cannot start the command of an exec request.
 	ErrCannotStart = errors.New("cannot start")
-	// ErrCannotConnect is an agent's response if it cannot connect to a pod's port for port forwarding.
+	// ErrCannotConnect is an agent's response if it cannot connect to a pod's port for port
+	// forwarding.
 	ErrCannotConnect = errors.New("cannot connect")
 	// ErrUnsupported means that the node or its agent does not support the request.
 	ErrUnsupported = errors.New("not supported by the node")
@@ -57,7 +60,8 @@ var (
 	ErrImageNotFound = errors.New("image not found")
 	// ErrImageInUse is an agent's response if it cannot remove an image because a pod uses it.
 	ErrImageInUse = errors.New("image is in use")
-	// ErrImageFailed means that an image operation on a node failed, and no more specific error applies.
+	// ErrImageFailed means that an image operation on a node failed, and no more specific error
+	// applies.
 	ErrImageFailed = errors.New("image operation failed")
 	// ErrTooManySnapshots means that the limit of concurrent snapshots is reached.
 	ErrTooManySnapshots = errors.New("too many snapshots at a time")
@@ -140,7 +144,8 @@ var errorTable = []struct {
 	{context.DeadlineExceeded, codes.DeadlineExceeded, "DEADLINE_EXCEEDED"},
 }
 
-// InvalidError reports the invalid fields of a request. Clients receive it as InvalidArgument with BadRequest details.
+// InvalidError reports the invalid fields of a request. Clients receive it as InvalidArgument with
+// BadRequest details.
 type InvalidError struct {
 	// Object names the rejected object, such as "pod/web". It may be empty.
 	Object string
@@ -196,7 +201,8 @@ func statusWithDetails(code codes.Code, msg, why string, details ...protoadapt.M
 	return s
 }
 
-// UnaryErrors returns an interceptor that converts errors with Status. It logs the cause of Internal errors, which clients don't see.
+// UnaryErrors returns an interceptor that converts errors with Status. It logs the cause of
+// Internal errors, which clients don't see.
 func UnaryErrors(log *slog.Logger) grpc.UnaryServerInterceptor {
 	return func(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
 		resp, err := handler(ctx, req)
@@ -225,7 +231,8 @@ func convertError(log *slog.Logger, method string, err error) error {
 	return s.Err()
 }
 
-// agentError is an error that an agent has reported. It keeps the agent's message and wraps the matching error from errorTable.
+// agentError is an error that an agent has reported. It keeps the agent's message and wraps the
+// matching error from errorTable.
 type agentError struct {
 	text string
 	err  error
@@ -234,7 +241,8 @@ type agentError struct {
 func (e *agentError) Error() string { return e.text }
 func (e *agentError) Unwrap() error { return e.err }
 
-// fromAgentError converts an agent's error, so that the client receives the same reason and message.
+// fromAgentError converts an agent's error, so that the client receives the same reason and
+// message.
 func fromAgentError(e *agentv1.AnswerError) error {
 	for _, row := range errorTable {
 		if row.reason == e.GetReason() {

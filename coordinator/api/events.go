@@ -10,7 +10,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// eventService lists and watches events. Its filters apply to the event's involved object. Lists are sorted by time.
+// eventService lists and watches events. Its filters apply to the event's involved object. Lists
+// are sorted by time.
 type eventService struct{ resource }
 
 func eventMatches(req kind.Request, e *spec.Event) bool {

@@ -16,17 +16,20 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// ErrDisruptionBudget means that an eviction would violate a disruption budget. The eviction may be allowed later.
+// ErrDisruptionBudget means that an eviction would violate a disruption budget. The eviction may be
+// allowed later.
 var ErrDisruptionBudget = errors.New("it would violate the disruption budget")
 
-// ErrLocalData means that an eviction without the field "force" would leave a pod's data behind. See spec.Pod.LocalData.
+// ErrLocalData means that an eviction without the field "force" would leave a pod's data behind.
+// See spec.Pod.LocalData.
 var ErrLocalData = errors.New("its data would stay on the node")
 
 const (
-	// evictTries is the maximum number of times to try an eviction that conflicts with another eviction or with a status update.
+	// evictTries is the maximum number of times to try an eviction that conflicts with another
+	// eviction or with a status update.
 	evictTries = 8
-	// maxBudgets limits how many disruption budgets may select a pod that is evicted. Each budget adds two conditions to the
-	// eviction's store transaction, whose size is limited.
+	// maxBudgets limits how many disruption budgets may select a pod that is evicted. Each budget
+	// adds two conditions to the eviction's store transaction, whose size is limited.
 	maxBudgets = 50
 )
 
@@ -55,10 +58,12 @@ func (s *podService) EvictPod(ctx context.Context, req *musterv1.EvictPodRequest
 	}
 }
 
-// evict tries once to evict a pod. The result retry is true if the eviction failed because of a concurrent write.
+// evict tries once to evict a pod. The result retry is true if the eviction failed because of a
+// concurrent write.
 //
-// Each disruption budget has a stored counter, which an eviction increments with a compare-and-swap. If two evictions use the
-// same budget concurrently, one of them fails and must check the budget again.
+// Each disruption budget has a stored counter, which an eviction increments with a
+// compare-and-swap. If two evictions use the same budget concurrently, one of them fails and must
+// check the budget again.
 func (s *podService) evict(
 	ctx context.Context, req *musterv1.EvictPodRequest, name spec.ObjectName,
 ) (done musterv1.Eviction, retry bool, err error) {
@@ -117,8 +122,9 @@ func (s *API) currentView(ctx context.Context) (*store.View, error) {
 	return s.deps.Cache.View(), nil
 }
 
-// checkMovable returns an error if a pod can't be moved to another node. It is called to evict a pod that no owner would replace. The
-// result failingOver is true if the pod's node is lost, so that a failover is already moving the pod.
+// checkMovable returns an error if a pod can't be moved to another node. It is called to evict a
+// pod that no owner would replace. The result failingOver is true if the pod's node is lost, so
+// that a failover is already moving the pod.
 func (s *podService) checkMovable(v *store.View, p *fleet.Pod, counted *disruption.Pod) (failingOver bool, err error) {
 	n, _ := fleet.LookupNode(v, p.Node())
 	switch {
@@ -133,7 +139,8 @@ func (s *podService) checkMovable(v *store.View, p *fleet.Pod, counted *disrupti
 	case n.Verdict() == spec.VerdictLost:
 		return true, nil
 	case p.RunsOnce() && p.Started():
-		// This pod may run only once, so it becomes Failed after the eviction. There is no need to find another node for it.
+		// This pod may run only once, so it becomes Failed after the eviction. There is no need to
+		// find another node for it.
 		return false, nil
 	}
 	if why := s.deps.Leader.ExplainMove(p); why != "" {
@@ -142,13 +149,14 @@ func (s *podService) checkMovable(v *store.View, p *fleet.Pod, counted *disrupti
 	return false, nil
 }
 
-// checkBudgets returns ErrDisruptionBudget if a budget forbids the eviction of p. Otherwise, it returns a transaction that records the
-// eviction in each budget. The transaction fails if the pod or a budget has changed since the check.
+// checkBudgets returns ErrDisruptionBudget if a budget forbids the eviction of p. Otherwise, it
+// returns a transaction that records the eviction in each budget. The transaction fails if the pod
+// or a budget has changed since the check.
 func (s *podService) checkBudgets(v *store.View, p *fleet.Pod, counted *disruption.Pod) (store.Txn, error) {
 	txn := store.Txn{If: []store.Cond{{Key: store.PodKey(p.Key()), Revision: p.PodRevision}}}
 	if !counted.Ready {
-		// Disruption budgets are less strict for unready pods. The transaction must therefore fail if the pod becomes ready
-		// before the commit.
+		// Disruption budgets are less strict for unready pods. The transaction must therefore fail
+		// if the pod becomes ready before the commit.
 		txn.If = append(txn.If, store.Cond{Key: store.StatusKey(p.Key()), Revision: p.ReportedRevision})
 	}
 	if disruption.Exempt(counted) {
@@ -183,8 +191,8 @@ func (s *podService) checkBudgets(v *store.View, p *fleet.Pod, counted *disrupti
 	return txn, nil
 }
 
-// writeEviction adds the eviction to txn and commits it. A pod that its owner replaces is marked as deleted. Any other pod
-// is moved by the leader.
+// writeEviction adds the eviction to txn and commits it. A pod that its owner replaces is marked as
+// deleted. Any other pod is moved by the leader.
 func (s *podService) writeEviction(ctx context.Context, req *musterv1.EvictPodRequest, p *fleet.Pod, txn store.Txn) error {
 	if !p.OwnerRules().Replaces {
 		return s.deps.Leader.Evict(ctx, p, txn)

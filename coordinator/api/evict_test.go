@@ -43,8 +43,8 @@ func (w *fixture) budget(name string, minAvailable, maxUnavailable *musterv1.Int
 	return r.GetPodDisruptionBudget()
 }
 
-// running stores n ready pods, named web-0, web-1 and so on. It binds them alternately to the nodes n0 and n1. If bare is true,
-// the pods have no owner. Otherwise, a Deployment owns them.
+// running stores n ready pods, named web-0, web-1 and so on. It binds them alternately to the nodes
+// n0 and n1. If bare is true, the pods have no owner. Otherwise, a Deployment owns them.
 func (w *fixture) running(n int, bare bool) {
 	owner := &spec.OwnerRef{Kind: "Deployment", Name: "web", UID: "d"}
 	if bare {

@@ -11,7 +11,8 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 )
 
-// exec calls ExecPod with the given messages. It returns the responses and the error that ended the stream.
+// exec calls ExecPod with the given messages. It returns the responses and the error that ended the
+// stream.
 func (w *fixture) exec(t *testing.T, input ...*musterv1.ExecPodRequest) (got []*musterv1.ExecPodResponse, err error) {
 	t.Helper()
 	s, err := w.pods.ExecPod(t.Context())

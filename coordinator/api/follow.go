@@ -19,13 +19,15 @@ import (
 const (
 	// maxFollowed limits the number of probe results in one message from an agent.
 	maxFollowed = 256
-	// rebindWait is how long WatchProbeResults waits after a pod has left its node, so that it can tell the client the new node.
+	// rebindWait is how long WatchProbeResults waits after a pod has left its node, so that it can
+	// tell the client the new node.
 	// This is enough time to schedule the pod if any node fits.
 	rebindWait = 3 * time.Second
 )
 
-// WatchProbeResults relays a pod's new probe results from its agent to the client. The coordinator does not buffer them. If the
-// client is slow, the agent drops results and reports how many it dropped.
+// WatchProbeResults relays a pod's new probe results from its agent to the client. The coordinator
+// does not buffer them. If the client is slow, the agent drops results and reports how many it
+// dropped.
 func (s *probeService) WatchProbeResults(
 	req *musterv1.WatchProbeResultsRequest, stream musterv1.ProbeService_WatchProbeResultsServer,
 ) error {
@@ -63,8 +65,8 @@ func (s *probeService) WatchProbeResults(
 	return err
 }
 
-// checkHasProbe checks that the pod has a probe of the given kind in the given container. An empty container name matches any
-// container, and an unspecified kind matches any kind.
+// checkHasProbe checks that the pod has a probe of the given kind in the given container. An empty
+// container name matches any container, and an unspecified kind matches any kind.
 func checkHasProbe(p *fleet.Pod, container string, kind musterv1.ProbeKind) error {
 	kinds := spec.ProbeKinds[:]
 	if k, err := optionalKind("kind", kind); err != nil {
@@ -91,8 +93,8 @@ func checkHasProbe(p *fleet.Pod, container string, kind musterv1.ProbeKind) erro
 	return invalid("pod", fmt.Sprintf("pod %s has no %s: there is nothing to follow", p.Key(), what))
 }
 
-// waitForProbesToEnd waits until the pod finishes, is deleted, or is moved or assigned to its node again. It returns a message that
-// explains what happened, or "" if ctx is done first.
+// waitForProbesToEnd waits until the pod finishes, is deleted, or is moved or assigned to its node
+// again. It returns a message that explains what happened, or "" if ctx is done first.
 func (s *probeService) waitForProbesToEnd(ctx context.Context, original *fleet.Pod) string {
 	var timeout <-chan time.Time
 	for {
@@ -114,8 +116,9 @@ func (s *probeService) waitForProbesToEnd(ctx context.Context, original *fleet.P
 	}
 }
 
-// probesEnded explains why a pod's probes have stopped, or returns "" if they are still running. It compares the pod's original
-// state with the current state in v. If the pod has no node now, it returns "" and sets unbound to true.
+// probesEnded explains why a pod's probes have stopped, or returns "" if they are still running. It
+// compares the pod's original state with the current state in v. If the pod has no node now, it
+// returns "" and sets unbound to true.
 func probesEnded(v *store.View, original *fleet.Pod) (why string, unbound bool) {
 	p, ok := fleet.LookupPod(v, original.Key())
 	if !ok || p.UID != original.UID {

@@ -40,7 +40,8 @@ func followedPiece(dropped uint64, outputs ...string) *agentv1.AnswerRequest {
 	return &agentv1.AnswerRequest{Answer: &agentv1.AnswerRequest_Followed{Followed: f}}
 }
 
-// follow calls WatchProbeResults and returns all responses. It also passes each response to the optional callback.
+// follow calls WatchProbeResults and returns all responses. It also passes each response to the
+// optional callback.
 func (w *fixture) follow(
 	t *testing.T, req *musterv1.WatchProbeResultsRequest, see func(*musterv1.WatchProbeResultsResponse),
 ) (all []*musterv1.WatchProbeResultsResponse, err error) {

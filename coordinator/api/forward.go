@@ -14,7 +14,8 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 )
 
-// connectTimeout limits the wait for an agent to connect to a pod. It is longer than the agent's own dial timeout.
+// connectTimeout limits the wait for an agent to connect to a pod. It is longer than the agent's
+// own dial timeout.
 const connectTimeout = 15 * time.Second
 
 // PortForwardPod relays one TCP connection between the client and a port of a pod.

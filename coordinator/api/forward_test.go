@@ -13,7 +13,8 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 )
 
-// forward calls PortForwardPod with the given messages. It returns the responses and the error that ended the stream.
+// forward calls PortForwardPod with the given messages. It returns the responses and the error that
+// ended the stream.
 func (w *fixture) forward(t *testing.T, input ...*musterv1.PortForwardPodRequest) (got []*musterv1.PortForwardPodResponse, err error) {
 	t.Helper()
 	s, err := w.pods.PortForwardPod(t.Context())

@@ -17,10 +17,11 @@ import (
 )
 
 const (
-	// maxImageName limits the length of an image reference, in bytes. It is about twice the length of the longest valid reference.
+	// maxImageName limits the length of an image reference, in bytes. It is about twice the length
+	// of the longest valid reference.
 	maxImageName = 1024
-	// maxImageList limits the size of a node's image list, in bytes. It equals the default message size limit of gRPC clients,
-	// and is enough for about 15,000 images.
+	// maxImageList limits the size of a node's image list, in bytes. It equals the default message
+	// size limit of gRPC clients, and is enough for about 15,000 images.
 	maxImageList = 4 << 20
 )
 
@@ -87,8 +88,9 @@ func (s *imageService) ImportImages(stream musterv1.ImageService_ImportImagesSer
 	return stream.SendAndClose(&musterv1.ImportImagesResponse{Images: images})
 }
 
-// relayArchive forwards an image archive from the client to the agent, starting with the message m. It sends only as fast as the
-// agent reads. At most 64 KiB are in flight, so an import does not delay lease renewals on the same connection.
+// relayArchive forwards an image archive from the client to the agent, starting with the message m.
+// It sends only as fast as the agent reads. At most 64 KiB are in flight, so an import does not
+// delay lease renewals on the same connection.
 func relayArchive(
 	ctx context.Context, m *musterv1.ImportImagesRequest, from musterv1.ImageService_ImportImagesServer, to chan<- *agentv1.InteractResponse,
 ) error {
@@ -122,8 +124,8 @@ func checkImageName(name string) error {
 	return nil
 }
 
-// noInput is a channel that never delivers anything. Image operations other than an import pass it to Sessions.Exec, which
-// requires an input channel.
+// noInput is a channel that never delivers anything. Image operations other than an import pass it
+// to Sessions.Exec, which requires an input channel.
 var noInput = make(<-chan *agentv1.InteractResponse)
 
 // ask runs an operation on a node's image store, and returns the resulting images.

@@ -8,8 +8,9 @@ import (
 	"github.com/musterhq/muster/internal/model/validation"
 )
 
-// outageWarning warns if a short outage of one coordinator would make a Job fail. Without a leader, agents stop the pods that must never
-// run twice ("fenced" pods). Each stopped pod uses up one of the Job's retries. The warning also applies to the Jobs of a CronJob.
+// outageWarning warns if a short outage of one coordinator would make a Job fail. Without a leader,
+// agents stop the pods that must never run twice ("fenced" pods). Each stopped pod uses up one of
+// the Job's retries. The warning also applies to the Jobs of a CronJob.
 func (a *API) outageWarning(object spec.Object) []validation.FieldError {
 	at := "spec"
 	job, _ := object.(*spec.Job)
@@ -34,16 +35,17 @@ func survivesFence(s *spec.JobSpec) bool {
 	if s.Completions != nil {
 		pods = min(pods, *s.Completions)
 	}
-	// With the restart policy OnFailure, the Job fails when its failures reach backoffLimit. Otherwise it
-	// fails only when they exceed backoffLimit.
+	// With the restart policy OnFailure, the Job fails when its failures reach backoffLimit.
+	// Otherwise it fails only when they exceed backoffLimit.
 	if s.Template.Spec.RestartPolicy == spec.RestartOnFailure {
 		return pods < *s.BackoffLimit
 	}
 	return pods <= *s.BackoffLimit
 }
 
-// hasFencedPods reports whether the pods of a Job get the failover class Fenced, which means that they must never run twice. The class
-// depends on whether the pods use local storage. A claim that does not exist yet counts as local, because that is the default.
+// hasFencedPods reports whether the pods of a Job get the failover class Fenced, which means that
+// they must never run twice. The class depends on whether the pods use local storage. A claim that
+// does not exist yet counts as local, because that is the default.
 func (a *API) hasFencedPods(job *spec.Job) bool {
 	pod := spec.Pod{Meta: spec.Meta{Annotations: job.Template().Annotations}, Spec: new(job.Template().Spec)}
 	local := slices.ContainsFunc(pod.Spec.Claims(), func(name string) bool {

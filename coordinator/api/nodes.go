@@ -42,7 +42,8 @@ func (s *nodeService) toProto(n *fleet.Node, pods int32) *musterv1.Node {
 	}
 	if n.Status != nil {
 		pb.Status = wire.NodeStatusToProto(n.Status)
-		// Prefer the live gossip state, because the stored one is updated only when the verdict changes.
+		// Prefer the live gossip state, because the stored one is updated only when the verdict
+		// changes.
 		pb.Status.Member = cmp.Or(wire.Enum[musterv1.MemberState](s.deps.MemberState(n.Name)), pb.GetStatus().GetMember())
 	}
 	if n.Lease != nil {
@@ -54,8 +55,9 @@ func (s *nodeService) toProto(n *fleet.Node, pods int32) *musterv1.Node {
 	return pb
 }
 
-// connected reports whether a node's agent is connected. An ordinary agent is connected if it has a session. An outpost never has a
-// session. It is connected if the stream for its probe results is open.
+// connected reports whether a node's agent is connected. An ordinary agent is connected if it has a
+// session. An outpost never has a session. It is connected if the stream for its probe results is
+// open.
 func (s *nodeService) connected(n *fleet.Node) bool {
 	if s.deps.Sessions.Connected(n.Name) {
 		return true
@@ -69,7 +71,8 @@ func (a *API) podsOn(node string) (n int32) {
 	return n
 }
 
-// podsThatNeed counts the pods that prevent the deletion of a node. The finished pods of a workload don't count.
+// podsThatNeed counts the pods that prevent the deletion of a node. The finished pods of a workload
+// don't count.
 func (a *API) podsThatNeed(node string) (n int) {
 	a.deps.Fleet.Read(func(f *fleet.Index) {
 		for _, p := range f.ByNode[node] {
@@ -194,15 +197,18 @@ func (s *nodeService) UpdateNode(ctx context.Context, req *musterv1.UpdateNodeRe
 			return nil, fmt.Errorf("metadata.labels: %w: only an admin may change the labels of an outpost", trust.ErrDenied)
 		}
 		info := *n.Info
-		// Move all labels from the node's info to the Node object. An admin can then also remove the labels that came from the join token.
+		// Move all labels from the node's info to the Node object. An admin can then also remove
+		// the labels that came from the join token.
 		info.Labels = nil
 		writes = append(writes, store.Write{Key: store.Key{Family: store.NodeInfo, Name: n.Name}, Value: &info})
 	case n.Outpost() && old != nil:
-		// According to the cache, the request does not change the labels. But the cache may not show an admin's latest change yet. Keep the
-		// labels from the store, so that this request can't undo such a change.
+		// According to the cache, the request does not change the labels. But the cache may not
+		// show an admin's latest change yet. Keep the labels from the store, so that this request
+		// can't undo such a change.
 		node.Labels = old.Labels
 	case n.Info != nil:
-		// Don't store labels that the agent already reports with the same value. A stored copy would override later changes by the agent.
+		// Don't store labels that the agent already reports with the same value. A stored copy
+		// would override later changes by the agent.
 		for k, v := range n.Info.Labels {
 			if node.Labels[k] == v {
 				delete(node.Labels, k)
@@ -245,7 +251,8 @@ func (s *nodeService) DeleteNode(ctx context.Context, req *musterv1.DeleteNodeRe
 	case pods > 0:
 		return nil, fmt.Errorf("%w: %s still has pods (%d)", ErrNodeInUse, name, pods)
 	}
-	// Keep the node's lease record, because the lease may still be valid. Until it expires, another machine must not use the node's name.
+	// Keep the node's lease record, because the lease may still be valid. Until it expires, another
+	// machine must not use the node's name.
 	t := store.Txn{
 		If:   []store.Cond{{Key: store.Key{Family: store.NodeLeases, Name: name}, Revision: n.LeaseRevision}},
 		Then: []store.Write{revocation},
@@ -275,11 +282,12 @@ func (s *nodeService) DeleteNode(ctx context.Context, req *musterv1.DeleteNodeRe
 	return &musterv1.DeleteNodeResponse{}, s.deleteOldBindings(ctx, name)
 }
 
-// deleteOldBindings deletes the old bindings of Deployment pods on a deleted node, so that no new pod waits for them. An old binding
-// records that an earlier instance of a pod may still run on a node.
+// deleteOldBindings deletes the old bindings of Deployment pods on a deleted node, so that no new
+// pod waits for them. An old binding records that an earlier instance of a pod may still run on a
+// node.
 //
-// Any other pod keeps its old binding until a user accepts the risk of a second instance. The old instance may still be
-// running, and its replacement would have the same name.
+// Any other pod keeps its old binding until a user accepts the risk of a second instance. The old
+// instance may still be running, and its replacement would have the same name.
 func (s *nodeService) deleteOldBindings(ctx context.Context, node string) error {
 	var gone []store.Write
 	s.deps.Fleet.Read(func(f *fleet.Index) {
@@ -303,12 +311,13 @@ func (s *nodeService) deleteOldBindings(ctx context.Context, node string) error 
 	return nil
 }
 
-// undeleteTimeout is the timeout for the steps that follow the deletion of a node. One of them restores the node if a pod was
-// bound to it during the deletion.
+// undeleteTimeout is the timeout for the steps that follow the deletion of a node. One of them
+// restores the node if a pod was bound to it during the deletion.
 const undeleteTimeout = 10 * time.Second
 
-// undelete restores a deleted node. It is called if a pod was bound to the node during the deletion. The transaction t must
-// already contain the writes that make the node's certificate valid again. Nothing is written if the agent has joined again.
+// undelete restores a deleted node. It is called if a pod was bound to the node during the
+// deletion. The transaction t must already contain the writes that make the node's certificate
+// valid again. Nothing is written if the agent has joined again.
 //
 // On success, undelete returns ErrNodeInUse, to report that the deletion failed.
 func (s *nodeService) undelete(ctx context.Context, n *fleet.Node, t store.Txn) error {

@@ -29,7 +29,8 @@ func (a *API) notices() *resource {
 	}
 }
 
-// keepsNoticeSpec implements resource.keepsSpec. An older version of muster may have stored a spec that this version refuses.
+// keepsNoticeSpec implements resource.keepsSpec. An older version of muster may have stored a spec
+// that this version refuses.
 // Users can still resume and annotate such a notice.
 func (a *API) keepsNoticeSpec(object spec.Object) bool {
 	n := object.(*check.Notice)
@@ -39,8 +40,8 @@ func (a *API) keepsNoticeSpec(object spec.Object) bool {
 
 // prepareNotice implements resource.beforeWrite.
 func (a *API) prepareNotice(req kind.Request, old, object spec.Object, _ *kind.Response) {
-	// A manifest lacks the annotations that commands have set. Keep them when the manifest is applied again. Otherwise a
-	// window that a user has ended would reopen.
+	// A manifest lacks the annotations that commands have set. Keep them when the manifest is
+	// applied again. Otherwise a window that a user has ended would reopen.
 	if old != nil && req.AllowMissing {
 		keepAnnotations(old, object, spec.AnnotationResumed)
 	}
@@ -61,7 +62,8 @@ func countSelected(v *store.View, n *check.Notice) (count int32) {
 	return count
 }
 
-// noticeProblems validates a notice against the other objects and the current time, and returns errors and warnings.
+// noticeProblems validates a notice against the other objects and the current time, and returns
+// errors and warnings.
 func (a *API) noticeProblems(object spec.Object) (problems []validation.FieldError) {
 	n := object.(*check.Notice)
 	v := a.deps.Cache.View()
@@ -82,8 +84,8 @@ func (a *API) noticeProblems(object spec.Object) (problems []validation.FieldErr
 	return problems
 }
 
-// missingChecks warns of each check that a notice names and that does not exist. For a notice without names, it warns if no check is
-// selected.
+// missingChecks warns of each check that a notice names and that does not exist. For a notice
+// without names, it warns if no check is selected.
 func missingChecks(v *store.View, n *check.Notice) (warnings validation.List) {
 	for i, name := range n.Spec.Checks {
 		if v.Lookup(store.Key{Family: store.Checks, Namespace: n.Namespace, Name: name}) == nil {

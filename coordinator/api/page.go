@@ -14,7 +14,8 @@ func page[T any](items []T, key func(*T) string, size int32, token string) ([]T,
 	return pageAt(len(items), func(i int) *T { return &items[i] }, func(*T) bool { return true }, key, size, token)
 }
 
-// pageWhere is like page but skips items that do not match. It stops scanning when the page is full.
+// pageWhere is like page but skips items that do not match. It stops scanning when the page is
+// full.
 func pageWhere[T any](items []*T, match func(*T) bool, key func(*T) string, size int32, token string) ([]T, string, error) {
 	return pageAt(len(items), func(i int) *T { return items[i] }, match, key, size, token)
 }
@@ -39,7 +40,8 @@ func pageAt[T any](
 	return page, next, nil
 }
 
-// parsePage validates a request's paging fields. It returns the page size and the last key of the previous page.
+// parsePage validates a request's paging fields. It returns the page size and the last key of the
+// previous page.
 func parsePage(size int32, token string) (n int, after string, err error) {
 	switch {
 	case size < 0 || size > maxPage:
@@ -62,9 +64,10 @@ func truncatePage[T any](items []T, key func(*T) string, n int) (page []T, next 
 	return items[:n], base64.RawURLEncoding.EncodeToString([]byte(key(&items[n-1])))
 }
 
-// convertPage converts a page of items to messages, and returns them with the token of the next page. That token is usually the
-// parameter next. If the messages exceed maxPageBytes, the page ends early and gets a new token. The first item is always
-// included. Every paged list must use convertPage.
+// convertPage converts a page of items to messages, and returns them with the token of the next
+// page. That token is usually the parameter next. If the messages exceed maxPageBytes, the page
+// ends early and gets a new token. The first item is always included. Every paged list must use
+// convertPage.
 func convertPage[T any, M proto.Message](items []T, key func(*T) string, next string, convert func(i int) M) ([]M, string) {
 	var page []M
 	size := 0
@@ -80,6 +83,6 @@ func convertPage[T any, M proto.Message](items []T, key func(*T) string, next st
 	return page, next
 }
 
-// sortKey joins the parts into one key. Keys sort by their first part, then by their second part, and so on. This works because
-// the separator is NUL, which sorts before all valid characters.
+// sortKey joins the parts into one key. Keys sort by their first part, then by their second part,
+// and so on. This works because the separator is NUL, which sorts before all valid characters.
 func sortKey(parts ...string) string { return strings.Join(parts, "\x00") + "\x00" }

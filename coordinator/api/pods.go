@@ -37,7 +37,8 @@ func podToProto(v *store.View, p *fleet.Pod) *musterv1.Pod {
 
 func podSortKey(p *fleet.Pod) string { return sortKey(p.Namespace, p.Name) }
 
-// lookupPod returns the pod with the given namespace and name, and the view of the cache in which it was found.
+// lookupPod returns the pod with the given namespace and name, and the view of the cache in which
+// it was found.
 func (a *API) lookupPod(namespace, name string) (fleet.Pod, *store.View, error) {
 	n, err := objectName(namespace, name)
 	v := a.deps.Cache.View()
@@ -48,7 +49,8 @@ func (a *API) lookupPod(namespace, name string) (fleet.Pod, *store.View, error) 
 	return p, v, err
 }
 
-// checkContainer returns a field error if the pod has no container with the given name. An empty name is accepted.
+// checkContainer returns a field error if the pod has no container with the given name. An empty
+// name is accepted.
 func checkContainer(p *fleet.Pod, field, name string) error {
 	if name == "" || p.Spec.Container(name) != nil {
 		return nil
@@ -103,8 +105,8 @@ func (s *podService) watch(ctx context.Context, req kind.Request, send func(kind
 		kind:     kind.Pod,
 		families: append([]store.Family{store.NodeStatus}, fleet.PodFamilies...),
 		all: func(*store.View) (names []spec.ObjectName) {
-			// The pod index may be newer than the revision at which the watch starts. That is harmless, because the watch also
-			// receives all changes after that revision.
+			// The pod index may be newer than the revision at which the watch starts. That is
+			// harmless, because the watch also receives all changes after that revision.
 			s.deps.Fleet.Read(func(f *fleet.Index) {
 				for _, p := range f.Pods {
 					if match(p) {
@@ -118,8 +120,8 @@ func (s *podService) watch(ctx context.Context, req kind.Request, send func(kind
 			if c.Key.Family != store.NodeStatus || known == nil {
 				return affectedPods(v, c)
 			}
-			// A node's status has changed. This cannot make additional pods match the filter, so check only the pods that the
-			// client already has.
+			// A node's status has changed. This cannot make additional pods match the filter, so
+			// check only the pods that the client already has.
 			var names []spec.ObjectName
 			for name, p := range known {
 				if p.object.(*musterv1.Pod).GetNode() == c.Key.Name {
@@ -138,8 +140,8 @@ func (s *podService) watch(ctx context.Context, req kind.Request, send func(kind
 	}.run(ctx, s.deps.Cache, req, paced(ctx, s.deps.AgentsReturning, send))
 }
 
-// affectedPods returns the pods that may be affected by the change c. A change of a node's verdict affects the status of all pods
-// on that node.
+// affectedPods returns the pods that may be affected by the change c. A change of a node's verdict
+// affects the status of all pods on that node.
 func affectedPods(v *store.View, c store.Change) []spec.ObjectName {
 	if _, _, old := c.Key.OldBinding(); old {
 		return nil
@@ -159,13 +161,15 @@ func affectedPods(v *store.View, c store.Change) []spec.ObjectName {
 	return nil
 }
 
-// pods returns the implementation of Create and Update for pods. The other methods are implemented by podService.
+// pods returns the implementation of Create and Update for pods. The other methods are implemented
+// by podService.
 func (a *API) pods() *resource {
 	return &resource{API: a, kind: kind.Pod, beforeWrite: a.preparePod, afterWrite: a.completePodResponse}
 }
 
-// preparePod warns if a new pod fits on no node. It also handles an update that sets nodeName to the node on which the scheduler has
-// already placed the pod. Kubernetes accepts such an update, so preparePod clears nodeName and warns, and the update succeeds.
+// preparePod warns if a new pod fits on no node. It also handles an update that sets nodeName to
+// the node on which the scheduler has already placed the pod. Kubernetes accepts such an update, so
+// preparePod clears nodeName and warns, and the update succeeds.
 func (a *API) preparePod(req kind.Request, old, object spec.Object, resp *kind.Response) {
 	pod := object.(*spec.Pod)
 	if old == nil && !req.ValidateOnly {
@@ -182,8 +186,9 @@ func (a *API) preparePod(req kind.Request, old, object spec.Object, resp *kind.R
 	}
 }
 
-// warnOfMissingAccount warns if a pod names a ServiceAccount that does not exist. Kubernetes would refuse such a pod. A dry run does not
-// warn, because the account may be in the same file, and a dry run does not store it.
+// warnOfMissingAccount warns if a pod names a ServiceAccount that does not exist. Kubernetes would
+// refuse such a pod. A dry run does not warn, because the account may be in the same file, and a
+// dry run does not store it.
 func (a *API) warnOfMissingAccount(pod *spec.Pod, resp *kind.Response) {
 	key := store.Key{Family: store.ServiceAccounts, Namespace: pod.Namespace, Name: pod.Spec.ServiceAccount()}
 	if _, _, ok := store.Get[*spec.ServiceAccount](a.deps.Cache.View(), key); !ok && key.Name != "default" {
@@ -191,8 +196,9 @@ func (a *API) warnOfMissingAccount(pod *spec.Pod, resp *kind.Response) {
 	}
 }
 
-// completePodResponse adds the pod's status and node to the response of a write. For a dry run of a new pod, it adds the node
-// that the scheduler would choose. If no node fits, it appends the reason as the last warning.
+// completePodResponse adds the pod's status and node to the response of a write. For a dry run of a
+// new pod, it adds the node that the scheduler would choose. If no node fits, it appends the reason
+// as the last warning.
 func (a *API) completePodResponse(req kind.Request, old, object spec.Object, resp *kind.Response) {
 	pod := object.(*spec.Pod)
 	v := a.deps.Cache.View()
@@ -231,7 +237,8 @@ func (s *podService) DeletePod(ctx context.Context, req *musterv1.DeletePodReque
 	return &musterv1.DeletePodResponse{Pod: wire.PodToProto(pod)}, nil
 }
 
-// markDeleted sets a pod's deletion time. If the pod is already being deleted, the request can only shorten the grace period.
+// markDeleted sets a pod's deletion time. If the pod is already being deleted, the request can only
+// shorten the grace period.
 func (s *podService) markDeleted(ctx context.Context, name spec.ObjectName, req *musterv1.DeletePodRequest) (*spec.Pod, error) {
 	stored, revision, err := s.pods().read(ctx, name, req.GetUid())
 	if err != nil {
@@ -273,8 +280,8 @@ func (s *podService) MovePod(ctx context.Context, req *musterv1.MovePodRequest) 
 	return &musterv1.MovePodResponse{Pod: podToProto(v, &p)}, nil
 }
 
-// reachablePod looks up a pod. It returns leader.ErrNotBound if the pod has no node, and ErrNodeUnreachable if the node's agent is not
-// connected.
+// reachablePod looks up a pod. It returns leader.ErrNotBound if the pod has no node, and
+// ErrNodeUnreachable if the node's agent is not connected.
 func (a *API) reachablePod(namespace, name string) (fleet.Pod, error) {
 	p, _, err := a.lookupPod(namespace, name)
 	switch {

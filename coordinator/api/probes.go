@@ -28,8 +28,8 @@ const (
 // probeBatch is the maximum number of changes that WatchProbes reads from Deps.Probes at a time.
 const probeBatch = 64
 
-// filter converts the filter of a request to a probes.Filter. The label selector is matched against the current labels of the
-// probe's pod.
+// filter converts the filter of a request to a probes.Filter. The label selector is matched against
+// the current labels of the probe's pod.
 func (s *probeService) filter(f *musterv1.ProbeFilter) (out probes.Filter, err error) {
 	sel, err := selector(f.GetLabelSelector())
 	if err != nil {
@@ -131,7 +131,8 @@ func (s *probeService) ListVerdictChanges(
 	return resp, nil
 }
 
-// optionalKind converts the probe kind in the named field of a request. It returns 0 if the field is unset.
+// optionalKind converts the probe kind in the named field of a request. It returns 0 if the field
+// is unset.
 func optionalKind(field string, k musterv1.ProbeKind) (spec.ProbeKind, error) {
 	kind, err := wire.ProbeKindFromProto(k)
 	if err != nil && k != musterv1.ProbeKind_PROBE_KIND_UNSPECIFIED {

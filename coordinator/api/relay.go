@@ -41,8 +41,10 @@ func firstMessage[M any](recv func() (M, error)) (M, error) {
 	}
 }
 
-// relayInput receives a client's messages in the background and converts them to input for an agent.
-// If receiving or converting fails, it cancels the returned context with that error. The caller must call the cancel function.
+// relayInput receives a client's messages in the background and converts them to input for an
+// agent.
+// If receiving or converting fails, it cancels the returned context with that error. The caller
+// must call the cancel function.
 func relayInput[M any](
 	ctx context.Context, recv func() (M, error), convert func(M) (*agentv1.InteractResponse, error),
 ) (context.Context, context.CancelCauseFunc, <-chan *agentv1.InteractResponse) {
@@ -72,8 +74,8 @@ func relayInput[M any](
 	return ctx, cancel, input
 }
 
-// inputData wraps a client's data in a message for an agent. It fails if the data exceeds maxInput. field is the name of the
-// request field to report in that error.
+// inputData wraps a client's data in a message for an agent. It fails if the data exceeds maxInput.
+// field is the name of the request field to report in that error.
 func inputData(field string, data []byte) (*agentv1.InteractResponse, error) {
 	if len(data) > maxInput {
 		return nil, invalid(field, fmt.Sprintf("%d bytes, at most %d", len(data), maxInput))
@@ -85,7 +87,8 @@ func inputClosed() *agentv1.InteractResponse {
 	return &agentv1.InteractResponse{Input: &agentv1.InteractResponse_StdinClosed{StdinClosed: true}}
 }
 
-// ask sends a request to a node's agent and passes each response to take. An error response ends the request with that error.
+// ask sends a request to a node's agent and passes each response to take. An error response ends
+// the request with that error.
 func (a *API) ask(ctx context.Context, node string, ask *agentv1.Ask, take func(*agentv1.AnswerRequest) error) error {
 	return a.deps.Sessions.Ask(ctx, node, ask, func(m *agentv1.AnswerRequest) error {
 		if e := m.GetError(); e != nil {
@@ -95,7 +98,8 @@ func (a *API) ask(ctx context.Context, node string, ask *agentv1.Ask, take func(
 	})
 }
 
-// receiveStart receives the first message of an exec or a port forward, and returns its field "start", which is required.
+// receiveStart receives the first message of an exec or a port forward, and returns its field
+// "start", which is required.
 func receiveStart[S any, M interface{ GetStart() *S }](recv func() (M, error)) (*S, error) {
 	m, err := firstMessage(recv)
 	if err == nil && m.GetStart() == nil {

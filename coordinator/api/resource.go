@@ -19,42 +19,46 @@ import (
 	"github.com/musterhq/muster/internal/model/validation"
 )
 
-// resource implements the standard API methods for one kind of object. The optional fields add behaviour that is specific to the kind.
+// resource implements the standard API methods for one kind of object. The optional fields add
+// behaviour that is specific to the kind.
 type resource struct {
 	*API
 	kind *kind.Kind
 
 	// warn returns warnings that depend on the state of the cluster.
 	warn func(spec.Object) []validation.FieldError
-	// keepsSpec reports whether an update leaves the stored spec unchanged. Validation errors in that spec then become warnings, because an
-	// earlier version of muster has accepted the spec.
+	// keepsSpec reports whether an update leaves the stored spec unchanged. Validation errors in
+	// that spec then become warnings, because an earlier version of muster has accepted the spec.
 	keepsSpec func(spec.Object) bool
-	// authorize returns an error unless the caller may make a change that its role allows only in part. For a new object, old is nil. For a
-	// deletion, object is nil. The write succeeds only if old is still the stored version. It is also called in a dry run.
+	// authorize returns an error unless the caller may make a change that its role allows only in
+	// part. For a new object, old is nil. For a deletion, object is nil. The write succeeds only if
+	// old is still the stored version. It is also called in a dry run.
 	authorize func(ctx context.Context, old, object spec.Object) error
-	// beforeWrite may modify a validated object before it is stored. It is also called in a dry run. For a new object, old is nil.
+	// beforeWrite may modify a validated object before it is stored. It is also called in a dry
+	// run. For a new object, old is nil.
 	beforeWrite func(req kind.Request, old, object spec.Object, resp *kind.Response)
-	// afterWrite adds data to the response after a successful Create or Update. It is also called in a dry run. For a new object,
-	// old is nil.
+	// afterWrite adds data to the response after a successful Create or Update. It is also called
+	// in a dry run. For a new object, old is nil.
 	afterWrite func(req kind.Request, old, object spec.Object, resp *kind.Response)
-	// reserve fills in values that the cluster allocates, such as a Service's IP address. The returned function is called with
-	// the result of the write.
+	// reserve fills in values that the cluster allocates, such as a Service's IP address. The
+	// returned function is called with the result of the write.
 	reserve func(spec.Object) (done func(error), err error)
-	// deletion customizes how an object is deleted. It returns the writes to commit and the object to send to the client. By
-	// default, the object's record is simply removed.
+	// deletion customizes how an object is deleted. It returns the writes to commit and the object
+	// to send to the client. By default, the object's record is simply removed.
 	deletion func(old spec.Object) ([]store.Write, spec.Object)
 
-	// withStatus converts an object to a proto message and adds its status. It replaces Kind.ToProto for kinds whose status is
-	// not stored in the object.
+	// withStatus converts an object to a proto message and adds its status. It replaces
+	// Kind.ToProto for kinds whose status is not stored in the object.
 	withStatus func(*store.View, spec.Object) kind.Message
-	// withStatusSince is for a list request whose filter has the field "since". It returns a function that replaces withStatus.
+	// withStatusSince is for a list request whose filter has the field "since". It returns a
+	// function that replaces withStatus.
 	withStatusSince func(time.Duration) func(*store.View, spec.Object) kind.Message
 	// statusFamilies lists the types of store records that withStatus reads.
 	statusFamilies []store.Family
 	// statusInMemory means that the status can change without a write to the store.
 	statusInMemory bool
-	// affected returns the objects that a change in the store may affect. By default, this is only the object with the same name
-	// as the changed record.
+	// affected returns the objects that a change in the store may affect. By default, this is only
+	// the object with the same name as the changed record.
 	affected func(*store.View, store.Change) []spec.ObjectName
 }
 
@@ -97,7 +101,8 @@ func (r *resource) describe(n spec.ObjectName) string {
 	return r.kind.Singular() + " " + n.String()
 }
 
-// toProto returns an object as clients see it. revision is the revision at which the object was last stored.
+// toProto returns an object as clients see it. revision is the revision at which the object was
+// last stored.
 func (r *resource) toProto(v *store.View, object spec.Object, revision int64) (pb kind.Message) {
 	if r.withStatus != nil {
 		pb = r.withStatus(v, object)
@@ -122,14 +127,16 @@ func (r *resource) get(_ context.Context, req kind.Request) (resp kind.Response,
 	return kind.Response{Object: r.toProto(v, object, revision)}, nil
 }
 
-// matchesName reports whether n matches req.Namespace and req.Name. An empty field matches everything.
+// matchesName reports whether n matches req.Namespace and req.Name. An empty field matches
+// everything.
 func matchesName(req kind.Request, n spec.ObjectName) bool {
 	namespaceMatches := req.Namespace == "" || req.Namespace == n.Namespace
 	nameMatches := req.Name == "" || req.Name == n.Name
 	return namespaceMatches && nameMatches
 }
 
-// metaMatcher returns a function that reports whether an object matches the request's namespace, name and label selector.
+// metaMatcher returns a function that reports whether an object matches the request's namespace,
+// name and label selector.
 func metaMatcher(req kind.Request) (func(*spec.Meta) bool, error) {
 	sel, err := selector(req.LabelSelector)
 	return func(m *spec.Meta) bool { return matchesName(req, m.Key()) && sel.Matches(m.Labels) }, err
@@ -200,8 +207,8 @@ func (r *resource) watch(ctx context.Context, req kind.Request, send func(kind.R
 	return w.run(ctx, r.deps.Cache, req, send)
 }
 
-// admit converts an object that a client has sent. It clears the fields that only the server may set, applies defaults, and
-// validates the object.
+// admit converts an object that a client has sent. It clears the fields that only the server may
+// set, applies defaults, and validates the object.
 func (r *resource) admit(pb kind.Message) (object spec.Object, warnings []validation.FieldError, err error) {
 	if pb == nil {
 		return nil, nil, invalid(r.kind.ObjectField(), "required")
@@ -229,8 +236,8 @@ func (r *resource) admit(pb kind.Message) (object spec.Object, warnings []valida
 	return object, errs, nil
 }
 
-// writeResponse starts the response to a write with the warnings from admit. Further warnings may only be appended, because the details
-// refer to the warnings by position.
+// writeResponse starts the response to a write with the warnings from admit. Further warnings may
+// only be appended, because the details refer to the warnings by position.
 func writeResponse(result musterv1.WriteResult, object spec.Object, warnings []validation.FieldError) kind.Response {
 	resp := kind.Response{Result: result}
 	resp.Warnings, _ = validation.SplitWarnings(warnings)
@@ -261,7 +268,8 @@ func (r *resource) create(ctx context.Context, req kind.Request) (resp kind.Resp
 	return resp, err
 }
 
-// insert assigns a UID and a creation time to a validated object, and stores it. It returns ErrExists if the name is taken.
+// insert assigns a UID and a creation time to a validated object, and stores it. It returns
+// ErrExists if the name is taken.
 func (r *resource) insert(
 	ctx context.Context, req kind.Request, object spec.Object, warnings []validation.FieldError,
 ) (kind.Response, error) {
@@ -339,8 +347,8 @@ func (r *resource) respond(req kind.Request, old, object spec.Object, revision i
 	}
 }
 
-// keepIdentity copies the metadata that users can't change from the old object to m. For a pod with an owner, this includes
-// spec.OwnerLabels.
+// keepIdentity copies the metadata that users can't change from the old object to m. For a pod with
+// an owner, this includes spec.OwnerLabels.
 func keepIdentity(m, old *spec.Meta) {
 	m.UID = old.UID
 	m.CreateTime = old.CreateTime
@@ -367,7 +375,8 @@ func keepIdentity(m, old *spec.Meta) {
 	m.Labels = labels
 }
 
-// read returns an object and its revision from the store, bypassing the cache. If uid is not empty, it must equal the object's UID.
+// read returns an object and its revision from the store, bypassing the cache. If uid is not empty,
+// it must equal the object's UID.
 func (r *resource) read(ctx context.Context, name spec.ObjectName, uid string) (spec.Object, int64, error) {
 	object, revision, err := read[spec.Object](ctx, r.deps.Store, r.key(name))
 	switch {
@@ -381,8 +390,8 @@ func (r *resource) read(ctx context.Context, name spec.ObjectName, uid string) (
 	return object, revision, nil
 }
 
-// write stores an object and returns the new revision. It fails unless the stored object still has the given revision, which is 0
-// for a new object. With validateOnly, it stores nothing.
+// write stores an object and returns the new revision. It fails unless the stored object still has
+// the given revision, which is 0 for a new object. With validateOnly, it stores nothing.
 func (r *resource) write(ctx context.Context, object spec.Object, revision int64, validateOnly bool) (_ int64, err error) {
 	if r.reserve != nil {
 		done, refused := r.reserve(object)

@@ -147,7 +147,8 @@ func TestSecretTypeAndImmutableDataCannotChange(t *testing.T) {
 			t.Errorf("%s: invalid fields %v, %v; want %v", x.what, got, err, x.bad)
 		}
 	}
-	// If a Secret can't be decrypted, an update may replace it and even change its type. Such an update must contain data.
+	// If a Secret can't be decrypted, an update may replace it and even change its type. Such an
+	// update must contain data.
 	w.put(store.Key{Family: store.Secrets, Namespace: "default", Name: "s"}, &spec.Secret{
 		Meta: spec.Meta{Namespace: "default", Name: "s", UID: "u"}, Type: "Opaque", Unreadable: "another key",
 	})

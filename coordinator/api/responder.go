@@ -19,18 +19,22 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// Package trust lets a responder call the methods that write checks and notices. This file limits what those calls may contain.
+// Package trust lets a responder call the methods that write checks and notices. This file limits
+// what those calls may contain.
 
-// These limits keep responders from filling the store, and from using up the room that editors need.
+// These limits keep responders from filling the store, and from using up the room that editors
+// need.
 const (
-	// maxResponderTargets limits the targets of all checks that responders have created. It is 1% of the cluster's limit.
+	// maxResponderTargets limits the targets of all checks that responders have created. It is 1%
+	// of the cluster's limit.
 	maxResponderTargets = check.MaxClusterTargets / 100
 	// maxResponderCheckBytes limits the encoded size of such a check.
 	maxResponderCheckBytes = 64 << 10
-	// A responder can post no further Incident if the namespace or the cluster has this many. A quarter of a namespace's notices is left
-	// for Maintenances.
+	// A responder can post no further Incident if the namespace or the cluster has this many. A
+	// quarter of a namespace's notices is left for Maintenances.
 	maxNamespaceIncidents, maxClusterIncidents = check.MaxNotices * 3 / 4, 500
-	// maxResponderNoticeBytes limits the encoded size of a responder's Incident. It is enough for the longest message and updates.
+	// maxResponderNoticeBytes limits the encoded size of a responder's Incident. It is enough for
+	// the longest message and updates.
 	maxResponderNoticeBytes = 256 << 10
 )
 
@@ -38,14 +42,14 @@ func isResponder(ctx context.Context) bool {
 	return trust.Principal(ctx).Role == identity.RoleResponder
 }
 
-// needsEditor returns the error for a request that goes beyond the role responder. path names the field, and what is the subject of the
-// sentence "… needs the role editor".
+// needsEditor returns the error for a request that goes beyond the role responder. path names the
+// field, and what is the subject of the sentence "… needs the role editor".
 func needsEditor(path, what string) error {
 	return fmt.Errorf("%s: %w to a responder: %s needs the role editor", path, trust.ErrDenied, what)
 }
 
-// serializeResponders returns a handler that runs the calls of responders one after the other. Their limits count the stored
-// objects, so concurrent calls could exceed a limit together.
+// serializeResponders returns a handler that runs the calls of responders one after the other.
+// Their limits count the stored objects, so concurrent calls could exceed a limit together.
 func (a *API) serializeResponders(handle kind.Handler) kind.Handler {
 	return func(ctx context.Context, req kind.Request) (kind.Response, error) {
 		if !isResponder(ctx) {
@@ -61,7 +65,8 @@ func (a *API) serializeResponders(handle kind.Handler) kind.Handler {
 	}
 }
 
-// authorizeCheck implements resource.authorize. It also records which responder has created the check.
+// authorizeCheck implements resource.authorize. It also records which responder has created the
+// check.
 func (a *API) authorizeCheck(ctx context.Context, old, object spec.Object) error {
 	stored, _ := old.(*check.Check)
 	updated, _ := object.(*check.Check)
@@ -87,7 +92,8 @@ func (a *API) authorizeCheck(ctx context.Context, old, object spec.Object) error
 	)
 }
 
-// responderOf returns the field Responder for a check that the caller writes. stored is nil for a new check.
+// responderOf returns the field Responder for a check that the caller writes. stored is nil for a
+// new check.
 func responderOf(ctx context.Context, stored *check.Check) string {
 	switch {
 	case stored != nil:
@@ -98,8 +104,9 @@ func responderOf(ctx context.Context, stored *check.Check) string {
 	return ""
 }
 
-// authorizeContent returns an error unless the check is plain and small, and no other object refers to its name. A check with such a
-// name would choose the endpoints of a Service, or could hide the outages of another check.
+// authorizeContent returns an error unless the check is plain and small, and no other object refers
+// to its name. A check with such a name would choose the endpoints of a Service, or could hide the
+// outages of another check.
 func authorizeContent(v *store.View, c *check.Check) error {
 	if violation := plain.FirstViolation(c); violation != nil {
 		return needsEditor(violation.Path, violation.Feature)
@@ -113,8 +120,10 @@ func authorizeContent(v *store.View, c *check.Check) error {
 	return nil
 }
 
-// authorizeStored returns an error unless a responder may change or delete a stored check. A responder must have created the check.
-// An editor may have changed it since then, so it must also still be a check that a responder could create.
+// authorizeStored returns an error unless a responder may change or delete a stored check. A
+// responder must have created the check.
+// An editor may have changed it since then, so it must also still be a check that a responder could
+// create.
 func authorizeStored(v *store.View, stored *check.Check, now time.Time) error {
 	if stored.Responder == "" {
 		return needsEditor("metadata.name", "a check that no responder has created")
@@ -125,8 +134,8 @@ func authorizeStored(v *store.View, stored *check.Check, now time.Time) error {
 	return nil
 }
 
-// authorizeRegrouping returns an error if an update pauses or resumes a check. That happens if an open Maintenance selects checks
-// by their group.
+// authorizeRegrouping returns an error if an update pauses or resumes a check. That happens if an
+// open Maintenance selects checks by their group.
 func authorizeRegrouping(v *store.View, stored, updated *check.Check, now time.Time) error {
 	for n := range store.AllOf[*check.Notice](v, store.Notices) {
 		changesSelection := n.Spec.Type == check.NoticeMaintenance && n.Selects(stored) != n.Selects(updated)
@@ -137,8 +146,9 @@ func authorizeRegrouping(v *store.View, stored, updated *check.Check, now time.T
 	return nil
 }
 
-// withoutEndedPause returns a copy of c without the annotations of a pause that the stored check has had. These annotations stay after
-// the pause has ended, and must not lock responders out forever.
+// withoutEndedPause returns a copy of c without the annotations of a pause that the stored check
+// has had. These annotations stay after the pause has ended, and must not lock responders out
+// forever.
 func withoutEndedPause(c, stored *check.Check, now time.Time) *check.Check {
 	if stored.PausedUntil().After(now) {
 		return c
@@ -153,7 +163,8 @@ func withoutEndedPause(c, stored *check.Check, now time.Time) *check.Check {
 	return &result
 }
 
-// userOf describes an object that refers to the name of a check, or returns "" if there is none. The check need not exist.
+// userOf describes an object that refers to the name of a check, or returns "" if there is none.
+// The check need not exist.
 func userOf(v *store.View, name spec.ObjectName) string {
 	for service := range store.AllOf[*spec.Service](v, store.Services) {
 		if service.Namespace == name.Namespace && service.Annotations[spec.AnnotationCheck] == name.Name {
@@ -168,7 +179,8 @@ func userOf(v *store.View, name spec.ObjectName) string {
 	return ""
 }
 
-// authorizeAddedTargets returns an error if a write adds targets, and the checks of responders then have too many.
+// authorizeAddedTargets returns an error if a write adds targets, and the checks of responders then
+// have too many.
 func authorizeAddedTargets(v *store.View, added int) error {
 	total := added
 	for c := range store.AllOf[*check.Check](v, store.Checks) {
@@ -182,7 +194,8 @@ func authorizeAddedTargets(v *store.View, added int) error {
 	return nil
 }
 
-// authorizeRun returns an error unless the caller may run c, which is the stored or inline check of the request.
+// authorizeRun returns an error unless the caller may run c, which is the stored or inline check of
+// the request.
 func (a *API) authorizeRun(ctx context.Context, req *musterv1.RunCheckRequest, c *check.Check) error {
 	if !isResponder(ctx) {
 		return nil
@@ -190,7 +203,8 @@ func (a *API) authorizeRun(ctx context.Context, req *musterv1.RunCheckRequest, c
 	if req.GetCheck() != nil {
 		return authorizeContent(a.deps.Cache.View(), c)
 	}
-	// Only the nodes that probe a check have its credentials. all_nodes would send them to further nodes.
+	// Only the nodes that probe a check have its credentials. all_nodes would send them to further
+	// nodes.
 	addsNodes := req.GetAllNodes() && !c.Spec.From.EachNode
 	if addsNodes && c.Spec.Probe.CarriesCredential() {
 		return needsEditor("all_nodes", "sending the check's credentials to all nodes")
@@ -198,7 +212,8 @@ func (a *API) authorizeRun(ctx context.Context, req *musterv1.RunCheckRequest, c
 	return nil
 }
 
-// authorizeNotice implements resource.authorize. A responder may write only Incidents, because a Maintenance pauses checks.
+// authorizeNotice implements resource.authorize. A responder may write only Incidents, because a
+// Maintenance pauses checks.
 func (a *API) authorizeNotice(ctx context.Context, old, object spec.Object) error {
 	if !isResponder(ctx) {
 		return nil

@@ -37,7 +37,8 @@ func responderAndEditor(t *testing.T) (responder, editor user) {
 	return w.user("rita", identity.RoleResponder), w.user("ed", identity.RoleEditor)
 }
 
-// parse returns an object with the name "a", unless the JSON has another one. The JSON lacks its outer braces, and has ' in place of ".
+// parse returns an object with the name "a", unless the JSON has another one. The JSON lacks its
+// outer braces, and has ' in place of ".
 func (u user) parse(k *kind.Kind, text string) kind.Message {
 	u.t.Helper()
 	parsed := k.NewMessage(spec.ObjectName{})
@@ -72,7 +73,8 @@ func (u user) run(req *musterv1.RunCheckRequest) error {
 	return err
 }
 
-// eachCreation tries each way to create an object or to try it, and returns the errors. It deletes each object that it has created.
+// eachCreation tries each way to create an object or to try it, and returns the errors. It deletes
+// each object that it has created.
 func (u user) eachCreation(k *kind.Kind, text string) map[string]error {
 	h := u.api.handlers(k)
 	errs := map[string]error{}
@@ -150,7 +152,8 @@ func inGroup(group string) string {
 	return `'meta': {'labels': {'group': '` + group + `'}}, ` + plainCheck
 }
 
-// beyondPlain has a valid check for each limit of plain checks, with the field that the refusal names.
+// beyondPlain has a valid check for each limit of plain checks, with the field that the refusal
+// names.
 var beyondPlain = []struct{ path, check string }{
 	{"spec.http.method", requesting(`'method': 'POST'`)},
 	{"spec.http.method", requesting(`'method': 'OPTIONS'`)},

@@ -17,8 +17,8 @@ func (a *API) services() *resource {
 	}}
 }
 
-// uncertainFor is how long a Service's addresses and ports stay reserved if it is unknown whether the Service was stored. It is
-// much longer than the store's timeouts.
+// uncertainFor is how long a Service's addresses and ports stay reserved if it is unknown whether
+// the Service was stored. It is much longer than the store's timeouts.
 const uncertainFor = 5 * time.Minute
 
 func (a *API) reserveAddresses(object spec.Object) (done func(error), err error) {
@@ -36,7 +36,8 @@ func (a *API) reserveAddresses(object spec.Object) (done func(error), err error)
 	}, nil
 }
 
-// proxyWarning returns a warning if the Service needs a cluster IP and the Service proxy is not ready on some nodes.
+// proxyWarning returns a warning if the Service needs a cluster IP and the Service proxy is not
+// ready on some nodes.
 func (a *API) proxyWarning(s spec.Object) []validation.FieldError {
 	v := a.deps.Cache.View()
 	count := 0

@@ -16,7 +16,8 @@ import (
 	"github.com/musterhq/muster/internal/model/wire"
 )
 
-// restartWith simulates a coordinator restart with the given Service CIDR. It returns the new API's handler for Services.
+// restartWith simulates a coordinator restart with the given Service CIDR. It returns the new API's
+// handler for Services.
 func (w *fixture) restartWith(cidr string) *resource {
 	deps := Deps{Store: w.faults, Cache: w.cache, Log: w.log, Now: time.Now}
 	return New(Config{ServiceCIDR: netip.MustParsePrefix(cidr)}, deps).services()

@@ -18,10 +18,12 @@ import (
 	"github.com/musterhq/muster/internal/model/wire"
 )
 
-// maxSilencesOfAlert limits the silences that ListAlerts returns with one alert, so that a page stays small.
+// maxSilencesOfAlert limits the silences that ListAlerts returns with one alert, so that a page
+// stays small.
 const maxSilencesOfAlert = 10
 
-// silenceHandlers returns the standard methods of Silences. Package alert deletes the silences that are over.
+// silenceHandlers returns the standard methods of Silences. Package alert deletes the silences that
+// are over.
 func (a *API) silenceHandlers() kind.Handlers {
 	h := a.silences("").handlers()
 	h.Create = func(ctx context.Context, req kind.Request) (kind.Response, error) {
@@ -70,7 +72,8 @@ func (a *API) prepareSilence(user string, old, object spec.Object) {
 		s.EndTime = a.deps.Now().Add(s.Duration)
 		s.Duration = 0
 	}
-	// A write that changes nothing in the spec keeps its author. A manifest has the end only in whole seconds.
+	// A write that changes nothing in the spec keeps its author. A manifest has the end only in
+	// whole seconds.
 	if before, ok := old.(*silence.Silence); ok {
 		sameEnd := s.EndTime.Unix() == before.Spec.EndTime.Unix()
 		if sameEnd && s.Reason == before.Spec.Reason && slices.Equal(s.Matchers, before.Spec.Matchers) {
@@ -136,7 +139,8 @@ func (s *alertService) AcknowledgeAlerts(
 	if len(txns) > 0 && countAcknowledgements(v)+len(txns) > silence.MaxSilences {
 		return nil, invalid("matchers", fmt.Sprintf("at most %d alerts can be acknowledged at a time; use a silence", silence.MaxSilences))
 	}
-	// A conflict means that another user was faster. The response then has that user's acknowledgement.
+	// A conflict means that another user was faster. The response then has that user's
+	// acknowledgement.
 	for batch := range slices.Chunk(txns, store.MaxOps) {
 		revision, _, err := s.api.deps.Store.CommitEach(ctx, batch)
 		if err == nil {
@@ -162,7 +166,8 @@ func (s *alertService) AcknowledgeAlerts(
 
 var errNoAlert = fmt.Errorf("no such alert fires: %w", store.ErrNotFound)
 
-// selectAlerts validates a request, and returns the alerts that it acknowledges. There is at least one.
+// selectAlerts validates a request, and returns the alerts that it acknowledges. There is at least
+// one.
 func (s *alertService) selectAlerts(ctx context.Context, req *musterv1.AcknowledgeAlertsRequest) ([]alert.Status, error) {
 	parsed, err := wire.SilenceFromProto(&musterv1.Silence{Spec: &musterv1.SilenceSpec{Matchers: req.GetMatchers()}})
 	if err != nil {

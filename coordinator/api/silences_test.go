@@ -23,7 +23,8 @@ import (
 
 const shopMatchers = `'matchers': [{'name': 'check', 'value': 'shop'}]`
 
-// withAlerts runs a test on fake time, with a real Alerter. NotificationsFailing fires, and so does an alert about the checks shop and db.
+// withAlerts runs a test on fake time, with a real Alerter. NotificationsFailing fires, and so does
+// an alert about the checks shop and db.
 func withAlerts(t *testing.T, test func(alice, bob user, alerts *alertService)) {
 	synctest.Test(t, func(t *testing.T) {
 		w := serve(t)
@@ -178,7 +179,8 @@ func TestAnAcknowledgementNeedsAFiringAlertThatMayBeSilenced(t *testing.T) {
 
 func TestAnotherUserCanTakeAnAlertAsSoonAsItsAcknowledgementHasEnded(t *testing.T) {
 	withAlerts(t, func(alice, bob user, alerts *alertService) {
-		// Only the API's clock advances, so the Alerter has not yet deleted an acknowledgement that has ended.
+		// Only the API's clock advances, so the Alerter has not yet deleted an acknowledgement that
+		// has ended.
 		now := time.Now()
 		alerts.api.deps.Now = func() time.Time { return now }
 		req := &musterv1.AcknowledgeAlertsRequest{Id: alerts.Alerts()[0].ID}

@@ -8,8 +8,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// surgeWarnings warns if a rolling update can never finish. That happens if it must start a new pod before it stops an old one, but the
-// two pods can't run at the same time.
+// surgeWarnings warns if a rolling update can never finish. That happens if it must start a new pod
+// before it stops an old one, but the two pods can't run at the same time.
 func surgeWarnings(v *store.View, w spec.Workload, pod *spec.Pod) []string {
 	var strategy string
 	sameNode := pod.Spec.NodeName != "" || pod.Spec.NodeSelector[spec.LabelHostname] != ""
@@ -31,8 +31,8 @@ func surgeWarnings(v *store.View, w spec.Workload, pod *spec.Pod) []string {
 	return []string{strategy + ". Otherwise an update can never finish: the old pod stays until the new one is ready, but " + conflict}
 }
 
-// twinConflict returns why two copies of a pod can't run at the same time, or "" if they can. It ignores
-// PersistentVolumeClaims that do not exist yet.
+// twinConflict returns why two copies of a pod can't run at the same time, or "" if they can. It
+// ignores PersistentVolumeClaims that do not exist yet.
 func twinConflict(v *store.View, pod *spec.Pod, sameNode bool) string {
 	for _, name := range pod.Spec.Claims() {
 		claim, exists := fleet.LookupClaim(v, pod.Namespace, name)

@@ -119,7 +119,8 @@ func (s *usageService) ListProbeUsages(_ context.Context, req *musterv1.ListProb
 	return &musterv1.ListProbeUsagesResponse{Probes: usages, NextPageToken: next}, nil
 }
 
-// probeUsage returns the CPU cost of a probe. It omits the measurements if the node is disconnected, because they may be out of date.
+// probeUsage returns the CPU cost of a probe. It omits the measurements if the node is
+// disconnected, because they may be out of date.
 func (s *usageService) probeUsage(v *store.View, r *probes.Row) *musterv1.ProbeUsage {
 	shown := probeToProto(r)
 	pb := &musterv1.ProbeUsage{

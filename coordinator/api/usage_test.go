@@ -157,7 +157,8 @@ func TestAProbesCostIsMeasuredAgainstTheLimitOfItsContainer(t *testing.T) {
 		p.CpuPerMinute != nil || p.GetLimitMilliCpu() != 0 || p.LimitShare != nil {
 		t.Errorf("probe without CPU measurements: %v", p)
 	}
-	// The probe uses 20 ms of CPU time per second, or 20 millicores. That is 20% of the container's limit.
+	// The probe uses 20 ms of CPU time per second, or 20 millicores. That is 20% of the container's
+	// limit.
 	if p := all[1]; p.GetCpuPerAttempt().AsDuration() != 20*time.Millisecond || p.GetCpuPerMinute().AsDuration() != 1200*time.Millisecond ||
 		p.GetLimitMilliCpu() != 100 || p.GetLimitShare() < 0.1999 || p.GetLimitShare() > 0.2001 ||
 		p.GetHandler() != musterv1.ProbeHandler_PROBE_HANDLER_EXEC || p.GetNode() != "n1" {

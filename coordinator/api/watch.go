@@ -20,8 +20,8 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// watchBuffer is the number of batches of changes that are buffered for a client. If the client falls further behind, or by more
-// than 64 MiB of writes, its watch fails with ErrWatchTooSlow.
+// watchBuffer is the number of batches of changes that are buffered for a client. If the client
+// falls further behind, or by more than 64 MiB of writes, its watch fails with ErrWatchTooSlow.
 const watchBuffer = 1024
 
 // watcher turns changes in the store into watch responses for one kind.
@@ -29,27 +29,29 @@ type watcher struct {
 	kind *kind.Kind
 	// families lists the types of store records from which the objects are built.
 	families []store.Family
-	// all returns the names of the objects for the watch's initial list, in order. It may include objects that do not match the
-	// request's filter, because watcher.lookup checks them again.
+	// all returns the names of the objects for the watch's initial list, in order. It may include
+	// objects that do not match the request's filter, because watcher.lookup checks them again.
 	all func(*store.View) []spec.ObjectName
 	// lookup returns an object, or nil if it does not exist or does not match the request's filter.
 	lookup func(*store.View, spec.ObjectName) *version
-	// affected returns the objects that a change in the store may affect. By default, this is only the object with the same name
-	// as the changed record.
+	// affected returns the objects that a change in the store may affect. By default, this is only
+	// the object with the same name as the changed record.
 	//
-	// The last argument contains the objects that the client has received. It is nil if the client resumed an earlier watch,
-	// because the server does not remember what that watch sent.
+	// The last argument contains the objects that the client has received. It is nil if the client
+	// resumed an earlier watch, because the server does not remember what that watch sent.
 	affected func(v *store.View, c store.Change, sent sentObjects) []spec.ObjectName
 }
 
-// version is one state of an object, as clients see it. Watches share it, so its object must not be modified.
+// version is one state of an object, as clients see it. Watches share it, so its object must not be
+// modified.
 type version struct {
 	object kind.Message
 	// checked is the last store revision at which the object was up to date. versions.mu guards it.
 	checked int64
 }
 
-// versions lets the watches of one kind share their objects. It has only weak pointers, so a version is freed when no watch uses it.
+// versions lets the watches of one kind share their objects. It has only weak pointers, so a
+// version is freed when no watch uses it.
 type versions struct {
 	mu     sync.Mutex
 	latest map[spec.ObjectName]weak.Pointer[version]
@@ -58,8 +60,9 @@ type versions struct {
 // noRevision is passed to versions.get for objects that can change without a write to the store.
 const noRevision = -1
 
-// get returns the version of an object at a store revision. It calls convert to build the object, unless the last call for this object
-// had the same revision. If the object has not changed, get returns the existing version.
+// get returns the version of an object at a store revision. It calls convert to build the object,
+// unless the last call for this object had the same revision. If the object has not changed, get
+// returns the existing version.
 func (s *versions) get(name spec.ObjectName, revision int64, convert func() kind.Message) *version {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -84,11 +87,13 @@ func (s *versions) forget(name spec.ObjectName) {
 	}
 }
 
-// sentObjects has the last version of each object that a client has received. The names are interned, so an entry has only two pointers.
+// sentObjects has the last version of each object that a client has received. The names are
+// interned, so an entry has only two pointers.
 type sentObjects map[unique.Handle[spec.ObjectName]]*version
 
-// update records the current version of an object and returns the change to send. The caller passes nil if the object is gone. If
-// the client is already up to date, the Object field of the result is nil.
+// update records the current version of an object and returns the change to send. The caller passes
+// nil if the object is gone. If the client is already up to date, the Object field of the result is
+// nil.
 func (s sentObjects) update(name spec.ObjectName, current *version) kind.Response {
 	key := unique.Make(name)
 	old := s[key]
@@ -109,12 +114,12 @@ func (s sentObjects) update(name spec.ObjectName, current *version) kind.Respons
 	return kind.Response{}
 }
 
-// run sends the existing objects and then their changes, until ctx is done or the client falls too far behind. If the request resumes an
-// earlier watch, only the changes are sent.
+// run sends the existing objects and then their changes, until ctx is done or the client falls too
+// far behind. If the request resumes an earlier watch, only the changes are sent.
 //
-// If a client stops reading, the function send blocks without a time limit. Such a client must not keep much memory in
-// use. So run holds no view of the store while it sends. When the cache drops the subscription of a slow client, run also
-// frees its record of the sent objects at once.
+// If a client stops reading, the function send blocks without a time limit. Such a client must not
+// keep much memory in use. So run holds no view of the store while it sends. When the cache drops
+// the subscription of a slow client, run also frees its record of the sent objects at once.
 func (w watcher) run(ctx context.Context, cache *store.Cache, req kind.Request, send func(kind.Response) error) (err error) {
 	interest := store.Interest{Families: w.families, Namespace: req.Namespace}
 	last := req.Revision // the client has all changes up to this revision
@@ -135,7 +140,8 @@ func (w watcher) run(ctx context.Context, cache *store.Cache, req kind.Request, 
 	sent.Store(&sentObjects{})
 	sub.OnDrop(func() { sent.Store(nil) })
 	if req.Revision <= 0 {
-		// Send the whole list even if the subscription is dropped in between. The client can only resume a watch after a complete list.
+		// Send the whole list even if the subscription is dropped in between. The client can only
+		// resume a watch after a complete list.
 		for _, name := range existing {
 			resp := cmp.Or(sent.Load(), &sentObjects{}).update(name, w.lookup(cache.View(), name))
 			if resp.Object != nil {
@@ -155,8 +161,8 @@ func (w watcher) run(ctx context.Context, cache *store.Cache, req kind.Request, 
 		}
 		responses := w.responses(cache.View(), req, batch.Changes, *objects)
 		for i, resp := range responses {
-			// Only the last response of a batch carries the new revision. So if the watch breaks in the middle of a batch, the
-			// resumed watch repeats the whole batch.
+			// Only the last response of a batch carries the new revision. So if the watch breaks in
+			// the middle of a batch, the resumed watch repeats the whole batch.
 			resp.Revision = last
 			if i == len(responses)-1 {
 				resp.Revision = batch.Revision
@@ -173,7 +179,8 @@ func (w watcher) run(ctx context.Context, cache *store.Cache, req kind.Request, 
 	return ctx.Err()
 }
 
-// responses converts a batch of changes to watch responses. It returns at most one response per modified object.
+// responses converts a batch of changes to watch responses. It returns at most one response per
+// modified object.
 func (w watcher) responses(v *store.View, req kind.Request, changes []store.Change, sent sentObjects) (out []kind.Response) {
 	resumed := req.Revision > 0
 	seen := map[spec.ObjectName]bool{}
@@ -192,8 +199,8 @@ func (w watcher) responses(v *store.View, req kind.Request, changes []store.Chan
 			}
 			seen[name] = true
 			if resumed && sent[unique.Make(name)] == nil && matchesName(req, name) {
-				// The client may have received the object before it resumed the watch. Mark the object as already sent, so that
-				// the change is reported as MODIFIED or DELETED.
+				// The client may have received the object before it resumed the watch. Mark the
+				// object as already sent, so that the change is reported as MODIFIED or DELETED.
 				sent.update(name, &version{object: w.kind.NewMessage(name)})
 			}
 			if resp := sent.update(name, w.lookup(v, name)); resp.Object != nil {
@@ -204,15 +211,18 @@ func (w watcher) responses(v *store.View, req kind.Request, changes []store.Chan
 	return out
 }
 
-// After a change of the leader, all agents reconnect. The new leader needs its CPU time to renew their leases before they expire, so it
-// slows down large watches. A watch sends its first freeMessages messages at full speed. After that, it sleeps for pacePause after every
-// pacedMessages messages. Only the watches of pods, probes and events are large enough to need this.
+// After a change of the leader, all agents reconnect. The new leader needs its CPU time to renew
+// their leases before they expire, so it slows down large watches. A watch sends its first
+// freeMessages messages at full speed. After that, it sleeps for pacePause after every
+// pacedMessages messages. Only the watches of pods, probes and events are large enough to need
+// this.
 const (
 	freeMessages, pacedMessages = 2000, 100
 	pacePause                   = 100 * time.Millisecond
 )
 
-// paced wraps the send function of one watch. The wrapper slows the watch down until the agents have come to a new leader.
+// paced wraps the send function of one watch. The wrapper slows the watch down until the agents
+// have come to a new leader.
 // The function returning reports whether agents are still missing. It may be nil.
 func paced[M any](ctx context.Context, returning func() bool, send func(M) error) func(M) error {
 	sent := 0

@@ -41,7 +41,8 @@ func (w *fixture) putObject(k *kind.Kind, name, text string) spec.Object {
 	return object
 }
 
-// watchInProcess runs a watch without gRPC. The watch blocks until each response is received from the channel.
+// watchInProcess runs a watch without gRPC. The watch blocks until each response is received from
+// the channel.
 func (w *fixture) watchInProcess(k *kind.Kind) (responses <-chan kind.Response, ended <-chan error) {
 	out, result := make(chan kind.Response), make(chan error, 1)
 	ctx := w.t.Context()

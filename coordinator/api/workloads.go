@@ -40,7 +40,8 @@ func (a *API) workloads(k *kind.Kind) *resource {
 		w.ObjectMeta().Revision = revision
 		return k.ToProto(w)
 	}
-	// A deletion only sets DeleteTime. The leader removes the workload from the store later, when its pods are gone.
+	// A deletion only sets DeleteTime. The leader removes the workload from the store later, when
+	// its pods are gone.
 	r.deletion = func(old spec.Object) ([]store.Write, spec.Object) {
 		if old.ObjectMeta().Deleting() {
 			return nil, old
@@ -52,8 +53,9 @@ func (a *API) workloads(k *kind.Kind) *resource {
 	return r
 }
 
-// beforeWorkloadWrite keeps the stored fields that an applied manifest omits (see keepUnappliedFields), and adds warnings. If the pods need
-// new host ports or rights and fit on no node, a warning gives the reason.
+// beforeWorkloadWrite keeps the stored fields that an applied manifest omits (see
+// keepUnappliedFields), and adds warnings. If the pods need new host ports or rights and fit on no
+// node, a warning gives the reason.
 func (a *API) beforeWorkloadWrite(req kind.Request, stored, object spec.Object, resp *kind.Response) {
 	w := object.(spec.Workload)
 	was := &spec.PodSpec{}
@@ -79,9 +81,10 @@ func (a *API) beforeWorkloadWrite(req kind.Request, stored, object spec.Object, 
 	}
 }
 
-// keepUnappliedFields preserves a workload's replica count and restartedAt annotation if an applied manifest omits them.
-// Otherwise, reapplying the manifest would undo "muster scale". Dropping the annotation would change the template and so replace
-// the pods.
+// keepUnappliedFields preserves a workload's replica count and restartedAt annotation if an applied
+// manifest omits them.
+// Otherwise, reapplying the manifest would undo "muster scale". Dropping the annotation would
+// change the template and so replace the pods.
 func keepUnappliedFields(req kind.Request, old, w spec.Workload) {
 	if !req.AllowMissing {
 		return

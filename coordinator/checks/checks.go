@@ -1,12 +1,15 @@
-// Package checks runs the coordinator's side of checks. It follows the checks and nodes in the store, gives each agent its targets,
-// collects the votes, and stores the changes of verdicts. Package verdict makes all decisions, and package alert sends notifications.
+// Package checks runs the coordinator's side of checks. It follows the checks and nodes in the
+// store, gives each agent its targets, collects the votes, and stores the changes of verdicts.
+// Package verdict makes all decisions, and package alert sends notifications.
 //
-// votes.go serves the agents' streams, outposts.go registers outposts, and trials.go runs single attempts on request. notices.go turns
-// maintenance windows into pauses, and pings.go applies the pings of push checks. watch.go informs watchers, and metrics.go serves
-// Prometheus through scrape.go. otlp.go exports the same metrics. clock.go follows the steps of the wall clock.
+// votes.go serves the agents' streams, outposts.go registers outposts, and trials.go runs single
+// attempts on request. notices.go turns maintenance windows into pauses, and pings.go applies the
+// pings of push checks. watch.go informs watchers, and metrics.go serves Prometheus through
+// scrape.go. otlp.go exports the same metrics. clock.go follows the steps of the wall clock.
 //
-// Attempts and votes stay in memory. records.go stores the changes of verdicts, and frames.go stores the latencies. While no verdict
-// changes, only the latencies are written. reports.go stores the monthly totals of removed targets, and the old outages.
+// Attempts and votes stay in memory. records.go stores the changes of verdicts, and frames.go
+// stores the latencies. While no verdict changes, only the latencies are written. reports.go stores
+// the monthly totals of removed targets, and the old outages.
 package checks
 
 import (
@@ -41,34 +44,39 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// syncPause is the shortest time between two reactions to changes of the store. If many nodes join together, the
-// pause lets one reaction handle them all.
+// syncPause is the shortest time between two reactions to changes of the store. If many nodes join
+// together, the pause lets one reaction handle them all.
 const syncPause = 50 * time.Millisecond
 
 // Deps are the components that Checks uses.
 type Deps struct {
 	Store store.Store
 	Cache *store.Cache
-	// Caller returns the identity of the agent that makes a gRPC call, from its certificate. It fails if the certificate is revoked.
+	// Caller returns the identity of the agent that makes a gRPC call, from its certificate. It
+	// fails if the certificate is revoked.
 	Caller func(context.Context) (identity.Principal, error)
 	// Register stores the description of an outpost, and adds the outpost's labels.
 	Register func(ctx context.Context, node string, info *spec.NodeInfo) error
-	// Changed is called with the checks in which a target was removed or may have a new verdict. It may call the methods of Checks.
+	// Changed is called with the checks in which a target was removed or may have a new verdict. It
+	// may call the methods of Checks.
 	Changed func(checks map[spec.ObjectName]bool)
-	// Returning reports whether a node is about to reconnect. Such a node still renews its lease, but must wait for its turn to
-	// open a new session. Returning may be nil.
+	// Returning reports whether a node is about to reconnect. Such a node still renews its lease,
+	// but must wait for its turn to open a new session. Returning may be nil.
 	Returning func(node string) bool
-	// Clock is the clock of the term, which the Alerter must share. If it is nil, Checks uses [clock.Runtime].
+	// Clock is the clock of the term, which the Alerter must share. If it is nil, Checks uses
+	// [clock.Runtime].
 	Clock *clock.Clock
-	// LastRun is when the cluster last had a leader, in the steady time of Clock. The time since then is recorded as a gap in the
-	// monitoring. If LastRun is zero, no such gap is recorded.
+	// LastRun is when the cluster last had a leader, in the steady time of Clock. The time since
+	// then is recorded as a gap in the monitoring. If LastRun is zero, no such gap is recorded.
 	LastRun time.Time
-	// History configures the series of latencies. With the zero value, no series are kept and the stored ones are deleted.
+	// History configures the series of latencies. With the zero value, no series are kept and the
+	// stored ones are deleted.
 	History series.Config
 	Log     *slog.Logger
 }
 
-// Checks is the state of all checks. It serves muster.agent.v1.VoterService, and is safe for concurrent use.
+// Checks is the state of all checks. It serves muster.agent.v1.VoterService, and is safe for
+// concurrent use.
 type Checks struct {
 	agentv1.UnimplementedVoterServiceServer
 
@@ -81,36 +89,41 @@ type Checks struct {
 	invalid telemetry.LineLimiter
 	// live passes each new probe attempt to the callers of Tail.
 	live feed.Feed[verdict.TargetID, check.Result]
-	// backlog writes the changed records of targets to the store. It also writes the list of gaps (times in which no coordinator ran).
+	// backlog writes the changed records of targets to the store. It also writes the list of gaps
+	// (times in which no coordinator ran).
 	backlog *backlog.Writer[verdict.TargetID]
-	// frames writes the latency history to the store. One frame has the latencies of all targets for one interval. skipping is
-	// true while the store has no room for frames.
+	// frames writes the latency history to the store. One frame has the latencies of all targets
+	// for one interval. skipping is true while the store has no room for frames.
 	frames   *backlog.Writer[int]
 	skipping atomic.Bool
 
 	mu       sync.Mutex
 	table    *verdict.Table
 	calendar calendar
-	// archive has the past of checks for their reports. pruned is when it was last pruned, in steady time.
+	// archive has the past of checks for their reports. pruned is when it was last pruned, in
+	// steady time.
 	archive *report.Archive
 	pruned  time.Time
 	// clock has the offset at which the table's wall times are.
 	clock clockRecord
-	// gaps has the intervals in which no coordinator ran. lastRun is the last time at which a coordinator ran, or zero if that is unknown.
+	// gaps has the intervals in which no coordinator ran. lastRun is the last time at which a
+	// coordinator ran, or zero if that is unknown.
 	// Both are in steady time.
 	gaps    []uptime.Gap
 	lastRun time.Time
-	// synced has, for each family (type of store record), the view that syncLocked last read. Each view contains only its own family, so it
-	// does not keep other old records in memory.
+	// synced has, for each family (type of store record), the view that syncLocked last read. Each
+	// view contains only its own family, so it does not keep other old records in memory.
 	synced  map[store.Family]*store.View
 	streams map[string]*stream
-	// recordedURLs has the URLs that had a stored record when this coordinator became the leader, by the UID of their check. syncCheck deletes
-	// an entry when it has passed the check to the table.
+	// recordedURLs has the URLs that had a stored record when this coordinator became the leader,
+	// by the UID of their check. syncCheck deletes an entry when it has passed the check to the
+	// table.
 	recordedURLs map[string][]string
 	// staleNodes has the nodes whose stream has opened or closed since the last sync.
 	staleNodes map[string]bool
-	// outposts has the time at which the last stream of each outpost ended. If none has ended yet, the
-	// value is the time at which this coordinator first saw the outpost in the store. The times are in steady time.
+	// outposts has the time at which the last stream of each outpost ended. If none has ended yet,
+	// the value is the time at which this coordinator first saw the outpost in the store. The times
+	// are in steady time.
 	outposts map[string]time.Time
 	// streamRates limits how often each outpost may open a new stream.
 	streamRates map[string]*rate.Limiter
@@ -158,7 +171,8 @@ func New(deps Deps) *Checks {
 	return c
 }
 
-// Run keeps the assignments and verdicts current, and stores their changes. It returns when ctx ends.
+// Run keeps the assignments and verdicts current, and stores their changes. It returns when ctx
+// ends.
 func (c *Checks) Run(ctx context.Context) error {
 	var workers sync.WaitGroup
 	for _, work := range []func(context.Context){c.backlog.Run, c.frames.Run, c.judgeOutposts, c.reportChanges} {
@@ -194,21 +208,23 @@ func (c *Checks) Run(ctx context.Context) error {
 	return nil
 }
 
-// Do calls f with the table, which then includes all writes that the store's cache has seen. f must be quick and must not keep
-// the table, because votes wait while it runs.
+// Do calls f with the table, which then includes all writes that the store's cache has seen. f must
+// be quick and must not keep the table, because votes wait while it runs.
 func (c *Checks) Do(f func(table *verdict.Table, now time.Time)) { c.doFor(nil, f) }
 
-// doFor is like Do, but is meant for the messages of one agent's stream. Do first copies the store's changes to the table (syncLocked).
-// That can visit all nodes and targets, which is too slow for every message. So doFor does it only if the table does not know the stream
-// yet, or if a maintenance window has changed. Run copies all other changes.
+// doFor is like Do, but is meant for the messages of one agent's stream. Do first copies the
+// store's changes to the table (syncLocked).
+// That can visit all nodes and targets, which is too slow for every message. So doFor does it only
+// if the table does not know the stream yet, or if a maintenance window has changed. Run copies all
+// other changes.
 func (c *Checks) doFor(stream *stream, f func(table *verdict.Table, now time.Time)) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	reading := c.readClockLocked()
 	c.noteGapLocked(reading.Steady())
 	now := reading.Wall
-	// A maintenance window may open between two ticks of Run. Sync in that case too, so that the check is
-	// already paused when the next vote is applied.
+	// A maintenance window may open between two ticks of Run. Sync in that case too, so that the
+	// check is already paused when the next vote is applied.
 	if stream == nil || c.staleNodes[stream.node] || c.calendar.due(now) {
 		c.syncLocked(now)
 	}
@@ -216,7 +232,8 @@ func (c *Checks) doFor(stream *stream, f func(table *verdict.Table, now time.Tim
 	c.publishLocked()
 }
 
-// Targets returns the current state of a check's targets, sorted by node and URL. It is empty if the check does not exist.
+// Targets returns the current state of a check's targets, sorted by node and URL. It is empty if
+// the check does not exist.
 func (c *Checks) Targets(name spec.ObjectName) (targets []*check.TargetStatus) {
 	c.Do(func(table *verdict.Table, now time.Time) { targets = table.Targets(name, now) })
 	return targets
@@ -231,7 +248,8 @@ func (c *Checks) Target(id verdict.TargetID) (target *check.TargetStatus, check 
 	return target, check
 }
 
-// Serving returns the IPv4 addresses among a check's targets, and whether each may get traffic. See verdict.Table.Serving.
+// Serving returns the IPv4 addresses among a check's targets, and whether each may get traffic. See
+// verdict.Table.Serving.
 func (c *Checks) Serving(name spec.ObjectName) (serving map[netip.Addr]bool) {
 	c.Do(func(table *verdict.Table, _ time.Time) { serving = table.Serving(name) })
 	return serving
@@ -272,8 +290,9 @@ func (c *Checks) syncLocked(now time.Time) {
 		for chk := range store.AllOf[*check.Check](view, store.Checks) {
 			if slices.ContainsFunc(notices, func(n *check.Notice) bool { return n.Selects(chk) }) {
 				checks[chk.Key()] = true
-				// The check's status has the name of the notice that pauses the check. That name can change while the check stays paused, and the table
-				// does not report such a change. So report it here.
+				// The check's status has the name of the notice that pauses the check. That name
+				// can change while the check stays paused, and the table does not report such a
+				// change. So report it here.
 				c.unreported[chk.Key()] = true
 				wake.Notify(c.transitioned)
 			}
@@ -292,7 +311,8 @@ func (c *Checks) syncLocked(now time.Time) {
 	}
 }
 
-// takeChanged returns the names of the records that have changed since the last call for their family.
+// takeChanged returns the names of the records that have changed since the last call for their
+// family.
 func (c *Checks) takeChanged(view *store.View, families ...store.Family) map[spec.ObjectName]bool {
 	names := map[spec.ObjectName]bool{}
 	for _, family := range families {
@@ -348,8 +368,8 @@ func (c *Checks) syncNode(view *store.View, name string, now time.Time) {
 	c.table.SetNode(update, now)
 }
 
-// secretsDigest returns a text that changes with each Secret value that the check uses. A new label or annotation of a Secret does not
-// change it, so the check keeps its votes.
+// secretsDigest returns a text that changes with each Secret value that the check uses. A new label
+// or annotation of a Secret does not change it, so the check keeps its votes.
 func secretsDigest(view *store.View, chk *check.Check) string {
 	digests := map[string]uint64{}
 	for _, ref := range chk.Spec.Probe.SecretKeys() {
@@ -377,16 +397,18 @@ func (c *Checks) syncCheck(view *store.View, name spec.ObjectName, now time.Time
 	}
 	known := c.table.Check(name) != nil
 	stored := func(id verdict.TargetID) *check.TargetRecord {
-		// The table already has the check, so an edit has just added this URL. Ignore any stored record for the URL. Such a record is from an
-		// earlier use of the URL, and is about to be deleted.
+		// The table already has the check, so an edit has just added this URL. Ignore any stored
+		// record for the URL. Such a record is from an earlier use of the URL, and is about to be
+		// deleted.
 		if known {
 			return nil
 		}
 		record, _, _ := store.Get[*check.TargetRecord](view, recordKey(id))
 		return record
 	}
-	// The previous leader may have stopped after a user edited the URLs, but before it updated the records. In that case, add the check
-	// with its old URLs first. The table then sees the edit, and a replaced URL keeps its history.
+	// The previous leader may have stopped after a user edited the URLs, but before it updated the
+	// records. In that case, add the check with its old URLs first. The table then sees the edit,
+	// and a replaced URL keeps its history.
 	if urls := c.recordedURLs[chk.UID]; urls != nil && !slices.Equal(slices.Sorted(slices.Values(chk.Spec.Targets)), urls) {
 		before := *chk
 		before.Spec.Targets = urls

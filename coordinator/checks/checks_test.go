@@ -37,7 +37,8 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// fixture is a coordinator's Checks on a store in memory, with scripted agents. It needs a synctest bubble.
+// fixture is a coordinator's Checks on a store in memory, with scripted agents. It needs a synctest
+// bubble.
 type fixture struct {
 	*Checks
 	t          *testing.T

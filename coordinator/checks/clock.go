@@ -15,20 +15,23 @@ import (
 // maxDatedLosses limits clockRecord.Losses to about 300 kB.
 const maxDatedLosses = 1000
 
-// clockKey is the key of the clockRecord. A cluster whose clocks have always agreed has no such record.
+// clockKey is the key of the clockRecord. A cluster whose clocks have always agreed has no such
+// record.
 var clockKey = store.Key{Family: store.Config, Name: "checkclock"}
 
-// clockID is the ID with which Checks.backlog is told to write the record at clockKey. No real target has it.
+// clockID is the ID with which Checks.backlog is told to write the record at clockKey. No real
+// target has it.
 var clockID = verdict.TargetID{URL: "clock"}
 
-// clockRecord describes the wall clock of the latest leader. It is stored as JSON, and changes only when that clock steps, or when a leader
-// with another clock takes over.
+// clockRecord describes the wall clock of the latest leader. It is stored as JSON, and changes only
+// when that clock steps, or when a leader with another clock takes over.
 type clockRecord struct {
 	// Offset is the wall time minus the steady time.
 	Offset time.Duration `json:"Offset"`
 	// Recent has its time in steady time.
 	Recent push.ClockStep `json:"Recent"`
-	// Losses has the nodes that were not Ready at the last step. Their stored status has a wall time from before the step.
+	// Losses has the nodes that were not Ready at the last step. Their stored status has a wall
+	// time from before the step.
 	Losses map[string]loss `json:"Losses,omitempty"`
 }
 
@@ -39,7 +42,8 @@ type loss struct {
 	Steady time.Time `json:"Steady"`
 }
 
-// StoredClockOffset returns the offset of the latest leader's clock; see [clock.Reading]. It is 0 if none is stored or readable.
+// StoredClockOffset returns the offset of the latest leader's clock; see [clock.Reading]. It is 0
+// if none is stored or readable.
 func StoredClockOffset(view *store.View) time.Duration {
 	record, _ := readClock(view) // New logs the error
 	return record.Offset
@@ -52,7 +56,8 @@ func readClock(view *store.View) (record clockRecord, err error) {
 	return record, err
 }
 
-// lostAt returns when a node stopped being Ready, in steady time. The parameter since is the wall time in its stored status.
+// lostAt returns when a node stopped being Ready, in steady time. The parameter since is the wall
+// time in its stored status.
 func (r *clockRecord) lostAt(node string, since time.Time) time.Time {
 	if known := r.Losses[node]; known.Since.Equal(since) {
 		return known.Steady
@@ -87,7 +92,8 @@ func (c *Checks) loadClock() clock.Reading {
 	return c.readClockLocked()
 }
 
-// readClockLocked returns the current time. If the wall clock has stepped, it first moves the table's times.
+// readClockLocked returns the current time. If the wall clock has stepped, it first moves the
+// table's times.
 func (c *Checks) readClockLocked() clock.Reading {
 	now := c.deps.Clock.Read()
 	if step := now.Offset - c.clock.Offset; step != 0 {

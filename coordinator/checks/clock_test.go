@@ -18,7 +18,8 @@ import (
 
 var shopID = verdict.TargetID{Check: shop, URL: shopURL}
 
-// leadOn replaces the leader by one whose wall clock is ahead of the true time. The followers have measured that.
+// leadOn replaces the leader by one whose wall clock is ahead of the true time. The followers have
+// measured that.
 func (f *fixture) leadOn(ahead time.Duration) *clocktest.Machine {
 	f.stop()
 	synctest.Wait()
@@ -32,7 +33,8 @@ func (f *fixture) leadOn(ahead time.Duration) *clocktest.Machine {
 	return machine
 }
 
-// forEachClockChange runs a test with functions that each change the leader's clock twice, by a step or by a takeover.
+// forEachClockChange runs a test with functions that each change the leader's clock twice, by a
+// step or by a takeover.
 func forEachClockChange(t *testing.T, run func(t *testing.T, change func(*fixture) (first, second func()))) {
 	for _, by := range [][2]time.Duration{{time.Hour, -time.Hour}, {-time.Hour, time.Hour}, {90 * time.Second, 0}, {-90 * time.Second, 0}} {
 		t.Run(fmt.Sprint("steps ", by), func(t *testing.T) {

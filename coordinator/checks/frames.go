@@ -20,9 +20,10 @@ func frameKey(index int) store.Key {
 	return store.Key{Family: store.CheckSeries, Name: strconv.Itoa(index)}
 }
 
-// loadFrames loads the stored latency history into the table. The history consists of frames, one for each interval. The frames
-// have their own writer, because a nearly full store refuses frames before it refuses verdicts. With a shared writer, a refused
-// frame would delay the write of a verdict.
+// loadFrames loads the stored latency history into the table. The history consists of frames, one
+// for each interval. The frames have their own writer, because a nearly full store refuses frames
+// before it refuses verdicts. With a shared writer, a refused frame would delay the write of a
+// verdict.
 func (c *Checks) loadFrames() {
 	c.frames = backlog.New(backlog.Owner[int]{
 		Mutex: &c.mu, Log: c.deps.Log.With("records", "latencies of checks"),
@@ -51,8 +52,9 @@ func (c *Checks) loadFrames() {
 	}, c.frames.MarkLocked)
 }
 
-// Save stores what is only in memory: the changed records of targets, and the latencies of the current interval. Call it before this
-// coordinator gives up the leadership, because the store refuses its writes afterwards. It takes at most saveTimeout.
+// Save stores what is only in memory: the changed records of targets, and the latencies of the
+// current interval. Call it before this coordinator gives up the leadership, because the store
+// refuses its writes afterwards. It takes at most saveTimeout.
 func (c *Checks) Save(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, saveTimeout)
 	defer cancel()
@@ -61,8 +63,8 @@ func (c *Checks) Save(ctx context.Context) {
 	c.backlog.Flush(ctx)
 }
 
-// HistoryStatus returns the number of targets that have no latency history because of the limit Deps.History.Targets. It also returns a
-// warning if the store has no room for the history.
+// HistoryStatus returns the number of targets that have no latency history because of the limit
+// Deps.History.Targets. It also returns a warning if the store has no room for the history.
 func (c *Checks) HistoryStatus() (without int32, warnings []string) {
 	c.Do(func(table *verdict.Table, _ time.Time) { without = int32(max(0, table.Len()-c.deps.History.Targets)) })
 	if c.skipping.Load() {

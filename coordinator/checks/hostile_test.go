@@ -67,7 +67,8 @@ func (c *rawCall) Recv() (*agentv1.VoteRequest, error) {
 	}
 }
 
-// send passes a message to the coordinator, and returns the error with which the call has ended, if any.
+// send passes a message to the coordinator, and returns the error with which the call has ended, if
+// any.
 func (c *rawCall) send(request *agentv1.VoteRequest) error {
 	c.requests <- request
 	synctest.Wait()
@@ -90,7 +91,8 @@ func (f *fixture) open(node string) *rawCall {
 	return call
 }
 
-// openAndGreet is like open. For an outpost, it keeps the rate of streams, and sends the first message.
+// openAndGreet is like open. For an outpost, it keeps the rate of streams, and sends the first
+// message.
 func (f *fixture) openAndGreet(node string) *rawCall {
 	call := f.open(node)
 	if node == "outpost" {
@@ -106,7 +108,8 @@ func (f *fixture) openAndGreet(node string) *rawCall {
 // bait is a message with which a node tries to mention people and to send them a link.
 const bait = `@everyone [log in](https://bait.test/) "%s\`
 
-// strictReceiver accepts every notification, and fails the test if one is malformed or passes the bait on to a chat.
+// strictReceiver accepts every notification, and fails the test if one is malformed or passes the
+// bait on to a chat.
 type strictReceiver struct{ t *testing.T }
 
 func (s strictReceiver) RoundTrip(r *http.Request) (*http.Response, error) {
@@ -124,7 +127,8 @@ func (s strictReceiver) RoundTrip(r *http.Request) (*http.Response, error) {
 
 func pick[T any](random *rand.Rand, values ...T) T { return values[random.IntN(len(values))] }
 
-// hostileRequest returns a plausible report about the first target, in which up to three fields are replaced.
+// hostileRequest returns a plausible report about the first target, in which up to three fields are
+// replaced.
 func hostileRequest(random *rand.Rand) *agentv1.VoteRequest {
 	now := time.Now()
 	plausible := pick(random,

@@ -18,8 +18,8 @@ import (
 	"github.com/musterhq/muster/internal/telemetry"
 )
 
-// sample is a function that writes one value of a metric for a target. The argument labels has additional
-// labels: a name, then its value, and so on.
+// sample is a function that writes one value of a metric for a target. The argument labels has
+// additional labels: a name, then its value, and so on.
 type sample func(value float64, labels ...string)
 
 // family describes one Prometheus metric of the type gauge. Its function values is called for each
@@ -29,8 +29,9 @@ type family struct {
 	values     func(*check.TargetStatus, sample)
 }
 
-// ofLast returns the function for a metric that reads TargetStatus.Last, the newest attempt that agrees with the verdict. The metric exists
-// only for targets of the given handler. An empty handler selects all targets.
+// ofLast returns the function for a metric that reads TargetStatus.Last, the newest attempt that
+// agrees with the verdict. The metric exists only for targets of the given handler. An empty
+// handler selects all targets.
 func ofLast(handler spec.CheckHandler, values func(*check.Attempt, sample)) func(*check.TargetStatus, sample) {
 	return func(target *check.TargetStatus, report sample) {
 		applies := handler == "" || handler == check.HandlerOf(target.Target)
@@ -40,7 +41,8 @@ func ofLast(handler spec.CheckHandler, values func(*check.Attempt, sample)) func
 	}
 }
 
-// families has the metrics of /metrics/checks and of their export by OTLP. Those that begin with "probe_" are blackbox_exporter's.
+// families has the metrics of /metrics/checks and of their export by OTLP. Those that begin with
+// "probe_" are blackbox_exporter's.
 var families = []family{
 	{"probe_success", "1 if the target is Up or Warning, 0 if it is Down. Absent while it is Unknown or paused.",
 		func(target *check.TargetStatus, report sample) {
@@ -112,12 +114,14 @@ func ofVotes(value func(*check.NodeVote) float64) func(*check.TargetStatus, samp
 
 var labelValue = strings.NewReplacer(`\`, `\\`, `"`, `\"`, "\n", `\n`)
 
-// reservedLabel matches the label names that these metrics or Prometheus use themselves. A check's label with such a name gets the
-// prefix "exported_". The pattern also matches names that already have this prefix. Otherwise a check with the labels "job" and
-// "exported_job" would get "exported_job" twice.
+// reservedLabel matches the label names that these metrics or Prometheus use themselves. A check's
+// label with such a name gets the prefix "exported_". The pattern also matches names that already
+// have this prefix. Otherwise a check with the labels "job" and "exported_job" would get
+// "exported_job" twice.
 var reservedLabel = regexp.MustCompile(`^(exported_)*(check|instance|namespace|node|phase|reason|verdict|job|le|quantile|__.*)$`)
 
-// exportedName returns the name that a check's label has in metrics. As in Prometheus, a reserved name gets the prefix "exported_".
+// exportedName returns the name that a check's label has in metrics. As in Prometheus, a reserved
+// name gets the prefix "exported_".
 func exportedName(name string) string { return reservedLabel.ReplaceAllString(name, "exported_$0") }
 
 // formatLabels returns the labels of a check, each after a comma.
@@ -130,8 +134,9 @@ func formatLabels(check *check.Check) string {
 	return text.String()
 }
 
-// writeMetrics writes the metrics of all targets in Prometheus' text format. It streams the samples, because a registry of
-// client_golang would first build all of them in memory, and there can be two million.
+// writeMetrics writes the metrics of all targets in Prometheus' text format. It streams the
+// samples, because a registry of client_golang would first build all of them in memory, and there
+// can be two million.
 func (c *Checks) writeMetrics(body io.Writer) {
 	var ids []verdict.TargetID
 	c.Do(func(table *verdict.Table, _ time.Time) { ids = table.IDs(func(spec.ObjectName) bool { return true }) })

@@ -11,8 +11,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// window is a period in which a notice (a maintenance or an incident) is active. It is the current period, or the
-// next one if the notice is not active now.
+// window is a period in which a notice (a maintenance or an incident) is active. It is the current
+// period, or the next one if the notice is not active now.
 type window struct {
 	notice *check.Notice
 	check.NoticeStatus
@@ -26,11 +26,13 @@ func (w window) nextChange() time.Time {
 	return w.StartTime
 }
 
-// calendar caches the windows of all notices. Schedules and selectors are evaluated only when a window or a check changes.
+// calendar caches the windows of all notices. Schedules and selectors are evaluated only when a
+// window or a check changes.
 type calendar struct {
 	// windows is sorted by the start.
 	windows []window
-	// updated is the time of the last update. expires is when the next window opens or closes. Both use the wall clock.
+	// updated is the time of the last update. expires is when the next window opens or closes. Both
+	// use the wall clock.
 	updated, expires time.Time
 }
 
@@ -43,7 +45,8 @@ func (c *calendar) update(view *store.View, now time.Time) (changed []*check.Not
 	for _, w := range c.windows {
 		old[w.notice] = w
 	}
-	// Notice.Window looks only five years ahead, so compute the windows again after a year at the latest.
+	// Notice.Window looks only five years ahead, so compute the windows again after a year at the
+	// latest.
 	next := calendar{updated: now.Round(0), expires: now.AddDate(1, 0, 0)}
 	for notice := range store.AllOf[*check.Notice](view, store.Notices) {
 		w := old[notice]
@@ -69,8 +72,9 @@ func (c *calendar) update(view *store.View, now time.Time) (changed []*check.Not
 	return slices.AppendSeq(changed, maps.Keys(old))
 }
 
-// pause returns the check with the time until which it is really paused. A check can be paused by a user, and by the open maintenance
-// windows that select it. A future window extends the pause if it opens no later than the end of the pause.
+// pause returns the check with the time until which it is really paused. A check can be paused by a
+// user, and by the open maintenance windows that select it. A future window extends the pause if it
+// opens no later than the end of the pause.
 func (c *calendar) pause(chk *check.Check) *check.Check {
 	until, by := chk.PausedUntil(), ""
 	onlyRecurring := !until.After(c.updated)

@@ -59,7 +59,8 @@ func (f *fixture) takeOver() {
 	f.connect("n1", nil)
 }
 
-// The time of a bubble begins in the year 2000. The clocks in Berlin skipped 02:30 on March 26, and showed it twice on October 29.
+// The time of a bubble begins in the year 2000. The clocks in Berlin skipped 02:30 on March 26, and
+// showed it twice on October 29.
 func TestWindowOpensOnceWhenTheClocksChange(t *testing.T) {
 	testenv.Slow(t, "takes too many steps for the race detector")
 	for _, opens := range []time.Time{time.Date(2000, 3, 26, 1, 0, 0, 0, time.UTC), time.Date(2000, 10, 29, 0, 30, 0, 0, time.UTC)} {

@@ -18,8 +18,9 @@ func MetricHelp() telemetry.Help {
 	return help
 }
 
-// ReportMetrics reports the series of /metrics/checks for telemetry.Metrics.Stream, one target at a time. It stops when ctx ends. It holds
-// no lock while it calls report, which may wait for the network.
+// ReportMetrics reports the series of /metrics/checks for telemetry.Metrics.Stream, one target at a
+// time. It stops when ctx ends. It holds no lock while it calls report, which may wait for the
+// network.
 func (c *Checks) ReportMetrics(ctx context.Context, report telemetry.Report) {
 	var ids []verdict.TargetID
 	c.Do(func(table *verdict.Table, _ time.Time) { ids = table.IDs(func(spec.ObjectName) bool { return true }) })

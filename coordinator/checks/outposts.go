@@ -25,16 +25,20 @@ const (
 	outpostGrace = 10 * time.Second
 	// judgePause is the shortest time between two rounds of judgeOutposts.
 	judgePause = 250 * time.Millisecond
-	// helloTimeout limits the wait for an outpost's first message. maxHello limits the size of that message, in bytes.
+	// helloTimeout limits the wait for an outpost's first message. maxHello limits the size of that
+	// message, in bytes.
 	helloTimeout, maxHello = 15 * time.Second, 64 << 10
-	// maxField limits the version, OS and architecture in an outpost's first message, in bytes. The longest
-	// legitimate value is a version with a commit hash.
+	// maxField limits the version, OS and architecture in an outpost's first message, in bytes. The
+	// longest legitimate value is a version with a commit hash.
 	maxField = 100
-	// streamBurst is the number of streams that an outpost may open in quick succession. After that, it may open one stream per streamPause.
-	// The limit exists because each new stream can cause a store write and a reassignment of targets.
+	// streamBurst is the number of streams that an outpost may open in quick succession. After
+	// that, it may open one stream per streamPause.
+	// The limit exists because each new stream can cause a store write and a reassignment of
+	// targets.
 	streamBurst, streamPause = 5, 5 * time.Second
-	// A hostile outpost could keep the table locked by sending messages without a break. So after each message, its stream waits for
-	// messagePause, plus reportPause for each report in the message. An honest agent pauses twice as long between its messages.
+	// A hostile outpost could keep the table locked by sending messages without a break. So after
+	// each message, its stream waits for messagePause, plus reportPause for each report in the
+	// message. An honest agent pauses twice as long between its messages.
 	messagePause, reportPause = 5 * time.Millisecond, 50 * time.Microsecond
 )
 
@@ -94,8 +98,9 @@ func (c *Checks) registerOutpost(call agentv1.VoterService_VoteServer, node stri
 	})
 }
 
-// judgeOutposts stores whether each outpost is Ready or Unreachable, until ctx ends. Package leader does
-// that for other nodes, but ignores outposts. An outpost's verdict depends only on whether it has an open stream.
+// judgeOutposts stores whether each outpost is Ready or Unreachable, until ctx ends. Package leader
+// does that for other nodes, but ignores outposts. An outpost's verdict depends only on whether it
+// has an open stream.
 func (c *Checks) judgeOutposts(ctx context.Context) {
 	for {
 		txns, inGrace := c.outpostChanges(c.deps.Cache.View(), c.deps.Clock.Read())
@@ -111,8 +116,8 @@ func (c *Checks) judgeOutposts(ctx context.Context) {
 	}
 }
 
-// outpostChanges returns a transaction for each outpost whose stored verdict is out of date. inGrace is true if an outpost has been
-// disconnected for less than outpostGrace.
+// outpostChanges returns a transaction for each outpost whose stored verdict is out of date.
+// inGrace is true if an outpost has been disconnected for less than outpostGrace.
 func (c *Checks) outpostChanges(view *store.View, now clock.Reading) (txns []store.Txn, inGrace bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

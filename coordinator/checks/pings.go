@@ -22,8 +22,9 @@ import (
 // maxEvidence is the number of bytes that are kept from the end of a ping's body.
 const maxEvidence = 256
 
-// Evidence returns the end of a ping's body, which is often the job's log. It replaces the secret token in the text, because a log often
-// contains the ping URL, and users with read-only access can see the result.
+// Evidence returns the end of a ping's body, which is often the job's log. It replaces the secret
+// token in the text, because a log often contains the ping URL, and users with read-only access can
+// see the result.
 func Evidence(body []byte, token string) string {
 	text := strings.ReplaceAll(string(body), token, "TOKEN")
 	if len(text) > maxEvidence {
@@ -35,8 +36,9 @@ func Evidence(body []byte, token string) string {
 // plainRunID matches the IDs of runs that are stored and shown unchanged.
 var plainRunID = regexp.MustCompile(`^[\w.:-]{0,64}$`)
 
-// RunID returns the form in which the ID of a run is stored and shown. A ping is never refused for its ID. So an ID that is long, has
-// unusual characters or contains the secret token is replaced by its hash.
+// RunID returns the form in which the ID of a run is stored and shown. A ping is never refused for
+// its ID. So an ID that is long, has unusual characters or contains the secret token is replaced by
+// its hash.
 func RunID(id, token string) string {
 	if plainRunID.MatchString(id) && !strings.Contains(id, token) {
 		return id
@@ -50,7 +52,8 @@ var ErrMethodNotAllowed = errors.New("method: the check's push.methods does not 
 // WhyNotAllowed returns the reason for refusing a ping because of its HTTP method.
 func WhyNotAllowed(method string) string { return "push.methods does not allow " + method }
 
-// TokenOf returns the hash (check.HashToken) of a push check's token. It returns "" if the check has no valid token.
+// TokenOf returns the hash (check.HashToken) of a push check's token. It returns "" if the check
+// has no valid token.
 func TokenOf(view *store.View, c *check.Check) string {
 	if settings := c.Spec.Probe.Push; settings != nil {
 		key := store.Key{Family: store.Secrets, Namespace: c.Namespace, Name: settings.SecretName}
@@ -81,9 +84,9 @@ func pingOf(req *musterv1.PingCheckRequest, now time.Time) push.Ping {
 	return ping
 }
 
-// Ping applies a valid request, and waits until its effect is stored. It does not wait while the job alternates between failure and
-// success, because such a record is written only once a minute. It fails with store.ErrNotFound for an unknown token, or with
-// ErrMethodNotAllowed.
+// Ping applies a valid request, and waits until its effect is stored. It does not wait while the
+// job alternates between failure and success, because such a record is written only once a minute.
+// It fails with store.ErrNotFound for an unknown token, or with ErrMethodNotAllowed.
 func (c *Checks) Ping(ctx context.Context, req *musterv1.PingCheckRequest) (err error) {
 	ping := pingOf(req, c.deps.Clock.Read().Steady())
 	c.Do(func(table *verdict.Table, now time.Time) {
@@ -107,7 +110,8 @@ func (c *Checks) Ping(ctx context.Context, req *musterv1.PingCheckRequest) (err 
 	if err != nil {
 		return err
 	}
-	// Wait until the changed records of all push checks are stored. Pings that arrive together then share one commit.
+	// Wait until the changed records of all push checks are stored. Pings that arrive together then
+	// share one commit.
 	err = c.backlog.FlushSome(ctx, func(id verdict.TargetID) bool { return check.HandlerOf(id.URL) == check.HandlerPush })
 	// If the store is full, still report success to the job. The ping has already been applied in
 	// memory, and the verdict is computed from there.
@@ -118,8 +122,8 @@ func (c *Checks) Ping(ctx context.Context, req *musterv1.PingCheckRequest) (err 
 }
 
 func (c *Checks) observePingLocked(id verdict.TargetID, ping push.Ping, now time.Time) {
-	// A failure may begin an alert if it follows a quiet time, or the end of an alert. It must then survive a takeover, so its write does
-	// not wait for the end of a pause.
+	// A failure may begin an alert if it follows a quiet time, or the end of an alert. It must then
+	// survive a takeover, so its write does not wait for the end of a pause.
 	if ping.Failed {
 		isRecent := func(failure check.RunFailure) bool { return now.Sub(c.wallLocked(failure.Time)) < flapPause }
 		followsQuietTime := !slices.ContainsFunc(c.table.Record(id).LastPing.Failures, isRecent)

@@ -32,7 +32,8 @@ const (
 
 var jobID = verdict.TargetID{Check: shop, URL: "push://job"}
 
-// jobFixture has one push check, and runs the rules for alerts each second. A bubble begins at midnight in UTC.
+// jobFixture has one push check, and runs the rules for alerts each second. A bubble begins at
+// midnight in UTC.
 type jobFixture struct {
 	*fixture
 	evaluation rules.Evaluation
@@ -460,7 +461,8 @@ func TestRollingRestartIsOneExcuse(t *testing.T) {
 	})
 }
 
-// The model: a job runs on time until it dies, and a ping is lost if and only if no coordinator runs.
+// The model: a job runs on time until it dies, and a ping is lost if and only if no coordinator
+// runs.
 func TestHealthyJobIsNeverDownAndADeadOneIsInTheEnd(t *testing.T) {
 	jobs := uint64(20)
 	if testing.Short() {
@@ -530,7 +532,8 @@ func TestLogPingEndsNoRun(t *testing.T) {
 	})
 }
 
-// The alert about this failure may have to wait for a chat, and only the start of an alert would write the record.
+// The alert about this failure may have to wait for a chat, and only the start of an alert would
+// write the record.
 func TestFailureAfterTheEndOfAnAlertIsStoredAtOnce(t *testing.T) {
 	testJob(t, pushing(time.Hour, time.Minute, ""), func(t *testing.T, f *jobFixture) {
 		// The verdict changes so often that the record is written only once a minute.

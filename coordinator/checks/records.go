@@ -19,28 +19,33 @@ import (
 )
 
 const (
-	// flapPause is the shortest time between two writes of a target that has had busyTransitions transitions within busyTime.
+	// flapPause is the shortest time between two writes of a target that has had busyTransitions
+	// transitions within busyTime.
 	flapPause                 = time.Minute
 	busyTransitions, busyTime = 6, 6 * time.Minute
-	// maxRecordBytes limits the size of a target's stored record; see the function fit. The outages and the months are not
-	// included in this limit, and add at most 22 KiB.
+	// maxRecordBytes limits the size of a target's stored record; see the function fit. The outages
+	// and the months are not included in this limit, and add at most 22 KiB.
 	maxRecordBytes = 8 << 10
-	// minGap is the shortest time without a leader that is recorded as a gap in the monitoring. A shorter time changes no
-	// verdict, because the agents keep probing.
+	// minGap is the shortest time without a leader that is recorded as a gap in the monitoring. A
+	// shorter time changes no verdict, because the agents keep probing.
 	minGap = verdict.Grace
-	// minPingGap is how long the leader must have been frozen or suspended before it assumes that pings of push checks may have been lost. The
-	// ping client runitor waits that long for a response.
+	// minPingGap is how long the leader must have been frozen or suspended before it assumes that
+	// pings of push checks may have been lost. The ping client runitor waits that long for a
+	// response.
 	minPingGap = 5 * time.Second
-	// maxGapLead is how far a stored gap may end in the future. The clocks of two leaders may differ a little without being corrected.
+	// maxGapLead is how far a stored gap may end in the future. The clocks of two leaders may
+	// differ a little without being corrected.
 	maxGapLead = 2 * time.Second
 	// maxGaps limits the stored gaps; see joinGaps.
 	maxGaps = 1000
 )
 
-// gapsKey is the key of the record that lists the gaps, as JSON. A gap is an interval in which no coordinator ran.
+// gapsKey is the key of the record that lists the gaps, as JSON. A gap is an interval in which no
+// coordinator ran.
 var gapsKey = store.Key{Family: store.Config, Name: "checkgaps"}
 
-// gapsID is the ID with which Checks.backlog is told to write the record at gapsKey. It is the zero TargetID, which no real target has.
+// gapsID is the ID with which Checks.backlog is told to write the record at gapsKey. It is the zero
+// TargetID, which no real target has.
 var gapsID verdict.TargetID
 
 func recordKey(id verdict.TargetID) store.Key {
@@ -52,7 +57,8 @@ func recordKey(id verdict.TargetID) store.Key {
 	return store.Key{Family: store.CheckStates, Namespace: id.Check.Namespace, Name: fmt.Sprintf("%s.%x", id.Check.Name, sum[:8])}
 }
 
-// CheckOf returns the name of the check to which a key of store.Checks or store.CheckStates belongs.
+// CheckOf returns the name of the check to which a key of store.Checks or store.CheckStates
+// belongs.
 func CheckOf(key store.Key) spec.ObjectName {
 	if key.Family == store.CheckStates {
 		key.Name = key.Name[:max(0, strings.LastIndex(key.Name, "."))]
@@ -103,11 +109,13 @@ func (c *Checks) recordLocked(id verdict.TargetID) (write *store.Write, rest tim
 	return &store.Write{Key: recordKey(id), Value: fit(record)}, rest
 }
 
-// changesOften reports whether the writes of a record must be limited, so that one target can't flood the store.
+// changesOften reports whether the writes of a record must be limited, so that one target can't
+// flood the store.
 func changesOften(record *check.TargetRecord, now time.Time) bool {
 	count := 0
 	for i := len(record.Transitions) - 1; i > 0 && now.Sub(record.Transitions[i].Time) < busyTime; i-- {
-		// Only the current URL counts. The start and the end of a pause don't, because the target does not cause them.
+		// Only the current URL counts. The start and the end of a pause don't, because the target
+		// does not cause them.
 		if record.Transitions[i].URLChanged {
 			break
 		}
@@ -118,8 +126,9 @@ func changesOften(record *check.TargetRecord, now time.Time) bool {
 	return count >= busyTransitions
 }
 
-// fit shrinks a record until it has at most maxRecordBytes. It first drops the traced network paths from the transitions, oldest first. If
-// that is not enough, it drops their votes and the messages that name previous URLs.
+// fit shrinks a record until it has at most maxRecordBytes. It first drops the traced network paths
+// from the transitions, oldest first. If that is not enough, it drops their votes and the messages
+// that name previous URLs.
 func fit(record *check.TargetRecord) *check.TargetRecord {
 	fits := func() bool {
 		limited := *record
@@ -163,7 +172,8 @@ func (c *Checks) loadGaps(now time.Time) {
 			c.deps.Log.Warn("cannot read the downtimes of the coordinator: uptime counts them as measured", "err", err)
 		}
 	}
-	// Before a restore, a clock may have been ahead. A gap that ends in the future would hide the outages that follow.
+	// Before a restore, a clock may have been ahead. A gap that ends in the future would hide the
+	// outages that follow.
 	stored := len(c.gaps)
 	c.gaps = slices.DeleteFunc(c.gaps, func(gap uptime.Gap) bool { return gap.To.Sub(now) > maxGapLead })
 	if len(c.gaps) < stored {
@@ -173,13 +183,15 @@ func (c *Checks) loadGaps(now time.Time) {
 	c.table.SetGaps(c.gaps)
 }
 
-// noteGapLocked records a gap if the coordinator has not run for minGap, because it was stopped, frozen or suspended. now is in steady
-// time, which counts all of these, and no step of the wall clock.
+// noteGapLocked records a gap if the coordinator has not run for minGap, because it was stopped,
+// frozen or suspended. now is in steady time, which counts all of these, and no step of the wall
+// clock.
 func (c *Checks) noteGapLocked(now time.Time) {
 	gap := uptime.Gap{From: c.lastRun, To: now, Unreported: true}
 	c.lastRun = gap.To
-	// A ping may be lost in any change of the leader, however short. So a new leader always notes a gap for pings. It does so in its first
-	// call, which is the only call in which c.synced is empty.
+	// A ping may be lost in any change of the leader, however short. So a new leader always notes a
+	// gap for pings. It does so in its first call, which is the only call in which c.synced is
+	// empty.
 	if gap.To.Sub(gap.From) >= minPingGap || len(c.synced) == 0 {
 		c.table.NotePingGap(push.Gap{From: c.wallLocked(gap.From), To: c.wallLocked(gap.To)})
 	}
@@ -190,8 +202,8 @@ func (c *Checks) noteGapLocked(now time.Time) {
 	for _, old := range c.gaps {
 		switch {
 		case old.To.After(gap.From):
-			// The new gap overlaps a stored one, so merge them. This happens if the previous leader stored its gap, but stopped
-			// before it stored the time at which it was last active.
+			// The new gap overlaps a stored one, so merge them. This happens if the previous leader
+			// stored its gap, but stopped before it stored the time at which it was last active.
 			gap.From = spec.Earlier(old.From, gap.From)
 		case old.To.After(now.AddDate(0, -check.KeptMonths-2, 0)):
 			// Reports need a gap for much longer than an alert about it is useful.
@@ -207,8 +219,9 @@ func (c *Checks) noteGapLocked(now time.Time) {
 	c.table.SetGaps(c.gaps)
 }
 
-// joinGaps shortens a full list by one gap. It moves the oldest gap that has a successor in its month up to that successor. So each month
-// keeps its unmeasured time, while dropping a gap would turn that time into uptime.
+// joinGaps shortens a full list by one gap. It moves the oldest gap that has a successor in its
+// month up to that successor. So each month keeps its unmeasured time, while dropping a gap would
+// turn that time into uptime.
 func joinGaps(gaps []uptime.Gap) []uptime.Gap {
 	for i := 1; i < len(gaps); i++ {
 		if earlier := gaps[i-1]; check.MonthOf(earlier.From) == check.MonthOf(gaps[i].From) {
@@ -219,8 +232,9 @@ func joinGaps(gaps []uptime.Gap) []uptime.Gap {
 	return gaps[1:]
 }
 
-// ReportGaps calls report for each gap that has not been reported yet. If report returns true, the gap is stored as reported, so later
-// leaders skip it too. The gaps are in steady time. report must be quick.
+// ReportGaps calls report for each gap that has not been reported yet. If report returns true, the
+// gap is stored as reported, so later leaders skip it too. The gaps are in steady time. report must
+// be quick.
 func (c *Checks) ReportGaps(report func(uptime.Gap) (done bool)) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

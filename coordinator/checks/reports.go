@@ -18,13 +18,16 @@ const pruneInterval = time.Minute
 // lackingKey is the key of report.Archive.Lacking, as JSON. Most clusters have no such record.
 var lackingKey = store.Key{Family: store.Config, Name: "checkreports"}
 
-// lackingID is the ID with which Checks.backlog is told to write the record at lackingKey. No real target has it.
+// lackingID is the ID with which Checks.backlog is told to write the record at lackingKey. No real
+// target has it.
 var lackingID = verdict.TargetID{URL: "reports"}
 
-// archiveID returns the ID with which Checks.backlog is told to write a check's entry in the archive. No real target has it.
+// archiveID returns the ID with which Checks.backlog is told to write a check's entry in the
+// archive. No real target has it.
 func archiveID(name spec.ObjectName) verdict.TargetID { return verdict.TargetID{Check: name} }
 
-// archiveKey returns the key of a check's entry in the archive. The entries share their family with the frames, which have no namespace.
+// archiveKey returns the key of a check's entry in the archive. The entries share their family with
+// the frames, which have no namespace.
 // An older coordinator ignores them there, while it would stop at a family that it does not know.
 func archiveKey(name spec.ObjectName) store.Key {
 	return store.Key{Family: store.CheckSeries, Namespace: name.Namespace, Name: name.Name}
@@ -71,9 +74,9 @@ func (c *Checks) describeLocked(name spec.ObjectName, now time.Time) {
 	}
 }
 
-// archiveRemovedLocked implements backlog.Owner.Companion. The record of a target is about to be deleted or replaced. The totals of a
-// removed target, and the outages that the record has dropped, move to the archive in the same commit. So a new leader finds them in
-// exactly one place.
+// archiveRemovedLocked implements backlog.Owner.Companion. The record of a target is about to be
+// deleted or replaced. The totals of a removed target, and the outages that the record has dropped,
+// move to the archive in the same commit. So a new leader finds them in exactly one place.
 func (c *Checks) archiveRemovedLocked(id verdict.TargetID) (entry verdict.TargetID, moved bool) {
 	if !c.archive.Settle(report.TargetID(id)) {
 		return entry, false
@@ -84,8 +87,8 @@ func (c *Checks) archiveRemovedLocked(id verdict.TargetID) (entry verdict.Target
 	return archiveID(id.Check), true
 }
 
-// finishRemovalsLocked continues the work of a leader that has stopped after a user removed targets or deleted checks. The table must
-// have all checks, and no record may have been written yet.
+// finishRemovalsLocked continues the work of a leader that has stopped after a user removed targets
+// or deleted checks. The table must have all checks, and no record may have been written yet.
 func (c *Checks) finishRemovalsLocked(view *store.View, now time.Time) {
 	end := now
 	if !c.deps.LastRun.IsZero() {
@@ -121,8 +124,8 @@ func (c *Checks) pruneArchiveLocked() {
 	}
 }
 
-// ReportedChecks returns the sorted names of all checks that may have a report, also of deleted ones. lacking has the months from which
-// deleted checks were dropped.
+// ReportedChecks returns the sorted names of all checks that may have a report, also of deleted
+// ones. lacking has the months from which deleted checks were dropped.
 func (c *Checks) ReportedChecks() (names []spec.ObjectName, lacking []check.Month) {
 	c.Do(func(table *verdict.Table, _ time.Time) {
 		names = append(table.CheckNames(), c.archive.Names()...)
@@ -132,7 +135,8 @@ func (c *Checks) ReportedChecks() (names []spec.ObjectName, lacking []check.Mont
 	return slices.Compact(names), lacking
 }
 
-// Report returns a check's totals in a month. It reports false if the check has no time in that month, or if its last labels don't match.
+// Report returns a check's totals in a month. It reports false if the check has no time in that
+// month, or if its last labels don't match.
 func (c *Checks) Report(name spec.ObjectName, month check.Month, matches func(labels map[string]string) bool) (row report.Row, found bool) {
 	c.Do(func(table *verdict.Table, now time.Time) {
 		labels := c.archive.Labels(name)

@@ -20,7 +20,8 @@ type reportedCheck struct {
 	choices []float64
 	// live is nil while the check is deleted.
 	live *check.Check
-	// deleted is the time of the last deletion. It is zero if the archive has no deleted check of this name.
+	// deleted is the time of the last deletion. It is zero if the archive has no deleted check of
+	// this name.
 	deleted    time.Time
 	measured   map[check.Month]time.Duration
 	objectives map[check.Month]float64
@@ -46,7 +47,8 @@ func (m *reportedCheck) change(f *calendarFixture, random *rand.Rand) {
 	f.put(store.Key{Family: store.Checks, Namespace: "default", Name: m.name}, m.live)
 }
 
-// countMinute adds the minute that has just passed, and compares the reports and the store with the model.
+// countMinute adds the minute that has just passed, and compares the reports and the store with the
+// model.
 func (m *reportedCheck) countMinute(f *calendarFixture) {
 	running := check.MonthOf(time.Now())
 	if m.live != nil {

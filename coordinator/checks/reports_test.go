@@ -29,7 +29,8 @@ import (
 // The clock of a bubble begins in January 2000.
 const january, february, march check.Month = 360, 361, 362
 
-// calendarFixture is a leader that works only when the test tells it to, so that months pass quickly. One node probes all targets.
+// calendarFixture is a leader that works only when the test tells it to, so that months pass
+// quickly. One node probes all targets.
 type calendarFixture struct {
 	*fixture
 	machine *clocktest.Machine
@@ -53,7 +54,8 @@ func (f *calendarFixture) takeOver(downtime time.Duration) {
 	lastRun := time.Now()
 	f.sleep(downtime)
 	f.Checks = New(Deps{Store: f.faults, Cache: f.cache, LastRun: lastRun, Clock: f.termClock, Log: slog.New(slog.DiscardHandler)})
-	// The node comes before the checks. Otherwise each target would get a transition, and its record would be written.
+	// The node comes before the checks. Otherwise each target would get a transition, and its
+	// record would be written.
 	now := f.termClock.Read().Wall
 	handlers := []spec.CheckHandler{check.HandlerHTTP}
 	f.table.SetNode(voters.Node{Name: "n1", Handlers: handlers, Version: check.Version, Ready: true, Connected: now.Add(-time.Hour)}, now)
@@ -142,11 +144,13 @@ func (f *calendarFixture) wantTimes(name string, month check.Month, measured, do
 // The states of a second in a timeline.
 const absent, isUp, isDown, isPaused, isUnknown = 0, 'u', 'd', 'p', '?'
 
-// timeline has the state of one target for each second since the start of January, as ListCheckTargets has shown it.
+// timeline has the state of one target for each second since the start of January, as
+// ListCheckTargets has shown it.
 type timeline struct {
 	seconds []byte
 	state   byte
-	// ends has the seconds at which an outage would end, because the target was Up or got another URL.
+	// ends has the seconds at which an outage would end, because the target was Up or got another
+	// URL.
 	ends map[int]bool
 }
 
@@ -202,7 +206,8 @@ func TestReportEqualsTheHistoryOfVerdictsToTheSecond(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := startAt(t, february.Start().Add(-2*spec.Day))
 		random := rand.New(rand.NewPCG(68, 1))
-		// shop has one target, which changes its URL and is deleted twice. mail has two, and is deleted for good in February.
+		// shop has one target, which changes its URL and is deleted twice. mail has two, and is
+		// deleted for good in February.
 		urls := []string{"http://shop/0", "http://mail/a", "http://mail/b"}
 		owners := []string{"shop", "mail", "mail"}
 		lines := make([]*timeline, len(urls))
@@ -229,7 +234,8 @@ func TestReportEqualsTheHistoryOfVerdictsToTheSecond(t *testing.T) {
 				}
 			}
 		}
-		// An edit is lost from the leader's memory in half of the cases, because the leader dies before its next write.
+		// An edit is lost from the leader's memory in half of the cases, because the leader dies
+		// before its next write.
 		edit := func(name string, newURLs ...string) {
 			f.set(name, 99.9, newURLs...)
 			f.Do(func(*verdict.Table, time.Time) {})
@@ -398,7 +404,8 @@ func TestMonthKeepsItsLongestOutagesWhateverFollows(t *testing.T) {
 		f := startAt(t, february.Start().Add(-spec.Day))
 		f.set("shop", 0, shopURL)
 		f.pass(time.Minute)
-		// Each outage is a second shorter than the one before, so the longest leave the target's record first.
+		// Each outage is a second shorter than the one before, so the longest leave the target's
+		// record first.
 		length := 6 * time.Minute
 		outages := func(count int) {
 			for i := range count {

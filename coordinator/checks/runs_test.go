@@ -38,7 +38,8 @@ type runFixture struct {
 	settings    func(*check.Check)
 	stopAlerter func()
 
-	// fixture.mu guards these fields. hook has texts such as "CheckDown 1" and "CheckDown ended 3", with the count of failed runs.
+	// fixture.mu guards these fields. hook has texts such as "CheckDown 1" and "CheckDown ended 3",
+	// with the count of failed runs.
 	hook, chat []string
 	// away makes both receivers fail.
 	away bool
@@ -113,7 +114,8 @@ func (f *runFixture) crash() {
 	f.startAlerter()
 }
 
-// after lets time pass. It then compares the verdict, and the webhook's notifications since the last call.
+// after lets time pass. It then compares the verdict, and the webhook's notifications since the
+// last call.
 func (f *runFixture) after(d time.Duration, state string, hook ...string) *check.TargetStatus {
 	f.t.Helper()
 	f.sleep(d)
@@ -152,7 +154,8 @@ func (f *runFixture) pause(d time.Duration) {
 	}))
 }
 
-// downtime returns the time for which the job was Down. Its uptime, its outages and its transitions must agree about it.
+// downtime returns the time for which the job was Down. Its uptime, its outages and its transitions
+// must agree about it.
 func (f *runFixture) downtime() time.Duration {
 	f.t.Helper()
 	var record *check.TargetRecord
@@ -175,7 +178,8 @@ func (f *runFixture) downtime() time.Duration {
 var daily = pushing(spec.Day, time.Minute, "")
 
 func TestFailedRunIsNamedEvenIfASuccessFollows(t *testing.T) {
-	// The rules run at whole seconds. A success at that instant could be delivered right before the crash, and then rightly be repeated.
+	// The rules run at whole seconds. A success at that instant could be delivered right before the
+	// crash, and then rightly be repeated.
 	for _, delay := range []time.Duration{0, 2100 * time.Millisecond, 22100 * time.Millisecond} {
 		for _, crashes := range []bool{false, true} {
 			testRuns(t, daily, func(_ *testing.T, f *runFixture) {
@@ -257,7 +261,8 @@ func TestJobWithAWaitOrWithoutAlertsGetsNoMessageAboutAShortFailure(t *testing.T
 	}
 }
 
-// The model: whenever a job fails and the leader crashes, the ends of the alerts count each failure, and the chat gets each alert.
+// The model: whenever a job fails and the leader crashes, the ends of the alerts count each
+// failure, and the chat gets each alert.
 func TestAReceiverThatWasAwayLearnsOfEachFailedRun(t *testing.T) {
 	testRuns(t, daily, func(t *testing.T, f *runFixture) {
 		f.locked(func() { f.away = true })
@@ -437,7 +442,8 @@ func TestRunIDHasABoundAndNeverShowsTheToken(t *testing.T) {
 func TestRunThatAPauseExcusesRaisesNoAlert(t *testing.T) {
 	for name, c := range map[string]struct {
 		settings func(*check.Check)
-		// before is the time from the last ping to the pause, and next is the time from its end to the next ping.
+		// before is the time from the last ping to the pause, and next is the time from its end to
+		// the next ping.
 		before, length, next time.Duration
 	}{
 		"period":                {pushing(100*time.Second, 10*time.Second, ""), 50 * time.Second, 5 * time.Minute, 96 * time.Second},
@@ -555,13 +561,13 @@ func TestCorrectedSettingsEndTheStateLate(t *testing.T) {
 	}
 }
 
-// The model: a job pings a coordinator that is cut off, which passes the pings on later. The downtime must be what the leader would have
-// measured if it had got each ping at once.
+// The model: a job pings a coordinator that is cut off, which passes the pings on later. The
+// downtime must be what the leader would have measured if it had got each ping at once.
 func TestQueuedPingsTakeBackTheOutageThatTheyRefute(t *testing.T) {
 	const period, grace = 20 * time.Second, 10 * time.Second
 	for name, c := range map[string]struct {
-		// pings has a character for each period: a success in the queue (q), a success at the leader (L), a success that the queue has
-		// dropped (d), or none.
+		// pings has a character for each period: a success in the queue (q), a success at the
+		// leader (L), a success that the queue has dropped (d), or none.
 		pings string
 		down  time.Duration
 		state string

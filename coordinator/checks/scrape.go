@@ -9,8 +9,9 @@ import (
 	"strings"
 )
 
-// ServeHTTP serves /metrics/checks in Prometheus' text format. It sends the text only when it is complete, so a client that does not
-// read delays no other client. Until the client has read the text, it stays in memory in compressed form.
+// ServeHTTP serves /metrics/checks in Prometheus' text format. It sends the text only when it is
+// complete, so a client that does not read delays no other client. Until the client has read the
+// text, it stays in memory in compressed form.
 func (c *Checks) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	compressed, ok := c.compressedMetrics(r.Context())
 	if !ok {
@@ -26,8 +27,9 @@ func (c *Checks) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	_, _ = io.Copy(w, body) // fails only if the client has disconnected
 }
 
-// compressedMetrics returns the text of /metrics/checks in the format gzip. Callers take turns, because each needs a copy of the
-// status of all targets. It returns false if ctx ends before this caller's turn.
+// compressedMetrics returns the text of /metrics/checks in the format gzip. Callers take turns,
+// because each needs a copy of the status of all targets. It returns false if ctx ends before this
+// caller's turn.
 func (c *Checks) compressedMetrics(ctx context.Context) (*bytes.Buffer, bool) {
 	select {
 	case c.scraping <- struct{}{}:

@@ -142,7 +142,8 @@ func TestTrialWaitsForPathsAndSaysWhyOneIsMissing(t *testing.T) {
 	}
 }
 
-// interruptTrials starts calls of 20 attempts and ends each after a millisecond, until one is refused. It returns the number of attempts.
+// interruptTrials starts calls of 20 attempts and ends each after a millisecond, until one is
+// refused. It returns the number of attempts.
 func (f *fixture) interruptTrials(options TryOptions) (attempts int) {
 	for range 2 * maxTrialAttempts / MaxTrialTargets {
 		ctx, cancel := context.WithTimeout(f.t.Context(), time.Millisecond)

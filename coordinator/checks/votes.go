@@ -21,8 +21,8 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// maxSecretBytes limits the total size of the Secret values that a node gets with one check. A value that does not
-// fit is not sent, as if it did not exist.
+// maxSecretBytes limits the total size of the Secret values that a node gets with one check. A
+// value that does not fit is not sent, as if it did not exist.
 const maxSecretBytes = 1 << 20
 
 var (
@@ -30,9 +30,10 @@ var (
 	errReplaced = status.Error(codes.Aborted, "a newer stream of this node has opened")
 )
 
-// stream is the state of one agent's Vote call. The fields checks, triggers and trials have the work that is not sent yet, and
-// Checks.mu guards them. The field checks has only the names of the changed checks. Their content is read when it is sent, so
-// a slow agent gets only the latest state.
+// stream is the state of one agent's Vote call. The fields checks, triggers and trials have the
+// work that is not sent yet, and Checks.mu guards them. The field checks has only the names of the
+// changed checks. Their content is read when it is sent, so a slow agent gets only the latest
+// state.
 type stream struct {
 	node   string
 	opened time.Time // in steady time
@@ -98,14 +99,17 @@ func (c *Checks) removeStream(stream *stream) {
 	}
 }
 
-// keepSending first sends all checks of the node. After that it sends changed checks, requests to probe a target now (triggers), and
-// requests for single runs (trials). It returns as soon as the stream ends.
+// keepSending first sends all checks of the node. After that it sends changed checks, requests to
+// probe a target now (triggers), and requests for single runs (trials). It returns as soon as the
+// stream ends.
 func (c *Checks) keepSending(call agentv1.VoterService_VoteServer, stream *stream) {
-	// Many nodes may connect together. Wait until Run has seen them all. Otherwise the first nodes would be assigned all targets.
+	// Many nodes may connect together. Wait until Run has seen them all. Otherwise the first nodes
+	// would be assigned all targets.
 	wake.Sleep(stream.ctx, 2*syncPause)
 	sent := make(chan struct{}, 1)
 	for full := true; stream.ctx.Err() == nil; full = false {
-		// Send in another goroutine. If the agent does not read, Send blocks until the handler returns.
+		// Send in another goroutine. If the agent does not read, Send blocks until the handler
+		// returns.
 		go func() {
 			if err := c.send(call, stream, full); err != nil {
 				stream.cancel(err)
@@ -172,15 +176,16 @@ func (s *stream) takeRequests() (requests []*agentv1.VoteResponse) {
 	return requests
 }
 
-// assignment builds the message that gives a node a check and the targets to probe. From each Secret, it includes
-// only the values that the check refers to.
+// assignment builds the message that gives a node a check and the targets to probe. From each
+// Secret, it includes only the values that the check refers to.
 func (c *Checks) assignment(check *check.Check, targets []verdict.AssignedTarget) *agentv1.CheckAssignment {
 	assignment := &agentv1.CheckAssignment{Uid: check.UID, Probe: wire.CheckProbeToProto(&check.Spec.Probe), Secrets: map[string][]byte{}}
 	for _, target := range targets {
 		assignment.Targets = append(assignment.Targets, &agentv1.AssignedTarget{Handle: target.Handle, Url: target.URL, Urgent: target.Urgent})
 	}
-	// Read the Secrets from the same view of the store as the table's checks. A newer Secret value may be meant for a newer version of the
-	// check, and must not be sent to the old version's nodes or targets.
+	// Read the Secrets from the same view of the store as the table's checks. A newer Secret value
+	// may be meant for a newer version of the check, and must not be sent to the old version's
+	// nodes or targets.
 	view := c.synced[store.Secrets]
 	size := 0
 	for _, ref := range check.Spec.Probe.SecretKeys() {
@@ -207,13 +212,14 @@ func (c *Checks) receive(call agentv1.VoterService_VoteServer, stream *stream, r
 		received := c.deps.Clock.Read()
 		reports, trials, err := wire.VoteRequestFromProto(message, received.Wall)
 		if err != nil {
-			// Keep the stream. The node's other votes depend on it, and the next stream would begin with the same report.
+			// Keep the stream. The node's other votes depend on it, and the next stream would begin
+			// with the same report.
 			c.invalid.Write(func(leftOut int) {
 				c.deps.Log.Warn("an invalid report is dropped", "node", stream.node, "left_out", leftOut, "err", err)
 			})
 		}
-		// Messages of outposts are rate-limited. Sleep only if this message has come before restUntil. Sleeping
-		// after every message would wake this goroutine twice as often.
+		// Messages of outposts are rate-limited. Sleep only if this message has come before
+		// restUntil. Sleeping after every message would wake this goroutine twice as often.
 		if rest := time.Until(restUntil); rest > 0 {
 			wake.Sleep(stream.ctx, rest)
 		}

@@ -123,7 +123,8 @@ func TestLeaderOfAnOlderBuildLeavesTheStoredOffset(t *testing.T) {
 	})
 }
 
-// restart returns the Memory of a process that starts on the second machine, an hour after one has stopped on the first.
+// restart returns the Memory of a process that starts on the second machine, an hour after one has
+// stopped on the first.
 func restart(t *testing.T, first *clocktest.Machine, second func() *clocktest.Machine, bootID string) (*clock.Memory, *clocktest.Machine) {
 	before := clock.NewMemory(first.Source())
 	time.Sleep(time.Hour)

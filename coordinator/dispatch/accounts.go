@@ -13,24 +13,27 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// An outpost is an agent that only probes the targets of checks. These limits apply to one outpost at one
-// coordinator. All connections of the outpost share them.
+// An outpost is an agent that only probes the targets of checks. These limits apply to one outpost
+// at one coordinator. All connections of the outpost share them.
 const (
-	// maxOutpostConns limits the open connections. An outpost may search for the leader under two addresses of this coordinator,
-	// and renew its certificate at the same time. A connection above the limit closes the oldest one.
+	// maxOutpostConns limits the open connections. An outpost may search for the leader under two
+	// addresses of this coordinator, and renew its certificate at the same time. A connection above
+	// the limit closes the oldest one.
 	maxOutpostConns = 4
-	// outpostRate limits an outpost's traffic, in bytes per second for both directions together. It is enough for about 10,000 reports.
+	// outpostRate limits an outpost's traffic, in bytes per second for both directions together. It
+	// is enough for about 10,000 reports.
 	outpostRate = 2 << 20
-	// callCost is the number of bytes that each gRPC call takes from the rate limit. ioCost is the number of extra bytes that each read or
-	// write takes. Without these costs, an outpost could send any number of empty calls or messages.
+	// callCost is the number of bytes that each gRPC call takes from the rate limit. ioCost is the
+	// number of extra bytes that each read or write takes. Without these costs, an outpost could
+	// send any number of empty calls or messages.
 	callCost, ioCost = outpostRate / 16, 512
 )
 
 // sweepPause is the time between two searches for connections with a revoked certificate.
 const sweepPause = 3 * time.Second
 
-// account contains the open connections of one identity, oldest first. budget is their common rate limit, in bytes. It is applied
-// only to outposts.
+// account contains the open connections of one identity, oldest first. budget is their common rate
+// limit, in bytes. It is applied only to outposts.
 type account struct {
 	conns  []*peerConn
 	budget *rate.Limiter
@@ -55,8 +58,8 @@ func (h *Handshakes) track(conn *peerConn) {
 	}
 }
 
-// ChargeCall takes the cost of one call from the rate limit of a connected outpost. It does not block. If the limit is exceeded,
-// the next read from the outpost waits.
+// ChargeCall takes the cost of one call from the rate limit of a connected outpost. It does not
+// block. If the limit is exceeded, the next read from the outpost waits.
 func (h *Handshakes) ChargeCall(outpost identity.Principal) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -65,8 +68,8 @@ func (h *Handshakes) ChargeCall(outpost identity.Principal) {
 	}
 }
 
-// Sweep closes the connections whose certificate has been revoked or whose API tokens have all ended, and forgets unused accounts,
-// until ctx ends.
+// Sweep closes the connections whose certificate has been revoked or whose API tokens have all
+// ended, and forgets unused accounts, until ctx ends.
 func (h *Handshakes) Sweep(ctx context.Context) {
 	for {
 		if !wake.Sleep(ctx, sweepPause) {
@@ -75,7 +78,8 @@ func (h *Handshakes) Sweep(ctx context.Context) {
 		h.trusted.sweep(h.checkRevoked)
 		for _, conn := range h.openConns() {
 			if h.checkRevoked(conn.principal) != nil {
-				// Wait a second, so that the connection's streams can first end with an error that explains the reason.
+				// Wait a second, so that the connection's streams can first end with an error that
+				// explains the reason.
 				time.AfterFunc(time.Second, conn.abort)
 			}
 		}
@@ -110,8 +114,8 @@ type peerConn struct {
 func (c *peerConn) Read(p []byte) (int, error)  { return c.pay(c.Conn.Read(p)) }
 func (c *peerConn) Write(p []byte) (int, error) { return c.pay(c.Conn.Write(p)) }
 
-// pay applies the rate limit to a read or write that has transferred n bytes and returned err. It waits until the limit allows
-// these bytes, and then returns the result of the read or write.
+// pay applies the rate limit to a read or write that has transferred n bytes and returned err. It
+// waits until the limit allows these bytes, and then returns the result of the read or write.
 func (c *peerConn) pay(n int, err error) (int, error) {
 	if c.budget == nil {
 		return n, err
@@ -130,7 +134,8 @@ func (c *peerConn) Close() error {
 
 func (c *peerConn) closed() bool { return c.ctx.Err() != nil }
 
-// Diverted returns the credentials for a gRPC server that accepts connections from Unauthenticated, Revoked or Outposts.
+// Diverted returns the credentials for a gRPC server that accepts connections from Unauthenticated,
+// Revoked or Outposts.
 func (h *Handshakes) Diverted() credentials.TransportCredentials {
 	return diverted{h.TransportCredentials}
 }

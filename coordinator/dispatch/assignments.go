@@ -15,7 +15,8 @@ import (
 	"github.com/musterhq/muster/internal/model/wire"
 )
 
-// sendPods sends an agent its assignments, the restart limiter's decisions for those pods, and the images to pull in advance.
+// sendPods sends an agent its assignments, the restart limiter's decisions for those pods, and the
+// images to pull in advance.
 func (d *Dispatch) sendPods(stream connectStream, s *session, full bool) error {
 	v := d.deps.Cache.View()
 	if full {
@@ -36,10 +37,12 @@ func (d *Dispatch) sendPods(stream connectStream, s *session, full bool) error {
 	return d.sendStandbyImages(stream, s)
 }
 
-// sendAssignments sends the changes to the node's pods, or all pods if full is true. It returns the node's pods, sorted by UID.
+// sendAssignments sends the changes to the node's pods, or all pods if full is true. It returns the
+// node's pods, sorted by UID.
 func (d *Dispatch) sendAssignments(stream connectStream, s *session, v *store.View, full bool) ([]fleet.Pod, error) {
-	// After a restore from a snapshot, some pods are left out of the assignments for a while, and the agent is told to keep their data. Read
-	// the state of this recovery before the pods, because the recovery may end between the two reads. In the other order, the message could
+	// After a restore from a snapshot, some pods are left out of the assignments for a while, and
+	// the agent is told to keep their data. Read the state of this recovery before the pods,
+	// because the recovery may end between the two reads. In the other order, the message could
 	// leave a pod out and also allow the agent to delete that pod's data.
 	var spare, retain bool
 	if d.deps.Restored != nil {
@@ -91,8 +94,9 @@ func (d *Dispatch) sendAssignments(stream connectStream, s *session, v *store.Vi
 			a.Pod = wire.PodToProto(p.Pod)
 			a.Pod.Meta.Revision = p.PodRevision
 		}
-		// A pod with restartPolicy Never must not run twice, so tell the agent if it may have started before. The stored status may
-		// not show the start if the agent has lost its data directory, or if the binding was restored from a snapshot.
+		// A pod with restartPolicy Never must not run twice, so tell the agent if it may have
+		// started before. The stored status may not show the start if the agent has lost its data
+		// directory, or if the binding was restored from a snapshot.
 		a.MayHaveStarted = p.RunsOnce() && (p.Started() || p.BoundToOther(s.incarnation.DataDirID) || p.Epoch <= d.cfg.Generation)
 		_, a.LimitRestarts = d.deps.Restarts.Permit(v, p)
 		set = append(set, a)
@@ -132,9 +136,10 @@ func (d *Dispatch) sendAssignments(stream connectStream, s *session, v *store.Vi
 	return pods, nil
 }
 
-// addDigests adds the digests of a pod's stored status and probe verdicts to its assignment. A reconnecting agent compares them
-// with its own state. An earlier session of the node can't change the stored status afterwards. Its writes require the node's old
-// lease record, which the new session has replaced.
+// addDigests adds the digests of a pod's stored status and probe verdicts to its assignment. A
+// reconnecting agent compares them with its own state. An earlier session of the node can't change
+// the stored status afterwards. Its writes require the node's old lease record, which the new
+// session has replaced.
 func (d *Dispatch) addDigests(a *agentv1.Assignment, s *session, p *fleet.Pod) {
 	if status := p.Current(); status != nil {
 		a.StatusDigest = wire.StatusDigest(status)
@@ -170,8 +175,9 @@ func assignment(p *fleet.Pod, handle uint32) *agentv1.Assignment {
 	return a
 }
 
-// assigned returns the pods that the session's node should run, according to v. It considers only the pods in the index d.byNode
-// and the pods already sent to the agent. The index may be older than v, so the caller must call waitIndexed before a full sync.
+// assigned returns the pods that the session's node should run, according to v. It considers only
+// the pods in the index d.byNode and the pods already sent to the agent. The index may be older
+// than v, so the caller must call waitIndexed before a full sync.
 func (d *Dispatch) assigned(s *session, v *store.View) []fleet.Pod {
 	names := map[spec.ObjectName]bool{}
 	for _, was := range s.sent {
@@ -185,8 +191,8 @@ func (d *Dispatch) assigned(s *session, v *store.View) []fleet.Pod {
 		if p, ok := fleet.LookupPod(v, n); ok && p.Node() == s.node && d.shouldRun(v, &p) {
 			withheld := p.Withheld(s.incarnation.DataDirID) && !p.Deleting()
 			if withheld || p.MayStillWrite(s.incarnation.DataDirID) {
-				// The pod was bound to a previous agent of the node, and may still run there. Skip it, so that the current agent
-				// neither starts it nor reports it as finished.
+				// The pod was bound to a previous agent of the node, and may still run there. Skip
+				// it, so that the current agent neither starts it nor reports it as finished.
 				continue
 			}
 			p.InheritPullSecrets(v)

@@ -54,8 +54,9 @@ func podWithProbes(i, j int) *spec.Pod {
 	}
 }
 
-// BenchmarkTakeResults measures the cost of decoding and recording one probe result. It simulates 5,000 nodes with 90 probes
-// each, which report in random order. With a probe period of 10 s, a node sends a batch of nine results per second.
+// BenchmarkTakeResults measures the cost of decoding and recording one probe result. It simulates
+// 5,000 nodes with 90 probes each, which report in random order. With a probe period of 10 s, a
+// node sends a batch of nine results per second.
 func BenchmarkTakeResults(b *testing.B) {
 	const nodes, pods = 5000, 30
 	d := New(Config{}, Deps{Probes: probes.New()})

@@ -11,7 +11,8 @@ import (
 	"github.com/musterhq/muster/internal/model/wire"
 )
 
-// sendConfigs sends the ConfigMaps and Secrets that the node's pods use. If full is false, it sends only the changes.
+// sendConfigs sends the ConfigMaps and Secrets that the node's pods use. If full is false, it sends
+// only the changes.
 func (d *Dispatch) sendConfigs(stream connectStream, s *session, v *store.View, pods []fleet.Pod, full bool) error {
 	used := map[spec.ConfigKey]bool{}
 	for i := range pods {
@@ -54,8 +55,8 @@ func (d *Dispatch) sendConfigs(stream connectStream, s *session, v *store.View, 
 	})
 }
 
-// lastOnly returns the digest to put into one message of an update. A large update is split into several messages, and only the
-// last one carries the digest.
+// lastOnly returns the digest to put into one message of an update. A large update is split into
+// several messages, and only the last one carries the digest.
 func lastOnly(digest uint64, more bool) uint64 {
 	if more {
 		return 0
@@ -63,7 +64,8 @@ func lastOnly(digest uint64, more bool) uint64 {
 	return digest
 }
 
-// lookupConfig returns the values and the revision of a ConfigMap or Secret. An unreadable object counts as missing.
+// lookupConfig returns the values and the revision of a ConfigMap or Secret. An unreadable object
+// counts as missing.
 func lookupConfig(v *store.View, k spec.ConfigKey) (values func() map[string][]byte, revision int64, ok bool) {
 	switch k.Kind {
 	case spec.KindConfigMap:

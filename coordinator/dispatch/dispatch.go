@@ -1,26 +1,32 @@
-// Package dispatch implements AgentService, the coordinator's side of agent sessions. It sends each agent its pods and the
-// objects that these pods need. From the agents, it receives statuses, probe results, events and lease renewals. The decisions
-// are made elsewhere: package lease grants leases, and package leader chooses the node for each pod.
+// Package dispatch implements AgentService, the coordinator's side of agent sessions. It sends each
+// agent its pods and the objects that these pods need. From the agents, it receives statuses, probe
+// results, events and lease renewals. The decisions are made elsewhere: package lease grants
+// leases, and package leader chooses the node for each pod.
 //
-// session.go handles a session from the Hello message to its end. assignments.go sends pods, status.go stores their statuses, and
-// verdicts.go stores the verdicts of their probes. requests.go relays logs, exec and port-forward. oldbindings.go records that a
-// pod's earlier instance has stopped, which allows a waiting fenced pod to start. accounts.go limits the traffic of outposts, and
-// closes connections with a revoked certificate.
+// session.go handles a session from the Hello message to its end. assignments.go sends pods,
+// status.go stores their statuses, and verdicts.go stores the verdicts of their probes. requests.go
+// relays logs, exec and port-forward. oldbindings.go records that a pod's earlier instance has
+// stopped, which allows a waiting fenced pod to start. accounts.go limits the traffic of outposts,
+// and closes connections with a revoked certificate.
 //
-// renew.go handles lease renewals. In a large fleet, most of them come in batches from the followers.
+// renew.go handles lease renewals. In a large fleet, most of them come in batches from the
+// followers.
 //
-// [Dispatch.Ask] sends a request to an agent, for example for logs. The agent responds by calling Answer, or Interact if data
-// flows in both directions. Join and RotateCertificate give agents their certificates.
+// [Dispatch.Ask] sends a request to an agent, for example for logs. The agent responds by calling
+// Answer, or Interact if data flows in both directions. Join and RotateCertificate give agents
+// their certificates.
 //
 // # Reconnecting agents
 //
-// After a restart or a leader change, all agents reconnect at once. They must not delay users or Raft: 5,000 TLS handshakes once
-// delayed "muster status" by 5 s. Three parts prevent this:
-//   - [Handshakes] lets only 64 agents perform a TLS handshake at a time. Other clients do not wait. An agent identifies itself
-//     by the TLS server name "agents.muster", which grants no rights. One limit for all callers was tried, and no client got its
-//     response sooner. Decision 48 describes the protection against peers that imitate the name.
+// After a restart or a leader change, all agents reconnect at once. They must not delay users or
+// Raft: 5,000 TLS handshakes once delayed "muster status" by 5 s. Three parts prevent this:
+//   - [Handshakes] lets only 64 agents perform a TLS handshake at a time. Other clients do not
+//     wait. An agent identifies itself by the TLS server name "agents.muster", which grants no
+//     rights. One limit for all callers was tried, and no client got its response sooner. Decision
+//     48 describes the protection against peers that imitate the name.
 //   - [Gate] gives the messages of agents a lower priority than other traffic.
-//   - [Dispatch.ResumeLease] renews the leases of returning agents at once, and lets only a few of them do a full sync at a time.
+//   - [Dispatch.ResumeLease] renews the leases of returning agents at once, and lets only a few of
+//     them do a full sync at a time.
 //     The others report their probe verdicts while they wait (waiting.go).
 package dispatch
 
@@ -72,19 +78,23 @@ type Config struct {
 	AllowProbeHosts []netip.Prefix
 	// ServiceCIDR is the network of cluster IPs.
 	ServiceCIDR netip.Prefix
-	// GossipKey encrypts gossip messages. NextGossipKey is the key that will replace it, and is nil except during a key rotation.
+	// GossipKey encrypts gossip messages. NextGossipKey is the key that will replace it, and is nil
+	// except during a key rotation.
 	GossipKey, NextGossipKey []byte
 	// GossipSeeds returns the HOST:PORT addresses at which agents can join the gossip.
 	GossipSeeds func() []string
-	// InviteToGossip is called for each lease renewal, and its result is sent to the agent. See membership.Membership.Invite. It may be nil.
+	// InviteToGossip is called for each lease renewal, and its result is sent to the agent. See
+	// membership.Membership.Invite. It may be nil.
 	InviteToGossip func(node, run string) (address string)
 	// Coordinators returns the API addresses of all coordinators. It may be nil.
 	Coordinators func() []string
 	// Address is this coordinator's element in the result of Coordinators.
 	Address string
-	// ForwardRenewalsFrom is the number of nodes from which agents renew their leases through followers.
+	// ForwardRenewalsFrom is the number of nodes from which agents renew their leases through
+	// followers.
 	ForwardRenewalsFrom int
-	// RevokedUsers returns the revoked certificates of users, and the revision of that list. It may be nil.
+	// RevokedUsers returns the revoked certificates of users, and the revision of that list. It may
+	// be nil.
 	RevokedUsers func() (identity.Revocations, int64)
 }
 
@@ -103,18 +113,21 @@ type Leases interface {
 
 // Authority issues and checks node certificates.
 type Authority interface {
-	// Join redeems a join token and signs the node's certificate request. cert and ca are DER-encoded.
+	// Join redeems a join token and signs the node's certificate request. cert and ca are
+	// DER-encoded.
 	Join(ctx context.Context, tokenID, secret, node string, role identity.Role, csr []byte) (cert, ca []byte, err error)
-	// Readmit issues a new certificate to a node that has joined before. The node must prove that it has the private key of its
-	// last certificate.
+	// Readmit issues a new certificate to a node that has joined before. The node must prove that
+	// it has the private key of its last certificate.
 	Readmit(ctx context.Context, node string, last, csr []byte) (cert, ca []byte, err error)
 	// TokenLabels returns the labels of the token with which an outpost has joined.
 	TokenLabels(ctx context.Context, node string) (map[string]string, error)
 	// Rotate issues a new certificate to the calling node.
 	Rotate(ctx context.Context, csr []byte) (cert, ca []byte, err error)
-	// Review validates a bearer token that a node has received. The caller must be a node, and the token must have the role "viewer".
+	// Review validates a bearer token that a node has received. The caller must be a node, and the
+	// token must have the role "viewer".
 	Review(ctx context.Context, token string) error
-	// Caller returns the node name in the caller's certificate. It fails if the certificate is revoked.
+	// Caller returns the node name in the caller's certificate. It fails if the certificate is
+	// revoked.
 	Caller(ctx context.Context) (node string, err error)
 }
 
@@ -135,20 +148,24 @@ type Deps struct {
 	Authority Authority
 	// Sessions keeps track of the open sessions. If it is nil, New creates it.
 	Sessions *Sessions
-	// Restored decides which pods may be sent to agents after a snapshot was restored. The bindings in the snapshot may be out of
-	// date. Restored may be nil.
+	// Restored decides which pods may be sent to agents after a snapshot was restored. The bindings
+	// in the snapshot may be out of date. Restored may be nil.
 	Restored *restore.Recovery
-	// PodNetwork returns the state of the pod network. Call Sessions.WakeAll when it returns another pointer.
+	// PodNetwork returns the state of the pod network. Call Sessions.WakeAll when it returns
+	// another pointer.
 	PodNetwork func() *netmode.State
 	// Restarts is the restart limiter.
 	Restarts RestartLimiter
-	// StandbyImages returns the images that a node should pull in advance. It may be nil. Call Sessions.Wake when its result changes.
+	// StandbyImages returns the images that a node should pull in advance. It may be nil. Call
+	// Sessions.Wake when its result changes.
 	StandbyImages func(node string) []spec.StandbyImage
-	// Departures returns the pods that have left failed nodes. It may be nil. Call Sessions.WakeAll when it has new records.
+	// Departures returns the pods that have left failed nodes. It may be nil. Call Sessions.WakeAll
+	// when it has new records.
 	Departures func() departure.Log
 	// NetworkReport returns the response of GetNetworkReport for a node.
 	NetworkReport func(node string) *agentv1.GetNetworkReportResponse
-	// Delivered is called when a session has sent a pod with this epoch to the agent for the first time. It must not block.
+	// Delivered is called when a session has sent a pod with this epoch to the agent for the first
+	// time. It must not block.
 	Delivered func(uid string, epoch int64)
 	// Suspected is called when the node reporter says that the node suspect has not answered its
 	// gossip probes. It must not block, and may be nil.
@@ -156,7 +173,8 @@ type Deps struct {
 	Log       *slog.Logger
 }
 
-// Dispatch is the coordinator's side of all sessions. It serves AgentService and LeaseService of muster.agent.v1.
+// Dispatch is the coordinator's side of all sessions. It serves AgentService and LeaseService of
+// muster.agent.v1.
 type Dispatch struct {
 	agentv1.UnimplementedAgentServiceServer
 	agentv1.UnimplementedLeaseServiceServer
@@ -166,9 +184,10 @@ type Dispatch struct {
 	requests *requestTable
 	// invalid limits the rate of log lines about invalid reports.
 	invalid telemetry.LineLimiter
-	// origin is a hash of the cluster ID, the version and the restore generation. It is mixed into the digests with which an
-	// agent says what it already has. The same revision or route can mean something else in another cluster, in another version
-	// or after a restore. The digests must differ in these cases.
+	// origin is a hash of the cluster ID, the version and the restore generation. It is mixed into
+	// the digests with which an agent says what it already has. The same revision or route can mean
+	// something else in another cluster, in another version or after a restore. The digests must
+	// differ in these cases.
 	origin  int64
 	network routeCache
 	// services has the latest *serviceRoute of each Service.
@@ -211,8 +230,8 @@ func New(cfg Config, deps Deps) *Dispatch {
 	}
 }
 
-// Run tracks the changes in the store and writes the statuses and verdicts that agents report. When ctx is canceled, it closes all
-// sessions and returns.
+// Run tracks the changes in the store and writes the statuses and verdicts that agents report. When
+// ctx is canceled, it closes all sessions and returns.
 func (d *Dispatch) Run(ctx context.Context) error {
 	var writers sync.WaitGroup
 	for _, q := range d.statuses.queues {
@@ -228,7 +247,8 @@ func (d *Dispatch) Run(ctx context.Context) error {
 	return nil
 }
 
-// rebuild recomputes the indexes of pods and nodes, and the list of probes in Deps.Probes, from a snapshot of the store.
+// rebuild recomputes the indexes of pods and nodes, and the list of probes in Deps.Probes, from a
+// snapshot of the store.
 func (d *Dispatch) rebuild(v *store.View) {
 	var declaring sync.WaitGroup
 	declaring.Go(func() { d.declareAllProbes(v) })
@@ -268,8 +288,8 @@ func (d *Dispatch) index(v *store.View) {
 	}
 }
 
-// declareAllProbes adds the probes of all bound pods to Deps.Probes, and removes those of other pods. The API can then list
-// probes before agents reconnect.
+// declareAllProbes adds the probes of all bound pods to Deps.Probes, and removes those of other
+// pods. The API can then list probes before agents reconnect.
 func (d *Dispatch) declareAllProbes(v *store.View) {
 	names := make([]spec.ObjectName, 0, v.Len(store.Bindings))
 	for rec := range v.All(store.Bindings) {
@@ -297,7 +317,8 @@ func (d *Dispatch) declareAllProbes(v *store.View) {
 // declareBatch is the number of pods per goroutine in declareAllProbes.
 const declareBatch = 1000
 
-// declareIfRunning declares the probes of the named pod and returns its UID. It returns "" if the pod is unbound or stopped.
+// declareIfRunning declares the probes of the named pod and returns its UID. It returns "" if the
+// pod is unbound or stopped.
 func (d *Dispatch) declareIfRunning(v *store.View, name spec.ObjectName) string {
 	p, ok := fleet.LookupPod(v, name)
 	if !ok || p.Binding == nil || p.Stopped() {
@@ -315,8 +336,8 @@ func (d *Dispatch) declare(p *fleet.Pod) {
 	d.deps.Probes.Declare(p.UID, p.Key(), p.Node(), p.Epoch, probes.Declared(p.Pod, p.Epoch, d.deps.Probes.Changes(d.deps.Cache, p.Pod)))
 }
 
-// shouldRun reports whether a bound pod should be sent to its node. A stopped pod is never sent. A pod that was restored from a
-// snapshot waits until its node confirms that it still has the pod.
+// shouldRun reports whether a bound pod should be sent to its node. A stopped pod is never sent. A
+// pod that was restored from a snapshot waits until its node confirms that it still has the pod.
 func (d *Dispatch) shouldRun(v *store.View, p *fleet.Pod) bool {
 	return !p.Stopped() && (d.deps.Restored == nil || d.deps.Restored.MayAssign(v, p))
 }
@@ -327,7 +348,8 @@ func (d *Dispatch) indexedLocked(revision int64) {
 	d.indexAdvanced = make(chan struct{})
 }
 
-// Wait blocks until Run has processed everything that is now in the store's cache. It fails only if ctx is canceled.
+// Wait blocks until Run has processed everything that is now in the store's cache. It fails only if
+// ctx is canceled.
 func (d *Dispatch) Wait(ctx context.Context) error {
 	return d.waitIndexed(ctx, d.deps.Cache.View().Revision())
 }
@@ -424,7 +446,8 @@ func (d *Dispatch) apply(changes store.Changes) {
 		case store.NodeStatus:
 			d.updateStaleLocked(c.Key.Name)
 		case store.Config:
-			// Some assignments are delayed after a snapshot restore. The sessions may now be able to send them.
+			// Some assignments are delayed after a snapshot restore. The sessions may now be able
+			// to send them.
 			if c.Key == restore.Key {
 				for _, s := range d.sessions {
 					s.wake()
@@ -459,7 +482,8 @@ func (d *Dispatch) apply(changes store.Changes) {
 	d.indexedLocked(changes.Revision)
 }
 
-// nameOf returns the name of the pod with the given UID. If the UID is not in d.pods yet, it scans all pods in the store's cache.
+// nameOf returns the name of the pod with the given UID. If the UID is not in d.pods yet, it scans
+// all pods in the store's cache.
 func (d *Dispatch) nameOf(uid string) (spec.ObjectName, bool) {
 	d.mu.Lock()
 	known, ok := d.pods[uid]

@@ -66,7 +66,8 @@ func (w *world) Write(e ...spec.Event) int {
 	return 0
 }
 
-// authority is a fake Authority that identifies every caller as node-1. If its revoked field is true, it rejects all callers.
+// authority is a fake Authority that identifies every caller as node-1. If its revoked field is
+// true, it rejects all callers.
 type authority struct{ revoked atomic.Bool }
 
 func (*authority) Join(context.Context, string, string, string, identity.Role, []byte) (cert, ca []byte, err error) {
@@ -189,7 +190,8 @@ func (w *world) connect(number int64) *agent {
 	return a
 }
 
-// send ignores io.EOF. gRPC returns it if the server has already ended the stream, and gives the reason to the next Recv.
+// send ignores io.EOF. gRPC returns it if the server has already ended the stream, and gives the
+// reason to the next Recv.
 func (a *agent) send(m *agentv1.ConnectRequest) {
 	a.w.t.Helper()
 	if err := a.stream.Send(m); err != nil && !errors.Is(err, io.EOF) {
@@ -206,7 +208,8 @@ func (a *agent) recv() *agentv1.ConnectResponse {
 	return m
 }
 
-// open reads the Welcome message and the initial state that follows it. It returns the first Assignments message.
+// open reads the Welcome message and the initial state that follows it. It returns the first
+// Assignments message.
 func (a *agent) open() *agentv1.Assignments {
 	a.w.t.Helper()
 	if a.recv().GetWelcome() == nil {
@@ -215,7 +218,8 @@ func (a *agent) open() *agentv1.Assignments {
 	return a.full()
 }
 
-// full reads the initial state of a session: Services, then ConfigMaps and Secrets, then the first Assignments message.
+// full reads the initial state of a session: Services, then ConfigMaps and Secrets, then the first
+// Assignments message.
 func (a *agent) full() *agentv1.Assignments {
 	a.w.t.Helper()
 	if m := a.recv(); !m.GetServices().GetFull() {
@@ -342,7 +346,8 @@ func TestSessionWaitsForOpeningSlot(t *testing.T) {
 	if took := time.Since(begun); took < openSlotTimeout/2 {
 		t.Errorf("session opened after %v, want a wait for the slot timeout of %v", took, openSlotTimeout)
 	}
-	// The slots of the semaphore w.d.opening time out at slightly different moments, so poll until all are free.
+	// The slots of the semaphore w.d.opening time out at slightly different moments, so poll until
+	// all are free.
 	for end := time.Now().Add(10 * openSlotTimeout); len(w.d.opening) > 0; time.Sleep(time.Millisecond) {
 		if time.Now().After(end) {
 			t.Fatalf("%d slots are still in use", len(w.d.opening))
@@ -704,7 +709,8 @@ func TestNodeReportsEventsOnlyForItselfAndItsPods(t *testing.T) {
 	a.send(&agentv1.ConnectRequest{Message: &agentv1.ConnectRequest_Events{Events: &agentv1.EventBatch{Events: []*musterv1.Event{
 		event("Pod", "web"), event("Pod", "other"), event("Node", "node-1"), event("Node", "node-2"), event("Deployment", "web"),
 	}}}})
-	// Messages are handled in order. Once this status is acknowledged, the events have been processed.
+	// Messages are handled in order. Once this status is acknowledged, the events have been
+	// processed.
 	a.report(&spec.ReportedStatus{UID: "uid-web", Epoch: epoch})
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -7,15 +7,18 @@ import (
 	"sync/atomic"
 )
 
-// gateBatch is the number of reads that pass a Gate together. Go's network poller returns this many connections at a time.
+// gateBatch is the number of reads that pass a Gate together. Go's network poller returns this many
+// connections at a time.
 // Handling their messages takes about 10 ms.
 const gateBatch = 128
 
-// Gate gives the messages of agents a lower priority than those of Raft and of users. Goroutines have no priorities. Without the
-// gate, a Raft heartbeat could wait behind thousands of lease renewals, and a short overload would cause an election.
+// Gate gives the messages of agents a lower priority than those of Raft and of users. Goroutines
+// have no priorities. Without the gate, a Raft heartbeat could wait behind thousands of lease
+// renewals, and a short overload would cause an election.
 //
-// Each read from an agent waits at the gate, in order. After each batch, the gate sends itself a byte through a pipe. The byte arrives
-// when the network poller has served all connections that were ready before, and then the next batch may pass.
+// Each read from an agent waits at the gate, in order. After each batch, the gate sends itself a
+// byte through a pipe. The byte arrives when the network poller has served all connections that
+// were ready before, and then the next batch may pass.
 type Gate struct {
 	tickets chan struct{}
 	passed  atomic.Uint64
@@ -47,7 +50,8 @@ func (g *Gate) Run(ctx context.Context) error {
 	}
 }
 
-// Wait blocks until the caller may pass the gate. Callers pass in the order of their calls. A nil Gate is always open.
+// Wait blocks until the caller may pass the gate. Callers pass in the order of their calls. A nil
+// Gate is always open.
 func (g *Gate) Wait() {
 	if g == nil {
 		return

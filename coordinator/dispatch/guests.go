@@ -22,32 +22,38 @@ import (
 	"github.com/musterhq/muster/internal/sys/connlimit"
 )
 
-// A guest is a connection without a client certificate. Each of its calls has a valid API token, or is anonymous, as a join is. All
-// other calls are refused before gRPC reads their message.
+// A guest is a connection without a client certificate. Each of its calls has a valid API token, or
+// is anonymous, as a join is. All other calls are refused before gRPC reads their message.
 //
-// gRPC has one set of limits for all connections of a server, and the first call with a token may come at any time. So the gRPC
-// server for guests has the limits of users, and this file applies the limits of strangers. A guest is in one of two states:
+// gRPC has one set of limits for all connections of a server, and the first call with a token may
+// come at any time. So the gRPC server for guests has the limits of users, and this file applies
+// the limits of strangers. A guest is in one of two states:
 //   - stranger: it counts toward maxUnauthBytes, and is closed after maxUnauthAge.
-//   - trusted: it has carried a valid token. It counts toward maxTrustedGuests instead, and is closed when all its tokens have ended.
+//   - trusted: it has carried a valid token. It counts toward maxTrustedGuests instead, and is
+//     closed when all its tokens have ended.
 //
 // The limits of anonymous calls apply in both states.
 const (
 	// MaxAnonymousCalls limits the concurrent anonymous calls of a connection.
 	MaxAnonymousCalls = 4
-	// MaxAnonymousMessage limits the request of an anonymous call, in bytes. A join or a login needs less than 2 KiB.
+	// MaxAnonymousMessage limits the request of an anonymous call, in bytes. A join or a login
+	// needs less than 2 KiB.
 	MaxAnonymousMessage = 16 << 10
-	// maxAnonymousBacklog is how many bytes a stranger may send before the request of an anonymous call is complete. It leaves room
-	// for the headers and requests of the concurrent calls.
+	// maxAnonymousBacklog is how many bytes a stranger may send before the request of an anonymous
+	// call is complete. It leaves room for the headers and requests of the concurrent calls.
 	maxAnonymousBacklog = MaxAnonymousCalls * (MaxAnonymousMessage + 8<<10)
-	// anonymousCallCost is the estimated memory in bytes of an anonymous call. It is never given back, because gRPC does not report when
-	// it has freed a call. A client can keep that memory in use, for example by never reading the response.
+	// anonymousCallCost is the estimated memory in bytes of an anonymous call. It is never given
+	// back, because gRPC does not report when it has freed a call. A client can keep that memory in
+	// use, for example by never reading the response.
 	anonymousCallCost = 8 << 10
 
-	// maxTrustedGuests limits the trusted guests of a coordinator, and maxGuestsPerUser those that one user has made trusted.
+	// maxTrustedGuests limits the trusted guests of a coordinator, and maxGuestsPerUser those that
+	// one user has made trusted.
 	maxTrustedGuests, maxGuestsPerUser = 2048, 256
 )
 
-// ErrGuestLimit means that a connection has too many anonymous calls, or that too many connections use API tokens.
+// ErrGuestLimit means that a connection has too many anonymous calls, or that too many connections
+// use API tokens.
 var ErrGuestLimit = errors.New("too many requests")
 
 // errAnonymousTooLarge has the code with which gRPC itself refuses a large message.
@@ -57,7 +63,8 @@ var errAnonymousTooLarge = status.Errorf(codes.ResourceExhausted,
 // guest is a connection without a client certificate.
 type guest struct {
 	*peerConn
-	// limited is the TCP connection, which counts toward maxUnauthBytes while the guest is a stranger.
+	// limited is the TCP connection, which counts toward maxUnauthBytes while the guest is a
+	// stranger.
 	limited *connlimit.Conn
 	// expiry closes a stranger at the age maxUnauthAge.
 	expiry  *time.Timer
@@ -95,8 +102,9 @@ type trustedGuests struct {
 	perUser map[string]int
 }
 
-// AdmitGuestCall applies the limits of a connection from Unauthenticated to a new call, before gRPC reads its message. The caller is
-// the user of a valid API token, or the zero value for an anonymous call. AdmitGuestCall returns the context for the call.
+// AdmitGuestCall applies the limits of a connection from Unauthenticated to a new call, before gRPC
+// reads its message. The caller is the user of a valid API token, or the zero value for an
+// anonymous call. AdmitGuestCall returns the context for the call.
 func (h *Handshakes) AdmitGuestCall(ctx context.Context, caller identity.Principal) (context.Context, error) {
 	remote, _ := peer.FromContext(ctx)
 	g := remote.AuthInfo.(guestInfo).guest
@@ -119,7 +127,8 @@ func (g *guest) admitAnonymous(ctx context.Context) (context.Context, error) {
 	return context.WithValue(ctx, anonymousCallKey{}, call), nil
 }
 
-// Read implements net.Conn. If a stranger has sent too much during an anonymous call, Read refuses that call and waits for its end.
+// Read implements net.Conn. If a stranger has sent too much during an anonymous call, Read refuses
+// that call and waits for its end.
 // Otherwise gRPC would keep reading, up to the size of a user's message.
 func (g *guest) Read(p []byte) (int, error) {
 	n, err := g.peerConn.Read(p)
@@ -136,7 +145,8 @@ func (g *guest) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// takeOverdrawnCalls counts n received bytes. It removes and returns the calls that have now exceeded maxAnonymousBacklog.
+// takeOverdrawnCalls counts n received bytes. It removes and returns the calls that have now
+// exceeded maxAnonymousBacklog.
 func (g *guest) takeOverdrawnCalls(n int) (overdrawn []*anonymousCall) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -148,8 +158,9 @@ func (g *guest) takeOverdrawnCalls(n int) (overdrawn []*anonymousCall) {
 	return overdrawn
 }
 
-// GuestServer wraps the gRPC server for Unauthenticated. The services that are registered through it refuse an anonymous request
-// above MaxAnonymousMessage. Only unary methods allow anonymous calls.
+// GuestServer wraps the gRPC server for Unauthenticated. The services that are registered through
+// it refuse an anonymous request above MaxAnonymousMessage. Only unary methods allow anonymous
+// calls.
 type GuestServer struct{ reflection.GRPCServer }
 
 // RegisterService implements grpc.ServiceRegistrar.
@@ -168,8 +179,8 @@ func (s GuestServer) RegisterService(desc *grpc.ServiceDesc, service any) {
 	s.GRPCServer.RegisterService(&limited, service)
 }
 
-// receive reads the call's request with the function decode. If the request is too large, receive does not wait for decode. That
-// function then returns when gRPC ends the call.
+// receive reads the call's request with the function decode. If the request is too large, receive
+// does not wait for decode. That function then returns when gRPC ends the call.
 func (c *anonymousCall) receive(decode func(any) error, req any) error {
 	decoded := make(chan error, 1)
 	go func() { decoded <- decode(req) }()
@@ -184,7 +195,8 @@ func (c *anonymousCall) receive(decode func(any) error, req any) error {
 	}
 }
 
-// add records that a guest has carried a valid token. If the guest is a stranger, it becomes trusted.
+// add records that a guest has carried a valid token. If the guest is a stranger, it becomes
+// trusted.
 func (t *trustedGuests) add(g *guest, user identity.Principal) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -218,8 +230,9 @@ func (t *trustedGuests) remove(g *guest, user string) {
 	}
 }
 
-// sweep forgets the tokens that have ended, and closes the guests that an earlier sweep has left without tokens. The streams of such a
-// guest have had time to end with an error that explains the reason.
+// sweep forgets the tokens that have ended, and closes the guests that an earlier sweep has left
+// without tokens. The streams of such a guest have had time to end with an error that explains the
+// reason.
 func (t *trustedGuests) sweep(check func(identity.Principal) error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -18,64 +18,75 @@ import (
 )
 
 const (
-	// maxHandshakes limits the number of concurrent TLS handshakes with agents. Agents that have connected before are counted
-	// separately from unknown ones.
+	// maxHandshakes limits the number of concurrent TLS handshakes with agents. Agents that have
+	// connected before are counted separately from unknown ones.
 	maxHandshakes = 64
-	// handshakeSlotTimeout is the time after which a slow handshake no longer counts toward maxHandshakes.
+	// handshakeSlotTimeout is the time after which a slow handshake no longer counts toward
+	// maxHandshakes.
 	handshakeSlotTimeout = time.Second
 	// ConnectionTimeout is how long a client may take to connect.
 	ConnectionTimeout = 20 * time.Second
-	// maxAgents limits the size of Handshakes.agents. It is larger than the number of nodes in any supported cluster.
+	// maxAgents limits the size of Handshakes.agents. It is larger than the number of nodes in any
+	// supported cluster.
 	maxAgents = 20_000
-	// maxUnauthAge limits the lifetime of a connection that has no valid client certificate, and has carried no valid API token.
+	// maxUnauthAge limits the lifetime of a connection that has no valid client certificate, and
+	// has carried no valid API token.
 	maxUnauthAge = time.Minute
-	// raftWriteTimeout limits a write to another member of the embedded etcd. It is the value that etcd uses.
+	// raftWriteTimeout limits a write to another member of the embedded etcd. It is the value that
+	// etcd uses.
 	raftWriteTimeout = 5 * time.Second
 
-	// maxUnauthBytes limits the total memory of connections that have not presented a certificate. It is enough for 5,000 agents
-	// that wait for their TLS handshake.
+	// maxUnauthBytes limits the total memory of connections that have not presented a certificate.
+	// It is enough for 5,000 agents that wait for their TLS handshake.
 	maxUnauthBytes = 64 << 20
-	// waitingCost is the estimated memory in bytes of a connection that waits for its TLS handshake.
+	// waitingCost is the estimated memory in bytes of a connection that waits for its TLS
+	// handshake.
 	waitingCost = 10 << 10
 	// handshakeCost is the estimated memory in bytes of a connection during its TLS handshake.
 	handshakeCost = 32 << 10
-	// unauthCost is the estimated memory in bytes of an established gRPC connection without a client certificate.
+	// unauthCost is the estimated memory in bytes of an established gRPC connection without a
+	// client certificate.
 	unauthCost = 64 << 10
 )
 
-// Handshakes implements the TLS credentials of the gRPC server. It diverts peers without a client certificate to the listener
-// returned by Unauthenticated, outposts to Outposts, and the connections of the embedded etcd to Raft.
+// Handshakes implements the TLS credentials of the gRPC server. It diverts peers without a client
+// certificate to the listener returned by Unauthenticated, outposts to Outposts, and the
+// connections of the embedded etcd to Raft.
 //
-// Peers with a revoked certificate go to Revoked, and do not get a TLS alert. An alert cannot explain the refusal,
-// and the agent of a deleted node must learn the reason before it can join again.
+// Peers with a revoked certificate go to Revoked, and do not get a TLS alert. An alert cannot
+// explain the refusal, and the agent of a deleted node must learn the reason before it can join
+// again.
 //
-// Each handshake costs about 1 ms of CPU time, so thousands of reconnecting agents would delay user requests. Only a limited
-// number of agents may therefore perform a handshake at a time, and the others wait in a queue. Clients that are not agents wait
-// only if their address floods the server (see connlimit.Conn.AwaitTurn).
+// Each handshake costs about 1 ms of CPU time, so thousands of reconnecting agents would delay user
+// requests. Only a limited number of agents may therefore perform a handshake at a time, and the
+// others wait in a queue. Clients that are not agents wait only if their address floods the server
+// (see connlimit.Conn.AwaitTurn).
 //
-// An agent that has connected before is recognized by the TLS server name (SNI) that it sends. These known agents have a separate
-// queue and are exempt from the memory limit for unauthenticated connections. An attacker who pretends to be a new agent
-// therefore cannot block them.
+// An agent that has connected before is recognized by the TLS server name (SNI) that it sends.
+// These known agents have a separate queue and are exempt from the memory limit for unauthenticated
+// connections. An attacker who pretends to be a new agent therefore cannot block them.
 type Handshakes struct {
 	credentials.TransportCredentials
 	// Gate delays each read from an agent. It may be nil.
 	Gate  *Gate
 	limit connlimit.Limit
-	// agents contains the SNI names of agents that have connected before. SNI is sent in plain text, so an attacker could copy a
-	// name. Each use therefore removes the name from this cache. A successful handshake with a node certificate adds it again.
+	// agents contains the SNI names of agents that have connected before. SNI is sent in plain
+	// text, so an attacker could copy a name. Each use therefore removes the name from this cache.
+	// A successful handshake with a node certificate adds it again.
 	agents *lru.Cache[string, struct{}]
 	// knownSlots limits the concurrent handshakes of agents that have connected before.
 	knownSlots slots
-	// unknownSlots limits the concurrent handshakes of agents that are new to this server. After waiting for maxWait, a handshake usually
-	// proceeds without a slot. It keeps waiting only if many nodes have connected in that time (see awaitSlot).
+	// unknownSlots limits the concurrent handshakes of agents that are new to this server. After
+	// waiting for maxWait, a handshake usually proceeds without a slot. It keeps waiting only if
+	// many nodes have connected in that time (see awaitSlot).
 	unknownSlots                    slots
 	maxWait                         time.Duration
 	unauth, revoked, outposts, raft *connListener
 	raftTLS                         *tls.Config
 	// completed counts the successful handshakes of nodes.
 	completed atomic.Int64
-	// Stop aborts all handshakes and closes their connections. Without it, a silent peer could delay the shutdown of
-	// the gRPC server by ConnectionTimeout.
+	// Stop aborts all handshakes and closes their connections. Without it, a silent peer could
+	// delay the shutdown of the gRPC server by ConnectionTimeout.
 	Stop context.CancelFunc
 	life context.Context // canceled by Stop
 
@@ -88,8 +99,9 @@ type Handshakes struct {
 
 // NewHandshakes returns gRPC server credentials that use the given TLS config.
 //
-// The number of concurrent TLS handshakes is limited, so agents may have to wait. An attacker can make every agent that is new
-// to this server wait for maxWait, so maxWait must be much shorter than the lease TTL.
+// The number of concurrent TLS handshakes is limited, so agents may have to wait. An attacker can
+// make every agent that is new to this server wait for maxWait, so maxWait must be much shorter
+// than the lease TTL.
 func NewHandshakes(cfg *tls.Config, maxWait time.Duration, checkRevoked func(identity.Principal) error) *Handshakes {
 	agents, _ := lru.New[string, struct{}](maxAgents) // fails only for an invalid size
 	life, stop := context.WithCancel(context.Background())
@@ -126,7 +138,8 @@ func (h *Handshakes) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthIn
 	conn := h.limit.Add(raw)
 	secure, info, err := h.handshake(conn)
 	if err != nil {
-		// Stop counting the connection toward the memory limit. gRPC closes the connection, unless err is ErrConnDispatched.
+		// Stop counting the connection toward the memory limit. gRPC closes the connection, unless
+		// err is ErrConnDispatched.
 		conn.Release()
 		return nil, nil, err
 	}
@@ -152,14 +165,16 @@ func (h *Handshakes) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthIn
 		}
 		return peer, info, nil
 	}
-	// The peer is an outpost, an agent that only probes checks. Do not add its server name to h.agents. It could connect with many different
-	// server names, and push all real agents out of that cache.
+	// The peer is an outpost, an agent that only probes checks. Do not add its server name to
+	// h.agents. It could connect with many different server names, and push all real agents out of
+	// that cache.
 	h.outposts.offer(peer)
 	return nil, nil, credentials.ErrConnDispatched
 }
 
-// limitStranger limits the memory and the age of a connection without a valid certificate. It returns the timer that closes the
-// connection. A deadline would not work, because gRPC clears the connection's deadline.
+// limitStranger limits the memory and the age of a connection without a valid certificate. It
+// returns the timer that closes the connection. A deadline would not work, because gRPC clears the
+// connection's deadline.
 func limitStranger(peer *peerConn, limited *connlimit.Conn) *time.Timer {
 	limited.Charge(unauthCost)
 	expiry := time.AfterFunc(maxUnauthAge, peer.abort)
@@ -168,8 +183,8 @@ func limitStranger(peer *peerConn, limited *connlimit.Conn) *time.Timer {
 }
 
 func (h *Handshakes) handshake(conn *connlimit.Conn) (net.Conn, credentials.TLSInfo, error) {
-	// Read the SNI name from the raw ClientHello, so that an agent can be queued before TLS starts. Waiting inside crypto/tls would
-	// need more than twice as much memory.
+	// Read the SNI name from the raw ClientHello, so that an agent can be queued before TLS starts.
+	// Waiting inside crypto/tls would need more than twice as much memory.
 	first := make([]byte, 512)
 	n, err := conn.Read(first)
 	if err != nil {
@@ -190,14 +205,16 @@ func (h *Handshakes) handshake(conn *connlimit.Conn) (net.Conn, credentials.TLSI
 		if err == nil {
 			defer release()
 		}
-		// Set a new deadline, so that the time in the queue does not count toward ConnectionTimeout.
+		// Set a new deadline, so that the time in the queue does not count toward
+		// ConnectionTimeout.
 		if err := conn.SetDeadline(time.Now().Add(ConnectionTimeout)); err != nil {
 			return nil, credentials.TLSInfo{}, err
 		}
 	}
 	conn.Charge(handshakeCost)
 	conn.AwaitTurn()
-	// The bytes that are already read may be a whole ClientHello. TLS would compute its response even for a closed connection.
+	// The bytes that are already read may be a whole ClientHello. TLS would compute its response
+	// even for a closed connection.
 	if conn.Context().Err() != nil {
 		return nil, credentials.TLSInfo{}, net.ErrClosed
 	}
@@ -216,9 +233,10 @@ func (h *Handshakes) handshake(conn *connlimit.Conn) (net.Conn, credentials.TLSI
 	return secure, info.(credentials.TLSInfo), nil
 }
 
-// awaitSlot waits up to maxWait for a slot of the queue. If at least maxHandshakes nodes have completed a handshake in that time,
-// it waits again. The queue is then full of real agents, and not of attackers. The CPUs are busy in that case, and more
-// concurrent handshakes would only delay the lease renewals.
+// awaitSlot waits up to maxWait for a slot of the queue. If at least maxHandshakes nodes have
+// completed a handshake in that time, it waits again. The queue is then full of real agents, and
+// not of attackers. The CPUs are busy in that case, and more concurrent handshakes would only delay
+// the lease renewals.
 func (h *Handshakes) awaitSlot(ctx context.Context, queue slots, maxWait time.Duration) (release func(), err error) {
 	for {
 		before := h.completed.Load()
@@ -231,7 +249,8 @@ func (h *Handshakes) awaitSlot(ctx context.Context, queue slots, maxWait time.Du
 	}
 }
 
-// peekedConn is a connection whose first bytes were already read. Its Read method returns these bytes again before any new data.
+// peekedConn is a connection whose first bytes were already read. Its Read method returns these
+// bytes again before any new data.
 type peekedConn struct {
 	net.Conn
 	first []byte
@@ -251,23 +270,27 @@ func (b *peekedConn) Read(p []byte) (int, error) {
 	return n, nil
 }
 
-// Unauthenticated returns a listener for connections without a client certificate. These connections have already completed the TLS
-// handshake, so serve them with the credentials from Diverted. Their server must use AdmitGuestCall and GuestServer.
+// Unauthenticated returns a listener for connections without a client certificate. These
+// connections have already completed the TLS handshake, so serve them with the credentials from
+// Diverted. Their server must use AdmitGuestCall and GuestServer.
 func (h *Handshakes) Unauthenticated() net.Listener { return h.unauth }
 
-// Revoked returns a listener for connections with a revoked certificate. Serve them with the credentials from Diverted.
+// Revoked returns a listener for connections with a revoked certificate. Serve them with the
+// credentials from Diverted.
 func (h *Handshakes) Revoked() net.Listener { return h.revoked }
 
-// Outposts returns a listener for the connections of outposts, the agents that only probe checks. These connections have already completed
-// the TLS handshake, so serve them with the credentials from Diverted.
+// Outposts returns a listener for the connections of outposts, the agents that only probe checks.
+// These connections have already completed the TLS handshake, so serve them with the credentials
+// from Diverted.
 func (h *Handshakes) Outposts() net.Listener { return h.outposts }
 
-// Raft returns a listener for the connections of other members of the embedded etcd. They have completed the TLS handshake with a
-// coordinator's certificate.
+// Raft returns a listener for the connections of other members of the embedded etcd. They have
+// completed the TLS handshake with a coordinator's certificate.
 func (h *Handshakes) Raft() net.Listener { return h.raft }
 
-// raftConn sets a timeout for each write, as etcd's own listener does. Without it, a write to a dead connection could block for a
-// long time. etcd accepts no new stream from that member until the write has returned.
+// raftConn sets a timeout for each write, as etcd's own listener does. Without it, a write to a
+// dead connection could block for a long time. etcd accepts no new stream from that member until
+// the write has returned.
 type raftConn struct{ net.Conn }
 
 func (c raftConn) Write(p []byte) (int, error) {

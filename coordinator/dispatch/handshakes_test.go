@@ -18,8 +18,8 @@ import (
 
 const testMaxWait = 2 * time.Second
 
-// busyHandshakes returns a server and a node's credentials. The server is at its limit of concurrent handshakes for new agents,
-// until the test calls release().
+// busyHandshakes returns a server and a node's credentials. The server is at its limit of
+// concurrent handshakes for new agents, until the test calls release().
 func busyHandshakes(t *testing.T) (server *Handshakes, node *identity.Credentials, release func()) {
 	t.Helper()
 	authority, err := trust.New(nil)

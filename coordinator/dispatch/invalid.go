@@ -4,8 +4,9 @@ import "errors"
 
 var errUnknownMessage = errors.New("unknown type: the agent may be newer than this coordinator")
 
-// logInvalid logs that a part of an agent's message is dropped. It does nothing if err is nil. The session goes on, because its end
-// would cost the node's other reports and its lease, and the agent would send the same value again in the next session.
+// logInvalid logs that a part of an agent's message is dropped. It does nothing if err is nil. The
+// session goes on, because its end would cost the node's other reports and its lease, and the agent
+// would send the same value again in the next session.
 func (d *Dispatch) logInvalid(s *session, field string, err error) {
 	d.logInvalidFrom(s.node, field, err)
 }

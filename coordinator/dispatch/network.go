@@ -32,7 +32,8 @@ var errTooOld = status.Error(codes.FailedPrecondition, netmode.Refusal)
 // routeInfo is the part of a node's info that other nodes need for routing.
 type routeInfo struct{ address, network string }
 
-// routeChangedLocked records a node's routing information and reports whether it has changed. rec is nil if the node was deleted.
+// routeChangedLocked records a node's routing information and reports whether it has changed. rec
+// is nil if the node was deleted.
 // The rest of the node info is ignored, because it changes with every image pull.
 func (d *Dispatch) routeChangedLocked(node string, rec *store.Record) bool {
 	if rec == nil {
@@ -45,21 +46,25 @@ func (d *Dispatch) routeChangedLocked(node string, rec *store.Record) bool {
 	return d.routes[node] != before
 }
 
-// routeTable has the routes to the pods of all nodes at one moment. All sessions share it, so it is never modified.
+// routeTable has the routes to the pods of all nodes at one moment. All sessions share it, so it is
+// never modified.
 type routeTable struct {
 	nodes  map[string]spec.NetworkNode
 	digest uint64
 	// networks is the view of the nodes' pod CIDRs from which the table was built.
 	networks *store.View
-	// changed lists the nodes whose routes differ from the previous table. The field previous is the digest of that table.
+	// changed lists the nodes whose routes differ from the previous table. The field previous is
+	// the digest of that table.
 	changed  []string
 	previous uint64
-	// settings is built from state. It is the same pointer as in the previous table, unless its content differs.
+	// settings is built from state. It is the same pointer as in the previous table, unless its
+	// content differs.
 	settings *agentv1.NetworkSettings
 	state    *netmode.State
 }
 
-// changedSince returns the sorted names of the nodes that were added, changed or removed since an older table, which may be nil.
+// changedSince returns the sorted names of the nodes that were added, changed or removed since an
+// older table, which may be nil.
 func (t *routeTable) changedSince(old *routeTable) (names []string) {
 	switch {
 	case old == nil:
@@ -83,7 +88,8 @@ func (t *routeTable) changedSince(old *routeTable) (names []string) {
 	return names
 }
 
-// routeCache builds a routeTable only when a session needs one after a change. It is safe for concurrent use.
+// routeCache builds a routeTable only when a session needs one after a change. It is safe for
+// concurrent use.
 type routeCache struct {
 	outdated atomic.Bool
 
@@ -118,7 +124,8 @@ func (c *routeCache) current(cache *store.Cache, origin int64, state *netmode.St
 	return t
 }
 
-// sendNetwork sends the changed routes of the pod network. If full is true, it sends all routes, unless the agent already has them.
+// sendNetwork sends the changed routes of the pod network. If full is true, it sends all routes,
+// unless the agent already has them.
 // It sends nothing if the node is not part of the pod network.
 func (d *Dispatch) sendNetwork(stream connectStream, s *session, full bool) error {
 	state := d.deps.PodNetwork()
@@ -177,7 +184,8 @@ func (d *Dispatch) sendNetwork(stream connectStream, s *session, full bool) erro
 	})
 }
 
-// networkSettings returns the settings for the agents. It adds the nodes outside the pod network, because those are no strangers.
+// networkSettings returns the settings for the agents. It adds the nodes outside the pod network,
+// because those are no strangers.
 func networkSettings(v *store.View, state *netmode.State, services netip.Prefix) *agentv1.NetworkSettings {
 	m := &agentv1.NetworkSettings{
 		Tunnel: state.Mode == spec.PodNetworkVXLAN, Standby: state.TunnelStandby, Restricted: state.Restricted, ServiceCidr: services.String(),
@@ -202,7 +210,8 @@ func networkSettings(v *store.View, state *netmode.State, services netip.Prefix)
 	return m
 }
 
-// TestTunnel asks a node to test the tunnel to the node with a pod CIDR. It returns nil only if the agent has reported a success.
+// TestTunnel asks a node to test the tunnel to the node with a pod CIDR. It returns nil only if the
+// agent has reported a success.
 func (d *Dispatch) TestTunnel(ctx context.Context, node string, pods netip.Prefix) error {
 	var report *agentv1.TunnelReport
 	ask := &agentv1.Ask{Question: &agentv1.Ask_TunnelTest{TunnelTest: &agentv1.TunnelTest{PodCidr: pods.String()}}}

@@ -16,9 +16,9 @@ type bindingID struct {
 	epoch int64
 }
 
-// oldBindings returns the node's old bindings. An old binding records that a pod was on the node, and that its
-// processes may still run there. The result omits the bindings of earlier agents with a different data directory,
-// because the current agent cannot check their processes.
+// oldBindings returns the node's old bindings. An old binding records that a pod was on the node,
+// and that its processes may still run there. The result omits the bindings of earlier agents with
+// a different data directory, because the current agent cannot check their processes.
 func (d *Dispatch) oldBindings(s *session) (map[bindingID]store.Key, error) {
 	v := d.deps.Cache.View()
 	if err := d.waitIndexed(s.ctx, v.Revision()); err != nil {
@@ -41,8 +41,9 @@ func (d *Dispatch) oldBindings(s *session) (map[bindingID]store.Key, error) {
 	return old, nil
 }
 
-// deleteOldBindings deletes the records of bindings that have ended. Call it only after the processes of these bindings have exited,
-// because the records block pods that must never run twice. Such a pod may start as soon as the records are gone.
+// deleteOldBindings deletes the records of bindings that have ended. Call it only after the
+// processes of these bindings have exited, because the records block pods that must never run
+// twice. Such a pod may start as soon as the records are gone.
 func (d *Dispatch) deleteOldBindings(ctx context.Context, old []store.Key) error {
 	for part := range slices.Chunk(old, store.MaxOps) {
 		var txn store.Txn
@@ -56,8 +57,9 @@ func (d *Dispatch) deleteOldBindings(ctx context.Context, old []store.Key) error
 	return nil
 }
 
-// releaseStopped deletes the old bindings whose pods have stopped. The argument notYours lists the reported pod statuses that
-// match no current binding. After an error, the caller must end the session, so that the agent reports those statuses again.
+// releaseStopped deletes the old bindings whose pods have stopped. The argument notYours lists the
+// reported pod statuses that match no current binding. After an error, the caller must end the
+// session, so that the agent reports those statuses again.
 func (d *Dispatch) releaseStopped(s *session, notYours []*spec.ReportedStatus) error {
 	if !slices.ContainsFunc(notYours, func(h *spec.ReportedStatus) bool { return h.Stopped }) {
 		return nil

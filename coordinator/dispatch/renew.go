@@ -18,11 +18,13 @@ import (
 	"github.com/musterhq/muster/internal/identity"
 )
 
-// maxDirectSilence is how long after a session's last direct renewal the leader acknowledges forwarded ones. A node that reaches only a
-// follower gets no assignments, so it must not stay Ready. Agents renew directly every 9 s.
+// maxDirectSilence is how long after a session's last direct renewal the leader acknowledges
+// forwarded ones. A node that reaches only a follower gets no assignments, so it must not stay
+// Ready. Agents renew directly every 9 s.
 const maxDirectSilence = 10 * time.Second
 
-// renewalOrder keeps the two ways of a session's renewals in order: directly, and through a follower. It is safe for concurrent use.
+// renewalOrder keeps the two ways of a session's renewals in order: directly, and through a
+// follower. It is safe for concurrent use.
 type renewalOrder struct {
 	mu sync.Mutex
 	// direct and forwarded are the numbers of the last renewal that was accepted on each way.
@@ -33,8 +35,8 @@ type renewalOrder struct {
 	usersRevision int64
 }
 
-// acceptDirect records a direct renewal. It reports whether the same renewal has already come through a follower. An agent repeats a
-// renewal if the follower's response is late.
+// acceptDirect records a direct renewal. It reports whether the same renewal has already come
+// through a follower. An agent repeats a renewal if the follower's response is late.
 func (o *renewalOrder) acceptDirect(number uint64, usersRevision int64) (repeated bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -44,8 +46,9 @@ func (o *renewalOrder) acceptDirect(number uint64, usersRevision int64) (repeate
 	return number > 0 && number == o.forwarded
 }
 
-// acceptForwarded reports whether a forwarded renewal counts, and if so records it. A late or repeated renewal is no sign of life. Only
-// direct acknowledgements carry the revoked users, so a change of that list makes the agent come directly.
+// acceptForwarded reports whether a forwarded renewal counts, and if so records it. A late or
+// repeated renewal is no sign of life. Only direct acknowledgements carry the revoked users, so a
+// change of that list makes the agent come directly.
 func (o *renewalOrder) acceptForwarded(number uint64, usersRevision int64) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -66,7 +69,8 @@ type announced struct {
 	usersRevision int64
 }
 
-// Renew implements AgentService. Lease renewals have a separate stream and need no store access, so other traffic cannot delay them.
+// Renew implements AgentService. Lease renewals have a separate stream and need no store access, so
+// other traffic cannot delay them.
 func (d *Dispatch) Renew(stream agentv1.AgentService_RenewServer) error {
 	node, err := d.deps.Authority.Caller(stream.Context())
 	if err != nil {
@@ -109,10 +113,11 @@ func (d *Dispatch) Renew(stream agentv1.AgentService_RenewServer) error {
 	}
 }
 
-// renewLease renews the lease of a session, and returns the TTL for the acknowledgement. An error ends the session.
+// renewLease renews the lease of a session, and returns the TTL for the acknowledgement. An error
+// ends the session.
 //
-// The TTL is nil if this coordinator may no longer lead, and so must not acknowledge. The session goes on then. Either the leadership
-// ends soon, or a later renewal gets a response.
+// The TTL is nil if this coordinator may no longer lead, and so must not acknowledge. The session
+// goes on then. Either the leadership ends soon, or a later renewal gets a response.
 func (d *Dispatch) renewLease(s *session, r *agentv1.RenewRequest) (*durationpb.Duration, error) {
 	ack, err := d.deps.Leases.Renew(s.node, s.number, r.GetSynced(), r.GetLongest().AsDuration())
 	if errors.Is(err, lease.ErrUncertain) {
@@ -125,7 +130,8 @@ func (d *Dispatch) renewLease(s *session, r *agentv1.RenewRequest) (*durationpb.
 	return durationpb.New(ack.TTL), nil
 }
 
-// announceCluster adds to an acknowledgement what has changed about the coordinators and the size of the fleet.
+// announceCluster adds to an acknowledgement what has changed about the coordinators and the size
+// of the fleet.
 func (d *Dispatch) announceCluster(resp *agentv1.RenewResponse, told *announced) {
 	view := d.deps.Cache.View()
 	if spread := reconnectSpread(view); spread != told.spread {
@@ -179,12 +185,13 @@ func (d *Dispatch) handleReports(s *session, r *agentv1.RenewRequest) {
 	}
 }
 
-// RenewLeases implements LeaseService. It works before Run has built the indexes, and never fails. The response to a renewal that does
-// not count has no TTL. The agent then renews directly, and learns the reason there.
+// RenewLeases implements LeaseService. It works before Run has built the indexes, and never fails.
+// The response to a renewal that does not count has no TTL. The agent then renews directly, and
+// learns the reason there.
 func (d *Dispatch) RenewLeases(ctx context.Context, req *agentv1.RenewLeasesRequest) (*agentv1.RenewLeasesResponse, error) {
 	_, usersRevision := d.revokedUsers()
-	// A stopping leader waits until each node has been sent the longer TTL. The followers may be stopping too, and would then drop that
-	// acknowledgement. So it must travel directly.
+	// A stopping leader waits until each node has been sent the longer TTL. The followers may be
+	// stopping too, and would then drop that acknowledgement. So it must travel directly.
 	stopping := d.deps.Leases.Extending()
 	responses := make([]*agentv1.ForwardRenewalsResponse, len(req.GetRenewals()))
 	for i, forwarded := range req.GetRenewals() {
@@ -201,18 +208,20 @@ func (d *Dispatch) RenewLeases(ctx context.Context, req *agentv1.RenewLeasesRequ
 	return &agentv1.RenewLeasesResponse{Responses: responses}, nil
 }
 
-// renewForwarded handles a forwarded renewal of an open session. The TTL is nil if the renewal is not acknowledged.
+// renewForwarded handles a forwarded renewal of an open session. The TTL is nil if the renewal is
+// not acknowledged.
 func (d *Dispatch) renewForwarded(forwarded *agentv1.ForwardedRenewal, usersRevision int64) (ttl *durationpb.Duration, invitation string) {
-	// No session opens before the indexes exist. Building them holds the lock of the sessions, and the resumptions in this batch must not
-	// wait for that lock.
+	// No session opens before the indexes exist. Building them holds the lock of the sessions, and
+	// the resumptions in this batch must not wait for that lock.
 	if !d.turns.indexed.Load() {
 		return nil, ""
 	}
 	hello := leaseHello(forwarded.GetHello())
 	r := forwarded.GetRenewal()
 	s := d.session(hello.Node, hello.Session)
-	// A new incarnation of the node may have the session number of the old one. A direct renewal is identified by its connection. A forwarded
-	// one needs the incarnation, or the old agent's pods would run on with the new agent's lease.
+	// A new incarnation of the node may have the session number of the old one. A direct renewal is
+	// identified by its connection. A forwarded one needs the incarnation, or the old agent's pods
+	// would run on with the new agent's lease.
 	if s == nil || s.incarnation != hello.Incarnation {
 		return nil, ""
 	}
@@ -227,8 +236,8 @@ func (d *Dispatch) renewForwarded(forwarded *agentv1.ForwardedRenewal, usersRevi
 	return ttl, d.inviteToGossip(s.node, r)
 }
 
-// resumeForwarded handles the forwarded renewal of an agent that has lost its leader. It returns the TTL, or nil if the lease is not
-// resumed.
+// resumeForwarded handles the forwarded renewal of an agent that has lost its leader. It returns
+// the TTL, or nil if the lease is not resumed.
 func (d *Dispatch) resumeForwarded(ctx context.Context, forwarded *agentv1.ForwardedRenewal) *durationpb.Duration {
 	hello := forwarded.GetHello()
 	// The follower has checked the certificate, but its copy of the store may be old.

@@ -17,9 +17,11 @@ import (
 )
 
 const (
-	// maxRequests limits the concurrent requests to one node, not counting port-forward connections.
+	// maxRequests limits the concurrent requests to one node, not counting port-forward
+	// connections.
 	maxRequests = 64
-	// maxForwards limits the port-forward connections to one node. They are long-lived and must not use up maxRequests.
+	// maxForwards limits the port-forward connections to one node. They are long-lived and must not
+	// use up maxRequests.
 	maxForwards = 256
 )
 
@@ -32,7 +34,8 @@ var ErrTooManyRequests = fmt.Errorf("more than %d concurrent requests, such as l
 // ErrTooManyForwards means that the limit of port-forward connections to a node is reached.
 var ErrTooManyForwards = fmt.Errorf("more than %d open connections to the node's pods", maxForwards)
 
-// responsePart is either one message of a response (an AnswerRequest or InteractRequest) or the error that ends the response.
+// responsePart is either one message of a response (an AnswerRequest or InteractRequest) or the
+// error that ends the response.
 type responsePart struct {
 	msg proto.Message
 	err error
@@ -46,13 +49,15 @@ type request struct {
 	input <-chan *agentv1.InteractResponse
 	// forward is true for a port-forward request.
 	forward bool
-	// consumed counts the input bytes that the agent has acknowledged. sendInput reads and resets it.
+	// consumed counts the input bytes that the agent has acknowledged. sendInput reads and resets
+	// it.
 	consumed atomic.Int64
 	// consumedMore is notified when the agent acknowledges more input.
 	consumedMore chan struct{}
 }
 
-// inputWindow is the flow control window for input to an agent. Sending pauses once at least this many bytes are unacknowledged.
+// inputWindow is the flow control window for input to an agent. Sending pauses once at least this
+// many bytes are unacknowledged.
 const inputWindow = 32 << 10
 
 type requestTable struct {
@@ -63,14 +68,15 @@ type requestTable struct {
 
 func newRequestTable() *requestTable { return &requestTable{open: map[uint64]*request{}} }
 
-// Ask sends a request to a node and passes each message of the response to the callback. It returns when the response ends, the
-// callback fails, or ctx is canceled. It returns ErrNoSession if the node has no session, or if the session ends.
+// Ask sends a request to a node and passes each message of the response to the callback. It returns
+// when the response ends, the callback fails, or ctx is canceled. It returns ErrNoSession if the
+// node has no session, or if the session ends.
 func (d *Dispatch) Ask(ctx context.Context, node string, ask *agentv1.Ask, take func(*agentv1.AnswerRequest) error) error {
 	return d.roundTrip(ctx, node, ask, nil, func(piece proto.Message) error { return take(piece.(*agentv1.AnswerRequest)) })
 }
 
-// Exec sends a request to a node like [Dispatch.Ask], and also streams input to the node. It is used for exec, port forwarding
-// and image operations.
+// Exec sends a request to a node like [Dispatch.Ask], and also streams input to the node. It is
+// used for exec, port forwarding and image operations.
 func (d *Dispatch) Exec(ctx context.Context, node string, ask *agentv1.Ask, input <-chan *agentv1.InteractResponse,
 	take func(*agentv1.InteractRequest) error) error {
 	return d.roundTrip(ctx, node, ask, input, func(piece proto.Message) error { return take(piece.(*agentv1.InteractRequest)) })
@@ -191,8 +197,9 @@ func (d *Dispatch) Answer(stream agentv1.AgentService_AnswerServer) error {
 	return stream.SendAndClose(&agentv1.AnswerResponse{})
 }
 
-// findRequest returns the request that an agent is responding to. The agent must respond on the connection that carried the
-// request. It must call the Interact RPC if the request streams input, as exec does, and the Answer RPC otherwise.
+// findRequest returns the request that an agent is responding to. The agent must respond on the
+// connection that carried the request. It must call the Interact RPC if the request streams input,
+// as exec does, and the Answer RPC otherwise.
 func (d *Dispatch) findRequest(ctx context.Context, id uint64, interactive bool) (*request, error) {
 	node, err := d.deps.Authority.Caller(ctx)
 	if err != nil {
@@ -204,10 +211,11 @@ func (d *Dispatch) findRequest(ctx context.Context, id uint64, interactive bool)
 	return nil, errRequestGone
 }
 
-// relay runs a callback that reads the agent's response stream. It passes the callback's error to the waiting call of Ask or Exec.
+// relay runs a callback that reads the agent's response stream. It passes the callback's error to
+// the waiting call of Ask or Exec.
 //
-// If the request is canceled, relay returns immediately, because the callback may be blocked on an idle stream. The callback then
-// ends when the gRPC handler returns.
+// If the request is canceled, relay returns immediately, because the callback may be blocked on an
+// idle stream. The callback then ends when the gRPC handler returns.
 func (q *request) relay(ctx context.Context, take func() error) error {
 	ended := make(chan error, 1)
 	go func() { ended <- take() }()
@@ -222,7 +230,8 @@ func (q *request) relay(ctx context.Context, take func() error) error {
 	}
 }
 
-// deliver passes one part of the agent's response to the waiting call of Ask or Exec. It blocks until the part is received.
+// deliver passes one part of the agent's response to the waiting call of Ask or Exec. It blocks
+// until the part is received.
 func (q *request) deliver(ctx context.Context, a responsePart) error {
 	select {
 	case q.parts <- a:
@@ -234,7 +243,8 @@ func (q *request) deliver(ctx context.Context, a responsePart) error {
 	}
 }
 
-// Interact implements AgentService. It relays input and output between an agent and the waiting call of Exec.
+// Interact implements AgentService. It relays input and output between an agent and the waiting
+// call of Exec.
 func (d *Dispatch) Interact(stream agentv1.AgentService_InteractServer) error {
 	m, err := stream.Recv()
 	if err != nil {
@@ -266,7 +276,8 @@ func (d *Dispatch) Interact(stream agentv1.AgentService_InteractServer) error {
 	})
 }
 
-// sendInput forwards input to the agent. It pauses while inputWindow or more bytes are unacknowledged.
+// sendInput forwards input to the agent. It pauses while inputWindow or more bytes are
+// unacknowledged.
 func (q *request) sendInput(stream agentv1.AgentService_InteractServer) {
 	free := int64(inputWindow)
 	for {

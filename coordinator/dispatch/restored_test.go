@@ -15,7 +15,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// afterRestore simulates a recent restore from a snapshot. A stored pod is then assigned only if its agent reports that it has the pod.
+// afterRestore simulates a recent restore from a snapshot. A stored pod is then assigned only if
+// its agent reports that it has the pod.
 func (w *world) afterRestore() *restore.Recovery {
 	w.t.Helper()
 	w.restored(true)

@@ -17,23 +17,27 @@ import (
 )
 
 const (
-	// maxTurns limits how many reconnecting agents do a full sync at the same time. The permission for such a sync is
-	// called a turn. With this limit, lease renewals and Raft messages wait behind only a few syncs. Urgent agents (see
-	// turns.take) have a second pool of the same size.
+	// maxTurns limits how many reconnecting agents do a full sync at the same time. The permission
+	// for such a sync is called a turn. With this limit, lease renewals and Raft messages wait
+	// behind only a few syncs. Urgent agents (see turns.take) have a second pool of the same size.
 	maxTurns = 16
-	// crowdRate is a rate of agents per second that return after a leader change and renew their leases. Above this rate, only urgent agents
-	// may start a full sync. The renewals come first, because a late renewal lets a lease expire, while a sync can wait.
+	// crowdRate is a rate of agents per second that return after a leader change and renew their
+	// leases. Above this rate, only urgent agents may start a full sync. The renewals come first,
+	// because a late renewal lets a lease expire, while a sync can wait.
 	crowdRate = 100
-	// maxTurnPause limits how long an agent's full sync is delayed because agents return faster than crowdRate.
+	// maxTurnPause limits how long an agent's full sync is delayed because agents return faster
+	// than crowdRate.
 	maxTurnPause = 10 * time.Second
 )
 
-// turns limits the concurrent full syncs after a leader change. An agent first resumes its lease, which is cheap. It then waits
-// for a turn, which is the permission to open a new session and do a full sync. turns is safe for concurrent use.
+// turns limits the concurrent full syncs after a leader change. An agent first resumes its lease,
+// which is cheap. It then waits for a turn, which is the permission to open a new session and do a
+// full sync. turns is safe for concurrent use.
 type turns struct {
 	ordinary, urgent slots
 	arrivals         *rate.Limiter
-	// awaited contains the names of the nodes that must start or stop a pod. Their agents count as urgent.
+	// awaited contains the names of the nodes that must start or stop a pod. Their agents count as
+	// urgent.
 	awaited sync.Map
 	// indexed is true once Dispatch.Run has built the indexes that a full sync needs.
 	indexed atomic.Bool
@@ -43,8 +47,9 @@ func newTurns() *turns {
 	return &turns{ordinary: make(slots, maxTurns), urgent: make(slots, maxTurns), arrivals: rate.NewLimiter(crowdRate, crowdRate)}
 }
 
-// take tries to give the node a turn, which is the permission to do a full sync. It returns a function that ends the turn, or nil if the
-// node must wait. In a small cluster, every node gets a turn at once. waited is how long the agent has already waited.
+// take tries to give the node a turn, which is the permission to do a full sync. It returns a
+// function that ends the turn, or nil if the node must wait. In a small cluster, every node gets a
+// turn at once. waited is how long the agent has already waited.
 func (t *turns) take(v *store.View, node string, urgent bool, waited time.Duration) (end func()) {
 	if v.Len(store.NodeLeases) < locator.LargeFleet {
 		return func() {}
@@ -63,15 +68,16 @@ func (t *turns) take(v *store.View, node string, urgent bool, waited time.Durati
 	return t.ordinary.tryAcquire(openSlotTimeout)
 }
 
-// reconnectSpread returns the period over which agents must spread their reconnections after they lose the leader. It grows with
-// the number of nodes.
+// reconnectSpread returns the period over which agents must spread their reconnections after they
+// lose the leader. It grows with the number of nodes.
 func reconnectSpread(v *store.View) time.Duration {
 	return time.Duration(v.Len(store.NodeInfo)) * locator.SpreadPerNode
 }
 
-// ResumeLease implements AgentService. It renews the lease of the agent's previous session once for each request, until the agent
-// gets a turn to open a new session. The renewals write nothing to the store, and work before Run has built the indexes. While the agent
-// waits, ResumeLease also accepts its probe verdicts.
+// ResumeLease implements AgentService. It renews the lease of the agent's previous session once for
+// each request, until the agent gets a turn to open a new session. The renewals write nothing to
+// the store, and work before Run has built the indexes. While the agent waits, ResumeLease also
+// accepts its probe verdicts.
 func (d *Dispatch) ResumeLease(stream agentv1.AgentService_ResumeLeaseServer) error {
 	first, err := receiveHello(d, stream)
 	if err != nil {
@@ -82,8 +88,8 @@ func (d *Dispatch) ResumeLease(stream agentv1.AgentService_ResumeLeaseServer) er
 	arrived := time.Now()
 	ack, err := d.deps.Leases.Resume(hello)
 	if errors.Is(err, lease.ErrSealed) {
-		// The lease can't be renewed for this session. Return without calling Leases.Closed, because the session may
-		// belong to another agent that is still connected.
+		// The lease can't be renewed for this session. Return without calling Leases.Closed,
+		// because the session may belong to another agent that is still connected.
 		return resumeError(hello, err)
 	}
 	defer d.deps.Leases.Closed(hello.Node, hello.Session)

@@ -13,7 +13,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// afterTakeover runs a test in fake time. An earlier leader has opened session 7 for each of the nodes.
+// afterTakeover runs a test in fake time. An earlier leader has opened session 7 for each of the
+// nodes.
 func afterTakeover(t *testing.T, nodes int, test func(w *world)) {
 	synctest.Test(t, func(t *testing.T) {
 		w := serve(t)
@@ -38,7 +39,8 @@ func (w *world) resume(ctx context.Context, session int64, urgent bool) *agentv1
 	return resp
 }
 
-// countTurns resumes n times, and returns how many turns that gave. Each resumption must renew the lease.
+// countTurns resumes n times, and returns how many turns that gave. Each resumption must renew the
+// lease.
 func (w *world) countTurns(ctx context.Context, n int, urgent bool) (turns int) {
 	for range n {
 		resp := w.resume(ctx, 7, urgent)

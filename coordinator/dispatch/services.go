@@ -10,13 +10,15 @@ import (
 	"github.com/musterhq/muster/internal/model/wire"
 )
 
-// drainDelay is the maximum delay between removing a pod from its Services and stopping the pod. During the delay, all nodes
-// update their forwarding rules, and cached DNS answers expire. So no request is lost, even if the program exits immediately on
-// SIGTERM.
+// drainDelay is the maximum delay between removing a pod from its Services and stopping the pod.
+// During the delay, all nodes update their forwarding rules, and cached DNS answers expire. So no
+// request is lost, even if the program exits immediately on SIGTERM.
 const drainDelay = time.Second
 
-// draining reports whether the request to stop a pod must be delayed, so that Services can first stop sending traffic to the pod.
-// The delay is drainDelay, but at most a quarter of the grace period. A timer wakes the session when the delay ends.
+// draining reports whether the request to stop a pod must be delayed, so that Services can first
+// stop sending traffic to the pod.
+// The delay is drainDelay, but at most a quarter of the grace period. A timer wakes the session
+// when the delay ends.
 func (d *Dispatch) draining(s *session, p *fleet.Pod) bool {
 	sent, known := s.sent[p.UID]
 	mustStop := p.Deleting() || p.Stop != nil
@@ -34,8 +36,8 @@ func (d *Dispatch) draining(s *session, p *fleet.Pod) bool {
 	return time.Since(sent.drainStart) < delay
 }
 
-// sendServices sends the addresses and endpoints of changed Services to the agent. The first call in a session sends all
-// Services, and must pass full=true.
+// sendServices sends the addresses and endpoints of changed Services to the agent. The first call
+// in a session sends all Services, and must pass full=true.
 func (d *Dispatch) sendServices(stream connectStream, s *session, w *endpoints.Watch, full bool) error {
 	names, _ := w.Take()
 	var changed []*serviceRoute
@@ -79,7 +81,8 @@ func newServiceRoute(name spec.ObjectName, route *spec.ServiceRoute) *serviceRou
 	return &serviceRoute{name, route, wire.MessageDigest(wire.NamedServiceToProto(name, route))}
 }
 
-// serviceRoute returns the current route of a Service for a node, or nil if the Service does not exist.
+// serviceRoute returns the current route of a Service for a node, or nil if the Service does not
+// exist.
 func (d *Dispatch) serviceRoute(name spec.ObjectName, node string) *serviceRoute {
 	if own := d.deps.Endpoints.IsolatedRoute(name, node); own != nil {
 		return newServiceRoute(name, own)

@@ -31,15 +31,16 @@ import (
 const (
 	// helloTimeout is how long an agent may take to send Hello on a new stream.
 	helloTimeout = 5 * time.Second
-	// localPodsTimeout is how long an agent may take to list its local pods. It is shorter than the agent's own timeout for
-	// receiving its first assignments.
+	// localPodsTimeout is how long an agent may take to list its local pods. It is shorter than the
+	// agent's own timeout for receiving its first assignments.
 	localPodsTimeout = 4 * time.Second
 	// maxOpening limits how many sessions are opened concurrently.
 	maxOpening = 64
-	// openSlotTimeout is the time after which a session that is slow to open no longer counts toward maxOpening.
+	// openSlotTimeout is the time after which a session that is slow to open no longer counts
+	// toward maxOpening.
 	openSlotTimeout = 2 * time.Second
-	// maxQueued limits the messages queued for a slow agent. An overflow ends the session, and the next session sends the
-	// complete state again.
+	// maxQueued limits the messages queued for a slow agent. An overflow ends the session, and the
+	// next session sends the complete state again.
 	maxQueued = 256
 )
 
@@ -61,7 +62,8 @@ type session struct {
 	number int64
 	// incarnation identifies the agent's data directory and the boot of its machine.
 	incarnation fence.Incarnation
-	// remote is the agent's address. All other streams of the session must come from the same connection.
+	// remote is the agent's address. All other streams of the session must come from the same
+	// connection.
 	remote   string
 	ctx      context.Context
 	cancel   context.CancelCauseFunc
@@ -73,11 +75,12 @@ type session struct {
 	inNetwork  bool
 	capability spec.Capability
 
-	// known contains the digests from Hello, which describe the state that the agent already has. It is nil once the first
-	// updates are sent.
+	// known contains the digests from Hello, which describe the state that the agent already has.
+	// It is nil once the first updates are sent.
 	known *agentv1.Digests
 
-	// The fields whose names start with "sent" record the state that was sent to the agent. Only the sending goroutine uses them.
+	// The fields whose names start with "sent" record the state that was sent to the agent. Only
+	// the sending goroutine uses them.
 	sent         map[string]*sentPod
 	sentRoutes   *routeTable
 	sentPodCIDR  netip.Prefix
@@ -93,12 +96,13 @@ type session struct {
 	// sentDeadEndpoints is the revision of the last announcement.
 	sentDeadEndpoints int64
 
-	// reported is true once the agent has sent the verdicts of all its probes, or has confirmed them while it waited for its turn.
+	// reported is true once the agent has sent the verdicts of all its probes, or has confirmed
+	// them while it waited for its turn.
 	// Sessions.mu guards it.
 	reported bool
 
-	// unreportedOldBindings contains the node's ended bindings whose pods the agent has not reported in this session. Only the
-	// receiving goroutine uses it.
+	// unreportedOldBindings contains the node's ended bindings whose pods the agent has not
+	// reported in this session. Only the receiving goroutine uses it.
 	unreportedOldBindings map[bindingID]store.Key
 
 	renewals renewalOrder
@@ -111,7 +115,8 @@ type session struct {
 type sentPod struct {
 	name            spec.ObjectName
 	epoch, revision int64
-	// accountRevision is the revision of the ServiceAccount from which the pod has its pull secrets, or 0.
+	// accountRevision is the revision of the ServiceAccount from which the pod has its pull
+	// secrets, or 0.
 	accountRevision int64
 	// claimRevisions is the sum of the revisions of the pod's claims.
 	claimRevisions int64
@@ -119,8 +124,8 @@ type sentPod struct {
 	stop           bool
 	// ending is true once the agent has been asked to stop the pod.
 	ending bool
-	// drainStart is when the session began to wait for Services to stop sending traffic to the pod. It is zero if no such wait
-	// has begun. See Dispatch.draining.
+	// drainStart is when the session began to wait for Services to stop sending traffic to the pod.
+	// It is zero if no such wait has begun. See Dispatch.draining.
 	drainStart time.Time
 }
 
@@ -135,8 +140,8 @@ func (s *session) send(m *agentv1.ConnectResponse) {
 	}
 }
 
-// Connect implements AgentService. It opens the node's lease, sends the agent its complete state, and then exchanges updates
-// until the session ends.
+// Connect implements AgentService. It opens the node's lease, sends the agent its complete state,
+// and then exchanges updates until the session ends.
 func (d *Dispatch) Connect(stream agentv1.AgentService_ConnectServer) error {
 	s := &session{}
 	s.ctx, s.cancel = context.WithCancelCause(stream.Context())
@@ -159,16 +164,18 @@ func (d *Dispatch) Connect(stream agentv1.AgentService_ConnectServer) error {
 	return err
 }
 
-// onOwnStack calls f in a new goroutine and waits for it. This saves memory in the long-lived handler of a stream. One deep call
-// would grow the handler's stack from 8 to 16 KiB. The stack would keep that size for the whole session, because Go shrinks a
-// stack only if less than a quarter of it is in use.
+// onOwnStack calls f in a new goroutine and waits for it. This saves memory in the long-lived
+// handler of a stream. One deep call would grow the handler's stack from 8 to 16 KiB. The stack
+// would keep that size for the whole session, because Go shrinks a stack only if less than a
+// quarter of it is in use.
 func onOwnStack(f func() error) error {
 	done := make(chan error)
 	go func() { done <- f() }()
 	return <-done
 }
 
-// open fills in s, registers it as the node's current session, and sends the agent its complete state.
+// open fills in s, registers it as the node's current session, and sends the agent its complete
+// state.
 func (d *Dispatch) open(stream connectStream, s *session) error {
 	first, err := receiveHello(d, stream)
 	if err != nil {
@@ -182,8 +189,8 @@ func (d *Dispatch) open(stream connectStream, s *session) error {
 		log.Warn("session refused", "err", errTooOld)
 		return errTooOld
 	}
-	// Wait until fewer than maxOpening sessions are being opened. Do this before Leases.Open, or the wait would make the agent's
-	// first lease renewal late.
+	// Wait until fewer than maxOpening sessions are being opened. Do this before Leases.Open, or
+	// the wait would make the agent's first lease renewal late.
 	release, err := d.opening.acquire(ctx, openSlotTimeout)
 	if err != nil {
 		return err
@@ -205,8 +212,8 @@ func (d *Dispatch) open(stream connectStream, s *session) error {
 	d.admit(s)
 	log.Info("session opened", "revision", opened.Revision)
 
-	// Wait until the cache contains this session's lease. With an older cache, the agent could be assigned a pod that has already moved
-	// to another node, and that must never run twice.
+	// Wait until the cache contains this session's lease. With an older cache, the agent could be
+	// assigned a pod that has already moved to another node, and that must never run twice.
 	if err := d.deps.Cache.Wait(ctx, opened.Revision); err != nil {
 		return fmt.Errorf("wait for revision %d: %w", opened.Revision, err)
 	}
@@ -248,9 +255,10 @@ func (d *Dispatch) open(stream connectStream, s *session) error {
 	if err := d.sendServices(stream, s, s.services, true); err != nil {
 		return err
 	}
-	// Load the node's old bindings, the records of pods that have left the node but may still run there. If the agent does
-	// not report such a pod, handleStatuses deletes the record. This is safe because the session never assigns an old
-	// binding, so the agent cannot start that pod later.
+	// Load the node's old bindings, the records of pods that have left the node but may still run
+	// there. If the agent does not report such a pod, handleStatuses deletes the record. This is
+	// safe because the session never assigns an old binding, so the agent cannot start that pod
+	// later.
 	if s.unreportedOldBindings, err = d.oldBindings(s); err != nil {
 		return err
 	}
@@ -305,8 +313,9 @@ func (d *Dispatch) checkHello(h *agentv1.Hello, node string) error {
 	return nil
 }
 
-// receiveWithin reads one message. If no message arrives within the duration d, it returns the given timeout error. After an
-// error, the read may still be pending. The gRPC handler must then return, so that the read ends.
+// receiveWithin reads one message. If no message arrives within the duration d, it returns the
+// given timeout error. After an error, the read may still be pending. The gRPC handler must then
+// return, so that the read ends.
 func receiveWithin[M any](ctx context.Context, stream receiver[M], d time.Duration, timeout error) (M, error) {
 	var m, none M
 	var err error
@@ -326,8 +335,8 @@ func receiveWithin[M any](ctx context.Context, stream receiver[M], d time.Durati
 // maxLocalPods limits the number of local pods that an agent may report.
 const maxLocalPods = 5000
 
-// receiveLocalPods reads the list of pods that the agent has on its node. After a restore from a snapshot, this list shows which
-// of the stored bindings are still valid.
+// receiveLocalPods reads the list of pods that the agent has on its node. After a restore from a
+// snapshot, this list shows which of the stored bindings are still valid.
 func (d *Dispatch) receiveLocalPods(stream connectStream, s *session) error {
 	m, err := receiveWithin(s.ctx, stream, localPodsTimeout, errLocalPods)
 	h := m.GetLocalPods()
@@ -388,8 +397,9 @@ func (d *Dispatch) handleInfo(s *session, pb *musterv1.NodeInfo) error {
 	return d.Register(s.ctx, s.node, info)
 }
 
-// Register stores a node's info if it has changed. For a new node, it also creates the Node object. If the stored info was restored from a
-// snapshot, Register writes it even without a change, so that the leader can tell which nodes have connected since the restore.
+// Register stores a node's info if it has changed. For a new node, it also creates the Node object.
+// If the stored info was restored from a snapshot, Register writes it even without a change, so
+// that the leader can tell which nodes have connected since the restore.
 func (d *Dispatch) Register(ctx context.Context, node string, info *spec.NodeInfo) (err error) {
 	key := store.Key{Family: store.NodeInfo, Name: node}
 	var rec store.Record
@@ -426,8 +436,8 @@ func (d *Dispatch) Register(ctx context.Context, node string, info *spec.NodeInf
 	}
 }
 
-// outpostLabels returns the labels of an outpost. A known outpost keeps its stored labels. A new outpost
-// gets a hostname label and the labels of its join token.
+// outpostLabels returns the labels of an outpost. A known outpost keeps its stored labels. A new
+// outpost gets a hostname label and the labels of its join token.
 func outpostLabels(ctx context.Context, authority Authority, node string, stored store.Record) (map[string]string, error) {
 	if info, ok := stored.Value.(*spec.NodeInfo); ok && info.Outpost {
 		return info.Labels, nil
@@ -438,7 +448,8 @@ func outpostLabels(ctx context.Context, authority Authority, node string, stored
 	return labels, err
 }
 
-// sendLoop sends updates to the agent after Connect has sent the initial state. No other goroutine may send on the stream.
+// sendLoop sends updates to the agent after Connect has sent the initial state. No other goroutine
+// may send on the stream.
 func (d *Dispatch) sendLoop(stream connectStream, s *session, received <-chan error) error {
 	for {
 		var err error
@@ -501,8 +512,8 @@ func (d *Dispatch) receive(stream connectStream, s *session) error {
 	}
 }
 
-// handleResults records a batch of probe results. Each result identifies its probe by a number. Results with an unknown number
-// belong to removed pods and are dropped.
+// handleResults records a batch of probe results. Each result identifies its probe by a number.
+// Results with an unknown number belong to removed pods and are dropped.
 func (d *Dispatch) handleResults(s *session, pb *agentv1.ResultBatch) {
 	batch, err := wire.ResultsFromProto(pb)
 	d.logInvalid(s, "results", err)
@@ -563,8 +574,8 @@ func isBoundTo(v *store.View, node string, ref spec.ObjectRef) bool {
 	return ref.Kind == "Pod" && ok && b.Node == node
 }
 
-// skewed reports whether two versions are more than one minor version apart. A version that does not start with MAJOR.MINOR, such
-// as a development build, is compatible with all others.
+// skewed reports whether two versions are more than one minor version apart. A version that does
+// not start with MAJOR.MINOR, such as a development build, is compatible with all others.
 func skewed(a, b string) bool {
 	var aMajor, aMinor, bMajor, bMinor int
 	if _, err := fmt.Sscanf(a, "%d.%d", &aMajor, &aMinor); err != nil {

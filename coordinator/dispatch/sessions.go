@@ -2,11 +2,13 @@ package dispatch
 
 import "sync"
 
-// Sessions contains the open sessions. It is separate from Dispatch, because some components need it before the Dispatch is created.
+// Sessions contains the open sessions. It is separate from Dispatch, because some components need
+// it before the Dispatch is created.
 type Sessions struct {
 	mu       sync.Mutex
 	sessions map[string]*session // by node
-	// waiting has the agents that report their verdicts while they wait for a turn, by node. A node with a session has no entry.
+	// waiting has the agents that report their verdicts while they wait for a turn, by node. A node
+	// with a session has no entry.
 	waiting map[string]*waitingAgent
 }
 
@@ -54,7 +56,8 @@ func (all *Sessions) admit(s *session) {
 		old.cancel(errReplaced)
 	}
 	all.sessions[s.node] = s
-	// The session reports all verdicts again soon. Keep them current until then, or each watch would get two more messages per probe.
+	// The session reports all verdicts again soon. Keep them current until then, or each watch
+	// would get two more messages per probe.
 	if w := all.waiting[s.node]; w != nil {
 		s.reported = w.reported
 		delete(all.waiting, s.node)

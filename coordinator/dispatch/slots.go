@@ -9,8 +9,9 @@ import (
 // slots is a semaphore whose slots are released automatically after a timeout.
 type slots chan struct{}
 
-// acquire waits for a free slot of the semaphore, and returns a function that frees it. The slot is also freed automatically
-// after the given time limit, so that a slow peer cannot block other peers.
+// acquire waits for a free slot of the semaphore, and returns a function that frees it. The slot is
+// also freed automatically after the given time limit, so that a slow peer cannot block other
+// peers.
 func (p slots) acquire(ctx context.Context, limit time.Duration) (release func(), err error) {
 	select {
 	case <-ctx.Done():

@@ -8,8 +8,9 @@ import (
 	"github.com/musterhq/muster/internal/model/wire"
 )
 
-// sendStandbyImages sends the list of images that the node should pull in advance, if the list has changed. The message includes
-// the registry credentials from the pull secrets, but no other Secret data.
+// sendStandbyImages sends the list of images that the node should pull in advance, if the list has
+// changed. The message includes the registry credentials from the pull secrets, but no other Secret
+// data.
 func (d *Dispatch) sendStandbyImages(stream connectStream, s *session) error {
 	if d.deps.StandbyImages == nil {
 		return nil

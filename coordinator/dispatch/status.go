@@ -30,14 +30,15 @@ type pendingStatus struct {
 	from   *session
 }
 
-// notYours reports whether the status belongs to an outdated binding or to another node. It returns false if v is too old to contain
-// the status's binding.
+// notYours reports whether the status belongs to an outdated binding or to another node. It returns
+// false if v is too old to contain the status's binding.
 func (p *pendingStatus) notYours(v *store.View) bool {
 	binding, epoch, ok := store.Get[*spec.Binding](v, store.BindingKey(p.name))
 	return v.Revision() >= p.report.Epoch && (!ok || epoch != p.report.Epoch || binding.UID != p.report.UID || binding.Node != p.from.node)
 }
 
-// statusQueue is a FIFO queue that keeps only the latest status of each pod. Its length therefore never exceeds the number of pods.
+// statusQueue is a FIFO queue that keeps only the latest status of each pod. Its length therefore
+// never exceeds the number of pods.
 type statusQueue struct {
 	mu    sync.Mutex
 	byPod map[spec.ObjectName]pendingStatus
@@ -72,9 +73,9 @@ func (q *statusQueue) add(p pendingStatus, newer bool) {
 	switch {
 	case !ok:
 		q.order = append(q.order, p.name)
-	// The queue already has a status of this pod. If both statuses have the same epoch and one is Stopped, keep that
-	// one, because Stopped is final. Always keep the session (p.from) of the newer status. The older session may be
-	// closed, and a write for a closed session would fail.
+	// The queue already has a status of this pod. If both statuses have the same epoch and one is
+	// Stopped, keep that one, because Stopped is final. Always keep the session (p.from) of the
+	// newer status. The older session may be closed, and a write for a closed session would fail.
 	case newer && same && old.report.Stopped:
 		p.report = old.report
 	case !newer && same && p.report.Stopped:
@@ -102,11 +103,13 @@ func (q *statusQueue) take(n int) []pendingStatus {
 	return batch
 }
 
-// statusWriters is the number of goroutines that write statuses. With two writers, one can prepare a batch while the other waits
-// for the store. More writers would not increase the throughput, and would delay unrelated writes.
+// statusWriters is the number of goroutines that write statuses. With two writers, one can prepare
+// a batch while the other waits for the store. More writers would not increase the throughput, and
+// would delay unrelated writes.
 const statusWriters = 2
 
-// statusQueues distributes statuses over several queues. All statuses of a pod go to the same queue, so that they are written in order.
+// statusQueues distributes statuses over several queues. All statuses of a pod go to the same
+// queue, so that they are written in order.
 type statusQueues struct {
 	seed   maphash.Seed
 	queues [statusWriters]*statusQueue
@@ -124,8 +127,9 @@ func (s *statusQueues) of(pod spec.ObjectName) *statusQueue {
 	return s.queues[maphash.Comparable(s.seed, pod)%statusWriters]
 }
 
-// handleStatuses queues an agent's pod statuses for writing. It answers NotYours if a status does not match a current binding of
-// the node. Such a status must not enter the queue, where it could replace a valid one.
+// handleStatuses queues an agent's pod statuses for writing. It answers NotYours if a status does
+// not match a current binding of the node. Such a status must not enter the queue, where it could
+// replace a valid one.
 func (d *Dispatch) handleStatuses(s *session, batch *agentv1.StatusBatch) error {
 	if n := len(batch.GetStatuses()); n > maxStatuses {
 		return status.Errorf(codes.InvalidArgument, "statuses: %d, at most %d", n, maxStatuses)
@@ -153,8 +157,8 @@ func (d *Dispatch) handleStatuses(s *session, batch *agentv1.StatusBatch) error 
 		d.statuses.of(name).put(p)
 	}
 	s.ack(ack)
-	// Complete means that the agent has now reported all its pods. The old bindings that it did not report have no processes left,
-	// so delete them.
+	// Complete means that the agent has now reported all its pods. The old bindings that it did not
+	// report have no processes left, so delete them.
 	if batch.GetComplete() {
 		if err := d.deleteOldBindings(s.ctx, slices.Collect(maps.Values(s.unreportedOldBindings))); err != nil {
 			return err
@@ -170,11 +174,13 @@ func (s *session) ack(a *agentv1.StatusAck) {
 	}
 }
 
-// writeStatuses writes the statuses from q in batches of up to store.MaxOps, and the verdicts of q's pods, until ctx is canceled.
+// writeStatuses writes the statuses from q in batches of up to store.MaxOps, and the verdicts of
+// q's pods, until ctx is canceled.
 func (d *Dispatch) writeStatuses(ctx context.Context, q *statusQueue) {
 	ticks := time.Tick(verdictTick)
 	for {
-		// Only pods have verdicts and statuses. Without any, wait for a change of the store in place of a tick.
+		// Only pods have verdicts and statuses. Without any, wait for a change of the store in
+		// place of a tick.
 		tick, changed := ticks, d.deps.Cache.Changed()
 		if d.needsTicks(q) {
 			changed = nil
@@ -205,18 +211,21 @@ func (d *Dispatch) writeStatuses(ctx context.Context, q *statusQueue) {
 	}
 }
 
-// needsTicks reports whether the cluster has pods, or deleted pods have left work for writeStatuses.
+// needsTicks reports whether the cluster has pods, or deleted pods have left work for
+// writeStatuses.
 func (d *Dispatch) needsTicks(q *statusQueue) bool {
 	return d.deps.Cache.View().Len(store.Pods) > 0 || len(q.limit)+len(q.deferred) > 0 || len(d.deps.Probes.AllUnstored()) > 0
 }
 
-// sameStatus reports whether two statuses have the same encoding. It tries cheaper comparisons before it encodes them. Speed
-// matters here, because reconnecting agents resend all their statuses unchanged.
+// sameStatus reports whether two statuses have the same encoding. It tries cheaper comparisons
+// before it encodes them. Speed matters here, because reconnecting agents resend all their statuses
+// unchanged.
 func sameStatus(a, b *spec.ReportedStatus) bool {
 	return !obviouslyDiffer(a, b) && (reflect.DeepEqual(a, b) || wire.Equal(a, b))
 }
 
-// obviouslyDiffer compares only the fields that change most often. If it returns false, the statuses may still differ in other fields.
+// obviouslyDiffer compares only the fields that change most often. If it returns false, the
+// statuses may still differ in other fields.
 func obviouslyDiffer(a, b *spec.ReportedStatus) bool {
 	return a.Epoch != b.Epoch || a.Stopped != b.Stopped || a.Status.Phase != b.Status.Phase ||
 		!slices.EqualFunc(a.Status.Conditions, b.Status.Conditions, func(x, y spec.Condition) bool {
@@ -224,9 +233,10 @@ func obviouslyDiffer(a, b *spec.ReportedStatus) bool {
 		})
 }
 
-// writeBatch stores pod statuses and acknowledges them to the agents. Each write includes the pod's unstored verdicts, and succeeds
-// only if the pod's binding and the node's lease are unchanged. writeBatch returns false if the batch must be retried. Retrying is
-// safe, because the writes are idempotent.
+// writeBatch stores pod statuses and acknowledges them to the agents. Each write includes the pod's
+// unstored verdicts, and succeeds only if the pod's binding and the node's lease are unchanged.
+// writeBatch returns false if the batch must be retried. Retrying is safe, because the writes are
+// idempotent.
 func (d *Dispatch) writeBatch(ctx context.Context, batch []pendingStatus) bool {
 	v := d.deps.Cache.View()
 	acks := map[*session]*agentv1.StatusAck{}
@@ -252,7 +262,8 @@ func (d *Dispatch) writeBatch(ctx context.Context, batch []pendingStatus) bool {
 	var verdicts []*probes.Unstored // for each write, the changes of verdicts that it includes, or nil
 	for _, p := range batch {
 		q := d.statuses.of(p.name)
-		// The write limit may have deferred a status of this pod. Drop that entry, because p is either the same status or a newer one.
+		// The write limit may have deferred a status of this pod. Drop that entry, because p is
+		// either the same status or a newer one.
 		delete(q.deferred, p.name)
 		if p.notYours(v) {
 			answer(p, false)
@@ -276,7 +287,8 @@ func (d *Dispatch) writeBatch(ctx context.Context, batch []pendingStatus) bool {
 		}
 		lease, ok := d.deps.Leases.Revision(p.from.node, p.from.number)
 		if !ok {
-			// This session no longer has the node's lease, so end it. The agent resends the status in its next session.
+			// This session no longer has the node's lease, so end it. The agent resends the status
+			// in its next session.
 			p.from.cancel(errLease)
 			continue
 		}
@@ -323,10 +335,12 @@ func (d *Dispatch) writeBatch(ctx context.Context, batch []pendingStatus) bool {
 			}
 			if _, rev, _ := store.Get[*spec.NodeLease](v, store.Key{Family: store.NodeLeases, Name: p.from.node}); rev != leases[i] {
 				if now, ok := d.deps.Leases.Revision(p.from.node, p.from.number); ok && now != leases[i] {
-					// The lease record has changed during the write, but still belongs to this session. Retry the write.
+					// The lease record has changed during the write, but still belongs to this
+					// session. Retry the write.
 					d.statuses.of(p.name).putBack(p)
 				} else {
-					// This session no longer has the node's lease, so end it. The agent resends the status in its next session.
+					// This session no longer has the node's lease, so end it. The agent resends the
+					// status in its next session.
 					p.from.cancel(errLease)
 				}
 				continue

@@ -20,7 +20,8 @@ import (
 	"github.com/musterhq/muster/internal/model/wire"
 )
 
-// leaseRecords is a fake implementation of Leases. It maps a node's name to the revision of its lease.
+// leaseRecords is a fake implementation of Leases. It maps a node's name to the revision of its
+// lease.
 type leaseRecords map[string]int64
 
 func (leaseRecords) Open(context.Context, lease.Hello) (lease.Opened, error) {
@@ -43,8 +44,9 @@ func (leaseRecords) RecordRoundTrip(string, time.Duration) {}
 
 func (leaseRecords) Bye(string, int64, time.Duration) {}
 
-// BenchmarkStorm changes the status of 15,000 pods on 500 nodes simultaneously, and measures the time until the last
-// acknowledgement. It uses an embedded etcd with fsync. Every 50 ms, it also makes an unrelated write and measures its latency.
+// BenchmarkStorm changes the status of 15,000 pods on 500 nodes simultaneously, and measures the
+// time until the last acknowledgement. It uses an embedded etcd with fsync. Every 50 ms, it also
+// makes an unrelated write and measures its latency.
 func BenchmarkStorm(b *testing.B) {
 	const nodes, pods = 500, 30
 	log := slog.New(slog.DiscardHandler)

@@ -9,7 +9,8 @@ import (
 	"github.com/musterhq/muster/internal/model/wire"
 )
 
-// handleUsage records an agent's report of resource usage. It ignores the containers of pods that have been removed.
+// handleUsage records an agent's report of resource usage. It ignores the containers of pods that
+// have been removed.
 func (d *Dispatch) handleUsage(s *session, pb *agentv1.UsageBatch) {
 	u, containers, err := wire.UsageBatchFromProto(pb, time.Now())
 	if err != nil {

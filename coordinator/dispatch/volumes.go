@@ -10,10 +10,11 @@ import (
 
 // volumesOf returns the directories of a pod's claims, and the sum of the claims' revisions.
 //
-// The result also says whether the agent may create a missing directory. For a local claim, two things must hold: the claim's
-// first pod was bound to this same agent, and no restore from a snapshot has happened since then. Otherwise the data may exist
-// elsewhere, and the pod would start without it. For a shared claim, creation is always allowed here, because the shared
-// directory itself records which claims have had data.
+// The result also says whether the agent may create a missing directory. For a local claim, two
+// things must hold: the claim's first pod was bound to this same agent, and no restore from a
+// snapshot has happened since then. Otherwise the data may exist elsewhere, and the pod would start
+// without it. For a shared claim, creation is always allowed here, because the shared directory
+// itself records which claims have had data.
 func (d *Dispatch) volumesOf(v *store.View, s *session, p *fleet.Pod) (all []spec.AssignedVolume, revisions int64) {
 	for _, name := range p.Spec.Claims() {
 		if c, _ := fleet.LookupClaim(v, p.Namespace, name); c.Volume != nil && (c.Volume.Node == s.node || c.Spec.Shared()) {
@@ -28,7 +29,8 @@ func (d *Dispatch) volumesOf(v *store.View, s *session, p *fleet.Pod) (all []spe
 	return all, revisions
 }
 
-// wakeClaimUsersLocked wakes the sessions that may have a pod with the claim. For a shared claim, that is every session.
+// wakeClaimUsersLocked wakes the sessions that may have a pod with the claim. For a shared claim,
+// that is every session.
 func (d *Dispatch) wakeClaimUsersLocked(name spec.ObjectName) {
 	switch c, _ := fleet.LookupClaim(d.deps.Cache.View(), name.Namespace, name.Name); {
 	case c.Volume == nil:
@@ -41,8 +43,8 @@ func (d *Dispatch) wakeClaimUsersLocked(name spec.ObjectName) {
 	}
 }
 
-// releasedVolumes maps each node to the sorted UIDs of the deleted claims whose data the node must delete. A change replaces the
-// whole map, so readers need no lock.
+// releasedVolumes maps each node to the sorted UIDs of the deleted claims whose data the node must
+// delete. A change replaces the whole map, so readers need no lock.
 type releasedVolumes map[string][]string
 
 // changesRelease reports whether a change may affect the releasedVolumes.

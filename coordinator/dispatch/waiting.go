@@ -11,19 +11,23 @@ import (
 
 // waitingAgent is an agent that waits for its turn on one ResumeLease stream.
 //
-// A new leader has the stored verdicts of all probes, but they are stale. A waiting agent confirms them with digests. It then sends the
-// states that differ, and each later change.
+// A new leader has the stored verdicts of all probes, but they are stale. A waiting agent confirms
+// them with digests. It then sends the states that differ, and each later change.
 type waitingAgent struct {
 	node string
-	// compared is true once the leader has accepted the agent's digests. Only the stream's handler uses it.
+	// compared is true once the leader has accepted the agent's digests. Only the stream's handler
+	// uses it.
 	compared bool
-	// reported is true once the leader has had the current verdicts of all the agent's probes. Sessions.mu guards it.
+	// reported is true once the leader has had the current verdicts of all the agent's probes.
+	// Sessions.mu guards it.
 	reported bool
 }
 
-// acceptVerdicts handles the report of a waiting agent. It returns nil if there is no report, or if the agent must send it again.
+// acceptVerdicts handles the report of a waiting agent. It returns nil if there is no report, or if
+// the agent must send it again.
 func (d *Dispatch) acceptVerdicts(w *waitingAgent, report *agentv1.VerdictReport) *agentv1.VerdictReceipt {
-	// Run holds d.mu while it builds the indexes, and the renewal of the lease must not wait for that.
+	// Run holds d.mu while it builds the indexes, and the renewal of the lease must not wait for
+	// that.
 	if report == nil || !d.turns.indexed.Load() {
 		return nil
 	}
@@ -35,8 +39,9 @@ func (d *Dispatch) acceptVerdicts(w *waitingAgent, report *agentv1.VerdictReport
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	// The messages of two streams can overtake each other, and an old verdict must not replace a newer one. So only one stream of a node
-	// counts: its session if it has one, and otherwise the stream that has sent its digests last.
+	// The messages of two streams can overtake each other, and an old verdict must not replace a
+	// newer one. So only one stream of a node counts: its session if it has one, and otherwise the
+	// stream that has sent its digests last.
 	replaced := w.compared && d.waiting[w.node] != w
 	if replaced || d.sessions[w.node] != nil {
 		return nil
@@ -60,7 +65,8 @@ func (d *Dispatch) acceptVerdicts(w *waitingAgent, report *agentv1.VerdictReport
 	return receipt
 }
 
-// setVerdicts records the states that a node has sent. It ignores those of other nodes' pods and of ended bindings.
+// setVerdicts records the states that a node has sent. It ignores those of other nodes' pods and of
+// ended bindings.
 func (d *Dispatch) setVerdicts(node string, changes []*agentv1.NamedProbeChange) {
 	for _, pb := range changes {
 		state, epoch, err := wire.NamedProbeChangeFromProto(pb)

@@ -1,5 +1,6 @@
-// Package events writes the events of agents and of the coordinator to the store. Events are written in batches and expire
-// automatically. Package internal/event aggregates repeated events before they arrive here.
+// Package events writes the events of agents and of the coordinator to the store. Events are
+// written in batches and expire automatically. Package internal/event aggregates repeated events
+// before they arrive here.
 package events
 
 import (
@@ -16,13 +17,14 @@ import (
 )
 
 const (
-	// Retention is the minimum time that an event is kept after its last write. The maximum is twice as long.
+	// Retention is the minimum time that an event is kept after its last write. The maximum is
+	// twice as long.
 	Retention = time.Hour
-	// queueSize limits the number of events that wait to be written. If the queue is full, new events are dropped, because the
-	// oldest events usually show the cause of a problem.
+	// queueSize limits the number of events that wait to be written. If the queue is full, new
+	// events are dropped, because the oldest events usually show the cause of a problem.
 	queueSize = 4096
-	// maxEventBytes limits the encoded size of an event. With this limit, the queue needs at most 32 MiB, and a full batch fits into one
-	// commit. The events of internal/event are much smaller.
+	// maxEventBytes limits the encoded size of an event. With this limit, the queue needs at most
+	// 32 MiB, and a full batch fits into one commit. The events of internal/event are much smaller.
 	maxEventBytes = 8 << 10
 )
 
@@ -41,7 +43,8 @@ func New(s store.Store, log *slog.Logger) *Writer {
 	return &Writer{store: s, log: log, in: make(chan *spec.Event, queueSize)}
 }
 
-// Write queues events without blocking. It reports how many were dropped because the queue was full or they were too large.
+// Write queues events without blocking. It reports how many were dropped because the queue was full
+// or they were too large.
 func (w *Writer) Write(events ...spec.Event) (dropped int) {
 	for _, e := range events {
 		if proto.Size(wire.EventToProto(&e)) > maxEventBytes {
@@ -84,8 +87,9 @@ func key(e *spec.Event) store.Key {
 	return store.Key{Family: store.Events, Namespace: e.Namespace, Name: e.Name}
 }
 
-// put writes a batch of events and attaches them to an etcd lease with a TTL of 2 × Retention. Leases are never renewed. Instead,
-// put creates a new lease when the current lease is older than Retention.
+// put writes a batch of events and attaches them to an etcd lease with a TTL of 2 × Retention.
+// Leases are never renewed. Instead, put creates a new lease when the current lease is older than
+// Retention.
 func (w *Writer) put(ctx context.Context, batch map[store.Key]*spec.Event) error {
 	for attempt := 0; ; attempt++ {
 		if w.lease == 0 || time.Since(w.granted) > Retention {

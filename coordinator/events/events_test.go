@@ -35,7 +35,8 @@ func (c *countingStore) Grant(ctx context.Context, ttl time.Duration) (store.Lea
 	return c.Store.Grant(ctx, ttl)
 }
 
-// bubble calls f with a new Writer, inside a synctest bubble. The last argument of f is a function that starts the Writer.
+// bubble calls f with a new Writer, inside a synctest bubble. The last argument of f is a function
+// that starts the Writer.
 func bubble(t *testing.T, f func(w *Writer, s *countingStore, run func())) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &countingStore{Store: memory.New()}

@@ -5,11 +5,11 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// InheritPullSecrets gives a pod that lists no image pull secrets those of its ServiceAccount. It replaces p.Pod with a copy, which
-// is meant for agents and must not be stored.
+// InheritPullSecrets gives a pod that lists no image pull secrets those of its ServiceAccount. It
+// replaces p.Pod with a copy, which is meant for agents and must not be stored.
 //
-// Kubernetes copies the secrets once, when it creates the pod. muster reads them at each use, so it does not matter whether the
-// pod or the ServiceAccount is created first.
+// Kubernetes copies the secrets once, when it creates the pod. muster reads them at each use, so it
+// does not matter whether the pod or the ServiceAccount is created first.
 func (p *Pod) InheritPullSecrets(v *store.View) {
 	key := store.Key{Family: store.ServiceAccounts, Namespace: p.Namespace, Name: p.Spec.ServiceAccount()}
 	account, revision, ok := store.Get[*spec.ServiceAccount](v, key)

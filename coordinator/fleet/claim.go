@@ -10,7 +10,8 @@ type Claim struct {
 	*spec.PersistentVolumeClaim
 	// Record is the store record from which the claim was read.
 	Record *store.Record
-	// Volume records where the claim's data is. It is nil until a pod that uses the claim is bound to a node.
+	// Volume records where the claim's data is. It is nil until a pod that uses the claim is bound
+	// to a node.
 	// VolumeRevision is the revision of that record, or 0.
 	Volume         *spec.PersistentVolume
 	VolumeRevision int64
@@ -52,9 +53,9 @@ func (n *Node) HasVolume(uid string) (has bool) {
 // Directory is the data of a claim on a node.
 type Directory struct{ Node, UID string }
 
-// Unrecorded finds the data of a claim that a node reports, but of which the store has no record. This happens after a restore
-// from a snapshot that is older than the data. key is either the UID or the "namespace/name" of the claim. The result is zero if
-// no node reports such data.
+// Unrecorded finds the data of a claim that a node reports, but of which the store has no record.
+// This happens after a restore from a snapshot that is older than the data. key is either the UID
+// or the "namespace/name" of the claim. The result is zero if no node reports such data.
 func (s *Index) Unrecorded(key string) Directory {
 	if s.unrecorded == nil {
 		s.unrecorded = map[string]Directory{}
@@ -93,15 +94,15 @@ func (p *Pod) HasLocalClaim() bool {
 	return p.Binding != nil && !p.Binding.SharedClaims && len(p.Spec.Claims()) > 0
 }
 
-// FailoverClass returns the pod's failover class. Unlike spec.Pod.FailoverClass, it uses the pod's binding to tell local claims
-// from shared ones.
+// FailoverClass returns the pod's failover class. Unlike spec.Pod.FailoverClass, it uses the pod's
+// binding to tell local claims from shared ones.
 func (p *Pod) FailoverClass() spec.FailoverClass { return p.FailoverClassWith(p.HasLocalClaim()) }
 
 // Pinned reports whether a local claim or spec.nodeName ties the pod to one node for ever.
 func (p *Pod) Pinned() bool { return p.HasLocalClaim() || p.Spec.NodeName != "" }
 
-// LocalData returns the data that a move would leave behind, like spec.Pod.LocalData. It returns nil for a pinned pod, which
-// never moves.
+// LocalData returns the data that a move would leave behind, like spec.Pod.LocalData. It returns
+// nil for a pinned pod, which never moves.
 func (p *Pod) LocalData() []string {
 	if p.Pinned() {
 		return nil

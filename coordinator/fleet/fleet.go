@@ -1,13 +1,15 @@
-// Package fleet joins the separate records in the store into whole pods and nodes. A [Pod] combines the user's spec with its
-// binding and its reported status. A [Node] combines the user's settings with the agent's info, the leader's verdict and the
-// lease. Each type of record has its own key prefix in the store, called a family.
+// Package fleet joins the separate records in the store into whole pods and nodes. A [Pod] combines
+// the user's spec with its binding and its reported status. A [Node] combines the user's settings
+// with the agent's info, the leader's verdict and the lease. Each type of record has its own key
+// prefix in the store, called a family.
 //
-// The package never writes to the store. fleet.go joins single objects, index.go keeps all of them up to date incrementally, and
-// status.go computes the status that users see. oldbinding.go and orphan.go find the pod instances that may still run under an
-// earlier binding or an earlier agent.
+// The package never writes to the store. fleet.go joins single objects, index.go keeps all of them
+// up to date incrementally, and status.go computes the status that users see. oldbinding.go and
+// orphan.go find the pod instances that may still run under an earlier binding or an earlier agent.
 //
-// The index exists because joining all records for each request took 0.5 s for 150,000 pods. Updating it takes 5 µs for each change of a
-// status. The leader has one index, and all other readers share a second one.
+// The index exists because joining all records for each request took 0.5 s for 150,000 pods.
+// Updating it takes 5 µs for each change of a status. The leader has one index, and all other
+// readers share a second one.
 package fleet
 
 import (
@@ -19,8 +21,9 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// PodFamilies lists the types of store records that make up a Pod. To see every change to a pod, watch all of them. Bindings must
-// come before Stops, because the code that builds a Pod relies on that order.
+// PodFamilies lists the types of store records that make up a Pod. To see every change to a pod,
+// watch all of them. Bindings must come before Stops, because the code that builds a Pod relies on
+// that order.
 var PodFamilies = []store.Family{store.Pods, store.Bindings, store.Stops, store.PodStatuses}
 
 // NodeFamilies lists the types of store records that make up a Node.
@@ -34,11 +37,13 @@ type Pod struct {
 	*spec.Pod
 	// PodRevision is the revision of the record that holds the pod's spec.
 	PodRevision int64
-	// AccountRevision is the revision of the ServiceAccount from which InheritPullSecrets took the pull secrets, or 0.
+	// AccountRevision is the revision of the ServiceAccount from which InheritPullSecrets took the
+	// pull secrets, or 0.
 	AccountRevision int64
 	// Binding is nil if the pod is not bound to a node.
 	Binding *spec.Binding
-	// Epoch is the store revision of Binding, or 0 if there is no binding. It increases each time the pod is bound to a node.
+	// Epoch is the store revision of Binding, or 0 if there is no binding. It increases each time
+	// the pod is bound to a node.
 	Epoch int64
 	// Stop is set if the leader has told the agent to stop the pod on its current node.
 	Stop *spec.Stop
@@ -50,7 +55,8 @@ type Pod struct {
 	Revision int64
 }
 
-// Current returns the status that was reported for the current binding, or nil if there is none yet.
+// Current returns the status that was reported for the current binding, or nil if there is none
+// yet.
 func (p *Pod) Current() *spec.ReportedStatus {
 	if p.Reported == nil || p.Binding == nil || p.Reported.Epoch != p.Epoch || p.Reported.UID != p.UID {
 		return nil
@@ -81,8 +87,8 @@ func LookupPod(v *store.View, name spec.ObjectName) (Pod, bool) {
 	return join(v, name, pod, rev), true
 }
 
-// join combines a pod's spec with related records from the store, such as its binding and status. It skips records that belong to
-// an earlier pod with the same name.
+// join combines a pod's spec with related records from the store, such as its binding and status.
+// It skips records that belong to an earlier pod with the same name.
 func join(v *store.View, name spec.ObjectName, pod *spec.Pod, rev int64) Pod {
 	p := Pod{Pod: pod, PodRevision: rev, Revision: rev}
 	for _, family := range PodFamilies[1:] {
@@ -153,7 +159,8 @@ func (n *Node) Meta() spec.Meta {
 	return m
 }
 
-// Label returns the value of a label, or "" if it is not set. A value from the user overrides a value from the agent.
+// Label returns the value of a label, or "" if it is not set. A value from the user overrides a
+// value from the agent.
 func (n *Node) Label(name string) string {
 	if n.User != nil {
 		if v, ok := n.User.Labels[name]; ok {
@@ -172,7 +179,8 @@ func (n *Node) Outpost() bool { return n.Info != nil && n.Info.Outpost }
 // InNetwork reports whether the node is part of the host-gw pod network.
 func (n *Node) InNetwork() bool { return n.Info != nil && n.Info.Network == spec.NetworkHostGW }
 
-// Verdict returns the leader's verdict on the node's health, such as Ready or Lost, or "" if there is none yet.
+// Verdict returns the leader's verdict on the node's health, such as Ready or Lost, or "" if there
+// is none yet.
 func (n *Node) Verdict() spec.Verdict {
 	if n.Status == nil {
 		return ""
@@ -180,7 +188,8 @@ func (n *Node) Verdict() spec.Verdict {
 	return n.Status.Verdict
 }
 
-// LookupNode returns the named node and reports whether it exists. A node exists once a user or an agent has registered it.
+// LookupNode returns the named node and reports whether it exists. A node exists once a user or an
+// agent has registered it.
 func LookupNode(v *store.View, name string) (Node, bool) {
 	n := Node{Name: name}
 	for _, family := range NodeFamilies {

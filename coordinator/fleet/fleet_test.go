@@ -176,8 +176,8 @@ func TestNewUIDReturnsRandomUUIDs(t *testing.T) {
 	}
 }
 
-// A Pod or Node is built from several types of store records. PodFamilies and NodeFamilies must list all these types, or watches
-// would miss changes.
+// A Pod or Node is built from several types of store records. PodFamilies and NodeFamilies must
+// list all these types, or watches would miss changes.
 func TestEveryRecordOfPodAndNodeHasAListedFamily(t *testing.T) {
 	for object, families := range map[reflect.Type][]store.Family{reflect.TypeFor[Pod](): PodFamilies, reflect.TypeFor[Node](): NodeFamilies} {
 		var records []string

@@ -10,29 +10,32 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// Index contains all pods and nodes, each combined from its records in the store. It is updated incrementally, and Update
-// modifies its pods and nodes in place. The zero value is an empty index. An Index is not safe for concurrent use.
+// Index contains all pods and nodes, each combined from its records in the store. It is updated
+// incrementally, and Update modifies its pods and nodes in place. The zero value is an empty index.
+// An Index is not safe for concurrent use.
 type Index struct {
 	// View is the snapshot of the store that was last passed to Update.
 	View *store.View
 	// Pods is sorted by namespace and name.
 	Pods []*Pod
 	// Nodes contains the ordinary nodes, sorted by name.
-	// Outposts contains the agents that only probe checks, sorted by name. They have their own list,
-	// so that failover and placement never see them.
+	// Outposts contains the agents that only probe checks, sorted by name. They have their own
+	// list, so that failover and placement never see them.
 	Nodes, Outposts []*Node
 	// ByNode groups the bound pods by node name.
 	ByNode map[string][]*Pod
 	// ByOwner groups the pods by the UID of their owner.
 	ByOwner map[string][]*Pod
-	// OldBindings contains bindings that have ended, although their processes may still be running. It is keyed by pod name.
+	// OldBindings contains bindings that have ended, although their processes may still be running.
+	// It is keyed by pod name.
 	OldBindings map[spec.ObjectName][]OldBinding
 	// DirtyOwners has the UIDs of owners whose pods may have changed. The caller clears it.
 	DirtyOwners map[string]bool
-	// DirtyNodes has the names of the nodes that have changed, or whose pods have changed. A change of only the lease does not
-	// count. The caller empties the map with ClearDirtyNodes.
+	// DirtyNodes has the names of the nodes that have changed, or whose pods have changed. A change
+	// of only the lease does not count. The caller empties the map with ClearDirtyNodes.
 	DirtyNodes map[string]bool
-	// DirtyNodesClears counts the calls of ClearDirtyNodes. It tells a reader whether another one has emptied the map.
+	// DirtyNodesClears counts the calls of ClearDirtyNodes. It tells a reader whether another one
+	// has emptied the map.
 	DirtyNodesClears int64
 	// NodesRevision increases whenever a node changes. A change of only the lease does not count.
 	NodesRevision int64
@@ -50,7 +53,8 @@ type Index struct {
 	states, phases map[string]int32
 }
 
-// Update brings the index up to date with v, and reports whether any pod or node has changed. v must not be older than s.View.
+// Update brings the index up to date with v, and reports whether any pod or node has changed. v
+// must not be older than s.View.
 func (s *Index) Update(v *store.View) (changed bool) {
 	if s.View == nil {
 		*s = Index{
@@ -61,13 +65,14 @@ func (s *Index) Update(v *store.View) (changed bool) {
 	}
 	list := PodFamilies
 	if len(s.Pods) == 0 {
-		// The index has no pods yet. Every pod has a record in store.Pods, so this first family is enough to find all pod names.
+		// The index has no pods yet. Every pod has a record in store.Pods, so this first family is
+		// enough to find all pod names.
 		list = list[:1]
 	}
 	pods := changedNames(v, s.View, list...)
 	nodes := changedNames(v, s.View, NodeFamilies...)
-	// A change of a lease does not make a node dirty, because it affects neither pods nor placement. This saves much work after a
-	// leader change, when all leases are rewritten.
+	// A change of a lease does not make a node dirty, because it affects neither pods nor
+	// placement. This saves much work after a leader change, when all leases are rewritten.
 	dirty := changedNames(v, s.View, store.Nodes, store.NodeInfo, store.NodeStatus, store.NodeNetworks)
 	if len(pods)+len(dirty) > 0 {
 		s.states, s.phases = nil, nil
@@ -126,7 +131,8 @@ func (s *Index) Update(v *store.View) (changed bool) {
 	return len(pods)+len(nodes) > 0
 }
 
-// CountPods returns the number of pods in each [PodState] and in each phase. The caller must not modify the maps.
+// CountPods returns the number of pods in each [PodState] and in each phase. The caller must not
+// modify the maps.
 func (s *Index) CountPods() (states, phases map[string]int32) {
 	if s.states == nil {
 		s.states, s.phases = map[string]int32{}, map[string]int32{}
@@ -170,8 +176,9 @@ func (s *Index) markDirty(p *Pod) {
 	}
 }
 
-// PodsToReconcile returns the pods that may need action from the leader, sorted by name. These pods are unbound, being deleted,
-// stopped, or on a node that is being evacuated. The result may also include other pods.
+// PodsToReconcile returns the pods that may need action from the leader, sorted by name. These pods
+// are unbound, being deleted, stopped, or on a node that is being evacuated. The result may also
+// include other pods.
 func (s *Index) PodsToReconcile(evacuating map[string]string) []*Pod {
 	n := len(s.unsettled)
 	for node := range evacuating {
@@ -236,8 +243,8 @@ func (s *Index) rebuildGroups() {
 	}
 }
 
-// groupChange describes the move of a pod from one group of Index.ByNode or Index.ByOwner to another. An empty string means that
-// the pod is in no group.
+// groupChange describes the move of a pod from one group of Index.ByNode or Index.ByOwner to
+// another. An empty string means that the pod is in no group.
 type groupChange struct {
 	pod      *Pod
 	from, to string
@@ -260,8 +267,8 @@ func regroup(groups map[string][]*Pod, pods []groupChange) {
 	}
 }
 
-// changedNames returns the sorted names of the records that differ between two views of the store. It checks only records of the
-// given types.
+// changedNames returns the sorted names of the records that differ between two views of the store.
+// It checks only records of the given types.
 func changedNames(v, earlier *store.View, families ...store.Family) []spec.ObjectName {
 	var names []spec.ObjectName
 	for _, f := range families {
@@ -273,15 +280,17 @@ func changedNames(v, earlier *store.View, families ...store.Family) []spec.Objec
 	return slices.Compact(names)
 }
 
-// slabSize is the maximum number of pods or nodes that share one memory allocation. Sharing makes scans of the index faster. The
-// number is small, because a single remaining object keeps the whole allocation in memory.
+// slabSize is the maximum number of pods or nodes that share one memory allocation. Sharing makes
+// scans of the index faster. The number is small, because a single remaining object keeps the whole
+// allocation in memory.
 const slabSize = 64
 
-// merge updates a list of entries and returns the new list. It looks up each changed name, and then adds, updates or removes the
-// entry with that name. Both slices must be sorted by name. Updated entries keep their address.
+// merge updates a list of entries and returns the new list. It looks up each changed name, and then
+// adds, updates or removes the entry with that name. Both slices must be sorted by name. Updated
+// entries keep their address.
 //
-// The callback onChange receives the old and the new value of each changed entry. The old value is nil for an added entry, and
-// the new value is nil for a removed entry.
+// The callback onChange receives the old and the new value of each changed entry. The old value is
+// nil for an added entry, and the new value is nil for a removed entry.
 func merge[T any](
 	all []*T, changed []spec.ObjectName, nameOf func(*T) spec.ObjectName, lookup func(spec.ObjectName) (T, bool),
 	onChange func(before, current *T),

@@ -21,7 +21,8 @@ func TestIncrementalUpdatesEqualARebuild(t *testing.T) {
 		if s.Update(w.cache.View()) {
 			r.Fatal("an empty store counts as changed")
 		}
-		// Sometimes add unrelated pods. Update changes ByNode and ByOwner incrementally only if most pods are unchanged.
+		// Sometimes add unrelated pods. Update changes ByNode and ByOwner incrementally only if
+		// most pods are unchanged.
 		for i := range rapid.SampledFrom([]int{0, 40}).Draw(r, "others") {
 			other := spec.Meta{
 				Namespace: []string{"a", "b", "c"}[i%3], Name: fmt.Sprint("w", i), UID: fmt.Sprint(i), Owner: &spec.OwnerRef{UID: "d1"},
@@ -232,7 +233,8 @@ func BenchmarkUpdate(b *testing.B) {
 	})
 }
 
-// A list of claims updates the index once for each claim, so a scan of all directories each time would take quadratic time.
+// A list of claims updates the index once for each claim, so a scan of all directories each time
+// would take quadratic time.
 func TestUnrecordedDirectoriesAreScannedOnlyAfterAChange(t *testing.T) {
 	w := newFixture(t)
 	var s Index

@@ -9,8 +9,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// Stuck returns a message if a pod can neither leave its node nor be removed until a user acts. The message gives the reason and
-// the command to run. For any other pod, Stuck returns "".
+// Stuck returns a message if a pod can neither leave its node nor be removed until a user acts. The
+// message gives the reason and the command to run. For any other pod, Stuck returns "".
 func Stuck(v *store.View, p *Pod) string {
 	switch n, _ := LookupNode(v, p.Node()); {
 	case Withheld(v, p):
@@ -30,8 +30,9 @@ func (p *Pod) giveUp() string {
 		p.Name, p.Namespace)
 }
 
-// StayReason explains why a bound pod waits on a lost node, or returns "" if it does not wait. The pod waits if it needs the
-// user's consent (see ConsentReason), or if the node may still send cached writes to a shared volume.
+// StayReason explains why a bound pod waits on a lost node, or returns "" if it does not wait. The
+// pod waits if it needs the user's consent (see ConsentReason), or if the node may still send
+// cached writes to a shared volume.
 func (p *Pod) StayReason() string {
 	if why := p.ConsentReason(); why != "" || !p.Binding.LateWrites {
 		return why
@@ -41,11 +42,12 @@ func (p *Pod) StayReason() string {
 		"access to the storage", p.Node(), p.Name, p.Namespace)
 }
 
-// ConsentReason explains why a bound pod needs the user's consent to leave a lost node. It returns "" if no consent is needed.
+// ConsentReason explains why a bound pod needs the user's consent to leave a lost node. It returns
+// "" if no consent is needed.
 //
-// A pod needs consent if its failover class is "stay". It also needs consent if it must not run twice, but was not
-// started with the class "fenced". Only pods of that class are killed when the node's lease expires. A pod that is
-// tied to its node (see Pinned) can't leave at all.
+// A pod needs consent if its failover class is "stay". It also needs consent if it must not run
+// twice, but was not started with the class "fenced". Only pods of that class are killed when the
+// node's lease expires. A pod that is tied to its node (see Pinned) can't leave at all.
 func (p *Pod) ConsentReason() string {
 	why := ""
 	switch class, current := p.FailoverClass(), p.Binding.Class; {
@@ -71,14 +73,16 @@ func (p *Pod) ConsentReason() string {
 	return fmt.Sprintf("%s: run \"muster move %s --accept-risk -n %s\" once you know that the old instance is dead", why, p.Name, p.Namespace)
 }
 
-// OldBinding is a binding that was replaced, or whose pod was deleted. Its processes may still be running.
+// OldBinding is a binding that was replaced, or whose pod was deleted. Its processes may still be
+// running.
 type OldBinding struct {
 	Key   store.Key
 	Epoch int64
 	*spec.Binding
 }
 
-// updateOldBindings updates s.OldBindings and s.oldByOwner with the store's changes between the earlier view and v.
+// updateOldBindings updates s.OldBindings and s.oldByOwner with the store's changes between the
+// earlier view and v.
 func (s *Index) updateOldBindings(v, earlier *store.View) {
 	for k := range v.Since(earlier, store.Bindings) {
 		name, epoch, ok := k.OldBinding()
@@ -108,9 +112,10 @@ func (s *Index) updateOldBindings(v, earlier *store.View) {
 	}
 }
 
-// BlockingBindings returns the old bindings whose processes must stop before p can be bound. It returns nil unless p.SingleInstance.
-// The result has the old bindings with p's name. If p's Deployment uses the Recreate strategy, the result also has the old
-// bindings of the Deployment's other pods.
+// BlockingBindings returns the old bindings whose processes must stop before p can be bound. It
+// returns nil unless p.SingleInstance.
+// The result has the old bindings with p's name. If p's Deployment uses the Recreate strategy, the
+// result also has the old bindings of the Deployment's other pods.
 func (s *Index) BlockingBindings(p *spec.Pod) []OldBinding {
 	if len(s.OldBindings) == 0 || !p.SingleInstance() {
 		return nil
@@ -127,8 +132,8 @@ func (s *Index) BlockingBindings(p *spec.Pod) []OldBinding {
 	return all
 }
 
-// WaitReason returns a message for the user if p cannot be bound yet because an earlier instance may still be running. Otherwise,
-// it returns "".
+// WaitReason returns a message for the user if p cannot be bound yet because an earlier instance
+// may still be running. Otherwise, it returns "".
 func (s *Index) WaitReason(p *spec.Pod) string {
 	before := s.BlockingBindings(p)
 	if len(before) == 0 {

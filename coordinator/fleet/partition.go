@@ -6,13 +6,14 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// ServesDespitePartition reports whether only the pod network of the pod's node is cut, and the pod does not use it. node may be nil.
+// ServesDespitePartition reports whether only the pod network of the pod's node is cut, and the pod
+// does not use it. node may be nil.
 func (p *Pod) ServesDespitePartition(node *spec.NodeStatus) bool {
 	return node.ServesHostNetwork() && p.Spec.HostNetwork
 }
 
-// PartitionStayReason explains why a bound pod keeps running on a Partitioned node, which the other nodes
-// can't reach. It returns "" if the pod may move.
+// PartitionStayReason explains why a bound pod keeps running on a Partitioned node, which the other
+// nodes can't reach. It returns "" if the pod may move.
 func (p *Pod) PartitionStayReason(node *spec.NodeStatus) string {
 	switch {
 	case p.ServesDespitePartition(node):

@@ -7,7 +7,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// PodState summarizes a pod's health for "muster status" and the metrics. Unlike the phase, it distinguishes working pods from broken ones.
+// PodState summarizes a pod's health for "muster status" and the metrics. Unlike the phase, it
+// distinguishes working pods from broken ones.
 type PodState string
 
 // These are the states of a pod. If several states apply, the first in this list is used.
@@ -56,7 +57,8 @@ func (p *Pod) unreachable(v *store.View) bool {
 	return ok && (p.notReadyOn(node) || Withheld(v, p))
 }
 
-// notReadyOn reports whether the status of the pod's node, which may be nil, makes the pod not ready.
+// notReadyOn reports whether the status of the pod's node, which may be nil, makes the pod not
+// ready.
 func (p *Pod) notReadyOn(node *spec.NodeStatus) bool {
 	return node != nil && node.PodsNotReady && !p.ServesDespitePartition(node)
 }

@@ -8,7 +8,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// PodStatus returns the status that users see. It is like Pod.LastStatus, but shows the pod as not ready in two more cases:
+// PodStatus returns the status that users see. It is like Pod.LastStatus, but shows the pod as not
+// ready in two more cases:
 //   - The node's status has PodsNotReady set.
 //   - The pod is withheld from its node's new agent (see [Pod.Withheld]).
 func PodStatus(v *store.View, p *Pod) spec.PodStatus {
@@ -25,15 +26,17 @@ func PodStatus(v *store.View, p *Pod) spec.PodStatus {
 // Phase returns the pod's phase, which does not depend on the health of its node.
 func (p *Pod) Phase() spec.Phase { return p.LastStatus().Phase }
 
-// WithoutSandbox reports whether the agent's last status for the current binding says that the pod has no sandbox, and so no process.
+// WithoutSandbox reports whether the agent's last status for the current binding says that the pod
+// has no sandbox, and so no process.
 func (p *Pod) WithoutSandbox() bool {
 	s := p.LastStatus()
 	c := s.Condition(spec.ConditionPodReadyToStart)
 	return c != nil && c.Status == spec.ConditionFalse
 }
 
-// ProbeError returns the condition ProbeErrored if it is true, and otherwise nil. It also returns nil for a pod that has finished or is
-// being deleted, because the probes of such a pod no longer matter.
+// ProbeError returns the condition ProbeErrored if it is true, and otherwise nil. It also returns
+// nil for a pod that has finished or is being deleted, because the probes of such a pod no longer
+// matter.
 func (p *Pod) ProbeError() *spec.Condition {
 	reported := p.Current()
 	if reported == nil || reported.Status.Phase.Final() || p.Deleting() {
@@ -45,12 +48,13 @@ func (p *Pod) ProbeError() *spec.Condition {
 	return nil
 }
 
-// LastStatus returns the status that the agent reported for the current binding, or a Pending status if there is none.
+// LastStatus returns the status that the agent reported for the current binding, or a Pending
+// status if there is none.
 // It ignores the health of the pod's node.
 func (p *Pod) LastStatus() spec.PodStatus { return p.statusOn(nil) }
 
-// statusOn returns the pod's status, adjusted for the status of its node, which may be nil. If node.PodsNotReady is true, an
-// unfinished pod is marked as not ready.
+// statusOn returns the pod's status, adjusted for the status of its node, which may be nil. If
+// node.PodsNotReady is true, an unfinished pod is marked as not ready.
 func (p *Pod) statusOn(node *spec.NodeStatus) spec.PodStatus {
 	if p.Current() == nil {
 		return p.pendingStatus()
@@ -81,8 +85,9 @@ func (p *Pod) statusOn(node *spec.NodeStatus) spec.PodStatus {
 	return s
 }
 
-// FailedStatus returns the final status of a pod whose agent can no longer report. s is the last known status, and is not
-// modified. As with the kubelet, containers that have not terminated get the reason ContainerStatusUnknown and exit code 137.
+// FailedStatus returns the final status of a pod whose agent can no longer report. s is the last
+// known status, and is not modified. As with the kubelet, containers that have not terminated get
+// the reason ContainerStatusUnknown and exit code 137.
 func FailedStatus(s spec.PodStatus, now time.Time, reason, message string) spec.PodStatus {
 	s.Phase = spec.PhaseFailed
 	s.Reason = reason
@@ -111,7 +116,8 @@ func FailedStatus(s spec.PodStatus, now time.Time, reason, message string) spec.
 	return s
 }
 
-// pendingStatus returns the status of a pod that has no report for its current binding. It keeps the restart counts of earlier bindings.
+// pendingStatus returns the status of a pod that has no report for its current binding. It keeps
+// the restart counts of earlier bindings.
 func (p *Pod) pendingStatus() spec.PodStatus {
 	scheduled := spec.Condition{
 		Type: spec.ConditionPodScheduled, Status: spec.ConditionFalse, Reason: "Unschedulable", TransitionTime: p.CreateTime,

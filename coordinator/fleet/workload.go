@@ -5,13 +5,15 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// WorkloadKind names the families (key prefixes in the store) under which one kind of workload is stored.
+// WorkloadKind names the families (key prefixes in the store) under which one kind of workload is
+// stored.
 type WorkloadKind struct {
 	// Name is the OwnerRef.Kind of the workload's pods.
 	Name string
 	// Objects is the family of the workloads themselves, which users write.
 	// Status is the family of their statuses, which the leader writes.
-	// History is the family of their earlier templates, which the leader also writes. It is "" for a kind without a history.
+	// History is the family of their earlier templates, which the leader also writes. It is "" for
+	// a kind without a history.
 	Objects, Status, History store.Family
 }
 
@@ -24,7 +26,8 @@ var Workloads = []WorkloadKind{
 	{spec.KindCronJob, store.CronJobs, store.CronJobState, ""},
 }
 
-// WorkloadKindOf returns the named entry of Workloads. For an unknown name, it returns a kind that has no objects.
+// WorkloadKindOf returns the named entry of Workloads. For an unknown name, it returns a kind that
+// has no objects.
 func WorkloadKindOf(name string) WorkloadKind {
 	for _, k := range Workloads {
 		if k.Name == name {
@@ -39,7 +42,8 @@ func (k WorkloadKind) StatusKey(n spec.ObjectName) store.Key {
 	return store.Key{Family: k.Status, Namespace: n.Namespace, Name: n.Name}
 }
 
-// WithStatus returns a copy of w with its stored status, and the revision of that status. The revision is 0 if there is none yet.
+// WithStatus returns a copy of w with its stored status, and the revision of that status. The
+// revision is 0 if there is none yet.
 func (k WorkloadKind) WithStatus(v *store.View, w spec.Workload) (spec.Workload, int64) {
 	status, revision, _ := store.Get[store.Value](v, k.StatusKey(w.ObjectMeta().Key()))
 	return w.WithStatus(status), revision

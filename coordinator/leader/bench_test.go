@@ -16,8 +16,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// BenchmarkPass measures one pass of the leader loop over 5,000 nodes, 150,000 pods and 500 Deployments. It has two cases:
-// nothing has changed, or one pod status has changed.
+// BenchmarkPass measures one pass of the leader loop over 5,000 nodes, 150,000 pods and 500
+// Deployments. It has two cases: nothing has changed, or one pod status has changed.
 func BenchmarkPass(b *testing.B) {
 	const nodes, pods, deployments = 5000, 150_000, 500
 	log := slog.New(slog.DiscardHandler)

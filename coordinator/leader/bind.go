@@ -14,8 +14,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// bind chooses nodes for the given pods and writes their bindings. If many nodes were lost, it limits the rate of moves. It
-// returns the time at which it should be called again.
+// bind chooses nodes for the given pods and writes their bindings. If many nodes were lost, it
+// limits the rate of moves. It returns the time at which it should be called again.
 func (t *loop) bind(now time.Duration, v *store.View, candidates []candidate) time.Duration {
 	recheck := now + resyncInterval
 	if len(candidates) == 0 {
@@ -48,8 +48,8 @@ func (t *loop) bind(now time.Duration, v *store.View, candidates []candidate) ti
 		request = append(request, p)
 	}
 	t.mu.Unlock()
-	// Treat the moving pods as if they had already left their old nodes. Otherwise, they would still affect affinity and topology
-	// spread there.
+	// Treat the moving pods as if they had already left their old nodes. Otherwise, they would
+	// still affect affinity and topology spread there.
 	nodes := t.nodeCache.nodes(&t.index, names)
 	for i := range nodes {
 		n := &nodes[i]
@@ -64,8 +64,9 @@ func (t *loop) bind(now time.Duration, v *store.View, candidates []candidate) ti
 	claimed := map[string]bool{}
 	for i, c := range candidates {
 		overBudget := c.from != "" && budget == 0
-		// For some claims, the first pod that is bound decides where other pods can use the claim (see claims.Set.Exclusive). Bind only one pod
-		// with such a claim in this call. The other pods wait until that binding is stored.
+		// For some claims, the first pod that is bound decides where other pods can use the claim
+		// (see claims.Set.Exclusive). Bind only one pod with such a claim in this call. The other
+		// pods wait until that binding is stored.
 		claimTaken := slices.ContainsFunc(c.claims.Exclusive(), func(uid string) bool { return claimed[uid] })
 		if overBudget || claimTaken {
 			continue
@@ -102,8 +103,9 @@ func (t *loop) bind(now time.Duration, v *store.View, candidates []candidate) ti
 	return recheck
 }
 
-// placeNearData chooses a node for a pod. A pod of a StatefulSet may have left data in the host paths of an earlier node. It
-// returns to that node if it fits there, even if its preferences point to another node.
+// placeNearData chooses a node for a pod. A pod of a StatefulSet may have left data in the host
+// paths of an earlier node. It returns to that node if it fits there, even if its preferences point
+// to another node.
 func placeNearData(v *store.View, round *placement.Round, p *fleet.Pod, request *placement.Pod) placement.Result {
 	if set, ok := fleet.Owner(v, p.Pod).(*spec.StatefulSet); ok && request.VolumeNode == "" {
 		stored, _ := fleet.WorkloadKindOf(spec.KindStatefulSet).WithStatus(v, set)
@@ -116,7 +118,8 @@ func placeNearData(v *store.View, round *placement.Round, p *fleet.Pod, request 
 	return round.Place(request)
 }
 
-// sortByUrgency moves the urgent pods to the front. A pod is urgent if it has no owner, or if its owner has no ready pod.
+// sortByUrgency moves the urgent pods to the front. A pod is urgent if it has no owner, or if its
+// owner has no ready pod.
 func (t *loop) sortByUrgency(v *store.View, candidates []candidate) {
 	ready := map[string]bool{}
 	for _, p := range t.index.Pods {
@@ -135,7 +138,8 @@ func (t *loop) sortByUrgency(v *store.View, candidates []candidate) {
 	slices.SortStableFunc(candidates, func(a, b candidate) int { return cmp.Compare(urgent(a), urgent(b)) })
 }
 
-// choice is a pod together with the node that was chosen for it. The move field is nil unless the pod is moving from another node.
+// choice is a pod together with the node that was chosen for it. The move field is nil unless the
+// pod is moving from another node.
 type choice struct {
 	candidate
 	to string
@@ -145,8 +149,9 @@ type choice struct {
 	move         *failover.Move
 }
 
-// txn returns the transaction that writes the new binding. The transaction fails if the pod, its current binding or the new node's
-// NodeInfo has changed. It also includes c.extraTxn (see mayLeave).
+// txn returns the transaction that writes the new binding. The transaction fails if the pod, its
+// current binding or the new node's NodeInfo has changed. It also includes c.extraTxn (see
+// mayLeave).
 func (c *choice) txn() store.Txn {
 	p := c.pod
 	name := c.pod.Key()
@@ -168,7 +173,8 @@ func (c *choice) txn() store.Txn {
 	}, c.extraTxn)
 }
 
-// finishBind handles the result of writing a binding. If the binding moves the pod from another node, it returns that Move.
+// finishBind handles the result of writing a binding. If the binding moves the pod from another
+// node, it returns that Move.
 func (t *loop) finishBind(c choice, epoch int64, err error) *failover.Move {
 	p := c.pod
 	name := c.pod.Key()
@@ -185,8 +191,8 @@ func (t *loop) finishBind(c choice, epoch int64, err error) *failover.Move {
 	t.mu.Unlock()
 	kind := spec.EventNormal
 	left := ""
-	// A pod with a reported status has run before, so it is moving even if the variable move is nil. That variable
-	// is nil if the previous leader began the move.
+	// A pod with a reported status has run before, so it is moving even if the variable move is
+	// nil. That variable is nil if the previous leader began the move.
 	if move != nil || p.Reported != nil {
 		left = dataLeftBehind(p.Spec)
 		if left != "" {
@@ -205,8 +211,8 @@ func (t *loop) finishBind(c choice, epoch int64, err error) *failover.Move {
 	return move
 }
 
-// dataLeftBehind returns the end of an event's message, which names the volumes whose data does not move with a pod. It returns "" if
-// there are none.
+// dataLeftBehind returns the end of an event's message, which names the volumes whose data does not
+// move with a pod. It returns "" if there are none.
 func dataLeftBehind(s *spec.PodSpec) (text string) {
 	for _, v := range s.Volumes {
 		if v.EmptyDir != nil {
@@ -219,7 +225,8 @@ func dataLeftBehind(s *spec.PodSpec) (text string) {
 	return text
 }
 
-// newMove returns a record that tracks the move of a pod to the given node. It returns nil if this is the pod's first binding.
+// newMove returns a record that tracks the move of a pod to the given node. It returns nil if this
+// is the pod's first binding.
 func (t *loop) newMove(now time.Duration, c candidate, to string) *failover.Move {
 	if m := t.leaving[c.pod.Key()]; m != nil && m.UID == c.pod.UID { // the UID differs if the name was reused
 		m.ID = moveID(c.pod, m.From)
@@ -237,8 +244,8 @@ func (t *loop) newMove(now time.Duration, c candidate, to string) *failover.Move
 		From: c.from, To: to, Wall: time.Now(), Fenced: now,
 	}
 	if ok {
-		// If this leader has never seen the node, use the time at which the previous leader was last heard from. The node was
-		// lost by then at the latest.
+		// If this leader has never seen the node, use the time at which the previous leader was
+		// last heard from. The node was lost by then at the latest.
 		heard = cmp.Or(heard, t.cfg.LastLeader)
 		m.LastSeen = heard
 		m.Suspected = suspected
@@ -246,7 +253,8 @@ func (t *loop) newMove(now time.Duration, c candidate, to string) *failover.Move
 		m.Wall = time.Now().Add(cmp.Or(heard, suspected) - now)
 	}
 	if c.pod.Binding.Class == spec.Fast {
-		// A pod of the class "fast" moves without waiting until its old instance is dead, so this phase takes no time.
+		// A pod of the class "fast" moves without waiting until its old instance is dead, so this
+		// phase takes no time.
 		m.Fenced = m.Judged
 	}
 	return m
@@ -254,8 +262,8 @@ func (t *loop) newMove(now time.Duration, c candidate, to string) *failover.Move
 
 func moveID(p *fleet.Pod, from string) string { return fmt.Sprintf("%s-%s-%d", p.Name, from, p.Epoch) }
 
-// trackMoves uses the latest pod statuses to update the moves that are in progress. It records metrics and traces for moves that
-// have finished.
+// trackMoves uses the latest pod statuses to update the moves that are in progress. It records
+// metrics and traces for moves that have finished.
 func (t *loop) trackMoves(now time.Duration) {
 	var changed []*failover.Move
 	for epoch, m := range t.moves {
@@ -289,7 +297,8 @@ func (t *loop) trackMoves(now time.Duration) {
 	t.writeMoves(changed)
 }
 
-// writeMoves stores a failover record for each move. If there are more than maxFailoverRecords, it deletes the oldest records.
+// writeMoves stores a failover record for each move. If there are more than maxFailoverRecords, it
+// deletes the oldest records.
 func (t *loop) writeMoves(moves []*failover.Move) {
 	if len(moves) == 0 {
 		return

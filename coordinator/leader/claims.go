@@ -13,9 +13,9 @@ import (
 
 // claimsOf looks up a pod's claims, and decides what they mean for its placement.
 //
-// Some shared claims may be used by only one node at a time, so other pods that use such a claim can block p. The
-// callback fenced reports whether such a pod can no longer write, although it is still bound to its node. These pods do
-// not block p, and are returned in the result leaving.
+// Some shared claims may be used by only one node at a time, so other pods that use such a claim
+// can block p. The callback fenced reports whether such a pod can no longer write, although it is
+// still bound to its node. These pods do not block p, and are returned in the result leaving.
 func (l *Leader) claimsOf(f *fleet.Index, p *spec.Pod, fenced func(*fleet.Pod) bool) (_ claims.Set, leaving []*fleet.Pod) {
 	found := map[string]*claims.Claim{}
 	for _, name := range p.Spec.Claims() {
@@ -26,8 +26,8 @@ func (l *Leader) claimsOf(f *fleet.Index, p *spec.Pod, fenced func(*fleet.Pod) b
 		c := describeClaim(f, stored)
 		found[name] = c
 		for _, user := range f.ClaimUsers(c.Key()) {
-			// If many nodes may use the claim at once, its other pods matter only while the claim is being deleted. Skip
-			// them otherwise, because there may be thousands.
+			// If many nodes may use the claim at once, its other pods matter only while the claim
+			// is being deleted. Skip them otherwise, because there may be thousands.
 			usersIrrelevant := c.Spec.ManyNodes() && !c.Deleting()
 			if user.Key() == p.Key() || usersIrrelevant {
 				continue
@@ -76,8 +76,8 @@ func ClaimWarning(f *fleet.Index, namespace, name string) string {
 	return ""
 }
 
-// warnAboutEarlierData records an event for each claim that has a warning. Such a warning results from the data that a node
-// reports, so the claims are checked only after a node has changed.
+// warnAboutEarlierData records an event for each claim that has a warning. Such a warning results
+// from the data that a node reports, so the claims are checked only after a node has changed.
 func (t *loop) warnAboutEarlierData(v *store.View) {
 	if t.claimsChecked == t.index.NodesRevision {
 		return
@@ -94,7 +94,8 @@ func (t *loop) warnAboutEarlierData(v *store.View) {
 // claimNodes returns the nodes that an agent has registered.
 func claimNodes(f *fleet.Index) iter.Seq[claims.Node] {
 	return func(yield func(claims.Node) bool) {
-		// Ignore the error. It means that the record of the last restore is damaged, and a coordinator does not start in that case.
+		// Ignore the error. It means that the record of the last restore is damaged, and a
+		// coordinator does not start in that case.
 		snapshot, _, _, _ := restore.Load(f.View)
 		for _, n := range f.Nodes {
 			node := claimNode(n)
@@ -110,9 +111,9 @@ func claimNode(n *fleet.Node) claims.Node {
 	return claims.Node{Name: n.Name, Info: n.Info, Ready: n.Verdict().Renews()}
 }
 
-// acceptEmptyClaims handles "muster move --accept-risk" for an unbound pod. After a restore, a claim's data may be on a node that
-// has not connected yet (see claims.Set.InDoubt). If the pod waits for that reason, acceptEmptyClaims lets it start with empty
-// claims and returns true.
+// acceptEmptyClaims handles "muster move --accept-risk" for an unbound pod. After a restore, a
+// claim's data may be on a node that has not connected yet (see claims.Set.InDoubt). If the pod
+// waits for that reason, acceptEmptyClaims lets it start with empty claims and returns true.
 func (l *Leader) acceptEmptyClaims(p *spec.Pod) bool {
 	_, set := l.request(p)
 	if set.InDoubt {
@@ -130,8 +131,9 @@ func requestWith(p *spec.Pod, set claims.Set) placement.Pod {
 	return request
 }
 
-// claimsTxn returns the part of a binding's transaction that records the location of each new claim. v is the view on which the
-// placement was decided. The transaction fails if one of the pod's claims has changed since then.
+// claimsTxn returns the part of a binding's transaction that records the location of each new
+// claim. v is the view on which the placement was decided. The transaction fails if one of the
+// pod's claims has changed since then.
 func (c *choice) claimsTxn(v *store.View) (txn store.Txn) {
 	for _, claim := range c.claims.All {
 		key := store.ClaimKey(claim.Key())
@@ -143,8 +145,9 @@ func (c *choice) claimsTxn(v *store.View) (txn store.Txn) {
 	return txn
 }
 
-// releaseClaims removes the deleted claims that no bound pod refers to, and tells their nodes to delete the data. This is the
-// only way in which a claim's data is deleted. A node keeps any directory of which the store has no record.
+// releaseClaims removes the deleted claims that no bound pod refers to, and tells their nodes to
+// delete the data. This is the only way in which a claim's data is deleted. A node keeps any
+// directory of which the store has no record.
 func (t *loop) releaseClaims(v *store.View) {
 	txns := t.followReleases(v)
 	for claim := range store.AllOf[*spec.PersistentVolumeClaim](v, store.Claims) {
@@ -157,7 +160,8 @@ func (t *loop) releaseClaims(v *store.View) {
 			txn.Then = append(txn.Then, store.Write{Key: store.VolumeKey(c.UID), Value: released})
 		}
 		txns = append(txns, txn)
-		// A StatefulSet may be waiting to create this claim again. Forget the earlier decisions, so that the loop looks at all workloads.
+		// A StatefulSet may be waiting to create this claim again. Forget the earlier decisions, so
+		// that the loop looks at all workloads.
 		clear(t.workloads)
 	}
 	for i, w := range t.commitAll(txns) {
@@ -165,7 +169,8 @@ func (t *loop) releaseClaims(v *store.View) {
 	}
 }
 
-// followReleases returns the transactions that update the records of released volumes. A record is deleted once its data is gone.
+// followReleases returns the transactions that update the records of released volumes. A record is
+// deleted once its data is gone.
 // If the node that should delete shared data cannot do so, another node gets the task.
 func (t *loop) followReleases(v *store.View) (txns []store.Txn) {
 	for rec := range v.All(store.Volumes) {

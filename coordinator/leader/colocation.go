@@ -13,18 +13,21 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// maxColocationWarnings limits the workloads that ColocationWarnings names. When a second node joins, all workloads are affected.
+// maxColocationWarnings limits the workloads that ColocationWarnings names. When a second node
+// joins, all workloads are affected.
 const maxColocationWarnings = 20
 
-// colocationCache has the result of ColocationWarnings for one revision of the store, because each open page polls the status.
+// colocationCache has the result of ColocationWarnings for one revision of the store, because each
+// open page polls the status.
 type colocationCache struct {
 	mu       sync.Mutex
 	revision int64
 	warnings []string
 }
 
-// ColocationWarnings returns a warning for each Deployment and StatefulSet whose two or more ready replicas all share a node, although
-// another node could take one. It names at most 20 workloads, and then counts the others. The caller must not change the result.
+// ColocationWarnings returns a warning for each Deployment and StatefulSet whose two or more ready
+// replicas all share a node, although another node could take one. It names at most 20 workloads,
+// and then counts the others. The caller must not change the result.
 func (l *Leader) ColocationWarnings() []string {
 	cache := &l.colocation
 	cache.mu.Lock()
@@ -55,7 +58,8 @@ func (l *Leader) findColocation() []string {
 			nodes = l.dryRun.nodeCache.nodes(f, nil)
 		}
 	})
-	// Unlike "rollout restart", a move works with each update strategy, and the pod can't return to the same node.
+	// Unlike "rollout restart", a move works with each update strategy, and the pod can't return to
+	// the same node.
 	byOwner := map[string]string{}
 	for i, possible := range placement.CanMove(nodes, moves) {
 		if p := &moves[i]; possible {
@@ -70,7 +74,8 @@ func (l *Leader) findColocation() []string {
 	return warnings
 }
 
-// colocatedReplicas returns the ready pods of one workload if they all share a node. It returns nil for a kind without replicas.
+// colocatedReplicas returns the ready pods of one workload if they all share a node. It returns nil
+// for a kind without replicas.
 func colocatedReplicas(v *store.View, pods []*fleet.Pod) (ready []*fleet.Pod) {
 	for _, p := range pods {
 		if p.Owner.Kind != spec.KindDeployment && p.Owner.Kind != spec.KindStatefulSet {
@@ -87,8 +92,9 @@ func colocatedReplicas(v *store.View, pods []*fleet.Pod) (ready []*fleet.Pod) {
 	return ready
 }
 
-// harmlessMoves returns a request for one replica of each template. It skips the pods that their data ties to the node. It begins
-// with the last pod, because the first pod of a StatefulSet is often the primary.
+// harmlessMoves returns a request for one replica of each template. It skips the pods that their
+// data ties to the node. It begins with the last pod, because the first pod of a StatefulSet is
+// often the primary.
 func (l *Leader) harmlessMoves(f *fleet.Index, replicas []*fleet.Pod) (moves []placement.Pod) {
 	templates := map[string]bool{}
 	for _, p := range slices.Backward(replicas) {

@@ -12,15 +12,17 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// ErrNoOtherNode means that a pod without an owner was not evicted, because it fits on no other node.
+// ErrNoOtherNode means that a pod without an owner was not evicted, because it fits on no other
+// node.
 var ErrNoOtherNode = errors.New("fits on no other node")
 
-// ErrPinned is the case of ErrNoOtherNode in which the pod is tied to its node; see fleet.Pod.Pinned.
+// ErrPinned is the case of ErrNoOtherNode in which the pod is tied to its node; see
+// fleet.Pod.Pinned.
 var ErrPinned = fmt.Errorf("%w, because spec.nodeName or a local claim ties it to its node: leave it there, or delete it", ErrNoOtherNode)
 
-// Evict asks the agent to stop a pod that has no owner. The pod is then bound to another node. The conditions and writes in
-// extraTxn become part of the same transaction. The caller must have checked the disruption budgets and that the pod fits
-// elsewhere.
+// Evict asks the agent to stop a pod that has no owner. The pod is then bound to another node. The
+// conditions and writes in extraTxn become part of the same transaction. The caller must have
+// checked the disruption budgets and that the pod fits elsewhere.
 func (l *Leader) Evict(ctx context.Context, p *fleet.Pod, extraTxn store.Txn) error {
 	rev, err := l.commit(ctx, mergeTxns(stopTxn(p, stopDrain), extraTxn))
 	if err != nil {
@@ -39,11 +41,13 @@ func (l *Leader) avoidNode(p *fleet.Pod) {
 
 // Errors returned by Move.
 var (
-	// ErrSecondInstanceRisk means that the request could start a second instance of the pod, and the user has not accepted that risk.
+	// ErrSecondInstanceRisk means that the request could start a second instance of the pod, and
+	// the user has not accepted that risk.
 	ErrSecondInstanceRisk = errors.New("its node is lost and the old instance may still run")
 	// ErrNotBound means that the pod cannot move because it has no node.
 	ErrNotBound = errors.New("is not bound to a node")
-	// ErrRunsOnce means that the pod cannot move, because it has already started and must not be restarted.
+	// ErrRunsOnce means that the pod cannot move, because it has already started and must not be
+	// restarted.
 	ErrRunsOnce = errors.New("has started and has restartPolicy Never, so it can't run on another node: delete it to stop it")
 	// ErrFinished means that the pod has completed, so a move would run it a second time.
 	ErrFinished = errors.New("has finished: there is nothing to move")
@@ -51,9 +55,11 @@ var (
 
 // Move asks the agent to stop a pod. The pod is then bound to another node.
 //
-// A pod on a lost node normally moves automatically. Some pods do not, because their old instance may still be running. For such
-// a pod, Move returns ErrSecondInstanceRisk unless acceptRisk is true. See fleet.Pod.StayReason and fleet.Index.WaitReason.
-// After a restore, acceptRisk also lets a pod start on a new local claim before all nodes have connected.
+// A pod on a lost node normally moves automatically. Some pods do not, because their old instance
+// may still be running. For such a pod, Move returns ErrSecondInstanceRisk unless acceptRisk is
+// true. See fleet.Pod.StayReason and fleet.Index.WaitReason.
+// After a restore, acceptRisk also lets a pod start on a new local claim before all nodes have
+// connected.
 func (l *Leader) Move(ctx context.Context, name spec.ObjectName, acceptRisk bool) error {
 	v := l.deps.Cache.View()
 	p, ok := fleet.LookupPod(v, name)
@@ -83,8 +89,9 @@ func (l *Leader) Move(ctx context.Context, name spec.ObjectName, acceptRisk bool
 		return err
 	}
 	n, _ := fleet.LookupNode(v, p.Node())
-	// A pod that is tied to its node can't move. One case is still allowed: a pod with restartPolicy Never on a lost node. Move does not
-	// really move that pod, but only marks it as Failed.
+	// A pod that is tied to its node can't move. One case is still allowed: a pod with
+	// restartPolicy Never on a lost node. Move does not really move that pod, but only marks it as
+	// Failed.
 	onlyFails := p.RunsOnce() && n.Verdict() == spec.VerdictLost
 	if p.Pinned() && !onlyFails {
 		return fmt.Errorf("pod %s %w", name, ErrPinned)
@@ -117,7 +124,8 @@ func (l *Leader) Move(ctx context.Context, name spec.ObjectName, acceptRisk bool
 	return err
 }
 
-// waitReason returns why a pod must wait for an earlier instance to stop, or "" if it need not wait.
+// waitReason returns why a pod must wait for an earlier instance to stop, or "" if it need not
+// wait.
 func (l *Leader) waitReason(p *spec.Pod) (why string) {
 	if !p.SingleInstance() {
 		return ""
@@ -126,8 +134,8 @@ func (l *Leader) waitReason(p *spec.Pod) (why string) {
 	return why
 }
 
-// dropOldBindings stops waiting for earlier instances of a pod, by deleting their bindings. A user must have accepted that these
-// instances may still be running.
+// dropOldBindings stops waiting for earlier instances of a pod, by deleting their bindings. A user
+// must have accepted that these instances may still be running.
 func (l *Leader) dropOldBindings(ctx context.Context, name spec.ObjectName, which func(*fleet.Index) []fleet.OldBinding) error {
 	var gone []store.Write
 	l.deps.Fleet.Read(func(f *fleet.Index) {
@@ -145,8 +153,9 @@ func (l *Leader) dropOldBindings(ctx context.Context, name spec.ObjectName, whic
 	return nil
 }
 
-// Forget makes the name of a deleted pod available again, even though the pod's processes may still be running on a lost node, or
-// under a node's previous agent. Otherwise, Forget does nothing and the agent stops the pod as usual.
+// Forget makes the name of a deleted pod available again, even though the pod's processes may still
+// be running on a lost node, or under a node's previous agent. Otherwise, Forget does nothing and
+// the agent stops the pod as usual.
 func (l *Leader) Forget(ctx context.Context, name spec.ObjectName) error {
 	if err := l.deps.Cache.Wait(ctx, l.lastWrite.Load()); err != nil { // the leader may have just removed the pod
 		return err

@@ -45,8 +45,8 @@ func (w *world) refuseWrites(f store.Family) (allow func()) {
 	return func() { allowed.Store(true) }
 }
 
-// inputsOf returns the records that the leader reads to decide on a write. It knows the workloads with the name "web", and the claim
-// "data". It returns nil for the other parts of the leader.
+// inputsOf returns the records that the leader reads to decide on a write. It knows the workloads
+// with the name "web", and the claim "data". It returns nil for the other parts of the leader.
 func inputsOf(write store.Write) []store.Key {
 	for _, kind := range fleet.Workloads {
 		object := keyOf(kind.Objects, "web")

@@ -16,8 +16,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// announcePausePerNode limits how often the leader announces new dead endpoints, because each agent then calls it. With 5,000 nodes,
-// the pause is 1 s.
+// announcePausePerNode limits how often the leader announces new dead endpoints, because each agent
+// then calls it. With 5,000 nodes, the pause is 1 s.
 const announcePausePerNode = 200 * time.Microsecond
 
 // departures is the loop's copy of the stored departures.
@@ -32,11 +32,13 @@ type departures struct {
 
 type storedDeparture struct {
 	*departure.Record
-	// expires is the monotonic time at which a record is deleted, unless it is Serving. A new leader starts this wait again.
+	// expires is the monotonic time at which a record is deleted, unless it is Serving. A new
+	// leader starts this wait again.
 	expires time.Duration
 }
 
-// Departures returns the records on which agents must act. It is empty until this leader has checked them.
+// Departures returns the records on which agents must act. It is empty until this leader has
+// checked them.
 func (l *Leader) Departures() departure.Log {
 	if log := l.departureLog.Load(); log != nil {
 		return *log
@@ -44,8 +46,9 @@ func (l *Leader) Departures() departure.Log {
 	return nil
 }
 
-// departureTxn returns the write that records a pod's departure, or no write unless its node has failed. Merge it into the transaction
-// that ends the pod's instance, so that a takeover can't lose it.
+// departureTxn returns the write that records a pod's departure, or no write unless its node has
+// failed. Merge it into the transaction that ends the pod's instance, so that a takeover can't lose
+// it.
 func (t *loop) departureTxn(p *fleet.Pod) store.Txn {
 	if p.Current() == nil {
 		return store.Txn{}
@@ -54,7 +57,8 @@ func (t *loop) departureTxn(p *fleet.Pod) store.Txn {
 	evacuated := t.plan.Evacuate[p.Node()] != ""
 	lost := evacuated || !exists
 	interrupted := lost && !finished(p)
-	// A pod that stops in a partition closes its sockets, but its clients don't learn that, even if the partition has ended by now.
+	// A pod that stops in a partition closes its sockets, but its clients don't learn that, even if
+	// the partition has ended by now.
 	leftPartition := p.Stop != nil && p.Stop.Reason == stopPartitioned
 	cutOff := n.Verdict() == spec.VerdictPartitioned && !p.ServesDespitePartition(n.Status)
 	partitioned := leftPartition || cutOff
@@ -67,7 +71,8 @@ func (t *loop) departureTxn(p *fleet.Pod) store.Txn {
 	return recordDeparture(t.index.View, p, state, signals.MachineSilent())
 }
 
-// recordDeparture returns the write that stores a new departure, or no write if the pod has no address.
+// recordDeparture returns the write that stores a new departure, or no write if the pod has no
+// address.
 func recordDeparture(v *store.View, p *fleet.Pod, state departure.State, machineSilent bool) store.Txn {
 	var services []*spec.Service
 	for rec := range v.ByNamespace(store.Services, p.Namespace) {
@@ -92,7 +97,8 @@ func encodeDeparture(r departure.Record) *spec.Blob {
 	return &spec.Blob{Data: data}
 }
 
-// signalsOf returns the current signals of a node. They are empty if the node renews its lease. A deleted node counts as empty.
+// signalsOf returns the current signals of a node. They are empty if the node renews its lease. A
+// deleted node counts as empty.
 func (t *loop) signalsOf(node string) *failover.Signals {
 	i, exists := slices.BinarySearchFunc(t.signals, node, func(s failover.Signals, name string) int { return strings.Compare(s.Node, name) })
 	switch {
@@ -104,7 +110,8 @@ func (t *loop) signalsOf(node string) *failover.Signals {
 	return &t.signals[i]
 }
 
-// reconcileDepartures advances the departures, and publishes them to the agents. It returns the time at which it must run again.
+// reconcileDepartures advances the departures, and publishes them to the agents. It returns the
+// time at which it must run again.
 // Call it before pods are bound: an address must stop being dead before a new pod can get it.
 func (t *loop) reconcileDepartures(now time.Duration, v *store.View) time.Duration {
 	t.readDepartures(now, v)
@@ -162,7 +169,8 @@ func (t *loop) readDepartures(now time.Duration, v *store.View) {
 	d.view = v.Only(store.Config)
 }
 
-// publishDepartures replaces the result of Departures, and announces new records. It returns the time at which it must run again.
+// publishDepartures replaces the result of Departures, and announces new records. It returns the
+// time at which it must run again.
 func (t *loop) publishDepartures(now time.Duration, log departure.Log) time.Duration {
 	t.departureLog.Store(&log)
 	d := &t.departures
@@ -177,8 +185,9 @@ func (t *loop) publishDepartures(now time.Duration, log departure.Log) time.Dura
 	return now + resyncInterval
 }
 
-// reusableAddresses returns a function that reports whether a current pod has an address, or whether a new pod can get it. It does not
-// use the names of nodes, because another node can inherit the address or the pod CIDR of a lost one.
+// reusableAddresses returns a function that reports whether a current pod has an address, or
+// whether a new pod can get it. It does not use the names of nodes, because another node can
+// inherit the address or the pod CIDR of a lost one.
 func (t *loop) reusableAddresses() func(netip.AddrPort) bool {
 	readyNodes := map[netip.Addr]bool{}
 	readyCIDRs := map[netip.Prefix]bool{}
@@ -210,8 +219,9 @@ func (t *loop) reusableAddresses() func(netip.AddrPort) bool {
 	}
 }
 
-// replaced reports whether the replacement of a departed pod is ready. That is the pod with the same name. If the pod was deleted, any
-// pod of its workload may be the replacement, so all of them must be ready.
+// replaced reports whether the replacement of a departed pod is ready. That is the pod with the
+// same name. If the pod was deleted, any pod of its workload may be the replacement, so all of them
+// must be ready.
 func (t *loop) replaced(r *departure.Record) bool {
 	if p := t.index.Pod(r.Pod); p != nil && !p.Deleting() && !finished(p) {
 		return p.State(t.index.View) == fleet.Ready

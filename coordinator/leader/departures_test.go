@@ -13,7 +13,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// serveAt reports a pod as ready, and gives its node the pod CIDR of the address. It returns the node.
+// serveAt reports a pod as ready, and gives its node the pod CIDR of the address. It returns the
+// node.
 func (w *world) serveAt(name, ip string) string {
 	node := w.getPod(name).Node()
 	w.put(store.Key{Family: store.NodeNetworks, Name: node}, &spec.NodeNetwork{PodCIDR: netip.MustParsePrefix(ip + "/24").Masked()})

@@ -23,7 +23,8 @@ func (w *world) deployment(replicas int32, command string) *spec.Deployment {
 	return d
 }
 
-// simulateAgents simulates the agents for some rounds. They report terminating pods as stopped and all others as ready.
+// simulateAgents simulates the agents for some rounds. They report terminating pods as stopped and
+// all others as ready.
 func (w *world) simulateAgents(rounds int) {
 	for range rounds {
 		for _, p := range fleet.Pods(w.cache.View()) {
@@ -99,7 +100,8 @@ func TestProgressDeadlineIsReportedOnceWhenDue(t *testing.T) {
 func TestLaggingCacheCausesNoDuplicatePodsOrOvercommit(t *testing.T) {
 	leadWithLag(t, 2, 300*time.Millisecond, func(w *world) {
 		made := map[string]bool{}
-		// Keep waking the leader with unrelated writes, so that it runs while the cache still lacks the leader's latest writes.
+		// Keep waking the leader with unrelated writes, so that it runs while the cache still lacks
+		// the leader's latest writes.
 		pass := func(d time.Duration) {
 			for end := time.Now().Add(d); time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
 				w.put(store.Key{Family: store.Config, Name: "other"}, &spec.Blob{})

@@ -12,8 +12,9 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// measuredRoundTrip returns the smallest recent round trip to a node, and reports whether there is one. The node's renewals measure it. A
-// new leader has had no renewals yet, but has taken part in the gossip as a follower.
+// measuredRoundTrip returns the smallest recent round trip to a node, and reports whether there is
+// one. The node's renewals measure it. A new leader has had no renewals yet, but has taken part in
+// the gossip as a follower.
 func (d *Deps) measuredRoundTrip(node string, activity *lease.Activity) (time.Duration, bool) {
 	roundTrip, known := activity.RoundTrips.Smallest()
 	if known || d.GossipRoundTrip == nil {
@@ -22,8 +23,9 @@ func (d *Deps) measuredRoundTrip(node string, activity *lease.Activity) (time.Du
 	return d.GossipRoundTrip(node)
 }
 
-// roundTripToTarget returns the round trip for which a test of a node allows. A node without a measurement may be at any supported
-// distance. That does not delay a takeover: a poll still ends before the node's time to reconnect does.
+// roundTripToTarget returns the round trip for which a test of a node allows. A node without a
+// measurement may be at any supported distance. That does not delay a takeover: a poll still ends
+// before the node's time to reconnect does.
 func (d *Deps) roundTripToTarget(node string) time.Duration {
 	activity := d.Leases.Activity(node)
 	roundTrip, known := d.measuredRoundTrip(node, &activity)
@@ -33,9 +35,11 @@ func (d *Deps) roundTripToTarget(node string) time.Duration {
 	return spec.TravelTime(1, roundTrip)
 }
 
-// askWitness asks a node to run a test whose RoundTrip is that from the leader. The timeout is the one for near nodes.
+// askWitness asks a node to run a test whose RoundTrip is that from the leader. The timeout is the
+// one for near nodes.
 //
-// The leader knows only its own distances. The witness and the target may lie in opposite directions, so the test allows for the sum.
+// The leader knows only its own distances. The witness and the target may lie in opposite
+// directions, so the test allows for the sum.
 func (d *Deps) askWitness(
 	ctx context.Context, ask WitnessFunc, witness string, test spec.NodePathTest, timeout time.Duration,
 ) (spec.NodePathReport, error) {
@@ -47,8 +51,8 @@ func (d *Deps) askWitness(
 	return ask(ctx, witness, &test)
 }
 
-// DistanceWarning describes the connected nodes that are further away than muster supports, or returns "". It also returns "" while the
-// leader is overloaded, because all answers are slow then.
+// DistanceWarning describes the connected nodes that are further away than muster supports, or
+// returns "". It also returns "" while the leader is overloaded, because all answers are slow then.
 func (l *Leader) DistanceWarning() string {
 	l.mu.Lock()
 	overloaded := l.overloaded

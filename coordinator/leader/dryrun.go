@@ -10,7 +10,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// dryRunner predicts placements without writing anything. It is safe for concurrent use and does not need leadership.
+// dryRunner predicts placements without writing anything. It is safe for concurrent use and does
+// not need leadership.
 type dryRunner struct {
 	fleet     *fleet.SharedIndex
 	now       func() time.Duration
@@ -21,18 +22,21 @@ type dryRunner struct {
 	until       time.Duration
 }
 
-// feasibilityTTLFactor sets how long dryRunner.fits caches its node data. If building the data took 1 ms, it is cached for 10 ms.
+// feasibilityTTLFactor sets how long dryRunner.fits caches its node data. If building the data took
+// 1 ms, it is cached for 10 ms.
 // Rebuilding therefore uses at most 10% of a CPU.
 const feasibilityTTLFactor = 10
 
-// nodes returns the current nodes as input for pod placement. It treats the given pods as if they had already left their nodes.
+// nodes returns the current nodes as input for pod placement. It treats the given pods as if they
+// had already left their nodes.
 func (o *dryRunner) nodes(omit ...spec.ObjectName) (nodes []placement.Node) {
 	o.fleet.Read(func(f *fleet.Index) { nodes = o.nodeCache.nodes(f, omit) })
 	return nodes
 }
 
-// request converts a pod for placement, with the current state of its claims. If the pod is bound, other pods on its node may use the same
-// claims. request assumes that these pods move too, so that they do not block the pod.
+// request converts a pod for placement, with the current state of its claims. If the pod is bound,
+// other pods on its node may use the same claims. request assumes that these pods move too, so that
+// they do not block the pod.
 func (l *Leader) request(p *spec.Pod) (_ placement.Pod, set claims.Set) {
 	if len(p.Spec.Claims()) > 0 {
 		l.deps.Fleet.Read(func(f *fleet.Index) {
@@ -43,7 +47,8 @@ func (l *Leader) request(p *spec.Pod) (_ placement.Pod, set claims.Set) {
 	return requestWith(p, set), set
 }
 
-// fits is a quick check whether the pod fits on some node. It uses cached node data, and may return false for a pod that does fit.
+// fits is a quick check whether the pod fits on some node. It uses cached node data, and may return
+// false for a pod that does fit.
 func (o *dryRunner) fits(p *placement.Pod) bool {
 	o.mu.Lock()
 	if now := o.now(); o.feasibility == nil || now >= o.until {
@@ -72,7 +77,8 @@ func (l *Leader) Explain(p *spec.Pod) string {
 	return why
 }
 
-// ExplainNodes returns one entry per node. If the pod does not fit on a node, the entry contains the reason.
+// ExplainNodes returns one entry per node. If the pod does not fit on a node, the entry contains
+// the reason.
 func (l *Leader) ExplainNodes(p *spec.Pod) []placement.Refusal {
 	request, set := l.request(p)
 	all := placement.Explain(l.dryRun.nodes(p.Key()), request)
@@ -84,8 +90,9 @@ func (l *Leader) ExplainNodes(p *spec.Pod) []placement.Refusal {
 	return all
 }
 
-// DryRun returns the node that a pod would be bound to now. If no node fits, it returns the reason. It does not reserve any resources. It
-// treats a missing claim as a new one, because the claim may be in the same manifest as the pod, and a dry run stores nothing.
+// DryRun returns the node that a pod would be bound to now. If no node fits, it returns the reason.
+// It does not reserve any resources. It treats a missing claim as a new one, because the claim may
+// be in the same manifest as the pod, and a dry run stores nothing.
 func (l *Leader) DryRun(p *spec.Pod) (node, why string) {
 	request, set := l.request(p)
 	if set.Blocked != "" {
@@ -98,7 +105,8 @@ func (l *Leader) DryRun(p *spec.Pod) (node, why string) {
 	return d.Node, ""
 }
 
-// ExplainMove checks whether a pod fits on a node other than its current node. It returns "" if so, and the reason if not.
+// ExplainMove checks whether a pod fits on a node other than its current node. It returns "" if so,
+// and the reason if not.
 func (l *Leader) ExplainMove(p *fleet.Pod) string { return l.explainWithout(p.Pod, p.Node()) }
 
 // explainWithout returns why a pod fits on no node other than the given one, or "" if it fits.

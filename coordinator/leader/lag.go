@@ -15,9 +15,9 @@ const (
 	maxBeatGap = beatInterval + 250*time.Millisecond
 )
 
-// lagMeter adds up the time in which the coordinator could not answer agents promptly. That time is called lag. MeasureLag calls
-// beat at a fixed interval, and a gap of more than maxBeatGap between two beats counts as lag. The time before the first beat
-// does not count, and neither does a pause.
+// lagMeter adds up the time in which the coordinator could not answer agents promptly. That time is
+// called lag. MeasureLag calls beat at a fixed interval, and a gap of more than maxBeatGap between
+// two beats counts as lag. The time before the first beat does not count, and neither does a pause.
 type lagMeter struct {
 	now func() time.Duration
 	// resumed is notified at the end of a pause.
@@ -28,7 +28,8 @@ type lagMeter struct {
 	paused          bool
 }
 
-// setPaused begins or ends a pause. Lag only excuses the silence of nodes, so a cluster without nodes needs no beats.
+// setPaused begins or ends a pause. Lag only excuses the silence of nodes, so a cluster without
+// nodes needs no beats.
 func (m *lagMeter) setPaused(paused bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -46,7 +47,8 @@ func (m *lagMeter) isPaused() bool {
 	return m.paused
 }
 
-// read returns the current time and the total lag up to that time. This includes a gap that has not ended yet.
+// read returns the current time and the total lag up to that time. This includes a gap that has not
+// ended yet.
 func (m *lagMeter) read() (now, total time.Duration) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -69,7 +71,8 @@ func (m *lagMeter) beat() {
 	}
 }
 
-// MeasureLag measures the coordinator's own delay until ctx ends. It sleeps while the cluster has no nodes.
+// MeasureLag measures the coordinator's own delay until ctx ends. It sleeps while the cluster has
+// no nodes.
 func (l *Leader) MeasureLag(ctx context.Context) error {
 	for {
 		l.beatUntilPause(ctx)

@@ -23,7 +23,8 @@ import (
 	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
-// world is a test fixture that runs a leader on an in-memory store. The test controls the health of its nodes.
+// world is a test fixture that runs a leader on an in-memory store. The test controls the health of
+// its nodes.
 type world struct {
 	window *restore.Recovery
 	t      *testing.T
@@ -813,7 +814,8 @@ func TestMassLossFreezesFailoverUntilResumed(t *testing.T) {
 		if w.leader.Frozen() == "" {
 			t.Fatal("the next term has forgotten that failover is frozen")
 		}
-		// Failover freezes only after more than two nodes are lost. The pods of the first two nodes may therefore have moved.
+		// Failover freezes only after more than two nodes are lost. The pods of the first two nodes
+		// may therefore have moved.
 		left := map[string]bool{}
 		for _, p := range fleet.Pods(w.cache.View()) {
 			if p.Node() != before[p.Name] {
@@ -839,7 +841,8 @@ func TestMassLossFreezesFailoverUntilResumed(t *testing.T) {
 	})
 }
 
-// After an outage, nodes rejoin the gossip. The coordinator may then choose different witnesses for a silent node.
+// After an outage, nodes rejoin the gossip. The coordinator may then choose different witnesses for
+// a silent node.
 func TestAReplacedWitnessDoesNotDelayAVerdict(t *testing.T) {
 	// The leader draws three witnesses at random. With four nodes, it has no choice.
 	lead(t, 4, func(w *world) {

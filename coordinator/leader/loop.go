@@ -14,8 +14,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// loop is the goroutine of Leader.Run with its own state. API calls cannot reach that state, so it needs no lock. The state that
-// the loop shares with API calls is in Leader.
+// loop is the goroutine of Leader.Run with its own state. API calls cannot reach that state, so it
+// needs no lock. The state that the loop shares with API calls is in Leader.
 type loop struct {
 	*Leader
 	ctx          context.Context
@@ -34,21 +34,24 @@ type loop struct {
 	index        fleet.Index
 	nodeCache    nodeCache
 	departures   departures
-	// described contains, for each entry of signals, the node records from which the entry was built. An
-	// entry is built again if these records change.
+	// described contains, for each entry of signals, the node records from which the entry was
+	// built. An entry is built again if these records change.
 	// describedUntil is the time at which all entries are built again, even without a change.
 	described      []fleet.Node
 	describedUntil time.Duration
-	// evacuating is the number of nodes whose pods may move because the other nodes can't reach them (verdict Partitioned).
+	// evacuating is the number of nodes whose pods may move because the other nodes can't reach
+	// them (verdict Partitioned).
 	evacuating int
 	// totalLag is the reading of the lagMeter in the last pass.
 	totalLag time.Duration
 	// rest is the minimum pause after the last pass. See restFactor.
 	rest time.Duration
-	// nextLateEvent is the monotonic time from which the event CoordinatorLate may be recorded again.
+	// nextLateEvent is the monotonic time from which the event CoordinatorLate may be recorded
+	// again.
 	nextLateEvent time.Duration
-	// reconciled lets the leader loop skip reconcile while the store is unchanged. It is the view of the store that the last
-	// call of reconcile used. It is nil if work remains, for example after a failed write.
+	// reconciled lets the leader loop skip reconcile while the store is unchanged. It is the view
+	// of the store that the last call of reconcile used. It is nil if work remains, for example
+	// after a failed write.
 	reconciled *store.View
 	// due is the monotonic time at which reconcile must run again, even if the store is unchanged.
 	due           time.Duration
@@ -56,15 +59,16 @@ type loop struct {
 	storageFences map[string]*storageFence // the latest one of each node
 	// claimsChecked is the fleet.Index.NodesRevision that warnAboutEarlierData has last seen.
 	claimsChecked int64
-	// restoring is true after a restore from a snapshot, while leases granted before the restore may still be valid. During that
-	// time, the leader binds and moves only pods of the failover class "fast".
+	// restoring is true after a restore from a snapshot, while leases granted before the restore
+	// may still be valid. During that time, the leader binds and moves only pods of the failover
+	// class "fast".
 	restoring bool
 	// failed is true if a write has failed in the current call of reconcile.
 	failed bool
 	// failure becomes Leader.writeError at the end of the current call of reconcile.
 	failure error
-	// taintedSince tracks the pods that a NoExecute taint will evict. It maps each pod's epoch to the time at which the pod was
-	// first seen on the tainted node.
+	// taintedSince tracks the pods that a NoExecute taint will evict. It maps each pod's epoch to
+	// the time at which the pod was first seen on the tainted node.
 	taintedSince map[int64]time.Duration
 }
 
@@ -78,7 +82,8 @@ func (l *Leader) newLoop(ctx context.Context) *loop {
 	}
 }
 
-// Run runs the control loop while this coordinator is the leader. The caller cancels ctx when the leadership ends.
+// Run runs the control loop while this coordinator is the leader. The caller cancels ctx when the
+// leadership ends.
 func (l *Leader) Run(ctx context.Context) error {
 	var standby sync.WaitGroup
 	defer standby.Wait()
@@ -123,32 +128,37 @@ func (l *Leader) Run(ctx context.Context) error {
 	}
 }
 
-// hasNothingToWatch reports whether the loop may sleep until t.due, or until the store changes. Otherwise it runs at least once a second,
-// because the signals of nodes and the results of network tests don't wake it.
+// hasNothingToWatch reports whether the loop may sleep until t.due, or until the store changes.
+// Otherwise it runs at least once a second, because the signals of nodes and the results of network
+// tests don't wake it.
 func (t *loop) hasNothingToWatch() bool {
 	groups, _ := t.Split()
 	return len(t.index.Nodes) == 0 && t.reconciled != nil && groups == ""
 }
 
-// pass runs one iteration of the leader loop and returns the deadline for the next iteration. It always updates the verdicts of
-// the nodes. It calls reconcile only if something has changed or a deadline has passed.
+// pass runs one iteration of the leader loop and returns the deadline for the next iteration. It
+// always updates the verdicts of the nodes. It calls reconcile only if something has changed or a
+// deadline has passed.
 func (t *loop) pass(notified bool) time.Duration {
 	v := t.deps.Cache.View()
-	// Read the clock after the cache. v may show that a node's lease was just sealed (closed to further renewals). The
-	// wait for that lease to expire then starts at this time. With a time from before the seal, the wait would end too
-	// early, and a single-instance pod could run twice.
+	// Read the clock after the cache. v may show that a node's lease was just sealed (closed to
+	// further renewals). The wait for that lease to expire then starts at this time. With a time
+	// from before the seal, the wait would end too early, and a single-instance pod could run
+	// twice.
 	now, totalLag := t.lag.read()
 	t.index.Update(v)
 	t.lag.setPaused(len(t.index.Nodes) == 0)
 	t.scanNodes(now, totalLag-t.totalLag)
 	t.totalLag = totalLag
 	idle := len(t.plan.Status)+len(t.plan.Evacuate)+len(t.moves) == 0
-	// Changes of leases are ignored here. They matter only while a node is evacuated, and the loop is not idle then.
+	// Changes of leases are ignored here. They matter only while a node is evacuated, and the loop
+	// is not idle then.
 	unchanged := t.reconciled != nil && v.SameExcept(t.reconciled, store.NodeLeases)
 	if idle && !notified && unchanged && now < t.due {
 		return min(t.plan.Recheck, t.due)
 	}
-	// Wait until the cache includes the leader's own writes. Otherwise the leader would create pods twice and overcommit nodes.
+	// Wait until the cache includes the leader's own writes. Otherwise the leader would create pods
+	// twice and overcommit nodes.
 	if v.Revision() < t.lastWrite.Load() {
 		t.reconciled = nil
 		return now + minPause
@@ -166,7 +176,8 @@ func (t *loop) pass(notified bool) time.Duration {
 	return min(t.plan.Recheck, t.due)
 }
 
-// reconcile carries out the failover plan, and brings pods and workloads toward their desired state.
+// reconcile carries out the failover plan, and brings pods and workloads toward their desired
+// state.
 func (t *loop) reconcile(now time.Duration, v *store.View) {
 	nodes, perNode := t.index.Nodes, t.index.ByNode
 	t.writeVerdicts(v, nodes)
@@ -188,7 +199,8 @@ func (t *loop) reconcile(now time.Duration, v *store.View) {
 	t.evictShutDown(nodes, perNode)
 	t.due = min(t.due, t.sealLeases(now, nodes, perNode))
 	t.due = min(t.due, t.reconcileWorkloads(now, v))
-	// Call evictPartitioned after reconcileWorkloads, which decides which pods must stay on their nodes during a rollout.
+	// Call evictPartitioned after reconcileWorkloads, which decides which pods must stay on their
+	// nodes during a rollout.
 	t.evictPartitioned(nodes, perNode)
 	t.due = min(t.due, t.evictTainted(now, nodes, perNode))
 	t.due = min(t.due, t.reconcilePods(now, v))
@@ -197,12 +209,12 @@ func (t *loop) reconcile(now time.Duration, v *store.View) {
 	t.trackMoves(now)
 }
 
-// afterRestore runs while the cluster recovers from a snapshot. If an agent has not reported a restored pod,
-// afterRestore writes the pod's binding again, which gives it a new epoch (see restore.Recovery.Rewrites). It ends the
-// recovery when the remaining waiting time reaches 0.
+// afterRestore runs while the cluster recovers from a snapshot. If an agent has not reported a
+// restored pod, afterRestore writes the pod's binding again, which gives it a new epoch (see
+// restore.Recovery.Rewrites). It ends the recovery when the remaining waiting time reaches 0.
 //
-// The first result is when to call afterRestore again. If the second result is true, the caller must skip the rest of this
-// reconciliation.
+// The first result is when to call afterRestore again. If the second result is true, the caller
+// must skip the rest of this reconciliation.
 func (t *loop) afterRestore(now, left time.Duration, v *store.View, pods []*fleet.Pod) (recheck time.Duration, wait bool) {
 	txns := t.deps.Restored.Rewrites(v, pods)
 	for _, w := range t.commitAll(txns) {

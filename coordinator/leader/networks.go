@@ -10,8 +10,9 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// cidrAllocation is a pod CIDR that this leader has reserved for a node. The leader reserves a CIDR before storing it. So no
-// other node gets that CIDR, even if the write's outcome is unknown or the cache is out of date.
+// cidrAllocation is a pod CIDR that this leader has reserved for a node. The leader reserves a CIDR
+// before storing it. So no other node gets that CIDR, even if the write's outcome is unknown or the
+// cache is out of date.
 type cidrAllocation struct {
 	cidr netip.Prefix
 	// revision is the revision at which the CIDR was stored, or 0 until the write is confirmed.
@@ -20,8 +21,8 @@ type cidrAllocation struct {
 
 // allocatePodCIDRs gives a pod CIDR to each node that uses the pod network and has no CIDR yet.
 //
-// No CIDR is allocated twice. The view v has all allocations of earlier leaders, which can no longer write. This leader's own
-// allocations are in v or in t.podCIDRs.
+// No CIDR is allocated twice. The view v has all allocations of earlier leaders, which can no
+// longer write. This leader's own allocations are in v or in t.podCIDRs.
 func (t *loop) allocatePodCIDRs(v *store.View, nodes []*fleet.Node) {
 	lacks := func(n *fleet.Node) bool { return n.InNetwork() && n.Network == nil }
 	if len(t.podCIDRs) == 0 && t.cidrShortage == "" && !slices.ContainsFunc(nodes, lacks) {
@@ -32,8 +33,8 @@ func (t *loop) allocatePodCIDRs(v *store.View, nodes []*fleet.Node) {
 		known[n.Name] = n
 	}
 	for name, g := range t.podCIDRs {
-		// t.podCIDRs reserves a newly allocated CIDR until it appears in the cache. If the node was deleted, the CIDR can no
-		// longer be stored, so the reservation ends too.
+		// t.podCIDRs reserves a newly allocated CIDR until it appears in the cache. If the node was
+		// deleted, the CIDR can no longer be stored, so the reservation ends too.
 		gone := known[name] == nil
 		stored := g.revision != 0 && g.revision <= v.Revision()
 		if gone || known[name].Network != nil || stored {
@@ -69,7 +70,8 @@ func (t *loop) allocatePodCIDRs(v *store.View, nodes []*fleet.Node) {
 	}
 }
 
-// writePodCIDR stores a node's pod CIDR, on the condition that the node info is unchanged and the node has no pod CIDR yet.
+// writePodCIDR stores a node's pod CIDR, on the condition that the node info is unchanged and the
+// node has no pod CIDR yet.
 func (t *loop) writePodCIDR(n *fleet.Node, cidr netip.Prefix) {
 	key := store.Key{Family: store.NodeNetworks, Name: n.Name}
 	revision, err := t.commit(t.ctx, store.Txn{

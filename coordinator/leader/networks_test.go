@@ -91,8 +91,8 @@ func TestExhaustedPoolIsReportedOnceAndFreedCIDRIsReused(t *testing.T) {
 // flaky is a store that drops or delays writes and loses responses.
 type flaky struct {
 	store.Store
-	// fate decides whether the next write is applied now, later or never. If fate returns an error, Commit returns that error
-	// even after a successful write.
+	// fate decides whether the next write is applied now, later or never. If fate returns an error,
+	// Commit returns that error even after a successful write.
 	fate func() (now, later bool, answer error)
 	late []store.Txn
 }
@@ -112,8 +112,8 @@ func (f *flaky) Commit(ctx context.Context, txn store.Txn) (int64, error) {
 	return rev, err
 }
 
-// TestNoCIDRIsEverGivenTwice allocates CIDRs while writes fail, lose their responses or arrive late. In addition, the leader
-// reads stale data, nodes come and go, and the leader changes.
+// TestNoCIDRIsEverGivenTwice allocates CIDRs while writes fail, lose their responses or arrive
+// late. In addition, the leader reads stale data, nodes come and go, and the leader changes.
 func TestNoCIDRIsEverGivenTwice(t *testing.T) {
 	log := slog.New(slog.DiscardHandler)
 	rapid.Check(t, func(rt *rapid.T) {

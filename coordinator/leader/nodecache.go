@@ -8,8 +8,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// nodeCache caches the placement.Node of each node between passes of the leader loop. It rebuilds only the nodes that have
-// changed. The zero value is ready to use.
+// nodeCache caches the placement.Node of each node between passes of the leader loop. It rebuilds
+// only the nodes that have changed. The zero value is ready to use.
 type nodeCache struct {
 	index  *fleet.Index
 	byName map[string]placement.Node
@@ -17,10 +17,11 @@ type nodeCache struct {
 	clears int64
 }
 
-// nodes returns all nodes as input for package placement. It omits the given pods from their nodes. The caller may modify the
-// returned nodes, but not the slices and maps inside them.
+// nodes returns all nodes as input for package placement. It omits the given pods from their nodes.
+// The caller may modify the returned nodes, but not the slices and maps inside them.
 func (s *nodeCache) nodes(index *fleet.Index, omit []spec.ObjectName) []placement.Node {
-	// The shared index outlives a term, so the cache of another term may have cleared its DirtyNodes. Any node may then have changed.
+	// The shared index outlives a term, so the cache of another term may have cleared its
+	// DirtyNodes. Any node may then have changed.
 	hasMissedChanges := s.index != index || s.clears != index.DirtyNodesClears
 	if hasMissedChanges {
 		s.index = index
@@ -88,7 +89,8 @@ func placementNode(n *fleet.Node, pods []*fleet.Pod) placement.Node {
 	return node
 }
 
-// boundPods converts the pods of a node for package placement. It skips finished pods and the pods in the set "without".
+// boundPods converts the pods of a node for package placement. It skips finished pods and the pods
+// in the set "without".
 func boundPods(pods []*fleet.Pod, without map[spec.ObjectName]bool) []placement.Bound {
 	bound := make([]placement.Bound, 0, len(pods))
 	for _, p := range pods {

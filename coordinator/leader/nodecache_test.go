@@ -64,7 +64,8 @@ func TestNodeCacheMatchesFullRebuild(t *testing.T) {
 			}
 			leave := rapid.SliceOfNDistinct(name, 0, 2, rapid.ID).Draw(r, "leave")
 			index.Update(cache.View())
-			// A coordinator that leads again has a new cache, but its shared index is still that of its last term.
+			// A coordinator that leads again has a new cache, but its shared index is still that of
+			// its last term.
 			if rapid.Bool().Draw(r, "new term") {
 				ended = kept
 				kept = nodeCache{}

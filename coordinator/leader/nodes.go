@@ -22,12 +22,12 @@ func statusKey(node string) store.Key { return store.Key{Family: store.NodeStatu
 // clusterRef is the object of the events that concern all nodes.
 var clusterRef = spec.ObjectRef{Kind: "Node", Name: "cluster"}
 
-// lateEventInterval is the minimum time between two CoordinatorLate events. The leader is overloaded when it records one, and
-// each event adds to its load.
+// lateEventInterval is the minimum time between two CoordinatorLate events. The leader is
+// overloaded when it records one, and each event adds to its load.
 const lateEventInterval = 10 * time.Minute
 
-// scanNodes updates t.plan, and starts the polls that the plan asks for. It also starts the network tests of healthy nodes that
-// are due.
+// scanNodes updates t.plan, and starts the polls that the plan asks for. It also starts the network
+// tests of healthy nodes that are due.
 func (t *loop) scanNodes(now, lag time.Duration) {
 	began := t.cfg.Now()
 	was := t.plan
@@ -39,7 +39,8 @@ func (t *loop) scanNodes(now, lag time.Duration) {
 	t.overloaded = t.plan.Overloaded
 	t.mu.Unlock()
 	t.pollNodes(now, t.index.Nodes)
-	// Skip the network tests while the coordinator may be overloaded, because reconnecting agents need the CPU time more.
+	// Skip the network tests while the coordinator may be overloaded, because reconnecting agents
+	// need the CPU time more.
 	if !t.plan.Doubt {
 		t.network.start(t.ctx, now, t.index.View)
 	}
@@ -80,8 +81,8 @@ func (t *loop) frozenChanged() {
 // collectSignals gathers the observations from which package failover decides the nodes' verdicts.
 func (t *loop) collectSignals(now, lag time.Duration) failover.Input {
 	nodes, perNode := t.index.Nodes, t.index.ByNode
-	// Rebuild all signals from time to time, even if no record has changed. Signals.Local depends on this machine's addresses,
-	// which may change.
+	// Rebuild all signals from time to time, even if no record has changed. Signals.Local depends
+	// on this machine's addresses, which may change.
 	if len(t.signals) != len(nodes) || now >= t.describedUntil {
 		t.signals = slices.Grow(t.signals[:0], len(nodes))[:len(nodes)]
 		t.network.nodes = slices.Grow(t.network.nodes[:0], len(nodes))[:len(nodes)]
@@ -109,9 +110,10 @@ func (t *loop) collectSignals(now, lag time.Duration) failover.Input {
 		activity := t.deps.Leases.Activity(n.Name)
 		s.Connected, s.Resumed = activity.Connected, activity.Resumed
 		s.LeaseExpired, s.RestartGrace = activity.Expired, activity.RestartGrace
-		// AgentExited lets the pods stay on the node for a while, because the agent is expected to return. A shutdown of the
-		// machine ends the session in the same way as an exit of the agent. But the machine will not return within
-		// Config.AgentGrace, so do not set AgentExited for a shutdown.
+		// AgentExited lets the pods stay on the node for a while, because the agent is expected to
+		// return. A shutdown of the machine ends the session in the same way as an exit of the
+		// agent. But the machine will not return within Config.AgentGrace, so do not set
+		// AgentExited for a shutdown.
 		shuttingDown := n.Info != nil && n.Info.ShuttingDown
 		s.AgentExited = activity.Exited && !shuttingDown
 		s.Member = t.deps.Member(n.Name)
@@ -119,15 +121,17 @@ func (t *loop) collectSignals(now, lag time.Duration) failover.Input {
 		if activity.Seen {
 			s.LastSeen = t.cfg.Now() - activity.Ago // read the clock again, because activity.Ago is relative to the current time
 		}
-		// The remaining signals matter only for a late node. A node that renews on time is Ready in any case.
+		// The remaining signals matter only for a late node. A node that renews on time is Ready in
+		// any case.
 		if !s.OnTime(now) {
 			s.HasPods = slices.ContainsFunc(perNode[n.Name], func(p *fleet.Pod) bool { return !finished(p) })
 			t.readPoll(now, s)
 		}
 		t.network.tracker.Observe(t.network.nodes[i], now, s.LastSeen, factsOf(now, n, s))
 	}
-	// Pass the results of the network tests to the tracker only after the loop above. The tracker discards failed tests of nodes that have
-	// stopped renewing their leases, so it must first have the current facts about all nodes.
+	// Pass the results of the network tests to the tracker only after the loop above. The tracker
+	// discards failed tests of nodes that have stopped renewing their leases, so it must first have
+	// the current facts about all nodes.
 	t.updateConnectivity()
 	evacuating := 0
 	for i, state := range t.network.nodes {
@@ -168,7 +172,8 @@ func addConnectivity(s *failover.Signals, state *connectivity.Node) {
 	s.CutOffFromNodes = state.CutOff()
 	evidence := state.Evidence()
 	s.SilenceIsVoid = evidence.SilenceIsVoid
-	// If the leader did not reach the guard of the healthy node either, the address may always have led to another machine.
+	// If the leader did not reach the guard of the healthy node either, the address may always have
+	// led to another machine.
 	s.OtherBoot = s.OtherBoot && !evidence.RefusalIsVoid
 	if evidence.RefusalIsVoid && s.Guard == failover.GuardRefused {
 		s.Guard = failover.GuardSilent
@@ -184,7 +189,8 @@ func (t *loop) spareCapacity() (pods int) {
 	return pods
 }
 
-// describe returns the signals that follow from a node's records. It also passes the stored lease to the node's fence.Sealer.
+// describe returns the signals that follow from a node's records. It also passes the stored lease
+// to the node's fence.Sealer.
 func (t *loop) describe(now time.Duration, n *fleet.Node) failover.Signals {
 	sealer := t.sealers[n.Name]
 	if sealer == nil {
@@ -211,7 +217,8 @@ func (t *loop) describe(now time.Duration, n *fleet.Node) failover.Signals {
 	return s
 }
 
-// finished reports whether a pod has succeeded or failed under its current binding. The processes of such a pod never run again.
+// finished reports whether a pod has succeeded or failed under its current binding. The processes
+// of such a pod never run again.
 func finished(p *fleet.Pod) bool {
 	h := p.Current()
 	return h != nil && h.Status.Phase.Final()
@@ -251,7 +258,8 @@ func (t *loop) writeVerdicts(v *store.View, nodes []*fleet.Node) {
 	}
 }
 
-// reportPaths records an event if network paths to the node are blocked for a new reason, or if all paths work again.
+// reportPaths records an event if network paths to the node are blocked for a new reason, or if all
+// paths work again.
 func (t *loop) reportPaths(n *fleet.Node, paths *spec.NodePaths) {
 	before := ""
 	if n.Status != nil {
@@ -269,9 +277,9 @@ func (t *loop) reportPaths(n *fleet.Node, paths *spec.NodePaths) {
 	}
 }
 
-// sealLeases starts to seal (refuse further renewals of) the lease of each lost node with pods that must never run
-// twice. These pods can move once the sealed lease has expired. sealLeases returns the time at which to call it again,
-// at the latest when the next sealed lease expires.
+// sealLeases starts to seal (refuse further renewals of) the lease of each lost node with pods that
+// must never run twice. These pods can move once the sealed lease has expired. sealLeases returns
+// the time at which to call it again, at the latest when the next sealed lease expires.
 func (t *loop) sealLeases(now time.Duration, nodes []*fleet.Node, perNode map[string][]*fleet.Pod) time.Duration {
 	recheck := now + resyncInterval
 	var names []string

@@ -5,9 +5,10 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// evictPartitioned moves the pods off nodes that the other nodes have been unable to reach for long enough (verdict Partitioned). The
-// leader still reaches their agents, so it asks them to stop the pods, as for "muster move". It does not have to wait for a lease to
-// expire. A pod that fits on no Ready node keeps running.
+// evictPartitioned moves the pods off nodes that the other nodes have been unable to reach for long
+// enough (verdict Partitioned). The leader still reaches their agents, so it asks them to stop the
+// pods, as for "muster move". It does not have to wait for a lease to expire. A pod that fits on no
+// Ready node keeps running.
 func (t *loop) evictPartitioned(nodes []*fleet.Node, perNode map[string][]*fleet.Pod) {
 	if t.restoring || t.plan.Frozen != "" {
 		return

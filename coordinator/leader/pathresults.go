@@ -9,8 +9,9 @@ import (
 	"github.com/musterhq/muster/coordinator/store"
 )
 
-// pathResults has the result of each node's latest round. The stored status can't replace it, because the status of a node without a
-// blocked path looks like that of an untested node. It is safe for concurrent use.
+// pathResults has the result of each node's latest round. The stored status can't replace it,
+// because the status of a node without a blocked path looks like that of an untested node. It is
+// safe for concurrent use.
 type pathResults struct {
 	mu     sync.Mutex
 	byNode map[string]connectivity.Result
@@ -31,7 +32,8 @@ func (p *pathResults) record(v *store.View, r *connectivity.Round) {
 	}
 }
 
-// PathResult returns the result of the latest tests of a node's paths. It is the zero value if the node's session has none yet.
+// PathResult returns the result of the latest tests of a node's paths. It is the zero value if the
+// node's session has none yet.
 func (l *Leader) PathResult(n *fleet.Node) connectivity.Result {
 	l.pathResults.mu.Lock()
 	defer l.pathResults.mu.Unlock()

@@ -19,19 +19,22 @@ import (
 )
 
 const (
-	// roundsPerSecond limits the rate of rounds. A round tests all network paths to one healthy node. The limit matters after a leader
-	// change, when all nodes are due for a round at once.
+	// roundsPerSecond limits the rate of rounds. A round tests all network paths to one healthy
+	// node. The limit matters after a leader change, when all nodes are due for a round at once.
 	roundsPerSecond = 50
 	// roundTimeout limits the wait for a node that tests all network paths to another node.
 	// questionTimeout limits the wait for a node that tests them with small packets, in a survey.
-	// Each timeout is at least one second longer than the test may take. askWitness adds the time for the distance.
+	// Each timeout is at least one second longer than the test may take. askWitness adds the time
+	// for the distance.
 	roundTimeout, questionTimeout = 3 * time.Second, 2 * time.Second
-	// maxQuestions limits the concurrent requests during a survey, which finds out which nodes can reach each other.
+	// maxQuestions limits the concurrent requests during a survey, which finds out which nodes can
+	// reach each other.
 	maxQuestions = 512
 )
 
-// networkTests runs the tests that package connectivity asks for. A round tests all paths to one node. A survey finds out which nodes can
-// reach each other. Only the leader loop calls the methods of networkTests.
+// networkTests runs the tests that package connectivity asks for. A round tests all paths to one
+// node. A survey finds out which nodes can reach each other. Only the leader loop calls the methods
+// of networkTests.
 type networkTests struct {
 	deps    *Deps
 	now     func() time.Duration
@@ -43,8 +46,9 @@ type networkTests struct {
 	running sync.WaitGroup
 
 	mu sync.Mutex
-	// finished contains one function for each test that has ended. The function passes the test's result to the tracker. Only the
-	// leader loop may use the tracker, so collect calls these functions later.
+	// finished contains one function for each test that has ended. The function passes the test's
+	// result to the tracker. Only the leader loop may use the tracker, so collect calls these
+	// functions later.
 	finished []func()
 }
 
@@ -97,7 +101,8 @@ func (n *networkTests) runRound(ctx context.Context, v *store.View, r *connectiv
 		Guard: portOf(test.GuardAddress), Gossip: portOf(test.GossipAddress), CoordinatorGossip: portOf(n.deps.GossipAddress),
 		PodNetwork: netmode.Mode(v),
 	}
-	// The errors below are ignored. A failed request returns an empty report, and the tracker draws no conclusion from that.
+	// The errors below are ignored. A failed request returns an empty report, and the tracker draws
+	// no conclusion from that.
 	var asking sync.WaitGroup
 	for i, witness := range r.Witnesses {
 		asking.Go(func() {
@@ -155,7 +160,8 @@ func (n *networkTests) ask(ctx context.Context, v *store.View, q connectivity.Qu
 	return report
 }
 
-// pathTest returns a test of the given paths to a node. If the node has been deleted, the test has no addresses and proves nothing.
+// pathTest returns a test of the given paths to a node. If the node has been deleted, the test has
+// no addresses and proves nothing.
 func (d *Deps) pathTest(n *fleet.Node, mode spec.NodePathTestMode, paths ...spec.NodePath) spec.NodePathTest {
 	test := spec.NodePathTest{Mode: mode, Paths: paths, Target: n.Name}
 	if n.Info == nil {
@@ -168,7 +174,8 @@ func (d *Deps) pathTest(n *fleet.Node, mode spec.NodePathTestMode, paths ...spec
 	test.GossipAddress = n.Info.GossipAddress
 	if hasPodNetwork(n) {
 		test.PodCIDR = n.Network.PodCIDR.String()
-		// If the node's own test fails for another reason than forwarding or DNS, its listener may not be attached to the pod network.
+		// If the node's own test fails for another reason than forwarding or DNS, its listener may
+		// not be attached to the pod network.
 		isAttached := n.Info.NetworkUnavailable == "" || n.Info.ForwardingFails || n.Info.OnlyDNSFails
 		test.PodsListen = n.Info.Capability >= spec.CapabilityTunnel && isAttached
 	}
@@ -185,24 +192,27 @@ func portOf(address string) string {
 	return port
 }
 
-// Suspect records that the node suspect has not answered the gossip probes of the node reporter. It never blocks. If a reporter
-// calls it several times between two passes of the leader loop, only the last call counts.
+// Suspect records that the node suspect has not answered the gossip probes of the node reporter. It
+// never blocks. If a reporter calls it several times between two passes of the leader loop, only
+// the last call counts.
 func (l *Leader) Suspect(reporter, suspect string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.suspects[reporter] = suspect
 }
 
-// Split reports whether the network has split the nodes into groups of which none is a majority. If so, it returns a sentence
-// that describes the groups, and a list of all their nodes. Otherwise it returns "". The caller must not change the list.
+// Split reports whether the network has split the nodes into groups of which none is a majority. If
+// so, it returns a sentence that describes the groups, and a list of all their nodes. Otherwise it
+// returns "". The caller must not change the list.
 func (l *Leader) Split() (groups string, nodes []string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.splitGroups, l.splitNodes
 }
 
-// updateConnectivity passes the results of network tests and the failed gossip probes to the tracker. If the nodes have split into groups
-// without a majority, it records that for Leader.Split, and reports it in an event.
+// updateConnectivity passes the results of network tests and the failed gossip probes to the
+// tracker. If the nodes have split into groups without a majority, it records that for
+// Leader.Split, and reports it in an event.
 func (t *loop) updateConnectivity() {
 	t.network.collect()
 	groups, nodes := t.network.tracker.Split()

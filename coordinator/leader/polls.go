@@ -19,8 +19,9 @@ const (
 	// pollTimeout limits the wait for a witness, a node that tries to reach a silent node for the
 	// leader. The witness's test takes at most 600 ms. askWitness adds the time for the distance.
 	pollTimeout = 1500 * time.Millisecond
-	// maxPollInterval limits the back-off between the polls of a Lost node without pods. The interval can be long, because the
-	// leader notices the node's return by its lease renewals, and not by a poll.
+	// maxPollInterval limits the back-off between the polls of a Lost node without pods. The
+	// interval can be long, because the leader notices the node's return by its lease renewals, and
+	// not by a poll.
 	maxPollInterval = 30 * time.Second
 )
 
@@ -30,8 +31,8 @@ type pollGroup struct {
 	rate *rate.Limiter
 }
 
-// nodePoll collects the results of all polls of a node since the node was last Ready. The leader loop and the running poll share
-// it.
+// nodePoll collects the results of all polls of a node since the node was last Ready. The leader
+// loop and the running poll share it.
 type nodePoll struct {
 	mu      sync.Mutex
 	running bool
@@ -41,12 +42,14 @@ type nodePoll struct {
 	guard          failover.GuardResult
 	otherBoot      bool // see failover.Signals.OtherBoot
 	witnesses      map[string]failover.Witness
-	// responded is the number of witnesses (nodes that were asked to test this node) that responded in the last completed
-	// poll. It is -1 until the first poll completes.
+	// responded is the number of witnesses (nodes that were asked to test this node) that responded
+	// in the last completed poll. It is -1 until the first poll completes.
 	responded int
-	// responders has the names of the witnesses that responded. The next poll asks them again, and replaces the other witnesses.
+	// responders has the names of the witnesses that responded. The next poll asks them again, and
+	// replaces the other witnesses.
 	responders []string
-	// chosenAt is when the leader last chose a completely new set of witnesses, without keeping any of the responders.
+	// chosenAt is when the leader last chose a completely new set of witnesses, without keeping any
+	// of the responders.
 	chosenAt time.Duration
 }
 
@@ -68,8 +71,9 @@ func (t *loop) readPoll(now time.Duration, s *failover.Signals) {
 	s.Witnesses = slices.AppendSeq(s.Witnesses[:0], maps.Values(poll.witnesses))
 }
 
-// pollNodes starts a poll of each node in t.plan.Poll (see startPoll). For all other nodes, it discards the results of earlier polls. Polls
-// are rate-limited, so some nodes may have to wait for the next call.
+// pollNodes starts a poll of each node in t.plan.Poll (see startPoll). For all other nodes, it
+// discards the results of earlier polls. Polls are rate-limited, so some nodes may have to wait for
+// the next call.
 func (t *loop) pollNodes(now time.Duration, nodes []*fleet.Node) {
 	maps.DeleteFunc(t.polls, func(node string, poll *nodePoll) bool {
 		poll.mu.Lock()
@@ -91,7 +95,8 @@ func (t *loop) pollNodes(now time.Duration, nodes []*fleet.Node) {
 		evacuated := s.Stored == spec.VerdictLost && !s.HasPods && !s.StoredFrozen
 		switch {
 		case evacuated && t.plan.Doubt:
-			// The coordinator may be overloaded, so only a few polls are allowed. Skip this node, because it is already Lost and has no pods.
+			// The coordinator may be overloaded, so only a few polls are allowed. Skip this node,
+			// because it is already Lost and has no pods.
 		case t.polling.rate.TokensAt(clock) < float64(cost):
 			t.plan.Recheck = min(t.plan.Recheck, now+time.Duration(cost)*minPause)
 			return
@@ -103,8 +108,9 @@ func (t *loop) pollNodes(now time.Duration, nodes []*fleet.Node) {
 }
 
 // startPoll polls a node in the background. The poll contacts the node's guard, and asks other
-// nodes (the witnesses) to test the node too. startPoll does nothing and returns false if the node is already being polled or was polled
-// too recently. If backOff is true, each poll doubles the minimum time until the next one.
+// nodes (the witnesses) to test the node too. startPoll does nothing and returns false if the node
+// is already being polled or was polled too recently. If backOff is true, each poll doubles the
+// minimum time until the next one.
 func (t *loop) startPoll(now time.Duration, n *fleet.Node, state *connectivity.Node, backOff bool) bool {
 	poll := t.polls[n.Name]
 	if poll == nil {
@@ -126,8 +132,9 @@ func (t *loop) startPoll(now time.Duration, n *fleet.Node, state *connectivity.N
 		poll: poll, began: now, wanted: t.plan.Poll[n.Name], frozen: t.plan.Frozen != "", wake: t.wake, now: t.cfg.Now,
 		deps: &t.deps, test: t.deps.pathTest(n, spec.TestPoll, spec.PathGuard, spec.PathGossipUDP, spec.PathGossipTCP, spec.PathPodNetwork),
 	}
-	// Failover is frozen (paused) until other nodes, the witnesses, confirm that this node is lost. The chosen witnesses may be unable to do
-	// so, for example because they are in the wrong zone. So choose new witnesses from time to time.
+	// Failover is frozen (paused) until other nodes, the witnesses, confirm that this node is lost.
+	// The chosen witnesses may be unable to do so, for example because they are in the wrong zone.
+	// So choose new witnesses from time to time.
 	if run.frozen && now-poll.chosenAt >= failover.AskAgainAfter {
 		poll.responders = nil
 	}
@@ -137,8 +144,9 @@ func (t *loop) startPoll(now time.Duration, n *fleet.Node, state *connectivity.N
 	witnesses := t.network.tracker.Witnesses(state, run.wanted, poll.responders)
 	poll.responders = nil
 	for _, w := range witnesses {
-		// While failover is frozen (paused), many silent nodes are tested, each by many other nodes (the witnesses). To reduce the load, do not
-		// ask a witness again while its last report is still valid.
+		// While failover is frozen (paused), many silent nodes are tested, each by many other nodes
+		// (the witnesses). To reduce the load, do not ask a witness again while its last report is
+		// still valid.
 		if report, ok := poll.witnesses[w.Name]; ok && run.frozen && report.Reusable(now) {
 			poll.responders = append(poll.responders, w.Name)
 		} else {
@@ -161,7 +169,8 @@ type pollRun struct {
 	began time.Duration
 	test  spec.NodePathTest
 	// witnesses lists the nodes that this poll asks to test the silent node.
-	// wanted is the number of witnesses that the plan asks for. It includes the witnesses whose earlier report is reused.
+	// wanted is the number of witnesses that the plan asks for. It includes the witnesses whose
+	// earlier report is reused.
 	witnesses []connectivity.Witness
 	wanted    int
 	frozen    bool
@@ -178,8 +187,8 @@ func (r *pollRun) complete(ctx context.Context) {
 	witnesses.Wait()
 	r.record(func(poll *nodePoll) {
 		poll.responded = len(poll.responders)
-		// If all witnesses of this poll have responded, drop the reports in which earlier polls found the node alive. These
-		// outdated reports would delay the verdict Lost.
+		// If all witnesses of this poll have responded, drop the reports in which earlier polls
+		// found the node alive. These outdated reports would delay the verdict Lost.
 		if poll.responded >= r.wanted && !r.frozen {
 			maps.DeleteFunc(poll.witnesses, func(_ string, w failover.Witness) bool { return w.At < r.began && !w.Silent() })
 		}

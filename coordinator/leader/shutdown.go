@@ -5,9 +5,10 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// evictShutDown moves the pods that a node has stopped because it shuts down. It sends a stop request for each pod, so that the agent
-// reports the pod as Stopped. Even a pod that must never run twice can then move without waiting for the node's lease to expire. A pod that
-// must stay, or that fits on no other node, keeps its binding and therefore its data.
+// evictShutDown moves the pods that a node has stopped because it shuts down. It sends a stop
+// request for each pod, so that the agent reports the pod as Stopped. Even a pod that must never
+// run twice can then move without waiting for the node's lease to expire. A pod that must stay, or
+// that fits on no other node, keeps its binding and therefore its data.
 func (t *loop) evictShutDown(nodes []*fleet.Node, perNode map[string][]*fleet.Pod) {
 	var leaving, waiting []*fleet.Pod
 	for _, n := range nodes {

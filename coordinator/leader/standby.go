@@ -13,26 +13,27 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// A standby node pulls a pod's images in advance, for a later failover. After the leader has chosen these nodes, it
-// pauses before it chooses again. The pause is standbyPauseFactor times as long as the work took, and at least
-// standbyPause. The work therefore uses at most 5% of a CPU.
+// A standby node pulls a pod's images in advance, for a later failover. After the leader has chosen
+// these nodes, it pauses before it chooses again. The pause is standbyPauseFactor times as long as
+// the work took, and at least standbyPause. The work therefore uses at most 5% of a CPU.
 const (
 	standbyPause       = 200 * time.Millisecond
 	standbyPauseFactor = 20
 )
 
-// StandbyImages returns the images that a node should pull ahead of a failover. The caller must not change the result.
+// StandbyImages returns the images that a node should pull ahead of a failover. The caller must not
+// change the result.
 func (l *Leader) StandbyImages(node string) []spec.StandbyImage {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.standby[node]
 }
 
-// runStandby keeps StandbyImages up to date until ctx is canceled. It runs in a separate goroutine, so that it cannot delay the
-// leader loop.
+// runStandby keeps StandbyImages up to date until ctx is canceled. It runs in a separate goroutine,
+// so that it cannot delay the leader loop.
 //
-// The chosen standby nodes are not stored. The next leader makes a similar choice anyway, because it prefers nodes that already
-// have the images.
+// The chosen standby nodes are not stored. The next leader makes a similar choice anyway, because
+// it prefers nodes that already have the images.
 func (l *Leader) runStandby(ctx context.Context) {
 	var chosen map[groupKey]string
 	seen := &store.View{}
@@ -69,8 +70,9 @@ func runsImages(v *store.View) bool {
 	return false
 }
 
-// chooseStandbys chooses and returns a standby node for each set of replicas, and for each pod without an owner. A standby node pulls the
-// pods' images in advance, for a later failover. chooseStandbys also updates the lists that StandbyImages returns.
+// chooseStandbys chooses and returns a standby node for each set of replicas, and for each pod
+// without an owner. A standby node pulls the pods' images in advance, for a later failover.
+// chooseStandbys also updates the lists that StandbyImages returns.
 func (l *Leader) chooseStandbys(previous map[groupKey]string) map[groupKey]string {
 	var nodes []placement.Node
 	var pods []fleet.Pod
@@ -112,8 +114,9 @@ func (l *Leader) chooseStandbys(previous map[groupKey]string) map[groupKey]strin
 	return chosen
 }
 
-// groupKey identifies a group of pods that share a standby node, which pulls their images in advance. Pods with the same owner and template
-// form one group. A pod without an owner forms a group by itself.
+// groupKey identifies a group of pods that share a standby node, which pulls their images in
+// advance. Pods with the same owner and template form one group. A pod without an owner forms a
+// group by itself.
 type groupKey struct{ uid, template string }
 
 type podGroup struct {
@@ -123,8 +126,9 @@ type podGroup struct {
 	newest *fleet.Pod
 }
 
-// groupPods groups pods by owner and template. It skips pods that have not yet started a container from an image. Their image names may be
-// misspelled, so other nodes should not pull these images in advance.
+// groupPods groups pods by owner and template. It skips pods that have not yet started a container
+// from an image. Their image names may be misspelled, so other nodes should not pull these images
+// in advance.
 func groupPods(pods []fleet.Pod) (groups []*podGroup) {
 	byKey := map[groupKey]*podGroup{}
 	for i := range pods {
@@ -159,8 +163,8 @@ func startedImage(s *spec.PodStatus) bool {
 	return slices.ContainsFunc(s.Containers, started) || slices.ContainsFunc(s.InitContainers, started)
 }
 
-// appendImages appends the images of a pod's started containers to the list. It skips duplicates and containers with the pull
-// policy Never.
+// appendImages appends the images of a pod's started containers to the list. It skips duplicates
+// and containers with the pull policy Never.
 func appendImages(images []spec.StandbyImage, p *fleet.Pod) []spec.StandbyImage {
 	var secrets []spec.ConfigKey
 	for _, name := range p.Spec.ImagePullSecrets {

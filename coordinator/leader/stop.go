@@ -23,14 +23,16 @@ const (
 	stopStuck = "cannot-start"
 )
 
-// The leader puts these texts into the status when it marks a pod with restartPolicy Never as Failed.
+// The leader puts these texts into the status when it marks a pod with restartPolicy Never as
+// Failed.
 const (
 	reasonNodeLost = "NodeLost"
 	neverAgain     = "; with restartPolicy Never the pod does not run again"
 )
 
-// cleanupTxn returns a transaction that finishes deleting a pod, or unbinds a stopped pod. It returns nil if there is nothing to
-// do. A binding is removed only after the agent has reported the pod as Stopped. For pods on lost nodes, see mayLeave.
+// cleanupTxn returns a transaction that finishes deleting a pod, or unbinds a stopped pod. It
+// returns nil if there is nothing to do. A binding is removed only after the agent has reported the
+// pod as Stopped. For pods on lost nodes, see mayLeave.
 func cleanupTxn(p *fleet.Pod) *store.Txn {
 	name := p.Key()
 	switch {
@@ -65,8 +67,10 @@ func stopTxn(p *fleet.Pod, reason string) store.Txn {
 	}
 }
 
-// failTxn returns a transaction that marks a pod as Failed. Normally, only the agent sets this phase. The pod's processes must have exited.
-// The pod keeps its binding, as all finished pods do. It is also marked as Stopped, so the coordinator no longer sends it to the agent.
+// failTxn returns a transaction that marks a pod as Failed. Normally, only the agent sets this
+// phase. The pod's processes must have exited.
+// The pod keeps its binding, as all finished pods do. It is also marked as Stopped, so the
+// coordinator no longer sends it to the agent.
 func failTxn(p *fleet.Pod, reason, cause string) store.Txn {
 	name := p.Key()
 	last := p.LastStatus()
@@ -78,8 +82,8 @@ func failTxn(p *fleet.Pod, reason, cause string) store.Txn {
 	}
 }
 
-// keepOldBinding returns a write that saves a copy of the pod's binding. The copy records that the pod's processes may still be
-// running on its old node.
+// keepOldBinding returns a write that saves a copy of the pod's binding. The copy records that the
+// pod's processes may still be running on its old node.
 func keepOldBinding(p *fleet.Pod) []store.Write {
 	return []store.Write{{Key: store.OldBindingKey(p.Key(), p.Epoch), Value: p.Binding}}
 }
@@ -97,8 +101,9 @@ func removeTxn(p *fleet.Pod) store.Txn {
 	return t
 }
 
-// stopThoseThatFit asks the agents to stop the pods in the list waiting, but only those that fit on another node. It first reserves room
-// for the pods that need a node anyway. These are the pods in the list leaving, the pods without a node, and the pods on lost nodes.
+// stopThoseThatFit asks the agents to stop the pods in the list waiting, but only those that fit on
+// another node. It first reserves room for the pods that need a node anyway. These are the pods in
+// the list leaving, the pods without a node, and the pods on lost nodes.
 func (t *loop) stopThoseThatFit(leaving, waiting []*fleet.Pod, reason string) {
 	if len(waiting) == 0 {
 		return

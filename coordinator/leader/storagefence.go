@@ -10,24 +10,29 @@ import (
 )
 
 const (
-	// storageFenceTimeout limits one call of Deps.FenceStorage. It leaves time to switch a machine off.
+	// storageFenceTimeout limits one call of Deps.FenceStorage. It leaves time to switch a machine
+	// off.
 	storageFenceTimeout = time.Minute
-	// storageFenceRetry is the minimum time from the start of a failed call of Deps.FenceStorage until the call is retried.
+	// storageFenceRetry is the minimum time from the start of a failed call of Deps.FenceStorage
+	// until the call is retried.
 	storageFenceRetry = 10 * time.Second
 )
 
-// storageFence is one call of Deps.FenceStorage, which revokes a lost node's access to the shared directory.
+// storageFence is one call of Deps.FenceStorage, which revokes a lost node's access to the shared
+// directory.
 type storageFence struct {
-	// lease is the revision of the node's lease record after the leader sealed it (refused further renewals). The revision differs each time
-	// the node is lost. Each loss needs a new call, because the node may have got its access back in between.
+	// lease is the revision of the node's lease record after the leader sealed it (refused further
+	// renewals). The revision differs each time the node is lost. Each loss needs a new call,
+	// because the node may have got its access back in between.
 	lease            int64
 	began            time.Duration
 	ended, succeeded atomic.Bool
 }
 
-// storageFenced reports whether the lost node of a pod can no longer write to the shared directory. If it still can,
-// storageFenced starts to revoke its access in the background. Call it only after the node's lease was sealed (closed to
-// renewals) and has expired. Pass the revision of that lease.
+// storageFenced reports whether the lost node of a pod can no longer write to the shared directory.
+// If it still can, storageFenced starts to revoke its access in the background. Call it only after
+// the node's lease was sealed (closed to renewals) and has expired. Pass the revision of that
+// lease.
 func (t *loop) storageFenced(now time.Duration, p *fleet.Pod, lease int64) bool {
 	if t.deps.FenceStorage == nil {
 		t.recordWait(p)

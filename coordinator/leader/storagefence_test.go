@@ -138,7 +138,8 @@ func TestWithLateWritesAPodWaitsForAUserAfterItsMachineWasReplaced(t *testing.T)
 	})
 }
 
-// putOrphan binds the stay pod "a" with the given claims to n0, and then gives n0 a new data directory.
+// putOrphan binds the stay pod "a" with the given claims to n0, and then gives n0 a new data
+// directory.
 func (w *world) putOrphan(claims ...spec.ClaimVolume) {
 	p := &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: "a", UID: "a"}, Spec: &spec.PodSpec{}}
 	p.Annotations = map[string]string{spec.AnnotationFailover: string(spec.Stay)}

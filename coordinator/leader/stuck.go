@@ -7,7 +7,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// evictStuck stops pods that cannot start because their node is out of disk space. The stopped pods are then placed on other nodes.
+// evictStuck stops pods that cannot start because their node is out of disk space. The stopped pods
+// are then placed on other nodes.
 func (t *loop) evictStuck(nodes []*fleet.Node, perNode map[string][]*fleet.Pod) {
 	var stuck []*fleet.Pod
 	var reasons []string

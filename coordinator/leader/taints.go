@@ -10,10 +10,12 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// evictTainted stops each pod that does not tolerate a NoExecute taint of its node, or whose toleration has expired. The stopped
-// pods are then placed on other nodes. It returns the time at which it must run again.
+// evictTainted stops each pod that does not tolerate a NoExecute taint of its node, or whose
+// toleration has expired. The stopped pods are then placed on other nodes. It returns the time at
+// which it must run again.
 //
-// The tolerationSeconds countdown starts when the leader first sees the pod on the tainted node. A new leader restarts the countdown.
+// The tolerationSeconds countdown starts when the leader first sees the pod on the tainted node. A
+// new leader restarts the countdown.
 func (t *loop) evictTainted(now time.Duration, nodes []*fleet.Node, perNode map[string][]*fleet.Pod) time.Duration {
 	recheck := now + resyncInterval
 	taintedSince := map[int64]time.Duration{}
@@ -43,8 +45,10 @@ func (t *loop) evictTainted(now time.Duration, nodes []*fleet.Node, perNode map[
 	return recheck
 }
 
-// stopForTaint asks the agent to stop a pod because of a taint. If keepOff is true, the pod avoids its current node for a while.
-// Set keepOff for a pod with a time-limited toleration. Otherwise the scheduler could place that pod on the same node again.
+// stopForTaint asks the agent to stop a pod because of a taint. If keepOff is true, the pod avoids
+// its current node for a while.
+// Set keepOff for a pod with a time-limited toleration. Otherwise the scheduler could place that
+// pod on the same node again.
 // A pod with local data keeps running, and only gets a warning.
 func (t *loop) stopForTaint(p *fleet.Pod, taint spec.Taint, keepOff bool) {
 	name, node := p.Key(), p.Node()

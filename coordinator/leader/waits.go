@@ -9,8 +9,9 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// ExplainWait returns why the leader does not bind, move or start a pod now, even if the pod fits on a node. It returns "" if there is no
-// such reason. [Leader.Explain] has the reasons that come from the nodes, the pod's claims and its earlier instances.
+// ExplainWait returns why the leader does not bind, move or start a pod now, even if the pod fits
+// on a node. It returns "" if there is no such reason. [Leader.Explain] has the reasons that come
+// from the nodes, the pod's claims and its earlier instances.
 func (l *Leader) ExplainWait(p *fleet.Pod) string {
 	l.mu.Lock()
 	writeError := l.writeError
@@ -28,8 +29,9 @@ func (l *Leader) ExplainWait(p *fleet.Pod) string {
 	return ""
 }
 
-// waitsForRecovery reports whether a pod gets no new node during the recovery from a snapshot. A lease from before the restore may still
-// allow another instance of the pod to run, or to write to its claims.
+// waitsForRecovery reports whether a pod gets no new node during the recovery from a snapshot. A
+// lease from before the restore may still allow another instance of the pod to run, or to write to
+// its claims.
 func waitsForRecovery(p *fleet.Pod) bool {
 	return p.FailoverClass() != spec.Fast || len(p.Spec.Claims()) > 0
 }
@@ -55,7 +57,8 @@ func (l *Leader) explainRestoreWait(p *fleet.Pod, needsNode bool) string {
 		return ""
 	}
 	why := wait + ", and an instance from before the restore may run until then"
-	// The store does not know a node that has joined after the snapshot. So it can't tell whether a new claim has data there.
+	// The store does not know a node that has joined after the snapshot. So it can't tell whether a
+	// new claim has data there.
 	var empty []string
 	_, set := l.request(p.Pod)
 	for _, claim := range set.All {
@@ -70,7 +73,8 @@ func (l *Leader) explainRestoreWait(p *fleet.Pod, needsNode bool) string {
 	return why
 }
 
-// explainAvoidedNode returns why an unbound pod waits, if it fits only on the node that it has just left. Otherwise it returns "".
+// explainAvoidedNode returns why an unbound pod waits, if it fits only on the node that it has just
+// left. Otherwise it returns "".
 func (l *Leader) explainAvoidedNode(p *fleet.Pod) string {
 	l.mu.Lock()
 	left, ok := l.avoid[p.Key()]

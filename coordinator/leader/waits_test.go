@@ -25,7 +25,8 @@ func (w *world) beginRecovery() {
 	time.Sleep(time.Second)
 }
 
-// expectWait checks each second that a pod has an explanation with the given text, for as long as the pod has no node.
+// expectWait checks each second that a pod has an explanation with the given text, for as long as
+// the pod has no node.
 func (w *world) expectWait(pod, text string, atLeast time.Duration) {
 	w.t.Helper()
 	start := time.Now()
@@ -33,7 +34,8 @@ func (w *world) expectWait(pod, text string, atLeast time.Duration) {
 	for {
 		p := w.getPod(pod)
 		why := cmp.Or(w.leader.Explain(p.Pod), w.leader.ExplainWait(p))
-		// The explanation ends a moment before the leader binds the pod. So it counts only if the pod still waits a second later.
+		// The explanation ends a moment before the leader binds the pod. So it counts only if the
+		// pod still waits a second later.
 		if w.nodeOf(pod) != "" {
 			break
 		}
@@ -55,7 +57,8 @@ func (w *world) expectWait(pod, text string, atLeast time.Duration) {
 func TestAPodThatWaitsAfterARestoreHasAnExplanation(t *testing.T) {
 	for want, create := range map[string]func(*world){
 		"the safety wait after the restore ends in": func(w *world) { w.pod("db-0", spec.Fenced) },
-		// The old node of the claim has joined after the snapshot, so the store has no record of it.
+		// The old node of the claim has joined after the snapshot, so the store has no record of
+		// it.
 		"begins without data in data-db-0: if a node that is off has that data, start the node now": func(w *world) {
 			set := &spec.StatefulSet{Meta: spec.Meta{Name: "db", UID: "s"}, Spec: spec.StatefulSetSpec{Replicas: 1}}
 			set.Spec.VolumeClaimTemplates = []spec.ClaimTemplate{{Name: "data"}}

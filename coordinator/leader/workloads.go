@@ -15,23 +15,26 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// workloadMemo lets the leader skip a workload that has not changed since it was last reconciled. It is valid until the workload or
-// its pods change, or until the next decision is due.
+// workloadMemo lets the leader skip a workload that has not changed since it was last reconciled.
+// It is valid until the workload or its pods change, or until the next decision is due.
 type workloadMemo struct {
 	seen workloadInputs
 	due  time.Duration
-	// nodes is the fleet.Index.NodesRevision that the decision has used, or 0 if it does not depend on the nodes.
+	// nodes is the fleet.Index.NodesRevision that the decision has used, or 0 if it does not depend
+	// on the nodes.
 	nodes int64
-	// held lists the pods that the last decision keeps on their failed nodes. See workload.Decision.Hold.
+	// held lists the pods that the last decision keeps on their failed nodes. See
+	// workload.Decision.Hold.
 	held []*spec.Pod
 }
 
-// workloadInputs contains a workload's store revisions and the state of its restart limiter. The leader compares these values to
-// detect changes. They do not cover the workload's pods.
+// workloadInputs contains a workload's store revisions and the state of its restart limiter. The
+// leader compares these values to detect changes. They do not cover the workload's pods.
 type workloadInputs struct {
 	// object is the revision of the workload.
 	// status is the revision of its status.
-	// dependents is the sum of the revisions of its history records and of the workloads that it owns.
+	// dependents is the sum of the revisions of its history records and of the workloads that it
+	// owns.
 	object, status, dependents int64
 	deferred                   string
 	deferralUnknown            bool
@@ -60,7 +63,8 @@ func (w *storedWorkload) ref() spec.ObjectRef {
 	return spec.ObjectRef{Kind: w.kind.Name, Namespace: w.key.Namespace, Name: w.key.Name, UID: w.ObjectMeta().UID}
 }
 
-// unchanged returns a condition for a transaction, which holds if the user has not changed the workload.
+// unchanged returns a condition for a transaction, which holds if the user has not changed the
+// workload.
 func (w *storedWorkload) unchanged() store.Cond { return store.Cond{Key: w.key, Revision: w.object} }
 
 // revisionKey returns the key of the template with the given hash in the workload's history.
@@ -68,12 +72,14 @@ func (w *storedWorkload) revisionKey(hash string) store.Key {
 	return store.Key{Family: w.kind.History, Namespace: w.key.Namespace, Name: w.key.Name + "@" + hash}
 }
 
-// reconcileWorkloads creates and deletes the pods of all workloads. It returns the time at which it should be called again.
+// reconcileWorkloads creates and deletes the pods of all workloads. It returns the time at which it
+// should be called again.
 func (t *loop) reconcileWorkloads(now time.Duration, v *store.View) time.Duration {
 	recheck := now + resyncInterval
 	all := t.loadWorkloads(v)
-	// The pods of a newly lost node may move in this pass, before the index shows that the node is Lost. Mark the node as changed, so that the
-	// workloads of these pods are reconciled first. A workload may decide to keep a pod on the node.
+	// The pods of a newly lost node may move in this pass, before the index shows that the node is
+	// Lost. Mark the node as changed, so that the workloads of these pods are reconciled first. A
+	// workload may decide to keep a pod on the node.
 	for node := range t.plan.Status {
 		if t.plan.Evacuate[node] != "" {
 			t.index.MarkNodeDirty(node)
@@ -103,8 +109,9 @@ func (t *loop) reconcileWorkloads(now time.Duration, v *store.View) time.Duratio
 	return recheck
 }
 
-// heldByRollout reports whether a pod must stay on its failed node, because the pod's new template may have caused the failure. The pod's
-// workload decides that. The result is false once a user has run "muster move" for the pod.
+// heldByRollout reports whether a pod must stay on its failed node, because the pod's new template
+// may have caused the failure. The pod's workload decides that. The result is false once a user has
+// run "muster move" for the pod.
 func (t *loop) heldByRollout(p *fleet.Pod) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -154,7 +161,8 @@ func (t *loop) workloadInput(v *store.View, w *storedWorkload) workload.Input {
 		Exists: func(o spec.Object) bool { return v.Lookup(store.KeyOf(o)) != nil }, Suffix: t.deps.Suffix, Now: time.Now(),
 		Restoring: t.restoring,
 	}
-	// Ignore the error. It means that the record of the last restore is damaged, and a leader does not start in that case.
+	// Ignore the error. It means that the record of the last restore is damaged, and a leader does
+	// not start in that case.
 	restored, _, _, _ := restore.Load(v)
 	in.RestoreTime = restored.RestoreTime
 	for _, job := range w.owned {
@@ -215,8 +223,9 @@ func (t *loop) workloadInput(v *store.View, w *storedWorkload) workload.Input {
 	return in
 }
 
-// provenOn reports whether a pod had been ready for more than an hour when its node failed. Such a pod is unlikely to have caused
-// the failure, even if its template is new. An example is the canary of a paused rollout.
+// provenOn reports whether a pod had been ready for more than an hour when its node failed. Such a
+// pod is unlikely to have caused the failure, even if its template is new. An example is the canary
+// of a paused rollout.
 func provenOn(node *spec.NodeStatus, pod spec.PodStatus) bool {
 	return node != nil && pod.Ready() && node.Since.Sub(pod.Condition(spec.ConditionReady).TransitionTime) > time.Hour
 }
@@ -227,7 +236,8 @@ func (t *loop) runsOnReadyNode(p *fleet.Pod) bool {
 	return (initializes || p.Phase() == spec.PhaseRunning) && node.Verdict().Renews()
 }
 
-// reconcileWorkload calls workload.Decide and writes the result to the store. It returns the time at which the next call is due.
+// reconcileWorkload calls workload.Decide and writes the result to the store. It returns the time
+// at which the next call is due.
 func (t *loop) reconcileWorkload(now time.Duration, v *store.View, w *storedWorkload) time.Duration {
 	in := t.workloadInput(v, w)
 	pods := t.index.ByOwner[w.ObjectMeta().UID]
@@ -235,8 +245,8 @@ func (t *loop) reconcileWorkload(now time.Duration, v *store.View, w *storedWork
 	out := workload.Decide(w.Workload, in)
 	w.held = out.Hold
 	if in.Unreported {
-		// The store was restored from a snapshot, and the health of some pods is still unknown. Update only the status, and do
-		// not create or delete pods.
+		// The store was restored from a snapshot, and the health of some pods is still unknown.
+		// Update only the status, and do not create or delete pods.
 		out = workload.Decision{Status: out.Status, Events: out.Events}
 	}
 	due := now + resyncInterval
@@ -304,8 +314,8 @@ func (t *loop) writeObjects(v *store.View, w *storedWorkload, out workload.Decis
 	}
 }
 
-// writeHistory adds a new template to a workload's rollout history, and removes old ones. It returns false if the new template
-// could not be written.
+// writeHistory adds a new template to a workload's rollout history, and removes old ones. It
+// returns false if the new template could not be written.
 func (t *loop) writeHistory(v *store.View, w *storedWorkload, out workload.Decision) bool {
 	if rec := out.Record; rec != nil {
 		key := w.revisionKey(rec.Hash)

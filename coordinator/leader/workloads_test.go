@@ -44,7 +44,8 @@ func (w *world) jobStatus() *spec.JobStatus {
 	return st
 }
 
-// mustCount waits for the leader, but not for its periodic reconciliation, and compares the number of records.
+// mustCount waits for the leader, but not for its periodic reconciliation, and compares the number
+// of records.
 func (w *world) mustCount(f store.Family, want int) {
 	w.t.Helper()
 	time.Sleep(1500 * time.Millisecond)

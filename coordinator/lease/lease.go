@@ -1,12 +1,15 @@
-// Package lease is the coordinator's side of node leases. A node may run fenced pods (pods that must
-// never run twice) only while its lease is valid.
+// Package lease is the coordinator's side of node leases. A node may run fenced pods (pods that
+// must never run twice) only while its lease is valid.
 //
-// The package opens a lease for each session of an agent, and acknowledges renewals without writing to the store. Before the leader moves
-// fenced pods, it seals the lease of their node, which means that further renewals are refused. The package then stores how long the leader
-// must wait before it moves the pods. An agent that has lost its connection may continue to renew the lease of its previous session, also
-// with a new leader, and also through a follower (forwarded.go). Before a graceful shutdown, the package extends all leases (shutdown.go).
+// The package opens a lease for each session of an agent, and acknowledges renewals without writing
+// to the store. Before the leader moves fenced pods, it seals the lease of their node, which means
+// that further renewals are refused. The package then stores how long the leader must wait before
+// it moves the pods. An agent that has lost its connection may continue to renew the lease of its
+// previous session, also with a new leader, and also through a follower (forwarded.go). Before a
+// graceful shutdown, the package extends all leases (shutdown.go).
 //
-// The protocol rules are in fence.Grantor. This package adds the clock, the store and a lock per node.
+// The protocol rules are in fence.Grantor. This package adds the clock, the store and a lock per
+// node.
 package lease
 
 import (
@@ -43,8 +46,9 @@ type Config struct {
 	TTL time.Duration
 	// Now reads a monotonic clock.
 	Now func() time.Duration
-	// Certain reports whether this coordinator is sure that it still leads. Only then may it acknowledge a renewal. A nil function is treated
-	// as always true. Certain must not block, because Renew calls it while holding a node's lock.
+	// Certain reports whether this coordinator is sure that it still leads. Only then may it
+	// acknowledge a renewal. A nil function is treated as always true. Certain must not block,
+	// because Renew calls it while holding a node's lock.
 	Certain func() bool
 }
 
@@ -59,7 +63,8 @@ type Hello struct {
 
 // Opened describes a newly opened lease.
 type Opened struct {
-	// Revision is the revision at which the lease was stored. The session's assignments must be read at this revision or later.
+	// Revision is the revision at which the lease was stored. The session's assignments must be
+	// read at this revision or later.
 	Revision int64
 	// TTL is the maximum duration of the lease after each renewal.
 	TTL time.Duration
@@ -74,28 +79,35 @@ type Ack struct{ TTL time.Duration }
 type Activity struct {
 	// Ago is the time since the node last opened or renewed its lease.
 	Ago time.Duration
-	// Seen is true if the node has opened or renewed its lease since this coordinator became the leader.
+	// Seen is true if the node has opened or renewed its lease since this coordinator became the
+	// leader.
 	Seen bool
-	// Connected is true while the agent has an open session, or has reconnected to renew the lease of its previous session (see Resume).
+	// Connected is true while the agent has an open session, or has reconnected to renew the lease
+	// of its previous session (see Resume).
 	Connected bool
-	// Resumed is true if the agent has lost its session's connection and renews the old lease through Leases.Resume. It becomes false when the
-	// agent has received all its pods in a new session.
+	// Resumed is true if the agent has lost its session's connection and renews the old lease
+	// through Leases.Resume. It becomes false when the agent has received all its pods in a new
+	// session.
 	Resumed bool
-	// Expired is true if the node's lease has certainly expired, even with the worst clock drift. It also accounts for renewals
-	// that earlier leaders have acknowledged.
+	// Expired is true if the node's lease has certainly expired, even with the worst clock drift.
+	// It also accounts for renewals that earlier leaders have acknowledged.
 	Expired bool
-	// Exited is true if the agent is known to have ended while its machine was still running. Either the agent has announced a restart, or its
-	// session has closed soon after a renewal. A quick close must come from the node's machine: if the machine had failed, the coordinator
+	// Exited is true if the agent is known to have ended while its machine was still running.
+	// Either the agent has announced a restart, or its session has closed soon after a renewal. A
+	// quick close must come from the node's machine: if the machine had failed, the coordinator
 	// would have needed many seconds to notice that and close the session.
 	Exited bool
-	// RestartGrace is the time that remains for a planned restart of the agent. It is 0 if the agent has not announced a restart.
+	// RestartGrace is the time that remains for a planned restart of the agent. It is 0 if the
+	// agent has not announced a restart.
 	RestartGrace time.Duration
-	// RoundTrips has what the agent has measured with this leader. An agent of version 0.1.0 measures nothing.
+	// RoundTrips has what the agent has measured with this leader. An agent of version 0.1.0
+	// measures nothing.
 	RoundTrips spec.RoundTrips
 }
 
-// slot is the lease state of one node. The leader can seal a lease, which means that further renewals are refused. The mutex makes sure
-// that no concurrent renewal is acknowledged after that. Never block while holding the mutex.
+// slot is the lease state of one node. The leader can seal a lease, which means that further
+// renewals are refused. The mutex makes sure that no concurrent renewal is acknowledged after that.
+// Never block while holding the mutex.
 type slot struct {
 	mu              sync.Mutex
 	grantor         *fence.Grantor
@@ -111,14 +123,15 @@ type slot struct {
 	lower           *pendingWrite // a queued write that resets an extended lease to the normal TTL; see lowerAll
 }
 
-// renewedWithin reports whether the last renewal is at most that old. A distant node gets more time. The caller holds s.mu.
+// renewedWithin reports whether the last renewal is at most that old. A distant node gets more
+// time. The caller holds s.mu.
 func (s *slot) renewedWithin(now, age time.Duration) bool {
 	roundTrip, _ := s.roundTrips.Smallest()
 	return now-s.lastSeen <= age+spec.RenewalDelay(roundTrip)
 }
 
-// pendingWrite is a write that restores the normal TTL of a lease that was extended for a shutdown. The write succeeds only if
-// the stored lease still has the given revision.
+// pendingWrite is a write that restores the normal TTL of a lease that was extended for a shutdown.
+// The write succeeds only if the stored lease still has the given revision.
 type pendingWrite struct {
 	rec      fence.Record
 	revision int64
@@ -139,17 +152,18 @@ type Leases struct {
 	mu       sync.Mutex
 	slots    map[string]*slot
 	lastOpen time.Duration // when the last session opened; initially, when this coordinator became the leader
-	// returned counts the nodes that have opened or directly resumed a lease here. lastReturn is when it last grew. Initially, that is
-	// when this coordinator became the leader.
+	// returned counts the nodes that have opened or directly resumed a lease here. lastReturn is
+	// when it last grew. Initially, that is when this coordinator became the leader.
 	returned   int
 	lastReturn time.Duration
-	// arrival is the latest time at which any node opened or resumed its first session with this leader. Initially, it is the
-	// time at which this coordinator became the leader.
+	// arrival is the latest time at which any node opened or resumed its first session with this
+	// leader. Initially, it is the time at which this coordinator became the leader.
 	arrival   time.Duration
 	extending bool // true once shutdown has begun; a lease that opens then also gets the longer TTL
 }
 
-// New returns the Leases for a coordinator that has just become the leader. The cache must contain all writes of earlier leaders.
+// New returns the Leases for a coordinator that has just become the leader. The cache must contain
+// all writes of earlier leaders.
 func New(cfg Config, s store.Store, c *store.Cache, log *slog.Logger) (*Leases, error) {
 	if err := fence.CheckTTL(cfg.TTL); err != nil {
 		return nil, err
@@ -187,7 +201,8 @@ func Spec(r fence.Record) *spec.NodeLease {
 	}
 }
 
-// slot returns the in-memory lease state of a node. On first use, it loads that state from the store's cache.
+// slot returns the in-memory lease state of a node. On first use, it loads that state from the
+// store's cache.
 func (l *Leases) slot(node string) *slot {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -218,12 +233,13 @@ func (l *Leases) reload(ctx context.Context, node string, s *slot) error {
 	return nil
 }
 
-// Open stores an open lease for a new session. It returns an error if the session is rejected. The agent's Hello message counts
-// as the first renewal.
+// Open stores an open lease for a new session. It returns an error if the session is rejected. The
+// agent's Hello message counts as the first renewal.
 func (l *Leases) Open(ctx context.Context, h Hello) (Opened, error) {
 	received := l.cfg.Now()
 	s := l.slot(h.Node)
-	// The first attempt uses the lease in memory, which may be out of date. That is safe, because the write is conditional.
+	// The first attempt uses the lease in memory, which may be out of date. That is safe, because
+	// the write is conditional.
 	// After a refusal or a conflict, the next attempt first reads the lease from the store.
 	for fresh := false; ; fresh = true {
 		if !l.cfg.Certain() {
@@ -258,7 +274,8 @@ func (l *Leases) Open(ctx context.Context, h Hello) (Opened, error) {
 	}
 }
 
-// markOpen records that a session is open. It returns ErrSealed if the coordinator has already seen a later revision of the node's lease.
+// markOpen records that a session is open. It returns ErrSealed if the coordinator has already seen
+// a later revision of the node's lease.
 func (l *Leases) markOpen(ctx context.Context, h Hello, s *slot, received time.Duration, rec fence.Record, revision int64) error {
 	s.mu.Lock()
 	if !s.grantor.Opened(received, rec, revision) {
@@ -290,8 +307,8 @@ func (l *Leases) markOpen(ctx context.Context, h Hello, s *slot, received time.D
 	return nil
 }
 
-// write stores the lease rec if the stored lease still has the given revision. If the outcome of the write is unknown, it reads
-// the lease again to find out whether the write succeeded.
+// write stores the lease rec if the stored lease still has the given revision. If the outcome of
+// the write is unknown, it reads the lease again to find out whether the write succeeded.
 func (l *Leases) write(ctx context.Context, node string, rec fence.Record, revision int64) (int64, error) {
 	rev, err := l.writes.Commit(ctx, store.Swap(key(node), revision, Spec(rec)))
 	if !errors.Is(err, store.ErrUnknown) {
@@ -304,11 +321,13 @@ func (l *Leases) write(ctx context.Context, node string, rec fence.Record, revis
 	return 0, err
 }
 
-// Renew acknowledges a renewal. It does no I/O. If it returns ErrUncertain, the renewal still shows that the node is alive, but
-// the caller must not acknowledge it. After any other error, the session must end.
+// Renew acknowledges a renewal. It does no I/O. If it returns ErrUncertain, the renewal still shows
+// that the node is alive, but the caller must not acknowledge it. After any other error, the
+// session must end.
 //
-// Pass synced=true once the agent has received all pods that are assigned to its node. maxRemaining is the longest time for which any
-// fenced pod on the node may still run without another renewal. A fenced pod is a pod that must never run twice.
+// Pass synced=true once the agent has received all pods that are assigned to its node. maxRemaining
+// is the longest time for which any fenced pod on the node may still run without another renewal. A
+// fenced pod is a pod that must never run twice.
 func (l *Leases) Renew(node string, session int64, synced bool, maxRemaining time.Duration) (Ack, error) {
 	s := l.slot(node)
 	s.mu.Lock()
@@ -318,8 +337,8 @@ func (l *Leases) Renew(node string, session int64, synced bool, maxRemaining tim
 	if err != nil {
 		return Ack{}, fmt.Errorf("node %s session %d: %w", node, session, err)
 	}
-	// An agent can't run pods until it has received the list of its pods. Until then, leave lastSeen unchanged, so that
-	// the agent's renewals don't make the node Ready.
+	// An agent can't run pods until it has received the list of its pods. Until then, leave
+	// lastSeen unchanged, so that the agent's renewals don't make the node Ready.
 	if synced {
 		s.lastSeen = now
 		s.resumed = false
@@ -335,8 +354,9 @@ func (l *Leases) Renew(node string, session int64, synced bool, maxRemaining tim
 	return Ack{TTL: ttl}, nil
 }
 
-// Resume is like Renew, for a session whose connection has ended. An earlier leader may have opened that session. If Resume returns
-// ErrSealed, the lease can't be renewed any more, and the agent must open a new session.
+// Resume is like Renew, for a session whose connection has ended. An earlier leader may have opened
+// that session. If Resume returns ErrSealed, the lease can't be renewed any more, and the agent
+// must open a new session.
 func (l *Leases) Resume(h Hello) (Ack, error) {
 	s := l.slot(h.Node)
 	s.mu.Lock()
@@ -355,7 +375,8 @@ func (l *Leases) Resume(h Hello) (Ack, error) {
 	return l.renewResumedLocked(s, h.Session, now)
 }
 
-// renewResumedLocked handles the renewal of a session that the node's Grantor has resumed. The caller holds s.mu.
+// renewResumedLocked handles the renewal of a session that the node's Grantor has resumed. The
+// caller holds s.mu.
 func (l *Leases) renewResumedLocked(s *slot, session int64, now time.Duration) (Ack, error) {
 	s.session = session
 	s.lastSeen = now
@@ -369,10 +390,11 @@ func (l *Leases) renewResumedLocked(s *slot, session int64, now time.Duration) (
 	return Ack{TTL: ttl}, err
 }
 
-// Revision returns the revision of the node's stored lease, or false if the given session is over. Callers make their writes
-// conditional on this revision, so that an old session cannot write.
+// Revision returns the revision of the node's stored lease, or false if the given session is over.
+// Callers make their writes conditional on this revision, so that an old session cannot write.
 //
-// The revision can change during a session: when the TTL is extended for a shutdown, and when it returns to normal.
+// The revision can change during a session: when the TTL is extended for a shutdown, and when it
+// returns to normal.
 func (l *Leases) Revision(node string, session int64) (int64, bool) {
 	s := l.slot(node)
 	s.mu.Lock()
@@ -380,8 +402,9 @@ func (l *Leases) Revision(node string, session int64) (int64, bool) {
 	return s.grantor.Revision(session)
 }
 
-// promptClose is used to distinguish an agent that has exited from a machine that has stopped responding. If a session ends within this
-// time after the last renewal, the agent has exited (see Activity.Exited). The value allows for one late renewal.
+// promptClose is used to distinguish an agent that has exited from a machine that has stopped
+// responding. If a session ends within this time after the last renewal, the agent has exited (see
+// Activity.Exited). The value allows for one late renewal.
 const promptClose = 2 * time.Second
 
 // Closed records that a session has disconnected. Its lease stays valid until it expires.
@@ -395,7 +418,8 @@ func (l *Leases) Closed(node string, session int64) {
 	}
 }
 
-// Bye records that an agent is shutting down. The agent expects to be back within the given duration.
+// Bye records that an agent is shutting down. The agent expects to be back within the given
+// duration.
 func (l *Leases) Bye(node string, session int64, restart time.Duration) {
 	s := l.slot(node)
 	s.mu.Lock()
@@ -406,7 +430,8 @@ func (l *Leases) Bye(node string, session int64, restart time.Duration) {
 	}
 }
 
-// RecordRoundTrip records how long a node has waited for an acknowledgement. It is kept only in memory, and has no effect on the lease.
+// RecordRoundTrip records how long a node has waited for an acknowledgement. It is kept only in
+// memory, and has no effect on the lease.
 func (l *Leases) RecordRoundTrip(node string, roundTrip time.Duration) {
 	s := l.slot(node)
 	s.mu.Lock()
@@ -435,14 +460,16 @@ func (l *Leases) Activity(node string) Activity {
 	return a
 }
 
-// arrivalPerNode is the extra time, per node of the cluster, that agents get to reconnect to a new leader. Without it, the
-// leader of a large cluster could conclude too early that the agents can't reach it. It would then hand over its leadership,
-// and all agents would have to reconnect again.
+// arrivalPerNode is the extra time, per node of the cluster, that agents get to reconnect to a new
+// leader. Without it, the leader of a large cluster could conclude too early that the agents can't
+// reach it. It would then hand over its leadership, and all agents would have to reconnect again.
 const arrivalPerNode = 5 * time.Millisecond
 
-// Renewing counts the nodes that have renewed their leases within the given time. The second result is true if agents are still connecting,
-// which means that a session has opened within the given time. A longer time applies to a node's first session with this leader:
-// arrivalPerNode is added for each node of the cluster, up to a third of the TTL. A node that has reached only a follower does not count.
+// Renewing counts the nodes that have renewed their leases within the given time. The second result
+// is true if agents are still connecting, which means that a session has opened within the given
+// time. A longer time applies to a node's first session with this leader: arrivalPerNode is added
+// for each node of the cluster, up to a third of the TTL. A node that has reached only a follower
+// does not count.
 func (l *Leases) Renewing(within time.Duration) (nodes int, opened bool) {
 	now := l.cfg.Now()
 	for _, s := range l.allSlots() {
@@ -459,18 +486,23 @@ func (l *Leases) Renewing(within time.Duration) (nodes int, opened bool) {
 }
 
 const (
-	// maxReturnTime is the longest time after a leader change in which Returning can report that leases are still returning.
+	// maxReturnTime is the longest time after a leader change in which Returning can report that
+	// leases are still returning.
 	maxReturnTime = time.Minute
-	// returnPause lets Returning become false earlier. If no lease has returned for this time, no further ones are expected.
+	// returnPause lets Returning become false earlier. If no lease has returned for this time, no
+	// further ones are expected.
 	returnPause = 2 * time.Second
-	// returnedPercent is the share of the nodes after which the rest is no crowd. A large fleet always has some dead nodes.
+	// returnedPercent is the share of the nodes after which the rest is no crowd. A large fleet
+	// always has some dead nodes.
 	returnedPercent = 95
 )
 
-// hasReturned reports whether the node has come to this leader itself, and not only through a follower. The caller must hold s.mu.
+// hasReturned reports whether the node has come to this leader itself, and not only through a
+// follower. The caller must hold s.mu.
 func (s *slot) hasReturned() bool { return s.seen && !s.onlyForwarded }
 
-// countReturn records that a node has come to this leader itself for the first time, to open or resume its lease.
+// countReturn records that a node has come to this leader itself for the first time, to open or
+// resume its lease.
 func (l *Leases) countReturn() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -478,8 +510,9 @@ func (l *Leases) countReturn() {
 	l.lastReturn = l.cfg.Now()
 }
 
-// Returning reports whether nodes are still coming to this leader for the first time. A node that has resumed its lease directly has
-// returned, although it still waits for its new session. One that has only reached a follower has not.
+// Returning reports whether nodes are still coming to this leader for the first time. A node that
+// has resumed its lease directly has returned, although it still waits for its new session. One
+// that has only reached a follower has not.
 func (l *Leases) Returning() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -488,8 +521,9 @@ func (l *Leases) Returning() bool {
 	return now-l.start < maxReturnTime && now-l.lastReturn < returnPause && !mostAreBack
 }
 
-// Run watches the stored leases until ctx is canceled. It seals a lease (refuses further renewals) when the leader asks for that. If a
-// coordinator has extended leases before its shutdown, Run restores their normal TTL.
+// Run watches the stored leases until ctx is canceled. It seals a lease (refuses further renewals)
+// when the leader asks for that. If a coordinator has extended leases before its shutdown, Run
+// restores their normal TTL.
 func (l *Leases) Run(ctx context.Context) error {
 	var lowering sync.WaitGroup
 	defer lowering.Wait()
@@ -515,9 +549,10 @@ func (l *Leases) Run(ctx context.Context) error {
 	return nil
 }
 
-// observe handles a lease record from the store. If the leader has asked to seal the lease, observe makes sure that no further
-// renewal is acknowledged. It then stores how long the lease remains valid, and retries that write on errors. This also works
-// for a lease that an earlier leader has granted.
+// observe handles a lease record from the store. If the leader has asked to seal the lease, observe
+// makes sure that no further renewal is acknowledged. It then stores how long the lease remains
+// valid, and retries that write on errors. This also works for a lease that an earlier leader has
+// granted.
 func (l *Leases) observe(ctx context.Context, r *store.Record) {
 	node := r.Key.Name
 	s := l.slot(node)
@@ -543,7 +578,8 @@ func (l *Leases) observe(ctx context.Context, r *store.Record) {
 	}
 }
 
-// update writes a node's lease to the store. If the write succeeds, it also updates the lease in memory.
+// update writes a node's lease to the store. If the write succeeds, it also updates the lease in
+// memory.
 func (l *Leases) update(ctx context.Context, node string, s *slot, rec fence.Record, revision int64) error {
 	written, err := l.write(ctx, node, rec, revision)
 	if err == nil {

@@ -309,8 +309,8 @@ func TestSealIsRetriedAfterStoreError(t *testing.T) {
 	})
 }
 
-// extend calls ExtendForShutdown, and keeps renewing the node's lease until that call returns. The results are the number of
-// extended leases and the TTL of the last renewal.
+// extend calls ExtendForShutdown, and keeps renewing the node's lease until that call returns. The
+// results are the number of extended leases and the TTL of the last renewal.
 func (b *bench) extend(session int64) (nodes int, last time.Duration) {
 	ctx, cancel := context.WithTimeout(b.ctx, 3*time.Second)
 	defer cancel()
@@ -367,7 +367,8 @@ func TestQueuedLoweringDoesNotUndoExtension(t *testing.T) {
 		b.extend(1)
 		b.restart()
 		b.open(hello(2))
-		// Queue a write that restores the lease's normal TTL. Before that write runs, extend the lease for another shutdown.
+		// Queue a write that restores the lease's normal TTL. Before that write runs, extend the
+		// lease for another shutdown.
 		s := b.slot("n1")
 		s.mu.Lock()
 		rec, ok := s.grantor.LowerTTL(0)

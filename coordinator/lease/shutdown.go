@@ -14,12 +14,14 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// ExtendForShutdown raises the lease TTL of all connected nodes to fence.ShutdownTTL. A node stops its fenced (single-instance)
-// pods when its lease expires, so the longer TTL lets these pods survive a coordinator restart. The caller must keep serving
-// renewals during the call. ExtendForShutdown waits until each node has received the new TTL, or until ctx is canceled. It
+// ExtendForShutdown raises the lease TTL of all connected nodes to fence.ShutdownTTL. A node stops
+// its fenced (single-instance) pods when its lease expires, so the longer TTL lets these pods
+// survive a coordinator restart. The caller must keep serving renewals during the call.
+// ExtendForShutdown waits until each node has received the new TTL, or until ctx is canceled. It
 // returns the number of nodes that have received it.
 //
-// If a node disconnects before it receives the new TTL, it keeps its old TTL. A longer TTL would only delay its failover.
+// If a node disconnects before it receives the new TTL, it keeps its old TTL. A longer TTL would
+// only delay its failover.
 func (l *Leases) ExtendForShutdown(ctx context.Context) int {
 	l.mu.Lock()
 	l.extending = true
@@ -66,7 +68,8 @@ func (l *Leases) Extending() bool {
 	return l.extending
 }
 
-// extendOne extends the lease of a connected node before the coordinator shuts down. It reports whether the longer TTL was stored.
+// extendOne extends the lease of a connected node before the coordinator shuts down. It reports
+// whether the longer TTL was stored.
 func (l *Leases) extendOne(ctx context.Context, node string, s *slot) bool {
 	for {
 		s.mu.Lock()
@@ -82,7 +85,8 @@ func (l *Leases) extendOne(ctx context.Context, node string, s *slot) bool {
 			return true
 		}
 		if errors.Is(err, store.ErrConflict) {
-			// A concurrent write has closed or reopened the lease, or has lowered its TTL. Read the lease and try again.
+			// A concurrent write has closed or reopened the lease, or has lowered its TTL. Read the
+			// lease and try again.
 			err = l.reload(ctx, node, s)
 		}
 		if err != nil {
@@ -92,9 +96,9 @@ func (l *Leases) extendOne(ctx context.Context, node string, s *slot) bool {
 	}
 }
 
-// checkExtension reports the progress of extending a node's lease. The first result is true once a renewal was acknowledged with
-// the longer TTL. The second is true if the node's session is closed. If the session closed before such a renewal, checkExtension
-// restores the old TTL.
+// checkExtension reports the progress of extending a node's lease. The first result is true once a
+// renewal was acknowledged with the longer TTL. The second is true if the node's session is closed.
+// If the session closed before such a renewal, checkExtension restores the old TTL.
 func (l *Leases) checkExtension(ctx context.Context, node string, s *slot) (acked, closed bool) {
 	s.mu.Lock()
 	acked = s.grantor.ExtensionAcked()
@@ -114,8 +118,8 @@ func (l *Leases) checkExtension(ctx context.Context, node string, s *slot) (acke
 	return acked, closed
 }
 
-// lowerAll restores the normal TTL of leases that were extended for a shutdown. It writes the lease updates that Renew has
-// queued. If an update fails, the node's next renewal queues it again.
+// lowerAll restores the normal TTL of leases that were extended for a shutdown. It writes the lease
+// updates that Renew has queued. If an update fails, the node's next renewal queues it again.
 func (l *Leases) lowerAll(ctx context.Context) {
 	for node, s := range l.allSlots() {
 		s.mu.Lock()

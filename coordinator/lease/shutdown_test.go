@@ -10,7 +10,8 @@ import (
 	"github.com/musterhq/muster/internal/fence"
 )
 
-// startExtending calls ExtendForShutdown in the background with a timeout of one minute. The channel receives its result.
+// startExtending calls ExtendForShutdown in the background with a timeout of one minute. The
+// channel receives its result.
 func (b *bench) startExtending() <-chan int {
 	n := make(chan int, 1)
 	go func() {

@@ -8,15 +8,16 @@ import (
 	"github.com/musterhq/muster/coordinator/store"
 )
 
-// Agents serves the agents' metrics addresses in the format of Prometheus' HTTP service discovery. A lost node stays in the list
-// until it is deleted, so that Prometheus reports it as down.
+// Agents serves the agents' metrics addresses in the format of Prometheus' HTTP service discovery.
+// A lost node stays in the list until it is deleted, so that Prometheus reports it as down.
 func Agents(cache *store.Cache) http.HandlerFunc {
 	type group struct {
 		Targets []string          `json:"targets"`
 		Labels  map[string]string `json:"labels"`
 	}
 	return func(w http.ResponseWriter, _ *http.Request) {
-		// Return an error and not an empty list, because Prometheus then keeps the targets that it has.
+		// Return an error and not an empty list, because Prometheus then keeps the targets that it
+		// has.
 		if cache.View().Revision() == 0 {
 			http.Error(w, "this coordinator has not read the store yet", http.StatusServiceUnavailable)
 			return

@@ -1,9 +1,10 @@
-// Package monitor exposes the state of the cluster to Prometheus, as kube-state-metrics does for Kubernetes. It does not detect
-// failures; package failover does that.
+// Package monitor exposes the state of the cluster to Prometheus, as kube-state-metrics does for
+// Kubernetes. It does not detect failures; package failover does that.
 //
-// [Register] adds metrics about nodes, pods and workloads. The metrics are computed from the store's cache on each scrape.
-// Healthy pods appear only in totals, so the number of series depends on the number of nodes and workloads. [Agents] lists the
-// agents as scrape targets.
+// [Register] adds metrics about nodes, pods and workloads. The metrics are computed from the
+// store's cache on each scrape.
+// Healthy pods appear only in totals, so the number of series depends on the number of nodes and
+// workloads. [Agents] lists the agents as scrape targets.
 package monitor
 
 import (
@@ -18,8 +19,8 @@ import (
 	"github.com/musterhq/muster/internal/telemetry"
 )
 
-// These constants limit the number of per-pod series, so that a scrape stays small even if every pod is broken. The totals per
-// state always include all pods.
+// These constants limit the number of per-pod series, so that a scrape stays small even if every
+// pod is broken. The totals per state always include all pods.
 const (
 	maxUnhealthyPerState = 250
 	maxRestarted         = 1000
@@ -54,14 +55,16 @@ var help = telemetry.Help{
 	"muster_cronjob_last_success_timestamp_seconds": "Unix time at which a Job of the CronJob last completed, or 0.",
 }
 
-// Register adds the metrics about the cluster's state to m. They are reported only while the callback leads returns true, which means that
-// this coordinator is the leader. So Prometheus gets each series from only one coordinator.
+// Register adds the metrics about the cluster's state to m. They are reported only while the
+// callback leads returns true, which means that this coordinator is the leader. So Prometheus gets
+// each series from only one coordinator.
 func Register(m *telemetry.Metrics, index *fleet.SharedIndex, leads func() bool) error {
 	return m.Observe(help, func(report telemetry.Report) {
 		if !leads() {
 			return
 		}
-		// index.Read holds a lock that the leader also needs. So only copy the data there, and compute the metrics afterwards.
+		// index.Read holds a lock that the leader also needs. So only copy the data there, and
+		// compute the metrics afterwards.
 		var v *store.View
 		var nodes []fleet.Node
 		var pods []fleet.Pod
@@ -182,7 +185,8 @@ func reportProbeErrors(report telemetry.Report, pods []fleet.Pod) {
 	}
 }
 
-// failoverStage returns "waiting" for a pod on a lost node, "starting" for a moved pod that has not been ready yet, and "" otherwise.
+// failoverStage returns "waiting" for a pod on a lost node, "starting" for a moved pod that has not
+// been ready yet, and "" otherwise.
 func failoverStage(v *store.View, p *fleet.Pod) string {
 	if p.Binding == nil || p.Deleting() {
 		return ""
@@ -267,7 +271,8 @@ func reportWorkloads(report telemetry.Report, v *store.View) {
 	}
 }
 
-// lastSuccess returns when the CronJob that owns j last had a successful Job. It returns zero if there is no such CronJob or no success.
+// lastSuccess returns when the CronJob that owns j last had a successful Job. It returns zero if
+// there is no such CronJob or no success.
 func lastSuccess(v *store.View, j *spec.Job) time.Time {
 	if j.Owner != nil {
 		key := store.Key{Family: store.CronJobState, Namespace: j.Namespace, Name: j.Owner.Name}

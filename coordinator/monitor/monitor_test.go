@@ -173,7 +173,8 @@ func TestOnlyPerPodSeriesAreLimited(t *testing.T) {
 	})
 }
 
-// BenchmarkScrape measures a scrape of 1,000 nodes with 30,000 pods in 1,000 Deployments. A tenth of the pods are crash-looping.
+// BenchmarkScrape measures a scrape of 1,000 nodes with 30,000 pods in 1,000 Deployments. A tenth
+// of the pods are crash-looping.
 func BenchmarkScrape(b *testing.B) {
 	c := newCluster(b)
 	for i := range 1000 {

@@ -1,9 +1,10 @@
-// Package restarts runs the restart limiters of all Deployments. A limiter defers liveness restarts if too many pods fail
-// together. The rule itself is in package restartlimit. This package passes pods and agent reports to the limiters, and records
-// events. The limiters issue permits, which say whether a pod may restart. Package dispatch sends the permits to the agents.
+// Package restarts runs the restart limiters of all Deployments. A limiter defers liveness restarts
+// if too many pods fail together. The rule itself is in package restartlimit. This package passes
+// pods and agent reports to the limiters, and records events. The limiters issue permits, which say
+// whether a pod may restart. Package dispatch sends the permits to the agents.
 //
-// All state is in memory. In each new session, an agent reports its permits and past restarts again. A restarted coordinator
-// rebuilds its state from those reports.
+// All state is in memory. In each new session, an agent reports its permits and past restarts
+// again. A restarted coordinator rebuilds its state from those reports.
 package restarts
 
 import (
@@ -28,8 +29,8 @@ const (
 	ReasonReleased = "RestartsReleased"
 )
 
-// minPause is the minimum time between two runs of the restart limiters. A limiter visits all pods of its Deployment, so it is
-// cheaper to handle several changes together.
+// minPause is the minimum time between two runs of the restart limiters. A limiter visits all pods
+// of its Deployment, so it is cheaper to handle several changes together.
 const minPause = 20 * time.Millisecond
 
 // Events records events. *event.Recorder implements it.
@@ -43,7 +44,8 @@ type Config struct {
 	Events Events
 	// Wake is called with the nodes whose restart permits have changed.
 	Wake func(nodes []string)
-	// Changed is called when the result of DeferralReason changes for any Deployment. It may be nil.
+	// Changed is called when the result of DeferralReason changes for any Deployment. It may be
+	// nil.
 	Changed func()
 	// Now reads a monotonic clock.
 	Now func() time.Duration
@@ -63,7 +65,8 @@ type owner struct {
 	off      bool
 	settings spec.RestartLimit
 	last     restartlimit.Decision
-	// permits contains the limiter's latest decision for each pod, which says whether the pod may restart.
+	// permits contains the limiter's latest decision for each pod, which says whether the pod may
+	// restart.
 	permits map[restartlimit.Key]spec.RestartPermit
 }
 
@@ -78,10 +81,11 @@ type Table struct {
 	byUID  map[string]spec.ObjectName
 	// dirty contains the UIDs of the Deployments whose limiters must run again.
 	dirty map[string]bool
-	// startRevision is the store revision at which this coordinator first loaded the pods. If a pod was bound later, no earlier
-	// coordinator can have allowed it to restart.
+	// startRevision is the store revision at which this coordinator first loaded the pods. If a pod
+	// was bound later, no earlier coordinator can have allowed it to restart.
 	startRevision int64
-	// decided is true once the restart limiters have run for all Deployments that existed at startRevision.
+	// decided is true once the restart limiters have run for all Deployments that existed at
+	// startRevision.
 	decided bool
 }
 
@@ -200,8 +204,8 @@ func deployment(v *store.View, name spec.ObjectName, uid string) *spec.Deploymen
 	return d
 }
 
-// decideLocked runs the restart limiters of the Deployments with the given UIDs. If their decisions change, it calls Config.Wake
-// and Config.Changed as needed.
+// decideLocked runs the restart limiters of the Deployments with the given UIDs. If their decisions
+// change, it calls Config.Wake and Config.Changed as needed.
 func (t *Table) decideLocked(v *store.View, owners []string) {
 	now := t.cfg.Now()
 	nodes := map[string]bool{}
@@ -221,7 +225,8 @@ func (t *Table) decideLocked(v *store.View, owners []string) {
 		was := o.last.Limiting
 		wasWhy, wasKnown := t.deferralReasonLocked(uid)
 		if !on {
-			// If the limit was just disabled, notify the nodes of all pods, so that they run their deferred restarts.
+			// If the limit was just disabled, notify the nodes of all pods, so that they run their
+			// deferred restarts.
 			if !o.off {
 				for _, p := range o.pods {
 					nodes[p.Node] = true
@@ -234,7 +239,8 @@ func (t *Table) decideLocked(v *store.View, owners []string) {
 		} else {
 			o.off = false
 			if o.limiter == nil {
-				// Permit versions must be higher than those of any earlier limiter, so start at the current time in nanoseconds.
+				// Permit versions must be higher than those of any earlier limiter, so start at the
+				// current time in nanoseconds.
 				o.limiter = restartlimit.New(now, uint64(time.Now().UnixNano()))
 			}
 			o.limiter.Set(o.settings, int(d.Spec.Replicas), slices.Collect(maps.Values(o.pods)))
@@ -259,8 +265,8 @@ func (t *Table) decideLocked(v *store.View, owners []string) {
 	}
 }
 
-// updatePermitsLocked recomputes which pods of a Deployment may restart. If a pod's RestartPermit has changed, the pod's node is
-// added to the given set.
+// updatePermitsLocked recomputes which pods of a Deployment may restart. If a pod's RestartPermit
+// has changed, the pod's node is added to the given set.
 func (t *Table) updatePermitsLocked(o *owner, nodes map[string]bool) {
 	permits := make(map[restartlimit.Key]spec.RestartPermit, len(o.pods))
 	for _, p := range o.pods {
@@ -288,15 +294,15 @@ func (t *Table) recordLocked(o *owner, d *spec.Deployment) {
 			o.name.Name, o.name.Namespace))
 }
 
-// deferralMessage explains why restarts are deferred. The message leaves out the current pod counts, because each change of a
-// count would cause a status update.
+// deferralMessage explains why restarts are deferred. The message leaves out the current pod
+// counts, because each change of a count would cause a status update.
 func deferralMessage(g *spec.RestartLimit) string {
 	return fmt.Sprintf("More than %d%% of the pods fail liveness within %v, so restarts are deferred for at most %v", g.Share,
 		g.Window, g.ReleaseAfter)
 }
 
-// pass runs each limiter that has new input or has reached its recheck time. It returns whether any limiter ran, and the time
-// until the next recheck.
+// pass runs each limiter that has new input or has reached its recheck time. It returns whether any
+// limiter ran, and the time until the next recheck.
 func (t *Table) pass() (decided bool, wait time.Duration) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -323,12 +329,14 @@ func (t *Table) pass() (decided bool, wait time.Duration) {
 	return decided, wait
 }
 
-// Observe records the restart reports of a node's agent. It drops reports about pods on other nodes.
+// Observe records the restart reports of a node's agent. It drops reports about pods on other
+// nodes.
 func (t *Table) Observe(node string, reports []spec.RestartReport) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	v := t.cfg.Cache.View()
-	// A report may be about a new pod that is not in t.byUID yet. Load the current pods first, so that the report is not dropped.
+	// A report may be about a new pod that is not in t.byUID yet. Load the current pods first, so
+	// that the report is not dropped.
 	unseen := func(w spec.RestartReport) bool {
 		_, ok := t.byUID[w.UID]
 		return !ok
@@ -354,8 +362,9 @@ func (t *Table) Observe(node string, reports []spec.RestartReport) {
 	wake.Notify(t.wake)
 }
 
-// Permit returns the restart limiter's decision for a bound pod, or false if the pod's restarts are not limited. It reads the
-// Deployment's restart limit from v, so it also works for pods that the [Table] does not contain yet.
+// Permit returns the restart limiter's decision for a bound pod, or false if the pod's restarts are
+// not limited. It reads the Deployment's restart limit from v, so it also works for pods that the
+// [Table] does not contain yet.
 func (t *Table) Permit(v *store.View, p *fleet.Pod) (spec.RestartPermit, bool) {
 	if p.Owner == nil || p.Owner.Kind != "Deployment" {
 		return spec.RestartPermit{}, false
@@ -377,8 +386,9 @@ func (t *Table) Permit(v *store.View, p *fleet.Pod) (spec.RestartPermit, bool) {
 	return spec.RestartPermit{UID: p.UID, Epoch: p.Epoch, ReleaseAfter: settings.ReleaseAfter}, true
 }
 
-// DeferralReason explains why the restarts of a Deployment are deferred, or returns "" if they are not. After a coordinator restart, the
-// second result is false until the agents have reported the state of their pods.
+// DeferralReason explains why the restarts of a Deployment are deferred, or returns "" if they are
+// not. After a coordinator restart, the second result is false until the agents have reported the
+// state of their pods.
 func (t *Table) DeferralReason(uid string) (why string, known bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -398,7 +408,8 @@ func (t *Table) deferralReasonLocked(uid string) (why string, known bool) {
 	return "", o.last.Unknown == 0
 }
 
-// Resume lets all deferred restarts of a Deployment proceed, one after another. It returns false if no restarts are deferred.
+// Resume lets all deferred restarts of a Deployment proceed, one after another. It returns false if
+// no restarts are deferred.
 func (t *Table) Resume(uid string) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()

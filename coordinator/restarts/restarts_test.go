@@ -18,7 +18,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// world is a test fixture that runs a Table on an in-memory store. Its simulated agents restart a pod only if the Table allows it.
+// world is a test fixture that runs a Table on an in-memory store. Its simulated agents restart a
+// pod only if the Table allows it.
 type world struct {
 	t     *testing.T
 	store *memory.Store
@@ -113,7 +114,8 @@ func (w *world) names() []string {
 	return names
 }
 
-// settle lets the simulated agents exchange messages with the restart limiter. It runs enough rounds to reach a stable state.
+// settle lets the simulated agents exchange messages with the restart limiter. It runs enough
+// rounds to reach a stable state.
 func (w *world) settle() {
 	w.t.Helper()
 	for range 20 {
@@ -297,8 +299,8 @@ func TestOutageAndRecoveryAreEachReportedOnce(t *testing.T) {
 		if why, known := w.table.DeferralReason("d"); why != "" || !known {
 			t.Errorf("afterwards: %q, known %v", why, known)
 		}
-		// The Changed callback runs three times: after startup, when the restart limiter begins to defer restarts, and when it
-		// stops deferring them.
+		// The Changed callback runs three times: after startup, when the restart limiter begins to
+		// defer restarts, and when it stops deferring them.
 		if s := w.decision(); s.Limiting || w.restarted() != 2 || w.changed != 3 {
 			t.Errorf("afterwards %+v, %d restarted, %d changes", s, w.restarted(), w.changed)
 		}

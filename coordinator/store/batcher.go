@@ -9,8 +9,8 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// Batcher commits concurrent transactions in one request. A transaction waits only while an earlier request is running, so an idle Batcher
-// adds no delay. A Batcher is safe for concurrent use.
+// Batcher commits concurrent transactions in one request. A transaction waits only while an earlier
+// request is running, so an idle Batcher adds no delay. A Batcher is safe for concurrent use.
 type Batcher struct {
 	store Store
 
@@ -30,7 +30,8 @@ type batchedTxn struct {
 // NewBatcher returns a Batcher that writes to s.
 func NewBatcher(s Store) *Batcher { return &Batcher{store: s} }
 
-// Commit is like Store.Commit, for a transaction with one small write. Transactions in the same request get the same revision.
+// Commit is like Store.Commit, for a transaction with one small write. Transactions in the same
+// request get the same revision.
 func (b *Batcher) Commit(ctx context.Context, t Txn) (revision int64, err error) {
 	own := &batchedTxn{ctx: ctx, txn: t, done: make(chan struct{})}
 	b.mu.Lock()
@@ -57,7 +58,8 @@ func (b *Batcher) run() {
 		for i, t := range batch {
 			txns[i] = t.txn
 		}
-		// One caller's cancellation must not fail the other transactions. The store has its own timeout.
+		// One caller's cancellation must not fail the other transactions. The store has its own
+		// timeout.
 		revision, errs, err := b.store.CommitEach(context.WithoutCancel(batch[0].ctx), txns)
 		for i, t := range batch {
 			t.revision, t.err = revision, err
@@ -69,7 +71,8 @@ func (b *Batcher) run() {
 	}
 }
 
-// take returns the transactions for the next request. A second write of the same key waits for a later request.
+// take returns the transactions for the next request. A second write of the same key waits for a
+// later request.
 func (b *Batcher) take() (batch []*batchedTxn) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

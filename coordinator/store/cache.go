@@ -21,33 +21,39 @@ import (
 )
 
 const (
-	// The records of each family are kept in a copy-on-write hash table. The table consists of pages, and each page consists of
-	// buckets. A change copies only one page and one bucket.
+	// The records of each family are kept in a copy-on-write hash table. The table consists of
+	// pages, and each page consists of buckets. A change copies only one page and one bucket.
 	pages, buckets = 256, 64
-	// maxHistory is the number of changes kept for resuming subscriptions. Only their keys are kept, which takes about 5 MiB.
+	// maxHistory is the number of changes kept for resuming subscriptions. Only their keys are
+	// kept, which takes about 5 MiB.
 	maxHistory = 1 << 15
-	// maxUnreadBytes limits the total size of the changes that a subscriber has not read. The limit also applies to a subscriber that gets
-	// only keys, because that subscriber may keep the old objects in memory until it reads their changes. changeBytes is added to
-	// Change.Size for each change, to allow for a long key.
+	// maxUnreadBytes limits the total size of the changes that a subscriber has not read. The limit
+	// also applies to a subscriber that gets only keys, because that subscriber may keep the old
+	// objects in memory until it reads their changes. changeBytes is added to Change.Size for each
+	// change, to allow for a long key.
 	maxUnreadBytes, changeBytes = 64 << 20, 512
 	// The delay before restarting a failed watch doubles from minBackoff to maxBackoff.
 	minBackoff, maxBackoff = 100 * time.Millisecond, 2 * time.Second
-	// progressInterval is how long Wait blocks before it requests a progress notification from the store.
+	// progressInterval is how long Wait blocks before it requests a progress notification from the
+	// store.
 	progressInterval = 100 * time.Millisecond
 )
 
-// ErrSlow means that a subscription was dropped because its buffer was full. To resume, pass Subscription.Revision to SubscribeAfter.
+// ErrSlow means that a subscription was dropped because its buffer was full. To resume, pass
+// Subscription.Revision to SubscribeAfter.
 var ErrSlow = errors.New("subscriber too slow")
 
 var hashSeed = maphash.MakeSeed()
 
-// View is an immutable snapshot of the whole store at one revision. It can be read without locks. Consecutive views share their
-// unchanged data. One change costs about 6 µs and 4 KiB, whether the store has 10,000 records or 150,000.
+// View is an immutable snapshot of the whole store at one revision. It can be read without locks.
+// Consecutive views share their unchanged data. One change costs about 6 µs and 4 KiB, whether the
+// store has 10,000 records or 150,000.
 type View struct {
 	revision int64
-	// generation is the view's sequence number, used for copy-on-write. Each part of the hash tables stores the generation of the
-	// view that created it. While a view is being built, it may modify only the parts that it created. It must copy older parts
-	// first, because other views share them.
+	// generation is the view's sequence number, used for copy-on-write. Each part of the hash
+	// tables stores the generation of the view that created it. While a view is being built, it may
+	// modify only the parts that it created. It must copy older parts first, because other views
+	// share them.
 	generation uint64
 	families   map[Family]*family
 }
@@ -63,7 +69,8 @@ type page struct {
 	buckets    [buckets][]slot
 }
 
-// slot is one entry of a bucket. It includes the key's hash, so that a lookup can skip other records without reading them.
+// slot is one entry of a bucket. It includes the key's hash, so that a lookup can skip other
+// records without reading them.
 type slot struct {
 	hash   uint64
 	record *Record
@@ -73,12 +80,13 @@ func (s *slot) is(hash uint64, k *Key) bool { return s.hash == hash && s.record.
 
 var emptyView = &View{families: map[Family]*family{}}
 
-// hash returns the hash of a key's namespace and name, without k.Family. So a pod and its binding have the same position in their
-// hash tables. This improves CPU cache locality when a loop over all pods looks up their bindings.
+// hash returns the hash of a key's namespace and name, without k.Family. So a pod and its binding
+// have the same position in their hash tables. This improves CPU cache locality when a loop over
+// all pods looks up their bindings.
 func hash(k *Key) uint64 { return maphash.Comparable(hashSeed, [2]string{k.Namespace, k.Name}) }
 
-// locate returns the position of a hash in the hash table. A larger hash never gets an earlier position. The method family.fill
-// relies on this order.
+// locate returns the position of a hash in the hash table. A larger hash never gets an earlier
+// position. The method family.fill relies on this order.
 func locate(hash uint64) (page, bucket int) {
 	const each = 1 << 64 / (pages * buckets) // hashes per bucket
 	return int(hash / each / buckets), int(hash / each % buckets)
@@ -102,7 +110,8 @@ func newView(recs []Record, revision int64) *View {
 	return v
 }
 
-// fill inserts records into an empty family. It allocates each record separately, so that a replaced record can be garbage collected.
+// fill inserts records into an empty family. It allocates each record separately, so that a
+// replaced record can be garbage collected.
 func (f *family) fill(recs []*Record) {
 	slots := make([]slot, len(recs))
 	for i, r := range recs {
@@ -183,8 +192,8 @@ func (v *View) All(f Family) iter.Seq[*Record] {
 	}
 }
 
-// Only returns a view that contains just the keys of family f. Use it to save memory when you keep an old view for a later call
-// of [View.Since].
+// Only returns a view that contains just the keys of family f. Use it to save memory when you keep
+// an old view for a later call of [View.Since].
 func (v *View) Only(f Family) *View {
 	return &View{revision: v.revision, families: map[Family]*family{f: v.families[f]}}
 }
@@ -202,8 +211,10 @@ func (v *View) SameExcept(earlier *View, except Family) bool {
 // SameIn reports whether no write since an earlier view went to the given family.
 func (v *View) SameIn(earlier *View, f Family) bool { return v.families[f] == earlier.families[f] }
 
-// Since yields the keys of [Family] f that were added, changed or deleted since an earlier view. The order is unspecified.
-// Comparing consecutive views takes about a microsecond, because the data that they share is skipped.
+// Since yields the keys of [Family] f that were added, changed or deleted since an earlier view.
+// The order is unspecified.
+// Comparing consecutive views takes about a microsecond, because the data that they share is
+// skipped.
 func (v *View) Since(earlier *View, f Family) iter.Seq[Key] {
 	return func(yield func(Key) bool) {
 		var none family
@@ -228,7 +239,8 @@ func (v *View) Since(earlier *View, f Family) iter.Seq[Key] {
 	}
 }
 
-// diffBuckets yields the keys that differ between two buckets. It stops and returns false if the callback returns false.
+// diffBuckets yields the keys that differ between two buckets. It stops and returns false if the
+// callback returns false.
 func diffBuckets(before, after []slot, yield func(Key) bool) bool {
 	if len(before) == len(after) && unsafe.SliceData(before) == unsafe.SliceData(after) {
 		return true
@@ -247,7 +259,8 @@ func diffBuckets(before, after []slot, yield func(Key) bool) bool {
 	return true
 }
 
-// ByNamespace yields the records of a family in one namespace, in unspecified order. It scans the whole family.
+// ByNamespace yields the records of a family in one namespace, in unspecified order. It scans the
+// whole family.
 func (v *View) ByNamespace(f Family, namespace string) iter.Seq[*Record] {
 	return func(yield func(*Record) bool) {
 		for r := range v.All(f) {
@@ -324,7 +337,8 @@ func (v *View) put(k Key, r *Record) {
 	p.buckets[b] = bucket
 }
 
-// Cache is an in-memory copy of the whole store, updated by a single watch. It is safe for concurrent use.
+// Cache is an in-memory copy of the whole store, updated by a single watch. It is safe for
+// concurrent use.
 type Cache struct {
 	store Store
 	log   *slog.Logger
@@ -354,9 +368,9 @@ func (c *Cache) Ready() <-chan struct{} { return c.ready }
 // View returns the latest view. It never blocks.
 func (c *Cache) View() *View { return c.view.Load() }
 
-// Run keeps the cache up to date until ctx is canceled. It resumes a failed watch, and reloads the whole store after a
-// compaction. Until the watch works again, readers see the last view. Run must be called only once. It fails if the store is
-// closed, damaged or too new.
+// Run keeps the cache up to date until ctx is canceled. It resumes a failed watch, and reloads the
+// whole store after a compaction. Until the watch works again, readers see the last view. Run must
+// be called only once. It fails if the store is closed, damaged or too new.
 func (c *Cache) Run(ctx context.Context) error {
 	list := true
 	pause := minBackoff
@@ -436,8 +450,8 @@ func (c *Cache) list(ctx context.Context) error {
 	return nil
 }
 
-// fill sets the initial content of the cache. It closes all existing subscriptions. They receive only changes, so they would
-// miss the initial records if they stayed open.
+// fill sets the initial content of the cache. It closes all existing subscriptions. They receive
+// only changes, so they would miss the initial records if they stayed open.
 func (c *Cache) fill(v *View) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -500,8 +514,9 @@ func (c *Cache) apply(changes Changes) {
 	}
 }
 
-// Wait blocks until the view includes all changes up to the given revision. View.Revision may still be lower afterwards, because
-// writes by other applications on the same etcd do not create a new view.
+// Wait blocks until the view includes all changes up to the given revision. View.Revision may still
+// be lower afterwards, because writes by other applications on the same etcd do not create a new
+// view.
 func (c *Cache) Wait(ctx context.Context, revision int64) error {
 	for {
 		c.mu.Lock()
@@ -520,7 +535,8 @@ func (c *Cache) Wait(ctx context.Context, revision int64) error {
 	}
 }
 
-// requestProgress requests a progress notification in the background, unless a request is already in flight.
+// requestProgress requests a progress notification in the background, unless a request is already
+// in flight.
 func (c *Cache) requestProgress(ctx context.Context) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -545,8 +561,8 @@ func (c *Cache) Changed() <-chan struct{} {
 	return c.changed
 }
 
-// WaitUntil blocks until the condition holds for the current view, and returns true. It returns false if ctx ends first. It tests the
-// condition after each change, so the test must be quick.
+// WaitUntil blocks until the condition holds for the current view, and returns true. It returns
+// false if ctx ends first. It tests the condition after each change, so the test must be quick.
 func (c *Cache) WaitUntil(ctx context.Context, holds func(*View) bool) bool {
 	for ctx.Err() == nil {
 		changed := c.Changed()
@@ -558,8 +574,8 @@ func (c *Cache) WaitUntil(ctx context.Context, holds func(*View) bool) bool {
 	return false
 }
 
-// Subscription delivers changes in order. It is dropped if its buffer overflows or its unread changes exceed 64 MiB. It can then be
-// resumed with SubscribeAfter.
+// Subscription delivers changes in order. It is dropped if its buffer overflows or its unread
+// changes exceed 64 MiB. It can then be resumed with SubscribeAfter.
 type Subscription struct {
 	cache    *Cache
 	c        chan Changes
@@ -572,8 +588,8 @@ type Subscription struct {
 	drop     context.CancelFunc
 }
 
-// Subscribe returns the current view and a subscription to all later changes, with their records. The parameter buffer is the number
-// of batches of changes that the subscription can queue.
+// Subscribe returns the current view and a subscription to all later changes, with their records.
+// The parameter buffer is the number of batches of changes that the subscription can queue.
 func (c *Cache) Subscribe(buffer int) (*View, *Subscription) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -582,11 +598,14 @@ func (c *Cache) Subscribe(buffer int) (*View, *Subscription) {
 	return c.View(), s
 }
 
-// followBuffer is the maximum number of batches of changes that Follow queues. If more arrive, Follow starts again from the current view.
+// followBuffer is the maximum number of batches of changes that Follow queues. If more arrive,
+// Follow starts again from the current view.
 const followBuffer = 4096
 
-// Follow keeps the caller's state in sync with the cache until ctx is canceled. It first calls reset(view) with the current view.
-// It then calls apply(changes) for each batch of changes. If the caller falls too far behind, Follow calls reset(view) again.
+// Follow keeps the caller's state in sync with the cache until ctx is canceled. It first calls
+// reset(view) with the current view.
+// It then calls apply(changes) for each batch of changes. If the caller falls too far behind,
+// Follow calls reset(view) again.
 func (c *Cache) Follow(ctx context.Context, reset func(*View), apply func(Changes)) {
 	for ctx.Err() == nil {
 		view, sub := c.Subscribe(followBuffer)
@@ -602,7 +621,8 @@ func (c *Cache) Follow(ctx context.Context, reset func(*View), apply func(Change
 type Interest struct {
 	// Families selects records by family. Empty means all families.
 	Families []Family
-	// Namespace, if set, excludes the records of other namespaces. Records without a namespace always match.
+	// Namespace, if set, excludes the records of other namespaces. Records without a namespace
+	// always match.
 	Namespace string
 }
 
@@ -612,8 +632,8 @@ func (i *Interest) matches(k *Key) bool {
 	return familyMatches && namespaceMatches
 }
 
-// SubscribeTo is like Subscribe, but delivers only matching changes. Other changes do not use buffer space. The changes have no
-// records: look up their keys in the current view.
+// SubscribeTo is like Subscribe, but delivers only matching changes. Other changes do not use
+// buffer space. The changes have no records: look up their keys in the current view.
 func (c *Cache) SubscribeTo(i Interest, buffer int) (*View, *Subscription) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -628,8 +648,8 @@ func (c *Cache) subscribeLocked(i Interest, after int64, buffer int) *Subscripti
 	return s
 }
 
-// SubscribeAfter is like SubscribeTo, but starts after the given revision. It returns ErrCompacted if the cache no longer has all
-// changes since that revision.
+// SubscribeAfter is like SubscribeTo, but starts after the given revision. It returns ErrCompacted
+// if the cache no longer has all changes since that revision.
 func (c *Cache) SubscribeAfter(i Interest, revision int64, buffer int) (*Subscription, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -665,8 +685,8 @@ func (s *Subscription) filter(all []Change) []Change {
 	return some
 }
 
-// deliverLocked queues the changes that match the subscription and have not been queued before. It drops the subscription if the
-// buffer is full.
+// deliverLocked queues the changes that match the subscription and have not been queued before. It
+// drops the subscription if the buffer is full.
 func (s *Subscription) deliverLocked(c Changes) {
 	if c.Revision <= s.seen {
 		return
@@ -681,7 +701,8 @@ func (s *Subscription) deliverLocked(c Changes) {
 	s.sendLocked(c)
 }
 
-// Touch tells subscribers that objects have changed, although the store has not. It is for objects whose status is kept only in memory.
+// Touch tells subscribers that objects have changed, although the store has not. It is for objects
+// whose status is kept only in memory.
 // Only subscriptions that name the family in their Interest get these changes.
 func (c *Cache) Touch(family Family, names iter.Seq[spec.ObjectName]) {
 	var touched []Change
@@ -718,8 +739,8 @@ func (c Changes) size() (bytes int64) {
 	return bytes
 }
 
-// OnDrop calls f in a new goroutine when the cache drops the subscription. A subscriber that is blocked elsewhere can
-// use f to learn of the drop and free its memory.
+// OnDrop calls f in a new goroutine when the cache drops the subscription. A subscriber that is
+// blocked elsewhere can use f to learn of the drop and free its memory.
 func (s *Subscription) OnDrop(f func()) { context.AfterFunc(s.dropped, f) }
 
 func (s *Subscription) dropLocked() {
@@ -728,8 +749,8 @@ func (s *Subscription) dropLocked() {
 	close(s.c)
 }
 
-// C yields changes until ctx is canceled or the cache drops the subscription, for example because the reader is too slow. Changes
-// that were buffered before the drop are still delivered.
+// C yields changes until ctx is canceled or the cache drops the subscription, for example because
+// the reader is too slow. Changes that were buffered before the drop are still delivered.
 func (s *Subscription) C(ctx context.Context) iter.Seq[Changes] {
 	return func(yield func(Changes) bool) {
 		for {
@@ -746,8 +767,8 @@ func (s *Subscription) C(ctx context.Context) iter.Seq[Changes] {
 	}
 }
 
-// Revision returns the latest revision that was queued for the subscriber. To resume a dropped subscription, pass this revision
-// to SubscribeAfter.
+// Revision returns the latest revision that was queued for the subscriber. To resume a dropped
+// subscription, pass this revision to SubscribeAfter.
 func (s *Subscription) Revision() int64 {
 	s.cache.mu.Lock()
 	defer s.cache.mu.Unlock()

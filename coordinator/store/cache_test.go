@@ -104,7 +104,8 @@ func content(v *store.View) map[string]string {
 	return out
 }
 
-// follow applies the buffered changes of a subscription to a map. If a change has no record, it reads the record from the cache.
+// follow applies the buffered changes of a subscription to a map. If a change has no record, it
+// reads the record from the cache.
 func (b *bench) follow(sub *store.Subscription, have map[string]string) {
 	t := b.t
 	ctx, cancel := context.WithCancel(b.ctx)
@@ -502,8 +503,8 @@ func TestTheCacheEndsWithTheStore(t *testing.T) {
 	})
 }
 
-// This test writes to the store while injecting faults. Watches are delayed, broken or compacted, calls of List fail, and slow
-// subscribers have to resume.
+// This test writes to the store while injecting faults. Watches are delayed, broken or compacted,
+// calls of List fail, and slow subscribers have to resume.
 func TestCacheAndSubscribersConvergeUnderFaults(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		steps := make([]step, rapid.IntRange(1, 60).Draw(rt, "steps"))

@@ -7,8 +7,9 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// CheckTxns validates the keys and limits of one Commit or CommitEach. It checks the size of a value only if the value is a
-// spec.Blob. The size of other values is unknown until they are encoded.
+// CheckTxns validates the keys and limits of one Commit or CommitEach. It checks the size of a
+// value only if the value is a spec.Blob. The size of other values is unknown until they are
+// encoded.
 func CheckTxns(ts []Txn) error {
 	if len(ts) > MaxOps {
 		return fmt.Errorf("%d transactions, at most %d: %w", len(ts), MaxOps, ErrTooLarge)

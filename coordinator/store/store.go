@@ -1,8 +1,10 @@
-// Package store defines how the coordinator's state is kept. Store is a transactional key-value interface modeled on etcd. Cache
-// mirrors the whole store in memory and serves reads from immutable Views.
+// Package store defines how the coordinator's state is kept. Store is a transactional key-value
+// interface modeled on etcd. Cache mirrors the whole store in memory and serves reads from
+// immutable Views.
 //
-// Keys are grouped into families, each with one value type and a designated writer. Writes are conditional on the revisions that
-// the writer has read. The subpackages etcd and memory implement Store, and storetest is their conformance suite.
+// Keys are grouped into families, each with one value type and a designated writer. Writes are
+// conditional on the revisions that the writer has read. The subpackages etcd and memory implement
+// Store, and storetest is their conformance suite.
 package store
 
 import (
@@ -19,19 +21,23 @@ import (
 // Errors returned by a Store. They may be wrapped.
 var (
 	ErrNotFound = errors.New("not found")
-	// ErrConflict means that a condition failed and nothing was written. Read again before retrying.
+	// ErrConflict means that a condition failed and nothing was written. Read again before
+	// retrying.
 	ErrConflict = errors.New("revision changed")
-	// ErrUnknown means that the store did not respond, so the write may or may not have been applied.
+	// ErrUnknown means that the store did not respond, so the write may or may not have been
+	// applied.
 	ErrUnknown = errors.New("outcome unknown")
 	// ErrCompacted means that the requested history is no longer available. List the store again.
 	ErrCompacted = errors.New("revision compacted")
 	// ErrTooLarge means that a record or a transaction is over the limit.
 	ErrTooLarge = errors.New("too large")
-	// ErrFull means that the storage quota or the disk space is exhausted. Reads and deletes still work.
+	// ErrFull means that the storage quota or the disk space is exhausted. Reads and deletes still
+	// work.
 	ErrFull = errors.New("store is full")
 	// ErrDamaged means that stored data is corrupt. Retrying does not help.
 	ErrDamaged = errors.New("damaged")
-	// ErrTooNew means that a newer version of muster has written a record that this version can't read. Retrying does not help.
+	// ErrTooNew means that a newer version of muster has written a record that this version can't
+	// read. Retrying does not help.
 	ErrTooNew = errors.New("written by a newer version of muster")
 	// ErrClosed means that the store was closed.
 	ErrClosed = errors.New("store closed")
@@ -39,21 +45,23 @@ var (
 	ErrRemoved = errors.New("this coordinator was removed from the cluster")
 )
 
-// MaxLearners limits the learners (members without a vote) of a replicated store. It is 2, so that two new members can join a single
-// member at the same time.
+// MaxLearners limits the learners (members without a vote) of a replicated store. It is 2, so that
+// two new members can join a single member at the same time.
 const MaxLearners = 2
 
-// These limits apply to one call of Commit or CommitEach. In the constants' names, "Round" means one such call.
+// These limits apply to one call of Commit or CommitEach. In the constants' names, "Round" means
+// one such call.
 const (
-	// MaxOps limits the number of writes in one transaction. It also limits the number of transactions in one call of CommitEach.
+	// MaxOps limits the number of writes in one transaction. It also limits the number of
+	// transactions in one call of CommitEach.
 	MaxOps = 120
-	// MaxRoundOps is etcd's default for --max-txn-ops. In a commit of n transactions, each transaction may have at most
-	// MaxRoundOps-n writes and at most MaxRoundOps-n conditions.
+	// MaxRoundOps is etcd's default for --max-txn-ops. In a commit of n transactions, each
+	// transaction may have at most MaxRoundOps-n writes and at most MaxRoundOps-n conditions.
 	MaxRoundOps = 128
 	// MaxValueBytes limits the size of one encoded record.
 	MaxValueBytes = 1 << 20
-	// MaxRoundBytes limits the total size of the records in one call of Commit or CommitEach. If a batch fails with ErrTooLarge,
-	// the caller must split the batch.
+	// MaxRoundBytes limits the total size of the records in one call of Commit or CommitEach. If a
+	// batch fails with ErrTooLarge, the caller must split the batch.
 	MaxRoundBytes = 5 << 18
 )
 
@@ -78,7 +86,8 @@ const (
 	Endpoints    Family = "endpoints"   // *spec.Endpoints, written by the user
 	ConfigMaps   Family = "configmaps"  // *spec.ConfigMap, written by the user
 	Secrets      Family = "secrets"     // *spec.Secret, written by the user and stored encrypted
-	// DeployRevisions have names of the form NAME@HASH. NAME is the Deployment's name, and HASH is the hash of the pod template.
+	// DeployRevisions have names of the form NAME@HASH. NAME is the Deployment's name, and HASH is
+	// the hash of the pod template.
 	DeployRevisions      Family = "deployrevisions"      // *spec.ControllerRevision, written by the leader; limited by revisionHistoryLimit
 	StatefulSets         Family = "statefulsets"         // *spec.StatefulSet, written by the user
 	StatefulSetState     Family = "statefulsetstate"     // *spec.StatefulSetStatus, written by the leader
@@ -107,7 +116,8 @@ const (
 	Config               Family = "config"               // *spec.Blob (such as the CA, tokens and gossip key), written by the coordinator
 )
 
-// Key identifies a record. Namespace is empty for cluster-wide records. No part may contain a slash.
+// Key identifies a record. Namespace is empty for cluster-wide records. No part may contain a
+// slash.
 type Key struct {
 	Family          Family
 	Namespace, Name string
@@ -140,7 +150,8 @@ func KeyOf(o spec.Object) Key {
 // ClaimKey returns the key of a PersistentVolumeClaim.
 func ClaimKey(n spec.ObjectName) Key { return Key{Claims, n.Namespace, n.Name} }
 
-// VolumeKey returns the key of the PersistentVolume for the PersistentVolumeClaim with the given UID. That record says where the data is.
+// VolumeKey returns the key of the PersistentVolume for the PersistentVolumeClaim with the given
+// UID. That record says where the data is.
 func VolumeKey(uid string) Key { return Key{Family: Volumes, Name: uid} }
 
 // PodKey, BindingKey, StopKey, StatusKey and ProbesKey return the keys of a pod's records.
@@ -150,9 +161,10 @@ func StopKey(n spec.ObjectName) Key    { return Key{Stops, n.Namespace, n.Name} 
 func StatusKey(n spec.ObjectName) Key  { return Key{PodStatuses, n.Namespace, n.Name} }
 func ProbesKey(n spec.ObjectName) Key  { return Key{Probes, n.Namespace, n.Name} }
 
-// OldBindingKey returns the key of an old binding. A binding is the record that puts a pod on a node, and its epoch is the revision at
-// which it was written. An old binding was replaced or deleted while the pod's processes may still have been running. Its record is
-// kept until those processes have certainly exited.
+// OldBindingKey returns the key of an old binding. A binding is the record that puts a pod on a
+// node, and its epoch is the revision at which it was written. An old binding was replaced or
+// deleted while the pod's processes may still have been running. Its record is kept until those
+// processes have certainly exited.
 func OldBindingKey(n spec.ObjectName, epoch int64) Key {
 	return Key{Bindings, n.Namespace, n.Name + "@" + strconv.FormatInt(epoch, 10)}
 }
@@ -169,8 +181,8 @@ func (k Key) OldBinding() (pod spec.ObjectName, epoch int64, ok bool) {
 
 const departurePrefix = "departure-"
 
-// DepartureKey returns the key of the record that a pod has left a failed node. It is in Config, because older coordinators refuse a store
-// with an unknown family.
+// DepartureKey returns the key of the record that a pod has left a failed node. It is in Config,
+// because older coordinators refuse a store with an unknown family.
 func DepartureKey(uid string, epoch int64) Key {
 	return Key{Family: Config, Name: departurePrefix + uid + "@" + strconv.FormatInt(epoch, 10)}
 }
@@ -180,7 +192,8 @@ func (k Key) IsDeparture() bool {
 	return k.Family == Config && strings.HasPrefix(k.Name, departurePrefix)
 }
 
-// Value is the content of a record. Its Go type depends on Key.Family. It must not be modified after it was written or read.
+// Value is the content of a record. Its Go type depends on Key.Family. It must not be modified
+// after it was written or read.
 type Value any
 
 // Record is a value with its key and revisions.
@@ -215,34 +228,40 @@ type Txn struct {
 	Then []Write
 }
 
-// Swap returns a transaction that sets the key k to v. The transaction succeeds only if k still has the given revision and all
-// extra conditions are true. If v is nil, the key is deleted.
+// Swap returns a transaction that sets the key k to v. The transaction succeeds only if k still has
+// the given revision and all extra conditions are true. If v is nil, the key is deleted.
 func Swap(k Key, revision int64, v Value, extra ...Cond) Txn {
 	return Txn{If: append([]Cond{{k, revision}}, extra...), Then: []Write{{Key: k, Value: v}}}
 }
 
-// LeaseID identifies an etcd lease. When the lease expires, the keys that are attached to it are deleted. These leases are
-// unrelated to node leases.
+// LeaseID identifies an etcd lease. When the lease expires, the keys that are attached to it are
+// deleted. These leases are unrelated to node leases.
 type LeaseID int64
 
 // Store is a transactional key-value store. Implementations are safe for concurrent use.
 type Store interface {
-	// Get is a linearizable read of one record. It returns ErrNotFound if the record does not exist.
+	// Get is a linearizable read of one record. It returns ErrNotFound if the record does not
+	// exist.
 	Get(ctx context.Context, k Key) (Record, error)
-	// List reads all records of the given families at one revision. If no family is given, it reads the whole store.
+	// List reads all records of the given families at one revision. If no family is given, it reads
+	// the whole store.
 	List(ctx context.Context, families ...Family) (recs []Record, revision int64, err error)
-	// Commit applies the transaction and returns its revision. If a condition is false, it returns ErrConflict and the store's current
-	// revision. After ErrUnknown, the transaction may or may not have been applied.
+	// Commit applies the transaction and returns its revision. If a condition is false, it returns
+	// ErrConflict and the store's current revision. After ErrUnknown, the transaction may or may
+	// not have been applied.
 	Commit(ctx context.Context, t Txn) (revision int64, err error)
-	// CommitEach applies independent transactions in one request. All conditions are evaluated before any write, and no key may
-	// be written twice. The slice errs contains nil or ErrConflict for each transaction. If err is ErrUnknown, the writes may
-	// have been applied. If err is any other error, nothing was written.
+	// CommitEach applies independent transactions in one request. All conditions are evaluated
+	// before any write, and no key may be written twice. The slice errs contains nil or ErrConflict
+	// for each transaction. If err is ErrUnknown, the writes may have been applied. If err is any
+	// other error, nothing was written.
 	CommitEach(ctx context.Context, ts []Txn) (revision int64, errs []error, err error)
-	// Watch delivers all changes after the given revision, in order. The changes of one revision always arrive in the same batch.
+	// Watch delivers all changes after the given revision, in order. The changes of one revision
+	// always arrive in the same batch.
 	// The watch runs until it fails or ctx is canceled.
 	Watch(ctx context.Context, after int64) Watch
-	// Progress asks each watch to send an empty batch with the current revision. Without this, a watch would not notice when
-	// other applications on the same etcd raise the revision. The request is asynchronous and best effort.
+	// Progress asks each watch to send an empty batch with the current revision. Without this, a
+	// watch would not notice when other applications on the same etcd raise the revision. The
+	// request is asynchronous and best effort.
 	Progress(ctx context.Context) error
 	// Grant creates an etcd lease. ttl is rounded up to whole seconds, with a minimum of 2 s.
 	Grant(ctx context.Context, ttl time.Duration) (LeaseID, error)
@@ -250,7 +269,8 @@ type Store interface {
 	KeepAlive(ctx context.Context, id LeaseID) error
 	// Revoke ends an etcd lease and deletes its keys.
 	Revoke(ctx context.Context, id LeaseID) error
-	// Writable returns nil if the store accepts writes, and otherwise the reason, such as ErrFull. It takes at most 2 s.
+	// Writable returns nil if the store accepts writes, and otherwise the reason, such as ErrFull.
+	// It takes at most 2 s.
 	Writable(ctx context.Context) error
 	// Close releases the store. Watches and calls in flight fail with ErrClosed.
 	Close() error
@@ -264,7 +284,8 @@ type Watch interface {
 	Err() error
 }
 
-// Feed is the implementation of Watch that all stores use. A store sends changes to Out, and calls End when the watch is over.
+// Feed is the implementation of Watch that all stores use. A store sends changes to Out, and calls
+// End when the watch is over.
 type Feed struct {
 	Out chan Changes
 	err atomic.Pointer[error]
@@ -287,7 +308,8 @@ func (f *Feed) End(err error) {
 	close(f.Out)
 }
 
-// Changes is a batch of changes from one or more revisions. A revision is never split across batches.
+// Changes is a batch of changes from one or more revisions. A revision is never split across
+// batches.
 type Changes struct {
 	// Revision is the latest revision in the batch.
 	Revision int64
@@ -297,7 +319,8 @@ type Changes struct {
 // Change is one put or delete.
 type Change struct {
 	Key Key
-	// Record is nil for a delete. It is always nil in the changes from Cache.SubscribeTo and Cache.SubscribeAfter.
+	// Record is nil for a delete. It is always nil in the changes from Cache.SubscribeTo and
+	// Cache.SubscribeAfter.
 	Record   *Record
 	Revision int64
 	// Size is the encoded size of the record in bytes, or 0 if it is unknown.

@@ -86,8 +86,8 @@ func BenchmarkOneChange(b *testing.B) {
 	}
 }
 
-// BenchmarkFanOut measures the delivery of one change when there are 2,000 subscribers. The change matches either 1% of the
-// subscribers or all of them.
+// BenchmarkFanOut measures the delivery of one change when there are 2,000 subscribers. The change
+// matches either 1% of the subscribers or all of them.
 func BenchmarkFanOut(b *testing.B) {
 	for name, namespaces := range map[string]int{"one in 100 matches": 100, "all match": 1} {
 		b.Run(name, func(b *testing.B) {

@@ -23,14 +23,16 @@ import (
 // ErrDenied means that the caller is not authorized.
 var ErrDenied = errors.New("denied")
 
-// ErrNoCredentials is a special case of ErrDenied: the call has neither a certificate nor an API token.
+// ErrNoCredentials is a special case of ErrDenied: the call has neither a certificate nor an API
+// token.
 var ErrNoCredentials = fmt.Errorf(`%w: a client certificate is needed, or a token from "muster token create --api"`, ErrDenied)
 
 // class is the level of access that a method requires. The zero value denies everyone.
 type class int
 
 const (
-	// public is the class of methods that need no certificate. Clients call these methods to obtain a certificate.
+	// public is the class of methods that need no certificate. Clients call these methods to obtain
+	// a certificate.
 	public class = iota + 1
 	// harmless is like public, for methods that reveal and change nothing. They are not audited.
 	harmless
@@ -38,28 +40,30 @@ const (
 	authenticated
 	// read is the class of methods that need a user with the role "viewer" or higher.
 	read
-	// respond is the class of methods that need a user with the role "responder" or higher. Package api limits what a responder's
-	// requests may contain.
+	// respond is the class of methods that need a user with the role "responder" or higher. Package
+	// api limits what a responder's requests may contain.
 	respond
 	// write is the class of methods that need a user with the role "editor" or higher.
 	write
 	// administer is the class of methods that need a user with the role admin.
 	administer
-	// nodesOnly is the class of methods that need a node's certificate. Its value must be higher than administer, because a user may
-	// call all classes up to the class of the user's role.
+	// nodesOnly is the class of methods that need a node's certificate. Its value must be higher
+	// than administer, because a user may call all classes up to the class of the user's role.
 	nodesOnly
-	// agentsOnly is the class of methods that need the certificate of a node or an outpost. An outpost is an agent that runs
-	// no pods, and only probes the targets of checks.
+	// agentsOnly is the class of methods that need the certificate of a node or an outpost. An
+	// outpost is an agent that runs no pods, and only probes the targets of checks.
 	agentsOnly
 	// coordinatorsOnly is the class of methods that need the certificate of a coordinator.
 	coordinatorsOnly
-	// pings is the class of the method PingCheck, which delivers a job's report (a ping) to a push check. Editors, admins and coordinators may
-	// call it. A coordinator's calls are not audited, because anyone can cause them by sending a ping to it.
+	// pings is the class of the method PingCheck, which delivers a job's report (a ping) to a push
+	// check. Editors, admins and coordinators may call it. A coordinator's calls are not audited,
+	// because anyone can cause them by sending a ping to it.
 	pings
 )
 
-// methods maps each gRPC method to the level of access that it requires. Standard methods, such as GetPod, are in kindMethods
-// instead. A * matches all other methods of a service. A method that is missing from both tables is denied.
+// methods maps each gRPC method to the level of access that it requires. Standard methods, such as
+// GetPod, are in kindMethods instead. A * matches all other methods of a service. A method that is
+// missing from both tables is denied.
 var methods = map[string]class{
 	"/grpc.health.v1.Health/*":                    authenticated,
 	"/grpc.reflection.v1.ServerReflection/*":      authenticated,
@@ -148,17 +152,19 @@ var rank = map[identity.Role]class{
 	identity.RoleViewer: read, identity.RoleResponder: respond, identity.RoleEditor: write, identity.RoleAdmin: administer,
 }
 
-// Outranks reports whether a user with the first role may do more than one with the second role. Every role of users outranks "".
+// Outranks reports whether a user with the first role may do more than one with the second role.
+// Every role of users outranks "".
 func Outranks(role, other identity.Role) bool { return rank[role] > rank[other] }
 
-// audited reports whether each call of this class by p belongs in the audit log. That is so for all calls that change something or
-// reveal a secret.
+// audited reports whether each call of this class by p belongs in the audit log. That is so for all
+// calls that change something or reveal a secret.
 func (c class) audited(p identity.Principal) bool {
 	isUsersPing := c == pings && p.Kind == identity.KindUser
 	return c == public || c == respond || c == write || c == administer || isUsersPing
 }
 
-// kindMethods returns the required level of access for the standard methods, such as Get and List, of all object kinds.
+// kindMethods returns the required level of access for the standard methods, such as Get and List,
+// of all object kinds.
 var kindMethods = sync.OnceValue(func() map[string]class {
 	classes := map[string]class{}
 	for _, k := range kind.All() {
@@ -182,9 +188,9 @@ func classOf(method string) class {
 	return methods["/"+service+"/*"]
 }
 
-// Allow checks whether p may call a gRPC method, such as "/muster.v1.PodService/GetPod". It returns ErrDenied if the call is not
-// allowed. The zero Principal is a caller without a certificate. Handlers must also use Authority.Caller to check that a node
-// acts only on its own behalf.
+// Allow checks whether p may call a gRPC method, such as "/muster.v1.PodService/GetPod". It returns
+// ErrDenied if the call is not allowed. The zero Principal is a caller without a certificate.
+// Handlers must also use Authority.Caller to check that a node acts only on its own behalf.
 func Allow(p identity.Principal, method string) error {
 	c := classOf(method)
 	switch {
@@ -210,8 +216,8 @@ func Allow(p identity.Principal, method string) error {
 
 type principalKey struct{}
 
-// Principal returns the caller's identity, or the zero value if the caller has no certificate or token. The interceptors returned
-// by Access store this identity in ctx.
+// Principal returns the caller's identity, or the zero value if the caller has no certificate or
+// token. The interceptors returned by Access store this identity in ctx.
 func Principal(ctx context.Context) identity.Principal {
 	p, _ := ctx.Value(principalKey{}).(identity.Principal)
 	return p
@@ -222,8 +228,9 @@ func WithPrincipal(ctx context.Context, p identity.Principal) context.Context {
 	return context.WithValue(ctx, principalKey{}, p)
 }
 
-// Caller returns the name of the calling node, or ErrDenied if the caller is not a node. It returns ErrRevoked if the certificate
-// is revoked, even if that happened during the call. It does not depend on the interceptors.
+// Caller returns the name of the calling node, or ErrDenied if the caller is not a node. It returns
+// ErrRevoked if the certificate is revoked, even if that happened during the call. It does not
+// depend on the interceptors.
 func (a *Authority) Caller(ctx context.Context) (node string, err error) {
 	p := principal(ctx)
 	if p.Kind != identity.KindNode {
@@ -252,12 +259,14 @@ func principal(ctx context.Context) identity.Principal {
 	return p
 }
 
-// When a coordinator forwards a call, it names the original caller under these keys of the gRPC metadata. callerKey has the caller's URI
-// or "anonymous", and callerAddressKey has its network address.
+// When a coordinator forwards a call, it names the original caller under these keys of the gRPC
+// metadata. callerKey has the caller's URI or "anonymous", and callerAddressKey has its network
+// address.
 const callerKey, callerAddressKey = "muster-caller", "muster-caller-address"
 
-// OnBehalf returns a context for forwarding a call to another coordinator. The receiver treats the call as if it came from the original
-// caller in ctx. The receiver accepts a forwarded call only from a coordinator.
+// OnBehalf returns a context for forwarding a call to another coordinator. The receiver treats the
+// call as if it came from the original caller in ctx. The receiver accepts a forwarded call only
+// from a coordinator.
 func OnBehalf(ctx context.Context) context.Context {
 	caller, address := "anonymous", ""
 	if p := principal(ctx); p.Kind != "" {
@@ -274,7 +283,8 @@ type forwardedKey struct{}
 // Forwarded reports whether another coordinator has forwarded the call.
 func Forwarded(ctx context.Context) bool { return ctx.Value(forwardedKey{}) != nil }
 
-// CallerIP returns the IP address from which the call came, also if another coordinator has forwarded it. It is "" if that is unknown.
+// CallerIP returns the IP address from which the call came, also if another coordinator has
+// forwarded it. It is "" if that is unknown.
 func CallerIP(ctx context.Context) string {
 	address, forwarded := ctx.Value(forwardedKey{}).(string)
 	if remote, ok := peer.FromContext(ctx); ok && !forwarded {
@@ -284,8 +294,9 @@ func CallerIP(ctx context.Context) string {
 	return host
 }
 
-// authenticate returns the sender of a call. If the call has an API token, that token alone decides. A user's certificate then adds no
-// rights, and can't make up for a wrong token. The certificate of a server has other limits than a user, so it must not carry a token.
+// authenticate returns the sender of a call. If the call has an API token, that token alone
+// decides. A user's certificate then adds no rights, and can't make up for a wrong token. The
+// certificate of a server has other limits than a user, so it must not carry a token.
 func authenticate(ctx context.Context, users *Users) (identity.Principal, error) {
 	holder := principal(ctx)
 	headers := metadata.ValueFromIncomingContext(ctx, identity.APITokenHeader)
@@ -325,9 +336,11 @@ func authorize(ctx context.Context, method string, users *Users) (context.Contex
 	return ctx, Allow(p, method)
 }
 
-// Screen returns a function that checks a call before gRPC reads its first message, and returns the sender. The function refuses revoked
-// certificates, invalid API tokens, and the calls that a node or a stranger may not make. The forbidden calls of users pass this check, and
-// [Access] refuses them later. The reason is that the audit log needs the name of the object, which is in the first message.
+// Screen returns a function that checks a call before gRPC reads its first message, and returns the
+// sender. The function refuses revoked certificates, invalid API tokens, and the calls that a node
+// or a stranger may not make. The forbidden calls of users pass this check, and [Access] refuses
+// them later. The reason is that the audit log needs the name of the object, which is in the first
+// message.
 func Screen(log *slog.Logger, users *Users) func(ctx context.Context, method string) (identity.Principal, error) {
 	refused := &telemetry.LineLimiter{}
 	return func(ctx context.Context, method string) (identity.Principal, error) {
@@ -343,8 +356,9 @@ func Screen(log *slog.Logger, users *Users) func(ctx context.Context, method str
 }
 
 func screen(ctx context.Context, p identity.Principal, method string, users *Users) error {
-	// An agent first calls GetLeader, and then connects to the leader. Only the error of that second call tells the agent that its
-	// node was deleted. So GetLeader must also work with a revoked certificate.
+	// An agent first calls GetLeader, and then connects to the leader. Only the error of that
+	// second call tells the agent that its node was deleted. So GetLeader must also work with a
+	// revoked certificate.
 	if p.Kind == identity.KindNode && method == "/muster.v1.CoordinatorService/GetLeader" {
 		return nil
 	}
@@ -356,10 +370,12 @@ func screen(ctx context.Context, p identity.Principal, method string, users *Use
 	return err
 }
 
-// Access returns interceptors that authorize every call. They write joins, logins and denied calls to the audit log. They also
-// log calls that need more than the role viewer. A stream ends when its user is revoked, or its token expires.
+// Access returns interceptors that authorize every call. They write joins, logins and denied calls
+// to the audit log. They also log calls that need more than the role viewer. A stream ends when its
+// user is revoked, or its token expires.
 //
-// They return ErrDenied as a plain Go error. Chain them after the interceptors that convert errors to gRPC statuses.
+// They return ErrDenied as a plain Go error. Chain them after the interceptors that convert errors
+// to gRPC statuses.
 func Access(log *slog.Logger, users *Users) (grpc.UnaryServerInterceptor, grpc.StreamServerInterceptor) {
 	refused := &telemetry.LineLimiter{}
 	failed := func(ctx context.Context, method string, req any, err error) {
@@ -386,7 +402,8 @@ func Access(log *slog.Logger, users *Users) (grpc.UnaryServerInterceptor, grpc.S
 			failed(ctx, info.FullMethod, nil, err)
 			return err
 		}
-		// For a client stream, the handler calls Audit itself. The target of the call is known only after the first message has arrived.
+		// For a client stream, the handler calls Audit itself. The target of the call is known only
+		// after the first message has arrived.
 		if !info.IsClientStream && classOf(info.FullMethod).audited(Principal(ctx)) {
 			Audit(ctx, log, info.FullMethod, nil, nil)
 		}

@@ -21,17 +21,19 @@ import (
 const (
 	// defaultAPITokenTTL is the lifetime of an API token whose request has none.
 	defaultAPITokenTTL = 90 * 24 * time.Hour
-	// minAPITokenTTL and maxAPITokenTTL limit the lifetime of an API token. The revocation of a user is stored only for userLife, so a
-	// token must not live longer.
+	// minAPITokenTTL and maxAPITokenTTL limit the lifetime of an API token. The revocation of a
+	// user is stored only for userLife, so a token must not live longer.
 	minAPITokenTTL, maxAPITokenTTL = time.Second, userLife
 	// maxAPITokens limits the stored API tokens, because all of them are in one record.
 	maxAPITokens = 1000
-	// revokedSeries is the series of a token that was revoked by its ID. It is below the series of every user, so coordinators of 0.1.0
-	// refuse the token too. They would ignore a new field, and drop it with their next write.
+	// revokedSeries is the series of a token that was revoked by its ID. It is below the series of
+	// every user, so coordinators of 0.1.0 refuse the token too. They would ignore a new field, and
+	// drop it with their next write.
 	revokedSeries = -1
 )
 
-// ErrCannotVerify means that this coordinator can't tell whether an API token is valid, because its view of the store may lack the token.
+// ErrCannotVerify means that this coordinator can't tell whether an API token is valid, because its
+// view of the store may lack the token.
 var ErrCannotVerify = errors.New("the coordinator can't verify the token, because it is starting or has no leader")
 
 // errNoAPIToken is the error for a header that has something else than an API token.
@@ -45,15 +47,17 @@ var errAPIToken = fmt.Errorf(`%w: it is for the API: a join or a login needs one
 // apiTokensKey is the record with all API tokens, oldest first.
 var apiTokensKey = store.Key{Family: store.Config, Name: "apitokens"}
 
-// APIToken is a named token for the API, without its secret. It stands for a user, as a certificate does.
+// APIToken is a named token for the API, without its secret. It stands for a user, as a certificate
+// does.
 type APIToken struct {
 	Name    string        `json:"name"`
 	Role    identity.Role `json:"role"`
 	Expires time.Time     `json:"expires"`
 	// Hash is the SHA-256 of the token's text.
 	Hash []byte `json:"hash"`
-	// Series and CA are as in a certificate (see identity.Principal). So a token is revoked together with the certificates of its
-	// user, and ends with the CA that was current at its creation.
+	// Series and CA are as in a certificate (see identity.Principal). So a token is revoked
+	// together with the certificates of its user, and ends with the CA that was current at its
+	// creation.
 	Series int64 `json:"series,omitempty"`
 	CA     int   `json:"ca,omitempty"`
 }
@@ -66,7 +70,8 @@ func (t APIToken) Principal() identity.Principal {
 	return identity.Principal{Kind: identity.KindUser, Name: t.Name, Role: t.Role, Series: t.Series, CA: t.CA, Token: apiTokenID(t.Hash)}
 }
 
-// check returns an error if the token is revoked or has expired. The parameter oldestCA is the number of the oldest CA that is valid.
+// check returns an error if the token is revoked or has expired. The parameter oldestCA is the
+// number of the oldest CA that is valid.
 func (t APIToken) check(revoked identity.Revocations, oldestCA int, now time.Time) error {
 	switch {
 	case t.Series == revokedSeries:
@@ -112,8 +117,8 @@ func (a *Authority) readValidAPITokens(ctx context.Context) ([]APIToken, error) 
 	return slices.DeleteFunc(tokens, func(t APIToken) bool { return t.check(users.revoked, a.step/2, a.now()) != nil }), err
 }
 
-// VerifyAPIToken returns the user of an API token. It fails unless the token is valid now. It needs no quorum if the Authority reads a
-// local copy of the store.
+// VerifyAPIToken returns the user of an API token. It fails unless the token is valid now. It needs
+// no quorum if the Authority reads a local copy of the store.
 func (a *Authority) VerifyAPIToken(ctx context.Context, text string) (identity.Principal, error) {
 	user, err := a.users.userOf(text)
 	if err == nil {
@@ -122,7 +127,8 @@ func (a *Authority) VerifyAPIToken(ctx context.Context, text string) (identity.P
 	if !errors.Is(err, ErrCannotVerify) {
 		return identity.Principal{}, err
 	}
-	// The view stays empty if the coordinator has started without a quorum, so read the store itself.
+	// The view stays empty if the coordinator has started without a quorum, so read the store
+	// itself.
 	tokens, err := a.readValidAPITokens(ctx)
 	if err != nil {
 		return identity.Principal{}, err
@@ -136,8 +142,9 @@ func (a *Authority) VerifyAPIToken(ctx context.Context, text string) (identity.P
 	return identity.Principal{}, ErrCannotVerify
 }
 
-// CreateAPIToken returns the text of a new token for the named user, its description, and the revision of the write. Only a hash of
-// the text is stored. A TTL of zero means 90 days. The user's other tokens stay valid.
+// CreateAPIToken returns the text of a new token for the named user, its description, and the
+// revision of the write. Only a hash of the text is stored. A TTL of zero means 90 days. The user's
+// other tokens stay valid.
 func (a *Authority) CreateAPIToken(ctx context.Context, name string, role identity.Role, ttl time.Duration) (
 	text string, token APIToken, revision int64, err error,
 ) {
@@ -166,7 +173,8 @@ func (a *Authority) CreateAPIToken(ctx context.Context, name string, role identi
 	return text, token, revision, nil
 }
 
-// addAPIToken sets the token's series, and stores the token. A token that has ended stays in the record until its place is needed.
+// addAPIToken sets the token's series, and stores the token. A token that has ended stays in the
+// record until its place is needed.
 // Until then, its holder gets an error that says why it has ended.
 func (a *Authority) addAPIToken(ctx context.Context, token *APIToken) (revision int64, err error) {
 	users, err := readUsers(ctx, a.store)
@@ -193,7 +201,8 @@ func (a *Authority) addAPIToken(ctx context.Context, token *APIToken) (revision 
 	return a.store.Commit(ctx, t)
 }
 
-// revokeAPIToken revokes the API token with the given ID, or returns ErrTokenUnknown. The user's other tokens stay valid.
+// revokeAPIToken revokes the API token with the given ID, or returns ErrTokenUnknown. The user's
+// other tokens stay valid.
 func (a *Authority) revokeAPIToken(ctx context.Context, id string) error {
 	for range maxAttempts {
 		tokens, read, err := a.readAPITokens(ctx)
@@ -217,9 +226,11 @@ func (a *Authority) revokeAPIToken(ctx context.Context, id string) error {
 	return fmt.Errorf("token %s: %w %d times", id, store.ErrConflict, maxAttempts)
 }
 
-// apiTokenTable has the API tokens of one view of the store. It is never modified after it was published.
+// apiTokenTable has the API tokens of one view of the store. It is never modified after it was
+// published.
 type apiTokenTable struct {
-	// revision is the higher revision of the two records from which the table was made: the tokens and the CA.
+	// revision is the higher revision of the two records from which the table was made: the tokens
+	// and the CA.
 	revision int64
 	byID     map[string]APIToken
 	oldestCA int
@@ -253,7 +264,8 @@ func (u *Users) apiTokens() *apiTokenTable {
 	return t
 }
 
-// APIToken returns the token with the given ID (see identity.Principal.Token). It fails unless that token is valid now.
+// APIToken returns the token with the given ID (see identity.Principal.Token). It fails unless that
+// token is valid now.
 func (u *Users) APIToken(id string) (APIToken, error) {
 	tokens, users := u.apiTokens(), u.table()
 	if err := cmp.Or(tokens.err, users.err); err != nil {
@@ -277,7 +289,8 @@ func (u *Users) APITokens() map[string][]APIToken {
 	return byName
 }
 
-// HasAPITokens reports whether the store has an API token for the named user, even one that has ended.
+// HasAPITokens reports whether the store has an API token for the named user, even one that has
+// ended.
 func (u *Users) HasAPITokens(name string) bool {
 	for _, token := range u.apiTokens().byID {
 		if token.Name == name {
@@ -287,8 +300,9 @@ func (u *Users) HasAPITokens(name string) bool {
 	return false
 }
 
-// bearer returns the user of the API token in the values of the header "authorization". The token may have ended, so the caller must
-// also call check. bearer reads only memory, and keeps nothing about a wrong token. So wrong tokens can't affect a valid one.
+// bearer returns the user of the API token in the values of the header "authorization". The token
+// may have ended, so the caller must also call check. bearer reads only memory, and keeps nothing
+// about a wrong token. So wrong tokens can't affect a valid one.
 func (u *Users) bearer(headers []string) (identity.Principal, error) {
 	scheme, text, _ := strings.Cut(headers[0], " ")
 	if len(headers) > 1 || !strings.EqualFold(scheme, "Bearer") {

@@ -30,7 +30,8 @@ func (c *cluster) apiToken(name string, role identity.Role, ttl time.Duration) s
 	return text
 }
 
-// bearing returns the context of a call with a token. The holder is the owner of the connection's certificate, or the zero value.
+// bearing returns the context of a call with a token. The holder is the owner of the connection's
+// certificate, or the zero value.
 func (c *cluster) bearing(holder identity.Principal, token string) context.Context {
 	return metadata.NewIncomingContext(c.as(holder), metadata.Pairs(identity.APITokenHeader, "Bearer "+token))
 }

@@ -14,8 +14,10 @@ import (
 	"github.com/musterhq/muster/internal/identity"
 )
 
-// Audit logs the caller, its address, the method, the object's name and the error of a call. It never logs the object's content.
-// If the caller has used an API token, the attribute "api_token" has its ID. ctx must be the handler's context, and req may be nil.
+// Audit logs the caller, its address, the method, the object's name and the error of a call. It
+// never logs the object's content.
+// If the caller has used an API token, the attribute "api_token" has its ID. ctx must be the
+// handler's context, and req may be nil.
 func Audit(ctx context.Context, log *slog.Logger, method string, req any, err error) {
 	who := "anonymous"
 	p := principal(ctx)
@@ -44,7 +46,8 @@ func Audit(ctx context.Context, log *slog.Logger, method string, req any, err er
 // apiTokenText matches an API token, or the start of one.
 var apiTokenText = regexp.MustCompile(identity.APITokenPrefix + "[a-z0-9]+")
 
-// hideAPITokens removes the API tokens from a text. A user may have pasted one into the wrong field, and errors often quote a field.
+// hideAPITokens removes the API tokens from a text. A user may have pasted one into the wrong
+// field, and errors often quote a field.
 func hideAPITokens(text string) string {
 	return apiTokenText.ReplaceAllLiteralString(text, identity.APITokenPrefix+"…")
 }
@@ -54,8 +57,9 @@ var auditedFields = []protoreflect.Name{
 	"namespace", "name", "node", "target", "container", "id", "token_id", "role", "allow_second_copy", "accept_risk", "force", "ephemeral",
 }
 
-// requestAttrs returns log attributes that identify the object on which a request acts. The attribute "kind" comes from the name of the
-// gRPC service. The other attributes come from the request, or from the metadata of an object in the request.
+// requestAttrs returns log attributes that identify the object on which a request acts. The
+// attribute "kind" comes from the name of the gRPC service. The other attributes come from the
+// request, or from the metadata of an object in the request.
 func requestAttrs(method string, req protoreflect.Message) []slog.Attr {
 	var attrs []slog.Attr
 	service, _, _ := strings.Cut(strings.TrimPrefix(method, "/"), "/")
@@ -70,7 +74,8 @@ func requestAttrs(method string, req protoreflect.Message) []slog.Attr {
 			case f == nil || !m.Has(f) || f.Message() != nil:
 			case f.Enum() != nil && f.Enum().Values().ByNumber(m.Get(f).Enum()) != nil: // an unknown enum value has no name
 				attrs = append(attrs, slog.String(string(name), string(f.Enum().Values().ByNumber(m.Get(f).Enum()).Name())))
-			// The request is not validated yet, so a string can be as large as a whole message. Log only its beginning.
+			// The request is not validated yet, so a string can be as large as a whole message. Log
+			// only its beginning.
 			case f.Kind() == protoreflect.StringKind:
 				attrs = append(attrs, slog.String(string(name), hideAPITokens(fmt.Sprintf("%.512s", m.Get(f)))))
 			default:

@@ -22,14 +22,16 @@ import (
 var (
 	// ErrNodeExists means that a machine tried to join under the name of an existing node.
 	ErrNodeExists = errors.New("a node with this name already exists")
-	// ErrRevoked means that a certificate is revoked, because its node was deleted or has joined again.
+	// ErrRevoked means that a certificate is revoked, because its node was deleted or has joined
+	// again.
 	ErrRevoked = errors.New("its certificate was revoked by \"muster delete node\", or by another machine that joined under this name")
 )
 
 const nodePrefix = "node."
 
-// rejoinPause is the minimum time between two joins under the same name with ephemeral tokens. These tokens are for outposts (agents that
-// only probe checks) without a persistent disk. The pause gives the first outpost time to connect before a second outpost can replace it.
+// rejoinPause is the minimum time between two joins under the same name with ephemeral tokens.
+// These tokens are for outposts (agents that only probe checks) without a persistent disk. The
+// pause gives the first outpost time to connect before a second outpost can replace it.
 const rejoinPause = 10 * time.Second
 
 func nodeKey(node string) store.Key { return store.Key{Family: store.Config, Name: nodePrefix + node} }
@@ -42,27 +44,34 @@ func NodeOf(k store.Key) (node string, ok bool) {
 	return strings.CutPrefix(k.Name, nodePrefix)
 }
 
-// nodeRecord determines which certificates of a node are revoked. It is stored under the key "node.NAME".
+// nodeRecord determines which certificates of a node are revoked. It is stored under the key
+// "node.NAME".
 //
-// Each node certificate contains a series number, and is revoked if that number is lower than Series. Series increases when the
-// node joins or is deleted.
+// Each node certificate contains a series number, and is revoked if that number is lower than
+// Series. Series increases when the node joins or is deleted.
 type nodeRecord struct {
 	Series int64 `json:"series"`
-	// Expires is the time by which all certificates of a deleted node will have expired. It is zero while a node with this name exists.
+	// Expires is the time by which all certificates of a deleted node will have expired. It is zero
+	// while a node with this name exists.
 	Expires time.Time `json:"expires,omitzero"`
-	// CA tells which of the cluster's CAs has signed the certificate that the node uses. The first CA is 0, and each rotation adds 1.
+	// CA tells which of the cluster's CAs has signed the certificate that the node uses. The first
+	// CA is 0, and each rotation adds 1.
 	CA int `json:"ca,omitempty"`
-	// Deleted is the value that Series got when a node with this name was last deleted. It is zero if that has never happened.
+	// Deleted is the value that Series got when a node with this name was last deleted. It is zero
+	// if that has never happened.
 	Deleted int64 `json:"deleted,omitempty"`
-	// Labels has the labels of the node's join token. Only the tokens of outposts (agents that only probe checks) have labels.
+	// Labels has the labels of the node's join token. Only the tokens of outposts (agents that only
+	// probe checks) have labels.
 	Labels map[string]string `json:"labels,omitempty"`
-	// Ephemeral is true if the node has joined with an ephemeral token, which is a token for outposts without a persistent disk.
+	// Ephemeral is true if the node has joined with an ephemeral token, which is a token for
+	// outposts without a persistent disk.
 	Ephemeral bool `json:"ephemeral,omitempty"`
 }
 
-// nextSeries returns a series number that is higher than the given one. Each certificate contains such a number, so storing the
-// result revokes the existing certificates of a node or user. The result is at least the current time in milliseconds. It therefore
-// increases even if the previous number is no longer stored.
+// nextSeries returns a series number that is higher than the given one. Each certificate contains
+// such a number, so storing the result revokes the existing certificates of a node or user. The
+// result is at least the current time in milliseconds. It therefore increases even if the previous
+// number is no longer stored.
 func nextSeries(series int64, now time.Time) int64 { return max(series+1, now.UnixMilli()) }
 
 func (r nodeRecord) write(node string) (store.Write, error) {
@@ -85,7 +94,8 @@ func parseNode(rec *store.Record) (r nodeRecord, err error) {
 	return r, nil
 }
 
-// Revocation returns a write that revokes all certificates of a node. Add it to the transaction that deletes the node.
+// Revocation returns a write that revokes all certificates of a node. Add it to the transaction
+// that deletes the node.
 func Revocation(v *store.View, node string, now time.Time) (store.Write, error) {
 	r, err := parseNode(v.Lookup(nodeKey(node)))
 	if err != nil {
@@ -98,7 +108,8 @@ func Revocation(v *store.View, node string, now time.Time) (store.Write, error) 
 // Follow sets the source of the revoked certificates. Call it before serving requests.
 func (a *Authority) Follow(users *Users) { a.users = users }
 
-// CheckRevoked returns an error if the certificate of p is revoked. The error is ErrRevoked for a node, and identity.ErrRevoked for a user.
+// CheckRevoked returns an error if the certificate of p is revoked. The error is ErrRevoked for a
+// node, and identity.ErrRevoked for a user.
 // It also returns an error if p is the user of an API token that has ended.
 func (u *Users) CheckRevoked(p identity.Principal) error {
 	if p.Kind != identity.KindNode {
@@ -113,13 +124,15 @@ func (u *Users) CheckRevoked(p identity.Principal) error {
 
 // seriesCache has the values of nodeRecord.Series that were read from one view of the store.
 type seriesCache struct {
-	// view has only the family store.Config, so that the cache keeps no other old records in memory.
+	// view has only the family store.Config, so that the cache keeps no other old records in
+	// memory.
 	view *store.View
 	// byNode maps a node's name to an int64.
 	byNode sync.Map
 }
 
-// nodeSeries returns the lowest valid series of a node's certificates. A follower asks for it with each renewal, so it is cached.
+// nodeSeries returns the lowest valid series of a node's certificates. A follower asks for it with
+// each renewal, so it is cached.
 func (u *Users) nodeSeries(node string) (int64, error) {
 	view := u.view()
 	cache := u.latestSeries.Load()
@@ -142,8 +155,8 @@ func revoked(node string) error {
 	return fmt.Errorf("node %s: %w: to join again, pass its agent a new token", node, ErrRevoked)
 }
 
-// VerifyConnection rejects a connection whose certificate is revoked. Call it for each request, because a
-// certificate may be revoked while its connection is open.
+// VerifyConnection rejects a connection whose certificate is revoked. Call it for each request,
+// because a certificate may be revoked while its connection is open.
 func (a *Authority) VerifyConnection(s tls.ConnectionState) error {
 	p, err := identity.FromTLS(&s)
 	if err != nil {
@@ -152,8 +165,8 @@ func (a *Authority) VerifyConnection(s tls.ConnectionState) error {
 	return a.users.CheckRevoked(p)
 }
 
-// readNode reads the nodeRecord, which determines which of the node's certificates are revoked. It also reports whether the node
-// itself exists.
+// readNode reads the nodeRecord, which determines which of the node's certificates are revoked. It
+// also reports whether the node itself exists.
 func (a *Authority) readNode(ctx context.Context, name string) (r nodeRecord, revision int64, exists bool, err error) {
 	for _, k := range nodeObjects(name) {
 		switch _, err := a.store.Get(ctx, k); {
@@ -181,21 +194,23 @@ func (a *Authority) TokenLabels(ctx context.Context, node string) (map[string]st
 	return r.Labels, err
 }
 
-// nodeObjects returns the store keys of a Node object and of its node info. The node exists if at least one of them is stored.
+// nodeObjects returns the store keys of a Node object and of its node info. The node exists if at
+// least one of them is stored.
 func nodeObjects(name string) []store.Key {
 	return []store.Key{{Family: store.Nodes, Name: name}, {Family: store.NodeInfo, Name: name}}
 }
 
-// startSeries adds a write to t that increases the series number of the node's certificates. This revokes all older certificates of the
-// node. startSeries returns the new number, or ErrNodeExists if the node name is in use. If a node has missed a rotation of the CA, it has
-// no valid certificate left. Its name then counts as free, so that the node can join again.
+// startSeries adds a write to t that increases the series number of the node's certificates. This
+// revokes all older certificates of the node. startSeries returns the new number, or ErrNodeExists
+// if the node name is in use. If a node has missed a rotation of the CA, it has no valid
+// certificate left. Its name then counts as free, so that the node can join again.
 func (a *Authority) startSeries(ctx context.Context, node string, token *tokenRecord, t *store.Txn) (series int64, err error) {
 	r, revision, exists, err := a.readNode(ctx, node)
 	if err != nil {
 		return 0, err
 	}
-	// An outpost without a persistent disk joins again at each start, with an
-	// ephemeral token. It may replace the old outpost of that name only if both tokens have the same labels. Otherwise
+	// An outpost without a persistent disk joins again at each start, with an ephemeral token. It
+	// may replace the old outpost of that name only if both tokens have the same labels. Otherwise
 	// the new outpost would gain the labels of the old outpost.
 	replaces := token.Ephemeral && r.Ephemeral && maps.Equal(token.Labels, r.Labels)
 	missedRotation := !a.Rotating() && r.CA != a.generation()
@@ -210,7 +225,8 @@ func (a *Authority) startSeries(ctx context.Context, node string, token *tokenRe
 	case exists && !mayRejoin:
 		return 0, fmt.Errorf("%w: to replace it, run \"muster delete node %s\"; otherwise choose another name", ErrNodeExists, node)
 	}
-	// If the node joins again after it has missed a CA rotation, keep the old CA in its record for now. The response to this join may be lost.
+	// If the node joins again after it has missed a CA rotation, keep the old CA in its record for
+	// now. The response to this join may be lost.
 	// The record then still shows the missed rotation, so the node can join once more.
 	next := nodeRecord{Series: nextSeries(r.Series, a.now()), CA: r.CA, Deleted: r.Deleted, Labels: token.Labels, Ephemeral: token.Ephemeral}
 	if !exists || replaces {
@@ -227,8 +243,9 @@ func (a *Authority) startSeries(ctx context.Context, node string, token *tokenRe
 	return next.Series, err
 }
 
-// requireUnreachable returns ErrNodeExists unless the node's stored status is Unreachable. It adds a condition to t, so that t fails if
-// that status changes. The list of connected agents can't replace the stored status, because the list is empty just after a leader change.
+// requireUnreachable returns ErrNodeExists unless the node's stored status is Unreachable. It adds
+// a condition to t, so that t fails if that status changes. The list of connected agents can't
+// replace the stored status, because the list is empty just after a leader change.
 func (a *Authority) requireUnreachable(ctx context.Context, node string, t *store.Txn) error {
 	rec, err := a.store.Get(ctx, store.Key{Family: store.NodeStatus, Name: node})
 	if err != nil && !errors.Is(err, store.ErrNotFound) {
@@ -241,8 +258,8 @@ func (a *Authority) requireUnreachable(ctx context.Context, node string, t *stor
 	return nil
 }
 
-// Readmit replaces a node's expired certificate without a token. csr must be signed with the key of the old certificate. The node
-// must still exist, and the old certificate must not be revoked.
+// Readmit replaces a node's expired certificate without a token. csr must be signed with the key of
+// the old certificate. The node must still exist, and the old certificate must not be revoked.
 func (a *Authority) Readmit(ctx context.Context, node string, old, csr []byte) (cert, ca []byte, err error) {
 	req, err := parseCSR(csr)
 	if err != nil {

@@ -18,8 +18,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// cluster is a test fixture: a certificate authority with an in-memory store. The cache of that store is used to detect revoked
-// certificates.
+// cluster is a test fixture: a certificate authority with an in-memory store. The cache of that
+// store is used to detect revoked certificates.
 type cluster struct {
 	*Authority
 	t     *testing.T

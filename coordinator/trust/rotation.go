@@ -15,7 +15,8 @@ import (
 // ErrRotationBlocked means that a rotation of the CA can't start or finish yet.
 var ErrRotationBlocked = errors.New("the rotation can't proceed")
 
-// Step returns how often a CA rotation has started, plus how often one has finished. The result is odd while a rotation is under way.
+// Step returns how often a CA rotation has started, plus how often one has finished. The result is
+// odd while a rotation is under way.
 func (a *Authority) Step() int { return a.step }
 
 // Rotating reports whether a rotation has started and not finished.
@@ -25,8 +26,9 @@ func (a *Authority) Rotating() bool { return a.previous != nil }
 // certificates carry this number in identity.Principal.CA.
 func (a *Authority) generation() int { return (a.step + 1) / 2 }
 
-// Behind reports whether this Authority has missed the start or the end of a CA rotation. It detects this from c, the credentials of a
-// coordinator, which may come from a later step of the rotation.
+// Behind reports whether this Authority has missed the start or the end of a CA rotation. It
+// detects this from c, the credentials of a coordinator, which may come from a later step of the
+// rotation.
 func (a *Authority) Behind(c *identity.Credentials) bool {
 	ca := c.Principal().CA
 	missedStart := a.generation() < ca
@@ -34,8 +36,9 @@ func (a *Authority) Behind(c *identity.Credentials) bool {
 	return missedStart || missedEnd
 }
 
-// Stored returns an Authority with the keys that are stored in the view. If the keys have not changed, it returns the receiver. An
-// Authority never changes its keys, so a coordinator must restart to use new keys.
+// Stored returns an Authority with the keys that are stored in the view. If the keys have not
+// changed, it returns the receiver. An Authority never changes its keys, so a coordinator must
+// restart to use new keys.
 func (a *Authority) Stored(v *store.View) (*Authority, error) {
 	rec := v.Lookup(caKey)
 	if rec == nil || rec.Revision <= a.revision {
@@ -45,13 +48,15 @@ func (a *Authority) Stored(v *store.View) (*Authority, error) {
 	return &b, b.load(*rec)
 }
 
-// RestartsLast returns the ID of the coordinator that should restart last. All coordinators must restart after each step of a CA rotation,
-// to load the new keys. The ID is the argument of the last call of Advance.
+// RestartsLast returns the ID of the coordinator that should restart last. All coordinators must
+// restart after each step of a CA rotation, to load the new keys. The ID is the argument of the
+// last call of Advance.
 func (a *Authority) RestartsLast() string { return a.restartsLast }
 
-// Advance stores the next step of a CA rotation: it starts a rotation, or finishes the rotation that is under way. The coordinators
-// apply the step by restarting, and restartsLast is the ID of the coordinator that should restart last. Advance returns the
-// revision of the write, and does not change the receiver.
+// Advance stores the next step of a CA rotation: it starts a rotation, or finishes the rotation
+// that is under way. The coordinators apply the step by restarting, and restartsLast is the ID of
+// the coordinator that should restart last. Advance returns the revision of the write, and does not
+// change the receiver.
 func (a *Authority) Advance(ctx context.Context, restartsLast string) (revision int64, err error) {
 	b := *a
 	b.step = a.step + 1
@@ -66,8 +71,9 @@ func (a *Authority) Advance(ctx context.Context, restartsLast string) (revision 
 	if a.ca.MaxPathLenZero {
 		return 0, fmt.Errorf("%w: the CA's certificate does not allow it to sign a successor", ErrRotationBlocked)
 	}
-	// The new CA's subject contains the cluster's ID, which must not change. The subject must also differ from the old one. Otherwise the
-	// bridge, which is the new CA's certificate signed by the old CA, would look self-signed.
+	// The new CA's subject contains the cluster's ID, which must not change. The subject must also
+	// differ from the old one. Otherwise the bridge, which is the new CA's certificate signed by
+	// the old CA, would look self-signed.
 	err = b.createCA(pkix.Name{
 		CommonName: fmt.Sprint(caName, " ", b.generation()+1), OrganizationalUnit: []string{identity.ClusterHash(a.ca)},
 	})
@@ -97,8 +103,9 @@ func (a *Authority) NodeHasCurrentCA(v *store.View, node string) bool {
 	return r.CA == a.generation()
 }
 
-// recordCA stores which CA has signed the certificate that a node has presented in its call. The CA is recorded when the node uses a
-// certificate, and not when it receives one, because the node may fail to save a new certificate.
+// recordCA stores which CA has signed the certificate that a node has presented in its call. The CA
+// is recorded when the node uses a certificate, and not when it receives one, because the node may
+// fail to save a new certificate.
 func (a *Authority) recordCA(ctx context.Context, node identity.Principal) error {
 	if a.step == 0 {
 		return nil

@@ -43,7 +43,8 @@ func (c *cluster) coordinator() *identity.Credentials {
 	return creds
 }
 
-// handshake connects two coordinators. With standard, the client verifies as etcd and Prometheus do.
+// handshake connects two coordinators. With standard, the client verifies as etcd and Prometheus
+// do.
 func handshake(client, server *identity.Credentials, standard bool) error {
 	var clients, servers identity.Holder
 	clients.Set(client.TLS())
@@ -97,7 +98,8 @@ func TestServersOfNeighbouringStepsAcceptEachOtherAndNoOthers(t *testing.T) {
 	}
 	for i, client := range steps {
 		for j, server := range steps {
-			// Two started rotations share one CA: the first has it as its new one, and the second as its old one.
+			// Two started rotations share one CA: the first has it as its new one, and the second
+			// as its old one.
 			want := max(i, j)-min(i, j) <= 1 || i%2 == 1 && j%2 == 1
 			for _, standard := range []bool{false, true} {
 				if err := handshake(client, server, standard); (err == nil) != want {

@@ -16,10 +16,12 @@ import (
 	"github.com/musterhq/muster/internal/sys/atomicfile"
 )
 
-// SecretKeyFile is the file in a coordinator's data directory that contains the encryption key for Secrets, as 64 hex digits.
+// SecretKeyFile is the file in a coordinator's data directory that contains the encryption key for
+// Secrets, as 64 hex digits.
 const SecretKeyFile = "secrets.key"
 
-// SecretKey encrypts Secrets with AES-256-GCM. The key is kept outside the store, so a snapshot or an etcd disk does not reveal Secrets.
+// SecretKey encrypts Secrets with AES-256-GCM. The key is kept outside the store, so a snapshot or
+// an etcd disk does not reveal Secrets.
 type SecretKey struct {
 	id   string
 	aead cipher.AEAD
@@ -37,8 +39,8 @@ func LoadSecretKey(dir string) (*SecretKey, error) {
 	return k, k.Save()
 }
 
-// FindSecretKey reads the key from a data directory. If the file is missing, it generates a key in memory. The caller must then
-// call Save before it encrypts anything.
+// FindSecretKey reads the key from a data directory. If the file is missing, it generates a key in
+// memory. The caller must then call Save before it encrypts anything.
 func FindSecretKey(dir string) (*SecretKey, error) {
 	path := filepath.Join(dir, SecretKeyFile)
 	text, err := os.ReadFile(path)
@@ -88,7 +90,8 @@ func (k *SecretKey) Save() error {
 	return nil
 }
 
-// Seal encrypts a Secret. The parameter path is the Secret's key in the store. Open can decrypt the result only with the same path.
+// Seal encrypts a Secret. The parameter path is the Secret's key in the store. Open can decrypt the
+// result only with the same path.
 func (k *SecretKey) Seal(path string, plain []byte) (sealed []byte, keyID string, err error) {
 	nonce := make([]byte, k.aead.NonceSize())
 	if _, err := rand.Read(nonce); err != nil {

@@ -26,20 +26,22 @@ import (
 const (
 	MinTTL, MaxTTL, DefaultTTL = time.Minute, 30 * 24 * time.Hour, time.Hour
 	MaxUses, DefaultUses       = 1000, 1
-	// MaxEphemeralTTL is the longest TTL of an ephemeral token. Such a token is for outposts (agents that only probe checks) without a
-	// persistent disk. They need the token at each start, so the limit is longer than MaxTTL.
+	// MaxEphemeralTTL is the longest TTL of an ephemeral token. Such a token is for outposts
+	// (agents that only probe checks) without a persistent disk. They need the token at each start,
+	// so the limit is longer than MaxTTL.
 	MaxEphemeralTTL = caLife
 	// MaxTokens limits the number of unexpired tokens.
 	MaxTokens = 1000
-	// maxLabels limits the number of labels of a token. A join copies the labels to the nodeRecord, and each
-	// check of the node's certificate decodes that record.
+	// maxLabels limits the number of labels of a token. A join copies the labels to the nodeRecord,
+	// and each check of the node's certificate decodes that record.
 	maxLabels = 64
-	// maxJoinsPerUse limits the joins, including retries, for each allowed use of a token. Without a limit, a client that has no certificate
-	// yet could cause any number of writes to the store.
+	// maxJoinsPerUse limits the joins, including retries, for each allowed use of a token. Without
+	// a limit, a client that has no certificate yet could cause any number of writes to the store.
 	maxJoinsPerUse = 50
 )
 
-// Errors about tokens. A caller with a wrong secret always gets ErrTokenUnknown, so that the error reveals nothing about the token.
+// Errors about tokens. A caller with a wrong secret always gets ErrTokenUnknown, so that the error
+// reveals nothing about the token.
 var (
 	// ErrTokenUnknown means that there is no such token, or that the secret is wrong.
 	ErrTokenUnknown = errors.New("token is unknown to this cluster")
@@ -49,9 +51,11 @@ var (
 	ErrTokenExpired = errors.New("token has expired")
 	// ErrTokenRevoked means that an admin has revoked the token.
 	ErrTokenRevoked = errors.New("token was revoked")
-	// ErrTokenRole means that the token's role does not fit the operation, such as a node token in a login.
+	// ErrTokenRole means that the token's role does not fit the operation, such as a node token in
+	// a login.
 	ErrTokenRole = errors.New("token is for another role")
-	// ErrTokenBounds means that Create was called with an invalid role, TTL, number of uses or label.
+	// ErrTokenBounds means that Create was called with an invalid role, TTL, number of uses or
+	// label.
 	ErrTokenBounds = errors.New("bad token")
 	// ErrTooManyTokens means that MaxTokens tokens already exist.
 	ErrTooManyTokens = errors.New("too many tokens")
@@ -62,7 +66,8 @@ var errNoViewer = fmt.Errorf("%w: agents accept only viewer tokens", ErrTokenRol
 // maxAttempts limits the attempts to update a token that other requests are also updating.
 const maxAttempts = 50
 
-// Token describes a join token or an API token, without its secret. Only an API token has a Name. It has no CreateTime and no UsesLeft.
+// Token describes a join token or an API token, without its secret. Only an API token has a Name.
+// It has no CreateTime and no UsesLeft.
 type Token struct {
 	ID         string
 	Name       string
@@ -74,7 +79,8 @@ type Token struct {
 	Ephemeral  bool
 }
 
-// tokenRecord is the stored form of a token. Its name in the store is "token." followed by the token's ID.
+// tokenRecord is the stored form of a token. Its name in the store is "token." followed by the
+// token's ID.
 type tokenRecord struct {
 	Role    identity.Role `json:"role"`
 	Created time.Time     `json:"created"`
@@ -83,19 +89,20 @@ type tokenRecord struct {
 	// SecretHash is SHA-256 of the secret.
 	SecretHash []byte `json:"secret_hash"`
 	Revoked    bool   `json:"revoked,omitempty"`
-	// CA is the number of the CA that was current when the token was created; see identity.Principal.CA. After a CA rotation,
-	// tokens with an older number are revoked. The CA hash in the token's text can't serve this purpose: the hash is public, so a
-	// client could replace it with the hash of the new CA.
+	// CA is the number of the CA that was current when the token was created; see
+	// identity.Principal.CA. After a CA rotation, tokens with an older number are revoked. The CA
+	// hash in the token's text can't serve this purpose: the hash is public, so a client could
+	// replace it with the hash of the new CA.
 	CA int `json:"ca,omitempty"`
-	// Users has one entry for each use of the token. An entry is a hash of the client's name and public key. If a client retries
-	// with the same key, the retry does not count as another use.
+	// Users has one entry for each use of the token. An entry is a hash of the client's name and
+	// public key. If a client retries with the same key, the retry does not count as another use.
 	Users []string `json:"users,omitempty"`
 	// Joins counts the joins of nodes, including retries.
 	Joins int `json:"joins,omitempty"`
 	// Labels are given to each outpost that joins with the token.
 	Labels map[string]string `json:"labels,omitempty"`
-	// Ephemeral is true if the token is for outposts without a persistent disk; see Create. Such an outpost has a new key at each start,
-	// so the entries of Users are hashes of only the name.
+	// Ephemeral is true if the token is for outposts without a persistent disk; see Create. Such an
+	// outpost has a new key at each start, so the entries of Users are hashes of only the name.
 	Ephemeral bool `json:"ephemeral,omitempty"`
 }
 
@@ -105,12 +112,13 @@ const tokenPrefix = "token."
 
 func tokenKey(id string) store.Key { return store.Key{Family: store.Config, Name: tokenPrefix + id} }
 
-// Create returns a new token, including its secret. Only a hash of the secret is stored. If the TTL or the number of uses is zero, the
-// default applies. Create also deletes expired tokens.
+// Create returns a new token, including its secret. Only a hash of the secret is stored. If the TTL
+// or the number of uses is zero, the default applies. Create also deletes expired tokens.
 //
-// An ephemeral token is for outposts (agents that only probe checks) without a persistent disk. A new outpost with such a token may replace
-// an Unreachable outpost of the same name. The old outpost must have joined with an ephemeral token that has the same labels. Each name
-// counts as one use of the token, even if it joins many times.
+// An ephemeral token is for outposts (agents that only probe checks) without a persistent disk. A
+// new outpost with such a token may replace an Unreachable outpost of the same name. The old
+// outpost must have joined with an ephemeral token that has the same labels. Each name counts as
+// one use of the token, even if it joins many times.
 func (a *Authority) Create(
 	ctx context.Context, role identity.Role, ttl time.Duration, uses int, labels map[string]string, ephemeral bool,
 ) (string, error) {
@@ -188,7 +196,8 @@ func (a *Authority) List(ctx context.Context) ([]Token, error) {
 		if err != nil || r == nil {
 			continue
 		}
-		// An ephemeral token stays usable when it has no uses left: an agent that has already joined with it may join again under the same name.
+		// An ephemeral token stays usable when it has no uses left: an agent that has already
+		// joined with it may join again under the same name.
 		admits := r.usesLeft() > 0 || r.Ephemeral
 		if admits && !a.tokenRevoked(r) && a.now().Before(r.Expires) {
 			tokens = append(tokens, Token{
@@ -200,8 +209,8 @@ func (a *Authority) List(ctx context.Context) ([]Token, error) {
 	return tokens, nil
 }
 
-// Revoke invalidates a join token or an API token. It is idempotent and returns store.ErrNotFound for an unknown ID. Certificates that
-// were issued for the token remain valid.
+// Revoke invalidates a join token or an API token. It is idempotent and returns store.ErrNotFound
+// for an unknown ID. Certificates that were issued for the token remain valid.
 func (a *Authority) Revoke(ctx context.Context, id string) error {
 	err := a.updateToken(ctx, id, func(r *tokenRecord, _ *store.Txn) (bool, error) {
 		changed := !r.Revoked
@@ -217,13 +226,14 @@ func (a *Authority) Revoke(ctx context.Context, id string) error {
 	return err
 }
 
-// Join exchanges a node token for the certificate of a new node. It also returns the CA certificate. Both are DER-encoded. Join
-// revokes all earlier certificates for that node name.
+// Join exchanges a node token for the certificate of a new node. It also returns the CA
+// certificate. Both are DER-encoded. Join revokes all earlier certificates for that node name.
 //
-// role is RoleNode or RoleOutpost. A token for nodes also admits outposts (agents that only probe checks), because they have fewer rights.
+// role is RoleNode or RoleOutpost. A token for nodes also admits outposts (agents that only probe
+// checks), because they have fewer rights.
 //
-// Join counts the use of the token before it signs, so concurrent joins can't use the token too often. A client may retry with
-// the same private key.
+// Join counts the use of the token before it signs, so concurrent joins can't use the token too
+// often. A client may retry with the same private key.
 func (a *Authority) Join(ctx context.Context, tokenID, secret, node string, role identity.Role, csr []byte) (cert, ca []byte, err error) {
 	if err := checkNodeName(node); err != nil {
 		return nil, nil, err
@@ -238,8 +248,8 @@ func (a *Authority) Join(ctx context.Context, tokenID, secret, node string, role
 	p := identity.Principal{Kind: identity.KindNode, Name: node, Role: role}
 	begin := func(token *tokenRecord, t *store.Txn) (err error) {
 		token.Joins++
-		// Limit the retries, except for an ephemeral token. An agent without a persistent disk uses such a token again at each start,
-		// so rejoinPause limits the rate of its joins instead.
+		// Limit the retries, except for an ephemeral token. An agent without a persistent disk uses
+		// such a token again at each start, so rejoinPause limits the rate of its joins instead.
 		if token.Joins > maxJoinsPerUse*token.Uses && !token.Ephemeral {
 			return ErrTokenUsed
 		}
@@ -247,10 +257,12 @@ func (a *Authority) Join(ctx context.Context, tokenID, secret, node string, role
 		return err
 	}
 	fits := func(r identity.Role) bool { return r == identity.RoleNode || r == role }
-	// An error is ignored here. The function begin reads the same record again, and then returns the error.
+	// An error is ignored here. The function begin reads the same record again, and then returns
+	// the error.
 	known, _ := parseNode(a.users.view().Lookup(nodeKey(node)))
-	// who identifies the client, so that its retry does not consume another use of the token. who changes when the node is deleted. So a
-	// deleted node that joins again does consume another use.
+	// who identifies the client, so that its retry does not consume another use of the token. who
+	// changes when the node is deleted. So a deleted node that joins again does consume another
+	// use.
 	who := fmt.Sprint(role, "/", node, "/", known.Deleted)
 	if err := a.redeem(ctx, tokenID, secret, who, req, fits, begin); err != nil {
 		return nil, nil, err
@@ -259,9 +271,10 @@ func (a *Authority) Join(ctx context.Context, tokenID, secret, node string, role
 	return cert, a.chain(), err
 }
 
-// JoinCoordinator exchanges a coordinator's token for a certificate, and also returns the CA certificate. Both are DER-encoded. If
-// the token is valid, JoinCoordinator calls the callback check, possibly more than once. If the callback fails, the token stays
-// unused. A client may retry with the same private key.
+// JoinCoordinator exchanges a coordinator's token for a certificate, and also returns the CA
+// certificate. Both are DER-encoded. If the token is valid, JoinCoordinator calls the callback
+// check, possibly more than once. If the callback fails, the token stays unused. A client may retry
+// with the same private key.
 func (a *Authority) JoinCoordinator(
 	ctx context.Context, id, secret, name string, csr []byte, check func() error,
 ) (cert, ca []byte, err error) {
@@ -290,7 +303,8 @@ func (a *Authority) JoinCoordinator(
 	return cert, a.chain(), err
 }
 
-// Login exchanges a token for a user certificate with the token's role. The user's name is the common name in csr.
+// Login exchanges a token for a user certificate with the token's role. The user's name is the
+// common name in csr.
 func (a *Authority) Login(ctx context.Context, tokenID, secret string, csr []byte) (cert, ca []byte, err error) {
 	req, err := parseCSR(csr)
 	if err != nil {
@@ -305,8 +319,9 @@ func (a *Authority) Login(ctx context.Context, tokenID, secret string, csr []byt
 		p.Role = r
 		return r.ForUsers()
 	}
-	// who identifies the client, so that its retry does not consume another use of the token. who contains the user's series number, which
-	// changes when the user is revoked. So a revoked user who logs in again does consume another use.
+	// who identifies the client, so that its retry does not consume another use of the token. who
+	// contains the user's series number, which changes when the user is revoked. So a revoked user
+	// who logs in again does consume another use.
 	who := fmt.Sprint("user/", name, "/", a.users.All()[name].Series)
 	err = a.redeem(ctx, tokenID, secret, who, req, fits, func(_ *tokenRecord, t *store.Txn) error {
 		return a.updateUser(ctx, name, t, func(u *User) {
@@ -324,7 +339,8 @@ func (a *Authority) Login(ctx context.Context, tokenID, secret string, csr []byt
 	return cert, a.ca.Raw, err
 }
 
-// Rotate issues a new certificate to the calling node. Like Join, it also returns the CA certificate. Both are DER-encoded.
+// Rotate issues a new certificate to the calling node. Like Join, it also returns the CA
+// certificate. Both are DER-encoded.
 func (a *Authority) Rotate(ctx context.Context, csr []byte) (cert, ca []byte, err error) {
 	if _, err := a.Caller(ctx); err != nil {
 		return nil, nil, err
@@ -340,8 +356,9 @@ func (a *Authority) Rotate(ctx context.Context, csr []byte) (cert, ca []byte, er
 	return cert, a.chain(), err
 }
 
-// Review lets a node validate a bearer token that a client, such as a monitoring tool, has sent to it. Only the API tokens of viewers are
-// accepted. Clients must not send more powerful tokens, because the node could misuse them.
+// Review lets a node validate a bearer token that a client, such as a monitoring tool, has sent to
+// it. Only the API tokens of viewers are accepted. Clients must not send more powerful tokens,
+// because the node could misuse them.
 func (a *Authority) Review(ctx context.Context, text string) error {
 	if _, err := a.Caller(ctx); err != nil {
 		return err
@@ -356,7 +373,8 @@ func (a *Authority) Review(ctx context.Context, text string) error {
 	return err
 }
 
-// reviewLoginToken serves the agents of 0.1.0, which take no other bearer token. Newer agents refuse a login token without a review.
+// reviewLoginToken serves the agents of 0.1.0, which take no other bearer token. Newer agents
+// refuse a login token without a review.
 func (a *Authority) reviewLoginToken(ctx context.Context, login identity.Token) error {
 	return a.updateToken(ctx, login.ID, func(r *tokenRecord, _ *store.Txn) (write bool, err error) {
 		switch err := a.checkToken(r, login.Secret); {
@@ -379,8 +397,8 @@ func parseCSR(csr []byte) (*x509.CertificateRequest, error) {
 	return r, nil
 }
 
-// redeem consumes one use of a token for a certificate request. The callback extend receives the transaction that updates the token. It
-// can add to the transaction, or reject the request.
+// redeem consumes one use of a token for a certificate request. The callback extend receives the
+// transaction that updates the token. It can add to the transaction, or reject the request.
 func (a *Authority) redeem(
 	ctx context.Context, id, secret, who string, csr *x509.CertificateRequest, fits func(identity.Role) bool,
 	extend func(*tokenRecord, *store.Txn) error,
@@ -410,8 +428,8 @@ func (a *Authority) redeem(
 	})
 }
 
-// checkToken verifies the secret, and then checks whether the token is revoked or expired. The secret comes first, so that a
-// caller with a wrong secret learns nothing about the token's state.
+// checkToken verifies the secret, and then checks whether the token is revoked or expired. The
+// secret comes first, so that a caller with a wrong secret learns nothing about the token's state.
 func (a *Authority) checkToken(r *tokenRecord, secret string) error {
 	sum := sha256.Sum256([]byte(secret))
 	switch {
@@ -425,12 +443,13 @@ func (a *Authority) checkToken(r *tokenRecord, secret string) error {
 	return nil
 }
 
-// tokenRevoked reports whether a token is revoked. An admin can revoke it directly. The end of a CA rotation also revokes all
-// tokens that were created before the rotation started.
+// tokenRevoked reports whether a token is revoked. An admin can revoke it directly. The end of a CA
+// rotation also revokes all tokens that were created before the rotation started.
 func (a *Authority) tokenRevoked(r *tokenRecord) bool { return r.Revoked || r.CA < a.step/2 }
 
-// updateToken reads a token, passes it to f, and writes it back if f returns true. f may modify the token and extend the
-// transaction. If the write conflicts or its outcome is unknown, all steps are repeated, so f must be idempotent.
+// updateToken reads a token, passes it to f, and writes it back if f returns true. f may modify the
+// token and extend the transaction. If the write conflicts or its outcome is unknown, all steps are
+// repeated, so f must be idempotent.
 func (a *Authority) updateToken(ctx context.Context, id string, f func(*tokenRecord, *store.Txn) (write bool, err error)) error {
 	if !identity.ValidTokenID(id) {
 		return ErrTokenUnknown
@@ -478,8 +497,8 @@ func (a *Authority) putToken(ctx context.Context, id string, revision int64, r *
 	return err
 }
 
-// sweep deletes expired and damaged tokens. It also deletes the revocations of certificates that have expired. It returns the
-// number of remaining tokens.
+// sweep deletes expired and damaged tokens. It also deletes the revocations of certificates that
+// have expired. It returns the number of remaining tokens.
 func (a *Authority) sweep(ctx context.Context) (left int, err error) {
 	recs, _, err := a.store.List(ctx, store.Config)
 	if err != nil {
@@ -491,7 +510,8 @@ func (a *Authority) sweep(ctx context.Context) (left int, err error) {
 		if token != nil {
 			obsolete = !a.now().Before(token.Expires)
 		} else if _, ok := NodeOf(rec.Key); ok {
-			// Never delete a damaged node record. It may revoke certificates, and these would become valid again.
+			// Never delete a damaged node record. It may revoke certificates, and these would
+			// become valid again.
 			node, err := parseNode(&rec)
 			obsolete = err == nil && !node.Expires.IsZero() && !a.now().Before(node.Expires)
 		}

@@ -1,7 +1,8 @@
-// Package trust is the cluster's certificate authority and access control. It issues certificates to coordinators, nodes and
-// users (trust.go), manages tokens (tokens.go, apitokens.go), revokes certificates (nodes.go, users.go), replaces the CA (rotation.go),
-// authorizes and logs calls (access.go, audit.go), and encrypts Secrets (secretkey.go). internal/identity defines how a certificate
-// encodes an identity.
+// Package trust is the cluster's certificate authority and access control. It issues certificates
+// to coordinators, nodes and users (trust.go), manages tokens (tokens.go, apitokens.go), revokes
+// certificates (nodes.go, users.go), replaces the CA (rotation.go), authorizes and logs calls
+// (access.go, audit.go), and encrypts Secrets (secretkey.go). internal/identity defines how a
+// certificate encodes an identity.
 //
 // The package stores these records under store.Config:
 //   - "ca" has the CA's certificate and key, and the gossip key.
@@ -14,25 +15,30 @@
 //
 // # The key for Secrets
 //
-// The values of Secrets are encrypted with AES-256-GCM, and the record's path is authenticated with them. Names, labels and types are
-// not encrypted. The key is a file in the coordinator's data directory, so backups and standby coordinators need a copy. It is not in
-// the store, because a snapshot or an etcd disk would then expose all Secrets.
+// The values of Secrets are encrypted with AES-256-GCM, and the record's path is authenticated with
+// them. Names, labels and types are not encrypted. The key is a file in the coordinator's data
+// directory, so backups and standby coordinators need a copy. It is not in the store, because a
+// snapshot or an etcd disk would then expose all Secrets.
 //
-// If the key file is missing and the store contains Secrets, the coordinator refuses to start. If it created a new key instead, the mistake
-// would stay hidden until pods restart. If the file has a different key, Secrets appear without values and with the annotation
-// muster.dev/unreadable, and their pods wait. Applying such a Secret again replaces it. An update without values is refused: it would
-// overwrite the encrypted values, although the admin may still find the old key.
+// If the key file is missing and the store contains Secrets, the coordinator refuses to start. If
+// it created a new key instead, the mistake would stay hidden until pods restart. If the file has a
+// different key, Secrets appear without values and with the annotation muster.dev/unreadable, and
+// their pods wait. Applying such a Secret again replaces it. An update without values is refused:
+// it would overwrite the encrypted values, although the admin may still find the old key.
 //
-// An agent gets only the Secrets of its own pods, and the pull secrets of the pods whose images it pulls in advance. It keeps them in
-// memory. Secret volumes are in memory too, unless the agent runs without root.
+// An agent gets only the Secrets of its own pods, and the pull secrets of the pods whose images it
+// pulls in advance. It keeps them in memory. Secret volumes are in memory too, unless the agent
+// runs without root.
 //
 // # Revoking node certificates
 //
-// Node certificates are revoked by series, because a list of serial numbers would need a write for each renewal. Each certificate contains
-// a series number, and the store has the lowest accepted number for each node name. A renewal keeps the number. A join with a token starts
-// a new series, so if two machines join under one name, only the second certificate is valid. Deleting a node raises the minimum above all
-// of its certificates, and that record stays for their lifetime of 30 days. The number is a time in milliseconds, and higher numbers are
-// accepted. So restoring an old snapshot locks out no node.
+// Node certificates are revoked by series, because a list of serial numbers would need a write for
+// each renewal. Each certificate contains a series number, and the store has the lowest accepted
+// number for each node name. A renewal keeps the number. A join with a token starts a new series,
+// so if two machines join under one name, only the second certificate is valid. Deleting a node
+// raises the minimum above all of its certificates, and that record stays for their lifetime of 30
+// days. The number is a time in milliseconds, and higher numbers are accepted. So restoring an old
+// snapshot locks out no node.
 package trust
 
 import (
@@ -58,13 +64,15 @@ import (
 	"github.com/musterhq/muster/internal/version"
 )
 
-// Certificate lifetimes. Coordinators and nodes renew their certificates after two thirds of the lifetime.
+// Certificate lifetimes. Coordinators and nodes renew their certificates after two thirds of the
+// lifetime.
 const (
 	caLife          = 10 * 365 * 24 * time.Hour
 	coordinatorLife = 90 * 24 * time.Hour
 	nodeLife        = 30 * 24 * time.Hour
 	userLife        = 365 * 24 * time.Hour
-	// backdate is subtracted from NotBefore, so that a machine whose clock is an hour behind accepts new certificates.
+	// backdate is subtracted from NotBefore, so that a machine whose clock is an hour behind
+	// accepts new certificates.
 	backdate = time.Hour + 5*time.Minute
 )
 
@@ -76,7 +84,8 @@ const gossipKeyBytes = 32
 // maxName limits the length of a user name, in bytes.
 const maxName = 64
 
-// ErrRequest means that the name or the signing request for a certificate is invalid, or the name of a user.
+// ErrRequest means that the name or the signing request for a certificate is invalid, or the name
+// of a user.
 var ErrRequest = errors.New("bad request")
 
 // Store is the subset of store.Store that this package uses.
@@ -94,8 +103,8 @@ type Authority struct {
 	key    *ecdsa.PrivateKey
 	gossip []byte
 	users  *Users
-	// revision is the store revision of the record from which the keys were loaded. The fields after revision hold the state
-	// of a CA rotation. The type caRecord documents them.
+	// revision is the store revision of the record from which the keys were loaded. The fields
+	// after revision hold the state of a CA rotation. The type caRecord documents them.
 	revision         int64
 	step             int
 	restartsLast     string
@@ -113,14 +122,16 @@ type caRecord struct {
 	Certificate []byte `json:"certificate"`
 	Key         []byte `json:"key"`
 	Gossip      []byte `json:"gossip"`
-	// Format is the format of the whole store. It is part of this record, because every cluster writes this record first.
+	// Format is the format of the whole store. It is part of this record, because every cluster
+	// writes this record first.
 	Format int `json:"format"`
 	// Step is the number of starts and ends of CA rotations so far. It is odd during a rotation.
 	// RestartsLast is the ID of the coordinator that should restart last to apply the current step.
 	Step         int    `json:"step,omitempty"`
 	RestartsLast string `json:"restarts_last,omitempty"`
 	// The next three fields are set only during a CA rotation.
-	// Bridge is the new CA's certificate, signed by the old CA. It is for peers that know only the old CA.
+	// Bridge is the new CA's certificate, signed by the old CA. It is for peers that know only the
+	// old CA.
 	// Previous is the old CA's certificate.
 	// NextGossip is the gossip key that replaces Gossip when the rotation finishes.
 	Bridge     []byte `json:"bridge,omitempty"`
@@ -131,8 +142,9 @@ type caRecord struct {
 // storeFormat is the format of stores that this build reads and writes.
 const storeFormat = 2
 
-// CheckFormat returns version.ErrFormat if the store's format is not storeFormat. Call it before the first write to the store. It writes
-// nothing itself. It returns nil for an empty store. It also returns nil if the CA's record is damaged, because Load reports that damage.
+// CheckFormat returns version.ErrFormat if the store's format is not storeFormat. Call it before
+// the first write to the store. It writes nothing itself. It returns nil for an empty store. It
+// also returns nil if the CA's record is damaged, because Load reports that damage.
 func CheckFormat(ctx context.Context, s Store) error {
 	rec, err := s.Get(ctx, caKey)
 	var r caRecord
@@ -145,8 +157,8 @@ func CheckFormat(ctx context.Context, s Store) error {
 	return version.CheckFormat("the store", r.Format, storeFormat)
 }
 
-// New returns an Authority with a new CA. Until Load is called, it has no store, and can do nothing but issue certificates. If now is
-// nil, time.Now is used.
+// New returns an Authority with a new CA. Until Load is called, it has no store, and can do nothing
+// but issue certificates. If now is nil, time.Now is used.
 func New(now func() time.Time) (*Authority, error) {
 	a := &Authority{now: now, gossip: newGossipKey(), isCoordinator: func(string) bool { return false }}
 	if now == nil {
@@ -180,13 +192,15 @@ func (a *Authority) createCA(subject pkix.Name) (err error) {
 	return err
 }
 
-// Load replaces the Authority's CA with the CA in the store. If the store has no CA yet, Load stores the
-// Authority's own CA, and applies the writes of a new cluster in the same transaction. Concurrent callers all get the same CA.
+// Load replaces the Authority's CA with the CA in the store. If the store has no CA yet, Load
+// stores the Authority's own CA, and applies the writes of a new cluster in the same transaction.
+// Concurrent callers all get the same CA.
 func (a *Authority) Load(ctx context.Context, s Store, newCluster ...store.Write) error {
 	a.store = s
 	rec, err := s.Get(ctx, caKey)
 	if errors.Is(err, store.ErrNotFound) {
-		// Another coordinator may store its CA first, and then save fails. So ignore a conflict, and read which CA is stored.
+		// Another coordinator may store its CA first, and then save fails. So ignore a conflict,
+		// and read which CA is stored.
 		if _, err := a.save(ctx, newCluster...); err != nil && !errors.Is(err, store.ErrConflict) && !errors.Is(err, store.ErrUnknown) {
 			return fmt.Errorf("create the cluster's CA: %w", err)
 		}
@@ -198,8 +212,8 @@ func (a *Authority) Load(ctx context.Context, s Store, newCluster ...store.Write
 	return a.load(rec)
 }
 
-// With returns a copy of the Authority that keeps its tokens and revocations in s. No node can join under a name for which the
-// callback returns true.
+// With returns a copy of the Authority that keeps its tokens and revocations in s. No node can join
+// under a name for which the callback returns true.
 func (a *Authority) With(s Store, isCoordinator func(name string) bool) *Authority {
 	b := *a
 	b.store = s
@@ -275,7 +289,8 @@ func (a *Authority) decode(rec store.Record) error {
 // CA returns the certificate of the CA that signs new certificates.
 func (a *Authority) CA() *x509.Certificate { return a.ca }
 
-// chain returns the concatenated DER certificates of the CAs, as identity.NewCredentials expects them.
+// chain returns the concatenated DER certificates of the CAs, as identity.NewCredentials expects
+// them.
 func (a *Authority) chain() []byte {
 	if a.Rotating() {
 		return slices.Concat(a.ca.Raw, a.bridge.Raw, a.previous.Raw)
@@ -294,14 +309,16 @@ func (a *Authority) trusts(is func(ca *x509.Certificate) bool) bool {
 // GossipKey returns the 32-byte key that encrypts gossip.
 func (a *Authority) GossipKey() []byte { return slices.Clone(a.gossip) }
 
-// NextGossipKey returns the key that replaces GossipKey when the rotation finishes, or nil if there is no rotation.
+// NextGossipKey returns the key that replaces GossipKey when the rotation finishes, or nil if there
+// is no rotation.
 func (a *Authority) NextGossipKey() []byte { return slices.Clone(a.nextGossip) }
 
 // ClusterID returns the first 16 hex digits of identity.ClusterHash.
 func (a *Authority) ClusterID() string { return identity.ClusterHash(a.ca)[:16] }
 
-// IssueCoordinator creates a key and a 90-day certificate for a coordinator. The certificate is valid for the given hosts, which
-// are DNS names or IP addresses. It is also valid for "localhost" and the loopback addresses.
+// IssueCoordinator creates a key and a 90-day certificate for a coordinator. The certificate is
+// valid for the given hosts, which are DNS names or IP addresses. It is also valid for "localhost"
+// and the loopback addresses.
 func (a *Authority) IssueCoordinator(name string, hosts []string) (*identity.Credentials, error) {
 	if err := checkNodeName(name); err != nil {
 		return nil, fmt.Errorf("coordinator %q: %w", name, err)
@@ -349,12 +366,13 @@ func (a *Authority) issue(p identity.Principal, template *x509.Certificate, life
 	return identity.NewCredentials(key, der, a.chain())
 }
 
-// signNode issues a node's certificate, which the node uses both as a client and for its HTTPS server.
+// signNode issues a node's certificate, which the node uses both as a client and for its HTTPS
+// server.
 func (a *Authority) signNode(node identity.Principal, csr *x509.CertificateRequest) ([]byte, error) {
 	template := &x509.Certificate{
 		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth, x509.ExtKeyUsageServerAuth},
-		// Do not include the bare node name or any IP address. Otherwise a node could impersonate a coordinator by joining under
-		// the coordinator's host name.
+		// Do not include the bare node name or any IP address. Otherwise a node could impersonate a
+		// coordinator by joining under the coordinator's host name.
 		DNSNames: []string{node.Name + "." + identity.AnyNode, identity.AnyNode},
 	}
 	return a.sign(node, template, csr.PublicKey, nodeLife)

@@ -541,7 +541,8 @@ func TestStreamsThatRevealSecretsAreAudited(t *testing.T) {
 	}
 }
 
-// words returns a log line with its words sorted, so that comparisons ignore the order of attributes.
+// words returns a log line with its words sorted, so that comparisons ignore the order of
+// attributes.
 func words(line string) string {
 	all := strings.Fields(line)
 	slices.Sort(all)

@@ -16,22 +16,26 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// maxUsers limits the number of user names with unexpired certificates, because all of them are stored in one record.
+// maxUsers limits the number of user names with unexpired certificates, because all of them are
+// stored in one record.
 const maxUsers = 1000
 
-// expiryPause is the time between two searches for streams whose API token has expired, or was revoked by its ID. A timer for each stream
-// would miss changes of the wall clock.
+// expiryPause is the time between two searches for streams whose API token has expired, or was
+// revoked by its ID. A timer for each stream would miss changes of the wall clock.
 const expiryPause = 500 * time.Millisecond
 
 var usersKey = store.Key{Family: store.Config, Name: "users"}
 
 // User describes all certificates that were issued for one name.
 type User struct {
-	// Role is the highest role among the certificates that are not revoked. It is empty if all are revoked.
+	// Role is the highest role among the certificates that are not revoked. It is empty if all are
+	// revoked.
 	Role identity.Role `json:"role,omitempty"`
-	// Series is the lowest valid series number. A certificate of this user is revoked if its identity.Principal.Series is lower.
+	// Series is the lowest valid series number. A certificate of this user is revoked if its
+	// identity.Principal.Series is lower.
 	Series int64 `json:"series,omitempty"`
-	// CA tells which of the cluster's CAs has signed the newest certificate. The first CA is 0, and each rotation adds 1.
+	// CA tells which of the cluster's CAs has signed the newest certificate. The first CA is 0, and
+	// each rotation adds 1.
 	CA int `json:"ca,omitempty"`
 	// Expires is when the last certificate expires.
 	Expires time.Time `json:"expires"`
@@ -63,9 +67,11 @@ func parseUsers(rec *store.Record) *userTable {
 	return t
 }
 
-// Users tracks which certificates and API tokens are valid, and ends the gRPC streams of the others. It is safe for concurrent use.
+// Users tracks which certificates and API tokens are valid, and ends the gRPC streams of the
+// others. It is safe for concurrent use.
 type Users struct {
-	// HasLeader reports whether this coordinator is the leader, or is in contact with it. If not, the view may lack the newest API tokens.
+	// HasLeader reports whether this coordinator is the leader, or is in contact with it. If not,
+	// the view may lack the newest API tokens.
 	// By default, it always returns true. Set it before the first call is served.
 	HasLeader func() bool
 
@@ -73,8 +79,8 @@ type Users struct {
 	latest       atomic.Pointer[userTable]
 	latestTokens atomic.Pointer[apiTokenTable]
 	latestSeries atomic.Pointer[seriesCache]
-	// streams has an entry for each open stream of a user. The key is a channel, and an error sent to it ends the stream. The value is
-	// the caller's identity.Principal.
+	// streams has an entry for each open stream of a user. The key is a channel, and an error sent
+	// to it ends the stream. The value is the caller's identity.Principal.
 	streams sync.Map
 	// tokenStreamOpened wakes Run when the user of an API token opens a stream.
 	tokenStreamOpened chan struct{}
@@ -85,8 +91,9 @@ func NewUsers(view func() *store.View) *Users {
 	return &Users{HasLeader: func() bool { return true }, view: view, tokenStreamOpened: make(chan struct{}, 1)}
 }
 
-// Load reads the users directly from a store. Users uses the result until its view (the cached copy of the store) has the record. The view
-// may stay empty for a long time, because it is filled only when a majority of the coordinators is up.
+// Load reads the users directly from a store. Users uses the result until its view (the cached copy
+// of the store) has the record. The view may stay empty for a long time, because it is filled only
+// when a majority of the coordinators is up.
 func (u *Users) Load(ctx context.Context, s Store) error {
 	t, err := readUsers(ctx, s)
 	if err == nil {
@@ -121,14 +128,15 @@ func (u *Users) table() *userTable {
 // All returns the users by name. Do not modify the result.
 func (u *Users) All() map[string]User { return u.table().byName }
 
-// Revocations returns the revoked certificates, and the store revision of that list. Do not modify the result.
+// Revocations returns the revoked certificates, and the store revision of that list. Do not modify
+// the result.
 func (u *Users) Revocations() (identity.Revocations, int64) {
 	t := u.table()
 	return t.revoked, t.revision
 }
 
-// check returns identity.ErrRevoked if p is a user with a revoked certificate. For the user of an API token, it returns the
-// error of APIToken.
+// check returns identity.ErrRevoked if p is a user with a revoked certificate. For the user of an
+// API token, it returns the error of APIToken.
 func (u *Users) check(p identity.Principal) error {
 	if p.Kind != identity.KindUser {
 		return nil
@@ -141,8 +149,9 @@ func (u *Users) check(p identity.Principal) error {
 	return errors.Join(t.err, t.revoked.Check(p))
 }
 
-// serveStream runs the handler of a user's stream, and fails as soon as the user is revoked or the token expires. In that case it does
-// not wait for the handler. The handler may be blocked in a send to a stalled client, and only the end of the stream unblocks it.
+// serveStream runs the handler of a user's stream, and fails as soon as the user is revoked or the
+// token expires. In that case it does not wait for the handler. The handler may be blocked in a
+// send to a stalled client, and only the end of the stream unblocks it.
 func (u *Users) serveStream(ctx context.Context, handle func(context.Context) error) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -152,7 +161,8 @@ func (u *Users) serveStream(ctx context.Context, handle func(context.Context) er
 	if Principal(ctx).Token != "" {
 		wake.Notify(u.tokenStreamOpened)
 	}
-	// Check the user again. Run ends only registered streams, so it misses a revocation that came just before the registration above.
+	// Check the user again. Run ends only registered streams, so it misses a revocation that came
+	// just before the registration above.
 	if err := u.check(Principal(ctx)); err != nil {
 		return err
 	}
@@ -165,8 +175,9 @@ func (u *Users) serveStream(ctx context.Context, handle func(context.Context) er
 	}
 }
 
-// Run ends the streams of revoked users and expired tokens until ctx is canceled. It signals the channel notify after each change of
-// the stored record "users". It fails if that record is damaged.
+// Run ends the streams of revoked users and expired tokens until ctx is canceled. It signals the
+// channel notify after each change of the stored record "users". It fails if that record is
+// damaged.
 func (u *Users) Run(ctx context.Context, cache *store.Cache, notify chan struct{}) error {
 	ticks := time.Tick(expiryPause)
 	// tick is nil while no stream has an API token.
@@ -216,8 +227,9 @@ func (u *Users) endStreams() {
 	}
 }
 
-// updateUser lets the callback modify the named user, and adds a write of the result to t. The callback gets the zero User for an unknown
-// name. The write also drops the users whose certificates have expired.
+// updateUser lets the callback modify the named user, and adds a write of the result to t. The
+// callback gets the zero User for an unknown name. The write also drops the users whose
+// certificates have expired.
 func (a *Authority) updateUser(ctx context.Context, name string, t *store.Txn, change func(*User)) error {
 	table, err := readUsers(ctx, a.store)
 	if err != nil {
@@ -237,9 +249,10 @@ func (a *Authority) updateUser(ctx context.Context, name string, t *store.Txn, c
 	return err
 }
 
-// RevokeUser revokes all certificates and API tokens that were issued for a name so far, and returns the revision of that write. It also
-// accepts a name that is not in the list of users. The reason is that the list is incomplete. It lacks the admin certificates that
-// coordinators write to client.yaml. After a restore, it also lacks the certificates that were issued since the snapshot.
+// RevokeUser revokes all certificates and API tokens that were issued for a name so far, and
+// returns the revision of that write. It also accepts a name that is not in the list of users. The
+// reason is that the list is incomplete. It lacks the admin certificates that coordinators write to
+// client.yaml. After a restore, it also lacks the certificates that were issued since the snapshot.
 func (a *Authority) RevokeUser(ctx context.Context, name string) (revision int64, err error) {
 	if err := checkUserName(name); err != nil {
 		return 0, err

@@ -21,22 +21,25 @@ import (
 
 const probers = "http tcp dns icmp grpc websocket"
 
-// tlsSchemes maps a prober (protocol) of blackbox_exporter to the URL scheme that is used if the module has the setting "tls: true".
+// tlsSchemes maps a prober (protocol) of blackbox_exporter to the URL scheme that is used if the
+// module has the setting "tls: true".
 var tlsSchemes = map[string]string{"tcp": "tls", "grpc": "grpcs"}
 
-// allowsLegacy maps a value of the exporter's min_version to the check's setting allowLegacy. Other values can't be translated.
+// allowsLegacy maps a value of the exporter's min_version to the check's setting allowLegacy. Other
+// values can't be translated.
 var allowsLegacy = map[string]*bool{"TLS10": new(true), "TLS12": new(false)}
 
-// postgresRequest is the message that asks PostgreSQL to start TLS. blackbox_exporter appends a newline to all text that it sends, even in
-// its sample module for PostgreSQL. PostgreSQL treats that newline as an error, so the check sends this message without a newline.
+// postgresRequest is the message that asks PostgreSQL to start TLS. blackbox_exporter appends a
+// newline to all text that it sends, even in its sample module for PostgreSQL. PostgreSQL treats
+// that newline as an error, so the check sends this message without a newline.
 const postgresRequest = "\x00\x00\x00\x08\x04\xd2\x16\x2f"
 
-// matchReference matches a reference such as ${1} in a "send" text. blackbox_exporter replaces such a reference with a
-// part of the text that "expect" has matched.
+// matchReference matches a reference such as ${1} in a "send" text. blackbox_exporter replaces such
+// a reference with a part of the text that "expect" has matched.
 var matchReference = regexp.MustCompile(`\$[\pL\pN_{$]`)
 
-// module has the settings of a blackbox_exporter module while they are translated to a check. Each group of targets with
-// the same labels gets its own module value.
+// module has the settings of a blackbox_exporter module while they are translated to a check. Each
+// group of targets with the same labels gets its own module value.
 type module struct {
 	job
 	path, prober, family, service         string
@@ -49,16 +52,19 @@ type module struct {
 	tokenTLS     tokenTLS
 }
 
-// tokenTLS has the settings with which the exporter connects to a token server. The fields ca, cert and key are in PEM format.
+// tokenTLS has the settings with which the exporter connects to a token server. The fields ca, cert
+// and key are in PEM format.
 type tokenTLS struct {
 	insecure                  bool
 	serverName, ca, cert, key string
 }
 
-// section returns the table of the YAML keys in a module's prober section, such as "http" or "tcp". One table serves all probers. That is
-// safe, because blackbox_exporter itself refuses a file with a key in the wrong section.
+// section returns the table of the YAML keys in a module's prober section, such as "http" or "tcp".
+// One table serves all probers. That is safe, because blackbox_exporter itself refuses a file with
+// a key in the wrong section.
 func (m *module) section() fields {
-	// check_revoked is ignored, because in the exporter a revoked certificate changes only a metric, and not the result.
+	// check_revoked is ignored, because in the exporter a revoked certificate changes only a
+	// metric, and not the result.
 	return fields{
 		"preferred_ip_protocol": &m.family, "ip_protocol_fallback": &m.familyFallback, "tls": &m.useTLS,
 		"tls_config": fields{"insecure_skip_verify": &m.tls.InsecureSkipVerify, "server_name": &m.tls.ServerName,
@@ -89,7 +95,8 @@ func (m *module) section() fields {
 	}.ignoring("check_revoked skip_resolve_phase_with_proxy")
 }
 
-// oauthSection returns the table of the YAML keys in the section "oauth2". The module's own tls_config does not apply to the token server.
+// oauthSection returns the table of the YAML keys in the section "oauth2". The module's own
+// tls_config does not apply to the token server.
 func (m *module) oauthSection() fields {
 	login, client := &m.oauth, &m.tokenTLS
 	return fields{
@@ -102,7 +109,8 @@ func (m *module) oauthSection() fields {
 	}
 }
 
-// credentials returns a function that reads a section with credentials. For an empty section, the exporter sends a header without them.
+// credentials returns a function that reads a section with credentials. For an empty section, the
+// exporter sends a header without them.
 func (m *module) credentials(table fields) func(node) {
 	return func(n node) {
 		m.read(n, table)
@@ -118,7 +126,8 @@ func (m *module) readMinVersion(n node) {
 	m.refuseIf(m.tls.AllowLegacy == nil, n.path, untranslated)
 }
 
-// headerMatch returns a function that reads one assertion on a response header from the YAML, and appends it to the given list.
+// headerMatch returns a function that reads one assertion on a response header from the YAML, and
+// appends it to the given list.
 func (m *module) headerMatch(list *[]check.HeaderMatch) func(node) {
 	return func(n node) {
 		var match check.HeaderMatch
@@ -127,8 +136,8 @@ func (m *module) headerMatch(list *[]check.HeaderMatch) func(node) {
 	}
 }
 
-// webSocketSection returns the table of the YAML keys for the "websocket" prober. This prober shares some settings with the other probers,
-// but has most of them under the key http_config.
+// webSocketSection returns the table of the YAML keys for the "websocket" prober. This prober
+// shares some settings with the other probers, but has most of them under the key http_config.
 func (m *module) webSocketSection() fields {
 	shared := m.section()
 	section := shared.pick("preferred_ip_protocol ip_protocol_fallback query_response")
@@ -138,7 +147,8 @@ func (m *module) webSocketSection() fields {
 	return section
 }
 
-// readHeaderLists reads headers that have lists of values, secrets and files. The values of a header are joined with commas.
+// readHeaderLists reads headers that have lists of values, secrets and files. The values of a
+// header are joined with commas.
 func (m *module) readHeaderLists(n node) {
 	var headers map[string]yaml.Node
 	m.read(n, &headers)
@@ -158,8 +168,9 @@ func (m *module) readHeaderLists(n node) {
 	}
 }
 
-// translate reads the module's YAML in n, and fills in the settings of the check. Before the call, m.Period and m.Timeout must have the
-// scrape interval and the scrape timeout of the Prometheus job.
+// translate reads the module's YAML in n, and fills in the settings of the check. Before the call,
+// m.Period and m.Timeout must have the scrape interval and the scrape timeout of the Prometheus
+// job.
 func (m *module) translate(n node) {
 	m.prober = n.scalars()["prober"]
 	var timeout time.Duration
@@ -167,7 +178,8 @@ func (m *module) translate(n node) {
 	if m.prober == "websocket" {
 		section = m.webSocketSection()
 	}
-	// Read only the section of the module's own prober. Ignore the sections of the other probers, because they have no effect.
+	// Read only the section of the module's own prober. Ignore the sections of the other probers,
+	// because they have no effect.
 	m.read(n, fields{"timeout": &timeout, m.prober: section}.ignoring("prober unix "+probers))
 	m.refuseIf(!slices.Contains(strings.Fields(probers), m.prober), m.path+".prober", untranslated)
 	m.refuseIf((m.cert == "") != (m.key == "") && !m.refused, m.path, "a client certificate needs both cert and key")
@@ -181,12 +193,14 @@ func (m *module) translate(n node) {
 	if !m.allows("HTTP/1.1") {
 		m.http.Version = "2"
 	}
-	// The defaults of the prober "grpc" apply only inside its section. See findings/blackbox-grpc-defaults.sh.
+	// The defaults of the prober "grpc" apply only inside its section. See
+	// findings/blackbox-grpc-defaults.sh.
 	if m.prober == "grpc" && !hasSection(n, "grpc") {
 		m.familyFallback = false
 	}
-	// blackbox_exporter's "grpc" prober connects to the host name, and not to the IP address that the prober has chosen. So for gRPC, the
-	// setting preferred_ip_protocol has an effect only if ip_protocol_fallback is false.
+	// blackbox_exporter's "grpc" prober connects to the host name, and not to the IP address that
+	// the prober has chosen. So for gRPC, the setting preferred_ip_protocol has an effect only if
+	// ip_protocol_fallback is false.
 	if m.prober != "grpc" || !m.familyFallback {
 		m.setFamily()
 	}
@@ -200,8 +214,9 @@ func (m *module) translate(n node) {
 	m.setHostname(m.labels[labelHostname])
 }
 
-// reachesTokenServer reports whether a check can connect to the token server as the exporter does. A check uses its own TLS settings for
-// that, but without the server name, and it also trusts the node's roots.
+// reachesTokenServer reports whether a check can connect to the token server as the exporter does.
+// A check uses its own TLS settings for that, but without the server name, and it also trusts the
+// node's roots.
 func (m *module) reachesTokenServer() bool {
 	if !strings.HasPrefix(strings.ToLower(m.oauth.TokenURL), "https:") {
 		return true
@@ -220,12 +235,14 @@ func hasSection(n node, key string) bool {
 	return sections[key] != nil
 }
 
-// allows reports whether the module's valid_http_versions accepts an HTTP version, such as "HTTP/1.1". An empty list accepts all.
+// allows reports whether the module's valid_http_versions accepts an HTTP version, such as
+// "HTTP/1.1". An empty list accepts all.
 func (m *module) allows(version string) bool {
 	return len(m.httpVersions) == 0 || slices.Contains(m.httpVersions, version)
 }
 
-// setFamily sets the IP family as the exporter does. The default is IPv6, and every value other than "ip6" means IPv4.
+// setFamily sets the IP family as the exporter does. The default is IPv6, and every value other
+// than "ip6" means IPv4.
 func (m *module) setFamily() {
 	m.IPFamilyFallback = m.familyFallback
 	m.IPFamily = check.IPv4
@@ -234,15 +251,16 @@ func (m *module) setFamily() {
 	}
 }
 
-// setQuery sets the DNS query as the exporter does. An empty answer passes, unless the module has a pattern that must match.
+// setQuery sets the DNS query as the exporter does. An empty answer passes, unless the module has a
+// pattern that must match.
 func (m *module) setQuery() {
 	m.DNS = &m.dns
 	m.dns.QueryType = cmp.Or(m.dns.QueryType, "ANY")
 	m.dns.AllowEmpty = true
 	isEmptyList := m.dns.ValidRcodes != nil && len(m.dns.ValidRcodes) == 0
 	m.refuseIf(isEmptyList, m.path+".dns.valid_rcodes", "no response can pass with an empty list")
-	// In blackbox_exporter, it is enough if one of these patterns matches. In muster, each pattern must match. So join the
-	// patterns into one pattern with alternatives.
+	// In blackbox_exporter, it is enough if one of these patterns matches. In muster, each pattern
+	// must match. So join the patterns into one pattern with alternatives.
 	if patterns := m.dns.FailIfNoneMatchesRegexp; len(patterns) > 1 {
 		m.dns.FailIfNoneMatchesRegexp = []string{"(" + strings.Join(patterns, ")|(") + ")"}
 	}
@@ -287,7 +305,8 @@ func (m *module) addStep(n node) {
 	m.tcp.QueryResponse = append(m.tcp.QueryResponse, step)
 }
 
-// target converts a target address from the Prometheus configuration to the URL that the check probes.
+// target converts a target address from the Prometheus configuration to the URL that the check
+// probes.
 func (m *module) target(address string) string {
 	if m.takesURL() && string(check.HandlerOf(address)) == m.prober && strings.Contains(address, "://") {
 		return address
@@ -300,7 +319,8 @@ func (m *module) target(address string) string {
 
 func (m *module) takesURL() bool { return m.prober == "http" || m.prober == "websocket" }
 
-// obstacle returns the reason why a check can't probe an address as the exporter does, or "". target is the URL for that address.
+// obstacle returns the reason why a check can't probe an address as the exporter does, or "".
+// target is the URL for that address.
 func (m *module) obstacle(address, target string) string {
 	// Ignore the error, because emit reports it.
 	parsed, _ := check.ParseTarget(target)
@@ -326,9 +346,10 @@ func (m *module) obstacle(address, target string) string {
 	return ""
 }
 
-// keepsVersions reports whether the module's valid_http_versions can be translated for the target without changing the result. A check uses
-// only one version of HTTP. blackbox_exporter uses HTTP/1.1, but with TLS it lets the server choose HTTP/2. The module must allow the
-// version that blackbox_exporter would use for this target.
+// keepsVersions reports whether the module's valid_http_versions can be translated for the target
+// without changing the result. A check uses only one version of HTTP. blackbox_exporter uses
+// HTTP/1.1, but with TLS it lets the server choose HTTP/2. The module must allow the version that
+// blackbox_exporter would use for this target.
 func (m *module) keepsVersions(target string) bool {
 	if m.http2 && strings.HasPrefix(strings.ToLower(target), "https://") {
 		return m.allows("HTTP/2.0")
@@ -336,7 +357,8 @@ func (m *module) keepsVersions(target string) bool {
 	return m.allows("HTTP/1.1")
 }
 
-// emitChecks prints the checks that probe the addresses. path is the position of the addresses in the input, for error messages.
+// emitChecks prints the checks that probe the addresses. path is the position of the addresses in
+// the input, for error messages.
 func (m *module) emitChecks(path string, addresses []address) {
 	var valid []string
 	seen := map[string]bool{}
@@ -349,7 +371,8 @@ func (m *module) emitChecks(path string, addresses []address) {
 		if reason := m.obstacle(a.text, target); reason != "" {
 			m.reportIf(true, a.path, "left out: "+reason)
 		} else if _, err := check.ParseTarget(target); err != nil || m.needsOwnServerName(target) {
-			// If the problem is a password in the URL, emit moves the password into a Secret. Otherwise emit reports the error.
+			// If the problem is a password in the URL, emit moves the password into a Secret.
+			// Otherwise emit reports the error.
 			m.emitAlone(a.path, target)
 		} else {
 			valid = append(valid, target)
@@ -358,8 +381,8 @@ func (m *module) emitChecks(path string, addresses []address) {
 	m.emitSplit(path, valid, 0)
 }
 
-// needsOwnServerName reports whether the check must name the target's host for TLS. By default, a check takes that name from the header
-// Host. The exporter does so too, but not for a WebSocket.
+// needsOwnServerName reports whether the check must name the target's host for TLS. By default, a
+// check takes that name from the header Host. The exporter does so too, but not for a WebSocket.
 func (m *module) needsOwnServerName(target string) bool {
 	isSecure := strings.HasPrefix(strings.ToLower(target), "wss:")
 	return isSecure && m.header("Host") != "" && m.tls.ServerName == ""
@@ -377,8 +400,9 @@ func (m *module) emitAlone(path, target string) {
 	alone.emit(path, m.name, target)
 }
 
-// emitSplit emits one check for the targets, or several if there are too many. The bits of a hash divide the targets, so that a target's
-// check does not depend on its position. depth is the number of bits that have been used.
+// emitSplit emits one check for the targets, or several if there are too many. The bits of a hash
+// divide the targets, so that a target's check does not depend on its position. depth is the number
+// of bits that have been used.
 func (m module) emitSplit(path string, targets []string, depth int) {
 	if len(targets) == 0 {
 		return

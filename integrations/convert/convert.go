@@ -1,10 +1,13 @@
-// Package convert translates the configurations of Gatus and blackbox_exporter to manifests of Checks and Secrets.
+// Package convert translates the configurations of Gatus and blackbox_exporter to manifests of
+// Checks and Secrets.
 //
-// A printed check must give the same verdict (up or down) as the old tool. If that is not certain, the check is left out and the problem is
-// reported. For each YAML mapping of the input, a table of the type [fields] lists the known keys. A check with an unknown key is also left
-// out, so a new setting of these tools can't get lost silently.
+// A printed check must give the same verdict (up or down) as the old tool. If that is not certain,
+// the check is left out and the problem is reported. For each YAML mapping of the input, a table of
+// the type [fields] lists the known keys. A check with an unknown key is also left out, so a new
+// setting of these tools can't get lost silently.
 //
-// The code for each tool fills a [draft], and [draft.emit] accepts it. The checks are printed at the end, when all names are known.
+// The code for each tool fills a [draft], and [draft.emit] accepts it. The checks are printed at
+// the end, when all names are known.
 package convert
 
 import (
@@ -34,11 +37,11 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// Files translates the configuration of a tool. For "gatus", files has one name. For "blackbox", it has the file of the modules and
-// the file of the targets. readFile must limit the size of a file.
+// Files translates the configuration of a tool. For "gatus", files has one name. For "blackbox", it
+// has the file of the modules and the file of the targets. readFile must limit the size of a file.
 //
-// The result manifests is valid YAML. problems has one line for each part of the input that was not translated. hints has lines with
-// advice for the user.
+// The result manifests is valid YAML. problems has one line for each part of the input that was not
+// translated. hints has lines with advice for the user.
 func Files(
 	tool string, files []string, readFile func(string) ([]byte, error), getenv func(string) string,
 ) (manifests, problems, hints string) {
@@ -84,8 +87,10 @@ type acceptedCheck struct {
 	targets, names []string
 }
 
-// draft has the settings of a future check. Its times are not yet rounded to muster's limits, and its credentials are plain text.
-// Each part of the input starts with a copy of its parent's draft, and so inherits the parent's settings.
+// draft has the settings of a future check. Its times are not yet rounded to muster's limits, and
+// its credentials are plain text.
+// Each part of the input starts with a copy of its parent's draft, and so inherits the parent's
+// settings.
 type draft struct {
 	*shared
 	check.Probe
@@ -96,36 +101,42 @@ type draft struct {
 	labels    map[string]string
 	// displayName is the name for the page, or "".
 	displayName string
-	// identity tells the check from others with a similar title. It has only what the user would expect to start a new history.
+	// identity tells the check from others with a similar title. It has only what the user would
+	// expect to start a new history.
 	identity string
 	// dir is the base directory for relative file paths in the input.
 	dir string
 	// secretHeaders names the headers that the input marks as confidential.
 	secretHeaders []string
-	// These fields are the credentials in plain text. The fields ca, cert and key are in PEM format.
+	// These fields are the credentials in plain text. The fields ca, cert and key are in PEM
+	// format.
 	user, password, tokenType, token, ca, cert, key string
 	// oauth is the login for a token, in plain text.
 	oauth check.OAuth2
 	// steps has the requests before the target's own.
 	steps []step
-	// secretValues has the confidential values whose marks are in the draft's texts, by the name of their variable.
+	// secretValues has the confidential values whose marks are in the draft's texts, by the name of
+	// their variable.
 	secretValues map[string]string
-	// refused is true if the input has a problem that could make the check's result differ from the old tool's result.
+	// refused is true if the input has a problem that could make the check's result differ from the
+	// old tool's result.
 	// The check is then left out of the output.
 	refused bool
 }
 
 const untranslated = "can't be translated"
 
-// reportIf records a problem if bad is true. path is the position in the input. The problem is shortened to one line.
+// reportIf records a problem if bad is true. path is the position in the input. The problem is
+// shortened to one line.
 func (d *draft) reportIf(bad bool, path, problem string) {
 	if bad {
 		d.problems.add(fmt.Sprintf("%.300s: %.300s", path, problem))
 	}
 }
 
-// refuseIf is like reportIf, but for a problem that could make a check's result differ from the old tool's result. If bad is true, the
-// check of d is left out of the output. So are the checks that are later built from copies of d.
+// refuseIf is like reportIf, but for a problem that could make a check's result differ from the old
+// tool's result. If bad is true, the check of d is left out of the output. So are the checks that
+// are later built from copies of d.
 func (d *draft) refuseIf(bad bool, path, problem string) {
 	d.reportIf(bad, path, problem)
 	d.refused = d.refused || bad
@@ -139,7 +150,8 @@ type node struct {
 	path string
 }
 
-// scalars returns those values of a mapping that are scalars. Callers use them to decide how to read the rest of the mapping.
+// scalars returns those values of a mapping that are scalars. Callers use them to decide how to
+// read the rest of the mapping.
 func (n node) scalars() (values map[string]string) {
 	// Decode reports an error for the values that are not scalars, but it still stores the others.
 	_ = n.Decode(&values)
@@ -149,19 +161,21 @@ func (n node) scalars() (values map[string]string) {
 // isNull reports whether the node has no value, as in "key:" or "key: null".
 func (n node) isNull() bool { return n.ShortTag() == "!!null" }
 
-// fields maps the keys of a YAML mapping to their destinations. The keys are read in alphabetical order. A destination is one of
-// these:
+// fields maps the keys of a YAML mapping to their destinations. The keys are read in alphabetical
+// order. A destination is one of these:
 //   - a pointer, which receives the value
 //   - the fields of a nested mapping
 //   - an [only]
 //   - a func(node), which is called with the value, or with each item if the value is a list
 type fields map[string]any
 
-// The type only is used in a [fields] table for a setting that muster does not have. It lists the values with which the old tool behaves
-// like muster. If the input has any other value, the check is left out of the output.
+// The type only is used in a [fields] table for a setting that muster does not have. It lists the
+// values with which the old tool behaves like muster. If the input has any other value, the check
+// is left out of the output.
 type only []any
 
-// allows reports whether a node has one of the values. The old tool decodes into a typed field, so "off" is false and "0x40" is 64.
+// allows reports whether a node has one of the values. The old tool decodes into a typed field, so
+// "off" is false and "0x40" is 64.
 func (values only) allows(n node) bool {
 	for _, value := range values {
 		decoded := reflect.New(reflect.TypeOf(value))
@@ -172,12 +186,14 @@ func (values only) allows(n node) bool {
 	return n.isNull()
 }
 
-// outsideChecks matches the paths of unknown YAML keys that can't change the result of a printed check. These are the top-level and global
-// keys of a file, and the keys for unsupported kinds of service discovery. Such a key is reported, but no check is left out.
+// outsideChecks matches the paths of unknown YAML keys that can't change the result of a printed
+// check. These are the top-level and global keys of a file, and the keys for unsupported kinds of
+// service discovery. Such a key is reported, but no check is left out.
 var outsideChecks = regexp.MustCompile(`^\.?[^.]*$|^global\.|(_sd_configs|\.targets\.ingress)$`)
 
-// ignoring adds keys to the table, so that their values are accepted and then dropped. It is for settings that don't affect a check's
-// result. The keys are separated by spaces. A key that is already in the table is not changed.
+// ignoring adds keys to the table, so that their values are accepted and then dropped. It is for
+// settings that don't affect a check's result. The keys are separated by spaces. A key that is
+// already in the table is not changed.
 func (f fields) ignoring(keys string) fields {
 	for key := range strings.FieldsSeq(keys) {
 		if f[key] == nil {
@@ -221,7 +237,8 @@ func (d *draft) load(file string, which documents, expand func(string) string, t
 		}
 		var values map[string]any
 		if err == nil {
-			// The parser finds duplicate keys and excessive aliases only when it converts nodes to values. So convert all of them once.
+			// The parser finds duplicate keys and excessive aliases only when it converts nodes to
+			// values. So convert all of them once.
 			err = document.Decode(&values)
 		}
 		if err != nil {
@@ -268,7 +285,8 @@ func (d *draft) read(n node, destination any) {
 // readUnknown handles a key that is in no table.
 func (d *draft) readUnknown(n node) {
 	if outsideChecks.MatchString(n.path) {
-		// A top-level key with a YAML anchor is only a template. Its content is read at each alias that refers to it.
+		// A top-level key with a YAML anchor is only a template. Its content is read at each alias
+		// that refers to it.
 		isTemplate := n.Anchor != "" && !strings.Contains(n.path, ".")
 		d.reportIf(!isTemplate, n.path, untranslated)
 		return
@@ -277,8 +295,8 @@ func (d *draft) readUnknown(n node) {
 	d.refuseIf(hasValue, n.path, untranslated)
 }
 
-// file returns a function that reads a setting whose value is a file name. The function stores the file's text in *content. It trims white
-// space from both ends, as blackbox_exporter does.
+// file returns a function that reads a setting whose value is a file name. The function stores the
+// file's text in *content. It trims white space from both ends, as blackbox_exporter does.
 func (d *draft) file(content *string) func(node) {
 	return func(n node) {
 		var name string
@@ -299,7 +317,8 @@ func (d *draft) file(content *string) func(node) {
 	}
 }
 
-// readHeaders reads a mapping of request headers. If two names differ only in case, the old tools send one of the values at random.
+// readHeaders reads a mapping of request headers. If two names differ only in case, the old tools
+// send one of the values at random.
 func (d *draft) readHeaders(n node) {
 	d.read(n, &d.headers)
 	seen := map[string]bool{}
@@ -320,8 +339,9 @@ func (d *draft) header(name string) string {
 	return ""
 }
 
-// isHostAndPort reports whether an address is a plain ASCII host with an optional port. Outside of HTTP, the old tools pass an address to
-// the resolver unchanged. So they fail for some addresses that muster accepts, such as "db:5432/" or "[::1]" without a port.
+// isHostAndPort reports whether an address is a plain ASCII host with an optional port. Outside of
+// HTTP, the old tools pass an address to the resolver unchanged. So they fail for some addresses
+// that muster accepts, such as "db:5432/" or "[::1]" without a port.
 func isHostAndPort(address string) bool {
 	return isASCII(address) && !strings.ContainsAny(address, "/?#@%") && !strings.HasSuffix(address, "]")
 }
@@ -334,8 +354,8 @@ func hasUser(target string) bool {
 
 // Printing a check
 
-// emit validates a check with the given targets, and accepts it for the output. If a target has a password in its URL, it must be the only
-// target.
+// emit validates a check with the given targets, and accepts it for the output. If a target has a
+// password in its URL, it must be the only target.
 //
 // emit keeps a copy of the draft, so it can be called again for other targets.
 func (d *draft) emit(path, title string, targets ...string) {
@@ -345,7 +365,8 @@ func (d *draft) emit(path, title string, targets ...string) {
 	}
 	trial := *d
 	c, secret := trial.build(path, stem(title), targets)
-	// Validate copies of the objects, because validation adds the defaults, and the output must not have them.
+	// Validate copies of the objects, because validation adds the defaults, and the output must not
+	// have them.
 	errs := manifest.CheckForm.Check(new(c), manifest.AnyHost)
 	for _, e := range append(errs, manifest.SecretForm.Check(new(secret), manifest.AnyHost)...) {
 		trial.refuseIf(!e.Warning, path, "left out: "+e.String())
@@ -359,7 +380,8 @@ func (d *draft) emit(path, title string, targets ...string) {
 	d.accepted = append(d.accepted, acceptedCheck{draft: *d, path: path, title: title, targets: targets, names: names})
 }
 
-// printChecks names the accepted checks, and appends them to the output. If a check needs a Secret, the Secret comes first.
+// printChecks names the accepted checks, and appends them to the output. If a check needs a Secret,
+// the Secret comes first.
 func (d *draft) printChecks() {
 	var choices [][]string
 	for _, a := range d.accepted {
@@ -383,10 +405,12 @@ func (d *draft) printChecks() {
 	}
 }
 
-// build returns the check and its Secret, which may be empty. It changes the draft, so call it only once for each copy.
+// build returns the check and its Secret, which may be empty. It changes the draft, so call it only
+// once for each copy.
 func (d *draft) build(path, name string, targets []string) (check.Check, spec.Secret) {
 	targets = slices.Clone(targets)
-	// An application may have a Secret with the same name as the check. The suffix prevents "muster apply" from replacing that Secret.
+	// An application may have a Secret with the same name as the check. The suffix prevents "muster
+	// apply" from replacing that Secret.
 	secret := spec.Secret{Meta: spec.Meta{Name: name + "-check"}, Data: map[string][]byte{}}
 	v := &vault{secret: secret, variables: map[string]bool{}}
 	handler := check.HandlerOf(targets[0])
@@ -433,17 +457,20 @@ func (d *draft) publicTexts(targets []string) []string {
 	return texts
 }
 
-// examineRequest reports the parts of an HTTP request with which the old tools and muster can get different results.
+// examineRequest reports the parts of an HTTP request with which the old tools and muster can get
+// different results.
 func (d *draft) examineRequest(path string) {
-	// If a request asks for compression, the old tools compare their patterns with the compressed bytes. muster decodes the body first.
+	// If a request asks for compression, the old tools compare their patterns with the compressed
+	// bytes. muster decodes the body first.
 	encoding := d.header("Accept-Encoding")
 	asksForCompression := encoding != "" && encoding != "identity"
 	d.refuseIf(asksForCompression && d.http.NeedsBody(), path, "left out: Accept-Encoding with a condition on the body "+untranslated)
 	if d.http.NoRedirects {
 		return
 	}
-	// At a redirect to another host, muster withholds every Secret and variable. The old tools withhold only the standard headers. The input
-	// does not show whether a target redirects, and most don't. So the user gets only a hint.
+	// At a redirect to another host, muster withholds every Secret and variable. The old tools
+	// withhold only the standard headers. The input does not show whether a target redirects, and
+	// most don't. So the user gets only a hint.
 	for _, header := range d.http.Headers {
 		isStandard := strings.EqualFold(header.Name, "Authorization") || strings.EqualFold(header.Name, "Cookie")
 		staysBehind := header.Secret != nil || anyMark.MatchString(header.Value)
@@ -456,8 +483,8 @@ func (d *draft) examineRequest(path string) {
 	}
 }
 
-// meta returns the metadata of a check. If a label's value is not valid in muster, it is changed, and an annotation with the same key
-// keeps the original value.
+// meta returns the metadata of a check. If a label's value is not valid in muster, it is changed,
+// and an annotation with the same key keeps the original value.
 func (d *draft) meta(path, name string) spec.Meta {
 	meta := spec.Meta{Name: name, Labels: map[string]string{}, Annotations: map[string]string{}}
 	if d.displayName != "" && d.displayName != name {
@@ -480,8 +507,8 @@ func (d *draft) meta(path, name string) spec.Meta {
 	return meta
 }
 
-// setTLS completes the TLS settings, and puts the certificates and the key into the Secret. It restores their final newline, which
-// draft.file has trimmed.
+// setTLS completes the TLS settings, and puts the certificates and the key into the Secret. It
+// restores their final newline, which draft.file has trimmed.
 func (d *draft) setTLS(secret *spec.Secret) {
 	for key, content := range map[string]string{check.SecretKeyCA: d.ca, check.SecretKeyCert: d.cert, check.SecretKeyKey: d.key} {
 		if content != "" {
@@ -492,9 +519,10 @@ func (d *draft) setTLS(secret *spec.Secret) {
 	d.TLS = nilIfZero(d.tls)
 }
 
-// fitTimes adapts the timeout and the period to muster's limits. It rounds the timeout up to whole seconds. An attempt that is slower than
-// the original timeout then gets a warning. If the timeout is longer than the period, fitTimes extends the period. It does not shorten the
-// timeout, because slow targets would then fail.
+// fitTimes adapts the timeout and the period to muster's limits. It rounds the timeout up to whole
+// seconds. An attempt that is slower than the original timeout then gets a warning. If the timeout
+// is longer than the period, fitTimes extends the period. It does not shorten the timeout, because
+// slow targets would then fail.
 func (d *draft) fitTimes(path string) {
 	d.WarnAfter = shorter(d.WarnAfter, d.Timeout)
 	d.refuseIf(d.WarnAfter > time.Minute, path, "left out: the timeout is longer than 60s")
@@ -505,8 +533,8 @@ func (d *draft) fitTimes(path string) {
 	}
 }
 
-// CheckYAML returns a short manifest of a check, without the settings that have their default values. The list of valid status codes
-// is on one line, because it can have 400 entries.
+// CheckYAML returns a short manifest of a check, without the settings that have their default
+// values. The list of valid status codes is on one line, because it can have 400 entries.
 func CheckYAML(c *check.Check) string {
 	// The defaults depend on the handler, so take them from an empty check with the same handler.
 	empty := check.Check{Spec: check.Spec{Targets: []string{string(c.Handler()) + ":"}}}
@@ -539,8 +567,9 @@ func joinStatusCodes(request manifest.JSON) {
 	}
 }
 
-// quoteIndented returns a copy of a value for the YAML encoder, in which each text that begins with white space has double quotes. If such
-// a text has several lines, the encoder would write a block, and no parser can read a block that begins with a tab.
+// quoteIndented returns a copy of a value for the YAML encoder, in which each text that begins with
+// white space has double quotes. If such a text has several lines, the encoder would write a block,
+// and no parser can read a block that begins with a tab.
 func quoteIndented(value any) any {
 	v := reflect.ValueOf(value)
 	switch v.Kind() {
@@ -569,7 +598,8 @@ func secretYAML(secret *spec.Secret) string {
 	document := manifest.SecretForm.Encode(secret)
 	// Omit the type, because it is empty.
 	delete(document, "type")
-	// Use the package kyaml, because it encodes the Secret's data in base64, as a manifest requires. The package yaml does not do that.
+	// Use the package kyaml, because it encodes the Secret's data in base64, as a manifest
+	// requires. The package yaml does not do that.
 	text, _ := kyaml.Marshal(document)
 	return "---\n" + string(text)
 }

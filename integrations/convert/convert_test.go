@@ -76,10 +76,11 @@ const leftOut = ": left out: its verdict could change\n"
 // row describes the translation of one endpoint or module.
 type row struct {
 	name, in string
-	// want has the fields that the spec of the only check must have, in YAML. A null means that the field is absent. If want is
-	// empty, there must be no check.
+	// want has the fields that the spec of the only check must have, in YAML. A null means that the
+	// field is absent. If want is empty, there must be no check.
 	want string
-	// problems has a part of each line on stderr, except for the line that only names a check as left out.
+	// problems has a part of each line on stderr, except for the line that only names a check as
+	// left out.
 	problems []string
 	secrets  map[string]string
 }
@@ -316,7 +317,8 @@ func TestBlackboxModules(t *testing.T) {
 	}
 }
 
-// Gatus sends its body with the Origin http://localhost/, and [CONNECTED] needs a message in return (client/client.go at 08c46354).
+// Gatus sends its body with the Origin http://localhost/, and [CONNECTED] needs a message in return
+// (client/client.go at 08c46354).
 func TestGatusWebSockets(t *testing.T) {
 	const origin = `httpHeaders: [{name: Origin, value: "http://localhost/"}]`
 	const up = `conditions: ["[CONNECTED] == true"]`
@@ -337,7 +339,8 @@ func TestGatusWebSockets(t *testing.T) {
 	}
 }
 
-// Unlike its prober http, blackbox_exporter 0.29.1's websocket has credentials under http_config, and lists for the values of a header.
+// Unlike its prober http, blackbox_exporter 0.29.1's websocket has credentials under http_config,
+// and lists for the values of a header.
 func TestBlackboxWebSockets(t *testing.T) {
 	for _, r := range []row{
 		{name: "defaults", want: `targets: ["wss://a.test/x"], websocket: null, ipFamily: IPv6`},
@@ -394,7 +397,8 @@ func TestSettingsOfAWholeFileLeaveOutNoCheck(t *testing.T) {
 		"modules: {m: {prober: icmp}}", probeJob("a.test")+"\nglobal: {sample_limit: 9}\notlp: {a: b}"))
 }
 
-// blackbox_exporter 0.29.1 uses HTTP/2 if a server with TLS offers it, and knows it only as "HTTP/2.0" (prober/http.go).
+// blackbox_exporter 0.29.1 uses HTTP/2 if a server with TLS offers it, and knows it only as
+// "HTTP/2.0" (prober/http.go).
 func TestHTTPVersionsAreKeptOrTheirTargetsAreLeftOut(t *testing.T) {
 	const both, plain = `targets: ["http://a.test", "https://a.test"], http: null`, `targets: ["http://a.test"], http: null`
 	for _, r := range []row{

@@ -16,23 +16,27 @@ import (
 // This file moves the credentials of a request into the check's Secret.
 
 var (
-	// credentialField matches a parameter with the name of a credential, such as "token=", in a query, a form or a JSON object.
+	// credentialField matches a parameter with the name of a credential, such as "token=", in a
+	// query, a form or a JSON object.
 	credentialField = regexp.MustCompile(check.CredentialName.String() + `(=|"\s*:)`)
 	// variableField matches such a parameter if its value is a variable.
 	variableField = regexp.MustCompile(credentialField.String() + `\s*"?` + markPrefix)
 	// jsonCredential and formCredential match such a parameter with its value.
 	jsonCredential = regexp.MustCompile(`(?P<name>\w*` + check.CredentialName.String() + `)"\s*:\s*"(?P<value>(\\.|[^"\\])+)`)
 	formCredential = regexp.MustCompile(`(?P<name>\w*` + check.CredentialName.String() + `)=(?P<value>[^&#]+)`)
-	// headerPart matches one credential in a header. Its groups are a text such as "Bearer " or "session=", and the credential.
+	// headerPart matches one credential in a header. Its groups are a text such as "Bearer " or
+	// "session=", and the credential.
 	headerPart = regexp.MustCompile(`(\s*[\w-]+[ =])?([^;]*)`)
 )
 
-// showsCredential reports whether a URL or a body has a parameter that looks like a credential, and whose value is not a variable.
+// showsCredential reports whether a URL or a body has a parameter that looks like a credential, and
+// whose value is not a variable.
 func showsCredential(text string) bool {
 	return credentialField.MatchString(variableField.ReplaceAllString(text, ""))
 }
 
-// buildRequest completes d.http, and moves its credentials into the vault. It returns the request's URL without a user and a password.
+// buildRequest completes d.http, and moves its credentials into the vault. It returns the request's
+// URL without a user and a password.
 func (d *draft) buildRequest(path, target string, v *vault) string {
 	target = d.takeUser(target)
 	if d.usesOAuth() {
@@ -44,7 +48,8 @@ func (d *draft) buildRequest(path, target string, v *vault) string {
 	return target
 }
 
-// takeUser moves the user and the password of a URL into the draft, and returns the URL without them.
+// takeUser moves the user and the password of a URL into the draft, and returns the URL without
+// them.
 func (d *draft) takeUser(target string) string {
 	u, err := url.Parse(target)
 	if err != nil || u.User == nil {
@@ -56,9 +61,11 @@ func (d *draft) takeUser(target string) string {
 	return u.String()
 }
 
-// addHeaders returns a copy of the list with the request's headers at its end. It moves their credentials into the vault.
+// addHeaders returns a copy of the list with the request's headers at its end. It moves their
+// credentials into the vault.
 //
-// A password becomes a header too, and not http.basicAuth. With that field, the status 401 would make the target Unknown instead of Down.
+// A password becomes a header too, and not http.basicAuth. With that field, the status 401 would
+// make the target Unknown instead of Down.
 func (d *draft) addHeaders(list []check.Header, v *vault) []check.Header {
 	headers := map[string]string{}
 	switch {
@@ -102,8 +109,9 @@ func (v *vault) hideAroundMarks(name, value string) string {
 // bodyFormat returns the format that the request's Content-Type names.
 func (d *draft) bodyFormat() check.BodyFormat { return check.BodyFormatOf(d.header("Content-Type")) }
 
-// hideFields replaces the value of each field that has the name of a credential with a variable. The Secret gets the decoded value,
-// because the check escapes it again. A value stays if a check could not send it as a variable.
+// hideFields replaces the value of each field that has the name of a credential with a variable.
+// The Secret gets the decoded value, because the check escapes it again. A value stays if a check
+// could not send it as a variable.
 func (v *vault) hideFields(text string, f check.BodyFormat) string {
 	isJSON := json.Valid([]byte(anyMark.ReplaceAllString(text, "1")))
 	switch {

@@ -32,7 +32,8 @@ const gatusTimeout = 10 * time.Second
 // bodyPlaceholder matches what Gatus replaces in the body of each request.
 var bodyPlaceholder = regexp.MustCompile(`\[(ENDPOINT|RANDOM_STRING)_\w+\]`)
 
-// gatus translates a file of Gatus 5. Like Gatus, it expands environment variables in the text before it parses the YAML.
+// gatus translates a file of Gatus 5. Like Gatus, it expands environment variables in the text
+// before it parses the YAML.
 func (d *draft) gatus(file string, getenv func(string) string) {
 	variable := func(name string) string {
 		if name == "$" {
@@ -50,7 +51,8 @@ func (d *draft) gatus(file string, getenv func(string) string) {
 	d.replaceTokens()
 }
 
-// refuseUnset refuses a setting whose text has an environment variable without a value. decoded is the destination of the setting.
+// refuseUnset refuses a setting whose text has an environment variable without a value. decoded is
+// the destination of the setting.
 func (d *draft) refuseUnset(path string, decoded any) {
 	var text string
 	switch value := decoded.(type) {
@@ -69,9 +71,10 @@ func (d *draft) refuseUnset(path string, decoded any) {
 
 // replaceTokens gives each push check a valid token of its own.
 //
-// In Gatus, several endpoints may share a token, because the push URL also has the endpoint's name. In muster, the token alone identifies
-// the check. So a token that is shared, or is not valid in muster, is replaced by a hash. The hash is the same in each conversion. No
-// endpoint keeps a shared token, because the order of the endpoints would then decide which check gets the pings.
+// In Gatus, several endpoints may share a token, because the push URL also has the endpoint's name.
+// In muster, the token alone identifies the check. So a token that is shared, or is not valid in
+// muster, is replaced by a hash. The hash is the same in each conversion. No endpoint keeps a
+// shared token, because the order of the endpoints would then decide which check gets the pings.
 func (d *draft) replaceTokens() {
 	uses := map[string]int{}
 	for _, a := range d.accepted {
@@ -93,13 +96,14 @@ type endpoint struct {
 	network, resolver string
 	graphQL           bool
 	conditions        []string
-	// reply is the regular expression that the message from a WebSocket server must match. It is "" if there is no such condition.
+	// reply is the regular expression that the message from a WebSocket server must match. It is ""
+	// if there is no such condition.
 	reply string
 	query check.DNS
 }
 
-// newEndpoint reads the group and the name of an endpoint or a suite. It appends them to the node's path, so that error messages show
-// them. It returns nil if the endpoint is disabled.
+// newEndpoint reads the group and the name of an endpoint or a suite. It appends them to the node's
+// path, so that error messages show them. It returns nil if the endpoint is disabled.
 func (d *draft) newEndpoint(n *node) (e *endpoint, title string) {
 	head := n.scalars()
 	state := struct{ Enabled bool }{Enabled: true}
@@ -128,8 +132,9 @@ func (d *draft) externalEndpoint(n node) {
 		"token": &e.token, "enabled": new(bool), "heartbeat": fields{"interval": &e.Period}, "maintenance-windows": d.maintenance(e.labels),
 	}.ignoring("name group description alerts"))
 	e.refuseIf(e.token == "", n.path+".token", "required")
-	// Gatus checks once per interval whether a result has arrived during the last interval. So Gatus may notice a missing result up to one
-	// interval late. To allow the same delay, the check's grace period is one interval, but at most an hour.
+	// Gatus checks once per interval whether a result has arrived during the last interval. So
+	// Gatus may notice a missing result up to one interval late. To allow the same delay, the
+	// check's grace period is one interval, but at most an hour.
 	e.Period = min(cmp.Or(e.Period.Round(time.Second), check.MaxPushPeriod), check.MaxPushPeriod)
 	e.Push = &check.Push{Grace: new(min(e.Period, time.Hour))}
 	e.hints.add("Gatus' push URL changes: make each job request /ping/TOKEN or /ping/TOKEN/fail, with the token in its check's Secret")
@@ -150,10 +155,12 @@ func (d *draft) endpoint(n node) {
 	e.emit(n.path, title, e.translate(n.path))
 }
 
-// requestFields returns the table of the YAML keys that an endpoint has both inside and outside of a suite.
+// requestFields returns the table of the YAML keys that an endpoint has both inside and outside of
+// a suite.
 func (e *endpoint) requestFields() fields {
-	// The key "alerts" is ignored. Its thresholds don't change whether Gatus considers the endpoint healthy. In muster, every check sends its
-	// alerts to the receivers that are configured on the coordinator.
+	// The key "alerts" is ignored. Its thresholds don't change whether Gatus considers the endpoint
+	// healthy. In muster, every check sends its alerts to the receivers that are configured on the
+	// coordinator.
 	return fields{
 		"url": &e.url, "conditions": &e.conditions,
 		"method": &e.http.Method, "headers": e.readHeaders, "body": &e.http.Body, "graphql": &e.graphQL,
@@ -184,7 +191,8 @@ func (e *endpoint) examineURL(path string) {
 	_, address, _ := strings.Cut(e.url, "://")
 	switch {
 	case e.DNS != nil:
-		// Gatus adds the default port only to an address without a colon, so an IPv6 address needs its port.
+		// Gatus adds the default port only to an address without a colon, so an IPv6 address needs
+		// its port.
 		_, _, err := net.SplitHostPort(e.url)
 		lacksPort := strings.Contains(e.url, ":") && err != nil
 		e.refuseIf(!isHostAndPort(e.url) || lacksPort, path, "want HOST or HOST:PORT")
@@ -199,8 +207,9 @@ func (e *endpoint) examineURL(path string) {
 
 // setProtocol sets the defaults of Gatus for the endpoint's protocol, and returns the target.
 //
-// Gatus tests only the things that an endpoint's conditions mention. So by default, every HTTP status and DNS response code passes. An
-// empty DNS answer and a certificate that expires soon pass too. addConditions later makes these settings stricter.
+// Gatus tests only the things that an endpoint's conditions mention. So by default, every HTTP
+// status and DNS response code passes. An empty DNS answer and a certificate that expires soon pass
+// too. addConditions later makes these settings stricter.
 func (e *endpoint) setProtocol() (target string) {
 	e.Period = cmp.Or(e.Period, time.Minute)
 	if e.Timeout < time.Millisecond {
@@ -252,8 +261,9 @@ func (e *endpoint) setClient(path string) {
 			e.Nameservers = []string{server}
 		}
 	}
-	// If the request has a Host header, a check by default verifies the certificate against the name in that header. Gatus uses the host of
-	// the URL instead. To match Gatus, set the TLS server name to the host of the URL.
+	// If the request has a Host header, a check by default verifies the certificate against the
+	// name in that header. Gatus uses the host of the URL instead. To match Gatus, set the TLS
+	// server name to the host of the URL.
 	if u, err := url.Parse(e.url); err == nil && e.header("Host") != "" {
 		e.tls.ServerName = u.Hostname()
 	}
@@ -263,8 +273,9 @@ func (e *endpoint) isHTTP() bool { return e.scheme == "http" || e.scheme == "htt
 
 func (e *endpoint) isWebSocket() bool { return e.scheme == "ws" || e.scheme == "wss" }
 
-// setWebSocket makes the check behave like Gatus. Gatus sends a default Origin header, and sends the body as a message. After that,
-// it counts the endpoint as connected only when a message has come back.
+// setWebSocket makes the check behave like Gatus. Gatus sends a default Origin header, and sends
+// the body as a message. After that, it counts the endpoint as connected only when a message has
+// come back.
 func (e *endpoint) setWebSocket() {
 	if e.header("Origin") == "" {
 		e.webSocket.Headers = []check.Header{{Name: "Origin", Value: "http://localhost/"}}
@@ -277,8 +288,9 @@ func (e *endpoint) setWebSocket() {
 	}
 }
 
-// setBody translates the body of the request. It refuses a body that a check can't send, and wraps a GraphQL query in JSON. Over TCP,
-// Gatus counts the endpoint as connected only after a response to the body, so the check also waits for one.
+// setBody translates the body of the request. It refuses a body that a check can't send, and wraps
+// a GraphQL query in JSON. Over TCP, Gatus counts the endpoint as connected only after a response
+// to the body, so the check also waits for one.
 func (e *endpoint) setBody(path string) {
 	hasBody := e.http.Body != ""
 	usesLocalAddress := !e.isHTTP() && strings.Contains(e.http.Body, "[LOCAL_ADDRESS]")

@@ -16,26 +16,31 @@ import (
 // comparison splits a condition into the fields of a [condition].
 var comparison = regexp.MustCompile(`(?s)^(\S+) +([=!]=|[<>]=?) \s*((any|pat)\((.*)\)|.+)$`)
 
-// notConstant matches the right side of a condition if it is not a constant: it has a placeholder such as [STATUS], a function of a
-// placeholder, or a second comparison. Gatus accepts a placeholder in any case.
+// notConstant matches the right side of a condition if it is not a constant: it has a placeholder
+// such as [STATUS], a function of a placeholder, or a second comparison. Gatus accepts a
+// placeholder in any case.
 var notConstant = regexp.MustCompile(`\[[A-Z_]+\]|^(len|has)\(|^\[(?i:body|status|ip|connected|dns_rcode|response_time|\w+_expiration)\]` +
 	`|^\[(?i:context)\]| [=!]= `)
 
-// jsonField matches a left side such as [BODY].items[0].name or has([BODY].id). Its groups are the function and the JSON path.
+// jsonField matches a left side such as [BODY].items[0].name or has([BODY].id). Its groups are the
+// function and the JSON path.
 var jsonField = regexp.MustCompile(`^(?:(has|len)\()?\[BODY\]((?:\.[\pL\w][\pL\w-]*|\.?\[\d+\])+)\)?$`)
 
-// otherList matches the right side of a condition if it has a list that listToJSON can't translate, such as a list with quotes or
-// maps.
+// otherList matches the right side of a condition if it has a list that listToJSON can't translate,
+// such as a list with quotes or maps.
 var otherList = regexp.MustCompile(`^\[.*([,"]|map\[).*\]$|^any\(.*\[|^pat\(\\\[`)
 
-// listToJSON adapts a regular expression for a list. Gatus formats a list as [a b] before it compares it, but a check sees the JSON text
-// ["a","b"]. The input is a pattern for [a b], and the output matches both forms.
+// listToJSON adapts a regular expression for a list. Gatus formats a list as [a b] before it
+// compares it, but a check sees the JSON text ["a","b"]. The input is a pattern for [a b], and the
+// output matches both forms.
 var listToJSON = strings.NewReplacer(`\[`, `\["?`, `\]`, `"?\]`, " ", `("?,"?| )`)
 
-// globPart matches one part of a glob: an escaped character, a character class, or any other character.
+// globPart matches one part of a glob: an escaped character, a character class, or any other
+// character.
 var globPart = regexp.MustCompile(`(?s)\\.|\[(\\.|[^\\\]])+\]|.`)
 
-// classPart matches the parts of a glob's character class that a regular expression reads differently.
+// classPart matches the parts of a glob's character class that a regular expression reads
+// differently.
 var classPart = regexp.MustCompile(`(?s)\\.|\[`)
 
 // listSeparator matches a comma in any(LIST).
@@ -53,8 +58,8 @@ func (e *endpoint) addConditions(at string) {
 	}
 }
 
-// condition is a comparison with a constant, such as "[STATUS] < 300". If the right side is any(LIST) or pat(GLOB), function and
-// argument are its parts.
+// condition is a comparison with a constant, such as "[STATUS] < 300". If the right side is
+// any(LIST) or pat(GLOB), function and argument are its parts.
 type condition struct{ left, op, right, function, argument string }
 
 // add adds a condition to the draft, and reports whether that was possible.
@@ -72,7 +77,8 @@ func (e *endpoint) add(c condition) bool {
 	case c.left == "[CERTIFICATE_EXPIRATION]" && c.op[0] == '>' && limit > 0 && e.seesCertificate():
 		// The limit is rounded up to whole days.
 		*e.CertificateWarningDays = max(*e.CertificateWarningDays, int32((limit-1)/(24*time.Hour))+1)
-		// Gatus takes the certificate from the last response. Without a certificate, this condition fails in Gatus, so the check must fail too.
+		// Gatus takes the certificate from the last response. Without a certificate, this condition
+		// fails in Gatus, so the check must fail too.
 		h.FailIfNotSSL = e.isHTTP()
 
 	case e.isHTTP() && c.left == "[STATUS]":
@@ -82,8 +88,8 @@ func (e *endpoint) add(c condition) bool {
 	case e.isHTTP() && c.left == "[BODY]" && c.op == "!=":
 		h.FailIfBodyMatchesRegexp = append(h.FailIfBodyMatchesRegexp, c.bodyPattern())
 	case e.isHTTP() && c.left == "len([BODY])" && c.op == ">" && c.right == "0":
-		// Only "> 0" is translated, as "the body is not empty". Other numbers can't be translated, because Gatus counts either bytes or the
-		// items of a list, depending on the response.
+		// Only "> 0" is translated, as "the body is not empty". Other numbers can't be translated,
+		// because Gatus counts either bytes or the items of a list, depending on the response.
 		h.FailIfBodyMatchesRegexp = append(h.FailIfBodyMatchesRegexp, `^(\[\s*\]\s*)?$`)
 	case e.isHTTP() && field != nil && field[1] == "has":
 		// Gatus treats a field with the value null as absent.
@@ -99,14 +105,15 @@ func (e *endpoint) add(c condition) bool {
 		h.JSON = append(h.JSON, c.assertion(field[2], field[1] == "len"))
 
 	case e.isWebSocket() && c.left == "[BODY]" && c.op == "==" && e.reply == "":
-		// Only one condition on the reply is translated. A second pattern would make the check wait for a second message.
+		// Only one condition on the reply is translated. A second pattern would make the check wait
+		// for a second message.
 		e.reply = c.bodyPattern()
 
 	case e.DNS != nil && c.left == "[DNS_RCODE]":
 		return narrow(&e.DNS.ValidRcodes, c)
 	case e.DNS != nil && c.left == "[BODY]" && c.op == "==" && slices.Contains(strings.Fields("A AAAA CNAME MX NS PTR"), e.DNS.QueryType):
-		// For these DNS record types, [BODY] in Gatus is the last field of a record. The pattern allows a number before that field,
-		// because an MX record has its priority there.
+		// For these DNS record types, [BODY] in Gatus is the last field of a record. The pattern
+		// allows a number before that field, because an MX record has its priority there.
 		e.DNS.FailIfNoneMatchesRegexp = append(e.DNS.FailIfNoneMatchesRegexp, `\t`+e.DNS.QueryType+`\t(\d+ )?`+c.pattern()+"$")
 
 	case strings.HasPrefix(e.scheme, "grpc") && c.left == "[BODY].status" && c.op == "==" && c.right == "SERVING":
@@ -117,13 +124,15 @@ func (e *endpoint) add(c condition) bool {
 	return true
 }
 
-// seesCertificate reports whether Gatus knows the expiry of the endpoint's certificate. For gRPC and WebSocket, it is always 0.
+// seesCertificate reports whether Gatus knows the expiry of the endpoint's certificate. For gRPC
+// and WebSocket, it is always 0.
 func (e *endpoint) seesCertificate() bool {
 	return e.isHTTP() || e.scheme == "tls" || e.scheme == "starttls"
 }
 
-// isMalformed reports whether the condition has an unpaired parenthesis on its left side, or an invalid glob. Gatus accepts both, but reads
-// them as plain text or as a pattern that never matches.
+// isMalformed reports whether the condition has an unpaired parenthesis on its left side, or an
+// invalid glob. Gatus accepts both, but reads them as plain text or as a pattern that never
+// matches.
 func (c condition) isMalformed() bool {
 	if strings.Count(c.left, "(") != strings.Count(c.left, ")") {
 		return true
@@ -132,8 +141,9 @@ func (c condition) isMalformed() bool {
 	return c.function == "pat" && err != nil
 }
 
-// wants reports whether the condition requires the given value, either as "== value" or as "!= opposite". Use it only if the left side of
-// the condition has just two possible values, such as true and false.
+// wants reports whether the condition requires the given value, either as "== value" or as "!=
+// opposite". Use it only if the left side of the condition has just two possible values, such as
+// true and false.
 func (c condition) wants(value, opposite string) bool {
 	equalsValue := c.op == "==" && c.right == value
 	differsFromOpposite := c.op == "!=" && c.right == opposite
@@ -143,8 +153,8 @@ func (c condition) wants(value, opposite string) bool {
 // octal matches an integer with a leading zero that has another value in base 10.
 var octal = regexp.MustCompile(`^[-+]?0+[1-7][0-7]+$`)
 
-// assertion translates a condition on a JSON value or on its length. It does not check that the right side of < or > is a number,
-// because the check's validation does that later.
+// assertion translates a condition on a JSON value or on its length. It does not check that the
+// right side of < or > is a number, because the check's validation does that later.
 func (c condition) assertion(path string, ofLength bool) check.JSONAssertion {
 	a := check.JSONAssertion{Path: path, OfLength: ofLength, AllowMissing: c.op == "!="}
 	equals, in, matches := &a.Equals, &a.In, &a.Matches
@@ -168,8 +178,8 @@ func (c condition) assertion(path string, ofLength bool) check.JSONAssertion {
 	case value != c.right:
 		*in = []string{value, c.right}
 	case isInteger && !ofLength && c.op == "==":
-		// Gatus compares integers by value, so the string "007" equals 7. A check's Equals does not compare that way, but AtLeast and
-		// AtMost do. So set both of them to the value.
+		// Gatus compares integers by value, so the string "007" equals 7. A check's Equals does not
+		// compare that way, but AtLeast and AtMost do. So set both of them to the value.
 		a.AtLeast, a.AtMost = &value, &value
 	case isInteger && !ofLength:
 		a.NotEquals, a.NotMatches = &value, new(`^\+?0*`+value+"$")
@@ -188,15 +198,17 @@ func (c condition) decimal() (text string, isInteger bool) {
 	return c.right, false
 }
 
-// narrow removes the status or response codes that don't satisfy a condition. It reports whether any codes are left.
+// narrow removes the status or response codes that don't satisfy a condition. It reports whether
+// any codes are left.
 func narrow[T any](codes *[]T, c condition) bool {
 	equal, err := regexp.Compile("^" + c.pattern() + "$")
 	*codes = slices.DeleteFunc(slices.Clone(*codes), func(code T) bool { return err != nil || !c.holds(fmt.Sprint(code), equal) })
 	return len(*codes) > 0
 }
 
-// holds reports whether an HTTP status or a DNS response code satisfies the condition. The parameter equal is a regular expression for the
-// right side of the condition. It is used for == and !=.
+// holds reports whether an HTTP status or a DNS response code satisfies the condition. The
+// parameter equal is a regular expression for the right side of the condition. It is used for ==
+// and !=.
 func (c condition) holds(code string, equal *regexp.Regexp) bool {
 	if c.op == "==" || c.op == "!=" {
 		return equal.MatchString(code) == (c.op == "==")
@@ -252,14 +264,16 @@ func globPartToRegexp(part string) string {
 	return regexp.QuoteMeta(strings.TrimPrefix(part, `\`))
 }
 
-// quoteInClass returns the last character of a text in a form that has no special meaning in the class of a regular expression.
+// quoteInClass returns the last character of a text in a form that has no special meaning in the
+// class of a regular expression.
 func quoteInClass(text string) string {
 	r, _ := utf8.DecodeLastRuneInString(text)
 	return fmt.Sprintf(`\x{%x}`, r)
 }
 
-// bodyPattern returns the regular expression for a whole body. Gatus trims the body, so the expression allows white space at both
-// ends. If the glob starts or ends with a wildcard, the expression omits the anchor at that end.
+// bodyPattern returns the regular expression for a whole body. Gatus trims the body, so the
+// expression allows white space at both ends. If the glob starts or ends with a wildcard, the
+// expression omits the anchor at that end.
 func (c condition) bodyPattern() string {
 	return "(?s)" + strings.TrimSuffix(strings.TrimPrefix(`^\s*`+c.pattern()+`\s*$`, `^\s*.*`), `.*\s*$`)
 }

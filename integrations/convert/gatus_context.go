@@ -10,21 +10,24 @@ import (
 	"github.com/musterhq/muster/internal/model/check"
 )
 
-// This file translates the context of a suite. Gatus replaces [CONTEXT].NAME with a constant of the suite, or with a value that an earlier
-// endpoint has stored. A constant becomes a part of the text, unless its name is that of a credential. All other values become variables.
+// This file translates the context of a suite. Gatus replaces [CONTEXT].NAME with a constant of the
+// suite, or with a value that an earlier endpoint has stored. A constant becomes a part of the
+// text, unless its name is that of a credential. All other values become variables.
 
 const contextPrefix = "[CONTEXT]."
 
 var (
 	// contextPlaceholder matches what Gatus replaces in a URL, a header and a body.
 	contextPlaceholder = regexp.MustCompile(regexp.QuoteMeta(contextPrefix) + `[\w.-]+`)
-	// comparedWithContext matches a condition whose right side is such a placeholder. Its groups are the rest, and the placeholder's name.
+	// comparedWithContext matches a condition whose right side is such a placeholder. Its groups
+	// are the rest, and the placeholder's name.
 	comparedWithContext = regexp.MustCompile(`^(\S+ +\S+ +)` + regexp.QuoteMeta(contextPrefix) + `([\w.-]+)\s*$`)
 	// placeholderBeforePath matches a URL with a placeholder in its scheme, user, host or port.
 	placeholderBeforePath = regexp.MustCompile(`^(\w+://)?[^/?#]*` + regexp.QuoteMeta(contextPrefix))
 )
 
-// A check escapes a variable, and Gatus does not. These patterns match the values for which a server sees no difference.
+// A check escapes a variable, and Gatus does not. These patterns match the values for which a
+// server sees no difference.
 var (
 	anyValue   = regexp.MustCompile(``)
 	sameInURL  = regexp.MustCompile(`^[^%+&/?#]*$`)
@@ -47,7 +50,8 @@ type storedValue struct {
 	replaces bool
 }
 
-// constant returns a value of the suite's initial context as Gatus formats it. The dots in name separate the keys of nested mappings.
+// constant returns a value of the suite's initial context as Gatus formats it. The dots in name
+// separate the keys of nested mappings.
 func (s *suite) constant(name string) (text string, exists bool) {
 	var value any = s.context
 	for key := range strings.SplitSeq(name, ".") {
@@ -94,7 +98,8 @@ func (s *suite) resolveContext(path string, e *endpoint) {
 	}
 }
 
-// resolve replaces each placeholder in a text with a constant or a mark. allowed matches the values that a variable may have there.
+// resolve replaces each placeholder in a text with a constant or a mark. allowed matches the values
+// that a variable may have there.
 func (s *suite) resolve(path, text string, allowed *regexp.Regexp) string {
 	return contextPlaceholder.ReplaceAllStringFunc(text, func(placeholder string) string {
 		name := strings.TrimPrefix(placeholder, contextPrefix)
@@ -113,8 +118,8 @@ func (s *suite) resolve(path, text string, allowed *regexp.Regexp) string {
 	})
 }
 
-// resolveCondition replaces a constant on the right side of a condition. A condition can't have a variable, so all other placeholders
-// stay, and addConditions refuses them.
+// resolveCondition replaces a constant on the right side of a condition. A condition can't have a
+// variable, so all other placeholders stay, and addConditions refuses them.
 func (s *suite) resolveCondition(path, text string) string {
 	groups := comparedWithContext.FindStringSubmatch(text)
 	if groups == nil {
@@ -130,10 +135,11 @@ func (s *suite) resolveCondition(path, text string) string {
 	return groups[1] + value
 }
 
-// extract makes an earlier step set the variable for a stored value, and returns the variable's mark.
+// extract makes an earlier step set the variable for a stored value, and returns the variable's
+// mark.
 //
-// If a response lacks a value, Gatus fails only when an endpoint uses it, but a step fails at once. So a step extracts only the values that
-// are used.
+// If a response lacks a value, Gatus fails only when an endpoint uses it, but a step fails at once.
+// So a step extracts only the values that are used.
 func (s *suite) extract(path, name string) string {
 	stored := s.stored[name]
 	extraction := check.Extraction{Name: variableName(name)}
@@ -155,7 +161,8 @@ func (s *suite) extract(path, name string) string {
 	return mark(extraction.Name)
 }
 
-// examineVariables gives a hint if it may matter that a check escapes a stored value. Gatus inserts it unchanged.
+// examineVariables gives a hint if it may matter that a check escapes a stored value. Gatus inserts
+// it unchanged.
 func (e *endpoint) examineVariables(path string) {
 	isInText := anyMark.MatchString(e.http.Body) && e.bodyFormat() != check.JSONBody
 	if isInText || anyMark.MatchString(e.url) {

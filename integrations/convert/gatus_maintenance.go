@@ -14,15 +14,18 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// maintenance returns a function that reads a maintenance window of Gatus and prints it as a Notice. A Notice is the object with which
-// muster pauses checks during a maintenance. Equal windows share a Notice.
+// maintenance returns a function that reads a maintenance window of Gatus and prints it as a
+// Notice. A Notice is the object with which muster pauses checks during a maintenance. Equal
+// windows share a Notice.
 //
-// For the window of one endpoint, pass the labels of that endpoint. The function adds a label to them, and the Notice selects that label.
+// For the window of one endpoint, pass the labels of that endpoint. The function adds a label to
+// them, and the Notice selects that label.
 // For the global window, pass nil, and the Notice selects all checks.
 func (d *draft) maintenance(labels map[string]string) func(node) {
 	return func(n node) {
-		// Read the window into a separate draft, so that an error in the window does not drop the endpoint's check. That check is still correct
-		// without the window, because a window does not change whether a target is up or down.
+		// Read the window into a separate draft, so that an error in the window does not drop the
+		// endpoint's check. That check is still correct without the window, because a window does
+		// not change whether a target is up or down.
 		window := draft{shared: d.shared}
 		enabled := true
 		var start string
@@ -41,7 +44,8 @@ func (d *draft) maintenance(labels map[string]string) func(node) {
 		}
 		s.Schedule = fmt.Sprintf("%d %d * * %s", at.Minute(), at.Hour(), cmp.Or(strings.Join(days, ","), "*"))
 		notice.Name = "maintenance"
-		// A Notice must have a selector. This one matches all checks, except those to which the user gives the label no-maintenance.
+		// A Notice must have a selector. This one matches all checks, except those to which the
+		// user gives the label no-maintenance.
 		selector := "!no-maintenance"
 		if labels != nil {
 			notice.Name += fmt.Sprintf("-%08x", crc32.ChecksumIEEE(fmt.Append(nil, s.Schedule, s.TimeZone, s.Duration)))

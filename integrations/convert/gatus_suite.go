@@ -18,7 +18,8 @@ const (
 	suiteTimeout  = 5 * time.Minute
 )
 
-// suite has a suite of Gatus during its translation. Its last endpoint becomes the target of a check, and the others become the steps.
+// suite has a suite of Gatus during its translation. Its last endpoint becomes the target of a
+// check, and the others become the steps.
 type suite struct {
 	draft
 	// context has the suite's constants.
@@ -88,7 +89,8 @@ func (s *suite) addEndpoint(n node) {
 	target := e.translate(n.path)
 	e.refuseIf(!e.isHTTP(), n.path+".url", "in a suite, another protocol than HTTP "+untranslated)
 	e.examineVariables(n.path)
-	// A check stops at its first failure. Without its cleanup, a suite leaves data behind that can make the next attempts fail.
+	// A check stops at its first failure. Without its cleanup, a suite leaves data behind that can
+	// make the next attempts fail.
 	onlyReads := slices.Contains([]string{"", http.MethodGet, http.MethodHead}, e.http.Method)
 	e.refuseIf(alwaysRuns && !onlyReads && len(s.steps) > 0, n.path+".always-run", "a check sends no request after a failure")
 	// A cookie of an earlier step could log such a request in.
@@ -101,8 +103,9 @@ func (s *suite) addEndpoint(n node) {
 	s.refused = s.refused || e.refused
 }
 
-// setTimes gives the check one timeout for all requests, which is the sum of their timeouts. An attempt gets a warning if it is slower than
-// the shortest limit, because it may have failed in Gatus. s.steps must still include the last endpoint.
+// setTimes gives the check one timeout for all requests, which is the sum of their timeouts. An
+// attempt gets a warning if it is slower than the shortest limit, because it may have failed in
+// Gatus. s.steps must still include the last endpoint.
 func (s *suite) setTimes(path string) {
 	s.Period = cmp.Or(s.Period, suiteInterval)
 	whole := cmp.Or(s.Timeout, suiteTimeout)
@@ -112,7 +115,8 @@ func (s *suite) setTimes(path string) {
 		limit := shorter(step.WarnAfter, step.Timeout)
 		s.WarnAfter = min(s.WarnAfter, limit)
 		timeouts += step.Timeout
-		// Seven default timeouts exceed muster's limit too. But only a longer timeout shows that an endpoint needs so much time.
+		// Seven default timeouts exceed muster's limit too. But only a longer timeout shows that an
+		// endpoint needs so much time.
 		if limit > gatusTimeout {
 			longLimits += limit
 		}
@@ -123,7 +127,8 @@ func (s *suite) setTimes(path string) {
 	s.refuseIf(min(longLimits, latestEnd) > time.Minute, path, "the timeouts add up to more than 60s")
 }
 
-// setTarget makes the last endpoint the check's own request. Its settings for TLS and DNS then apply to the whole check.
+// setTarget makes the last endpoint the check's own request. Its settings for TLS and DNS then
+// apply to the whole check.
 func (s *suite) setTarget(last step) {
 	own := last.draft
 	own.labels = s.labels
@@ -138,14 +143,16 @@ func (s *suite) setTarget(last step) {
 	s.draft = own
 }
 
-// examineStep refuses a step that a check would send in another way than Gatus does, because of the settings of the last endpoint.
+// examineStep refuses a step that a check would send in another way than Gatus does, because of the
+// settings of the last endpoint.
 func (s *suite) examineStep(step, last step) {
 	isAtTarget := origin(step.url) == origin(last.url)
 	sameClient := step.tls.InsecureSkipVerify == s.tls.InsecureSkipVerify && step.cert == s.cert && step.key == s.key &&
 		slices.Equal(step.Nameservers, s.Nameservers)
 	s.refuseIf(!sameClient, step.path+".client", "insecure, tls and dns-resolver must be the same for all endpoints")
 	s.refuseIf(step.cert != "" && !isAtTarget, step.path+".client.tls", "only the last endpoint's server would get the certificate")
-	// A step at the target's origin gets the target's Host header, and another step can't have its own name for TLS.
+	// A step at the target's origin gets the target's Host header, and another step can't have its
+	// own name for TLS.
 	usesHost := step.header("Host") != "" || s.header("Host") != ""
 	sharesHost := isAtTarget && step.header("Host") == s.header("Host")
 	s.refuseIf(usesHost && !sharesHost, step.path+".headers", "with a header Host, all endpoints must have that header and one server")
@@ -154,7 +161,8 @@ func (s *suite) examineStep(step, last step) {
 	s.CertificateWarningDays = new(max(*step.CertificateWarningDays, *s.CertificateWarningDays))
 }
 
-// origin returns the scheme, the host and the port of a URL, without a default port. It returns "" for an invalid URL.
+// origin returns the scheme, the host and the port of a URL, without a default port. It returns ""
+// for an invalid URL.
 func origin(address string) string {
 	u, err := url.Parse(address)
 	if err != nil {

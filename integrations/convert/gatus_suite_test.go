@@ -6,7 +6,8 @@ import (
 	"testing"
 )
 
-// suiteOf returns a file with one suite. Each endpoint gets a name. If it has no URL or no conditions, it gets those too.
+// suiteOf returns a file with one suite. Each endpoint gets a name. If it has no URL or no
+// conditions, it gets those too.
 func suiteOf(settings string, endpoints ...string) string {
 	text := "suites: [{name: s, " + settings + "endpoints: ["
 	for i, endpoint := range endpoints {

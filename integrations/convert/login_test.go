@@ -147,7 +147,8 @@ func TestACheckWithVariablesSendsTheTextOfTheInput(t *testing.T) {
 	})
 }
 
-// In the old tools, refused credentials are a failure. docs/guides/migrate.md lists that difference.
+// In the old tools, refused credentials are a failure. docs/guides/migrate.md lists that
+// difference.
 func TestATranslatedOAuthLoginReachesItsTarget(t *testing.T) {
 	shop := startShop(t)
 	for _, c := range []struct {

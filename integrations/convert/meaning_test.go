@@ -70,7 +70,8 @@ func TestTranslatedGlobsMatchTheSameTexts(t *testing.T) {
 	})
 }
 
-// go.yaml.in/yaml/v3 3.0.5 writes "\ta\nb" as a block that it can't read itself, so CheckYAML must ask for quotes.
+// go.yaml.in/yaml/v3 3.0.5 writes "\ta\nb" as a block that it can't read itself, so CheckYAML must
+// ask for quotes.
 func TestApplyReadsEachTextAsTheInputHadIt(t *testing.T) {
 	plain := strings.Fields(`off On y N true 010 0x10 0o17 0b1 1_000 1.10 1e3 .5 +1 .inf .NaN 1:30 2001-01-01
 		2001-1-1T1:1:1Z = 1_ 0_x 09 -0b1`)
@@ -133,8 +134,9 @@ func TestOddWebSocketModulesKeepTheirMeaningOrAreNamed(t *testing.T) {
 		compare(t, convert(`headers: {Authorization: {values: [a]}}, http_config: {bearer_token: b}`, "ws://a.test"))
 }
 
-// The rows follow from scrape/target.go and config/config.go of Prometheus. "promtool check service-discovery" of 2.42.0 shows the two
-// surprises: a null in a rule is the empty text and not the default, and a merge with << does not follow the rules of YAML.
+// The rows follow from scrape/target.go and config/config.go of Prometheus. "promtool check
+// service-discovery" of 2.42.0 shows the two surprises: a null in a rule is the empty text and not
+// the default, and a merge with << does not follow the rules of YAML.
 func TestJobsProbeWhatPrometheusWouldRequest(t *testing.T) {
 	const modules = `modules: {http_2xx: {prober: http}, m: {prober: icmp}}`
 	const static, ping, web = `static_configs: [{targets: [a.test]}], `, `targets: ["icmp://a.test"]`, `targets: ["http://a.test"]`

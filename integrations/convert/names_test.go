@@ -30,11 +30,13 @@ func namesByTarget(t *testing.T, r result) map[string]string {
 // entry is an endpoint or a list of targets, in YAML.
 type entry struct {
 	text string
-	// rivalry is the same for entries that would get the same plain name. It is "" if the name must never depend on others.
+	// rivalry is the same for entries that would get the same plain name. It is "" if the name must
+	// never depend on others.
 	rivalry string
 }
 
-// testStableNames converts random selections of the entries, in random orders. Each entry has one target of its own.
+// testStableNames converts random selections of the entries, in random orders. Each entry has one
+// target of its own.
 func testStableNames(t *testing.T, entries []entry, convert func(texts []string) result) {
 	owners := map[string]string{}
 	known := map[string]string{}

@@ -13,8 +13,9 @@ func (d *draft) usesOAuth() bool { return !reflect.ValueOf(d.oauth).IsZero() }
 
 // setOAuth gives the request a copy of the draft's login, and moves its credentials into the vault.
 //
-// The old tools let golang.org/x/oauth2 detect the style: it sends the credentials in the header, and after a refusal in the body. A check
-// has only one style. It gets the header, because RFC 6749 requires that each server accepts it.
+// The old tools let golang.org/x/oauth2 detect the style: it sends the credentials in the header,
+// and after a refusal in the body. A check has only one style. It gets the header, because RFC 6749
+// requires that each server accepts it.
 func (d *draft) setOAuth(path, target string, v *vault) {
 	login := d.oauth
 	login.ClientSecret = v.hide("CLIENT_SECRET", login.ClientSecret)

@@ -22,7 +22,8 @@ const (
 	labelHostname = model.ParamLabelPrefix + "hostname"
 )
 
-// job is a scrape configuration of Prometheus, or the spec of a Probe object of the Prometheus Operator.
+// job is a scrape configuration of Prometheus, or the spec of a Probe object of the Prometheus
+// Operator.
 type job struct {
 	draft
 	// name is the title of the job's checks.
@@ -48,18 +49,20 @@ type address struct {
 	// listPath is the position of the target's list in the input, and path is that of the target.
 	listPath, path string
 	text           string
-	// labels has the labels for the check, and the special labels that select its module, host name and times.
+	// labels has the labels for the check, and the special labels that select its module, host name
+	// and times.
 	labels map[string]string
 }
 
-// blackbox translates the modules of blackbox_exporter and their targets to checks. targetsFile is a Prometheus configuration, or has Probe
-// objects of the Prometheus Operator. A module that targetsFile does not use is skipped.
+// blackbox translates the modules of blackbox_exporter and their targets to checks. targetsFile is
+// a Prometheus configuration, or has Probe objects of the Prometheus Operator. A module that
+// targetsFile does not use is skipped.
 func (d *draft) blackbox(modulesFile, targetsFile string) {
 	d.dir = filepath.Dir(modulesFile)
 	j := job{draft: *d, listDir: filepath.Dir(targetsFile)}
 	j.load(modulesFile, firstDocument, strings.Clone, fields{"modules": &j.modules})
-	// Don't use method values such as j.translateJob here, because they would copy j now. A closure copies j at each call, after the keys
-	// "global" and "metadata" have been read.
+	// Don't use method values such as j.translateJob here, because they would copy j now. A closure
+	// copies j at each call, after the keys "global" and "metadata" have been read.
 	table := fields{
 		"global": fields{"scrape_interval": &j.global.interval, "scrape_timeout": &j.global.timeout}.
 			ignoring("evaluation_interval external_labels query_log_file"),
@@ -79,18 +82,21 @@ func (j *job) readMetadata(n node) {
 	j.namespace = cmp.Or(metadata["namespace"], "default")
 }
 
-// translateJob reads one item of scrape_configs, and emits its checks. It works on a copy of j, which starts with the global settings.
+// translateJob reads one item of scrape_configs, and emits its checks. It works on a copy of j,
+// which starts with the global settings.
 func (j job) translateJob(n node) {
 	j.name = n.scalars()["job_name"]
 	j.jobLabel = j.name
 	j.namespace = ""
 	n.path += "(" + j.name + ")"
 	j.refuseUnclearMerges(n.path, &n.Node)
-	// Most jobs don't use blackbox_exporter, and only the labels of the targets show that. So keep the job's messages apart until then.
+	// Most jobs don't use blackbox_exporter, and only the labels of the targets show that. So keep
+	// the job's messages apart until then.
 	all := j.shared
 	j.shared = &shared{readFile: all.readFile, problems: lineSet{}, hints: lineSet{}}
 	var configs, fileConfigs []node
-	// The ignored keys configure how Prometheus scrapes the exporter. They have no effect on the probe itself.
+	// The ignored keys configure how Prometheus scrapes the exporter. They have no effect on the
+	// probe itself.
 	j.read(n, fields{
 		"scrape_interval": &j.own.interval, "scrape_timeout": &j.own.timeout, "params": &j.params,
 		"metrics_path": &j.metricsPath, "scheme": &j.scheme, "relabel_configs": j.addRule, "metric_relabel_configs": j.skipMetricRule,
@@ -142,11 +148,12 @@ func (j *job) skipMetricRule(node) {
 	j.hints.add("The rules for the metrics of " + j.name + " are not translated. They don't change a verdict, but a check lacks their labels")
 }
 
-// isProbePath reports whether a path leads to the probes of blackbox_exporter, which may have a prefix.
+// isProbePath reports whether a path leads to the probes of blackbox_exporter, which may have a
+// prefix.
 func isProbePath(path string) bool { return strings.HasSuffix("/"+path, "/probe") }
 
-// mayProbe reports whether the job's own settings point to blackbox_exporter. It matters if the targets are not known, for example because
-// they come from Kubernetes.
+// mayProbe reports whether the job's own settings point to blackbox_exporter. It matters if the
+// targets are not known, for example because they come from Kubernetes.
 func (j *job) mayProbe() bool {
 	if isProbePath(j.metricsPath) || j.hasModule(first(j.params["module"])) {
 		return true
@@ -174,10 +181,12 @@ func first(values []string) string {
 	return values[0]
 }
 
-// refuseUnclearMerges refuses the uses of YAML's merge key "<<" that Prometheus reads in its own way. It visits n and all nodes below it.
+// refuseUnclearMerges refuses the uses of YAML's merge key "<<" that Prometheus reads in its own
+// way. It visits n and all nodes below it.
 //
-// By the rules of YAML, a mapping's own key replaces a merged one. Prometheus instead applies the keys from top to bottom. So a merge
-// replaces the keys above it, and a mapping below it is added to the merged mapping.
+// By the rules of YAML, a mapping's own key replaces a merged one. Prometheus instead applies the
+// keys from top to bottom. So a merge replaces the keys above it, and a mapping below it is added
+// to the merged mapping.
 func (j *job) refuseUnclearMerges(path string, n *yaml.Node) {
 	if n.Alias != nil {
 		n = n.Alias
@@ -203,7 +212,8 @@ func decodePairs(pairs []*yaml.Node) (values map[string]any) {
 	return values
 }
 
-// lacksKeys reports whether both values are mappings, and the second has a key that the first lacks.
+// lacksKeys reports whether both values are mappings, and the second has a key that the first
+// lacks.
 func lacksKeys(own, merged any) bool {
 	ownKeys, isMapping := own.(map[string]any)
 	mergedKeys, _ := merged.(map[string]any)
@@ -277,7 +287,8 @@ func (j *job) addresses(listPath string, texts []string) (addresses []address) {
 	return addresses
 }
 
-// times returns the job's interval and timeout. As in Prometheus, a timeout that is not set is cut to the interval at each level.
+// times returns the job's interval and timeout. As in Prometheus, a timeout that is not set is cut
+// to the interval at each level.
 func (j *job) times() scrapeTimes {
 	globalInterval := cmp.Or(j.global.interval, model.Duration(time.Minute))
 	globalTimeout := cmp.Or(j.global.timeout, min(model.Duration(10*time.Second), globalInterval))
@@ -285,7 +296,8 @@ func (j *job) times() scrapeTimes {
 	return scrapeTimes{interval, cmp.Or(j.own.timeout, min(globalTimeout, interval))}
 }
 
-// relabel returns the labels of an address after the job's rules, as in Prometheus 3. It returns nil if a rule drops the address.
+// relabel returns the labels of an address after the job's rules, as in Prometheus 3. It returns
+// nil if a rule drops the address.
 func (j *job) relabel(address string) map[string]string {
 	times := j.times()
 	labels := map[string]string{
@@ -319,7 +331,8 @@ func (j *job) relabel(address string) map[string]string {
 	return labels
 }
 
-// probeTarget returns the target that blackbox_exporter gets for an address with the given labels after relabeling, or "".
+// probeTarget returns the target that blackbox_exporter gets for an address with the given labels
+// after relabeling, or "".
 func (j *job) probeTarget(address string, labels map[string]string) string {
 	if labels[model.AddressLabel] == "" {
 		return ""
@@ -332,7 +345,8 @@ func (j *job) probeTarget(address string, labels map[string]string) string {
 	return labels[labelTarget]
 }
 
-// checkLabels returns the labels of a target that matter for its check. Targets share a check only if these labels are equal.
+// checkLabels returns the labels of a target that matter for its check. Targets share a check only
+// if these labels are equal.
 func (j *job) checkLabels(target string, labels map[string]string) map[string]string {
 	kept := map[string]string{
 		labelModule:               cmp.Or(labels[labelModule], "http_2xx"),
@@ -360,7 +374,8 @@ func (j *job) checkLabels(target string, labels map[string]string) map[string]st
 	return kept
 }
 
-// emitAddresses emits the checks of a job. The targets with the same labels share a check, wherever they are in the job.
+// emitAddresses emits the checks of a job. The targets with the same labels share a check, wherever
+// they are in the job.
 func (j *job) emitAddresses(addresses []address) {
 	groups := map[string][]address{}
 	var keys []string

@@ -40,8 +40,8 @@ func (j *job) addRule(n node) {
 	j.rules = append(j.rules, r)
 }
 
-// ruleText returns the value of a rule's field, which is nil for a null. Prometheus reads a null as the empty text. Kubernetes removes it
-// from a Probe, so the default applies there.
+// ruleText returns the value of a rule's field, which is nil for a null. Prometheus reads a null as
+// the empty text. Kubernetes removes it from a Probe, so the default applies there.
 func (j *job) ruleText(value *string, defaultValue string) string {
 	switch {
 	case value != nil:
@@ -52,7 +52,8 @@ func (j *job) ruleText(value *string, defaultValue string) string {
 	return ""
 }
 
-// apply changes the labels of a target, and reports whether the target stays. As in Prometheus, an empty value removes a label.
+// apply changes the labels of a target, and reports whether the target stays. As in Prometheus, an
+// empty value removes a label.
 func (r relabelRule) apply(labels map[string]string) bool {
 	var values []string
 	for _, name := range r.from {

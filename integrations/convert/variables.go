@@ -10,8 +10,10 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// The old tools send "$(" as it is, but a check with variables needs "$$(" for it. Only the finished check shows whether it has variables.
-// So a draft's texts have a mark in the place of each variable, and writeVariables replaces the marks at the end.
+// The old tools send "$(" as it is, but a check with variables needs "$$(" for it. Only the
+// finished check shows whether it has variables.
+// So a draft's texts have a mark in the place of each variable, and writeVariables replaces the
+// marks at the end.
 
 // markPrefix begins a mark. Neither a URL nor JSON escapes a character of a mark.
 const markPrefix = "~muster-variable~"
@@ -19,7 +21,8 @@ const markPrefix = "~muster-variable~"
 var (
 	// anyMark matches a mark. Its group is the variable's name.
 	anyMark = regexp.MustCompile(markPrefix + `([^~]+)~`)
-	// ambiguousDollars matches the dollar signs that will stand before "(". Its groups are the signs, and the text that follows.
+	// ambiguousDollars matches the dollar signs that will stand before "(". Its groups are the
+	// signs, and the text that follows.
 	ambiguousDollars = regexp.MustCompile(`(\$+)(\(|` + markPrefix + `)`)
 )
 
@@ -32,7 +35,8 @@ func withReferences(text string) string {
 	return anyMark.ReplaceAllString(text, "$$(${1})")
 }
 
-// writeVariables applies withReferences to each text of the probe in which a check expands variables.
+// writeVariables applies withReferences to each text of the probe in which a check expands
+// variables.
 func writeVariables(p *check.Probe) {
 	if !p.Expands() {
 		return
@@ -64,7 +68,8 @@ func writeRequestVariables(h *check.HTTP) {
 	}
 }
 
-// vault collects the credentials of one check in its Secret. A variable has the name of its key in that Secret.
+// vault collects the credentials of one check in its Secret. A variable has the name of its key in
+// that Secret.
 type vault struct {
 	secret spec.Secret
 	// variables has the keys that the check reads as variables.
@@ -73,7 +78,8 @@ type vault struct {
 	extracted []string
 }
 
-// store puts a value into the Secret, and returns its key. If the wanted key has another meaning already, the key gets a number.
+// store puts a value into the Secret, and returns its key. If the wanted key has another meaning
+// already, the key gets a number.
 func (v *vault) store(wanted, value string) *check.SecretKeyRef {
 	key := wanted
 	for number := 2; !v.canStore(key, value); number++ {
@@ -90,7 +96,8 @@ func (v *vault) canStore(key, value string) bool {
 	return !slices.Contains(v.extracted, key)
 }
 
-// hide puts a value into the Secret, and returns the mark of a variable that has this value. An empty value stays empty.
+// hide puts a value into the Secret, and returns the mark of a variable that has this value. An
+// empty value stays empty.
 func (v *vault) hide(name, value string) string {
 	if value == "" {
 		return ""

@@ -186,7 +186,8 @@ func testBodies(t *testing.T, rows []bodyRow) {
 	}
 }
 
-// Gatus has no package to test against. The verdicts were recorded with 5.36.0, or follow from its config/endpoint/condition.go.
+// Gatus has no package to test against. The verdicts were recorded with 5.36.0, or follow from its
+// config/endpoint/condition.go.
 func TestTranslatedConditionsGiveTheVerdictsOfGatus(t *testing.T) {
 	testBodies(t, []bodyRow{
 		{`has([BODY].e) == true`, bodies{`{"e":0}`, `{"e":""}`, `{"e":[]}`}, bodies{`{"e":null}`, `{}`, `text`}},
@@ -224,7 +225,8 @@ func TestTranslatedConditionsGiveTheVerdictsOfGatus(t *testing.T) {
 	})
 }
 
-// Gatus 5.36.0 gives the opposite verdict for each of these bodies. docs/guides/migrate.md lists the main differences.
+// Gatus 5.36.0 gives the opposite verdict for each of these bodies. docs/guides/migrate.md lists
+// the main differences.
 func TestTranslatedConditionsDoNotCopyTheFaultsOfGatus(t *testing.T) {
 	testBodies(t, []bodyRow{
 		{`[BODY].e == null`, bodies{`{"e":null}`}, nil},
@@ -295,7 +297,8 @@ func startExporter(t *testing.T, program, modules string) string {
 	}
 	defer socket.Close()
 	defer l.Close()
-	// The exporter gets its socket in the way of systemd, so the test neither races for a port nor polls it.
+	// The exporter gets its socket in the way of systemd, so the test neither races for a port nor
+	// polls it.
 	cmd := exec.CommandContext(t.Context(), "sh", "-c", `LISTEN_PID=$$ LISTEN_FDS=1 exec "$@"`, "sh",
 		program, "--web.systemd-socket", "--web.external-url=http://localhost", "--log.level=error", "--config.file", config)
 	var stderr strings.Builder
@@ -350,8 +353,9 @@ func serveSite(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// serveMutualTLS returns the URL of a site that requires a client certificate, and a directory with the files cert, key, password
-// and token. The site has the certificate of config, which also serves as the CA and as the client certificate.
+// serveMutualTLS returns the URL of a site that requires a client certificate, and a directory with
+// the files cert, key, password and token. The site has the certificate of config, which also
+// serves as the CA and as the client certificate.
 func serveMutualTLS(t *testing.T, config *tls.Config) (url, dir string) {
 	server := httptest.NewUnstartedServer(http.HandlerFunc(serveSite))
 	server.Config.ErrorLog = log.New(io.Discard, "", 0)

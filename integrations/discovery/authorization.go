@@ -13,13 +13,15 @@ import (
 )
 
 const (
-	// maxAuthorizationBytes limits the file of --authorization-file. Servers usually refuse a longer header.
+	// maxAuthorizationBytes limits the file of --authorization-file. Servers usually refuse a
+	// longer header.
 	maxAuthorizationBytes = 16 << 10
 	// maxRedirects is the limit of Go's default client.
 	maxRedirects = 10
 )
 
-// readAuthorization returns the value of the header Authorization from a file. Its errors never repeat the file's content.
+// readAuthorization returns the value of the header Authorization from a file. Its errors never
+// repeat the file's content.
 func readAuthorization(name string) (string, error) {
 	// Read only regular files, because a named pipe could block forever.
 	if info, err := os.Stat(name); err == nil && !info.Mode().IsRegular() {
@@ -37,8 +39,8 @@ func readAuthorization(name string) (string, error) {
 	return value, nil
 }
 
-// webClient follows redirects, but sends credentials only to the server of the first request. Go's default client also sends them to
-// other ports, to subdomains, and over plain HTTP.
+// webClient follows redirects, but sends credentials only to the server of the first request. Go's
+// default client also sends them to other ports, to subdomains, and over plain HTTP.
 var webClient = &http.Client{CheckRedirect: func(next *http.Request, earlier []*http.Request) error {
 	if len(earlier) >= maxRedirects {
 		return fmt.Errorf("stopped after %d redirects", maxRedirects)
@@ -51,8 +53,8 @@ var webClient = &http.Client{CheckRedirect: func(next *http.Request, earlier []*
 	return nil
 }}
 
-// isSameServer reports whether a redirect keeps the scheme, the host and the port. It also accepts the step from http://HOST to
-// https://HOST, with the default ports.
+// isSameServer reports whether a redirect keeps the scheme, the host and the port. It also accepts
+// the step from http://HOST to https://HOST, with the default ports.
 func isSameServer(first, next *url.URL) bool {
 	from, fromErr := check.ParseTarget(first.Scheme + "://" + first.Host)
 	to, toErr := check.ParseTarget(next.Scheme + "://" + next.Host)

@@ -11,7 +11,8 @@ import (
 	"testing"
 )
 
-// listServer serves one target, and sends the credentials of each such request to a channel. It redirects to the parameter "to".
+// listServer serves one target, and sends the credentials of each such request to a channel. It
+// redirects to the parameter "to".
 func listServer(t *testing.T) (address string, credentials chan string) {
 	credentials = make(chan string, 10)
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -58,7 +59,8 @@ func TestABadAuthorizationFileSendsNoRequestAndIsNotLogged(t *testing.T) {
 	}
 }
 
-// Go 1.26's client keeps the header Authorization at a redirect to another port of the host; see shouldCopyHeaderOnRedirect in net/http.
+// Go 1.26's client keeps the header Authorization at a redirect to another port of the host; see
+// shouldCopyHeaderOnRedirect in net/http.
 func TestCredentialsFollowOnlyARedirectToTheSameServer(t *testing.T) {
 	address, own := listServer(t)
 	otherPort, other := listServer(t)

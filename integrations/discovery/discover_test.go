@@ -39,7 +39,8 @@ func testConfig(log io.Writer) Config {
 	}
 }
 
-// configure changes cfg. The tests write their settings like the arguments of "muster discover", because the messages name them so.
+// configure changes cfg. The tests write their settings like the arguments of "muster discover",
+// because the messages name them so.
 func configure(t *testing.T, cfg *Config, args []string) {
 	t.Helper()
 	var k Kubernetes
@@ -67,7 +68,8 @@ func configure(t *testing.T, cfg *Config, args []string) {
 	cfg.Source = map[string]Source{"kubernetes": k, "file": Files{lists, f.Args()}, "http": HTTP{lists, f.Arg(0), *authorizationFile}}[args[0]]
 }
 
-// dryRun makes a dry run without a cluster. The name of the source is "s". The log ends with the error of Run.
+// dryRun makes a dry run without a cluster. The name of the source is "s". The log ends with the
+// error of Run.
 func dryRun(t *testing.T, args ...string) preview {
 	t.Helper()
 	var stdout, log bytes.Buffer

@@ -1,8 +1,9 @@
-// Package discovery keeps checks in sync with a source of targets. "muster discover" calls [Run]. See docs/reference/discovery.md.
+// Package discovery keeps checks in sync with a source of targets. "muster discover" calls [Run].
+// See docs/reference/discovery.md.
 //
-// It works in rounds (round.go). A round first reads the checks that earlier rounds have stored in the cluster. It then asks
-// the source which checks should exist, and writes the difference. The sources are in kubernetes.go, prometheus.go and nodes.go. They
-// never write to the cluster.
+// It works in rounds (round.go). A round first reads the checks that earlier rounds have stored in
+// the cluster. It then asks the source which checks should exist, and writes the difference. The
+// sources are in kubernetes.go, prometheus.go and nodes.go. They never write to the cluster.
 package discovery
 
 import (
@@ -28,20 +29,25 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// Config has the settings of [Run]. Errors and logs name each setting by its flag of "muster discover".
+// Config has the settings of [Run]. Errors and logs name each setting by its flag of "muster
+// discover".
 type Config struct {
 	// Name is the name of the source, a DNS label. The names of its checks start with it.
 	Name   string
 	Source Source
-	// Namespace is that of the checks. The default is the template's, then the client config's, and then "default".
+	// Namespace is that of the checks. The default is the template's, then the client config's, and
+	// then "default".
 	Namespace string
-	// TemplateFile has a Check without targets, whose settings and labels all checks get. It may be "".
+	// TemplateFile has a Check without targets, whose settings and labels all checks get. It may be
+	// "".
 	TemplateFile string
-	// HostSuffixes limits the targets to these domains and their subdomains. It is required if the template has a credential.
+	// HostSuffixes limits the targets to these domains and their subdomains. It is required if the
+	// template has a credential.
 	HostSuffixes []string
 	// Interval is the pause between two rounds. It must be positive.
 	Interval time.Duration
-	// PruneAfter is how long an absent check stays, paused, before it is deleted. It must not be negative.
+	// PruneAfter is how long an absent check stays, paused, before it is deleted. It must not be
+	// negative.
 	PruneAfter time.Duration
 	// MaxChecks must be positive. A round changes nothing if the source gives more checks.
 	MaxChecks int
@@ -51,7 +57,8 @@ type Config struct {
 	Heartbeat string
 	// Once makes only one round, which deletes absent checks at once.
 	Once bool
-	// DryRun is usually nil. Otherwise it gets the manifests of one round, and the cluster stays unchanged.
+	// DryRun is usually nil. Otherwise it gets the manifests of one round, and the cluster stays
+	// unchanged.
 	DryRun io.Writer
 	// Cluster reads an editor's client config. Each round calls it.
 	Cluster func() (clientconfig.Context, error)
@@ -64,15 +71,18 @@ type Source interface {
 	open() (reader, error)
 }
 
-// reader finds out which checks should exist, for example by asking Kubernetes. It adds these checks to the round, which is one pass of
-// synchronization. If it returns an error, the round changes nothing in the cluster.
+// reader finds out which checks should exist, for example by asking Kubernetes. It adds these
+// checks to the round, which is one pass of synchronization. If it returns an error, the round
+// changes nothing in the cluster.
 type reader func(context.Context, *round) error
 
-// ErrRejected means that a single round has finished, but some objects gave no check. The log has the reasons.
+// ErrRejected means that a single round has finished, but some objects gave no check. The log has
+// the reasons.
 var ErrRejected = errors.New("some objects of the source were rejected")
 
-// Run updates the checks from the source, and repeats that round until ctx ends. With cfg.Once or cfg.DryRun, it returns the result of
-// the first round. A wrong setting gives a [validation.SettingError].
+// Run updates the checks from the source, and repeats that round until ctx ends. With cfg.Once or
+// cfg.DryRun, it returns the result of the first round. A wrong setting gives a
+// [validation.SettingError].
 func Run(ctx context.Context, cfg Config) error {
 	d := &discovery{Config: cfg, logged: map[note]time.Time{}}
 	if err := d.prepare(); err != nil {
@@ -105,12 +115,13 @@ type discovery struct {
 	Config
 	source   reader
 	template check.Check
-	// absent has the stored checks and targets that the source no longer lists. The value is the start time of the first round in which the
-	// entry was missing. An entry is removed if the source lists it again, or if a round fails. The map is only in memory, so the wait for
+	// absent has the stored checks and targets that the source no longer lists. The value is the
+	// start time of the first round in which the entry was missing. An entry is removed if the
+	// source lists it again, or if a round fails. The map is only in memory, so the wait for
 	// --prune-after starts again after a restart.
 	absent map[string]time.Time
-	// logged has the problems that were already logged, so that they are not logged again in each round. The value is the start time of the
-	// latest round in which the problem occurred.
+	// logged has the problems that were already logged, so that they are not logged again in each
+	// round. The value is the start time of the latest round in which the problem occurred.
 	logged map[note]time.Time
 }
 
@@ -126,7 +137,8 @@ func (d *discovery) prepare() (err error) {
 	return err
 }
 
-// checkSettings validates the settings. It also normalizes the values of --host-suffix with canonicalHost.
+// checkSettings validates the settings. It also normalizes the values of --host-suffix with
+// canonicalHost.
 func (d *discovery) checkSettings() error {
 	d.HostSuffixes = slices.Clone(d.HostSuffixes)
 	for i, suffix := range d.HostSuffixes {
@@ -138,7 +150,8 @@ func (d *discovery) checkSettings() error {
 	}
 	switch {
 	case !isDNSLabel(d.Name):
-		// The name of each check starts with --name and a dot. If --name could contain a dot, two sources could produce the same check name.
+		// The name of each check starts with --name and a dot. If --name could contain a dot, two
+		// sources could produce the same check name.
 		return fmt.Errorf("--name %q: required, with up to 63 lower-case letters, digits and '-', such as prod", d.Name)
 	case d.Interval <= 0 || d.MaxChecks <= 0:
 		return errors.New("--interval and --max-checks must be positive")
@@ -191,8 +204,8 @@ func (d *discovery) readTemplate() error {
 	return nil
 }
 
-// get sends a GET request. If the response has the status 2xx, get passes it to the callback. The errors name only the host, because the
-// rest of the URL may contain a credential.
+// get sends a GET request. If the response has the status 2xx, get passes it to the callback. The
+// errors name only the host, because the rest of the URL may contain a credential.
 func get(ctx context.Context, address string, header http.Header, read func(*http.Response) error) error {
 	// This cannot fail, because isWebURL has already accepted the address.
 	req, _ := http.NewRequestWithContext(ctx, http.MethodGet, address, nil)

@@ -25,7 +25,8 @@ type kubeObject struct {
 	Metadata struct {
 		Namespace, Name     string
 		Labels, Annotations map[string]string
-		// DeletionTimestamp is set if the object has been deleted, and only waits for its finalizers.
+		// DeletionTimestamp is set if the object has been deleted, and only waits for its
+		// finalizers.
 		DeletionTimestamp string
 	}
 	Spec struct {
@@ -47,24 +48,28 @@ type kubeObject struct {
 			Ingress []struct{ IP, Hostname string }
 		}
 	}
-	// err is set if a field has the wrong type. That is possible if the schema of a custom resource does not check types.
+	// err is set if a field has the wrong type. That is possible if the schema of a custom resource
+	// does not check types.
 	err error
 }
 
-// UnmarshalJSON stores an error in o.err instead of returning it, because one bad object must not make the whole list fail.
+// UnmarshalJSON stores an error in o.err instead of returning it, because one bad object must not
+// make the whole list fail.
 func (o *kubeObject) UnmarshalJSON(data []byte) error {
 	type plain kubeObject
 	o.err = json.Unmarshal(data, (*plain)(o))
 	return nil
 }
 
-// parentRef is a reference from a route to the object that serves it, which is usually a Gateway. Only Name is required.
+// parentRef is a reference from a route to the object that serves it, which is usually a Gateway.
+// Only Name is required.
 type parentRef struct {
 	Group, Kind, Namespace, Name, SectionName string
 	Port                                      int
 }
 
-// isGateway reports whether the parent is a Gateway. In a service mesh, it may be a Service instead.
+// isGateway reports whether the parent is a Gateway. In a service mesh, it may be a Service
+// instead.
 func (ref parentRef) isGateway() bool {
 	return cmp.Or(ref.Group, kube.Gateways.Group) == kube.Gateways.Group && cmp.Or(ref.Kind, "Gateway") == "Gateway"
 }
@@ -82,7 +87,8 @@ type listener struct {
 	Port                     int
 }
 
-// site is a protocol, a host and a port at which an Ingress or a route is served, with the pages that reach its backends.
+// site is a protocol, a host and a port at which an Ingress or a route is served, with the pages
+// that reach its backends.
 type site struct {
 	listener
 	pages []page
@@ -100,7 +106,8 @@ type listResult struct {
 	err     error
 }
 
-// kubernetes finds the targets for checks in the Ingresses, HTTPRoutes and Services of a Kubernetes cluster.
+// kubernetes finds the targets for checks in the Ingresses, HTTPRoutes and Services of a Kubernetes
+// cluster.
 type kubernetes struct {
 	client              *kube.Client
 	namespace, selector string
@@ -112,15 +119,18 @@ type kubernetes struct {
 	lists map[listKey]listResult
 }
 
-// Kubernetes is a [Source] that gives a check for each HTTPRoute, Ingress or Service of a Kubernetes cluster. All fields are optional.
+// Kubernetes is a [Source] that gives a check for each HTTPRoute, Ingress or Service of a
+// Kubernetes cluster. All fields are optional.
 type Kubernetes struct {
 	// Kubeconfig is the file for [kube.New].
 	Kubeconfig string
 	// Namespace and the label selector limit the objects.
 	Namespace, Selector string
-	// Kinds has any of httproute, ingress and service. The default is ingress, and httproute if the cluster has it.
+	// Kinds has any of httproute, ingress and service. The default is ingress, and httproute if the
+	// cluster has it.
 	Kinds []string
-	// ListenerPorts has pairs such as "8443=443": the port of a Gateway's listener, and the port that its clients use.
+	// ListenerPorts has pairs such as "8443=443": the port of a Gateway's listener, and the port
+	// that its clients use.
 	ListenerPorts []string
 }
 
@@ -167,7 +177,8 @@ func (k *kubernetes) read(ctx context.Context, r *round) error {
 	return nil
 }
 
-// listAll lists the objects that routes refer to, without the label selector. Each list is requested once in a round.
+// listAll lists the objects that routes refer to, without the label selector. Each list is
+// requested once in a round.
 func (k *kubernetes) listAll(ctx context.Context, resource kube.Resource, namespace string) ([]kubeObject, error) {
 	key := listKey{resource, namespace}
 	result, isListed := k.lists[key]
@@ -178,7 +189,8 @@ func (k *kubernetes) listAll(ctx context.Context, resource kube.Resource, namesp
 	return result.objects, result.err
 }
 
-// warnOfSharedURLs names the objects that have the same URL, such as a canary and its main Ingress. A request reaches only one of them.
+// warnOfSharedURLs names the objects that have the same URL, such as a canary and its main Ingress.
+// A request reaches only one of them.
 func (r *round) warnOfSharedURLs() {
 	owners := map[string]string{}
 	for _, name := range slices.Sorted(maps.Keys(r.wanted)) {
@@ -197,7 +209,8 @@ func (r *round) warnOfSharedURLs() {
 	}
 }
 
-// follows reports whether the source reads the objects of a kind. By default, it reads all kinds except Services.
+// follows reports whether the source reads the objects of a kind. By default, it reads all kinds
+// except Services.
 func (k *kubernetes) follows(kind string) bool {
 	if len(k.kinds) == 0 {
 		return kind != "service"
@@ -205,11 +218,13 @@ func (k *kubernetes) follows(kind string) bool {
 	return slices.Contains(k.kinds, kind)
 }
 
-// mayLackRoutes reports whether err, the error from listing HTTPRoutes, can be ignored. Many clusters don't have the Gateway API, so a
-// missing API is normally ignored. There are two exceptions. The first is that the user has asked for HTTPRoutes with --kinds. The second
-// is that a stored check came from an HTTPRoute, because ignoring the error would delete that check.
+// mayLackRoutes reports whether err, the error from listing HTTPRoutes, can be ignored. Many
+// clusters don't have the Gateway API, so a missing API is normally ignored. There are two
+// exceptions. The first is that the user has asked for HTTPRoutes with --kinds. The second is that
+// a stored check came from an HTTPRoute, because ignoring the error would delete that check.
 func (k *kubernetes) mayLackRoutes(ctx context.Context, r *round, err error) bool {
-	// The Kubernetes API server checks the user's rights before it looks for the API. So a 403 does not show whether the Gateway API exists.
+	// The Kubernetes API server checks the user's rights before it looks for the API. So a 403 does
+	// not show whether the Gateway API exists.
 	// Find that out with a separate request, which needs no rights.
 	if kube.Code(err) == http.StatusForbidden {
 		err = k.client.CheckAPI(ctx, kube.HTTPRoutes)
@@ -222,7 +237,8 @@ func (k *kubernetes) mayLackRoutes(ctx context.Context, r *round, err error) boo
 	return kube.Code(err) == http.StatusNotFound && len(k.kinds) == 0
 }
 
-// add adds the check of an object to the round. It returns an error only if a request to the API server fails.
+// add adds the check of an object to the round. It returns an error only if a request to the API
+// server fails.
 func (k *kubernetes) add(ctx context.Context, r *round, kind string, object kubeObject) error {
 	m := object.Metadata
 	o := origin{name: r.checkName(kind, m.Namespace, m.Name), title: kind + " " + m.Namespace + "/" + m.Name, labels: m.Labels}
@@ -248,7 +264,8 @@ func (r *round) addService(o origin, service kubeObject) {
 		return
 	}
 	addresses := service.outsideAddresses()
-	// A Service may lose its address because its load balancer has failed. The stored check must stay, so that it reports this failure.
+	// A Service may lose its address because its load balancer has failed. The stored check must
+	// stay, so that it reports this failure.
 	if len(addresses) == 0 {
 		r.keep(o, "it has no outside address")
 		return
@@ -263,12 +280,14 @@ func (r *round) addService(o origin, service kubeObject) {
 	r.add(o)
 }
 
-// addSites adds the check of an Ingress or HTTPRoute. Each page of each site becomes one target of the check.
+// addSites adds the check of an Ingress or HTTPRoute. Each page of each site becomes one target of
+// the check.
 func (r *round) addSites(o origin, object kubeObject, sites []site) {
 	annotations := object.Metadata.Annotations
 	fixedPath := annotations["muster.dev/path"]
 	err := setStatusCodes(&o.spec.Probe, annotations["muster.dev/valid-status-codes"])
-	// The path is appended to the host. Without a leading slash, a path such as ".evil.test/" would change the host.
+	// The path is appended to the host. Without a leading slash, a path such as ".evil.test/" would
+	// change the host.
 	if fixedPath != "" && fixedPath[0] != '/' {
 		err = errors.New("the annotation muster.dev/path must start with /")
 	}
@@ -298,7 +317,8 @@ func (r *round) addSites(o origin, object kubeObject, sites []site) {
 			}
 			o.targets = append(o.targets, s.baseURL()+p.uri)
 		}
-		// A route has a target for each pair of a host and a path, so a small object can give very many.
+		// A route has a target for each pair of a host and a path, so a small object can give very
+		// many.
 		if len(o.targets) > maxPages {
 			r.reject(o, fmt.Sprintf("it has more than %d pairs of a host and a path", maxPages))
 			return
@@ -307,7 +327,8 @@ func (r *round) addSites(o origin, object kubeObject, sites []site) {
 	r.add(o)
 }
 
-// maxPages limits the URLs of one object. It is above check.MaxTargets, because it counts repeated URLs too.
+// maxPages limits the URLs of one object. It is above check.MaxTargets, because it counts repeated
+// URLs too.
 const maxPages = 10 * check.MaxTargets
 
 // baseURL returns the URL of the listener's host, without a path.
@@ -321,7 +342,8 @@ func (l listener) baseURL() string {
 
 var defaultPorts = map[string]int{"HTTP": 80, "HTTPS": 443}
 
-// setStatusCodes reads a list such as "200,404". As in "muster create check", a 3xx code turns off redirects.
+// setStatusCodes reads a list such as "200,404". As in "muster create check", a 3xx code turns off
+// redirects.
 func setStatusCodes(probe *check.Probe, list string) error {
 	if list == "" {
 		return nil
@@ -369,13 +391,15 @@ func (k *kubernetes) addRoute(ctx context.Context, r *round, o origin, route kub
 		hasGateway = true
 		namespace := cmp.Or(ref.Namespace, route.Metadata.Namespace)
 		scope := ""
-		// With --kube-namespace, the user may lack the right to list all namespaces. So list only the namespace of the Gateway.
+		// With --kube-namespace, the user may lack the right to list all namespaces. So list only
+		// the namespace of the Gateway.
 		if k.namespace != "" && isDNSLabel(namespace) {
 			scope = namespace
 		}
 		gateways, err := k.listAll(ctx, kube.Gateways, scope)
-		// The owner of a route can refer to a Gateway in any namespace, even in a namespace that this client may not read. In that case, reject
-		// only this route, and continue with the other objects.
+		// The owner of a route can refer to a Gateway in any namespace, even in a namespace that
+		// this client may not read. In that case, reject only this route, and continue with the
+		// other objects.
 		if kube.Code(err) == http.StatusForbidden && scope != k.namespace {
 			r.reject(o, err.Error())
 			return nil
@@ -411,11 +435,13 @@ func (k *kubernetes) addRoute(ctx context.Context, r *round, o origin, route kub
 	return nil
 }
 
-// routeSites returns one site with the given pages for each host of a route. The hosts are the route's own hostnames,
-// plus each listener's hostname that matches one of them. If the route has no hostnames, the hostnames of all listeners are used.
+// routeSites returns one site with the given pages for each host of a route. The hosts are the
+// route's own hostnames, plus each listener's hostname that matches one of them. If the route has
+// no hostnames, the hostnames of all listeners are used.
 //
-// A site gets its protocol and port from the first listener that serves the host. HTTPS listeners are sorted before HTTP listeners. If no
-// listener serves the host, the first of all listeners is used.
+// A site gets its protocol and port from the first listener that serves the host. HTTPS listeners
+// are sorted before HTTP listeners. If no listener serves the host, the first of all listeners is
+// used.
 func routeSites(hostnames []string, listeners []listener, pages []page) (sites []site) {
 	slices.SortStableFunc(listeners, func(a, b listener) int { return cmp.Compare(b.Protocol, a.Protocol) })
 	hosts := slices.Clone(hostnames)
@@ -433,8 +459,9 @@ func routeSites(hostnames []string, listeners []listener, pages []page) (sites [
 	return sites
 }
 
-// covers reports whether a hostname of the Gateway API, such as "*.example.com", matches a host. The wildcard can stand for several DNS
-// labels, so "a.b.example.com" matches too. This differs from an Ingress, where the wildcard stands for only one label.
+// covers reports whether a hostname of the Gateway API, such as "*.example.com", matches a host.
+// The wildcard can stand for several DNS labels, so "a.b.example.com" matches too. This differs
+// from an Ingress, where the wildcard stands for only one label.
 func covers(pattern, host string) bool {
 	if suffix, isWildcard := strings.CutPrefix(pattern, "*"); isWildcard {
 		return strings.HasSuffix(host, suffix)

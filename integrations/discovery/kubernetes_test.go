@@ -14,7 +14,8 @@ import (
 
 const gatewayAPI = "/apis/gateway.networking.k8s.io/v1"
 
-// apiServer serves lists in YAML, by path or by the path's last element. A number is a status instead. It returns a kubeconfig.
+// apiServer serves lists in YAML, by path or by the path's last element. A number is a status
+// instead. It returns a kubeconfig.
 func apiServer(t *testing.T, lists map[string]string) string {
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		list, isKnown := lists[r.URL.Path]

@@ -24,7 +24,8 @@ func readNodes(ctx context.Context, r *round) error {
 	})
 }
 
-// addNodes adds one ICMP check for each node. It skips outposts, which are agents that only probe targets and run no pods.
+// addNodes adds one ICMP check for each node. It skips outposts, which are agents that only probe
+// targets and run no pods.
 func (r *round) addNodes(nodes []*musterv1.Node) {
 	r.listed("nodes", len(nodes))
 	mesh := r.template.Spec

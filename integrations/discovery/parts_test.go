@@ -21,9 +21,11 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// The tests in this file cover each part of a key or a condition. They start with one input, and change one part of it at a time.
+// The tests in this file cover each part of a key or a condition. They start with one input, and
+// change one part of it at a time.
 
-// changed returns text with one replacement. It fails if that would not change exactly one place. If from is "", it changes nothing.
+// changed returns text with one replacement. It fails if that would not change exactly one place.
+// If from is "", it changes nothing.
 func changed(t *testing.T, text, from, to string) string {
 	t.Helper()
 	if from != "" && strings.Count(text, from) != 1 {
@@ -32,7 +34,8 @@ func changed(t *testing.T, text, from, to string) string {
 	return strings.Replace(text, from, to, 1)
 }
 
-// state describes what a round does with a stored check: it returns the wanted targets, "kept", "rejected" or "absent".
+// state describes what a round does with a stored check: it returns the wanted targets, "kept",
+// "rejected" or "absent".
 func (r *round) state(name string) string {
 	switch c, isListed := r.wanted[name]; {
 	case c != nil:
@@ -176,7 +179,8 @@ func TestTheListOfGatewaysDependsOnBothNamespaces(t *testing.T) {
 		{"shop", "shop", own, "403", "failed"},
 		{"", "infra", all, "403", "failed"},
 	} {
-		// The first parent makes the round list the route's own namespace. That list must not be used for another namespace.
+		// The first parent makes the round list the route's own namespace. That list must not be
+		// used for another namespace.
 		route := kubeItem("r", "", "spec: {hostnames: [a.test], parentRefs: [{name: x}, {name: main, namespace: "+tc.parent+"}]}")
 		lists := map[string]string{"httproutes": route, own: ""}
 		lists[tc.path] = tc.response
@@ -324,7 +328,8 @@ func TestTheAbsenceOfATargetIsTimedForEachCheckAndTarget(t *testing.T) {
 	tell(t, func(s *story) {
 		s.read(0, "Create Create", "- targets: [a:1, c:1]\n"+other)
 		s.read(0, "Update", listA+other)
-		// The same target now leaves another check. Only the first check has missed it for two rounds.
+		// The same target now leaves another check. Only the first check has missed it for two
+		// rounds.
 		s.read(0, "Update Update", listA+changed(t, other, ", c:1", ""))
 		s.wantTargets("tcp://a:1 tcp://a:1 tcp://c:1")
 		s.read(0, "Update", listA+changed(t, other, ", c:1", ""))

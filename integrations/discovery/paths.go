@@ -13,7 +13,8 @@ import (
 
 // This file finds the requests that reach the backends of Ingresses and HTTPRoutes.
 
-// rule is a rule of an Ingress, which has Host and HTTP, or of an HTTPRoute, which has Matches and BackendRefs.
+// rule is a rule of an Ingress, which has Host and HTTP, or of an HTTPRoute, which has Matches and
+// BackendRefs.
 type rule struct {
 	Host string
 	HTTP struct {
@@ -41,7 +42,8 @@ type page struct {
 	problem string
 }
 
-// patternSigns are the characters that make a path a regular expression or a glob. The dot is left out, because plain paths often have one.
+// patternSigns are the characters that make a path a regular expression or a glob. The dot is left
+// out, because plain paths often have one.
 const patternSigns = `\*+?()[]{}|^$`
 
 // maxPatternBytes limits the cost of compiling a pattern. It is the Gateway API's limit for a path.
@@ -50,7 +52,8 @@ const maxPatternBytes = 1024
 // ingressPages returns a page for each path of an Ingress's rule.
 func ingressPages(r rule, hasDefaultBackend bool) (pages []page) {
 	for _, p := range r.HTTP.Paths {
-		// The path's type does not show a pattern. With its annotation use-regex or rewrite-target, ingress-nginx also reads a Prefix as one.
+		// The path's type does not show a pattern. With its annotation use-regex or rewrite-target,
+		// ingress-nginx also reads a Prefix as one.
 		if p.PathType != "Exact" && strings.ContainsAny(p.Path, patternSigns) {
 			pages = append(pages, patternPage(p.Path))
 		} else {
@@ -63,9 +66,11 @@ func ingressPages(r rule, hasDefaultBackend bool) (pages []page) {
 	return pages
 }
 
-// routePages returns a page for each match of a route's rules. The check's requests have the given method.
+// routePages returns a page for each match of a route's rules. The check's requests have the given
+// method.
 //
-// A rule without backends redirects or blocks its requests. Such rules count only if the route has no others.
+// A rule without backends redirects or blocks its requests. Such rules count only if the route has
+// no others.
 func routePages(rules []rule, method string) []page {
 	var served, unserved []page
 	for _, r := range rules {
@@ -122,9 +127,11 @@ func skippedPage(path, why string) page {
 	return page{problem: fmt.Sprintf("skipped the path %.200q: %s", path, why)}
 }
 
-// literalPage returns the page for a rule's path. It escapes what a URL may not contain, and keeps the escapes that the path has.
+// literalPage returns the page for a rule's path. It escapes what a URL may not contain, and keeps
+// the escapes that the path has.
 func literalPage(path string) page {
-	// The path is appended to the host. Without a leading slash, a path such as ".evil.test/" would change the host.
+	// The path is appended to the host. Without a leading slash, a path such as ".evil.test/" would
+	// change the host.
 	if !strings.HasPrefix(path, "/") {
 		return skippedPage(path, "it does not start with /")
 	}
@@ -135,8 +142,9 @@ func literalPage(path string) page {
 	return page{uri: u.EscapedPath(), fromRule: true}
 }
 
-// patternPage returns a page that a pattern matches, such as /api for "/api(/|$)(.*)", or /api/ for "/api/*". It tries only the plain
-// text at the pattern's start, also with a slash at its end. The whole pattern must match, because some proxies require that.
+// patternPage returns a page that a pattern matches, such as /api for "/api(/|$)(.*)", or /api/ for
+// "/api/*". It tries only the plain text at the pattern's start, also with a slash at its end. The
+// whole pattern must match, because some proxies require that.
 func patternPage(pattern string) page {
 	const remedy = "; the annotation muster.dev/path can name a path"
 	if len(pattern) > maxPatternBytes {
@@ -158,10 +166,12 @@ func patternPage(pattern string) page {
 	return skippedPage(pattern, "the pattern does not match its own plain start"+remedy)
 }
 
-// passBelow500 makes each final status below 500 pass, unless the probe has its own codes. A healthy API often responds with 404 or 401
-// at the path of its rule. A proxy whose backend is down responds with 502, 503 or 504.
+// passBelow500 makes each final status below 500 pass, unless the probe has its own codes. A
+// healthy API often responds with 404 or 401 at the path of its rule. A proxy whose backend is down
+// responds with 502, 503 or 504.
 //
-// With a login, 401 does not pass. Otherwise a wrong password would go unnoticed, and a refused token would not be replaced.
+// With a login, 401 does not pass. Otherwise a wrong password would go unnoticed, and a refused
+// token would not be replaced.
 func passBelow500(probe *check.Probe) {
 	if probe.HTTP != nil && len(probe.HTTP.ValidStatusCodes) > 0 {
 		return

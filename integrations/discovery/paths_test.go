@@ -13,7 +13,8 @@ import (
 	"github.com/musterhq/muster/internal/model/check"
 )
 
-// wantURIs compares the targets of the only check, without the given start. An empty want means no check.
+// wantURIs compares the targets of the only check, without the given start. An empty want means no
+// check.
 func (p preview) wantURIs(t *testing.T, base, want string, logged ...string) {
 	t.Helper()
 	if want == "" {

@@ -12,8 +12,9 @@ import (
 	"github.com/musterhq/muster/integrations/kube"
 )
 
-// This file finds the port at which clients reach a listener of a Gateway. That is usually the listener's own port. But the listeners of
-// Traefik have the ports of its pod, such as 8443, and its Service maps 443 to that port.
+// This file finds the port at which clients reach a listener of a Gateway. That is usually the
+// listener's own port. But the listeners of Traefik have the ports of its pod, such as 8443, and
+// its Service maps 443 to that port.
 
 // servicePort is a port of a Service.
 type servicePort struct {
@@ -25,12 +26,14 @@ type servicePort struct {
 
 func (p servicePort) isTCP() bool { return cmp.Or(p.Protocol, "TCP") == "TCP" }
 
-// leadsTo reports whether the port's target is a listener. Traefik's chart names the target port, and gives the listener the same name.
+// leadsTo reports whether the port's target is a listener. Traefik's chart names the target port,
+// and gives the listener the same name.
 func (p servicePort) leadsTo(l listener) bool {
 	return p.TargetPort == l.Name || p.TargetPort == float64(l.Port)
 }
 
-// parseListenerPorts reads the values of --listener-port. The result has the port for clients by the port of the listener.
+// parseListenerPorts reads the values of --listener-port. The result has the port for clients by
+// the port of the listener.
 func parseListenerPorts(pairs []string) (map[int]int, error) {
 	ports := map[int]int{}
 	for _, pair := range pairs {
@@ -45,8 +48,9 @@ func parseListenerPorts(pairs []string) (map[int]int, error) {
 	return ports, nil
 }
 
-// clientPort returns the port at which clients reach a listener. It looks for the Gateway's Service in the namespace scope, or in all
-// namespaces if that is "". It returns an error only if a request to the API server fails.
+// clientPort returns the port at which clients reach a listener. It looks for the Gateway's Service
+// in the namespace scope, or in all namespaces if that is "". It returns an error only if a request
+// to the API server fails.
 func (k *kubernetes) clientPort(ctx context.Context, r *round, gateway kubeObject, l listener, scope string) (int, error) {
 	if port, isSet := k.listenerPorts[l.Port]; isSet {
 		return port, nil
@@ -84,8 +88,9 @@ func (k *kubernetes) clientPort(ctx context.Context, r *round, gateway kubeObjec
 	return slices.Min(mapped), nil
 }
 
-// servicesOf returns the Services that may stand in front of a Gateway. The Gateway API has no reference for that. So these are the
-// Services that have one of the Gateway's addresses. If there are none, they are the LoadBalancers in the Gateway's namespace.
+// servicesOf returns the Services that may stand in front of a Gateway. The Gateway API has no
+// reference for that. So these are the Services that have one of the Gateway's addresses. If there
+// are none, they are the LoadBalancers in the Gateway's namespace.
 func servicesOf(gateway kubeObject, services []kubeObject) []kubeObject {
 	isOwn := map[string]bool{}
 	for _, address := range gateway.Status.Addresses {
@@ -106,7 +111,8 @@ func servicesOf(gateway kubeObject, services []kubeObject) []kubeObject {
 	return byNamespace
 }
 
-// outsideAddresses returns the IP addresses and host names at which a Service is reached from outside of its cluster.
+// outsideAddresses returns the IP addresses and host names at which a Service is reached from
+// outside of its cluster.
 func (o *kubeObject) outsideAddresses() []string {
 	addresses := slices.Clone(o.Spec.ExternalIPs)
 	for _, entry := range o.Status.LoadBalancer.Ingress {

@@ -34,7 +34,8 @@ type HTTP struct {
 	ListOptions
 	// URL begins with http:// or https://. It may have a user and a password.
 	URL string
-	// AuthorizationFile has the value of the header Authorization, in at most 16 KiB. Each round reads it. It may be "".
+	// AuthorizationFile has the value of the header Authorization, in at most 16 KiB. Each round
+	// reads it. It may be "".
 	AuthorizationFile string
 }
 
@@ -72,7 +73,8 @@ func (o ListOptions) reader(read func(context.Context, *round) ([]targetlist.Lis
 // jsonType matches the content types that Prometheus accepts.
 var jsonType = regexp.MustCompile(`(?i)^application/json(;\s*charset="?utf-8"?)?$`)
 
-// download requests a list of targets. authorizationFile is the value of --authorization-file, and may be "".
+// download requests a list of targets. authorizationFile is the value of --authorization-file, and
+// may be "".
 func download(ctx context.Context, r *round, address, authorizationFile string) (lists []targetlist.List, err error) {
 	header := http.Header{"Accept": {"application/json"}, "X-Prometheus-Refresh-Interval-Seconds": {fmt.Sprint(r.Interval.Seconds())}}
 	if authorizationFile != "" {
@@ -98,18 +100,22 @@ func download(ctx context.Context, r *round, address, authorizationFile string) 
 	return lists, err
 }
 
-// targetSet has the targets that share the same labels and the same protocol handler, such as HTTP or TCP.
+// targetSet has the targets that share the same labels and the same protocol handler, such as HTTP
+// or TCP.
 type targetSet struct {
 	labels  map[string]string
 	targets map[string]bool
 }
 
-// credentials matches the parts of a target that may contain a credential: all text up to an "@", and the query. They must not be
-// logged. If a "?" comes before an "@", either may be part of a credential, so the whole target matches.
+// credentials matches the parts of a target that may contain a credential: all text up to an "@",
+// and the query. They must not be logged. If a "?" comes before an "@", either may be part of a
+// credential, so the whole target matches.
 var credentials = regexp.MustCompile(`(?s)^.*\?.*@.*|^.*@|\?.*`)
 
-// groupTargets sorts the valid targets into sets with the same labels and protocol. The key of a set is the name of the set's first check.
-// That name contains a hash of the labels and the protocol. Each invalid target is reported with r.reject.
+// groupTargets sorts the valid targets into sets with the same labels and protocol. The key of a
+// set is the name of the set's first check.
+// That name contains a hash of the labels and the protocol. Each invalid target is reported with
+// r.reject.
 // module is the value of --module, and may be "".
 func (r *round) groupTargets(lists []targetlist.List, scheme, module string) map[string]targetSet {
 	sets := map[string]targetSet{}
@@ -125,8 +131,9 @@ func (r *round) groupTargets(lists []targetlist.List, scheme, module string) map
 			}
 			modules[ownModule] = true
 			r.warnOfIgnoredLabels(list.Name, group.Labels, module)
-			// Drop empty labels and labels that start with "__", as Prometheus does. Such labels often change. The check's name contains a hash of
-			// the labels, so each change would rename the check.
+			// Drop empty labels and labels that start with "__", as Prometheus does. Such labels
+			// often change. The check's name contains a hash of the labels, so each change would
+			// rename the check.
 			maps.DeleteFunc(group.Labels, func(key, value string) bool { return strings.HasPrefix(key, "__") || value == "" })
 			labels := hash(fmt.Sprintf("%+q", group.Labels))
 			for _, target := range group.Targets {
@@ -161,10 +168,12 @@ func (r *round) groupTargets(lists []targetlist.List, scheme, module string) map
 	return sets
 }
 
-// LabelModule is the label with which Prometheus selects a module of blackbox_exporter. That exporter uses DefaultModule without it.
+// LabelModule is the label with which Prometheus selects a module of blackbox_exporter. That
+// exporter uses DefaultModule without it.
 const LabelModule, DefaultModule = "__param_module", "http_2xx"
 
-// warnOfIgnoredLabels names the labels that would change what Prometheus probes, or how often. Here only the template does that.
+// warnOfIgnoredLabels names the labels that would change what Prometheus probes, or how often. Here
+// only the template does that.
 // module is the value of --module.
 func (r *round) warnOfIgnoredLabels(title string, labels map[string]string, module string) {
 	for key, value := range labels {
@@ -180,15 +189,17 @@ func (r *round) warnOfIgnoredLabels(title string, labels map[string]string, modu
 	}
 }
 
-// scrapeLabels are the labels that Prometheus reads as settings of a target, apart from the parameters of its URL.
+// scrapeLabels are the labels that Prometheus reads as settings of a target, apart from the
+// parameters of its URL.
 var scrapeLabels = []string{"__address__", "__metrics_path__", "__scheme__", "__scrape_interval__", "__scrape_timeout__"}
 
 var hasScheme = regexp.MustCompile(`^\w+://`)
 
-// addSets adds a check for each set. If a set has too many targets for one check, it also adds the checks NAME-2, NAME-3 and so on.
+// addSets adds a check for each set. If a set has too many targets for one check, it also adds the
+// checks NAME-2, NAME-3 and so on.
 //
-// A target loses its history when it leaves a check. So a target that is already in a stored check stays in that check, and a new URL
-// takes the place of the URL that it replaces.
+// A target loses its history when it leaves a check. So a target that is already in a stored check
+// stays in that check, and a new URL takes the place of the URL that it replaces.
 func (r *round) addSets(sets map[string]targetSet) {
 	// The names of a set's checks differ only in the suffix after the hash.
 	firstOf := func(name string) string { return name[:min(len(name), len(r.Name)+1+hashDigits)] }
@@ -200,7 +211,8 @@ func (r *round) addSets(sets map[string]targetSet) {
 		// unplaced has the targets of the set that have no check yet.
 		unplaced := setOf(name).targets
 		if unplaced == nil {
-			// The source no longer lists any target of this stored check's set. round.plan deletes the check after --prune-after.
+			// The source no longer lists any target of this stored check's set. round.plan deletes
+			// the check after --prune-after.
 			continue
 		}
 		for _, target := range stored.Spec.GetTargets() {
@@ -240,7 +252,8 @@ func (r *round) addSets(sets map[string]targetSet) {
 		r.add(origin{
 			name: name, title: "check/" + name, labels: setOf(name).labels, targets: targets, spec: r.template.Spec, absence: absences[name],
 		})
-		// The name of the check is a hash, which means nothing to a person. So the default display name lists the values of the labels.
+		// The name of the check is a hash, which means nothing to a person. So the default display
+		// name lists the values of the labels.
 		if check := r.wanted[name]; check != nil && check.Annotations[spec.AnnotationDisplayName] == "" {
 			values := strings.Join(slices.Sorted(maps.Values(check.Labels)), ", ")
 			check.Annotations[spec.AnnotationDisplayName] = excerpt.Truncate(values, spec.MaxDisplayName)
@@ -248,8 +261,8 @@ func (r *round) addSets(sets map[string]targetSet) {
 	}
 }
 
-// takeSuccessors finds the unlisted targets that the source now lists with another URL of the same host. It returns the new URLs by the
-// old ones, and removes them from unplaced.
+// takeSuccessors finds the unlisted targets that the source now lists with another URL of the same
+// host. It returns the new URLs by the old ones, and removes them from unplaced.
 func (r *round) takeSuccessors(unlisted []string, unplaced map[string]bool) map[string]string {
 	if !r.mayPrune() {
 		return nil

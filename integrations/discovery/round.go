@@ -29,11 +29,14 @@ import (
 )
 
 const (
-	// LabelSource is the label that marks the checks that "muster discover" manages. Its value is the value of --name.
+	// LabelSource is the label that marks the checks that "muster discover" manages. Its value is
+	// the value of --name.
 	LabelSource = "muster.dev/source"
-	// sourceTimeout limits the total time for reading the source of targets once, including all requests.
+	// sourceTimeout limits the total time for reading the source of targets once, including all
+	// requests.
 	sourceTimeout = 30 * time.Second
-	// heartbeatTimeout limits the request to the --heartbeat URL. The limit is needed because the next round waits for that request.
+	// heartbeatTimeout limits the request to the --heartbeat URL. The limit is needed because the
+	// next round waits for that request.
 	heartbeatTimeout = 10 * time.Second
 	// maxName is the maximum length of an object's name.
 	maxName = 253
@@ -44,24 +47,30 @@ const (
 // round reads the source once, and updates the stored checks.
 //
 // During a round, each stored check is in one of three states:
-//   - wanted: r.wanted has a check with its name. The round updates the stored check if the two differ.
-//   - kept: r.wanted has nil for its name, because its object has a problem. The round only ends its absence.
-//   - absent: r.wanted lacks its name. The round pauses it, and deletes it after --prune-after; see absence.go.
+//   - wanted: r.wanted has a check with its name. The round updates the stored check if the two
+//     differ.
+//   - kept: r.wanted has nil for its name, because its object has a problem. The round only ends
+//     its absence.
+//   - absent: r.wanted lacks its name. The round pauses it, and deletes it after --prune-after; see
+//     absence.go.
 type round struct {
 	*discovery
 	start time.Time
-	// wasAbsent has the stored checks and targets that the source did not list in the previous round, with the time since when they are
-	// missing. It is the previous round's value of discovery.absent.
+	// wasAbsent has the stored checks and targets that the source did not list in the previous
+	// round, with the time since when they are missing. It is the previous round's value of
+	// discovery.absent.
 	wasAbsent map[string]time.Time
-	// stored has the checks that exist in the cluster and belong to this source. The key is the check's name.
+	// stored has the checks that exist in the cluster and belong to this source. The key is the
+	// check's name.
 	stored map[string]*musterv1.Check
-	// wanted has the checks that should exist, by name and with their defaults. A nil value means that the stored check must stay
-	// unchanged.
+	// wanted has the checks that should exist, by name and with their defaults. A nil value means
+	// that the stored check must stay unchanged.
 	wanted map[string]*check.Check
-	// incomplete is set if the source may have listed only a part of its objects. It contains the reason. The
-	// round then deletes and pauses no checks and no targets.
+	// incomplete is set if the source may have listed only a part of its objects. It contains the
+	// reason. The round then deletes and pauses no checks and no targets.
 	incomplete note
-	// rejected is true if at least one object of the source could not be turned into a stored check because of an error.
+	// rejected is true if at least one object of the source could not be turned into a stored check
+	// because of an error.
 	rejected bool
 }
 
@@ -73,8 +82,9 @@ func (d *discovery) newRound() *round {
 	return r
 }
 
-// run updates the checks from the source, and then sends a request to the --heartbeat URL. Each call makes a new connection to the cluster,
-// so a renewed client config takes effect without a restart. A dry run only prints the checks, and needs no cluster.
+// run updates the checks from the source, and then sends a request to the --heartbeat URL. Each
+// call makes a new connection to the cluster, so a renewed client config takes effect without a
+// restart. A dry run only prints the checks, and needs no cluster.
 func (r *round) run(ctx context.Context) error {
 	if r.DryRun != nil {
 		return r.print(ctx)
@@ -82,7 +92,8 @@ func (r *round) run(ctx context.Context) error {
 	if err := r.withClient(func(c *object.Client) error { return r.sync(ctx, c) }); err != nil {
 		return err
 	}
-	// Forget the problems that this round did not have, so that they are logged again if they return.
+	// Forget the problems that this round did not have, so that they are logged again if they
+	// return.
 	maps.DeleteFunc(r.logged, func(_ note, seen time.Time) bool { return seen != r.start })
 	if r.Heartbeat == "" {
 		return nil
@@ -95,7 +106,8 @@ func (r *round) run(ctx context.Context) error {
 	return nil
 }
 
-// withClient calls f with a new connection to the cluster. The first connection sets the default namespace.
+// withClient calls f with a new connection to the cluster. The first connection sets the default
+// namespace.
 func (r *round) withClient(f func(*object.Client) error) error {
 	return object.WithClient(r.Cluster, func(c *object.Client) error {
 		r.Namespace = cmp.Or(r.Namespace, c.Target.Namespace, "default")
@@ -141,15 +153,16 @@ type origin struct {
 	name, title string
 	labels      map[string]string
 	targets     []string
-	// spec starts as a shallow copy of the template's spec. All origins share the values that its pointers refer to. To change such a
-	// value, copy it first.
+	// spec starts as a shallow copy of the template's spec. All origins share the values that its
+	// pointers refer to. To change such a value, copy it first.
 	spec check.Spec
 	// absence pauses those of the targets that the source no longer lists.
 	absence check.Absence
 }
 
-// checkName returns the name of a check, which is --name and the parts, joined with dots. Only the last part may contain dots. Otherwise,
-// two objects could get the same name. If the result is too long, its end is replaced by a hash.
+// checkName returns the name of a check, which is --name and the parts, joined with dots. Only the
+// last part may contain dots. Otherwise, two objects could get the same name. If the result is too
+// long, its end is replaced by a hash.
 func (d *discovery) checkName(parts ...string) string {
 	name := d.Name + "." + strings.Join(parts, ".")
 	if len(name) <= maxName {
@@ -160,8 +173,8 @@ func (d *discovery) checkName(parts ...string) string {
 
 func hash(text string) string { return fmt.Sprintf("%.*x", hashDigits/2, sha256.Sum256([]byte(text))) }
 
-// add builds the check for one object of the source, and adds it to r.wanted. If the new check is invalid, add logs the error, and
-// the check in the cluster stays unchanged.
+// add builds the check for one object of the source, and adds it to r.wanted. If the new check is
+// invalid, add logs the error, and the check in the cluster stays unchanged.
 func (r *round) add(o origin) {
 	c := &check.Check{Spec: o.spec, Meta: spec.Meta{
 		Namespace: r.Namespace, Name: o.name, Labels: map[string]string{}, Annotations: map[string]string{},
@@ -183,7 +196,8 @@ func (r *round) add(o origin) {
 	maps.Copy(c.Labels, r.template.Labels)
 	c.Labels[LabelSource] = r.Name
 	maps.Copy(c.Annotations, r.template.Annotations)
-	// "muster pause" writes these annotations to the stored check. An update must keep them, or it would end the pause.
+	// "muster pause" writes these annotations to the stored check. An update must keep them, or it
+	// would end the pause.
 	for key, value := range r.stored[o.name].GetMeta().GetAnnotations() {
 		if key == spec.AnnotationPauseUntil || key == spec.AnnotationPauseReason {
 			c.Annotations[key] = value
@@ -200,8 +214,9 @@ func (r *round) add(o origin) {
 	}
 }
 
-// copyLabels gives a check the labels of its origin. Like "muster convert", it replaces the characters that a label may not have, and keeps
-// the original value in an annotation with the same key. The page shows a group by that spelling.
+// copyLabels gives a check the labels of its origin. Like "muster convert", it replaces the
+// characters that a label may not have, and keeps the original value in an annotation with the same
+// key. The page shows a group by that spelling.
 func (r *round) copyLabels(labels map[string]string, to *spec.Meta) {
 	// Sort the keys, so that each round has the same result if two keys get the same spelling.
 	for _, original := range slices.Sorted(maps.Keys(labels)) {
@@ -239,7 +254,8 @@ func (d *discovery) allowsHost(host string) bool {
 	return len(d.HostSuffixes) == 0 || slices.ContainsFunc(d.HostSuffixes, inDomain)
 }
 
-// keep logs a problem with an object of the source, such as an Ingress. It also prevents the deletion of that object's stored check.
+// keep logs a problem with an object of the source, such as an Ingress. It also prevents the
+// deletion of that object's stored check.
 func (r *round) keep(o origin, problem string) {
 	r.warn(o.title, problem)
 	if _, isWanted := r.wanted[o.name]; !isWanted {
@@ -247,13 +263,15 @@ func (r *round) keep(o origin, problem string) {
 	}
 }
 
-// reject is like keep, but for an error that a person must fix. With --once or --dry-run, the command then fails.
+// reject is like keep, but for an error that a person must fix. With --once or --dry-run, the
+// command then fails.
 func (r *round) reject(o origin, problem string) {
 	r.keep(o, problem)
 	r.rejected = true
 }
 
-// note describes a problem with an object of the source. The field title is the name of the object in the log.
+// note describes a problem with an object of the source. The field title is the name of the object
+// in the log.
 type note struct{ title, problem string }
 
 // warn logs a problem, unless the previous round had it too.
@@ -275,8 +293,9 @@ type write struct {
 
 // plan returns the writes that make the stored checks match the wanted ones.
 //
-// Another client may change a check during the round, for example to pause it or to remove the source's label. The round must not
-// overwrite that change. So each update and deletion has the revision that the round has read, and fails if the check has changed.
+// Another client may change a check during the round, for example to pause it or to remove the
+// source's label. The round must not overwrite that change. So each update and deletion has the
+// revision that the round has read, and fails if the check has changed.
 func (r *round) plan() (writes []write) {
 	for _, name := range slices.Sorted(maps.Keys(r.wanted)) {
 		if r.wanted[name] == nil {
@@ -298,14 +317,16 @@ func (r *round) plan() (writes []write) {
 		case !isListed:
 			writes = append(writes, r.planAbsent(old)...)
 		case wanted == nil:
-			// The object has a problem, but it exists. So its check must alert, even if the object was absent before.
+			// The object has a problem, but it exists. So its check must alert, even if the object
+			// was absent before.
 			writes = append(writes, writeAbsence(old, check.Absence{})...)
 		}
 	}
 	return writes
 }
 
-// sync reads the cluster and the source, and writes the difference. If the cluster refuses one check, sync continues with the others.
+// sync reads the cluster and the source, and writes the difference. If the cluster refuses one
+// check, sync continues with the others.
 // It stops at any other error, such as a lost connection.
 func (r *round) sync(ctx context.Context, c *object.Client) error {
 	own := kind.Request{Namespace: r.Namespace, LabelSelector: LabelSource + "=" + r.Name}
@@ -332,8 +353,8 @@ func (r *round) sync(ctx context.Context, c *object.Client) error {
 	return err
 }
 
-// report logs the result of a write. It returns nil if the error concerns only this check. Otherwise it returns the error, because
-// the other writes would fail too.
+// report logs the result of a write. It returns nil if the error concerns only this check.
+// Otherwise it returns the error, because the other writes would fail too.
 func (r *round) report(w write, warnings []string, err error) error {
 	o := origin{name: w.Name, title: "check/" + w.Name}
 	switch reason.Of(err) {
@@ -350,8 +371,9 @@ func (r *round) report(w write, warnings []string, err error) error {
 		r.Log.Info("check written", "method", w.method, "check", w.Name)
 	}
 	for _, warning := range warnings {
-		// Most warnings come from the --template file, and are the same for all checks. Use the fixed title "checks" instead of the check's name,
-		// so that r.warn logs each warning only once.
+		// Most warnings come from the --template file, and are the same for all checks. Use the
+		// fixed title "checks" instead of the check's name, so that r.warn logs each warning only
+		// once.
 		r.warn("checks", warning)
 	}
 	return nil

@@ -51,7 +51,8 @@ func (s *story) round() string {
 	return strings.Join(methods, " ")
 }
 
-// read makes rounds over files with the given texts for a time, and at least one. The result of each must be want.
+// read makes rounds over files with the given texts for a time, and at least one. The result of
+// each must be want.
 func (s *story) read(d time.Duration, want string, texts ...string) {
 	s.t.Helper()
 	var names []string

@@ -1,8 +1,10 @@
-// Package kube reads and writes objects of Kubernetes. It uses client-go's dynamic client and pager, because the typed clientset is
-// too large for the binary. Callers declare the few fields that they read, or use package core.
+// Package kube reads and writes objects of Kubernetes. It uses client-go's dynamic client and
+// pager, because the typed clientset is too large for the binary. Callers declare the few fields
+// that they read, or use package core.
 //
-// Each request has a limit of 64 MiB, and by default of 30 s. It is never retried, and redirects are not followed. After a request
-// without a response, the next one gets a new connection. A response with a status other than 2xx gives a [StatusError].
+// Each request has a limit of 64 MiB, and by default of 30 s. It is never retried, and redirects
+// are not followed. After a request without a response, the next one gets a new connection. A
+// response with a status other than 2xx gives a [StatusError].
 // transport.go enforces these rules.
 package kube
 
@@ -45,9 +47,11 @@ var (
 	HTTPRoutes = Resource{Group: "gateway.networking.k8s.io", Version: "v1", Resource: "httproutes"}
 )
 
-// Client is safe for concurrent use. It reads a service account's token again when the kubelet renews it.
+// Client is safe for concurrent use. It reads a service account's token again when the kubelet
+// renews it.
 type Client struct {
-	// Namespace is the namespace of the kubeconfig's context. In a pod without a kubeconfig, it is the pod's namespace.
+	// Namespace is the namespace of the kubeconfig's context. In a pod without a kubeconfig, it is
+	// the pod's namespace.
 	Namespace string
 
 	rest    rest.Interface
@@ -55,13 +59,13 @@ type Client struct {
 	timeout time.Duration
 }
 
-// New makes a client from the file at the path kubeconfig. If the path is "", it tries $KUBECONFIG, ~/.kube/config and the pod's service
-// account, as kubectl does. It sends no request.
+// New makes a client from the file at the path kubeconfig. If the path is "", it tries $KUBECONFIG,
+// ~/.kube/config and the pod's service account, as kubectl does. It sends no request.
 func New(kubeconfig string) (*Client, error) {
 	rules := clientcmd.NewDefaultClientConfigLoadingRules()
 	rules.ExplicitPath = kubeconfig
-	// Turn off the migration rules. They copy a config file from an old location to ~/.kube/config, and muster
-	// must not write to the user's home directory.
+	// Turn off the migration rules. They copy a config file from an old location to ~/.kube/config,
+	// and muster must not write to the user's home directory.
 	rules.MigrationRules = nil
 	loader := clientcmd.NewNonInteractiveDeferredLoadingClientConfig(rules, nil)
 	cfg, err := loader.ClientConfig()
@@ -89,7 +93,8 @@ func (c *Client) In(namespace string) *Client {
 	return &other
 }
 
-// WithTimeout returns a client with another limit for each request. Each page of a list is a request.
+// WithTimeout returns a client with another limit for each request. Each page of a list is a
+// request.
 func (c *Client) WithTimeout(timeout time.Duration) *Client {
 	other := *c
 	other.timeout = timeout
@@ -106,7 +111,8 @@ func (c *Client) Get(ctx context.Context, resource Resource, name string, result
 	return err
 }
 
-// GetWithTime is like Get, and also returns the server's time, in whole seconds. That is zero if no response with a Date has come.
+// GetWithTime is like Get, and also returns the server's time, in whole seconds. That is zero if no
+// response with a Date has come.
 func (c *Client) GetWithTime(ctx context.Context, resource Resource, name string, result any) (time.Time, error) {
 	ctx = c.newCall(ctx)
 	object, err := c.objects(resource).Get(ctx, name, metav1.GetOptions{})
@@ -122,12 +128,14 @@ func (c *Client) Create(ctx context.Context, resource Resource, object map[strin
 	return requestError(http.MethodPost, pathOf(resource, c.Namespace), err)
 }
 
-// Patch encodes patch as JSON, and applies it to an object in c.Namespace as a merge patch. Such a patch replaces whole lists.
+// Patch encodes patch as JSON, and applies it to an object in c.Namespace as a merge patch. Such a
+// patch replaces whole lists.
 func (c *Client) Patch(ctx context.Context, resource Resource, name string, patch any) error {
 	return c.patch(ctx, resource, name, types.MergePatchType, patch)
 }
 
-// PatchStatus is like Patch, but sends a strategic merge patch to the subresource "status". It merges conditions by their type.
+// PatchStatus is like Patch, but sends a strategic merge patch to the subresource "status". It
+// merges conditions by their type.
 func (c *Client) PatchStatus(ctx context.Context, resource Resource, name string, patch any) error {
 	return c.patch(ctx, resource, name, types.StrategicMergePatchType, patch, "status")
 }
@@ -161,22 +169,24 @@ func (c *Client) Delete(ctx context.Context, resource Resource, name string, opt
 	return requestError(http.MethodDelete, pathOf(resource, c.Namespace)+"/"+name, err)
 }
 
-// CheckAPI asks whether the server has the API group and version of a resource. If it does not, the error has the code 404. Every
-// user may ask this, even without rights for the resource.
+// CheckAPI asks whether the server has the API group and version of a resource. If it does not, the
+// error has the code 404. Every user may ask this, even without rights for the resource.
 func (c *Client) CheckAPI(ctx context.Context, resource Resource) error {
 	err := c.rest.Get().AbsPath(apiPath(resource)).Do(c.newCall(ctx)).Error()
 	return requestError(http.MethodGet, apiPath(resource), err)
 }
 
-// List returns all objects in a namespace that match the label selector. The namespace and the selector may be "", which matches all
-// objects. List reads pages of 100 objects, and at most 64 MiB in all. If one page fails, it returns no objects. A namespace that does
-// not exist gives an empty list, and no error.
+// List returns all objects in a namespace that match the label selector. The namespace and the
+// selector may be "", which matches all objects. List reads pages of 100 objects, and at most 64
+// MiB in all. If one page fails, it returns no objects. A namespace that does not exist gives an
+// empty list, and no error.
 func List[T any](ctx context.Context, c *Client, resource Resource, namespace, selector string) ([]T, error) {
 	return list[T](ctx, c, resource, namespace, metav1.ListOptions{LabelSelector: selector})
 }
 
-// ListCached is like List, but returns the objects of all namespaces in which a field such as "spec.nodeName" has a value. The API
-// server answers from the index of its cache, which is cheap but may lag.
+// ListCached is like List, but returns the objects of all namespaces in which a field such as
+// "spec.nodeName" has a value. The API server answers from the index of its cache, which is cheap
+// but may lag.
 func ListCached[T any](ctx context.Context, c *Client, resource Resource, field, value string) ([]T, error) {
 	selector := fields.OneTermEqualSelector(field, value).String()
 	return list[T](ctx, c, resource, "", metav1.ListOptions{FieldSelector: selector, ResourceVersion: "0"})
@@ -188,15 +198,17 @@ func list[T any](ctx context.Context, c *Client, resource Resource, namespace st
 		if err != nil && !runtime.IsMissingKind(err) {
 			return nil, err
 		}
-		// Check that the response is really a list. The dynamic client treats any other object as an empty list, and callers
-		// would then think that all objects are gone.
+		// Check that the response is really a list. The dynamic client treats any other object as
+		// an empty list, and callers would then think that all objects are gone.
 		if err != nil || !strings.HasSuffix(page.GetKind(), "List") {
 			return nil, errors.New("the response is not a list")
 		}
 		return page, nil
 	})
-	// The dynamic client decodes whole objects into maps, which need many times the memory of their JSON, and a Node can have 20 KiB.
-	// So use small pages, and queue none. At most two are then in memory: one is fetched while the other is converted.
+	// The dynamic client decodes whole objects into maps, which need many times the memory of their
+	// JSON, and a Node can have 20 KiB.
+	// So use small pages, and queue none. At most two are then in memory: one is fetched while the
+	// other is converted.
 	pages.PageSize = 100
 	pages.PageBufferSize = 0
 	var items []T
@@ -232,7 +244,8 @@ func requestError(verb, path string, err error) error {
 	if urlErr, ok := errors.AsType[*url.Error](err); ok {
 		err = urlErr.Err
 	}
-	// Replace client-go's error for a missing kind. It quotes the whole response, which may be the data of a Secret.
+	// Replace client-go's error for a missing kind. It quotes the whole response, which may be the
+	// data of a Secret.
 	if runtime.IsMissingKind(err) {
 		err = errors.New("the response is not an object")
 	}
@@ -247,7 +260,8 @@ func apiPath(resource Resource) string {
 	return path.Join("/apis", resource.Group, resource.Version)
 }
 
-// pathOf returns the path of a resource's objects in a namespace, or in all namespaces if namespace is "".
+// pathOf returns the path of a resource's objects in a namespace, or in all namespaces if namespace
+// is "".
 func pathOf(resource Resource, namespace string) string {
 	if namespace == "" {
 		return path.Join(apiPath(resource), resource.Resource)

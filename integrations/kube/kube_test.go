@@ -80,7 +80,8 @@ func TestWritesToPodsCarryTheirPreconditions(t *testing.T) {
 	want(c.Delete(t.Context(), kube.Pods, "a", options), `"gracePeriodSeconds":0,"preconditions"`)
 }
 
-// The Service "kubernetes" sends each connection to one of several API servers, and one of those can die.
+// The Service "kubernetes" sends each connection to one of several API servers, and one of those
+// can die.
 func TestTheRequestAfterATimeoutGetsANewConnection(t *testing.T) {
 	const connections = 3
 	var arrived, finished sync.WaitGroup
@@ -112,7 +113,8 @@ func TestTheRequestAfterATimeoutGetsANewConnection(t *testing.T) {
 	}
 }
 
-// If a response has no kind, the error of client-go 0.37 quotes all of it (runtime.NewMissingKindErr in apimachinery).
+// If a response has no kind, the error of client-go 0.37 quotes all of it
+// (runtime.NewMissingKindErr in apimachinery).
 func TestGetDecodesAnObjectAndNeverQuotesABadOne(t *testing.T) {
 	responses := map[string]string{"good": `{"kind": "Secret", "n": 7}`, "bad": `{"n": 7}`}
 	c := serve(t, func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, responses[filepath.Base(r.URL.Path)]) })
@@ -143,7 +145,8 @@ func TestListReadsEveryPage(t *testing.T) {
 	}
 }
 
-// listWithSecondPage lists Nodes from a server that has a good first page, and passes all later requests to the handler.
+// listWithSecondPage lists Nodes from a server that has a good first page, and passes all later
+// requests to the handler.
 func listWithSecondPage(t *testing.T, handler http.HandlerFunc) ([]item, error) {
 	c := serve(t, func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.RawQuery == "limit=100" {
@@ -155,8 +158,10 @@ func listWithSecondPage(t *testing.T, handler http.HandlerFunc) ([]item, error) 
 	return kube.List[item](t.Context(), c, kube.Nodes, "", "")
 }
 
-// By default, client-go 0.37 follows redirects with the token, and retries after Retry-After or a broken connection (rest/request.go).
-// Its dynamic client also reads an object of any kind as an empty list (UnstructuredList in apimachinery).
+// By default, client-go 0.37 follows redirects with the token, and retries after Retry-After or a
+// broken connection (rest/request.go).
+// Its dynamic client also reads an object of any kind as an empty list (UnstructuredList in
+// apimachinery).
 func TestAFailedPageFailsTheList(t *testing.T) {
 	const brokenConnection = 0
 	for _, tc := range []struct {
@@ -186,7 +191,8 @@ func TestAFailedPageFailsTheList(t *testing.T) {
 		if got != nil || err == nil || !strings.Contains(err.Error(), tc.want) || tc.code != 200 && kube.Code(err) != tc.code {
 			t.Errorf("got %v, %v; want an error with %q", got, err, tc.want)
 		}
-		// If a connection breaks when it is reused, net/http itself repeats a GET once on a new connection.
+		// If a connection breaks when it is reused, net/http itself repeats a GET once on a new
+		// connection.
 		if n := requests.Load(); n > 2 || n > 1 && tc.code != brokenConnection {
 			t.Errorf("status %d: the server got %d requests for the page", tc.code, n)
 		}

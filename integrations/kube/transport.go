@@ -18,7 +18,8 @@ import (
 )
 
 const (
-	// defaultTimeout limits one request. The limit is needed because a server that hangs may still accept connections and never respond.
+	// defaultTimeout limits one request. The limit is needed because a server that hangs may still
+	// accept connections and never respond.
 	defaultTimeout = 30 * time.Second
 	// maxBytes limits the size of one response. For a list, it limits the total size of all pages.
 	maxBytes = 64 << 20
@@ -49,11 +50,14 @@ func Code(err error) int {
 func newRESTClient(cfg *rest.Config) (rest.Interface, error) {
 	cfg = dynamic.ConfigFor(cfg)
 	cfg.UserAgent = "muster"
-	// By default, client-go allows 5 requests per second, which would delay the pages of a long list. -1 turns that limit off.
+	// By default, client-go allows 5 requests per second, which would delay the pages of a long
+	// list. -1 turns that limit off.
 	cfg.QPS = -1
-	// Drop the server's warnings. By default, client-go prints them to stderr, in a format that differs from muster's log.
+	// Drop the server's warnings. By default, client-go prints them to stderr, in a format that
+	// differs from muster's log.
 	cfg.WarningHandlerWithContext = rest.NoWarnings{}
-	// With HTTP/2, all requests share one connection. If its server dies, they all fail until that connection times out, after 45 s.
+	// With HTTP/2, all requests share one connection. If its server dies, they all fail until that
+	// connection times out, after 45 s.
 	cfg.NextProtos = []string{"http/1.1"}
 	transport, err := rest.TransportFor(cfg)
 	if err != nil {
@@ -67,10 +71,12 @@ func newRESTClient(cfg *rest.Config) (rest.Interface, error) {
 	return withoutRetries{client}, nil
 }
 
-// withoutRetries sends each request only once. By default, client-go repeats a GET up to ten times if the connection breaks. The
-// callers of this package have their own loops, and want to log a failure at once.
+// withoutRetries sends each request only once. By default, client-go repeats a GET up to ten times
+// if the connection breaks. The callers of this package have their own loops, and want to log a
+// failure at once.
 //
-// It also removes client-go's own timeout, which would become a parameter of the URL. strictTransport has the timeout.
+// It also removes client-go's own timeout, which would become a parameter of the URL.
+// strictTransport has the timeout.
 type withoutRetries struct{ rest.Interface }
 
 func (c withoutRetries) Get() *rest.Request { return c.Interface.Get().MaxRetries(0).Timeout(0) }
@@ -103,11 +109,12 @@ func (c *Client) newCall(ctx context.Context) context.Context {
 
 func callOf(ctx context.Context) *call { return ctx.Value(callKey{}).(*call) }
 
-// strictTransport passes a response to client-go only if it has the status 2xx and fits into the limit of bytes. client-go itself
-// reads a response of any size. The context of each request must come from newCall.
+// strictTransport passes a response to client-go only if it has the status 2xx and fits into the
+// limit of bytes. client-go itself reads a response of any size. The context of each request must
+// come from newCall.
 //
-// A redirect becomes a StatusError too, so the http.Client never follows it. That is important, because the inner transport adds the
-// token to every request, even if it goes to another host.
+// A redirect becomes a StatusError too, so the http.Client never follows it. That is important,
+// because the inner transport adds the token to every request, even if it goes to another host.
 type strictTransport struct{ inner http.RoundTripper }
 
 func (t strictTransport) RoundTrip(req *http.Request) (*http.Response, error) {
@@ -116,7 +123,8 @@ func (t strictTransport) RoundTrip(req *http.Request) (*http.Response, error) {
 	defer cancel()
 	resp, err := t.inner.RoundTrip(req.WithContext(ctx))
 	if err != nil {
-		// The server may be dead, and the idle connections may lead to it too. A new connection can reach another server.
+		// The server may be dead, and the idle connections may lead to it too. A new connection can
+		// reach another server.
 		utilnet.CloseIdleConnectionsFor(t.inner)
 		return nil, err
 	}
@@ -135,8 +143,8 @@ func (t strictTransport) RoundTrip(req *http.Request) (*http.Response, error) {
 	case err != nil:
 		return nil, err
 	}
-	// Remove the Content-Type header, so that client-go always decodes the body as JSON. Then a proxy
-	// that changes the content type does no harm.
+	// Remove the Content-Type header, so that client-go always decodes the body as JSON. Then a
+	// proxy that changes the content type does no harm.
 	resp.Header.Del("Content-Type")
 	resp.Body = io.NopCloser(bytes.NewReader(data))
 	return resp, nil

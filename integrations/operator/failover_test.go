@@ -24,11 +24,13 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// quietTime is how long a test waits for a write that must not come. It is enough for several rounds.
+// quietTime is how long a test waits for a write that must not come. It is enough for several
+// rounds.
 const quietTime = 4 * time.Second
 
-// threeNodes is a real coordinator with the outposts a, b and c, and a fake Kubernetes with those Nodes. The kubelet of "a" accepts no
-// connection. That Node has the pod "web" of a ReplicaSet, and a Lease that was renewed an hour ago.
+// threeNodes is a real coordinator with the outposts a, b and c, and a fake Kubernetes with those
+// Nodes. The kubelet of "a" accepts no connection. That Node has the pod "web" of a ReplicaSet, and
+// a Lease that was renewed an hour ago.
 type threeNodes struct {
 	*operator
 	t *testing.T
@@ -42,7 +44,8 @@ type threeNodes struct {
 	taints               json.RawMessage
 	renewed              time.Time
 	isUnready, isDeleted bool
-	// writes has "METHOD PATH" of each successful write, and events has "REASON: MESSAGE" of each Event.
+	// writes has "METHOD PATH" of each successful write, and events has "REASON: MESSAGE" of each
+	// Event.
 	writes, events []string
 	// fault returns 0 to let a request pass, a status to fail it, or hang.
 	fault func(*http.Request) int

@@ -43,7 +43,8 @@ func eventually(t *testing.T, what string, cond func() bool) {
 	}
 }
 
-// fakeAPI has the Secrets and Nodes of a Kubernetes. All Secrets exist, and share one resourceVersion.
+// fakeAPI has the Secrets and Nodes of a Kubernetes. All Secrets exist, and share one
+// resourceVersion.
 type fakeAPI struct {
 	client *kube.Client
 

@@ -15,12 +15,14 @@ import (
 )
 
 const (
-	// leaderInterval is the pause between two requests for the leader, and leaderTimeout limits each. Both are short, because the dead
-	// Node may have had the leader.
+	// leaderInterval is the pause between two requests for the leader, and leaderTimeout limits
+	// each. Both are short, because the dead Node may have had the leader.
 	leaderInterval, leaderTimeout = 500 * time.Millisecond, time.Second
-	// leaderlessAfter is how long those requests may fail before a follower's operator runs failover too. An election is shorter.
+	// leaderlessAfter is how long those requests may fail before a follower's operator runs
+	// failover too. An election is shorter.
 	leaderlessAfter = 10 * time.Second
-	// reconnectAfter is how long they may fail during failover before the client config is read again.
+	// reconnectAfter is how long they may fail during failover before the client config is read
+	// again.
 	reconnectAfter = time.Minute
 )
 
@@ -53,8 +55,8 @@ func (op *operator) followLeadership(ctx context.Context) error {
 	}
 	defer c.Close()
 	for {
-		// This wait fails if no leader answers. Each operator then runs failover too, so the error is ignored. It has no votes, but
-		// can remove the taint from a Node that is back.
+		// This wait fails if no leader answers. Each operator then runs failover too, so the error
+		// is ignored. It has no votes, but can remove the taint from a Node that is back.
 		_ = op.awaitRole(ctx, c, leader, leaderlessAfter)
 		if ctx.Err() != nil {
 			return ctx.Err()
@@ -76,7 +78,8 @@ type role bool
 
 const leader, follower role = true, false
 
-// awaitRole returns nil when op.Coordinator has a role. It fails if no leader answers for the given time, or when ctx ends.
+// awaitRole returns nil when op.Coordinator has a role. It fails if no leader answers for the given
+// time, or when ctx ends.
 func (op *operator) awaitRole(ctx context.Context, c *object.Client, want role, maxSilence time.Duration) error {
 	answered := time.Now()
 	for {

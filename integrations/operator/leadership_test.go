@@ -14,7 +14,8 @@ import (
 	"github.com/musterhq/muster/internal/apicall/object"
 )
 
-// scriptedLeaders has the name of the leader for each second since start. A dot stands for a second without one.
+// scriptedLeaders has the name of the leader for each second since start. A dot stands for a second
+// without one.
 type scriptedLeaders struct {
 	musterv1.CoordinatorServiceClient
 	start   time.Time

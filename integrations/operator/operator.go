@@ -1,6 +1,7 @@
-// Package operator automates the admin's routine work when muster runs on Kubernetes. "muster operator" keeps valid tokens and client
-// configs in Secrets (secrets.go). It also updates and removes outposts, which are agents that only probe targets, when their Kubernetes
-// Nodes change (outposts.go). With --failover, it runs package failover (leadership.go).
+// Package operator automates the admin's routine work when muster runs on Kubernetes. "muster
+// operator" keeps valid tokens and client configs in Secrets (secrets.go). It also updates and
+// removes outposts, which are agents that only probe targets, when their Kubernetes Nodes change
+// (outposts.go). With --failover, it runs package failover (leadership.go).
 //
 // start.go decides whether a starting coordinator creates a cluster or joins one.
 package operator
@@ -24,8 +25,9 @@ import (
 )
 
 const (
-	// interval is the pause between two runs of the operator's loop. It must be short. When a Kubernetes Node is deleted, the outpost on that
-	// Node stops. The operator must then remove the outpost within 48 s, or the alert NodeLost fires.
+	// interval is the pause between two runs of the operator's loop. It must be short. When a
+	// Kubernetes Node is deleted, the outpost on that Node stops. The operator must then remove the
+	// outpost within 48 s, or the alert NodeLost fires.
 	interval = 10 * time.Second
 	// retryPause is the pause before the next try while a coordinator or a Secret is not ready.
 	retryPause = 2 * time.Second
@@ -33,18 +35,21 @@ const (
 
 // Config has the settings of an operator. All fields but Clients are required.
 type Config struct {
-	// Name begins the names of the Secrets, and is the value of the outposts' label [failover.OwnerLabel].
+	// Name begins the names of the Secrets, and is the value of the outposts' label
+	// [failover.OwnerLabel].
 	Name string
-	// Coordinator is the name of the coordinator in the same pod. The operator works only while that one leads.
+	// Coordinator is the name of the coordinator in the same pod. The operator works only while
+	// that one leads.
 	Coordinator string
 	// Server is HOST:PORT of the API, for the client configs.
 	Server string
-	// Clients has an entry for each client config that the operator keeps. The key is the name of the client, and the value is its role,
-	// such as "viewer".
+	// Clients has an entry for each client config that the operator keeps. The key is the name of
+	// the client, and the value is its role, such as "viewer".
 	Clients map[string]string
 	// Mode says what to do about a dead Node.
 	Mode plan.Mode
-	// Cluster reads an admin's client config. The operator calls it for each connection, because the coordinator renews that file.
+	// Cluster reads an admin's client config. The operator calls it for each connection, because
+	// the coordinator renews that file.
 	Cluster func() (clientconfig.Context, error)
 	Kube    *kube.Client
 	Log     *slog.Logger
@@ -54,8 +59,9 @@ type Config struct {
 type operator struct {
 	Config
 	muster *object.Client
-	// created maps the name of a Secret to the latest join token that was created for it. If the Secret loses the token or can't be written,
-	// the operator writes the same token again. A new token for each try would soon reach the limit trust.MaxTokens.
+	// created maps the name of a Secret to the latest join token that was created for it. If the
+	// Secret loses the token or can't be written, the operator writes the same token again. A new
+	// token for each try would soon reach the limit trust.MaxTokens.
 	created map[string]string
 	// tokens caches the result of the last ListTokens call.
 	tokens []*musterv1.Token
@@ -74,7 +80,8 @@ func Run(ctx context.Context, cfg Config) {
 	running.Wait()
 }
 
-// run repeats the operator's work in a loop until ctx ends. It skips the work unless op.Coordinator is the leader.
+// run repeats the operator's work in a loop until ctx ends. It skips the work unless op.Coordinator
+// is the leader.
 func (op *operator) run(ctx context.Context) {
 	var repeats telemetry.Repeats
 	var pause time.Duration

@@ -17,7 +17,8 @@ import (
 
 const zoneLabel = "topology.kubernetes.io/zone"
 
-// isLeaving reports whether an autoscaler is removing the Node. Its machine can stop minutes before the Node is gone.
+// isLeaving reports whether an autoscaler is removing the Node. Its machine can stop minutes before
+// the Node is gone.
 func isLeaving(n *core.Node) bool {
 	return !n.Metadata.DeletionTimestamp.IsZero() || n.FindTaint("ToBeDeletedByClusterAutoscaler") != nil
 }
@@ -35,8 +36,9 @@ func (op *operator) followNodes(ctx context.Context) error {
 			outposts = append(outposts, n)
 		}
 	}
-	// List the Kubernetes Nodes after muster's outposts. In the opposite order, a new Node and its outpost could appear between the two
-	// requests. That outpost would seem to have no Node, and could be deleted.
+	// List the Kubernetes Nodes after muster's outposts. In the opposite order, a new Node and its
+	// outpost could appear between the two requests. That outpost would seem to have no Node, and
+	// could be deleted.
 	nodes, err := kube.List[core.Node](ctx, op.Kube, kube.Nodes, "", "")
 	if err != nil {
 		return err
@@ -52,8 +54,8 @@ func (op *operator) followNodes(ctx context.Context) error {
 		name := outpost.Meta.Name
 		switch n := staying[name]; {
 		case n == nil && !outpost.SessionUp:
-			// The Kubernetes Node is gone or is being removed. Delete its outpost only after the outpost has disconnected, because a
-			// connected outpost would just join again.
+			// The Kubernetes Node is gone or is being removed. Delete its outpost only after the
+			// outpost has disconnected, because a connected outpost would just join again.
 			op.Log.Info("removing an outpost whose Node was deleted", "node", name)
 			_, failed = op.muster.Nodes.DeleteNode(ctx, &musterv1.DeleteNodeRequest{Name: name})
 		case n != nil:
@@ -67,8 +69,9 @@ func (op *operator) followNodes(ctx context.Context) error {
 	return err
 }
 
-// copyNode copies the zone label of the Kubernetes Node n to the outpost that runs on n. It also turns off the
-// outpost's alerts while the Node is cordoned. It reports whether it has changed the outpost.
+// copyNode copies the zone label of the Kubernetes Node n to the outpost that runs on n. It also
+// turns off the outpost's alerts while the Node is cordoned. It reports whether it has changed the
+// outpost.
 func copyNode(n *core.Node, outpost *musterv1.Node) bool {
 	before, meta := proto.Clone(outpost), outpost.Meta
 	if zone := n.Metadata.Labels[zoneLabel]; zone != "" {
@@ -86,8 +89,8 @@ func copyNode(n *core.Node, outpost *musterv1.Node) bool {
 	return !proto.Equal(before, outpost)
 }
 
-// ownChanges is a value of spec.AnnotationSetByOperator. An admin can mute and drain an outpost too, and the operator must undo only its
-// own changes.
+// ownChanges is a value of spec.AnnotationSetByOperator. An admin can mute and drain an outpost
+// too, and the operator must undo only its own changes.
 type ownChanges string
 
 const (
@@ -100,7 +103,8 @@ func ownChangesOf(outpost *musterv1.Node) ownChanges {
 	if own, ok := outpost.Meta.Annotations[spec.AnnotationSetByOperator]; ok {
 		return ownChanges(own)
 	}
-	// An older operator has set both without the annotation. If they were taken for an admin's, the outpost would stay muted for good.
+	// An older operator has set both without the annotation. If they were taken for an admin's, the
+	// outpost would stay muted for good.
 	if outpost.Unschedulable && isMuted(outpost) {
 		return setMuteAndCordon
 	}
@@ -111,8 +115,9 @@ func isMuted(outpost *musterv1.Node) bool {
 	return outpost.Meta.Annotations[spec.AnnotationAlert] == "false"
 }
 
-// mute turns off an outpost's alerts, unless an admin has decided about them. It also cordons the outpost. That begins a drain, which
-// covers the targets that only this outpost probes. mute returns all that the operator has set so far.
+// mute turns off an outpost's alerts, unless an admin has decided about them. It also cordons the
+// outpost. That begins a drain, which covers the targets that only this outpost probes. mute
+// returns all that the operator has set so far.
 func mute(outpost *musterv1.Node) ownChanges {
 	own := ownChangesOf(outpost)
 	if outpost.Meta.Annotations[spec.AnnotationAlert] != "" {

@@ -18,23 +18,28 @@ import (
 	"github.com/musterhq/muster/internal/identity"
 )
 
-// These constants are keys in the data of the operator's Secrets. tokenKey is the key of a token. configKey is the key of a client config.
+// These constants are keys in the data of the operator's Secrets. tokenKey is the key of a token.
+// configKey is the key of a client config.
 const tokenKey, configKey = "token", "client.yaml"
 
-// certificateKey and privateKeyKey repeat the credentials of a client config in PEM, for programs such as Prometheus.
+// certificateKey and privateKeyKey repeat the credentials of a client config in PEM, for programs
+// such as Prometheus.
 const certificateKey, privateKeyKey = "tls.crt", "tls.key"
 
-// tokenTTL and tokenUses are the limits of a join token of the operator. They are the highest that the API allows.
+// tokenTTL and tokenUses are the limits of a join token of the operator. They are the highest that
+// the API allows.
 const tokenTTL, tokenUses = 30 * 24 * time.Hour, 1000
 
-// listInterval is how long the list of tokens is cached. The list is cached because each ListTokens call adds a line to the audit log.
+// listInterval is how long the list of tokens is cached. The list is cached because each ListTokens
+// call adds a line to the audit log.
 const listInterval = 10 * time.Minute
 
 // secretData is the content of a Secret. In a patch, a nil value removes its key.
 type secretData = map[string][]byte
 
-// editSecret reads a Secret in the pod's namespace, and passes its data to the callback. It then patches the Secret
-// with the keys that the callback returns. It fails if the Secret is missing, or has changed since it was read.
+// editSecret reads a Secret in the pod's namespace, and passes its data to the callback. It then
+// patches the Secret with the keys that the callback returns. It fails if the Secret is missing, or
+// has changed since it was read.
 func editSecret(ctx context.Context, api *kube.Client, name string, edit func(secretData) (secretData, error)) (err error) {
 	var secret struct {
 		Metadata struct {
@@ -51,8 +56,9 @@ func editSecret(ctx context.Context, api *kube.Client, name string, edit func(se
 	return api.Patch(ctx, kube.Secrets, name, secret)
 }
 
-// renewSecrets replaces the tokens and client configs that are missing, invalid or old. It does not revoke the previous
-// ones, because Kubernetes delivers a changed Secret to pods only after a delay.
+// renewSecrets replaces the tokens and client configs that are missing, invalid or old. It does not
+// revoke the previous ones, because Kubernetes delivers a changed Secret to pods only after a
+// delay.
 func (op *operator) renewSecrets(ctx context.Context) error {
 	err := errors.Join(
 		op.renewToken(ctx, "coordinator", &musterv1.CreateTokenRequest{Role: musterv1.Role_ROLE_COORDINATOR}),
@@ -65,8 +71,8 @@ func (op *operator) renewSecrets(ctx context.Context) error {
 	return err
 }
 
-// renewToken keeps a usable join token in the Secret "NAME-SUFFIX". It replaces the token if the token is missing, invalid, or
-// more than half used up (see isFreshToken).
+// renewToken keeps a usable join token in the Secret "NAME-SUFFIX". It replaces the token if the
+// token is missing, invalid, or more than half used up (see isFreshToken).
 func (op *operator) renewToken(ctx context.Context, suffix string, req *musterv1.CreateTokenRequest) error {
 	name := op.Name + "-" + suffix
 	return editSecret(ctx, op.Kube, name, func(data secretData) (secretData, error) {
@@ -94,8 +100,8 @@ func (op *operator) renewToken(ctx context.Context, suffix string, req *musterv1
 	})
 }
 
-// isFreshToken reports whether a token can stay in use. It must be in op.tokens and be from the current CA. More than
-// half of its lifetime and more than half of its uses must be left.
+// isFreshToken reports whether a token can stay in use. It must be in op.tokens and be from the
+// current CA. More than half of its lifetime and more than half of its uses must be left.
 func (op *operator) isFreshToken(text string) bool {
 	// If the text is not a token, CAHash is empty, and the comparison below fails.
 	token, _ := identity.ParseToken(text)
@@ -106,8 +112,9 @@ func (op *operator) isFreshToken(text string) bool {
 	})
 }
 
-// renewConfig keeps a working client config in the named Secret, and replaces the config before it expires. For the role viewer, it also
-// adds a random token for "muster ui --token-file". That token is never replaced.
+// renewConfig keeps a working client config in the named Secret, and replaces the config before it
+// expires. For the role viewer, it also adds a random token for "muster ui --token-file". That
+// token is never replaced.
 func (op *operator) renewConfig(ctx context.Context, name, role string) error {
 	return editSecret(ctx, op.Kube, name, func(data secretData) (secretData, error) {
 		changes := secretData{}
@@ -127,7 +134,8 @@ func (op *operator) renewConfig(ctx context.Context, name, role string) error {
 	})
 }
 
-// isFreshConfig reports whether a client config is from the current CA, has a third of its lifetime left, and works.
+// isFreshConfig reports whether a client config is from the current CA, has a third of its lifetime
+// left, and works.
 func (op *operator) isFreshConfig(ctx context.Context, text []byte) bool {
 	var conf clientconfig.Config
 	// If the text is invalid, conf has no context, and target.TLS fails below.

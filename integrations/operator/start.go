@@ -16,27 +16,31 @@ import (
 
 // Start decides whether a coordinator of a StatefulSet creates a cluster or joins one.
 //
-// Only the first coordinator may create a cluster, and only if there is no sign of an earlier cluster. Two conditions
-// must hold: the Secret has no join token, and each other coordinator has confirmed that its data directory is empty.
+// Only the first coordinator may create a cluster, and only if there is no sign of an earlier
+// cluster. Two conditions must hold: the Secret has no join token, and each other coordinator has
+// confirmed that its data directory is empty.
 //
-// A coordinator confirms that its data directory is empty by adding a key to the Secret. Keys from an earlier start may be out of date. So
-// the first coordinator removes all these keys once, and then waits until the other coordinators have added their keys again.
+// A coordinator confirms that its data directory is empty by adding a key to the Secret. Keys from
+// an earlier start may be out of date. So the first coordinator removes all these keys once, and
+// then waits until the other coordinators have added their keys again.
 type Start struct {
 	// HasCluster reports whether the coordinator's data directory belongs to a cluster.
 	HasCluster func() bool
 	Secret     string
-	// Address is HOST:PORT of this coordinator. All has the addresses of all coordinators, and must have the same order
-	// on each of them.
+	// Address is HOST:PORT of this coordinator. All has the addresses of all coordinators, and must
+	// have the same order on each of them.
 	Address string
 	All     []string
 
-	// cleared is true once the first coordinator has removed the old keys from the Secret with which
-	// the other coordinators confirmed that they have no cluster.
+	// cleared is true once the first coordinator has removed the old keys from the Secret with
+	// which the other coordinators confirmed that they have no cluster.
 	cleared bool
 }
 
-// AwaitToken blocks until the coordinator may start. It returns a join token, or "" if the coordinator has a cluster or must create one.
-// It also returns "" when ctx ends. A coordinator that has a cluster sends no request to Kubernetes.
+// AwaitToken blocks until the coordinator may start. It returns a join token, or "" if the
+// coordinator has a cluster or must create one.
+// It also returns "" when ctx ends. A coordinator that has a cluster sends no request to
+// Kubernetes.
 func (s *Start) AwaitToken(ctx context.Context, api *kube.Client, log *slog.Logger) string {
 	var repeats telemetry.Repeats
 	for {
@@ -56,8 +60,8 @@ func (s *Start) AwaitToken(ctx context.Context, api *kube.Client, log *slog.Logg
 	}
 }
 
-// decide makes one attempt for AwaitToken. It returns the join token, or "" if this coordinator must create the
-// cluster. An error means that the coordinator must wait, and gives the reason.
+// decide makes one attempt for AwaitToken. It returns the join token, or "" if this coordinator
+// must create the cluster. An error means that the coordinator must wait, and gives the reason.
 func (s *Start) decide(ctx context.Context, api *kube.Client) (token string, wait error) {
 	err := editSecret(ctx, api, s.Secret, func(data secretData) (secretData, error) {
 		token = string(data[tokenKey])

@@ -1,5 +1,6 @@
-// Package targetlist reads the format of Prometheus' file_sd and http_sd. It accepts what Prometheus accepts, with one exception: it
-// refuses an empty YAML file. Such a file is more likely the result of a failed write than an empty list.
+// Package targetlist reads the format of Prometheus' file_sd and http_sd. It accepts what
+// Prometheus accepts, with one exception: it refuses an empty YAML file. Such a file is more likely
+// the result of a failed write than an empty list.
 package targetlist
 
 import (
@@ -17,7 +18,8 @@ import (
 	"go.yaml.in/yaml/v2"
 )
 
-// maxBytes limits the size of an HTTP response with targets, and the total size of the files in one call of ReadFiles.
+// maxBytes limits the size of an HTTP response with targets, and the total size of the files in one
+// call of ReadFiles.
 const maxBytes = 64 << 20
 
 // Group is a list of targets with the same labels.
@@ -31,14 +33,15 @@ type List struct {
 	// Name is the path of the file, or the name that was passed to Read.
 	Name   string
 	Groups []*Group
-	// Unfinished is true if a YAML file ends in the middle of a line, so a program may still be writing it. Such a file can be valid YAML,
-	// although some of its targets are missing.
+	// Unfinished is true if a YAML file ends in the middle of a line, so a program may still be
+	// writing it. Such a file can be valid YAML, although some of its targets are missing.
 	Unfinished bool
 	size       int64
 }
 
-// ReadFiles reads the files that match the patterns, which have the syntax of filepath.Glob. Files that end in .json are JSON, and
-// others are YAML. It fails if a pattern matches nothing, or if any file is invalid.
+// ReadFiles reads the files that match the patterns, which have the syntax of filepath.Glob. Files
+// that end in .json are JSON, and others are YAML. It fails if a pattern matches nothing, or if any
+// file is invalid.
 func ReadFiles(patterns ...string) (lists []List, err error) {
 	left := int64(maxBytes)
 	for _, pattern := range patterns {
@@ -74,13 +77,14 @@ func readFile(name string, limit int64) (List, error) {
 	return read(name, file, limit, strings.EqualFold(filepath.Ext(name), ".json"))
 }
 
-// Read reads a list of targets in JSON, of at most 64 MiB. Each error message starts with the value of the parameter name.
+// Read reads a list of targets in JSON, of at most 64 MiB. Each error message starts with the value
+// of the parameter name.
 func Read(name string, r io.Reader) (List, error) { return read(name, r, maxBytes, true) }
 
 func read(name string, r io.Reader, limit int64, isJSON bool) (List, error) {
 	data, err := io.ReadAll(io.LimitReader(r, limit+1))
-	// Start with one nil group, to detect an empty YAML file. For such a file, the parser leaves Groups unchanged,
-	// and the nil group causes an error below.
+	// Start with one nil group, to detect an empty YAML file. For such a file, the parser leaves
+	// Groups unchanged, and the nil group causes an error below.
 	list := List{Name: name, size: int64(len(data)), Groups: []*Group{nil}}
 	switch {
 	case err != nil:
@@ -105,7 +109,8 @@ func read(name string, r io.Reader, limit int64, isJSON bool) (List, error) {
 
 // decodeJSON refuses unknown fields, and any text after the list.
 func decodeJSON(data []byte, groups *[]*Group) error {
-	// A Decoder ignores the text after the first value, but Unmarshal does not. So Unmarshal checks the syntax first.
+	// A Decoder ignores the text after the first value, but Unmarshal does not. So Unmarshal checks
+	// the syntax first.
 	if err := json.Unmarshal(data, new(json.RawMessage)); err != nil {
 		return err
 	}

@@ -17,7 +17,8 @@ func write(t *testing.T, dir, name, text string) string {
 	return path
 }
 
-// The rows are what Prometheus 3.16.0 does, except that it takes a YAML file without content for an empty list.
+// The rows are what Prometheus 3.16.0 does, except that it takes a YAML file without content for an
+// empty list.
 func TestFilesAreValidAsInPrometheus(t *testing.T) {
 	const bad = -1
 	for _, tc := range []struct {

@@ -1,5 +1,6 @@
-// Package apicall has what muster's own users of the API share: the commands, the page and the integrations. It explains failed
-// calls (this file), and keeps the coordinators reachable without DNS (names.go).
+// Package apicall has what muster's own users of the API share: the commands, the page and the
+// integrations. It explains failed calls (this file), and keeps the coordinators reachable without
+// DNS (names.go).
 //
 // Package object calls the API for any kind, and package report reads the report of a month.
 package apicall
@@ -80,7 +81,8 @@ func fieldErrors(err error) (lines []string) {
 	return lines
 }
 
-// Explain returns the message that the user sees for err: the cause and, if possible, the next step.
+// Explain returns the message that the user sees for err: the cause and, if possible, the next
+// step.
 func Explain(err error) string {
 	s, ok := status.FromError(err)
 	if !ok {
@@ -128,8 +130,8 @@ func Explain(err error) string {
 	return msg
 }
 
-// TransportCause extracts the root cause, such as "connection refused", from a gRPC connection error. gRPC passes on
-// the cause only as text. The result is for display only.
+// TransportCause extracts the root cause, such as "connection refused", from a gRPC connection
+// error. gRPC passes on the cause only as text. The result is for display only.
 func TransportCause(msg string) string {
 	parts := strings.Split(strings.Trim(msg, `"`), ": ")
 	return strings.Trim(parts[len(parts)-1], `"`)

@@ -9,7 +9,8 @@ import (
 	"github.com/musterhq/muster/internal/model/kind"
 )
 
-// noticeRecord says which parts of a notice its manifest had. People add to these parts during an incident, without the manifest.
+// noticeRecord says which parts of a notice its manifest had. People add to these parts during an
+// incident, without the manifest.
 type noticeRecord struct {
 	// Updates has the digest of each update's message.
 	Updates []string `json:"updates,omitempty"`
@@ -34,12 +35,14 @@ func digest(u *musterv1.NoticeUpdate) string {
 	return hex.EncodeToString(sum[:6])
 }
 
-// keepPosted adds to a manifest what others have posted to the live notice: their updates, and the end of an Incident.
+// keepPosted adds to a manifest what others have posted to the live notice: their updates, and the
+// end of an Incident.
 func keepPosted(manifest, live *musterv1.NoticeSpec, previous noticeRecord) {
 	now := digests(manifest.GetUpdates())
 	before := slices.Clone(previous.Updates)
 	for _, u := range live.GetUpdates() {
-		// The same text can be posted several times, so each update of a manifest stands for only one live update.
+		// The same text can be posted several times, so each update of a manifest stands for only
+		// one live update.
 		isInManifest := take(&now, digest(u))
 		wasInManifest := take(&before, digest(u))
 		if !isInManifest && !wasInManifest {

@@ -31,13 +31,15 @@ type Facts struct {
 	Selector spec.Selector
 	// Selected has the objects of the manifests that match Selector, and Unselected has the others.
 	Selected, Unselected []Object
-	// Live has the stored objects in the namespaces of the manifests. In a dry run, it lacks the changes from Selected.
+	// Live has the stored objects in the namespaces of the manifests. In a dry run, it lacks the
+	// changes from Selected.
 	Live []Object
 }
 
 // Plan says what happens to the marked objects that have left the manifests.
 type Plan struct {
-	// Delete has the objects to delete first. DeleteLast has the Secrets and ConfigMaps, which those objects may still use.
+	// Delete has the objects to delete first. DeleteLast has the Secrets and ConfigMaps, which
+	// those objects may still use.
 	Delete, DeleteLast []Object
 	// Keep has the objects that pruning only names.
 	Keep []Kept
@@ -57,8 +59,9 @@ var neverPruned = map[*kind.Kind]string{
 	kind.Pod:                   "a bare pod may have data",
 }
 
-// Prune decides which objects to delete. It keeps each ConfigMap and Secret that a remaining object uses, and each ServiceAccount that
-// gives pull secrets to one. Prune fails if it can't find out whether such an object is in use.
+// Prune decides which objects to delete. It keeps each ConfigMap and Secret that a remaining object
+// uses, and each ServiceAccount that gives pull secrets to one. Prune fails if it can't find out
+// whether such an object is in use.
 func Prune(f Facts) (Plan, error) {
 	var plan Plan
 	var accounts, configs []Object
@@ -87,7 +90,8 @@ func Prune(f Facts) (Plan, error) {
 	return plan, nil
 }
 
-// keepUsed adds to p.Keep the candidates that are still in use after the deletions in p.Delete. It returns the others.
+// keepUsed adds to p.Keep the candidates that are still in use after the deletions in p.Delete. It
+// returns the others.
 func (p *Plan) keepUsed(f Facts, candidates []Object) (unused []Object, err error) {
 	if len(candidates) == 0 {
 		return nil, nil
@@ -120,7 +124,8 @@ func (f Facts) leftovers() (found []Object) {
 	for _, x := range f.Live {
 		meta := x.Value.GetMeta()
 		r, isMarked := recordOf(x.Kind, meta)
-		// The second case is an object from a manifest with a generateName. It stays as long as that manifest does.
+		// The second case is an object from a manifest with a generateName. It stays as long as
+		// that manifest does.
 		isGiven := given[x.id()] || given[id{meta.GetNamespace(), r.Object}]
 		if isMarked && f.Selector.Matches(r.Labels) && !isGiven && meta.GetOwner() == nil && meta.GetDeleteTime() == nil {
 			found = append(found, x)
@@ -140,7 +145,8 @@ func (f Facts) remaining(deleted []Object) []Object {
 	for _, x := range f.Live {
 		meta := x.Value.GetMeta()
 		owners[meta.GetUid()] = meta.GetOwner().GetUid()
-		// The writes may have just begun a rollout. Its terminating pods still count, so that the result does not depend on its speed.
+		// The writes may have just begun a rollout. Its terminating pods still count, so that the
+		// result does not depend on its speed.
 		if meta.GetDeleteTime() != nil && x.Kind != kind.Pod {
 			ending[meta.GetUid()] = true
 		}
@@ -174,7 +180,8 @@ func firstUsers(objects []Object) (map[id]string, error) {
 	return users, nil
 }
 
-// usedBy returns KIND/NAME of the ConfigMaps and Secrets that an object uses, and of the ServiceAccount whose pull secrets it inherits.
+// usedBy returns KIND/NAME of the ConfigMaps and Secrets that an object uses, and of the
+// ServiceAccount whose pull secrets it inherits.
 func usedBy(object spec.Object) (used []string) {
 	add := func(kindName string, names ...string) {
 		for _, name := range names {

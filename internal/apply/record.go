@@ -1,7 +1,10 @@
-// Package apply decides what "muster apply" writes and what it prunes. It gets objects and returns objects, and calls no API.
+// Package apply decides what "muster apply" writes and what it prunes. It gets objects and returns
+// objects, and calls no API.
 //
-// apply marks each object with the annotation spec.AnnotationApplied. The mark records the labels and annotations that the manifest had.
-// So the next apply can remove a key that has left the manifest, and keep the keys that others have set.
+// apply marks each object with the annotation spec.AnnotationApplied. The mark records the labels
+// and annotations that the manifest had.
+// So the next apply can remove a key that has left the manifest, and keep the keys that others have
+// set.
 package apply
 
 import (
@@ -17,10 +20,12 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// record is the value of the mark, as JSON. It has no value of an annotation, of a spec or of a Secret's data.
+// record is the value of the mark, as JSON. It has no value of an annotation, of a spec or of a
+// Secret's data.
 type record struct {
-	// Object is the result of nameOf for the manifest. Annotations get copied, for example from a Service to its Endpoints, or from an
-	// exported check to a template of "muster discover". A mark counts only on the object that it names.
+	// Object is the result of nameOf for the manifest. Annotations get copied, for example from a
+	// Service to its Endpoints, or from an exported check to a template of "muster discover". A
+	// mark counts only on the object that it names.
 	Object      string            `json:"object"`
 	Labels      map[string]string `json:"labels,omitempty"`
 	Annotations []string          `json:"annotations,omitempty"`
@@ -32,7 +37,8 @@ func nameOf(k *kind.Kind, meta *musterv1.ObjectMeta) string {
 	return k.Name + "/" + cmp.Or(meta.GetName(), meta.GetGenerateName())
 }
 
-// recordOf returns the record of a stored object. It returns the zero value and false if the object has no valid mark.
+// recordOf returns the record of a stored object. It returns the zero value and false if the object
+// has no valid mark.
 func recordOf(k *kind.Kind, meta *musterv1.ObjectMeta) (record, bool) {
 	var r record
 	if json.Unmarshal([]byte(meta.GetAnnotations()[spec.AnnotationApplied]), &r) != nil {
@@ -45,8 +51,9 @@ func recordOf(k *kind.Kind, meta *musterv1.ObjectMeta) (record, bool) {
 	return r, true
 }
 
-// Create returns a marked copy of a manifest's object, to be stored as a new object. If it replaces an object, old is that object's
-// metadata, and the copy gets the labels and annotations that others have set there. Otherwise old is nil.
+// Create returns a marked copy of a manifest's object, to be stored as a new object. If it replaces
+// an object, old is that object's metadata, and the copy gets the labels and annotations that
+// others have set there. Otherwise old is nil.
 func Create(k *kind.Kind, manifest kind.Message, old *musterv1.ObjectMeta) kind.Message {
 	object := proto.CloneOf(manifest)
 	meta := object.GetMeta()
@@ -63,7 +70,8 @@ func Create(k *kind.Kind, manifest kind.Message, old *musterv1.ObjectMeta) kind.
 	return object
 }
 
-// merge returns the live entries without the keys of the previous manifest, and with the entries of the new manifest.
+// merge returns the live entries without the keys of the previous manifest, and with the entries of
+// the new manifest.
 func merge(live map[string]string, previous []string, manifest map[string]string) map[string]string {
 	merged := map[string]string{}
 	maps.Copy(merged, live)
@@ -74,8 +82,9 @@ func merge(live map[string]string, previous []string, manifest map[string]string
 	return merged
 }
 
-// Update is like Create, for an update of the object live. A workload also keeps the effects of "muster scale" and "muster rollout
-// restart", unless the manifest sets these fields. A notice keeps the updates and the end that others have set.
+// Update is like Create, for an update of the object live. A workload also keeps the effects of
+// "muster scale" and "muster rollout restart", unless the manifest sets these fields. A notice
+// keeps the updates and the end that others have set.
 func Update(k *kind.Kind, manifest, live kind.Message) kind.Message {
 	object := Create(k, manifest, live.GetMeta())
 	if notice, ok := object.(*musterv1.Notice); ok {

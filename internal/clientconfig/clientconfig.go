@@ -1,5 +1,6 @@
-// Package clientconfig reads and writes the client config, muster's equivalent of a kubeconfig, and dials the clusters in it. The
-// file lists contexts, each with a server address and PEM credentials.
+// Package clientconfig reads and writes the client config, muster's equivalent of a kubeconfig, and
+// dials the clusters in it. The file lists contexts, each with a server address and PEM
+// credentials.
 package clientconfig
 
 import (
@@ -29,10 +30,12 @@ import (
 // maxSize limits the size of a client config, in bytes.
 const maxSize = 1 << 20
 
-// PathEnv is the environment variable with the path of the client config. ContextEnv is the variable with the name of the context to use.
+// PathEnv is the environment variable with the path of the client config. ContextEnv is the
+// variable with the name of the context to use.
 const PathEnv, ContextEnv = "MUSTER_CONFIG", "MUSTER_CONTEXT"
 
-// DefaultPath returns the default location of the client config in a home directory, or "" if home is empty.
+// DefaultPath returns the default location of the client config in a home directory, or "" if home
+// is empty.
 func DefaultPath(home string) string {
 	if home == "" {
 		return ""
@@ -42,7 +45,8 @@ func DefaultPath(home string) string {
 
 // Config is the content of a client config file.
 type Config struct {
-	// CurrentContext is the name of the default context. It may be empty if the file has only one context.
+	// CurrentContext is the name of the default context. It may be empty if the file has only one
+	// context.
 	CurrentContext string    `yaml:"current-context,omitempty"`
 	Contexts       []Context `yaml:"contexts"`
 }
@@ -53,12 +57,14 @@ type Context struct {
 	Name string `yaml:"name"`
 	// Server is HOST:PORT of a coordinator's API.
 	Server string `yaml:"server"`
-	// Coordinators has the addresses of all coordinators, if there are several. A client uses any one that works.
+	// Coordinators has the addresses of all coordinators, if there are several. A client uses any
+	// one that works.
 	Coordinators []string `yaml:"coordinators,omitempty"`
-	// Learned is called when a connection finds that the cluster's addresses differ from Coordinators. It may be nil.
+	// Learned is called when a connection finds that the cluster's addresses differ from
+	// Coordinators. It may be nil.
 	Learned func(coordinators []string) `json:"-" yaml:"-"`
-	// File is the path of the client config from which the context was read, or "". If the cluster refuses the
-	// credentials, the connection reads them again from this file.
+	// File is the path of the client config from which the context was read, or "". If the cluster
+	// refuses the credentials, the connection reads them again from this file.
 	File string `json:"-" yaml:"-"`
 	// Namespace is the default namespace of commands. Empty means "default".
 	Namespace string `yaml:"namespace,omitempty"`
@@ -68,13 +74,15 @@ type Context struct {
 	Certificate string `yaml:"certificate"`
 	// Key is the client's PEM-encoded private key.
 	Key string `yaml:"key"`
-	// NoCertificate is true if the client has no Certificate and Key, because its calls carry API tokens. A file can't set it.
+	// NoCertificate is true if the client has no Certificate and Key, because its calls carry API
+	// tokens. A file can't set it.
 	NoCertificate bool `json:"-" yaml:"-"`
 	// Token is the API token for the calls that have none of their own, or "". A file can't set it.
 	Token string `json:"-" yaml:"-"`
 }
 
-// Load reads and validates a client config. It rejects unknown fields, duplicate fields and files larger than 1 MiB.
+// Load reads and validates a client config. It rejects unknown fields, duplicate fields and files
+// larger than 1 MiB.
 func Load(path string) (*Config, error) {
 	b, err := smallfile.Read(path, maxSize)
 	if err != nil {
@@ -111,8 +119,8 @@ func (c *Config) Save(path string) error {
 	return identity.WriteKeyFile(path, b)
 }
 
-// SaveCoordinators returns a function for Context.Learned that updates the named context in a file. It ignores errors, because the
-// file may be read-only.
+// SaveCoordinators returns a function for Context.Learned that updates the named context in a file.
+// It ignores errors, because the file may be read-only.
 func SaveCoordinators(path, name string) func([]string) {
 	return func(coordinators []string) {
 		// Resolve symbolic links first. Otherwise, Save would replace the link with a regular file.
@@ -136,8 +144,8 @@ func (c *Config) Names() []string {
 	return names
 }
 
-// Context returns the named context. If name is empty, it returns the current context. If there is no current context and the
-// file has only one context, it returns that context.
+// Context returns the named context. If name is empty, it returns the current context. If there is
+// no current context and the file has only one context, it returns that context.
 func (c *Config) Context(name string) (Context, error) {
 	name = cmp.Or(name, c.CurrentContext)
 	if name == "" && len(c.Contexts) == 1 {
@@ -178,8 +186,8 @@ func (c *Context) ParseCA() (*x509.Certificate, error) {
 	return x509.ParseCertificate(block.Bytes)
 }
 
-// TLS returns the mutual TLS 1.3 configuration for connecting to c.Server. It accepts any coordinator certificate signed by c.CA,
-// regardless of the server's address.
+// TLS returns the mutual TLS 1.3 configuration for connecting to c.Server. It accepts any
+// coordinator certificate signed by c.CA, regardless of the server's address.
 func (c *Context) TLS() (*tls.Config, error) {
 	ca, err := c.ParseCA()
 	if err != nil {
@@ -200,10 +208,10 @@ func (c *Context) TLS() (*tls.Config, error) {
 // window is the HTTP/2 flow control window, in bytes.
 const window = 4 << 20
 
-// Dial returns a connection to the cluster, which moves to another coordinator when its current one fails. The
-// connection is established by the first RPC, and accepts messages of up to 64 MiB.
-// RPCs fail if the server is silent for 25 s. If a certificate is rejected, their errors match ErrCertificate. The caller must
-// close the connection.
+// Dial returns a connection to the cluster, which moves to another coordinator when its current one
+// fails. The connection is established by the first RPC, and accepts messages of up to 64 MiB.
+// RPCs fail if the server is silent for 25 s. If a certificate is rejected, their errors match
+// ErrCertificate. The caller must close the connection.
 func (c *Context) Dial(opts ...grpc.DialOption) (*grpc.ClientConn, error) {
 	connection, err := c.Open(opts...)
 	if err != nil {
@@ -250,7 +258,8 @@ func newConn(server string, addresses resolver.Builder, creds *observedTLS, opts
 	return grpc.NewClient(scheme+":///"+server, slices.Concat([]grpc.DialOption{
 		grpc.WithTransportCredentials(creds), grpc.WithResolvers(addresses),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(64 << 20)),
-		// With the default window of 64 KiB, the round-trip time would limit the throughput of large watches.
+		// With the default window of 64 KiB, the round-trip time would limit the throughput of
+		// large watches.
 		grpc.WithStaticStreamWindowSize(window), grpc.WithStaticConnWindowSize(window),
 		// Without keepalives, a watch would never notice that the server or the network is down.
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 15 * time.Second, Timeout: 10 * time.Second}),

@@ -12,9 +12,10 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// WithoutCertificate returns a second connection to the cluster, which has neither the certificate nor the token of c. Such a connection
-// may not ask for the leader. So it goes to the coordinator that c has chosen, and moves when c moves. It also uses the CA that c has read
-// last. The caller must close the connection.
+// WithoutCertificate returns a second connection to the cluster, which has neither the certificate
+// nor the token of c. Such a connection may not ask for the leader. So it goes to the coordinator
+// that c has chosen, and moves when c moves. It also uses the CA that c has read last. The caller
+// must close the connection.
 func (c *Connection) WithoutCertificate() (*grpc.ClientConn, error) {
 	renewable := c.switcher.creds.renewable
 	conf := renewable.tls()

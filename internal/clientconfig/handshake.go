@@ -16,10 +16,12 @@ import (
 	"github.com/musterhq/muster/internal/reason"
 )
 
-// ErrCertificate means that the server is unavailable, and that one side rejected the other's certificate in the latest handshake.
+// ErrCertificate means that the server is unavailable, and that one side rejected the other's
+// certificate in the latest handshake.
 var ErrCertificate = errors.New("certificate rejected")
 
-// observedTLS records the outcome of each handshake, because gRPC passes on the cause of a failed connection only as text.
+// observedTLS records the outcome of each handshake, because gRPC passes on the cause of a failed
+// connection only as text.
 type observedTLS struct {
 	credentials.TransportCredentials
 	renewable *renewable
@@ -28,7 +30,8 @@ type observedTLS struct {
 	lastRead  atomic.Pointer[time.Time]
 }
 
-// lastReadTime returns when a connection last finished a Read. It returns the zero time before the first Read.
+// lastReadTime returns when a connection last finished a Read. It returns the zero time before the
+// first Read.
 func (o *observedTLS) lastReadTime() time.Time {
 	if at := o.lastRead.Load(); at != nil {
 		return *at
@@ -45,9 +48,10 @@ func (o *observedTLS) ClientHandshake(ctx context.Context, authority string, raw
 	return &observedConn{conn, &o.rejected, &o.lastRead}, info, nil
 }
 
-// observedConn records the time of its last Read, and whether its first Read failed with a TLS alert. In TLS 1.3, the client
-// completes the handshake before the server has checked the client's certificate. If the server rejects the certificate, the client
-// therefore learns this only from an alert in its first Read.
+// observedConn records the time of its last Read, and whether its first Read failed with a TLS
+// alert. In TLS 1.3, the client completes the handshake before the server has checked the client's
+// certificate. If the server rejects the certificate, the client therefore learns this only from an
+// alert in its first Read.
 type observedConn struct {
 	net.Conn
 	rejected *atomic.Bool // nil after the first Read
@@ -59,15 +63,16 @@ func (c *observedConn) Read(b []byte) (int, error) {
 	c.lastRead.Store(new(time.Now()))
 	if c.rejected != nil {
 		op, ok := errors.AsType[*net.OpError](err)
-		// crypto/tls does not export the type of a TLS alert. The only mark of an alert is this value of Op.
+		// crypto/tls does not export the type of a TLS alert. The only mark of an alert is this
+		// value of Op.
 		c.rejected.Store(ok && op.Op == "remote error")
 		c.rejected = nil
 	}
 	return n, err
 }
 
-// interceptors returns dial options with gRPC interceptors that add ErrCertificate to the errors of calls. Pass these options
-// last, so that the interceptors are the innermost ones.
+// interceptors returns dial options with gRPC interceptors that add ErrCertificate to the errors of
+// calls. Pass these options last, so that the interceptors are the innermost ones.
 func (o *observedTLS) interceptors() []grpc.DialOption {
 	unary := func(ctx context.Context, name string, in, out any, cc *grpc.ClientConn, next grpc.UnaryInvoker, opts ...grpc.CallOption) error {
 		return o.annotate(next(ctx, name, in, out, cc, opts...))
@@ -80,14 +85,16 @@ func (o *observedTLS) interceptors() []grpc.DialOption {
 	return []grpc.DialOption{grpc.WithChainUnaryInterceptor(unary), grpc.WithChainStreamInterceptor(stream)}
 }
 
-// annotate returns the error of a call, and adds ErrCertificate if the last handshake was rejected. If the credentials
-// were rejected or revoked, it also reloads them from their file, because the user may have renewed them.
+// annotate returns the error of a call, and adds ErrCertificate if the last handshake was rejected.
+// If the credentials were rejected or revoked, it also reloads them from their file, because the
+// user may have renewed them.
 func (o *observedTLS) annotate(err error) error {
 	rejected := o.rejected.Load() && status.Code(err) == codes.Unavailable
 	needsNewCredentials := rejected || reason.Of(err) == reason.Revoked
 	if needsNewCredentials && o.renewable.reload() {
 		if old := o.latest.Load(); old != nil {
-			// Close the connection that uses the old credentials. gRPC then connects again with the new ones.
+			// Close the connection that uses the old credentials. gRPC then connects again with the
+			// new ones.
 			(*old).Close()
 		}
 	}

@@ -36,7 +36,8 @@ func selfSigned(t *testing.T, notAfter time.Time, uris ...*url.URL) tls.Certific
 	return tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}
 }
 
-// serve accepts connections until the test ends. It passes each to handle, and then closes it without a reset.
+// serve accepts connections until the test ends. It passes each to handle, and then closes it
+// without a reset.
 func serve(t *testing.T, handle func(net.Conn)) (address string) {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -55,7 +56,8 @@ func serve(t *testing.T, handle func(net.Conn)) (address string) {
 	return l.Addr().String()
 }
 
-// The case "client rejected" also pins how crypto/tls (Go 1.26) reports an alert: as a net.OpError with the Op "remote error".
+// The case "client rejected" also pins how crypto/tls (Go 1.26) reports an alert: as a net.OpError
+// with the Op "remote error".
 func TestOnlyARejectedCertificateMatchesErrCertificate(t *testing.T) {
 	later, coordinator := time.Now().Add(time.Hour), identity.Principal{Kind: identity.KindCoordinator, Name: "c"}.URI()
 	good, expired, anonymous := selfSigned(t, later, coordinator), selfSigned(t, time.Unix(1, 0), coordinator), selfSigned(t, later)

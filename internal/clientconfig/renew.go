@@ -5,7 +5,8 @@ import (
 	"sync"
 )
 
-// renewable holds the credentials of a connection. They are replaced if their file gets a new certificate.
+// renewable holds the credentials of a connection. They are replaced if their file gets a new
+// certificate.
 type renewable struct {
 	mu      sync.Mutex
 	context Context
@@ -28,7 +29,8 @@ func (r *renewable) tls() *tls.Config {
 	return conf
 }
 
-// reload reads the file again. If the file has a different, usable certificate, reload switches to it and returns true.
+// reload reads the file again. If the file has a different, usable certificate, reload switches to
+// it and returns true.
 func (r *renewable) reload() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -12,15 +12,17 @@ import (
 	"github.com/musterhq/muster/internal/locator"
 )
 
-// choiceTimeout limits the search for a coordinator that has a leader. If the search finds none, calls go to any
-// coordinator that accepts the connection, so that the user sees that coordinator's error.
+// choiceTimeout limits the search for a coordinator that has a leader. If the search finds none,
+// calls go to any coordinator that accepts the connection, so that the user sees that coordinator's
+// error.
 const choiceTimeout = 700 * time.Millisecond
 
 // scheme is the scheme of the gRPC targets that the resolvers of this package handle.
 const scheme = "muster"
 
-// switcher is a gRPC resolver that points a connection at a working coordinator. Without it, gRPC would stay with a coordinator that has
-// lost contact with the majority of coordinators. gRPC would also wait 25 s before it leaves a coordinator that does not respond.
+// switcher is a gRPC resolver that points a connection at a working coordinator. Without it, gRPC
+// would stay with a coordinator that has lost contact with the majority of coordinators. gRPC would
+// also wait 25 s before it leaves a coordinator that does not respond.
 type switcher struct {
 	locator *locator.Locator
 	conn    *grpc.ClientConn
@@ -32,7 +34,8 @@ type switcher struct {
 	running sync.WaitGroup
 }
 
-// choice has the addresses that a switcher has chosen. The channel replaced is closed at its next choice.
+// choice has the addresses that a switcher has chosen. The channel replaced is closed at its next
+// choice.
 type choice struct {
 	addresses []string
 	replaced  chan struct{}
@@ -40,8 +43,8 @@ type choice struct {
 
 func (*switcher) Scheme() string { return scheme }
 
-// Build implements resolver.Builder. gRPC calls it when the first RPC starts. It chooses a coordinator in the
-// background, and chooses again whenever that coordinator stops working.
+// Build implements resolver.Builder. gRPC calls it when the first RPC starts. It chooses a
+// coordinator in the background, and chooses again whenever that coordinator stops working.
 func (s *switcher) Build(_ resolver.Target, to resolver.ClientConn, _ resolver.BuildOptions) (resolver.Resolver, error) {
 	var ctx context.Context
 	ctx, s.stop = context.WithCancel(context.Background())
@@ -67,12 +70,14 @@ func moveTo(addresses []string, to resolver.ClientConn, creds *observedTLS) {
 	old := creds.latest.Swap(nil)
 	_ = to.UpdateState(state) // it fails only for an empty list
 	if old != nil {
-		// Close the connection to the previous coordinator. Otherwise, gRPC would let the running calls wait for it.
+		// Close the connection to the previous coordinator. Otherwise, gRPC would let the running
+		// calls wait for it.
 		(*old).Close()
 	}
 }
 
-// choose returns the address of a coordinator that works. If it finds none, it returns all known addresses.
+// choose returns the address of a coordinator that works. If it finds none, it returns all known
+// addresses.
 func (s *switcher) choose(ctx context.Context) []string {
 	ctx, cancel := context.WithTimeout(ctx, choiceTimeout)
 	defer cancel()

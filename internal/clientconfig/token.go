@@ -8,7 +8,8 @@ import (
 	"github.com/musterhq/muster/internal/identity"
 )
 
-// defaultToken is the API token of the calls that have none in their metadata. It implements credentials.PerRPCCredentials.
+// defaultToken is the API token of the calls that have none in their metadata. It implements
+// credentials.PerRPCCredentials.
 type defaultToken string
 
 func (defaultToken) RequireTransportSecurity() bool { return true }

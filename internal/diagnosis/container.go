@@ -43,8 +43,8 @@ func (t *builder) history(name string) *spec.ContainerHistory {
 	return &spec.ContainerHistory{Container: name}
 }
 
-// terminations returns the recent terminations of a container, oldest first. If the agent reported none, they are derived from
-// the pod status.
+// terminations returns the recent terminations of a container, oldest first. If the agent reported
+// none, they are derived from the pod status.
 func (t *builder) terminations(name string) []spec.TerminationRecord {
 	if e := t.history(name); len(e.Terminations) > 0 {
 		return e.Terminations
@@ -67,7 +67,8 @@ func (t *builder) terminations(name string) []spec.TerminationRecord {
 	return ends
 }
 
-// lastTermination returns the most recent termination of any container, or nil. It ignores init containers that succeeded.
+// lastTermination returns the most recent termination of any container, or nil. It ignores init
+// containers that succeeded.
 func (t *builder) lastTermination() (c *spec.Container, last *spec.TerminationRecord) {
 	for _, sc := range t.containers() {
 		ends := t.terminations(sc.Name)
@@ -90,8 +91,8 @@ func (t *builder) isInit(sc *spec.Container) bool {
 	return !sc.Sidecar() && slices.ContainsFunc(t.Pod.Spec.InitContainers, func(c spec.Container) bool { return c.Name == sc.Name })
 }
 
-// explainProblem diagnoses the first unhealthy container. If all containers are healthy, it looks for an unmet readiness gate. It
-// reports whether it found a problem.
+// explainProblem diagnoses the first unhealthy container. If all containers are healthy, it looks
+// for an unmet readiness gate. It reports whether it found a problem.
 func (t *builder) explainProblem() bool {
 	for _, sc := range t.containers() {
 		st := t.Status.Container(sc.Name)
@@ -132,8 +133,8 @@ func (t *builder) explainProblem() bool {
 	return false
 }
 
-// routineWaitReasons lists the values of Waiting.Reason that do not explain a failure. If a container has one of these values,
-// the diagnosis describes its previous termination instead.
+// routineWaitReasons lists the values of Waiting.Reason that do not explain a failure. If a
+// container has one of these values, the diagnosis describes its previous termination instead.
 var routineWaitReasons = []string{"CrashLoopBackOff", "ContainerCreating", "PodInitializing", "LeaseExpired"}
 
 func (t *builder) explainWaiting(sc *spec.Container, w *spec.Waiting) {
@@ -210,8 +211,8 @@ func (t *builder) probe(name string, kind spec.ProbeKind) *spec.ProbeState {
 	return nil
 }
 
-// resultsOf returns the recent probe attempts of a container. If kind is 0, it includes all kinds of probe. If instance is empty,
-// it includes all instances of the container.
+// resultsOf returns the recent probe attempts of a container. If kind is 0, it includes all kinds
+// of probe. If instance is empty, it includes all instances of the container.
 func (t *builder) resultsOf(sc *spec.Container, kind spec.ProbeKind, instance string) []spec.ProbeAttempt {
 	return slices.DeleteFunc(slices.Clone(t.history(sc.Name).Results), func(a spec.ProbeAttempt) bool {
 		otherKind := kind != 0 && a.ID.Kind != kind
@@ -220,8 +221,9 @@ func (t *builder) resultsOf(sc *spec.Container, kind spec.ProbeKind, instance st
 	})
 }
 
-// resultsOrCause is like resultsOf. But if the agent could not be queried, its recent attempts are not available. resultsOrCause then
-// returns the stored attempt that led to the probe's current state, if there is such an attempt.
+// resultsOrCause is like resultsOf. But if the agent could not be queried, its recent attempts are
+// not available. resultsOrCause then returns the stored attempt that led to the probe's current
+// state, if there is such an attempt.
 func (t *builder) resultsOrCause(sc *spec.Container, kind spec.ProbeKind, instance string) []spec.ProbeAttempt {
 	if p := t.probe(sc.Name, kind); !t.FromAgent && p != nil && p.Cause != nil {
 		return []spec.ProbeAttempt{{ID: p.ID, Attempt: *p.Cause}}
@@ -240,8 +242,8 @@ func (t *builder) addAttempt(sc *spec.Container, a spec.ProbeAttempt) {
 	t.step(Step{Time: a.Start, Kind: Attempt, Container: sc.Name, Text: text, Attempt: &a})
 }
 
-// explainTermination sets the summary of the diagnosis to describe the termination e. It adds timeline steps for e and for
-// earlier terminations.
+// explainTermination sets the summary of the diagnosis to describe the termination e. It adds
+// timeline steps for e and for earlier terminations.
 func (t *builder) explainTermination(sc *spec.Container, e *spec.TerminationRecord) {
 	kind, what := classify(e)
 	if e.Reason == "StartError" && e.Message != "" {
@@ -260,7 +262,8 @@ func (t *builder) explainTermination(sc *spec.Container, e *spec.TerminationReco
 	t.addTermination(sc, e)
 }
 
-// addTermination adds the timeline steps of one container instance, from its start to its termination.
+// addTermination adds the timeline steps of one container instance, from its start to its
+// termination.
 func (t *builder) addTermination(sc *spec.Container, e *spec.TerminationRecord) {
 	if e.Hint != "" {
 		t.note("%s", e.Hint)
@@ -326,8 +329,9 @@ func (t *builder) terminationText(sc *spec.Container, e *spec.TerminationRecord)
 	return text
 }
 
-// addRestart adds the timeline steps that follow the last termination of a container. If the container is still waiting, it adds
-// the back-off. Otherwise, it adds the restart and the relevant probe attempts.
+// addRestart adds the timeline steps that follow the last termination of a container. If the
+// container is still waiting, it adds the back-off. Otherwise, it adds the restart and the relevant
+// probe attempts.
 func (t *builder) addRestart(sc *spec.Container) {
 	st, e := t.Status.Container(sc.Name), t.history(sc.Name)
 	ends := t.terminations(sc.Name)
@@ -361,8 +365,8 @@ func (t *builder) addRestart(sc *spec.Container) {
 	}
 }
 
-// classify returns the kind of a termination and a description, such as "ran out of memory". The description completes a sentence
-// that starts with "container NAME".
+// classify returns the kind of a termination and a description, such as "ran out of memory". The
+// description completes a sentence that starts with "container NAME".
 func classify(e *spec.TerminationRecord) (Kind, string) {
 	switch {
 	case e.Probe == spec.Liveness:

@@ -1,7 +1,9 @@
-// Package diagnosis explains the state of a pod for "muster why": the cause of its last restart, unreadiness or move.
+// Package diagnosis explains the state of a pod for "muster why": the cause of its last restart,
+// unreadiness or move.
 //
-// [Diagnose] is a pure function from an [Input] to a summary and a timeline. diagnosis.go chooses what to explain, container.go
-// explains containers, and text.go describes probe attempts and moves. Package coordinator/api collects the input.
+// [Diagnose] is a pure function from an [Input] to a summary and a timeline. diagnosis.go chooses
+// what to explain, container.go explains containers, and text.go describes probe attempts and
+// moves. Package coordinator/api collects the input.
 package diagnosis
 
 import (
@@ -16,8 +18,8 @@ import (
 // MaxSteps limits the length of Diagnosis.Steps. The oldest steps are dropped.
 const MaxSteps = 64
 
-// MovesAfterPartition is the text for a pod that will move because its node is Partitioned. Such a node reaches
-// the coordinator, but the other nodes can't reach it.
+// MovesAfterPartition is the text for a pod that will move because its node is Partitioned. Such a
+// node reaches the coordinator, but the other nodes can't reach it.
 const MovesAfterPartition = "the pod stops and moves to another node once its node has been Partitioned for 30s, if witnesses confirm it"
 
 // movesAfterFence is the text for a fenced pod on a Lost node, if nothing else keeps it there.
@@ -30,15 +32,19 @@ type Input struct {
 	Pod *spec.Pod
 	// Node is the node that the pod is bound to. It is empty if the pod is not bound.
 	Node string
-	// Epoch is the store revision at which the pod was bound to Node. It is 0 if the pod is not bound.
+	// Epoch is the store revision at which the pod was bound to Node. It is 0 if the pod is not
+	// bound.
 	Epoch int64
-	// Fenced is true if the pod was started on Node with the failover class "fenced", and is not being deleted.
+	// Fenced is true if the pod was started on Node with the failover class "fenced", and is not
+	// being deleted.
 	Fenced bool
 	// Status is the pod status as the API shows it.
 	Status spec.PodStatus
-	// Refusal is the reason why the pod is not scheduled, or why it stays on a node that has failed (is Lost or Partitioned).
+	// Refusal is the reason why the pod is not scheduled, or why it stays on a node that has failed
+	// (is Lost or Partitioned).
 	Refusal string
-	// Withheld is the reason why the coordinator does not send the pod to the agent of its node, or "".
+	// Withheld is the reason why the coordinator does not send the pod to the agent of its node, or
+	// "".
 	Withheld string
 	// NodeStatus is the status of the pod's node, or nil if it is unknown.
 	NodeStatus *spec.NodeStatus
@@ -46,15 +52,18 @@ type Input struct {
 	Moves []spec.Failover
 	// Probes are the current states of the pod's probes.
 	Probes []spec.ProbeState
-	// Changes lists the stored changes of the probes' verdicts (their states after the thresholds), oldest first.
+	// Changes lists the stored changes of the probes' verdicts (their states after the thresholds),
+	// oldest first.
 	Changes []spec.VerdictChange
 	// Events lists the pod's events, in any order.
 	Events []spec.Event
-	// Histories contains the recent history of each container. It is empty unless FromAgent is true.
+	// Histories contains the recent history of each container. It is empty unless FromAgent is
+	// true.
 	Histories []spec.ContainerHistory
 	// FromAgent is true if the agent of the pod's node supplied Histories.
 	FromAgent bool
-	// AgentError explains why the agent could not be queried. It is used only if FromAgent is false.
+	// AgentError explains why the agent could not be queried. It is used only if FromAgent is
+	// false.
 	AgentError string
 	// Container, if set, limits the diagnosis to one container.
 	Container string
@@ -122,19 +131,21 @@ type Step struct {
 	Kind      StepKind
 	Container string
 	Text      string
-	// Attempt is set if the step describes a probe attempt. If the step describes a change of a probe's state, Attempt is the attempt that
-	// caused the change, if that is known. Otherwise Attempt is nil.
+	// Attempt is set if the step describes a probe attempt. If the step describes a change of a
+	// probe's state, Attempt is the attempt that caused the change, if that is known. Otherwise
+	// Attempt is nil.
 	Attempt *spec.ProbeAttempt
 	// Terminated is set only if the step describes a container's termination.
 	Terminated *spec.Terminated
 	// Phase is set only if the step describes a phase of a failover, such as "detect".
 	Phase string
-	// Duration depends on the step's kind. It is the length of a failover phase, the delay before a restart, or the grace period
-	// for stopping.
+	// Duration depends on the step's kind. It is the length of a failover phase, the delay before a
+	// restart, or the grace period for stopping.
 	Duration time.Duration
 }
 
-// Diagnose returns the diagnosis of a pod. Input.Now and Input.Pod are required, and all other fields are optional.
+// Diagnose returns the diagnosis of a pod. Input.Now and Input.Pod are required, and all other
+// fields are optional.
 func Diagnose(f *Input) Diagnosis {
 	t := &builder{Input: f, out: Diagnosis{Pod: f.Pod.Key(), UID: f.Pod.UID, Node: f.Node, FromAgent: f.FromAgent, Time: f.Now}}
 	t.build()
@@ -171,8 +182,9 @@ func (t *builder) build() {
 	}
 }
 
-// addChanges inserts the stored changes of the probes' states into the timeline. If the agent has answered, the timeline already has the
-// single probe attempts on the current node. addChanges then skips the changes on that node.
+// addChanges inserts the stored changes of the probes' states into the timeline. If the agent has
+// answered, the timeline already has the single probe attempts on the current node. addChanges then
+// skips the changes on that node.
 func (t *builder) addChanges() {
 	for _, c := range t.Changes {
 		shownByAttempts := t.FromAgent && c.Epoch == t.Epoch
@@ -188,8 +200,9 @@ func (t *builder) addChanges() {
 	}
 }
 
-// addWarnings inserts warning events into the timeline: a limit that was hit, a permission that was denied, or data that was left
-// behind. A pod can keep running after these, so its status may not show them.
+// addWarnings inserts warning events into the timeline: a limit that was hit, a permission that was
+// denied, or data that was left behind. A pod can keep running after these, so its status may not
+// show them.
 func (t *builder) addWarnings() {
 	for _, e := range slices.SortedFunc(slices.Values(t.Events), func(a, b spec.Event) int { return a.LastTime.Compare(b.LastTime) }) {
 		_, name, _ := strings.Cut(strings.TrimSuffix(e.Involved.FieldPath, "}"), "{")
@@ -215,8 +228,8 @@ func (t *builder) addWarnings() {
 	}
 }
 
-// addProbeErrors adds the probes that can't run to the summary. Such a probe causes no restart, and does not change the readiness. So the
-// rest of the diagnosis does not show it.
+// addProbeErrors adds the probes that can't run to the summary. Such a probe causes no restart, and
+// does not change the readiness. So the rest of the diagnosis does not show it.
 func (t *builder) addProbeErrors() {
 	c := t.Status.Condition(spec.ConditionProbeErrored)
 	if c == nil || c.Status != spec.ConditionTrue {
@@ -293,7 +306,8 @@ func (t *builder) explainNode() {
 	}
 }
 
-// whatThePodAwaits returns why a pod stays on its failed node, or when it moves. The result is empty if there is nothing to say.
+// whatThePodAwaits returns why a pod stays on its failed node, or when it moves. The result is
+// empty if there is nothing to say.
 func (t *builder) whatThePodAwaits() (texts []string) {
 	if t.Refusal != "" {
 		return []string{"stays on the node: " + t.Refusal}
@@ -302,8 +316,8 @@ func (t *builder) whatThePodAwaits() (texts []string) {
 	if node.Verdict == spec.VerdictPartitioned {
 		texts = append(texts, MovesAfterPartition)
 	}
-	// A rollout may keep the pod on its failed node. Only the leader's control loop knows about this. It reports the
-	// reason in a FailoverWaits event, so show that event.
+	// A rollout may keep the pod on its failed node. Only the leader's control loop knows about
+	// this. It reports the reason in a FailoverWaits event, so show that event.
 	for _, e := range t.Events {
 		if e.Reason == "FailoverWaits" && !e.LastTime.Before(node.Since) {
 			texts = append(texts, e.Message)
@@ -334,8 +348,9 @@ func (t *builder) explainFinished() {
 	}
 }
 
-// explainDeferredRestart reports whether a restart after a liveness failure has to wait. Liveness probes may restart at most half of a
-// Deployment's pods at a time. If the restart waits, explainDeferredRestart fills in the diagnosis.
+// explainDeferredRestart reports whether a restart after a liveness failure has to wait. Liveness
+// probes may restart at most half of a Deployment's pods at a time. If the restart waits,
+// explainDeferredRestart fills in the diagnosis.
 func (t *builder) explainDeferredRestart() bool {
 	c := t.Status.Condition(spec.ConditionRestartDeferred)
 	if c == nil || c.Status != spec.ConditionTrue || t.Container != "" {
@@ -352,8 +367,8 @@ func (t *builder) explainDeferredRestart() bool {
 	return true
 }
 
-// explainHealthy fills in the diagnosis of a healthy pod. If the pod has moved or restarted, the diagnosis describes the latest
-// such event.
+// explainHealthy fills in the diagnosis of a healthy pod. If the pod has moved or restarted, the
+// diagnosis describes the latest such event.
 func (t *builder) explainHealthy() {
 	m := t.lastMove()
 	c, e := t.lastTermination()

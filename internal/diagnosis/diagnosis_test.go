@@ -10,7 +10,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// Any combination of missing data must still give a valid kind, a summary and at most MaxSteps steps.
+// Any combination of missing data must still give a valid kind, a summary and at most MaxSteps
+// steps.
 func TestAnyInputGivesAValidDiagnosis(t *testing.T) {
 	now := time.Unix(1e6, 0)
 	moment := rapid.Custom(func(t *rapid.T) time.Time {

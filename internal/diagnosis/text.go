@@ -12,10 +12,12 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// notableLag is the start delay from which a probe attempt is shown as late. A delay of 5% of the probe's timeout also counts as late.
+// notableLag is the start delay from which a probe attempt is shown as late. A delay of 5% of the
+// probe's timeout also counts as late.
 const notableLag = 20 * time.Millisecond
 
-// attemptText describes an attempt in a sentence that begins with subject, such as "liveness probe". p may be nil.
+// attemptText describes an attempt in a sentence that begins with subject, such as "liveness
+// probe". p may be nil.
 func attemptText(subject string, p *spec.Probe, a *spec.Attempt) string {
 	output := strings.TrimSpace(a.Output)
 	if output != "" {
@@ -45,7 +47,8 @@ func attemptText(subject string, p *spec.Probe, a *spec.Attempt) string {
 	return text + ")"
 }
 
-// changeText describes a change of a probe's state, such as "readiness verdict on node n1: failure; probe failed: …".
+// changeText describes a change of a probe's state, such as "readiness verdict on node n1: failure;
+// probe failed: …".
 func changeText(c *spec.VerdictChange) string {
 	text := fmt.Sprintf("%s verdict on node %s: %s", c.Kind, c.Node, c.Verdict)
 	if c.Reason != "" && c.Reason != spec.ReasonThreshold {
@@ -128,7 +131,8 @@ func (t *builder) lastMove() *spec.Failover {
 	return nil
 }
 
-// addMove adds a timeline step for each completed phase of a pod's move, such as "detect" or "fence".
+// addMove adds a timeline step for each completed phase of a pod's move, such as "detect" or
+// "fence".
 func (t *builder) addMove(m *spec.Failover) {
 	first := "node " + m.From + " was last seen"
 	if m.Cause != string(spec.VerdictLost) && m.Cause != string(spec.VerdictAgentDown) {

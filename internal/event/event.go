@@ -1,13 +1,16 @@
-// Package event creates, deduplicates and rate-limits Event objects for agents and the coordinator. Producers call
-// [Recorder.Record]. One consumer calls [Recorder.Next] and stores or forwards the events.
+// Package event creates, deduplicates and rate-limits Event objects for agents and the coordinator.
+// Producers call [Recorder.Record]. One consumer calls [Recorder.Next] and stores or forwards the
+// events.
 //
-// Occurrences with the same object, type, reason and message become one Event with a count. The first occurrence is delivered
-// immediately, and updates at most once per minute.
+// Occurrences with the same object, type, reason and message become one Event with a count. The
+// first occurrence is delivered immediately, and updates at most once per minute.
 //
 // The limits follow rule 12.2 of docs/reference/probes.md:
-//   - After 10 events in 10 minutes that differ only in their message, further ones are combined into one Event.
+//   - After 10 events in 10 minutes that differ only in their message, further ones are combined
+//     into one Event.
 //   - Each object may have a burst of 25 new Events of each type, and then one every 5 minutes.
-//   - The cache is limited to 4,096 Events and 4,096 objects. The count of an evicted Event restarts at 1.
+//   - The cache is limited to 4,096 Events and 4,096 objects. The count of an evicted Event
+//     restarts at 1.
 //
 // Events over a limit are dropped, so consumers must not rely on receiving every event.
 package event
@@ -29,17 +32,21 @@ import (
 
 // Limits of a Recorder.
 const (
-	// WriteEvery is the minimum time between two updates that Recorder.Next returns for the same Event.
+	// WriteEvery is the minimum time between two updates that Recorder.Next returns for the same
+	// Event.
 	WriteEvery = time.Minute
-	// SimilarMax is the number of similar events that are kept separate within SimilarWindow. Further ones are combined into one
-	// Event. Events are similar if they differ only in their message.
+	// SimilarMax is the number of similar events that are kept separate within SimilarWindow.
+	// Further ones are combined into one Event. Events are similar if they differ only in their
+	// message.
 	SimilarMax    = 10
 	SimilarWindow = 10 * time.Minute
 	// Burst is the number of new Events of one type that one object may get at once.
 	Burst = 25
-	// Refill sets the rate limit for an object that has used up its Burst: one new Event per Refill.
+	// Refill sets the rate limit for an object that has used up its Burst: one new Event per
+	// Refill.
 	Refill = 5 * time.Minute
-	// MaxEvents is the maximum number of cached Events. It also limits the number of objects whose event rate is tracked.
+	// MaxEvents is the maximum number of cached Events. It also limits the number of objects whose
+	// event rate is tracked.
 	MaxEvents = 4096
 	// MaxMessage bounds a message, in bytes.
 	MaxMessage = 1024
@@ -57,7 +64,8 @@ type Recorder struct {
 	objects map[spec.ObjectRef]*objectLimiter
 	// fresh lists the events that Next has never returned, oldest first.
 	fresh []*entry
-	// repeated contains the events that Recorder.Next has already returned, and that have occurred again since then.
+	// repeated contains the events that Recorder.Next has already returned, and that have occurred
+	// again since then.
 	repeated map[*entry]struct{}
 }
 
@@ -74,7 +82,8 @@ type entry struct {
 	dirty bool
 }
 
-// objectLimiter is the rate limiter for the events of one type about one API object. All containers of a pod share one limiter.
+// objectLimiter is the rate limiter for the events of one type about one API object. All containers
+// of a pod share one limiter.
 type objectLimiter struct {
 	tokens   float64
 	filled   time.Time
@@ -86,7 +95,8 @@ type seen struct {
 	last            time.Time
 }
 
-// New returns a Recorder for the given source, which is "agent" or "coordinator". The coordinator passes an empty node name.
+// New returns a Recorder for the given source, which is "agent" or "coordinator". The coordinator
+// passes an empty node name.
 func New(source, node string) *Recorder {
 	return &Recorder{
 		source: source, node: node, wake: make(chan struct{}, 1), events: map[key]*entry{},
@@ -94,7 +104,8 @@ func New(source, node string) *Recorder {
 	}
 }
 
-// Record records an occurrence of an event at the current time. The argument kind is "Normal" or "Warning". Record never blocks.
+// Record records an occurrence of an event at the current time. The argument kind is "Normal" or
+// "Warning". Record never blocks.
 func (r *Recorder) Record(ref spec.ObjectRef, kind, reason, message string) {
 	now := time.Now()
 	message = strings.ToValidUTF8(message[:min(len(message), MaxMessage)], "\uFFFD")
@@ -128,8 +139,9 @@ func (r *Recorder) Record(ref spec.ObjectRef, kind, reason, message string) {
 	}
 }
 
-// Next blocks until there are events to deliver, and returns at most n of them. New events come first, oldest first. An event
-// that occurs again is returned again, at most once per WriteEvery. Next must not be called concurrently.
+// Next blocks until there are events to deliver, and returns at most n of them. New events come
+// first, oldest first. An event that occurs again is returned again, at most once per WriteEvery.
+// Next must not be called concurrently.
 func (r *Recorder) Next(ctx context.Context, n int) ([]spec.Event, error) {
 	for {
 		events, next := r.take(n)
@@ -149,8 +161,8 @@ func (r *Recorder) Next(ctx context.Context, n int) ([]spec.Event, error) {
 	}
 }
 
-// take returns up to n events that are due for delivery. If no event is due, it returns the time at which the next event will be
-// due. That time is zero if no event is pending.
+// take returns up to n events that are due for delivery. If no event is due, it returns the time at
+// which the next event will be due. That time is zero if no event is pending.
 func (r *Recorder) take(n int) (events []spec.Event, next time.Time) {
 	now := time.Now()
 	r.mu.Lock()
@@ -191,7 +203,8 @@ func (r *Recorder) newEvent(k key, now time.Time) spec.Event {
 	}
 }
 
-// evictLocked removes one eighth of the events if the cache is full. It chooses the events that occurred least recently.
+// evictLocked removes one eighth of the events if the cache is full. It chooses the events that
+// occurred least recently.
 func (r *Recorder) evictLocked() {
 	if len(r.events) < MaxEvents {
 		return
@@ -207,16 +220,17 @@ func (r *Recorder) evictLocked() {
 }
 
 func (r *Recorder) objectLocked(ref spec.ObjectRef, kind string, now time.Time) *objectLimiter {
-	// Build the limiter's key from ref. FieldPath names a container, so overwrite it: all containers of a pod then share one limit. Store the
-	// event type there, so that Normal events can't use up the limit for Warnings.
+	// Build the limiter's key from ref. FieldPath names a container, so overwrite it: all
+	// containers of a pod then share one limit. Store the event type there, so that Normal events
+	// can't use up the limit for Warnings.
 	ref.FieldPath = kind
 	o := r.objects[ref]
 	if o != nil {
 		return o
 	}
 	if len(r.objects) >= MaxEvents {
-		// Too many objects are tracked, so forget one. Forgetting an object resets its rate limit. Therefore sample a few
-		// objects, and choose the one that is furthest from its limit.
+		// Too many objects are tracked, so forget one. Forgetting an object resets its rate limit.
+		// Therefore sample a few objects, and choose the one that is furthest from its limit.
 		var pick spec.ObjectRef
 		most, tries := -1.0, 0
 		for k, v := range r.objects {
@@ -250,9 +264,9 @@ func (o *objectLimiter) take(now time.Time) bool {
 	return true
 }
 
-// shouldCombine reports whether an event must be combined with similar events. This is the case if the object recently had
-// SimilarMax other messages with the same event type and reason. If the result is false, the message is remembered for later
-// calls.
+// shouldCombine reports whether an event must be combined with similar events. This is the case if
+// the object recently had SimilarMax other messages with the same event type and reason. If the
+// result is false, the message is remembered for later calls.
 func (o *objectLimiter) shouldCombine(reason, message string, now time.Time) bool {
 	o.messages = slices.DeleteFunc(o.messages, func(s seen) bool { return now.Sub(s.last) > SimilarWindow })
 	similar := 0

@@ -1,5 +1,5 @@
-// Package feed passes live events, such as probe attempts, to subscribers, which it calls followers. A slow
-// follower loses events, and never delays the publisher.
+// Package feed passes live events, such as probe attempts, to subscribers, which it calls
+// followers. A slow follower loses events, and never delays the publisher.
 package feed
 
 import (
@@ -10,7 +10,8 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// Feed distributes events of type T, each about a subject of type K. It is safe for concurrent use, and its zero value is ready.
+// Feed distributes events of type T, each about a subject of type K. It is safe for concurrent use,
+// and its zero value is ready.
 type Feed[K, T any] struct {
 	mu        sync.Mutex
 	followers []*follower[K, T]
@@ -25,11 +26,13 @@ type follower[K, T any] struct {
 	dropped uint64
 }
 
-// Follow subscribes to the new events whose subject the callback match accepts. It passes them in batches to the callback take. It returns
-// when ctx ends or take fails. The callback match must not block.
+// Follow subscribes to the new events whose subject the callback match accepts. It passes them in
+// batches to the callback take. It returns when ctx ends or take fails. The callback match must not
+// block.
 //
-// Follow first calls the callback take without events, to signal that the subscription is active. The parameter limit is the maximum number
-// of queued events. If more arrive, the oldest are dropped, and the next call of take gets their number.
+// Follow first calls the callback take without events, to signal that the subscription is active.
+// The parameter limit is the maximum number of queued events. If more arrive, the oldest are
+// dropped, and the next call of take gets their number.
 func (f *Feed[K, T]) Follow(ctx context.Context, limit int, match func(K) bool, take func(events []T, dropped uint64) error) error {
 	self := &follower[K, T]{limit: limit, match: match, woken: make(chan struct{}, 1)}
 	f.mu.Lock()

@@ -30,8 +30,9 @@ func TestSealWaitsForInheritedExtension(t *testing.T) {
 	}
 }
 
-// A new coordinator writes a node's lease, but the store's response is lost. So this coordinator acknowledges no renewal. The
-// lease must not expire early, because a renewal acknowledged by the previous coordinator may still be valid.
+// A new coordinator writes a node's lease, but the store's response is lost. So this coordinator
+// acknowledges no renewal. The lease must not expire early, because a renewal acknowledged by the
+// previous coordinator may still be valid.
 func TestUnconfirmedOpenDoesNotExpireEarly(t *testing.T) {
 	o := NewGrantor("run2", t10, Record{State: Open, Grantor: "run1", Session: 1, Incarnation: Incarnation{DataDirID: "i", Boot: "b"},
 		TTL: t10}, 5, 100*time.Second, 100*time.Second)
@@ -246,7 +247,8 @@ func TestQuarantinedNodeStaysLastChoiceAfterItRejoins(t *testing.T) {
 	}
 }
 
-// Two agents ask for an expired lease. The watch shows the first one's write before the store's response arrives.
+// Two agents ask for an expired lease. The watch shows the first one's write before the store's
+// response arrives.
 func TestLateResponseDoesNotOpenAReplacedSession(t *testing.T) {
 	g := opened(t)
 	first, _ := g.Admit(time.Hour, newHello(2, "i", "b"))

@@ -11,26 +11,32 @@ type Binding struct {
 	Epoch int64
 }
 
-// Holder is the agent's side of the lease. It keeps a deadline for each fenced pod, which is a pod that must be killed when the lease
-// expires. Each acknowledged renewal extends the deadlines of the pods that the coordinator has assigned in the current session.
+// Holder is the agent's side of the lease. It keeps a deadline for each fenced pod, which is a pod
+// that must be killed when the lease expires. Each acknowledged renewal extends the deadlines of
+// the pods that the coordinator has assigned in the current session.
 //
-// A pod that was killed at its deadline may restart only in a newer session. The caller must enforce this rule.
+// A pod that was killed at its deadline may restart only in a newer session. The caller must
+// enforce this rule.
 type Holder struct {
 	session int64
-	// sent maps the number of each unacknowledged renewal to the time at which the renewal was sent.
+	// sent maps the number of each unacknowledged renewal to the time at which the renewal was
+	// sent.
 	sent map[uint64]time.Duration
-	// synced is true once the coordinator has sent the complete list of the node's pods in this session.
+	// synced is true once the coordinator has sent the complete list of the node's pods in this
+	// session.
 	synced   bool
 	bindings map[Binding]*deadline
 }
 
 type deadline struct {
 	at time.Duration
-	// session is the number of the last session in which the coordinator assigned the pod. It is 0 after Withdraw.
+	// session is the number of the last session in which the coordinator assigned the pod. It is 0
+	// after Withdraw.
 	session int64
 }
 
-// maxUnacked limits how many unacknowledged lease renewals a Holder remembers. Acknowledgements of older renewals are ignored.
+// maxUnacked limits how many unacknowledged lease renewals a Holder remembers. Acknowledgements of
+// older renewals are ignored.
 const maxUnacked = 1024
 
 // NewHolder returns a Holder without pods.
@@ -55,8 +61,10 @@ func (h *Holder) Sent(session int64, n uint64, now time.Duration) {
 	h.sent[n] = now
 }
 
-// Acked handles the acknowledgement of renewal n. It updates the deadline of every pod that the coordinator has assigned in this session.
-// The new deadline is the time at which the renewal was sent, plus ttl. Acked returns the pods whose deadline changed.
+// Acked handles the acknowledgement of renewal n. It updates the deadline of every pod that the
+// coordinator has assigned in this session.
+// The new deadline is the time at which the renewal was sent, plus ttl. Acked returns the pods
+// whose deadline changed.
 func (h *Holder) Acked(session int64, n uint64, ttl time.Duration) []Binding {
 	at, ok := h.sent[n]
 	if session != h.session || !ok {
@@ -84,7 +92,8 @@ func (h *Holder) Acked(session int64, n uint64, ttl time.Duration) []Binding {
 	return moved
 }
 
-// Assign records that the coordinator has assigned the given pods to this node in this session. Pass only pods that depend on the lease.
+// Assign records that the coordinator has assigned the given pods to this node in this session.
+// Pass only pods that depend on the lease.
 // The parameter full is true if the coordinator has sent its complete list, and not an update.
 func (h *Holder) Assign(session int64, full bool, bindings []Binding) {
 	if session != h.session {
@@ -101,15 +110,16 @@ func (h *Holder) Assign(session int64, full bool, bindings []Binding) {
 	h.synced = h.synced || full
 }
 
-// Withdraw records that the coordinator no longer assigns the pod b to this node. The pod's deadline is not extended again.
+// Withdraw records that the coordinator no longer assigns the pod b to this node. The pod's
+// deadline is not extended again.
 func (h *Holder) Withdraw(session int64, b Binding) {
 	if d := h.bindings[b]; d != nil && session == h.session {
 		d.session = 0
 	}
 }
 
-// Unassigned returns the pods in h that the coordinator has not assigned to this node in this session. It returns nil until the
-// coordinator has sent the complete list of the node's pods.
+// Unassigned returns the pods in h that the coordinator has not assigned to this node in this
+// session. It returns nil until the coordinator has sent the complete list of the node's pods.
 func (h *Holder) Unassigned() []Binding {
 	if !h.synced {
 		return nil
@@ -126,8 +136,8 @@ func (h *Holder) Unassigned() []Binding {
 // Forget removes the pod b from h. Call it after all processes of the pod have exited.
 func (h *Holder) Forget(b Binding) { delete(h.bindings, b) }
 
-// Deadline returns the monotonic clock reading until which a pod may run. It returns false if the pod has no deadline yet and
-// must not run.
+// Deadline returns the monotonic clock reading until which a pod may run. It returns false if the
+// pod has no deadline yet and must not run.
 func (h *Holder) Deadline(b Binding) (time.Duration, bool) {
 	d := h.bindings[b]
 	if d == nil || d.at == 0 {
@@ -136,8 +146,8 @@ func (h *Holder) Deadline(b Binding) (time.Duration, bool) {
 	return d.at, true
 }
 
-// Assigned reports whether the coordinator has assigned b in this session. It returns false until the complete list of
-// assignments has arrived. The pod may start only if the result is true.
+// Assigned reports whether the coordinator has assigned b in this session. It returns false until
+// the complete list of assignments has arrived. The pod may start only if the result is true.
 func (h *Holder) Assigned(b Binding) bool {
 	d := h.bindings[b]
 	return d != nil && h.synced && d.session == h.session
@@ -152,8 +162,8 @@ func (h *Holder) MaxRemaining(now time.Duration) time.Duration {
 	return longest
 }
 
-// Adopt adds a pod that is already running, with its existing deadline. The deadline is extended only after the coordinator has
-// assigned the pod again.
+// Adopt adds a pod that is already running, with its existing deadline. The deadline is extended
+// only after the coordinator has assigned the pod again.
 func (h *Holder) Adopt(b Binding, at time.Duration) {
 	d := h.bindings[b]
 	if d == nil {

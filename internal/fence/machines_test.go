@@ -17,8 +17,8 @@ func newHello(session int64, instance, boot string) Hello {
 	return Hello{Session: session, Incarnation: Incarnation{DataDirID: instance, Boot: boot}}
 }
 
-// opened returns a Grantor with an open lease for session 1. The coordinator started at time 100 s, and the lease was stored at
-// time 101 s with revision 5.
+// opened returns a Grantor with an open lease for session 1. The coordinator started at time 100 s,
+// and the lease was stored at time 101 s with revision 5.
 func opened(t *testing.T) *Grantor {
 	t.Helper()
 	o := NewGrantor("run2", t10, Record{}, 0, 100*time.Second, 100*time.Second)
@@ -319,7 +319,8 @@ func TestSealerWaitsFromFirstObservation(t *testing.T) {
 	}
 }
 
-// The node opens a new session after every seal, but never renews its lease. Its pods must still move eventually.
+// The node opens a new session after every seal, but never renews its lease. Its pods must still
+// move eventually.
 func TestThirdSealQuarantinesNode(t *testing.T) {
 	o := opened(t)
 	var s Sealer
@@ -364,8 +365,10 @@ func TestThirdSealQuarantinesNode(t *testing.T) {
 	if !s.Unreliable(now) {
 		t.Error("the node is not the last choice for placement")
 	}
-	// Old failures must not count against a node. In this second case, a node loses its lease and reconnects twice within 4 s.
-	// The third seal comes more than QuarantineWindow later, so it must not block the node from reconnecting.
+	// Old failures must not count against a node. In this second case, a node loses its lease and
+	// reconnects twice within 4 s.
+	// The third seal comes more than QuarantineWindow later, so it must not block the node from
+	// reconnecting.
 	var later Sealer
 	for i, st := range []State{Open, Sealing, Open, Sealing, Open} {
 		later.Observe(time.Duration(i)*time.Second, Record{State: st}, int64(i+1))
@@ -455,7 +458,8 @@ func TestSupervisorPublishesAndArmsBeforeStart(t *testing.T) {
 	if !s.MayStart(now, 108*time.Second) || s.MayStart(107*time.Second+1, 108*time.Second) {
 		t.Error("want MayStart to be true with a second left, and false with less")
 	}
-	// The deadline is at 108 s, so SIGTERM is due at 107 s. The supervisor sleeps for half of the 7 s that remain.
+	// The deadline is at 108 s, so SIGTERM is due at 107 s. The supervisor sleeps for half of the 7
+	// s that remain.
 	if st := s.Next(now, 108*time.Second); st != (Step{Action: Wait, Until: 103500 * time.Millisecond}) {
 		t.Errorf("%+v", st)
 	}
@@ -485,8 +489,9 @@ func TestSupervisorKillsPodWhenSlotIsReassigned(t *testing.T) {
 	}
 }
 
-// The timer that kills a fenced pod must never be set later than either of two deadlines. One is the deadline that the supervisor
-// reported to the agent. The other is the deadline that the agent wrote to their shared memory.
+// The timer that kills a fenced pod must never be set later than either of two deadlines. One is
+// the deadline that the supervisor reported to the agent. The other is the deadline that the agent
+// wrote to their shared memory.
 func TestArmedDeadlineNeverExceedsPublishedOrPage(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		s := NewSupervisor(time.Duration(rapid.IntRange(0, 5).Draw(t, "grace")) * time.Second)

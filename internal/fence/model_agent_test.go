@@ -35,7 +35,8 @@ type modelNode struct {
 	syncFrom time.Duration // no leader has time for a full sync before this time
 }
 
-// launch is a supervisor that is being started. The supervisor finishes starting even if the agent dies.
+// launch is a supervisor that is being started. The supervisor finishes starting even if the agent
+// dies.
 type launch struct {
 	epoch int64
 	slot  int
@@ -150,7 +151,8 @@ func (a *agent) send(do func(t *term)) {
 	}
 }
 
-// reach returns the term of coordinator i. It returns nil if that coordinator has no term or is cut off from the node.
+// reach returns the term of coordinator i. It returns nil if that coordinator has no term or is cut
+// off from the node.
 func (n *modelNode) reach(i int) *term {
 	if t := n.w.coordinators[i].term; t != nil && !t.dead && n.cutUntil[i] <= n.w.now {
 		return t
@@ -158,7 +160,8 @@ func (n *modelNode) reach(i int) *term {
 	return nil
 }
 
-// switchCoordinator looks for another coordinator with a term, and reports whether it found one. That term may be outdated.
+// switchCoordinator looks for another coordinator with a term, and reports whether it found one.
+// That term may be outdated.
 func (a *agent) switchCoordinator() bool {
 	if !a.n.w.several() {
 		return false

@@ -2,8 +2,9 @@ package fence
 
 import "time"
 
-// The functions in this file call a state machine for the simulation. If the simulation has a seeded bug, they change the
-// arguments, the state or the result of the call, so that the state machine behaves as if it had that bug.
+// The functions in this file call a state machine for the simulation. If the simulation has a
+// seeded bug, they change the arguments, the state or the result of the call, so that the state
+// machine behaves as if it had that bug.
 
 // observe calls Grantor.Observe.
 func (w *world) observe(g *Grantor, now time.Duration, rec Record, revision int64) {

@@ -34,8 +34,8 @@ type conn struct {
 	directAt    time.Duration // when the last direct renewal arrived
 }
 
-// term simulates one term of leadership, in which a coordinator acts as the leader and grants all leases. A lone coordinator has one
-// term per process.
+// term simulates one term of leadership, in which a coordinator acts as the leader and grants all
+// leases. A lone coordinator has one term per process.
 type term struct {
 	process     // dead once the term has ended
 	w           *world
@@ -63,7 +63,8 @@ type term struct {
 	resumedByFollower [modelNodes]bool
 }
 
-// startLone starts the lone coordinator. It needs no claim and no wait, because its predecessor is dead.
+// startLone starts the lone coordinator. It needs no claim and no wait, because its predecessor is
+// dead.
 func (w *world) startLone(after time.Duration) {
 	w.lone = nil
 	w.at(w.now+after, func() { w.lone = w.startTerm(w.coord, w.snapshot(), w.coord.clock()) })
@@ -122,7 +123,8 @@ func (t *term) feed(s *snap) {
 	})
 }
 
-// latency returns a random delay for a message to node n. The message waits while the node is cut off from this coordinator.
+// latency returns a random delay for a message to node n. The message waits while the node is cut
+// off from this coordinator.
 func (t *term) latency(n *modelNode) time.Duration {
 	if t.of == nil {
 		return t.w.latency()
@@ -221,8 +223,9 @@ func (t *term) open(n *modelNode, h Hello, receivedAt time.Duration) {
 	})
 }
 
-// push sends assignments to node i. The first message has the complete list, and later messages have changes. It sends nothing
-// until t.view has reached the revision at which the node's session was opened.
+// push sends assignments to node i. The first message has the complete list, and later messages
+// have changes. It sends nothing until t.view has reached the revision at which the node's session
+// was opened.
 func (t *term) push(i int) {
 	c := t.conns[i]
 	if c == nil || c.asking || t.view.rev < c.opened {

@@ -5,10 +5,12 @@ import (
 	"time"
 )
 
-// This file adds several coordinators to the model. Each has its own machine and clock, and the store outlives all of them.
+// This file adds several coordinators to the model. Each has its own machine and clock, and the
+// store outlives all of them.
 //
-// Any coordinator may claim the leader key at any time. Its election and its term are separate processes with separate watches, like
-// goroutines. So a term can continue, and see the writes of its successor, while the election that should end it is delayed.
+// Any coordinator may claim the leader key at any time. Its election and its term are separate
+// processes with separate watches, like goroutines. So a term can continue, and see the writes of
+// its successor, while the election that should end it is delayed.
 
 const proofInterval = 500 * ms
 
@@ -18,12 +20,14 @@ type leaderKey struct {
 	revision int64 // 0 if the key does not exist
 }
 
-// electionFaults lists the faults of several coordinators. The values are chosen randomly for each simulation.
+// electionFaults lists the faults of several coordinators. The values are chosen randomly for each
+// simulation.
 type electionFaults struct {
 	usurp, cut, stall, ambush, lateClaim, slowStore, slowClaim, slowProof float64
 	// wander is the probability that an agent tries another coordinator without a reason.
 	wander float64
-	// pauseCoordinators moves the hypervisor pauses from the nodes to the coordinators. The protocol limits their sum.
+	// pauseCoordinators moves the hypervisor pauses from the nodes to the coordinators. The
+	// protocol limits their sum.
 	pauseCoordinators bool
 }
 
@@ -44,13 +48,15 @@ type coordinator struct {
 // grows reports whether a history has several coordinators.
 func grows(seed uint64) bool { return seed%7 == 0 || onlyTakeovers(seed) }
 
-// onlyTakeovers reports whether a history has no faults but those of takeovers. An error in a takeover shows only if the pod and the
-// other nodes stay healthy for a whole lease, which is rare among random faults.
+// onlyTakeovers reports whether a history has no faults but those of takeovers. An error in a
+// takeover shows only if the pod and the other nodes stay healthy for a whole lease, which is rare
+// among random faults.
 func onlyTakeovers(seed uint64) bool { return seed%7 == 4 }
 
 func (w *world) several() bool { return len(w.coordinators) > 0 }
 
-// planGrowth chooses the faults of the election, and when the cluster grows. Most histories grow at once.
+// planGrowth chooses the faults of the election, and when the cluster grows. Most histories grow at
+// once.
 func (w *world) planGrowth(seed uint64) {
 	ef := electionFaults{
 		usurp: 0.02 + w.some(0.2), cut: w.some(0.2), stall: w.some(0.1), ambush: w.rng.Float64(), lateClaim: w.some(0.7),
@@ -87,7 +93,8 @@ func (w *world) planGrowth(seed uint64) {
 	}
 }
 
-// grow adds two coordinators. The lone coordinator keeps its term, but needs proofs from the moment when another one can claim.
+// grow adds two coordinators. The lone coordinator keeps its term, but needs proofs from the moment
+// when another one can claim.
 func (w *world) grow() {
 	w.logf("the cluster grows")
 	t := w.lone
@@ -105,7 +112,8 @@ func (w *world) newCoordinator(index int, m *machine) *coordinator {
 	return c
 }
 
-// slow returns an extra delay for a request to the store or for its response. The delay is 0 except with probability p.
+// slow returns an extra delay for a request to the store or for its response. The delay is 0 except
+// with probability p.
 func (w *world) slow(p float64) time.Duration {
 	if w.chance(p) {
 		return w.between(Certainty/2, Certainty)
@@ -130,7 +138,8 @@ func (w *world) setLeader(key leaderKey) {
 	}
 }
 
-// hint stands for Raft's election. It tells a random coordinator to claim if the leader is out of order, and sometimes without a reason.
+// hint stands for Raft's election. It tells a random coordinator to claim if the leader is out of
+// order, and sometimes without a reason.
 func (w *world) hint() {
 	w.at(w.now+w.between(100*ms, 700*ms), w.hint)
 	l := w.db.leader.owner
@@ -179,7 +188,8 @@ func (c *coordinator) claim() {
 	w.at(w.now+w.slow(w.ef.slowClaim), func() { w.commit(&c.process, cond, apply, done) })
 }
 
-// takeoverEnd returns the time by which earlier leaders have stopped acknowledging renewals. The store has just confirmed a claim.
+// takeoverEnd returns the time by which earlier leaders have stopped acknowledging renewals. The
+// store has just confirmed a claim.
 func (c *coordinator) takeoverEnd(sent time.Duration) time.Duration {
 	switch c.w.bug {
 	case bugNoTakeoverWait:
@@ -193,7 +203,8 @@ func (c *coordinator) takeoverEnd(sent time.Duration) time.Duration {
 	}
 }
 
-// begin starts a term. The view is the store at the revision of the claim, which is the oldest view that a term may have.
+// begin starts a term. The view is the store at the revision of the claim, which is the oldest view
+// that a term may have.
 func (c *coordinator) begin(view *snap, sent, start time.Duration) {
 	w := c.w
 	c.claiming = false
@@ -208,7 +219,8 @@ func (c *coordinator) begin(view *snap, sent, start time.Duration) {
 	t.feed(w.snapshot())
 }
 
-// hold makes t the coordinator's term, and starts its proofs. No other coordinator had a later claim at the time "since".
+// hold makes t the coordinator's term, and starts its proofs. No other coordinator had a later
+// claim at the time "since".
 func (c *coordinator) hold(t *term, revision int64, since time.Duration) {
 	c.term, t.of, t.revision, t.certainUntil = t, c, revision, since+Certainty
 	t.prove()
@@ -245,7 +257,8 @@ func (t *term) prove() {
 	})
 }
 
-// expire ends the term when its certainty runs out. A term with an even revision gets time to become certain again.
+// expire ends the term when its certainty runs out. A term with an even revision gets time to
+// become certain again.
 func (t *term) expire() {
 	end := t.certainUntil
 	if t.revision%2 == 0 {
@@ -278,7 +291,8 @@ func (t *term) certain() bool {
 	return t.of == nil || t.on.clock() < t.certainUntil || t.w.bug == bugUncertain
 }
 
-// ambush injects the worst faults for the moment when c loses the leader key. Random faults meet that moment too rarely.
+// ambush injects the worst faults for the moment when c loses the leader key. Random faults meet
+// that moment too rarely.
 func (c *coordinator) ambush() {
 	w := c.w
 	until := min(w.end, w.now+w.between(w.ttl, 3*w.ttl))
@@ -345,7 +359,8 @@ func (c *coordinator) chaos() {
 	}
 }
 
-// exit ends the process and starts another one later. A graceful stop deletes the leader key, and extends no lease.
+// exit ends the process and starts another one later. A graceful stop deletes the leader key, and
+// extends no lease.
 func (c *coordinator) exit(graceful bool) {
 	w := c.w
 	w.logf("coordinator %d exits", c.index)

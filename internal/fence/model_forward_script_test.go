@@ -8,7 +8,8 @@ import (
 
 // This file has the scripted histories of forwarded renewals.
 
-// startForwarding grows the cluster. The first coordinator stays the leader, and the agents begin to renew through the others.
+// startForwarding grows the cluster. The first coordinator stays the leader, and the agents begin
+// to renew through the others.
 func (w *world) startForwarding() *term {
 	t := w.lone
 	w.forwards = true
@@ -16,7 +17,8 @@ func (w *world) startForwarding() *term {
 	return t
 }
 
-// forwardingNode returns the pod's node, just after the leader has acknowledged one of its forwarded renewals. The TTL is DefaultTTL.
+// forwardingNode returns the pod's node, just after the leader has acknowledged one of its
+// forwarded renewals. The TTL is DefaultTTL.
 func (w *world) forwardingNode() (*modelNode, *term) {
 	w.ttl = DefaultTTL
 	n := w.runningNode()
@@ -26,7 +28,8 @@ func (w *world) forwardingNode() (*modelNode, *term) {
 	return n, t
 }
 
-// awaitForwarded waits until the agent has sent a renewal to its follower, and returns that renewal.
+// awaitForwarded waits until the agent has sent a renewal to its follower, and returns that
+// renewal.
 func (n *modelNode) awaitForwarded() *forwarded {
 	last := n.agent.awaited
 	n.w.await(func() bool { return n.agent.awaited != nil && n.agent.awaited != last })
@@ -36,8 +39,8 @@ func (n *modelNode) awaitForwarded() *forwarded {
 // passOn delivers a batch to t at once, through the second coordinator.
 func (w *world) passOn(t *term, batch ...*forwarded) { w.coordinators[1].call(t, batch) }
 
-// holdForwardedAck lets t acknowledge a forwarded renewal, and returns the function that delivers the acknowledgement. All later messages
-// of the node are lost.
+// holdForwardedAck lets t acknowledge a forwarded renewal, and returns the function that delivers
+// the acknowledgement. All later messages of the node are lost.
 func (n *modelNode) holdForwardedAck(t *term) (*forwarded, func()) {
 	n.muted = true
 	n.w.sleep(batchWait + 20*ms) // earlier responses arrive
@@ -49,7 +52,8 @@ func (n *modelNode) holdForwardedAck(t *term) (*forwarded, func()) {
 	return r, n.heldAcks[0]
 }
 
-// forwardFor delivers a forwarded renewal to t once a second. The agent behaves as if it never had to renew directly.
+// forwardFor delivers a forwarded renewal to t once a second. The agent behaves as if it never had
+// to renew directly.
 func (n *modelNode) forwardFor(t *term, d time.Duration) {
 	n.muted = true
 	for range d / second {
@@ -58,7 +62,8 @@ func (n *modelNode) forwardFor(t *term, d time.Duration) {
 	}
 }
 
-// replacedNode returns a stranded node whose pod has moved. Another agent has a session for its name, with the number n.session+ahead.
+// replacedNode returns a stranded node whose pod has moved. Another agent has a session for its
+// name, with the number n.session+ahead.
 func (w *world) replacedNode(incarnation func(n *modelNode) Incarnation, ahead int64) *modelNode {
 	n := w.strandedNode()
 	w.await(w.running)
@@ -69,8 +74,8 @@ func (w *world) replacedNode(incarnation func(n *modelNode) Incarnation, ahead i
 
 func rivalIncarnation(*modelNode) Incarnation { return Incarnation{DataDirID: "rival"} }
 
-// hangWithExtension extends the lease, lets the supervisor hang with its timer set for that lease, and starts another leader. It returns
-// that leader when the agent has a session there.
+// hangWithExtension extends the lease, lets the supervisor hang with its timer set for that lease,
+// and starts another leader. It returns that leader when the agent has a session there.
 func (n *modelNode) hangWithExtension(t *term) *term {
 	w := n.w
 	pod := w.instance()
@@ -98,7 +103,8 @@ func (w *world) killLeader(t *term) {
 // silenceLeader stops the leader's machine for good. No connection to it ends.
 func (w *world) silenceLeader(t *term) { t.on.hung = never }
 
-// lateAckScript delivers a forwarded acknowledgement after more than half of the lease. The node is lost by then.
+// lateAckScript delivers a forwarded acknowledgement after more than half of the lease. The node is
+// lost by then.
 func lateAckScript(w *world) {
 	n, t := w.forwardingNode()
 	_, deliver := n.holdForwardedAck(t)
@@ -106,13 +112,15 @@ func lateAckScript(w *world) {
 	deliver()
 }
 
-// forwardScripts maps bugs to histories. Each history runs the pod twice with the bug, and is safe without it.
+// forwardScripts maps bugs to histories. Each history runs the pod twice with the bug, and is safe
+// without it.
 var forwardScripts = map[bug]func(w *world){
 	bugForwardAnyIncarnation: func(w *world) {
 		n := w.replacedNode(rivalIncarnation, 0)
 		w.passOn(w.startForwarding(), n.agent.nextForwarded())
 	},
-	// An agent ignores its own older sessions. So this bug needs a copy that the coordinator cannot tell from the original.
+	// An agent ignores its own older sessions. So this bug needs a copy that the coordinator cannot
+	// tell from the original.
 	bugForwardAnySession: func(w *world) {
 		n := w.replacedNode(func(n *modelNode) Incarnation { return n.incarnation }, 1)
 		w.passOn(w.startForwarding(), n.agent.nextForwarded())
@@ -136,7 +144,8 @@ var forwardScripts = map[bug]func(w *world){
 		n.forwardFor(t, w.ttl/2)
 		w.frozen = false
 	},
-	// The deposed leader sees neither its successor nor the seal, and the follower still sends to it.
+	// The deposed leader sees neither its successor nor the seal, and the follower still sends to
+	// it.
 	bugForwardUncertain: func(w *world) {
 		n := w.runningNode()
 		deposed := w.startForwarding()
@@ -165,7 +174,8 @@ var forwardScripts = map[bug]func(w *world){
 		n.agent.sendCopy(r)
 		deliver()
 	},
-	// The next session reaches the number of the held acknowledgement when the node is already lost.
+	// The next session reaches the number of the held acknowledgement when the node is already
+	// lost.
 	bugAckOfOtherSession: func(w *world) {
 		n, t := w.forwardingNode()
 		w.sleep(w.ttl)
@@ -178,7 +188,8 @@ var forwardScripts = map[bug]func(w *world){
 		w.await(func() bool { return n.agent.number == r.number })
 		deliver()
 	},
-	// The leader refuses the first renewal of a batch, and acknowledges the second. Both have the same number.
+	// The leader refuses the first renewal of a batch, and acknowledges the second. Both have the
+	// same number.
 	bugAckOfOtherNode: func(w *world) {
 		n := w.strandedNode()
 		w.await(w.running)
@@ -213,7 +224,8 @@ func (t *term) expectLost(n *modelNode, d time.Duration) {
 	}
 }
 
-// expectUnharmed fails the history if the pod stops within d, or if a working leader judges its node as lost.
+// expectUnharmed fails the history if the pod stops within d, or if a working leader judges its
+// node as lost.
 func (w *world) expectUnharmed(d time.Duration) {
 	pod := w.instance()
 	end := w.now + d
@@ -227,7 +239,8 @@ func (w *world) expectUnharmed(d time.Duration) {
 	}
 }
 
-// electOther makes the coordinator the leader that is neither the old leader nor the node's follower. The node cannot reach it.
+// electOther makes the coordinator the leader that is neither the old leader nor the node's
+// follower. The node cannot reach it.
 func (n *modelNode) electOther() *term {
 	c := n.w.coordinators[modelCoordinators-n.agent.follower().index]
 	n.cutUntil[c.index] = never
@@ -241,7 +254,8 @@ func (n *modelNode) electOther() *term {
 // detectionTime is how long the model's leader needs at most to judge a silent node as lost.
 const detectionTime = 4 * second
 
-// progressScripts maps bugs to histories. Each history has the expected verdicts only without the bug.
+// progressScripts maps bugs to histories. Each history has the expected verdicts only without the
+// bug.
 var progressScripts = map[bug]func(w *world){
 	// The node dies with the leader, and the follower sends its last renewal to the next leader.
 	bugResumeUnasked: func(w *world) {

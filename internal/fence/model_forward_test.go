@@ -5,19 +5,22 @@ import (
 	"time"
 )
 
-// This file adds forwarded renewals to the model, with the rules of docs/design/decisions/0082. An agent sends most renewals to a follower,
-// which passes them on to the leader in batches. A batch may be lost, late or repeated, and may reach several leaders. Its responses may be
-// lost or late too. The follower is the process of a coordinator, so it hangs and dies with that process.
+// This file adds forwarded renewals to the model, with the rules of docs/design/decisions/0082. An
+// agent sends most renewals to a follower, which passes them on to the leader in batches. A batch
+// may be lost, late or repeated, and may reach several leaders. Its responses may be lost or late
+// too. The follower is the process of a coordinator, so it hangs and dies with that process.
 //
-// The model leaves out the rules that only refuse more: revoked users, revoked certificates, and the end of a direct resumption. Random
-// refusals stand for them.
+// The model leaves out the rules that only refuse more: revoked users, revoked certificates, and
+// the end of a direct resumption. Random refusals stand for them.
 
 const (
 	// batchWait is the longest time for which a follower collects renewals.
 	batchWait = 100 * ms
-	// forwardTimeout is how long an agent waits for a forwarded acknowledgement before it sends the renewal directly.
+	// forwardTimeout is how long an agent waits for a forwarded acknowledgement before it sends the
+	// renewal directly.
 	forwardTimeout = 300 * ms
-	// directInterval is the time after which an agent sends a renewal directly, although its follower works.
+	// directInterval is the time after which an agent sends a renewal directly, although its
+	// follower works.
 	directInterval = 9 * second
 	// maxDirectAge is how long after a direct renewal the leader acknowledges forwarded ones.
 	maxDirectAge = 10 * second
@@ -46,7 +49,8 @@ const (
 	bugLateRenewalLowers     bug = "TTL lowered by a late renewal of an older session"
 )
 
-// These bugs are safe, but the leader judges a node wrongly, or a pod stops without need. Each has a history in the same file.
+// These bugs are safe, but the leader judges a node wrongly, or a pod stops without need. Each has
+// a history in the same file.
 const (
 	bugResumeUnasked   bug = "resumption for a renewal that did not ask"
 	bugRepeatIsAlive   bug = "repeated renewal taken as a sign of life"
@@ -56,12 +60,14 @@ const (
 	bugNeverAsks       bug = "no resumption through a follower"
 )
 
-// forwardFaults lists the probability of each fault of forwarded renewals. The values are chosen randomly for each simulation.
+// forwardFaults lists the probability of each fault of forwarded renewals. The values are chosen
+// randomly for each simulation.
 type forwardFaults struct {
 	lost, late, repeated, refused float64
 	// everyLeader sends a batch to all coordinators that have a term, including deposed ones.
 	everyLeader float64
-	// linger makes an agent put off its search for the leader, because a follower has resumed its lease.
+	// linger makes an agent put off its search for the leader, because a follower has resumed its
+	// lease.
 	linger float64
 }
 
@@ -74,7 +80,8 @@ type forwarded struct {
 	resume  bool
 	// collectedAt is the follower's clock when the renewal arrived. Only a bug uses it.
 	collectedAt time.Duration
-	// ackedBy is the last term that has acknowledged the renewal. Only the statistics of situations use it.
+	// ackedBy is the last term that has acknowledged the renewal. Only the statistics of situations
+	// use it.
 	ackedBy *term
 }
 
@@ -88,15 +95,18 @@ type response struct {
 // forwarder is an agent's state for forwarded renewals.
 type forwarder struct {
 	directAt time.Duration // when the last direct renewal was sent
-	// unanswered is the number of the last direct renewal, until its acknowledgement arrives. It is then 0.
+	// unanswered is the number of the last direct renewal, until its acknowledgement arrives. It is
+	// then 0.
 	unanswered uint64
-	// awaited is the last forwarded renewal, until its acknowledgement arrives or the agent sends it directly.
+	// awaited is the last forwarded renewal, until its acknowledgement arrives or the agent sends
+	// it directly.
 	awaited    *forwarded
 	misses     int
 	avoidUntil [modelCoordinators]time.Duration
 }
 
-// forwardsRenewals reports whether the agents of a history forward renewals, once the cluster has grown.
+// forwardsRenewals reports whether the agents of a history forward renewals, once the cluster has
+// grown.
 func forwardsRenewals(seed uint64) bool { return grows(seed) && resumesSessions(seed) && seed%3 != 1 }
 
 // planForwarding chooses the faults of forwarded renewals.
@@ -130,7 +140,8 @@ func (a *agent) nextForwarded() *forwarded {
 	return &forwarded{from: a, hello: a.identify(), number: a.number, longest: a.longest()}
 }
 
-// renewThroughFollower sends the next renewal to a follower. It returns false if that renewal must go directly.
+// renewThroughFollower sends the next renewal to a follower. It returns false if that renewal must
+// go directly.
 func (a *agent) renewThroughFollower() bool {
 	c := a.follower()
 	if c == nil || a.unanswered != 0 || a.n.clock()-a.directAt >= directInterval {
@@ -160,7 +171,8 @@ func (a *agent) missed(c *coordinator) {
 	}
 }
 
-// sendCopy sends a forwarded renewal directly. The renewal keeps its number and its first time of sending.
+// sendCopy sends a forwarded renewal directly. The renewal keeps its number and its first time of
+// sending.
 func (a *agent) sendCopy(r *forwarded) {
 	a.awaited = nil
 	if a.resuming || r.hello.Session != a.n.session {
@@ -178,10 +190,12 @@ func (a *agent) sentDirectly(number uint64) {
 	a.unanswered = max(a.unanswered, number)
 }
 
-// lostContact reports whether the leader has not acknowledged the last direct renewal, or the session has ended.
+// lostContact reports whether the leader has not acknowledged the last direct renewal, or the
+// session has ended.
 func (a *agent) lostContact() bool { return a.unanswered != 0 || !a.open || a.broken }
 
-// resumeThroughFollower asks to resume the lease. It uses the number of the last direct renewal, so two leaders may acknowledge that one.
+// resumeThroughFollower asks to resume the lease. It uses the number of the last direct renewal, so
+// two leaders may acknowledge that one.
 func (a *agent) resumeThroughFollower() {
 	if c := a.follower(); c != nil && a.n.w.bug != bugNeverAsks {
 		a.forward(c, &forwarded{from: a, hello: a.identify(), number: a.number, resume: true})
@@ -214,7 +228,8 @@ func (c *coordinator) collect(r *forwarded) {
 	})
 }
 
-// sendBatch passes a batch on to the leader that the follower knows. A repetition goes to the leader that it knows at that later time.
+// sendBatch passes a batch on to the leader that the follower knows. A repetition goes to the
+// leader that it knows at that later time.
 func (c *coordinator) sendBatch(batch []*forwarded) {
 	w := c.w
 	everyLeader := w.chance(w.ff.everyLeader)
@@ -291,7 +306,8 @@ func (a *agent) receiveForwarded(r *forwarded, resp response) {
 	a.extendDeadlines(resp.term, session, number, resp.ttl)
 }
 
-// misread returns the session and the renewal that a response acknowledges. It injects the agent's bugs.
+// misread returns the session and the renewal that a response acknowledges. It injects the agent's
+// bugs.
 func (a *agent) misread(r *forwarded, resp response) (session int64, number uint64) {
 	countFrom := func(at time.Duration) {
 		if _, sent := a.holder.sent[resp.number]; sent {
@@ -311,7 +327,8 @@ func (a *agent) misread(r *forwarded, resp response) (session int64, number uint
 	return r.hello.Session, resp.number
 }
 
-// handleForwarded returns the TTL for a forwarded renewal, or 0 if the leader does not acknowledge it.
+// handleForwarded returns the TTL for a forwarded renewal, or 0 if the leader does not acknowledge
+// it.
 func (t *term) handleForwarded(r *forwarded) (ttl time.Duration) {
 	w := t.w
 	hasSession := t.conns[r.from.n.id] != nil
@@ -402,7 +419,8 @@ func (t *term) resumeForwarded(r *forwarded) time.Duration {
 	return ttl
 }
 
-// excused reports whether node i may be silent. The leader waits for the new session of a resumed node until the lease expires.
+// excused reports whether node i may be silent. The leader waits for the new session of a resumed
+// node until the lease expires.
 func (t *term) excused(i int) bool {
 	g := t.grantors[i]
 	return t.resumedByFollower[i] && !g.own && !g.Expired(t.on.clock())

@@ -1,7 +1,8 @@
 package fence
 
-// This file adds the verdict Partitioned to the model. Such a node renews its lease, so the leader never seals it. The node gets no new
-// pod, and the leader asks it to stop its pod after a random time. It can become Ready or Lost at any moment.
+// This file adds the verdict Partitioned to the model. Such a node renews its lease, so the leader
+// never seals it. The node gets no new pod, and the leader asks it to stop its pod after a random
+// time. It can become Ready or Lost at any moment.
 
 // partitions is a term's state for the verdict Partitioned.
 type partitions struct {
@@ -33,7 +34,8 @@ func (t *term) stopForPartition(sameBinding func(*snap) bool) {
 	t.commit(sameBinding, func(s *snap, _ int64) { s.stop = s.epoch }, func(int64, error) {})
 }
 
-// stopsForPartition reports whether the current instance has a stored request to stop because of the verdict.
+// stopsForPartition reports whether the current instance has a stored request to stop because of
+// the verdict.
 func (t *term) stopsForPartition() bool {
 	return t.view.stop != 0 && t.view.stop == t.partitionStop
 }

@@ -5,8 +5,9 @@ import (
 	"time"
 )
 
-// This file adds restores to the model, with the rules of coordinator/backup/restore. During the recovery, nothing is sealed or bound, and
-// the restored binding is assigned only if its agent still has a deadline for it. Otherwise it gets a new epoch when the recovery ends.
+// This file adds restores to the model, with the rules of coordinator/backup/restore. During the
+// recovery, nothing is sealed or bound, and the restored binding is assigned only if its agent
+// still has a deadline for it. Otherwise it gets a new epoch when the recovery ends.
 
 // recovery is what a term knows about a restore. The next term starts without it.
 type recovery struct {
@@ -24,7 +25,8 @@ func (w *world) planRestore() {
 	})
 }
 
-// longestTTL returns the longest TTL that this history may grant. A real restore assumes at least ShutdownTTL, so it waits longer.
+// longestTTL returns the longest TTL that this history may grant. A real restore assumes at least
+// ShutdownTTL, so it waits longer.
 func (w *world) longestTTL() time.Duration {
 	if w.f.shutdown > 0 {
 		return ShutdownTTL
@@ -63,7 +65,8 @@ func (r *recovery) unconfirmed(s *snap) bool {
 	return s.recovering && s.epoch != 0 && s.epoch < s.generation && s.epoch != r.confirmed
 }
 
-// askLocalPods delays the full sync until the agent has reported whether it has the restored binding.
+// askLocalPods delays the full sync until the agent has reported whether it has the restored
+// binding.
 func (t *term) askLocalPods(c *conn) {
 	w, n := t.w, c.n
 	a, v := n.agent, t.view

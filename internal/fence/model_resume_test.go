@@ -6,8 +6,9 @@ import (
 	"time"
 )
 
-// This file adds resumed sessions to the model. An agent resumes its last synced session with any term that it reaches, including the
-// same one and a deposed one. It waits a random time for its turn, and then opens a new session.
+// This file adds resumed sessions to the model. An agent resumes its last synced session with any
+// term that it reaches, including the same one and a deposed one. It waits a random time for its
+// turn, and then opens a new session.
 
 // These bugs need a resumed session. Each has a history in model_script_test.go.
 const (
@@ -27,7 +28,8 @@ const (
 	bugNumbersReused     bug = "renewal numbers reused"
 )
 
-// situation is something that random histories must reach. Otherwise they would prove nothing about it.
+// situation is something that random histories must reach. Otherwise they would prove nothing about
+// it.
 type situation int
 
 const (
@@ -143,7 +145,8 @@ func (t *term) resume(a *agent, h Hello, number uint64, longest time.Duration) {
 	t.lowerTTL(n.id, longest)
 }
 
-// loadLate simulates a Grantor that is created on first use. The view may then have the writes of a later term.
+// loadLate simulates a Grantor that is created on first use. The view may then have the writes of a
+// later term.
 func (t *term) loadLate(i int) {
 	if !t.unloaded[i] {
 		return
@@ -153,7 +156,8 @@ func (t *term) loadLate(i int) {
 	t.grantors[i] = NewGrantor(t.id, unused.ttl, t.view.leases[i], t.view.leaseAt[i], unused.start, t.on.clock())
 }
 
-// resumeWithBug calls Resume. An injected bug first changes the input of one check, so that it passes.
+// resumeWithBug calls Resume. An injected bug first changes the input of one check, so that it
+// passes.
 func (t *term) resumeWithBug(g *Grantor, h Hello) error {
 	r := t.revisions
 	switch t.w.bug {

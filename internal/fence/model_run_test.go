@@ -12,7 +12,8 @@ import (
 	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
-// histories returns the number of simulations to run. The default is n, and MUSTER_MODEL_HISTORIES overrides it.
+// histories returns the number of simulations to run. The default is n, and MUSTER_MODEL_HISTORIES
+// overrides it.
 func histories(t *testing.T, n int) uint64 {
 	if s := os.Getenv("MUSTER_MODEL_HISTORIES"); s != "" {
 		v, err := strconv.Atoi(s)
@@ -51,7 +52,8 @@ func TestFencedPodNeverRunsTwiceAndEventuallyRuns(t *testing.T) {
 	}
 }
 
-// Only long runs draw these histories. In each, an agent got a new deadline for a binding that the recovery from a restore had replaced.
+// Only long runs draw these histories. In each, an agent got a new deadline for a binding that the
+// recovery from a restore had replaced.
 func TestHistoriesThatOnceBrokeTheFenceAreSafe(t *testing.T) {
 	for _, seed := range []uint64{319780, 1292520, 1707239, 2583149, 2850790} {
 		if w := play(seed, noBug, true); w.failed != "" {
@@ -77,8 +79,8 @@ func TestRandomHistoriesReachEverySituation(t *testing.T) {
 	t.Log(counts)
 }
 
-// knownSeeds maps each injected bug that is hard to trigger to a random seed that triggers it. If a seed stops working, the test
-// searches for another one.
+// knownSeeds maps each injected bug that is hard to trigger to a random seed that triggers it. If a
+// seed stops working, the test searches for another one.
 var knownSeeds = map[bug]uint64{
 	bugSealByState: 15911, bugMoveUnchecked: 352, bugEarlyExtension: 671, bugLostExtension: 499, bugStartInFlight: 1095,
 	bugLeftUnarmed: 1602, bugStartUnarmed: 310, bugEpochUnchecked: 4682, bugStoppedForgot: 561, bugOldSessionSet: 667,
@@ -99,8 +101,8 @@ func TestEverySeededBugIsCaught(t *testing.T) {
 	}, ofSeveral...) {
 		t.Run(string(b), func(t *testing.T) {
 			t.Parallel()
-			// A bug counts as detected only if two instances of the pod run at the same time. Other failures of the simulation do
-			// not count.
+			// A bug counts as detected only if two instances of the pod run at the same time. Other
+			// failures of the simulation do not count.
 			caught := func(seed uint64) bool {
 				verdict := play(seed, b, false).failed
 				if !strings.HasSuffix(verdict, "execute") {

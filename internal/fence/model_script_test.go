@@ -7,7 +7,8 @@ import (
 	"time"
 )
 
-// This file has scripted histories, for coincidences that random faults meet too rarely. The seed only chooses clocks and small delays.
+// This file has scripted histories, for coincidences that random faults meet too rarely. The seed
+// only chooses clocks and small delays.
 
 const (
 	scriptSeeds = 40
@@ -37,7 +38,8 @@ func (w *world) sleep(d time.Duration) {
 	w.await(func() bool { return over })
 }
 
-// runningNode waits until the pod runs, and returns its node. That node never gets another full sync.
+// runningNode waits until the pod runs, and returns its node. That node never gets another full
+// sync.
 func (w *world) runningNode() *modelNode {
 	w.await(w.running)
 	w.sleep(second)
@@ -46,8 +48,8 @@ func (w *world) runningNode() *modelNode {
 	return n
 }
 
-// strandedNode returns a node that was cut off after the pod's assignment, but before its first deadline. The pod was never fenced
-// there, so one acknowledgement starts it at any later time.
+// strandedNode returns a node that was cut off after the pod's assignment, but before its first
+// deadline. The pod was never fenced there, so one acknowledgement starts it at any later time.
 func (w *world) strandedNode() *modelNode {
 	for _, n := range w.nodes {
 		n.holdAcks = true
@@ -87,7 +89,8 @@ func (w *world) restartLone() *term {
 	return w.lone
 }
 
-// takeOver starts a term of coordinator i. The deposed leader does not notice, and goes on while it is certain.
+// takeOver starts a term of coordinator i. The deposed leader does not notice, and goes on while it
+// is certain.
 func (w *world) takeOver(i int) *term {
 	if !w.several() {
 		w.grow()
@@ -106,7 +109,8 @@ func (n *modelNode) returnTo(deposed *term) {
 	n.resumeWith(deposed)
 }
 
-// scripts maps bugs to histories. Each history runs the pod twice with the bug, and is safe without it.
+// scripts maps bugs to histories. Each history runs the pod twice with the bug, and is safe without
+// it.
 var scripts = map[bug]func(w *world){
 	bugResumeRestored: func(w *world) {
 		n := w.strandedNode()
@@ -115,7 +119,8 @@ var scripts = map[bug]func(w *world){
 		w.await(func() bool { return !w.db.recovering })
 		n.resumeWith(w.restartLone())
 	},
-	// The binding gets a new epoch while the old one runs. A drain then ends the new epoch at once, because it has no process.
+	// The binding gets a new epoch while the old one runs. A drain then ends the new epoch at once,
+	// because it has no process.
 	bugResumeInRecovery: func(w *world) {
 		n := w.runningNode()
 		n.grace = time.Minute
@@ -128,8 +133,9 @@ var scripts = map[bug]func(w *world){
 		w.write(func(*snap) bool { return true }, func(s *snap, _ int64) { s.stop = s.epoch })
 		n.syncFrom = 0
 	},
-	// The agent confirms a pod whose start hangs. The next leader does not know of that, and gives the binding a new epoch. The leader after
-	// that resumes the old session, so the old epoch starts. A drain then ends the new epoch at once, because it has no process.
+	// The agent confirms a pod whose start hangs. The next leader does not know of that, and gives
+	// the binding a new epoch. The leader after that resumes the old session, so the old epoch
+	// starts. A drain then ends the new epoch at once, because it has no process.
 	bugResumeRecovered: func(w *world) {
 		n := w.runningNode()
 		n.grace = time.Minute
@@ -190,7 +196,8 @@ var scripts = map[bug]func(w *world){
 		w.sleep(second)
 		n.resumeWith(w.restartLone())
 	},
-	// An agent ignores its own older sessions. So this bug needs a copy that the coordinator cannot tell from the original.
+	// An agent ignores its own older sessions. So this bug needs a copy that the coordinator cannot
+	// tell from the original.
 	bugAnySession: func(w *world) {
 		n := w.strandedNode()
 		w.await(w.running)
@@ -232,7 +239,8 @@ var scripts = map[bug]func(w *world){
 		w.await(func() bool { return g.extended })
 		t.cancelExtension(n.id)
 	},
-	// The watch shows the extension before the store's response arrives. One renewal arrives before that response, and one after it.
+	// The watch shows the extension before the store's response arrives. One renewal arrives before
+	// that response, and one after it.
 	bugLowerExtending: func(w *world) {
 		n := w.runningNode()
 		t := w.lone
@@ -278,7 +286,8 @@ func TestScriptedHistoriesRunAPodTwiceOnlyWithTheirBug(t *testing.T) {
 	playScripts(t, scripts, runsTwice)
 }
 
-// playScripts checks that no history fails without its bug, and that the bug does harm with at least one seed.
+// playScripts checks that no history fails without its bug, and that the bug does harm with at
+// least one seed.
 func playScripts(t *testing.T, scripts map[bug]func(w *world), harmed func(w *world) bool) {
 	for b, script := range scripts {
 		t.Run(string(b), func(t *testing.T) {

@@ -9,18 +9,20 @@ import (
 	"time"
 )
 
-// This file simulates a cluster with an unreliable store, three nodes and one fenced pod. One simulation, called a history, is
-// single-threaded and determined by its seed. Each history starts with a lone coordinator. Some grow to three coordinators
-// (model_election_test.go). In most, agents resume their sessions (model_resume_test.go). Some restore a snapshot (model_restore_test.go).
-// In some, the leader judges nodes as Partitioned (model_partition_test.go). In about half of those with three coordinators, followers
-// forward the renewals (model_forward_test.go).
+// This file simulates a cluster with an unreliable store, three nodes and one fenced pod. One
+// simulation, called a history, is single-threaded and determined by its seed. Each history starts
+// with a lone coordinator. Some grow to three coordinators (model_election_test.go). In most,
+// agents resume their sessions (model_resume_test.go). Some restore a snapshot
+// (model_restore_test.go).
+// In some, the leader judges nodes as Partitioned (model_partition_test.go). In about half of those
+// with three coordinators, followers forward the renewals (model_forward_test.go).
 //
-// Messages and watch events are delayed, lost, and reordered between sessions. Processes can be suspended at any step. Machines
-// are suspended, paused and rebooted. Their clocks differ in offset and rate. When a lease expires, the pod may be killed as late
-// as the protocol allows.
+// Messages and watch events are delayed, lost, and reordered between sessions. Processes can be
+// suspended at any step. Machines are suspended, paused and rebooted. Their clocks differ in offset
+// and rate. When a lease expires, the pod may be killed as late as the protocol allows.
 //
-// The model checks two properties. The pod never runs twice at the same moment (safety), and it runs again after the faults stop
-// (progress).
+// The model checks two properties. The pod never runs twice at the same moment (safety), and it
+// runs again after the faults stop (progress).
 
 // bug is a deliberate protocol error that the safety check must detect.
 type bug string
@@ -122,7 +124,8 @@ func (q *events) pop() event {
 	return first
 }
 
-// machine simulates a host and its clock. The clock advances during a suspend, but not during a hypervisor pause.
+// machine simulates a host and its clock. The clock advances during a suspend, but not during a
+// hypervisor pause.
 type machine struct {
 	w            *world
 	offset       time.Duration
@@ -138,7 +141,8 @@ func (m *machine) clock() time.Duration {
 	return m.offset + time.Duration(float64(m.w.now-m.uncounted)*m.rate)
 }
 
-// until converts a future time on this machine's clock to simulation time. It assumes that the clock will not pause.
+// until converts a future time on this machine's clock to simulation time. It assumes that the
+// clock will not pause.
 func (m *machine) until(at time.Duration) time.Duration {
 	return max(m.w.now, m.w.now+time.Duration(float64(at-m.clock())/m.rate)+1)
 }
@@ -153,7 +157,8 @@ type process struct {
 
 func (p *process) resumesAt() time.Duration { return max(p.pausedUntil, p.on.pausedUntil, p.on.hung) }
 
-// modelFaults lists the probability of each fault. The values are chosen randomly for each simulation.
+// modelFaults lists the probability of each fault. The values are chosen randomly for each
+// simulation.
 type modelFaults struct {
 	freeze, suspend, pause, reboot, kill, loss, storeFault, wrong, drain, restart, shutdown, term, reconnect, hang float64
 	lag                                                                                                            time.Duration
@@ -224,8 +229,8 @@ func (w *world) between(lo, hi time.Duration) time.Duration {
 	return lo + time.Duration(w.rng.Int64N(int64(hi-lo)+1))
 }
 
-// step schedules a function to run in process p after the delay d. The call is postponed while p or its machine is suspended, and
-// dropped if p is dead. Each step may randomly suspend p first.
+// step schedules a function to run in process p after the delay d. The call is postponed while p or
+// its machine is suspended, and dropped if p is dead. Each step may randomly suspend p first.
 func (w *world) step(p *process, d time.Duration, do func()) { w.schedule(w.now+d, p, do) }
 
 // perform runs, postpones or drops an event that is due.
@@ -244,7 +249,8 @@ func (w *world) perform(e event) {
 	}
 }
 
-// hang returns a random duration for which to suspend a process. The maximum is usually three times the TTL, and sometimes ShutdownTTL.
+// hang returns a random duration for which to suspend a process. The maximum is usually three times
+// the TTL, and sometimes ShutdownTTL.
 func (w *world) hang() time.Duration {
 	limit := 3 * w.ttl
 	if w.f.shutdown > 0 && w.rng.IntN(2) == 0 {
@@ -272,7 +278,8 @@ func (w *world) write(cond func(*snap) bool, apply func(s *snap, rev int64)) (in
 	return w.db.rev, nil
 }
 
-// commit simulates a transaction of process p. The three callbacks check the precondition, change the store, and deliver the result to p.
+// commit simulates a transaction of process p. The three callbacks check the precondition, change
+// the store, and deliver the result to p.
 func (w *world) commit(p *process, cond func(*snap) bool, apply func(s *snap, rev int64), done func(rev int64, err error)) {
 	d := w.between(ms/2, 4*ms) + w.slow(w.ef.slowStore)
 	switch {
@@ -348,7 +355,8 @@ func (w *world) take(s *snap) {
 	w.checkDeadlines(w.nodes[s.node].agent)
 }
 
-// checkDeadlines fails the simulation if an agent may still run a pod that has moved. That needs less bad luck than two instances do.
+// checkDeadlines fails the simulation if an agent may still run a pod that has moved. That needs
+// less bad luck than two instances do.
 // Injected bugs are exempt, because they must show real harm.
 func (w *world) checkDeadlines(a *agent) {
 	if w.bug != noBug || a.dead || a.n.pausedUntil >= w.now {
@@ -465,7 +473,8 @@ func (w *world) some(limit float64) float64 {
 	return limit * w.rng.Float64()
 }
 
-// copyNode starts an agent on another machine with a copy of a node's data directory. The original keeps running.
+// copyNode starts an agent on another machine with a copy of a node's data directory. The original
+// keeps running.
 func (w *world) copyNode() {
 	of := w.nodes[w.rng.IntN(modelNodes)]
 	n := &modelNode{machine: w.newMachine(), id: of.id, session: of.session, stopped: maps.Clone(of.stopped)}
@@ -488,7 +497,8 @@ func (w *world) newMachine() *machine {
 	return &machine{w: w, offset: w.between(0, 1000*second) + 1, rate: rates[w.rng.IntN(len(rates))]}
 }
 
-// suspend stops the machine for the duration d. If counted is true, the machine's clock keeps running.
+// suspend stops the machine for the duration d. If counted is true, the machine's clock keeps
+// running.
 func (m *machine) suspend(d time.Duration, counted bool) {
 	if m.pausedUntil > m.w.now {
 		return
@@ -501,8 +511,8 @@ func (m *machine) suspend(d time.Duration, counted bool) {
 	m.w.at(m.pausedUntil+1, m.w.checkSafety) // let kernel timers fire first
 }
 
-// pause simulates a hypervisor pause, which also stops the clock. A machine pauses only once, because the protocol lets a clock lose at
-// most Margin/3 in total.
+// pause simulates a hypervisor pause, which also stops the clock. A machine pauses only once,
+// because the protocol lets a clock lose at most Margin/3 in total.
 func (m *machine) pause() {
 	if !m.paused {
 		m.paused = true

@@ -12,8 +12,10 @@ type resumeCall struct {
 	Revisions
 }
 
-// inheritedLease returns a call that succeeds. The store was restored at revision 40, and the last leader of the recovery began at 49.
-// The session opened at 50, and the term began at 60. Earlier leaders may acknowledge renewals until the time 102 s.
+// inheritedLease returns a call that succeeds. The store was restored at revision 40, and the last
+// leader of the recovery began at 49.
+// The session opened at 50, and the term began at 60. Earlier leaders may acknowledge renewals
+// until the time 102 s.
 func inheritedLease(state State, ttl time.Duration) *resumeCall {
 	h := Hello{Session: 7, Generation: 40, Incarnation: Incarnation{DataDirID: "i", Boot: "b", Directory: "d"}}
 	rec := Record{State: state, Grantor: "earlier", Session: h.Session, Incarnation: h.Incarnation, TTL: ttl}

@@ -24,13 +24,15 @@ type Credentials struct {
 	Certificate *x509.Certificate
 	CA          *x509.Certificate
 	// Previous is the old CA, which is still trusted during a CA rotation.
-	// Bridge is a copy of the new CA's certificate that the old CA has signed. It is for peers that know only the old CA.
+	// Bridge is a copy of the new CA's certificate that the old CA has signed. It is for peers that
+	// know only the old CA.
 	// Both are nil outside of a rotation.
 	Previous, Bridge *x509.Certificate
 }
 
-// NewCredentials combines a key with the DER certificates that a coordinator returned. It checks that cert matches key and is
-// signed by ca. During a rotation, ca is the concatenation of CA, Bridge and Previous.
+// NewCredentials combines a key with the DER certificates that a coordinator returned. It checks
+// that cert matches key and is signed by ca. During a rotation, ca is the concatenation of CA,
+// Bridge and Previous.
 func NewCredentials(key *ecdsa.PrivateKey, cert, ca []byte) (*Credentials, error) {
 	c, err := x509.ParseCertificate(cert)
 	if err != nil {
@@ -58,7 +60,8 @@ func (c *Credentials) Roots() []*x509.Certificate {
 	return []*x509.Certificate{c.CA, c.Previous}
 }
 
-// chain returns the CA certificates that the process sends after its own certificate in a TLS handshake.
+// chain returns the CA certificates that the process sends after its own certificate in a TLS
+// handshake.
 func (c *Credentials) chain() []*x509.Certificate {
 	if c.Bridge == nil {
 		return c.Roots()
@@ -66,8 +69,8 @@ func (c *Credentials) chain() []*x509.Certificate {
 	return append([]*x509.Certificate{c.Bridge}, c.Roots()...)
 }
 
-// SameCAs reports whether a coordinator has the same CAs as c. The argument is the chain that the coordinator has
-// presented in a TLS handshake.
+// SameCAs reports whether a coordinator has the same CAs as c. The argument is the chain that the
+// coordinator has presented in a TLS handshake.
 func (c *Credentials) SameCAs(chain []*x509.Certificate) bool {
 	return slices.EqualFunc(c.chain(), chain[1:], (*x509.Certificate).Equal)
 }
@@ -89,8 +92,8 @@ func (c *Credentials) Principal() Principal {
 	return p
 }
 
-// TLS returns the credentials as a TLS certificate. The chain includes the CA, because a client with a join token knows only the
-// CA's hash.
+// TLS returns the credentials as a TLS certificate. The chain includes the CA, because a client
+// with a join token knows only the CA's hash.
 func (c *Credentials) TLS() *tls.Certificate {
 	cert := &tls.Certificate{Certificate: [][]byte{c.Certificate.Raw}, PrivateKey: c.Key, Leaf: c.Certificate}
 	for _, ca := range c.chain() {
@@ -127,8 +130,9 @@ func (c *Credentials) Save(path string) error {
 	return WriteKeyFile(path, slices.Concat(key, cert, ca, EncodePEM(c.Bridge, c.Previous)))
 }
 
-// WriteKeyFile atomically replaces a file that contains a private key. The new file has mode 0600. It does not use package atomicfile,
-// because the Go client needs two things that atomicfile lacks: concurrent writers, and support for every operating system.
+// WriteKeyFile atomically replaces a file that contains a private key. The new file has mode 0600.
+// It does not use package atomicfile, because the Go client needs two things that atomicfile lacks:
+// concurrent writers, and support for every operating system.
 func WriteKeyFile(path string, data []byte) error {
 	f, err := os.CreateTemp(filepath.Dir(path), ".credentials-") // mode 0600
 	if err != nil {

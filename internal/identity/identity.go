@@ -1,18 +1,21 @@
-// Package identity authenticates agents, coordinators and users to each other. It defines the identity in a certificate
-// (identity.go), credentials files (credentials.go), TLS configurations (tls.go) and the formats of tokens (token.go, apitoken.go).
+// Package identity authenticates agents, coordinators and users to each other. It defines the
+// identity in a certificate (identity.go), credentials files (credentials.go), TLS configurations
+// (tls.go) and the formats of tokens (token.go, apitoken.go).
 // Signing, token storage and authorization are in coordinator/trust.
 //
-// A certificate identifies its subject with one URI: muster://coordinator/NAME, muster://node/NAME or
-// muster://user/NAME?role=ROLE. Keys are ECDSA (P-256 or P-384) or Ed25519. All connections use TLS 1.3.
+// A certificate identifies its subject with one URI: muster://coordinator/NAME, muster://node/NAME
+// or muster://user/NAME?role=ROLE. Keys are ECDSA (P-256 or P-384) or Ed25519. All connections use
+// TLS 1.3.
 //
-// Clients verify a coordinator's identity, and ignore the host name that they dialed. The reason is that a certificate
-// is signed before all addresses of the coordinator are known: NAT, port forwarding and moves add more. The standard
-// check of host names would fail there, and its errors don't distinguish a wrong cluster from a wrong clock. A joining
-// agent has no CA yet. It compares the CA's public key with the hash in its token before it sends anything.
+// Clients verify a coordinator's identity, and ignore the host name that they dialed. The reason is
+// that a certificate is signed before all addresses of the coordinator are known: NAT, port
+// forwarding and moves add more. The standard check of host names would fail there, and its errors
+// don't distinguish a wrong cluster from a wrong clock. A joining agent has no CA yet. It compares
+// the CA's public key with the hash in its token before it sends anything.
 //
-// grpcurl, Prometheus and browsers do check host names, so a coordinator's certificate also lists its configured names
-// and addresses. A node's certificate has no addresses and no bare names, because these could match those of a
-// coordinator. Its DNS names all end in node.muster.internal.
+// grpcurl, Prometheus and browsers do check host names, so a coordinator's certificate also lists
+// its configured names and addresses. A node's certificate has no addresses and no bare names,
+// because these could match those of a coordinator. Its DNS names all end in node.muster.internal.
 package identity
 
 import (
@@ -37,8 +40,8 @@ import (
 var (
 	// ErrWrongCA means that a certificate was not signed by the expected cluster's CA.
 	ErrWrongCA = errors.New("not this cluster's CA")
-	// ErrRotated is a special case of ErrWrongCA: the coordinator has another CA, but claims to belong to the same
-	// cluster. That claim is not authenticated.
+	// ErrRotated is a special case of ErrWrongCA: the coordinator has another CA, but claims to
+	// belong to the same cluster. That claim is not authenticated.
 	ErrRotated = fmt.Errorf("%w: the cluster has replaced the CA that has issued this certificate", ErrWrongCA)
 	// ErrRevoked means that a user's certificate is revoked.
 	ErrRevoked = errors.New(`the certificate was revoked by "muster user revoke"`)
@@ -66,7 +69,8 @@ const (
 // Role determines the permissions of a certificate or token.
 type Role string
 
-// The roles. The roles of users are viewer, responder, editor and admin. Each has all permissions of those before it.
+// The roles. The roles of users are viewer, responder, editor and admin. Each has all permissions
+// of those before it.
 const (
 	// RoleCoordinator appears only in join tokens. A coordinator's certificate has no role.
 	RoleCoordinator Role = "coordinator"
@@ -92,14 +96,17 @@ func (r Role) ForUsers() bool {
 type Principal struct {
 	Kind Kind
 	Name string
-	// Role is RoleNode or RoleOutpost for nodes, and empty for coordinators. For users, see Role.ForUsers.
+	// Role is RoleNode or RoleOutpost for nodes, and empty for coordinators. For users, see
+	// Role.ForUsers.
 	Role Role
-	// Series is a number in a node's or user's certificate that is used for revocation, or 0 if unset. To revoke all certificates of a name,
-	// package coordinator/trust raises the minimum Series that it accepts for that name.
+	// Series is a number in a node's or user's certificate that is used for revocation, or 0 if
+	// unset. To revoke all certificates of a name, package coordinator/trust raises the minimum
+	// Series that it accepts for that name.
 	Series int64
 	// CA is the number of CA rotations that had started when the certificate was issued.
 	CA int
-	// Token is the public ID of the API token that identifies a user. It is empty if a certificate does.
+	// Token is the public ID of the API token that identifies a user. It is empty if a certificate
+	// does.
 	Token string
 }
 
@@ -139,8 +146,8 @@ func (p Principal) URI() *url.URL {
 	return &url.URL{Scheme: "muster", Host: string(p.Kind), Path: "/" + p.Name, RawQuery: query.Encode()}
 }
 
-// FromCertificate returns the principal of a certificate, which the caller must have verified. It returns ErrNoIdentity unless
-// the certificate has exactly one valid muster URI.
+// FromCertificate returns the principal of a certificate, which the caller must have verified. It
+// returns ErrNoIdentity unless the certificate has exactly one valid muster URI.
 func FromCertificate(c *x509.Certificate) (Principal, error) {
 	var found []*url.URL
 	for _, u := range c.URIs {
@@ -181,7 +188,8 @@ func FromURI(u *url.URL) (Principal, error) {
 	return p, nil
 }
 
-// FromTLS returns the peer's principal. It returns ErrNoIdentity if the peer has no verified certificate.
+// FromTLS returns the peer's principal. It returns ErrNoIdentity if the peer has no verified
+// certificate.
 func FromTLS(s *tls.ConnectionState) (Principal, error) {
 	if s == nil || len(s.PeerCertificates) == 0 || len(s.VerifiedChains) == 0 {
 		return Principal{}, fmt.Errorf("no client certificate: %w", ErrNoIdentity)
@@ -197,8 +205,8 @@ func Request(key *ecdsa.PrivateKey, name string) ([]byte, error) {
 	return x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{Subject: pkix.Name{CommonName: name}}, key)
 }
 
-// ParseRequest parses an untrusted certificate signing request and validates its size, signature and key type. Callers must use
-// only the public key and the name from the result.
+// ParseRequest parses an untrusted certificate signing request and validates its size, signature
+// and key type. Callers must use only the public key and the name from the result.
 func ParseRequest(der []byte) (*x509.CertificateRequest, error) {
 	if len(der) > MaxRequest {
 		return nil, fmt.Errorf("%d bytes, at most %d", len(der), MaxRequest)
@@ -228,8 +236,8 @@ func CAHash(ca *x509.Certificate) string {
 	return hex.EncodeToString(sum[:])
 }
 
-// ClusterHash identifies the cluster to which a CA belongs. It is the CAHash of the cluster's first CA. Each later CA
-// has that hash in its subject, so the value survives rotations.
+// ClusterHash identifies the cluster to which a CA belongs. It is the CAHash of the cluster's first
+// CA. Each later CA has that hash in its subject, so the value survives rotations.
 func ClusterHash(ca *x509.Certificate) string {
 	if first := ca.Subject.OrganizationalUnit; len(first) == 1 && len(first[0]) == 2*sha256.Size {
 		return first[0]

@@ -53,7 +53,8 @@ func newAuthority(t *testing.T) *authority {
 	return &authority{t, key, cert}
 }
 
-// issue returns credentials for p. The certificate is valid in the interval [now-before, now+after].
+// issue returns credentials for p. The certificate is valid in the interval [now-before,
+// now+after].
 func (a *authority) issue(p Principal, before, after time.Duration) *Credentials {
 	a.t.Helper()
 	key, err := NewKey()
@@ -199,7 +200,8 @@ func TestRequestsAreCheckedBeforeTheyAreSigned(t *testing.T) {
 	}
 }
 
-// handshake runs a TLS handshake and returns the errors of both sides and the server's connection state.
+// handshake runs a TLS handshake and returns the errors of both sides and the server's connection
+// state.
 func handshake(t *testing.T, server, client *tls.Config) (atServer, atClient error, state tls.ConnectionState) {
 	t.Helper()
 	a, b := net.Pipe()
@@ -236,7 +238,8 @@ func TestHandshakeVerifiesBothPeers(t *testing.T) {
 	}
 	good := a.issue(coordinator, time.Hour, time.Hour)
 	joining := JoinTLS(Token{CAHash: CAHash(a.cert)})
-	// The impostor's certificate is signed by another CA, but the chain that it presents includes the real CA.
+	// The impostor's certificate is signed by another CA, but the chain that it presents includes
+	// the real CA.
 	impostor := other.issue(coordinator, time.Hour, time.Hour)
 	impostor.CA = a.cert
 	for _, row := range []struct {

@@ -13,7 +13,8 @@ import (
 	"time"
 )
 
-// Holder stores a process's current certificate. Each handshake reads it, so the certificate can be rotated without a restart.
+// Holder stores a process's current certificate. Each handshake reads it, so the certificate can be
+// rotated without a restart.
 // Holder is safe for concurrent use, and its zero value is empty.
 type Holder struct {
 	cert atomic.Pointer[tls.Certificate]
@@ -25,14 +26,16 @@ func (h *Holder) Set(c *tls.Certificate) { h.cert.Store(c) }
 // Get returns the certificate, or nil if Set has not been called.
 func (h *Holder) Get() *tls.Certificate { return h.cert.Load() }
 
-// RenewAt returns the time to renew a certificate, which is after two thirds of its lifetime. c.Leaf must be set.
+// RenewAt returns the time to renew a certificate, which is after two thirds of its lifetime.
+// c.Leaf must be set.
 func RenewAt(c *tls.Certificate) time.Time {
 	life := c.Leaf.NotAfter.Sub(c.Leaf.NotBefore)
 	return c.Leaf.NotBefore.Add(life * 2 / 3)
 }
 
-// ServerTLS returns a server configuration that presents h's certificate and verifies client certificates against the CAs. It
-// also accepts clients without a certificate, so the server must authorize each request.
+// ServerTLS returns a server configuration that presents h's certificate and verifies client
+// certificates against the CAs. It also accepts clients without a certificate, so the server must
+// authorize each request.
 func ServerTLS(h *Holder, cas ...*x509.Certificate) *tls.Config {
 	return &tls.Config{
 		MinVersion: tls.VersionTLS13,
@@ -55,25 +58,27 @@ func poolOf(certs []*x509.Certificate) *x509.CertPool {
 	return pool
 }
 
-// ClientTLS returns a client configuration that accepts any coordinator certificate signed by one of the CAs, regardless of the
-// server's address. If h is nil, the client presents no certificate.
+// ClientTLS returns a client configuration that accepts any coordinator certificate signed by one
+// of the CAs, regardless of the server's address. If h is nil, the client presents no certificate.
 func ClientTLS(h *Holder, cas ...*x509.Certificate) *tls.Config {
 	return client(h, func(chain []*x509.Certificate) error { return verify(chain, cas...) })
 }
 
-// AnyNode is a DNS name that is included in every node's certificate. It exists because Prometheus expects the same server name
-// from all targets of a job.
+// AnyNode is a DNS name that is included in every node's certificate. It exists because Prometheus
+// expects the same server name from all targets of a job.
 const AnyNode = "node.muster.internal"
 
-// PeerServerName is a DNS name that only the certificates of coordinators include. The embedded etcd sends it as its
-// TLS server name (SNI). Raft shares the API's port, and the coordinator recognizes Raft's connections by this name.
+// PeerServerName is a DNS name that only the certificates of coordinators include. The embedded
+// etcd sends it as its TLS server name (SNI). Raft shares the API's port, and the coordinator
+// recognizes Raft's connections by this name.
 const PeerServerName = "peers.muster.internal"
 
-// AgentServerName is the TLS server name (SNI) that agents send. It lets a coordinator recognize agents before the handshake completes.
+// AgentServerName is the TLS server name (SNI) that agents send. It lets a coordinator recognize
+// agents before the handshake completes.
 const AgentServerName = "agents.muster"
 
-// AgentTLS is like ClientTLS, but sets the server name to AgentServerName. If h already holds the agent's certificate, the server
-// name gets a prefix that is unique to this agent.
+// AgentTLS is like ClientTLS, but sets the server name to AgentServerName. If h already holds the
+// agent's certificate, the server name gets a prefix that is unique to this agent.
 func AgentTLS(h *Holder, cas ...*x509.Certificate) *tls.Config {
 	c := ClientTLS(h, cas...)
 	c.ServerName = AgentServerName
@@ -88,11 +93,13 @@ func AgentTLS(h *Holder, cas ...*x509.Certificate) *tls.Config {
 	return c
 }
 
-// agentLabelLength is the length of the unique prefix that each agent adds to AgentServerName in a TLS handshake, without the dot.
+// agentLabelLength is the length of the unique prefix that each agent adds to AgentServerName in a
+// TLS handshake, without the dot.
 const agentLabelLength = 32
 
-// agentName returns AgentServerName prefixed with a DNS label that is unique to the agent. The coordinator uses this name to give
-// priority to the handshakes of known agents. The label is derived from the private key, so other clients cannot compute it.
+// agentName returns AgentServerName prefixed with a DNS label that is unique to the agent. The
+// coordinator uses this name to give priority to the handshakes of known agents. The label is
+// derived from the private key, so other clients cannot compute it.
 func agentName(cert *tls.Certificate) string {
 	key, err := x509.MarshalPKCS8PrivateKey(cert.PrivateKey)
 	if err != nil {
@@ -102,8 +109,9 @@ func agentName(cert *tls.Certificate) string {
 	return hex.EncodeToString(sum[:agentLabelLength/2]) + "." + AgentServerName
 }
 
-// FindAgentName returns the server name (SNI) in an agent's raw TLS ClientHello. The name is AgentServerName, optionally with a
-// prefix that is unique to the agent. The result is "" if the client is not an agent.
+// FindAgentName returns the server name (SNI) in an agent's raw TLS ClientHello. The name is
+// AgentServerName, optionally with a prefix that is unique to the agent. The result is "" if the
+// client is not an agent.
 func FindAgentName(hello []byte) string {
 	at := bytes.Index(hello, []byte(AgentServerName))
 	if at < 0 {
@@ -115,8 +123,9 @@ func FindAgentName(hello []byte) string {
 	return AgentServerName
 }
 
-// JoinTLS returns a configuration for a client that only has a join token. It accepts a coordinator whose CA matches the hash in
-// the token. This is checked during the handshake, before the client sends the token's secret.
+// JoinTLS returns a configuration for a client that only has a join token. It accepts a coordinator
+// whose CA matches the hash in the token. This is checked during the handshake, before the client
+// sends the token's secret.
 func JoinTLS(t Token) *tls.Config {
 	return client(nil, func(chain []*x509.Certificate) error {
 		for _, c := range chain[1:] {
@@ -129,8 +138,9 @@ func JoinTLS(t Token) *tls.Config {
 	})
 }
 
-// client returns a configuration that checks the server with the given callback instead of by host name. A host name check would
-// fail if a coordinator changed its address, or if a client used a name that is not in the certificate.
+// client returns a configuration that checks the server with the given callback instead of by host
+// name. A host name check would fail if a coordinator changed its address, or if a client used a
+// name that is not in the certificate.
 func client(h *Holder, verify func(chain []*x509.Certificate) error) *tls.Config {
 	c := &tls.Config{
 		MinVersion:         tls.VersionTLS13,
@@ -144,11 +154,12 @@ func client(h *Holder, verify func(chain []*x509.Certificate) error) *tls.Config
 	}
 	if h != nil {
 		c.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
-			// Send the chain without the CA. Otherwise, crypto/x509 on the server would check the signature twice:
-			// against its own root, and against the copy in the chain.
+			// Send the chain without the CA. Otherwise, crypto/x509 on the server would check the
+			// signature twice: against its own root, and against the copy in the chain.
 			if cert := h.Get(); cert != nil {
-				// Outside of a CA rotation, send only the client's own certificate. During a rotation, the chain has four certificates: the client's
-				// own, the bridge (the new CA signed by the old CA), the new CA and the old CA. Then send the first two.
+				// Outside of a CA rotation, send only the client's own certificate. During a
+				// rotation, the chain has four certificates: the client's own, the bridge (the new
+				// CA signed by the old CA), the new CA and the old CA. Then send the first two.
 				chain := cert.Certificate[:max(1, len(cert.Certificate)-2)]
 				return &tls.Certificate{Certificate: chain, PrivateKey: cert.PrivateKey, Leaf: cert.Leaf}, nil
 			}
@@ -158,8 +169,9 @@ func client(h *Holder, verify func(chain []*x509.Certificate) error) *tls.Config
 	return c
 }
 
-// verify checks that the chain's first certificate belongs to a coordinator, and that one of the CAs has signed it. During a CA rotation,
-// the signature may be indirect: the chain then has the new CA's certificate, signed by the old CA.
+// verify checks that the chain's first certificate belongs to a coordinator, and that one of the
+// CAs has signed it. During a CA rotation, the signature may be indirect: the chain then has the
+// new CA's certificate, signed by the old CA.
 func verify(chain []*x509.Certificate, cas ...*x509.Certificate) error {
 	leaf := chain[0]
 	bridges := slices.DeleteFunc(slices.Clone(chain[1:]), func(c *x509.Certificate) bool { return bytes.Equal(c.RawSubject, c.RawIssuer) })

@@ -13,20 +13,23 @@ const tokenPrefix = "muster:v1:"
 // SecretBytes is the number of random bytes in a token's secret.
 const SecretBytes = 32
 
-// Token is a join token. It identifies the cluster to trust, and authorizes a new node or user to request a certificate.
+// Token is a join token. It identifies the cluster to trust, and authorizes a new node or user to
+// request a certificate.
 type Token struct {
 	// CAHash pins the cluster's CA. See the function [CAHash].
 	CAHash string
 	// ID is the token's public name, at most 32 lower-case letters and digits.
 	ID string
-	// Secret is a random value of length SecretBytes, encoded as base64 with the URL alphabet and no padding.
+	// Secret is a random value of length SecretBytes, encoded as base64 with the URL alphabet and
+	// no padding.
 	Secret string
 }
 
 // String formats the token as muster:v1:CA-HASH:ID:SECRET.
 func (t Token) String() string { return tokenPrefix + t.CAHash + ":" + t.ID + ":" + t.Secret }
 
-// ParseToken parses a token, ignoring surrounding white space. Errors never quote the input, because it may contain a secret.
+// ParseToken parses a token, ignoring surrounding white space. Errors never quote the input,
+// because it may contain a secret.
 func ParseToken(text string) (Token, error) {
 	text = strings.TrimSpace(text)
 	if strings.HasPrefix(text, APITokenPrefix) {

@@ -1,20 +1,25 @@
-// Package jsonassert validates and applies the assertions of checks on JSON bodies. docs/reference/checks.md has the rules for users.
+// Package jsonassert validates and applies the assertions of checks on JSON bodies.
+// docs/reference/checks.md has the rules for users.
 //
-// path.go selects values, and value.go compares them. The package has no clock: its caller limits the time through a [Budget].
+// path.go selects values, and value.go compares them. The package has no clock: its caller limits
+// the time through a [Budget].
 //
 // # Why no library evaluates the paths
 //
-// Paths are spelled as in kubectl, so kubectl's parser reads them. A check must also notice an item that lacks a field, and must compare
-// integers exactly. We tried github.com/theory/jsonpath 0.13.1, which implements RFC 9535. A property-based test compared that library with
-// this package on 20,000 random pairs of a path and a document:
+// Paths are spelled as in kubectl, so kubectl's parser reads them. A check must also notice an item
+// that lacks a field, and must compare integers exactly. We tried github.com/theory/jsonpath
+// 0.13.1, which implements RFC 9535. A property-based test compared that library with this package
+// on 20,000 random pairs of a path and a document:
 //
-//   - Alone, the library refused 7,172 paths, such as .a-b and .1, and selected other values in 438 cases. For example, it skips an
-//     item without the field, so that .nodes[*].state passes although one node has no state.
-//   - With kubectl's parser in front, and with our code for missing values after each step, 30 cases still differed. All had a filter.
-//     The library's filters do not compare "1" with 1, and find that false > true (findings/jsonpath-filter-order.sh). They also
-//     compare integers as float64.
-//   - With our filters too, no case differed. But the library then only looked up keys and indexes, and the 48 lines that called it
-//     replaced only 52 of ours.
+//   - Alone, the library refused 7,172 paths, such as .a-b and .1, and selected other values in 438
+//     cases. For example, it skips an item without the field, so that .nodes[*].state passes
+//     although one node has no state.
+//   - With kubectl's parser in front, and with our code for missing values after each step, 30
+//     cases still differed. All had a filter.
+//     The library's filters do not compare "1" with 1, and find that false > true
+//     (findings/jsonpath-filter-order.sh). They also compare integers as float64.
+//   - With our filters too, no case differed. But the library then only looked up keys and indexes,
+//     and the 48 lines that called it replaced only 52 of ours.
 package jsonassert
 
 import (
@@ -31,13 +36,15 @@ import (
 
 // Budget limits the CPU time of assertions.
 type Budget struct {
-	// Remains reports whether there is time for more work. Once it has returned false, the result of Judge is meaningless.
+	// Remains reports whether there is time for more work. Once it has returned false, the result
+	// of Judge is meaningless.
 	Remains func() bool
 	// Match reports whether a pattern matches a text.
 	Match func(*regexp.Regexp, string) bool
 }
 
-// unlimited is the Budget for validation, which compares only the short values in the assertion itself.
+// unlimited is the Budget for validation, which compares only the short values in the assertion
+// itself.
 var unlimited = Budget{func() bool { return true }, (*regexp.Regexp).MatchString}
 
 // Assertion is a compiled check.JSONAssertion. It is safe for concurrent use.
@@ -48,7 +55,8 @@ type Assertion struct {
 }
 
 type comparison struct {
-	// violation is the end of the message for a value that fails the comparison, such as `is not "UP"`.
+	// violation is the end of the message for a value that fails the comparison, such as `is not
+	// "UP"`.
 	violation string
 	holds     func(any, Budget) bool
 }
@@ -61,8 +69,9 @@ type compiler struct {
 	errs []validation.FieldError
 }
 
-// Compile validates an assertion and prepares it for use. It also refuses an assertion that always fails or always passes. The
-// parameter at is the assertion's field path in the manifest, which the errors name. The Assertion is usable only if there is no error.
+// Compile validates an assertion and prepares it for use. It also refuses an assertion that always
+// fails or always passes. The parameter at is the assertion's field path in the manifest, which the
+// errors name. The Assertion is usable only if there is no error.
 // The caller must first limit the sizes with check.Validate.
 func Compile(at string, a check.JSONAssertion) (*Assertion, []validation.FieldError) {
 	c := &compiler{Assertion: Assertion{spec: a}, at: at}
@@ -114,8 +123,9 @@ func (c *compiler) refuseIf(invalid bool, field, message string) {
 	}
 }
 
-// refuseEmptyRange adds an error if no number lies between the given lower bound and the assertion's upper bounds, LessThan and AtMost. The
-// lower bound must be less than LessThan. It is compared with AtMost by the operator toAtMost, which is "<" or "<=".
+// refuseEmptyRange adds an error if no number lies between the given lower bound and the
+// assertion's upper bounds, LessThan and AtMost. The lower bound must be less than LessThan. It is
+// compared with AtMost by the operator toAtMost, which is "<" or "<=".
 func (c *compiler) refuseEmptyRange(lower *string, toAtMost string) {
 	violates := func(operator string, upper *string) bool {
 		return lower != nil && upper != nil && !operators[operator](json.Number(*lower), *upper)
@@ -127,9 +137,11 @@ func (c *compiler) add(violation string, holds func(any, Budget) bool) {
 	c.comparisons = append(c.comparisons, comparison{violation, holds})
 }
 
-// addValues adds a comparison of the selected JSON value with a list of texts. If the parameter allowed is true, the value must equal
-// one of the texts. Otherwise it must equal none of them. If the value is a string, it is compared with the texts as they are. For
-// any other value, the texts are first parsed as JSON. A decimal number may also have a form that JSON lacks, such as +5, .5 or 007.
+// addValues adds a comparison of the selected JSON value with a list of texts. If the parameter
+// allowed is true, the value must equal one of the texts. Otherwise it must equal none of them. If
+// the value is a string, it is compared with the texts as they are. For any other value, the texts
+// are first parsed as JSON. A decimal number may also have a form that JSON lacks, such as +5, .5
+// or 007.
 func (c *compiler) addValues(texts []string, allowed bool, violation string) {
 	if len(texts) == 0 {
 		return
@@ -176,12 +188,14 @@ func (a *Assertion) violation(value any, budget Budget) string {
 	return ""
 }
 
-// Judge applies the assertion to a document that Parse has returned. The result violation is "" if the assertion holds. Otherwise it
-// describes the failure without quoting the document. The result seen describes the part of the document that failed, and may be long.
+// Judge applies the assertion to a document that Parse has returned. The result violation is "" if
+// the assertion holds. Otherwise it describes the failure without quoting the document. The result
+// seen describes the part of the document that failed, and may be long.
 func (a *Assertion) Judge(document any, budget Budget) (violation, seen string) {
 	values := a.path.selectFrom(document)
-	// The assertion is about a length, and the path can select several values. The length is then the number of selected values. So put the
-	// values into one list, whose length judgeValue measures.
+	// The assertion is about a length, and the path can select several values. The length is then
+	// the number of selected values. So put the values into one list, whose length judgeValue
+	// measures.
 	if a.spec.OfLength && a.path.endsInList {
 		present := slices.DeleteFunc(slices.Clone(values), isMissing)
 		allowsPart := a.spec.AllowMissing && len(present) > 0

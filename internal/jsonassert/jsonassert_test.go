@@ -76,7 +76,8 @@ func TestAssertionsSeparateGoodBodiesFromBadOnes(t *testing.T) {
 		{`path: .*.state`, `{"a":{"state":1}}`, `{"a":{"state":1},"b":{}} "text"`, ""},
 		{`path: '[0:2].a'`, `[{"a":1},{"a":1},{}]`, `[{"a":1},{}] [{"a":1}]`, ""},
 		{`path: '[?(@.up)].a'`, `[{"up":1,"a":1},{}]`, `[{"up":1,"a":1},{"up":1}]`, ""},
-		// kubectl's evaluator stops at the first empty list, and drops all later ones (client-go, util/jsonpath, evalArray).
+		// kubectl's evaluator stops at the first empty list, and drops all later ones (client-go,
+		// util/jsonpath, evalArray).
 		{`path: '[*][*]', equals: ok`, `[["ok"],[],["ok"]]`, `[["ok"],[],["bad"]]`, ""},
 		{`path: '[?(@.temp<40)]'`, `[{"temp":21.5}] [{"temp":null},{"temp":21}]`, `[{"temp":40.0}] [{"temp":"hot"}]`, ""},
 		{`path: '[?(@<40.0)]', length: {equals: 2}`, `[21,21.5,40]`, `[21,41]`, ""},

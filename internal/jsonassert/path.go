@@ -15,18 +15,20 @@ import (
 var (
 	// quotedKey matches ['KEY'].
 	quotedKey = regexp.MustCompile(`\['[^']*'\]`)
-	// special matches a character that kubectl's parser could take as the end of a key. If a backslash
-	// precedes the character, the match includes the backslash.
+	// special matches a character that kubectl's parser could take as the end of a key. If a
+	// backslash precedes the character, the match includes the backslash.
 	special = regexp.MustCompile(`\\?(\W)`)
-	// foreignSyntax matches syntax of other JSONPath dialects: a function call, jq's [], and $ in a filter. kubectl's parser accepts
-	// these, but gives them another meaning.
+	// foreignSyntax matches syntax of other JSONPath dialects: a function call, jq's [], and $ in a
+	// filter. kubectl's parser accepts these, but gives them another meaning.
 	foreignSyntax = regexp.MustCompile(`\w\(\)|\[\]|[(=<> ]\$[.\[]`)
 	quotedText    = regexp.MustCompile(`"[^"]*"|'[^']*'`)
-	// condition matches a comparison outside of a filter, such as a==b. kubectl's parser would read it as part of a key.
+	// condition matches a comparison outside of a filter, such as a==b. kubectl's parser would read
+	// it as part of a key.
 	condition = regexp.MustCompile(`[=!]=[^=]|\w[<>]=?\d|\|length`)
 )
 
-// missing stands for a value that the path names, but that the document lacks. parent is the value in which it was expected.
+// missing stands for a value that the path names, but that the document lacks. parent is the value
+// in which it was expected.
 type missing struct{ parent any }
 
 func isMissing(value any) bool {
@@ -43,8 +45,9 @@ type path struct {
 	endsInList bool
 }
 
-// parsePath compiles a path. It uses kubectl's parser, but not kubectl's evaluator. That evaluator skips the items that lack a field, and
-// it can't compare an integer with a float, such as 21 with 21.5.
+// parsePath compiles a path. It uses kubectl's parser, but not kubectl's evaluator. That evaluator
+// skips the items that lack a field, and it can't compare an integer with a float, such as 21 with
+// 21.5.
 func parsePath(text string) (path, error) {
 	if foreign := foreignSyntax.FindString(quotedText.ReplaceAllString(text, "0")); foreign != "" {
 		return path{}, errors.New("kubectl's JSONPath has no functions, no [] and no $ in filters: use the field length, [*] or @")
@@ -87,7 +90,8 @@ func compilePath(list *jsonpath.ListNode) (p path, err error) {
 	return p, nil
 }
 
-// selectFrom returns the selected values, and a [missing] for each branch on which the path ends early.
+// selectFrom returns the selected values, and a [missing] for each branch on which the path ends
+// early.
 func (p path) selectFrom(root any) []any {
 	values := []any{root}
 	for _, next := range p.steps {
@@ -133,10 +137,12 @@ func compileField(key string) (step, error) {
 	}, nil
 }
 
-// compileSlice compiles [start:end:stride]. kubectl's parser also represents [*] and an index as slices. For [*], the field Known is false
-// in start, end and stride. For an index, the parser derives the end from the start.
+// compileSlice compiles [start:end:stride]. kubectl's parser also represents [*] and an index as
+// slices. For [*], the field Known is false in start, end and stride. For an index, the parser
+// derives the end from the start.
 func compileSlice(start, end, stride jsonpath.ParamsEntry) (step, error) {
-	// A negative bound counts from the end of the list. So in [1:-1], the order of the bounds depends on the list's length.
+	// A negative bound counts from the end of the list. So in [1:-1], the order of the bounds
+	// depends on the list's length.
 	dependsOnLength := start.Value >= 0 && end.Value < 0
 	isReversed := end.Known && end.Value <= start.Value && !dependsOnLength
 	neverAdvances := stride.Known && stride.Value < 1
@@ -212,14 +218,15 @@ func compileOperand(list *jsonpath.ListNode) (step, error) {
 // Selector finds one value in a document. It is safe for concurrent use.
 type Selector struct{ path path }
 
-// CompileSelector compiles a path that is written like check.JSONAssertion.Path. The caller must first limit it with check.Validate.
+// CompileSelector compiles a path that is written like check.JSONAssertion.Path. The caller must
+// first limit it with check.Validate.
 func CompileSelector(text string) (*Selector, error) {
 	p, err := parsePath(text)
 	return &Selector{p}, err
 }
 
-// First returns the first selected value that is not null, as [Text] formats it. It returns "" if there is none. The document must come
-// from Parse.
+// First returns the first selected value that is not null, as [Text] formats it. It returns "" if
+// there is none. The document must come from Parse.
 func (s *Selector) First(document any) string {
 	for _, value := range s.path.selectFrom(document) {
 		if value != nil && !isMissing(value) {

@@ -15,7 +15,8 @@ import (
 	"github.com/musterhq/muster/internal/model/validation"
 )
 
-// layouts has manifests with the conditions equals, notEquals, in and notIn. TEXT stands for the operand.
+// layouts has manifests with the conditions equals, notEquals, in and notIn. TEXT stands for the
+// operand.
 var layouts = map[string]string{
 	"block": `
 apiVersion: muster.dev/v1

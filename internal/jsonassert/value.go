@@ -11,7 +11,8 @@ import (
 	"unicode/utf8"
 )
 
-// Parse returns the value of a JSON text, and reports whether the text is valid. Numbers have the type json.Number.
+// Parse returns the value of a JSON text, and reports whether the text is valid. Numbers have the
+// type json.Number.
 func Parse(text string) (value any, valid bool) {
 	decoder := json.NewDecoder(strings.NewReader(text))
 	decoder.UseNumber()
@@ -31,8 +32,8 @@ func Text(value any) string {
 	return strings.TrimSpace(text.String())
 }
 
-// operators maps each operator of a JSONPath filter to its function. kubectl's parser uses the name "exists" for
-// a filter that has no operator, such as [?(@.name)].
+// operators maps each operator of a JSONPath filter to its function. kubectl's parser uses the name
+// "exists" for a filter that has no operator, such as [?(@.name)].
 var operators = map[string]func(a, b any) bool{
 	"exists": func(_, _ any) bool { return true },
 	"==":     equal,
@@ -50,9 +51,9 @@ func orderIn(orders ...int) func(a, b any) bool {
 	return func(a, b any) bool { return slices.Contains(orders, compare(a, b)) }
 }
 
-// compare returns -1, 0 or 1 for the order of a and b, or the constant unordered. Two strings are ordered by their
-// bytes. Otherwise both values must be numbers, or strings that contain numbers. Integers are compared exactly,
-// and other numbers with the precision of a float64.
+// compare returns -1, 0 or 1 for the order of a and b, or the constant unordered. Two strings are
+// ordered by their bytes. Otherwise both values must be numbers, or strings that contain numbers.
+// Integers are compared exactly, and other numbers with the precision of a float64.
 func compare(a, b any) int {
 	textA, textB := orderedText(a), orderedText(b)
 	if a == textA && b == textB {
@@ -71,8 +72,9 @@ func compare(a, b any) int {
 	return cmp.Compare(floatA, floatB)
 }
 
-// orderedText returns the text of a string or a number, and otherwise "". It does not copy or format the value, because a filter may pass
-// the same large value here once for each item of a list.
+// orderedText returns the text of a string or a number, and otherwise "". It does not copy or
+// format the value, because a filter may pass the same large value here once for each item of a
+// list.
 func orderedText(value any) string {
 	switch value := value.(type) {
 	case string:
@@ -83,7 +85,8 @@ func orderedText(value any) string {
 	return ""
 }
 
-// maxNumber limits the length of a number, in characters. The time to parse a number grows with the square of its length.
+// maxNumber limits the length of a number, in characters. The time to parse a number grows with the
+// square of its length.
 const maxNumber = 400
 
 // number parses a decimal number in the range of a float64.

@@ -17,13 +17,15 @@ import (
 // joinTimeout limits a call of Join.
 const joinTimeout = 10 * time.Second
 
-// Join calls a gRPC method that needs no client certificate. It opens a new connection for this one call, and it
-// modifies cfg. If the coordinator belongs to another cluster, it returns identity.ErrWrongCA.
+// Join calls a gRPC method that needs no client certificate. It opens a new connection for this one
+// call, and it modifies cfg. If the coordinator belongs to another cluster, it returns
+// identity.ErrWrongCA.
 func Join(ctx context.Context, address string, cfg *tls.Config, method string, req, resp any) error {
 	ctx, cancel := context.WithTimeout(ctx, joinTimeout)
 	defer cancel()
-	// If the coordinator belongs to another cluster, cancel the call with ErrWrongCA as the cause. This must happen during the TLS handshake,
-	// because gRPC later turns the error into plain text.
+	// If the coordinator belongs to another cluster, cancel the call with ErrWrongCA as the cause.
+	// This must happen during the TLS handshake, because gRPC later turns the error into plain
+	// text.
 	ctx, abort := context.WithCancelCause(ctx)
 	defer abort(nil)
 	verify := cfg.VerifyConnection

@@ -1,8 +1,9 @@
 // Package locator finds a coordinator that works. Agents and clients use it.
 //
-// A Locator starts with the addresses that a user gave, and learns the others from the coordinators. It asks all coordinators concurrently
-// for the leader, so a dead coordinator causes no delay. A node must connect to the leader itself. Clients and outposts can use any
-// coordinator that has contact with the leader.
+// A Locator starts with the addresses that a user gave, and learns the others from the
+// coordinators. It asks all coordinators concurrently for the leader, so a dead coordinator causes
+// no delay. A node must connect to the leader itself. Clients and outposts can use any coordinator
+// that has contact with the leader.
 package locator
 
 import (
@@ -25,30 +26,32 @@ import (
 )
 
 const (
-	// LargeFleet is the number of nodes at which a fleet counts as large. The agents of a large fleet must not all
-	// reconnect to a new leader at the same moment.
+	// LargeFleet is the number of nodes at which a fleet counts as large. The agents of a large
+	// fleet must not all reconnect to a new leader at the same moment.
 	LargeFleet = 200
-	// SpreadPerNode, multiplied by the number of nodes, is the period over which agents spread their reconnections to a
-	// new leader. With this value, about 2,000 agents arrive per second.
+	// SpreadPerNode, multiplied by the number of nodes, is the period over which agents spread
+	// their reconnections to a new leader. With this value, about 2,000 agents arrive per second.
 	SpreadPerNode = 500 * time.Microsecond
 )
 
 const (
-	// retryPause is the pause before a coordinator is queried again after an error. The queries to other coordinators
-	// continue.
+	// retryPause is the pause before a coordinator is queried again after an error. The queries to
+	// other coordinators continue.
 	retryPause = 250 * time.Millisecond
-	// restTime is the pause before a coordinator is dialed again after an error, in a large fleet. It applies instead of retryPause while
-	// KeepSpares keeps idle connections to the other coordinators.
+	// restTime is the pause before a coordinator is dialed again after an error, in a large fleet.
+	// It applies instead of retryPause while KeepSpares keeps idle connections to the other
+	// coordinators.
 	restTime = 2 * time.Second
 	// answerTime is how late a response may be before Follow looks for another coordinator.
 	answerTime = time.Second
-	// handOverTime is how long a coordinator may be without a leader before Follow looks for another one.
+	// handOverTime is how long a coordinator may be without a leader before Follow looks for
+	// another one.
 	handOverTime = 300 * time.Millisecond
 )
 
-// MaxWait returns how long a coordinator may delay its response to GetLeader. The call is a long poll: the
-// coordinator waits until its state differs from the given state. The wait is long in a cluster with one coordinator,
-// because a client has no other coordinator to switch to.
+// MaxWait returns how long a coordinator may delay its response to GetLeader. The call is a long
+// poll: the coordinator waits until its state differs from the given state. The wait is long in a
+// cluster with one coordinator, because a client has no other coordinator to switch to.
 func MaxWait(state *musterv1.GetLeaderResponse) time.Duration {
 	if len(state.GetCoordinators()) == 1 {
 		return time.Minute
@@ -79,22 +82,26 @@ type Config struct {
 	LastRead func() time.Time
 }
 
-// Locator finds a coordinator and connects to it. It is safe for concurrent use, but only one search may run at a time.
+// Locator finds a coordinator and connects to it. It is safe for concurrent use, but only one
+// search may run at a time.
 type Locator struct {
 	cfg Config
 
 	mu      sync.Mutex
 	learned []string
 	// current is the address of the last connection.
-	// term identifies the leader that the last search has found. It is different for each period of leadership.
+	// term identifies the leader that the last search has found. It is different for each period of
+	// leadership.
 	current, term string
 	// found is the connection that Replace has found. The next call of Connect returns it.
 	found Conn
-	// spare has idle connections to other coordinators, by address. They make a switch to a new leader faster.
+	// spare has idle connections to other coordinators, by address. They make a switch to a new
+	// leader faster.
 	// It is nil unless KeepSpares keeps such connections.
 	spare map[string]Conn
-	// drops counts the calls of DropSpares, which is called when the client's certificate changes. A connection that was dialed before such a
-	// call uses the old certificate, so Release closes that connection.
+	// drops counts the calls of DropSpares, which is called when the client's certificate changes.
+	// A connection that was dialed before such a call uses the old certificate, so Release closes
+	// that connection.
 	drops int
 }
 
@@ -116,12 +123,14 @@ func (l *Locator) Addresses() []string {
 	return append(given, l.learned...)
 }
 
-// Learn replaces the learned addresses with those that the current coordinator has sent. An empty list changes nothing.
+// Learn replaces the learned addresses with those that the current coordinator has sent. An empty
+// list changes nothing.
 func (l *Locator) Learn(state *musterv1.GetLeaderResponse) {
 	l.mu.Lock()
 	addresses := state.GetCoordinators()
-	// If the cluster has only one coordinator, keep using the address that works. Its advertised address may be a
-	// second name for the same machine, and learning that name would double the connections.
+	// If the cluster has only one coordinator, keep using the address that works. Its advertised
+	// address may be a second name for the same machine, and learning that name would double the
+	// connections.
 	if len(addresses) == 1 && state.GetLeads() {
 		addresses = slices.DeleteFunc([]string{l.current}, func(a string) bool { return slices.Contains(l.cfg.Given, a) })
 	}
@@ -137,10 +146,12 @@ func (l *Locator) Learn(state *musterv1.GetLeaderResponse) {
 
 // Connect returns a connection to a coordinator that works. The caller must close or release it.
 //
-// If only one address is known, Connect normally dials it without asking for the leader. The parameter refused is true if the last
-// coordinator has rejected a call because it is not the leader. Connect then searches even with one address.
+// If only one address is known, Connect normally dials it without asking for the leader. The
+// parameter refused is true if the last coordinator has rejected a call because it is not the
+// leader. Connect then searches even with one address.
 //
-// It fails with the code Unavailable when all addresses have failed, or when ctx ends before a leader is found.
+// It fails with the code Unavailable when all addresses have failed, or when ctx ends before a
+// leader is found.
 func (l *Locator) Connect(ctx context.Context, refused bool) (Conn, error) {
 	l.mu.Lock()
 	found := l.found
@@ -155,11 +166,13 @@ func (l *Locator) Connect(ctx context.Context, refused bool) (Conn, error) {
 	return l.search(ctx, "", "")
 }
 
-// Replace searches for a coordinator other than the current one, and reports whether it has found one. The next call of
-// Connect returns the connection to it. Call Replace when the current coordinator has stopped answering.
+// Replace searches for a coordinator other than the current one, and reports whether it has found
+// one. The next call of Connect returns the connection to it. Call Replace when the current
+// coordinator has stopped answering.
 //
-// The parameter term identifies the current coordinator's period of leadership. A search for the leader ignores a leader that reports this
-// term, because that is the same coordinator under another address. If term is empty, Replace uses the term that the last search has found.
+// The parameter term identifies the current coordinator's period of leadership. A search for the
+// leader ignores a leader that reports this term, because that is the same coordinator under
+// another address. If term is empty, Replace uses the term that the last search has found.
 func (l *Locator) Replace(ctx context.Context, term string) bool {
 	l.mu.Lock()
 	term = cmp.Or(term, l.term)
@@ -178,9 +191,10 @@ func (l *Locator) Replace(ctx context.Context, term string) bool {
 	return false
 }
 
-// Follow watches the coordinator at the other end of conn, and learns the addresses of all coordinators from it. It
-// returns true when that coordinator is silent or has no leader, and another one works. It returns false when ctx ends,
-// if the server does not implement GetLeader, or if the client has no valid credentials for that call.
+// Follow watches the coordinator at the other end of conn, and learns the addresses of all
+// coordinators from it. It returns true when that coordinator is silent or has no leader, and
+// another one works. It returns false when ctx ends, if the server does not implement GetLeader, or
+// if the client has no valid credentials for that call.
 func (l *Locator) Follow(ctx context.Context, conn grpc.ClientConnInterface) bool {
 	var state *musterv1.GetLeaderResponse
 	for {
@@ -193,8 +207,9 @@ func (l *Locator) Follow(ctx context.Context, conn grpc.ClientConnInterface) boo
 		var err error
 		state, err = musterv1.NewCoordinatorServiceClient(conn).GetLeader(call, &musterv1.GetLeaderRequest{Previous: state})
 		cancel()
-		// On a slow link, the response can be queued behind a large transfer. If the connection is still receiving data, stay with
-		// this coordinator, because a switch would abort the transfer.
+		// On a slow link, the response can be queued behind a large transfer. If the connection is
+		// still receiving data, stay with this coordinator, because a switch would abort the
+		// transfer.
 		timedOut := status.Code(err) == codes.DeadlineExceeded && !leaderless
 		busy := timedOut && l.cfg.LastRead != nil && time.Since(l.cfg.LastRead()) < answerTime
 		l.Learn(state)
@@ -230,17 +245,19 @@ func (r *reply) failure() error {
 	return fmt.Errorf("%s: %s", r.address, status.Convert(r.err).Message())
 }
 
-// search queries all known coordinators, and also the coordinators that their responses name. It leaves out the address in the parameter
-// skip. It returns the connection to the first coordinator that works. If LeaderOnly is set, that coordinator must be the leader, and its
-// term (the ID of its period of leadership) must differ from oldTerm.
+// search queries all known coordinators, and also the coordinators that their responses name. It
+// leaves out the address in the parameter skip. It returns the connection to the first coordinator
+// that works. If LeaderOnly is set, that coordinator must be the leader, and its term (the ID of
+// its period of leadership) must differ from oldTerm.
 func (l *Locator) search(ctx context.Context, skip, oldTerm string) (Conn, error) {
 	// resting maps an address to the time before which the address must not be dialed.
 	resting := map[string]time.Time{}
 	l.mu.Lock()
 	spare := l.spare != nil
 	current := l.current
-	// l.spare has idle connections to other coordinators, but none to the current coordinator. So the connection to the current coordinator
-	// has broken. Delay the query to it, and query the others first.
+	// l.spare has idle connections to other coordinators, but none to the current coordinator. So
+	// the connection to the current coordinator has broken. Delay the query to it, and query the
+	// others first.
 	if len(l.spare) > 0 && l.spare[current] == nil {
 		resting[current] = time.Now().Add(answerTime)
 	}
@@ -299,7 +316,8 @@ func (l *Locator) search(ctx context.Context, skip, oldTerm string) (Conn, error
 			l.Learn(r.state)
 			return conn, nil
 		case r.err != nil && spare:
-			// In a large fleet, thousands of agents are searching. Close the connection, so that gRPC does not keep redialing it.
+			// In a large fleet, thousands of agents are searching. Close the connection, so that
+			// gRPC does not keep redialing it.
 			conns[r.address].Close()
 			delete(conns, r.address)
 			resting[r.address] = time.Now().Add(restTime)
@@ -312,8 +330,9 @@ func (l *Locator) search(ctx context.Context, skip, oldTerm string) (Conn, error
 			if hasLeader {
 				following[r.address] = true
 			}
-			// All queried coordinators have a leader, but none of them is the leader. So the leader can only be the current coordinator, whose query
-			// was delayed at the start of the search. End that delay.
+			// All queried coordinators have a leader, but none of them is the leader. So the leader
+			// can only be the current coordinator, whose query was delayed at the start of the
+			// search. End that delay.
 			if len(following) == len(conns) {
 				delete(resting, current)
 			}
@@ -326,8 +345,9 @@ func (l *Locator) search(ctx context.Context, skip, oldTerm string) (Conn, error
 
 // poll queries one coordinator repeatedly, and sends its replies to the channel until ctx ends.
 //
-// In a large fleet, poll limits the load on the coordinators in two ways. It stops after an error. It also pauses after
-// each reply, because the leader's own reply usually ends the search during that pause.
+// In a large fleet, poll limits the load on the coordinators in two ways. It stops after an error.
+// It also pauses after each reply, because the leader's own reply usually ends the search during
+// that pause.
 func poll(ctx context.Context, address string, conn Conn, replies chan<- reply, largeFleet bool) {
 	r := reply{address: address}
 	var pause time.Duration

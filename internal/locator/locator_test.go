@@ -25,7 +25,8 @@ import (
 type cluster struct {
 	mu        sync.Mutex
 	listeners map[string]*bufconn.Listener
-	// leader leads a term with its own name. The coordinator cutOff has no leader, and silent never answers.
+	// leader leads a term with its own name. The coordinator cutOff has no leader, and silent never
+	// answers.
 	leader, cutOff, silent string
 	all, saved             []string
 }
@@ -284,7 +285,8 @@ func TestSpareEndsWithTheAddressOrTheCertificate(t *testing.T) {
 	})
 }
 
-// keepConnections makes l keep its connections as in a large fleet, and returns the list of those that it makes.
+// keepConnections makes l keep its connections as in a large fleet, and returns the list of those
+// that it makes.
 func keepConnections(t *testing.T, l *Locator) *[]Conn {
 	var made []Conn
 	dial := l.cfg.Dial

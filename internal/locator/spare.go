@@ -13,17 +13,21 @@ import (
 )
 
 const (
-	// SpareIntervalPerNode, multiplied by the number of nodes, is the interval over which agents spread the dialing of their spare
-	// connections. These are idle connections to the coordinators that are not the leader. With this value, each of these
-	// coordinators gets about 80 TLS handshakes per second.
+	// SpareIntervalPerNode, multiplied by the number of nodes, is the interval over which agents
+	// spread the dialing of their spare connections. These are idle connections to the coordinators
+	// that are not the leader. With this value, each of these coordinators gets about 80 TLS
+	// handshakes per second.
 	SpareIntervalPerNode = 12 * time.Millisecond
-	// minSpareInterval is the shortest interval between two rounds of KeepSpares. It keeps the agents of a small fleet from waking often.
+	// minSpareInterval is the shortest interval between two rounds of KeepSpares. It keeps the
+	// agents of a small fleet from waking often.
 	minSpareInterval = 10 * time.Second
-	// spareTimeout is how long KeepSpares waits for one connection. A slower handshake continues in the background.
+	// spareTimeout is how long KeepSpares waits for one connection. A slower handshake continues in
+	// the background.
 	spareTimeout = 5 * time.Second
 )
 
-// dialed is a connection that a Locator has made. It has the facts that Release needs to keep the connection open for later use.
+// dialed is a connection that a Locator has made. It has the facts that Release needs to keep the
+// connection open for later use.
 type dialed struct {
 	Conn
 	address string
@@ -31,9 +35,10 @@ type dialed struct {
 	drops int
 }
 
-// KeepSpares keeps a connection open to each coordinator except the current one, so that a search needs no TLS
-// handshake. The callback returns the number of nodes. KeepSpares makes connections only while that number is at least
-// LargeFleet. It returns when ctx ends, and may run at the same time as a search.
+// KeepSpares keeps a connection open to each coordinator except the current one, so that a search
+// needs no TLS handshake. The callback returns the number of nodes. KeepSpares makes connections
+// only while that number is at least LargeFleet. It returns when ctx ends, and may run at the same
+// time as a search.
 func (l *Locator) KeepSpares(ctx context.Context, nodes func() int) {
 	defer func() {
 		l.mu.Lock()
@@ -41,8 +46,9 @@ func (l *Locator) KeepSpares(ctx context.Context, nodes func() int) {
 		l.closeSparesLocked(nil)
 		l.spare = nil
 	}()
-	// Each agent picks one random offset and keeps it, so the agents stay spread evenly over the interval. If each
-	// round slept for a new random time, the rate of connections at the start would be twice the average.
+	// Each agent picks one random offset and keeps it, so the agents stay spread evenly over the
+	// interval. If each round slept for a new random time, the rate of connections at the start
+	// would be twice the average.
 	offset := rand.N(time.Hour)
 	for {
 		interval := max(minSpareInterval, time.Duration(nodes())*SpareIntervalPerNode)
@@ -59,8 +65,8 @@ func (l *Locator) KeepSpares(ctx context.Context, nodes func() int) {
 		}
 		l.mu.Unlock()
 		for _, address := range addresses {
-			// Skip the first round in which the fleet is large. The sleep before it used the short interval of a small
-			// fleet, so the agents are not spread out yet.
+			// Skip the first round in which the fleet is large. The sleep before it used the short
+			// interval of a small fleet, so the agents are not spread out yet.
 			if large && !first && address != l.Current() {
 				l.connectSpare(ctx, address)
 			}
@@ -68,7 +74,8 @@ func (l *Locator) KeepSpares(ctx context.Context, nodes func() int) {
 	}
 }
 
-// Spares returns the number of established idle connections that are kept for a switch to another coordinator.
+// Spares returns the number of established idle connections that are kept for a switch to another
+// coordinator.
 func (l *Locator) Spares() (ready int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -80,8 +87,8 @@ func (l *Locator) Spares() (ready int) {
 	return ready
 }
 
-// SpareTo returns the established idle connection to a coordinator, or nil. The Locator still owns it: a search may use the connection
-// for the leader, or close it.
+// SpareTo returns the established idle connection to a coordinator, or nil. The Locator still owns
+// it: a search may use the connection for the leader, or close it.
 func (l *Locator) SpareTo(address string) Conn {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -91,8 +98,8 @@ func (l *Locator) SpareTo(address string) Conn {
 	return nil
 }
 
-// DropSpares closes the idle connections to other coordinators. Call it when the client's certificate has changed,
-// because these connections use the old certificate.
+// DropSpares closes the idle connections to other coordinators. Call it when the client's
+// certificate has changed, because these connections use the old certificate.
 func (l *Locator) DropSpares() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -115,13 +122,13 @@ func (l *Locator) connectSpare(ctx context.Context, address string) {
 		return
 	}
 	defer l.Release(conn)
-	// Call the coordinator only if the connection is not established yet. An established connection needs no test
-	// call, because TCP keepalives detect when it breaks.
+	// Call the coordinator only if the connection is not established yet. An established connection
+	// needs no test call, because TCP keepalives detect when it breaks.
 	if conn.GetState() != connectivity.Ready {
 		ctx, cancel := context.WithTimeout(ctx, spareTimeout)
 		defer cancel()
-		// The call only makes gRPC connect. Its result does not matter, because Release checks the state of the
-		// connection.
+		// The call only makes gRPC connect. Its result does not matter, because Release checks the
+		// state of the connection.
 		_, _ = musterv1.NewCoordinatorServiceClient(conn).GetLeader(ctx, &musterv1.GetLeaderRequest{})
 	}
 }
@@ -132,8 +139,8 @@ func usable(conn Conn) bool {
 	return state == connectivity.Ready || state == connectivity.Connecting
 }
 
-// dial returns a connection to an address. It takes the idle connection from l.spare if that is usable, and otherwise
-// makes a new connection. The caller owns the result.
+// dial returns a connection to an address. It takes the idle connection from l.spare if that is
+// usable, and otherwise makes a new connection. The caller owns the result.
 func (l *Locator) dial(address string) (Conn, error) {
 	l.mu.Lock()
 	conn := l.spare[address]
@@ -153,11 +160,11 @@ func (l *Locator) dial(address string) (Conn, error) {
 	return dialed{conn, address, drops}, nil
 }
 
-// Release takes back a connection from Connect. If possible, it keeps the connection open in l.spare
-// for later use. Otherwise it closes the connection.
+// Release takes back a connection from Connect. If possible, it keeps the connection open in
+// l.spare for later use. Otherwise it closes the connection.
 //
-// A connection that is still in its handshake is kept too. Otherwise, each search would start a new handshake with a
-// slow coordinator, and none of them would finish.
+// A connection that is still in its handshake is kept too. Otherwise, each search would start a new
+// handshake with a slow coordinator, and none of them would finish.
 func (l *Locator) Release(conn Conn) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -172,8 +179,8 @@ func (l *Locator) Release(conn Conn) {
 		go func() {
 			conn.WaitForStateChange(context.Background(), connectivity.Connecting)
 			if !usable(conn) {
-				// The handshake has failed. Close the connection, so that gRPC does not keep redialing a dead
-				// coordinator.
+				// The handshake has failed. Close the connection, so that gRPC does not keep
+				// redialing a dead coordinator.
 				conn.Close()
 			}
 		}()

@@ -12,12 +12,12 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// roundTrips has the last measurements for one member, newest first. Each member keeps one for every other member, so it lacks the longer
-// history that spec.RoundTrips has for warnings.
+// roundTrips has the last measurements for one member, newest first. Each member keeps one for
+// every other member, so it lacks the longer history that spec.RoundTrips has for warnings.
 type roundTrips [5]time.Duration
 
-// distances has the recent round trips to other members, by gossip address. They come from memberlist's probes and from echoes. It is safe
-// for concurrent use.
+// distances has the recent round trips to other members, by gossip address. They come from
+// memberlist's probes and from echoes. It is safe for concurrent use.
 type distances struct {
 	mu        sync.Mutex
 	byAddress map[string]roundTrips
@@ -58,20 +58,22 @@ func (d *distances) retain(members map[string]Member) {
 // AckPayload implements memberlist.PingDelegate.
 func (*distances) AckPayload() []byte { return nil }
 
-// NotifyPingComplete implements memberlist.PingDelegate. memberlist calls it only for an answer within pingTimeout. confirmMisses measures
-// the members that are further away.
+// NotifyPingComplete implements memberlist.PingDelegate. memberlist calls it only for an answer
+// within pingTimeout. confirmMisses measures the members that are further away.
 func (d *distances) NotifyPingComplete(other *memberlist.Node, roundTrip time.Duration, _ []byte) {
 	d.add(other.Address(), roundTrip)
 }
 
-// RoundTrip returns the smallest recent round trip to the named member, which may be dead. It reports whether there is a measurement.
+// RoundTrip returns the smallest recent round trip to the named member, which may be dead. It
+// reports whether there is a measurement.
 func (m *Membership) RoundTrip(name string) (roundTrip time.Duration, known bool) {
 	member, _ := m.Member(name)
 	return m.distances.to(member.Address)
 }
 
-// completeTest returns a copy of a test, with what this member knows about the target. The leader's estimate of the round trip is too short
-// if the direct route is slower than the way past the leader. A leader of version 0.1.0 sends none.
+// completeTest returns a copy of a test, with what this member knows about the target. The leader's
+// estimate of the round trip is too short if the direct route is slower than the way past the
+// leader. A leader of version 0.1.0 sends none.
 func (m *Membership) completeTest(test spec.NodePathTest) *spec.NodePathTest {
 	if test.GossipAddress == "" {
 		member, _ := m.Member(test.Target)
@@ -84,8 +86,9 @@ func (m *Membership) completeTest(test spec.NodePathTest) *spec.NodePathTest {
 
 // patientTransport gives memberlist's TCP connections two more round trips.
 //
-// memberlist has the same timeouts for all members, and ignores an answer over UDP after 500 ms. But it suspects a member only after a
-// ping over TCP has failed too. So this keeps a distant member alive, and a near one is suspected as soon as ever.
+// memberlist has the same timeouts for all members, and ignores an answer over UDP after 500 ms.
+// But it suspects a member only after a ping over TCP has failed too. So this keeps a distant
+// member alive, and a near one is suspected as soon as ever.
 type patientTransport struct {
 	memberlist.Transport
 	distances *distances

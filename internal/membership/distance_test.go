@@ -14,7 +14,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// slowLink delays what a member sends by half of a round trip. Its connections need one round trip to open, and one for the answer.
+// slowLink delays what a member sends by half of a round trip. Its connections need one round trip
+// to open, and one for the answer.
 type slowLink struct {
 	memberlist.Transport
 	roundTrip *atomic.Int64
@@ -75,7 +76,8 @@ func TestWaitsFollowADelayThatBeginsAndEnds(t *testing.T) {
 			if got := a.TestPaths(t.Context(), poll); got != gossipWorks {
 				t.Fatalf("a poll without an estimate got %+v", got)
 			}
-			// memberlist raises a member's score for each failed probe, and for each suspicion that the member refutes.
+			// memberlist raises a member's score for each failed probe, and for each suspicion that
+			// the member refutes.
 			if a.list.GetHealthScore() > 0 || a.TakeSuspect() != "" {
 				t.Fatal("a distant member is suspected")
 			}

@@ -17,9 +17,11 @@ import (
 const (
 	// pingTimeout is how long a near member may take to answer a datagram.
 	pingTimeout = 250 * time.Millisecond
-	// echoLifetime is how long an answer to an echo is accepted. A late answer still measures the round trip, so the next wait is long enough.
+	// echoLifetime is how long an answer to an echo is accepted. A late answer still measures the
+	// round trip, so the next wait is long enough.
 	echoLifetime = pingTimeout + spec.RoundTripBound
-	// maxEchoes limits the echoes that wait for an answer. If UDP is blocked in a large fleet, the leader has about 600.
+	// maxEchoes limits the echoes that wait for an answer. If UDP is blocked in a large fleet, the
+	// leader has about 600.
 	maxEchoes = 4096
 )
 
@@ -59,7 +61,8 @@ func (e *echoes) take(id uint64) *sentEcho {
 	return echo
 }
 
-// echo sends one datagram to the target of t, and waits for the answer. With fullSize, both have the largest size that gossip uses.
+// echo sends one datagram to the target of t, and waits for the answer. With fullSize, both have
+// the largest size that gossip uses.
 // memberlist's Ping can't do this, and has the same timeout for all members.
 func (m *Membership) echo(ctx context.Context, t *spec.NodePathTest, fullSize bool) spec.NodePathOutcome {
 	m.mu.Lock()
@@ -112,9 +115,9 @@ func (m *Membership) padded(msg message) message {
 	return msg
 }
 
-// replyToEcho answers a request for an echo. Unlike reply, it sends to the address in the request, because a blocked
-// TCP port may keep the sender out of the member list. This can't be abused for amplification: the answer is about as
-// large as the request, and a request needs the gossip key.
+// replyToEcho answers a request for an echo. Unlike reply, it sends to the address in the request,
+// because a blocked TCP port may keep the sender out of the member list. This can't be abused for
+// amplification: the answer is about as large as the request, and a request needs the gossip key.
 func (m *Membership) replyToEcho(list *memberlist.Memberlist, msg message) {
 	if _, err := netip.ParseAddrPort(msg.EchoTo); err != nil {
 		return

@@ -6,8 +6,9 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// events is a Membership in the role of memberlist's event, conflict and merge delegates. The separate type keeps these
-// callbacks out of Membership's API. They run under memberlist's lock and must not block.
+// events is a Membership in the role of memberlist's event, conflict and merge delegates. The
+// separate type keeps these callbacks out of Membership's API. They run under memberlist's lock and
+// must not block.
 type events Membership
 
 func (e *events) NotifyJoin(n *memberlist.Node) { (*Membership)(e).record(n, Alive) }
@@ -41,8 +42,8 @@ func (m *Membership) record(n *memberlist.Node, state State) {
 const (
 	// conflictExpiry is how long a name conflict is remembered after memberlist last reported it.
 	conflictExpiry = 2 * maxRejoin
-	// conflictGrace is how long a name conflict may last before it is logged. Shorter conflicts are normal after a restart at a
-	// new address.
+	// conflictGrace is how long a name conflict may last before it is logged. Shorter conflicts are
+	// normal after a restart at a new address.
 	conflictGrace = time.Minute
 )
 
@@ -53,7 +54,8 @@ type nameConflict struct {
 	logged time.Time // when the conflict was last logged
 }
 
-// NotifyConflict implements memberlist.ConflictDelegate. It is called when two addresses claim the same member name.
+// NotifyConflict implements memberlist.ConflictDelegate. It is called when two addresses claim the
+// same member name.
 func (e *events) NotifyConflict(existing, other *memberlist.Node) {
 	m := (*Membership)(e)
 	if existing.Name != m.cfg.Name {

@@ -13,17 +13,21 @@ import (
 )
 
 const (
-	// minRejoin is the shortest delay between two attempts to join the cluster. maxRejoin is the longest delay. The attempts are repeated
-	// because memberlist stops contacting a member that it has declared dead. That member has to join again by itself.
+	// minRejoin is the shortest delay between two attempts to join the cluster. maxRejoin is the
+	// longest delay. The attempts are repeated because memberlist stops contacting a member that it
+	// has declared dead. That member has to join again by itself.
 	minRejoin, maxRejoin = time.Second, 30 * time.Second
-	// maxSeeds limits how many seeds (addresses of known members) one attempt to join dials. Each dead seed delays the attempt by 2 s.
+	// maxSeeds limits how many seeds (addresses of known members) one attempt to join dials. Each
+	// dead seed delays the attempt by 2 s.
 	maxSeeds = 5
 )
 
-// NotifyMerge implements memberlist.MergeDelegate. During a join, it receives the other member's list from before that join.
+// NotifyMerge implements memberlist.MergeDelegate. During a join, it receives the other member's
+// list from before that join.
 //
-// If this member has restarted at a new address, the list may still have the old address. The other member then rejects the new address
-// until it has declared the old address dead. NotifyMerge records this case, so that keepJoined repeats the join.
+// If this member has restarted at a new address, the list may still have the old address. The other
+// member then rejects the new address until it has declared the old address dead. NotifyMerge
+// records this case, so that keepJoined repeats the join.
 func (e *events) NotifyMerge(list []*memberlist.Node) error {
 	for _, n := range list {
 		departed := n.State == memberlist.StateDead || n.State == memberlist.StateLeft
@@ -34,18 +38,20 @@ func (e *events) NotifyMerge(list []*memberlist.Node) error {
 	return nil
 }
 
-// Rejoin contacts the addresses from Config.Seeds immediately, until one answers, and resets the retry backoff. Call it when the local
-// network recovers. After a long partition, both sides consider each other dead until one of them rejoins.
+// Rejoin contacts the addresses from Config.Seeds immediately, until one answers, and resets the
+// retry backoff. Call it when the local network recovers. After a long partition, both sides
+// consider each other dead until one of them rejoins.
 func (m *Membership) Rejoin() {
 	wake.Notify(m.rejoin)
 }
 
-// keepJoined joins the cluster through one seed (an address from Config.Seeds), at startup and after Rejoin. A join is
-// expensive, because it exchanges the full member lists. So keepJoined repeats a successful join only if the seed has rejected
-// this member's address, and for about 30 s at most.
+// keepJoined joins the cluster through one seed (an address from Config.Seeds), at startup and
+// after Rejoin. A join is expensive, because it exchanges the full member lists. So keepJoined
+// repeats a successful join only if the seed has rejected this member's address, and for about 30 s
+// at most.
 //
-// keepJoined also keeps trying each seed that is not a live member. Contact with one live seed is not enough, because
-// each side of a partition may have a live seed.
+// keepJoined also keeps trying each seed that is not a live member. Contact with one live seed is
+// not enough, because each side of a partition may have a live seed.
 func (m *Membership) keepJoined(ctx context.Context, list *memberlist.Memberlist) error {
 	pause := minRejoin
 	accepted := false
@@ -94,14 +100,16 @@ func (m *Membership) join(list *memberlist.Memberlist, address string) error {
 	return nil
 }
 
-// announceOnlySelf replaces all queued broadcasts with one that announces this member. Call it only after the first join.
+// announceOnlySelf replaces all queued broadcasts with one that announces this member. Call it only
+// after the first join.
 //
-// During the first join, every member is new to memberlist, so it queues a broadcast about each of them. These
-// broadcasts are useless, because the cluster already knows all members. With 5,000 members, sending them takes 7
-// minutes. They also delay the message with which a restarted member replaces its earlier run.
+// During the first join, every member is new to memberlist, so it queues a broadcast about each of
+// them. These broadcasts are useless, because the cluster already knows all members. With 5,000
+// members, sending them takes 7 minutes. They also delay the message with which a restarted member
+// replaces its earlier run.
 func announceOnlySelf(list *memberlist.Memberlist) {
-	// memberlist 0.7.0 does not export the field with its broadcast queue, so get the field by reflection. The
-	// queue's type is exported, and is safe for concurrent use.
+	// memberlist 0.7.0 does not export the field with its broadcast queue, so get the field by
+	// reflection. The queue's type is exported, and is safe for concurrent use.
 	field := reflect.ValueOf(list).Elem().FieldByName("broadcasts")
 	if !field.IsValid() || field.Type() != reflect.TypeFor[*memberlist.TransmitLimitedQueue]() {
 		return
@@ -110,15 +118,18 @@ func announceOnlySelf(list *memberlist.Memberlist) {
 	announce(list)
 }
 
-// announce raises this member's incarnation number (memberlist's version number of a member's state), and queues a broadcast of it. Members
-// that have declared this member dead accept it again only with a higher number. A join alone is not enough: it raises the number only if
-// the contacted member still lists this member as dead.
+// announce raises this member's incarnation number (memberlist's version number of a member's
+// state), and queues a broadcast of it. Members that have declared this member dead accept it again
+// only with a higher number. A join alone is not enough: it raises the number only if the contacted
+// member still lists this member as dead.
 func announce(list *memberlist.Memberlist) {
-	// UpdateNode queues the broadcast and then waits until it is sent. The short timeout skips that wait.
+	// UpdateNode queues the broadcast and then waits until it is sent. The short timeout skips that
+	// wait.
 	_ = list.UpdateNode(time.Nanosecond)
 }
 
-// seeds returns the addresses through which this member can join the cluster, in random order. It omits the member's own address.
+// seeds returns the addresses through which this member can join the cluster, in random order. It
+// omits the member's own address.
 func (m *Membership) seeds() []string {
 	if m.cfg.Seeds == nil {
 		return nil

@@ -24,7 +24,8 @@ func (c mergeCounter) NotifyMerge(list []*memberlist.Node) error {
 	return c.events.NotifyMerge(list)
 }
 
-// joinsDuring waits, and returns the number of joins since its previous call. Each join delivers two lists.
+// joinsDuring waits, and returns the number of joins since its previous call. Each join delivers
+// two lists.
 func (c *cluster) joinsDuring(d time.Duration) int {
 	time.Sleep(d)
 	return int(c.merges.Swap(0)) / 2
@@ -52,7 +53,8 @@ var threeSeeds = []string{"10.0.0.1:7702", "10.0.0.2:7702", "10.0.0.3:7702"}
 
 func withThreeSeeds(cfg *Config) { cfg.Seeds = func() []string { return threeSeeds } }
 
-// startThreeAndAgents starts three coordinators and n agents, and lets them settle. The agents have no sessions yet.
+// startThreeAndAgents starts three coordinators and n agents, and lets them settle. The agents have
+// no sessions yet.
 func startThreeAndAgents(t *testing.T, n int) (c *cluster, coordinators, agents []*member) {
 	c = newCluster(t)
 	for i, address := range threeSeeds {
@@ -115,8 +117,9 @@ func TestJoinSkipsDeadSeeds(t *testing.T) {
 	})
 }
 
-// memberlist 0.7.0 queues a broadcast for each member that a join adds to the list (aliveNode in state.go). It sends the longest
-// messages first (limitedBroadcast.Less in queue.go), so a refutation can wait behind all of them.
+// memberlist 0.7.0 queues a broadcast for each member that a join adds to the list (aliveNode in
+// state.go). It sends the longest messages first (limitedBroadcast.Less in queue.go), so a
+// refutation can wait behind all of them.
 func TestJoinDoesNotRepeatTheListByGossip(t *testing.T) {
 	testenv.Slow(t, "simulates 200 members")
 	synctest.Test(t, func(t *testing.T) {

@@ -10,11 +10,12 @@ import (
 	"time"
 )
 
-// logWriter forwards memberlist's log to slog. memberlist recovers from its own errors, so logWriter lowers the levels: ERR
-// becomes Warn, and WARN becomes Info.
+// logWriter forwards memberlist's log to slog. memberlist recovers from its own errors, so
+// logWriter lowers the levels: ERR becomes Warn, and WARN becomes Info.
 //
-// Unauthenticated peers can trigger log lines. To prevent a flood, at most maxLines lines per minute are logged above debug
-// level. The first line of the next minute includes the number of suppressed lines.
+// Unauthenticated peers can trigger log lines. To prevent a flood, at most maxLines lines per
+// minute are logged above debug level. The first line of the next minute includes the number of
+// suppressed lines.
 type logWriter struct {
 	log *slog.Logger
 
@@ -26,8 +27,8 @@ type logWriter struct {
 // maxLines limits the lines logged per minute above debug level.
 const maxLines = 10
 
-// admit reports whether the rate limit allows another line. For the first line of a new minute, it also returns the number of
-// lines that were suppressed in the previous minute.
+// admit reports whether the rate limit allows another line. For the first line of a new minute, it
+// also returns the number of lines that were suppressed in the previous minute.
 func (w *logWriter) admit(now time.Time) (ok bool, suppressed int) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -39,15 +40,16 @@ func (w *logWriter) admit(now time.Time) (ok bool, suppressed int) {
 	return w.lines <= maxLines, suppressed
 }
 
-// routine lists parts of the errors and warnings that memberlist repeats while a member is down, coming back or far away. They
-// are logged at debug level, because the member's new state and blocked ports are reported separately.
+// routine lists parts of the errors and warnings that memberlist repeats while a member is down,
+// coming back or far away. They are logged at debug level, because the member's new state and
+// blocked ports are reported separately.
 var routine = []string{
 	"Failed fallback TCP ping", "Failed to send", "Push/Pull with", "Conflicting address", "Refuting", "Got ping for unexpected node",
 	"over TCP but UDP probes failed",
 }
 
-// levelOf returns the level for a line of memberlist's log. It must decide by the text, because memberlist passes only
-// text to its logger.
+// levelOf returns the level for a line of memberlist's log. It must decide by the text, because
+// memberlist passes only text to its logger.
 func levelOf(line string) slog.Level {
 	switch {
 	case slices.ContainsFunc(routine, func(part string) bool { return strings.Contains(line, part) }):

@@ -1,27 +1,33 @@
-// Package membership tracks which agents and coordinators are alive. It wraps the gossip protocol of hashicorp/memberlist.
+// Package membership tracks which agents and coordinators are alive. It wraps the gossip protocol
+// of hashicorp/memberlist.
 //
-// [Membership] joins the cluster (join.go, rejoin.go) and records each member's state (events.go). It can also check a node
-// directly, or through another member that acts as a witness (witness.go, guard.go). The results are only hints:
-// coordinator/leader/failover decides what happens to pods.
+// [Membership] joins the cluster (join.go, rejoin.go) and records each member's state (events.go).
+// It can also check a node directly, or through another member that acts as a witness (witness.go,
+// guard.go). The results are only hints: coordinator/leader/failover decides what happens to pods.
 //
-// Each member probes one peer every 500 ms with a timeout of 250 ms, and gossips every 100 ms. An unresponsive peer is suspected
-// for at least 4 probe intervals, longer in large clusters. All traffic is encrypted and labelled with the cluster ID.
-// These times apply to near members. The waits for a distant one grow with its round trip (distance.go).
+// Each member probes one peer every 500 ms with a timeout of 250 ms, and gossips every 100 ms. An
+// unresponsive peer is suspected for at least 4 probe intervals, longer in large clusters. All
+// traffic is encrypted and labelled with the cluster ID.
+// These times apply to near members. The waits for a distant one grow with its round trip
+// (distance.go).
 //
 // # A suspected member is shown as alive
 //
-// memberlist has no event for suspicion, and its member list does not report that state. So a member is Alive, Dead or Left. This does not
-// delay failover. When a lease renewal is late, the node's guard is queried, and other nodes test the node. Both
-// happen sooner than gossip suspects it. For a node that still renews its lease, agents report the probes that it misses (suspect.go, and
-// decision 77). Two ways to detect suspicion were rejected. One is to parse memberlist's log, whose format is not an API. The other is a
-// full state exchange with the local member, which costs hundreds of kilobytes with 5,000 members.
+// memberlist has no event for suspicion, and its member list does not report that state. So a
+// member is Alive, Dead or Left. This does not delay failover. When a lease renewal is late, the
+// node's guard is queried, and other nodes test the node. Both happen sooner than gossip suspects
+// it. For a node that still renews its lease, agents report the probes that it misses (suspect.go,
+// and decision 77). Two ways to detect suspicion were rejected. One is to parse memberlist's log,
+// whose format is not an API. The other is a full state exchange with the local member, which costs
+// hundreds of kilobytes with 5,000 members.
 //
 // # The transport is muster's own
 //
-// memberlist's transport allocates 64 KiB per datagram. With 100 agents on two CPUs, garbage collection took a third of
-// the CPU time, and the cluster never settled. transport.go reads datagrams into one buffer and copies only the
-// received bytes, which leaves the same CPUs 45% idle. A buffer pool would not work, because memberlist does not signal
-// when it has finished with a datagram.
+// memberlist's transport allocates 64 KiB per datagram. With 100 agents on two CPUs, garbage
+// collection took a third of the CPU time, and the cluster never settled. transport.go reads
+// datagrams into one buffer and copies only the received bytes, which leaves the same CPUs 45%
+// idle. A buffer pool would not work, because memberlist does not signal when it has finished with
+// a datagram.
 package membership
 
 import (
@@ -52,7 +58,8 @@ import (
 )
 
 const (
-	// leaveTimeout is the timeout of each of the two broadcasts that a member sends during a graceful shutdown.
+	// leaveTimeout is the timeout of each of the two broadcasts that a member sends during a
+	// graceful shutdown.
 	leaveTimeout = time.Second
 	// departedRetention is how long a member stays in the member list after it has died or left.
 	departedRetention = time.Hour
@@ -103,24 +110,26 @@ type Config struct {
 	Cluster string
 	// Key encrypts the gossip: 16, 24 or 32 bytes. SetKeys replaces it.
 	Key []byte
-	// Sockets are the gossip sockets. New takes ownership of them, and closes them if it fails. The sockets are not used if
-	// Transport is set.
+	// Sockets are the gossip sockets. New takes ownership of them, and closes them if it fails. The
+	// sockets are not used if Transport is set.
 	Sockets *Sockets
-	// Advertise is the IP address or host name at which peers reach this member. A host name is resolved only once. If Advertise
-	// is empty, the address of Sockets is used. In that case, Sockets must not be bound to 0.0.0.0 or [::].
+	// Advertise is the IP address or host name at which peers reach this member. A host name is
+	// resolved only once. If Advertise is empty, the address of Sockets is used. In that case,
+	// Sockets must not be bound to 0.0.0.0 or [::].
 	Advertise string
 	// Meta is published to the other members. This package sets Meta.Run and Meta.Leaving.
 	Meta Meta
-	// Seeds, if not nil, returns the HOST:PORT addresses through which this member joins the cluster. It is called at least every
-	// 30 s. On an agent, it returns the addresses of the coordinators. On a coordinator, it also returns the addresses of the
-	// last known agents, because the agents may not notice that the coordinator has restarted.
+	// Seeds, if not nil, returns the HOST:PORT addresses through which this member joins the
+	// cluster. It is called at least every 30 s. On an agent, it returns the addresses of the
+	// coordinators. On a coordinator, it also returns the addresses of the last known agents,
+	// because the agents may not notice that the coordinator has restarted.
 	Seeds func() []string
 	// Transport replaces the network in tests. Run closes it before returning.
 	Transport memberlist.Transport
 }
 
-// PodPinger sends one ping from this node's pod network to the node with the given pod CIDR, and waits for the answer. It returns
-// PathUntested if it cannot send the ping.
+// PodPinger sends one ping from this node's pod network to the node with the given pod CIDR, and
+// waits for the answer. It returns PathUntested if it cannot send the ping.
 type PodPinger func(ctx context.Context, pods netip.Prefix, fullSize bool, timeout time.Duration) spec.NodePathOutcome
 
 // Deps are the dependencies of a Membership.
@@ -143,18 +152,20 @@ type Membership struct {
 	distances distances
 	// transport is conf.Transport without the extra time that memberlist gets.
 	transport memberlist.Transport
-	// missed has capacity 1. It passes the name of a member that has missed a probe to confirmMisses.
+	// missed has capacity 1. It passes the name of a member that has missed a probe to
+	// confirmMisses.
 	missed  chan string
 	suspect atomic.Pointer[string]
 	// joined is true once this member has completed a join that it started itself.
 	joined atomic.Bool
-	// addressRejected is true if, during the current join, the other member lists this member as alive at a different
-	// address.
+	// addressRejected is true if, during the current join, the other member lists this member as
+	// alive at a different address.
 	addressRejected atomic.Bool
 
 	inviteLimit *rate.Limiter
-	// invitations passes an address to followInvitations, which then joins the cluster again through that address. The leader sends such an
-	// invitation if it does not list this member as alive. The channel is unbuffered.
+	// invitations passes an address to followInvitations, which then joins the cluster again
+	// through that address. The leader sends such an invitation if it does not list this member as
+	// alive. The channel is unbuffered.
 	invitations chan string
 	// invitable is true while followInvitations is waiting to receive from the channel invitations.
 	invitable atomic.Bool
@@ -273,12 +284,13 @@ func (m *Membership) setUpTransport() error {
 	return nil
 }
 
-// keyLinger is how long a member still accepts a key after SetKeys has replaced it. This is needed because the members
-// learn of a key rotation at different times.
+// keyLinger is how long a member still accepts a key after SetKeys has replaced it. This is needed
+// because the members learn of a key rotation at different times.
 const keyLinger = 2 * time.Minute
 
-// SetKeys makes the member encrypt with the key primary. The member also accepts messages with the second key, which may be nil. It accepts
-// the keys from earlier calls for two more minutes. SetKeys fails if a key has the wrong length.
+// SetKeys makes the member encrypt with the key primary. The member also accepts messages with the
+// second key, which may be nil. It accepts the keys from earlier calls for two more minutes.
+// SetKeys fails if a key has the wrong length.
 func (m *Membership) SetKeys(primary, other []byte) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -310,8 +322,8 @@ func (m *Membership) Address() string { return m.addr }
 // Close releases the sockets. It is only needed if Run is never called.
 func (m *Membership) Close() error { return m.transport.Shutdown() }
 
-// Run gossips until ctx is done and then leaves the cluster, which takes at most 2 s. It returns an error only if gossip fails to
-// start. Call it at most once.
+// Run gossips until ctx is done and then leaves the cluster, which takes at most 2 s. It returns an
+// error only if gossip fails to start. Call it at most once.
 func (m *Membership) Run(ctx context.Context) error {
 	list, err := memberlist.Create(m.conf)
 	if err != nil {
@@ -330,8 +342,8 @@ func (m *Membership) Run(ctx context.Context) error {
 	return err
 }
 
-// leave leaves the cluster gracefully. It first publishes Meta.Leaving. The other members need this flag to distinguish a
-// shutdown from a crash, because memberlist reports both in the same way.
+// leave leaves the cluster gracefully. It first publishes Meta.Leaving. The other members need this
+// flag to distinguish a shutdown from a crash, because memberlist reports both in the same way.
 func (m *Membership) leave(list *memberlist.Memberlist) {
 	m.mu.Lock()
 	m.leaving, m.list = true, nil
@@ -354,16 +366,17 @@ func (m *Membership) State(name string) State {
 	return m.members[name].State
 }
 
-// Members returns all members sorted by name, including this one and those that died or left in the last hour. The list is empty
-// before Run starts.
+// Members returns all members sorted by name, including this one and those that died or left in the
+// last hour. The list is empty before Run starts.
 func (m *Membership) Members() []Member {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return slices.SortedFunc(maps.Values(m.members), func(x, y Member) int { return strings.Compare(x.Name, y.Name) })
 }
 
-// size returns the highest number of members seen so far. The result determines how many bytes a peer may send over one TCP connection. The
-// current number would not work: after a long partition, a peer's member list can be much longer than the local one.
+// size returns the highest number of members seen so far. The result determines how many bytes a
+// peer may send over one TCP connection. The current number would not work: after a long partition,
+// a peer's member list can be much longer than the local one.
 func (m *Membership) size() int {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -378,8 +391,8 @@ func (m *Membership) Member(name string) (Member, bool) {
 	return member, ok
 }
 
-// prune removes members that died or left more than departedRetention ago. If more than maxDeparted departed members remain, it also
-// removes the oldest of them.
+// prune removes members that died or left more than departedRetention ago. If more than maxDeparted
+// departed members remain, it also removes the oldest of them.
 func (m *Membership) prune(now time.Time) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

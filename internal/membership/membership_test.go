@@ -50,7 +50,8 @@ type member struct {
 	departures []Member
 }
 
-// departureRecorder records the state in which each departure leaves a member, however briefly it lasts.
+// departureRecorder records the state in which each departure leaves a member, however briefly it
+// lasts.
 type departureRecorder struct {
 	*events
 	m *member
@@ -65,7 +66,8 @@ func (r departureRecorder) NotifyLeave(n *memberlist.Node) {
 }
 
 func newCluster(t *testing.T) *cluster {
-	// Let memberlist's last pings time out. The fake clock stops when the test ends, so pending pings would wait forever.
+	// Let memberlist's last pings time out. The fake clock stops when the test ends, so pending
+	// pings would wait forever.
 	t.Cleanup(func() { time.Sleep(30 * time.Second) })
 	return &cluster{t: t, net: simnet.New(time.Millisecond), seed: "10.0.0.1:7702", log: logger(), guard: map[string]GuardResult{}}
 }
@@ -103,8 +105,10 @@ func (c *cluster) start(name, address string, edit ...func(*Config)) *member {
 	}
 	m.conf.Events = departureRecorder{(*events)(m.Membership), m}
 	m.conf.Merge = mergeCounter{(*events)(m.Membership), &c.merges}
-	// memberlist sends each message four times to random members. Among five members, about one message in 200 misses a given one.
-	// Only the next full exchange of state repairs that, and for a departure it is too late. These tests need every message.
+	// memberlist sends each message four times to random members. Among five members, about one
+	// message in 200 misses a given one.
+	// Only the next full exchange of state repairs that, and for a departure it is too late. These
+	// tests need every message.
 	m.conf.RetransmitMult *= 3
 	ctx, cancel := context.WithCancel(c.t.Context())
 	done := make(chan error, 1)
@@ -288,7 +292,8 @@ func TestAPartitionHealsByItself(t *testing.T) {
 	}
 }
 
-// Each of three machines has a coordinator and an agent, so both sides of a partition have a live seed.
+// Each of three machines has a coordinator and an agent, so both sides of a partition have a live
+// seed.
 func TestAPartitionHealsWhenBothSidesHaveSeeds(t *testing.T) {
 	testenv.Slow(t, "simulates minutes of gossip")
 	synctest.Test(t, func(t *testing.T) {
@@ -378,7 +383,8 @@ func TestRestartedCoordinatorRejoinsThroughAgents(t *testing.T) {
 					cfg.Seeds = func() []string { return []string{"10.0.0.9:7702", "10.0.0.3:7702", "10.0.0.4:7702"} }
 				})
 				took := until(t, 2*time.Second, "c sees the agents", func() bool { return back.state("n1") == Alive && back.state("n4") == Alive })
-				// Agents probe in random order. They accept a new address at the first join after they have found the old one dead.
+				// Agents probe in random order. They accept a new address at the first join after
+				// they have found the old one dead.
 				took2 := until(t, maxRejoin, "the agents see the new c", func() bool {
 					got, _ := ms[1].Member("c")
 					return got.State == Alive && got.Meta.Run != before.Meta.Run && got.Address == address
@@ -536,7 +542,8 @@ func TestRequestsAreResentAndDeduplicated(t *testing.T) {
 		if s, err := ms[0].Ask(t.Context(), "n1", Request{Node: "n4", Guard: "10.0.0.5:7704"}); err != nil || !s.Agent {
 			t.Errorf("sees %+v, %v", s, err)
 		}
-		// Checking a dead member takes longer than resendInterval, so the witness receives the same request several times.
+		// Checking a dead member takes longer than resendInterval, so the witness receives the same
+		// request several times.
 		ms[4].crash()
 		asked := c.asked.Load()
 		if s, err := ms[0].Ask(t.Context(), "n1", Request{Node: "n4", Guard: "10.0.0.5:7704"}); err != nil || s.Agent {

@@ -7,7 +7,8 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// Meta is the metadata that an agent or coordinator publishes through gossip. Its encoding is limited to 512 bytes.
+// Meta is the metadata that an agent or coordinator publishes through gossip. Its encoding is
+// limited to 512 bytes.
 type Meta struct {
 	Role Role `json:"r"`
 	// BootID is the kernel's boot ID.
@@ -16,7 +17,8 @@ type Meta struct {
 	Run string `json:"n,omitempty"`
 	// Zone is the failure domain. All members with an empty Zone share one domain.
 	Zone string `json:"z,omitempty"`
-	// Guard is the HOST:PORT address of a node's guard, a small process that answers even if the agent is dead.
+	// Guard is the HOST:PORT address of a node's guard, a small process that answers even if the
+	// agent is dead.
 	Guard string `json:"g,omitempty"`
 	// API is the HOST:PORT address of a coordinator's gRPC API.
 	API string `json:"a,omitempty"`
@@ -37,15 +39,16 @@ func (m Meta) encode() ([]byte, error) {
 	return b, nil
 }
 
-// decodeMeta is the inverse of encode. It ignores unknown fields for compatibility with newer versions.
+// decodeMeta is the inverse of encode. It ignores unknown fields for compatibility with newer
+// versions.
 func decodeMeta(b []byte) (Meta, error) {
 	var m Meta
 	err := json.Unmarshal(b, &m)
 	return m, err
 }
 
-// delegate is a Membership in the role of memberlist.Delegate. The separate type keeps these callbacks out of
-// Membership's API. They may be called under memberlist's locks.
+// delegate is a Membership in the role of memberlist.Delegate. The separate type keeps these
+// callbacks out of Membership's API. They may be called under memberlist's locks.
 type delegate Membership
 
 // NodeMeta implements memberlist.Delegate.
@@ -62,7 +65,8 @@ func (d *delegate) NodeMeta(int) []byte {
 // NotifyMsg implements memberlist.Delegate; b is only valid during the call.
 func (d *delegate) NotifyMsg(b []byte) { (*Membership)(d).receive(b) }
 
-// GetBroadcasts implements memberlist.Delegate. muster does not broadcast application data through gossip.
+// GetBroadcasts implements memberlist.Delegate. muster does not broadcast application data through
+// gossip.
 func (d *delegate) GetBroadcasts(int, int) [][]byte { return nil }
 
 // LocalState implements memberlist.Delegate.

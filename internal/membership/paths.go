@@ -18,15 +18,18 @@ import (
 const (
 	// attemptInterval is the usual time between the starts of two attempts on one path.
 	attemptInterval = 150 * time.Millisecond
-	// pings is the number of UDP pings in a poll, which is the quick test of a node whose lease renewal is late.
+	// pings is the number of UDP pings in a poll, which is the quick test of a node whose lease
+	// renewal is late.
 	pings = 3
-	// discardPort is the TCP port to which connectToNode connects. Hardly any machine listens on it, so the kernel usually refuses the
-	// connection. That refusal proves that the machine is reachable.
+	// discardPort is the TCP port to which connectToNode connects. Hardly any machine listens on
+	// it, so the kernel usually refuses the connection. That refusal proves that the machine is
+	// reachable.
 	discardPort = "9"
 )
 
-// schedule sets how many attempts the test of one network path makes, and the time between their starts. An attempt does not wait for the
-// previous one, because a new connection is quicker than TCP's retransmission of a lost SYN.
+// schedule sets how many attempts the test of one network path makes, and the time between their
+// starts. An attempt does not wait for the previous one, because a new connection is quicker than
+// TCP's retransmission of a lost SYN.
 type schedule struct {
 	attempts int
 	interval time.Duration
@@ -39,17 +42,19 @@ type effort struct {
 	timeout time.Duration
 }
 
-// efforts has the attempts and the timeout of each test mode. The values keep each mode within the duration that package spec documents for
-// it. TestEach uses the same timeout as TestPoll, so a path that passes TestEach is also fast enough for TestPoll.
+// efforts has the attempts and the timeout of each test mode. The values keep each mode within the
+// duration that package spec documents for it. TestEach uses the same timeout as TestPoll, so a
+// path that passes TestEach is also fast enough for TestPoll.
 var efforts = map[spec.NodePathTestMode]effort{
-	// TestPoll makes four TCP connections, because the port of the guard may be the only one that a firewall
-	// leaves open. With 20% packet loss, all four fail in only one of 18 tests.
+	// TestPoll makes four TCP connections, because the port of the guard may be the only one that a
+	// firewall leaves open. With 20% packet loss, all four fail in only one of 18 tests.
 	spec.TestPoll: {datagrams: schedule{pings, attemptInterval}, connections: schedule{4, attemptInterval / 3}, timeout: guardTimeout},
 	spec.TestAny:  {datagrams: schedule{4, attemptInterval}, connections: schedule{3, attemptInterval}, timeout: 700 * time.Millisecond},
 	spec.TestEach: {datagrams: schedule{5, attemptInterval}, connections: schedule{5, attemptInterval}, timeout: guardTimeout},
 }
 
-// effortOf returns the effort for a test. An attempt gets one round trip to connect, and one for the answer.
+// effortOf returns the effort for a test. An attempt gets one round trip to connect, and one for
+// the answer.
 func effortOf(t *spec.NodePathTest) effort {
 	e := efforts[t.Mode]
 	e.timeout += spec.TravelTime(2, t.RoundTrip)
@@ -59,8 +64,9 @@ func effortOf(t *spec.NodePathTest) effort {
 // attempt tries a path once.
 type attempt func(ctx context.Context) spec.NodePathOutcome
 
-// TestPaths tests the network paths from this machine to the target of t, all at the same time. The mode limits its time. A path gets the
-// outcome PathUntested if this member cannot use it, if ctx ends first, or if the mode is TestAny and another path has answered.
+// TestPaths tests the network paths from this machine to the target of t, all at the same time. The
+// mode limits its time. A path gets the outcome PathUntested if this member cannot use it, if ctx
+// ends first, or if the mode is TestAny and another path has answered.
 func (m *Membership) TestPaths(ctx context.Context, t *spec.NodePathTest) spec.NodePathReport {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -91,9 +97,9 @@ func (m *Membership) TestPaths(ctx context.Context, t *spec.NodePathTest) spec.N
 	return report
 }
 
-// repeat starts attempts according to the schedule, and returns the first outcome other than PathSilent. It does not
-// wait for the attempts that are still running. It returns PathSilent if all attempts were silent, and PathUntested if
-// ctx ends first.
+// repeat starts attempts according to the schedule, and returns the first outcome other than
+// PathSilent. It does not wait for the attempts that are still running. It returns PathSilent if
+// all attempts were silent, and PathUntested if ctx ends first.
 func repeat(ctx context.Context, s schedule, try attempt) spec.NodePathOutcome {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -128,8 +134,8 @@ func repeat(ctx context.Context, s schedule, try attempt) spec.NodePathOutcome {
 	return spec.PathSilent
 }
 
-// repeatLargeFirst calls repeat with packets of full size. If these get no answer, it calls repeat again with small packets. It returns
-// PathSmallOnly if only the small packets get an answer.
+// repeatLargeFirst calls repeat with packets of full size. If these get no answer, it calls repeat
+// again with small packets. It returns PathSmallOnly if only the small packets get an answer.
 func repeatLargeFirst(ctx context.Context, s schedule, large, small attempt) spec.NodePathOutcome {
 	outcome := repeat(ctx, s, large)
 	if outcome != spec.PathSilent {
@@ -161,8 +167,8 @@ func (m *Membership) testGuard(ctx context.Context, t *spec.NodePathTest) spec.N
 	return spec.NodePathReport{Guard: outcome}
 }
 
-// report converts r to a PathReport. bootID is the boot ID that the node is expected to have. An answer with another boot ID gives
-// PathOtherMachine. If bootID is empty, any boot ID is accepted.
+// report converts r to a PathReport. bootID is the boot ID that the node is expected to have. An
+// answer with another boot ID gives PathOtherMachine. If bootID is empty, any boot ID is accepted.
 func (r GuardResult) report(bootID string) spec.NodePathReport {
 	switch {
 	case r.State == GuardRefused:
@@ -223,16 +229,16 @@ func (m *Membership) testPodNetwork(ctx context.Context, t *spec.NodePathTest) s
 	}
 	outcome := repeat(ctx, e.connections, func(context.Context) spec.NodePathOutcome { return m.connectToNode(t.Address, e.timeout) })
 	if outcome == spec.PathSilent && t.Mode == spec.TestEach {
-		// The connection to discardPort got no answer. muster does not need that port, so a firewall may drop packets to
-		// it. Report the path as untested, and not as broken.
+		// The connection to discardPort got no answer. muster does not need that port, so a
+		// firewall may drop packets to it. Report the path as untested, and not as broken.
 		return spec.PathUntested
 	}
 	return outcome
 }
 
-// connectToNode is used instead of a ping over the pod network if one of the two nodes has no pod network. Traffic to
-// the target's pods then goes to the node's own address. So the test only needs an answer from the target's kernel, and
-// a refused connection counts as one.
+// connectToNode is used instead of a ping over the pod network if one of the two nodes has no pod
+// network. Traffic to the target's pods then goes to the node's own address. So the test only needs
+// an answer from the target's kernel, and a refused connection counts as one.
 func (m *Membership) connectToNode(address string, timeout time.Duration) spec.NodePathOutcome {
 	if address == "" {
 		return spec.PathUntested

@@ -203,9 +203,9 @@ func suspectsWithin(d time.Duration, ms []*member) []string {
 	return names
 }
 
-// In memberlist 0.7.0, a member that only one other can reach is alive most of the time, because indirect probes and refutations pass
-// through that member. memberlist has no event for the failed direct probes, but calls Config.DisableTcpPingsForNode for each
-// (state.go, probeNode).
+// In memberlist 0.7.0, a member that only one other can reach is alive most of the time, because
+// indirect probes and refutations pass through that member. memberlist has no event for the failed
+// direct probes, but calls Config.DisableTcpPingsForNode for each (state.go, probeNode).
 func TestAgentsSuspectAMemberThatOnlyTheCoordinatorReaches(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, ms := startFive(t)

@@ -21,7 +21,8 @@ import (
 // meteredEndpoint counts the traffic that a member causes.
 type meteredEndpoint struct {
 	*simnet.Endpoint
-	// tcpBytes counts both directions of the member's outgoing connections, and udpBytes the datagrams that it sends.
+	// tcpBytes counts both directions of the member's outgoing connections, and udpBytes the
+	// datagrams that it sends.
 	tcpBytes, udpBytes atomic.Int64
 }
 
@@ -55,8 +56,8 @@ func (c meteredConn) Write(b []byte) (int, error) {
 	return n, err
 }
 
-// standIn is the delegate of a member that answers pings and does not gossip. It stores other members only while collects is true, so a
-// crowd needs memory in proportion to its size.
+// standIn is the delegate of a member that answers pings and does not gossip. It stores other
+// members only while collects is true, so a crowd needs memory in proportion to its size.
 type standIn struct {
 	delegate
 	name     string
@@ -96,7 +97,8 @@ var crowdSeeds = []string{crowdAddress(0), crowdAddress(1), crowdAddress(2)}
 // newCrowd returns a crowd whose members have the IDs from 0 to size-1.
 func newCrowd(tb testing.TB, size int) *crowd {
 	c := &crowd{tb: tb, net: simnet.New(time.Millisecond)}
-	// Every 50th stand-in collects the next 49, so that a coordinator needs few joins to learn them all.
+	// Every 50th stand-in collects the next 49, so that a coordinator needs few joins to learn them
+	// all.
 	var collectors []string
 	var collector *standIn
 	for id := len(crowdSeeds); id < size; id++ {
@@ -183,10 +185,12 @@ func (c *crowd) start(id int, meta Meta, seeds []string) (m *Membership, meter *
 	return m, meter, stop
 }
 
-// BenchmarkAgentStart reports the bytes that an agent moves in the first minute after its start, in a cluster of 5,000 members. It runs
-// in real time. memberlist's periodic exchange of lists comes later, every 270 s.
+// BenchmarkAgentStart reports the bytes that an agent moves in the first minute after its start, in
+// a cluster of 5,000 members. It runs in real time. memberlist's periodic exchange of lists comes
+// later, every 270 s.
 //
-// Stand-ins pass on no gossip, so the figures do not include a join that the leader requests because gossip has not reached it.
+// Stand-ins pass on no gossip, so the figures do not include a join that the leader requests
+// because gossip has not reached it.
 func BenchmarkAgentStart(b *testing.B) {
 	const size = 5000
 	c := newCrowd(b, size)

@@ -8,15 +8,17 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// confirmPause is the minimum time between two calls of confirmMiss. If a member's UDP traffic is blocked, all its gossip probes fail.
+// confirmPause is the minimum time between two calls of confirmMiss. If a member's UDP traffic is
+// blocked, all its gossip probes fail.
 // Without the pause, that member would call confirmMiss constantly.
 const confirmPause = 500 * time.Millisecond
 
-// probeMissed is the callback for memberlist's Config.DisableTcpPingsForNode. It is used only to learn of failed probes, and always returns
-// false. memberlist has no event for a failed probe, but it calls this function exactly when a direct probe has got no answer.
+// probeMissed is the callback for memberlist's Config.DisableTcpPingsForNode. It is used only to
+// learn of failed probes, and always returns false. memberlist has no event for a failed probe, but
+// it calls this function exactly when a direct probe has got no answer.
 //
-// Watching the member's state would not reveal such a failure. If only the coordinator can reach a node, the node
-// refutes each suspicion through the coordinator, and so stays Alive.
+// Watching the member's state would not reveal such a failure. If only the coordinator can reach a
+// node, the node refutes each suspicion through the coordinator, and so stays Alive.
 func (m *Membership) probeMissed(name string) (disableTCPPing bool) {
 	select {
 	case m.missed <- name:
@@ -25,16 +27,17 @@ func (m *Membership) probeMissed(name string) (disableTCPPing bool) {
 	return false
 }
 
-// confirmMisses runs a second test for each agent that has missed a probe, until ctx ends. Only an agent that fails
-// this test is reported to the leader. Most misses are just lost packets, and the leader of a large fleet could not
-// investigate them all.
+// confirmMisses runs a second test for each agent that has missed a probe, until ctx ends. Only an
+// agent that fails this test is reported to the leader. Most misses are just lost packets, and the
+// leader of a large fleet could not investigate them all.
 func (m *Membership) confirmMisses(ctx context.Context) error {
 	for {
 		select {
 		case <-ctx.Done():
 			return nil
 		case name := <-m.missed:
-			// A distant member misses every probe. This ping waits long enough, and measures the distance.
+			// A distant member misses every probe. This ping waits long enough, and measures the
+			// distance.
 			if m.ping(ctx, name).Reached() {
 				continue
 			}
@@ -57,8 +60,9 @@ func (m *Membership) confirmMiss(ctx context.Context, name string) {
 	}
 }
 
-// TakeSuspect returns the name of the last agent that this agent could not reach. That agent has missed a gossip probe, and has failed a
-// second test too. TakeSuspect returns "" if there was no such agent since the previous call. It does not block.
+// TakeSuspect returns the name of the last agent that this agent could not reach. That agent has
+// missed a gossip probe, and has failed a second test too. TakeSuspect returns "" if there was no
+// such agent since the previous call. It does not block.
 func (m *Membership) TakeSuspect() string {
 	if name := m.suspect.Swap(nil); name != nil {
 		return *name

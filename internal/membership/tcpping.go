@@ -16,14 +16,17 @@ const (
 	pingType, ackType = 0, 2
 	// maxAck limits the answer, in bytes.
 	maxAck = 1024
-	// maxPingFields is enough room for a ping without its padding, in bytes. A name has at most 253.
+	// maxPingFields is enough room for a ping without its padding, in bytes. A name has at
+	// most 253.
 	maxPingFields = 300
-	// largeStreamPadding is the number of bytes that are added to a large TCP ping. It fills a TCP segment, even with jumbo frames. The ping
-	// must test full segments, because the member lists that gossip sends over TCP fill them too.
+	// largeStreamPadding is the number of bytes that are added to a large TCP ping. It fills a TCP
+	// segment, even with jumbo frames. The ping must test full segments, because the member lists
+	// that gossip sends over TCP fill them too.
 	largeStreamPadding = 9000
 )
 
-// msgpack is the encoding of memberlist's messages. It is shared, because its first use is expensive.
+// msgpack is the encoding of memberlist's messages. It is shared, because its first use is
+// expensive.
 var msgpack codec.MsgpackHandle
 
 // zeros is the padding of all pings.
@@ -31,8 +34,8 @@ var zeros [largeStreamPadding]byte
 
 var errNoAck = errors.New("the response is not an acknowledgement")
 
-// pingOverTCP returns nil if the named member answers a ping at HOST:PORT. The ping has the given number of additional bytes, at most
-// largeStreamPadding.
+// pingOverTCP returns nil if the named member answers a ping at HOST:PORT. The ping has the given
+// number of additional bytes, at most largeStreamPadding.
 //
 // memberlist answers such a ping in every version, but has no function that sends one.
 func (m *Membership) pingOverTCP(name, address string, padding int, timeout time.Duration) error {
@@ -64,7 +67,8 @@ func (m *Membership) pingOverTCP(name, address string, padding int, timeout time
 }
 
 func encodePing(name string, padding int) ([]byte, error) {
-	// The receiver answers only if its name equals the field Node. memberlist does not know the field Padding, and ignores it.
+	// The receiver answers only if its name equals the field Node. memberlist does not know the
+	// field Padding, and ignores it.
 	ping := struct {
 		SeqNo   uint32
 		Node    string

@@ -22,32 +22,37 @@ import (
 const (
 	// maxPacket is large enough for any UDP datagram.
 	maxPacket = 1 << 16
-	// receiveBuffer is the requested UDP socket buffer size. The buffer absorbs packets while the process is starved of CPU.
+	// receiveBuffer is the requested UDP socket buffer size. The buffer absorbs packets while the
+	// process is starved of CPU.
 	receiveBuffer = 2 << 20
-	// maxStreamBytes limits the bytes received over all open incoming TCP connections together. Without a limit, an
-	// unauthenticated peer could exhaust memory: memberlist allocates up to three times the size of a message before
-	// authenticating it. For comparison, a list of 5,000 members takes at most 3.6 MB.
+	// maxStreamBytes limits the bytes received over all open incoming TCP connections together.
+	// Without a limit, an unauthenticated peer could exhaust memory: memberlist allocates up to
+	// three times the size of a message before authenticating it. For comparison, a list of 5,000
+	// members takes at most 3.6 MB.
 	maxStreamBytes = 12 << 20
-	// streamCost is the fixed number of bytes that each connection adds to the total that maxStreamBytes limits. Its data is added as well.
+	// streamCost is the fixed number of bytes that each connection adds to the total that
+	// maxStreamBytes limits. Its data is added as well.
 	streamCost = 16 << 10
-	// An incoming TCP connection carries the sender's member list, so its size limit grows with the cluster. streamBase is the fixed part of
-	// the limit, in bytes. streamPerMember is added for each member that the receiver knows.
+	// An incoming TCP connection carries the sender's member list, so its size limit grows with the
+	// cluster. streamBase is the fixed part of the limit, in bytes. streamPerMember is added for
+	// each member that the receiver knows.
 	//
-	// A new member knows few members, but can still join a large cluster. It receives the list over an outgoing connection,
-	// which has no limit.
+	// A new member knows few members, but can still join a large cluster. It receives the list over
+	// an outgoing connection, which has no limit.
 	streamBase, streamPerMember = 256 << 10, 1 << 10
 	// listenRetry is the delay after a failed read or accept.
 	listenRetry = 100 * time.Millisecond
 )
 
-// Sockets are a TCP listener and a UDP socket on the same port. They can be bound before the Membership exists. The kernel queues
-// incoming traffic until the Membership reads it.
+// Sockets are a TCP listener and a UDP socket on the same port. They can be bound before the
+// Membership exists. The kernel queues incoming traffic until the Membership reads it.
 type Sockets struct {
 	tcp *net.TCPListener
 	udp *net.UDPConn
 }
 
-// Bind listens on HOST:PORT. An empty host means all IPv4 addresses, and port 0 selects a free port.
+// Bind listens on HOST:PORT. An empty host means all IPv4 addresses, and port 0 selects a free
+// port.
 func Bind(listen string) (*Sockets, error) {
 	to, err := net.ResolveTCPAddr("tcp", listen)
 	if err != nil || listen == "" {
@@ -97,8 +102,9 @@ func (s *Sockets) Close() {
 	s.udp.Close()
 }
 
-// transport implements memberlist.Transport. For each datagram, it allocates only as many bytes as the datagram contains. memberlist's own
-// transport allocates 64 KiB per datagram, which makes garbage collection too expensive.
+// transport implements memberlist.Transport. For each datagram, it allocates only as many bytes as
+// the datagram contains. memberlist's own transport allocates 64 KiB per datagram, which makes
+// garbage collection too expensive.
 type transport struct {
 	*Sockets
 	log     *log.Logger
@@ -122,7 +128,8 @@ func newTransport(s *Sockets, log *log.Logger, members func() int) *transport {
 	return t
 }
 
-// receive passes datagrams to memberlist until Shutdown is called. While memberlist is busy, new datagrams wait in the socket buffer.
+// receive passes datagrams to memberlist until Shutdown is called. While memberlist is busy, new
+// datagrams wait in the socket buffer.
 func (t *transport) receive() {
 	buf := make([]byte, maxPacket)
 	for {
@@ -171,7 +178,8 @@ type limitedStream struct {
 
 func (s limitedStream) Read(b []byte) (int, error) { return s.limited.Read(b) }
 
-// waitToRetry logs err and sleeps for listenRetry. It returns false if the transport has been shut down.
+// waitToRetry logs err and sleeps for listenRetry. It returns false if the transport has been shut
+// down.
 func (t *transport) waitToRetry(err error) bool {
 	if t.ctx.Err() == nil {
 		t.log.Printf("[ERR] network: %v", err) // logWriter takes the log level from the [ERR] prefix
@@ -206,7 +214,8 @@ func (t *transport) DialTimeout(addr string, timeout time.Duration) (net.Conn, e
 	return shortDialer(timeout).Dial("tcp", addr)
 }
 
-// shortDialer returns a dialer for connections that have a deadline. They need no keep-alive, whose setup takes four system calls.
+// shortDialer returns a dialer for connections that have a deadline. They need no keep-alive, whose
+// setup takes four system calls.
 func shortDialer(timeout time.Duration) *net.Dialer {
 	return &net.Dialer{Timeout: timeout, KeepAlive: -1}
 }

@@ -15,18 +15,21 @@ import (
 )
 
 const (
-	// resendInterval is how often Ask resends an unanswered request. The receiver recognizes a repeated request, and runs the check only once.
+	// resendInterval is how often Ask resends an unanswered request. The receiver recognizes a
+	// repeated request, and runs the check only once.
 	resendInterval = 250 * time.Millisecond
 	// maxRequests limits the outgoing requests in flight. Further requests fail with ErrBusy.
 	maxRequests = 256
-	// maxChecks limits the incoming requests that are served concurrently. Further requests are dropped.
+	// maxChecks limits the incoming requests that are served concurrently. Further requests are
+	// dropped.
 	maxChecks = 16
-	// maxCachedResults limits how many results of checks a member remembers in order to answer repeated requests.
+	// maxCachedResults limits how many results of checks a member remembers in order to answer
+	// repeated requests.
 	maxCachedResults = 256
 	// maxMessage limits a message, in bytes, so that it fits in one datagram.
 	maxMessage = 1400
-	// datagramOverhead is the number of bytes that memberlist adds to a message, apart from the label: 2 before the
-	// label, 29 for encryption, and 1 for the message type.
+	// datagramOverhead is the number of bytes that memberlist adds to a message, apart from the
+	// label: 2 before the label, 29 for encryption, and 1 for the message type.
 	datagramOverhead = 32
 )
 
@@ -34,7 +37,8 @@ const (
 var (
 	// ErrBusy means that too many requests are in flight.
 	ErrBusy = errors.New("too many requests in flight")
-	// ErrNoAnswer means that the member that was asked to check a node did not respond in time. The state of that node remains unknown.
+	// ErrNoAnswer means that the member that was asked to check a node did not respond in time. The
+	// state of that node remains unknown.
 	ErrNoAnswer = errors.New("witness did not answer")
 )
 
@@ -42,7 +46,8 @@ var (
 type Request struct {
 	// Node is the member's name.
 	Node string `json:"Node"`
-	// Gossip is the HOST:PORT address of the node's agent. If it is empty, the address from the member list is used.
+	// Gossip is the HOST:PORT address of the node's agent. If it is empty, the address from the
+	// member list is used.
 	Gossip string `json:"Gossip"`
 	// Guard is the HOST:PORT address of the node's guard. If the address is empty, the
 	// guard is not queried and is reported as GuardSilent.
@@ -51,8 +56,8 @@ type Request struct {
 	RoundTrip time.Duration `json:"RoundTrip,omitempty"`
 }
 
-// Reachability reports whether one member can reach a node's agent and the node's guard. The guard is a
-// small process that answers even if the agent is dead.
+// Reachability reports whether one member can reach a node's agent and the node's guard. The guard
+// is a small process that answers even if the agent is dead.
 type Reachability struct {
 	// Agent is true if the agent answered at least one ping.
 	Agent bool `json:"Agent"`
@@ -60,27 +65,31 @@ type Reachability struct {
 	Guard GuardResult `json:"Guard"`
 }
 
-// message is the wire format of the witness protocol, in which one member asks another (the witness) to check a node.
+// message is the wire format of the witness protocol, in which one member asks another (the
+// witness) to check a node.
 // Exactly one of Request, EchoTo and Response is set.
 type message struct {
 	ID      uint64   `json:"id"`
 	From    string   `json:"from"`
 	Request *Request `json:"ask,omitempty"`
-	// EchoTo is set in a request for an echo, which tests whether datagrams arrive. It is the sender's HOST:PORT. The member whose name
-	// is in the field To sends an empty Response to this address. It pads the response if the request is padded. Version 0.1.0 always does.
+	// EchoTo is set in a request for an echo, which tests whether datagrams arrive. It is the
+	// sender's HOST:PORT. The member whose name is in the field To sends an empty Response to this
+	// address. It pads the response if the request is padded. Version 0.1.0 always does.
 	EchoTo   string        `json:"echo,omitempty"`
 	To       string        `json:"to,omitempty"`
 	Response *Reachability `json:"see,omitempty"`
 	Padding  string        `json:"pad,omitempty"`
 }
 
-// exchange is the state of the requests in which one member asks another to check a node. It has the outgoing requests that wait for a
-// response, and the incoming requests with their results. It is safe for concurrent use.
+// exchange is the state of the requests in which one member asks another to check a node. It has
+// the outgoing requests that wait for a response, and the incoming requests with their results. It
+// is safe for concurrent use.
 type exchange struct {
 	mu sync.Mutex
 	// waiting maps the ID of each outgoing request to its response channel, which has capacity 1.
 	waiting map[uint64]chan Reachability
-	// results caches the result of each incoming request. An entry is nil while the check is still running.
+	// results caches the result of each incoming request. An entry is nil while the check is still
+	// running.
 	results map[requestKey]*Reachability
 	// recent lists the keys of the results map, oldest first.
 	recent   []requestKey
@@ -100,7 +109,8 @@ func newExchange() *exchange {
 	}
 }
 
-// Check pings a node's agent and queries the node's guard concurrently. It takes as long as spec.TestPoll.
+// Check pings a node's agent and queries the node's guard concurrently. It takes as long as
+// spec.TestPoll.
 func (m *Membership) Check(ctx context.Context, r Request) Reachability {
 	result := Reachability{Guard: GuardResult{State: GuardSilent}}
 	test := m.completeTest(spec.NodePathTest{Mode: spec.TestPoll, Target: r.Node, GossipAddress: r.Gossip, RoundTrip: r.RoundTrip})
@@ -114,9 +124,11 @@ func (m *Membership) Check(ctx context.Context, r Request) Reachability {
 	return result
 }
 
-// Ask sends a request to another member, called the witness. The witness runs Check, and Ask returns
-// the result. Ask blocks until the response arrives or ctx is done. Its errors include ErrNotMember, ErrBusy and ErrNoAnswer.
-// Ask also accepts a witness whose state is Dead, because gossip may still show that state after a partition has ended.
+// Ask sends a request to another member, called the witness. The witness runs Check, and Ask
+// returns the result. Ask blocks until the response arrives or ctx is done. Its errors include
+// ErrNotMember, ErrBusy and ErrNoAnswer.
+// Ask also accepts a witness whose state is Dead, because gossip may still show that state after a
+// partition has ended.
 func (m *Membership) Ask(ctx context.Context, member string, r Request) (Reachability, error) {
 	witness, ok := m.Member(member)
 	m.mu.Lock()
@@ -145,8 +157,8 @@ func (m *Membership) Ask(ctx context.Context, member string, r Request) (Reachab
 	}
 }
 
-// AskToPoll is like Ask, but takes a PathTest in the mode TestPoll and returns a PathReport. The named member tests two paths to the
-// target: the TCP port of the guard, and gossip over UDP.
+// AskToPoll is like Ask, but takes a PathTest in the mode TestPoll and returns a PathReport. The
+// named member tests two paths to the target: the TCP port of the guard, and gossip over UDP.
 func (m *Membership) AskToPoll(ctx context.Context, member string, t *spec.NodePathTest) (spec.NodePathReport, error) {
 	result, err := m.Ask(ctx, member, Request{Node: t.Target, Gossip: t.GossipAddress, Guard: t.GuardAddress, RoundTrip: t.RoundTrip})
 	if err != nil {
@@ -160,7 +172,8 @@ func (m *Membership) AskToPoll(ctx context.Context, member string, t *spec.NodeP
 	return report, nil
 }
 
-// open registers an outgoing request. It returns the request's ID, and the channel that gets its response.
+// open registers an outgoing request. It returns the request's ID, and the channel that gets its
+// response.
 func (a *exchange) open() (uint64, <-chan Reachability, error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -180,7 +193,8 @@ func (a *exchange) close(id uint64) {
 	delete(a.waiting, id)
 }
 
-// deliver passes a response to the outgoing request with the given ID. It drops late and duplicate responses, and never blocks.
+// deliver passes a response to the outgoing request with the given ID. It drops late and duplicate
+// responses, and never blocks.
 func (a *exchange) deliver(id uint64, response Reachability) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -204,7 +218,8 @@ func (m *Membership) send(list *memberlist.Memberlist, to Member, msg message) e
 	return list.SendToAddress(memberlist.Address{Addr: to.Address, Name: to.Name}, b)
 }
 
-// receive handles an incoming datagram. It must not block, so it drops requests when the inbox is full. The sender retries them.
+// receive handles an incoming datagram. It must not block, so it drops requests when the inbox is
+// full. The sender retries them.
 func (m *Membership) receive(b []byte) {
 	if len(b) > maxMessage {
 		return
@@ -289,7 +304,8 @@ func (a *exchange) finish(msg message, result Reachability) {
 	}
 }
 
-// reply sends a result to the requester. It only sends to known members, so a request cannot direct traffic to arbitrary addresses.
+// reply sends a result to the requester. It only sends to known members, so a request cannot direct
+// traffic to arbitrary addresses.
 func (m *Membership) reply(list *memberlist.Memberlist, msg message, result Reachability) {
 	to, ok := m.Member(msg.From)
 	if !ok {

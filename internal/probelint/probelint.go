@@ -1,6 +1,6 @@
-// Package probelint implements the checks of "muster probe lint". It finds probe settings that are valid but likely to cause
-// problems. The package does no I/O. Its rules are cautious: they avoid false alarms, even if they miss some problems as a
-// result.
+// Package probelint implements the checks of "muster probe lint". It finds probe settings that are
+// valid but likely to cause problems. The package does no I/O. Its rules are cautious: they avoid
+// false alarms, even if they miss some problems as a result.
 package probelint
 
 import (
@@ -34,11 +34,11 @@ func (f Warning) String() string { return f.Path + ": " + f.Message + " (" + f.R
 
 // The thresholds at which a probe gets a warning.
 const (
-	// longDelay is the longest initial delay of a liveness probe that gets no warning. With a longer delay, the
-	// container probably needs a startup probe.
+	// longDelay is the longest initial delay of a liveness probe that gets no warning. With a
+	// longer delay, the container probably needs a startup probe.
 	longDelay = 30 * time.Second
-	// manyFailures is the lowest failure threshold of a liveness probe that gets a warning. With such a threshold, the
-	// container probably needs a startup probe.
+	// manyFailures is the lowest failure threshold of a liveness probe that gets a warning. With
+	// such a threshold, the container probably needs a startup probe.
 	manyFailures = 10
 	// slowRestart is the longest acceptable time until a hung container is restarted.
 	slowRestart = 10 * time.Minute
@@ -48,14 +48,17 @@ const (
 
 // Measured contains observations of a probe in a running pod.
 type Measured struct {
-	// HTTPStatus is the HTTP status code with which the last probe attempt failed, or 0 if there is no such code.
+	// HTTPStatus is the HTTP status code with which the last probe attempt failed, or 0 if there is
+	// no such code.
 	HTTPStatus int32
-	// LimitShare is the fraction of the container's CPU limit that the probe uses. It is negative if unknown.
+	// LimitShare is the fraction of the container's CPU limit that the probe uses. It is negative
+	// if unknown.
 	LimitShare float64
 }
 
-// Pod checks all probes of s and returns the warnings. The first argument is the field path of s, such as "spec". The optional
-// function measured returns the measurements of a probe in a running pod.
+// Pod checks all probes of s and returns the warnings. The first argument is the field path of s,
+// such as "spec". The optional function measured returns the measurements of a probe in a running
+// pod.
 func Pod(at string, s *spec.PodSpec, measured func(container string, kind spec.ProbeKind) Measured) []Warning {
 	l := &linter{measured: measured}
 	for i := range s.InitContainers {
@@ -98,8 +101,8 @@ func (l *linter) container(at string, c *spec.Container, longRunning bool) {
 			continue
 		}
 		field := at + "." + kind.String() + "Probe"
-		// The timeout should be shorter than the period. Equal values get no warning if the period is 1 s or less, because
-		// Kubernetes does not allow a timeout below 1 s.
+		// The timeout should be shorter than the period. Equal values get no warning if the period
+		// is 1 s or less, because Kubernetes does not allow a timeout below 1 s.
 		equalsLongPeriod := p.Timeout == p.Period && p.Period > time.Second
 		if p.Timeout > p.Period || equalsLongPeriod {
 			l.add(c, field+".timeoutSeconds", "timeout-not-below-period",
@@ -109,8 +112,9 @@ func (l *linter) container(at string, c *spec.Container, longRunning bool) {
 		if p.Exec != nil {
 			l.exec(field+".exec.command", c, p.Exec.Command)
 		}
-		// Some servers block a client that connects again and again without logging in, as a TCP probe does. Warn about such a probe. A startup
-		// probe gets no warning, because it ends after its first successful connection.
+		// Some servers block a client that connects again and again without logging in, as a TCP
+		// probe does. Warn about such a probe. A startup probe gets no warning, because it ends
+		// after its first successful connection.
 		if p.TCP != nil && kind != spec.Startup {
 			// An unknown port name gives the port 0, which causes no warning.
 			port, _ := p.TCP.Port.Resolve(c.Ports)
@@ -130,7 +134,8 @@ func timeToFail(p *spec.Probe) time.Duration {
 	return time.Duration(max(p.FailureThreshold, 1)) * p.Period
 }
 
-// dependencies lists URL path segments. A probe whose path contains one of these segments probably checks other services.
+// dependencies lists URL path segments. A probe whose path contains one of these segments probably
+// checks other services.
 var dependencies = []string{"ready", "readyz", "readiness", "db", "database", "deps", "dependencies", "backend", "upstream", "downstream",
 	"redis", "postgres", "mysql", "mongo", "kafka", "deep", "full"}
 
@@ -187,7 +192,8 @@ var (
 	shell = regexp.MustCompile(`^(sh|bash|ash|dash|zsh|busybox)$`)
 )
 
-// programs returns the names of the programs that a shell script runs. It is a heuristic, not a shell parser.
+// programs returns the names of the programs that a shell script runs. It is a heuristic, not a
+// shell parser.
 func programs(script string) (names []string) {
 	for command := range strings.FieldsFuncSeq(script, func(r rune) bool { return strings.ContainsRune(";&|(){}\n`", r) }) {
 		words := strings.Fields(command)

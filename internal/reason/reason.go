@@ -1,5 +1,5 @@
-// Package reason defines the machine-readable error reasons that travel in the ErrorInfo of a gRPC status. Clients match on them,
-// so they are part of the API and must not change.
+// Package reason defines the machine-readable error reasons that travel in the ErrorInfo of a gRPC
+// status. Clients match on them, so they are part of the API and must not change.
 package reason
 
 import (
@@ -19,7 +19,8 @@ const (
 	SessionStale    = "SESSION_STALE"
 	// NodeExists means that a join token was rejected because the node already exists.
 	NodeExists = "NODE_EXISTS"
-	// Revoked means that a certificate was rejected because its node was deleted, or its user was revoked.
+	// Revoked means that a certificate was rejected because its node was deleted, or its user was
+	// revoked.
 	Revoked = "CERTIFICATE_REVOKED"
 	// NotRunning means that the requested pod or container is not running.
 	NotRunning = "NOT_RUNNING"
@@ -34,7 +35,8 @@ const (
 	NoOtherNode = "NO_OTHER_NODE"
 	// Finished means that a pod cannot be evicted, because it has already finished.
 	Finished = "FINISHED"
-	// RunsOnce means that a pod cannot be moved, because it has already started and its restartPolicy is Never.
+	// RunsOnce means that a pod cannot be moved, because it has already started and its
+	// restartPolicy is Never.
 	RunsOnce = "RUNS_ONCE"
 	// ImageFailed is any error of a node's image store other than ImageNotFound and ImageInUse.
 	ImageFailed   = "IMAGE_FAILED"

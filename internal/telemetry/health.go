@@ -13,7 +13,8 @@ import (
 // checkTimeout is how long Health.Ready waits for all checks to finish.
 const checkTimeout = 2 * time.Second
 
-// Health is the set of a server's readiness checks. It is safe for concurrent use. The zero value has no checks and is ready.
+// Health is the set of a server's readiness checks. It is safe for concurrent use. The zero value
+// has no checks and is ready.
 type Health struct {
 	mu     sync.Mutex
 	checks []check
@@ -24,8 +25,9 @@ type check struct {
 	run  func(context.Context) error
 }
 
-// Check adds or replaces a named check. All checks run concurrently on every readiness request. The given function must return
-// nil if the component is healthy. It should return promptly when its context is canceled.
+// Check adds or replaces a named check. All checks run concurrently on every readiness request. The
+// given function must return nil if the component is healthy. It should return promptly when its
+// context is canceled.
 func (h *Health) Check(name string, run func(context.Context) error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -38,8 +40,8 @@ func (h *Health) Check(name string, run func(context.Context) error) {
 	h.checks = append(h.checks, c)
 }
 
-// Ready runs all checks and returns one line for each, in the order they were added: "[+]store ok" or "[-]store: READ-ONLY". A
-// check that takes longer than checkTimeout fails.
+// Ready runs all checks and returns one line for each, in the order they were added: "[+]store ok"
+// or "[-]store: READ-ONLY". A check that takes longer than checkTimeout fails.
 func (h *Health) Ready(ctx context.Context) (ok bool, lines []string) {
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
@@ -58,7 +60,8 @@ func (h *Health) Ready(ctx context.Context) (ok bool, lines []string) {
 		case err = <-results[i]:
 		case <-ctx.Done():
 			err = fmt.Errorf("no answer within %v", checkTimeout)
-			// If an earlier check has used up the time limit, both cases of the select can be ready, and Go picks one at random.
+			// If an earlier check has used up the time limit, both cases of the select can be
+			// ready, and Go picks one at random.
 			// So use the result of this check if it has already arrived.
 			if len(results[i]) > 0 {
 				err = <-results[i]
@@ -80,7 +83,8 @@ func live(w http.ResponseWriter, _ *http.Request) {
 	fmt.Fprintln(w, "ok")
 }
 
-// ready serves /readyz. The response lists the result of each check. Its status is 200 if all checks pass, and 503 otherwise.
+// ready serves /readyz. The response lists the result of each check. Its status is 200 if all
+// checks pass, and 503 otherwise.
 func (h *Health) ready(w http.ResponseWriter, r *http.Request) {
 	ok, lines := h.Ready(r.Context())
 	w.Header().Set("Content-Type", "text/plain; charset=utf-8")

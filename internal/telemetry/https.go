@@ -26,8 +26,9 @@ const (
 	maxHeader = 8 << 10
 	// readTimeout and writeTimeout keep slow clients from occupying connections.
 	readTimeout, writeTimeout = 10 * time.Second, time.Minute
-	// maxConns limits the number of open connections that are not authenticated. Each can use up to 300 KiB of memory, mostly for
-	// the client's certificate chain. The authenticated connections have a separate limit of the same size.
+	// maxConns limits the number of open connections that are not authenticated. Each can use up to
+	// 300 KiB of memory, mostly for the client's certificate chain. The authenticated connections
+	// have a separate limit of the same size.
 	maxConns = 200
 )
 
@@ -42,9 +43,11 @@ type HTTPSConfig struct {
 	TLS *tls.Config
 	// Open, if true, disables authentication for all endpoints (--metrics-auth=none).
 	Open bool
-	// OpenHealth, if true, disables authentication for /healthz and /readyz (--metrics-auth=except-health).
+	// OpenHealth, if true, disables authentication for /healthz and /readyz
+	// (--metrics-auth=except-health).
 	OpenHealth bool
-	// Verify checks the client certificate of each request, for example for a revocation. It may be nil.
+	// Verify checks the client certificate of each request, for example for a revocation. It may be
+	// nil.
 	Verify func(tls.ConnectionState) error
 	// Bearer checks a bearer token. It returns nil if the token is valid.
 	Bearer func(ctx context.Context, token string) error
@@ -58,12 +61,14 @@ type HTTPSDeps struct {
 	Probes http.Handler
 	// Checks serves /metrics/checks. Only coordinators set it.
 	Checks http.Handler
-	// Agents serves the list of agents at /discovery/agents, for Prometheus' HTTP service discovery. Only coordinators set it.
+	// Agents serves the list of agents at /discovery/agents, for Prometheus' HTTP service
+	// discovery. Only coordinators set it.
 	Agents http.Handler
 	Log    *slog.Logger
 }
 
-// HTTPS is the monitoring server. It serves /metrics, /healthz, /readyz and the optional endpoints in HTTPSDeps.
+// HTTPS is the monitoring server. It serves /metrics, /healthz, /readyz and the optional endpoints
+// in HTTPSDeps.
 type HTTPS struct {
 	cfg    HTTPSConfig
 	deps   HTTPSDeps
@@ -72,8 +77,8 @@ type HTTPS struct {
 	authenticated connlimit.Limit
 	// refused limits the rate of log lines about invalid bearer tokens.
 	refused LineLimiter
-	// scraperExpiry is when the client certificate of the latest /metrics request expires, in Unix seconds. It is 0 if that
-	// request had no certificate.
+	// scraperExpiry is when the client certificate of the latest /metrics request expires, in Unix
+	// seconds. It is 0 if that request had no certificate.
 	scraperExpiry atomic.Int64
 }
 
@@ -90,8 +95,8 @@ func NewHTTPS(cfg HTTPSConfig, deps HTTPSDeps) (*HTTPS, error) {
 			mux.Handle("GET "+path, limitScrapes(handler))
 		}
 	}
-	// Disable HTTP/2. It allows hundreds of concurrent requests per connection, so a limit on connections would no longer limit
-	// memory use.
+	// Disable HTTP/2. It allows hundreds of concurrent requests per connection, so a limit on
+	// connections would no longer limit memory use.
 	var protocols http.Protocols
 	protocols.SetHTTP1(true)
 	h.server = &http.Server{
@@ -107,8 +112,8 @@ func NewHTTPS(cfg HTTPSConfig, deps HTTPSDeps) (*HTTPS, error) {
 	})
 }
 
-// trackScraper records when the scraper's client certificate expires. The time is exported as a metric, so that an alert can fire
-// before the expiry.
+// trackScraper records when the scraper's client certificate expires. The time is exported as a
+// metric, so that an alert can fire before the expiry.
 func (h *HTTPS) trackScraper(next http.Handler) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		expiry := int64(0)
@@ -120,7 +125,8 @@ func (h *HTTPS) trackScraper(next http.Handler) http.HandlerFunc {
 	}
 }
 
-// Run serves until ctx is canceled, then waits up to stopTimeout for in-flight requests. It returns an error only if serving fails.
+// Run serves until ctx is canceled, then waits up to stopTimeout for in-flight requests. It returns
+// an error only if serving fails.
 func (h *HTTPS) Run(ctx context.Context) error {
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error {
@@ -143,10 +149,11 @@ func (h *HTTPS) Run(ctx context.Context) error {
 	return g.Wait()
 }
 
-// requireAuth rejects requests that have neither a client certificate of the cluster nor a valid bearer token, unless their path is open.
+// requireAuth rejects requests that have neither a client certificate of the cluster nor a valid
+// bearer token, unless their path is open.
 //
-// Only an authenticated client may send a further request on its connection. Any other client could otherwise keep the server busy with
-// many requests whose responses it never reads.
+// Only an authenticated client may send a further request on its connection. Any other client could
+// otherwise keep the server busy with many requests whose responses it never reads.
 func (h *HTTPS) requireAuth(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if h.isOpen(r.URL.Path) {
@@ -196,7 +203,8 @@ func (h *HTTPS) authenticate(r *http.Request) error {
 	return nil
 }
 
-// errorLog logs the errors of net/http at debug level. Most are failed handshakes of unauthenticated peers.
+// errorLog logs the errors of net/http at debug level. Most are failed handshakes of
+// unauthenticated peers.
 type errorLog struct{ log *slog.Logger }
 
 func (w *errorLog) Write(line []byte) (int, error) {

@@ -12,9 +12,10 @@ import (
 	sdklog "go.opentelemetry.io/otel/sdk/log"
 )
 
-// ExportLogs returns a logger that writes to the given local logger. If the OpenTelemetry environment variables enable it, the
-// new logger also exports its records by OTLP. Logging never waits for the collector. If the export queue is full, the oldest
-// records are dropped. Call the returned flush function before the process exits.
+// ExportLogs returns a logger that writes to the given local logger. If the OpenTelemetry
+// environment variables enable it, the new logger also exports its records by OTLP. Logging never
+// waits for the collector. If the export queue is full, the oldest records are dropped. Call the
+// returned flush function before the process exits.
 func ExportLogs(service, instance, version string, local *slog.Logger) (log *slog.Logger, flush func(), err error) {
 	protocol, err := exportProtocol("LOGS")
 	if err != nil || protocol == "" {
@@ -41,8 +42,9 @@ func ExportLogs(service, instance, version string, local *slog.Logger) (log *slo
 	return slog.New(slog.NewMultiHandler(local.Handler(), textValues{remote})), func() { Shutdown(local, provider) }, nil
 }
 
-// textValues is a handler that converts values of custom types to strings, as slog.TextHandler does. OpenTelemetry can't do this
-// itself. It marks custom string and integer types as "unhandled", and does not call String on pointers.
+// textValues is a handler that converts values of custom types to strings, as slog.TextHandler
+// does. OpenTelemetry can't do this itself. It marks custom string and integer types as
+// "unhandled", and does not call String on pointers.
 type textValues struct{ slog.Handler }
 
 func (h textValues) Handle(ctx context.Context, r slog.Record) error {

@@ -8,15 +8,17 @@ import (
 	"go.opentelemetry.io/otel/metric"
 )
 
-// Help maps the Prometheus names of metrics to their help texts. Names that end in _total are counters, and all others are gauges.
+// Help maps the Prometheus names of metrics to their help texts. Names that end in _total are
+// counters, and all others are gauges.
 type Help map[string]string
 
-// Report records the current value of one series. Labels are passed as pairs: name, value, name, value, and so on.
+// Report records the current value of one series. Labels are passed as pairs: name, value, name,
+// value, and so on.
 type Report func(name string, value float64, labels ...string)
 
-// Observe registers metrics that are computed on demand. The callback is called for every scrape and every OTLP export, possibly
-// concurrently. It may report only the metrics that are listed in the Help map. If the callback stops reporting a series, that
-// series disappears.
+// Observe registers metrics that are computed on demand. The callback is called for every scrape
+// and every OTLP export, possibly concurrently. It may report only the metrics that are listed in
+// the Help map. If the callback stops reporting a series, that series disappears.
 func (m *Metrics) Observe(help Help, collect func(Report)) error {
 	meter := m.Meter("muster")
 	byName := map[string]metric.Float64Observable{}
@@ -47,8 +49,9 @@ func attributesOf(labels []string) attribute.Set {
 	return attribute.NewSet(attrs...)
 }
 
-// newInstrument creates an OpenTelemetry instrument for a Prometheus metric name. It removes a suffix such as _total or _seconds
-// from the name, and sets the instrument's type or unit instead. The Prometheus exporter later appends the suffix again.
+// newInstrument creates an OpenTelemetry instrument for a Prometheus metric name. It removes a
+// suffix such as _total or _seconds from the name, and sets the instrument's type or unit instead.
+// The Prometheus exporter later appends the suffix again.
 func newInstrument(meter metric.Meter, name string, help metric.InstrumentOption) (metric.Float64Observable, error) {
 	if base, ok := strings.CutSuffix(name, "_total"); ok {
 		return meter.Float64ObservableCounter(base, help)
@@ -57,7 +60,8 @@ func newInstrument(meter metric.Meter, name string, help metric.InstrumentOption
 	return meter.Float64ObservableGauge(base, help, metric.WithUnit(unit))
 }
 
-// cutUnit splits the Prometheus name of a gauge into its OpenTelemetry name and unit. The unit may be empty.
+// cutUnit splits the Prometheus name of a gauge into its OpenTelemetry name and unit. The unit may
+// be empty.
 func cutUnit(name string) (base, unit string) {
 	for suffix, unit := range map[string]string{"_seconds": "s", "_bytes": "By"} {
 		if base, ok := strings.CutSuffix(name, suffix); ok {

@@ -34,10 +34,12 @@ const (
 	shutdownTimeout = 2 * time.Second
 	// warnInterval is how often the warning is repeated while OTLP exports keep failing.
 	warnInterval = 5 * time.Minute
-	// defaultQueue is the number of spans that may wait for export if OTEL_BSP_MAX_QUEUE_SIZE is unset.
+	// defaultQueue is the number of spans that may wait for export if OTEL_BSP_MAX_QUEUE_SIZE is
+	// unset.
 	// maxQueue is the highest value that this variable may have.
 	defaultQueue, maxQueue = 2048, 65536
-	// maxRequestPoints limits the data points of one request. With the longest names of objects, that is less than 1 MiB.
+	// maxRequestPoints limits the data points of one request. With the longest names of objects,
+	// that is less than 1 MiB.
 	maxRequestPoints = 1000
 )
 
@@ -53,9 +55,10 @@ const (
 	envQueue    = "OTEL_BSP_MAX_QUEUE_SIZE"
 )
 
-// exportProtocol returns the OTLP protocol for a signal (TRACES, METRICS or LOGS), or "" if the signal is not exported. A signal
-// is exported if OTEL_<signal>_EXPORTER is otlp. It is also exported if that variable is unset and an endpoint is configured. The
-// exporters read all other variables themselves. If a variable is invalid, the error contains its name.
+// exportProtocol returns the OTLP protocol for a signal (TRACES, METRICS or LOGS), or "" if the
+// signal is not exported. A signal is exported if OTEL_<signal>_EXPORTER is otlp. It is also
+// exported if that variable is unset and an endpoint is configured. The exporters read all other
+// variables themselves. If a variable is invalid, the error contains its name.
 func exportProtocol(signal string) (protocol string, err error) {
 	if disabled, err := disabled(); disabled || err != nil {
 		return "", err
@@ -67,7 +70,8 @@ func exportProtocol(signal string) (protocol string, err error) {
 			continue
 		}
 		endpoint = true
-		// Validate the endpoint here. If it were invalid, the exporters would send to localhost instead of failing.
+		// Validate the endpoint here. If it were invalid, the exporters would send to localhost
+		// instead of failing.
 		u, err := url.Parse(text)
 		if err != nil || u.Host == "" || !slices.Contains([]string{"http", "https"}, u.Scheme) {
 			return "", fmt.Errorf("%s %q: want http://HOST:PORT or https://HOST:PORT", name, text)
@@ -82,7 +86,8 @@ func exportProtocol(signal string) (protocol string, err error) {
 			switch {
 			case one == "otlp":
 				wanted = true
-			// These values need no action. "prometheus" is accepted because the server always serves /metrics.
+			// These values need no action. "prometheus" is accepted because the server always
+			// serves /metrics.
 			case one == "none", one == "prometheus" && signal == "METRICS":
 			default:
 				return "", fmt.Errorf("%s %q: want otlp or none", name, one)
@@ -104,8 +109,8 @@ func exportProtocol(signal string) (protocol string, err error) {
 	return protocolHTTP, nil
 }
 
-// CheckExport validates the OpenTelemetry environment variables, so that a server can fail early. If a variable is invalid, the
-// error contains its name.
+// CheckExport validates the OpenTelemetry environment variables, so that a server can fail early.
+// If a variable is invalid, the error contains its name.
 func CheckExport() error {
 	for _, signal := range []string{"TRACES", "METRICS", "LOGS"} {
 		if _, err := exportProtocol(signal); err != nil {
@@ -143,7 +148,8 @@ func queueSize() (int, error) {
 	return n, nil
 }
 
-// newResource returns the attributes that identify this server. OTEL_SERVICE_NAME and OTEL_RESOURCE_ATTRIBUTES override them.
+// newResource returns the attributes that identify this server. OTEL_SERVICE_NAME and
+// OTEL_RESOURCE_ATTRIBUTES override them.
 func newResource(service, instance, version string) (*resource.Resource, error) {
 	r, err := resource.New(context.Background(), resource.WithAttributes(
 		attribute.String("service.name", "muster-"+service),
@@ -156,7 +162,8 @@ func newResource(service, instance, version string) (*resource.Resource, error) 
 	return r, nil
 }
 
-// newMetricExporter returns the exporter that sends metrics to the collector, or nil if export is off.
+// newMetricExporter returns the exporter that sends metrics to the collector, or nil if export is
+// off.
 func newMetricExporter(log *slog.Logger) (*metricExporter, error) {
 	protocol, err := exportProtocol("METRICS")
 	if err != nil || protocol == "" {
@@ -181,8 +188,9 @@ type Traces struct {
 	shutdown func(context.Context) error
 }
 
-// NewTraces configures tracing from the OpenTelemetry environment variables. A span is dropped if the queue is full or the export
-// fails. Dropped spans are counted in the metric muster_otlp_spans_dropped_total, which is registered in m.
+// NewTraces configures tracing from the OpenTelemetry environment variables. A span is dropped if
+// the queue is full or the export fails. Dropped spans are counted in the metric
+// muster_otlp_spans_dropped_total, which is registered in m.
 func NewTraces(service, instance, version string, m *Metrics, log *slog.Logger) (*Traces, error) {
 	t := &Traces{provider: noop.NewTracerProvider(), shutdown: func(context.Context) error { return nil }}
 	protocol, err := exportProtocol("TRACES")
@@ -237,8 +245,9 @@ func (t *Traces) Tracer(name string) trace.Tracer { return t.provider.Tracer(nam
 // Shutdown exports the queued spans until ctx is done, and drops the rest.
 func (t *Traces) Shutdown(ctx context.Context) error { return t.shutdown(ctx) }
 
-// Shutdown flushes and stops providers of logs, metrics or traces. The providers are stopped concurrently, and failures are
-// logged. Shutdown returns within shutdownTimeout, even if a collector hangs.
+// Shutdown flushes and stops providers of logs, metrics or traces. The providers are stopped
+// concurrently, and failures are logged. Shutdown returns within shutdownTimeout, even if a
+// collector hangs.
 func Shutdown(log *slog.Logger, signals ...interface{ Shutdown(context.Context) error }) {
 	ctx, cancel := context.WithTimeout(context.Background(), shutdownTimeout)
 	defer cancel()
@@ -259,8 +268,8 @@ func Shutdown(log *slog.Logger, signals ...interface{ Shutdown(context.Context) 
 	}
 }
 
-// spanQueue limits the number of queued spans and counts the dropped spans. The SDK's batch processor also has a limit, but drops
-// spans silently.
+// spanQueue limits the number of queued spans and counts the dropped spans. The SDK's batch
+// processor also has a limit, but drops spans silently.
 type spanQueue struct {
 	sdktrace.SpanProcessor
 	size                                           int64
@@ -280,7 +289,8 @@ func (q *spanQueue) OnEnd(s sdktrace.ReadOnlySpan) {
 	q.SpanProcessor.OnEnd(s)
 }
 
-// spanExporter passes export errors to exportStatus. It hides them from the SDK, because the SDK would log every single error.
+// spanExporter passes export errors to exportStatus. It hides them from the SDK, because the SDK
+// would log every single error.
 type spanExporter struct {
 	sdktrace.SpanExporter
 	queue  *spanQueue
@@ -307,8 +317,9 @@ func (e *metricExporter) Export(ctx context.Context, data *metricdata.ResourceMe
 	return nil
 }
 
-// exportStatus tracks the failed exports of one signal (logs, metrics or traces). It logs the first failure, and repeats the
-// warning every warnInterval while exports keep failing. It also logs when exports work again.
+// exportStatus tracks the failed exports of one signal (logs, metrics or traces). It logs the first
+// failure, and repeats the warning every warnInterval while exports keep failing. It also logs when
+// exports work again.
 type exportStatus struct {
 	signal string
 	log    *slog.Logger

@@ -14,12 +14,13 @@ import (
 	"github.com/musterhq/muster/internal/sys/connlimit"
 )
 
-// maxScrapes limits the concurrent requests for one path. Each of them keeps its data in memory until the client has read it.
+// maxScrapes limits the concurrent requests for one path. Each of them keeps its data in memory
+// until the client has read it.
 const maxScrapes = 8
 
-// Text is a function that writes complete metric families in Prometheus' text format or in the OpenMetrics format. With a large
-// number of histograms, it is several times faster than a prometheus.Collector. A Collector validates and escapes the labels
-// again for every bucket.
+// Text is a function that writes complete metric families in Prometheus' text format or in the
+// OpenMetrics format. With a large number of histograms, it is several times faster than a
+// prometheus.Collector. A Collector validates and escapes the labels again for every bucket.
 type Text func(w io.Writer, openMetrics bool)
 
 // Handler serves only the metrics of t.
@@ -55,14 +56,16 @@ func scrapeHandler(registry *prometheus.Registry, text Text) http.Handler {
 	}))
 }
 
-// limitScrapes lets at most maxScrapes requests use a handler at a time. A further request is never refused. Instead, it closes the
-// connection of the oldest request from the address that has the most. So clients that do not read can't block the others.
+// limitScrapes lets at most maxScrapes requests use a handler at a time. A further request is never
+// refused. Instead, it closes the connection of the oldest request from the address that has the
+// most. So clients that do not read can't block the others.
 func limitScrapes(next http.Handler) http.HandlerFunc {
 	scrapes := &connlimit.Limit{Total: maxScrapes, PerConn: 1}
 	running := semaphore.NewWeighted(maxScrapes)
 	return func(w http.ResponseWriter, r *http.Request) {
 		defer scrapes.Add(connlimit.FromContext(r.Context())).Release()
-		// The handler of a closed connection needs a moment to return. Wait for that, because it uses its memory until then.
+		// The handler of a closed connection needs a moment to return. Wait for that, because it
+		// uses its memory until then.
 		if running.Acquire(r.Context(), 1) != nil {
 			return
 		}

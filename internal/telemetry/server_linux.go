@@ -5,7 +5,8 @@ import (
 	"github.com/musterhq/muster/internal/sys/datadir"
 )
 
-// ObserveServer registers the metrics that agents and coordinators have in common: version, certificate expiry and disk space.
+// ObserveServer registers the metrics that agents and coordinators have in common: version,
+// certificate expiry and disk space.
 func (m *Metrics) ObserveServer(certificate *identity.Holder, dataDir string) error {
 	return m.Observe(Help{
 		"muster_build_info": "Always 1. The label contains the server's version.",

@@ -13,26 +13,32 @@ import (
 )
 
 const (
-	// maxStreamBytes is the size of data points at which a request is sent. With the names and the resource, the request stays below 1 MiB.
+	// maxStreamBytes is the size of data points at which a request is sent. With the names and the
+	// resource, the request stays below 1 MiB.
 	// That is nginx's default limit for a body. gRPC's is 4 MiB.
 	maxStreamBytes = 900 << 10
-	// pointBytes and labelBytes are upper bounds for what protobuf needs for a data point and for a label, without the label's texts.
+	// pointBytes and labelBytes are upper bounds for what protobuf needs for a data point and for a
+	// label, without the label's texts.
 	pointBytes, labelBytes = 32, 16
 )
 
-// Stream registers gauges that only OTLP exports. They are for large numbers of series, whose owner serves them to Prometheus itself.
+// Stream registers gauges that only OTLP exports. They are for large numbers of series, whose owner
+// serves them to Prometheus itself.
 // Only the series of one request are in memory at a time. Stream does nothing if the export is off.
 //
-// collect is called for every export, and should return when ctx ends. Its Report blocks while a request is sent.
+// collect is called for every export, and should return when ctx ends. Its Report blocks while a
+// request is sent.
 //
-// The resource of these series has no service.instance.id. Prometheus would turn it into the label "instance", and overwrite the series'
-// own label of that name. Without it, a series also continues when another server begins to report it.
+// The resource of these series has no service.instance.id. Prometheus would turn it into the label
+// "instance", and overwrite the series' own label of that name. Without it, a series also continues
+// when another server begins to report it.
 func (m *Metrics) Stream(help Help, collect func(context.Context, Report)) {
 	if m.otlp == nil {
 		return
 	}
 	shared, _ := m.resource.Set().Filter(func(a attribute.KeyValue) bool { return a.Key != "service.instance.id" })
-	// The provider has no instruments. Its reader supplies the interval and the timeout of the environment variables.
+	// The provider has no instruments. Its reader supplies the interval and the timeout of the
+	// environment variables.
 	reader := sdk.NewPeriodicReader(&streamExporter{
 		metricExporter: m.otlp, help: help, collect: collect, resource: resource.NewSchemaless(shared.ToSlice()...),
 	})
@@ -47,7 +53,8 @@ type streamExporter struct {
 	resource *resource.Resource
 }
 
-// Export ignores the empty data of its reader. It sends the stream's series, in as many requests as they need.
+// Export ignores the empty data of its reader. It sends the stream's series, in as many requests as
+// they need.
 func (e *streamExporter) Export(ctx context.Context, _ *metricdata.ResourceMetrics) error {
 	now := time.Now()
 	points := map[string][]metricdata.DataPoint[float64]{}

@@ -51,7 +51,8 @@ func TestManySeriesFitIntoTheRequestsOfBothProtocols(t *testing.T) {
 					t.Errorf("%s has %d points, want %d", name, got, series)
 				}
 			}
-			// Prometheus writes service.instance.id over a point's label "instance" (createAttributes in its otlptranslator).
+			// Prometheus writes service.instance.id over a point's label "instance"
+			// (createAttributes in its otlptranslator).
 			if got := c.Metric("probe_success"); got["service.name"] != "muster-coordinator" || got["service.instance.id"] != "" {
 				t.Errorf("the resource of a stream is %v", got)
 			}

@@ -1,30 +1,36 @@
-// Package telemetry provides the logs, metrics, traces and health checks of agents and coordinators.
+// Package telemetry provides the logs, metrics, traces and health checks of agents and
+// coordinators.
 //
-// Components define their metrics with [Metrics.Observe] or [Metrics.Meter]. [HTTPS] serves the metrics and the checks of
-// [Health]. If the standard OpenTelemetry environment variables are set, logs, metrics and traces are also exported by OTLP
-// (otlp.go, stream.go, logs.go).
+// Components define their metrics with [Metrics.Observe] or [Metrics.Meter]. [HTTPS] serves the
+// metrics and the checks of [Health]. If the standard OpenTelemetry environment variables are set,
+// logs, metrics and traces are also exported by OTLP (otlp.go, stream.go, logs.go).
 //
 // # Export by OTLP
 //
-// Nothing is exported unless an environment variable requests it. An invalid variable makes the server exit. If the server only logged a
-// warning, the admin might not notice the mistake until the traces are needed.
+// Nothing is exported unless an environment variable requests it. An invalid variable makes the
+// server exit. If the server only logged a warning, the admin might not notice the mistake until
+// the traces are needed.
 //
-// The package uses the OTLP exporters directly. The library autoexport would save about 30 lines, but it adds 16
-// modules and 1.9 MB, and does not validate the variables. The package sets no global OpenTelemetry provider,
-// because that would also turn on etcd's instrumentation.
+// The package uses the OTLP exporters directly. The library autoexport would save about 30 lines,
+// but it adds 16 modules and 1.9 MB, and does not validate the variables. The package sets no
+// global OpenTelemetry provider, because that would also turn on etcd's instrumentation.
 //
-// The trace of a failover is built from recorded times, after the failover has finished. If its spans were open during the failover, they
-// would be lost when the leading coordinator dies. Requests are not traced with otelgrpc, because that would slow down lease renewals.
+// The trace of a failover is built from recorded times, after the failover has finished. If its
+// spans were open during the failover, they would be lost when the leading coordinator dies.
+// Requests are not traced with otelgrpc, because that would slow down lease renewals.
 //
 // # systemd
 //
-// The systemd units of the coordinator and the agent have Type=notify (systemd.go). The coordinator's unit uses systemd's sandbox options,
-// except for ProcSubset= and PrivateNetwork=. The agent's unit has no sandbox, because the pods would inherit every restriction.
+// The systemd units of the coordinator and the agent have Type=notify (systemd.go). The
+// coordinator's unit uses systemd's sandbox options, except for ProcSubset= and PrivateNetwork=.
+// The agent's unit has no sandbox, because the pods would inherit every restriction.
 //
-// The cgroups of pods are outside the agent's unit. If they were inside, cgroup v2 would need DelegateSubgroup= (systemd 254).
+// The cgroups of pods are outside the agent's unit. If they were inside, cgroup v2 would need
+// DelegateSubgroup= (systemd 254).
 // Also, an agent that was started by hand would not find these cgroups.
 //
-// The units were tested with systemd 252 and cgroup v1, including SIGKILL of the agent, a full disk and a network cut.
+// The units were tested with systemd 252 and cgroup v1, including SIGKILL of the agent, a full disk
+// and a network cut.
 package telemetry
 
 import (
@@ -59,7 +65,8 @@ func (c *LogConfig) AddFlags(flags *pflag.FlagSet) {
 	flags.StringVar(&c.Level, "log-level", "info", "minimum log level: debug, info, warn or error")
 }
 
-// NewLogger returns a logger that writes to w. If the format or level is invalid, the error contains the name of the flag.
+// NewLogger returns a logger that writes to w. If the format or level is invalid, the error
+// contains the name of the flag.
 func NewLogger(w io.Writer, c LogConfig) (*slog.Logger, error) {
 	var level slog.Level
 	switch strings.ToLower(c.Level) {
@@ -80,7 +87,8 @@ func NewLogger(w io.Writer, c LogConfig) (*slog.Logger, error) {
 	return nil, fmt.Errorf("--log-format %q: want text or json", c.Format)
 }
 
-// Metrics is the set of a server's metrics. Its registry is private, so metrics that libraries register globally are not served.
+// Metrics is the set of a server's metrics. Its registry is private, so metrics that libraries
+// register globally are not served.
 type Metrics struct {
 	provider *sdk.MeterProvider
 	registry *prometheus.Registry
@@ -92,10 +100,11 @@ type Metrics struct {
 	streams []*sdk.MeterProvider
 }
 
-// NewMetrics returns the metrics of a server. The argument service is "coordinator" or "agent", and instance is the server's name.
+// NewMetrics returns the metrics of a server. The argument service is "coordinator" or "agent", and
+// instance is the server's name.
 //
-// Metrics defined with Meter or Observe are also exported by OTLP if the environment variables enable that. The metrics of the
-// process and the Go runtime are available only through Handler.
+// Metrics defined with Meter or Observe are also exported by OTLP if the environment variables
+// enable that. The metrics of the process and the Go runtime are available only through Handler.
 func NewMetrics(service, instance, version string, log *slog.Logger) (*Metrics, error) {
 	m := &Metrics{registry: prometheus.NewRegistry(), version: version}
 	m.registry.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))

@@ -1,6 +1,6 @@
-// Package checks implements "muster loadtest checks". The test first measures a cluster without checks. It
-// then creates checks, serves their targets, and measures the cluster again. Finally, it makes some targets
-// fail, and measures how soon an API watch shows them as Down.
+// Package checks implements "muster loadtest checks". The test first measures a cluster without
+// checks. It then creates checks, serves their targets, and measures the cluster again. Finally, it
+// makes some targets fail, and measures how soon an API watch shows them as Down.
 package checks
 
 import (
@@ -42,8 +42,8 @@ import (
 	"github.com/musterhq/muster/loadtest/harness"
 )
 
-// namespace contains the test's checks. label is the key of a label on these checks and on the simulated
-// agents. The label's value is a random ID of the test.
+// namespace contains the test's checks. label is the key of a label on these checks and on the
+// simulated agents. The label's value is a random ID of the test.
 const namespace, label = "loadtest", "muster.dev/loadtest"
 
 // maxIdle limits how long the test measures the idle cluster, before it creates its checks.
@@ -63,8 +63,8 @@ type Config struct {
 	Listen                              string
 	// Cluster has the address and an admin's credentials.
 	Cluster *clientconfig.Context
-	// Dir is the directory of the temporary cluster that was started for the test. It is empty if the test uses an
-	// existing cluster. Simulated agents keep their data in Dir.
+	// Dir is the directory of the temporary cluster that was started for the test. It is empty if
+	// the test uses an existing cluster. Simulated agents keep their data in Dir.
 	Dir string
 }
 
@@ -79,18 +79,21 @@ type Result struct {
 	Simulated bool    `json:"simulated"`
 	Targets   int     `json:"targets"`
 	Period    float64 `json:"period_seconds"`
-	// Idle describes the cluster before the checks exist. Loaded describes the cluster with the checks, while all their targets are Up.
+	// Idle describes the cluster before the checks exist. Loaded describes the cluster with the
+	// checks, while all their targets are Up.
 	Idle   Figures `json:"idle"`
 	Loaded Figures `json:"loaded"`
-	// Down has percentiles of the time from a target's failure until an API watch showed the target as Down, in ms. The keys are
-	// names such as "p50". Down is empty if these times were not measured.
+	// Down has percentiles of the time from a target's failure until an API watch showed the target
+	// as Down, in ms. The keys are names such as "p50". Down is empty if these times were not
+	// measured.
 	Down map[string]float64 `json:"failure_to_watcher_ms"`
 	// Series has about one sample per second, for the HTML report.
 	Series []Sample `json:"-"`
 }
 
-// Figures describe the cluster during an interval. Attempts is the number of requests per second that the targets received. RSS is the
-// coordinator's peak memory. Writes is the number of store writes, measured as the increase of the store's revision.
+// Figures describe the cluster during an interval. Attempts is the number of requests per second
+// that the targets received. RSS is the coordinator's peak memory. Writes is the number of store
+// writes, measured as the increase of the store's revision.
 type Figures struct {
 	Seconds     float64 `json:"seconds"`
 	Attempts    float64 `json:"attempts_per_second"`
@@ -100,15 +103,16 @@ type Figures struct {
 	Writes      int64   `json:"store_writes"`
 }
 
-// since returns the rates for the interval between the earlier reading b and the later reading f. Both readings must come
-// from test.totals, so that their fields are counters and not rates.
+// since returns the rates for the interval between the earlier reading b and the later reading f.
+// Both readings must come from test.totals, so that their fields are counters and not rates.
 func (f Figures) since(b Figures) Figures {
 	s := f.Seconds - b.Seconds
 	return Figures{s, (f.Attempts - b.Attempts) / s, (f.Coordinator - b.Coordinator) / s, (f.Agents - b.Agents) / s, f.RSS,
 		f.Writes - b.Writes}
 }
 
-// Sample is the progress of the test. At is in seconds, and Done is the completed share of the phase.
+// Sample is the progress of the test. At is in seconds, and Done is the completed share of the
+// phase.
 type Sample struct {
 	Phase    string
 	At, Done float64
@@ -124,10 +128,12 @@ type test struct {
 	conn     grpc.ClientConnInterface
 	cluster  musterv1.ClusterServiceClient
 	checks   musterv1.CheckServiceClient
-	// metrics has a client for the metrics of each measured server. The first is for the coordinator, and the others are for the real agents.
+	// metrics has a client for the metrics of each measured server. The first is for the
+	// coordinator, and the others are for the real agents.
 	metrics []*harness.Metrics
-	// attempts counts the requests to all targets. failing is the number of failing targets. The targets are numbered from 0, and each
-	// target whose number is less than that value responds with an error.
+	// attempts counts the requests to all targets. failing is the number of failing targets. The
+	// targets are numbered from 0, and each target whose number is less than that value responds
+	// with an error.
 	attempts, failing atomic.Int64
 
 	meter *harness.CPUMeter
@@ -136,23 +142,29 @@ type test struct {
 	// load describes the phase that Result.Loaded has measured.
 	load load
 
-	// err is the first failure. Once it is set, the current phase ends, and the later ones return at once.
+	// err is the first failure. Once it is set, the current phase ends, and the later ones return
+	// at once.
 	err error
 
 	mu sync.Mutex
-	// seen has the time at which the API watch first showed each target as Up. When the test makes targets fail, it clears the map. From then
-	// on, the map has the time at which each target was first shown as Down.
+	// seen has the time at which the API watch first showed each target as Up. When the test makes
+	// targets fail, it clears the map. From then on, the map has the time at which each target was
+	// first shown as Down.
 	seen map[string]time.Time
-	// problem is the latest message about a target that the API watch has delivered. If a phase times out, its error includes this message.
+	// problem is the latest message about a target that the API watch has delivered. If a phase
+	// times out, its error includes this message.
 	problem string
-	// votes counts the pairs of a target and a node that probes it, over the targets that the watch has shown as Up.
+	// votes counts the pairs of a target and a node that probes it, over the targets that the watch
+	// has shown as Up.
 	votes int
-	// relapses has a message for each target that was Up, and then had a problem before the test made any target fail.
+	// relapses has a message for each target that was Up, and then had a problem before the test
+	// made any target fail.
 	relapses map[string]string
 }
 
-// Run runs the test and reports each sample to the callback. After an error or a cancellation, it returns a result only if it has measured
-// the cluster with the checks. Failed attempts are no error of Run; Result.Err reports them.
+// Run runs the test and reports each sample to the callback. After an error or a cancellation, it
+// returns a result only if it has measured the cluster with the checks. Failed attempts are no
+// error of Run; Result.Err reports them.
 // If the test uses an existing cluster, Run always deletes its checks at the end.
 func (c *Config) Run(ctx context.Context, progress func(Sample)) (_ *Result, err error) {
 	conn, err := c.Cluster.Dial()
@@ -182,7 +194,8 @@ func (c *Config) Run(ctx context.Context, progress func(Sample)) (_ *Result, err
 	for n, unlisted := range client.List[*musterv1.Node](ctx, conn, &musterv1.ListNodesRequest{}) {
 		m := harness.NewMetrics(n.GetInfo().GetHttpAddress(), nodeTLS)
 		t.err = unlisted
-		// Measure only the nodes whose metrics are readable. Lost nodes and outposts serve no metrics.
+		// Measure only the nodes whose metrics are readable. Lost nodes and outposts serve no
+		// metrics.
 		if _, err := m.Usage(ctx); err == nil && !c.Simulated {
 			t.metrics = append(t.metrics, m)
 			t.result.Agents++
@@ -217,7 +230,8 @@ func (t *test) measure(ctx context.Context, g *errgroup.Group) error {
 	go http.Serve(listener, respond) //nolint:errcheck,gosec // ends with the listener
 	r := &t.result
 	failures := min(t.Failures, t.Targets)
-	// The targets keep the host of --listen, so that each attempt resolves it if it is a name. net.Listen has validated both addresses.
+	// The targets keep the host of --listen, so that each attempt resolves it if it is a name.
+	// net.Listen has validated both addresses.
 	host, _, _ := net.SplitHostPort(t.Listen)
 	listenerHost, port, _ := net.SplitHostPort(listener.Addr().String())
 	t.Listen = net.JoinHostPort(cmp.Or(host, listenerHost), port)
@@ -247,8 +261,8 @@ func (t *test) measure(ctx context.Context, g *errgroup.Group) error {
 	return t.err
 }
 
-// measureLoad waits until all targets are Up, and then measures the cluster. If some targets never become Up, the
-// result has the figures of that wait, so that the report can give the cause.
+// measureLoad waits until all targets are Up, and then measures the cluster. If some targets never
+// become Up, the result has the figures of that wait, so that the report can give the cause.
 func (t *test) measureLoad(ctx context.Context) {
 	if t.err != nil {
 		return
@@ -273,11 +287,12 @@ func (t *test) measureLoad(ctx context.Context) {
 	t.fail(err)
 }
 
-// phase takes a sample every second, and returns the figures of the whole phase. After an error, it returns the figures
-// up to that error.
+// phase takes a sample every second, and returns the figures of the whole phase. After an error, it
+// returns the figures up to that error.
 //
-// If length is 0, the phase has no fixed length. It then ends when the API watch has shown the given number of targets with the expected
-// verdict (see t.seen). In a temporary cluster, such a phase also waits for a sample without store writes.
+// If length is 0, the phase has no fixed length. It then ends when the API watch has shown the
+// given number of targets with the expected verdict (see t.seen). In a temporary cluster, such a
+// phase also waits for a sample without store writes.
 func (t *test) phase(ctx context.Context, name string, length time.Duration, targets int) (all Figures) {
 	timeLimit := time.Minute + 2*t.Period + time.Duration(t.Targets)*10*time.Millisecond
 	first := t.totals(ctx)
@@ -314,8 +329,8 @@ func (t *test) phase(ctx context.Context, name string, length time.Duration, tar
 	return all
 }
 
-// totals returns Figures whose fields are counters since an arbitrary start, and not rates. Figures.since turns two of
-// them into rates.
+// totals returns Figures whose fields are counters since an arbitrary start, and not rates.
+// Figures.since turns two of them into rates.
 func (t *test) totals(ctx context.Context) Figures {
 	about, err := t.cluster.GetStatus(ctx, &musterv1.GetStatusRequest{})
 	t.fail(err)
@@ -352,8 +367,9 @@ func (t *test) respond(path string) int {
 	return http.StatusOK
 }
 
-// simulateAgents runs agents in this process. They are outposts, which means that they only probe the targets of checks. The agents are
-// real, but their attempts are simulated. An attempt opens no connection, but reports as many fields as a real HTTPS attempt does.
+// simulateAgents runs agents in this process. They are outposts, which means that they only probe
+// the targets of checks. The agents are real, but their attempts are simulated. An attempt opens no
+// connection, but reports as many fields as a real HTTPS attempt does.
 func (t *test) simulateAgents(ctx context.Context, g *errgroup.Group) error {
 	attempt := func(_ context.Context, target *check.Target) *check.Attempt {
 		const d = 9 * time.Millisecond
@@ -392,13 +408,15 @@ func (t *test) eachCheck(ctx context.Context, write func(ctx context.Context, na
 	})
 }
 
-// createCheck creates a check whose targets are numbered consecutively, beginning with the parameter first.
+// createCheck creates a check whose targets are numbered consecutively, beginning with the
+// parameter first.
 //
-// In an existing cluster, the check must cause no alert. So createCheck turns off muster's own alerts. It also pauses the check,
-// so that Prometheus does not get the check's metric probe_success.
+// In an existing cluster, the check must cause no alert. So createCheck turns off muster's own
+// alerts. It also pauses the check, so that Prometheus does not get the check's metric
+// probe_success.
 //
-// The coordinator ignores the results of a "suspect" node, which fails many targets that other nodes reach. The test can't
-// make a node suspect, because all its targets have the same host.
+// The coordinator ignores the results of a "suspect" node, which fails many targets that other
+// nodes reach. The test can't make a node suspect, because all its targets have the same host.
 func (t *test) createCheck(ctx context.Context, name string, first int) error {
 	c := &check.Check{Meta: spec.Meta{Namespace: namespace, Name: name, Labels: map[string]string{label: t.id}}}
 	c.Spec.Probe.Period = t.Period

@@ -12,21 +12,23 @@ import (
 	"github.com/musterhq/muster/loadtest/harness"
 )
 
-// minCost is the CPU time, in seconds, that the checks must cause before the summary extrapolates from it. The servers
-// report their CPU time in steps of 10 ms.
+// minCost is the CPU time, in seconds, that the checks must cause before the summary extrapolates
+// from it. The servers report their CPU time in steps of 10 ms.
 const minCost = 0.2
 
 // load is what the summary needs to know about the cluster with the checks, apart from its Figures.
 type load struct {
 	// settled is true if all targets became Up.
 	settled bool
-	// votes counts the pairs of a target and a node that probes it. Each pair is due once per period.
+	// votes counts the pairs of a target and a node that probes it. Each pair is due once per
+	// period.
 	votes    int
 	supply   harness.CPUSupply
 	failures harness.Failures
 }
 
-// finding says how many targets the machine carries. With external, the test has used a running cluster.
+// finding says how many targets the machine carries. With external, the test has used a running
+// cluster.
 func (r *Result) finding(l load, external bool) harness.Finding {
 	subject := "This machine"
 	switch {
@@ -44,7 +46,8 @@ func (r *Result) finding(l load, external bool) harness.Finding {
 		node = "simulated node"
 	}
 	size += fmt.Sprintf(", each from %s", harness.Count(float64(l.votes)/float64(r.Targets), node))
-	// The attempts are spread at random over the period, so their number in a short run varies. Allow three standard deviations.
+	// The attempts are spread at random over the period, so their number in a short run varies.
+	// Allow three standard deviations.
 	dueRate := float64(l.votes) / r.Period
 	due := dueRate * r.Loaded.Seconds
 	made := r.Loaded.Attempts * r.Loaded.Seconds
@@ -78,8 +81,9 @@ func (r *Result) estimate(external bool) string {
 	return fmt.Sprintf("%s targets per core (extrapolated), limited by %s", harness.About(perCore), limit)
 }
 
-// failedAttempts returns the failed attempts at the test's targets. The coordinator keeps only the latest attempts of a
-// target. So a target in relapses counts as one failure if its failed attempts are gone.
+// failedAttempts returns the failed attempts at the test's targets. The coordinator keeps only the
+// latest attempts of a target. So a target in relapses counts as one failure if its failed attempts
+// are gone.
 func (t *test) failedAttempts(ctx context.Context, relapses map[string]string) (failures harness.Failures, _ error) {
 	request := &musterv1.ListCheckTargetsRequest{Filter: t.filter(), IncludeDays: true}
 	for target, err := range client.List[*musterv1.CheckTarget](ctx, t.conn, request) {

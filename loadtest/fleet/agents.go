@@ -35,29 +35,35 @@ import (
 	"github.com/musterhq/muster/loadtest/harness"
 )
 
-// job configures the process that runs the simulated agents. Only Config is set if the coordinator is external.
+// job configures the process that runs the simulated agents. Only Config is set if the coordinator
+// is external.
 type job struct {
 	Config
 	// ClientConfig is the path of an admin's client config.
 	ClientConfig string
 	// PIDs maps the name of each running coordinator to its process ID.
 	PIDs map[string]int
-	// Ports are the ports at which the parent process simulates each node's gossip and guard. A guard is the small process that shows that
-	// a node's machine is alive. If Ports is nil, the nodes do not gossip.
+	// Ports are the ports at which the parent process simulates each node's gossip and guard. A
+	// guard is the small process that shows that a node's machine is alive. If Ports is nil, the
+	// nodes do not gossip.
 	Ports *simnode.Ports
-	// Guard is the address (HOST:PORT) of a guard process, which shows that a node's machine is alive. If Ports is nil, all
-	// nodes report this address as their guard. The cluster tests set it.
+	// Guard is the address (HOST:PORT) of a guard process, which shows that a node's machine is
+	// alive. If Ports is nil, all nodes report this address as their guard. The cluster tests set
+	// it.
 	Guard string
-	// AgentsPerTable is the number of agents whose connections fit into the limit of open files. Further agents use further tables of file
-	// descriptors. The value 0 means no limit.
+	// AgentsPerTable is the number of agents whose connections fit into the limit of open files.
+	// Further agents use further tables of file descriptors. The value 0 means no limit.
 	AgentsPerTable int
 }
 
-// parentMessage is a message to the process that runs the simulated agents. At most one field is set.
+// parentMessage is a message to the process that runs the simulated agents. At most one field is
+// set.
 type parentMessage struct {
-	// PIDs replaces job.PIDs. The parent sends it as the response to each request of the agents' process.
+	// PIDs replaces job.PIDs. The parent sends it as the response to each request of the agents'
+	// process.
 	PIDs map[string]int `json:",omitempty"`
-	// Recovered means that the load test's main process has received all probe verdicts from the new coordinator.
+	// Recovered means that the load test's main process has received all probe verdicts from the
+	// new coordinator.
 	Recovered bool `json:",omitempty"`
 }
 
@@ -67,31 +73,36 @@ type agentsMessage struct {
 	Activity string `json:",omitempty"`
 	// External describes the user's own coordinator, which the test did not start.
 	External *ExternalCoordinator `json:",omitempty"`
-	// Failed is the error that has ended the test. If the test has to clean up an external cluster, this field
-	// is not used, and RunAgents returns the error instead.
+	// Failed is the error that has ended the test. If the test has to clean up an external cluster,
+	// this field is not used, and RunAgents returns the error instead.
 	Failed string       `json:",omitempty"`
 	Phase  *Phase       `json:",omitempty"`
 	Sample *Sample      `json:",omitempty"`
 	Run    *measurement `json:",omitempty"`
-	// JoinGossip asks the main process to add all simulated nodes to the gossip of the given cluster.
+	// JoinGossip asks the main process to add all simulated nodes to the gossip of the given
+	// cluster.
 	JoinGossip *simnode.Cluster `json:",omitempty"`
-	// Lost asks the main process to simulate the death of these nodes' machines. Their gossip and their guards stop responding.
+	// Lost asks the main process to simulate the death of these nodes' machines. Their gossip and
+	// their guards stop responding.
 	Lost []string `json:",omitempty"`
 	// AddFollowers asks the load test's main process to start two more coordinators.
 	AddFollowers bool `json:",omitempty"`
-	// Throttle asks the main process to limit the coordinators' CPU time, for the duration Config.Throttle.
+	// Throttle asks the main process to limit the coordinators' CPU time, for the duration
+	// Config.Throttle.
 	Throttle bool `json:",omitempty"`
-	// Killed names the leader that was just killed or suspended. The main process then measures the recovery. If the leader
-	// was the only coordinator, the main process also restarts it.
+	// Killed names the leader that was just killed or suspended. The main process then measures the
+	// recovery. If the leader was the only coordinator, the main process also restarts it.
 	Killed string `json:",omitempty"`
 	// Churned has the results of churn, rollout and node loss.
 	Churned *ChurnResult `json:",omitempty"`
-	// Restarted describes the recovery after the leader was killed. It is the last message of the test. The agents' process sets only the
-	// fields about leases and sessions, and the main process adds the others.
+	// Restarted describes the recovery after the leader was killed. It is the last message of the
+	// test. The agents' process sets only the fields about leases and sessions, and the main
+	// process adds the others.
 	Restarted *RestartResult `json:",omitempty"`
 }
 
-// Sample contains the coordinator's statistics for one interval of a load test. An interval lasts about one second.
+// Sample contains the coordinator's statistics for one interval of a load test. An interval lasts
+// about one second.
 type Sample struct {
 	// Offered is the number of probe results that the agents produced.
 	Offered float64
@@ -104,16 +115,19 @@ type Sample struct {
 	WarmUp bool
 	// Changes is the number of probe verdict changes that the test received through its API watch.
 	Changes int64
-	// WatcherP50 and WatcherMax are the median and maximum time, in ms, that a changed probe verdict took to reach the API watch.
+	// WatcherP50 and WatcherMax are the median and maximum time, in ms, that a changed probe
+	// verdict took to reach the API watch.
 	WatcherP50, WatcherMax float64
 	// At is the time since the first sample, in seconds.
 	At    float64
 	Phase string
-	// Run is the number of the current measurement, starting at 1. It is 0 outside the measuring phase.
+	// Run is the number of the current measurement, starting at 1. It is 0 outside the measuring
+	// phase.
 	Run int
 }
 
-// measurement is the raw result of one measurement of the coordinator. Negative CPU and memory values mean unknown.
+// measurement is the raw result of one measurement of the coordinator. Negative CPU and memory
+// values mean unknown.
 type measurement struct {
 	Seconds           float64
 	Offered, Ingested int64
@@ -121,21 +135,25 @@ type measurement struct {
 	// CPUSeconds is the elapsed real time between the two readings of the coordinator's CPU time.
 	CPUSeconds float64
 	RSS, Anon  int64
-	// Each has the CPU time of each coordinator, by name. It is empty for an external coordinator. Leader is the name of the leader.
+	// Each has the CPU time of each coordinator, by name. It is empty for an external coordinator.
+	// Leader is the name of the leader.
 	Each   map[string]time.Duration
 	Leader string
-	// Writes is the number of writes to the store, measured as the increase of the store's revision.
+	// Writes is the number of writes to the store, measured as the increase of the store's
+	// revision.
 	Writes  int64
 	Watcher watcherTimes
-	// RenewalGap is the longest time that an agent went without an acknowledged lease renewal. It is set only in the phase "steady state".
+	// RenewalGap is the longest time that an agent went without an acknowledged lease renewal. It
+	// is set only in the phase "steady state".
 	RenewalGap time.Duration
 }
 
-// ingestGCPercent is the simulator's GOGC with Config.IngestOnly. A high value leaves more CPU time for the coordinator.
+// ingestGCPercent is the simulator's GOGC with Config.IngestOnly. A high value leaves more CPU time
+// for the coordinator.
 const ingestGCPercent = 400
 
-// RunAgents implements the child process that runs the simulated agents. Its input is a job, and its output is a stream of
-// measurements.
+// RunAgents implements the child process that runs the simulated agents. Its input is a job, and
+// its output is a stream of measurements.
 func RunAgents(ctx context.Context, in io.Reader, out io.Writer) error {
 	signal.Ignore(syscall.SIGPIPE) // keep running after the parent exits, in order to clean up an external cluster
 	var j job
@@ -145,8 +163,9 @@ func RunAgents(ctx context.Context, in io.Reader, out io.Writer) error {
 	}
 	defer cancel()
 	debug.SetGCPercent(ingestGCPercent)
-	// With 5,000 agents, a garbage collection delays the agents' lease renewals by a second. So collect garbage only when the
-	// process nears its memory limit, a third of the machine's memory.
+	// With 5,000 agents, a garbage collection delays the agents' lease renewals by a second. So
+	// collect garbage only when the process nears its memory limit, a third of the machine's
+	// memory.
 	if !j.IngestOnly {
 		debug.SetMemoryLimit(harness.ThisMachine().MemoryBytes / 3)
 		debug.SetGCPercent(-1)
@@ -191,12 +210,14 @@ type fleet struct {
 	updates <-chan []byte
 	watcher *watcher
 	unwatch context.CancelFunc
-	// changing maps an agent to the probe whose verdict the test repeatedly changes. The test simulates no attempts for this probe.
+	// changing maps an agent to the probe whose verdict the test repeatedly changes. The test
+	// simulates no attempts for this probe.
 	changing       map[*simulatedAgent]spec.ProbeID
 	order          []*simulatedAgent
 	changesStopped atomic.Bool
-	// toggling is a lock that toggleVerdicts holds while it reads changesStopped and changes a verdict. stopChanges sets
-	// changesStopped under the same lock, so no verdict is toggled after that.
+	// toggling is a lock that toggleVerdicts holds while it reads changesStopped and changes a
+	// verdict. stopChanges sets changesStopped under the same lock, so no verdict is toggled after
+	// that.
 	toggling sync.Mutex
 	send     func(agentsMessage) error
 	conn     *grpc.ClientConn
@@ -212,13 +233,16 @@ type fleet struct {
 	label string
 	// tokens are the IDs of the join tokens that the test created.
 	tokens []string
-	// metrics reads the metrics of an external coordinator. It is nil if the metrics are unavailable.
+	// metrics reads the metrics of an external coordinator. It is nil if the metrics are
+	// unavailable.
 	metrics *harness.Metrics
-	// needsCleanup means that the test must delete its objects from an external cluster. It stays false until checkExternal has found
-	// no name conflicts, so that the cleanup never deletes the objects of another test.
+	// needsCleanup means that the test must delete its objects from an external cluster. It stays
+	// false until checkExternal has found no name conflicts, so that the cleanup never deletes the
+	// objects of another test.
 	needsCleanup bool
 	offered      atomic.Int64
-	// backgroundRate is the number of results per second that an external coordinator receives from its real agents.
+	// backgroundRate is the number of results per second that an external coordinator receives from
+	// its real agents.
 	backgroundRate float64
 	monitor        monitor
 	// latency is the time that verdict changes took to reach the API watch. measureChanges sets it.
@@ -227,8 +251,9 @@ type fleet struct {
 	churned ChurnResult
 	// killed is when the test killed the leader.
 	killed time.Time
-	// leaderCPU is the total CPU time that the coordinators have used while they were the leader. lastCPU has the previous reading of each
-	// coordinator's CPU time, by PID. The method leaderUsage updates both fields.
+	// leaderCPU is the total CPU time that the coordinators have used while they were the leader.
+	// lastCPU has the previous reading of each coordinator's CPU time, by PID. The method
+	// leaderUsage updates both fields.
 	leaderCPU time.Duration
 	lastCPU   map[int]time.Duration
 
@@ -284,7 +309,8 @@ func (f *fleet) run(ctx context.Context) error {
 	})
 }
 
-// openTables makes room for the connections that exceed the limit of open files. It must run before the first connection opens.
+// openTables makes room for the connections that exceed the limit of open files. It must run before
+// the first connection opens.
 func (f *fleet) openTables() error {
 	for range f.tableOf(f.job.Agents - 1) {
 		table, err := filetable.Open()
@@ -296,7 +322,8 @@ func (f *fleet) openTables() error {
 	return nil
 }
 
-// tableOf returns the number of the table that has the connections of the i-th agent. The process's own table has the number 0.
+// tableOf returns the number of the table that has the connections of the i-th agent. The process's
+// own table has the number 0.
 func (f *fleet) tableOf(i int) int {
 	if f.job.AgentsPerTable == 0 {
 		return 0
@@ -317,9 +344,10 @@ func (f *fleet) dial() (err error) {
 	return err
 }
 
-// retry is a gRPC interceptor that repeats a call if a change of the leader has interrupted it. Such changes can happen at
-// any time, because the coordinators share one busy machine. The interrupted call may already have created or deleted its
-// object, so AlreadyExists and NotFound count as success on a retry.
+// retry is a gRPC interceptor that repeats a call if a change of the leader has interrupted it.
+// Such changes can happen at any time, because the coordinators share one busy machine. The
+// interrupted call may already have created or deleted its object, so AlreadyExists and NotFound
+// count as success on a retry.
 func (f *fleet) retry(
 	ctx context.Context, name string, in, out any, c *grpc.ClientConn, call grpc.UnaryInvoker, o ...grpc.CallOption,
 ) error {
@@ -335,7 +363,8 @@ func (f *fleet) retry(
 	return err
 }
 
-// ask sends a request to the parent process, and waits until the parent has carried out the request.
+// ask sends a request to the parent process, and waits until the parent has carried out the
+// request.
 func (f *fleet) ask(ctx context.Context, m agentsMessage) error {
 	if err := f.send(m); err != nil {
 		return err
@@ -351,7 +380,8 @@ func (f *fleet) ask(ctx context.Context, m agentsMessage) error {
 	}
 }
 
-// progress reports the current step to the parent. It ignores write errors, because the parent's exit cancels the test anyway.
+// progress reports the current step to the parent. It ignores write errors, because the parent's
+// exit cancels the test anyway.
 func (f *fleet) progress(format string, args ...any) {
 	_ = f.send(agentsMessage{Activity: fmt.Sprintf(format, args...)})
 }
@@ -370,7 +400,8 @@ func nodeNames(first, end int) []string {
 	return names
 }
 
-// join uses join tokens to obtain a certificate for each agent, as real agents do. It then connects the agents.
+// join uses join tokens to obtain a certificate for each agent, as real agents do. It then connects
+// the agents.
 func (f *fleet) join(ctx context.Context) error {
 	agents := make([]*simulatedAgent, f.job.Agents)
 	tokens := make([]string, (len(agents)+tokenUses-1)/tokenUses)
@@ -397,8 +428,8 @@ func (f *fleet) join(ctx context.Context) error {
 	return f.taintNodes(ctx)
 }
 
-// joinGossip makes all nodes gossip members, if the parent process simulates their gossip. Call it after the first
-// agent has connected, because the gossip key comes from that agent's session.
+// joinGossip makes all nodes gossip members, if the parent process simulates their gossip. Call it
+// after the first agent has connected, because the gossip key comes from that agent's session.
 func (f *fleet) joinGossip(ctx context.Context) error {
 	if f.job.Ports == nil {
 		return nil
@@ -410,8 +441,8 @@ func (f *fleet) joinGossip(ctx context.Context) error {
 	return f.ask(ctx, agentsMessage{JoinGossip: &simnode.Cluster{ID: w.ClusterID, Key: w.GossipKey, Seed: w.GossipSeeds[0]}})
 }
 
-// tokenUses is the number of agents that share one join token. These agents join one after another. maxConnecting
-// limits how many agents open their sessions at the same time.
+// tokenUses is the number of agents that share one join token. These agents join one after another.
+// maxConnecting limits how many agents open their sessions at the same time.
 const tokenUses, maxConnecting = 100, 48
 
 // joinBatch creates one join token, and uses it to join up to tokenUses agents. The parameter
@@ -445,7 +476,8 @@ func (f *fleet) joinBatch(ctx context.Context, agents []*simulatedAgent, from in
 		}
 		req := &agentv1.JoinRequest{TokenId: token.ID, Secret: token.Secret, Node: node, Csr: csr, Capability: int32(spec.OwnCapability)}
 		resp := &agentv1.JoinResponse{}
-		// Each join has its own connection, because the coordinator closes one without a certificate after a minute.
+		// Each join has its own connection, because the coordinator closes one without a
+		// certificate after a minute.
 		err = locator.Join(ctx, f.target.Server, identity.JoinTLS(token), agentv1.AgentService_Join_FullMethodName, req, resp)
 		if err != nil {
 			return fmt.Errorf("join as %s: %w", node, err)
@@ -509,8 +541,8 @@ func (f *fleet) createPod(ctx context.Context, i int) error {
 	})
 }
 
-// sampleFor measures the coordinator for the duration d, and sends a sample to the parent process every second. It returns the
-// coordinator's peak memory usage.
+// sampleFor measures the coordinator for the duration d, and sends a sample to the parent process
+// every second. It returns the coordinator's peak memory usage.
 func (f *fleet) sampleFor(ctx context.Context, d time.Duration, warmUp bool) (peak harness.Usage, err error) {
 	peak = harness.UnknownUsage
 	end := time.Now().Add(d)

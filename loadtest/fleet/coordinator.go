@@ -27,14 +27,15 @@ const anyPort = "127.0.0.1:0"
 type coordinatorJob struct {
 	Dir, Listen, Name string
 	LeaseTTL          time.Duration
-	// Join has the addresses of the cluster to join, and Token is the join token. Both are empty for
-	// the first coordinator, which creates the cluster.
+	// Join has the addresses of the cluster to join, and Token is the join token. Both are empty
+	// for the first coordinator, which creates the cluster.
 	Join  []string
 	Token string
 }
 
-// RunCoordinator implements the child process that runs the coordinator under test. Its input is a coordinatorJob. It prints one
-// line as soon as the coordinator is serving. When the input is closed, it stops the coordinator and removes its data and its log.
+// RunCoordinator implements the child process that runs the coordinator under test. Its input is a
+// coordinatorJob. It prints one line as soon as the coordinator is serving. When the input is
+// closed, it stops the coordinator and removes its data and its log.
 func RunCoordinator(ctx context.Context, in io.Reader, out io.Writer, heap coordinator.Heap) error {
 	signal.Ignore(syscall.SIGPIPE) // keep running after the parent exits, in order to remove the data directory
 	var j coordinatorJob
@@ -76,7 +77,8 @@ func RunCoordinator(ctx context.Context, in io.Reader, out io.Writer, heap coord
 		return err
 	}
 	err = errors.Join(os.RemoveAll(dir), os.Remove(log.Name()))
-	// Remove the common parent directory. That succeeds only for the last coordinator, when the directory is empty.
+	// Remove the common parent directory. That succeeds only for the last coordinator, when the
+	// directory is empty.
 	_ = os.Remove(filepath.Dir(dir))
 	return err
 }
@@ -85,14 +87,16 @@ func RunCoordinator(ctx context.Context, in io.Reader, out io.Writer, heap coord
 type coordinators struct {
 	test *Test
 	dir  string
-	// children and pids are keyed by the coordinator's name. A killed coordinator is removed from pids, but stays in children.
+	// children and pids are keyed by the coordinator's name. A killed coordinator is removed from
+	// pids, but stays in children.
 	children map[string]*harness.Child
 	pids     map[string]int
 	// tokens has a join token for each follower.
 	tokens []string
 }
 
-// firstCoordinator is the name of the coordinator that creates the cluster. That coordinator is also the first leader.
+// firstCoordinator is the name of the coordinator that creates the cluster. That coordinator is
+// also the first leader.
 const firstCoordinator = "loadtest"
 
 // clientConfig returns the path of the admin's client config.
@@ -119,12 +123,13 @@ func (c *coordinators) start(ctx context.Context, j coordinatorJob) error {
 	return nil
 }
 
-// followersPerStep is how many coordinators join together. Each agent then opens a connection to each of them. With four at once, these
-// TLS handshakes would take more than a core, which the test's coordinators and agents have to share.
+// followersPerStep is how many coordinators join together. Each agent then opens a connection to
+// each of them. With four at once, these TLS handshakes would take more than a core, which the
+// test's coordinators and agents have to share.
 const followersPerStep = 2
 
-// addFollowers starts followersPerStep more coordinators. The test calls it only after the pods are placed,
-// because placing pods is much slower with several coordinators.
+// addFollowers starts followersPerStep more coordinators. The test calls it only after the pods are
+// placed, because placing pods is much slower with several coordinators.
 func (c *coordinators) addFollowers(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, phaseGrace)
 	defer cancel()
@@ -132,7 +137,8 @@ func (c *coordinators) addFollowers(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	// Create all tokens before any follower starts. Once a follower has joined, an election can break the connection.
+	// Create all tokens before any follower starts. Once a follower has joined, an election can
+	// break the connection.
 	isFirstStep := len(c.children) == 1
 	if isFirstStep {
 		if err := c.createTokens(ctx, target); err != nil {
@@ -166,15 +172,18 @@ func (c *coordinators) createTokens(ctx context.Context, target clientconfig.Con
 }
 
 const (
-	// throttleDivisor sets the CPU limit of the method throttle: all coordinators together get 1/throttleDivisor of a core.
+	// throttleDivisor sets the CPU limit of the method throttle: all coordinators together get
+	// 1/throttleDivisor of a core.
 	throttleDivisor = 10
-	// throttleStep is how often the method throttle reads the coordinators' CPU time. With this value, busy coordinators get to
-	// run about every 100 ms, as they would under a cgroup's CPU quota.
+	// throttleStep is how often the method throttle reads the coordinators' CPU time. With this
+	// value, busy coordinators get to run about every 100 ms, as they would under a cgroup's CPU
+	// quota.
 	throttleStep = 5 * time.Millisecond
 )
 
-// throttle limits the coordinators together to a tenth of a core, for the given time. It sends SIGSTOP whenever they have used more than
-// that, and SIGCONT otherwise. A cgroup could set the same limit, but would need root privileges.
+// throttle limits the coordinators together to a tenth of a core, for the given time. It sends
+// SIGSTOP whenever they have used more than that, and SIGCONT otherwise. A cgroup could set the
+// same limit, but would need root privileges.
 func (c *coordinators) throttle(ctx context.Context, length time.Duration) {
 	defer c.signal(syscall.SIGCONT)
 	before := c.cpu()
@@ -193,7 +202,8 @@ func (c *coordinators) throttle(ctx context.Context, length time.Duration) {
 
 func (c *coordinators) cpu() (sum time.Duration) {
 	for _, pid := range c.pids {
-		// This can't fail, because even a dead child process exists until its parent has waited for it.
+		// This can't fail, because even a dead child process exists until its parent has waited for
+		// it.
 		u, _ := harness.ProcessUsage(pid)
 		sum += u.CPU
 	}
@@ -206,8 +216,8 @@ func (c *coordinators) signal(s syscall.Signal) {
 	}
 }
 
-// stop kills all coordinators, because a graceful shutdown is slow if a coordinator is overloaded. It
-// removes their data directories, but keeps their logs.
+// stop kills all coordinators, because a graceful shutdown is slow if a coordinator is overloaded.
+// It removes their data directories, but keeps their logs.
 func (c *coordinators) stop() (err error) {
 	for name, child := range c.children {
 		child.Kill()

@@ -21,9 +21,9 @@ import (
 )
 
 const (
-	// simulatedLabel is the label key of the test's nodes and pods. On an external cluster, the same key is also used in a taint
-	// and a node selector. The taint keeps real pods off the simulated nodes, and the selector keeps the test's pods off real
-	// nodes.
+	// simulatedLabel is the label key of the test's nodes and pods. On an external cluster, the
+	// same key is also used in a taint and a node selector. The taint keeps real pods off the
+	// simulated nodes, and the selector keeps the test's pods off real nodes.
 	simulatedLabel = "muster.dev/loadtest"
 	// maxConcurrentCalls limits parallel API requests.
 	maxConcurrentCalls = 16
@@ -41,12 +41,14 @@ type ExternalCoordinator struct {
 	// Server is the coordinator's address, and Version is its muster version.
 	Server  string `json:"server"`
 	Version string `json:"version"`
-	// Unmeasured explains why CPU and memory usage are unknown. It is empty if the metrics were readable.
+	// Unmeasured explains why CPU and memory usage are unknown. It is empty if the metrics were
+	// readable.
 	Unmeasured string `json:"unmeasured"`
 }
 
-// coordinatorUsage returns the coordinator's CPU and memory usage. If the test started the coordinator, the values come from the
-// kernel. For an external coordinator, they come from its metrics.
+// coordinatorUsage returns the coordinator's CPU and memory usage. If the test started the
+// coordinator, the values come from the kernel. For an external coordinator, they come from its
+// metrics.
 func (f *fleet) coordinatorUsage(ctx context.Context) (harness.Usage, error) {
 	switch {
 	case f.job.External == nil:
@@ -57,8 +59,9 @@ func (f *fleet) coordinatorUsage(ctx context.Context) (harness.Usage, error) {
 	return f.metrics.Usage(ctx)
 }
 
-// checkExternal reads an external coordinator's version, and checks whether its metrics are readable. It fails if one of the
-// test's node names is already in use, or if the test's namespace contains pods.
+// checkExternal reads an external coordinator's version, and checks whether its metrics are
+// readable. It fails if one of the test's node names is already in use, or if the test's namespace
+// contains pods.
 func (f *fleet) checkExternal(ctx context.Context) error {
 	r, err := f.cluster.GetStatus(ctx, &musterv1.GetStatusRequest{})
 	if err != nil {
@@ -96,8 +99,8 @@ func (f *fleet) checkExternal(ctx context.Context) error {
 	return f.send(agentsMessage{External: external})
 }
 
-// taintNodes taints each simulated node and then raises its capacity. The nodes start with a capacity of 0, so that they receive
-// no real pods before they are tainted.
+// taintNodes taints each simulated node and then raises its capacity. The nodes start with a
+// capacity of 0, so that they receive no real pods before they are tainted.
 func (f *fleet) taintNodes(ctx context.Context) error {
 	return harness.Parallel(ctx, maxConcurrentCalls, len(f.agents), func(ctx context.Context, i int) error {
 		for {
@@ -123,7 +126,8 @@ func (f *fleet) taintNodes(ctx context.Context) error {
 	})
 }
 
-// cleanUp removes the test's pods, nodes and tokens from an external cluster. It works even if ctx is canceled.
+// cleanUp removes the test's pods, nodes and tokens from an external cluster. It works even if ctx
+// is canceled.
 func (f *fleet) cleanUp(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout(f.job.Agents*f.job.Pods))
 	defer cancel()
@@ -140,7 +144,8 @@ func (f *fleet) cleanUp(ctx context.Context) error {
 		}
 		return nil
 	})
-	// Look for nodes once more. An agent that was still connecting may have recreated its node after the deletion.
+	// Look for nodes once more. An agent that was still connecting may have recreated its node
+	// after the deletion.
 	if len(left) == 0 {
 		left = append(left, f.deleteRemainingNodes(ctx)...)
 	}
@@ -207,8 +212,8 @@ func (f *fleet) deleteRemainingNodes(ctx context.Context) (left []error) {
 	return left
 }
 
-// deleteNode deletes a node. The coordinator refuses the deletion until it has noticed that the node's session has ended, so
-// deleteNode retries.
+// deleteNode deletes a node. The coordinator refuses the deletion until it has noticed that the
+// node's session has ended, so deleteNode retries.
 func (f *fleet) deleteNode(ctx context.Context, name string) error {
 	for {
 		_, err := f.nodes.DeleteNode(ctx, &musterv1.DeleteNodeRequest{Name: name})

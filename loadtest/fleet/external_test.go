@@ -18,7 +18,8 @@ import (
 	"github.com/musterhq/muster/loadtest/harness"
 )
 
-// externalFixture is a coordinator that runs independently of the load test. It has one unrelated pending pod.
+// externalFixture is a coordinator that runs independently of the load test. It has one unrelated
+// pending pod.
 type externalFixture struct {
 	target clientconfig.Context
 	pods   musterv1.PodServiceClient

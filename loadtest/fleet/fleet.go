@@ -1,9 +1,10 @@
-// Package fleet implements "muster loadtest fleet". It measures what the probe results of simulated agents cost a coordinator, and
-// how the coordinator handles churn and a restart.
+// Package fleet implements "muster loadtest fleet". It measures what the probe results of simulated
+// agents cost a coordinator, and how the coordinator handles churn and a restart.
 //
-// The coordinator (RunCoordinator) and the agents (RunAgents) are separate child processes. The agents' process also drives the
-// phases and takes the measurements. The main process simulates each node's gossip and guard. That way, busy agents cannot delay the
-// responses of the gossip and the guards.
+// The coordinator (RunCoordinator) and the agents (RunAgents) are separate child processes. The
+// agents' process also drives the phases and takes the measurements. The main process simulates
+// each node's gossip and guard. That way, busy agents cannot delay the responses of the gossip and
+// the guards.
 package fleet
 
 import (
@@ -28,33 +29,37 @@ import (
 )
 
 const (
-	// MaxAgents limits the number of simulated agents. MaxProbes limits the total number of their probes.
+	// MaxAgents limits the number of simulated agents. MaxProbes limits the total number of their
+	// probes.
 	// The limits exist because all agents run in one process.
 	MaxAgents, MaxProbes = 10_000, 1_000_000
 	// MaxAgentPods limits the number of pods per agent.
 	MaxAgentPods    = 1000
 	maxProbesPerPod = 3
-	// MaxLostPercent limits the percentage of nodes that the test kills at once. If more nodes died, the
-	// leader would pause failover, and no pod would move.
+	// MaxLostPercent limits the percentage of nodes that the test kills at once. If more nodes
+	// died, the leader would pause failover, and no pod would move.
 	MaxLostPercent = 50
-	// maxAgentResults is the maximum number of probe results that one agent may produce per second. An agent buffers its results
-	// and sends them with the next lease renewal, and the buffer's size is limited.
+	// maxAgentResults is the maximum number of probe results that one agent may produce per second.
+	// An agent buffers its results and sends them with the next lease renewal, and the buffer's
+	// size is limited.
 	maxAgentResults = 15_000
-	// spareFiles is the number of open files that a process of the test may need in addition to the connections of agents.
+	// spareFiles is the number of open files that a process of the test may need in addition to the
+	// connections of agents.
 	spareFiles = 500
 )
 
 // Config configures a Test.
 type Config struct {
-	// IngestOnly, if true, skips the last two parts of the test. The first of these parts replaces pods, cuts connections, rolls out a
-	// Deployment and kills nodes. The second part kills and restarts the coordinator, unless the coordinator is external.
+	// IngestOnly, if true, skips the last two parts of the test. The first of these parts replaces
+	// pods, cuts connections, rolls out a Deployment and kills nodes. The second part kills and
+	// restarts the coordinator, unless the coordinator is external.
 	IngestOnly bool
 	// Agents is the number of agents, from 1 to MaxAgents.
 	Agents int
 	// Pods is the number of pods per agent, from 1 to MaxAgentPods.
 	Pods int
-	// Probes is the number of probes per pod, from 1 to 3. MaxProbes limits the total. Each agent can send at most 15,000
-	// results per second.
+	// Probes is the number of probes per pod, from 1 to 3. MaxProbes limits the total. Each agent
+	// can send at most 15,000 results per second.
 	Probes int
 	// Period is the probe period, from 100 ms to harness.MaxPeriod.
 	Period time.Duration
@@ -62,33 +67,39 @@ type Config struct {
 	Duration time.Duration
 	// Warmup is the time before the first measurement, from 0 to harness.MaxDuration.
 	Warmup time.Duration
-	// Cores is the number of CPUs to pin the coordinator to. The agents use the remaining CPUs. The value 0 disables pinning. A
-	// negative value selects half of the CPUs, rounded down. An external coordinator is never pinned.
+	// Cores is the number of CPUs to pin the coordinator to. The agents use the remaining CPUs. The
+	// value 0 disables pinning. A negative value selects half of the CPUs, rounded down. An
+	// external coordinator is never pinned.
 	Cores int
-	// Runs is the number of measurements, from 1 to harness.MaxRuns. All measurements use the same agents.
+	// Runs is the number of measurements, from 1 to harness.MaxRuns. All measurements use the same
+	// agents.
 	Runs int
 	Seed uint64
-	// LeaseTTL is the TTL of node leases, from 3 s to 10 min. The default is fence.DefaultTTL. It applies only if the test starts
-	// its own coordinator.
+	// LeaseTTL is the TTL of node leases, from 3 s to 10 min. The default is fence.DefaultTTL. It
+	// applies only if the test starts its own coordinator.
 	LeaseTTL time.Duration
-	// Coordinators is the number of coordinators that the test starts: 1 (the default), 3 or 5. The test reports the CPU time of each one
-	// at rest. All other figures describe the leader. With several coordinators, the test does not restart the leader after killing it.
+	// Coordinators is the number of coordinators that the test starts: 1 (the default), 3 or 5. The
+	// test reports the CPU time of each one at rest. All other figures describe the leader. With
+	// several coordinators, the test does not restart the leader after killing it.
 	Coordinators int
-	// Throttle is the length of a phase in which all coordinators together get only a tenth of a CPU core. The phase comes
-	// before the test kills the leader. The value 0 skips the phase.
+	// Throttle is the length of a phase in which all coordinators together get only a tenth of a
+	// CPU core. The phase comes before the test kills the leader. The value 0 skips the phase.
 	Throttle time.Duration
-	// LostPercent is the share of nodes that die at once, from 0 to MaxLostPercent. The number of nodes is rounded down, but is at least 1.
-	// No node dies if LostPercent is 0, with a single agent, with IngestOnly, or with an external coordinator.
+	// LostPercent is the share of nodes that die at once, from 0 to MaxLostPercent. The number of
+	// nodes is rounded down, but is at least 1.
+	// No node dies if LostPercent is 0, with a single agent, with IngestOnly, or with an external
+	// coordinator.
 	LostPercent int
-	// SilentLeader suspends the leader instead of killing it, so its connections stay open. It needs 3 or 5 coordinators, and can't be used
-	// with IngestOnly or External.
+	// SilentLeader suspends the leader instead of killing it, so its connections stay open. It
+	// needs 3 or 5 coordinators, and can't be used with IngestOnly or External.
 	SilentLeader bool
 	// CoordinatorArgv is the command line of a program that calls RunCoordinator.
 	CoordinatorArgv []string
 	// AgentsArgv is the command line of a program that calls RunAgents.
 	AgentsArgv []string
-	// External contains the address and admin credentials of a coordinator that is already running. When the test ends, it removes
-	// the objects that it created in that cluster. If External is nil, the test starts its own coordinator.
+	// External contains the address and admin credentials of a coordinator that is already running.
+	// When the test ends, it removes the objects that it created in that cluster. If External is
+	// nil, the test starts its own coordinator.
 	External *clientconfig.Context
 	// TempDir is the parent of the coordinator's data directory. The default is os.TempDir.
 	TempDir string
@@ -97,16 +108,16 @@ type Config struct {
 // restarts reports whether the test kills and restarts the coordinator.
 func (c *Config) restarts() bool { return !c.IngestOnly && c.External == nil }
 
-// Progress is a progress report of a running test. It contains either a description of the current step or a sample of
-// measurements.
+// Progress is a progress report of a running test. It contains either a description of the current
+// step or a sample of measurements.
 type Progress struct {
 	Activity  string
 	Run, Runs int
 	Sample    *Sample
 }
 
-// Test sends probe results from simulated agents to a coordinator, and measures the cost of processing them. It can be run
-// only once.
+// Test sends probe results from simulated agents to a coordinator, and measures the cost of
+// processing them. It can be run only once.
 type Test struct {
 	cfg                        Config
 	coordinatorCPUs, otherCPUs []int
@@ -119,7 +130,8 @@ func New(cfg Config) (*Test, error) {
 	cfg.LeaseTTL = cmp.Or(cfg.LeaseTTL, fence.DefaultTTL)
 	cfg.Coordinators = cmp.Or(cfg.Coordinators, 1)
 	var files syscall.Rlimit
-	// Each coordinator has a connection from each agent, and the simulator must have room for all connections of one agent.
+	// Each coordinator has a connection from each agent, and the simulator must have room for all
+	// connections of one agent.
 	needFiles := uint64(max(cfg.Agents, cfg.Coordinators) + spareFiles) //nolint:gosec // it is used only if both are positive
 	err := errors.Join(
 		syscall.Getrlimit(syscall.RLIMIT_NOFILE, &files), harness.CheckRange("throttle", cfg.Throttle, 0, harness.MaxDuration),
@@ -160,15 +172,19 @@ func New(cfg Config) (*Test, error) {
 	return t, err
 }
 
-// Run runs the test, and reports each step and sample to the callback. All child processes have exited when Run returns.
+// Run runs the test, and reports each step and sample to the callback. All child processes have
+// exited when Run returns.
 //
-// If ctx is canceled, Run returns the completed measurements, or harness.ErrNoData if there are none. After a failure, it returns the
-// completed measurements together with the error. If the coordinator has not met a requirement of the test, the error wraps ErrFailed.
+// If ctx is canceled, Run returns the completed measurements, or harness.ErrNoData if there are
+// none. After a failure, it returns the completed measurements together with the error. If the
+// coordinator has not met a requirement of the test, the error wraps ErrFailed.
 //
-// After a failure, Run keeps the coordinators' logs, and the error names their directory. Otherwise, Run removes the logs.
+// After a failure, Run keeps the coordinators' logs, and the error names their directory.
+// Otherwise, Run removes the logs.
 func (t *Test) Run(ctx context.Context, progress func(Progress)) (r *Result, err error) {
 	o, err := t.run(ctx, progress)
-	// If ctx is canceled, the child processes are killed, which causes errors. Don't report these errors as a failure of the test.
+	// If ctx is canceled, the child processes are killed, which causes errors. Don't report these
+	// errors as a failure of the test.
 	if ctx.Err() != nil && t.cfg.External == nil {
 		err = nil
 	}
@@ -187,7 +203,8 @@ func (t *Test) Run(ctx context.Context, progress func(Progress)) (r *Result, err
 	return r, errors.Join(err, os.RemoveAll(o.dir))
 }
 
-// ErrFailed means that the test has run, but some of its requirements were not met. Resilience.Failures lists them.
+// ErrFailed means that the test has run, but some of its requirements were not met.
+// Resilience.Failures lists them.
 var ErrFailed = errors.New("failed")
 
 // outcome collects the raw measurements of a test.
@@ -206,8 +223,8 @@ type outcome struct {
 	dir string
 }
 
-// run starts the child processes and collects their measurements. After an error, it still returns the measurements collected
-// so far.
+// run starts the child processes and collects their measurements. After an error, it still returns
+// the measurements collected so far.
 func (t *Test) run(ctx context.Context, progress func(Progress)) (o *outcome, err error) {
 	cfg := &t.cfg
 	j := job{Config: t.cfg, AgentsPerTable: t.agentsPerTable}
@@ -303,7 +320,8 @@ func (t *Test) run(ctx context.Context, progress func(Progress)) (o *outcome, er
 			defer seen.close()
 			err = respond()
 		default:
-			// A step of the set-up has no samples, but reports its activity. The meter is read then too, which leaves the set-up out.
+			// A step of the set-up has no samples, but reports its activity. The meter is read then
+			// too, which leaves the set-up out.
 			if s.Sample == nil && len(o.runs) == 0 {
 				meter.Next()
 			}
@@ -348,8 +366,9 @@ func (o *outcome) phase(cfg *Config, warmUp bool) string {
 	return takeoverPhase
 }
 
-// restart is called after the agents' process has killed the leader. If that was the only coordinator, restart starts a
-// new one with the same data and address. It returns API clients that measure how fast the cluster recovers.
+// restart is called after the agents' process has killed the leader. If that was the only
+// coordinator, restart starts a new one with the same data and address. It returns API clients that
+// measure how fast the cluster recovers.
 func (t *Test) restart(ctx context.Context, c *coordinators, leader string) (*observers, error) {
 	killed := time.Now()
 	target, err := harness.LoadContext(c.clientConfig())

@@ -22,7 +22,8 @@ import (
 	"github.com/musterhq/muster/loadtest/harness/harnesstest"
 )
 
-// TestMain runs the tests. The tests also start this binary as a child process, and the first argument then selects the child's role.
+// TestMain runs the tests. The tests also start this binary as a child process, and the first
+// argument then selects the child's role.
 func TestMain(m *testing.M) {
 	ctx := context.Background()
 	var err error

@@ -19,27 +19,31 @@ import (
 )
 
 const (
-	// maxChanging limits the number of probes whose verdicts the test toggles in order to measure watch latency.
+	// maxChanging limits the number of probes whose verdicts the test toggles in order to measure
+	// watch latency.
 	maxChanging = 100
 	// changeInterval is how often the test toggles one probe verdict.
 	changeInterval = 100 * time.Millisecond
-	// churnPerMille is how many of every 1,000 pods the test replaces each second. The test also disconnects this many of every
-	// 1,000 agents.
+	// churnPerMille is how many of every 1,000 pods the test replaces each second. The test also
+	// disconnects this many of every 1,000 agents.
 	churnPerMille = 1
 	// maxConcurrentReplaces limits how many pods are replaced in parallel.
 	maxConcurrentReplaces = 16
 	// settleTimeout limits the wait for the cluster to reach a steady state.
 	settleTimeout = time.Minute
-	// settleQuiet is the number of consecutive polls that must find no store write before the test treats the cluster as steady. A fixed quiet
-	// time would be unreliable: if the machine stalls, that time passes without writes although the cluster still has work to do.
+	// settleQuiet is the number of consecutive polls that must find no store write before the test
+	// treats the cluster as steady. A fixed quiet time would be unreliable: if the machine stalls,
+	// that time passes without writes although the cluster still has work to do.
 	settleQuiet = 3
-	// backgroundWindow is the time spent measuring an external coordinator's existing load: the probe results from its real agents.
+	// backgroundWindow is the time spent measuring an external coordinator's existing load: the
+	// probe results from its real agents.
 	backgroundWindow = 3 * time.Second
-	// minFeedInterval and maxFeedInterval limit the interval at which the test generates probe results for the agents.
+	// minFeedInterval and maxFeedInterval limit the interval at which the test generates probe
+	// results for the agents.
 	// It is normally a tenth of the probe period.
 	minFeedInterval, maxFeedInterval = 50 * time.Millisecond, time.Second
-	// maxRecovery limits how long the agents may take to recover after the phase that throttles the coordinators' CPU. By
-	// then, every agent must have a session and a renewed lease.
+	// maxRecovery limits how long the agents may take to recover after the phase that throttles the
+	// coordinators' CPU. By then, every agent must have a session and a renewed lease.
 	maxRecovery = time.Minute
 )
 
@@ -79,7 +83,8 @@ func (f *fleet) runPhases(ctx context.Context) (err error) {
 	return err
 }
 
-// prepare starts the remaining coordinators, if the test has several. It then waits until the cluster is steady.
+// prepare starts the remaining coordinators, if the test has several. It then waits until the
+// cluster is steady.
 func (f *fleet) prepare(ctx context.Context) error {
 	for running := 1; running < f.job.Coordinators; running += followersPerStep {
 		if err := f.awaitSpares(ctx, running); err != nil {
@@ -115,8 +120,9 @@ func (f *fleet) feed(ctx context.Context, agents []*simulatedAgent) error {
 	}
 }
 
-// warmUp takes samples for the warm-up time. It then waits until the agents have opened their spare connections to the other
-// coordinators. This keeps the TLS handshakes of these connections out of the measurements.
+// warmUp takes samples for the warm-up time. It then waits until the agents have opened their spare
+// connections to the other coordinators. This keeps the TLS handshakes of these connections out of
+// the measurements.
 func (f *fleet) warmUp(ctx context.Context) error {
 	if _, err := f.sampleFor(ctx, f.job.Warmup, true); err != nil {
 		return err
@@ -124,7 +130,8 @@ func (f *fleet) warmUp(ctx context.Context) error {
 	return f.awaitSpares(ctx, f.job.Coordinators)
 }
 
-// awaitSpares waits until each agent has a spare connection to all but one of this many coordinators.
+// awaitSpares waits until each agent has a spare connection to all but one of this many
+// coordinators.
 // With fewer than locator.LargeFleet agents, it returns at once.
 func (f *fleet) awaitSpares(ctx context.Context, coordinators int) error {
 	if len(f.agents) < locator.LargeFleet {
@@ -150,8 +157,8 @@ func (f *fleet) count(match func(*simulatedAgent) bool) (n int) {
 	return n
 }
 
-// pickChanging selects the probes whose verdicts the test will toggle, at most one per agent. It skips agents with only one
-// probe, and agents that loseNodes will kill.
+// pickChanging selects the probes whose verdicts the test will toggle, at most one per agent. It
+// skips agents with only one probe, and agents that loseNodes will kill.
 func (f *fleet) pickChanging() {
 	f.changing = map[*simulatedAgent]spec.ProbeID{}
 	for _, a := range f.agents[:len(f.agents)-f.nodesToLose()] {
@@ -162,10 +169,11 @@ func (f *fleet) pickChanging() {
 	}
 }
 
-// toggleVerdicts switches the probes in f.changing between success and failure, one after another. It returns when ctx is
-// canceled, and changes nothing while f.changesStopped is set.
+// toggleVerdicts switches the probes in f.changing between success and failure, one after another.
+// It returns when ctx is canceled, and changes nothing while f.changesStopped is set.
 //
-// The test measures how long each change takes to reach an API watch. A probe is therefore skipped until its previous change has arrived.
+// The test measures how long each change takes to reach an API watch. A probe is therefore skipped
+// until its previous change has arrived.
 func (f *fleet) toggleVerdicts(ctx context.Context) error {
 	failing := map[*simulatedAgent]bool{}
 	for n := 0; len(f.order) > 0; n++ {
@@ -187,10 +195,12 @@ func (f *fleet) toggleVerdicts(ctx context.Context) error {
 	return nil
 }
 
-// stopChanges stops toggling probe verdicts and resets them to success. It then waits until the coordinator has stored them.
+// stopChanges stops toggling probe verdicts and resets them to success. It then waits until the
+// coordinator has stored them.
 func (f *fleet) stopChanges(ctx context.Context) error {
-	// Call renewalGap only to reset the longest gap between lease renewals. An earlier gap may have caused store writes, but it does not
-	// affect the next measurement, because f.settle below waits until the writes have ended.
+	// Call renewalGap only to reset the longest gap between lease renewals. An earlier gap may have
+	// caused store writes, but it does not affect the next measurement, because f.settle below
+	// waits until the writes have ended.
 	f.renewalGap()
 	f.toggling.Lock()
 	f.changesStopped.Store(true)
@@ -198,8 +208,8 @@ func (f *fleet) stopChanges(ctx context.Context) error {
 	for _, a := range f.order {
 		f.watcher.change(a, f.changing[a], spec.ResultSuccess)
 	}
-	// The status of an external cluster includes other probes and other writes, so it does not show when the verdicts
-	// are stored. Wait for a fixed time instead.
+	// The status of an external cluster includes other probes and other writes, so it does not show
+	// when the verdicts are stored. Wait for a fixed time instead.
 	if f.job.External != nil {
 		wake.Sleep(ctx, 2*time.Second)
 	}
@@ -215,12 +225,13 @@ func (f *fleet) renewalGap() (longest time.Duration) {
 	return longest
 }
 
-// maxChangeWindow limits how long measureChanges toggles probe verdicts. With one change every 100 ms
-// (changeInterval), this time gives 100 samples of the watch latency.
+// maxChangeWindow limits how long measureChanges toggles probe verdicts. With one change every 100
+// ms (changeInterval), this time gives 100 samples of the watch latency.
 const maxChangeWindow = 10 * time.Second
 
-// measureChanges toggles probe verdicts, and measures how long each change takes to reach an API watch. This can't be part of the phase
-// "steady state". That phase requires that the coordinator writes nothing to the store, but each change causes a write.
+// measureChanges toggles probe verdicts, and measures how long each change takes to reach an API
+// watch. This can't be part of the phase "steady state". That phase requires that the coordinator
+// writes nothing to the store, but each change causes a write.
 func (f *fleet) measureChanges(ctx context.Context) error {
 	f.changesStopped.Store(false)
 	f.watcher.reset()
@@ -244,8 +255,8 @@ func (f *fleet) measureSteady(ctx context.Context) error {
 	return f.send(agentsMessage{Run: r})
 }
 
-// measureBackground measures how many probe results per second the coordinator receives without the simulated load. It does
-// nothing unless the test runs against an existing cluster.
+// measureBackground measures how many probe results per second the coordinator receives without the
+// simulated load. It does nothing unless the test runs against an existing cluster.
 func (f *fleet) measureBackground(ctx context.Context) error {
 	if f.job.External == nil {
 		return nil
@@ -263,7 +274,8 @@ func (f *fleet) measureBackground(ctx context.Context) error {
 	return err
 }
 
-// counters returns the store's revision and the number of probe results that the coordinator has ingested.
+// counters returns the store's revision and the number of probe results that the coordinator has
+// ingested.
 func (f *fleet) counters(ctx context.Context) (revision, results int64, err error) {
 	r, err := f.cluster.GetStatus(ctx, &musterv1.GetStatusRequest{})
 	if err != nil {
@@ -272,8 +284,9 @@ func (f *fleet) counters(ctx context.Context) (revision, results int64, err erro
 	return r.GetRevision(), r.GetProbeResults(), nil
 }
 
-// settle waits until the probe watch is synced, no probe fails and the store has no writes. This keeps pod placement out of the
-// measurements. For an external coordinator, it waits only for the watch. After settleTimeout, it stops waiting and returns nil.
+// settle waits until the probe watch is synced, no probe fails and the store has no writes. This
+// keeps pod placement out of the measurements. For an external coordinator, it waits only for the
+// watch. After settleTimeout, it stops waiting and returns nil.
 func (f *fleet) settle(ctx context.Context) error {
 	f.progress("waiting for a steady state")
 	last := int64(0)
@@ -333,12 +346,14 @@ func (f *fleet) churn(ctx context.Context) error {
 	return err
 }
 
-// generateChurn replaces pods and cuts connections once per second, and counts both in *out. It stops when the context "during" is
-// canceled. API requests use ctx, so a pod that was just deleted still gets its replacement.
+// generateChurn replaces pods and cuts connections once per second, and counts both in *out. It
+// stops when the context "during" is canceled. API requests use ctx, so a pod that was just deleted
+// still gets its replacement.
 func (f *fleet) generateChurn(ctx, during context.Context, out *ChurnResult) error {
 	all := f.job.Agents * f.job.Pods
 	pods, cuts := max(1, all*churnPerMille/1000), max(1, f.job.Agents*churnPerMille/1000)
-	// Do not cut connections in an external cluster. After a cut, the coordinator asks other nodes whether they reach the disconnected node.
+	// Do not cut connections in an external cluster. After a cut, the coordinator asks other nodes
+	// whether they reach the disconnected node.
 	// Real nodes can't reach a simulated node, so the coordinator would declare that node Lost.
 	if f.job.External != nil {
 		cuts = 0
@@ -385,8 +400,8 @@ func (f *fleet) generateChurn(ctx, during context.Context, out *ChurnResult) err
 	return nil
 }
 
-// replace deletes the pod with the index "old" and creates a pod with the index "fresh". If kept contains the old pod's UID,
-// replace does nothing and returns false.
+// replace deletes the pod with the index "old" and creates a pod with the index "fresh". If kept
+// contains the old pod's UID, replace does nothing and returns false.
 func (f *fleet) replace(ctx context.Context, old, fresh int, kept map[string]bool) (bool, error) {
 	name := fmt.Sprintf("pod-%d", old)
 	got, err := f.pods.GetPod(ctx, &musterv1.GetPodRequest{Namespace: testNamespace, Name: name})
@@ -408,7 +423,8 @@ func (f *fleet) markOutage() {
 	}
 }
 
-// awaitRecovery waits until each agent has a session and has renewed its lease, and all nodes are Ready.
+// awaitRecovery waits until each agent has a session and has renewed its lease, and all nodes are
+// Ready.
 func (f *fleet) awaitRecovery(ctx context.Context) error {
 	f.markOutage()
 	return f.waitFor(ctx, "nodes that are not back", func() (int, error) {
@@ -420,7 +436,8 @@ func (f *fleet) awaitRecovery(ctx context.Context) error {
 		if away > 0 {
 			return away, nil
 		}
-		// Ignore the error. After an error, status is nil, so no node counts as Ready and the wait continues.
+		// Ignore the error. After an error, status is nil, so no node counts as Ready and the wait
+		// continues.
 		status, _ := f.cluster.GetStatus(ctx, &musterv1.GetStatusRequest{})
 		return len(f.agents) - int(status.GetNodes()[string(spec.VerdictReady)]), nil
 	})
@@ -434,8 +451,8 @@ func (f *fleet) prepareKill(ctx context.Context) error {
 	return f.awaitSpares(ctx, f.job.Coordinators)
 }
 
-// killLeader kills or suspends the leader. It then waits until the next leader has renewed each agent's
-// lease, and has sent each agent the full list of its pods.
+// killLeader kills or suspends the leader. It then waits until the next leader has renewed each
+// agent's lease, and has sent each agent the full list of its pods.
 func (f *fleet) killLeader(ctx context.Context) error {
 	f.monitor.mu.Lock()
 	f.monitor.killed = f.monitor.term
@@ -468,9 +485,11 @@ func (f *fleet) killLeader(ctx context.Context) error {
 	return nil
 }
 
-// awaitVerdicts waits until the parent process has received all probe verdicts from the new leader, but for at most settleTimeout.
-// The parent reports that with a message in f.updates. Failures can appear late, so awaitVerdicts also waits until both the lease
-// TTL and two probe periods have passed since the leader was killed.
+// awaitVerdicts waits until the parent process has received all probe verdicts from the new leader,
+// but for at most settleTimeout.
+// The parent reports that with a message in f.updates. Failures can appear late, so awaitVerdicts
+// also waits until both the lease TTL and two probe periods have passed since the leader was
+// killed.
 func (f *fleet) awaitVerdicts(ctx context.Context) error {
 	earliest := f.killed.Add(max(2*f.job.Period, f.job.LeaseTTL+time.Second))
 	latest := time.Now().Add(settleTimeout)

@@ -186,7 +186,8 @@ func TestFleetHasNoSteadyStateWritesAndRecoversWithoutFlips(t *testing.T) {
 	if r.MovedPods != 0 && r.ExpiredLeases == 0 {
 		t.Errorf("%d pods count as moved, although no lease expired", r.MovedPods)
 	}
-	// A busy machine can delay an agent. The coordinator must then store that the node is Unreachable, and otherwise it must not.
+	// A busy machine can delay an agent. The coordinator must then store that the node is
+	// Unreachable, and otherwise it must not.
 	const reconnectWait = 5 * time.Second // as in package failover
 	if r.Writes != 0 && r.RenewalGap < msOf(failover.MaxRenewalAge) {
 		t.Errorf("%v writes per second in the steady state, although no agent was late", r.Writes)

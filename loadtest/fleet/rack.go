@@ -13,11 +13,13 @@ import (
 // errLost is the error of a dead node's connections.
 var errLost = errors.New("the node is lost")
 
-// rack is the group of simulated nodes that the test kills at the same moment, as in a power cut. This type blocks the
-// traffic between their agents and the coordinator. The parent process stops their other responses, such as gossip. A
-// rack is safe for concurrent use. The zero value has no nodes.
+// rack is the group of simulated nodes that the test kills at the same moment, as in a power cut.
+// This type blocks the traffic between their agents and the coordinator. The parent process stops
+// their other responses, such as gossip. A rack is safe for concurrent use. The zero value has no
+// nodes.
 type rack struct {
-	// nodes has the names of the rack's nodes. It does not change after the first agent has started.
+	// nodes has the names of the rack's nodes. It does not change after the first agent has
+	// started.
 	nodes map[string]bool
 	dead  atomic.Bool
 
@@ -61,8 +63,8 @@ func (d rackDialer) DialContext(ctx context.Context, network, address string) (n
 	return rackConn{Conn: socket, rack: d.rack, node: d.node}, nil
 }
 
-// rackConn is a connection that stops sending and receiving when the rack dies. It then ignores Close, because a
-// machine that loses power does not close its connections.
+// rackConn is a connection that stops sending and receiving when the rack dies. It then ignores
+// Close, because a machine that loses power does not close its connections.
 type rackConn struct {
 	net.Conn
 	rack *rack

@@ -11,8 +11,9 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// observers are two API clients that measure how the coordinator recovers after it is killed. One polls the cluster status, and one
-// watches all probes. They run in the load test's main process, because the agents' process is busy reconnecting.
+// observers are two API clients that measure how the coordinator recovers after it is killed. One
+// polls the cluster status, and one watches all probes. They run in the load test's main process,
+// because the agents' process is busy reconnecting.
 type observers struct {
 	target clientconfig.Context
 	killed time.Time
@@ -26,8 +27,8 @@ type observers struct {
 	result  RestartResult
 }
 
-// startObservers starts the API clients that measure the coordinator's recovery. They expect the given number of probes, all with
-// the verdict "success".
+// startObservers starts the API clients that measure the coordinator's recovery. They expect the
+// given number of probes, all with the verdict "success".
 func startObservers(target clientconfig.Context, period time.Duration, probes int, killed time.Time) *observers {
 	ctx, cancel := context.WithCancel(context.Background())
 	o := &observers{target: target, killed: killed, stop: cancel, tracker: newRecoveryTracker(period, probes)}
@@ -43,7 +44,8 @@ func (o *observers) close() {
 	o.running.Wait()
 }
 
-// finish stops the observers. It returns their observations, together with the lease acknowledgements that the agents measured.
+// finish stops the observers. It returns their observations, together with the lease
+// acknowledgements that the agents measured.
 func (o *observers) finish(acks *RestartResult) *RestartResult {
 	o.close()
 	r, t := &o.result, o.tracker
@@ -81,10 +83,12 @@ func (o *observers) recovered() bool {
 }
 
 func (o *observers) watchProbes(ctx context.Context) error {
-	// The counter Watches needs no lock, because the method finish reads it only after this goroutine has ended.
+	// The counter Watches needs no lock, because the method finish reads it only after this
+	// goroutine has ended.
 	opened := func() { o.result.Watches++ }
 	return followProbes(ctx, o.target, opened, func(m *musterv1.WatchProbesResponse) {
-		// A new leader delays GetStatus by up to 1 s, while it waits for the dead coordinator. So the watch often gets the first response.
+		// A new leader delays GetStatus by up to 1 s, while it waits for the dead coordinator. So
+		// the watch often gets the first response.
 		o.setServingAfter(time.Since(o.killed))
 		verdict := m.GetProbe().GetVerdict()
 		switch m.GetType() {
@@ -99,7 +103,8 @@ func (o *observers) watchProbes(ctx context.Context) error {
 	})
 }
 
-// pollStatus uses the fast interval until all probes have the verdict "success", and the slow interval afterwards.
+// pollStatus uses the fast interval until all probes have the verdict "success", and the slow
+// interval afterwards.
 const fastPollInterval, slowPollInterval = 100 * time.Millisecond, time.Second
 
 func (o *observers) pollStatus(ctx context.Context) error {
@@ -124,15 +129,17 @@ func (o *observers) pollStatus(ctx context.Context) error {
 
 // pollResult summarizes the responses of GetStatus after the coordinator was killed.
 type pollResult struct {
-	// CorrectAfter is the time from killing the coordinator until all probes had the verdict "success". It is 0 if that never happened.
+	// CorrectAfter is the time from killing the coordinator until all probes had the verdict
+	// "success". It is 0 if that never happened.
 	CorrectAfter time.Duration
-	// Wrong is the highest number of wrong probe verdicts in one GetStatus response. The verdict "failure" is always wrong.
+	// Wrong is the highest number of wrong probe verdicts in one GetStatus response. The verdict
+	// "failure" is always wrong.
 	// Unknown and missing verdicts are wrong only after all probes have reached "success".
 	Wrong int
 }
 
-// observe records one GetStatus response. The map contains the number of probes with each verdict. The duration is the time since
-// the coordinator was killed.
+// observe records one GetStatus response. The map contains the number of probes with each verdict.
+// The duration is the time since the coordinator was killed.
 func (a *pollResult) observe(probes map[string]int32, expected int, at time.Duration) {
 	success, failure := int(probes[spec.ResultSuccess.String()]), int(probes[spec.ResultFailure.String()])
 	if a.CorrectAfter > 0 {
@@ -143,20 +150,23 @@ func (a *pollResult) observe(probes map[string]int32, expected int, at time.Dura
 	a.Wrong = max(a.Wrong, failure)
 }
 
-// recoveryTracker measures how quickly a probe watch delivers correct verdicts after the coordinator is killed. In this test, the
-// correct verdict is always "success".
+// recoveryTracker measures how quickly a probe watch delivers correct verdicts after the
+// coordinator is killed. In this test, the correct verdict is always "success".
 type recoveryTracker struct {
-	// period is the probe period. A verdict is late if it takes longer than this to become current: "success", and not stale.
+	// period is the probe period. A verdict is late if it takes longer than this to become current:
+	// "success", and not stale.
 	period      time.Duration
 	expected    int
 	correct     map[probeKey]bool
 	everCorrect map[probeKey]bool
 	everCurrent map[probeKey]bool
-	// last is the longest time from killing the coordinator until a probe's first "success" verdict.
+	// last is the longest time from killing the coordinator until a probe's first "success"
+	// verdict.
 	last time.Duration
 	// lastCurrent is like last, for a probe's first current verdict.
 	lastCurrent time.Duration
-	// punctual counts the probes whose verdict was current within one period after the coordinator was killed.
+	// punctual counts the probes whose verdict was current within one period after the coordinator
+	// was killed.
 	punctual int
 	// flips counts the "failure" verdicts, plus the changes from "success" to "unknown".
 	flips int
@@ -168,8 +178,8 @@ func newRecoveryTracker(period time.Duration, expected int) *recoveryTracker {
 	}
 }
 
-// observe records a verdict. The last argument is the time since the coordinator was killed. For a deleted probe, callers pass
-// the verdict "unknown".
+// observe records a verdict. The last argument is the time since the coordinator was killed. For a
+// deleted probe, callers pass the verdict "unknown".
 func (j *recoveryTracker) observe(k probeKey, verdict musterv1.ProbeResult, stale bool, at time.Duration) {
 	if verdict == musterv1.ProbeResult_PROBE_RESULT_SUCCESS {
 		j.correct[k] = true
@@ -195,10 +205,12 @@ func (j *recoveryTracker) observe(k probeKey, verdict musterv1.ProbeResult, stal
 // upToDate reports whether the watch has delivered a current verdict of every probe.
 func (j *recoveryTracker) upToDate() bool { return len(j.everCurrent) >= j.expected }
 
-// late returns the number of probes whose correct verdict has arrived, but was not current within one period.
+// late returns the number of probes whose correct verdict has arrived, but was not current within
+// one period.
 func (j *recoveryTracker) late() int { return len(j.everCorrect) - j.punctual }
 
-// missing returns the number of probes for which the watch has never delivered the correct verdict, "success".
+// missing returns the number of probes for which the watch has never delivered the correct verdict,
+// "success".
 func (j *recoveryTracker) missing() int { return max(0, j.expected-len(j.everCorrect)) }
 
 // wrong returns the number of probes whose verdict is currently incorrect or missing.

@@ -78,7 +78,8 @@ func (r *Result) Table() [][]string {
 	return append(rows, r.Machine.Rows(r.Version)...)
 }
 
-// atRestText lists the CPU usage of the coordinators, as in "leader 0.110, followers 0.160 and 0.158".
+// atRestText lists the CPU usage of the coordinators, as in "leader 0.110, followers 0.160 and
+// 0.158".
 func (r *Result) atRestText() string {
 	leader := unknownText
 	var followers []string
@@ -99,7 +100,8 @@ func (l *WatcherLatency) text() string {
 	return fmt.Sprintf("p50 %.1fms, p99 %.1fms (%d changes)", l.P50, l.P99, l.Changes)
 }
 
-// resilienceRows returns the table rows for r.Resilience, the part of the result that Config.IngestOnly omits.
+// resilienceRows returns the table rows for r.Resilience, the part of the result that
+// Config.IngestOnly omits.
 func (r *Result) resilienceRows() [][]string {
 	suffix := ""
 	if r.External != nil {

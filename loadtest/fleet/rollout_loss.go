@@ -21,13 +21,16 @@ const (
 	deployedDivisor = 10
 	// maxDeployed limits the replicas of the test's Deployment.
 	maxDeployed = 5000
-	// spareDivisor gives each agent 10% spare capacity, so that it can take over pods from lost nodes.
+	// spareDivisor gives each agent 10% spare capacity, so that it can take over pods from lost
+	// nodes.
 	spareDivisor = 10
-	// deployment is the name of the test's Deployment. It is also the label key in the Deployment's selector.
+	// deployment is the name of the test's Deployment. It is also the label key in the Deployment's
+	// selector.
 	deployment = "rolled"
 )
 
-// rolloutPods returns the number of replicas of the Deployment that the test rolls out, or 0 if there is no rollout.
+// rolloutPods returns the number of replicas of the Deployment that the test rolls out, or 0 if
+// there is no rollout.
 func (f *fleet) rolloutPods() int {
 	if f.job.IngestOnly || f.job.External != nil {
 		return 0
@@ -53,7 +56,8 @@ func (f *fleet) podCapacity() int {
 	return max(f.job.Pods+max(1, f.job.Pods/spareDivisor), (all+left-1)/left)
 }
 
-// deploy creates or updates the test's Deployment. A call with a different version triggers a rollout.
+// deploy creates or updates the test's Deployment. A call with a different version triggers a
+// rollout.
 func (f *fleet) deploy(ctx context.Context, version string) error {
 	n := f.rolloutPods()
 	if n == 0 {
@@ -104,8 +108,9 @@ func (f *fleet) rollOut(ctx context.Context) error {
 	return err
 }
 
-// loseNodes simulates a power cut for the nodes in f.rack: they stop responding, but don't close their connections. It waits until
-// their pods are assigned to other nodes, and then deletes the dead nodes.
+// loseNodes simulates a power cut for the nodes in f.rack: they stop responding, but don't close
+// their connections. It waits until their pods are assigned to other nodes, and then deletes the
+// dead nodes.
 func (f *fleet) loseNodes(ctx context.Context) error {
 	first := len(f.agents) - f.nodesToLose()
 	gone := f.agents[first:]
@@ -125,7 +130,8 @@ func (f *fleet) loseNodes(ctx context.Context) error {
 	err := f.waitAssigned(ctx)
 	f.churned.Lost = len(gone)
 	f.churned.MoveTime = new(msOf(time.Since(began)))
-	// Close the dead nodes' connections now, because a node that still has a session can't be deleted.
+	// Close the dead nodes' connections now, because a node that still has a session can't be
+	// deleted.
 	f.rack.closeSockets()
 	for _, a := range gone {
 		if err == nil {
@@ -135,7 +141,8 @@ func (f *fleet) loseNodes(ctx context.Context) error {
 	return err
 }
 
-// waitFor polls the callback until it returns 0. It shows any other number in the progress line, followed by the given words.
+// waitFor polls the callback until it returns 0. It shows any other number in the progress line,
+// followed by the given words.
 func (f *fleet) waitFor(ctx context.Context, what string, missing func() (int, error)) error {
 	for {
 		n, err := missing()

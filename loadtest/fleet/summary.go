@@ -7,12 +7,13 @@ import (
 	"github.com/musterhq/muster/loadtest/harness"
 )
 
-// batchSeconds is the time for which an agent collects results before it sends them. So the results of that time may be
-// missing at the end of a run, even if the coordinator keeps up.
+// batchSeconds is the time for which an agent collects results before it sends them. So the results
+// of that time may be missing at the end of a run, even if the coordinator keeps up.
 const batchSeconds = 1
 
-// starvation describes how the test lacked CPU time, or returns "". The simulator can also be starved by the test's own
-// load. That matters only if the test judges the leases, so it does not count with Config.IngestOnly.
+// starvation describes how the test lacked CPU time, or returns "". The simulator can also be
+// starved by the test's own load. That matters only if the test judges the leases, so it does not
+// count with Config.IngestOnly.
 func (t *Test) starvation(o *outcome) string {
 	if starved := o.supply.Starvation(t.cfg.External != nil); starved != "" || t.cfg.IngestOnly {
 		return starved
@@ -49,7 +50,8 @@ func (r *Result) finding() harness.Finding {
 	return harness.Finding{Carried: true, Sentence: fmt.Sprintf("%s carries %s%s", subject, size, r.scope())}
 }
 
-// lateText returns a clause about the verdicts that were late after the takeover, or "" if there were none.
+// lateText returns a clause about the verdicts that were late after the takeover, or "" if there
+// were none.
 func (r *Result) lateText() string {
 	if r.Resilience == nil || r.Restart == nil || r.Restart.LateVerdicts == 0 {
 		return ""
@@ -57,7 +59,8 @@ func (r *Result) lateText() string {
 	return fmt.Sprintf("a new watch had %s after the takeover", harness.Count(r.Restart.LateVerdicts, "late verdict"))
 }
 
-// scope ends the sentence about a run that has kept up. It says what the run has covered, and what follows for larger sizes.
+// scope ends the sentence about a run that has kept up. It says what the run has covered, and what
+// follows for larger sizes.
 func (r *Result) scope() string {
 	switch {
 	case r.Resilience != nil && r.Restart != nil:

@@ -26,12 +26,14 @@ type probeKey struct {
 
 func keyOf(p *musterv1.ProbeState) probeKey { return probeKey{p.GetPod().GetUid(), p.GetKind()} }
 
-// watcher is an API client that watches all probes of the test and measures the latency of verdict changes.
+// watcher is an API client that watches all probes of the test and measures the latency of verdict
+// changes.
 type watcher struct {
 	target clientconfig.Context
 
 	mu sync.Mutex
-	// sent contains the verdict changes that the agents have sent, but the watch has not delivered yet.
+	// sent contains the verdict changes that the agents have sent, but the watch has not delivered
+	// yet.
 	sent map[probeKey]sentChange
 	// took contains the latencies of the delivered verdict changes.
 	took *hdrhistogram.Histogram
@@ -64,7 +66,8 @@ func (w *watcher) run(ctx context.Context) error {
 	})
 }
 
-// followProbes watches all probes in the test's namespace until ctx is canceled. It reopens the watch after any error.
+// followProbes watches all probes in the test's namespace until ctx is canceled. It reopens the
+// watch after any error.
 func followProbes(ctx context.Context, target clientconfig.Context, opened func(), take func(*musterv1.WatchProbesResponse)) error {
 	conn, err := dialEagerly(target)
 	if err != nil {
@@ -85,7 +88,8 @@ func followProbes(ctx context.Context, target clientconfig.Context, opened func(
 	}
 }
 
-// dialEagerly returns a connection that retries every 5 ms, so that gRPC's backoff does not add to the measured recovery time.
+// dialEagerly returns a connection that retries every 5 ms, so that gRPC's backoff does not add to
+// the measured recovery time.
 func dialEagerly(target clientconfig.Context) (*grpc.ClientConn, error) {
 	return target.Dial(
 		grpc.WithDefaultCallOptions(grpc.WaitForReady(true)),
@@ -141,8 +145,9 @@ func (w *watcher) sample(s *Sample) {
 	w.recent.Reset()
 }
 
-// times summarizes how long verdict changes took to reach the watcher since the last reset, in ms. It also includes slow changes that
-// have not arrived yet: those whose delay so far exceeds the median.
+// times summarizes how long verdict changes took to reach the watcher since the last reset, in ms.
+// It also includes slow changes that have not arrived yet: those whose delay so far exceeds the
+// median.
 func (w *watcher) times() watcherTimes {
 	w.mu.Lock()
 	defer w.mu.Unlock()

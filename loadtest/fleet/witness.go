@@ -8,8 +8,10 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// simulatedWitness implements session.Witness. A witness is a node that tests for the coordinator whether it can reach another node.
-// simulatedWitness sends no packets, but returns the same report as a real witness, after the same delay.
+// simulatedWitness implements session.Witness. A witness is a node that tests for the coordinator
+// whether it can reach another node.
+// simulatedWitness sends no packets, but returns the same report as a real witness, after the same
+// delay.
 type simulatedWitness struct{ rack *rack }
 
 func (w simulatedWitness) TestPaths(ctx context.Context, test *spec.NodePathTest) spec.NodePathReport {

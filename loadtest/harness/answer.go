@@ -17,9 +17,11 @@ import (
 
 // Answer is the part of each load test's result that says how much this machine carries.
 type Answer struct {
-	// Summary is one sentence. It gives the size that the machine carries, or the reason why the run does not show it.
+	// Summary is one sentence. It gives the size that the machine carries, or the reason why the
+	// run does not show it.
 	Summary string `json:"summary"`
-	// Invalid is true if the run was starved of CPU time. Its figures then allow no conclusion about muster.
+	// Invalid is true if the run was starved of CPU time. Its figures then allow no conclusion
+	// about muster.
 	Invalid bool `json:"invalid"`
 	// UnexpectedFailures counts the attempts that failed although no flag asked for it.
 	UnexpectedFailures int64 `json:"unexpected_failures"`
@@ -35,8 +37,9 @@ type Finding struct {
 	Carried  bool
 }
 
-// NewAnswer returns the finding, unless starvation or failed attempts make it worthless. The unit is what the test counts,
-// such as "probes". The starvation is a clause such as that of CPUSupply.Starvation, or empty.
+// NewAnswer returns the finding, unless starvation or failed attempts make it worthless. The unit
+// is what the test counts, such as "probes". The starvation is a clause such as that of
+// CPUSupply.Starvation, or empty.
 func NewAnswer(unit string, f Finding, starvation string, failed Failures) Answer {
 	a := Answer{Invalid: starvation != "", UnexpectedFailures: failed.Count, FailureCause: failed.text()}
 	question := "how many " + unit + " this machine carries"
@@ -78,7 +81,8 @@ type Failures struct {
 	Causes []Cause
 }
 
-// Cause is the message of a failed attempt. Count includes the attempts whose messages differ only in numbers, such as addresses.
+// Cause is the message of a failed attempt. Count includes the attempts whose messages differ only
+// in numbers, such as addresses.
 type Cause struct {
 	Message string
 	Count   int64

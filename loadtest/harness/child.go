@@ -18,11 +18,12 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// defaultStopTimeout is how long a child process may take to exit. It is long enough for the child to remove its pods.
+// defaultStopTimeout is how long a child process may take to exit. It is long enough for the child
+// to remove its pods.
 const defaultStopTimeout = 2 * time.Minute
 
-// Child is a subprocess that exchanges lines of JSON with this process. It exits when its stdin is closed, so it also exits if
-// this process is killed.
+// Child is a subprocess that exchanges lines of JSON with this process. It exits when its stdin is
+// closed, so it also exits if this process is killed.
 type Child struct {
 	cmd    *exec.Cmd
 	stdin  io.WriteCloser
@@ -32,12 +33,13 @@ type Child struct {
 	StopTimeout time.Duration
 }
 
-// Start starts a child process. If the list of CPUs is not empty, the process may run only on those CPUs. If job is not nil, Start sends it
-// to the child as the first line of input; see ReadJob. The caller must call Stop.
+// Start starts a child process. If the list of CPUs is not empty, the process may run only on those
+// CPUs. If job is not nil, Start sends it to the child as the first line of input; see ReadJob. The
+// caller must call Stop.
 func Start(argv []string, cpus []int, job any) (*Child, error) {
 	cmd := exec.Command(argv[0], argv[1:]...) //nolint:gosec // the test's own programs
-	// Use a separate process group, so that Ctrl-C reaches only the parent. The parent then stops the child and collects the
-	// partial results.
+	// Use a separate process group, so that Ctrl-C reaches only the parent. The parent then stops
+	// the child and collects the partial results.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	cmd.Env = os.Environ()
 	if len(cpus) > 0 {
@@ -64,8 +66,8 @@ func Start(argv []string, cpus []int, job any) (*Child, error) {
 	return p, nil
 }
 
-// StartReady is like Start, but also returns the child's first line of output, which means that the child is ready. If the child
-// exits instead, the error begins with the given prefix.
+// StartReady is like Start, but also returns the child's first line of output, which means that the
+// child is ready. If the child exits instead, the error begins with the given prefix.
 func StartReady(prefix string, argv []string, cpus []int, job any) (p *Child, first map[string]int64, err error) {
 	if p, err = Start(argv, cpus, job); err == nil && p.Receive(&first) != nil {
 		return nil, nil, fmt.Errorf("%s: %w", prefix, p.ExitError())
@@ -79,8 +81,8 @@ func (p *Child) PID() int { return p.cmd.Process.Pid }
 // Kill sends SIGKILL to the child. The caller must still call Stop.
 func (p *Child) Kill() { _ = p.cmd.Process.Kill() }
 
-// StartOn starts cmd on the given CPUs. A new process inherits the CPU affinity of the thread that starts it, so StartOn
-// temporarily pins the calling thread to those CPUs.
+// StartOn starts cmd on the given CPUs. A new process inherits the CPU affinity of the thread that
+// starts it, so StartOn temporarily pins the calling thread to those CPUs.
 func StartOn(cpus []int, cmd *exec.Cmd) error {
 	if len(cpus) == 0 {
 		return cmd.Start()
@@ -101,7 +103,8 @@ func StartOn(cpus []int, cmd *exec.Cmd) error {
 	return errors.Join(err, unix.SchedSetaffinity(0, &was))
 }
 
-// Receive decodes the child's next line of output into v. It returns io.EOF after the child has exited.
+// Receive decodes the child's next line of output into v. It returns io.EOF after the child has
+// exited.
 func (p *Child) Receive(v any) error { return readLine(p.lines, v) }
 
 func readLine(r *bufio.Reader, v any) error {
@@ -112,8 +115,8 @@ func readLine(r *bufio.Reader, v any) error {
 	return json.Unmarshal(line, v)
 }
 
-// Counts asks the child process for its current counters. Only the probe target server and the programs in test/bench/peers
-// support this request.
+// Counts asks the child process for its current counters. Only the probe target server and the
+// programs in test/bench/peers support this request.
 func (p *Child) Counts() (counts map[string]int64, err error) {
 	if _, err = io.WriteString(p.stdin, "\n"); err == nil {
 		err = p.Receive(&counts)
@@ -127,7 +130,8 @@ func (p *Child) Send(v any) error { return json.NewEncoder(p.stdin).Encode(v) }
 // CloseStdin signals the child to exit, without waiting.
 func (p *Child) CloseStdin() { p.stdin.Close() }
 
-// Stop closes the child's stdin and waits for the child to exit. If the child failed, the error includes the end of its stderr output.
+// Stop closes the child's stdin and waits for the child to exit. If the child failed, the error
+// includes the end of its stderr output.
 func (p *Child) Stop() error {
 	p.CloseStdin()
 	kill := time.AfterFunc(p.StopTimeout, p.Kill)
@@ -140,14 +144,16 @@ func (p *Child) Stop() error {
 	return err
 }
 
-// Finish calls Stop. If the child failed and *err is nil, Finish sets *err to the failure, with the child's name as a prefix.
+// Finish calls Stop. If the child failed and *err is nil, Finish sets *err to the failure, with the
+// child's name as a prefix.
 func (p *Child) Finish(name string, err *error) {
 	if stopped := p.Stop(); stopped != nil && *err == nil {
 		*err = fmt.Errorf("%s: %w", name, stopped)
 	}
 }
 
-// ExitError stops a child process that has failed, and returns the error that explains the failure. It never returns nil.
+// ExitError stops a child process that has failed, and returns the error that explains the failure.
+// It never returns nil.
 func (p *Child) ExitError() error {
 	if err := p.Stop(); err != nil {
 		return err
@@ -155,9 +161,9 @@ func (p *Child) ExitError() error {
 	return errors.New("no error was reported")
 }
 
-// ReadJob runs in a child process. It decodes the first line of input, which describes the child's job. The returned context is
-// canceled when the input is closed. The returned channel delivers the later lines. It buffers one line, and drops further lines
-// while it is full.
+// ReadJob runs in a child process. It decodes the first line of input, which describes the child's
+// job. The returned context is canceled when the input is closed. The returned channel delivers the
+// later lines. It buffers one line, and drops further lines while it is full.
 func ReadJob(ctx context.Context, in io.Reader, into any) (context.Context, context.CancelFunc, <-chan []byte, error) {
 	lines := bufio.NewReaderSize(in, 1<<16)
 	if err := readLine(lines, into); err != nil {

@@ -32,7 +32,8 @@ const (
 	browserTimeout            = 90 * time.Second
 )
 
-// browser returns the path of Chromium. If Chromium is not installed, the test is skipped. In CI, the test fails instead.
+// browser returns the path of Chromium. If Chromium is not installed, the test is skipped. In CI,
+// the test fails instead.
 func browser(t *testing.T) string {
 	t.Helper()
 	program, err := exec.LookPath("chromium")
@@ -69,7 +70,8 @@ type renderedPage struct {
 	image image.Image
 }
 
-// measureScript is appended to a page to record the positions of its elements. It runs even if an earlier script fails.
+// measureScript is appended to a page to record the positions of its elements. It runs even if an
+// earlier script fails.
 const measureScript = `<script>
 addEventListener("load", () => setTimeout(() => {
   const box = e => { const b = e.getBoundingClientRect(); return {X: b.x, Y: b.y, Width: b.width, Height: b.height}; };
@@ -156,7 +158,8 @@ func open(t *testing.T, page string) *renderedPage {
 
 func tailOf(b *bytes.Buffer) []byte { return b.Bytes()[max(0, b.Len()-4096):] }
 
-// check verifies that the page correctly shows the given plots and the given number of <meter> elements.
+// check verifies that the page correctly shows the given plots and the given number of <meter>
+// elements.
 func (o *renderedPage) check(plots []string, meters int) error {
 	var all []error
 	add := func(format string, args ...any) { all = append(all, fmt.Errorf(format, args...)) }
@@ -182,7 +185,8 @@ func (o *renderedPage) check(plots []string, meters int) error {
 		if strings.Contains(p.Legend, "--") {
 			add("%s has an empty value in its legend: %s", p.ID, p.Legend)
 		}
-		// Axes and labels are grey. A data line colours at least one pixel in each column that it crosses.
+		// Axes and labels are grey. A data line colours at least one pixel in each column that it
+		// crosses.
 		if ink := o.ink(p.Canvases[0].rectangle()); ink.outside || ink.coloured < int(p.Canvases[0].Width)/2 ||
 			ink.share < 0.005 || ink.colours < 16 {
 			add("%s is nearly blank: %+v", p.ID, ink)

@@ -24,8 +24,9 @@ func LoadContext(config string) (clientconfig.Context, error) {
 	return conf.Context("")
 }
 
-// Uninterrupted sends a write request and lets it finish, even if ctx is canceled during the call. This is needed because a
-// canceled write could still take effect after the test has cleaned up. If ctx is already canceled, the request is not sent.
+// Uninterrupted sends a write request and lets it finish, even if ctx is canceled during the call.
+// This is needed because a canceled write could still take effect after the test has cleaned up. If
+// ctx is already canceled, the request is not sent.
 func Uninterrupted(ctx context.Context, request func(context.Context) error) error {
 	if ctx.Err() != nil {
 		return ctx.Err()
@@ -35,11 +36,13 @@ func Uninterrupted(ctx context.Context, request func(context.Context) error) err
 	return request(ctx)
 }
 
-// requestTimeout is the timeout of write requests that ignore cancellation. The function [Uninterrupted] applies it.
+// requestTimeout is the timeout of write requests that ignore cancellation. The function
+// [Uninterrupted] applies it.
 const requestTimeout = 30 * time.Second
 
-// Follow passes each message of a watch stream to the function take. It returns the error that ends the stream. The parameters stream and
-// err are the results of the call that opened the watch. If err is not nil, Follow only returns that error.
+// Follow passes each message of a watch stream to the function take. It returns the error that ends
+// the stream. The parameters stream and err are the results of the call that opened the watch. If
+// err is not nil, Follow only returns that error.
 func Follow[M any](stream interface{ Recv() (*M, error) }, err error, take func(*M)) error {
 	for m := (*M)(nil); err == nil; {
 		if m, err = stream.Recv(); err == nil {
@@ -67,8 +70,9 @@ func NewMetrics(address string, conf *tls.Config) *Metrics {
 	return &Metrics{client, "https://" + address + "/metrics"}
 }
 
-// CoordinatorMetrics returns a client for a coordinator's metrics. The host comes from target.Server. The port comes from the given
-// addresses, which the coordinator reports in GetStatus.
+// CoordinatorMetrics returns a client for a coordinator's metrics. The host comes from
+// target.Server. The port comes from the given addresses, which the coordinator reports in
+// GetStatus.
 func CoordinatorMetrics(target *clientconfig.Context, addresses map[string]string) (*Metrics, error) {
 	_, port, err := net.SplitHostPort(addresses["http"])
 	if err != nil {

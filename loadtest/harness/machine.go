@@ -36,7 +36,8 @@ func (u Usage) CPUSince(before Usage) time.Duration {
 	return u.CPU - before.CPU
 }
 
-// ProcessUsage reads the usage of a process from the kernel. The CPU time has nanosecond resolution.
+// ProcessUsage reads the usage of a process from the kernel. The CPU time has nanosecond
+// resolution.
 func ProcessUsage(pid int) (Usage, error) {
 	const scheduled = 2 // the kernel's CPUCLOCK_SCHED, which counts user and system time
 	var t unix.Timespec
@@ -73,8 +74,8 @@ type Machine struct {
 	Kernel      string `json:"kernel"`
 	Arch        string `json:"arch"`
 	Go          string `json:"go"`
-	// LoadBefore and LoadAfter are the one-minute load averages at the start and end of the test. Unexpectedly high values
-	// indicate that other programs were running.
+	// LoadBefore and LoadAfter are the one-minute load averages at the start and end of the test.
+	// Unexpectedly high values indicate that other programs were running.
 	LoadBefore float64 `json:"load_before"`
 	LoadAfter  float64 `json:"load_after"`
 }
@@ -101,8 +102,9 @@ func ThisMachine() Machine {
 	return m
 }
 
-// TrackUtilization starts to measure the CPUs that this process may use. The returned function reports how busy these CPUs have
-// been since the start, from 0 to 1. The value includes the work of other processes.
+// TrackUtilization starts to measure the CPUs that this process may use. The returned function
+// reports how busy these CPUs have been since the start, from 0 to 1. The value includes the work
+// of other processes.
 func TrackUtilization() (busy func() (float64, error), err error) {
 	cpus, err := allowedCPUs(0)
 	if err != nil {
@@ -148,8 +150,9 @@ func allowedCPUs(pid int) ([]int, error) {
 	return cpus, nil
 }
 
-// SplitCPUs divides the CPUs that this process may run on. The last n CPUs are for the measured process, and the others are for the rest of
-// the test. If n is 0, both lists are empty, which disables pinning. The list "measured" may be empty, but is never nil.
+// SplitCPUs divides the CPUs that this process may run on. The last n CPUs are for the measured
+// process, and the others are for the rest of the test. If n is 0, both lists are empty, which
+// disables pinning. The list "measured" may be empty, but is never nil.
 func SplitCPUs(n int) (measured, others []int, err error) {
 	cpus, err := allowedCPUs(0)
 	switch {

@@ -11,10 +11,12 @@ import (
 	"github.com/musterhq/muster/internal/sys/proc"
 )
 
-// CPUMeter measures the CPUSupply of this process and its descendants. It is not safe for concurrent use.
+// CPUMeter measures the CPUSupply of this process and its descendants. It is not safe for
+// concurrent use.
 // A counter that the kernel does not provide counts as zero.
 type CPUMeter struct {
-	// isOwn reports for each process of the last reading whether it belongs to the test. It saves reading all of /proc again.
+	// isOwn reports for each process of the last reading whether it belongs to the test. It saves
+	// reading all of /proc again.
 	isOwn map[int]bool
 	// quotaFiles are the files cpu.stat of this process's cgroup and its ancestors.
 	quotaFiles []string
@@ -29,8 +31,8 @@ func NewCPUMeter() *CPUMeter {
 	return m
 }
 
-// Next returns the supply since the previous reading. Call it about once per second, because the waits of a
-// process are unknown after its exit.
+// Next returns the supply since the previous reading. Call it about once per second, because the
+// waits of a process are unknown after its exit.
 func (m *CPUMeter) Next() CPUSupply {
 	before := m.last
 	m.last = m.read()
@@ -71,8 +73,8 @@ func (m *CPUMeter) owns(pid int) bool {
 	return m.isOwn[pid]
 }
 
-// readProcessTimes fails if the process has exited. The second field of schedstat is a thread's wait for a CPU, in ns. See
-// https://docs.kernel.org/scheduler/sched-stats.html.
+// readProcessTimes fails if the process has exited. The second field of schedstat is a thread's
+// wait for a CPU, in ns. See https://docs.kernel.org/scheduler/sched-stats.html.
 func readProcessTimes(pid int) (processTimes, error) {
 	s, err := proc.ReadStat(pid)
 	if err != nil {
@@ -112,7 +114,8 @@ func parseCPUTimes(stat string) map[int]cpuTimes {
 	return all
 }
 
-// quotaFiles returns the paths of cpu.stat for the given cgroups and their visible ancestors, in cgroup v1 and v2.
+// quotaFiles returns the paths of cpu.stat for the given cgroups and their visible ancestors, in
+// cgroup v1 and v2.
 func quotaFiles(groups []proc.Cgroup, mounts []proc.Mount) (files []string) {
 	for _, group := range groups {
 		i := slices.IndexFunc(mounts, func(m proc.Mount) bool { return showsCPUOf(m, group) })

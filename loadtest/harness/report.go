@@ -13,9 +13,11 @@ import (
 //go:embed parts.html
 var parts string
 
-// WritePage writes a result as a self-contained HTML page, which includes the style of muster's page and the plotting library uPlot.
-// The page is an html/template that finds the result in .Result. It may use the templates of parts.html, which need the result's
-// Table method. The template "answer" also needs the fields of Answer.
+// WritePage writes a result as a self-contained HTML page, which includes the style of muster's
+// page and the plotting library uPlot.
+// The page is an html/template that finds the result in .Result. It may use the templates of
+// parts.html, which need the result's Table method. The template "answer" also needs the fields of
+// Answer.
 func WritePage(w io.Writer, page string, result any) error {
 	t, err := template.Must(template.New("parts").Parse(parts)).New("page").Parse(page)
 	if err != nil {

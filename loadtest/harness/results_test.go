@@ -63,8 +63,8 @@ func aClosedLoop() *probes.Result {
 	return r
 }
 
-// aFailoverResult returns a result in which both fast and fenced pods moved. In some of the moves, the old and new instances ran
-// at the same time.
+// aFailoverResult returns a result in which both fast and fenced pods moved. In some of the moves,
+// the old and new instances ran at the same time.
 func aFailoverResult() *failover.Result {
 	const kill, hang, fast, fenced = failover.LossKill, failover.LossHang, failover.ClassFast, failover.ClassFenced
 	r := &failover.Result{Test: "failover", Version: "v0.0.0", Machine: aMachine(), Agents: 3,
@@ -89,7 +89,8 @@ func aFailoverResult() *failover.Result {
 	return r
 }
 
-// aSeries returns typical samples of an ingest or fleet test. Each phase lasts ten seconds, and each "measuring" is one run.
+// aSeries returns typical samples of an ingest or fleet test. Each phase lasts ten seconds, and
+// each "measuring" is one run.
 func aSeries(phases ...string) (series []fleet.Sample) {
 	for i := range 10 * len(phases) {
 		s := fleet.Sample{

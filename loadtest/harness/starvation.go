@@ -7,26 +7,31 @@ import (
 )
 
 const (
-	// starvedShare makes a run invalid. It is the lost time, divided by the sum of the lost and the used CPU time.
+	// starvedShare makes a run invalid. It is the lost time, divided by the sum of the lost and the
+	// used CPU time.
 	starvedShare = 0.2
-	// starvedShareWithPeer replaces starvedShare if the test uses a server that it did not start. That server may run on
-	// this machine. It then looks like another program, and needs about as much CPU time as the test.
+	// starvedShareWithPeer replaces starvedShare if the test uses a server that it did not start.
+	// That server may run on this machine. It then looks like another program, and needs about as
+	// much CPU time as the test.
 	starvedShareWithPeer = 0.6
-	// minLostCores is the smallest average loss that makes a run invalid. It keeps one short burst of another program from
-	// invalidating a test that needs almost no CPU time.
+	// minLostCores is the smallest average loss that makes a run invalid. It keeps one short burst
+	// of another program from invalidating a test that needs almost no CPU time.
 	minLostCores = 0.02
-	// spareShare is the idle time, from 0 to 1, from which a set of CPUs has room for the test. Its threads then wait only
-	// for each other, or for a CPU to wake up. The kernel counts the waking of a virtual CPU as steal time.
+	// spareShare is the idle time, from 0 to 1, from which a set of CPUs has room for the test. Its
+	// threads then wait only for each other, or for a CPU to wake up. The kernel counts the waking
+	// of a virtual CPU as steal time.
 	spareShare = 0.2
 )
 
-// CPUSupply is the CPU time that all processes of a test have used, and the time that they needed but did not get.
+// CPUSupply is the CPU time that all processes of a test have used, and the time that they needed
+// but did not get.
 // The zero value is an empty interval.
 type CPUSupply struct {
 	// Elapsed is the length of the interval.
 	Elapsed time.Duration
 	Used    time.Duration
-	// ToOthers was lost to other programs, ToHypervisor to other virtual machines, and ToQuota to the CPU limit of a cgroup.
+	// ToOthers was lost to other programs, ToHypervisor to other virtual machines, and ToQuota to
+	// the CPU limit of a cgroup.
 	ToOthers, ToHypervisor, ToQuota time.Duration
 }
 
@@ -42,7 +47,8 @@ func (s *CPUSupply) Add(more CPUSupply) {
 // UsedCores returns the average number of CPUs that the test has used.
 func (s CPUSupply) UsedCores() float64 { return float64(s.Used) / float64(max(s.Elapsed, 1)) }
 
-// Starvation describes how the test was starved, as a clause. It returns "" if the test got enough CPU time.
+// Starvation describes how the test was starved, as a clause. It returns "" if the test got enough
+// CPU time.
 // hasPeer means that the test uses a server that it did not start.
 func (s CPUSupply) Starvation(hasPeer bool) string {
 	limit := starvedShare
@@ -91,9 +97,10 @@ type processTimes struct {
 
 // supplyBetween compares two readings.
 //
-// A wait for a CPU alone proves nothing, because the processes of a test that fills the machine wait for each other. The CPU
-// time of other programs alone proves nothing either, because they may use CPUs that the test does not need. So the loss is the
-// smaller of the two. A process that waits for a slow target sleeps, and that time does not count as a wait for a CPU.
+// A wait for a CPU alone proves nothing, because the processes of a test that fills the machine
+// wait for each other. The CPU time of other programs alone proves nothing either, because they may
+// use CPUs that the test does not need. So the loss is the smaller of the two. A process that waits
+// for a slow target sleeps, and that time does not count as a wait for a CPU.
 func supplyBetween(before, after *cpuReading) CPUSupply {
 	s := CPUSupply{
 		Elapsed: after.at.Sub(before.at),
@@ -107,7 +114,8 @@ func supplyBetween(before, after *cpuReading) CPUSupply {
 			continue
 		}
 		s.ToOthers += min(load.others, waitBetween(before, after, set))
-		// The hypervisor takes its time from all programs that run, so the test loses only its own share.
+		// The hypervisor takes its time from all programs that run, so the test loses only its own
+		// share.
 		share := float64(load.own) / float64(max(load.own+load.others, 1))
 		s.ToHypervisor = max(s.ToHypervisor, time.Duration(share*float64(load.steal)))
 	}
@@ -124,8 +132,9 @@ type cpuLoad struct {
 
 func (l cpuLoad) isFull() bool { return l.idle.Seconds() < spareShare*l.capacity.Seconds() }
 
-// loadBetween derives the time of other programs from the idle time. The kernel measures the idle time exactly, but only
-// samples the busy time. Interrupts do not count as other programs, because the test's own packets cause most of them.
+// loadBetween derives the time of other programs from the idle time. The kernel measures the idle
+// time exactly, but only samples the busy time. Interrupts do not count as other programs, because
+// the test's own packets cause most of them.
 func loadBetween(before, after *cpuReading, set []int) cpuLoad {
 	var l cpuLoad
 	var interrupts time.Duration

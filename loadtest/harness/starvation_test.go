@@ -13,7 +13,8 @@ import (
 
 const ms = time.Millisecond
 
-// oneSecond returns the supply of one second on two CPUs, in which the counters have grown by the given values.
+// oneSecond returns the supply of one second on two CPUs, in which the counters have grown by the
+// given values.
 func oneSecond(first, second cpuTimes, throttled time.Duration, processes ...processTimes) CPUSupply {
 	before := &cpuReading{cpus: map[int]cpuTimes{0: {}, 1: {}}}
 	after := &cpuReading{

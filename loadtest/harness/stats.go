@@ -7,7 +7,8 @@ import (
 	"github.com/HdrHistogram/hdrhistogram-go"
 )
 
-// Median uses the callback to get one value from each run, and returns the median of these values. There must be at least one run.
+// Median uses the callback to get one value from each run, and returns the median of these values.
+// There must be at least one run.
 func Median[R any, T int64 | float64](runs []R, of func(*R) T) T {
 	all := make([]T, len(runs))
 	for i := range runs {
@@ -36,7 +37,8 @@ func SpreadOf[R any](runs []R, of func(*R) float64) Spread {
 // histogramMax is the largest value of a histogram, in µs. Larger values are clamped.
 const histogramMax = int64(time.Hour / time.Microsecond)
 
-// NewHistogram returns an empty histogram of durations from 1 µs to one hour, with the given number of significant digits.
+// NewHistogram returns an empty histogram of durations from 1 µs to one hour, with the given number
+// of significant digits.
 func NewHistogram(digits int) *hdrhistogram.Histogram {
 	return hdrhistogram.New(1, histogramMax, digits)
 }
@@ -49,7 +51,8 @@ func Record(h *hdrhistogram.Histogram, ns int64) {
 // Millis converts a histogram value from µs to ms.
 func Millis(us int64) float64 { return float64(us) / 1000 }
 
-// Point is one percentile of a distribution, in ms. Lag is how late a probe attempt started; it is 0 for other measurements.
+// Point is one percentile of a distribution, in ms. Lag is how late a probe attempt started; it is
+// 0 for other measurements.
 type Point struct {
 	Percentile float64 `json:"percentile"`
 	Latency    float64 `json:"latency_ms"`

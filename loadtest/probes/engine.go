@@ -39,23 +39,26 @@ type EngineJob struct {
 	Period           time.Duration
 	Warmup, Duration time.Duration
 	Seed             uint64
-	// Base is the IP address that the first probe connects to. If it is a loopback address, each further probe uses the next address.
+	// Base is the IP address that the first probe connects to. If it is a loopback address, each
+	// further probe uses the next address.
 	Base                        netip.Addr
 	Port, SlowPort, FailingPort int
-	// Slow is the number of probes that connect to SlowPort, and Failing the number that connect to FailingPort. All other probes
-	// connect to Port.
+	// Slow is the number of probes that connect to SlowPort, and Failing the number that connect to
+	// FailingPort. All other probes connect to Port.
 	Slow, Failing int
 	// SlowTimesOut means that SlowPort responds only after the probes' timeout.
 	SlowTimesOut bool
 	// DataDir is the data directory of the container runtime that runs exec probes.
 	DataDir string
-	// Supervisor is the command that starts a pod supervisor. It is used only if this build does not embed the supervisor binary.
+	// Supervisor is the command that starts a pod supervisor. It is used only if this build does
+	// not embed the supervisor binary.
 	Supervisor []string
 	// Profile is an optional output file for a CPU profile. The profile excludes the warm-up.
 	Profile string
 }
 
-// closedExecTimeout is the timeout of exec probes in a closed loop. All commands in flight share the CPUs, so each takes about a second.
+// closedExecTimeout is the timeout of exec probes in a closed loop. All commands in flight share
+// the CPUs, so each takes about a second.
 const closedExecTimeout = 30 * time.Second
 
 // timeout returns the timeout of the job's probes.
@@ -80,7 +83,8 @@ type engineMessage struct {
 	Run    *EngineRun `json:",omitempty"`
 }
 
-// Sample contains the prober's statistics for one interval of a load test. An interval lasts about one second.
+// Sample contains the prober's statistics for one interval of a load test. An interval lasts about
+// one second.
 type Sample struct {
 	// At is the end of the sample, in seconds since probing started.
 	At float64 `json:"at_seconds"`
@@ -101,7 +105,8 @@ type Sample struct {
 
 // EngineRun is the final result of RunEngine.
 type EngineRun struct {
-	// Seconds is the length of the measurement window, or 0 if the run was interrupted during the warm-up.
+	// Seconds is the length of the measurement window, or 0 if the run was interrupted during the
+	// warm-up.
 	Seconds                  float64
 	Complete                 bool
 	Attempts, Failed, Missed int64
@@ -113,10 +118,12 @@ type EngineRun struct {
 	MeanLatency float64
 	// TotalAttempts counts all attempts, including those outside the measurement window.
 	TotalAttempts int64
-	// Connections counts all connections that the probed servers accepted. It is negative if unknown.
+	// Connections counts all connections that the probed servers accepted. It is negative if
+	// unknown.
 	Connections     int64
 	CPU, CommandCPU time.Duration
-	// PodCPU is the CPU time of the pods in which exec probes run, including supervisors and probe commands. It is negative if unknown.
+	// PodCPU is the CPU time of the pods in which exec probes run, including supervisors and probe
+	// commands. It is negative if unknown.
 	PodCPU               time.Duration
 	RSS, Anon, AnonEmpty int64
 	Spread               float64
@@ -131,8 +138,8 @@ func quantilesOf(h *hdrhistogram.Histogram) quantiles {
 	return quantiles{harness.Millis(h.ValueAtQuantile(50)), harness.Millis(h.ValueAtQuantile(99)), harness.Millis(h.Max())}
 }
 
-// RunEngine implements the child process that runs the prober. Its input is an EngineJob, and its output is a stream of
-// measurements. It returns after an error, or when the input is closed.
+// RunEngine implements the child process that runs the prober. Its input is an EngineJob, and its
+// output is a stream of measurements. It returns after an error, or when the input is closed.
 func RunEngine(ctx context.Context, in io.Reader, out io.Writer) error {
 	signal.Ignore(syscall.SIGPIPE) // keep running after the parent exits, in order to remove the pods
 	var j EngineJob
@@ -166,8 +173,9 @@ func RunEngine(ctx context.Context, in io.Reader, out io.Writer) error {
 	return nil
 }
 
-// ReadRun reads the output of a child process that calls RunEngine. It passes each sample to the callback, and returns the final
-// result. The error wraps io.EOF if the child has exited without a result.
+// ReadRun reads the output of a child process that calls RunEngine. It passes each sample to the
+// callback, and returns the final result. The error wraps io.EOF if the child has exited without a
+// result.
 func ReadRun(engine *harness.Child, sampled func(Sample)) (*EngineRun, error) {
 	for {
 		var m engineMessage
@@ -192,8 +200,8 @@ type engine struct {
 	send  func(engineMessage) error
 }
 
-// probes yields the probes, each with a separate pod and spec. It creates them lazily, so that the measured memory includes only
-// the data that the prober retains.
+// probes yields the probes, each with a separate pod and spec. It creates them lazily, so that the
+// measured memory includes only the data that the prober retains.
 func (e *engine) probes(now time.Time) iter.Seq[prober.Target] {
 	j := e.job
 	period := cmp.Or(j.Period, harness.MinPeriod)
@@ -216,8 +224,9 @@ func (e *engine) probes(now time.Time) iter.Seq[prober.Target] {
 				},
 				Address: address.String(), Instance: container.ContainerID("loadtest://" + id + "/main/0"),
 				StartedAt: now, Running: true, Started: true,
-				// Pretend that the pods were already running when the agent started, so that the probe load is even from the
-				// beginning. With new pods, the load would take ten probe periods to become even.
+				// Pretend that the pods were already running when the agent started, so that the
+				// probe load is even from the beginning. With new pods, the load would take ten
+				// probe periods to become even.
 				Adopted: true,
 			}
 			if e.pods != nil {
@@ -246,8 +255,8 @@ func handler(kind string, port int32, i int) spec.Handler {
 	return spec.Handler{Exec: &spec.ExecAction{Command: []string{"true"}}}
 }
 
-// run executes probes during the warm-up and the measurement window, and sends the samples and the result. If ctx is canceled, it
-// sends a partial result.
+// run executes probes during the warm-up and the measurement window, and sends the samples and the
+// result. If ctx is canceled, it sends a partial result.
 func (e *engine) run(ctx context.Context) error {
 	j := e.job
 	log := slog.New(slog.DiscardHandler)
@@ -302,8 +311,9 @@ func (e *engine) run(ctx context.Context) error {
 	from := rec.begin()
 	cpu := harness.SelfCPUTime()
 	whole := w.sampleUntil(ctx, from.Add(j.Duration), false)
-	// The measurement window was at least one probe period long, so attempts were due. If none has ended, the prober or its targets are very
-	// slow. Extend the window until one attempt ends, so that the result shows a low rate instead of no data.
+	// The measurement window was at least one probe period long, so attempts were due. If none has
+	// ended, the prober or its targets are very slow. Extend the window until one attempt ends, so
+	// that the result shows a low rate instead of no data.
 	for whole && j.Duration >= j.Period && rec.empty() {
 		whole = w.sampleUntil(ctx, time.Now().Add(harness.MinPeriod), false)
 	}
@@ -333,7 +343,8 @@ func (e *engine) run(ctx context.Context) error {
 	return e.send(engineMessage{Run: r})
 }
 
-// podCPU returns the total CPU time of the pods. It is negative if it is unknown or there are no pods.
+// podCPU returns the total CPU time of the pods. It is negative if it is unknown or there are no
+// pods.
 func (e *engine) podCPU(ctx context.Context) time.Duration {
 	if e.pods == nil {
 		return -1
@@ -350,8 +361,9 @@ func (e *engine) fill(r *EngineRun, t totals) {
 	r.Unexpected = t.unexpected
 	r.MeanLatency = t.latency.Mean() / 1e6
 	latency := t.latency
-	// With a period of 0, the test probes as fast as possible, so a slow attempt keeps later attempts from starting. Add estimates for these
-	// missing attempts. Attempts run back to back, so the expected time between them is the mean latency.
+	// With a period of 0, the test probes as fast as possible, so a slow attempt keeps later
+	// attempts from starting. Add estimates for these missing attempts. Attempts run back to back,
+	// so the expected time between them is the mean latency.
 	if e.job.Period == 0 {
 		latency = correctOmission(latency, int64(latency.Mean()))
 	}
@@ -373,11 +385,13 @@ type sampler struct {
 	start time.Time
 	since time.Time
 	cpu   time.Duration
-	// rss and anon are the peak sizes of this process's resident and anonymous memory after the warm-up, in bytes.
+	// rss and anon are the peak sizes of this process's resident and anonymous memory after the
+	// warm-up, in bytes.
 	rss, anon int64
 }
 
-// sampleUntil sends samples until the given time. It returns false if ctx is canceled or sending fails.
+// sampleUntil sends samples until the given time. It returns false if ctx is canceled or sending
+// fails.
 func (w *sampler) sampleUntil(ctx context.Context, then time.Time, warmUp bool) bool {
 	for {
 		left := time.Until(then)

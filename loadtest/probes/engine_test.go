@@ -12,7 +12,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// measure runs the prober with a fake clock. The callback returns the duration of the n-th probe attempt.
+// measure runs the prober with a fake clock. The callback returns the duration of the n-th probe
+// attempt.
 func measure(t *testing.T, j EngineJob, duration func(n int) time.Duration) (r *EngineRun, samples []Sample) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
@@ -80,8 +81,8 @@ func TestStallCountsAsLagForAllDueAttempts(t *testing.T) {
 		}
 		return time.Millisecond
 	})
-	// One attempt takes 10.5 s. Ten more become due in that time: one runs late, and nine are missed. The prober may miss another
-	// attempt when it returns to its original schedule.
+	// One attempt takes 10.5 s. Ten more become due in that time: one runs late, and nine are
+	// missed. The prober may miss another attempt when it returns to its original schedule.
 	if r.Missed < 9 || r.Missed > 10 || r.Attempts < 89 || r.Attempts > 92 {
 		t.Errorf("%d attempts, %d missed; want 90 and 9 or 10", r.Attempts, r.Missed)
 	}

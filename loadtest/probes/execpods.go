@@ -88,7 +88,8 @@ func startPods(ctx context.Context, j *EngineJob) (*execPods, error) {
 // instance returns the container in which probe i runs.
 func (p *execPods) instance(i int) container.ContainerID { return p.instances[i%len(p.instances)] }
 
-// cpuTime returns the total CPU time of all supervisors and containers, including probe commands. It returns -1 if that is unknown.
+// cpuTime returns the total CPU time of all supervisors and containers, including probe commands.
+// It returns -1 if that is unknown.
 func (p *execPods) cpuTime(ctx context.Context) time.Duration {
 	sum, err := p.runtime.Overhead(ctx)
 	if err != nil {

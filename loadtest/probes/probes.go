@@ -1,20 +1,24 @@
-// Package probes implements "muster loadtest probes". It measures the throughput, cost and lag of the agent's prober, which is
-// called the engine here. The engine (RunEngine) and the servers that it probes (RunTargets) are separate child processes.
+// Package probes implements "muster loadtest probes". It measures the throughput, cost and lag of
+// the agent's prober, which is called the engine here. The engine (RunEngine) and the servers that
+// it probes (RunTargets) are separate child processes.
 //
-// The engine is the agent's real prober, with its history and metrics. A benchmark of the prober alone would measure a
-// configuration that no agent runs. The engine, the targets and the report run in three processes, so the measured CPU time and
-// memory belong to the engine alone. The targets count connections, to verify the engine's count of attempts. The HTTP and TCP
-// targets use raw system calls, because net/http would be the bottleneck.
+// The engine is the agent's real prober, with its history and metrics. A benchmark of the prober
+// alone would measure a configuration that no agent runs. The engine, the targets and the report
+// run in three processes, so the measured CPU time and memory belong to the engine alone. The
+// targets count connections, to verify the engine's count of attempts. The HTTP and TCP targets use
+// raw system calls, because net/http would be the bottleneck.
 //
-// The test computes for itself when each attempt is due: once per period after the probe's first attempt. It can't rely on
-// the engine's own figure for lag (the delay of an attempt's start). An overloaded engine shifts its schedule, and so hides
-// the delay (coordinated omission). The prober groups attempts into short time slots, and lag is measured from the end of the
-// slot. An attempt that is a full period late counts as missed.
+// The test computes for itself when each attempt is due: once per period after the probe's first
+// attempt. It can't rely on the engine's own figure for lag (the delay of an attempt's start). An
+// overloaded engine shifts its schedule, and so hides the delay (coordinated omission). The prober
+// groups attempts into short time slots, and lag is measured from the end of the slot. An attempt
+// that is a full period late counts as missed.
 //
-// To find the maximum throughput, the test has a mode called "closed loop". It runs 5,000 probes per CPU at the
-// shortest period, which is more than the engine can handle.
+// To find the maximum throughput, the test has a mode called "closed loop". It runs 5,000 probes
+// per CPU at the shortest period, which is more than the engine can handle.
 //
-// Latencies go into histograms of a fixed size. Keeping all samples would add to the engine's measured memory.
+// Latencies go into histograms of a fixed size. Keeping all samples would add to the engine's
+// measured memory.
 package probes
 
 import (
@@ -38,8 +42,8 @@ import (
 // MaxTargets limits the number of probes.
 const MaxTargets = 200_000
 
-// closedLoopTargets is the default number of probes per CPU in a test of maximum throughput. It is high enough to saturate a CPU:
-// with a period of 100 ms, 50,000 attempts are due per second.
+// closedLoopTargets is the default number of probes per CPU in a test of maximum throughput. It is
+// high enough to saturate a CPU: with a period of 100 ms, 50,000 attempts are due per second.
 const closedLoopTargets = 5000
 
 // Kinds lists the probe handlers that a Test supports.
@@ -49,24 +53,31 @@ var Kinds = []string{KindHTTP, KindHTTPS, KindTCP, KindGRPC, KindExec}
 type Config struct {
 	// Kind is one of Kinds.
 	Kind string
-	// Targets is the number of probes, from 1 to MaxTargets. The value 0 selects a default that depends on Kind and Period.
+	// Targets is the number of probes, from 1 to MaxTargets. The value 0 selects a default that
+	// depends on Kind and Period.
 	Targets int
-	// Period is the probe period, from 100 ms to harness.MaxPeriod. The value 0 selects a closed loop: the prober runs as fast as possible.
+	// Period is the probe period, from 100 ms to harness.MaxPeriod. The value 0 selects a closed
+	// loop: the prober runs as fast as possible.
 	Period time.Duration
 	// Duration is the length of the measurement, from 100 ms to harness.MaxDuration.
 	Duration time.Duration
-	// Warmup is the time before the measurement, from 0 to harness.MaxDuration. A negative value selects one probe period plus 2 s.
+	// Warmup is the time before the measurement, from 0 to harness.MaxDuration. A negative value
+	// selects one probe period plus 2 s.
 	Warmup time.Duration
-	// Cores is the number of CPUs to pin the prober to. The target servers use the remaining CPUs. The value 0 disables pinning.
+	// Cores is the number of CPUs to pin the prober to. The target servers use the remaining CPUs.
+	// The value 0 disables pinning.
 	Cores int
-	// Address is the address of an existing server to probe. If it is unset, the test starts its own target servers. If it is a
-	// loopback address, the probes use consecutive IP addresses, beginning with Address.
+	// Address is the address of an existing server to probe. If it is unset, the test starts its
+	// own target servers. If it is a loopback address, the probes use consecutive IP addresses,
+	// beginning with Address.
 	Address netip.AddrPort
 	// Runs is the number of measurements, from 1 to harness.MaxRuns.
 	Runs int
-	// Slow is the percentage of targets that delay their response by SlowBy. It requires KindHTTP and no Address.
+	// Slow is the percentage of targets that delay their response by SlowBy. It requires KindHTTP
+	// and no Address.
 	Slow int
-	// Failing is the percentage of targets that respond with an error. It has the same requirements as Slow.
+	// Failing is the percentage of targets that respond with an error. It has the same requirements
+	// as Slow.
 	Failing int
 	SlowBy  time.Duration
 	// Body is the response size of the test's HTTP and HTTPS servers, from 0 to MaxBody bytes.
@@ -76,7 +87,8 @@ type Config struct {
 	Profile string
 	// EngineArgv is the command line of a program that calls RunEngine.
 	EngineArgv []string
-	// TargetArgv is the command line of a program that calls RunTargets. The test appends flags to it.
+	// TargetArgv is the command line of a program that calls RunTargets. The test appends flags to
+	// it.
 	TargetArgv []string
 	// Supervisor is the command line that starts a pod's supervisor. See process.Config.
 	Supervisor []string
@@ -145,7 +157,8 @@ func lastAddress(base netip.Addr, n int) netip.Addr {
 	return netip.AddrFrom4(b)
 }
 
-// BaseAddress is the address that the first probe connects to, if the test starts its own target servers.
+// BaseAddress is the address that the first probe connects to, if the test starts its own target
+// servers.
 var BaseAddress = netip.MustParseAddr("127.80.0.1")
 
 // Progress is reported once per second during a Test.
@@ -164,7 +177,8 @@ type Test struct {
 	engineCPUs, otherCPUs []int
 }
 
-// New validates cfg and returns the test. The error wraps harness.ErrUnsupported if the current user can't run it.
+// New validates cfg and returns the test. The error wraps harness.ErrUnsupported if the current
+// user can't run it.
 func New(cfg Config) (*Test, error) {
 	engineCPUs, otherCPUs, err := harness.SplitCPUs(cfg.Cores)
 	if err != nil {
@@ -182,9 +196,10 @@ func New(cfg Config) (*Test, error) {
 // percentOf returns the given percentage of n, rounded up.
 func percentOf(n, percent int) int { return (n*percent + 99) / 100 }
 
-// Run runs the test and reports progress to the callback once per second. If ctx is canceled, Run returns the measurements so
-// far, or harness.ErrNoData if nothing was measured. After a failure, it returns the completed measurements together with the error. All
-// child processes have exited when Run returns. Failed attempts are no error of Run; Result.Err reports them.
+// Run runs the test and reports progress to the callback once per second. If ctx is canceled, Run
+// returns the measurements so far, or harness.ErrNoData if nothing was measured. After a failure,
+// it returns the completed measurements together with the error. All child processes have exited
+// when Run returns. Failed attempts are no error of Run; Result.Err reports them.
 func (t *Test) Run(ctx context.Context, progress func(Progress)) (*Result, error) {
 	cfg := &t.cfg
 	j := EngineJob{
@@ -229,7 +244,8 @@ func (t *Test) Run(ctx context.Context, progress func(Progress)) (*Result, error
 		if r == nil {
 			continue
 		}
-		// Discard a measurement in which no probe ran. Keep an interrupted measurement only if there is no complete measurement.
+		// Discard a measurement in which no probe ran. Keep an interrupted measurement only if
+		// there is no complete measurement.
 		usable := r.Complete || len(runs) == 0
 		if r.Attempts > 0 && usable {
 			runs = append(runs, *r)
@@ -247,7 +263,8 @@ func (t *Test) Run(ctx context.Context, progress func(Progress)) (*Result, error
 	return result, failed
 }
 
-// runAndCount measures the prober once, and records how many connections the target servers accepted during that time.
+// runAndCount measures the prober once, and records how many connections the target servers
+// accepted during that time.
 func (t *Test) runAndCount(
 	ctx context.Context, j *EngineJob, target *harness.Child, sampled func(Sample),
 ) (r *EngineRun, samples []Sample, err error) {
@@ -266,7 +283,8 @@ func (t *Test) runAndCount(
 	return r, samples, errors.Join(err, unknown)
 }
 
-// startTargets starts the process that answers the probes. It also returns the port of each kind of server.
+// startTargets starts the process that answers the probes. It also returns the port of each kind of
+// server.
 func (t *Test) startTargets() (*harness.Child, map[string]int64, error) {
 	kinds := []string{t.cfg.Kind}
 	if t.cfg.Kind == KindHTTP {

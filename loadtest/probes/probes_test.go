@@ -21,7 +21,8 @@ import (
 	"github.com/musterhq/muster/loadtest/harness/harnesstest"
 )
 
-// TestMain runs the tests. The tests also start this binary as a child process, and the first argument then selects the child's role.
+// TestMain runs the tests. The tests also start this binary as a child process, and the first
+// argument then selects the child's role.
 func TestMain(m *testing.M) {
 	ctx := context.Background()
 	var err error
@@ -88,8 +89,8 @@ func probes(t *testing.T, cfg Config) *Result {
 	return r
 }
 
-// probeUntil runs a probe test until n attempts have succeeded. It checks what holds on a machine of any speed. The tests in
-// engine_test.go check rates and lag, in fake time.
+// probeUntil runs a probe test until n attempts have succeeded. It checks what holds on a machine
+// of any speed. The tests in engine_test.go check rates and lag, in fake time.
 func probeUntil(t *testing.T, cfg Config, n int64) *Result {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -129,8 +130,8 @@ func TestEveryKindIsProbedAtItsRate(t *testing.T) {
 			cfg := config(kind)
 			cfg.Warmup = 0 // the result would not count the failures of a warm-up
 			r := probeUntil(t, cfg, 300)
-			// Each probe may have an unfinished attempt, and one that has timed out may have no connection. A TCP probe succeeds before
-			// the target accepts its connection.
+			// Each probe may have an unfinished attempt, and one that has timed out may have no
+			// connection. A TCP probe succeeds before the target accepts its connection.
 			seen := *r.ConnectionsPerAttempt
 			surplus := math.Round((seen - 1) * attempts(r))
 			margin := float64(int64(cfg.Targets) + r.Failed)

@@ -31,7 +31,8 @@ type totals struct {
 // recorder collects statistics about probe attempts during a measurement window. It counts:
 //   - an attempt, if the attempt ends in the window;
 //   - an attempt's lag (start delay), if the attempt was due in the window;
-//   - a missed attempt, if its deadline is in the window. The deadline is one period after the due time.
+//   - a missed attempt, if its deadline is in the window. The deadline is one period after the due
+//     time.
 type recorder struct {
 	job *EngineJob
 	// period is the probe period in ns. It is 0 if the test probes as fast as possible.
@@ -40,14 +41,16 @@ type recorder struct {
 
 	mu        sync.Mutex
 	schedules []schedule
-	// The field "from" is the start of the measurement window, and the field "to" is its end, in Unix
-	// nanoseconds. Each field is 0 until that time is reached.
+	// The field "from" is the start of the measurement window, and the field "to" is its end, in
+	// Unix nanoseconds. Each field is 0 until that time is reached.
 	from, to int64
 	window   totals
-	// finished is true after the call to recorder.result. Later attempts don't change the statistics.
+	// finished is true after the call to recorder.result. Later attempts don't change the
+	// statistics.
 	finished bool
-	// recent contains the statistics since the last call to recorder.sample. Its histograms are read every second, which adds to
-	// the measured CPU time. To make that cheaper, they have only two significant digits.
+	// recent contains the statistics since the last call to recorder.sample. Its histograms are
+	// read every second, which adds to the measured CPU time. To make that cheaper, they have only
+	// two significant digits.
 	recent totals
 	// all is the total number of attempts, including attempts outside the measurement window.
 	all int64
@@ -60,16 +63,19 @@ func newRecorder(j *EngineJob) *recorder {
 	}
 }
 
-// nanos converts t to Unix nanoseconds using the monotonic clock, so that a change of the system time does not appear as lag.
+// nanos converts t to Unix nanoseconds using the monotonic clock, so that a change of the system
+// time does not appear as lag.
 func (r *recorder) nanos(t time.Time) int64 { return r.created.UnixNano() + int64(t.Sub(r.created)) }
 
-// podUID returns a UUID that encodes the probe index i and the seed. The prober uses the UID to choose when a probe runs within
-// its period. A different seed therefore gives a different schedule.
+// podUID returns a UUID that encodes the probe index i and the seed. The prober uses the UID to
+// choose when a probe runs within its period. A different seed therefore gives a different
+// schedule.
 func podUID(i int, seed uint64) string {
 	return fmt.Sprintf("%08x-6d75-4573-8465-%012x", i, seed&(1<<48-1))
 }
 
-// probeIndex returns the probe index that podUID has encoded in uid. It returns -1 if uid has another format.
+// probeIndex returns the probe index that podUID has encoded in uid. It returns -1 if uid has
+// another format.
 func probeIndex(uid string) int {
 	if len(uid) < 8 {
 		return -1
@@ -135,8 +141,8 @@ func (r *recorder) addLagLocked(l dueAttempt) {
 	}
 }
 
-// begin starts the measurement window, and returns its start time. It reads the clock while it holds the lock, so that no
-// attempt can be recorded between that time and the update of r.from.
+// begin starts the measurement window, and returns its start time. It reads the clock while it
+// holds the lock, so that no attempt can be recorded between that time and the update of r.from.
 func (r *recorder) begin() time.Time {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -145,7 +151,8 @@ func (r *recorder) begin() time.Time {
 	return now
 }
 
-// end is like begin, but closes the window. If a probe attempt is still running, its start delay can still be counted when it finishes.
+// end is like begin, but closes the window. If a probe attempt is still running, its start delay
+// can still be counted when it finishes.
 func (r *recorder) end() time.Time {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -161,8 +168,8 @@ func (r *recorder) empty() bool {
 	return r.window.attempts == 0
 }
 
-// result stops the recording and returns the totals of the measurement window. If a probe never ran, result assumes that its first
-// attempt was due at the given time.
+// result stops the recording and returns the totals of the measurement window. If a probe never
+// ran, result assumes that its first attempt was due at the given time.
 func (r *recorder) result(latest time.Time) totals {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -185,7 +192,8 @@ func (r *recorder) total() int64 {
 	return r.all
 }
 
-// sample copies the totals that were collected since the previous call into s. It then resets these totals.
+// sample copies the totals that were collected since the previous call into s. It then resets these
+// totals.
 func (r *recorder) sample(s *Sample) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -198,9 +206,9 @@ func (r *recorder) sample(s *Sample) {
 	t.lag.Reset()
 }
 
-// spread measures how evenly the probes are scheduled. It divides the period into time slots of the given length, and counts the
-// probes in each slot. It returns the highest count divided by the mean count. The result is 1 for a perfectly even schedule, and
-// 0 if no probe is scheduled.
+// spread measures how evenly the probes are scheduled. It divides the period into time slots of the
+// given length, and counts the probes in each slot. It returns the highest count divided by the
+// mean count. The result is 1 for a perfectly even schedule, and 0 if no probe is scheduled.
 func (r *recorder) spread(slot time.Duration) float64 {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -222,9 +230,10 @@ func (r *recorder) spread(slot time.Duration) float64 {
 	return float64(slices.Max(counts)) * float64(slots) / float64(scheduled)
 }
 
-// correctOmission returns a copy of the latency histogram h, corrected for "coordinated omission". When the test probes as fast
-// as possible, a slow attempt blocks later attempts, so h contains too few high latencies. The correction adds the blocked
-// attempts. The last argument is the expected time between attempts, in µs.
+// correctOmission returns a copy of the latency histogram h, corrected for "coordinated omission".
+// When the test probes as fast as possible, a slow attempt blocks later attempts, so h contains too
+// few high latencies. The correction adds the blocked attempts. The last argument is the expected
+// time between attempts, in µs.
 func correctOmission(h *hdrhistogram.Histogram, interval int64) *hdrhistogram.Histogram {
 	out := harness.NewHistogram(3)
 	for _, bar := range h.Distribution() {

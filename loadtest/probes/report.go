@@ -32,7 +32,8 @@ func (r *Result) Table() [][]string {
 	if r.ClosedLoop {
 		how = fmt.Sprintf("%d %s probes, closed loop, %d in flight", r.Targets, r.Kind, r.InFlight)
 	}
-	// The response size is known only if the test started its own target servers. ConnectionsPerAttempt is set only in that case.
+	// The response size is known only if the test started its own target servers.
+	// ConnectionsPerAttempt is set only in that case.
 	hasBody := r.Kind == KindHTTP || r.Kind == KindHTTPS
 	if r.Body > 0 && hasBody && r.ConnectionsPerAttempt != nil {
 		how += fmt.Sprintf(", %d-byte responses", r.Body)

@@ -9,8 +9,9 @@ import (
 	"github.com/musterhq/muster/loadtest/harness"
 )
 
-// Result is the result of a probe test. Most values are the median of all runs. Missed and Failed are sums, and the maximum lag
-// and latency are the highest values of any run. The JSON form always has the same keys, with null for values that don't apply.
+// Result is the result of a probe test. Most values are the median of all runs. Missed and Failed
+// are sums, and the maximum lag and latency are the highest values of any run. The JSON form always
+// has the same keys, with null for values that don't apply.
 type Result struct {
 	harness.Answer
 	// Test is "probes".
@@ -23,9 +24,11 @@ type Result struct {
 	ProbesPerSecond float64 `json:"probes_per_second"`
 	// CPU is the prober's user and system time per attempt, in µs.
 	CPU float64 `json:"cpu_us_per_probe"`
-	// CPUPods is the CPU time of the supervisors and containers per attempt, in µs. It is set only for exec probes.
+	// CPUPods is the CPU time of the supervisors and containers per attempt, in µs. It is set only
+	// for exec probes.
 	CPUPods *float64 `json:"pods_cpu_us_per_probe"`
-	// CPUCommands is the part of CPUPods that the probe commands used. It is set only for exec probes.
+	// CPUCommands is the part of CPUPods that the probe commands used. It is set only for exec
+	// probes.
 	CPUCommands *float64 `json:"commands_cpu_us_per_probe"`
 	// RSS is the prober's peak resident memory, sampled once per second.
 	RSS int64 `json:"rss_bytes"`
@@ -33,35 +36,41 @@ type Result struct {
 	Anon int64 `json:"anon_bytes"`
 	// AnonEmpty is the prober's anonymous memory before any probe is added.
 	AnonEmpty int64 `json:"anon_empty_bytes"`
-	// Lag is the delay between an attempt's due time and its start. Attempts that never started are included. A probe is due once
-	// per period, counted from its first attempt. The values are nil if ClosedLoop is true.
+	// Lag is the delay between an attempt's due time and its start. Attempts that never started are
+	// included. A probe is due once per period, counted from its first attempt. The values are nil
+	// if ClosedLoop is true.
 	Lag latencies `json:"lag_ms"`
-	// Latency is how long attempts took. If ClosedLoop is true, it is corrected for "coordinated omission": it includes estimates
-	// for the attempts that a slow attempt prevented from starting.
+	// Latency is how long attempts took. If ClosedLoop is true, it is corrected for "coordinated
+	// omission": it includes estimates for the attempts that a slow attempt prevented from
+	// starting.
 	Latency latencies `json:"latency_ms"`
-	// Missed counts the attempts that did not start within one period after they were due. It is nil if ClosedLoop is true.
+	// Missed counts the attempts that did not start within one period after they were due. It is
+	// nil if ClosedLoop is true.
 	Missed *int64 `json:"missed"`
 	// Failed counts unsuccessful attempts, including those on deliberately failing targets.
 	Failed int64 `json:"failed"`
-	// ConnectionsPerAttempt is the number of connections that the targets accepted, divided by the number of attempts that the
-	// prober reported. It is only approximately 1, because attempts that are canceled at shutdown are not reported. It is set
-	// only if the test started the targets.
+	// ConnectionsPerAttempt is the number of connections that the targets accepted, divided by the
+	// number of attempts that the prober reported. It is only approximately 1, because attempts
+	// that are canceled at shutdown are not reported. It is set only if the test started the
+	// targets.
 	ConnectionsPerAttempt *float64 `json:"connections_per_attempt"`
-	// SlotMaxOverMean shows how evenly the probes are spread over the time slots of a period. It is the number of probes in the
-	// fullest slot, divided by the mean number per slot. It is nil if ClosedLoop is true.
+	// SlotMaxOverMean shows how evenly the probes are spread over the time slots of a period. It is
+	// the number of probes in the fullest slot, divided by the mean number per slot. It is nil if
+	// ClosedLoop is true.
 	SlotMaxOverMean *float64 `json:"slot_max_over_mean"`
 	Targets         int      `json:"targets"`
 	// Period is the configured probe period, or 0 if ClosedLoop is true.
 	Period float64 `json:"period_seconds"`
-	// EnginePeriod is the period that the prober really used. It equals Period unless ClosedLoop is true.
+	// EnginePeriod is the period that the prober really used. It equals Period unless ClosedLoop is
+	// true.
 	EnginePeriod float64 `json:"engine_period_seconds"`
 	// Duration is the median length of a run.
 	Duration float64 `json:"duration_seconds"`
 	WarmUp   float64 `json:"warmup_seconds"`
 	// ClosedLoop means that the test probed as fast as possible.
 	ClosedLoop bool `json:"closed_loop"`
-	// Saturated means that the prober could not keep up with the schedule. A ClosedLoop test should saturate the prober. If it
-	// does not, run it with more targets.
+	// Saturated means that the prober could not keep up with the schedule. A ClosedLoop test should
+	// saturate the prober. If it does not, run it with more targets.
 	Saturated   bool   `json:"saturated"`
 	InFlight    int    `json:"in_flight_limit"`
 	Cores       int    `json:"cores"`
@@ -73,10 +82,12 @@ type Result struct {
 	Interrupted bool   `json:"interrupted"`
 	// Runs contains the measurements of each run.
 	Runs []RunFigures `json:"runs"`
-	// Spread contains the minimum and maximum of the main measurements. The keys are their JSON names.
+	// Spread contains the minimum and maximum of the main measurements. The keys are their JSON
+	// names.
 	Spread map[string]harness.Spread `json:"spread"`
 
-	// Series and Curves contain the samples and distributions of each run. They are plotted in the HTML report.
+	// Series and Curves contain the samples and distributions of each run. They are plotted in the
+	// HTML report.
 	Series [][]Sample        `json:"-"`
 	Curves [][]harness.Point `json:"-"`
 }
@@ -130,8 +141,8 @@ func (r *Result) fill(t *Test, runs []EngineRun, series [][]Sample, interrupted 
 	r.ClosedLoop = closed
 	r.EnginePeriod = max(cfg.Period, harness.MinPeriod).Seconds()
 	r.InFlight = prober.MaxInFlight
-	// The rate can also be low because few probes were due. So outside a closed loop, report saturation only if attempts were late or
-	// missed.
+	// The rate can also be low because few probes were due. So outside a closed loop, report
+	// saturation only if attempts were late or missed.
 	lowRate := r.ProbesPerSecond < 0.95*float64(r.Targets)/r.EnginePeriod
 	fellBehind := closed || slices.ContainsFunc(runs, func(r EngineRun) bool {
 		return r.Missed > 0 || prober.Late(time.Duration(r.Lag.P99*float64(time.Millisecond)), cfg.Period)

@@ -8,14 +8,16 @@ import (
 )
 
 const (
-	// usualPeriod is Kubernetes' default period, in seconds. The summary of a closed loop gives the number of probes for it.
+	// usualPeriod is Kubernetes' default period, in seconds. The summary of a closed loop gives the
+	// number of probes for it.
 	usualPeriod = 10
-	// fullShare is the use of a resource, from 0 to 1, above which the summary names it as the limit.
+	// fullShare is the use of a resource, from 0 to 1, above which the summary names it as the
+	// limit.
 	fullShare = 0.8
 )
 
-// finding says how many probes the machine carries. meanLatency is the mean duration of an attempt in seconds, and
-// testCores is the number of CPUs that all processes of the test have used.
+// finding says how many probes the machine carries. meanLatency is the mean duration of an attempt
+// in seconds, and testCores is the number of CPUs that all processes of the test have used.
 func (r *Result) finding(meanLatency, testCores float64) harness.Finding {
 	noun := strings.ToUpper(r.Kind) + " probe"
 	switch r.Kind {

@@ -33,7 +33,8 @@ import (
 	"github.com/musterhq/muster/loadtest/harness"
 )
 
-// Kinds of probes, and of the servers that answer them. KindSlow and KindFailing are HTTP servers that respond late or with an error.
+// Kinds of probes, and of the servers that answer them. KindSlow and KindFailing are HTTP servers
+// that respond late or with an error.
 const (
 	KindHTTP    = "http"
 	KindHTTPS   = "https"
@@ -48,7 +49,8 @@ const (
 // TargetKinds lists the valid values of Target.Kind.
 var TargetKinds = []string{KindHTTP, KindHTTPS, KindTCP, KindGRPC, KindSlow, KindFailing}
 
-// Target configures the server that a load test probes. The server listens on all of 127.0.0.0/8 and is unreachable from other machines.
+// Target configures the server that a load test probes. The server listens on all of 127.0.0.0/8
+// and is unreachable from other machines.
 type Target struct {
 	// Kind is one of TargetKinds.
 	Kind string
@@ -58,7 +60,8 @@ type Target struct {
 	Delay time.Duration
 	// Body is the size of HTTP and HTTPS response bodies, from 0 to MaxBody bytes.
 	Body int
-	// CAFile is an optional output file for the root certificate of an HTTPS server; see certificate.
+	// CAFile is an optional output file for the root certificate of an HTTPS server; see
+	// certificate.
 	CAFile string
 }
 
@@ -71,7 +74,8 @@ func (t Target) body() string { return strings.Repeat("ok\n", t.Body/3+1)[:t.Bod
 type Listening struct {
 	Kind string
 	Port int
-	// connections is the number of accepted connections. The test compares it with the prober's own count of attempts.
+	// connections is the number of accepted connections. The test compares it with the prober's own
+	// count of attempts.
 	connections *atomic.Int64
 	run         func(ctx context.Context) error
 }
@@ -121,8 +125,8 @@ func (c *countingListener) Accept() (net.Conn, error) {
 	return conn, err
 }
 
-// loopbackOnly binds a socket to the loopback device. A listener on 0.0.0.0 then accepts connections to all of 127.0.0.0/8, but
-// none from other machines.
+// loopbackOnly binds a socket to the loopback device. A listener on 0.0.0.0 then accepts
+// connections to all of 127.0.0.0/8, but none from other machines.
 func loopbackOnly(_, _ string, c syscall.RawConn) error {
 	var err error
 	if control := c.Control(func(fd uintptr) { err = unix.BindToDevice(int(fd), "lo") }); control != nil {
@@ -151,9 +155,9 @@ func serveHTTPS(ctx context.Context, l net.Listener, cert tls.Certificate, body 
 	return nil
 }
 
-// certificate creates a certificate for "localhost". If CAFile is set, the certificate has a chain with an intermediate
-// and a root, like that of a public site. Otherwise it is self-signed, which is enough because the probes of pods don't
-// verify certificates.
+// certificate creates a certificate for "localhost". If CAFile is set, the certificate has a chain
+// with an intermediate and a root, like that of a public site. Otherwise it is self-signed, which
+// is enough because the probes of pods don't verify certificates.
 func (t Target) certificate() (cert tls.Certificate, err error) {
 	names := []string{"localhost"}
 	if t.CAFile != "" && t.Kind == KindHTTPS {
@@ -184,7 +188,8 @@ func (t Target) certificate() (cert tls.Certificate, err error) {
 	return cert, nil
 }
 
-// Serve opens the ports of all targets and passes the listening targets to the callback. It then serves requests until ctx is canceled.
+// Serve opens the ports of all targets and passes the listening targets to the callback. It then
+// serves requests until ctx is canceled.
 func Serve(ctx context.Context, targets []Target, ready func([]*Listening) error) error {
 	g, ctx := errgroup.WithContext(ctx)
 	var all []*Listening
@@ -204,8 +209,9 @@ func Serve(ctx context.Context, targets []Target, ready func([]*Listening) error
 	return g.Wait()
 }
 
-// RunTargets implements the child process that serves the targets. It first writes a line of JSON with the port of each kind of
-// target. It then responds to each input line with the number of connections for each kind. It returns when the input is closed.
+// RunTargets implements the child process that serves the targets. It first writes a line of JSON
+// with the port of each kind of target. It then responds to each input line with the number of
+// connections for each kind. It returns when the input is closed.
 func RunTargets(ctx context.Context, targets []Target, in io.Reader, out io.Writer) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -234,7 +240,8 @@ func RunTargets(ctx context.Context, targets []Target, in io.Reader, out io.Writ
 	})
 }
 
-// Connections returns the number of connections that the target process has accepted, or 0 if target is nil.
+// Connections returns the number of connections that the target process has accepted, or 0 if
+// target is nil.
 func Connections(target *harness.Child) (n int64, err error) {
 	if target == nil {
 		return 0, nil

@@ -15,15 +15,17 @@ import (
 const (
 	// MaxBody is the largest response body of a target, in bytes. Probes don't read more than this.
 	MaxBody = 10240
-	// maxRequest limits the size of a request header in bytes. The server closes the connection if a header is longer.
+	// maxRequest limits the size of a request header in bytes. The server closes the connection if
+	// a header is longer.
 	maxRequest = 16 << 10
-	// maxIdle is the longest time that rawServer waits for connections before it checks for cancellation.
+	// maxIdle is the longest time that rawServer waits for connections before it checks for
+	// cancellation.
 	maxIdle = 100 * time.Millisecond
 )
 
-// rawServer answers probes on a single thread, using epoll. It is minimal, because it must use much less CPU than the prober
-// under test. For HTTP, it reads the request header, responds, and closes the connection. For TCP, it closes the connection
-// immediately.
+// rawServer answers probes on a single thread, using epoll. It is minimal, because it must use much
+// less CPU than the prober under test. For HTTP, it reads the request header, responds, and closes
+// the connection. For TCP, it closes the connection immediately.
 type rawServer struct {
 	kind        string
 	port        int
@@ -34,7 +36,8 @@ type rawServer struct {
 	epoll       int
 	// heads maps a file descriptor to the part of the request header that has arrived so far.
 	heads map[int][]byte
-	// waiting lists the connections whose response is delayed. The connection that must be answered first is at the front.
+	// waiting lists the connections whose response is delayed. The connection that must be answered
+	// first is at the front.
 	waiting []delayedConn
 	buf     [maxRequest]byte
 }
@@ -134,8 +137,8 @@ func (r *rawServer) accept() {
 	for {
 		fd, _, err := unix.Accept4(r.listen, unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC)
 		if err != nil {
-			// The error is usually EAGAIN: no more connections are waiting. After any other error, epoll
-			// reports the listener again, so the accept is retried.
+			// The error is usually EAGAIN: no more connections are waiting. After any other error,
+			// epoll reports the listener again, so the accept is retried.
 			return
 		}
 		r.connections.Add(1)

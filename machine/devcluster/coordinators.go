@@ -21,7 +21,8 @@ import (
 // maxCoordinators is the largest number of coordinators that a cluster accepts.
 const maxCoordinators = 7
 
-// coordinatorName returns the name of a coordinator and of its data directory. The index starts at 0.
+// coordinatorName returns the name of a coordinator and of its data directory. The index starts
+// at 0.
 func coordinatorName(i int) string {
 	if i == 0 {
 		return "coordinator"
@@ -31,8 +32,9 @@ func coordinatorName(i int) string {
 
 var isCoordinator = regexp.MustCompile(`^coordinator(-\d)?$`).MatchString
 
-// startCoordinators starts only the first coordinator if the cluster is new. If the directory has coordinators from an earlier run, it
-// starts all of them together, because they can't serve until a majority is running. It waits until the first started coordinator listens.
+// startCoordinators starts only the first coordinator if the cluster is new. If the directory has
+// coordinators from an earlier run, it starts all of them together, because they can't serve until
+// a majority is running. It waits until the first started coordinator listens.
 // It returns the addresses of that coordinator, and the admin's client context.
 func (d *Cluster) startCoordinators(ctx context.Context) (addresses datadir.Addresses, admin clientconfig.Context, err error) {
 	var names []string
@@ -62,8 +64,9 @@ func (d *Cluster) startCoordinators(ctx context.Context) (addresses datadir.Addr
 	return addresses, admin, err
 }
 
-// addCoordinators starts the coordinators that are not part of the cluster yet, and makes them join. It waits until all
-// coordinators are reachable and are voting members, and returns their addresses.
+// addCoordinators starts the coordinators that are not part of the cluster yet, and makes them
+// join. It waits until all coordinators are reachable and are voting members, and returns their
+// addresses.
 func (d *Cluster) addCoordinators(ctx context.Context, conn grpc.ClientConnInterface, join string) (addresses []string, err error) {
 	for i := range d.cfg.Coordinators {
 		name := coordinatorName(i)
@@ -96,7 +99,8 @@ func (d *Cluster) addCoordinators(ctx context.Context, conn grpc.ClientConnInter
 	return addresses, err
 }
 
-// startCoordinator starts one coordinator, and does not wait for it. Only the first coordinator uses the default ports.
+// startCoordinator starts one coordinator, and does not wait for it. Only the first coordinator
+// uses the default ports.
 func (d *Cluster) startCoordinator(name string, env []string) error {
 	addressFile := filepath.Join(d.dir(name), "addresses.json")
 	args := []string{"coordinator", "--data-dir", d.dir(name), "--name", name, "--lease-ttl", LeaseTTL, "--agent-grace", LeaseTTL}
@@ -117,7 +121,8 @@ func (d *Cluster) startCoordinator(name string, env []string) error {
 		}
 		args = append(args, l.flag, net.JoinHostPort(d.hosts.Address(name), port))
 	}
-	// Remove the old address file. A killed coordinator leaves it behind, and its ports must not be taken for those of the new process.
+	// Remove the old address file. A killed coordinator leaves it behind, and its ports must not be
+	// taken for those of the new process.
 	if err := os.Remove(addressFile); ignore(err, fs.ErrNotExist) != nil {
 		return err
 	}
@@ -128,7 +133,8 @@ func (d *Cluster) startCoordinator(name string, env []string) error {
 	return err
 }
 
-// portInUse reports whether the TCP port is in use on loopback. If udp is true, it also checks the UDP port.
+// portInUse reports whether the TCP port is in use on loopback. If udp is true, it also checks the
+// UDP port.
 func portInUse(port string, udp bool) bool {
 	l, err := net.Listen("tcp", net.JoinHostPort("127.0.0.1", port))
 	if err != nil {

@@ -1,8 +1,9 @@
-// Package devcluster runs coordinators and agents as child processes on one machine, for "muster dev".
+// Package devcluster runs coordinators and agents as child processes on one machine, for "muster
+// dev".
 //
-// [Cluster] starts and stops these servers. It restarts a server only when [Start] asks for that. [Kill] simulates a power
-// failure of a server. [Cleanup] removes the processes and files that a killed cluster has left behind. [Temporary] is a
-// variant of Cluster for load tests.
+// [Cluster] starts and stops these servers. It restarts a server only when [Start] asks for that.
+// [Kill] simulates a power failure of a server. [Cleanup] removes the processes and files that a
+// killed cluster has left behind. [Temporary] is a variant of Cluster for load tests.
 //
 // coordinators.go starts the coordinators, and restart.go starts a server again.
 package devcluster
@@ -43,15 +44,18 @@ import (
 // ContextName is the name of the cluster's context in the client config.
 const ContextName = "dev"
 
-// tokenFile is the file in the cluster's directory that has the access token for the cluster's web page.
+// tokenFile is the file in the cluster's directory that has the access token for the cluster's web
+// page.
 const tokenFile = "page.token"
 
-// LeaseTTL is the value of the coordinator's --lease-ttl and --agent-grace. These flags set how long the cluster waits for a silent node.
+// LeaseTTL is the value of the coordinator's --lease-ttl and --agent-grace. These flags set how
+// long the cluster waits for a silent node.
 // The value is short, so that a failover is quick to demonstrate.
 const LeaseTTL = "5s"
 
-// LogFile is the file in the cluster's directory that has the output of all servers. maxLogMiB is the size at which this file is rotated,
-// and one older file is kept. logFiles is a pattern that matches the current file and the older file.
+// LogFile is the file in the cluster's directory that has the output of all servers. maxLogMiB is
+// the size at which this file is rotated, and one older file is kept. logFiles is a pattern that
+// matches the current file and the older file.
 const LogFile, logFiles, maxLogMiB = "servers.log", "servers*.log", 10
 
 // MaxNodes limits the number of nodes. Each node needs a subnet of 127.77.0.0/16.
@@ -65,21 +69,25 @@ type Config struct {
 	Dir string
 	// Nodes is the number of agents, 1 to MaxNodes.
 	Nodes int
-	// Coordinators is the number of coordinators: 1, 3, 5 or 7. If Dir has more from an earlier run, all of them start.
+	// Coordinators is the number of coordinators: 1, 3, 5 or 7. If Dir has more from an earlier
+	// run, all of them start.
 	Coordinators int
 	// AgentFlags are extra arguments for every agent.
 	AgentFlags []string
 	// CoordinatorFlags are extra arguments for every coordinator.
 	CoordinatorFlags []string
-	// FreePorts is true if the first coordinator and the web page must listen on arbitrary free ports instead of their default ports.
+	// FreePorts is true if the first coordinator and the web page must listen on arbitrary free
+	// ports instead of their default ports.
 	FreePorts bool
-	// ContextFile is the path of a client config. If it is set, the cluster is added to that file as the current context.
+	// ContextFile is the path of a client config. If it is set, the cluster is added to that file
+	// as the current context.
 	ContextFile string
 	// Files are manifests to apply once the cluster is ready.
 	Files []string
 }
 
-// Apply applies manifest files to a cluster. clientConfig is the path of the client config for that cluster.
+// Apply applies manifest files to a cluster. clientConfig is the path of the client config for that
+// cluster.
 type Apply func(ctx context.Context, clientConfig string, files []string) error
 
 // Cluster runs coordinators and agents as child processes.
@@ -91,7 +99,8 @@ type Cluster struct {
 	log io.Writer
 	// exited receives each server process after it has exited.
 	exited chan *child
-	// children has the processes of all servers. coordinators has only the processes of the coordinators.
+	// children has the processes of all servers. coordinators has only the processes of the
+	// coordinators.
 	children, coordinators []*child
 	// waiters tracks the goroutines that wait for the child processes to exit.
 	waiters sync.WaitGroup
@@ -121,12 +130,13 @@ type child struct {
 	done chan struct{}
 	// reported is true once Cluster.watch has received the exit.
 	reported bool
-	// restartArgs are the arguments that start the server again on the same ports. They are set once the cluster is ready.
+	// restartArgs are the arguments that start the server again on the same ports. They are set
+	// once the cluster is ready.
 	restartArgs []string
 }
 
-// New validates cfg and returns a cluster. The cluster writes "muster is ready" and the link of its page to stdout, and
-// its other messages to stderr. Run writes the output of the servers to a file.
+// New validates cfg and returns a cluster. The cluster writes "muster is ready" and the link of its
+// page to stdout, and its other messages to stderr. Run writes the output of the servers to a file.
 func New(cfg Config, apply Apply, stdout, stderr io.Writer) (*Cluster, error) {
 	if cfg.Nodes < 1 || cfg.Nodes > MaxNodes {
 		return nil, fmt.Errorf("--nodes %d: want 1 to %d", cfg.Nodes, MaxNodes)
@@ -139,8 +149,8 @@ func New(cfg Config, apply Apply, stdout, stderr io.Writer) (*Cluster, error) {
 		return nil, err
 	}
 	cfg.Dir = abs
-	// If the directory has more coordinators from an earlier run, start them too, because the store needs them for its
-	// quorum. The "| 1" rounds their number up to an odd one.
+	// If the directory has more coordinators from an earlier run, start them too, because the store
+	// needs them for its quorum. The "| 1" rounds their number up to an odd one.
 	for i := cfg.Coordinators; i < maxCoordinators; i++ {
 		if exists(filepath.Join(abs, coordinatorName(i))) {
 			cfg.Coordinators = (i + 1) | 1
@@ -160,9 +170,9 @@ func New(cfg Config, apply Apply, stdout, stderr io.Writer) (*Cluster, error) {
 	}, nil
 }
 
-// Run starts the cluster and runs it until ctx is canceled or a signal arrives. It then stops all servers and pods, and the
-// agents' helper processes (supervisors and guards). A second signal kills them without a grace period. Run returns an error
-// if the cluster fails to start or to stop.
+// Run starts the cluster and runs it until ctx is canceled or a signal arrives. It then stops all
+// servers and pods, and the agents' helper processes (supervisors and guards). A second signal
+// kills them without a grace period. Run returns an error if the cluster fails to start or to stop.
 func (d *Cluster) Run(ctx context.Context) error {
 	lock, err := datadir.Lock(d.cfg.Dir, datadir.Dev, "")
 	if err != nil {
@@ -189,8 +199,8 @@ func (d *Cluster) Run(ctx context.Context) error {
 	return errors.Join(runErr, d.stop(force))
 }
 
-// signals returns two contexts that OS signals cancel. The first signal cancels ctx, to start a graceful shutdown. The second
-// signal cancels force, to skip the grace periods.
+// signals returns two contexts that OS signals cancel. The first signal cancels ctx, to start a
+// graceful shutdown. The second signal cancels force, to skip the grace periods.
 func (d *Cluster) signals(parent context.Context) (ctx, force context.Context, release func()) {
 	ctx, cancel := context.WithCancel(parent)
 	force, forceNow := context.WithCancel(context.WithoutCancel(parent))
@@ -245,7 +255,8 @@ func (d *Cluster) run(ctx context.Context, lock *datadir.Dir) error {
 		return fmt.Errorf("start the page: %w", err)
 	}
 	defer listener.Close()
-	// Put these flags first. If the user has passed --external-url too, the user's value comes later, and so wins.
+	// Put these flags first. If the user has passed --external-url too, the user's value comes
+	// later, and so wins.
 	d.cfg.CoordinatorFlags = slices.Insert(d.cfg.CoordinatorFlags, 0, "--external-url=http://"+listener.Addr().String(),
 		"--planned-start="+time.Now().Format(time.RFC3339))
 	addresses, target, err := d.startCoordinators(ctx)
@@ -304,8 +315,8 @@ func (d *Cluster) run(ctx context.Context, lock *datadir.Dir) error {
 		d.logf("use it with MUSTER_CONFIG=%s", d.clientConfig())
 	}
 	d.logf(`to act on the page, sign in with the token from "muster token create --api --role responder --name me"`)
-	// Print the cluster's warnings, for example that the previous start had --notify and this start does not. Ignore a failed request, because
-	// "muster status" shows the same information.
+	// Print the cluster's warnings, for example that the previous start had --notify and this start
+	// does not. Ignore a failed request, because "muster status" shows the same information.
 	state, _ := musterv1.NewClusterServiceClient(conn).GetStatus(ctx, &musterv1.GetStatusRequest{})
 	for _, warning := range state.GetWarnings() {
 		d.logf("warning: %s", warning)
@@ -315,15 +326,16 @@ func (d *Cluster) run(ctx context.Context, lock *datadir.Dir) error {
 	}
 	if len(d.cfg.Files) > 0 {
 		if err := d.apply(ctx, d.clientConfig(), d.cfg.Files); err != nil {
-			// Keep the cluster running, so that the user can fix the manifests and apply them again.
+			// Keep the cluster running, so that the user can fix the manifests and apply them
+			// again.
 			d.logf("%v", err)
 		}
 	}
 	return d.watch(ctx, restarts.requests)
 }
 
-// newPage returns the server of the web page. Its token is stored in the cluster's directory, so a page that is open in
-// a browser survives a restart of the cluster.
+// newPage returns the server of the web page. Its token is stored in the cluster's directory, so a
+// page that is open in a browser survives a restart of the cluster.
 func (d *Cluster) newPage(listener net.Listener, target clientconfig.Context) (_ *ui.Server, err error) {
 	cfg := ui.Config{Cluster: target, Site: ContextName, Log: slog.New(slog.NewTextHandler(d.stderr, nil))}
 	if cfg.Token, err = ui.LoadToken(filepath.Join(d.cfg.Dir, tokenFile)); err != nil {
@@ -332,8 +344,8 @@ func (d *Cluster) newPage(listener net.Listener, target clientconfig.Context) (_
 	return ui.New(cfg, listener)
 }
 
-// watch logs the exit of each server, and starts it again on request. It returns nil when ctx is canceled, and an error when all servers
-// have exited.
+// watch logs the exit of each server, and starts it again on request. It returns nil when ctx is
+// canceled, and an error when all servers have exited.
 func (d *Cluster) watch(ctx context.Context, requests <-chan restartRequest) error {
 	for running := len(d.children); running > 0; {
 		select {
@@ -401,13 +413,14 @@ func (d *Cluster) startAgent(name, join, token string) error {
 func (d *Cluster) start(name string, env []string, args ...string) (*child, error) {
 	cmd := exec.Command(d.cfg.Program, args...)
 	cmd.Env = append(os.Environ(), env...)
-	// Each child gets a separate process group, so that Ctrl-C does not reach it. This lets Cluster.stop terminate the children
-	// in the right order.
+	// Each child gets a separate process group, so that Ctrl-C does not reach it. This lets
+	// Cluster.stop terminate the children in the right order.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	width := len(coordinatorName(d.cfg.Coordinators - 1))
 	log := &prefixWriter{mu: d.stderr.mu, out: d.log, terminal: d.stderr.out, prefix: fmt.Sprintf("%-*s | ", width, name)}
 	cmd.Stdout, cmd.Stderr = log, log
-	// Limit the wait for output after an agent exits, because its child processes may keep its stderr open.
+	// Limit the wait for output after an agent exits, because its child processes may keep its
+	// stderr open.
 	cmd.WaitDelay = 200 * time.Millisecond
 	if err := d.hosts.Start(name, cmd); err != nil {
 		return nil, fmt.Errorf("start %s: %w", name, err)
@@ -435,8 +448,8 @@ func (p *child) startError() error {
 	return fmt.Errorf("%s did not start (%s). Its log ends with:\n%s", p.name, p.exitStatus(), strings.Join(p.log.tail, "\n"))
 }
 
-// poll calls cond until it returns true or an error. It fails if ctx is canceled first, or if a coordinator or one of the given
-// servers exits.
+// poll calls cond until it returns true or an error. It fails if ctx is canceled first, or if a
+// coordinator or one of the given servers exits.
 func (d *Cluster) poll(ctx context.Context, cond func() (bool, error), servers ...*child) error {
 	for {
 		if ok, err := cond(); ok || err != nil {
@@ -453,8 +466,8 @@ func (d *Cluster) poll(ctx context.Context, cond func() (bool, error), servers .
 	}
 }
 
-// writeContext saves the admin's connection settings to client.yaml in Config.Dir. If Config.ContextFile is set, it also adds the
-// settings to that file.
+// writeContext saves the admin's connection settings to client.yaml in Config.Dir. If
+// Config.ContextFile is set, it also adds the settings to that file.
 func (d *Cluster) writeContext(target clientconfig.Context) error {
 	target.Name = ContextName
 	own := &clientconfig.Config{CurrentContext: ContextName, Contexts: []clientconfig.Context{target}}
@@ -515,8 +528,8 @@ func (d *Cluster) waitForNode(ctx context.Context, c musterv1.NodeServiceClient,
 	return d.poll(ctx, func() (bool, error) { return nodeIsUp(ctx, c, agent.name) }, agent)
 }
 
-// nodeIsUp reports whether a node is Ready and connected. Ready alone is not enough, because that verdict may have been stored before the
-// cluster was restarted.
+// nodeIsUp reports whether a node is Ready and connected. Ready alone is not enough, because that
+// verdict may have been stored before the cluster was restarted.
 func nodeIsUp(ctx context.Context, c musterv1.NodeServiceClient, name string) (bool, error) {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
@@ -540,16 +553,17 @@ func (p *child) exited() bool {
 	}
 }
 
-// These constants are how long Cluster.stop waits for the agents, the pods and the coordinators to exit after SIGTERM. Their sum must stay
-// below 10 s, the time limit for stopping "muster dev".
+// These constants are how long Cluster.stop waits for the agents, the pods and the coordinators to
+// exit after SIGTERM. Their sum must stay below 10 s, the time limit for stopping "muster dev".
 const (
 	agentStopTime       = 4 * time.Second
 	podStopTime         = 2 * time.Second
 	coordinatorStopTime = 2 * time.Second
 )
 
-// stop terminates the agents first, so that they do not restart containers. It then terminates the pods and the coordinators, and
-// kills all remaining processes. Canceling the context skips the grace periods.
+// stop terminates the agents first, so that they do not restart containers. It then terminates the
+// pods and the coordinators, and kills all remaining processes. Canceling the context skips the
+// grace periods.
 func (d *Cluster) stop(force context.Context) error {
 	defer d.waiters.Wait()
 	terminate(force, d.agents(), agentStopTime)
@@ -574,7 +588,8 @@ func terminate(force context.Context, servers []*child, timeout time.Duration) {
 	}
 }
 
-// stopPods sends SIGTERM to the init process of each container and waits up to podStopTime for them to exit.
+// stopPods sends SIGTERM to the init process of each container and waits up to podStopTime for them
+// to exit.
 func (d *Cluster) stopPods(force context.Context) {
 	ctx, cancel := context.WithTimeout(force, podStopTime)
 	defer cancel()
@@ -582,7 +597,8 @@ func (d *Cluster) stopPods(force context.Context) {
 	for {
 		found, err := d.processes()
 		if err != nil {
-			// Ignore the error here. The caller lists the processes again, and then reports the error.
+			// Ignore the error here. The caller lists the processes again, and then reports the
+			// error.
 			return
 		}
 		supervisors := map[int]bool{}
@@ -637,7 +653,8 @@ func serverNames(dir string) ([]string, error) {
 	return servers, nil
 }
 
-// cleanKernel removes the mounts, cgroups, routes and nftables rules that the nodes have left behind.
+// cleanKernel removes the mounts, cgroups, routes and nftables rules that the nodes have left
+// behind.
 func cleanKernel(dir string) error {
 	servers, err := serverNames(dir)
 	if err != nil {
@@ -654,8 +671,9 @@ func cleanKernel(dir string) error {
 	return nil
 }
 
-// Kill simulates a power failure of a node or coordinator of the cluster in dir. It sends SIGKILL to the server. For a node, it also kills
-// the containers and the agent's helper processes (the guard and the supervisors). It returns the number of killed processes.
+// Kill simulates a power failure of a node or coordinator of the cluster in dir. It sends SIGKILL
+// to the server. For a node, it also kills the containers and the agent's helper processes (the
+// guard and the supervisors). It returns the number of killed processes.
 func Kill(ctx context.Context, dir, name string) (int, error) {
 	servers, err := serverNames(dir)
 	if err != nil {
@@ -670,9 +688,9 @@ func Kill(ctx context.Context, dir, name string) (int, error) {
 	return 0, fmt.Errorf("no node or coordinator %q in %s: want one of %s", name, dir, strings.Join(servers, ", "))
 }
 
-// Cleanup removes the processes and the directory that a killed cluster has left behind. If contextFile is set, it also removes
-// the cluster from that client config. It keeps entries of dir that muster did not create. It fails if "muster dev" is still
-// running in dir.
+// Cleanup removes the processes and the directory that a killed cluster has left behind. If
+// contextFile is set, it also removes the cluster from that client config. It keeps entries of dir
+// that muster did not create. It fails if "muster dev" is still running in dir.
 func Cleanup(ctx context.Context, dir, contextFile string) (processes int, err error) {
 	if _, err := os.Stat(dir); err != nil {
 		return 0, ignore(err, fs.ErrNotExist)
@@ -718,7 +736,8 @@ func Cleanup(ctx context.Context, dir, contextFile string) (processes int, err e
 // sharedDir is the directory of the storage class "shared", in the cluster's directory.
 const sharedDir = "shared-volumes"
 
-// removeContext removes the "dev" context from the user's client config, but only if that context refers to the cluster in dir.
+// removeContext removes the "dev" context from the user's client config, but only if that context
+// refers to the cluster in dir.
 func removeContext(dir, contextFile string) error {
 	own, err := clientconfig.Load(filepath.Join(dir, "client.yaml"))
 	if err != nil || contextFile == "" {

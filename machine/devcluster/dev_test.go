@@ -105,7 +105,8 @@ func runFake(how string, args []string) error {
 			return err
 		}
 		c := exec.Command(self, "container")
-		// The container detaches with setsid, like a daemon. MUSTER_POD_DIR shows which pod it belongs to.
+		// The container detaches with setsid, like a daemon. MUSTER_POD_DIR shows which pod it
+		// belongs to.
 		c.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 		c.Env = append(os.Environ(), "MUSTER_POD_DIR="+args[2])
 		if err := c.Run(); err != nil {
@@ -536,7 +537,8 @@ func TestLeftoverProcessesAreKilled(t *testing.T) {
 	c.start()
 	c.untilReady()
 	eventually(t, "all processes", func() bool { return len(c.processes()) == 9 })
-	// Call kill directly, not through Cleanup. Cleanup would fail, because the running cluster has locked its directory.
+	// Call kill directly, not through Cleanup. Cleanup would fail, because the running cluster has
+	// locked its directory.
 	n, err := teardown.Kill(t.Context(), func() ([]teardown.Process, error) { return clusterProcesses(c.dir) })
 	if n != 9 || err != nil {
 		t.Errorf("kill = %d, %v, want 9", n, err)

@@ -15,18 +15,19 @@ import (
 // maxLine limits the bytes that are buffered for an incomplete line.
 const maxLine = 64 << 10
 
-// maxTail limits how many of a server's last log lines are shown if it fails to start. Ten are enough for an error and
-// the warnings before it.
+// maxTail limits how many of a server's last log lines are shown if it fails to start. Ten are
+// enough for an error and the warnings before it.
 const maxTail = 10
 
-// prefixWriter adds a prefix to each line. It writes only whole lines, so that several writers can share an output.
+// prefixWriter adds a prefix to each line. It writes only whole lines, so that several writers can
+// share an output.
 type prefixWriter struct {
 	// mu protects out. All prefixWriters that use the same output share this mutex.
 	mu     *sync.Mutex
 	out    io.Writer
 	prefix string
-	// terminal is the user's terminal, or nil. Only one log line is copied to it: the coordinator's warning that
-	// flags of the previous start are missing.
+	// terminal is the user's terminal, or nil. Only one log line is copied to it: the coordinator's
+	// warning that flags of the previous start are missing.
 	terminal io.Writer
 
 	pendingMu sync.Mutex
@@ -69,7 +70,8 @@ func (p *prefixWriter) emit() {
 	}
 }
 
-// warnsOfFlags reports whether a line of a server's log is a warning with the attribute coordinator.FlagsKey.
+// warnsOfFlags reports whether a line of a server's log is a warning with the attribute
+// coordinator.FlagsKey.
 func warnsOfFlags(line string) bool {
 	// Fast path: most lines need no parsing.
 	if !strings.Contains(line, coordinator.FlagsKey) {
@@ -79,10 +81,12 @@ func warnsOfFlags(line string) bool {
 	return attributes[slog.LevelKey] == slog.LevelWarn.String() && attributes[coordinator.FlagsKey] != nil
 }
 
-// textAttribute matches key=value in the text format of package slog. A value with spaces or quotes is a quoted string.
+// textAttribute matches key=value in the text format of package slog. A value with spaces or quotes
+// is a quoted string.
 var textAttribute = regexp.MustCompile(`([^\s=]+)=("(?:[^"\\]|\\.)*"|\S*)`)
 
-// attributesOf returns the attributes of a log record in the format text or json. Values in the text format keep their quotes.
+// attributesOf returns the attributes of a log record in the format text or json. Values in the
+// text format keep their quotes.
 func attributesOf(line string) map[string]any {
 	attributes := map[string]any{}
 	if json.Unmarshal([]byte(line), &attributes) == nil {

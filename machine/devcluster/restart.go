@@ -25,13 +25,15 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// socketFile is the Unix socket in the cluster's directory through which [Start] reaches the running "muster dev". That process starts the
-// server, so the server gets the same flags and the same log, and stops with the others. A client sends the server's name as a JSON string,
-// and gets a startReply.
+// socketFile is the Unix socket in the cluster's directory through which [Start] reaches the
+// running "muster dev". That process starts the server, so the server gets the same flags and the
+// same log, and stops with the others. A client sends the server's name as a JSON string, and gets
+// a startReply.
 const socketFile = "dev.sock"
 
 const (
-	// exitTime is how long a request waits for the exit of a server that seems to run. The exit of a killed server is seen a moment later.
+	// exitTime is how long a request waits for the exit of a server that seems to run. The exit of
+	// a killed server is seen a moment later.
 	exitTime = time.Second
 	// restartTime limits how long a request waits until its server is ready.
 	restartTime = 30 * time.Second
@@ -47,8 +49,9 @@ type startReply struct {
 	Error string
 }
 
-// Start starts a server of the running cluster in dir again, with its data and its ports. It waits up to 30 s, and reports whether the
-// server has become ready: a node is Ready, and a coordinator listens. It fails if the server is running, is unknown, or exits again.
+// Start starts a server of the running cluster in dir again, with its data and its ports. It waits
+// up to 30 s, and reports whether the server has become ready: a node is Ready, and a coordinator
+// listens. It fails if the server is running, is unknown, or exits again.
 func Start(ctx context.Context, dir, name string) (ready bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, 2*restartTime)
 	defer cancel()
@@ -75,7 +78,8 @@ func Start(ctx context.Context, dir, name string) (ready bool, err error) {
 	return reply.Ready, nil
 }
 
-// restartRequest asks Cluster.watch to start a server again. The channel result has room for the answer.
+// restartRequest asks Cluster.watch to start a server again. The channel result has room for the
+// answer.
 type restartRequest struct {
 	name   string
 	result chan restartResult
@@ -94,7 +98,8 @@ type restarter struct {
 	requests chan restartRequest
 }
 
-// newRestarter notes the ports of all servers, and listens on socketFile. The servers must be ready.
+// newRestarter notes the ports of all servers, and listens on socketFile. The servers must be
+// ready.
 func (d *Cluster) newRestarter(target clientconfig.Context) (*restarter, error) {
 	for _, p := range d.children {
 		addresses, err := datadir.ReadAddresses(d.dir(p.name))
@@ -115,7 +120,8 @@ func (d *Cluster) newRestarter(target clientconfig.Context) (*restarter, error) 
 	return &restarter{dir: d.cfg.Dir, listener: listener, cluster: conn, requests: make(chan restartRequest)}, nil
 }
 
-// listenArgs returns the flags that make a server listen on the given addresses. They override earlier flags of the same names.
+// listenArgs returns the flags that make a server listen on the given addresses. They override
+// earlier flags of the same names.
 func listenArgs(a datadir.Addresses) (args []string) {
 	for flag, address := range map[string]string{
 		"--listen": a.Listen, "--http-listen": a.HTTP, "--gossip-listen": a.Gossip, "--guard-listen": a.Guard, "--ping-listen": a.Ping,
@@ -127,7 +133,8 @@ func listenArgs(a datadir.Addresses) (args []string) {
 	return args
 }
 
-// listenIn listens on socketFile in dir. The path of a socket has at most 107 bytes, so listenIn addresses dir through /proc/self/fd.
+// listenIn listens on socketFile in dir. The path of a socket has at most 107 bytes, so listenIn
+// addresses dir through /proc/self/fd.
 func listenIn(dir string) (*net.UnixListener, error) {
 	if err := os.Remove(filepath.Join(dir, socketFile)); ignore(err, fs.ErrNotExist) != nil {
 		return nil, err
@@ -219,7 +226,8 @@ func (r *restarter) await(ctx context.Context, server *child) (bool, error) {
 	}
 }
 
-// isReady asks the cluster only about nodes, because a coordinator may have to wait for others before the cluster serves.
+// isReady asks the cluster only about nodes, because a coordinator may have to wait for others
+// before the cluster serves.
 func (r *restarter) isReady(ctx context.Context, name string) bool {
 	if isCoordinator(name) {
 		return exists(filepath.Join(r.dir, name, "addresses.json"))
@@ -244,7 +252,8 @@ func (d *Cluster) restart(name string) (*child, error) {
 	if !old.reported {
 		return nil, fmt.Errorf("%s %w", name, errRunning)
 	}
-	// A killed server leaves its address file behind, which must not count as a sign of the new process.
+	// A killed server leaves its address file behind, which must not count as a sign of the new
+	// process.
 	if err := os.Remove(filepath.Join(d.dir(name), "addresses.json")); ignore(err, fs.ErrNotExist) != nil {
 		return nil, err
 	}

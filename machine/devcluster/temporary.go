@@ -16,7 +16,8 @@ import (
 	"github.com/musterhq/muster/machine/teardown"
 )
 
-// Temporary is the cluster of a load test. It has one coordinator and no web page. It is not safe for concurrent use.
+// Temporary is the cluster of a load test. It has one coordinator and no web page. It is not safe
+// for concurrent use.
 type Temporary struct {
 	cluster *Cluster
 	join    string
@@ -24,12 +25,13 @@ type Temporary struct {
 	drained sync.WaitGroup
 }
 
-// maxConcurrentStarts returns how many agents may start at the same time. The limit leaves enough CPU for the agents that are
-// already running.
+// maxConcurrentStarts returns how many agents may start at the same time. The limit leaves enough
+// CPU for the agents that are already running.
 func maxConcurrentStarts() int { return max(4, 2*runtime.NumCPU()) }
 
-// NewTemporary validates cfg and returns a cluster that is not started yet. It uses only cfg.Program, cfg.Dir and cfg.Nodes. If hosts
-// is nil, the servers use loopback. Their output goes to log.
+// NewTemporary validates cfg and returns a cluster that is not started yet. It uses only
+// cfg.Program, cfg.Dir and cfg.Nodes. If hosts is nil, the servers use loopback. Their output goes
+// to log.
 func NewTemporary(cfg Config, hosts Hosts, log io.Writer) (*Temporary, error) {
 	d, err := New(Config{
 		Program: cfg.Program, Dir: cfg.Dir, Nodes: cfg.Nodes, Coordinators: 1, AgentFlags: []string{"--images", "ignore"}, FreePorts: true,
@@ -41,8 +43,8 @@ func NewTemporary(cfg Config, hosts Hosts, log io.Writer) (*Temporary, error) {
 	return &Temporary{cluster: d}, nil
 }
 
-// Start starts the cluster, waits until all nodes are Ready, and returns an admin connection. The caller must call Stop, even
-// after an error. Stop closes the connection.
+// Start starts the cluster, waits until all nodes are Ready, and returns an admin connection. The
+// caller must call Stop, even after an error. Stop closes the connection.
 func (t *Temporary) Start(ctx context.Context, options ...grpc.DialOption) (*grpc.ClientConn, error) {
 	// A load test may kill servers on purpose. Discard the notifications of their exits.
 	t.drained.Go(func() {
@@ -101,7 +103,8 @@ func (t *Temporary) Stop(ctx context.Context) error {
 	return err
 }
 
-// Discard kills the remaining processes of the cluster in dir and removes dir with all its contents.
+// Discard kills the remaining processes of the cluster in dir and removes dir with all its
+// contents.
 func Discard(ctx context.Context, dir string) error {
 	dir, err := filepath.Abs(dir)
 	if err != nil {

@@ -19,7 +19,8 @@ import (
 	"github.com/musterhq/muster/internal/sys/netdump"
 )
 
-// hairpinTimeout limits a connection to the machine's own outer address. The gateway is near, so this allows for one lost SYN.
+// hairpinTimeout limits a connection to the machine's own outer address. The gateway is near, so
+// this allows for one lost SYN.
 const hairpinTimeout = 1500 * time.Millisecond
 
 // mainServer returns the server whose address counts as the machine's.
@@ -30,7 +31,8 @@ func (m *machine) mainServer() string {
 	return agent
 }
 
-// fixedAddress returns the host from --advertise or from the settings. It is empty if the servers choose their address.
+// fixedAddress returns the host from --advertise or from the settings. It is empty if the servers
+// choose their address.
 func (m *machine) fixedAddress() string {
 	if m.Coordinator {
 		return cmp.Or(m.Advertise, m.settings[agent]["advertise"], m.settings[coordinator]["advertise"])
@@ -38,8 +40,9 @@ func (m *machine) fixedAddress() string {
 	return cmp.Or(m.Advertise, m.settings[agent]["advertise"])
 }
 
-// advertiseFor returns the value to write into a server's setting "advertise", or "" to leave the setting alone. A machine has one
-// address, so a new server without that setting gets the other server's.
+// advertiseFor returns the value to write into a server's setting "advertise", or "" to leave the
+// setting alone. A machine has one address, so a new server without that setting gets the other
+// server's.
 func (m *machine) advertiseFor(server string) string {
 	if m.joined(server) || m.settings[server]["advertise"] != "" {
 		return m.Advertise
@@ -70,7 +73,8 @@ func (m *machine) runningHost(server string) string {
 	return host
 }
 
-// isOuter reports whether the machine does not have the address. It is then behind NAT, or the address is wrong.
+// isOuter reports whether the machine does not have the address. It is then behind NAT, or the
+// address is wrong.
 func isOuter(ip netip.Addr) bool {
 	assigned, _ := localaddr.State(ip)
 	return !assigned && !ip.IsLoopback()
@@ -95,7 +99,8 @@ func (m *machine) checkAddress(ctx context.Context) *problem {
 	case !isOuter(ip), m.Advertise == "", reachesItself(ctx, ip):
 		return nil
 	}
-	// Within one provider, a request to a private address does not pass the NAT. Its source then says nothing about the public address.
+	// Within one provider, a request to a private address does not pass the NAT. Its source then
+	// says nothing about the public address.
 	mayBypassNAT := !seenElsewhere && m.seenAt.IsPrivate() && !ip.IsPrivate()
 	networks, _ := readNetworks() // checkCIDR reports the error
 	isNeighbour := slices.ContainsFunc(networks, func(n network) bool { return n.attached && n.prefix.Contains(ip) })
@@ -112,8 +117,9 @@ func (m *machine) checkAddress(ctx context.Context) *problem {
 		"this machine does not have the address %s, and does not reach itself there", ip)
 }
 
-// suggestPrivateAddress warns if a new cluster takes a public address although the machine has a private one. The other machines follow
-// that choice, and a change is more work once they have joined.
+// suggestPrivateAddress warns if a new cluster takes a public address although the machine has a
+// private one. The other machines follow that choice, and a change is more work once they have
+// joined.
 func suggestPrivateAddress(public netip.Addr) *problem {
 	addresses, _ := netdump.Complete(func() ([]netlink.Addr, error) { return netlink.AddrList(nil, netlink.FAMILY_V4) })
 	for _, a := range addresses {
@@ -131,7 +137,8 @@ func suggestPrivateAddress(public netip.Addr) *problem {
 	return nil
 }
 
-// reachesItself reports whether the network returns a connection to an outer address to this machine.
+// reachesItself reports whether the network returns a connection to an outer address to this
+// machine.
 func reachesItself(ctx context.Context, ip netip.Addr) bool {
 	if localaddr.HasHairpin(ip) {
 		return false // the route of an earlier setup would answer in place of the network
@@ -157,7 +164,8 @@ func reachesItself(ctx context.Context, ip netip.Addr) bool {
 	return true
 }
 
-// prepareNAT makes sure that the machine reaches itself at its address. Its clients, its servers and their probes all connect there.
+// prepareNAT makes sure that the machine reaches itself at its address. Its clients, its servers
+// and their probes all connect there.
 // After a reboot, the agent adds the route again.
 func (m *machine) prepareNAT(ctx context.Context) error {
 	// Without the flag, a machine that has joined keeps what it has.

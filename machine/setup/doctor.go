@@ -38,15 +38,17 @@ import (
 const (
 	// checkTimeout limits the duration of each check of "muster doctor".
 	checkTimeout = 20 * time.Second
-	// maxClockSkew is the largest accepted difference from the coordinator's clock. Certificates fail only at a
-	// difference of about an hour, but a much smaller one already makes the times in logs and events misleading.
+	// maxClockSkew is the largest accepted difference from the coordinator's clock. Certificates
+	// fail only at a difference of about an hour, but a much smaller one already makes the times in
+	// logs and events misleading.
 	maxClockSkew = 5 * time.Minute
 	// minKernel is the oldest Linux that can run images, as MAJOR*1000+MINOR.
 	minKernel = 5_012
 )
 
-// Doctor checks the machine, prints each problem with its remedy, and reports whether no check has failed. With verbose, it also prints the
-// checks that pass. It returns an error if cfg or the settings of a server are invalid.
+// Doctor checks the machine, prints each problem with its remedy, and reports whether no check has
+// failed. With verbose, it also prints the checks that pass. It returns an error if cfg or the
+// settings of a server are invalid.
 func Doctor(ctx context.Context, cfg Config, verbose bool) (fit bool, err error) {
 	m := &machine{Config: cfg}
 	if err := m.load(); err != nil {
@@ -62,8 +64,9 @@ func Doctor(ctx context.Context, cfg Config, verbose bool) (fit bool, err error)
 	return machineIsFit && networkIsFit, nil
 }
 
-// assumeRole decides which servers "muster doctor" checks if --join is not given. On a machine that has joined, these
-// are the servers that it already has. On a new machine, they are the servers that "muster init" would start.
+// assumeRole decides which servers "muster doctor" checks if --join is not given. On a machine that
+// has joined, these are the servers that it already has. On a new machine, they are the servers
+// that "muster init" would start.
 func (m *machine) assumeRole() {
 	switch {
 	case m.Join != "":
@@ -90,7 +93,8 @@ func (m *machine) loadKnown() {
 	}
 }
 
-// coordinators returns the addresses of the cluster's coordinators, the one from the command line first.
+// coordinators returns the addresses of the cluster's coordinators, the one from the command line
+// first.
 func (m *machine) coordinators() (all []string) {
 	for _, address := range append([]string{m.Join}, m.known...) {
 		if address != "" && !slices.Contains(all, address) {
@@ -149,11 +153,11 @@ func (m *machine) runsPods() bool {
 	return !m.Outpost && !m.NoAgent && !m.NoPods && m.settings[agent]["no-pods"] != "true"
 }
 
-// report runs the checks that apply to the machine's servers, prints the failed ones, and reports whether all have
-// passed.
+// report runs the checks that apply to the machine's servers, prints the failed ones, and reports
+// whether all have passed.
 //
-// If m.podsOptional is set, a check that only pods need may fail. report then prints a warning and sets m.NoPods, and
-// the check does not count as failed.
+// If m.podsOptional is set, a check that only pods need may fail. report then prints a warning and
+// sets m.NoPods, and the check does not count as failed.
 func (m *machine) report(ctx context.Context, out io.Writer, verbose bool) bool {
 	// The first podChecks entries of the list below are needed only for pods.
 	const podChecks = 4
@@ -253,7 +257,8 @@ func checkKernel(context.Context) *problem {
 
 func checkCgroups(context.Context) *problem {
 	const remedy = "mount cgroup v2 at /sys/fs/cgroup, writable, and remove cgroup_disable= from the kernel's command line"
-	// This directory does not have to exist. Its path is only used to derive the name of the cgroup.
+	// This directory does not have to exist. Its path is only used to derive the name of the
+	// cgroup.
 	groups, err := cgroup.New(cgroup.Config{DataDir: fmt.Sprint("/doctor-", os.Getpid())})
 	if err != nil {
 		return fails(remedy, "%v", err)
@@ -321,8 +326,8 @@ func (l listener) port() int {
 }
 
 func (m *machine) checkPorts(ctx context.Context) *problem {
-	// A port that is in use is no problem if a running server of muster uses it. If the list of muster's
-	// ports can't be read, the check reports those ports as taken too.
+	// A port that is in use is no problem if a running server of muster uses it. If the list of
+	// muster's ports can't be read, the check reports those ports as taken too.
 	used, _ := localaddr.Listening()
 	for _, l := range m.listeners() {
 		if slices.Contains(used.Muster, int32(l.port())) {
@@ -338,8 +343,9 @@ func (m *machine) checkPorts(ctx context.Context) *problem {
 			socket.Close()
 			continue
 		}
-		// The guard is a helper process that keeps running when the agent stops. Only a running agent adds the guard's port to the list of
-		// muster's ports. So a port that is in use is also no problem if a guard answers there.
+		// The guard is a helper process that keeps running when the agent stops. Only a running
+		// agent adds the guard's port to the list of muster's ports. So a port that is in use is
+		// also no problem if a guard answers there.
 		if l.setting != "guard-listen" || membership.QueryGuard(ctx, l.address, 0).State != membership.GuardAnswered {
 			return fails(fmt.Sprintf(`stop the program that "ss -tulnp sport = %d" shows, or change %s in %s`,
 				l.port(), l.setting, configFile(l.server)), "%v", err)
@@ -348,8 +354,10 @@ func (m *machine) checkPorts(ctx context.Context) *problem {
 	return nil
 }
 
-// checkCoordinator checks that a coordinator of the right cluster answers at the address, and sets *remote to its time.
-// It does not verify the coordinator's certificate, because the verification would fail if the local clock is wrong.
+// checkCoordinator checks that a coordinator of the right cluster answers at the address, and sets
+// *remote to its time.
+// It does not verify the coordinator's certificate, because the verification would fail if the
+// local clock is wrong.
 // Skipping the verification is safe, because the request contains no secret.
 func (m *machine) checkCoordinator(ctx context.Context, address string, remote *time.Time) *problem {
 	if _, port, err := net.SplitHostPort(address); err != nil || port == "" {
@@ -365,8 +373,8 @@ func (m *machine) checkCoordinator(ctx context.Context, address string, remote *
 	}}
 	resp := &musterv1.GetTimeResponse{}
 	err := locator.Join(ctx, address, cfg, musterv1.CoordinatorService_GetTime_FullMethodName, &musterv1.GetTimeRequest{}, resp)
-	// The error Unimplemented comes from a gRPC server that lacks the method GetTime, so that server is
-	// reachable. The code below finds out whether the server is muster.
+	// The error Unimplemented comes from a gRPC server that lacks the method GetTime, so that
+	// server is reachable. The code below finds out whether the server is muster.
 	answered := err == nil || status.Code(err) == codes.Unimplemented
 	if len(chains) == 0 || !answered {
 		return fails(`check the address, "systemctl status muster-coordinator" on that machine, and the firewalls on the way; `+
@@ -389,8 +397,8 @@ func (m *machine) checkCoordinator(ctx context.Context, address string, remote *
 	return m.checkCluster(address, chain[len(chain)-1])
 }
 
-// checkCluster fails if a server on this machine has already joined a cluster other than the one with this CA. Such a
-// server would ignore the token, and stay in its old cluster.
+// checkCluster fails if a server on this machine has already joined a cluster other than the one
+// with this CA. Such a server would ignore the token, and stay in its old cluster.
 func (m *machine) checkCluster(address string, ca *x509.Certificate) *problem {
 	var dirs []string
 	for _, server := range []string{agent, coordinator} {
@@ -406,8 +414,9 @@ func (m *machine) checkCluster(address string, ca *x509.Certificate) *problem {
 		"this machine belongs to another cluster than %s", address)
 }
 
-// checkClock compares the local time with the coordinator's time, which is zero if it is unknown. It also fails if the
-// local time is more than a day before the modification time of this program's file.
+// checkClock compares the local time with the coordinator's time, which is zero if it is unknown.
+// It also fails if the local time is more than a day before the modification time of this program's
+// file.
 func checkClock(now, remote time.Time) *problem {
 	const remedy = `run an NTP client on every machine, for example with "timedatectl set-ntp true"`
 	if skew := now.Sub(remote).Round(time.Second); !remote.IsZero() && skew.Abs() > maxClockSkew {
@@ -441,7 +450,8 @@ func (m *machine) checkRules(ctx context.Context, ports []port) *problem {
 	for _, list := range [][]string{{"nft", "list", "ruleset"}, {"iptables-nft-save", "-t", "filter"}, {"iptables-legacy-save"}} {
 		name := list[0]
 		if _, isListed := m.firewall[name]; !isListed {
-			// If the program is not installed, the machine has no rules of this kind. The output is then empty.
+			// If the program is not installed, the machine has no rules of this kind. The output is
+			// then empty.
 			program, _ := exec.LookPath(name)
 			rules, _ := exec.CommandContext(ctx, cmp.Or(program, "/usr/sbin/"+name), list[1:]...).Output()
 			m.firewall[name] = string(rules)

@@ -101,7 +101,8 @@ func TestFirewallRulesThatBlockMusterAreFound(t *testing.T) {
 }
 
 func TestANewMachineThatCannotRunPodsPassesWithoutThem(t *testing.T) {
-	// No machine can mount an image below a file. If another check for pods fails first, the result is the same.
+	// No machine can mount an image below a file. If another check for pods fails first, the result
+	// is the same.
 	const anyPort = "127.0.0.1:0"
 	settings := map[string]map[string]string{
 		agent: {"data-dir": "/dev/null", "gossip-listen": anyPort, "http-listen": anyPort, "guard-listen": anyPort},

@@ -19,8 +19,8 @@ var (
 	namesPeers    = regexp.MustCompile(`\b(saddr|iifname|iif) |(^| )-[si] `)
 	namesProtocol = regexp.MustCompile(`\b(tcp|udp)\b`)
 	namesLoopback = regexp.MustCompile(`"lo"|-i lo |127\.0\.0\.|::1\b|fe80:|muster-|docker|icmp`)
-	// ownTable matches the tables to skip in the output of nft. These are muster's own table, those for IPv6, and those
-	// that iptables manages, which are read from iptables-save instead.
+	// ownTable matches the tables to skip in the output of nft. These are muster's own table, those
+	// for IPv6, and those that iptables manages, which are read from iptables-save instead.
 	ownTable = regexp.MustCompile(`^table (\S+ muster|ip6 |ip (filter|nat|raw|mangle) )`)
 )
 
@@ -31,11 +31,13 @@ type port struct {
 
 func (p port) String() string { return fmt.Sprint("port ", p.number, "/", p.protocol) }
 
-// blockedBy returns why a listing of firewall rules blocks one of the ports or the pod network, or "".
+// blockedBy returns why a listing of firewall rules blocks one of the ports or the pod network, or
+// "".
 //
-// blockedBy can't evaluate the rules exactly, because it does not know the other machines' addresses. If a rule accepts any
-// source address or interface, blockedBy assumes that the rule lets the other machines in. So it may miss a fault, but should
-// not report a false one. The agent later tests the pod network with real packets.
+// blockedBy can't evaluate the rules exactly, because it does not know the other machines'
+// addresses. If a rule accepts any source address or interface, blockedBy assumes that the rule
+// lets the other machines in. So it may miss a fault, but should not report a false one. The agent
+// later tests the pod network with real packets.
 func blockedBy(rules string, ports []port) string {
 	var closed, noForwarding, openToPeers, forwardsPeers, inForward, skip bool
 	open := map[port]bool{}
@@ -47,7 +49,8 @@ func blockedBy(rules string, ports []port) string {
 		if skip {
 			continue
 		}
-		// The rules of a forward chain begin at the line with "hook forward", and end where the next chain begins.
+		// The rules of a forward chain begin at the line with "hook forward", and end where the
+		// next chain begins.
 		if strings.Contains(line, "hook forward") {
 			inForward = true
 		} else if strings.HasPrefix(line, "chain ") {

@@ -38,7 +38,8 @@ func (m *machine) plannedNetwork() *agentv1.GetNetworkReportResponse {
 	}
 }
 
-// networkChecks returns the checks of what pods and Services need from this machine's network. They depend on the cluster's settings.
+// networkChecks returns the checks of what pods and Services need from this machine's network. They
+// depend on the cluster's settings.
 func (m *machine) networkChecks(ctx context.Context, cluster *agentv1.GetNetworkReportResponse) []check {
 	ip, _ := m.findAddress(ctx) // checkAddress reports the error
 	wanted := m.runsPods() && m.settings[agent]["network"] != spec.NetworkNone
@@ -79,7 +80,8 @@ type network struct {
 	attached bool
 }
 
-// readNetworks returns the machine's addresses and routes, without muster's own. It reads all tables, because VPNs use their own.
+// readNetworks returns the machine's addresses and routes, without muster's own. It reads all
+// tables, because VPNs use their own.
 func readNetworks() (all []network, err error) {
 	links, err := netdump.Complete(netlink.LinkList)
 	if err != nil {
@@ -102,7 +104,8 @@ func readNetworks() (all []network, err error) {
 	return all, err
 }
 
-// checkCIDR fails if the machine or another node uses addresses in the range that a setting gives to pods or Services.
+// checkCIDR fails if the machine or another node uses addresses in the range that a setting gives
+// to pods or Services.
 func checkCIDR(setting, value string, peers []string) *problem {
 	cidr, _ := netip.ParsePrefix(value) // an unknown range overlaps nothing
 	remedy := "set another " + setting + " in the coordinator's settings, or renumber that network"
@@ -111,7 +114,8 @@ func checkCIDR(setting, value string, peers []string) *problem {
 		return warns(`compare "ip route" with `+value, "cannot read the routes: %v", err)
 	}
 	for _, n := range networks {
-		// A wider route, such as the default route, does no harm, because muster's routes are more specific.
+		// A wider route, such as the default route, does no harm, because muster's routes are more
+		// specific.
 		competes := n.attached || n.prefix.Bits() >= cidr.Bits()
 		if competes && n.prefix.Overlaps(cidr) {
 			return fails(remedy, "%s overlaps this machine's route to %s", cidr, n.prefix)
@@ -125,7 +129,8 @@ func checkCIDR(setting, value string, peers []string) *problem {
 	return nil
 }
 
-// checkVXLAN creates a VXLAN device in a new network namespace, because only that loads the kernel's module.
+// checkVXLAN creates a VXLAN device in a new network namespace, because only that loads the
+// kernel's module.
 func checkVXLAN(context.Context) *problem {
 	own, err := netns.Get()
 	if err != nil {
@@ -162,7 +167,8 @@ func checkTunnelPort(context.Context) *problem {
 		socket.Close()
 		return nil
 	}
-	// A device has the port only while it is up. If the links can't be read, the port counts as taken.
+	// A device has the port only while it is up. If the links can't be read, the port counts as
+	// taken.
 	links, _ := netdump.Complete(netlink.LinkList)
 	if slices.ContainsFunc(links, func(l netlink.Link) bool {
 		return l.Type() == "vxlan" && strings.HasPrefix(l.Attrs().Name, nft.BridgePrefix) && l.Attrs().Flags&net.FlagUp != 0
@@ -172,7 +178,8 @@ func checkTunnelPort(context.Context) *problem {
 	return fails(fmt.Sprintf(`stop the program that "ss -ulnp sport = %d" shows, or %s`, spec.TunnelPort, directRemedy), "%v", err)
 }
 
-// checkDirect looks for a router between this machine and the other nodes. A router does not know the addresses of pods.
+// checkDirect looks for a router between this machine and the other nodes. A router does not know
+// the addresses of pods.
 func checkDirect(own netip.Addr, peers []string) *problem {
 	const remedy = `set "pod-network: vxlan" in the coordinator's settings`
 	for _, peer := range peers {

@@ -23,9 +23,11 @@ import (
 )
 
 const (
-	// pathsTimeout limits the wait for the tests of paths. A busy machine may need a minute to start its pod network.
+	// pathsTimeout limits the wait for the tests of paths. A busy machine may need a minute to
+	// start its pod network.
 	pathsTimeout = 90 * time.Second
-	// failureWait limits the wait for the other paths after one has failed. A blocked path must fail three tests, which takes about 12 s.
+	// failureWait limits the wait for the other paths after one has failed. A blocked path must
+	// fail three tests, which takes about 12 s.
 	failureWait = 15 * time.Second
 	// callTimeout limits a call to a coordinator, with the search for the leader.
 	callTimeout = 6 * time.Second
@@ -33,7 +35,8 @@ const (
 	roundTripSamples = 3
 )
 
-// askLeader returns the leader's report about this node. It keeps the connection for the next call, until disconnect.
+// askLeader returns the leader's report about this node. It keeps the connection for the next call,
+// until disconnect.
 func (m *machine) askLeader(ctx context.Context) (*agentv1.GetNetworkReportResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
@@ -78,7 +81,8 @@ func (m *machine) connect(ctx context.Context) (locator.Conn, error) {
 	}).Connect(ctx, true)
 }
 
-// awaitReport polls the leader until isFinal accepts its report. After pathsTimeout or failureWait, it returns the last report.
+// awaitReport polls the leader until isFinal accepts its report. After pathsTimeout or failureWait,
+// it returns the last report.
 func (m *machine) awaitReport(ctx context.Context,
 	isFinal func(*agentv1.GetNetworkReportResponse) bool) (last *agentv1.GetNetworkReportResponse, _ error) {
 	defer m.disconnect()
@@ -100,8 +104,9 @@ func (m *machine) awaitReport(ctx context.Context,
 	}
 }
 
-// reportJoinedNetwork ends the setup of a machine in an existing cluster, whose settings only a node can read. The machine has joined,
-// so a problem is a warning. The exception is a kernel that can never run the cluster's pod network.
+// reportJoinedNetwork ends the setup of a machine in an existing cluster, whose settings only a
+// node can read. The machine has joined, so a problem is a warning. The exception is a kernel that
+// can never run the cluster's pod network.
 func (m *machine) reportJoinedNetwork(ctx context.Context) (result error) {
 	m.loadKnown()
 	if p := m.checkDistance(ctx); p != nil {
@@ -137,8 +142,8 @@ func (m *machine) reportJoinedNetwork(ctx context.Context) (result error) {
 	return result
 }
 
-// reportFirstNetwork ends the setup of a new cluster. No other machine can test the paths yet, but the agent tests the pod network
-// itself. The report has a warning until that test has a result.
+// reportFirstNetwork ends the setup of a new cluster. No other machine can test the paths yet, but
+// the agent tests the pod network itself. The report has a warning until that test has a result.
 func (m *machine) reportFirstNetwork(ctx context.Context) {
 	m.loadKnown()
 	isClean := func(r *agentv1.GetNetworkReportResponse) bool {
@@ -151,7 +156,8 @@ func (m *machine) reportFirstNetwork(ctx context.Context) {
 	}
 }
 
-// orOldNetwork returns the leader's report. If the leader is too old to have one, it returns what is true of all such clusters.
+// orOldNetwork returns the leader's report. If the leader is too old to have one, it returns what
+// is true of all such clusters.
 func orOldNetwork(cluster *agentv1.GetNetworkReportResponse, err error) *agentv1.GetNetworkReportResponse {
 	if status.Code(err) == codes.Unimplemented {
 		return &agentv1.GetNetworkReportResponse{PodNetwork: string(spec.PodNetworkDirect)}
@@ -180,7 +186,8 @@ func (m *machine) checkPaths(cluster *agentv1.GetNetworkReportResponse, err erro
 	return nil
 }
 
-// checkDistance warns if a coordinator is too far away. Each of them may lead, so the farthest one counts.
+// checkDistance warns if a coordinator is too far away. Each of them may lead, so the farthest one
+// counts.
 func (m *machine) checkDistance(ctx context.Context) *problem {
 	addresses := m.coordinators()
 	if len(addresses) == 0 {
@@ -204,7 +211,8 @@ func (m *machine) checkDistance(ctx context.Context) *problem {
 	return nil
 }
 
-// roundTrip returns the shortest time that a TCP connection to HOST:PORT takes, or 0 if none succeeds.
+// roundTrip returns the shortest time that a TCP connection to HOST:PORT takes, or 0 if none
+// succeeds.
 func roundTrip(ctx context.Context, address string) (shortest time.Duration) {
 	for range roundTripSamples {
 		began := time.Now()

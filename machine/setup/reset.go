@@ -13,8 +13,10 @@ import (
 	"github.com/musterhq/muster/machine/teardown"
 )
 
-// Reset stops and disables muster's units, stops the pods, and removes what they have left in the kernel. The data stays. It needs root.
-// grace is the time between SIGTERM and SIGKILL for the processes of pods. Reset uses only the outputs of cfg, and ReadSettings.
+// Reset stops and disables muster's units, stops the pods, and removes what they have left in the
+// kernel. The data stays. It needs root.
+// grace is the time between SIGTERM and SIGKILL for the processes of pods. Reset uses only the
+// outputs of cfg, and ReadSettings.
 func Reset(ctx context.Context, cfg Config, grace time.Duration) error {
 	if os.Geteuid() != 0 {
 		return errors.New("this command needs root: run it with sudo")
@@ -24,8 +26,8 @@ func Reset(ctx context.Context, cfg Config, grace time.Duration) error {
 		if systemctl(ctx, "cat", unit(name)) != nil {
 			continue
 		}
-		// "discover@" is a template unit. Disabling a template disables all its instances, but stopping them
-		// needs the pattern "discover@*".
+		// "discover@" is a template unit. Disabling a template disables all its instances, but
+		// stopping them needs the pattern "discover@*".
 		running := unit(strings.Replace(name, "@", "@*", 1))
 		// Stop the unit even if it could not be disabled.
 		disableErr := systemctl(ctx, "disable", unit(name))
@@ -38,8 +40,8 @@ func Reset(ctx context.Context, cfg Config, grace time.Duration) error {
 		}
 	}
 	settings, err := cfg.unitSettings(agent)
-	// Removing the package runs this command. A typo in the config file must not block that, so continue after
-	// an error.
+	// Removing the package runs this command. A typo in the config file must not block that, so
+	// continue after an error.
 	if err != nil {
 		fmt.Fprintf(cfg.Stderr, "%v: assuming that the agent's data is in %s\n", err, settings["data-dir"])
 	}

@@ -24,8 +24,8 @@ func (m *machine) joinedName() string {
 	return own.Principal().Name
 }
 
-// releaseName lets an agent that has never joined start under another name. Its failed start has reserved the data directory for the
-// old name, which may have been taken.
+// releaseName lets an agent that has never joined start under another name. Its failed start has
+// reserved the data directory for the old name, which may have been taken.
 func (m *machine) releaseName() error {
 	dir := m.settings[agent]["data-dir"]
 	if _, err := lease.DataDirID(dir); m.joined(agent) || !errors.Is(err, os.ErrNotExist) {
@@ -34,7 +34,8 @@ func (m *machine) releaseName() error {
 	return datadir.RenameAgent(dir, m.Node)
 }
 
-// ownStatus returns this machine's coordinator as the leader sees it, and the number of coordinators that have a vote.
+// ownStatus returns this machine's coordinator as the leader sees it, and the number of
+// coordinators that have a vote.
 func (m *machine) ownStatus(ctx context.Context) (own *musterv1.Coordinator, voters int, err error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
@@ -68,8 +69,9 @@ func votes(c *musterv1.Coordinator) bool {
 	return c.GetRole() != musterv1.CoordinatorRole_COORDINATOR_ROLE_LEARNER
 }
 
-// keepsCoordinator reports whether a running coordinator must be left alone. The cluster may need its vote for the quorum, so a second
-// try restarts it only if it has not finished its join, or to correct an address on which no other voter relies.
+// keepsCoordinator reports whether a running coordinator must be left alone. The cluster may need
+// its vote for the quorum, so a second try restarts it only if it has not finished its join, or to
+// correct an address on which no other voter relies.
 func (m *machine) keepsCoordinator(ctx context.Context) bool {
 	if systemctl(ctx, "is-active", unit(coordinator)) != nil || !exists(m.dataFile(coordinator, "client.yaml")) {
 		return false
@@ -84,7 +86,8 @@ func (m *machine) keepsCoordinator(ctx context.Context) bool {
 	return voters > 1 && own.GetReachable() && votes(own)
 }
 
-// awaitAddress waits until this machine's coordinator serves. It creates its cluster first, and publishes its addresses last.
+// awaitAddress waits until this machine's coordinator serves. It creates its cluster first, and
+// publishes its addresses last.
 func (m *machine) awaitAddress(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, m.Timeout)
 	defer cancel()
@@ -96,7 +99,8 @@ func (m *machine) awaitAddress(ctx context.Context) error {
 	return nil
 }
 
-// awaitLeader waits until the leader reaches this machine's coordinator. A leader of version 0.1.0 adds a member without testing that.
+// awaitLeader waits until the leader reaches this machine's coordinator. A leader of version 0.1.0
+// adds a member without testing that.
 func (m *machine) awaitLeader(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, m.Timeout)
 	defer cancel()

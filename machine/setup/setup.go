@@ -1,17 +1,20 @@
-// Package setup prepares the machine on which it runs. [Doctor] checks it, for "muster doctor". [Run] starts muster's systemd units, for
-// "muster init" and "muster join". [Reset] stops them.
+// Package setup prepares the machine on which it runs. [Doctor] checks it, for "muster doctor".
+// [Run] starts muster's systemd units, for "muster init" and "muster join". [Reset] stops them.
 //
-// The commands never change /etc/muster/SERVER.yaml, which belongs to the package and the administrator. They write to the directory
-// SERVER.yaml.d next to it.
+// The commands never change /etc/muster/SERVER.yaml, which belongs to the package and the
+// administrator. They write to the directory SERVER.yaml.d next to it.
 //
-// A user who only monitors external services needs no cgroups. So if a new machine lacks only what pods need, "muster init" and "muster
-// join" continue, and give its agent the setting no-pods. The agent then reports a pod limit of 0. A machine that has already joined
-// may have pods, so the commands fail there unless they get --no-pods. "muster doctor" as root still fails, because scripts use it to
-// ask whether pods can run. Three alternatives to the setting no-pods were rejected:
+// A user who only monitors external services needs no cgroups. So if a new machine lacks only what
+// pods need, "muster init" and "muster join" continue, and give its agent the setting no-pods. The
+// agent then reports a pod limit of 0. A machine that has already joined may have pods, so the
+// commands fail there unless they get --no-pods. "muster doctor" as root still fails, because
+// scripts use it to ask whether pods can run. Three alternatives to the setting no-pods were
+// rejected:
 //   - Making the machine an outpost. An outpost needs another token, refuses private
 //     addresses as targets, and must join again to become a node.
 //   - Running pods without limits. One pod could stop the machine, and the checks with it.
-//   - A taint. "muster join" has no right to set one, and a pod that tolerates all taints would still be placed.
+//   - A taint. "muster join" has no right to set one, and a pod that tolerates all taints would
+//     still be placed.
 package setup
 
 import (
@@ -63,7 +66,8 @@ func configFile(server string) string { return filepath.Join(configDir, server+"
 
 // Config describes what this machine should run. Errors name each setting by its flag.
 type Config struct {
-	// Join is HOST:PORT of a coordinator, or empty for the first machine. With Join, Token may be empty only for [Doctor].
+	// Join is HOST:PORT of a coordinator, or empty for the first machine. With Join, Token may be
+	// empty only for [Doctor].
 	Join, Token string
 	// Coordinator and Outpost exclude each other. NoAgent requires Coordinator.
 	Coordinator, Outpost, NoAgent bool
@@ -71,16 +75,18 @@ type Config struct {
 	NoPods bool
 	// Node is the name of the node. The default is the agent's setting, or else the host name.
 	Node string
-	// Advertise is the address at which other machines reach this one. By default, it comes from the routes.
+	// Advertise is the address at which other machines reach this one. By default, it comes from
+	// the routes.
 	Advertise string
 	// SkipDoctor lets [Run] continue without the checks of [Doctor].
 	SkipDoctor bool
 	// Timeout is the time that each server may take to start.
 	Timeout time.Duration
-	// ClientConfig is the path of the user's default client config, or "". If the file is missing, it becomes a link to the admin's.
+	// ClientConfig is the path of the user's default client config, or "". If the file is missing,
+	// it becomes a link to the admin's.
 	ClientConfig string
-	// ReadSettings returns the settings that "agent" or "coordinator" would have with a config file and an environment, by the names of
-	// their flags. It returns a map even with an error.
+	// ReadSettings returns the settings that "agent" or "coordinator" would have with a config file
+	// and an environment, by the names of their flags. It returns a map even with an error.
 	ReadSettings func(server, file string, environ []string) (map[string]string, error)
 	// Stdout gets the results, and Stderr the warnings.
 	Stdout, Stderr io.Writer
@@ -93,7 +99,8 @@ type machine struct {
 	seenAt netip.Addr
 	// behindNAT is the agent's setting behind-nat.
 	behindNAT bool
-	// podsOptional is true if the setup may continue on a machine that can't run pods. The method report then sets NoPods instead of failing.
+	// podsOptional is true if the setup may continue on a machine that can't run pods. The method
+	// report then sets NoPods instead of failing.
 	podsOptional bool
 	// known has the addresses of the coordinators that this machine knows from an earlier
 	// join. "muster doctor" tests them if --join is not given.
@@ -106,7 +113,8 @@ type machine struct {
 	firewall map[string]string
 }
 
-// load validates the config, and reads the settings of the servers. A missing file gives the defaults.
+// load validates the config, and reads the settings of the servers. A missing file gives the
+// defaults.
 func (m *machine) load() (err error) {
 	switch _, tokenErr := identity.ParseToken(m.Token); {
 	case m.Token != "" && tokenErr != nil:
@@ -128,7 +136,8 @@ func (m *machine) load() (err error) {
 	return nil
 }
 
-// dropOldAddress ignores an address that the setup of an earlier installation has left behind. mergeSettings drops it too.
+// dropOldAddress ignores an address that the setup of an earlier installation has left behind.
+// mergeSettings drops it too.
 func (m *machine) dropOldAddress(server string) {
 	text, _ := os.ReadFile(filepath.Join(configFile(server)+".d", "setup.yaml")) // the file is optional
 	var old struct{ Advertise string }
@@ -165,7 +174,8 @@ func (m *machine) joined(server string) bool {
 	return exists(m.dataFile(agent, "identity.pem"))
 }
 
-// refuseSecondCluster fails if "muster init" would create a new cluster on a machine that is already a node of another cluster.
+// refuseSecondCluster fails if "muster init" would create a new cluster on a machine that is
+// already a node of another cluster.
 func (m *machine) refuseSecondCluster() error {
 	if m.Join != "" || !m.joined(agent) || m.joined(coordinator) {
 		return nil
@@ -175,7 +185,8 @@ func (m *machine) refuseSecondCluster() error {
 		datadir.MoveAway(m.settings[agent]["data-dir"]))
 }
 
-// Run checks the machine and starts its servers. It needs root and systemd. An invalid cfg gives a [validation.SettingError].
+// Run checks the machine and starts its servers. It needs root and systemd. An invalid cfg gives a
+// [validation.SettingError].
 func Run(ctx context.Context, cfg Config) error {
 	m := &machine{Config: cfg}
 	if err := m.load(); err != nil {
@@ -198,7 +209,8 @@ func Run(ctx context.Context, cfg Config) error {
 	if err := m.refuseSecondCluster(); err != nil {
 		return err
 	}
-	// A node that has joined before may have pods, so it must not be switched to no-pods automatically.
+	// A node that has joined before may have pods, so it must not be switched to no-pods
+	// automatically.
 	m.podsOptional = !m.joined(agent)
 	isFirst := m.isFirst()
 	if !m.SkipDoctor {
@@ -299,7 +311,8 @@ func (m *machine) startCoordinator(ctx context.Context, keep bool) (err error) {
 	if err != nil {
 		return err
 	}
-	// The coordinator is a member now, and may have a vote. It keeps running after any later failure.
+	// The coordinator is a member now, and may have a vote. It keeps running after any later
+	// failure.
 	if m.Join == "" {
 		err = m.awaitAddress(ctx)
 	} else {
@@ -309,8 +322,9 @@ func (m *machine) startCoordinator(ctx context.Context, keep bool) (err error) {
 		return err
 	}
 	fmt.Fprintf(m.Stdout, "the coordinator is running%s\n", m.atAddress(coordinator))
-	// Make the admin's client config the user's default. Use a symbolic link and not a copy, because the coordinator
-	// renews the file. If the user already has a config, Symlink fails and leaves it unchanged.
+	// Make the admin's client config the user's default. Use a symbolic link and not a copy,
+	// because the coordinator renews the file. If the user already has a config, Symlink fails and
+	// leaves it unchanged.
 	admin := m.dataFile(coordinator, "client.yaml")
 	own := m.ClientConfig
 	if own != "" && os.MkdirAll(filepath.Dir(own), 0o700) == nil {
@@ -349,7 +363,8 @@ func (m *machine) startAgent(ctx context.Context) (err error) {
 	return nil
 }
 
-// atAddress returns the end of a sentence about a running server. It is empty if the server has no address, like an outpost.
+// atAddress returns the end of a sentence about a running server. It is empty if the server has no
+// address, like an outpost.
 func (m *machine) atAddress(server string) string {
 	if host := m.runningHost(server); host != "" && !m.Outpost {
 		return " at the address " + host
@@ -357,7 +372,8 @@ func (m *machine) atAddress(server string) string {
 	return ""
 }
 
-// localToken returns the address of this machine's coordinator, and a token for one agent. It waits until the coordinator has a leader.
+// localToken returns the address of this machine's coordinator, and a token for one agent. It waits
+// until the coordinator has a leader.
 func (m *machine) localToken(ctx context.Context) (address, token string, err error) {
 	ctx, cancel := context.WithTimeout(ctx, m.Timeout)
 	defer cancel()
@@ -372,7 +388,8 @@ func (m *machine) localToken(ctx context.Context) (address, token string, err er
 			own, err := datadir.ReadAddresses(m.settings[coordinator]["data-dir"])
 			return own.Listen, made.GetToken(), err
 		}
-		// A coordinator that has just joined may still have to write its client.yaml, or to replace a revoked one.
+		// A coordinator that has just joined may still have to write its client.yaml, or to replace
+		// a revoked one.
 		temporary := errors.Is(err, os.ErrNotExist) || reason.Of(err) == reason.Revoked || locator.Retryable(err)
 		if !temporary || !wake.Sleep(ctx, pollInterval) {
 			return "", "", err
@@ -386,19 +403,22 @@ func (m *machine) mergeSettings(server string, old []byte, settings map[string]a
 	if err := yaml.Unmarshal(old, &merged); err != nil {
 		return nil, err
 	}
-	// If the server has not joined a cluster, any old settings belong to an installation whose data is gone. Drop them.
+	// If the server has not joined a cluster, any old settings belong to an installation whose data
+	// is gone. Drop them.
 	if !m.joined(server) {
 		clear(merged)
 	}
-	// Don't keep an old value of the setting "join". A coordinator that was restored from a snapshot refuses to start if "join" is set.
+	// Don't keep an old value of the setting "join". A coordinator that was restored from a
+	// snapshot refuses to start if "join" is set.
 	delete(merged, "join")
 	maps.DeleteFunc(settings, func(_ string, value any) bool { return value == "" || value == false })
 	maps.Copy(merged, settings)
 	return yaml.Marshal(merged)
 }
 
-// start writes the non-empty settings, and enables and starts a server. The token is on disk only until the server has started. If the
-// start fails, the old settings are restored. The server is then also stopped and disabled, unless it was enabled before the call.
+// start writes the non-empty settings, and enables and starts a server. The token is on disk only
+// until the server has started. If the start fails, the old settings are restored. The server is
+// then also stopped and disabled, unless it was enabled before the call.
 func (m *machine) start(ctx context.Context, server, token string, settings map[string]any) (err error) {
 	dir := configFile(server) + ".d"
 	file, tokenFile := filepath.Join(dir, "setup.yaml"), filepath.Join(dir, "token.yaml")
@@ -466,8 +486,9 @@ func statusText(ctx context.Context, server string) string {
 
 // awaitJoin reports whether a started server becomes part of the cluster before ctx ends.
 //
-// The state of the unit is not enough. A coordinator counts as started before it joins. An agent that has joined before counts as
-// started even without a session (its connection to the leader), and systemd offers its readiness checks only as status text.
+// The state of the unit is not enough. A coordinator counts as started before it joins. An agent
+// that has joined before counts as started even without a session (its connection to the leader),
+// and systemd offers its readiness checks only as status text.
 func (m *machine) awaitJoin(ctx context.Context, server string) bool {
 	for {
 		switch {
@@ -483,7 +504,8 @@ func (m *machine) awaitJoin(ctx context.Context, server string) bool {
 	}
 }
 
-// writeToken writes a config file that only root and the server can read. It does nothing if the token is empty.
+// writeToken writes a config file that only root and the server can read. It does nothing if the
+// token is empty.
 func writeToken(path, server, token string) error {
 	if token == "" {
 		return nil

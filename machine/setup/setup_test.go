@@ -20,7 +20,8 @@ func must(t *testing.T, err error) {
 	}
 }
 
-// joinedNode returns a machine whose agent has joined a cluster. Its coordinator has only the given files.
+// joinedNode returns a machine whose agent has joined a cluster. Its coordinator has only the given
+// files.
 func joinedNode(t *testing.T, files ...string) *machine {
 	dir := filepath.Join(t.TempDir(), coordinator)
 	m := &machine{settings: map[string]map[string]string{agent: {"data-dir": t.TempDir()}, coordinator: {"data-dir": dir}}}

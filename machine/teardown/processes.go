@@ -38,8 +38,9 @@ func (p Process) IsSupervisor() bool {
 	return slices.Contains(p.argv[min(1, len(p.argv)):min(3, len(p.argv))], "pod")
 }
 
-// role is the type of a process on a node. Processes are killed in ascending order of role. So the agent and its helper processes (the
-// node's guard and the pods' supervisors) die first, and can't react to the death of a container.
+// role is the type of a process on a node. Processes are killed in ascending order of role. So the
+// agent and its helper processes (the node's guard and the pods' supervisors) die first, and can't
+// react to the death of a container.
 type role int
 
 const (
@@ -74,14 +75,15 @@ func singleDir(dir string) dirSet {
 	return dirSet{func(d string) bool { return slices.Contains(dirs, d) }, dirs}
 }
 
-// subdirsOf selects the servers whose data directory is directly below dir. This works even if the data directory has been deleted.
+// subdirsOf selects the servers whose data directory is directly below dir. This works even if the
+// data directory has been deleted.
 func subdirsOf(dir string) dirSet {
 	dirs := pathSpellings(dir)
 	return dirSet{func(d string) bool { return slices.Contains(dirs, filepath.Dir(d)) }, dirs}
 }
 
-// role classifies the process by its command line. It returns roleNone if the process is not a muster command, or if its data
-// directory is not in the given set.
+// role classifies the process by its command line. It returns roleNone if the process is not a
+// muster command, or if its data directory is not in the given set.
 func (p Process) role(c dirSet) role {
 	for i, a := range p.argv {
 		if i+1 >= len(p.argv) {
@@ -113,12 +115,14 @@ func (p Process) role(c dirSet) role {
 	return roleNone
 }
 
-// inPod reports whether the process is part of a pod on one of the servers in c. It checks the process's environment variables. Checking
-// the parent is not enough: without PID namespaces, a process can detach from its parent, the pod's supervisor.
+// inPod reports whether the process is part of a pod on one of the servers in c. It checks the
+// process's environment variables. Checking the parent is not enough: without PID namespaces, a
+// process can detach from its parent, the pod's supervisor.
 func (p Process) inPod(c dirSet) bool {
 	env, _ := proc.ReadFile(fmt.Sprintf("/proc/%d/environ", p.PID)) // empty if the process has exited or belongs to another user
 	for v := range strings.SplitSeq(env, "\x00") {
-		// If the container runs from an image, MUSTER_POD_DIR is a path inside the container. MUSTER_SANDBOX then has the host path.
+		// If the container runs from an image, MUSTER_POD_DIR is a path inside the container.
+		// MUSTER_SANDBOX then has the host path.
 		name, path, _ := strings.Cut(v, "=")
 		namesPodDir := name == "MUSTER_POD_DIR" || name == "MUSTER_SANDBOX"
 		if namesPodDir && slices.ContainsFunc(c.roots, func(d string) bool { return strings.HasPrefix(path, d+"/") }) {
@@ -128,8 +132,9 @@ func (p Process) inPod(c dirSet) bool {
 	return false
 }
 
-// hasLockOpen reports whether the process has opened the lock file of the given data directory. Callers use it to verify a PID
-// from a PID file, which may have been written in another PID namespace.
+// hasLockOpen reports whether the process has opened the lock file of the given data directory.
+// Callers use it to verify a PID from a PID file, which may have been written in another PID
+// namespace.
 func (p Process) hasLockOpen(dir string) bool {
 	lock, err := os.Stat(filepath.Join(dir, "lock"))
 	if err != nil {
@@ -142,7 +147,8 @@ func (p Process) hasLockOpen(dir string) bool {
 	})
 }
 
-// pathSpellings returns the different ways to write the path dir: cleaned, absolute, and with symlinks resolved.
+// pathSpellings returns the different ways to write the path dir: cleaned, absolute, and with
+// symlinks resolved.
 func pathSpellings(dir string) []string {
 	dirs := []string{filepath.Clean(dir)}
 	if abs, err := filepath.Abs(dir); err == nil {
@@ -166,13 +172,16 @@ func FindBelow(dir string, dataDirs []string) ([]Process, error) {
 	return findProcesses(subdirsOf(dir), dataDirs...)
 }
 
-// findProcesses returns the processes of the servers that c selects, including their guards, supervisors, containers and all
-// descendants. The result is in the right order for killing them. It never includes the calling process.
+// findProcesses returns the processes of the servers that c selects, including their guards,
+// supervisors, containers and all descendants. The result is in the right order for killing them.
+// It never includes the calling process.
 //
-// The parameter holders lists data directories. A process that has locked one of these directories also counts as a server.
+// The parameter holders lists data directories. A process that has locked one of these directories
+// also counts as a server.
 func findProcesses(c dirSet, holders ...string) ([]Process, error) {
 	all := listProcesses()
-	// A correct list includes at least this process. So an empty list means that /proc could not be read.
+	// A correct list includes at least this process. So an empty list means that /proc could not be
+	// read.
 	if len(all) == 0 {
 		return nil, errors.New("cannot list the processes in /proc")
 	}
@@ -212,7 +221,8 @@ func findProcesses(c dirSet, holders ...string) ([]Process, error) {
 	return found, nil
 }
 
-// Signal sends s to the process. It does nothing if the process has exited, even if its PID has been reused.
+// Signal sends s to the process. It does nothing if the process has exited, even if its PID has
+// been reused.
 func (p Process) Signal(s unix.Signal) error {
 	fd, err := unix.PidfdOpen(p.PID, 0)
 	if err != nil {
@@ -234,8 +244,8 @@ func ignoreExited(err error) error {
 
 const killTimeout = 10 * time.Second
 
-// Kill calls find and sends SIGKILL to the processes that it returns. It repeats this until find returns none, for at most
-// killTimeout. It returns the number of killed processes.
+// Kill calls find and sends SIGKILL to the processes that it returns. It repeats this until find
+// returns none, for at most killTimeout. It returns the number of killed processes.
 func Kill(ctx context.Context, find func() ([]Process, error)) (int, error) {
 	ctx, cancel := context.WithTimeout(ctx, killTimeout)
 	defer cancel()
@@ -260,9 +270,9 @@ func Kill(ctx context.Context, find func() ([]Process, error)) (int, error) {
 	}
 }
 
-// awaitExit waits up to 2 s until all threads of the killed processes have exited. This is needed because a dying
-// process disappears from the results of Find too early. It loses its command line, and can even become a zombie, while
-// its last thread still holds its locks and ports.
+// awaitExit waits up to 2 s until all threads of the killed processes have exited. This is needed
+// because a dying process disappears from the results of Find too early. It loses its command line,
+// and can even become a zombie, while its last thread still holds its locks and ports.
 func awaitExit(ctx context.Context, killed map[ID]bool) {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()

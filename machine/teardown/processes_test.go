@@ -59,7 +59,8 @@ func TestRoleIsDerivedFromCommandLine(t *testing.T) {
 	}
 }
 
-// A PID file can refer to an unrelated process. This happens if the file was written in another PID namespace, or if the PID was reused.
+// A PID file can refer to an unrelated process. This happens if the file was written in another PID
+// namespace, or if the PID was reused.
 func TestPIDFileAloneDoesNotIdentifyAServer(t *testing.T) {
 	dir := t.TempDir()
 	lock, err := datadir.Lock(dir, datadir.Dev, "")

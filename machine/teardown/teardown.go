@@ -1,5 +1,6 @@
-// Package teardown finds and ends the processes of servers on this machine, and removes what a node has left in the
-// kernel. It identifies a server by its data directory, so it needs no cooperation from the server. It deletes no data.
+// Package teardown finds and ends the processes of servers on this machine, and removes what a node
+// has left in the kernel. It identifies a server by its data directory, so it needs no cooperation
+// from the server. It deletes no data.
 package teardown
 
 import (
@@ -15,8 +16,9 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// StopNode ends all processes of the agent with this data directory, and removes what they have left in the kernel. The processes of
-// pods get SIGTERM, and SIGKILL after the grace period. The files in the directory stay.
+// StopNode ends all processes of the agent with this data directory, and removes what they have
+// left in the kernel. The processes of pods get SIGTERM, and SIGKILL after the grace period. The
+// files in the directory stay.
 func StopNode(ctx context.Context, dataDir string, grace time.Duration) error {
 	if !datadir.Is(dataDir) {
 		return nil

@@ -61,7 +61,8 @@ func TestStartupRequestsHugePagesWithoutTouchingMemory(t *testing.T) {
 	before := resident(t)
 	const store = 64 << 20
 	h.BeginStartup(store)
-	// Skip this check with -short. That flag is used with the race detector, which needs more memory.
+	// Skip this check with -short. That flag is used with the race detector, which needs more
+	// memory.
 	if more := resident(t) - before; more > store && !testing.Short() {
 		t.Errorf("%d bytes more are resident", more)
 	}

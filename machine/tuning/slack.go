@@ -10,20 +10,22 @@ import (
 )
 
 const (
-	// serverSlack is how long the kernel may delay a server's timers. A server needs only millisecond precision. A larger value
-	// saves CPU time, because Go's sysmon thread wakes up less often. With Linux's default of 50 µs, these wakeups take a quarter
-	// of the agent's CPU time.
+	// serverSlack is how long the kernel may delay a server's timers. A server needs only
+	// millisecond precision. A larger value saves CPU time, because Go's sysmon thread wakes up
+	// less often. With Linux's default of 50 µs, these wakeups take a quarter of the agent's CPU
+	// time.
 	serverSlack = time.Millisecond
-	// envSlack is the environment variable in which RaiseTimerSlack saves the original timer slack, in nanoseconds, before it
-	// re-executes the server. Pods run with that original value.
+	// envSlack is the environment variable in which RaiseTimerSlack saves the original timer slack,
+	// in nanoseconds, before it re-executes the server. Pods run with that original value.
 	envSlack = supervisor.EnvTimerSlack
 )
 
-// RaiseTimerSlack lets the kernel delay the timers of all threads by up to 1 ms. This allowed delay is the timer slack.
+// RaiseTimerSlack lets the kernel delay the timers of all threads by up to 1 ms. This allowed delay
+// is the timer slack.
 //
-// The slack is a per-thread setting. To apply it to all threads, RaiseTimerSlack sets it and then re-executes the program. In the
-// re-executed program, RaiseTimerSlack returns the original slack. If re-executing is impossible or unnecessary, it changes nothing
-// and returns 0.
+// The slack is a per-thread setting. To apply it to all threads, RaiseTimerSlack sets it and then
+// re-executes the program. In the re-executed program, RaiseTimerSlack returns the original slack.
+// If re-executing is impossible or unnecessary, it changes nothing and returns 0.
 //
 // reexec executes the program again with one more environment variable. It may be nil.
 func RaiseTimerSlack(getenv func(string) string, reexec func(variable string) error) time.Duration {

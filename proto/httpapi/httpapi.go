@@ -1,6 +1,8 @@
-// Package httpapi defines JSON over HTTP: which route calls which method of the gRPC API. "muster ui" serves these routes.
+// Package httpapi defines JSON over HTTP: which route calls which method of the gRPC API. "muster
+// ui" serves these routes.
 //
-// routes.yaml is the source. "make gen" generates the handlers in gen/gateway and the OpenAPI file from it.
+// routes.yaml is the source. "make gen" generates the handlers in gen/gateway and the OpenAPI file
+// from it.
 package httpapi
 
 import (
@@ -34,15 +36,18 @@ var routesFile string
 type Route struct {
 	// Method is the HTTP method, such as "PUT".
 	Method string
-	// Path is a template, such as "/api/v1/checks/{check.meta.name}". A segment in braces names a string field of the request.
+	// Path is a template, such as "/api/v1/checks/{check.meta.name}". A segment in braces names a
+	// string field of the request.
 	Path string
-	// Body is the name of the request's field that the body contains, or WholeRequest. It is empty if the route has no body.
+	// Body is the name of the request's field that the body contains, or WholeRequest. It is empty
+	// if the route has no body.
 	Body string
 	// RPC is the gRPC method.
 	RPC protoreflect.MethodDescriptor
 }
 
-// Routes returns all routes. A gRPC method has at most one. Routes panics if the embedded file is invalid.
+// Routes returns all routes. A gRPC method has at most one. Routes panics if the embedded file is
+// invalid.
 func Routes() []Route {
 	var file struct {
 		HTTP struct{ Rules []map[string]string }

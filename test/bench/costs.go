@@ -68,7 +68,8 @@ If a run is invalid, the table says why, no file is written, and the exit status
 	return cmd
 }
 
-// measuredFlags returns the flags that repeat a measurement. It omits the paths, because they are valid only on this machine.
+// measuredFlags returns the flags that repeat a measurement. It omits the paths, because they are
+// valid only on this machine.
 func measuredFlags(flags *pflag.FlagSet) (args []string) {
 	flags.Visit(func(f *pflag.Flag) {
 		if !slices.Contains([]string{"muster", "baseline", "blackbox", "write"}, f.Name) {

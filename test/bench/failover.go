@@ -124,7 +124,8 @@ func hostCommand() *cobra.Command {
 	}
 }
 
-// serverCommand returns the hidden command of the pods that answer the clients of the failover test.
+// serverCommand returns the hidden command of the pods that answer the clients of the failover
+// test.
 func serverCommand(env cli.Env) *cobra.Command {
 	return &cobra.Command{
 		Use: "server DIR", Hidden: true, Args: cobra.ExactArgs(1),

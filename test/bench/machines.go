@@ -19,7 +19,8 @@ import (
 	"github.com/musterhq/muster/test/bench/simhost"
 )
 
-// machines implements failover.Machines. The servers run on loopback or on simulated hosts. It is not safe for concurrent use.
+// machines implements failover.Machines. The servers run on loopback or on simulated hosts. It is
+// not safe for concurrent use.
 type machines struct {
 	cluster *devcluster.Temporary
 	dir     string
@@ -33,8 +34,8 @@ type machines struct {
 // coordinator is the name of the cluster's only coordinator, and of its host.
 const coordinator = "coordinator"
 
-// newMachines returns a cluster that is not started yet. With initArgv, each server gets a simulated host; see simhost.New. The caller
-// must call Stop.
+// newMachines returns a cluster that is not started yet. With initArgv, each server gets a
+// simulated host; see simhost.New. The caller must call Stop.
 func newMachines(cfg devcluster.Config, initArgv []string, log io.Writer) (_ *machines, err error) {
 	m := &machines{dir: cfg.Dir, log: log, started: map[string]time.Time{}}
 	names := []string{coordinator}
@@ -68,7 +69,8 @@ func (h simulatedHosts) Start(name string, cmd *exec.Cmd) error {
 	return h.Net.Start(name, cmd)
 }
 
-// Start connects from inside the coordinator's simulated host, because this process has no route to that host.
+// Start connects from inside the coordinator's simulated host, because this process has no route to
+// that host.
 func (m *machines) Start(ctx context.Context) (*grpc.ClientConn, error) {
 	if m.hosts == nil {
 		return m.cluster.Start(ctx)
@@ -82,7 +84,8 @@ func (m *machines) nodeProcesses(node string) ([]teardown.Process, error) {
 	return teardown.Find(filepath.Join(m.dir, node))
 }
 
-// Kill kills all processes of a node. Its kernel still responds. It calls onFault just before it sends the first signal.
+// Kill kills all processes of a node. Its kernel still responds. It calls onFault just before it
+// sends the first signal.
 func (m *machines) Kill(ctx context.Context, node string, onFault func()) error {
 	delete(m.started, node)
 	n, err := teardown.Kill(ctx, func() ([]teardown.Process, error) {
@@ -99,7 +102,8 @@ func (m *machines) Kill(ctx context.Context, node string, onFault func()) error 
 	return err
 }
 
-// Hang pauses all processes of a node with SIGSTOP. It calls onFault just before it sends the first signal.
+// Hang pauses all processes of a node with SIGSTOP. It calls onFault just before it sends the first
+// signal.
 func (m *machines) Hang(ctx context.Context, node string, onFault func()) error {
 	stopped := map[teardown.ID]bool{}
 	for ctx.Err() == nil {
@@ -182,8 +186,9 @@ func (m *machines) Boot(node string) error {
 // restartAfter is the minimum time from an agent's start until RestartExited may restart it.
 const restartAfter = 500 * time.Millisecond
 
-// RestartExited acts like a service manager: it restarts agents that have exited unexpectedly. For example, an agent can exit
-// right after Boot because another process is temporarily using its port.
+// RestartExited acts like a service manager: it restarts agents that have exited unexpectedly. For
+// example, an agent can exit right after Boot because another process is temporarily using its
+// port.
 func (m *machines) RestartExited() error {
 	for node, at := range m.started {
 		if m.cluster.Exited(node) && time.Since(at) > restartAfter {

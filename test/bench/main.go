@@ -1,4 +1,5 @@
-// Command bench has the benchmarks for muster's developers. They need a clone, so they are not part of "muster loadtest".
+// Command bench has the benchmarks for muster's developers. They need a clone, so they are not part
+// of "muster loadtest".
 // "make bench" builds and runs it. Hidden subcommands are the child processes of the benchmarks.
 package main
 

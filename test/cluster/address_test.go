@@ -11,8 +11,8 @@ import (
 	"time"
 )
 
-// greeterPod is the manifest of a pod that writes "ok" to each connection on port 8080. The format arguments are the pod name,
-// the node name and the value of hostNetwork.
+// greeterPod is the manifest of a pod that writes "ok" to each connection on port 8080. The format
+// arguments are the pod name, the node name and the value of hostNetwork.
 const greeterPod = `apiVersion: v1
 kind: Pod
 metadata: {name: %s}
@@ -74,20 +74,22 @@ func readGreeting(address string) error {
 	return err
 }
 
-// downtime returns the time from start to the last failed connection. It also reports whether the failures have stopped.
+// downtime returns the time from start to the last failed connection. It also reports whether the
+// failures have stopped.
 func (v *traffic) downtime(start time.Time) (time.Duration, bool) {
 	const calm = 2 * time.Second
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	// The failures have stopped if there was none for 2 s. Wait 1 s longer, because a dial takes that long to time out.
+	// The failures have stopped if there was none for 2 s. Wait 1 s longer, because a dial takes
+	// that long to time out.
 	return v.lastFailure.Sub(start), time.Since(start) > calm+time.Second && time.Since(v.lastFailure) > calm+time.Second
 }
 
 func TestPodsAreReachableSoonAfterAddressChange(t *testing.T) {
 	Binary(t)
 	t.Parallel()
-	// All servers must detect their own addresses. The coordinator has no default route. The agents are given both the
-	// coordinator's current address and the address that it gets later.
+	// All servers must detect their own addresses. The coordinator has no default route. The agents
+	// are given both the coordinator's current address and the address that it gets later.
 	c := Start(t, 0, OnHosts(t, 3), WithLease(10*time.Second, 10*time.Second),
 		WithCoordinator("--listen=:7700", "--http-listen=:0", "--gossip-listen=:0"))
 	for i := range 3 {
@@ -143,7 +145,8 @@ func TestPodsAreReachableSoonAfterAddressChange(t *testing.T) {
 	}
 }
 
-// isAt reports whether a server's addresses.json, node status and gossip entry all use the given IP address.
+// isAt reports whether a server's addresses.json, node status and gossip entry all use the given IP
+// address.
 func isAt(c *Cluster, name, address string) bool {
 	at := []string{c.Address(name, "gossip"), c.Address(name, "http")}
 	if name != "coordinator" {

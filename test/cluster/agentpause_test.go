@@ -9,7 +9,8 @@ import (
 	"time"
 )
 
-// The agent is paused for 300 ms of every second. Its probes take 50 ms, time out after 200 ms and have a failure threshold of 1.
+// The agent is paused for 300 ms of every second. Its probes take 50 ms, time out after 200 ms and
+// have a failure threshold of 1.
 // The test is not parallel, because load from other tests would cause real timeouts.
 func TestAgentPausesDoNotFailHealthyPods(t *testing.T) {
 	onlyInSoak(t)

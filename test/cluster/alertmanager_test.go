@@ -25,7 +25,8 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// These tests judge what a person gets from a real Alertmanager with its default times. So they take up to 11 minutes.
+// These tests judge what a person gets from a real Alertmanager with its default times. So they
+// take up to 11 minutes.
 
 // Alertmanager 0.25 and 0.35 count group_wait from an alert's startsAt (dispatch/dispatch.go).
 func TestTwelveOutagesAreOneMessageOfAlertmanager(t *testing.T) {
@@ -99,7 +100,8 @@ func TestAlertsAboveAlertmanagersLimitAreNotDeliveredAndComeLater(t *testing.T) 
 	m.await(11*time.Minute, "the person has all alerts", func() bool { return m.told("firing") == 12 })
 }
 
-// realManager is an Alertmanager, the person behind it, and optionally an Alerter with a scripted rule.
+// realManager is an Alertmanager, the person behind it, and optionally an Alerter with a scripted
+// rule.
 type realManager struct {
 	t            *testing.T
 	program, url string
@@ -174,7 +176,8 @@ func (m *realManager) startAlerter() {
 	running.Go(func() { m.alerter.Run(m.t.Context()) })
 }
 
-// fire begins the alerts with the numbers from first to before end. Their outages have lasted for a minute, and their labels are odd.
+// fire begins the alerts with the numbers from first to before end. Their outages have lasted for a
+// minute, and their labels are odd.
 func (m *realManager) fire(first, end int) {
 	m.steps <- func(e *rules.Evaluation) {
 		for i := first; i < end; i++ {

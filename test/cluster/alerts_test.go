@@ -21,10 +21,12 @@ import (
 	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
-// prometheusHost is the simulated host that runs Prometheus. It has no agent, so the failures that the test injects do not affect it.
+// prometheusHost is the simulated host that runs Prometheus. It has no agent, so the failures that
+// the test injects do not affect it.
 const prometheusHost = "node-4"
 
-// The test uses the Prometheus configuration and alert rules in deploy/. It only shortens their intervals and "for" durations.
+// The test uses the Prometheus configuration and alert rules in deploy/. It only shortens their
+// intervals and "for" durations.
 func TestAlertsFireInPrometheus(t *testing.T) {
 	Binary(t)
 	testenv.Program(t, "prometheus")
@@ -35,7 +37,8 @@ func TestAlertsFireInPrometheus(t *testing.T) {
 	p := startPrometheus(c)
 	c.Apply(sleepers("web", 2) + podOn("node-2", "database", `command: [sleep, "1000000"], resources: {requests: {cpu: 500m}}`))
 	p.await(`count(up == 1) == 5 and sum(muster_pods_by_state{state="Ready"}) == 3`)
-	// No alert may be active. Ignore the alerts about the test machine's real disk and load, which the test can't control.
+	// No alert may be active. Ignore the alerts about the test machine's real disk and load, which
+	// the test can't control.
 	p.await(`absent(ALERTS{alertname!="MusterProbesLate"} unless ALERTS{alertname="MusterDiskAlmostFull", node!="node-3"})`)
 
 	t.Log("a lost node, a full disk, broken workloads, failing snapshots and expiring certificates")
@@ -129,8 +132,8 @@ func (c *Cluster) runOn(host string, argv ...string) {
 	}
 }
 
-// expireSoon replaces the first certificate in each PEM file with a certificate that expires in three days. To sign the new
-// certificates, it reads the CA's key from a snapshot of the store.
+// expireSoon replaces the first certificate in each PEM file with a certificate that expires in
+// three days. To sign the new certificates, it reads the CA's key from a snapshot of the store.
 func expireSoon(c *Cluster, paths ...string) {
 	file := filepath.Join(c.Dir, "ca.snapshot")
 	c.Muster("snapshot", "save", file)
@@ -173,7 +176,8 @@ type prometheus struct {
 func startPrometheus(c *Cluster) *prometheus {
 	p := &prometheus{c: c, dir: filepath.Join(c.Dir, "prometheus")}
 	c.Muster("config", "export", "--role", "viewer", p.dir+"/muster")
-	// The one coordinator takes all three places. Prometheus must still scrape each server only once.
+	// The one coordinator takes all three places. Prometheus must still scrape each server only
+	// once.
 	config := regexp.MustCompile(`COORDINATOR\d:7701`).ReplaceAllString(
 		strings.ReplaceAll(repoFile(c.t, "deploy/prometheus/prometheus.yml"), "15s", "1s"), c.Address("coordinator", "http"))
 	rules := regexp.MustCompile(`for: \w+`).ReplaceAllString(repoFile(c.t, "deploy/prometheus/muster-alerts.yml"), "for: 1s")
@@ -193,7 +197,8 @@ func startPrometheus(c *Cluster) *prometheus {
 	return p
 }
 
-// await waits until every query returns a time series. It combines the queries into one, because each request starts a promtool process.
+// await waits until every query returns a time series. It combines the queries into one, because
+// each request starts a promtool process.
 func (p *prometheus) await(queries ...string) {
 	p.c.t.Helper()
 	ask := func(query string) string {
@@ -211,8 +216,8 @@ func (p *prometheus) await(queries ...string) {
 	}
 }
 
-// awaitAlerts waits until all the given alerts fire. Each argument is an alert name without the prefix "Muster". A label matcher
-// may follow the name.
+// awaitAlerts waits until all the given alerts fire. Each argument is an alert name without the
+// prefix "Muster". A label matcher may follow the name.
 func (p *prometheus) awaitAlerts(alerts ...string) {
 	p.c.t.Helper()
 	var queries []string

@@ -49,7 +49,8 @@ func (g *localGroup) dialWithoutCertificate(i int) *grpc.ClientConn {
 	return conn
 }
 
-// visitors returns a client for the calls of others, as "muster ui" has one. It begins at the given coordinator.
+// visitors returns a client for the calls of others, as "muster ui" has one. It begins at the given
+// coordinator.
 func (g *localGroup) visitors(i int) *client.Client {
 	g.t.Helper()
 	g.useOnly(i)

@@ -19,7 +19,8 @@ import (
 // quickLoss limits the time until witnesses have confirmed a loss. It is far below switchedLease.
 const quickLoss = 8 * time.Second
 
-// mustFailOver cuts the power of the nodes. They must be Lost within the limit, and the Deployment's pods must run on other nodes.
+// mustFailOver cuts the power of the nodes. They must be Lost within the limit, and the
+// Deployment's pods must run on other nodes.
 func (s *switched) mustFailOver(limit time.Duration, firewall []simhost.Rule, nodes ...string) {
 	s.t.Helper()
 	if took := s.powerOff(firewall, nodes...); took > limit {
@@ -35,7 +36,8 @@ func (s *switched) startFastPods() {
 	s.await("all pods run", func() bool { return s.running("app=fast", len(s.names)) })
 }
 
-// testBlockedGossip blocks a path of the gossip for all nodes. The condition NetworkBlocked must contain the cause and the remedy.
+// testBlockedGossip blocks a path of the gossip for all nodes. The condition NetworkBlocked must
+// contain the cause and the remedy.
 func testBlockedGossip(t *testing.T, cause, remedy string, firewall ...simhost.Rule) {
 	s := startSwitched(t, switchedConfig{nodes: 6, firewall: firewall})
 	s.startFastPods()
@@ -84,7 +86,8 @@ func dropGuardPort(node string) simhost.Rule {
 	return simhost.Rule{To: node, Protocol: simhost.TCP, Port: guardPort}
 }
 
-// mustKeepPodsDuringRestart stops an agent, and starts it 3 s later. The pods of the Service web must stay as they are.
+// mustKeepPodsDuringRestart stops an agent, and starts it 3 s later. The pods of the Service web
+// must stay as they are.
 func (s *switched) mustKeepPodsDuringRestart(node string, signal syscall.Signal) {
 	s.t.Helper()
 	undisturbed := func() bool {
@@ -139,8 +142,8 @@ func TestOnHostsAgentRestartKeepsPodsIfTheGuardPortIsDropped(t *testing.T) {
 	s.awaitBlocked("TCP port 7704 (guard) does not answer", "node-1")
 }
 
-// rejectGuardPort makes a host answer connections to its guard with a reset. The rule is in the host, because many kernels can't
-// reject a packet on a bridge.
+// rejectGuardPort makes a host answer connections to its guard with a reset. The rule is in the
+// host, because many kernels can't reject a packet on a bridge.
 func (s *switched) rejectGuardPort(host string) {
 	s.t.Helper()
 	s.noError(s.net.Do(host, func() error {
@@ -160,7 +163,8 @@ func (s *switched) rejectGuardPort(host string) {
 	}))
 }
 
-// The leader must know the rule before the restart. Otherwise a refusal means that no process of muster is left.
+// The leader must know the rule before the restart. Otherwise a refusal means that no process of
+// muster is left.
 func TestOnHostsAgentRestartKeepsPodsIfTheGuardPortIsRejected(t *testing.T) {
 	onlyInSoak(t)
 	s := startSwitched(t, switchedConfig{nodes: 4})

@@ -13,7 +13,8 @@ import (
 	"time"
 )
 
-// axeScript is where "make ci STAGE=tools" installs axe-core, which checks the accessibility of a page.
+// axeScript is where "make ci STAGE=tools" installs axe-core, which checks the accessibility of a
+// page.
 const axeScript = "/usr/local/lib/axe-core/node_modules/axe-core/axe.min.js"
 
 // pagePatience limits how long a test waits for a page to show something.
@@ -41,7 +42,8 @@ type devToolsMessage struct {
 func startBrowser(t *testing.T) *browser {
 	t.Helper()
 	needProgram(t, "chromium")
-	// Chromium puts a Unix socket into this directory. A path below TMPDIR may be too long for that.
+	// Chromium puts a Unix socket into this directory. A path below TMPDIR may be too long for
+	// that.
 	dir, err := os.MkdirTemp("/tmp", "muster-browser-")
 	if err != nil {
 		t.Fatal(err)
@@ -195,7 +197,8 @@ func (p *tab) text() string {
 	return strings.Join(strings.Fields(eval[string](p, `document.title + " " + document.body?.innerText`)), " ")
 }
 
-// await waits until the page shows all the texts, and returns how long that took. A text that begins with "!" must be absent.
+// await waits until the page shows all the texts, and returns how long that took. A text that
+// begins with "!" must be absent.
 func (p *tab) await(texts ...string) time.Duration {
 	p.t.Helper()
 	for start := time.Now(); ; time.Sleep(50 * time.Millisecond) {

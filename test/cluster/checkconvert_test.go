@@ -38,7 +38,8 @@ func TestOnHostsChecksThatAreConvertedFromOtherTools(t *testing.T) {
 	w.run(t, "the blackbox modules of a home network", testBlackboxModules)
 }
 
-// applyConverted runs "muster convert" and applies its output. Outside "make soak", it shortens the periods.
+// applyConverted runs "muster convert" and applies its output. Outside "make soak", it shortens the
+// periods.
 func applyConverted(w *world, from string, files ...string) (status int, stderr string) {
 	args := []string{"convert", "--from", from}
 	for _, file := range files {

@@ -41,7 +41,8 @@ func (g *localGroup) series(from, to time.Time) (points []seriesLine) {
 	return points
 }
 
-// runProgram runs a server until the test ends. It gets the arguments and the configuration for a free address, and returns that.
+// runProgram runs a server until the test ends. It gets the arguments and the configuration for a
+// free address, and returns that.
 func (g *localGroup) runProgram(program string, setUp func(address, file string) (args []string, config string)) string {
 	g.t.Helper()
 	host, _, _ := strings.Cut(g.listen[3], ":")

@@ -11,8 +11,9 @@ import (
 	"github.com/musterhq/muster/internal/model/kind/display"
 )
 
-// The tests in this file are rebuilt from public reports about other monitors. In "make soak", their checks have the default settings
-// and the faults last for minutes. The coordinator's own waits of 60 s are the same in both modes.
+// The tests in this file are rebuilt from public reports about other monitors. In "make soak",
+// their checks have the default settings and the faults last for minutes. The coordinator's own
+// waits of 60 s are the same in both modes.
 
 const shopURL = "https://shop.example.test/"
 
@@ -168,7 +169,8 @@ func TestOnHostsCheckNotifiesOnceAlthoughTheCoordinatorRestarts(t *testing.T) {
 	repair := w.breakSite("shop.example.test")
 	w.mustBeNotified("webhook", "", "firing CheckDown "+shopURL)
 	w.mustBeNotified("alertmanager", "", "firing CheckDown "+shopURL)
-	// Delivery is at least once: a coordinator that dies before it has stored the delivery repeats it.
+	// Delivery is at least once: a coordinator that dies before it has stored the delivery repeats
+	// it.
 	w.await(w.patience(), "the delivery is known", func() bool {
 		transitions := w.history(w.target("shop")).GetTransitions()
 		return transitions[len(transitions)-1].GetNotifyTime() != nil
@@ -230,7 +232,8 @@ func storeRevision(w *world) int64 {
 	return status.Revision
 }
 
-// awaitSteadyRevision waits until the store has had no write for two seconds, and returns its revision.
+// awaitSteadyRevision waits until the store has had no write for two seconds, and returns its
+// revision.
 func awaitSteadyRevision(w *world) (revision int64) {
 	w.await(w.patience(), "the store's revision is steady", func() bool {
 		revision = storeRevision(w)

@@ -26,13 +26,16 @@ import (
 )
 
 const (
-	// mark is the value of every field that can be secret. It needs no escape in any place, and it is a valid name of a host.
+	// mark is the value of every field that can be secret. It needs no escape in any place, and it
+	// is a valid name of a host.
 	mark = "zqmarkedvalue"
-	// publicMark is in a check that is not confidential. It shows that the servers' text would reach the outputs.
+	// publicMark is in a check that is not confidential. It shows that the servers' text would
+	// reach the outputs.
 	publicMark = "zqpublicvalue"
 )
 
-// hasMark reports whether a text has the mark as it is, in hexadecimal, or at any position in base64.
+// hasMark reports whether a text has the mark as it is, in hexadecimal, or at any position in
+// base64.
 func hasMark(text string) bool {
 	forms := []string{mark, strings.ToUpper(mark), hex.EncodeToString([]byte(mark))}
 	for offset := range 3 {
@@ -77,8 +80,9 @@ func redirectTo(format string) func(http.ResponseWriter, string) {
 	}
 }
 
-// echoSite serves the paths /CHECK/ECHO/FAILING/REQUEST. A request fails in the way ECHO if REQUEST is FAILING, or if FAILING is 0. Other
-// requests pass, and return the mark as a token, in a header and in a cookie.
+// echoSite serves the paths /CHECK/ECHO/FAILING/REQUEST. A request fails in the way ECHO if REQUEST
+// is FAILING, or if FAILING is 0. Other requests pass, and return the mark as a token, in a header
+// and in a cookie.
 type echoSite struct {
 	mu sync.Mutex
 	// gotMark has the checks whose requests had the mark.
@@ -155,7 +159,8 @@ type markedCheck struct {
 	// fields has the settings in YAML's flow style, with a final comma.
 	fields  string
 	targets []string
-	// knownToServer is true if the check does not send the mark, because the protocol hashes it or the test's server fails before.
+	// knownToServer is true if the check does not send the mark, because the protocol hashes it or
+	// the test's server fails before.
 	knownToServer bool
 }
 
@@ -331,7 +336,8 @@ func awaitBadAttempts(c *Cluster, count int) []attemptedTarget {
 	return list.Items
 }
 
-// viewerOutputs returns all that the commands, the page and the metrics show to a viewer about the targets, by the name of the source.
+// viewerOutputs returns all that the commands, the page and the metrics show to a viewer about the
+// targets, by the name of the source.
 func viewerOutputs(c *Cluster, targets []attemptedTarget) map[string]string {
 	c.t.Helper()
 	link := c.startPage("page")

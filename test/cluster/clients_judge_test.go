@@ -12,9 +12,11 @@ import (
 	"github.com/musterhq/muster/test/bench/outage"
 )
 
-// The judges of testPowerLosses never ask muster. They read what the clients and the servers have logged.
+// The judges of testPowerLosses never ask muster. They read what the clients and the servers have
+// logged.
 
-// judgeOutages limits the time until a replacement serves its first client, and the time until it serves all others.
+// judgeOutages limits the time until a replacement serves its first client, and the time until it
+// serves all others.
 func (s *clientScenario) judgeOutages() {
 	maxFailover := s.LeaseTTL + pick(s.t, time.Minute, 10*time.Second)
 	maxDelay := pick(s.t, 15*time.Second, 3*time.Second)
@@ -46,7 +48,8 @@ func (s *clientScenario) judgeOutages() {
 	}
 }
 
-// timeUntilReplacementAnswers returns the time from a loss until any client got an answer from the server's new instance.
+// timeUntilReplacementAnswers returns the time from a loss until any client got an answer from the
+// server's new instance.
 func (s *clientScenario) timeUntilReplacementAnswers(server string, loss powerLoss) time.Duration {
 	first := time.Duration(math.MaxInt64)
 	for _, c := range s.clients {
@@ -58,7 +61,8 @@ func (s *clientScenario) timeUntilReplacementAnswers(server string, loss powerLo
 	return first
 }
 
-// judgeErrors allows a client errors only between the death of its own server and its first answer from another one.
+// judgeErrors allows a client errors only between the death of its own server and its first answer
+// from another one.
 func (s *clientScenario) judgeErrors() {
 	for _, c := range s.clients {
 		history := s.seen.Clients[c.Name]
@@ -71,7 +75,8 @@ func (s *clientScenario) judgeErrors() {
 	}
 }
 
-// hasLostItsServer reports whether the instance that last answered a client was dead at the given time.
+// hasLostItsServer reports whether the instance that last answered a client was dead at the given
+// time.
 func (s *clientScenario) hasLostItsServer(history outage.History, at time.Duration) bool {
 	instance := history.LastAnswer(at).Server
 	return slices.ContainsFunc(s.losses, func(loss powerLoss) bool {
@@ -105,7 +110,8 @@ func (s *clientScenario) judgeRows() {
 	}
 }
 
-// judgeServerLogs requires that no server has crashed, that each loss has caused one start, and that a fenced server never ran twice.
+// judgeServerLogs requires that no server has crashed, that each loss has caused one start, and
+// that a fenced server never ran twice.
 func (s *clientScenario) judgeServerLogs() {
 	for _, server := range debianServers {
 		text, err := os.ReadFile(filepath.Join(s.logs, server.name))
@@ -125,7 +131,8 @@ func (s *clientScenario) judgeServerLogs() {
 		if len(starts) != want {
 			s.t.Errorf("%s has started %d times, want %d: %q", server.name, len(starts), want, starts)
 		}
-		// PostgreSQL logs each connection with the name of its instance, also those of the probes. Two instances would take turns.
+		// PostgreSQL logs each connection with the name of its instance, also those of the probes.
+		// Two instances would take turns.
 		turns := slices.Compact(regexp.MustCompile(`instance node\S+`).FindAllString(log, -1))
 		if server.fenced && len(turns) > len(starts) {
 			s.t.Errorf("two instances of %s have run at the same time: %q", server.name, turns)
@@ -133,8 +140,9 @@ func (s *clientScenario) judgeServerLogs() {
 	}
 }
 
-// withoutReplacedInstances omits the starts of instances that already had a successor. A rebooted agent starts its fast pods without
-// a coordinator, and stops them when it learns that they have moved. The class fast allows that overlap.
+// withoutReplacedInstances omits the starts of instances that already had a successor. A rebooted
+// agent starts its fast pods without a coordinator, and stops them when it learns that they have
+// moved. The class fast allows that overlap.
 func withoutReplacedInstances(starts []string) (current []string) {
 	for _, start := range starts {
 		replaced := slices.Contains(current, start) && start != current[len(current)-1]

@@ -9,19 +9,22 @@ import (
 	"github.com/musterhq/muster/test/bench/outage"
 )
 
-// servicePort differs from the ports of the servers, so a cluster IP translates both the address and the port.
+// servicePort differs from the ports of the servers, so a cluster IP translates both the address
+// and the port.
 const servicePort = "1000"
 
 // serverProgram describes how to run a server from Debian, and how to use it.
 type serverProgram struct {
 	program, port string
-	// script starts the server. $INSTANCE is NODE.EPOCH, and the server gives that name to its clients.
+	// script starts the server. $INSTANCE is NODE.EPOCH, and the server gives that name to its
+	// clients.
 	script string
 	// probe is the shell command of the exec probes.
 	probe string
 	// waits is empty if no client of this server only waits.
 	sends, waits outage.Protocol
-	// crash is a regular expression for the lines that the server logs after a crash of one of its processes.
+	// crash is a regular expression for the lines that the server logs after a crash of one of its
+	// processes.
 	crash string
 }
 
@@ -61,7 +64,8 @@ exec /usr/sbin/nginx -e stderr -c /tmp/nginx.conf`,
 	crash: `\[(emerg|alert|crit)\]|exited on signal`,
 }
 
-// debianServer is a workload with one pod. It has the Services NAME and NAME-headless, and all its instances append to one log.
+// debianServer is a workload with one pod. It has the Services NAME and NAME-headless, and all its
+// instances append to one log.
 type debianServer struct {
 	serverProgram
 	name     string

@@ -25,7 +25,8 @@ func TestOnHostsClientsOfRealServersWorkAgainAfterAPowerLoss(t *testing.T) {
 	c := Start(t, 4, OnFabric(t, 4, fabric), WithLease(10*time.Second, 10*time.Second), func(c *Cluster) {
 		c.agentFlags = []string{"--shared-volume-dir", shared}
 	})
-	// While a headless Service has no pod, its clients end their search at the node's resolver. A silent one would delay them by 4 s.
+	// While a headless Service has no pod, its clients end their search at the node's resolver. A
+	// silent one would delay them by 4 s.
 	startResolver(c, clientsNode)
 	testPowerLosses(t, c, "coordinator", pick(t, 1, 10))
 }
@@ -40,8 +41,9 @@ const (
 	firstVictim, secondVictim = "node-3", "node-4"
 )
 
-// testPowerLosses runs PostgreSQL, Redis, nginx and their clients, and repeatedly powers the servers' machine off. The cluster needs
-// four nodes on hosts, with a shared volume directory. The host outside must have no agent, and must reach the ports of clientsNode.
+// testPowerLosses runs PostgreSQL, Redis, nginx and their clients, and repeatedly powers the
+// servers' machine off. The cluster needs four nodes on hosts, with a shared volume directory. The
+// host outside must have no agent, and must reach the ports of clientsNode.
 func testPowerLosses(t *testing.T, c *Cluster, outside string, losses int) {
 	s := &clientScenario{serviceCluster: serviceCluster{c}, outside: outside, logs: t.TempDir(), postgresBin: postgresPrograms(t)}
 	for _, program := range []string{"redis-server", "redis-cli", "/usr/sbin/nginx", "curl"} {
@@ -94,7 +96,8 @@ const (
 	inPod         clientPlace = "pod"
 	inHostNetwork clientPlace = "host-network"
 	busyOutside   clientPlace = "outside"
-	// idleOutside is like an unused connection in a pool. The client sends nothing until the failover is over.
+	// idleOutside is like an unused connection in a pool. The client sends nothing until the
+	// failover is over.
 	idleOutside clientPlace = "idle-outside"
 )
 
@@ -119,8 +122,8 @@ func (s *clientScenario) nodePort(service string) string {
 	return net.JoinHostPort(s.host(clientsNode), s.serviceField(service, "ports[0].nodePort"))
 }
 
-// planClients returns the clients of a server. Only those in a pod with its own network may just wait, because all others learn of
-// a dead server at their next packet.
+// planClients returns the clients of a server. Only those in a pod with its own network may just
+// wait, because all others learn of a dead server at their next packet.
 func (s *clientScenario) planClients(server debianServer) (clients []placedClient) {
 	add := func(place clientPlace, protocol outage.Protocol, route, address string) {
 		name := fmt.Sprintf("%s: %s to %s by %s", place, protocol, server.name, route)
@@ -144,7 +147,8 @@ func (s *clientScenario) planClients(server debianServer) (clients []placedClien
 	add(busyOutside, server.sends, "node port", nodePort)
 	add(idleOutside, server.sends, "node port", nodePort)
 	if server.name == "nginx" {
-		// This Service also has a pod that survives. Each client gets a random pod, so there are several.
+		// This Service also has a pod that survives. Each client gets a random pod, so there are
+		// several.
 		for i := range 6 {
 			add(inPod, server.sends, fmt.Sprint("a Service with two pods, ", i+1), net.JoinHostPort("all-nginx", servicePort))
 		}
@@ -189,8 +193,8 @@ spec:
 	s.idlePID, _ = outside.daemon(s.outside, program, clientsArg, s.seen.Path, encode(idleOutside))
 }
 
-// losePower powers a machine off, and boots it when all clients work again. An earlier boot could help them, because the new kernel
-// resets the old connections.
+// losePower powers a machine off, and boots it when all clients work again. An earlier boot could
+// help them, because the new kernel resets the old connections.
 func (s *clientScenario) losePower(node string) {
 	s.signal(syscall.SIGSTOP, s.idlePID)
 	time.Sleep(rand.N(time.Second)) // a random point between two renewals of the lease
@@ -208,7 +212,8 @@ func (s *clientScenario) losePower(node string) {
 	s.awaitAnswers(s.clients)
 }
 
-// awaitAnswers waits until each client gets a new answer. A late answer from a dead node does not count.
+// awaitAnswers waits until each client gets a new answer. A late answer from a dead node does not
+// count.
 func (s *clientScenario) awaitAnswers(clients []placedClient, deadNodes ...string) {
 	s.t.Helper()
 	const patience = 90 * time.Second

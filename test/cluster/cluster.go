@@ -1,8 +1,10 @@
-// Package cluster contains the end-to-end tests, which check the guarantees in the README and docs/reference/failover.md. [Start] runs
-// a coordinator and agents as real processes, and tests drive them through the CLI. The servers use loopback or, with [OnHosts],
-// simulated hosts in separate namespaces. [Writers] detects a fenced pod that runs twice.
+// Package cluster contains the end-to-end tests, which check the guarantees in the README and
+// docs/reference/failover.md. [Start] runs a coordinator and agents as real processes, and tests
+// drive them through the CLI. The servers use loopback or, with [OnHosts], simulated hosts in
+// separate namespaces. [Writers] detects a fenced pod that runs twice.
 //
-// MUSTER_BIN is the path of the binary under test, and make sets it. Without it, the tests are skipped, or fail if CI is set.
+// MUSTER_BIN is the path of the binary under test, and make sets it. Without it, the tests are
+// skipped, or fail if CI is set.
 package cluster
 
 import (
@@ -31,7 +33,8 @@ import (
 	"github.com/musterhq/muster/test/bench/simhost/simhosttest"
 )
 
-// Cluster is a running coordinator and its agents. It uses the same directory layout as "muster dev".
+// Cluster is a running coordinator and its agents. It uses the same directory layout as "muster
+// dev".
 type Cluster struct {
 	// Dir contains each server's log and data directory.
 	Dir string
@@ -48,9 +51,11 @@ type Cluster struct {
 	net *simhosttest.Net
 	// hostOf maps a server to its host. Any other server runs on the host of its own name.
 	hostOf map[string]string
-	// clientAt names the server whose host runs the client commands, and whose directory has their client.yaml.
+	// clientAt names the server whose host runs the client commands, and whose directory has their
+	// client.yaml.
 	clientAt string
-	// repeatCommands repeats a client command that an election has interrupted. On a busy machine, one can begin at any time.
+	// repeatCommands repeats a client command that an election has interrupted. On a busy machine,
+	// one can begin at any time.
 	repeatCommands bool
 	// coordinatorFlags are appended to the coordinator's default flags.
 	coordinatorFlags []string
@@ -85,8 +90,8 @@ func WithCoordinator(flags ...string) Option {
 	return func(c *Cluster) { c.coordinatorFlags = flags }
 }
 
-// WithImages makes the agents run containers from their images. By default, the agents in tests ignore images and run host
-// programs. WithImages also passes the given flags to the agents.
+// WithImages makes the agents run containers from their images. By default, the agents in tests
+// ignore images and run host programs. WithImages also passes the given flags to the agents.
 func WithImages(flags ...string) Option {
 	return func(c *Cluster) { c.agentFlags = append([]string{"--images", "run"}, flags...) }
 }
@@ -96,14 +101,16 @@ func WithEnv(env ...string) Option {
 	return func(c *Cluster) { c.env = env }
 }
 
-// OnHosts runs the coordinator and n agents on separate simulated hosts. It skips the test if this machine can't simulate hosts.
+// OnHosts runs the coordinator and n agents on separate simulated hosts. It skips the test if this
+// machine can't simulate hosts.
 func OnHosts(t testing.TB, n int) Option {
 	t.Helper()
 	return OnFabric(t, n, simhost.Fabric{})
 }
 
-// OnFabric is like OnHosts, on the given fabric. It also boots the hosts in more, which run no server. [Start] makes each server
-// listen on the address at which others reach it, so a test behind NAT must start its own servers.
+// OnFabric is like OnHosts, on the given fabric. It also boots the hosts in more, which run no
+// server. [Start] makes each server listen on the address at which others reach it, so a test
+// behind NAT must start its own servers.
 func OnFabric(t testing.TB, n int, fabric simhost.Fabric, more ...string) Option {
 	t.Helper()
 	names := []string{"coordinator"}
@@ -137,8 +144,8 @@ func Binary(t testing.TB) string {
 	return bin
 }
 
-// Start runs a coordinator and n agents named node-1 to node-n, and waits until all nodes are Ready. The cluster is removed when
-// the test ends.
+// Start runs a coordinator and n agents named node-1 to node-n, and waits until all nodes are
+// Ready. The cluster is removed when the test ends.
 func Start(t testing.TB, n int, opts ...Option) *Cluster {
 	t.Helper()
 	c := create(t, "", opts...)
@@ -150,7 +157,8 @@ func Start(t testing.TB, n int, opts ...Option) *Cluster {
 	return c
 }
 
-// create returns a cluster without servers. Its directory is below parent, or below os.TempDir if parent is empty.
+// create returns a cluster without servers. Its directory is below parent, or below os.TempDir if
+// parent is empty.
 func create(t testing.TB, parent string, opts ...Option) *Cluster {
 	t.Helper()
 	c := &Cluster{
@@ -161,7 +169,8 @@ func create(t testing.TB, parent string, opts ...Option) *Cluster {
 	for _, o := range opts {
 		o(c)
 	}
-	// Avoid t.TempDir. Its path includes the test's name, so Unix socket paths in it could be too long.
+	// Avoid t.TempDir. Its path includes the test's name, so Unix socket paths in it could be too
+	// long.
 	dir, err := os.MkdirTemp(parent, "muster-")
 	if err != nil {
 		t.Fatal(err)
@@ -211,7 +220,8 @@ var (
 	portsGiven atomic.Int64
 )
 
-// unusedPort returns a free port that no other test gets. A port from the kernel could go to another test while its server is down.
+// unusedPort returns a free port that no other test gets. A port from the kernel could go to
+// another test while its server is down.
 func unusedPort() int64 {
 	for {
 		port := firstOwnPort + (portOffset+portsGiven.Add(1))%ownPorts
@@ -234,7 +244,8 @@ func (c *Cluster) startCoordinator(name, listen string) *Process {
 		"--lease-ttl", c.LeaseTTL.String(), "--agent-grace", c.AgentGrace.String()}, c.coordinatorFlags...)...)
 }
 
-// StartAgent starts an agent without waiting for it to join. It creates a join token if the data directory does not exist yet.
+// StartAgent starts an agent without waiting for it to join. It creates a join token if the data
+// directory does not exist yet.
 func (c *Cluster) StartAgent(name string, more ...string) *Process {
 	c.t.Helper()
 	anyPort := net.JoinHostPort(c.host(name), "0")
@@ -282,8 +293,8 @@ func (c *Cluster) start(name string, args ...string) *Process {
 	return p
 }
 
-// inherited returns the path of a file that every server inherits as an open descriptor. Tests check that the servers do not pass
-// this descriptor to their child processes.
+// inherited returns the path of a file that every server inherits as an open descriptor. Tests
+// check that the servers do not pass this descriptor to their child processes.
 func (c *Cluster) inherited() string { return filepath.Join(c.Dir, "inherited") }
 
 // launch starts cmd on the named server's host.
@@ -334,7 +345,8 @@ func (p *Process) Wait(t testing.TB, timeout time.Duration) {
 // Process returns the named server, or nil if it was never started.
 func (c *Cluster) Process(name string) *Process { return c.procs[name] }
 
-// Address returns an entry of the server's addresses.json, such as "listen" or "http". It returns "" if the entry does not exist yet.
+// Address returns an entry of the server's addresses.json, such as "listen" or "http". It returns
+// "" if the entry does not exist yet.
 func (c *Cluster) Address(name, which string) string {
 	b, err := os.ReadFile(filepath.Join(c.dataDir(name), "addresses.json"))
 	if err != nil {
@@ -359,7 +371,8 @@ func (c *Cluster) Muster(args ...string) string {
 	return out
 }
 
-// Try runs a client command with a timeout of 60 s and returns its stdout. If the command fails, the error includes the command's stderr.
+// Try runs a client command with a timeout of 60 s and returns its stdout. If the command fails,
+// the error includes the command's stderr.
 func (c *Cluster) Try(args ...string) (string, error) { return c.run("", args...) }
 
 var interruptedByElection = regexp.MustCompile(`no quorum|not the leader|outcome unknown|another coordinator may have taken over`)
@@ -511,8 +524,9 @@ func (c *Cluster) Eventually(timeout time.Duration, what string, cond func() boo
 	return time.Since(start)
 }
 
-// poll reports whether cond becomes true within the timeout. It sleeps for at least pause between two calls, and longer after a slow
-// one: most calls start a client, and parallel tests would spend most of the CPU on that.
+// poll reports whether cond becomes true within the timeout. It sleeps for at least pause between
+// two calls, and longer after a slow one: most calls start a client, and parallel tests would spend
+// most of the CPU on that.
 func poll(timeout, pause time.Duration, cond func() bool) bool {
 	factor := time.Duration(5)
 	if os.Getenv("MUSTER_ROUNDS") != "" { // the long tests measure times
@@ -560,7 +574,8 @@ func tail(path string) string {
 	return string(b[max(0, len(b)-6000):])
 }
 
-// KillMachine simulates a power failure by killing the node's agent, guard, supervisors and containers.
+// KillMachine simulates a power failure by killing the node's agent, guard, supervisors and
+// containers.
 func (c *Cluster) KillMachine(node string) {
 	c.t.Helper()
 	if c.net != nil {

@@ -20,18 +20,22 @@ import (
 )
 
 const (
-	// holderSeconds is the argument of sleep in the client pod, by which a test finds its network namespace.
+	// holderSeconds is the argument of sleep in the client pod, by which a test finds its network
+	// namespace.
 	holderSeconds = "3000000"
-	// connectionPatience limits each wait. Without muster's help, a dead connection lasts far longer.
+	// connectionPatience limits each wait. Without muster's help, a dead connection lasts far
+	// longer.
 	connectionPatience = 90 * time.Second
-	// survivalTime is how long connections are watched after an event. muster ends a connection in a fraction of it.
+	// survivalTime is how long connections are watched after an event. muster ends a connection in
+	// a fraction of it.
 	survivalTime = 2 * time.Second
 )
 
 // connectionTest holds real connections to web servers in pods.
 type connectionTest struct {
 	*Cluster
-	// clientNode runs the client pod. The clients use the node ports of otherNode, too. outside is a host without an agent.
+	// clientNode runs the client pod. The clients use the node ports of otherNode, too. outside is
+	// a host without an agent.
 	clientNode, otherNode, outside string
 	clientPod                      netns.NsHandle
 	program                        string
@@ -78,7 +82,8 @@ func (c *Cluster) podNamespace(node, argument string) netns.NsHandle {
 	return netns.None()
 }
 
-// startConnectionTest makes the test parallel. node-1 has the client, and node-2 gets the pods that move.
+// startConnectionTest makes the test parallel. node-1 has the client, and node-2 gets the pods that
+// move.
 func startConnectionTest(t *testing.T, nodes int) *connectionTest {
 	t.Helper()
 	Binary(t)
@@ -120,7 +125,8 @@ func (c *connectionTest) setReady(name, node string, ready bool) {
 	}
 }
 
-// serve starts a server on a node. It can move only to c.otherNode. A server whose name begins with "host" uses the node's network.
+// serve starts a server on a node. It can move only to c.otherNode. A server whose name begins with
+// "host" uses the node's network.
 func (c *connectionTest) serve(name, class, node string) heldServer {
 	c.t.Helper()
 	c.servers++
@@ -326,7 +332,8 @@ func TestOnHostsAFirewallThatBlocksOnlyMustersPortsEndsNoConnectionUntilTheRepla
 	c.mustEnd(held)
 }
 
-// The client's agent misses the failover. When it returns, one address has both dead and live connections.
+// The client's agent misses the failover. When it returns, one address has both dead and live
+// connections.
 func TestOnHostsALateAgentSparesTheConnectionsOfANewPodWithTheSameAddress(t *testing.T) {
 	onlyInSoak(t)
 	c := startConnectionTest(t, 4)
@@ -369,7 +376,8 @@ func TestOnHostsAnAgentThatWasDownEndsTheConnectionsToADeletedNode(t *testing.T)
 	c.mustEnd(dead)
 }
 
-// The client's agent keeps its session, and the replacement is ready. So only the freeze protects the connections.
+// The client's agent keeps its session, and the replacement is ready. So only the freeze protects
+// the connections.
 func TestOnHostsConnectionsSurviveAFreezeAndEndAfterIt(t *testing.T) {
 	onlyInSoak(t)
 	c := startConnectionTest(t, 5)

@@ -17,7 +17,8 @@ import (
 	"github.com/musterhq/muster/test/bench/simhost/simhosttest"
 )
 
-// As in the Helm chart, the coordinators advertise short names that need a search domain, and the agents are given only one of them.
+// As in the Helm chart, the coordinators advertise short names that need a search domain, and the
+// agents are given only one of them.
 func TestOnHostsCoordinatorNamesWorkAfterDNSHasDied(t *testing.T) {
 	Binary(t)
 	t.Parallel()
@@ -56,7 +57,8 @@ func TestOnHostsCoordinatorNamesWorkAfterDNSHasDied(t *testing.T) {
 			return strings.Count(string(data), "machine-") == 3
 		})
 	}
-	// afterFault waits until the agent and the outpost have each opened another session. That needs a leader.
+	// afterFault waits until the agent and the outpost have each opened another session. That needs
+	// a leader.
 	afterFault := func(what string, fault func()) {
 		t.Helper()
 		sessions := func(server string) int { return len(m.logged(server, "session opened")) }
@@ -84,7 +86,8 @@ func TestOnHostsCoordinatorNamesWorkAfterDNSHasDied(t *testing.T) {
 	})
 }
 
-// serveMachineNames makes the hosts use a DNS server that has the names of three machines. It hangs while the result is true.
+// serveMachineNames makes the hosts use a DNS server that has the names of three machines. It hangs
+// while the result is true.
 func (m *machines) serveMachineNames(hosts ...string) *atomic.Bool {
 	addresses := map[string]net.IP{}
 	for i := range 3 {

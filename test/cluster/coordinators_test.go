@@ -21,11 +21,12 @@ import (
 	"github.com/musterhq/muster/internal/clientconfig"
 )
 
-// localGroup is a cluster of up to four coordinators on loopback. It needs no root. Of the methods of machines, it can use those that
-// only call the API.
+// localGroup is a cluster of up to four coordinators on loopback. It needs no root. Of the methods
+// of machines, it can use those that only call the API.
 type localGroup struct {
 	*machines
-	// listen has each coordinator's flag --listen. Each has an IP address of its own, so no other test takes its port during a restart.
+	// listen has each coordinator's flag --listen. Each has an IP address of its own, so no other
+	// test takes its port during a restart.
 	listen []string
 	// admin has the first coordinator's client.yaml from before the growth.
 	admin clientconfig.Context
@@ -108,7 +109,8 @@ func (g *localGroup) terminate(name string) {
 	}
 }
 
-// launchCoordinator starts a coordinator, and does not wait for it. Without flags, it uses those of the last start.
+// launchCoordinator starts a coordinator, and does not wait for it. Without flags, it uses those of
+// the last start.
 func (g *localGroup) launchCoordinator(i int, flags ...string) *Process {
 	g.t.Helper()
 	g.noError(os.RemoveAll(g.file(i, "addresses.json")))
@@ -147,7 +149,8 @@ func (g *localGroup) dial(i int, cfg *tls.Config) *grpc.ClientConn {
 	return conn
 }
 
-// awaitMoment polls often enough to catch a step of a coordinator's start. It fails if that coordinator exits.
+// awaitMoment polls often enough to catch a step of a coordinator's start. It fails if that
+// coordinator exits.
 func (g *localGroup) awaitMoment(i int, what string, cond func() bool) {
 	g.t.Helper()
 	for start, p := time.Now(), g.Process(coordinatorName(i)); !cond(); time.Sleep(2 * time.Millisecond) {
@@ -165,7 +168,8 @@ func (g *localGroup) awaitFile(i int, name string) {
 	})
 }
 
-// logged returns the lines of a server's log that have all the texts. The log includes the server's earlier runs.
+// logged returns the lines of a server's log that have all the texts. The log includes the server's
+// earlier runs.
 func (c *Cluster) logged(server string, texts ...string) []string {
 	c.t.Helper()
 	log, err := os.ReadFile(c.Process(server).Log)
@@ -175,7 +179,8 @@ func (c *Cluster) logged(server string, texts ...string) []string {
 	})
 }
 
-// useOnly gives the next client command the address of one coordinator. The command adds those of the others to its file.
+// useOnly gives the next client command the address of one coordinator. The command adds those of
+// the others to its file.
 func (g *localGroup) useOnly(i int) {
 	g.t.Helper()
 	target := g.admin
@@ -198,7 +203,8 @@ func (g *localGroup) growToThree() int {
 	return g.awaitVoters(0, 1, 2)
 }
 
-// awaitVoters waits until the cluster has exactly the given coordinators, and all are healthy and have a vote. It returns the leader.
+// awaitVoters waits until the cluster has exactly the given coordinators, and all are healthy and
+// have a vote. It returns the leader.
 func (g *localGroup) awaitVoters(all ...int) (leader int) {
 	g.t.Helper()
 	var want []string
@@ -229,7 +235,8 @@ func (g *localGroup) roles() (leader, follower, other int) {
 	return leader, (leader + 1) % 3, (leader + 2) % 3
 }
 
-// mustFail waits until a server exits with an error. The last line of its log must have all the texts.
+// mustFail waits until a server exits with an error. The last line of its log must have all the
+// texts.
 func (g *localGroup) mustFail(p *Process, texts ...string) {
 	g.t.Helper()
 	p.Wait(g.t, machinesPatience)
@@ -240,7 +247,8 @@ func (g *localGroup) mustFail(p *Process, texts ...string) {
 	}
 }
 
-// keepWriting creates ConfigMaps until its result is called. That function returns the names of the acknowledged ones.
+// keepWriting creates ConfigMaps until its result is called. That function returns the names of the
+// acknowledged ones.
 func (g *localGroup) keepWriting() (stop func() []string) {
 	var written []string
 	end := repeatCalls(g.t, func() {
@@ -281,7 +289,8 @@ func (g *localGroup) mustWrite(through int, name string) {
 	})
 }
 
-// awaitSession waits until a node is Ready in another session than the given one, and returns the new session.
+// awaitSession waits until a node is Ready in another session than the given one, and returns the
+// new session.
 func (g *localGroup) awaitSession(node string, old *musterv1.NodeLease) (lease *musterv1.NodeLease) {
 	g.t.Helper()
 	g.await(node+" is Ready in a new session", func() bool {

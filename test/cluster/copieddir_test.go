@@ -11,8 +11,9 @@ import (
 	"time"
 )
 
-// instanceLog detects instances of a container that run at the same time. Each instance repeatedly writes its own random ID to a
-// shared file. Unlike Writers, instanceLog can distinguish two instances with the same epoch.
+// instanceLog detects instances of a container that run at the same time. Each instance repeatedly
+// writes its own random ID to a shared file. Unlike Writers, instanceLog can distinguish two
+// instances with the same epoch.
 type instanceLog struct{ *Writers }
 
 func (l instanceLog) manifest(name string) string {
@@ -56,7 +57,8 @@ func TestAgentOnCopiedDirectoryIsRejectedUntilOriginalStops(t *testing.T) {
 	c := Start(t, 1)
 	copied := func(name string) {
 		t.Helper()
-		// Tolerate errors from cp, because the directory contains sockets and files that are changing.
+		// Tolerate errors from cp, because the directory contains sockets and files that are
+		// changing.
 		if out, err := exec.Command("cp", "-a", c.dataDir("node-1"), c.dataDir(name)).CombinedOutput(); err != nil {
 			t.Logf("cp: %v: %s", err, out)
 		}

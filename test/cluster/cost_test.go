@@ -17,8 +17,8 @@ import (
 	"github.com/musterhq/muster/coordinator/store/etcd/etcdtest"
 )
 
-// spawnerEnv is an environment variable that makes the test binary call [spawn] instead of running the tests. Its value is a
-// duration, which is passed to [spawn].
+// spawnerEnv is an environment variable that makes the test binary call [spawn] instead of running
+// the tests. Its value is a duration, which is passed to [spawn].
 const spawnerEnv = "MUSTER_TEST_SPAWN"
 
 func TestMain(m *testing.M) {
@@ -29,7 +29,8 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// spawn runs "true" once per period until stdin is closed. It then prints the number of runs and the total CPU time in nanoseconds.
+// spawn runs "true" once per period until stdin is closed. It then prints the number of runs and
+// the total CPU time in nanoseconds.
 func spawn(period string) {
 	d, err := time.ParseDuration(period)
 	if err != nil {
@@ -103,8 +104,8 @@ func containerUsage(t *testing.T, m *cgroup.Manager) (sum time.Duration, pids ma
 	return sum, pids
 }
 
-// attempts returns the total number of probe attempts. It counts only the attempts since each probe's result last changed, so the
-// caller must keep the results stable.
+// attempts returns the total number of probe attempts. It counts only the attempts since each
+// probe's result last changed, so the caller must keep the results stable.
 func attempts(c *Cluster) (sum int) {
 	c.t.Helper()
 	var list struct {
@@ -183,8 +184,9 @@ func TestAnExecProbeCostsLittleMoreThanItsCommand(t *testing.T) {
 	t.Logf("%v per attempt (n=%d): agent %v, supervisors %v (n=%d), containers %v; baseline %v (n=%d); overhead %v",
 		each, done, agents/time.Duration(done), supervisors/time.Duration(done), len(outside),
 		containers/time.Duration(done), alone, n, each-alone)
-	// An exec probe should use at most 20% more CPU time than its command alone, but the test tolerates 100%. A fixed limit would
-	// not work, because the cost of starting a command varies by a factor of seven between machines.
+	// An exec probe should use at most 20% more CPU time than its command alone, but the test
+	// tolerates 100%. A fixed limit would not work, because the cost of starting a command varies
+	// by a factor of seven between machines.
 	if each > 2*alone {
 		t.Errorf("an attempt costs %v, more than twice as much as its command", each)
 	}

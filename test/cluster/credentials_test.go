@@ -25,7 +25,8 @@ func (c *Cluster) exportUser(role, name string, flags ...string) string {
 	return dir
 }
 
-// scraper returns a function that reports whether a server gives its metrics to the user in dir. It reuses its connections.
+// scraper returns a function that reports whether a server gives its metrics to the user in dir. It
+// reuses its connections.
 func (c *Cluster) scraper(dir string) func(server string) bool {
 	pair, err := tls.LoadX509KeyPair(dir+"/cert.pem", dir+"/key.pem")
 	c.noError(err)

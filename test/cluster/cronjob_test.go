@@ -8,7 +8,8 @@ import (
 	"time"
 )
 
-// Each CronJob is a backup with a local claim, and its node dies during the first run. Only "make soak" waits for the alerts.
+// Each CronJob is a backup with a local claim, and its node dies during the first run. Only "make
+// soak" waits for the alerts.
 func TestACronJobThatALostNodeBlocksNamesTheCommandThatFreesIt(t *testing.T) {
 	t.Parallel()
 	c := Start(t, 3)

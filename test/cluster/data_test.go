@@ -25,8 +25,8 @@ type restart struct {
 	forgets bool
 }
 
-// restartsInPlace lists the ways in which a fenced pod restarts on its node. The coordinator and the network stay down for at least
-// the given time, and until the lease has expired.
+// restartsInPlace lists the ways in which a fenced pod restarts on its node. The coordinator and
+// the network stay down for at least the given time, and until the lease has expired.
 func restartsInPlace(outage time.Duration) []restart {
 	expire := func(c *Cluster) {
 		time.Sleep(outage)
@@ -55,7 +55,8 @@ func restartsInPlace(outage time.Duration) []restart {
 			rebootedMachine.begin(c, onlyNode)
 			rebootedMachine.end(c, onlyNode)
 		}},
-		// The simulated hosts share the page cache, so the test itself empties the files that muster writes without fsync.
+		// The simulated hosts share the page cache, so the test itself empties the files that
+		// muster writes without fsync.
 		{name: "a power failure", reboots: true, forgets: true, cause: func(c *Cluster) {
 			rebootedMachine.begin(c, onlyNode)
 			for _, pattern := range []string{"pods/*/pod", "pods/*/supervisor", "pods/*/c/*/state", "state/pods/*.json"} {
@@ -78,7 +79,8 @@ func restartsInPlace(outage time.Duration) []restart {
 	}
 }
 
-// restoreAfterExpiry restores the coordinator after the pod's lease has expired. The pod gets a new epoch after 2 min 24 s.
+// restoreAfterExpiry restores the coordinator after the pod's lease has expired. The pod gets a new
+// epoch after 2 min 24 s.
 var restoreAfterExpiry = restart{name: "a restore", forgets: true, cause: func(c *Cluster) {
 	file := filepath.Join(c.Dir, "a.snapshot")
 	c.Muster("snapshot", "save", file)
@@ -94,7 +96,8 @@ func killServer(c *Cluster, name string) {
 	c.Process(name).Wait(c.t, time.Minute)
 }
 
-// newInstance waits until a pod is Ready with a container other than old, and accepts commands. It returns the container's ID.
+// newInstance waits until a pod is Ready with a container other than old, and accepts commands. It
+// returns the container's ID.
 func newInstance(c *Cluster, pod, old string) (id string) {
 	c.t.Helper()
 	c.Eventually(4*time.Minute, pod+" is Ready with a new container", func() bool {
@@ -112,7 +115,8 @@ func newInstance(c *Cluster, pod, old string) (id string) {
 	return id
 }
 
-// diary is a pod that appends a line to a file in each of its volumes at every start. It is ready once it has done that.
+// diary is a pod that appends a line to a file in each of its volumes at every start. It is ready
+// once it has done that.
 const diary = `apiVersion: v1
 kind: Pod
 metadata: {name: diary}

@@ -54,7 +54,8 @@ func editorConfig(c *Cluster, user string) string {
 	return filepath.Join(c.Dir, user, "client.yaml")
 }
 
-// startDiscovery runs "muster discover" on the coordinator's host, with a round each 200 ms. It returns a function that reads its log.
+// startDiscovery runs "muster discover" on the coordinator's host, with a round each 200 ms. It
+// returns a function that reads its log.
 func startDiscovery(c *Cluster, config string, args ...string) (log func() string) {
 	c.hostOf["discover"] = "coordinator"
 	p := c.start("discover", slices.Concat([]string{"discover"}, args, []string{"--interval=200ms", "--config", config})...)
@@ -111,7 +112,8 @@ func TestDiscoverGivesTheTargetsOfPromtoolAndSurvivesBrokenFiles(t *testing.T) {
 	}
 }
 
-// A round reads the cluster before its source. So the source's handler can change the cluster in the middle of a round.
+// A round reads the cluster before its source. So the source's handler can change the cluster in
+// the middle of a round.
 func TestDiscoverSparesTheChangesOfOthers(t *testing.T) {
 	t.Parallel()
 	c := Start(t, 0)
@@ -151,7 +153,8 @@ func TestDiscoverSparesTheChangesOfOthers(t *testing.T) {
 	round("icmp://a", "another client", "icmp://a tcp://a:2", adopt)
 	giveBack()
 
-	// The error's text depends on whether the client has noticed the closed connection, but it always names the address.
+	// The error's text depends on whether the client has noticed the closed connection, but it
+	// always names the address.
 	round("a:4", c.Address("coordinator", "listen"), "icmp://a tcp://a:2", func() {
 		_ = c.Process("coordinator").Signal(syscall.SIGKILL)
 		<-c.Process("coordinator").done

@@ -15,8 +15,9 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 )
 
-// backends describes the proxy in front of the objects in testdata/discovery.yaml. A request goes to the last backend whose pattern
-// matches the start of its host, path and query. target is the URL that discovery must choose for the backend.
+// backends describes the proxy in front of the objects in testdata/discovery.yaml. A request goes
+// to the last backend whose pattern matches the start of its host, path and query. target is the
+// URL that discovery must choose for the backend.
 var backends = []struct{ object, pattern, target string }{
 	{"ingress.default.shop-web", `shop.test/`, "https://shop.test/"},
 	{"ingress.default.shop-api", `shop.test/api(/|$)`, "https://shop.test/api"},
@@ -39,7 +40,8 @@ var backends = []struct{ object, pattern, target string }{
 	{"httproute.default.store", `site.test/search[?]in=store$`, "https://site.test/search?in=store"},
 }
 
-// backendRules returns the configuration of nginx for backends. A backend responds with 503 while breakSite has broken "backend-INDEX".
+// backendRules returns the configuration of nginx for backends. A backend responds with 503 while
+// breakSite has broken "backend-INDEX".
 // Healthy APIs respond with 404 or 401.
 func backendRules() string {
 	rules := "set $page $host$request_uri; set $backend none;\n"
@@ -76,7 +78,8 @@ func (k *kubeAPI) createObjects(file string) {
 	}
 }
 
-// awaitBackends waits until the targets are those of backends, and exactly the broken ones are Down.
+// awaitBackends waits until the targets are those of backends, and exactly the broken ones are
+// Down.
 func (w *world) awaitBackends(isBroken func(index int) bool) {
 	w.t.Helper()
 	want := map[string]string{}
@@ -163,7 +166,8 @@ func TestOnHostsEachDiscoveredCheckReachesItsOwnBackend(t *testing.T) {
 	w.awaitBackends(func(int) bool { return false })
 	w.staysQuietAbout(time.Second, deleted, terminating)
 
-	// Each backend is broken in another combination of these rounds. So a target that reaches the wrong backend differs in one of them.
+	// Each backend is broken in another combination of these rounds. So a target that reaches the
+	// wrong backend differs in one of them.
 	for bit := 1; bit <= len(backends); bit *= 2 {
 		isBroken := func(index int) bool { return (index+1)&bit != 0 }
 		var repairs []func()
@@ -189,7 +193,8 @@ func TestOnHostsEachDiscoveredCheckReachesItsOwnBackend(t *testing.T) {
 	w.mustBeNotified("webhook", orphan, "firing CheckDown http://orphan.test/")
 }
 
-// staysQuietAbout fails the test if the webhook has an alert about one of the checks, or gets one within the duration.
+// staysQuietAbout fails the test if the webhook has an alert about one of the checks, or gets one
+// within the duration.
 func (w *world) staysQuietAbout(d time.Duration, checks ...string) {
 	w.t.Helper()
 	w.Throughout(d, fmt.Sprint("no alert names ", checks), func() bool {

@@ -13,7 +13,8 @@ import (
 	"github.com/musterhq/muster/coordinator/store/etcd/etcdtest"
 )
 
-// kubeAPI is a real kube-apiserver on the coordinator's host. Its users are admin and discovery, and each has its name as its token.
+// kubeAPI is a real kube-apiserver on the coordinator's host. Its users are admin and discovery,
+// and each has its name as its token.
 type kubeAPI struct {
 	*world
 	pid  int
@@ -57,7 +58,8 @@ func (k *kubeAPI) start() {
 	k.request("GET", "/readyz", "")
 }
 
-// request repeats an admin's request until it succeeds, because the server and its new APIs need time to start.
+// request repeats an admin's request until it succeeds, because the server and its new APIs need
+// time to start.
 func (k *kubeAPI) request(method, path, body string) {
 	k.t.Helper()
 	for start := time.Now(); ; time.Sleep(300 * time.Millisecond) {
@@ -127,7 +129,8 @@ func TestOnHostsDiscoveryFollowsKubernetesAndSurvivesItsFailures(t *testing.T) {
 		}
 	}
 
-	// Kubernetes 1.34 answers 403 for an API that does not exist, if the user lacks the right for it.
+	// Kubernetes 1.34 answers 403 for an API that does not exist, if the user lacks the right for
+	// it.
 	k.allow("ingresses")
 	log := startDiscovery(w.Cluster, editorConfig(w.Cluster, "editor"),
 		append(source, "--prune-after=2s", "--heartbeat=http://"+inboxAddress+"/heartbeat")...)
@@ -160,7 +163,8 @@ func TestOnHostsDiscoveryFollowsKubernetesAndSurvivesItsFailures(t *testing.T) {
 		t.Errorf("the check went after %v", took)
 	}
 
-	// mustFail waits for a cause in the log. No heartbeat may come from then until --prune-after has passed.
+	// mustFail waits for a cause in the log. No heartbeat may come from then until --prune-after
+	// has passed.
 	mustFail := func(cause string, fault func()) {
 		t.Helper()
 		seen := len(log())
@@ -178,7 +182,8 @@ func TestOnHostsDiscoveryFollowsKubernetesAndSurvivesItsFailures(t *testing.T) {
 	mustFail(`cannot list resource \"gateways\"`, func() { k.allow("ingresses, httproutes") })
 	k.allow("ingresses, httproutes, gateways")
 	awaitRounds(1)
-	// Kubernetes deletes the routes before their definition. A round may see that, and pause a check. So count the writes now.
+	// Kubernetes deletes the routes before their definition. A round may see that, and pause a
+	// check. So count the writes now.
 	writes := strings.Count(log(), "check written")
 	mustFail("httproutes: 404", func() { k.request("DELETE", crdsPath+"/httproutes.gateway.networking.k8s.io", "") })
 

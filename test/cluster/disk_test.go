@@ -16,8 +16,8 @@ import (
 	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
-// startWithSmallDisk marks the test as parallel and starts a cluster with two nodes. It also returns the data directory of
-// node-2, which is a file system of only 96 MiB.
+// startWithSmallDisk marks the test as parallel and starts a cluster with two nodes. It also
+// returns the data directory of node-2, which is a file system of only 96 MiB.
 func startWithSmallDisk(t *testing.T, opts ...Option) (*Cluster, string) {
 	t.Helper()
 	if os.Geteuid() != 0 {
@@ -45,7 +45,8 @@ func startWithSmallDisk(t *testing.T, opts ...Option) (*Cluster, string) {
 }
 
 func TestPodsDoNotWaitForANodeWhoseDiskIsFull(t *testing.T) {
-	// The test restarts the only coordinator. The lease must outlast that, or the fence rightly stops the pods.
+	// The test restarts the only coordinator. The lease must outlast that, or the fence rightly
+	// stops the pods.
 	c, dir := startWithSmallDisk(t, WithLease(time.Minute, time.Minute))
 	pod := func(name, node string) string {
 		return fmt.Sprintf(`apiVersion: v1
@@ -65,7 +66,8 @@ spec:
 
 	filler := filepath.Join(dir, "filler")
 	fill(t, filler)
-	// Create pods before the agent notices the full disk. The scheduler may still choose node-2, but they must end up on node-1.
+	// Create pods before the agent notices the full disk. The scheduler may still choose node-2,
+	// but they must end up on node-1.
 	c.Apply(pod("a", "") + pod("b", "") + pod("c", "") + pod("d", ""))
 	took := c.Eventually(60*time.Second, "all pods run", func() bool { return c.running("app=web", 5) })
 	t.Logf("all pods run %v after they were applied, with node-2's disk full", took.Round(10*time.Millisecond))
@@ -89,7 +91,8 @@ spec:
 		return err == nil && strings.Contains(out, "can't start pods: no space left on its data directory")
 	})
 
-	// Restart the coordinator to force a new session. The agent must save the new session's number although its disk is full.
+	// Restart the coordinator to force a new session. The agent must save the new session's number
+	// although its disk is full.
 	c.Process("coordinator").Signal(syscall.SIGKILL)
 	c.Process("coordinator").Wait(t, 10*time.Second)
 	c.StartCoordinator()

@@ -15,7 +15,8 @@ import (
 	"github.com/miekg/dns"
 )
 
-// lookupManifest has a pod whose containers resolve a Service and an outside name, and write the results to the directory %s.
+// lookupManifest has a pod whose containers resolve a Service and an outside name, and write the
+// results to the directory %s.
 const lookupManifest = `apiVersion: v1
 kind: Service
 metadata: {name: backend}
@@ -48,7 +49,8 @@ spec:
     volumeMounts: *mounts
 `
 
-// "make soak" restarts the agent 20 times and kills it 5 times. Every second restart is an upgrade of the DNS server.
+// "make soak" restarts the agent 20 times and kills it 5 times. Every second restart is an upgrade
+// of the DNS server.
 func TestPodResolvesNamesWhileItsAgentRestarts(t *testing.T) {
 	t.Parallel()
 	Binary(t)
@@ -67,7 +69,8 @@ func TestPodResolvesNamesWhileItsAgentRestarts(t *testing.T) {
 	c.StartAgent("node-1")
 	c.Apply(fmt.Sprintf(lookupManifest, dir))
 
-	// awaitLookups waits until each container has made n more lookups, and fails at the first bad one.
+	// awaitLookups waits until each container has made n more lookups, and fails at the first bad
+	// one.
 	awaitLookups := func(n int, when string) {
 		t.Helper()
 		count := func(log string) int {
@@ -150,7 +153,8 @@ func mustResolvePodNames(c *Cluster) {
 	}
 }
 
-// startResolver gives a host a resolver that knows only outside.test, and allows no caching. The search list is systemd-resolved's.
+// startResolver gives a host a resolver that knows only outside.test, and allows no caching. The
+// search list is systemd-resolved's.
 func startResolver(c *Cluster, host string) {
 	var conn net.PacketConn
 	if err := c.net.Do(host, func() (err error) {

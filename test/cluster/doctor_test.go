@@ -15,7 +15,8 @@ import (
 	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
-// Each fault is set up in new network and mount namespaces, which the command then sees as its machine.
+// Each fault is set up in new network and mount namespaces, which the command then sees as its
+// machine.
 func TestDoctorFindsEachFaultAndNothingOnAGoodMachine(t *testing.T) {
 	if os.Geteuid() != 0 {
 		testenv.Unprivileged(t, "needs root")

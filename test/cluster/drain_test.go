@@ -6,7 +6,8 @@ import (
 	"time"
 )
 
-// rebootTime is how long a drained machine is off. It is longer than the wait of each alert about a machine.
+// rebootTime is how long a drained machine is off. It is longer than the wait of each alert about a
+// machine.
 const rebootTime = 100 * time.Second
 
 func TestOnHostsDrainedMachinesRebootQuietlyAndASecondLossDoesNot(t *testing.T) {

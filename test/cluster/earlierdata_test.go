@@ -9,7 +9,8 @@ import (
 	"time"
 )
 
-// setWithData returns the StatefulSet db, whose pod mounts the volume "data". The fields must define that volume.
+// setWithData returns the StatefulSet db, whose pod mounts the volume "data". The fields must
+// define that volume.
 func setWithData(setFields, podFields string) string {
 	return fmt.Sprintf(`---
 {apiVersion: apps/v1, kind: StatefulSet, metadata: {name: db}, spec: {selector: {matchLabels: {app: db}}, %s

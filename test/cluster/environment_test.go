@@ -11,8 +11,8 @@ import (
 	"github.com/musterhq/muster/agent/image/imagetest"
 )
 
-// environmentPods is a manifest template with the placeholders IMAGE and USER. The test applies it twice: with an image, and without
-// one. Without an image, containers run programs of the node.
+// environmentPods is a manifest template with the placeholders IMAGE and USER. The test applies it
+// twice: with an image, and without one. Without an image, containers run programs of the node.
 const environmentPods = `apiVersion: v1
 kind: Service
 metadata: {name: my-db}
@@ -53,8 +53,8 @@ spec:
   containers: [{name: main, image: "IMAGE", command: [no-such-program, --flag]}]
 `
 
-// awaitOutput repeats a client command until its output contains the string want. It returns the output, which is stdout followed
-// by stderr.
+// awaitOutput repeats a client command until its output contains the string want. It returns the
+// output, which is stdout followed by stderr.
 func awaitOutput(c *Cluster, command, want string) string {
 	c.t.Helper()
 	for deadline := time.Now().Add(time.Minute); ; time.Sleep(100 * time.Millisecond) {

@@ -64,7 +64,8 @@ func TestPodsAndTheCoordinatorSurviveOutagesOfAnExternalEtcd(t *testing.T) {
 		t.Errorf("containers %v, were %v", after, before)
 	}
 
-	// While etcd hangs, the coordinator cannot confirm that it still leads. Calls then say why they fail.
+	// While etcd hangs, the coordinator cannot confirm that it still leads. Calls then say why they
+	// fail.
 	db.Stop()
 	c.Eventually(30*time.Second, "calls fail for lack of a quorum", func() bool {
 		_, err := c.Try("get", "pods")

@@ -14,7 +14,8 @@ import (
 )
 
 var (
-	// exportersTable matches the generated table in docs/reference/monitoring.md. The group has its rows.
+	// exportersTable matches the generated table in docs/reference/monitoring.md. The group has its
+	// rows.
 	exportersTable = regexp.MustCompile(`\| metrics \| scrape \| OTLP \|\n\|---\|---\|---\|\n((?:\|.*\n)*)`)
 	// sampleName matches the metrics that have a series. A family without one has only comments.
 	sampleName = regexp.MustCompile(`(?m)^([a-z_]+?)(?:_bucket|_sum|_count)?[{ ]`)
@@ -24,8 +25,9 @@ var (
 	unitSuffix = regexp.MustCompile(`_(seconds|bytes|total)$`)
 )
 
-// requireTableOfExporters checks that each metric of the servers reaches the collector, or that docs/reference/monitoring.md says that it
-// doesn't. With UPDATE_GOLDEN=1, it writes that table instead.
+// requireTableOfExporters checks that each metric of the servers reaches the collector, or that
+// docs/reference/monitoring.md says that it doesn't. With UPDATE_GOLDEN=1, it writes that table
+// instead.
 func (c *Cluster) requireTableOfExporters(collector *collectortest.Collector, coordinator, agent string) {
 	c.t.Helper()
 	c.Apply(checkManifest("self", quickly, "tcp://"+c.Address(coordinator, "http")))

@@ -15,7 +15,8 @@ import (
 	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
-// rounds returns how many times tests repeat a simulated failure. The default is 2, and MUSTER_ROUNDS overrides it.
+// rounds returns how many times tests repeat a simulated failure. The default is 2, and
+// MUSTER_ROUNDS overrides it.
 func rounds(t testing.TB) int {
 	t.Helper()
 	if s := os.Getenv("MUSTER_ROUNDS"); s != "" {
@@ -55,7 +56,8 @@ var hungAgent = fault{
 	func(c *Cluster, node string) { c.signal(syscall.SIGCONT, c.Process(node).Pid()) },
 }
 
-// stoppedSupervisors pauses the agent and its supervisors. When the lease expires, a kernel timer kills the supervisors of fenced pods.
+// stoppedSupervisors pauses the agent and its supervisors. When the lease expires, a kernel timer
+// kills the supervisors of fenced pods.
 var stoppedSupervisors = fault{
 	func(c *Cluster, node string) {
 		supervisors := c.Supervisors(node)
@@ -76,8 +78,8 @@ func (c *Cluster) signal(s syscall.Signal, pids ...int) {
 	}
 }
 
-// mustMove repeatedly injects a fault into the node of a fenced pod. The pod must run on another node within 40 s, and two
-// instances must never overlap.
+// mustMove repeatedly injects a fault into the node of a fenced pod. The pod must run on another
+// node within 40 s, and two instances must never overlap.
 func (c *Cluster) mustMove(d fault) {
 	c.t.Helper()
 	c.mustMoveTimes(rounds(c.t), d)
@@ -137,7 +139,8 @@ func TestABusyPodWithASmallCPULimitNeverHasTwoWriters(t *testing.T) {
 	if c.isolation() != "full" {
 		testenv.Unprivileged(t, "resource limits require root")
 	}
-	// Each script first starts all of its processes or threads. Only then do they begin their busy loops.
+	// Each script first starts all of its processes or threads. Only then do they begin their busy
+	// loops.
 	const processes = `busy() { while :; do echo $MUSTER_EPOCH >> $COUNTER; done; }
 echo $MUSTER_EPOCH >> $COUNTER; mkfifo $COUNTER.start
 i=1; while [ $((i += 1)) -le 1000 ]; do (read x < $COUNTER.start; busy) & done
@@ -177,8 +180,8 @@ threads->create(\&busy) for 2..64; open(A, ">", "$ENV{COUNTER}.all"); busy()'`
 	}
 }
 
-// awaitThreads removes a pod's CPU limit, waits until the pod has the given number of threads, and restores the limit. With the
-// limit in place, starting the threads would take minutes.
+// awaitThreads removes a pod's CPU limit, waits until the pod has the given number of threads, and
+// restores the limit. With the limit in place, starting the threads would take minutes.
 func (c *Cluster) awaitThreads(node, pod string, milliCPU, threads int64) {
 	c.t.Helper()
 	groups, err := cgroup.New(cgroup.Config{DataDir: c.dataDir(node)})
@@ -218,7 +221,8 @@ func (c *Cluster) isolation() string {
 	return list.Items[0].Status.Muster.Isolation
 }
 
-// alwaysReady is a readiness probe that always succeeds. Its timeout is long enough for an overloaded machine.
+// alwaysReady is a readiness probe that always succeeds. Its timeout is long enough for an
+// overloaded machine.
 const alwaysReady = `readinessProbe: {exec: {command: ["true"]}, periodSeconds: 1, timeoutSeconds: 30}`
 
 // sleepers returns the manifest of a Deployment whose pods run sleep.
@@ -250,8 +254,8 @@ func (c *Cluster) running(selector string, want int) bool {
 	return n == want
 }
 
-// instances describes each container's node, ID, restart count and readiness. Tests compare this text before and after a failure,
-// to detect restarts and moves.
+// instances describes each container's node, ID, restart count and readiness. Tests compare this
+// text before and after a failure, to detect restarts and moves.
 func (c *Cluster) instances(selector string) string {
 	var b strings.Builder
 	for _, p := range c.Pods(selector) {
@@ -365,7 +369,8 @@ func TestLongCoordinatorOutageStopsOnlyFencedPods(t *testing.T) {
 	}
 }
 
-// This is the only cluster test of "make test", and internal/tools/common.sh names it. It must stay short, and work without root.
+// This is the only cluster test of "make test", and internal/tools/common.sh names it. It must stay
+// short, and work without root.
 func TestProbesReportAndActAndPodsLeaveADeadMachine(t *testing.T) {
 	c := Start(t, 3)
 	probedCluster{c}.probedPods(2) // one readiness probe succeeds, and one fails with its output

@@ -14,7 +14,8 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// stall opens connections from another address. Each sends as many requests as the server takes, and reads no response.
+// stall opens connections from another address. Each sends as many requests as the server takes,
+// and reads no response.
 func stall(t *testing.T, address, path string, secure *tls.Config) {
 	t.Helper()
 	const connections = 2000

@@ -164,7 +164,8 @@ func (g *localGroup) leaseTTL() time.Duration {
 	return pollCall(g.api.Cluster.GetStatus, &musterv1.GetStatusRequest{}).GetLeaseTtl().AsDuration()
 }
 
-// follow starts a client command that keeps running. Its result waits for a line of output that has a text.
+// follow starts a client command that keeps running. Its result waits for a line of output that has
+// a text.
 func (g *localGroup) follow(args ...string) (await func(text string)) {
 	ctx, cancel := context.WithTimeout(g.t.Context(), machinesPatience)
 	cmd := exec.CommandContext(ctx, g.bin, append(args, "--config", filepath.Join(g.dataDir(g.clientAt), "client.yaml"))...)
@@ -529,8 +530,9 @@ func testDamagedDirectories(t *testing.T, g *localGroup) {
 func testMetricsWithoutQuorum(t *testing.T, g *localGroup) {
 	leader, follower, other := g.roles()
 	token := g.apiToken("scraper", "viewer")
-	// etcd 3.7 writes to disk that an entry is committed only with the next entry (wal.Save). A member that is killed before that
-	// needs a quorum to apply the entry again. So another write must follow, when all members have applied the token.
+	// etcd 3.7 writes to disk that an entry is committed only with the next entry (wal.Save). A
+	// member that is killed before that needs a quorum to apply the entry again. So another write
+	// must follow, when all members have applied the token.
 	for _, name := range []string{"applies-token", "saves-token"} {
 		g.mustWrite(leader, name)
 		status, err := callWithin(looseBound, g.api.Cluster.GetStatus, &musterv1.GetStatusRequest{})

@@ -17,7 +17,8 @@ import (
 	"github.com/musterhq/muster/internal/clientconfig"
 )
 
-// forwardAlways is the variable that makes the agents of a small cluster renew their leases through followers.
+// forwardAlways is the variable that makes the agents of a small cluster renew their leases through
+// followers.
 const forwardAlways = "MUSTER_COORDINATOR_FORWARD_RENEWALS_FROM=1"
 
 // directRenewalInterval is how often an agent renews directly while its follower works.
@@ -27,7 +28,8 @@ func TestOnHostsThreeCoordinatorsSurviveWithForwardedRenewals(t *testing.T) {
 	testTakeovers(t, machinesConfig{forwarded: true}, 3*time.Second, 5*time.Second, func(f takeoverFault) bool { return !f.disk })
 }
 
-// In each round, the follower with the most renewals fails at the same moment as the node of a fenced pod.
+// In each round, the follower with the most renewals fails at the same moment as the node of a
+// fenced pod.
 func TestFencedPodMovesWithoutOverlapWhileAFollowerFails(t *testing.T) {
 	for _, tc := range []struct {
 		name string
@@ -59,7 +61,8 @@ func TestFencedPodMovesWithoutOverlapWhileAFollowerFails(t *testing.T) {
 	}
 }
 
-// withFailingFollower returns a fault that also sends a signal to the follower with the most renewals. The other nodes must stay Ready.
+// withFailingFollower returns a fault that also sends a signal to the follower with the most
+// renewals. The other nodes must stay Ready.
 func (g *localGroup) withFailingFollower(node fault, signal syscall.Signal) fault {
 	var follower int
 	var readySince map[string]time.Time
@@ -95,7 +98,8 @@ func TestOnHostsNodeThatReachesOnlyFollowersIsUnreachable(t *testing.T) {
 	}
 	for range 3 {
 		m.await("the node is Ready", func() bool { return verdict() == musterv1.NodeVerdict_NODE_VERDICT_READY })
-		// The agent needs two rounds of 10 s to connect to the followers, and chooses one within 9 s.
+		// The agent needs two rounds of 10 s to connect to the followers, and chooses one within 9
+		// s.
 		time.Sleep(30 * time.Second)
 		m.awaitForwarding(m.forwardedOnHost)
 		leader, _ := m.awaitLeader(0, 1, 2)
@@ -113,8 +117,9 @@ func TestOnHostsNodeThatReachesOnlyFollowersIsUnreachable(t *testing.T) {
 	}
 }
 
-// awaitForwarding waits until renewals go through a follower, and returns the coordinator with the most. The callback returns a
-// coordinator's count so far. The wait is long, because an agent avoids a follower that has failed for up to two minutes.
+// awaitForwarding waits until renewals go through a follower, and returns the coordinator with the
+// most. The callback returns a coordinator's count so far. The wait is long, because an agent
+// avoids a follower that has failed for up to two minutes.
 func (m *machines) awaitForwarding(forwarded func(coordinator int) float64) (busiest int) {
 	m.t.Helper()
 	m.Eventually(4*time.Minute, "renewals go through a follower", func() bool {
@@ -178,8 +183,9 @@ func (m *machines) readySince() map[string]time.Time {
 	return since
 }
 
-// mustStayReady checks that the nodes in an earlier result of readySince have had no other verdict. It does so only in "make soak", because
-// other tests can starve an agent for longer than a renewal may be late.
+// mustStayReady checks that the nodes in an earlier result of readySince have had no other verdict.
+// It does so only in "make soak", because other tests can starve an agent for longer than a renewal
+// may be late.
 func (m *machines) mustStayReady(before map[string]time.Time) {
 	m.t.Helper()
 	if !soak(m.t) {

@@ -23,8 +23,8 @@ import (
 	"github.com/musterhq/muster/internal/model/wire"
 )
 
-// growthSteps are the moments at which a test kills a coordinator, in their order. Each function waits for its moment. Coordinator 1
-// is joining, and has just been started or is running.
+// growthSteps are the moments at which a test kills a coordinator, in their order. Each function
+// waits for its moment. Coordinator 1 is joining, and has just been started or is running.
 var growthSteps = []struct {
 	name  string
 	await func(g *localGroup)
@@ -32,8 +32,9 @@ var growthSteps = []struct {
 	{"the token is used", nil}, // see loseJoinResponse
 	{"the response is saved", func(g *localGroup) { g.awaitFile(1, "cluster.json") }},
 	{"the store has a database", func(g *localGroup) { g.awaitFile(1, "etcd/member/snap/db") }},
-	// The restarted member knows no other one yet. etcd 3.7 then replies to the URL in the header X-PeerURLs of the leader's messages
-	// (rafthttp/util.go), so the leader's etcd must advertise its real address from its first start.
+	// The restarted member knows no other one yet. etcd 3.7 then replies to the URL in the header
+	// X-PeerURLs of the leader's messages (rafthttp/util.go), so the leader's etcd must advertise
+	// its real address from its first start.
 	{"the store has a log", func(g *localGroup) { g.awaitFile(1, "etcd/member/wal") }},
 	{"it is a learner", func(g *localGroup) { g.awaitLearner(1) }},
 	{"the first vote is given", func(g *localGroup) {
@@ -42,7 +43,8 @@ var growthSteps = []struct {
 	}},
 }
 
-// One cluster loses its joiner at every step. "make soak" also kills the leader, and gives each step a cluster of its own.
+// One cluster loses its joiner at every step. "make soak" also kills the leader, and gives each
+// step a cluster of its own.
 func TestGrowingCompletesAfterAKillAtEachStep(t *testing.T) {
 	t.Parallel()
 	roles := []string{"the leader", "the joiner"}
@@ -98,7 +100,8 @@ func TestGrowingCompletesAfterKillsAtRandomTimes(t *testing.T) {
 	}
 }
 
-// mustSurviveLossOfLeader checks that three coordinators get a vote, and that the followers have all acknowledged writes.
+// mustSurviveLossOfLeader checks that three coordinators get a vote, and that the followers have
+// all acknowledged writes.
 func (g *localGroup) mustSurviveLossOfLeader(stopWriting func() []string) {
 	g.t.Helper()
 	leader, follower, _ := g.roles()
@@ -108,8 +111,8 @@ func (g *localGroup) mustSurviveLossOfLeader(stopWriting func() []string) {
 	g.mustHaveConfigMaps(follower, written...)
 }
 
-// loseJoinResponse leaves coordinator 1 as if it was killed between its request and the response. The test sends that request itself,
-// with the key from the coordinator's directory.
+// loseJoinResponse leaves coordinator 1 as if it was killed between its request and the response.
+// The test sends that request itself, with the key from the coordinator's directory.
 func (g *localGroup) loseJoinResponse(flags []string) {
 	g.t.Helper()
 	leader := g.Process(coordinatorName(0)).Pid()
@@ -125,7 +128,8 @@ func (g *localGroup) loseJoinResponse(flags []string) {
 	g.noError(err)
 	token, err := identity.ParseToken(flags[len(flags)-1])
 	g.noError(err)
-	// The leader connects to a joiner before it answers. With port 0, each start has another address.
+	// The leader connects to a joiner before it answers. With port 0, each start has another
+	// address.
 	joiner, err := net.Listen("tcp", g.listen[1])
 	g.noError(err)
 	defer joiner.Close()
@@ -252,7 +256,8 @@ func (g *localGroup) replaceAndShrink(t *testing.T, embedded bool) {
 	})
 }
 
-// A restore writes the database outside of Raft. etcd 3.7 sends a new member only the log, unless that log begins with a snapshot.
+// A restore writes the database outside of Raft. etcd 3.7 sends a new member only the log, unless
+// that log begins with a snapshot.
 func TestFollowersSnapshotIsRestoredAndGrowsToThreeAgain(t *testing.T) {
 	g := startLocalGroup(t, "--snapshot-every=1h", "--lease-ttl=12s")
 	g.StartAgent("node-1")
@@ -313,7 +318,8 @@ func (g *localGroup) mustReadPassword() {
 	}
 }
 
-// testUnknownKind writes a record as a newer version would. For that, the test takes the place of a follower.
+// testUnknownKind writes a record as a newer version would. For that, the test takes the place of a
+// follower.
 func testUnknownKind(t *testing.T, g *localGroup) {
 	_, follower, _ := g.roles()
 	g.kill(follower)

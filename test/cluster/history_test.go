@@ -20,8 +20,9 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// access is one read or conditional write of a ConfigMap, with its result. Each write has its own value. So the condition on a
-// revision is the same as a condition on the value that was read with it.
+// access is one read or conditional write of a ConfigMap, with its result. Each write has its own
+// value. So the condition on a revision is the same as a condition on the value that was read with
+// it.
 type access struct {
 	kind accessKind
 	// seen is the result of a read, or the value that a write expects.
@@ -90,8 +91,8 @@ func TestRegisterModelRejectsStaleReadsAndLostWrites(t *testing.T) {
 	}
 }
 
-// repeatCalls calls each function again and again in its own goroutine, with a random pause of 100 ms on average. It ends with
-// the test, or when stop is called.
+// repeatCalls calls each function again and again in its own goroutine, with a random pause of 100
+// ms on average. It ends with the test, or when stop is called.
 func repeatCalls(t testing.TB, calls ...func()) (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
@@ -116,7 +117,8 @@ func configMapWith(name, value string, revision int64) *musterv1.UpdateConfigMap
 	}}
 }
 
-// accessHistory records reads and conditional writes of one ConfigMap through each of three coordinators.
+// accessHistory records reads and conditional writes of one ConfigMap through each of three
+// coordinators.
 type accessHistory struct {
 	m     *machines
 	name  string
@@ -138,7 +140,8 @@ func (m *machines) recordHistory() *accessHistory {
 	return h
 }
 
-// client returns a function that reads at one call, and writes at the next one. Other clients can write between the two.
+// client returns a function that reads at one call, and writes at the next one. Other clients can
+// write between the two.
 func (h *accessHistory) client(machine int) func() {
 	var last *musterv1.ConfigMap
 	return func() {
@@ -183,7 +186,8 @@ func (h *accessHistory) add(clientID int, call time.Duration, a access) {
 	h.operations = append(h.operations, a.between(clientID, call, time.Since(h.start)))
 }
 
-// mustBeLinearizable waits for one more write through each coordinator, and then ends the history and checks it.
+// mustBeLinearizable waits for one more write through each coordinator, and then ends the history
+// and checks it.
 func (h *accessHistory) mustBeLinearizable() {
 	t, now := h.m.t, int64(time.Since(h.start))
 	t.Helper()

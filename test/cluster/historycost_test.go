@@ -42,7 +42,8 @@ func fullRings(slots int) (frames [series.Frames][]byte) {
 	return frames
 }
 
-// withFrames writes a copy of a snapshot whose targets are older than 30 days. It has the given frames in place of its own.
+// withFrames writes a copy of a snapshot whose targets are older than 30 days. It has the given
+// frames in place of its own.
 func (g *localGroup) withFrames(from, to string, frames [series.Frames][]byte) {
 	var records []snapshot.Record
 	summary, err := snapshot.Read(from, func(r snapshot.Record) (err error) {
@@ -156,7 +157,8 @@ func TestFullRingsOfTenThousandTargetsCostLittle(t *testing.T) {
 	}
 	mustBeAtMost("start, full ÷ empty", medianOf(full.startMS)/medianOf(empty.startMS), 1.2)
 	mustBeAtMost("a target's page, full ÷ empty", medianOf(full.pageMS)/medianOf(empty.pageMS), 2)
-	// The rings have 45 MiB. They are resident in etcd's file and in the heap, where a new leader allows as much garbage as live data.
+	// The rings have 45 MiB. They are resident in etcd's file and in the heap, where a new leader
+	// allows as much garbage as live data.
 	mustBeAtMost("more resident memory in MiB", medianOf(full.residentMiB)-medianOf(empty.residentMiB), 150)
 	mustBeAtMost("larger store in MiB", medianOf(full.storeMiB)-medianOf(empty.storeMiB), 100)
 }

@@ -17,7 +17,8 @@ var rebootedMachine = fault{
 	},
 }
 
-// stoppedMachine pauses all processes of a host. Its clock keeps running, so the kernel kills fenced pods when the lease expires.
+// stoppedMachine pauses all processes of a host. Its clock keeps running, so the kernel kills
+// fenced pods when the lease expires.
 var stoppedMachine = fault{
 	func(c *Cluster, node string) { c.net.Signal(node, syscall.SIGSTOP, nil) },
 	func(c *Cluster, node string) { c.net.Signal(node, syscall.SIGCONT, nil) },
@@ -50,7 +51,8 @@ func TestOnHostsFencedPodMovesWithoutOverlap(t *testing.T) {
 	}
 }
 
-// The coordinator admits a rebooted node only after all pods from before the reboot have certainly stopped.
+// The coordinator admits a rebooted node only after all pods from before the reboot have certainly
+// stopped.
 func TestOnHostsFencedPodRestartsAfterRebootWithoutOverlap(t *testing.T) {
 	Binary(t)
 	t.Parallel()
@@ -152,7 +154,8 @@ spec:
 	}
 }
 
-// The agent and the coordinator share a host. At shutdown, systemd may stop them in either order or simultaneously.
+// The agent and the coordinator share a host. At shutdown, systemd may stop them in either order or
+// simultaneously.
 func TestOnHostsColocatedServersRecoverSoonAfterGracefulReboot(t *testing.T) {
 	for name, order := range map[string][]string{
 		"the agent stops first": {"node-1", "coordinator"}, "the coordinator stops first": {"coordinator", "node-1"}, "both at once": nil,

@@ -54,7 +54,8 @@ func TestCurlExamplesPrintWhatThePageShows(t *testing.T) {
 	}
 }
 
-// The coordinator closes a stranger's connection within a minute, and the page's server has timeouts of 10 s and 30 s.
+// The coordinator closes a stranger's connection within a minute, and the page's server has
+// timeouts of 10 s and 30 s.
 func TestWatchByHTTPOutlastsAllTimeoutsThroughAFollowerUntilItsTokenIsRevoked(t *testing.T) {
 	onlyInSoak(t)
 	g := startLocalGroup(t)

@@ -19,7 +19,8 @@ import (
 
 var sleepForever = imagetest.Config{Cmd: []string{"sleep", "1000000"}}
 
-// fastPod returns the manifest of a bare pod with the failover class "fast". The container's fields must be in YAML flow style.
+// fastPod returns the manifest of a bare pod with the failover class "fast". The container's fields
+// must be in YAML flow style.
 // Any further arguments are added as lines of the pod's spec.
 func fastPod(name, container string, more ...string) string {
 	return fmt.Sprintf(`---
@@ -67,7 +68,8 @@ stringData: {.dockerconfigjson: %q}
 	c.Eventually(30*time.Second, "a second node has the image", func() bool { return c.running("", 1) && len(c.nodesWith(image)) == 2 })
 	from := c.Pod("app").Spec.NodeName
 	standby := slices.DeleteFunc(c.nodesWith(image), func(n string) bool { return n == from })[0]
-	// Make the standby node the busiest node. If the scheduler still chooses it, the reason must be the cached image.
+	// Make the standby node the busiest node. If the scheduler still chooses it, the reason must be
+	// the cached image.
 	for i := range 4 {
 		c.Apply(fastPod(fmt.Sprint("busy-", i), "command: [sleep, infinity]", "nodeSelector: {kubernetes.io/hostname: "+standby+"}"))
 	}
@@ -155,8 +157,8 @@ func TestNodeUsesItsRegistryCredentialsAndHidesThem(t *testing.T) {
 		t.Errorf("a pod reads the node's credentials: %s", got)
 	}
 
-	// Restart the node with --images=refuse, while the pod "app" is still bound to it. The agent must refuse that pod, instead of
-	// running its command directly on the host.
+	// Restart the node with --images=refuse, while the pod "app" is still bound to it. The agent
+	// must refuse that pod, instead of running its command directly on the host.
 	c.KillMachine("node-1")
 	c.StartAgent("node-1", "--images=refuse")
 	c.eventuallyPrints("this node refuses images", "describe", "pod", "app")
@@ -164,8 +166,10 @@ func TestNodeUsesItsRegistryCredentialsAndHidesThem(t *testing.T) {
 
 func TestPodLeavesANodeWhoseDiskIsTooSmallForItsImage(t *testing.T) {
 	c, dir := startWithSmallDisk(t, WithImages())
-	// A pull leaves a tenth of the disk free. If that is less than 16 MiB, DiskPressure can end a slow pull before it fails.
-	// So the disk grows to the smallest size that docs/reference/limits.md allows, and a file takes the new space.
+	// A pull leaves a tenth of the disk free. If that is less than 16 MiB, DiskPressure can end a
+	// slow pull before it fails.
+	// So the disk grows to the smallest size that docs/reference/limits.md allows, and a file takes
+	// the new space.
 	if err := unix.Mount("", dir, "", unix.MS_REMOUNT, "size=256m"); err != nil {
 		t.Fatal(err)
 	}

@@ -19,12 +19,14 @@ import (
 	"github.com/musterhq/muster/test/bench/simhost/simhosttest"
 )
 
-// installed is a set of simulated hosts on which "muster init" and "muster join" work. Each has its own /etc and /var/lib, and
-// testdata/systemctl in place of systemd. The installation does not survive a reboot. The client commands of Cluster run on the first
-// host, which needs a coordinator for that.
+// installed is a set of simulated hosts on which "muster init" and "muster join" work. Each has its
+// own /etc and /var/lib, and testdata/systemctl in place of systemd. The installation does not
+// survive a reboot. The client commands of Cluster run on the first host, which needs a coordinator
+// for that.
 type installed struct{ *Cluster }
 
-// installScript does the work of the package. Its arguments are muster, the test binary and the repository.
+// installScript does the work of the package. Its arguments are muster, the test binary and the
+// repository.
 const installScript = `mkdir -p /run/bin /run/units /run/etc/upper /run/etc/work "$HOME/lib"
 cp "$3/test/cluster/testdata/systemctl" /run/bin
 touch /run/bin/muster /run/bin/test-binary
@@ -39,7 +41,8 @@ mount --bind "$HOME/lib" /var/lib
 mkdir /var/lib/muster
 ln -s /var/lib/muster/coordinator/client.yaml "$HOME"`
 
-// installMachines boots the named hosts with a default route, and installs muster on them. It starts no server.
+// installMachines boots the named hosts with a default route, and installs muster on them. It
+// starts no server.
 func installMachines(t *testing.T, fabric simhost.Fabric, names ...string) installed {
 	t.Helper()
 	Binary(t)
@@ -76,7 +79,8 @@ func (m installed) logState() {
 	}
 }
 
-// trySh runs a script as root on a host, and returns its stdout and stderr. It times out after five minutes.
+// trySh runs a script as root on a host, and returns its stdout and stderr. It times out after five
+// minutes.
 func (m installed) trySh(host, script string, args ...string) (string, error) {
 	ctx, cancel := context.WithTimeout(m.t.Context(), 5*time.Minute)
 	defer cancel()
@@ -139,7 +143,8 @@ func runUnit(server string) error {
 	}
 }
 
-// recordNotifications writes a server's readiness and status text to the files that testdata/systemctl reads.
+// recordNotifications writes a server's readiness and status text to the files that
+// testdata/systemctl reads.
 func recordNotifications(notifications net.PacketConn, state string) {
 	message := make([]byte, 4096)
 	for {

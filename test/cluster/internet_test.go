@@ -38,13 +38,15 @@ const (
 	internet         = "internet"
 	internetNetworks = "192.0.2.0/24 198.18.0.0/15"
 	nameServer       = "192.0.2.53"
-	// inboxAddress is on the coordinator's host, so a fault of the internet does not lose notifications.
+	// inboxAddress is on the coordinator's host, so a fault of the internet does not lose
+	// notifications.
 	inboxAddress = "127.0.0.1:8000"
 	pluginDir    = "/usr/lib/nagios/plugins"
 	day          = 24 * time.Hour
 )
 
-// soak reports whether the tests of checks use their full sizes and the default periods, as in "make soak".
+// soak reports whether the tests of checks use their full sizes and the default periods, as in
+// "make soak".
 func soak(t testing.TB) bool { return rounds(t) >= 20 }
 
 // pick returns the second value in "make soak", and otherwise the first.
@@ -58,19 +60,21 @@ func pick[T any](t testing.TB, quick, full T) T {
 // quickly makes a check's verdicts and alerts follow a fault within seconds.
 const quickly = "periodSeconds: 2, timeoutSeconds: 2, alertAfterSeconds: 1, "
 
-// checkManifest returns a check with the given fields of its spec. They are in YAML's flow style, and end with a comma.
+// checkManifest returns a check with the given fields of its spec. They are in YAML's flow style,
+// and end with a comma.
 func checkManifest(name, fields string, targets ...string) string {
 	list, _ := json.Marshal(targets) // never fails
 	return fmt.Sprintf("---\napiVersion: muster.dev/v1\nkind: Check\nmetadata: {name: %s}\nspec: {%s targets: %s}\n", name, fields, list)
 }
 
-// world is a cluster on simulated hosts, with an internet to probe and an inbox for notifications. nginx serves all addresses of the
-// internet, and dnsmasq is the nodes' name server.
+// world is a cluster on simulated hosts, with an internet to probe and an inbox for notifications.
+// nginx serves all addresses of the internet, and dnsmasq is the nodes' name server.
 type world struct {
 	*Cluster
 	api   *client.Client
 	inbox *inbox
-	// files is the directory of the other servers. Unlike the cluster's directory, all users can read it.
+	// files is the directory of the other servers. Unlike the cluster's directory, all users can
+	// read it.
 	files string
 	ca    *x509.Certificate
 	key   *ecdsa.PrivateKey
@@ -150,7 +154,8 @@ func (w *world) run(t *testing.T, name string, test func(*testing.T, *world)) {
 	})
 }
 
-// startInternet starts dnsmasq and nginx. nginx reads the certificate of a name at each handshake, so a new one needs no reload.
+// startInternet starts dnsmasq and nginx. nginx reads the certificate of a name at each handshake,
+// so a new one needs no reload.
 func (w *world) startInternet(cfg worldConfig) {
 	for network := range strings.FieldsSeq(internetNetworks) {
 		w.runOn(internet, "ip", "route", "add", "local", network, "dev", "lo")
@@ -181,7 +186,8 @@ http {
 	w.awaitPort(internet, "192.0.2.1:443")
 }
 
-// connect gives a host its routes to the internet, and its name server. A host loses both when it is powered off.
+// connect gives a host its routes to the internet, and its name server. A host loses both when it
+// is powered off.
 func (w *world) connect(host string) {
 	w.runOn(host, "sh", "-ec", `mount --bind "$0" /etc/resolv.conf; for to in $1; do ip route add $to via $2; done`,
 		w.files+"/resolv.conf", internetNetworks, w.host(internet))
@@ -210,7 +216,8 @@ func (w *world) write(name, content string) string {
 	return path
 }
 
-// daemon runs a server on a host until the test ends or stop is called. A failed test prints the server's output.
+// daemon runs a server on a host until the test ends or stop is called. A failed test prints the
+// server's output.
 func (w *world) daemon(host string, argv ...string) (pid int, stop func()) {
 	w.t.Helper()
 	log, err := os.CreateTemp(w.files, "*.log")
@@ -279,7 +286,8 @@ func (w *world) sign(cert *x509.Certificate, key *ecdsa.PrivateKey) string {
 	return string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}))
 }
 
-// certify writes a new key and certificate to the file NAME.pem, and returns the certificate's expiry.
+// certify writes a new key and certificate to the file NAME.pem, and returns the certificate's
+// expiry.
 func (w *world) certify(name string, left time.Duration) time.Time {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	w.noError(err)
@@ -336,7 +344,8 @@ func (w *world) target(check string) *musterv1.CheckTarget {
 	return targets[0]
 }
 
-// stateOf returns a text such as "Up 3/3" or "Warning Partial 2/3". The numbers are the passing votes and all votes.
+// stateOf returns a text such as "Up 3/3" or "Warning Partial 2/3". The numbers are the passing
+// votes and all votes.
 func stateOf(g *musterv1.CheckTarget) string {
 	text := display.CheckVerdict(g.GetVerdict())
 	if g.GetReason() != musterv1.CheckReason_CHECK_REASON_UNSPECIFIED {
@@ -345,7 +354,8 @@ func stateOf(g *musterv1.CheckTarget) string {
 	return fmt.Sprintf("%s %d/%d", text, display.CountVotes(g, musterv1.Vote_VOTE_PASS, musterv1.Vote_VOTE_WARN), len(g.GetVotes()))
 }
 
-// awaitState waits until stateOf begins with the given text for all targets of the named checks. Without a name, all checks count.
+// awaitState waits until stateOf begins with the given text for all targets of the named checks.
+// Without a name, all checks count.
 func (w *world) awaitState(want string, checks ...string) {
 	w.t.Helper()
 	w.await(w.patience(), fmt.Sprintf("the targets of %.200s are %s", fmt.Sprint(checks), want), func() bool {
@@ -369,7 +379,8 @@ func (w *world) history(g *musterv1.CheckTarget) *musterv1.TargetRecord {
 	return r.GetHistory()
 }
 
-// mustHaveHad checks the verdicts that the target of a check has had, such as "Up Down Up". Unless one is Down, uptime must be 100%.
+// mustHaveHad checks the verdicts that the target of a check has had, such as "Up Down Up". Unless
+// one is Down, uptime must be 100%.
 func (w *world) mustHaveHad(check, want string) {
 	w.t.Helper()
 	g := w.target(check)
@@ -383,7 +394,8 @@ func (w *world) mustHaveHad(check, want string) {
 	}
 }
 
-// mustBeNotified waits for as many alerts as are wanted, and compares them. See inbox.alerts for the other arguments.
+// mustBeNotified waits for as many alerts as are wanted, and compares them. See inbox.alerts for
+// the other arguments.
 func (w *world) mustBeNotified(receiver, check string, want ...string) {
 	w.t.Helper()
 	w.await(w.patience(), fmt.Sprintf("%s has %q", receiver, want), func() bool { return len(w.inbox.alerts(receiver, check)) >= len(want) })
@@ -418,7 +430,8 @@ func (w *world) mustPrint(command string, texts ...string) {
 // alertmanagerURL is on the coordinator's host.
 const alertmanagerURL = "http://127.0.0.1:9093"
 
-// startAlertmanager starts an Alertmanager that passes each alert on to the inbox's path /alertmanager.
+// startAlertmanager starts an Alertmanager that passes each alert on to the inbox's path
+// /alertmanager.
 func (w *world) startAlertmanager(t *testing.T) {
 	needProgram(t, "prometheus-alertmanager")
 	w.daemon("coordinator", "prometheus-alertmanager", "--cluster.listen-address=", "--storage.path="+w.files+"/alertmanager",
@@ -456,8 +469,8 @@ func (in *inbox) bodies(receiver string) (bodies []string) {
 	return bodies
 }
 
-// alerts returns a text such as "firing CheckDown https://shop.example.test/" for each alert that a receiver has got. If check is not
-// empty, only the alerts of that check count.
+// alerts returns a text such as "firing CheckDown https://shop.example.test/" for each alert that a
+// receiver has got. If check is not empty, only the alerts of that check count.
 func (in *inbox) alerts(receiver, check string) (texts []string) {
 	for _, body := range in.bodies(receiver) {
 		var message struct {

@@ -12,7 +12,8 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 )
 
-// jobOf returns a Job whose pods run a shell script. fields are further fields of its spec, each followed by a comma.
+// jobOf returns a Job whose pods run a shell script. fields are further fields of its spec, each
+// followed by a comma.
 func jobOf(metadata, fields, script string) string {
 	return fmt.Sprintf("---\n{apiVersion: batch/v1, kind: Job, metadata: {%s}, spec: %s}\n", metadata, jobSpecOf(fields, script))
 }
@@ -73,11 +74,13 @@ func TestTheCommandsKnowJobsAndDaemonSets(t *testing.T) {
 	}
 }
 
-// In "make soak", the Job has 1,000 completions, and the leader is killed five times around the start of a minute.
+// In "make soak", the Job has 1,000 completions, and the leader is killed five times around the
+// start of a minute.
 func TestOnHostsJobsAndCronJobsRunExactlyOnceAcrossTakeovers(t *testing.T) {
 	m := startThreeMachines(t, machinesConfig{})
 	completions := pick(t, 60, 1000)
-	// In the long form, a machine may be back before its lease ends. Each of its pods then costs a retry: up to 24 in each of 6 takeovers.
+	// In the long form, a machine may be back before its lease ends. Each of its pods then costs a
+	// retry: up to 24 in each of 6 takeovers.
 	retries := pick(t, 6, 144)
 	m.Apply(jobOf("name: many", fmt.Sprintf("completions: %d, parallelism: 24, backoffLimit: %d,", completions, retries), "sleep 0.5") +
 		cronJobOf("tick", `schedule: "* * * * *", successfulJobsHistoryLimit: 100,`))

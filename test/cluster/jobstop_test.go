@@ -14,7 +14,8 @@ import (
 // jobCluster runs Jobs whose work ends when the test allows it.
 type jobCluster struct{ *Cluster }
 
-// gatedJob returns a fenced Job without retries. Its pod ignores SIGTERM, and finishes after the Job's gate has opened.
+// gatedJob returns a fenced Job without retries. Its pod ignores SIGTERM, and finishes after the
+// Job's gate has opened.
 func (c jobCluster) gatedJob(name, fields string) string {
 	const script = "trap 'echo term >>$LOG' TERM; echo start >>$LOG; until [ -e $LOG.open ]; do sleep 0.2; done; echo done >>$LOG"
 	log := c.NewWriters(name).path
@@ -42,7 +43,8 @@ func (c jobCluster) awaitSteps(job, want string) {
 func TestAJobWhosePodFinishesInItsGracePeriodRunsOnce(t *testing.T) {
 	t.Parallel()
 	c := jobCluster{Start(t, 2, WithLease(time.Minute, time.Minute))}
-	// check runs a Job, and lets its work finish after stop has caused a SIGTERM. It returns the pod's node.
+	// check runs a Job, and lets its work finish after stop has caused a SIGTERM. It returns the
+	// pod's node.
 	check := func(job, policy string, stop func(pod, node string)) string {
 		c.Apply(strings.Replace(c.gatedJob(job, ""), "Never", policy, 1))
 		c.awaitSteps(job, "start")

@@ -50,8 +50,9 @@ func TestLargeManifestIsAppliedInSeconds(t *testing.T) {
 	deleted := time.Since(began)
 	t.Logf("applied in %v, running %v later; get took %v (at most %v during startup); watch stopped in %v; deleted in %v",
 		taken, settled, instant, slowest, ended, deleted)
-	// Typical times for 1,000 pods on two cores: applied in 2 to 11 s, while the first pods already start. A "get" takes 70 to
-	// 250 ms (up to 5 s during startup), and the watch stops within 20 ms.
+	// Typical times for 1,000 pods on two cores: applied in 2 to 11 s, while the first pods already
+	// start. A "get" takes 70 to 250 ms (up to 5 s during startup), and the watch stops within 20
+	// ms.
 	if taken > 30*time.Second || instant > time.Second || slowest > 15*time.Second || ended > time.Second {
 		t.Error("this is far slower than usual")
 	}

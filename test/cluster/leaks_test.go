@@ -15,7 +15,8 @@ import (
 	"github.com/musterhq/muster/agent/image/imagetest"
 )
 
-// leftovers lists the processes, mounts, cgroups and directories that remain from the cluster's pods.
+// leftovers lists the processes, mounts, cgroups and directories that remain from the cluster's
+// pods.
 func (c *Cluster) leftovers(uids []string) (all []string) {
 	c.t.Helper()
 	dirs, _ := filepath.Glob("/proc/[0-9]*")
@@ -57,7 +58,8 @@ func (c *Cluster) leftovers(uids []string) (all []string) {
 // churnCluster is a cluster in which a test creates and deletes pods, and then looks for leaks.
 type churnCluster struct{ *Cluster }
 
-// inheritors finds the processes that still have the file c.inherited() open, and returns their command lines.
+// inheritors finds the processes that still have the file c.inherited() open, and returns their
+// command lines.
 func (c churnCluster) inheritors() (all [][]string) {
 	links, _ := filepath.Glob("/proc/[0-9]*/fd/*")
 	for _, l := range links {
@@ -89,8 +91,8 @@ func (c *Cluster) mustLeaveNothing() {
 	c.t.Errorf("leftovers 10 s after deleting all pods:\n%s", strings.Join(left, "\n"))
 }
 
-// lockingPod returns a pod whose processes share a file lock. If another instance still has the lock at startup, the pod appends
-// a line to dir/doubled.
+// lockingPod returns a pod whose processes share a file lock. If another instance still has the
+// lock at startup, the pod appends a line to dir/doubled.
 func lockingPod(name, dir string) string {
 	return fmt.Sprintf(`apiVersion: v1
 kind: Pod
@@ -172,7 +174,8 @@ func TestRandomKillsCauseNoDuplicatesOrLeaks(t *testing.T) {
 	c.mustLeaveNothing()
 }
 
-// allRunning reports whether every pod is in phase Running. A pod in this phase may still have containers in restart backoff.
+// allRunning reports whether every pod is in phase Running. A pod in this phase may still have
+// containers in restart backoff.
 func (c churnCluster) allRunning() bool {
 	for _, p := range c.Pods("") {
 		if p.Status.Phase != "Running" {
@@ -194,8 +197,9 @@ func TestImagePodChurnLeaksNothing(t *testing.T) {
 	if rounds(t) >= 20 {
 		pods = 200
 	}
-	// Each container creates three things that are hard to clean up: a directory with mode 0 in its writable layer, a file in a
-	// volume that the image declares, and a process that is detached with setsid.
+	// Each container creates three things that are hard to clean up: a directory with mode 0 in its
+	// writable layer, a file in a volume that the image declares, and a process that is detached
+	// with setsid.
 	image := imagetest.NewRegistry(t).Push(t, "app:1", imagetest.BusyBox(t, imagetest.Config{
 		Cmd:     []string{"sh", "-ec", "mkdir -p /a/b; chmod 0 /a; touch /data/f; setsid sleep 1000000 & touch /ready; exec sleep 1000000"},
 		Volumes: map[string]struct{}{"/data": {}},
@@ -204,7 +208,8 @@ func TestImagePodChurnLeaksNothing(t *testing.T) {
 	withImage := strings.NewReplacer(`command: [sleep, "1000000"]`, "image: "+image, `["true"]`, "[test, -e, /ready]")
 	c.churn(withImage.Replace(sleepers("many", pods)), pods)
 
-	// If a pod leaked its reference to the image, the image would stay in use and could not be removed.
+	// If a pod leaked its reference to the image, the image would stay in use and could not be
+	// removed.
 	c.Eventually(30*time.Second, "the image's layers are removed", func() bool {
 		_, _ = c.Try("image", "remove", image)
 		layers, _ := filepath.Glob(c.Dir + "/node-*/images/layers/*/bin")
@@ -212,7 +217,8 @@ func TestImagePodChurnLeaksNothing(t *testing.T) {
 	})
 }
 
-// churn creates and deletes a Deployment and checks that its pods leak nothing. "make soak" repeats this 10 times.
+// churn creates and deletes a Deployment and checks that its pods leak nothing. "make soak" repeats
+// this 10 times.
 func (c churnCluster) churn(manifest string, pods int) {
 	c.t.Helper()
 	times := 1

@@ -78,7 +78,8 @@ func TestChecksLoadtestMeasuresItsOwnCluster(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			l := startChecksLoadtest(t, "--targets 25 --failures 5 --period 2s --duration 4s "+flag)
 			r := l.result(t)
-			// 37.5 attempts per second are due. A vote fails with the third failure, which is two retries of 2 s after the first.
+			// 37.5 attempts per second are due. A vote fails with the third failure, which is two
+			// retries of 2 s after the first.
 			if r.Agents != 3 || r.Idle.Attempts != 0 || r.Loaded.Attempts < 15 || r.Loaded.Attempts > 75 || r.Loaded.Agents <= 0 ||
 				r.Loaded.Coordinator <= 0 || r.Loaded.RSS < 1<<20 || r.Down["p1"] < 3000 || r.Down["p100"] < r.Down["p1"] {
 				t.Errorf("implausible: %s", &l.stdout)

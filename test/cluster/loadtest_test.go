@@ -37,7 +37,8 @@ func benchFailover(t *testing.T, flags ...string) (cmd *exec.Cmd, dir string) {
 	return cmd, dir
 }
 
-// forEachLossKind runs a test for each kind of fault. It skips those that need simulated hosts, if these are not supported.
+// forEachLossKind runs a test for each kind of fault. It skips those that need simulated hosts, if
+// these are not supported.
 func forEachLossKind(t *testing.T, test func(t *testing.T, kind string), kinds ...string) {
 	for _, kind := range kinds {
 		t.Run(kind, func(t *testing.T) {
@@ -49,8 +50,8 @@ func forEachLossKind(t *testing.T, test func(t *testing.T, kind string), kinds .
 	}
 }
 
-// leftoverProcesses returns the command lines of two kinds of process: processes whose arguments contain dir, and the init
-// processes of simulated hosts.
+// leftoverProcesses returns the command lines of two kinds of process: processes whose arguments
+// contain dir, and the init processes of simulated hosts.
 func leftoverProcesses(t *testing.T, dir string) (left []string) {
 	t.Helper()
 	all, err := filepath.Glob("/proc/[0-9]*/cmdline")
@@ -87,7 +88,8 @@ func measuresAndLeavesNothing(t *testing.T, kind string) {
 		t.Fatalf("implausible: %s", out)
 	}
 	for _, m := range r.Losses[0].Moves {
-		// A fenced pod moves only after its 5 s lease expires. The last renewal was up to 1 s before the failure.
+		// A fenced pod moves only after its 5 s lease expires. The last renewal was up to 1 s
+		// before the failure.
 		if m.To == r.Losses[0].Node || m.Bound <= 0 || m.Started < m.Bound || m.Ready < m.Bound ||
 			m.Class == failover.ClassFenced && m.Bound < 3500 {
 			t.Errorf("implausible move: %+v", m)
@@ -110,7 +112,8 @@ func measuresAndLeavesNothing(t *testing.T, kind string) {
 	}
 }
 
-// The test is not parallel, because leftoverProcesses would find the simulated hosts of the other load test.
+// The test is not parallel, because leftoverProcesses would find the simulated hosts of the other
+// load test.
 func TestKilledFailoverBenchmarkCleansUp(t *testing.T) {
 	forEachLossKind(t, killedLeavesNothing, failover.LossKill, failover.LossCut)
 }
@@ -159,7 +162,8 @@ func TestNoLeaseOfASimulatedFleetExpiresInATakeover(t *testing.T) {
 		flags := "loadtest fleet --coordinators 3 --agents 500 --pods 5 --duration 3s " + faults
 		out, err := exec.Command(Binary(t), strings.Fields(flags)...).CombinedOutput()
 		t.Logf("%s", out)
-		// A busy machine makes the run invalid. That is no violation if it is the only row "failed".
+		// A busy machine makes the run invalid. That is no violation if it is the only row
+		// "failed".
 		onlyStarved := bytes.HasPrefix(out, []byte("This run is invalid")) && bytes.Count(out, []byte("\nfailed ")) == 1 &&
 			bytes.Contains(out, []byte("\ntakeover "))
 		if onlyStarved {

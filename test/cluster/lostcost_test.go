@@ -19,8 +19,9 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// BenchmarkLostNodeCost measures the leader's CPU time for one Lost node without pods, among 5,000 members of the gossip. It runs the
-// build in MUSTER_BASELINE_BIN, if there is one, and then MUSTER_BIN. Each takes about five minutes.
+// BenchmarkLostNodeCost measures the leader's CPU time for one Lost node without pods, among 5,000
+// members of the gossip. It runs the build in MUSTER_BASELINE_BIN, if there is one, and then
+// MUSTER_BIN. Each takes about five minutes.
 func BenchmarkLostNodeCost(b *testing.B) {
 	for b.Loop() {
 		cost := lostNodeCost(b, Binary(b))
@@ -33,7 +34,8 @@ func BenchmarkLostNodeCost(b *testing.B) {
 	}
 }
 
-// lostNodeCost returns the CPU time per second that one Lost node adds. The cluster has four real agents.
+// lostNodeCost returns the CPU time per second that one Lost node adds. The cluster has four real
+// agents.
 func lostNodeCost(b *testing.B, bin string) time.Duration {
 	const members, lost = 5000, 64
 	// The window covers two of the longest pauses between polls.

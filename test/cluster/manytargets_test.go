@@ -15,9 +15,11 @@ import (
 	"github.com/musterhq/muster/internal/model/check"
 )
 
-// The tests in this file have their full sizes and tight bounds only in "make soak", which needs an idle machine.
+// The tests in this file have their full sizes and tight bounds only in "make soak", which needs an
+// idle machine.
 
-// applyManyTargets creates checks with n targets in total, each on its own address in 198.18.0.0/15. It waits until all are Up.
+// applyManyTargets creates checks with n targets in total, each on its own address in
+// 198.18.0.0/15. It waits until all are Up.
 func applyManyTargets(w *world, n int, fields string) {
 	var urls []string
 	for address := netip.MustParseAddr("198.18.0.1"); len(urls) < n; address = address.Next() {
@@ -46,7 +48,8 @@ func totals(w *world) *musterv1.CheckStatus {
 }
 
 func TestOnHostsManyTargetsLeaveADeadNodeWithoutAChangeOfVerdict(t *testing.T) {
-	// The test expects no message about a target. Without the flag, the dead node itself would cause one.
+	// The test expects no message about a target. Without the flag, the dead node itself would
+	// cause one.
 	w := startWorld(t, worldConfig{nodes: 5, timed: true, coordinatorFlags: []string{"--cluster-alerts=false"}})
 	n, period := pick(t, 100, 3000), pick(t, 4*time.Second, 30*time.Second)
 	applyManyTargets(w, n, pick(t, "periodSeconds: 4, alertAfterSeconds: 0,", ""))
@@ -82,7 +85,8 @@ func TestOnHostsManyTargetsLeaveADeadNodeWithoutAChangeOfVerdict(t *testing.T) {
 	}
 }
 
-// Each of the first three nodes probes all targets. The fourth probes none, and is the reference for the lag.
+// Each of the first three nodes probes all targets. The fourth probes none, and is the reference
+// for the lag.
 func TestOnHostsManySilentTargetsDelayNoPodAndSendFewMessages(t *testing.T) {
 	w := startWorld(t, worldConfig{
 		nodes: 4, timed: true, coordinatorFlags: []string{"--notify", "generic://" + inboxAddress + "/chat?disabletls=yes"},
@@ -104,8 +108,9 @@ func TestOnHostsManySilentTargetsDelayNoPodAndSendFewMessages(t *testing.T) {
 	silent := time.Now()
 	w.drop("ip daddr 198.18.0.0/15")
 	lagBefore := p99Lag(w, pods, calm, silent)
-	// All hosts share the cores, so any work on the machine delays the probes of each node by some milliseconds. The lag may therefore
-	// reach twice its earlier value, or twice that of the reference in the same interval.
+	// All hosts share the cores, so any work on the machine delays the probes of each node by some
+	// milliseconds. The lag may therefore reach twice its earlier value, or twice that of the
+	// reference in the same interval.
 	mustHaveLowLag := func(interval string, from, to time.Time) {
 		lag, reference := p99Lag(w, pods, from, to), p99Lag(w, referencePods, from, to)
 		t.Logf("p99 lag of the pods' probes %s: %v; it was %v before, and is %v on the reference", interval, lag, lagBefore, reference)
@@ -134,7 +139,8 @@ func TestOnHostsManySilentTargetsDelayNoPodAndSendFewMessages(t *testing.T) {
 	}
 }
 
-// applyOftenProbedPod creates a pod on a node, with five probes per second. It returns the pod's name.
+// applyOftenProbedPod creates a pod on a node, with five probes per second. It returns the pod's
+// name.
 func applyOftenProbedPod(w *world, name, node string) string {
 	w.Apply(fmt.Sprintf(`apiVersion: v1
 kind: Pod
@@ -146,7 +152,8 @@ spec:
 	return name
 }
 
-// problemsIn counts the new problems in chat messages. A message about one problem has no first line with the number.
+// problemsIn counts the new problems in chat messages. A message about one problem has no first
+// line with the number.
 func problemsIn(messages []string) (sum int) {
 	for _, m := range messages {
 		n := 1
@@ -185,8 +192,9 @@ func p99Lag(w *world, pods []string, from, to time.Time) time.Duration {
 // outageCost is what an outage of all targets has cost in one world.
 type outageCost struct{ toDown, cpu time.Duration }
 
-// The targets are spread over 500 networks, so each node traces as often as it may. The speed of a virtual machine drifts by a quarter
-// within minutes, so two worlds run side by side, one with traces and one without. They swap their roles in the second round.
+// The targets are spread over 500 networks, so each node traces as often as it may. The speed of a
+// virtual machine drifts by a quarter within minutes, so two worlds run side by side, one with
+// traces and one without. They swap their roles in the second round.
 func TestOnHostsTracesCostAtMostATenthMoreTimeAndCPU(t *testing.T) {
 	onlyInSoak(t)
 	const n = 2000
@@ -221,7 +229,8 @@ func TestOnHostsTracesCostAtMostATenthMoreTimeAndCPU(t *testing.T) {
 	mustBeAtMostATenthMore("CPU time", with.cpu, without.cpu)
 }
 
-// addOutage restarts the three agents of a world, and silences its n targets for two minutes. It adds the cost of that time.
+// addOutage restarts the three agents of a world, and silences its n targets for two minutes. It
+// adds the cost of that time.
 func (c *outageCost) addOutage(w *world, n int32, traces bool) {
 	const window = 2 * time.Minute
 	var agents []int

@@ -19,8 +19,9 @@ import (
 	"github.com/musterhq/muster/internal/model/kind"
 )
 
-// The benchmarks in this file report the coordinator's anonymous resident memory in MiB. That excludes the mapped database file,
-// which the kernel can drop at any time. If MUSTER_BASELINE_BIN names another build, it gets the same steps, and the ratio is reported too.
+// The benchmarks in this file report the coordinator's anonymous resident memory in MiB. That
+// excludes the mapped database file, which the kernel can drop at any time. If MUSTER_BASELINE_BIN
+// names another build, it gets the same steps, and the ratio is reported too.
 
 // builds has one cluster without agents for MUSTER_BIN, and a second one for MUSTER_BASELINE_BIN.
 type builds []build
@@ -82,7 +83,8 @@ func (c build) peakDuring(do func()) (peak float64) {
 	return
 }
 
-// peakOfNextStart restarts the coordinator, and returns its highest memory use until it has served for two seconds.
+// peakOfNextStart restarts the coordinator, and returns its highest memory use until it has served
+// for two seconds.
 func (c build) peakOfNextStart() float64 {
 	p := c.Process("coordinator")
 	c.noError(p.Signal(syscall.SIGTERM))
@@ -129,7 +131,8 @@ func (c build) storeMiB() float64 {
 	return size / (1 << 20)
 }
 
-// BenchmarkMemoryAfterRewrites writes 100 kB to one ConfigMap 3,000 times. It takes 11 minutes, because it waits for etcd's compaction.
+// BenchmarkMemoryAfterRewrites writes 100 kB to one ConfigMap 3,000 times. It takes 11 minutes,
+// because it waits for etcd's compaction.
 func BenchmarkMemoryAfterRewrites(b *testing.B) {
 	all := startBuilds(b)
 	all.report(b, "writing", func(c build) float64 { return c.peakDuring(func() { c.writeConfigMaps(3000, 1, 100_000) }) })

@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// A pod with the failover class "fast" is deleted while its agent hangs. A new fenced pod with the same name must wait until the
-// old pod has stopped.
+// A pod with the failover class "fast" is deleted while its agent hangs. A new fenced pod with the
+// same name must wait until the old pod has stopped.
 func TestFencedPodWaitsForDeletedPodOfSameName(t *testing.T) {
 	t.Parallel()
 	c := Start(t, 2)

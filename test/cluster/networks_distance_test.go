@@ -17,8 +17,9 @@ import (
 // The agents of startAgentsApart run on these machines.
 const firstAgent, agentsApart = 3, 3
 
-// startAgentsApart starts three coordinators, and three agents on other machines. Two agents are twice as far from each other as from the
-// coordinators. With a distance, each machine also loses 0.5% of its packets.
+// startAgentsApart starts three coordinators, and three agents on other machines. Two agents are
+// twice as far from each other as from the coordinators. With a distance, each machine also loses
+// 0.5% of its packets.
 func startAgentsApart(t *testing.T, roundTrip time.Duration, cfg machinesConfig) *machines {
 	t.Helper()
 	onlyInSoak(t)
@@ -71,8 +72,9 @@ spec:
 	c.Eventually(machinesPatience, "the pod is ready", func() bool { return c.running("", 1) })
 }
 
-// medianFailover cuts the power of the only pod's node five times. It returns the median of the times from the node's last renewal until
-// the pod is ready elsewhere. Unlike the time from the loss of power, that has no random part of up to a second.
+// medianFailover cuts the power of the only pod's node five times. It returns the median of the
+// times from the node's last renewal until the pod is ready elsewhere. Unlike the time from the
+// loss of power, that has no random part of up to a second.
 func (c *Cluster) medianFailover(startAgent func(node string)) time.Duration {
 	c.t.Helper()
 	var failovers struct {
@@ -107,7 +109,8 @@ func (m *machines) statusWarnings() string {
 	return strings.Join(pollCall(m.api.Cluster.GetStatus, &musterv1.GetStatusRequest{}).GetWarnings(), "\n")
 }
 
-// mustStayQuiet fails the test at a warning or an alert, and if a pod restarts or moves. Warnings among the events count from the start.
+// mustStayQuiet fails the test at a warning or an alert, and if a pod restarts or moves. Warnings
+// among the events count from the start.
 func (m *machines) mustStayQuiet(d time.Duration) {
 	m.t.Helper()
 	before := m.instances("")
@@ -210,7 +213,8 @@ func TestOnHostsADeadNodeGetsNoGraceIfAnotherHasItsAddress(t *testing.T) {
 	dead := c.Pods("")[0].Spec.NodeName
 	heir := slices.DeleteFunc(c.ReadyNodes(), func(node string) bool { return node == dead })[0]
 	address := c.host(dead)
-	// The heir resets the session only if a packet happens to be on its way. An agent that dies first ends the session for certain.
+	// The heir resets the session only if a packet happens to be on its way. An agent that dies
+	// first ends the session for certain.
 	c.noError(c.Process(dead).Signal(syscall.SIGKILL))
 	c.Eventually(machinesPatience, "the grace has begun", func() bool { return strings.Contains(c.Muster("get", "node", dead), "AgentDown") })
 	c.net.Kill(dead)

@@ -12,7 +12,8 @@ import (
 // pathsPassed is the last line of a "muster join" whose tests have included the pod network.
 const pathsPassed = "the tests of the paths to this node have passed\n"
 
-// joining is a set of machines for the tests of "muster init" and "muster join". The first one is m1.
+// joining is a set of machines for the tests of "muster init" and "muster join". The first one is
+// m1.
 type joining struct{ installed }
 
 // startJoining makes the test parallel, and installs muster on m1 and the other machines.
@@ -58,7 +59,8 @@ func (m joining) mustContain(out string, texts []string) {
 	}
 }
 
-// dropIncoming makes a host drop the packets that match an expression of nft. Like a provider's firewall, it is invisible to the doctor.
+// dropIncoming makes a host drop the packets that match an expression of nft. Like a provider's
+// firewall, it is invisible to the doctor.
 func (m joining) dropIncoming(host, match string) {
 	m.sh(host, `nft "add table ip raw; add chain ip raw in { type filter hook prerouting priority raw; }; add rule ip raw in $1 drop"`, match)
 }

@@ -37,7 +37,8 @@ func TestOnHostsTheTutorialGivesAWorkingPodNetworkOnEachShape(t *testing.T) {
 		{name: "flat", fabric: simhost.Fabric{Shape: simhost.Flat}},
 		{name: "filtered", fabric: simhost.Fabric{Shape: simhost.Filtered}, inCI: true},
 		{name: "routed", fabric: simhost.Fabric{Shape: simhost.Routed, MTU: 1450}, inCI: true},
-		// A veth pair passes up to 64 KiB of TCP at once. The cables of Delays have no offloads, so each frame must fit.
+		// A veth pair passes up to 64 KiB of TCP at once. The cables of Delays have no offloads, so
+		// each frame must fit.
 		{name: "routed with MTU 1280", fabric: simhost.Fabric{Shape: simhost.Routed, HostMTU: smallMTUs, Delays: true}},
 		{name: "routed with mixed MTUs", fabric: simhost.Fabric{Shape: simhost.Routed, HostMTU: mixedMTUs, Delays: true}},
 		{name: "routed with mixed MTUs and offloads", fabric: simhost.Fabric{Shape: simhost.Routed, HostMTU: mixedMTUs}},
@@ -95,7 +96,8 @@ func (m installed) followTutorial(advertisers []string) {
 
 const (
 	mirrorClusterIP = "10.96.0.80"
-	// mirrorSeconds is the argument of sleep in the mirror pods, by which a test finds their network namespaces.
+	// mirrorSeconds is the argument of sleep in the mirror pods, by which a test finds their
+	// network namespaces.
 	mirrorSeconds  = "8000000"
 	mirrorManifest = `apiVersion: v1
 kind: Service
@@ -153,7 +155,8 @@ func (s networkStack) listen(t testing.TB) (l net.Listener) {
 	return l
 }
 
-// startMirrorPods starts a Service with an idle pod on each of the nodes, which must be all nodes. The result has their order.
+// startMirrorPods starts a Service with an idle pod on each of the nodes, which must be all nodes.
+// The result has their order.
 func (c *Cluster) startMirrorPods(nodes ...string) (stacks []networkStack) {
 	c.t.Helper()
 	c.Apply(mirrorManifest)
@@ -209,7 +212,8 @@ func (m installed) serveMirrors(pods []networkStack) (paths []mirrorPath) {
 			w.Write(body)
 		}))
 	}
-	// Node ports come first. Only their packets pass a third machine, and the kernels must not know the MTUs of the paths yet.
+	// Node ports come first. Only their packets pass a third machine, and the kernels must not know
+	// the MTUs of the paths yet.
 	for _, node := range nodes {
 		paths = append(paths, mirrorPath{kind: "node port", from: m.stackOfHost(outsideHost), to: node.address + ":30080", servers: len(pods)})
 	}
@@ -227,7 +231,8 @@ func (m installed) serveMirrors(pods []networkStack) (paths []mirrorPath) {
 	return paths
 }
 
-// request sends a body on a new connection, and checks the response. It returns the name of the server.
+// request sends a body on a new connection, and checks the response. It returns the name of the
+// server.
 func (p mirrorPath) request(body []byte, timeout time.Duration) (server string, err error) {
 	client := http.Client{Timeout: timeout, Transport: &http.Transport{DialContext: p.from.dial, DisableKeepAlives: true}}
 	response, err := client.Post("http://"+p.to, "application/octet-stream", bytes.NewReader(body))
@@ -248,8 +253,9 @@ func (p mirrorPath) request(body []byte, timeout time.Duration) (server string, 
 	return server, nil
 }
 
-// mustCarryLargeRequests checks that 30 of 30 requests work, with 200 kB in each direction. A node learns of endpoints a moment after
-// they are ready, so it first waits until each server has answered an empty request.
+// mustCarryLargeRequests checks that 30 of 30 requests work, with 200 kB in each direction. A node
+// learns of endpoints a moment after they are ready, so it first waits until each server has
+// answered an empty request.
 func (m installed) mustCarryLargeRequests(path mirrorPath) {
 	m.t.Helper()
 	answered := map[string]bool{}

@@ -19,7 +19,8 @@ import (
 	"github.com/musterhq/muster/test/bench/simhost"
 )
 
-// flatCluster has a coordinator, the nodes tutorialMachines and the host outsideHost, on a switch that passes all packets.
+// flatCluster has a coordinator, the nodes tutorialMachines and the host outsideHost, on a switch
+// that passes all packets.
 type flatCluster struct {
 	installed
 	pods  []networkStack
@@ -81,7 +82,8 @@ func (c flatCluster) awaitAccess(host string, want bool) {
 	}
 }
 
-// mustUse waits until the status and the routes of all nodes have a mode, and then checks the traffic on each path.
+// mustUse waits until the status and the routes of all nodes have a mode, and then checks the
+// traffic on each path.
 func (c flatCluster) mustUse(mode spec.PodNetworkMode) {
 	c.t.Helper()
 	c.eventuallyPrints(string(mode), "status", "-o", "jsonpath={.pod_network}")
@@ -101,8 +103,10 @@ func (c flatCluster) mustRoute(mode spec.PodNetworkMode) {
 	}
 }
 
-// keepConnections opens one connection on each path that begins in a pod. The result checks that each of them still carries 200 kB.
-// The other paths are masqueraded, and Linux forgets such a connection when its route moves to another interface.
+// keepConnections opens one connection on each path that begins in a pod. The result checks that
+// each of them still carries 200 kB.
+// The other paths are masqueraded, and Linux forgets such a connection when its route moves to
+// another interface.
 func (c flatCluster) keepConnections() (check func()) {
 	paths := slices.DeleteFunc(slices.Clone(c.paths), func(p mirrorPath) bool { return !strings.HasPrefix(p.kind, "pod to") })
 	var clients []*http.Client

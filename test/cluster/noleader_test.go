@@ -12,7 +12,8 @@ import (
 	"github.com/musterhq/muster/test/bench/simhost"
 )
 
-// awaitChat waits for a line with all the texts, in the chat's messages after the first seen ones. It returns the number of messages.
+// awaitChat waits for a line with all the texts, in the chat's messages after the first seen ones.
+// It returns the number of messages.
 func (m *machines) awaitChat(seen int, limit time.Duration, texts ...string) int {
 	m.t.Helper()
 	took := m.Eventually(limit, fmt.Sprintf("the chat gets %q", texts), func() bool {
@@ -44,7 +45,8 @@ func startChatMachines(t *testing.T, cfg machinesConfig) *machines {
 	return m
 }
 
-// These two tests take minutes. As parallel subtests they would start last, and prolong the whole run.
+// These two tests take minutes. As parallel subtests they would start last, and prolong the whole
+// run.
 func TestOnHostsChatLearnsOfALostLeaderAndThenAFollower(t *testing.T) {
 	onlyInSoak(t)
 	testLostMachines(t, false)

@@ -13,7 +13,8 @@ import (
 	"time"
 )
 
-// The oldest supported build fills a store. The current build then opens it, and leads the old agents, which keep running.
+// The oldest supported build fills a store. The current build then opens it, and leads the old
+// agents, which keep running.
 func TestTheStoreAndTheAgentsOfTheOldestSupportedBuildStillWork(t *testing.T) {
 	oldest := os.Getenv("MUSTER_BASELINE_BIN")
 	if oldest == "" {
@@ -61,7 +62,8 @@ func TestTheStoreAndTheAgentsOfTheOldestSupportedBuildStillWork(t *testing.T) {
 	c.bin = Binary(t)
 	c.StartCoordinator()
 
-	// The store: objects and verdicts are unchanged, and the token of the push check is still valid.
+	// The store: objects and verdicts are unchanged, and the token of the push check is still
+	// valid.
 	if after := specs(); !slices.Equal(before, after) {
 		t.Errorf("the objects were\n%s\nand are\n%s", strings.Join(before, "\n"), strings.Join(after, "\n"))
 	}
@@ -69,7 +71,8 @@ func TestTheStoreAndTheAgentsOfTheOldestSupportedBuildStillWork(t *testing.T) {
 	pingLikeRunitor(t, "http://"+c.Address("coordinator", "ping")+ping, "")
 	awaitCheck(c, "backup", " Up ")
 
-	// The agents: their votes end the stored alert without a repetition, they keep their pods, and they start a new one.
+	// The agents: their votes end the stored alert without a repetition, they keep their pods, and
+	// they start a new one.
 	status.Store(http.StatusOK)
 	awaitAlerts("firing CheckDown "+shop.URL, "resolved CheckDown "+shop.URL)
 	if after := c.instances(""); after != pods {

@@ -100,8 +100,8 @@ func TestServersRunAndStartOnADiskThatAPodHasFilled(t *testing.T) {
 	c.Eventually(30*time.Second, "an event names the pod", func() bool { return c.warning("filler", "Evicted") != "" })
 }
 
-// On ext4, a fallocate that fails for lack of space keeps the blocks that it got (seen on Linux 7.3). The store's reserve must not take the
-// space for the start in this way.
+// On ext4, a fallocate that fails for lack of space keeps the blocks that it got (seen on Linux
+// 7.3). The store's reserve must not take the space for the start in this way.
 func TestCoordinatorStartsAgainAndAgainOnAFullDisk(t *testing.T) {
 	onlyInSoak(t)
 	c := startSmallMachine(t)

@@ -12,14 +12,16 @@ import (
 func init() {
 	badPods = append(badPods,
 		badPod{
-			// Each worker is smaller than the agent and the coordinator. Together, they are larger than the machine.
+			// Each worker is smaller than the agent and the coordinator. Together, they are larger
+			// than the machine.
 			name: "fills-memory", script: "for i in $(seq 40); do dd if=/dev/zero bs=20M count=1 | sleep 1000 & done; wait", reason: "OOMKilled",
 			check: func(t *testing.T, c *Cluster) {
 				want := fmt.Sprint(machineMemoryBytes>>20, "Mi 474Mi")
 				if got := c.Muster("get", "node", "node-1", "-o", "jsonpath={.status.capacity.memory} {.status.allocatable.memory}"); got != want {
 					t.Errorf("capacity and allocatable memory are %q, want %q", got, want)
 				}
-				// Without a limit for all pods, the scores alone would pick the right victim. But the whole machine would have run out.
+				// Without a limit for all pods, the scores alone would pick the right victim. But
+				// the whole machine would have run out.
 				c.runOn("coordinator", "sh", "-c", "grep -x $((474 << 20)) /sys/fs/cgroup/memory/muster/*/memory.limit_in_bytes")
 				c.eventuallyPrints("out of memory", "why", "fills-memory")
 				mustHaveLowOOMScores(c)
@@ -64,7 +66,8 @@ func silenceResolver(t *testing.T, c *Cluster) {
 	c.runOn("coordinator", "mount", "--bind", file, "/etc/resolv.conf")
 }
 
-// mustHaveLowOOMScores checks the agent, the guard and the supervisors. Without the right to lower a score, they have the test's.
+// mustHaveLowOOMScores checks the agent, the guard and the supervisors. Without the right to lower
+// a score, they have the test's.
 func mustHaveLowOOMScores(c *Cluster) {
 	c.t.Helper()
 	want, err := exec.Command("sh", "-c", "echo -999 > /proc/self/oom_score_adj; cat /proc/self/oom_score_adj").Output()

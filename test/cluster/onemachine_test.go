@@ -40,7 +40,8 @@ type badPod struct {
 	name string
 	// script is the pod's shell command. It runs in machineImage.
 	script string
-	// container has further fields of the container in YAML flow style, such as "ports: [{containerPort: 80}]".
+	// container has further fields of the container in YAML flow style, such as "ports:
+	// [{containerPort: 80}]".
 	container string
 	// spec has further lines of the pod's spec.
 	spec []string
@@ -55,7 +56,8 @@ type badPod struct {
 // badPods lists the cases. To add some, append to it in an init function.
 var badPods = []badPod{{name: "crashes", script: "exit 1", reason: "BackOff"}}
 
-// One machine runs the coordinator, an agent and two harmless pods. It gets one bad pod after the other.
+// One machine runs the coordinator, an agent and two harmless pods. It gets one bad pod after the
+// other.
 func TestBadPodHurtsOnlyItself(t *testing.T) {
 	onlyInSoak(t)
 	machine := startSmallMachine(t)
@@ -109,7 +111,8 @@ func (b *badPod) manifest() string {
 	return fastPod(b.name, container, b.spec...)
 }
 
-// bystander returns a pod that is named after its failover class. It restarts if it can't serve HTTP or start a process.
+// bystander returns a pod that is named after its failover class. It restarts if it can't serve
+// HTTP or start a process.
 func bystander(class string) string {
 	return fmt.Sprintf(`---
 apiVersion: v1
@@ -126,8 +129,9 @@ spec:
 `, class, machineImage)
 }
 
-// startSmallMachine runs a coordinator and the root agent node-1 on the simulated host "coordinator", with the settings of
-// a standard installation. The host has its own small disk and its own limits, which protect the real machine. The host "outside" is empty.
+// startSmallMachine runs a coordinator and the root agent node-1 on the simulated host
+// "coordinator", with the settings of a standard installation. The host has its own small disk and
+// its own limits, which protect the real machine. The host "outside" is empty.
 func startSmallMachine(t *testing.T) *Cluster {
 	t.Helper()
 	Binary(t)
@@ -172,8 +176,8 @@ func startSmallMachine(t *testing.T) *Cluster {
 	return c
 }
 
-// mountSmallDisk mounts an empty file system until the test ends, and returns its path. A tmpfs would not do, because its files
-// count as memory.
+// mountSmallDisk mounts an empty file system until the test ends, and returns its path. A tmpfs
+// would not do, because its files count as memory.
 func mountSmallDisk(t *testing.T) string {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "disk-")
@@ -207,7 +211,8 @@ func skipUnlessCI(t *testing.T, format string, args ...any) {
 	t.Skipf(format, args...)
 }
 
-// pollAPI calls the API from the host "outside" until stop is called, each time on a new connection. A failed call fails the test.
+// pollAPI calls the API from the host "outside" until stop is called, each time on a new
+// connection. A failed call fails the test.
 func pollAPI(c *Cluster) (stop func()) {
 	dial := grpc.WithContextDialer(func(ctx context.Context, _ string) (conn net.Conn, err error) {
 		err = c.net.Do("outside", func() error {
@@ -248,7 +253,8 @@ func pollAPI(c *Cluster) (stop func()) {
 	}
 }
 
-// warning returns the message of a warning event about the pod that has the given reason, or "" if there is none.
+// warning returns the message of a warning event about the pod that has the given reason, or "" if
+// there is none.
 func (c *Cluster) warning(pod, reason string) string {
 	var events struct {
 		Items []struct {

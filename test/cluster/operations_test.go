@@ -86,8 +86,8 @@ spec:
 	c.Apply(noNodes + cronJobOf("yearly", `schedule: "@yearly",`) +
 		jobOf("name: late", "activeDeadlineSeconds: 0,", "true") + jobOf("name: waiting", "suspend: true,", "true"))
 	c.KillMachine("node-2")
-	// This metric appears only if the scraper has a client certificate, which this test does not use. TestAlertsFireInPrometheus
-	// checks the metric.
+	// This metric appears only if the scraper has a client certificate, which this test does not
+	// use. TestAlertsFireInPrometheus checks the metric.
 	served := map[string]bool{"muster_scraper_certificate_not_after_timestamp_seconds": true}
 	var missing []string
 	defer func() {

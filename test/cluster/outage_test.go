@@ -6,15 +6,17 @@ import (
 	"time"
 )
 
-// outages lists how long the coordinator is cut off from the network, with one entry per round of the test. For comparison, the
-// lease lasts 10 s. A normal run uses only the first three entries, and "make soak" uses all of them.
+// outages lists how long the coordinator is cut off from the network, with one entry per round of
+// the test. For comparison, the lease lasts 10 s. A normal run uses only the first three entries,
+// and "make soak" uses all of them.
 var outages = []time.Duration{
 	5 * time.Second, 13 * time.Second, 25 * time.Second, 60 * time.Second, 8 * time.Second,
 	11 * time.Second, 15 * time.Second, 20 * time.Second,
 	40 * time.Second, 30 * time.Second,
 }
 
-// The two cases are not subtests, because those would start after all other parallel tests, and they are the longest.
+// The two cases are not subtests, because those would start after all other parallel tests, and
+// they are the longest.
 func TestOnHostsCoordinatorNetworkOutageMovesNoPod(t *testing.T) { testNetworkOutage(t, 6) }
 
 func TestOnHostsCoordinatorNetworkOutageMovesNoPodToAColocatedAgent(t *testing.T) {

@@ -117,8 +117,9 @@ func TestOnHostsOutpostsOnlyProbeAndDelayNoFailover(t *testing.T) {
 	}
 }
 
-// timeFailover calls prepare, and kills a node that has a pod of the Deployment web. It returns the time until three pods are ready on
-// other nodes, and then starts the node again. In "make soak" it returns the median of five rounds.
+// timeFailover calls prepare, and kills a node that has a pod of the Deployment web. It returns the
+// time until three pods are ready on other nodes, and then starts the node again. In "make soak" it
+// returns the median of five rounds.
 func timeFailover(w *world, prepare func()) time.Duration {
 	nodesOfReadyPods := func() (nodes []string) {
 		r, err := w.api.Pods.ListPods(w.t.Context(), &musterv1.ListPodsRequest{Filter: &musterv1.PodFilter{LabelSelector: "app=web"}})
@@ -152,7 +153,8 @@ func timeFailover(w *world, prepare func()) time.Duration {
 	return times[len(times)/2]
 }
 
-// mustBeUnprivilegedAndClosed checks that an outpost is the only process of its host, has no privileges, and listens on no port.
+// mustBeUnprivilegedAndClosed checks that an outpost is the only process of its host, has no
+// privileges, and listens on no port.
 func mustBeUnprivilegedAndClosed(w *world, host string, pid int) {
 	if all := w.net.Processes(host); len(all) != 1 || all[0].PID != pid {
 		w.t.Errorf("%s has the processes %v, want only %d", host, all, pid)
@@ -174,7 +176,8 @@ func mustBeUnprivilegedAndClosed(w *world, host string, pid int) {
 	w.await(10*time.Second, host+" listens on no port", func() bool { return listening(host) == "" })
 }
 
-// mustRefuseSession checks that an outpost's certificate opens neither a node's session nor the API.
+// mustRefuseSession checks that an outpost's certificate opens neither a node's session nor the
+// API.
 func mustRefuseSession(w *world, outpost string) {
 	creds, err := identity.Load(filepath.Join(w.files, outpost, "identity.pem"))
 	w.noError(err)

@@ -26,10 +26,12 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 )
 
-// markup is text from strangers. If the page took it for HTML, it would have an element with the ID "injected".
+// markup is text from strangers. If the page took it for HTML, it would have an element with the ID
+// "injected".
 const markup = `<b id="injected">bold</b>`
 
-// watchedCluster is three coordinators and four nodes with a web server to check, and a browser that has the page open.
+// watchedCluster is three coordinators and four nodes with a web server to check, and a browser
+// that has the page open.
 type watchedCluster struct {
 	*localGroup
 	tab *tab
@@ -56,7 +58,8 @@ func (c *Cluster) startPage(name string, flags ...string) (link string) {
 	return strings.TrimSpace(link)
 }
 
-// The steps share one cluster and one tab. With MUSTER_SCREENSHOTS=DIR, the test writes pictures of all views to DIR.
+// The steps share one cluster and one tab. With MUSTER_SCREENSHOTS=DIR, the test writes pictures of
+// all views to DIR.
 // It runs alone, because the browser would take the CPU from other tests.
 func TestPageSaysWhatIsWrongAndWhy(t *testing.T) {
 	g := newLocalGroup(t)
@@ -120,7 +123,8 @@ func TestPageSaysWhatIsWrongAndWhy(t *testing.T) {
 	}
 }
 
-// inspect opens views, given as pairs of a name and a URL. It checks that each fits the window and is accessible.
+// inspect opens views, given as pairs of a name and a URL. It checks that each fits the window and
+// is accessible.
 func (w *watchedCluster) inspect(state string, views ...string) {
 	w.t.Helper()
 	dir := os.Getenv("MUSTER_SCREENSHOTS")
@@ -168,7 +172,8 @@ func testEmptyPage(t *testing.T, w *watchedCluster) {
 	w.inspect("empty", w.lists()...)
 }
 
-// shellPod returns a pod that runs a script. The fields of its container and of its spec are in flow style, and end with a comma.
+// shellPod returns a pod that runs a script. The fields of its container and of its spec are in
+// flow style, and end with a comma.
 func shellPod(name, script, container, spec string) string {
 	return fmt.Sprintf("---\napiVersion: v1\nkind: Pod\nmetadata: {name: %s}\n"+
 		"spec: {%s terminationGracePeriodSeconds: 1, containers: [{%s name: main, command: [sh, -c, %q]}]}\n",

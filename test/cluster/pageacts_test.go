@@ -23,18 +23,22 @@ import (
 // phoneWidth is the width of a small phone, in CSS pixels.
 const phoneWidth = 360
 
-// onCall is a cluster with a chat, a web server to check, and a phone that reaches the page through a proxy below a path.
+// onCall is a cluster with a chat, a web server to check, and a phone that reaches the page through
+// a proxy below a path.
 type onCall struct {
 	*localGroup
 	phone *tab
 	chat  *inbox
-	// page is the external URL of the page, site is that of the web server, and token belongs to the responder ann.
+	// page is the external URL of the page, site is that of the web server, and token belongs to
+	// the responder ann.
 	page, site, token string
 	broken            atomic.Bool
 }
 
-// The steps share one cluster and one tab. With MUSTER_SCREENSHOTS=DIR, the test writes pictures of its views to DIR.
-// A soak test adds a takeover after the acknowledgement. The test runs alone, because the browser would take the CPU from other tests.
+// The steps share one cluster and one tab. With MUSTER_SCREENSHOTS=DIR, the test writes pictures of
+// its views to DIR.
+// A soak test adds a takeover after the acknowledgement. The test runs alone, because the browser
+// would take the CPU from other tests.
 func TestOnCallWithOnlyAPhone(t *testing.T) {
 	o := &onCall{localGroup: newLocalGroup(t), chat: &inbox{}}
 	o.agentFlags = []string{"--check-allow", "127.0.0.0/8"}
@@ -116,7 +120,8 @@ func (o *onCall) acknowledgeAlert() {
 	o.phone.await("Down · shop", "got 503", "Acknowledge")
 	o.phone.awaitTrue(`document.querySelector(".reason").getBoundingClientRect().bottom < 600`)
 	o.phone.fill(".reason", "we are on it")
-	// Another check goes down while the visitor types. Its reminders later show that those of shop would have been due.
+	// Another check goes down while the visitor types. Its reminders later show that those of shop
+	// would have been due.
 	o.Apply(checkManifest("other", often+"alertAfterSeconds: 0,", o.site+"other"))
 	o.phone.await("2 of 2 targets are down")
 	o.phone.awaitTrue(`document.activeElement.value === "we are on it"`)
@@ -202,7 +207,8 @@ func (o *onCall) useOtherActions() {
 	if took := o.phone.await("Sign in to production", "revoked"); took > pick(o.t, 20*time.Second, 5*time.Second) {
 		o.t.Errorf("the open page has ended %v after the revocation", took)
 	}
-	// The browser logs each response with an error status. Nothing else may be there, such as a breach of the content policy.
+	// The browser logs each response with an error status. Nothing else may be there, such as a
+	// breach of the content policy.
 	for _, text := range o.phone.consoleErrors() {
 		if !strings.Contains(text, "the server responded with a status of 40") {
 			o.t.Errorf("console: %s", text)
@@ -217,7 +223,8 @@ func (o *onCall) signIn() {
 	o.phone.tap("Sign in")
 }
 
-// look checks that the open view fits the window and is accessible, in both themes. A soak test also tries a desktop's size.
+// look checks that the open view fits the window and is accessible, in both themes. A soak test
+// also tries a desktop's size.
 func (o *onCall) look(view string) {
 	o.t.Helper()
 	dir := os.Getenv("MUSTER_SCREENSHOTS")
@@ -250,7 +257,8 @@ func (p *tab) fill(selector, text string) {
 	p.call("Input.insertText", object{"text": text}, nil)
 }
 
-// tap presses the middle of the first visible control with the given text. A control in a form must be high enough for a thumb.
+// tap presses the middle of the first visible control with the given text. A control in a form must
+// be high enough for a thumb.
 func (p *tab) tap(text string) {
 	p.t.Helper()
 	find := fmt.Sprintf(`[...document.querySelectorAll("button, summary, label")].find(e => e.checkVisibility() && e.innerText.trim() === %q)`,

@@ -26,7 +26,8 @@ import (
 	"github.com/musterhq/muster/internal/identity"
 )
 
-// givenVotes returns a vote for each path to an address. A path is a list of hops, where * is a silent one, or a message after a "!".
+// givenVotes returns a vote for each path to an address. A path is a list of hops, where * is a
+// silent one, or a message after a "!".
 // "..." stands for silent hops up to the highest TTL.
 func givenVotes(address string, paths ...string) (votes []*musterv1.NodeVote) {
 	for i, text := range paths {
@@ -47,7 +48,8 @@ func givenVotes(address string, paths ...string) (votes []*musterv1.NodeVote) {
 	return votes
 }
 
-// serveGiven starts an API that answers each method with given messages, and returns the file of a client's config for it.
+// serveGiven starts an API that answers each method with given messages, and returns the file of a
+// client's config for it.
 func (c *Cluster) serveGiven(responses map[string][]proto.Message) (config string) {
 	key, err := identity.NewKey()
 	c.noError(err)

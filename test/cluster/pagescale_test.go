@@ -15,7 +15,8 @@ import (
 	"github.com/musterhq/muster/internal/model/check"
 )
 
-// pageCost is what one view costs: its compressed size, and the median times of its response and of its load in a browser.
+// pageCost is what one view costs: its compressed size, and the median times of its response and of
+// its load in a browser.
 type pageCost struct {
 	bytes          int
 	response, load time.Duration
@@ -37,7 +38,8 @@ func TestPageOfALargeClusterLoadsAsFastAsThatOfASmallOne(t *testing.T) {
 	}
 }
 
-// measurePage runs simulated nodes with pods, and one real node that probes all targets. It also compares 50 open pages with one.
+// measurePage runs simulated nodes with pods, and one real node that probes all targets. It also
+// compares 50 open pages with one.
 func measurePage(t *testing.T, nodes, podsPerNode, targets int) map[string]pageCost {
 	g := newLocalGroup(t)
 	g.agentFlags = []string{"--check-allow", "127.0.0.0/8"}

@@ -22,7 +22,8 @@ const (
 	verdictTime = 40 * time.Second
 )
 
-// stayingPods has one pod of each kind that must keep running on a Partitioned node, and a Service whose only endpoint is there.
+// stayingPods has one pod of each kind that must keep running on a Partitioned node, and a Service
+// whose only endpoint is there.
 var stayingPods = `---
 {apiVersion: v1, kind: Service, metadata: {name: pinned}, spec: {selector: {app: pinned}, ports: [{port: 80}]}}
 ---
@@ -33,7 +34,8 @@ var stayingPods = `---
   spec: {containers: [{name: main, command: [sleep, "1000000"]}]}}
 ` + jobOf("name: batch", "", "exec sleep 1000000")
 
-// partitionTest is a cluster with the Service web. cutNode also runs stayingPods, the Deployment fast and the fenced pod single.
+// partitionTest is a cluster with the Service web. cutNode also runs stayingPods, the Deployment
+// fast and the fenced pod single.
 type partitionTest struct {
 	*switched
 	writers *Writers
@@ -93,7 +95,8 @@ func (p *partitionTest) mustNotHaveMoved() {
 	}
 }
 
-// cutOff applies the rules, and sends requests from the other nodes until the group is Partitioned and the callback has returned.
+// cutOff applies the rules, and sends requests from the other nodes until the group is Partitioned
+// and the callback has returned.
 func (p *partitionTest) cutOff(rules []simhost.Rule, group []string, then func()) {
 	p.t.Helper()
 	p.mustLoseTraffic(func() { p.net.SetFirewall(rules...) }, maxFailingTime, group, then)

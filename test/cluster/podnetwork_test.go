@@ -23,7 +23,8 @@ const (
 	peerPort = "8080"
 	// peerHostPort is the hostPort of each pod that startPeers creates.
 	peerHostPort = 18080
-	// peerInterval is how often the test pods query each other. It is also the timeout of each query.
+	// peerInterval is how often the test pods query each other. It is also the timeout of each
+	// query.
 	peerInterval = 200 * time.Millisecond
 )
 
@@ -34,12 +35,13 @@ func init() {
 	}
 }
 
-// answers contains the results of one pod's queries, by the address of the queried pod. Each value is the source address that the
-// queried pod saw, or an error message.
+// answers contains the results of one pod's queries, by the address of the queried pod. Each value
+// is the source address that the queried pod saw, or an error message.
 type answers map[string]string
 
-// runPeer is the main function of a test pod. It replies to each connection with the client's source address. It also writes its
-// own address to DIR/NAME.address, polls all pods listed in DIR, and writes the results to DIR/NAME.answers.
+// runPeer is the main function of a test pod. It replies to each connection with the client's
+// source address. It also writes its own address to DIR/NAME.address, polls all pods listed in DIR,
+// and writes the results to DIR/NAME.answers.
 func runPeer(dir, name, addr string) error {
 	l, err := net.Listen("tcp4", ":"+peerPort)
 	if err != nil {
@@ -188,8 +190,8 @@ spec:
 	return p
 }
 
-// answers returns the results of the named pod's latest queries to the other pods. It returns an error if the queries may have
-// started before the given time.
+// answers returns the results of the named pod's latest queries to the other pods. It returns an
+// error if the queries may have started before the given time.
 func (p *peers) answers(name string, since time.Time) (answers, error) {
 	path := filepath.Join(p.dir, name+".answers")
 	fi, err := os.Stat(path)
@@ -207,8 +209,8 @@ func (p *peers) answers(name string, since time.Time) (answers, error) {
 	return a, json.Unmarshal(b, &a)
 }
 
-// failures describes the pod-to-pod queries that failed, or returns "" if all succeeded. A query also counts as failed if it ran
-// before the given time, or if its source address was rewritten.
+// failures describes the pod-to-pod queries that failed, or returns "" if all succeeded. A query
+// also counts as failed if it ran before the given time, or if its source address was rewritten.
 func (p *peers) failures(since time.Time) string {
 	var b strings.Builder
 	for name, own := range p.addrs {
@@ -226,7 +228,8 @@ func (p *peers) failures(since time.Time) string {
 	return b.String()
 }
 
-// mustReach waits until all pods in p can reach each other. Only requests that start after this call count.
+// mustReach waits until all pods in p can reach each other. Only requests that start after this
+// call count.
 func (p *peers) mustReach(within time.Duration, when string) {
 	p.c.t.Helper()
 	since, trouble := time.Now(), ""
@@ -241,7 +244,8 @@ func (p *peers) mustReach(within time.Duration, when string) {
 	p.c.t.Logf("%s, all reach each other after %v", when, time.Since(since).Round(10*time.Millisecond))
 }
 
-// mustPublish checks that each pod's hostPort is reachable from another node, and that the pod sees the client's real address.
+// mustPublish checks that each pod's hostPort is reachable from another node, and that the pod sees
+// the client's real address.
 func (p *peers) mustPublish() {
 	p.c.t.Helper()
 	for i, to := range []string{"node-1", "node-2", "node-3"} {

@@ -11,7 +11,8 @@ import (
 	"time"
 )
 
-// echoPod reads each connection to EOF and echoes the data. It listens on the pod IP, or on the address in its first argument.
+// echoPod reads each connection to EOF and echoes the data. It listens on the pod IP, or on the
+// address in its first argument.
 const echoPod = `apiVersion: v1
 kind: Pod
 metadata: {name: echo}
@@ -33,7 +34,8 @@ spec:
       exec: {command: [perl, -MIO::Socket::INET, -e, 'for ($ENV{IP}, "127.0.0.1") { exit 0 if IO::Socket::INET->new("$_:8080") } exit 1']}
 `
 
-// forwardScript runs port-forward for an open and a closed pod port, sends requests to both, and stops the command.
+// forwardScript runs port-forward for an open and a closed pod port, sends requests to both, and
+// stops the command.
 const forwardScript = `
 touch out
 "$MUSTER" port-forward pod/echo 18080:tcp 18081:81 --address 127.0.0.1 >out 2>err &
@@ -80,7 +82,8 @@ func TestPortsOfAPodAreForwarded(t *testing.T) {
 	mustForward(t, c, "port 81 of pod/echo: ")
 }
 
-// The agent connects from inside the pod's network namespace, so it can reach servers that listen only on loopback.
+// The agent connects from inside the pod's network namespace, so it can reach servers that listen
+// only on loopback.
 func TestOnHostsPortsOnAPodsLoopbackAreForwarded(t *testing.T) {
 	Binary(t)
 	t.Parallel()
@@ -111,7 +114,8 @@ spec:
 	c.Eventually(20*time.Second, "both run", func() bool { return c.running("app=site", 2) })
 	for _, what := range []string{"all", "pods", "deployment/site"} {
 		for _, format := range []string{"yaml", "json"} {
-			// Retry, because the status may change between "get" and "apply". In that case, "apply" prints a warning.
+			// Retry, because the status may change between "get" and "apply". In that case, "apply"
+			// prints a warning.
 			c.Eventually(10*time.Second, "the output of get "+what+" applies cleanly", func() bool {
 				code, out, problems := c.runWithStatus(c.Muster("get", what, "-o", format), "apply", "-f", "-")
 				if code != 0 || strings.Contains(out, "configured") || strings.Contains(out, "created") {

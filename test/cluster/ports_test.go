@@ -32,8 +32,8 @@ func init() {
 	}
 }
 
-// startDefaultNode runs the coordinator and the agent node-1 on one host, on free ports. The agent has machineImage and the default
-// restrictions for pods. The host of node-2 has no server.
+// startDefaultNode runs the coordinator and the agent node-1 on one host, on free ports. The agent
+// has machineImage and the default restrictions for pods. The host of node-2 has no server.
 func startDefaultNode(t *testing.T, flags ...string) defaultNode {
 	t.Helper()
 	Binary(t)
@@ -46,7 +46,8 @@ func startDefaultNode(t *testing.T, flags ...string) defaultNode {
 	return defaultNode{c}
 }
 
-// webPod returns a pod that serves the text "pod" on a port of all its addresses, or on the given ADDRESS:PORT.
+// webPod returns a pod that serves the text "pod" on a port of all its addresses, or on the given
+// ADDRESS:PORT.
 func webPod(name, listen, fields string, spec ...string) string {
 	script := "echo -n pod >/tmp/index.html; exec httpd -f -h /tmp -p " + listen
 	return fastPod(name, fmt.Sprintf("image: %s, command: [sh, -c, %q], %s", machineImage, script, fields), spec...)
@@ -55,7 +56,8 @@ func webPod(name, listen, fields string, spec ...string) string {
 // defaultNode is the cluster that startDefaultNode returns.
 type defaultNode struct{ *Cluster }
 
-// serveOnNode runs a web server on the host of node-1. It answers "node", and counts its connections.
+// serveOnNode runs a web server on the host of node-1. It answers "node", and counts its
+// connections.
 func (c defaultNode) serveOnNode(address string) (connections *atomic.Int32, stop func()) {
 	c.t.Helper()
 	var l net.Listener
@@ -75,7 +77,8 @@ func (c defaultNode) serveOnNode(address string) (connections *atomic.Int32, sto
 	return connections, func() { server.Close() }
 }
 
-// answerAt returns the body that a client on another host gets from a port of node-1, or "" if it gets none.
+// answerAt returns the body that a client on another host gets from a port of node-1, or "" if it
+// gets none.
 func (c defaultNode) answerAt(port string) string {
 	var conn net.Conn
 	if c.net.Do("node-2", func() (err error) {

@@ -43,8 +43,8 @@ func (c probedCluster) probeStates() []probeState {
 	return list.Items
 }
 
-// probedPods starts n pods with a liveness and a readiness probe. The readiness probes of the odd pods fail. It returns the states of
-// all probes, after each has run.
+// probedPods starts n pods with a liveness and a readiness probe. The readiness probes of the odd
+// pods fail. It returns the states of all probes, after each has run.
 func (c probedCluster) probedPods(n int) (states []probeState) {
 	c.t.Helper()
 	var pods strings.Builder
@@ -79,7 +79,8 @@ spec:
 	return states
 }
 
-// snapshotWith waits until the store no longer changes, and saves a snapshot that must have the probes of n pods. It returns the file.
+// snapshotWith waits until the store no longer changes, and saves a snapshot that must have the
+// probes of n pods. It returns the file.
 func (c probedCluster) snapshotWith(n int) string {
 	c.t.Helper()
 	file := filepath.Join(c.Dir, "probes.snapshot")

@@ -20,7 +20,8 @@ import (
 // proxyCluster is a cluster on simulated hosts, whose network state a test inspects.
 type proxyCluster struct{ *Cluster }
 
-// networkState lists a host's nftables tables, and the network interfaces and routes that muster has added.
+// networkState lists a host's nftables tables, and the network interfaces and routes that muster
+// has added.
 func (c proxyCluster) networkState(host string) (found []string) {
 	err := c.net.Do(host, func() error {
 		tables, err := new(nftables.Conn).ListTables()
@@ -185,8 +186,8 @@ spec:
 	})
 }
 
-// watchRules returns two functions that inspect a node's nftables maps for Services. The first function reads the checksum of the
-// maps, and the second counts their endpoints.
+// watchRules returns two functions that inspect a node's nftables maps for Services. The first
+// function reads the checksum of the maps, and the second counts their endpoints.
 func (c proxyCluster) watchRules(node string) (checksum func() string, endpoints func() int) {
 	var conn *nftables.Conn
 	if err := c.net.Do(node, func() (err error) {
@@ -243,8 +244,8 @@ func TestOnHostsOneOf20000EndpointsChangesOnAllNodes(t *testing.T) {
 	begin, before := time.Now(), cpuTime(t, agents)
 	for i := range changes {
 		old, start := checksums[0](), time.Now()
-		// Replace one of a Service's four endpoints. The new address sorts first, so all four nftables map entries must
-		// change.
+		// Replace one of a Service's four endpoints. The new address sorts first, so all four
+		// nftables map entries must change.
 		c.Apply(endpoints(i*services/changes, 1))
 		for slices.ContainsFunc(checksums, func(read func() string) bool { return read() == old }) {
 			time.Sleep(time.Millisecond)

@@ -35,8 +35,9 @@ func awaitCheck(c *Cluster, name string, texts ...string) {
 	})
 }
 
-// pingLikeRunitor repeats a request as runitor 1.4.1 does: three tries within 3 s for 429 and 503, and none after other errors. A
-// coordinator keeps a ping for which it responds with 503, so that ping is not lost.
+// pingLikeRunitor repeats a request as runitor 1.4.1 does: three tries within 3 s for 429 and 503,
+// and none after other errors. A coordinator keeps a ping for which it responds with 503, so that
+// ping is not lost.
 func pingLikeRunitor(t *testing.T, url, body string) {
 	t.Helper()
 	for try := range 3 {

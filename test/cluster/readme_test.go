@@ -22,14 +22,16 @@ import (
 // root returns the directory that contains the project's README and docs.
 func root() string { return cmp.Or(os.Getenv("MUSTER_ROOT"), filepath.Join("..", "..")) }
 
-// example is a command from a "console" block of a document, with the output that the document shows.
+// example is a command from a "console" block of a document, with the output that the document
+// shows.
 type example struct {
 	command, output string
 	// then is the command from a comment "# then: COMMAND". The reader runs it in another terminal.
 	then string
 }
 
-// readExamples returns the examples of a document. It replaces 8080 with the given port, because parallel tests may be using port 8080.
+// readExamples returns the examples of a document. It replaces 8080 with the given port, because
+// parallel tests may be using port 8080.
 func readExamples(t *testing.T, document, port string) (all []example) {
 	text, err := os.ReadFile(filepath.Join(root(), document))
 	if err != nil {
@@ -57,8 +59,8 @@ type shell struct {
 	t   *testing.T
 	dir string
 	env []string
-	// port is used instead of port 8080 in the examples. It is below the ephemeral range, so the kernel won't give it to another
-	// listener.
+	// port is used instead of port 8080 in the examples. It is below the ephemeral range, so the
+	// kernel won't give it to another listener.
 	port string
 }
 
@@ -93,7 +95,8 @@ func (s *shell) command(ctx context.Context, line string) *exec.Cmd {
 	return cmd
 }
 
-// run runs a command that must succeed, and returns its standard output. An "export" command sets a variable for all later commands.
+// run runs a command that must succeed, and returns its standard output. An "export" command sets a
+// variable for all later commands.
 func (s *shell) run(line string) string {
 	s.t.Helper()
 	if assignment, ok := strings.CutPrefix(line, "export "); ok {
@@ -113,7 +116,8 @@ func (s *shell) run(line string) string {
 	return strings.TrimSpace(string(out))
 }
 
-// start runs a server in the background, and interrupts it at the end of the test. It returns a function that reads the output so far.
+// start runs a server in the background, and interrupts it at the end of the test. It returns a
+// function that reads the output so far.
 func (s *shell) start(line string) (output func() string) {
 	log, err := os.CreateTemp(s.dir, "log")
 	if err != nil {
@@ -161,8 +165,9 @@ func (s *shell) startDev(line string) string {
 	return addresses.Listen
 }
 
-// cleanUpLater runs "muster dev cleanup" on dir when the test ends. This stops the guard, which outlives its agent. The command
-// accepts only dev clusters, so cleanUpLater first marks dir as a dev cluster.
+// cleanUpLater runs "muster dev cleanup" on dir when the test ends. This stops the guard, which
+// outlives its agent. The command accepts only dev clusters, so cleanUpLater first marks dir as a
+// dev cluster.
 func (s *shell) cleanUpLater(dir string) {
 	lock, err := datadir.Lock(dir, datadir.Dev, "")
 	if err != nil {
@@ -177,8 +182,8 @@ func (s *shell) portServesHTTP() bool {
 	return err == nil && r.Body.Close() == nil
 }
 
-// stableWords normalizes the parts of an output that vary between runs. It collapses white space, and replaces each word that
-// contains a digit with "#".
+// stableWords normalizes the parts of an output that vary between runs. It collapses white space,
+// and replaces each word that contains a digit with "#".
 func stableWords(output string) string {
 	return strings.Join(strings.Fields(regexp.MustCompile(`\S*\d\S*`).ReplaceAllString(output, "#")), " ")
 }
@@ -189,8 +194,8 @@ func shows(output, document string) bool {
 	return regexp.MustCompile("^" + pattern + "$").MatchString(stableWords(output))
 }
 
-// check runs an example's command and compares the output. If the document ends the output with "^C", the command runs until it has
-// printed that output.
+// check runs an example's command and compares the output. If the document ends the output with
+// "^C", the command runs until it has printed that output.
 func (s *shell) check(e example) {
 	s.t.Helper()
 	want, endless := strings.CutSuffix(e.output, "\n^C")
@@ -229,7 +234,8 @@ func (s *shell) check(e example) {
 	s.eventually("this output:\n"+want, func() bool { return shows(output(), want) })
 }
 
-// installed reports whether a shell command succeeds that tests for tools. In CI, a missing tool fails the test.
+// installed reports whether a shell command succeeds that tests for tools. In CI, a missing tool
+// fails the test.
 func (s *shell) installed(test string) bool {
 	out, err := s.command(s.t.Context(), test).CombinedOutput()
 	if err != nil && os.Getenv("CI") != "" {

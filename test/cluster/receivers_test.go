@@ -20,7 +20,8 @@ import (
 	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
-// Postfix refuses one of the three addresses. That must neither silence the others nor repeat their mails.
+// Postfix refuses one of the three addresses. That must neither silence the others nor repeat their
+// mails.
 func TestRealReceiversGetOneMessageForAnOutageAndOneForItsEnd(t *testing.T) {
 	r := startRealReceivers(t, "ann@example.test,gone@example.test,ops@example.test")
 	r.watchShop()
@@ -53,7 +54,8 @@ func TestRealReceiversMissNothingWhileTheyAreAwayAndTheLeaderIsKilled(t *testing
 // realReceivers is a cluster that notifies ntfy, Postfix and Alertmanager.
 type realReceivers struct {
 	*localGroup
-	// The servers have a loopback address of their own, so their ports stay free while they are away. All users can read files.
+	// The servers have a loopback address of their own, so their ports stay free while they are
+	// away. All users can read files.
 	ip, files string
 	servers   []*exec.Cmd
 	// inbox gets what Alertmanager passes on.

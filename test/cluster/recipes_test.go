@@ -14,7 +14,8 @@ import (
 	"github.com/musterhq/muster/agent/checks/database/databasetest"
 )
 
-// recipeShop returns the site that docs/guides/recipes.md checks. Each page needs exactly the credentials of its recipe.
+// recipeShop returns the site that docs/guides/recipes.md checks. Each page needs exactly the
+// credentials of its recipe.
 func recipeShop() http.Handler {
 	const password = "pa$$&word"
 	csrf, session, token := rand.Text()+"+/=", rand.Text(), rand.Text()

@@ -11,7 +11,8 @@ import (
 	"github.com/musterhq/muster/agent/image/imagetest"
 )
 
-// twoReplicas returns the manifest of the workload "web". The container's fields must be in YAML flow style.
+// twoReplicas returns the manifest of the workload "web". The container's fields must be in YAML
+// flow style.
 func twoReplicas(kind, container string) string {
 	return fmt.Sprintf(`---
 apiVersion: apps/v1
@@ -26,7 +27,8 @@ spec:
 `, kind, container)
 }
 
-// eventuallyReadyOn waits until there is exactly one ready pod for each of the nodes, which must be sorted.
+// eventuallyReadyOn waits until there is exactly one ready pod for each of the nodes, which must be
+// sorted.
 func (c *Cluster) eventuallyReadyOn(want ...string) {
 	c.t.Helper()
 	c.Eventually(30*time.Second, fmt.Sprint("the ready pods are on ", want), func() bool {

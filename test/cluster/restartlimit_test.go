@@ -7,8 +7,9 @@ import (
 	"time"
 )
 
-// badLiveness returns a manifest with the example back end and two front ends, all with shortened timings. The liveness probes of
-// the front ends fail while the back end is down. The restart limiter is disabled for the front end named "unlimited".
+// badLiveness returns a manifest with the example back end and two front ends, all with shortened
+// timings. The liveness probes of the front ends fail while the back end is down. The restart
+// limiter is disabled for the front end named "unlimited".
 func badLiveness(t *testing.T) string {
 	t.Helper()
 	replace := func(in, old, with string) string {
@@ -40,8 +41,8 @@ func TestBackendOutageRestartsAtMostHalfOfFrontend(t *testing.T) {
 		return n
 	}
 	ready := func(p *Pod) bool { return p.Ready() }
-	// The map "before" gets each pod's restart count after startup. Only later restarts count, because a busy machine can cause
-	// restarts during startup.
+	// The map "before" gets each pod's restart count after startup. Only later restarts count,
+	// because a busy machine can cause restarts during startup.
 	before, ever := map[string]int{}, map[string]bool{}
 	restarted := func(p *Pod) bool { return p.Restarts() > before[p.Metadata.Name] }
 	atMostHalf := func() bool {

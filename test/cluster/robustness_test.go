@@ -269,7 +269,8 @@ func testUpdates(t *testing.T, c *Cluster) {
 	}
 }
 
-// identities returns the pod name, UID, node and ID of each container. Tests compare the results to detect restarts and moves.
+// identities returns the pod name, UID, node and ID of each container. Tests compare the results to
+// detect restarts and moves.
 func identities(c *Cluster) []string {
 	var all []string
 	for _, p := range c.Pods("") {

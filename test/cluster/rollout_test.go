@@ -11,8 +11,8 @@ import (
 // rolloutCluster is a cluster in which a test counts the ready pods during a rollout.
 type rolloutCluster struct{ *Cluster }
 
-// watchMinReady polls the matching pods until stop is closed. It returns the minimum number of ready, non-terminating pods, and a
-// dump of the pods at that time.
+// watchMinReady polls the matching pods until stop is closed. It returns the minimum number of
+// ready, non-terminating pods, and a dump of the pods at that time.
 func (c rolloutCluster) watchMinReady(selector string, stop <-chan struct{}) (least int, seen string) {
 	least = 1 << 30
 	for {
@@ -35,8 +35,8 @@ func (c rolloutCluster) watchMinReady(selector string, stop <-chan struct{}) (le
 	}
 }
 
-// minReadyDuring returns the lowest number of Ready pods that it saw while the callback ran. The second result describes the pods
-// at that moment.
+// minReadyDuring returns the lowest number of Ready pods that it saw while the callback ran. The
+// second result describes the pods at that moment.
 func (c rolloutCluster) minReadyDuring(selector string, what func()) (least int, seen string) {
 	stop := make(chan struct{})
 	var watching sync.WaitGroup
@@ -88,7 +88,8 @@ spec:
 	if got := c.Pod("bare"); got.Metadata.UID != bare.Metadata.UID {
 		t.Errorf("the bare pod has uid %s, want %s still", got.Metadata.UID, bare.Metadata.UID)
 	}
-	// Draining the last node fails. The disruption budget blocks evictions, and the pod "bare" fits on no other node.
+	// Draining the last node fails. The disruption budget blocks evictions, and the pod "bare" fits
+	// on no other node.
 	if out, err := c.Try("drain", "node-3", "--timeout", "3s"); err == nil ||
 		!strings.Contains(err.Error(), `the disruption budget "web"`) || !strings.Contains(err.Error(), "fits on no other node") {
 		t.Errorf("drain of the last node: %v\n%s", err, out)

@@ -15,8 +15,9 @@ import (
 	"github.com/musterhq/muster/internal/clientconfig"
 )
 
-// BenchmarkRolloutCost rolls out 3,000 pods on 1,000 simulated nodes with 90,000 probes, first with the build in MUSTER_BASELINE_BIN
-// and then with MUSTER_BIN. It reports the ratios of their store transactions and of their coordinators' peak memory.
+// BenchmarkRolloutCost rolls out 3,000 pods on 1,000 simulated nodes with 90,000 probes, first with
+// the build in MUSTER_BASELINE_BIN and then with MUSTER_BIN. It reports the ratios of their store
+// transactions and of their coordinators' peak memory.
 func BenchmarkRolloutCost(b *testing.B) {
 	baseline := os.Getenv("MUSTER_BASELINE_BIN")
 	if baseline == "" {
@@ -31,8 +32,8 @@ func BenchmarkRolloutCost(b *testing.B) {
 	}
 }
 
-// rolloutCost runs "muster loadtest fleet" until its rollout is complete. It returns the store's transactions during the rollout, and
-// the coordinator's peak resident memory since its start.
+// rolloutCost runs "muster loadtest fleet" until its rollout is complete. It returns the store's
+// transactions during the rollout, and the coordinator's peak resident memory since its start.
 func rolloutCost(b *testing.B, bin string) (transactions, peakKiB int64) {
 	check := func(err error) {
 		b.Helper()

@@ -20,13 +20,15 @@ import (
 	"github.com/musterhq/muster/test/bench/simhost"
 )
 
-// routed is a cluster of three machines, whose agents run without root. They reach the targets through Linux routers, with IPv4 and IPv6:
+// routed is a cluster of three machines, whose agents run without root. They reach the targets
+// through Linux routers, with IPv4 and IPv6:
 //
 //	node-1 - edge 1 \
 //	node-2 - edge 2 - core - last - targets
 //	node-3 - edge 3 /
 //
-// node-3 is an outpost. The edges and the core share the bridge, so all nodes see the same address of the core.
+// node-3 is an outpost. The edges and the core share the bridge, so all nodes see the same address
+// of the core.
 type routed struct {
 	*machines
 	// world gives access to its helpers for hosts and checks.
@@ -35,7 +37,8 @@ type routed struct {
 	core, last, targets string
 }
 
-// onLink returns the IPv4 and IPv6 address of one end of a link. The end 1 is nearer to the targets, and the end 2 to the nodes.
+// onLink returns the IPv4 and IPv6 address of one end of a link. The end 1 is nearer to the
+// targets, and the end 2 to the nodes.
 func onLink(link, end int) [2]string {
 	return [2]string{fmt.Sprintf("10.81.%d.%d", link, end), fmt.Sprintf("fd81:%d::%d", link, end)}
 }
@@ -153,10 +156,12 @@ func (r *routed) wire() {
 	}
 }
 
-// rule adds a rule of nft to a host. It sees a packet before the host looks at the TTL, so a drop causes no ICMP error.
+// rule adds a rule of nft to a host. It sees a packet before the host looks at the TTL, so a drop
+// causes no ICMP error.
 func (r *routed) rule(host, rule string) { r.runOn(host, "nft", "add rule inet faults early "+rule) }
 
-// wantedHops returns the complete path of a node without the target. family is 0 for IPv4, and 1 for IPv6.
+// wantedHops returns the complete path of a node without the target. family is 0 for IPv4, and 1
+// for IPv6.
 func (r *routed) wantedHops(node, family int) []string {
 	return []string{onLink(node+1, 1)[family], r.onBridge(r.core)[family], onLink(coreLink, 1)[family]}
 }
@@ -300,7 +305,8 @@ func TestOnHostsPathsShowWhereThePacketsEnd(t *testing.T) {
 			t.Errorf("the chat has lines for single targets:\n%s", chat)
 		}
 		for i, edge := range r.edges {
-			// A trace begins with one packet with the TTL 1, or with two. A node traces a subnet once a minute.
+			// A trace begins with one packet with the TTL 1, or with two. A node traces a subnet
+			// once a minute.
 			out, err := tryOn(m.Cluster, edge, "nft", "list chain inet faults early")
 			if err != nil || !regexp.MustCompile(`packets [1-4] `).MatchString(out) {
 				t.Errorf("%s has traced the subnet too often, or never: %v\n%s", nodeName(i), err, out)

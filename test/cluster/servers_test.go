@@ -17,7 +17,8 @@ import (
 	"github.com/musterhq/muster/agent/supervisor"
 )
 
-// A realServer describes how to test a real server program, such as nginx, in a pod. Its image is built by internal/tools/images.
+// A realServer describes how to test a real server program, such as nginx, in a pod. Its image is
+// built by internal/tools/images.
 type realServer struct {
 	name, image string
 	port        int
@@ -31,9 +32,11 @@ type realServer struct {
 	answer string
 	// logged is text that the server must log for each request.
 	logged string
-	// write is a bash command that stores the text "kept" in the server. It is empty if the test stores no data.
+	// write is a bash command that stores the text "kept" in the server. It is empty if the test
+	// stores no data.
 	write string
-	// read is a bash command that fetches the stored text from the server and prints it. The test runs it after a restart.
+	// read is a bash command that fetches the stored text from the server and prints it. The test
+	// runs it after a restart.
 	read string
 	// exitCode is the expected exit code after the server has handled its stop signal.
 	exitCode int
@@ -41,7 +44,8 @@ type realServer struct {
 	stopLog string
 }
 
-// killed is the exit code of a server without a handler for its stop signal. As process 1, it ignores the signal.
+// killed is the exit code of a server without a handler for its stop signal. As process 1, it
+// ignores the signal.
 const killed = 128 + int(syscall.SIGKILL)
 
 func realServers(hostPath string) []realServer {
@@ -76,7 +80,8 @@ func realServers(hostPath string) []realServer {
 	}
 }
 
-// manifest returns the server's pod. Its liveness probe fails once the file /restart exists in the container's writable layer.
+// manifest returns the server's pod. Its liveness probe fails once the file /restart exists in the
+// container's writable layer.
 func (s realServer) manifest(registry string) string {
 	text := fmt.Sprintf(`apiVersion: v1
 kind: Pod
@@ -114,8 +119,9 @@ func (c serverCluster) requestsLogged(s realServer) int {
 	return strings.Count(c.Muster("logs", s.name), s.logged)
 }
 
-// mustServe waits until the server's pod is Ready and the callback returns true. It then sends a request, and checks the response
-// and the server's log. The parameter state appears only in failure messages.
+// mustServe waits until the server's pod is Ready and the callback returns true. It then sends a
+// request, and checks the response and the server's log. The parameter state appears only in
+// failure messages.
 func (c serverCluster) mustServe(s realServer, state string, reached func(Pod) bool) {
 	c.t.Helper()
 	c.Eventually(5*time.Minute, s.name+" is Ready "+state, func() bool {
@@ -135,8 +141,8 @@ func (c serverCluster) mustServe(s realServer, state string, reached func(Pod) b
 	c.Eventually(time.Minute, s.name+" logs the request "+state, func() bool { return c.requestsLogged(s) > before })
 }
 
-// serveImages runs a registry at the given address on the coordinator's host. The registry contains the servers' images, which
-// are loaded from the archives in dir.
+// serveImages runs a registry at the given address on the coordinator's host. The registry contains
+// the servers' images, which are loaded from the archives in dir.
 func (c *Cluster) serveImages(address, dir string, servers []realServer) {
 	c.t.Helper()
 	registry := imagetest.NewRegistry(c.t)
@@ -159,9 +165,11 @@ func (c *Cluster) serveImages(address, dir string, servers []realServer) {
 	c.t.Cleanup(func() { server.Close() })
 }
 
-// writeLogLines is a bash command that writes a number of lines with 1,000 bytes to the container's log.
+// writeLogLines is a bash command that writes a number of lines with 1,000 bytes to the container's
+// log.
 //
-// Some servers begin as root, and change their user. Only that user may then look into /proc/1/fd, because root lacks CAP_SYS_PTRACE.
+// Some servers begin as root, and change their user. Only that user may then look into /proc/1/fd,
+// because root lacks CAP_SYS_PTRACE.
 // But the pipe still belongs to root, so the writer keeps CAP_DAC_OVERRIDE.
 const writeLogLines = `as_server=
 if [ ! -O /proc/1 ]; then

@@ -13,7 +13,8 @@ import (
 	"time"
 )
 
-// sharedSet returns the StatefulSet "db". Its pod runs a shell script as nobody, with a shared claim at /mnt/data.
+// sharedSet returns the StatefulSet "db". Its pod runs a shell script as nobody, with a shared
+// claim at /mnt/data.
 func sharedSet(script string) string {
 	return fmt.Sprintf(`apiVersion: apps/v1
 kind: StatefulSet
@@ -68,7 +69,8 @@ exec postgres -h '*' -k /tmp -c shared_buffers=8MB -c dynamic_shared_memory_type
 		return err == nil
 	})
 
-	// The client sends rows to all nodes, so it finds a new server at once, and also an old one that still runs.
+	// The client sends rows to all nodes, so it finds a new server at once, and also an old one
+	// that still runs.
 	var mu sync.Mutex
 	var clients sync.WaitGroup
 	var stop atomic.Bool
@@ -131,8 +133,9 @@ exec postgres -h '*' -k /tmp -c shared_buffers=8MB -c dynamic_shared_memory_type
 	})
 }
 
-// The NFS client of Linux 6.1 sends the writes of a killed process when it reaches the server again, even with the mount option "sync"
-// and after its NFS lease has expired. They then overwrite newer data. "make soak SUITE=guest-amd64" runs this test.
+// The NFS client of Linux 6.1 sends the writes of a killed process when it reaches the server
+// again, even with the mount option "sync" and after its NFS lease has expired. They then overwrite
+// newer data. "make soak SUITE=guest-amd64" runs this test.
 func TestOnNFSTheLateWritesOfACutOffNodeDoNotReachItsSuccessor(t *testing.T) {
 	if os.Getenv("MUSTER_NFS") == "" {
 		t.Skip("changes the machine's NFS server: make soak SUITE=guest-amd64 runs it")
@@ -154,7 +157,8 @@ rpc.mountd -N 3 >/dev/null 2>&1; rpc.nfsd -N 3 -G 10 -L 10 2>/dev/null`, export)
 		c.StartAgent(node, "--shared-volume-dir", mount)
 		defer c.runOn(node, "umount", "--lazy", mount) // this would hang once the host has lost its network
 	}
-	// The first instance keeps writing to an open file, so its kernel always has cached writes. A later one replaces the content once.
+	// The first instance keeps writing to an open file, so its kernel always has cached writes. A
+	// later one replaces the content once.
 	c.Apply(sharedSet(`cd /mnt/data; if [ -e f ]; then echo new >f; exec sleep 3600; fi
 echo old >f; exec 3<>f; while :; do echo old >&3; sleep 0.2; done`))
 	has := func(want string) func() bool {

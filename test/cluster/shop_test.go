@@ -21,8 +21,8 @@ import (
 // serviceCluster is a cluster on simulated hosts, from which a test sends requests to Services.
 type serviceCluster struct{ *Cluster }
 
-// fetchFrom makes the given host send an HTTP GET request to the address, and returns the response body. It uses a new connection
-// and does not retry.
+// fetchFrom makes the given host send an HTTP GET request to the address, and returns the response
+// body. It uses a new connection and does not retry.
 func (c serviceCluster) fetchFrom(host, address string) (string, error) {
 	client := http.Client{Timeout: 5 * time.Second, Transport: &http.Transport{
 		DisableKeepAlives: true,
@@ -109,7 +109,8 @@ func TestOnHostsTheShopWorksWithRealRedis(t *testing.T) {
 	}
 }
 
-// webBehindService is the manifest of a Deployment and its Service. The pods have no preStop hook, and close all connections on SIGTERM.
+// webBehindService is the manifest of a Deployment and its Service. The pods have no preStop hook,
+// and close all connections on SIGTERM.
 const webBehindService = `apiVersion: v1
 kind: Service
 metadata: {name: web}
@@ -132,8 +133,9 @@ spec:
         readinessProbe: {httpGet: {path: /ready, port: 8080}, periodSeconds: 1}
 `
 
-// requestsDuring starts a request every 10 ms while the callback runs. The hosts take turns sending the requests. It returns the
-// number of requests, and the errors keyed by the request's start time.
+// requestsDuring starts a request every 10 ms while the callback runs. The hosts take turns sending
+// the requests. It returns the number of requests, and the errors keyed by the request's start
+// time.
 func (c serviceCluster) requestsDuring(address string, hosts []string, do func()) (sent int, failed map[time.Time]error) {
 	return c.requestsEvery(10*time.Millisecond, address, hosts, do)
 }
@@ -212,7 +214,8 @@ func TestOnHostsRequestsAvoidAKilledNode(t *testing.T) {
 	Binary(t)
 	t.Parallel()
 	c, program := serviceCluster{Start(t, 3, OnHosts(t, 3))}, sample(t)
-	// Pin one pod to node-2 and another to node-3. The test kills node-3 in each round, so that node must always have a pod.
+	// Pin one pod to node-2 and another to node-3. The test kills node-3 in each round, so that
+	// node must always have a pod.
 	for _, node := range []string{"node-2", "node-3"} {
 		c.Apply(strings.NewReplacer(
 			"{name: web}\nspec:\n  replicas: 3", "{name: "+node+"}\nspec:\n  replicas: 1", "abels: {app: web", "abels: {app: web, at: "+node,
@@ -220,8 +223,8 @@ func TestOnHostsRequestsAvoidAKilledNode(t *testing.T) {
 		).Replace(fmt.Sprintf(webBehindService, program, 0)))
 	}
 	address := c.serviceField("web", "clusterIP") + ":80"
-	// Requests should avoid the killed node within 2 s, but only "make soak" checks that. Other runs allow 3 s, because
-	// parallel tests add load.
+	// Requests should avoid the killed node within 2 s, but only "make soak" checks that. Other
+	// runs allow 3 s, because parallel tests add load.
 	limit, count := 3*time.Second, 1
 	if rounds(t) > 2 {
 		limit, count = 2*time.Second, rounds(t)

@@ -74,8 +74,8 @@ func (s *fakeSystemd) stopAgent(c *Cluster, node, state string) {
 	c.Process(node).Wait(s.t, time.Minute)
 }
 
-// orderlyPod returns a pod that logs its starts, its preStop hook and its SIGTERM to dir/NAME. Each start logs how many starts its
-// emptyDir has seen.
+// orderlyPod returns a pod that logs its starts, its preStop hook and its SIGTERM to dir/NAME. Each
+// start logs how many starts its emptyDir has seen.
 func orderlyPod(name, class, dir, more string) string {
 	return fmt.Sprintf(`apiVersion: v1
 kind: Pod

@@ -32,7 +32,8 @@ func (c *Cluster) restore(file string) {
 func TestRestoreKeepsContainersRunningAndEpochsIncreasing(t *testing.T) {
 	Binary(t)
 	t.Parallel()
-	// The fenced pods must outlive a restore and a start. Beside other tests, these can take more than the 7 s that a lease of 10 s allows.
+	// The fenced pods must outlive a restore and a start. Beside other tests, these can take more
+	// than the 7 s that a lease of 10 s allows.
 	c := Start(t, 2, WithLease(20*time.Second, 5*time.Second))
 	kept, moved := c.NewWriters("kept"), c.NewWriters("moved")
 	sleeper := func(n int) string { return fmt.Sprintf("7%d%d", os.Getpid(), n) } // a unique argument for "sleep", to find its processes
@@ -71,7 +72,8 @@ func TestRestoreKeepsContainersRunningAndEpochsIncreasing(t *testing.T) {
 	c.Muster("delete", "secret", "s")
 	before := sleeping(c, fast)
 
-	// Use SIGKILL, so that fenced pods keep their normal lease. A graceful shutdown would extend the leases.
+	// Use SIGKILL, so that fenced pods keep their normal lease. A graceful shutdown would extend
+	// the leases.
 	p := c.Process("coordinator")
 	if err := p.cmd.Process.Kill(); err != nil {
 		t.Fatal(err)
@@ -110,7 +112,8 @@ func TestRestoreKeepsContainersRunningAndEpochsIncreasing(t *testing.T) {
 	p.Wait(t, 5*time.Second)
 	resumed := len(c.logged("node-1", "lease resumed"))
 	c.StartCoordinator()
-	// Wait longer than the lease TTL. This proves that the restored coordinator accepts lease renewals.
+	// Wait longer than the lease TTL. This proves that the restored coordinator accepts lease
+	// renewals.
 	c.Throughout(c.LeaseTTL+5*time.Second, "unchanged pods keep running", unharmed)
 	if now := c.logged("node-1", "lease resumed"); len(now) > resumed {
 		t.Errorf("a lease of an earlier term was resumed during the recovery: %q", now)
@@ -121,8 +124,9 @@ func TestRestoreKeepsContainersRunningAndEpochsIncreasing(t *testing.T) {
 	if rounds(t) < 20 {
 		return // the rest takes more than two minutes, so it runs only in "make soak"
 	}
-	// The pod "moved" changed nodes after the snapshot, so the restored store has an outdated binding for it. The coordinator
-	// waits until all leases from before the restore have expired. It then starts the pod with a higher epoch.
+	// The pod "moved" changed nodes after the snapshot, so the restored store has an outdated
+	// binding for it. The coordinator waits until all leases from before the restore have expired.
+	// It then starts the pod with a higher epoch.
 	c.Eventually(180*time.Second, "the moved pod runs again", func() bool { return len(c.epochs(moved)) == 3 })
 	if !unharmed() {
 		t.Error("unchanged pods were disrupted")
@@ -132,7 +136,8 @@ func TestRestoreKeepsContainersRunningAndEpochsIncreasing(t *testing.T) {
 	})
 }
 
-// epochs returns the epochs of the pod instances that w has recorded. It fails the test if two instances ran at the same time.
+// epochs returns the epochs of the pod instances that w has recorded. It fails the test if two
+// instances ran at the same time.
 func (c *Cluster) epochs(w *Writers) []int64 {
 	c.t.Helper()
 	epochs, err := w.Epochs()

@@ -10,7 +10,8 @@ import (
 	"time"
 )
 
-// ledger is a StatefulSet whose pod appends a line to a file in its claim at every start. It is ready once it has done that.
+// ledger is a StatefulSet whose pod appends a line to a file in its claim at every start. It is
+// ready once it has done that.
 const ledger = `apiVersion: apps/v1
 kind: StatefulSet
 metadata: {name: ledger}
@@ -153,7 +154,8 @@ func TestOnHostsALocalClaimKeepsItsDataAfterARestoreFromAnOlderSnapshotAndWithAN
 	rebootedMachine.end(c, home)
 	c.eventuallyPrints("rename volumes/"+filepath.Base(data), "why", "ledger-0")
 	c.KillMachine(home)
-	// A rebooted agent restarts a pod of the class "stay" without a coordinator. So the old pod may have added a line before it was stopped.
+	// A rebooted agent restarts a pod of the class "stay" without a coordinator. So the old pod may
+	// have added a line before it was stopped.
 	file, err := os.ReadFile(filepath.Join(data, "a/b/f"))
 	oldStarts := strings.Count(string(file), "\n")
 	if oldStarts != 1 && oldStarts != 2 {

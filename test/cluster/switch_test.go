@@ -29,15 +29,18 @@ const (
 )
 
 const (
-	// switchedLease is long, so that a loose time limit can tell a verdict of witnesses from an expired lease.
+	// switchedLease is long, so that a loose time limit can tell a verdict of witnesses from an
+	// expired lease.
 	switchedLease = 20 * time.Second
-	// slowPoll is the pause between two polls. These tests mostly wait, and must leave the CPU to others.
+	// slowPoll is the pause between two polls. These tests mostly wait, and must leave the CPU to
+	// others.
 	slowPoll = 200 * time.Millisecond
 	// webAddress is the address of the Service that startWeb creates.
 	webAddress = "10.96.0.10:80"
 )
 
-// switched is a cluster on simulated hosts whose servers use the default ports, so that the firewall of the switch can name them.
+// switched is a cluster on simulated hosts whose servers use the default ports, so that the
+// firewall of the switch can name them.
 type switched struct {
 	*Cluster
 	api *client.Client
@@ -57,7 +60,8 @@ type switchedConfig struct {
 	alone bool
 }
 
-// startSwitched makes the test parallel unless cfg.alone is set, and returns when all nodes are Ready.
+// startSwitched makes the test parallel unless cfg.alone is set, and returns when all nodes are
+// Ready.
 func startSwitched(t *testing.T, cfg switchedConfig) *switched {
 	t.Helper()
 	bin := Binary(t)
@@ -123,7 +127,8 @@ func (s *switched) cutBetween(group, others []string) (rules []simhost.Rule) {
 	return rules
 }
 
-// isolate returns the rules that cut a group off from all other nodes, but not from the coordinator.
+// isolate returns the rules that cut a group off from all other nodes, but not from the
+// coordinator.
 func (s *switched) isolate(group ...string) []simhost.Rule {
 	return s.cutBetween(group, s.except(group...))
 }
@@ -164,8 +169,9 @@ func (s *switched) awaitVerdict(verdict musterv1.NodeVerdict, nodes ...string) t
 	return s.await(fmt.Sprint(nodes, " have ", verdict), func() bool { return s.have(verdict, nodes...) })
 }
 
-// awaitTestedPaths waits until the gossip has all nodes, and gives the leader time to test their paths. A missing result is no
-// error here, so that an older build fails only at what the test is about.
+// awaitTestedPaths waits until the gossip has all nodes, and gives the leader time to test their
+// paths. A missing result is no error here, so that an older build fails only at what the test is
+// about.
 func (s *switched) awaitTestedPaths() {
 	s.t.Helper()
 	s.await("all nodes are alive in the gossip", func() bool {
@@ -179,7 +185,8 @@ func (s *switched) awaitTestedPaths() {
 	})
 }
 
-// awaitBlocked waits until the condition NetworkBlocked of each node contains a text. All nodes must stay Ready.
+// awaitBlocked waits until the condition NetworkBlocked of each node contains a text. All nodes
+// must stay Ready.
 func (s *switched) awaitBlocked(text string, nodes ...string) {
 	s.t.Helper()
 	s.await(fmt.Sprintf("%v have NetworkBlocked with %q", nodes, text), func() bool {
@@ -212,7 +219,8 @@ func (s *switched) alerts() []*musterv1.Alert {
 	return pollCall(s.api.Alerts.ListAlerts, &musterv1.ListAlertsRequest{}).GetAlerts()
 }
 
-// awaitAlerts waits for a number of alerts with the given name, and returns their texts. No other alert about nodes may fire.
+// awaitAlerts waits for a number of alerts with the given name, and returns their texts. No other
+// alert about nodes may fire.
 func (s *switched) awaitAlerts(count int, name string) (text string) {
 	s.t.Helper()
 	var alerts []*musterv1.Alert
@@ -239,7 +247,8 @@ func (s *switched) mustContain(text string, parts ...string) {
 	}
 }
 
-// mustPrint runs a client command, and checks its output. The exit status may report the problem that the test has caused.
+// mustPrint runs a client command, and checks its output. The exit status may report the problem
+// that the test has caused.
 func (s *switched) mustPrint(command string, parts ...string) {
 	s.t.Helper()
 	out, err := s.Try(strings.Fields(command)...)
@@ -285,7 +294,8 @@ func (s *switched) awaitEndpoints(service string, want int) {
 	s.await(fmt.Sprintf("%s has %d endpoints", service, want), func() bool { return s.endpoints(service) == want })
 }
 
-// powerOff cuts the power of the nodes at the same moment, and returns the time until all of them are Lost.
+// powerOff cuts the power of the nodes at the same moment, and returns the time until all of them
+// are Lost.
 func (s *switched) powerOff(firewall []simhost.Rule, nodes ...string) time.Duration {
 	s.t.Helper()
 	rules := slices.Clone(firewall)

@@ -25,8 +25,10 @@ import (
 	"github.com/musterhq/muster/internal/reason"
 )
 
-// CI injects five faults once. "make soak" injects every fault three times, with 100 simulated agents and tight time bounds.
-// MUSTER_ROUNDS=1 injects every fault once, with the sizes and bounds of CI. Each fault is a subtest that can run alone.
+// CI injects five faults once. "make soak" injects every fault three times, with 100 simulated
+// agents and tight time bounds.
+// MUSTER_ROUNDS=1 injects every fault once, with the sizes and bounds of CI. Each fault is a
+// subtest that can run alone.
 
 func TestOnHostsThreeCoordinatorsSurvive(t *testing.T) {
 	testTakeovers(t, machinesConfig{}, 3*time.Second, 5*time.Second, func(f takeoverFault) bool { return !f.disk })
@@ -43,19 +45,24 @@ func TestOnHostsThreeCoordinatorsSurviveOnExternalEtcd(t *testing.T) {
 // takeoverFault is a fault of a cluster with three machines.
 type takeoverFault struct {
 	name string
-	// ci selects the fault for CI. external selects it for an external etcd too. disk means that it needs machinesConfig.ownDisks.
+	// ci selects the fault for CI. external selects it for an external etcd too. disk means that it
+	// needs machinesConfig.ownDisks.
 	ci, external, disk bool
 	// leaderStays means that the fault needs no takeover.
 	leaderStays bool
 	// losesMachine means that the leader's agent fails too, so the pods of that machine may move.
 	losesMachine bool
-	// stopsAgents means that the fault restarts agents, or keeps them from the leader. Their nodes may leave Ready.
+	// stopsAgents means that the fault restarts agents, or keeps them from the leader. Their nodes
+	// may leave Ready.
 	stopsAgents bool
-	// hiddenByFollowers means that agents that renew through followers notice the fault only at their next direct renewal.
+	// hiddenByFollowers means that agents that renew through followers notice the fault only at
+	// their next direct renewal.
 	hiddenByFollowers bool
-	// losesQuorum means that fenced pods may restart, and that the goals for a takeover don't apply.
+	// losesQuorum means that fenced pods may restart, and that the goals for a takeover don't
+	// apply.
 	losesQuorum bool
-	// lasts is the least duration of the fault in "make soak". The default is longer than a lease and the wait after a takeover.
+	// lasts is the least duration of the fault in "make soak". The default is longer than a lease
+	// and the wait after a takeover.
 	lasts time.Duration
 	// inject causes the fault. If it needs time to prepare, it sets r.began again.
 	inject func(r *faultRound)
@@ -95,12 +102,13 @@ type faultRound struct {
 	followers []int
 	// began is the time of the fault.
 	began time.Time
-	// inject sets these functions. during runs when the agents are back, repair ends the fault, and after runs when the cluster is
-	// healthy again.
+	// inject sets these functions. during runs when the agents are back, repair ends the fault, and
+	// after runs when the cluster is healthy again.
 	during, repair, after func()
 }
 
-// testTakeovers injects the selected faults into one cluster. The goals are for the median and the worst of all rounds.
+// testTakeovers injects the selected faults into one cluster. The goals are for the median and the
+// worst of all rounds.
 func testTakeovers(t *testing.T, cfg machinesConfig, median, worst time.Duration, selected func(takeoverFault) bool) {
 	all := os.Getenv("MUSTER_ROUNDS") != ""
 	if !all && (cfg.ownDisks || cfg.externalEtcd || cfg.forwarded) {
@@ -156,7 +164,8 @@ func mustMeetGoals(t *testing.T, what string, took []time.Duration, median, wors
 	}
 }
 
-// run injects the fault and repairs it. It returns the time from the fault until a write succeeds, and until all agents are back.
+// run injects the fault and repairs it. It returns the time from the fault until a write succeeds,
+// and until all agents are back.
 // The test asks for the agents through the API, so the second time is never the shorter one.
 func (f takeoverFault) run(r *faultRound) (write, back time.Duration) {
 	t := r.t
@@ -260,8 +269,8 @@ func (m *machines) leases() map[string]*musterv1.NodeLease {
 	return leases
 }
 
-// steadyWriter writes through package client, one call at a time. Its deadline is long, so only the client can end a call to a
-// coordinator that is silent.
+// steadyWriter writes through package client, one call at a time. Its deadline is long, so only the
+// client can end a call to a coordinator that is silent.
 type steadyWriter struct {
 	end func()
 
@@ -283,7 +292,8 @@ func (m *machines) startWriting() *steadyWriter {
 	return w
 }
 
-// firstAfter returns the end of the first successful call that began after the given time, or zero if there is none yet.
+// firstAfter returns the end of the first successful call that began after the given time, or zero
+// if there is none yet.
 func (w *steadyWriter) firstAfter(t time.Time) time.Time {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -327,7 +337,8 @@ func (r *faultRound) pauseCoordinator(i int) {
 	r.repair = func() { r.signal(syscall.SIGCONT, pid) }
 }
 
-// A lone coordinator extends the leases when it stops. One of three must not, because that would delay the next failover.
+// A lone coordinator extends the leases when it stops. One of three must not, because that would
+// delay the next failover.
 func stopLeader(r *faultRound) {
 	p := r.Process(coordinatorName(r.leader))
 	r.signal(syscall.SIGTERM, p.Pid())
@@ -363,8 +374,8 @@ func killOnlyKnownCoordinator(r *faultRound) {
 	r.runAgent(r.followers[0])
 }
 
-// killTwoOfThree returns when the two start again, and the round's times count from then. The survivor is a follower at first,
-// and the leader in the second round.
+// killTwoOfThree returns when the two start again, and the round's times count from then. The
+// survivor is a follower at first, and the leader in the second round.
 func killTwoOfThree(r *faultRound) {
 	survivor := (r.leader + 2 + r.number) % 3
 	victims := []int{(survivor + 1) % 3, (survivor + 2) % 3}
@@ -420,8 +431,8 @@ func killTwoOfThree(r *faultRound) {
 	}
 }
 
-// One check has notified before the loss, and the target of another one fails in the moment of the loss. Both stay Down for the
-// rest of the test.
+// One check has notified before the loss, and the target of another one fails in the moment of the
+// loss. Both stay Down for the rest of the test.
 func powerLeaderOff(r *faultRound) {
 	var broken atomic.Bool
 	url := r.serveHTTP(http.HandlerFunc(func(w http.ResponseWriter, request *http.Request) {
@@ -458,13 +469,15 @@ func powerLeaderOff(r *faultRound) {
 	r.repair = func() { r.powerOn(r.leader) }
 }
 
-// awaitFencedPodElsewhere waits until the outside counter of the old leader's machine has a later epoch than the given one.
+// awaitFencedPodElsewhere waits until the outside counter of the old leader's machine has a later
+// epoch than the given one.
 func (r *faultRound) awaitFencedPodElsewhere(epoch int64) {
 	r.t.Helper()
 	r.await("the fenced pod writes from another machine", func() bool { return slices.Max(r.mustHaveOneWriter(r.counters[r.leader])) > epoch })
 }
 
-// mustCountFailoversFromLoss checks the records of the node's two pods. The node has lost its power between r.began and off.
+// mustCountFailoversFromLoss checks the records of the node's two pods. The node has lost its power
+// between r.began and off.
 func (r *faultRound) mustCountFailoversFromLoss(node string, off time.Time) {
 	r.t.Helper()
 	type failover struct {
@@ -489,7 +502,8 @@ func (r *faultRound) mustCountFailoversFromLoss(node string, off time.Time) {
 	}
 }
 
-// mustRepeatAlertsUnchanged checks that each check has had only one alert. Delivery is at least once, so it may have come again.
+// mustRepeatAlertsUnchanged checks that each check has had only one alert. Delivery is at least
+// once, so it may have come again.
 func (m *machines) mustRepeatAlertsUnchanged() {
 	m.t.Helper()
 	first := map[string]string{}
@@ -515,8 +529,8 @@ func (m *machines) mustRepeatAlertsUnchanged() {
 	}
 }
 
-// The clients of all three coordinators ask for the same address until one of them gets it. So the paused leader wakes up with
-// a request for an address that it believes to be free.
+// The clients of all three coordinators ask for the same address until one of them gets it. So the
+// paused leader wakes up with a request for an address that it believes to be free.
 func contestServiceAddresses(r *faultRound) {
 	var mu sync.Mutex
 	var next netip.Addr
@@ -591,9 +605,11 @@ func contestServiceAddresses(r *faultRound) {
 	}
 }
 
-// With etcd 3.7.5, a commit of the database that hangs blocks all reads. No write then reaches Raft's log, so Raft keeps its leader.
+// With etcd 3.7.5, a commit of the database that hangs blocks all reads. No write then reaches
+// Raft's log, so Raft keeps its leader.
 //
-// A shell thaws the file system when its input ends. So it also does that if the test's process is killed.
+// A shell thaws the file system when its input ends. So it also does that if the test's process is
+// killed.
 func freezeLeaderDisk(r *faultRound) {
 	needProgram(r.t.(*testing.T), "fsfreeze")
 	const script = `trap '' PIPE; fsfreeze --freeze "$0" || exit; echo; read -r _; fsfreeze --unfreeze "$0"`
@@ -615,11 +631,12 @@ func freezeLeaderDisk(r *faultRound) {
 	r.began = time.Now()
 }
 
-// The store has a reserve, so the fault begins with the large write after which the leader can't renew it. The old leader may exit
-// later, when it can't store the writes of the new one.
+// The store has a reserve, so the fault begins with the large write after which the leader can't
+// renew it. The old leader may exit later, when it can't store the writes of the new one.
 func fillLeaderDisk(r *faultRound) {
 	filler, rest := filepath.Join(r.disks[r.leader], "filler"), filepath.Join(r.disks[r.leader], "rest")
-	// Writing all these bytes would stall the other disks too. The command fails for lack of space, and keeps the blocks that it got.
+	// Writing all these bytes would stall the other disks too. The command fails for lack of space,
+	// and keeps the blocks that it got.
 	_ = exec.Command("fallocate", "--length", fmt.Sprint(machineDiskBytes), filler).Run()
 	fill(r.t.(*testing.T), rest)
 	r.await("the leader's disk is reported as full", func() bool {

@@ -88,8 +88,9 @@ func (u *terminal) screen() string {
 	return u.shown.String()
 }
 
-// catches reports whether the program has installed a handler for the signal s. If the tests run as a shell's background job, the
-// program starts with SIGINT ignored. A signal that is sent before the handler exists would then be lost.
+// catches reports whether the program has installed a handler for the signal s. If the tests run as
+// a shell's background job, the program starts with SIGINT ignored. A signal that is sent before
+// the handler exists would then be lost.
 func (u *terminal) catches(s syscall.Signal) bool {
 	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", u.cmd.Process.Pid))
 	if err != nil {

@@ -35,23 +35,26 @@ const (
 	outsideHost = "outside"
 	// etcdHost has the address of the external etcd.
 	etcdHost = "etcd"
-	// machinesPatience limits each wait for a condition. It is long enough for an overloaded machine.
+	// machinesPatience limits each wait for a condition. It is long enough for an overloaded
+	// machine.
 	machinesPatience = 90 * time.Second
-	// fastPodSeconds is the argument of sleep in the fast pods, by which a test finds their processes.
+	// fastPodSeconds is the argument of sleep in the fast pods, by which a test finds their
+	// processes.
 	fastPodSeconds = "2000000"
 )
 
 func machineName(i int) string     { return fmt.Sprintf("machine-%d", i+1) }
 func coordinatorName(i int) string { return fmt.Sprintf("coordinator-%d", i+1) }
 
-// machines is a cluster on simulated hosts. Machine i, counted from 0, runs coordinatorName(i) and the agent nodeName(i) on their
-// default ports. The lease lasts 10 s.
+// machines is a cluster on simulated hosts. Machine i, counted from 0, runs coordinatorName(i) and
+// the agent nodeName(i) on their default ports. The lease lasts 10 s.
 type machines struct {
 	*Cluster
 	cfg machinesConfig
 	// api switches between the coordinators, as a user's program does.
 	api *client.Client
-	// direct has one connection for each machine, which reaches only that machine's coordinator and repeats no call.
+	// direct has one connection for each machine, which reaches only that machine's coordinator and
+	// repeats no call.
 	direct []*grpc.ClientConn
 	// inbox is the cluster's webhook.
 	inbox *inbox
@@ -76,18 +79,21 @@ type machinesConfig struct {
 	externalEtcd bool
 	// etcdQuota is the quota of the external etcd in bytes, or 0 for its default.
 	etcdQuota int64
-	// forwarded makes the agents renew their leases through followers, as those of a large fleet do.
+	// forwarded makes the agents renew their leases through followers, as those of a large fleet
+	// do.
 	forwarded bool
-	// onlyChat gives the first coordinator no flag but --notify. The receiver's name in the inbox is "chat".
+	// onlyChat gives the first coordinator no flag but --notify. The receiver's name in the inbox
+	// is "chat".
 	onlyChat bool
-	// timed means that the test has time bounds. Its hosts get the CPU before other programs, and in "make soak" it runs alone.
+	// timed means that the test has time bounds. Its hosts get the CPU before other programs, and
+	// in "make soak" it runs alone.
 	timed bool
 	// options change the cluster. The flags of WithCoordinator go only to the first coordinator.
 	options []Option
 }
 
-// startThreeMachines makes the test parallel, and returns when three coordinators have a vote and all nodes are Ready. The agents
-// are given only the address of the first coordinator.
+// startThreeMachines makes the test parallel, and returns when three coordinators have a vote and
+// all nodes are Ready. The agents are given only the address of the first coordinator.
 func startThreeMachines(t *testing.T, cfg machinesConfig) *machines {
 	t.Helper()
 	m := startFirstCoordinator(t, cfg)
@@ -108,8 +114,8 @@ func startThreeMachines(t *testing.T, cfg machinesConfig) *machines {
 	return m
 }
 
-// startFirstCoordinator is like startThreeMachines, but starts only the first coordinator and the simulated agents. With the flag
-// -artifacts, "go test" keeps the servers' logs.
+// startFirstCoordinator is like startThreeMachines, but starts only the first coordinator and the
+// simulated agents. With the flag -artifacts, "go test" keeps the servers' logs.
 func startFirstCoordinator(t *testing.T, cfg machinesConfig) *machines {
 	t.Helper()
 	Binary(t)
@@ -191,7 +197,8 @@ func (m *machines) token(flags ...string) string {
 	return strings.TrimSpace(m.Muster(append([]string{"token", "create"}, flags...)...))
 }
 
-// runCoordinator starts the coordinator of a machine, and does not wait for it. Without flags, it uses those of the last start.
+// runCoordinator starts the coordinator of a machine, and does not wait for it. Without flags, it
+// uses those of the last start.
 func (m *machines) runCoordinator(i int, flags ...string) *Process {
 	m.t.Helper()
 	name := coordinatorName(i)
@@ -216,8 +223,8 @@ func (m *machines) runServer(name string, flags []string, command ...string) *Pr
 	return m.start(name, append(command, m.lastFlags[name]...)...)
 }
 
-// preferForCPU gives the hosts of a timed test 16 times the default weight. Otherwise a whole host gets as much CPU time as one thread
-// of any other program.
+// preferForCPU gives the hosts of a timed test 16 times the default weight. Otherwise a whole host
+// gets as much CPU time as one thread of any other program.
 func (m *machines) preferForCPU(hosts ...string) {
 	if !m.cfg.timed {
 		return
@@ -245,7 +252,8 @@ func (m *machines) powerOn(i int) {
 	m.runAgent(i)
 }
 
-// copyClientConfig gives the client commands the client.yaml of a coordinator, and returns the path of the copy.
+// copyClientConfig gives the client commands the client.yaml of a coordinator, and returns the path
+// of the copy.
 func (m *machines) copyClientConfig(i int) string {
 	m.t.Helper()
 	conf, err := clientconfig.Load(filepath.Join(m.coordinatorDir(i), "client.yaml"))
@@ -271,7 +279,8 @@ func (m *machines) connect(config string) {
 	m.api, m.direct = api, nil
 	for i := range 3 + m.cfg.spare {
 		conn, err := grpc.NewClient("passthrough:///"+m.apiAddress(i), fromOutside, grpc.WithTransportCredentials(credentials.NewTLS(tls)),
-			// gRPC uses the timeout for unacknowledged data too. After a long cut, a new connection is faster than TCP's retransmissions.
+			// gRPC uses the timeout for unacknowledged data too. After a long cut, a new connection
+			// is faster than TCP's retransmissions.
 			grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: time.Hour, Timeout: 3 * time.Second}),
 			grpc.WithConnectParams(grpc.ConnectParams{
 				Backoff:           backoff.Config{BaseDelay: 200 * time.Millisecond, Multiplier: 1, MaxDelay: time.Second},
@@ -283,7 +292,8 @@ func (m *machines) connect(config string) {
 	}
 }
 
-// serve passes each connection to a new port of a host to the callback, and then closes it. It returns the port's address.
+// serve passes each connection to a new port of a host to the callback, and then closes it. It
+// returns the port's address.
 func (m *machines) serve(host string, handle func(net.Conn)) string {
 	l := (&world{Cluster: m.Cluster}).listen(host, m.host(host)+":0")
 	go func() {
@@ -306,7 +316,8 @@ func (m *machines) serveHTTP(handler http.Handler) string {
 	return "http://" + l.Addr().String()
 }
 
-// startEtcd starts an etcd and returns its URL on etcdHost. The server itself listens on loopback, so the test relays to it.
+// startEtcd starts an etcd and returns its URL on etcdHost. The server itself listens on loopback,
+// so the test relays to it.
 func (m *machines) startEtcd(t *testing.T) string {
 	address := strings.TrimPrefix(etcdtest.Start(t, etcdtest.Config{QuotaBytes: m.cfg.etcdQuota}).URL, "http://")
 	return "http://" + m.serve(etcdHost, func(in net.Conn) {
@@ -330,8 +341,8 @@ func (m *machines) startSimulatedAgents() {
 	m.simulate(m.cfg.simulated, 1, time.Second, guard)
 }
 
-// simulate runs the agents of "muster loadtest fleet" in a warm-up that outlasts the test. No other node may exist yet, because it
-// would get their pods.
+// simulate runs the agents of "muster loadtest fleet" in a warm-up that outlasts the test. No other
+// node may exist yet, because it would get their pods.
 func (m *machines) simulate(agents, podsEach int, period time.Duration, guard string) {
 	m.t.Helper()
 	log, err := os.Create(filepath.Join(m.Dir, "simulated.log"))
@@ -397,7 +408,8 @@ func (m *machines) nodes() []*musterv1.Node {
 	return pollCall(m.api.Nodes.ListNodes, &musterv1.ListNodesRequest{}).GetNodes()
 }
 
-// awaitLeader waits until the coordinators of the given machines agree on a term, and one of them leads. It returns that machine.
+// awaitLeader waits until the coordinators of the given machines agree on a term, and one of them
+// leads. It returns that machine.
 func (m *machines) awaitLeader(among ...int) (leader int, term string) {
 	m.t.Helper()
 	m.await(fmt.Sprint("the coordinators agree on a leader: ", among), func() bool {
@@ -417,7 +429,8 @@ func (m *machines) awaitLeader(among ...int) (leader int, term string) {
 	return leader, term
 }
 
-// awaitHealthy waits until any of the first three machines may fail, and all nodes are Ready. It returns the leader's machine.
+// awaitHealthy waits until any of the first three machines may fail, and all nodes are Ready. It
+// returns the leader's machine.
 func (m *machines) awaitHealthy() (leader int) {
 	m.t.Helper()
 	m.await("one coordinator may fail", func() bool {
@@ -436,7 +449,8 @@ func (m *machines) awaitHealthy() (leader int) {
 	return leader
 }
 
-// startPods gives each of the first three machines a Deployment with one pod, and a fenced pod that writes to an outside counter.
+// startPods gives each of the first three machines a Deployment with one pod, and a fenced pod that
+// writes to an outside counter.
 // The label "home" names the node that a pod prefers.
 func (m *machines) startPods() {
 	m.t.Helper()
@@ -499,7 +513,8 @@ func (m *machines) podInstances() map[string]podInstance {
 	return all
 }
 
-// awaitPodsAtHome moves the pods of startPods back to their machines, and returns all pods when those six are ready.
+// awaitPodsAtHome moves the pods of startPods back to their machines, and returns all pods when
+// those six are ready.
 func (m *machines) awaitPodsAtHome() (pods map[string]podInstance) {
 	m.t.Helper()
 	moved := map[string]int64{}
@@ -520,7 +535,8 @@ func (m *machines) awaitPodsAtHome() (pods map[string]podInstance) {
 	return pods
 }
 
-// mustHaveSingleWriters fails the test if two instances of a fenced pod have ever run at the same time.
+// mustHaveSingleWriters fails the test if two instances of a fenced pod have ever run at the same
+// time.
 func (m *machines) mustHaveSingleWriters() {
 	m.t.Helper()
 	for _, w := range m.counters {
@@ -528,7 +544,8 @@ func (m *machines) mustHaveSingleWriters() {
 	}
 }
 
-// fastProcesses returns the PIDs of the fast pods on the first three machines. It needs no coordinator.
+// fastProcesses returns the PIDs of the fast pods on the first three machines. It needs no
+// coordinator.
 func (m *machines) fastProcesses() (pids []int) {
 	for i := range 3 {
 		for _, p := range m.net.Processes(machineName(i)) {

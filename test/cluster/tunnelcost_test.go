@@ -10,11 +10,13 @@ import (
 	"github.com/musterhq/muster/test/bench/simhost"
 )
 
-// BenchmarkPodNetwork measures one TCP connection between pods on two hosts, with VXLAN and with direct routes. Both clusters run at
-// the same time, and take turns. It reports the medians of the rounds.
+// BenchmarkPodNetwork measures one TCP connection between pods on two hosts, with VXLAN and with
+// direct routes. Both clusters run at the same time, and take turns. It reports the medians of the
+// rounds.
 //
-// The links have no delay and no limit, and pass up to 64 KiB at once, like cards with offloads for tunnels. So the ratios show the
-// cost in CPU time. They leave out the share of a real link that the tunnel's headers take.
+// The links have no delay and no limit, and pass up to 64 KiB at once, like cards with offloads for
+// tunnels. So the ratios show the cost in CPU time. They leave out the share of a real link that
+// the tunnel's headers take.
 func BenchmarkPodNetwork(b *testing.B) {
 	const turns, window = 15, time.Second
 	direct, vxlan := startPodPair(b, "direct"), startPodPair(b, "vxlan")
@@ -82,8 +84,8 @@ func (p podPair) gigabitsPerSecond(window time.Duration) float64 {
 	return bits / 1e9 / time.Since(start).Seconds()
 }
 
-// roundTripMicroseconds returns the median time for one byte in each direction. One goroutine serves both ends, because the time
-// to wake up another thread would hide the difference.
+// roundTripMicroseconds returns the median time for one byte in each direction. One goroutine
+// serves both ends, because the time to wake up another thread would hide the difference.
 func (p podPair) roundTripMicroseconds(window time.Duration) float64 {
 	message := make([]byte, 1)
 	pass := func(from, to net.Conn) {

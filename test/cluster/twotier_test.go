@@ -17,8 +17,8 @@ import (
 	"time"
 )
 
-// sample returns the path of the program that the examples run. It uses $MUSTER_SAMPLE if set. Otherwise, it builds the program
-// in /var/tmp, because pods can't see the host's /tmp.
+// sample returns the path of the program that the examples run. It uses $MUSTER_SAMPLE if set.
+// Otherwise, it builds the program in /var/tmp, because pods can't see the host's /tmp.
 func sample(t *testing.T) string {
 	t.Helper()
 	if path := os.Getenv("MUSTER_SAMPLE"); path != "" {

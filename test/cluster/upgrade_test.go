@@ -15,7 +15,8 @@ import (
 	"github.com/musterhq/muster/agent/image/imagetest"
 )
 
-// startLocalMachines starts three coordinators, and three nodes with the pods of machines.startPods. It returns those pods.
+// startLocalMachines starts three coordinators, and three nodes with the pods of
+// machines.startPods. It returns those pods.
 func (g *localGroup) startLocalMachines() map[string]podInstance {
 	g.t.Helper()
 	g.startFirst()
@@ -37,7 +38,8 @@ func (m *machines) mustHaveSamePods(before map[string]podInstance) {
 	m.mustHaveSingleWriters()
 }
 
-// MUSTER_BASELINE_BIN names the older build. Without it, the servers restart with the same build. The test runs alone.
+// MUSTER_BASELINE_BIN names the older build. Without it, the servers restart with the same build.
+// The test runs alone.
 func TestRollingUpgradeRestartsNoPod(t *testing.T) {
 	onlyInSoak(t)
 	g := newLocalGroup(t)
@@ -129,7 +131,8 @@ func TestOnHostsOutpostWorksWithoutReachingTheLeader(t *testing.T) {
 	m.awaitOutpostVote("after", url)
 }
 
-// The test runs alone, for 30 minutes or for MUSTER_BUSY_TIME. The nodes and the coordinators share one disk.
+// The test runs alone, for 30 minutes or for MUSTER_BUSY_TIME. The nodes and the coordinators share
+// one disk.
 func TestImagePullsOnBusyCoresRestartNoPod(t *testing.T) {
 	onlyInSoak(t)
 	g := newLocalGroup(t, WithImages())

@@ -43,7 +43,8 @@ func comparableText(object proto.Message) string {
 	return fmt.Sprint(object)
 }
 
-// startMirror watches until the test ends. It fails the test for every event that is not a difference.
+// startMirror watches until the test ends. It fails the test for every event that is not a
+// difference.
 func startMirror(t *testing.T, c *Cluster, watch, list proto.Message) *mirror {
 	conn, err := client.FromConfig(filepath.Join(c.dataDir("coordinator"), "client.yaml"), "muster")
 	if err != nil {
@@ -185,7 +186,8 @@ spec:
 	}
 }
 
-// An old copy of the data directory has the same CA but a lower revision, and its coordinator accepts any higher revision.
+// An old copy of the data directory has the same CA but a lower revision, and its coordinator
+// accepts any higher revision.
 func TestWatcherListsAgainAfterDataDirectoryIsRolledBack(t *testing.T) {
 	t.Parallel()
 	c := Start(t, 0)
@@ -205,7 +207,8 @@ func TestWatcherListsAgainAfterDataDirectoryIsRolledBack(t *testing.T) {
 	m := startMirror(t, c, &musterv1.WatchConfigMapsRequest{}, &musterv1.ListConfigMapsRequest{})
 	c.Eventually(time.Minute, "the first list", func() bool { return m.count(client.Synced) > 0 })
 	func() {
-		// Block the watcher in its next event. It then notices the break only when the other coordinator serves, and tries to resume there.
+		// Block the watcher in its next event. It then notices the break only when the other
+		// coordinator serves, and tries to resume there.
 		m.mu.Lock()
 		defer m.mu.Unlock()
 		c.Apply("{apiVersion: v1, kind: ConfigMap, metadata: {name: last}}")

@@ -104,7 +104,8 @@ spec:
 	}
 	c.Eventually(20*time.Second, "more attempts than are kept in memory", func() bool { return history() > 40 })
 
-	// A new agent counts failures from zero, so an instance that runs during the restart gets more attempts. Restart in a long back-off.
+	// A new agent counts failures from zero, so an instance that runs during the restart gets more
+	// attempts. Restart in a long back-off.
 	c.Eventually(time.Minute, "the second back-off has begun", func() bool {
 		sick := c.Pod("sick")
 		s := why("sick")

@@ -9,14 +9,15 @@ import (
 	"strings"
 )
 
-// Writers detects instances of a fenced pod that run at the same time. Each instance repeatedly appends its epoch to a shared
-// counter file. Small appends are atomic, so the file shows the order of the writes. If an older epoch follows a newer epoch, two
-// instances overlapped.
+// Writers detects instances of a fenced pod that run at the same time. Each instance repeatedly
+// appends its epoch to a shared counter file. Small appends are atomic, so the file shows the order
+// of the writes. If an older epoch follows a newer epoch, two instances overlapped.
 type Writers struct {
 	path string
 }
 
-// NewWriters returns a Writers, which detects overlapping instances of a pod. All pods can write to the directory of its file.
+// NewWriters returns a Writers, which detects overlapping instances of a pod. All pods can write to
+// the directory of its file.
 func (c *Cluster) NewWriters(name string) *Writers {
 	c.t.Helper()
 	dir := filepath.Join(c.Dir, "shared")
@@ -29,15 +30,15 @@ func (c *Cluster) NewWriters(name string) *Writers {
 	return &Writers{path: filepath.Join(dir, name)}
 }
 
-// Manifest returns a fenced pod that repeatedly appends its epoch to w's file. The writing process leaves the container's process
-// group with setsid, so killing that group does not stop it.
+// Manifest returns a fenced pod that repeatedly appends its epoch to w's file. The writing process
+// leaves the container's process group with setsid, so killing that group does not stop it.
 func (w *Writers) Manifest(name string) string {
 	return w.manifest(name, "",
 		"(setsid sh -c 'while :; do echo $MUSTER_EPOCH >> $COUNTER; sleep 0.02; done' >/dev/null 2>&1 &) &\nexec sleep 1000000")
 }
 
-// manifest returns a pod that runs a shell script. The pod has the given resource limits, such as "cpu: 20m". The script finds
-// the path of w's file in $COUNTER.
+// manifest returns a pod that runs a shell script. The pod has the given resource limits, such as
+// "cpu: 20m". The script finds the path of w's file in $COUNTER.
 func (w *Writers) manifest(name, limits, script string) string {
 	return fmt.Sprintf(`apiVersion: v1
 kind: Pod
@@ -63,8 +64,8 @@ spec:
 `, name, strings.ReplaceAll(script, "\n", "\n      "), w.path, limits, filepath.Dir(w.path), filepath.Dir(w.path))
 }
 
-// Epochs returns the distinct epochs that the pod's instances wrote to their shared file, in order. It returns an error if two
-// instances ran at the same time.
+// Epochs returns the distinct epochs that the pod's instances wrote to their shared file, in order.
+// It returns an error if two instances ran at the same time.
 func (w *Writers) Epochs() ([]int64, error) {
 	f, err := os.Open(w.path)
 	if os.IsNotExist(err) {

@@ -91,7 +91,8 @@ func hasCgroupsV1() bool {
 	return err == nil
 }
 
-// checkRecording runs some of all pods under the kubelet, and checks or updates their recorded reports.
+// checkRecording runs some of all pods under the kubelet, and checks or updates their recorded
+// reports.
 func checkRecording(t *testing.T, tools string, images http.Handler, all, pods []pod) {
 	recorded := decode(readFile(t, recording))
 	got := runPods(t, startKubelet(newHost(t, images), tools, readFeatures(t).Objects), pods)
@@ -109,8 +110,8 @@ func checkRecording(t *testing.T, tools string, images http.Handler, all, pods [
 	must(t, os.WriteFile(recording, []byte(recorded.encode(all)), 0o644))
 }
 
-// runOnMuster runs the pods on a default node. A pod that asks for more rights then runs on a node with the setting that the
-// scheduler names, and its status has that setting under the key "needs".
+// runOnMuster runs the pods on a default node. A pod that asks for more rights then runs on a node
+// with the setting that the scheduler names, and its status has that setting under the key "needs".
 func runOnMuster(t *testing.T, images http.Handler, pods []pod) reports {
 	all, needs := reports{}, map[string]string{}
 	for _, flags := range [][]string{nil, {"--host-path-allow", nodeDir + "/paths"}, {"--allow-privileged-pods"}} {
@@ -134,8 +135,8 @@ func runOnMuster(t *testing.T, images http.Handler, pods []pod) reports {
 	return all
 }
 
-// differences returns a line "REPORT KEY: WANT => GOT" for each difference in the pods that got has. "none" stands for a missing
-// value. A refused pod and a missing report have only one line.
+// differences returns a line "REPORT KEY: WANT => GOT" for each difference in the pods that got
+// has. "none" stands for a missing value. A refused pod and a missing report have only one line.
 func differences(want, got reports) (lines []string) {
 	for _, name := range keys(want, got) {
 		a, b := want[name], got[name]
@@ -222,7 +223,8 @@ func summary(lines []string) string {
 	return b.String()
 }
 
-// machineState returns the machine's writable sysctls, and the cgroups in which the test could leave something behind.
+// machineState returns the machine's writable sysctls, and the cgroups in which the test could
+// leave something behind.
 func machineState(t *testing.T) report {
 	state := report{}
 	changesByItself := regexp.MustCompile(`/(ns_last_pid|perf_event_max_sample_rate|tainted|stat_refresh)$|^/proc/sys/net/.*/(conf|neigh)/`)
@@ -240,7 +242,8 @@ func machineState(t *testing.T) report {
 			entries, _ := os.ReadDir(dir)
 			for _, e := range entries {
 				path := filepath.Join(dir, e.Name())
-				// Other tests may run at the same time. The names of their cgroups begin with "muster".
+				// Other tests may run at the same time. The names of their cgroups begin with
+				// "muster".
 				if e.IsDir() && (!strings.HasPrefix(e.Name(), "muster") || strings.HasPrefix(e.Name(), ours)) {
 					state[path] = "exists"
 				} else if cgroupSetting.MatchString(e.Name()) {

@@ -62,7 +62,8 @@ clusterDomain: cluster.local
 `,
 }
 
-// featureGates enables the fields that muster supports and that are new in this version of Kubernetes.
+// featureGates enables the fields that muster supports and that are new in this version of
+// Kubernetes.
 const featureGates = "--feature-gates=ContainerRestartRules=true,HostnameOverride=true"
 
 // kubelet is a real Kubernetes node with an API server. It has no scheduler and no controllers.
@@ -82,7 +83,8 @@ func startKubelet(h *host, tools string, objects []object) *kubelet {
 	for name, content := range kubeletFiles {
 		must(h.t, os.WriteFile(filepath.Join(h.dir, name), []byte(strings.ReplaceAll(content, "TOOLS", tools)), 0o600))
 	}
-	// The kubelet insists on six sysctls of the whole machine. Files with the wanted values hide the real ones.
+	// The kubelet insists on six sysctls of the whole machine. Files with the wanted values hide
+	// the real ones.
 	h.sh(`for setting in vm/overcommit_memory=1 vm/panic_on_oom=0 kernel/panic=10 kernel/panic_on_oops=1 \
 			kernel/keys/root_maxkeys=1000000 kernel/keys/root_maxbytes=25000000; do
 			file=$(mktemp -p /run); echo ${setting#*=} >$file; mount --bind $file /proc/sys/${setting%=*}

@@ -21,11 +21,13 @@ import (
 const (
 	nodeName = "node-1"
 	nodeIP   = "10.80.0.1"
-	// nodeDir is the host's directory for data. Its path and its mount flags are the same on every machine.
+	// nodeDir is the host's directory for data. Its path and its mount flags are the same on every
+	// machine.
 	nodeDir = "/run/node"
 	// window limits the pods that run at the same time.
 	window = 24
-	// patience limits each wait. It is far longer than any pod needs, because other tests may share the CPU.
+	// patience limits each wait. It is far longer than any pod needs, because other tests may share
+	// the CPU.
 	patience = 2 * time.Minute
 )
 
@@ -40,7 +42,8 @@ type node interface {
 	allocatable() any
 }
 
-// pushImages returns a registry with the images that the pods use. The repository "private" needs a password.
+// pushImages returns a registry with the images that the pods use. The repository "private" needs a
+// password.
 func pushImages(t *testing.T) http.Handler {
 	program := filepath.Join(t.TempDir(), "reporter")
 	build := exec.Command("go", "build", "-ldflags=-s -w", "-o", program, "./reporter")
@@ -152,7 +155,8 @@ func (h *host) run(cmd *exec.Cmd) (string, error) {
 	return stdout.String(), nil
 }
 
-// start runs a server in the host until the test ends. A failed test shows the end of the server's log.
+// start runs a server in the host until the test ends. A failed test shows the end of the server's
+// log.
 func (h *host) start(name string, cmd *exec.Cmd) {
 	log, err := os.Create(filepath.Join(h.dir, name+".log"))
 	must(h.t, err)
@@ -186,7 +190,8 @@ func (h *host) await(try func() error) {
 	}
 }
 
-// raiseFileLimit makes the servers inherit this process's limit of open files. By default, Go restores a lower one for children.
+// raiseFileLimit makes the servers inherit this process's limit of open files. By default, Go
+// restores a lower one for children.
 func raiseFileLimit(t *testing.T) {
 	var limit syscall.Rlimit
 	must(t, syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit))

@@ -37,7 +37,8 @@ type feature struct {
 type pod struct {
 	name     string
 	manifest object
-	// until matches a line of the pod's status when the pod has reached its last state. If it is nil, the pod must finish.
+	// until matches a line of the pod's status when the pod has reached its last state. If it is
+	// nil, the pod must finish.
 	until *regexp.Regexp
 }
 
@@ -90,7 +91,8 @@ func readFeatures(t testing.TB) (all features) {
 	return all
 }
 
-// generate returns a pod for each value of each feature, and for each pair of features from different groups.
+// generate returns a pod for each value of each feature, and for each pair of features from
+// different groups.
 func generate(t testing.TB) (pods []pod) {
 	var singles []feature
 	for _, f := range readFeatures(t).Features {
@@ -186,8 +188,9 @@ func TestAtLeast200PodsWithDistinctNamesAreGenerated(t *testing.T) {
 	}
 }
 
-// acceptedFields returns the paths of the pod fields that muster supports or ignores. They come from the table in
-// docs/reference/kubernetes.md, which TestDocsListEveryField compares with the decoder.
+// acceptedFields returns the paths of the pod fields that muster supports or ignores. They come
+// from the table in docs/reference/kubernetes.md, which TestDocsListEveryField compares with the
+// decoder.
 func acceptedFields(t *testing.T) (paths []string) {
 	_, table, _ := strings.Cut(readFile(t, "../../docs/reference/kubernetes.md"), "\n### Pod\n")
 	table, _, _ = strings.Cut(table, "\n### ")

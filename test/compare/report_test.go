@@ -33,7 +33,8 @@ func podOf(reportName string) string {
 	return name
 }
 
-// addLog adds a container's log. The line "[NAME]" begins another report, and the line "[]" ends it.
+// addLog adds a container's log. The line "[NAME]" begins another report, and the line "[]" ends
+// it.
 func (all reports) addLog(name, log string) {
 	all[name] = report{}
 	current := all[name]
@@ -65,7 +66,8 @@ var (
 
 func finished(phase any) bool { return phase == "Succeeded" || phase == "Failed" }
 
-// statusReport flattens the status of a pod. It leaves out the wording of errors, and the values of times and IDs.
+// statusReport flattens the status of a pod. It leaves out the wording of errors, and the values of
+// times and IDs.
 func statusReport(pod any) report {
 	r := report{}
 	var add func(key string, v any)

@@ -1,11 +1,14 @@
-// Package guest tests muster on Debian 12's own kernel, with systemd, cgroup v2, Docker and firewalls.
+// Package guest tests muster on Debian 12's own kernel, with systemd, cgroup v2, Docker and
+// firewalls.
 // The soak suites guest-amd64 and guest-arm64 run it.
 //
-// Each architecture boots once under qemu, and is set up with the commands of docs/tutorials/set-up-a-cluster.md. The checks then run one
-// after the other. Each check restores the machine when it ends, so it also runs alone. The guest's disk never changes.
+// Each architecture boots once under qemu, and is set up with the commands of
+// docs/tutorials/set-up-a-cluster.md. The checks then run one after the other. Each check restores
+// the machine when it ends, so it also runs alone. The guest's disk never changes.
 //
-// MUSTER_GUESTS lists directories that internal/tools/guest/build.sh has filled, each named after its architecture. MUSTER_BIN is the
-// client on this machine, and MUSTER_DIST is the directory with the packages and the compiled tests.
+// MUSTER_GUESTS lists directories that internal/tools/guest/build.sh has filled, each named after
+// its architecture. MUSTER_BIN is the client on this machine, and MUSTER_DIST is the directory with
+// the packages and the compiled tests.
 package guest
 
 import (
@@ -27,15 +30,18 @@ import (
 const (
 	guestIP = "10.9.0.1" // m1 in docs/tutorials/set-up-a-cluster.md
 	hostIP  = "10.9.0.2" // the guest's gateway and DNS server
-	// commandTimeout limits one command in wall time. It is long, because an emulated guest on a busy machine is very slow.
+	// commandTimeout limits one command in wall time. It is long, because an emulated guest on a
+	// busy machine is very slow.
 	commandTimeout = 10 * time.Minute
-	// waitLimit limits the wait for a condition, on the guest's clock. That can be much longer in wall time.
+	// waitLimit limits the wait for a condition, on the guest's clock. That can be much longer in
+	// wall time.
 	waitLimit = 40 * time.Second
 	// inNamespace is set in the environment of the test process that has its own namespaces.
 	inNamespace = "MUSTER_GUEST_NAMESPACE"
 )
 
-// TestMain runs the tests again in new network and PID namespaces. So all links and programs of the tests end with that process.
+// TestMain runs the tests again in new network and PID namespaces. So all links and programs of the
+// tests end with that process.
 func TestMain(m *testing.M) {
 	if os.Getenv("MUSTER_GUESTS") == "" || os.Getenv(inNamespace) != "" {
 		os.Exit(m.Run())
@@ -140,10 +146,12 @@ func boot(t *testing.T, cache string) guest {
 	arch := filepath.Base(cache)
 	g := guest{T: t, machine: machines[arch], arch: arch, cache: cache, dir: dir, alive: t.Context()}
 
-	// A second disk brings the package and some tests. Under emulation, that is much faster than scp.
+	// A second disk brings the package and some tests. Under emulation, that is much faster than
+	// scp.
 	g.must(g.host("", "sh", "-c", `cd "$MUSTER_DIST" && tar -cf `+dir+"/files.tar muster_*_"+arch+".deb *-"+arch+".test"))
 
-	// With -icount, the guest's clock counts instructions. So muster's time limits hold however slow or busy this machine is.
+	// With -icount, the guest's clock counts instructions. So muster's time limits hold however
+	// slow or busy this machine is.
 	accel := []string{"-accel", "tcg", "-cpu", g.emulatedCPU, "-icount", "shift=0"}
 	if kvm := []string{"-accel", "kvm", "-cpu", "host"}; arch == runtime.GOARCH && g.kernelRuns(kvm) {
 		accel = kvm
@@ -183,7 +191,8 @@ func (g guest) qemu(ctx context.Context, accel []string, kernelArgs string, args
 		"-append", kernelArgs+" console="+g.console+" mitigations=off norandmaps init_on_alloc=0 cryptomgr.notests")...)
 }
 
-// kernelRuns reports whether the kernel gets as far as looking for its disk. Inside a virtual machine, /dev/kvm can exist and not work.
+// kernelRuns reports whether the kernel gets as far as looking for its disk. Inside a virtual
+// machine, /dev/kvm can exist and not work.
 func (g guest) kernelRuns(accel []string) bool {
 	ctx, cancel := context.WithTimeout(g.alive, 15*time.Second)
 	defer cancel()
@@ -196,7 +205,8 @@ func (g guest) connect() {
 	g.Helper()
 	os.Remove(g.dir + "/ssh")
 	for begin := time.Now(); ; time.Sleep(time.Second) {
-		// The connection goes to the background. It ends with the guest's shutdown, or with the PID namespace.
+		// The connection goes to the background. It ends with the guest's shutdown, or with the PID
+		// namespace.
 		_, err := g.host("", "ssh", g.sshArgs("-M", "-o", "ControlPersist=yes", "true")...)
 		if err == nil {
 			return
@@ -222,7 +232,8 @@ func (g guest) consoleLog() string {
 	return string(b)
 }
 
-// host runs a program on this machine, and returns its trimmed standard output. An error includes all output.
+// host runs a program on this machine, and returns its trimmed standard output. An error includes
+// all output.
 func (g guest) host(stdin, program string, args ...string) (string, error) {
 	ctx, cancel := context.WithTimeout(g.alive, commandTimeout)
 	defer cancel()

@@ -58,12 +58,14 @@ func (g guest) awaitOOMKill(pod string) {
 	})
 }
 
-// firstRun returns a script that runs the given commands only in the container's first instance, and then sleeps.
+// firstRun returns a script that runs the given commands only in the container's first instance,
+// and then sleeps.
 func firstRun(commands string) string {
 	return "if [ ! -e /data/ran ]; then touch /data/ran; " + commands + "; fi; exec sleep infinity"
 }
 
-// On cgroup v2, Kubernetes since 1.28 kills all processes of the container, whichever of them exceeds the limit.
+// On cgroup v2, Kubernetes since 1.28 kills all processes of the container, whichever of them
+// exceeds the limit.
 func oomAtTheLimitEndsTheWholeContainer(g guest) {
 	const limit = "resources: {limits: {memory: 16Mi}}"
 	g.apply(pod{name: "main", script: firstRun("exec tail /dev/zero"), container: limit}.manifest(),
@@ -77,7 +79,8 @@ func oomAtTheLimitEndsTheWholeContainer(g guest) {
 // musterProcesses is a script that prints the PIDs of the coordinator, the agent and the guard.
 const musterProcesses = "systemctl show -P MainPID muster-coordinator muster-agent; ss -Hltnp sport = 7704 | grep -o 'pid=[0-9]*'"
 
-// The pod within its limits has the largest process of all pods, which the kernel would otherwise choose.
+// The pod within its limits has the largest process of all pods, which the kernel would otherwise
+// choose.
 func oomOfTheNodeEndsOnlyTheGuiltyPod(g guest) {
 	// Nothing reads the pipe, so dd keeps its buffer.
 	const allocate = "dd if=/dev/zero count=1 bs=%dM | { head -c 1 >/dev/null; echo allocated; sleep infinity; }"

@@ -28,8 +28,8 @@ const (
   spec: {type: NodePort, selector: {app: web}, ports: [{port: 80, targetPort: 8080, nodePort: 30080}]}}`
 )
 
-// startLAN makes the test's network namespace the guest's gateway, DNS server and outside world. The namespace has a route to the
-// guest's pods.
+// startLAN makes the test's network namespace the guest's gateway, DNS server and outside world.
+// The namespace has a route to the guest's pods.
 func startLAN(t *testing.T) {
 	ip := exec.Command("ip", "-batch", "-")
 	ip.Stdin = strings.NewReader(fmt.Sprintf(`link set lo up
@@ -70,7 +70,8 @@ func startLAN(t *testing.T) {
 	}))
 }
 
-// startWebAndClient starts a server with a Service, and a client. It returns a function that tries every kind of connection once.
+// startWebAndClient starts a server with a Service, and a client. It returns a function that tries
+// every kind of connection once.
 func (g guest) startWebAndClient() (tryNetwork func() error) {
 	g.Helper()
 	g.apply(webService)
@@ -130,7 +131,8 @@ func get(ctx context.Context, address string) (string, error) {
 func networkWorksWithoutAFirewall(g guest) {
 	tryNetwork := g.startWebAndClient()
 	g.eventually(tryNetwork)
-	// systemd-resolved writes "search .". With that dot in a pod's list, musl 1.2.3 finds no outside name.
+	// systemd-resolved writes "search .". With that dot in a pod's list, musl 1.2.3 finds no
+	// outside name.
 	g.contains("the node's resolv.conf", g.sh("cat /etc/resolv.conf"), "search .")
 	g.equal("the pod's search list", g.exec("client", "grep search /etc/resolv.conf"),
 		"search default.svc.cluster.local svc.cluster.local cluster.local")
@@ -147,10 +149,12 @@ func networkWorksWithoutAFirewall(g guest) {
 	}
 }
 
-// stopDocker stops Docker, and removes what it leaves in the kernel. The agent restores its own rules.
+// stopDocker stops Docker, and removes what it leaves in the kernel. The agent restores its own
+// rules.
 const stopDocker = "systemctl stop docker.socket docker containerd; ip link del docker0; nft flush ruleset; modprobe -r br_netfilter"
 
-// mustWorkWithDocker checks that the pods and Docker's containers have a network, and that the node reports no problem.
+// mustWorkWithDocker checks that the pods and Docker's containers have a network, and that the node
+// reports no problem.
 func (g guest) mustWorkWithDocker(tryNetwork func() error) {
 	g.Helper()
 	g.eventually(tryNetwork)
@@ -159,7 +163,8 @@ func (g guest) mustWorkWithDocker(tryNetwork func() error) {
 	g.equal("a container of Docker", g.sh("docker run --rm busybox:1 wget -qO- http://"+outsideIP), guestIP)
 }
 
-// Docker 20.10 sets the policy of the chain FORWARD to DROP only if forwarding is off when it starts.
+// Docker 20.10 sets the policy of the chain FORWARD to DROP only if forwarding is off when it
+// starts.
 func networkWorksWithDockerStartedFirst(g guest) {
 	defer g.sh(stopDocker)
 	g.sh(`systemctl stop muster-agent
@@ -194,8 +199,9 @@ func networkWorksOrIsReportedWithFirewalld(g guest) {
 		"systemctl stop firewalld; rm -f /etc/firewalld/zones/*; nft flush ruleset")
 }
 
-// mustWorkOrReport enables a firewall on a node with pods. Either the network still works, or the node reports the problem and gets no
-// more pods. The report must then have commands for this firewall that repair the network.
+// mustWorkOrReport enables a firewall on a node with pods. Either the network still works, or the
+// node reports the problem and gets no more pods. The report must then have commands for this
+// firewall that repair the network.
 func (g guest) mustWorkOrReport(firewall, enable, disable string) {
 	tryNetwork := g.startWebAndClient()
 	g.eventually(tryNetwork)

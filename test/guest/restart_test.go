@@ -51,7 +51,8 @@ func fenceStopsAPodWithinItsLease(g guest) {
 }
 
 func rebootStopsPodsInOrderAndKeepsData(g guest) {
-	// The hook and the signal handler each take a while, and then record whether the network and the pod's Service work.
+	// The hook and the signal handler each take a while, and then record whether the network and
+	// the pod's Service work.
 	note := func(moment string) string {
 		return fmt.Sprintf(`sleep 2; echo %s: $(wget -qO- http://%s) $(wget -qO- http://web.default || echo no service) >>/data/diary`,
 			moment, outsideIP)
@@ -64,7 +65,8 @@ func rebootStopsPodsInOrderAndKeepsData(g guest) {
 			script:    fmt.Sprintf(`trap '%s; echo goodbye; exit' TERM; echo start >>/data/diary; %s & wait`, note("SIGTERM"), webServer),
 			container: fmt.Sprintf("%s, lifecycle: {preStop: {exec: {command: [sh, -c, %q]}}}", webProbe, note("preStop")),
 		})
-	// An earlier check may have flushed the rules just now. A connection that starts before they are back can hang for minutes.
+	// An earlier check may have flushed the rules just now. A connection that starts before they
+	// are back can hang for minutes.
 	g.awaitOutput(guestIP+"\nweb", "exec", "web", "--", "timeout", "3", "wget", "-qO-", "http://"+outsideIP, "http://web.default")
 	g.exec("web", note("running"))
 
@@ -81,7 +83,8 @@ func rebootStopsPodsInOrderAndKeepsData(g guest) {
 	}
 }
 
-// Without an agent, systemd signals the containers and their supervisors, and waits for all of them.
+// Without an agent, systemd signals the containers and their supervisors, and waits for all of
+// them.
 func rebootWithoutAnAgentIsQuick(g guest) {
 	g.start(pod{name: "left", class: "fast", script: "trap 'echo SIGTERM >>/data/diary; exit' TERM; sleep infinity & wait"})
 	g.sh("systemctl stop muster-agent")
@@ -90,7 +93,8 @@ func rebootWithoutAnAgentIsQuick(g guest) {
 	g.equal("the diary in the emptyDir", g.exec("left", "cat /data/diary"), "SIGTERM")
 }
 
-// reboot reboots the guest and waits for its node. The shutdown must be much shorter than the 90 s that systemd waits for a process.
+// reboot reboots the guest and waits for its node. The shutdown must be much shorter than the 90 s
+// that systemd waits for a process.
 func (g guest) reboot() {
 	g.Helper()
 	offset := len(g.consoleLog())

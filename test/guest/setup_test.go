@@ -31,7 +31,8 @@ func (g guest) step(n int) string {
 	return script.String()
 }
 
-// setUp does steps 1 and 2 of docs/tutorials/set-up-a-cluster.md, and imports the image busybox:1. The gateway gets access to the pods.
+// setUp does steps 1 and 2 of docs/tutorials/set-up-a-cluster.md, and imports the image busybox:1.
+// The gateway gets access to the pods.
 func (g guest) setUp() {
 	begin := time.Now()
 	defer g.logStateOnFailure(0)
@@ -60,7 +61,8 @@ func documentedSetupRunsACheckAndADeployment(g guest) {
 	g.contains("the node", g.muster("get", "node", "m1", "-o", "json"), `"isolation": "full"`)
 }
 
-// forCheck returns the guest for one check. All pods, Deployments and Services are deleted when the check ends.
+// forCheck returns the guest for one check. All pods, Deployments and Services are deleted when the
+// check ends.
 func (g guest) forCheck(t *testing.T) guest {
 	g.T = t
 	begin := g.uptime()
@@ -72,7 +74,8 @@ func (g guest) forCheck(t *testing.T) guest {
 	return g
 }
 
-// logStateOnFailure logs the cluster's objects and the guest's journal since the given uptime, if the test has failed.
+// logStateOnFailure logs the cluster's objects and the guest's journal since the given uptime, if
+// the test has failed.
 func (g guest) logStateOnFailure(since time.Duration) {
 	if !g.Failed() {
 		return
@@ -84,7 +87,8 @@ func (g guest) logStateOnFailure(since time.Duration) {
 	g.Logf("journal: %v\n%s", err, journal)
 }
 
-// tryMuster runs the client on this machine. In an emulated guest, each start of the client would take seconds.
+// tryMuster runs the client on this machine. In an emulated guest, each start of the client would
+// take seconds.
 func (g guest) tryMuster(args ...string) (string, error) {
 	out, err := g.host("", os.Getenv("MUSTER_BIN"), args...)
 	if err != nil {
@@ -109,7 +113,8 @@ func (g guest) apply(manifests ...string) {
 	g.must(g.host(strings.Join(manifests, "\n---\n"), os.Getenv("MUSTER_BIN"), "apply", "-f", "-"))
 }
 
-// pod is a bare pod with the label app=NAME. Its container runs a script in busybox, and has an emptyDir at /data.
+// pod is a bare pod with the label app=NAME. Its container runs a script in busybox, and has an
+// emptyDir at /data.
 type pod struct {
 	name, script string
 	class        string // the failover class; default fenced

@@ -22,7 +22,8 @@ import (
 const (
 	// control is the host of the control plane and of the DNS server.
 	control = "control"
-	// patience limits each wait. An alert needs a minute of failures, and a Secret takes as long to reach a pod.
+	// patience limits each wait. An alert needs a minute of failures, and a Secret takes as long to
+	// reach a pod.
 	patience = 5 * time.Minute
 )
 
@@ -84,7 +85,8 @@ func (c *cluster) explainFailure() {
 // try is tryOn for the control plane's host.
 func (c *cluster) try(script string) (string, error) { return c.tryOn(control, script) }
 
-// tryOn runs a script on a host, and returns its stdout without the last line break. The error includes its stderr.
+// tryOn runs a script on a host, and returns its stdout without the last line break. The error
+// includes its stderr.
 func (c *cluster) tryOn(host, script string) (string, error) {
 	var addresses []string
 	for _, node := range nodes {

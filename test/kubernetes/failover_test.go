@@ -17,7 +17,8 @@ import (
 	"github.com/musterhq/muster/test/bench/simhost"
 )
 
-// faultTime is how long a fault lasts. It is enough for a verdict, and for a Lease to become older than 12 s.
+// faultTime is how long a fault lasts. It is enough for a verdict, and for a Lease to become older
+// than 12 s.
 const faultTime = 15 * time.Second
 
 func TestFailover(t *testing.T) {
@@ -44,7 +45,8 @@ func TestFailover(t *testing.T) {
 	}
 }
 
-// within waits until a script prints the pattern, and reports an error if that has taken longer than the limit since start.
+// within waits until a script prints the pattern, and reports an error if that has taken longer
+// than the limit since start.
 func (c *cluster) within(limit time.Duration, start time.Time, script, pattern string) {
 	c.t.Helper()
 	c.awaitOutput(script, pattern)
@@ -187,7 +189,8 @@ func (c *cluster) loseFollower() {
 	must(c.t, c.prints("kubectl describe node "+node, "FailoverUndone"))
 }
 
-// causeConflict adds an admission webhook that changes a Node while muster's next patch of it is under way.
+// causeConflict adds an admission webhook that changes a Node while muster's next patch of it is
+// under way.
 func (c *cluster) causeConflict(node string) {
 	var once sync.Once
 	webhook := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -330,7 +333,8 @@ func (c *cluster) cutAfterRenewal() {
 	}
 }
 
-// Three coordinators lose their quorum here. The tests of package plan cover the rule about a mass loss.
+// Three coordinators lose their quorum here. The tests of package plan cover the rule about a mass
+// loss.
 func (c *cluster) loseTwoNodes() {
 	_, first := c.roles()
 	second := otherThan(first)

@@ -11,10 +11,12 @@ import (
 	"time"
 )
 
-// The Services of testdata/workloads.sh. The first has a pod on each Node, and the second has one pod.
+// The Services of testdata/workloads.sh. The first has a pod on each Node, and the second has one
+// pod.
 const webService, loneService = "10.96.0.81:80", "10.96.0.82:80"
 
-// setMode installs or upgrades the chart with a value for failover.mode, or with the default for "".
+// setMode installs or upgrades the chart with a value for failover.mode, or with the default for
+// "".
 func (c *cluster) setMode(mode, flags string) {
 	if mode != "" {
 		flags += " --set failover.mode=" + mode
@@ -36,7 +38,8 @@ func (c *cluster) place(node string, kinds ...string) {
 	c.awaitOutput(unreadyPods, "^$")
 }
 
-// podsOn returns a script that prints a line "NAME READY" for each selected pod of a Node. A terminating pod has a further field.
+// podsOn returns a script that prints a line "NAME READY" for each selected pod of a Node. A
+// terminating pod has a further field.
 func podsOn(node, selector string) string {
 	return fmt.Sprintf(`kubectl get pods --field-selector spec.nodeName=%s -l '%s' -o 'jsonpath={range .items[*]}{.metadata.name} `+
 		`{.status.conditions[?(@.type=="Ready")].status} {.metadata.deletionTimestamp}{"\n"}{end}' | sed 's/ $//'`, node, selector)
@@ -62,7 +65,8 @@ func musterOn(node, args string) string {
 		`)" -c coordinator -- muster ` + args
 }
 
-// awaitHealth waits until Kubernetes and muster have recovered from all faults. If muster probes the kubelets, all votes must pass.
+// awaitHealth waits until Kubernetes and muster have recovered from all faults. If muster probes
+// the kubelets, all votes must pass.
 func (c *cluster) awaitHealth() {
 	c.t.Helper()
 	c.awaitOutput(taints, "^$")
@@ -88,7 +92,8 @@ func (c *cluster) boot(node string) {
 	c.shOn(node, "sh node.sh")
 }
 
-// writes returns each request with which muster has tried to change a Node or a pod, as "VERB RESOURCE/NAME STATUS".
+// writes returns each request with which muster has tried to change a Node or a pod, as "VERB
+// RESOURCE/NAME STATUS".
 func (c *cluster) writes() (writes []string) {
 	for line := range strings.Lines(c.sh("cat audit.log")) {
 		var entry struct {
@@ -113,7 +118,8 @@ type recovery struct {
 // settleTime is how long a Service must work before it counts as recovered.
 const settleTime = 5 * time.Second
 
-// traffic returns the end of the first series of failures. A later, single one comes from a busy machine, and not from the dead Node.
+// traffic returns the end of the first series of failures. A later, single one comes from a busy
+// machine, and not from the dead Node.
 func (r *recovery) traffic() (end time.Duration) {
 	for _, failure := range slices.Sorted(slices.Values(r.failures)) {
 		if failure > end+settleTime {
@@ -124,8 +130,8 @@ func (r *recovery) traffic() (end time.Duration) {
 	return end
 }
 
-// loseNode takes the power from a Node with the workloads web and lone. Another Node connects to both Services ten times a second,
-// until both have recovered.
+// loseNode takes the power from a Node with the workloads web and lone. Another Node connects to
+// both Services ten times a second, until both have recovered.
 func (c *cluster) loseNode(node string) recovery {
 	const minTime, limit = 20 * time.Second, 8 * time.Minute
 	connects := func(service string) bool {
@@ -179,7 +185,8 @@ func (c *cluster) loseNode(node string) recovery {
 	return result
 }
 
-// BenchmarkFailover compares power losses with the modes replace and off. It takes about 20 minutes, and must run only once.
+// BenchmarkFailover compares power losses with the modes replace and off. It takes about 20
+// minutes, and must run only once.
 func BenchmarkFailover(b *testing.B) {
 	c := startCluster(b)
 	medians := func(mode string, losses int) (traffic, pod float64) {

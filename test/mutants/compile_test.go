@@ -18,8 +18,9 @@ import (
 	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
-// A replacement can still fit its file and no longer compile, for example because it removes the last use of an import. A type check
-// finds that in seconds, so it does not have to wait for the next run of the suite.
+// A replacement can still fit its file and no longer compile, for example because it removes the
+// last use of an import. A type check finds that in seconds, so it does not have to wait for the
+// next run of the suite.
 func TestEveryMutantCompiles(t *testing.T) {
 	testenv.Slow(t, "checks the types of a package for each fault")
 	byFolder := map[string][]mutant{}
@@ -55,7 +56,8 @@ type listedPackage struct {
 	Export string
 }
 
-// listPackages compiles the packages in the folders and their dependencies, and returns them by their import paths.
+// listPackages compiles the packages in the folders and their dependencies, and returns them by
+// their import paths.
 func listPackages(t *testing.T, folders map[string][]mutant) map[string]listedPackage {
 	args := []string{"list", "-deps", "-export", "-json=ImportPath,GoFiles,Export"}
 	for folder := range folders {

@@ -28,7 +28,8 @@ var coordinatorMutants = []mutant{
 	// A pod's new claim hides the node of its earlier claim.
 	{"claims", "coordinator/leader/claims/claims.go", `s.Node = cmp.Or(s.Node, node)`,
 		`s.Node = cmp.Or(s.Node, node); defer func() { s.Node = node }()`},
-	// The record of a claim's data counts as absent, so a new claim waits for the data of a deleted one.
+	// The record of a claim's data counts as absent, so a new claim waits for the data of a deleted
+	// one.
 	{"claims", "coordinator/fleet/claim.go", `s.View.Lookup(store.VolumeKey(uid)) == nil`, `s.View.Lookup(store.VolumeKey(name)) == nil`},
 
 	// A login overwrites a concurrent revocation.

@@ -16,9 +16,11 @@ import (
 
 // mutant is a fault to inject into a source file.
 type mutant struct {
-	// rule is the number of the violated rule in docs/reference/probes.md, or an area such as "fence" or "alerts".
+	// rule is the number of the violated rule in docs/reference/probes.md, or an area such as
+	// "fence" or "alerts".
 	rule string
-	// The test injects the fault by replacing text in a source file. The original text must occur exactly once in that file.
+	// The test injects the fault by replacing text in a source file. The original text must occur
+	// exactly once in that file.
 	file, original, replacement string
 }
 
@@ -36,7 +38,8 @@ var mutants = slices.Concat(
 	deadlineMutants,
 )
 
-// selections has a pattern for "go test -run" for the packages with slow tests. Other packages run all their tests.
+// selections has a pattern for "go test -run" for the packages with slow tests. Other packages run
+// all their tests.
 var selections = map[string]string{
 	"agent":                 "Counted",
 	"agent/probing/attempt": "Judged|Commands|Sent|Redirects|Certificates|HTTP2|Opens|Declared|Connection|Stall|TargetsPod|FinishWriting",
@@ -46,7 +49,8 @@ var selections = map[string]string{
 	"coordinator/lease":     "Deleted|Forwarded",
 }
 
-// This test is quick, so `make test` tells at once when a change of the code has to be followed in the list of mutants.
+// This test is quick, so `make test` tells at once when a change of the code has to be followed in
+// the list of mutants.
 func TestEveryMutantFitsTheCode(t *testing.T) {
 	for _, m := range mutants {
 		source, err := os.ReadFile(filepath.Join(root, m.file))
@@ -68,8 +72,8 @@ func TestEveryGroupOfProbeRulesHasAMutant(t *testing.T) {
 	}
 }
 
-// chapter returns the group of a rule in docs/reference/probes.md. This is usually the first number: rule 8.5 is in group 8. Chapters 3 and
-// 5 are split further: rule 5.2.9 is in group 5.2.
+// chapter returns the group of a rule in docs/reference/probes.md. This is usually the first
+// number: rule 8.5 is in group 8. Chapters 3 and 5 are split further: rule 5.2.9 is in group 5.2.
 func chapter(rule string) string {
 	parts := strings.Split(rule, ".")
 	if parts[0] != "3" && parts[0] != "5" || len(parts) < 2 {
@@ -118,7 +122,8 @@ type testRun struct {
 	short bool
 }
 
-// testRuns returns the runs that may detect the fault. The short tests come first, because they detect most faults in less time.
+// testRuns returns the runs that may detect the fault. The short tests come first, because they
+// detect most faults in less time.
 func (m *mutant) testRuns() []testRun {
 	return []testRun{{pkg: m.testedBy(), short: true}, {pkg: m.testedBy(), short: false}}
 }
@@ -146,11 +151,13 @@ func (m *mutant) testedBy() string {
 
 var firstFailure = regexp.MustCompile(`(?m)^(--- FAIL|panic|fatal error): .*`)
 
-// start runs the tests until one fails, and returns their output. The time is limited, because a fault may make a test hang.
+// start runs the tests until one fails, and returns their output. The time is limited, because a
+// fault may make a test hang.
 func (r testRun) start(t *testing.T, flags ...string) (string, error) {
 	short := "-short=" + strconv.FormatBool(r.short)
 	timeout := "3m"
-	// The histories of this package need two minutes of CPU time, and other mutants share the cores.
+	// The histories of this package need two minutes of CPU time, and other mutants share the
+	// cores.
 	if r.pkg == "test/promise" {
 		timeout = "10m"
 	}
@@ -163,7 +170,8 @@ func (r testRun) start(t *testing.T, flags ...string) (string, error) {
 	return string(out), err
 }
 
-// writeOverlay writes the faulty source file, and returns the file for "go test -overlay" that puts it in place.
+// writeOverlay writes the faulty source file, and returns the file for "go test -overlay" that puts
+// it in place.
 func (m *mutant) writeOverlay(t *testing.T) string {
 	source, err := os.ReadFile(filepath.Join(root, m.file))
 	if err != nil {

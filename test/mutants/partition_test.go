@@ -4,7 +4,8 @@ const partitionGo = "coordinator/leader/connectivity/partition.go"
 
 // partitionMutants must be detected by the histories in test/partition.
 var partitionMutants = []mutant{
-	// Gossip's signal is taken out: the leader ignores its member list, or the probes that agents have missed.
+	// Gossip's signal is taken out: the leader ignores its member list, or the probes that agents
+	// have missed.
 	{"partition", "coordinator/leader/nodes.go", `Member: s.Member,`, `Member: "alive",`},
 	{"partition", "coordinator/leader/paths.go", `t.network.tracker.Suspect(reporter, suspect)`, `_, _ = reporter, suspect`},
 	// One survey is enough for the verdict.

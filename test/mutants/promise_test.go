@@ -1,6 +1,7 @@
 package mutants
 
-// The random histories of package promise must detect each of these ways to stay silent, or to send too much.
+// The random histories of package promise must detect each of these ways to stay silent, or to send
+// too much.
 var promiseMutants = []mutant{
 	// Each recovery of a flapping target restarts the wait.
 	{"promise", "coordinator/alert/rules/badtime.go", `return badTime{target.Spells(bad, horizon, until), window}`,

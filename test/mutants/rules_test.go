@@ -14,7 +14,8 @@ import (
 	"testing"
 )
 
-// documentedRules returns the numbers of the rules that docs/reference/probes.md defines, in list items such as "- **5.1.6** Text".
+// documentedRules returns the numbers of the rules that docs/reference/probes.md defines, in list
+// items such as "- **5.1.6** Text".
 func documentedRules(t *testing.T) (all []string) {
 	t.Helper()
 	text, err := os.ReadFile(filepath.Join(root, "docs/reference/probes.md"))
@@ -41,8 +42,9 @@ var (
 	leadingNumber = regexp.MustCompile(`^[0-9]+(\.[0-9]+)*\b`)
 )
 
-// citedRules returns the rule numbers that a test file cites. A test can cite a rule in its doc comment, on a line that starts
-// with "Rule". A number at the start of a string literal also counts as a citation.
+// citedRules returns the rule numbers that a test file cites. A test can cite a rule in its doc
+// comment, on a line that starts with "Rule". A number at the start of a string literal also counts
+// as a citation.
 func citedRules(t *testing.T, path string) (all []string) {
 	t.Helper()
 	file, err := parser.ParseFile(token.NewFileSet(), path, nil, parser.ParseComments)

@@ -8,7 +8,8 @@ import (
 	"github.com/musterhq/muster/internal/model/validation"
 )
 
-// difference is an intended difference in validation: an error that only muster or only Kubernetes reports.
+// difference is an intended difference in validation: an error that only muster or only Kubernetes
+// reports.
 type difference struct {
 	// ours is true if only muster reports the error, and false if only Kubernetes does.
 	ours bool
@@ -37,8 +38,8 @@ var differences = []difference{
 	{true, "spec.volumes.projected.sources.secret.name", validation.Invalid, "no object can have such a name"},
 }
 
-// pathRewrites converts the field paths in muster's errors to the paths that Kubernetes uses. Kubernetes often reports the path
-// of a whole list where muster reports the path of one item.
+// pathRewrites converts the field paths in muster's errors to the paths that Kubernetes uses.
+// Kubernetes often reports the path of a whole list where muster reports the path of one item.
 var pathRewrites = []struct {
 	ours *regexp.Regexp
 	as   string
@@ -71,7 +72,8 @@ func withKubernetesPath(f FieldError) FieldError {
 
 const duplicatePaths = "conflicting duplicate paths"
 
-// isIntended reports whether f is a known, intended difference. ours is true if only muster reports f, and false if only Kubernetes does.
+// isIntended reports whether f is a known, intended difference. ours is true if only muster reports
+// f, and false if only Kubernetes does.
 func isIntended(ours bool, f FieldError) bool {
 	path := withoutIndexes(f.Path)
 	for i := range differences {
@@ -94,11 +96,13 @@ var (
 	owner     = regexp.MustCompile(`^(spec\.volumes\[[0-9]+\]|.*\.env\[[0-9]+\]\.valueFrom|.*\.envFrom)`)
 )
 
-// Compare compares Kubernetes' errors for a pod (wanted) with muster's errors (got). It returns the errors that only Kubernetes
-// reports (missed) and those that only muster reports (extra). It skips intended differences.
+// Compare compares Kubernetes' errors for a pod (wanted) with muster's errors (got). It returns the
+// errors that only Kubernetes reports (missed) and those that only muster reports (extra). It skips
+// intended differences.
 //
-// Both systems may reject a volume as a whole, for example because it has two types. Compare then ignores the errors in the
-// volume's fields. The same applies to the source of an environment variable.
+// Both systems may reject a volume as a whole, for example because it has two types. Compare then
+// ignores the errors in the volume's fields. The same applies to the source of an environment
+// variable.
 func Compare(wanted, got []FieldError) (missed, extra []FieldError) {
 	for i := range got {
 		got[i] = withKubernetesPath(got[i])
@@ -117,21 +121,23 @@ func Compare(wanted, got []FieldError) (missed, extra []FieldError) {
 		}
 		switch {
 		case f.Path == "" && f.Kind == validation.TooLong, emptyEnum.MatchString(f.text):
-			// Unlike Kubernetes, muster ends a long error list with a TooLong error. It also treats an empty enum value as
-			// unset.
+			// Unlike Kubernetes, muster ends a long error list with a TooLong error. It also treats
+			// an empty enum value as unset.
 			return true
 		case f.Kind == validation.NotFound, f.Kind == validation.Duplicate && volume.MatchString(f.Path):
-			// If a volume is invalid, Kubernetes also reports references to that volume as not found.
+			// If a volume is invalid, Kubernetes also reports references to that volume as not
+			// found.
 			return both(func(g FieldError) bool { return volume.MatchString(g.Path) })
 		case strings.Contains(f.Path, ".resources.requests"):
-			// In Kubernetes, a resource request defaults to the limit. An invalid limit therefore also causes an error for the request.
+			// In Kubernetes, a resource request defaults to the limit. An invalid limit therefore
+			// also causes an error for the request.
 			limits := strings.Split(f.Path, ".requests")[0] + ".limits["
 			return both(func(g FieldError) bool { return strings.HasPrefix(g.Path, limits) })
 		case strings.HasSuffix(f.Path, ".sleep"):
 			return slices.ContainsFunc(got, func(g FieldError) bool { return g.Path == "spec.terminationGracePeriodSeconds" })
 		case strings.Contains(f.text, duplicatePaths):
-			// Kubernetes rejects duplicate file paths only in projected volumes. If a duplicate path is also invalid, muster
-			// reports only that it is invalid.
+			// Kubernetes rejects duplicate file paths only in projected volumes. If a duplicate
+			// path is also invalid, muster reports only that it is invalid.
 			return !strings.HasSuffix(f.Path, ".projected") || both(func(g FieldError) bool { return strings.HasPrefix(g.Path, f.Path+".") })
 		}
 		return false

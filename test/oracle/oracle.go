@@ -1,5 +1,7 @@
-// Package oracle uses Kubernetes as a test oracle: it compares muster's pod defaults and validation with Kubernetes' own code.
-// It is a separate module, so that k8s.io/kubernetes is never linked into muster. differences.go lists the intended differences.
+// Package oracle uses Kubernetes as a test oracle: it compares muster's pod defaults and validation
+// with Kubernetes' own code.
+// It is a separate module, so that k8s.io/kubernetes is never linked into muster. differences.go
+// lists the intended differences.
 package oracle
 
 import (
@@ -43,8 +45,8 @@ type FieldError struct {
 
 func (f FieldError) same(g FieldError) bool { return f.Path == g.Path && f.Kind == g.Kind }
 
-// Kubernetes applies defaults to a new pod and validates it, as the Kubernetes API server does. It returns the resulting pod and
-// the validation errors.
+// Kubernetes applies defaults to a new pod and validates it, as the Kubernetes API server does. It
+// returns the resulting pod and the validation errors.
 func Kubernetes(p *corev1.Pod) (*corev1.Pod, []FieldError, error) {
 	p = p.DeepCopy()
 	corev1api.SetObjectDefaults_Pod(p)

@@ -18,13 +18,14 @@ import (
 	"github.com/musterhq/muster/internal/model/validation"
 )
 
-// golden is the path of a file with sample pods and their validation errors. The tests of internal/model/manifest read this file,
-// because they cannot import Kubernetes.
+// golden is the path of a file with sample pods and their validation errors. The tests of
+// internal/model/manifest read this file, because they cannot import Kubernetes.
 const golden = "../../internal/model/manifest/testdata/oracle.jsonl"
 
 var update = flag.Bool("update", false, "regenerate "+golden)
 
-// muster must report the same errors and apply the same defaults as Kubernetes, except as listed in differences.go.
+// muster must report the same errors and apply the same defaults as Kubernetes, except as listed in
+// differences.go.
 func TestValidationAndDefaultsMatchKubernetes(t *testing.T) {
 	pods := 0
 	invalid := 0
@@ -146,7 +147,8 @@ func TestCompareReportsUnlistedDifferences(t *testing.T) {
 // userMaps are the maps whose keys are user data rather than field names.
 var userMaps = map[string]bool{"labels": true, "annotations": true, "nodeSelector": true, "matchLabels": true}
 
-// count increments the counter of every field that the pod sets. Init containers count as containers.
+// count increments the counter of every field that the pod sets. Init containers count as
+// containers.
 func count(p *corev1.Pod, counts map[string]int) {
 	data, _ := json.Marshal(p)
 	var v any

@@ -26,7 +26,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// choices describes a JSON object. Each field is either a nested object, or a list of values whose first is valid. nil omits the field.
+// choices describes a JSON object. Each field is either a nested object, or a list of values whose
+// first is valid. nil omits the field.
 type choices map[string]any
 
 func (c choices) draw(r *rapid.T) map[string]any {
@@ -108,7 +109,8 @@ var workloads = []struct {
 	}},
 }
 
-// muster must accept the same workloads as Kubernetes, and apply the same defaults. The errors themselves are compared only for pods.
+// muster must accept the same workloads as Kubernetes, and apply the same defaults. The errors
+// themselves are compared only for pods.
 func TestWorkloadsAreAcceptedAndDefaultedAsInKubernetes(t *testing.T) {
 	scheme := runtime.NewScheme()
 	builder := runtime.NewSchemeBuilder(coreapi.AddToScheme, apps.AddToScheme, appsapi.AddToScheme, batch.AddToScheme, batchapi.AddToScheme)

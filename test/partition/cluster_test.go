@@ -39,7 +39,8 @@ const (
 type node struct {
 	name, zone string
 	machine    int
-	// old is true for an agent of version 0.1.0. It reports no capability and no cause of a failed test of its own.
+	// old is true for an agent of version 0.1.0. It reports no capability and no cause of a failed
+	// test of its own.
 	old bool
 
 	state   machineState
@@ -47,12 +48,14 @@ type node struct {
 	session int64
 	// term is the one in which the agent has its session, or nil.
 	term *term
-	// fault is what the node's own firewall breaks. reported is what its agent has found, and foundAt is when it finds the rest.
+	// fault is what the node's own firewall breaks. reported is what its agent has found, and
+	// foundAt is when it finds the rest.
 	fault, reported ownFault
 	foundAt         time.Duration
 }
 
-// ownFault is a fault that a node's own test finds. Its value is the text of NodeInfo.NetworkUnavailable.
+// ownFault is a fault that a node's own test finds. Its value is the text of
+// NodeInfo.NetworkUnavailable.
 type ownFault string
 
 const noForwarding, noDNS ownFault = "no forwarding", "no DNS"
@@ -75,7 +78,8 @@ type layout struct {
 	maxPods int32
 	// coordinatorBridges keeps all running members alive in the leader's gossip.
 	coordinatorBridges bool
-	// leaderMachine is the index of a node's machine, or the number of nodes for a machine of its own.
+	// leaderMachine is the index of a node's machine, or the number of nodes for a machine of its
+	// own.
 	leaderMachine int
 	rules         []rule
 	// hostNetwork applies to the pods of the Service "web".
@@ -108,7 +112,8 @@ type cluster struct {
 
 var discard = slog.New(slog.DiscardHandler)
 
-// startCluster starts a leader and the agents. Each node has one pod of the Service "web", and one of another kind.
+// startCluster starts a leader and the agents. Each node has one pod of the Service "web", and one
+// of another kind.
 func startCluster(t testing.TB, seed uint64, l layout) *cluster {
 	ctx, cancel := context.WithCancel(t.Context())
 	c := &cluster{t: t, ctx: ctx, start: time.Now(), store: memory.New(), byName: map[string]*node{}, layout: l}
@@ -187,7 +192,8 @@ func (c *cluster) putInfo(n *node, fault ownFault) {
 	})
 }
 
-// setFaultLocked changes a node's firewall. The agent's test runs every 5 s, and needs 6 s to confirm a failure.
+// setFaultLocked changes a node's firewall. The agent's test runs every 5 s, and needs 6 s to
+// confirm a failure.
 func (c *cluster) setFaultLocked(n *node, fault ownFault) {
 	n.fault = fault
 	n.foundAt = c.now() + seconds(c.random, 0, 5)

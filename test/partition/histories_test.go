@@ -51,7 +51,8 @@ func drawLayout(draw *rand.Rand) layout {
 	return l
 }
 
-// drawGroups returns two groups of machines without a common one. They need not have all machines, and may have the coordinator's.
+// drawGroups returns two groups of machines without a common one. They need not have all machines,
+// and may have the coordinator's.
 func drawGroups(draw *rand.Rand, l layout) (a, b []int) {
 	order := draw.Perm(l.nodes)
 	size := pick(draw, 1, 1, 1+draw.IntN(l.nodes/2))
@@ -137,7 +138,8 @@ func (j *judge) setFault(n *node, fault ownFault) {
 	j.change(fmt.Sprintf("%s has the fault %q", n.name, fault), func() { j.setFaultLocked(n, fault) })
 }
 
-// flap repairs the cluster, and then cuts a node off three times. Once it is Partitioned, it must stay so.
+// flap repairs the cluster, and then cuts a node off three times. Once it is Partitioned, it must
+// stay so.
 func (j *judge) flap(n *node, cut func(a, b []int) []rule, up, down time.Duration) {
 	j.change("repair", j.repairLocked)
 	j.run(recoveryTime)

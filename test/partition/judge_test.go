@@ -13,7 +13,8 @@ import (
 const (
 	// step is the time between two inspections.
 	step = 500 * time.Millisecond
-	// reactionTime is how long a verdict may outlast its cause. A survey may have begun before the change, and the next one must end.
+	// reactionTime is how long a verdict may outlast its cause. A survey may have begun before the
+	// change, and the next one must end.
 	reactionTime = 12 * time.Second
 	// verdictTime is the time from a cut to its verdict, without packet loss.
 	verdictTime = 25 * time.Second
@@ -25,23 +26,27 @@ const (
 	roundTime = 35 * time.Second
 	// recoveryTime is the time from a repair to the end of the verdict.
 	recoveryTime = reactionTime + goodTime
-	// steadyTime is the time after the last change from which the leader must write nothing about nodes.
+	// steadyTime is the time after the last change from which the leader must write nothing about
+	// nodes.
 	steadyTime = 90 * time.Second
 )
 
 // history is what the judge remembers about a node.
 type history struct {
 	status spec.NodeStatus
-	// cutFor is how long two connected witnesses or its own test have missed the node's pods, since it last had time to recover.
+	// cutFor is how long two connected witnesses or its own test have missed the node's pods, since
+	// it last had time to recover.
 	// cutEnd is when they last did.
 	cutFor, cutEnd time.Duration
 	// aloneFor is how long the node has run without any witness that could reach it.
 	aloneFor time.Duration
-	// partitionedAt is when the node got the verdict, or 0. A restart of its agent does not end that.
+	// partitionedAt is when the node got the verdict, or 0. A restart of its agent does not end
+	// that.
 	partitionedAt time.Duration
 	// previousPartitionedAt is partitionedAt of the previous inspection.
 	previousPartitionedAt time.Duration
-	// isolatedAt is when the node was last out of reach of all other nodes, including one on the leader's machine.
+	// isolatedAt is when the node was last out of reach of all other nodes, including one on the
+	// leader's machine.
 	isolatedAt time.Duration
 	// offAt is when the machine was last seen off.
 	offAt time.Duration
@@ -54,7 +59,8 @@ type judge struct {
 	pods      map[string]fleet.Pod
 	// changed is the time of the last fault, repair or takeover.
 	changed time.Duration
-	// refusalsKnown is when the leader must have tested all paths since a firewall began to refuse connections.
+	// refusalsKnown is when the leader must have tested all paths since a firewall began to refuse
+	// connections.
 	refusalsKnown time.Duration
 	// meshed is true if all nodes have reached each other for some time.
 	meshed bool
@@ -64,15 +70,18 @@ type judge struct {
 	flapping *node
 
 	// The fields below describe the current moment.
-	// links says whose pods a node reaches, and smallLinks whose it reaches at least with small packets.
+	// links says whose pods a node reaches, and smallLinks whose it reaches at least with small
+	// packets.
 	// hostLinks says whom it reaches on any path.
 	links, smallLinks, hostLinks [][]bool
 	// ownTestFails is true for a node that reports failed forwarding.
 	ownTestFails []bool
-	// dropsPackets is true for a node that does not forward, even if its own test has not found that yet.
+	// dropsPackets is true for a node that does not forward, even if its own test has not found
+	// that yet.
 	dropsPackets []bool
 	states       []machineState
-	// remote is false for a node that is no witness, because it is on the leader's machine in a cluster of more than three.
+	// remote is false for a node that is no witness, because it is on the leader's machine in a
+	// cluster of more than three.
 	remote          []bool
 	lossy, filtered bool
 }
@@ -148,7 +157,8 @@ func (j *judge) readTruth() {
 	}
 }
 
-// hasWitnessesAgainst reports whether two remote nodes that reach each other both fail to reach node i.
+// hasWitnessesAgainst reports whether two remote nodes that reach each other both fail to reach
+// node i.
 func (j *judge) hasWitnessesAgainst(i int) bool {
 	fails := func(w int) bool { return w != i && j.remote[w] && !j.links[w][i] }
 	for a := range j.nodes {
@@ -281,7 +291,8 @@ func (j *judge) closure(seed int) []int {
 	return group
 }
 
-// largestGroup returns the largest set of remote nodes that all reach each other, directly or not. tie is true if there are several.
+// largestGroup returns the largest set of remote nodes that all reach each other, directly or not.
+// tie is true if there are several.
 func (j *judge) largestGroup() (largest []int, tie bool) {
 	closures := make([][]int, len(j.nodes))
 	for i := range j.nodes {
@@ -335,7 +346,8 @@ func (j *judge) inspectGroups() {
 	if allRun && !j.filtered && remoteNodes >= 2 && wasTested {
 		j.meshed = true
 	}
-	// With packet loss, a survey can miss the only witness that reaches a node. An agent of 0.1.0 proves no broken pod network.
+	// With packet loss, a survey can miss the only witness that reaches a node. An agent of 0.1.0
+	// proves no broken pod network.
 	onlyEveryFewSeconds := j.now()%(4*time.Second) < step
 	if !onlyEveryFewSeconds || j.stableFor() < j.timeToFindGroups() || j.lossy || !allRun || j.old > 0 || !j.meshed || remoteNodes < 2 {
 		return
@@ -356,7 +368,8 @@ func (j *judge) inspectGroups() {
 	}
 	remoteOutsiders := len(slices.DeleteFunc(slices.Clone(outsiders), func(i int) bool { return !j.remote[i] }))
 	hasMajority := !tie && len(largest) >= 2 && len(largest) > remoteOutsiders && 3*len(outsiders) <= len(j.nodes)
-	// A group that reaches the others, although they can't reach it, is not clearly apart from them.
+	// A group that reaches the others, although they can't reach it, is not clearly apart from
+	// them.
 	if isOneWay && !hasMajority {
 		return
 	}
@@ -450,7 +463,8 @@ func (j *judge) inspectPods(view *store.View) {
 
 func (j *judge) historyOf(node string) *history { return &j.histories[j.byName[node].machine] }
 
-// hasNewFirewall reports whether the leader's polls of a node are blocked, and the leader may not know that yet.
+// hasNewFirewall reports whether the leader's polls of a node are blocked, and the leader may not
+// know that yet.
 func (j *judge) hasNewFirewall(node string) bool {
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -460,7 +474,8 @@ func (j *judge) hasNewFirewall(node string) bool {
 	return isBlocked(spec.PathGuard) && isBlocked(spec.PathGossipUDP) && j.stableFor() < roundTime
 }
 
-// inspectDeparture checks that a pod has a reason to leave its node. Unless it is stopped first, the leader has judged that node Lost.
+// inspectDeparture checks that a pod has a reason to leave its node. Unless it is stopped first,
+// the leader has judged that node Lost.
 // room is the number of free places that remain.
 func (j *judge) inspectDeparture(p *fleet.Pod, stopped bool, room int) {
 	h := j.historyOf(p.Node())
@@ -484,7 +499,8 @@ func (j *judge) inspectDeparture(p *fleet.Pod, stopped bool, room int) {
 	}
 }
 
-// inspectServices checks that pods on Partitioned nodes get traffic exactly if their Service has no other ready pod.
+// inspectServices checks that pods on Partitioned nodes get traffic exactly if their Service has no
+// other ready pod.
 func (j *judge) inspectServices(view *store.View) {
 	all, revision := j.endpoints.List(func(*spec.Meta) bool { return true })
 	if revision != view.Revision() {

@@ -26,7 +26,8 @@ func (r *rule) matches(from, to int, path spec.NodePath) bool {
 	return fromMatches && toMatches && slices.Contains(r.paths, path)
 }
 
-// smallPacketsOnly puts machines behind a link with a small MTU. An echo of full size fails in both directions.
+// smallPacketsOnly puts machines behind a link with a small MTU. An echo of full size fails in both
+// directions.
 func smallPacketsOnly(machines []int) []rule {
 	return []rule{{nil, machines, spec.AllNodePaths, spec.PathSmallOnly}, {machines, nil, spec.AllNodePaths, spec.PathSmallOnly}}
 }
@@ -74,7 +75,8 @@ func (c *cluster) machineOfLocked(target *node) int {
 	return target.machine
 }
 
-// attempts has the numbers of datagrams and connections with which an agent tests a path, and the time of a test without an answer.
+// attempts has the numbers of datagrams and connections with which an agent tests a path, and the
+// time of a test without an answer.
 var attempts = map[spec.NodePathTestMode]struct {
 	datagrams, connections float64
 	timeout                time.Duration
@@ -148,8 +150,9 @@ func (c *cluster) testFromLeader(ctx context.Context, test *spec.NodePathTest) s
 	return c.test(ctx, from, test)
 }
 
-// sessionDelay returns how long TCP needs to deliver a message. Each retransmission doubles the wait. The fifth always arrives, because
-// a node whose lease expires is not one that the leader can reach.
+// sessionDelay returns how long TCP needs to deliver a message. Each retransmission doubles the
+// wait. The fifth always arrives, because a node whose lease expires is not one that the leader can
+// reach.
 func (c *cluster) sessionDelay() time.Duration {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -199,7 +202,8 @@ func (c *cluster) gossipsLocked(from, to *node) bool {
 	return to.state == running && (udp.Reached() || tcp.Reached())
 }
 
-// probe simulates one gossip probe of an agent, and returns the member that has missed it, or "". Dead members are not probed.
+// probe simulates one gossip probe of an agent, and returns the member that has missed it, or "".
+// Dead members are not probed.
 func (c *cluster) probe(from *node) string {
 	c.mu.Lock()
 	defer c.mu.Unlock()

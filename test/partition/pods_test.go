@@ -19,7 +19,8 @@ func (j *judge) serving() (machines []int) {
 	return slices.Compact(machines)
 }
 
-// wantOnlyTheFirstBlamed checks that n0 loses its traffic within the limit, and later its pods. No other node may have a condition.
+// wantOnlyTheFirstBlamed checks that n0 loses its traffic within the limit, and later its pods. No
+// other node may have a condition.
 func (j *judge) wantOnlyTheFirstBlamed(limit time.Duration) {
 	j.run(limit)
 	j.want("serving", j.serving(), span(1, len(j.nodes)-1))

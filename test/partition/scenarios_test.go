@@ -13,7 +13,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// scenario runs a scripted history under the judge. The leader has a machine of its own, and has tested all paths once.
+// scenario runs a scripted history under the judge. The leader has a machine of its own, and has
+// tested all paths once.
 func scenario(t *testing.T, l layout, script func(j *judge)) {
 	l.leaderMachine = l.nodes
 	play(t, l, script)
@@ -204,7 +205,8 @@ func TestATieNamesTheGroupsAndMovesNothing(t *testing.T) {
 }
 
 func TestPartitionedNodesDoNotFreezeTheFailoverOfAMassLoss(t *testing.T) {
-	// The Partitioned nodes are the only ones in another zone than the dead ones. Enough others survive, so they are never asked.
+	// The Partitioned nodes are the only ones in another zone than the dead ones. Enough others
+	// survive, so they are never asked.
 	scenario(t, layout{nodes: 32, zoneOf: func(i int) string { return []string{"a", "b"}[min(1, i/2)] }}, func(j *judge) {
 		j.setRules(between(span(0, 1), span(2, 31)))
 		j.run(verdictTime)

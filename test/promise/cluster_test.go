@@ -320,7 +320,8 @@ func (c *cluster) put(key store.Key, value store.Value) {
 	}
 }
 
-// state returns the records that muster has written. The user applies the current checks and silences again after a restore.
+// state returns the records that muster has written. The user applies the current checks and
+// silences again after a restore.
 func (c *cluster) state() []store.Record {
 	records, _, err := c.store.List(c.t.Context(), store.CheckStates, store.Alerts, store.NodeStatus, store.Config, store.Silences)
 	if err != nil {
@@ -339,7 +340,8 @@ func (c *cluster) restore(snapshot []store.Record) {
 	c.generation++
 }
 
-// link is a node's connection to the leader. It drops the messages that the world does not let through.
+// link is a node's connection to the leader. It drops the messages that the world does not let
+// through.
 type link struct {
 	*cluster
 	node   node
@@ -401,7 +403,8 @@ func (s *streamEnd) RecvMsg(m any) error {
 	return s.ctx.Err()
 }
 
-// receivers serves the receivers of all running clusters. The host of a URL names the cluster, and the path the receiver.
+// receivers serves the receivers of all running clusters. The host of a URL names the cluster, and
+// the path the receiver.
 var receivers transport
 
 type transport struct{ sync.Map }

@@ -9,11 +9,12 @@ import (
 	"time"
 )
 
-// layouts has the clusters that a random history can have. A letter is a node's zone, and "o" is an outpost.
+// layouts has the clusters that a random history can have. A letter is a node's zone, and "o" is an
+// outpost.
 var layouts = []string{"aaa", "aaao", "aab", "aaabbo", "abc", "ao"}
 
-// drawer fills a world with random episodes. An episode is a few faults that belong together, such as a drain and a reboot. Independent
-// draws would rarely combine them.
+// drawer fills a world with random episodes. An episode is a few faults that belong together, such
+// as a drain and a reboot. Independent draws would rarely combine them.
 type drawer struct {
 	*world
 	random *rand.Rand
@@ -26,7 +27,8 @@ type drawer struct {
 
 func pick[T any](random *rand.Rand, choices ...T) T { return choices[random.IntN(len(choices))] }
 
-// drawWorld returns a random history. Most take less than an hour. The others have room for spells and breaks of an hour.
+// drawWorld returns a random history. Most take less than an hour. The others have room for spells
+// and breaks of an hour.
 func drawWorld(seed uint64) *world {
 	random := rand.New(rand.NewPCG(seed, 0))
 	w := newWorld(pick(random, layouts...))
@@ -76,7 +78,8 @@ func (d *drawer) drawSettings() {
 	}
 }
 
-// conflicts reports whether a fault lies outside of the time for faults, or contradicts another one.
+// conflicts reports whether a fault lies outside of the time for faults, or contradicts another
+// one.
 func (d *drawer) conflicts(f fault) bool {
 	if slices.ContainsFunc(d.faults, func(other fault) bool { return movesTimesOf(f, other) || movesTimesOf(other, f) }) {
 		return true
@@ -95,8 +98,9 @@ func (d *drawer) conflicts(f fault) bool {
 	return f.from < minute || f.to > d.calm
 }
 
-// movesTimesOf reports whether a wrong clock changes the meaning of another fault. Dates and schedules follow the leader's clock (see
-// docs/reference/limits.md), and so does the gap of a restore.
+// movesTimesOf reports whether a wrong clock changes the meaning of another fault. Dates and
+// schedules follow the leader's clock (see docs/reference/limits.md), and so does the gap of a
+// restore.
 func movesTimesOf(step, f fault) bool {
 	if step.kind != clockStep {
 		return false
@@ -135,7 +139,8 @@ func (d *drawer) lengths(regular bool, low, high time.Duration) func() time.Dura
 	return func() time.Duration { return d.anyLength(one, other) }
 }
 
-// sometime returns a fault with one spell. It is shorter than length only if the history has no room.
+// sometime returns a fault with one spell. It is shorter than length only if the history has no
+// room.
 func (d *drawer) sometime(subject string, kind faultKind, length time.Duration) fault {
 	length = min(length, d.calm-minute)
 	from := d.between(minute, d.calm-length)
@@ -145,7 +150,8 @@ func (d *drawer) sometime(subject string, kind faultKind, length time.Duration) 
 // longest returns the longest spell or break for which the history has room.
 func (d *drawer) longest() time.Duration { return min(hour, d.calm-5*minute) }
 
-// shortOrLong returns a length for trouble that is not the subject of a check. Half of these outlast the promise's minutes.
+// shortOrLong returns a length for trouble that is not the subject of a check. Half of these
+// outlast the promise's minutes.
 func (d *drawer) shortOrLong() time.Duration {
 	return pick(d.random, d.anyLength(5*second, 8*minute), d.between(8*minute, 20*minute))
 }
@@ -171,7 +177,8 @@ func (d *drawer) flapping() []fault {
 	return []fault{f.split(d.lengths(regular, 3*second, longest), d.lengths(regular, pick(d.random, 3*second, minute), longest))}
 }
 
-// rareCrashes adds a target that is bad for little more than a fifth of the time, in spells that are shorter than its wait.
+// rareCrashes adds a target that is bad for little more than a fifth of the time, in spells that
+// are shorter than its wait.
 func (d *drawer) rareCrashes() fault {
 	c := d.addCheck(simulatedCheck{name: "shaky"}, 1)
 	c.period = pick(d.random, 15*second, 30*second)
@@ -265,7 +272,8 @@ func (d *drawer) uplinkOrLie() []fault {
 	return []fault{d.sometime(d.liar.name, pick(d.random, liesPass, liesPass, liesFail, liesSilence), d.shortOrLong())}
 }
 
-// reboots drains and reboots some machines in turn. Sometimes a machine stays away beyond the announced time.
+// reboots drains and reboots some machines in turn. Sometimes a machine stays away beyond the
+// announced time.
 func (d *drawer) reboots() (faults []fault) {
 	at := d.between(minute, d.calm)
 	for _, i := range d.random.Perm(len(d.nodes))[:pick(d.random, 1, 1, min(3, len(d.nodes)))] {
@@ -317,7 +325,8 @@ func (d *drawer) clockSteps() []fault {
 	return faults
 }
 
-// takeovers returns a series of short terms. A target loses its Secret, fails or recovers in the first minutes of the series.
+// takeovers returns a series of short terms. A target loses its Secret, fails or recovers in the
+// first minutes of the series.
 func (d *drawer) takeovers() []fault {
 	terms := d.lengths(d.oneIn(2), 20*second, pick(d.random, minute, minute, 5*minute))
 	series := d.sometime("", pick(d.random, takeover, takeover, takeover, handover), d.between(10*minute, 20*minute))

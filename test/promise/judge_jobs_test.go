@@ -9,7 +9,8 @@ import (
 // badRun is a failed or overdue run. It lasts until muster gets a success.
 type badRun struct {
 	interval
-	// certain is false if muster may or may not excuse the run, for example at the edge of a window.
+	// certain is false if muster may or may not excuse the run, for example at the edge of a
+	// window.
 	certain bool
 	// isEvent is true if the run needs an alert even if a success follows at once.
 	isEvent bool
@@ -42,8 +43,9 @@ func (j *judge) requireJob(job target) {
 	j.requireCauses(job.url, job.simulatedCheck, sortCauses(slices.Concat(outages, j.doubts(job, pings))))
 }
 
-// revivedFailures returns the restores whose snapshot has a failure as the job's last ping. The later success is lost with the store, so
-// the job is Down until it pings again, even if a pause had excused the failure.
+// revivedFailures returns the restores whose snapshot has a failure as the job's last ping. The
+// later success is lost with the store, so the job is Down until it pings again, even if a pause
+// had excused the failure.
 func (j *judge) revivedFailures(job target, pings []ping) (causes []cause) {
 	for _, f := range j.faults {
 		if f.kind != restore {
@@ -114,8 +116,9 @@ func (j *judge) pausesOf(check string) (all []interval) {
 	return all
 }
 
-// earliestDeadline returns when a job may be overdue after a ping. A pause excuses the runs that are due in it, and the next run is then
-// due as after a ping at its end. Only the first pause must do that, or recurring windows could hide a dead job forever.
+// earliestDeadline returns when a job may be overdue after a ping. A pause excuses the runs that
+// are due in it, and the next run is then due as after a ping at its end. Only the first pause must
+// do that, or recurring windows could hide a dead job forever.
 func (j *judge) earliestDeadline(job target, last time.Duration) time.Duration {
 	due := job.nextRun(last)
 	for _, pause := range j.pausesOf(job.name) {
@@ -126,8 +129,9 @@ func (j *judge) earliestDeadline(job target, last time.Duration) time.Duration {
 	return due + job.grace
 }
 
-// latestDeadline returns when a job must be overdue after a ping. Each pause near a run may excuse it. A job with a period may also begin
-// its count again after the first pause, because its machine may have been off.
+// latestDeadline returns when a job must be overdue after a ping. Each pause near a run may excuse
+// it. A job with a period may also begin its count again after the first pause, because its machine
+// may have been off.
 func (j *judge) latestDeadline(job target, last time.Duration) time.Duration {
 	due := job.nextRun(last)
 	early := job.period
@@ -143,7 +147,8 @@ func (j *judge) latestDeadline(job target, last time.Duration) time.Duration {
 	return due + job.grace
 }
 
-// doubts returns the times in which a ping is missing, and a change of the leader may have lost it. muster may say that it does not know.
+// doubts returns the times in which a ping is missing, and a change of the leader may have lost it.
+// muster may say that it does not know.
 func (j *judge) doubts(job target, pings []ping) (causes []cause) {
 	received := slices.DeleteFunc(slices.Clone(pings), func(p ping) bool { return p.lost })
 	received = append(received, ping{at: j.length})

@@ -44,7 +44,8 @@ func (j *judge) targetCauses(t target) []cause {
 		if f.repeats() {
 			c.alerts += j.apparentRecoveries(f, t)
 		}
-		// Short spells look like scattered failures. The warning about those ends only after many attempts; see docs/reference/verdicts.md.
+		// Short spells look like scattered failures. The warning about those ends only after many
+		// attempts; see docs/reference/verdicts.md.
 		isShort := func(spell interval) bool { return spell.length() < t.shortestSeen(f.kind) }
 		if f.repeats() && f.kind != slow && slices.ContainsFunc(f.spells[:len(f.spells)-1], isShort) {
 			c.echo = 500 * t.period
@@ -59,13 +60,15 @@ func sortCauses(causes []cause) []cause {
 	return causes
 }
 
-// apparentRecoveries returns the number of breaks of a fault after which a new alert may begin. A break looks like a recovery unless it is
-// very short, or a recent one was as long. A break of minutes needs two earlier ones, to show a pattern. So regular trouble gives at most
-// three alerts, unless its spells are far apart.
+// apparentRecoveries returns the number of breaks of a fault after which a new alert may begin. A
+// break looks like a recovery unless it is very short, or a recent one was as long. A break of
+// minutes needs two earlier ones, to show a pattern. So regular trouble gives at most three alerts,
+// unless its spells are far apart.
 func (j *judge) apparentRecoveries(f fault, t target) (count int) {
 	watched := j.watched[t.name]
 	resolution := t.resolution(f.kind)
-	// relapses has the latest breaks in a row that were too short for the next spell to be a new outage.
+	// relapses has the latest breaks in a row that were too short for the next spell to be a new
+	// outage.
 	var breaks, relapses []interval
 	for i, spell := range f.spells[1:] {
 		current := interval{f.spells[i].to, spell.from}
@@ -85,7 +88,8 @@ func (j *judge) apparentRecoveries(f fault, t target) (count int) {
 	// If the attempts miss some spells, the breaks seem to have other lengths than they have.
 	mayBeMissed := func(spell interval) bool {
 		needed := t.shortestSeen(f.kind)
-		// Each new leader probes the dependency again before it calls a target Down. These waits add up to a minute.
+		// Each new leader probes the dependency again before it calls a target Down. These waits
+		// add up to a minute.
 		if t.dependsOn != "" && j.happens(spell.from, spell.to, "", leaderFaults...) {
 			needed += minute
 		}
@@ -94,16 +98,19 @@ func (j *judge) apparentRecoveries(f fault, t target) (count int) {
 	if slices.ContainsFunc(f.spells[:len(f.spells)-1], mayBeMissed) {
 		count = max(count, min(len(f.spells), 3+int(f.length()/t.memory())*2))
 	}
-	// Without its Secret, a check sees no spells. It then needs two more breaks to find the pattern again.
+	// Without its Secret, a check sees no spells. It then needs two more breaks to find the pattern
+	// again.
 	if j.happens(f.from, f.to, t.name, noSecret) {
 		count += 2
 	}
-	// After a wrong clock, the loss of a zone looks new for two periods. The outage is then unconfirmed until its first break.
+	// After a wrong clock, the loss of a zone looks new for two periods. The outage is then
+	// unconfirmed until its first break.
 	losesTime := j.happens(f.from-2*t.period, f.to, "", wrongClock) || j.hasGap(f.from, f.to)
 	return count + oneIf(losesTime)
 }
 
-// allowedBlindAlerts returns the number of alerts about a target that a fault may cause by keeping muster from judging it.
+// allowedBlindAlerts returns the number of alerts about a target that a fault may cause by keeping
+// muster from judging it.
 func (j *judge) allowedBlindAlerts(f fault, t target) int {
 	switch {
 	case j.harms(f, t):
@@ -142,13 +149,16 @@ func (j *judge) allowedNodeAlerts(f fault, n node) int {
 	if j.isDrained(n.name, f.from, f.to+judgeEvery) && !wasLost && !isRestored {
 		return 0
 	}
-	// A silenced NodeLost does not cover the coordinator on its machine, so the end of the silence brings both alerts.
+	// A silenced NodeLost does not cover the coordinator on its machine, so the end of the silence
+	// brings both alerts.
 	alerts := 1 + oneIf(n.zone == home && j.mayBeSilenced(n.name, f.from, f.to))
-	// A drain may end the alert about a node that is already lost. Another one then follows the drain.
+	// A drain may end the alert about a node that is already lost. Another one then follows the
+	// drain.
 	return alerts + oneIf(j.happens(f.from, f.to, n.name, drained) && !j.isDrained(n.name, f.from, f.from))
 }
 
-// shortTermCauses returns the times in which LeaderFlapping may fire. The first term of the history may count as one of the four.
+// shortTermCauses returns the times in which LeaderFlapping may fire. The first term of the history
+// may count as one of the four.
 func (j *judge) shortTermCauses() (causes []cause) {
 	starts := j.termStarts()
 	for _, at := range starts {
@@ -170,8 +180,9 @@ func (j *judge) shortTermCauses() (causes []cause) {
 	return causes
 }
 
-// settled returns when the messages about a cause must be over: a limit after its end, and after what has delayed them. The limit counts
-// the time in which a check is watched. A quick takeover does not restart it.
+// settled returns when the messages about a cause must be over: a limit after its end, and after
+// what has delayed them. The limit counts the time in which a check is watched. A quick takeover
+// does not restart it.
 func (j *judge) settled(c *simulatedCheck, end, limit time.Duration, receiver string) time.Duration {
 	watched := j.watched[c.name]
 	settled := watched.after(end, limit)
@@ -192,7 +203,8 @@ type trouble struct {
 	interval
 	// alerts is the number of alerts that may still begin.
 	alerts int
-	// mayWarnFirst is true if muster may still remember earlier trouble. The first failing vote can then give a warning of its own.
+	// mayWarnFirst is true if muster may still remember earlier trouble. The first failing vote can
+	// then give a warning of its own.
 	mayWarnFirst bool
 }
 
@@ -235,7 +247,8 @@ func (j *judge) requireCauses(subject string, c *simulatedCheck, causes []cause)
 				continue
 			}
 			i := slices.IndexFunc(troubles, func(t *trouble) bool { return t.from <= s.from && s.from <= t.to })
-			// A message can wait for its receiver, or come again after a restore, for as long as the alert may fire.
+			// A message can wait for its receiver, or come again after a restore, for as long as
+			// the alert may fire.
 			isLate := j.happens(0, s.from, receiver, receiverFaults...) || j.happens(0, s.from, "", restore)
 			isTimely := isLate || j.isHeldBack(s) || j.follows(s, c, causes)
 			j.require(i >= 0 && isTimely, "2, what is healthy gives none", subject, s.from)
@@ -252,7 +265,8 @@ func (j *judge) requireCauses(subject string, c *simulatedCheck, causes []cause)
 	}
 }
 
-// requireShortSpellsQuiet checks that one spell an hour gives no message if it is shorter than the wait, or lies inside a pause.
+// requireShortSpellsQuiet checks that one spell an hour gives no message if it is shorter than the
+// wait, or lies inside a pause.
 func (j *judge) requireShortSpellsQuiet(t target, causes []cause) {
 	spacing := 60 * t.unit()
 	for _, f := range j.faults {
@@ -301,7 +315,8 @@ func (j *judge) requirePausesQuiet(t target) {
 	}
 }
 
-// requireDrainsQuiet checks that neither a drained node nor its coordinator raises an alert. A lying node may still become suspect.
+// requireDrainsQuiet checks that neither a drained node nor its coordinator raises an alert. A
+// lying node may still become suspect.
 func (j *judge) requireDrainsQuiet(n node) {
 	for _, s := range j.spans[n.name] {
 		inDrain := j.isDrained(n.name, s.from-judgeEvery, s.from) && s.name() != "CheckNodeSuspect"
@@ -313,8 +328,9 @@ func (f fault) changesWitness() bool {
 	return f.kind == noPower || f.kind == noUplink || slices.Contains(lies, f.kind)
 }
 
-// newEvidence counts the events in a time that change what muster can know or may say about a subject: a witness comes or goes, a pause
-// ends, a dependency changes, or a restore brings back an old state. Takeovers, edits, clocks and recurring windows are not among them.
+// newEvidence counts the events in a time that change what muster can know or may say about a
+// subject: a witness comes or goes, a pause ends, a dependency changes, or a restore brings back an
+// old state. Takeovers, edits, clocks and recurring windows are not among them.
 func (j *judge) newEvidence(subject string, from, to time.Duration) (events int) {
 	isProbed := strings.HasPrefix(subject, "http://")
 	isJob := strings.HasPrefix(subject, "push://")
@@ -337,7 +353,8 @@ func (j *judge) newEvidence(subject string, from, to time.Duration) (events int)
 	return events
 }
 
-// breaksDependency reports whether a fault hits a dependency of a target, without breaking that target too.
+// breaksDependency reports whether a fault hits a dependency of a target, without breaking that
+// target too.
 func (j *judge) breaksDependency(f fault, url string) bool {
 	return slices.ContainsFunc(j.targets, func(t target) bool {
 		isSubject := func(dependency string) bool {
@@ -348,7 +365,8 @@ func (j *judge) breaksDependency(f fault, url string) bool {
 	})
 }
 
-// requireTrueDown checks that a broken uplink or a lie is not blamed on a target. That needs an honest witness in another zone.
+// requireTrueDown checks that a broken uplink or a lie is not blamed on a target. That needs an
+// honest witness in another zone.
 func (j *judge) requireTrueDown(t target) {
 	for _, s := range j.spans[t.url] {
 		excused := slices.ContainsFunc(j.faults, func(f fault) bool {

@@ -30,7 +30,8 @@ func (f *fault) isCrashLoop() bool {
 	return true
 }
 
-// isBroken reports whether a target fails. One that is in a crash loop counts as failing all the time, if the attempts can see that.
+// isBroken reports whether a target fails. One that is in a crash loop counts as failing all the
+// time, if the attempts can see that.
 func (j *judge) isBroken(t target, at time.Duration) bool {
 	return slices.ContainsFunc(j.faults, func(f fault) bool {
 		if !f.overlaps(at, at) || !j.breaks(f, t) {
@@ -41,7 +42,8 @@ func (j *judge) isBroken(t target, at time.Duration) bool {
 	})
 }
 
-// inStepWith reports whether many attempts in a row can fall into the breaks of a fault, before they drift out of them.
+// inStepWith reports whether many attempts in a row can fall into the breaks of a fault, before
+// they drift out of them.
 func (f *fault) inStepWith(period time.Duration) bool {
 	if !f.repeats() || period < minute {
 		return false
@@ -50,8 +52,8 @@ func (f *fault) inStepWith(period time.Duration) bool {
 	return (cycle+pause/2)%period < pause
 }
 
-// need returns the severity of the alert that a target's state needs outside of a pause, or "". No prober can see through the lie of its
-// only witness.
+// need returns the severity of the alert that a target's state needs outside of a pause, or "". No
+// prober can see through the lie of its only witness.
 func (j *judge) need(t target, at time.Duration) string {
 	if t.noAlert {
 		return ""
@@ -79,7 +81,8 @@ func (j *judge) hasDrainedNode(t target, at time.Duration) bool {
 	return slices.ContainsFunc(j.nodes, func(n node) bool { return t.allows(n) && j.isDrained(n.name, at, at) })
 }
 
-// told reports whether a target is named at its receiver, taken by a user, or covered by an alert about one of its dependencies.
+// told reports whether a target is named at its receiver, taken by a user, or covered by an alert
+// about one of its dependencies.
 func (j *judge) told(t target, severity string, at time.Duration) bool {
 	dependencies := j.dependencies(t.simulatedCheck)
 	isKnown := j.isOpen(t.receiver, t.url, severity, at) || j.isTakenUnnamed(t.url, severity, at)
@@ -88,7 +91,8 @@ func (j *judge) told(t target, severity string, at time.Duration) bool {
 	})
 }
 
-// requireNamed checks the rules 1 and 3 for a target. One alert may take some minutes to follow another one that has covered the target.
+// requireNamed checks the rules 1 and 3 for a target. One alert may take some minutes to follow
+// another one that has covered the target.
 func (j *judge) requireNamed(t target, needs samples) {
 	limit := t.limit()
 	if j.happens(0, j.length, "", wrongClock) { // an older build has no steady time, so its wrong clock can restart the wait
@@ -97,7 +101,8 @@ func (j *judge) requireNamed(t target, needs samples) {
 	j.eachTimeAfter(t.simulatedCheck, limit, func(at time.Duration) bool {
 		needed := needs.at(at) != ""
 		j.demands["1, named"] += oneIf(needed)
-		// A late message can have the start and the end of an alert, which is then never open at the time of a comparison.
+		// A late message can have the start and the end of an alert, which is then never open at
+		// the time of a comparison.
 		isNamed := j.wasOpen(t.receiver, t.url, at-judgeEvery, at) || j.wasOpen("default", t.url, at-judgeEvery, at)
 		return needed && !isNamed && !j.told(t, "", at)
 	}, func(at time.Duration) {
@@ -119,8 +124,8 @@ func (j *judge) requireNamed(t target, needs samples) {
 	})
 }
 
-// seenBadTime returns the watched time in which a target needs an alert, in spells that the attempts can see. It also returns the starts of
-// these spells.
+// seenBadTime returns the watched time in which a target needs an alert, in spells that the
+// attempts can see. It also returns the starts of these spells.
 func (j *judge) seenBadTime(t target, needs samples) (bad timeline, starts []time.Duration) {
 	watched := j.watched[t.name]
 	seconds := make([]bool, j.length/second)
@@ -144,7 +149,8 @@ func (j *judge) seenBadTime(t target, needs samples) (bad timeline, starts []tim
 	return newTimeline(seconds), starts
 }
 
-// requireShareNamed checks that a target which is bad for 20% of 20 minutes is named by their end. The minutes begin with a spell.
+// requireShareNamed checks that a target which is bad for 20% of 20 minutes is named by their end.
+// The minutes begin with a spell.
 func (j *judge) requireShareNamed(t target, needs samples) {
 	bad, starts := j.seenBadTime(t, needs)
 	span := t.memory()
@@ -195,7 +201,8 @@ const (
 	flappingTime  = 10 * minute
 )
 
-// termStarts returns when each term has begun, apart from the first one and those that follow planned work.
+// termStarts returns when each term has begun, apart from the first one and those that follow
+// planned work.
 func (j *judge) termStarts() (starts []time.Duration) {
 	for _, f := range j.faults {
 		isPlanned := f.kind == handover || j.isDrained(f.leader, f.from, f.to)

@@ -22,13 +22,16 @@ const (
 // limit returns "some minutes" for a check's targets.
 func (c *simulatedCheck) limit() time.Duration { return someMinutes + c.alertAfter + 2*c.period }
 
-// unit returns the time by which the promise about repeated trouble is measured: a wait that is longer than the default stretches it.
+// unit returns the time by which the promise about repeated trouble is measured: a wait that is
+// longer than the default stretches it.
 func (c *simulatedCheck) unit() time.Duration { return max(c.alertAfter, minute) }
 
-// memory returns the time in which bad spells add up. After a relapse, an alert may keep firing for half of that.
+// memory returns the time in which bad spells add up. After a relapse, an alert may keep firing for
+// half of that.
 func (c *simulatedCheck) memory() time.Duration { return 20 * c.unit() }
 
-// longestInterval returns the longest time between two attempts of a node; see periodSeconds in docs/reference/checks.md.
+// longestInterval returns the longest time between two attempts of a node; see periodSeconds in
+// docs/reference/checks.md.
 func (c *simulatedCheck) longestInterval() time.Duration { return c.period * 11 / 10 }
 
 // resolution returns how late the attempts may show that a spell has ended.
@@ -39,7 +42,8 @@ func (c *simulatedCheck) resolution(kind faultKind) time.Duration {
 	return c.longestInterval() + 5*second
 }
 
-// shortestSeen returns the shortest spell that the attempts surely see: each node has an attempt in it, and the time to repeat that.
+// shortestSeen returns the shortest spell that the attempts surely see: each node has an attempt in
+// it, and the time to repeat that.
 func (c *simulatedCheck) shortestSeen(kind faultKind) time.Duration {
 	if kind == hangs {
 		return c.longestInterval() + 40*second
@@ -80,9 +84,11 @@ type judge struct {
 	*world
 	messages []message
 	spans    map[string][]*span // by subject
-	// watched has the time with a leader and without a pause, by the name of the check. The name "" has all time with a leader.
+	// watched has the time with a leader and without a pause, by the name of the check. The name ""
+	// has all time with a leader.
 	watched map[string]timeline
-	// violations has the first violation of each kind and subject. demands counts what the judge has required, by rule.
+	// violations has the first violation of each kind and subject. demands counts what the judge
+	// has required, by rule.
 	violations map[string]string
 	demands    map[string]int
 }
@@ -184,7 +190,8 @@ func (j *judge) readWebhook(receiver string) {
 	}
 }
 
-// mayRepeat reports whether the acceptance of a message was lost, on its way or with the leader, or a restore has followed.
+// mayRepeat reports whether the acceptance of a message was lost, on its way or with the leader, or
+// a restore has followed.
 func (j *judge) mayRepeat(receiver string, first, again time.Duration) bool {
 	return j.has(first, receiver, losesAnswer) || j.happens(first, first+second, "", leaderFaults...) || j.happens(first, again, "", restore)
 }
@@ -198,15 +205,16 @@ func (j *judge) to(receiver string, from, to time.Duration) (messages []message)
 	return messages
 }
 
-// isOpen reports whether a webhook has an open alert about a subject. An empty severity matches all.
+// isOpen reports whether a webhook has an open alert about a subject. An empty severity matches
+// all.
 func (j *judge) isOpen(receiver, subject, severity string, at time.Duration) bool {
 	return slices.ContainsFunc(j.spans[subject], func(s *span) bool {
 		return s.receiver == receiver && s.from <= at && at < s.to && strings.HasPrefix(s.Labels["severity"], severity)
 	})
 }
 
-// wasOpen reports whether a webhook had an open alert about a subject at some moment of a time. An alert counts even if its start and its
-// end came in one message.
+// wasOpen reports whether a webhook had an open alert about a subject at some moment of a time. An
+// alert counts even if its start and its end came in one message.
 func (j *judge) wasOpen(receiver, subject string, from, to time.Duration) bool {
 	return slices.ContainsFunc(j.spans[subject], func(s *span) bool { return s.receiver == receiver && s.from <= to && from <= s.to })
 }
@@ -220,8 +228,8 @@ func (j *judge) isPrompt(receiver string, at time.Duration) bool {
 	return j.accepts(receiver, at) && !j.happens(at-minute, at, "", leaderFaults...)
 }
 
-// eachTimeAfter calls do for each time at which a condition has held for a duration. Time in which a check is not watched neither counts
-// nor restarts the count. Only a restore forgets.
+// eachTimeAfter calls do for each time at which a condition has held for a duration. Time in which
+// a check is not watched neither counts nor restarts the count. Only a restore forgets.
 func (j *judge) eachTimeAfter(c *simulatedCheck, duration time.Duration, holds func(at time.Duration) bool, do func(at time.Duration)) {
 	watched := j.watched[c.name]
 	var since time.Duration
@@ -235,7 +243,8 @@ func (j *judge) eachTimeAfter(c *simulatedCheck, duration time.Duration, holds f
 	}
 }
 
-// witnesses returns the nodes that may probe a target and can report: the honest ones, and one that claims passes.
+// witnesses returns the nodes that may probe a target and can report: the honest ones, and one that
+// claims passes.
 func (j *judge) witnesses(t target, at time.Duration) (honest, claimingPass []node) {
 	for _, n := range j.nodes {
 		switch {
@@ -249,7 +258,8 @@ func (j *judge) witnesses(t target, at time.Duration) (honest, claimingPass []no
 	return honest, claimingPass
 }
 
-// requireChat checks that the chat hears of everything that the webhook "default" gets, and of nothing else.
+// requireChat checks that the chat hears of everything that the webhook "default" gets, and of
+// nothing else.
 func (j *judge) requireChat() {
 	undisturbed := func(at time.Duration) bool {
 		from, to := at-someMinutes, at+someMinutes
@@ -268,7 +278,8 @@ func (j *judge) requireChat() {
 		j.require(!undisturbed(m.at) || isStopped || len(j.to("chat", m.at, m.at+delay(m.at))) > 0, "1, the chat is told", "", m.at)
 	}
 	for _, m := range j.to("chat", 0, j.length) {
-		// The webhook may have refused an alert until a silence began. Then only the chat has that alert, and gets its end.
+		// The webhook may have refused an alert until a silence began. Then only the chat has that
+		// alert, and gets its end.
 		onlyChatHasIt := j.happens(0, m.at, "default", receiverFaults...) && j.hasSilence(m.at-delay(m.at), m.at)
 		isNews := len(j.to("default", m.at-delay(m.at), m.at)) > 0
 		j.require(!undisturbed(m.at) || onlyChatHasIt || isNews, "2, the chat gets only news", "", m.at)

@@ -62,7 +62,8 @@ func (c *cluster) startLeader() {
 	c.leader = l
 }
 
-// nextLeader returns the coordinator of the term that begins now. It runs on a node's machine if that node's reboot will end the term.
+// nextLeader returns the coordinator of the term that begins now. It runs on a node's machine if
+// that node's reboot will end the term.
 func (c *cluster) nextLeader() rules.Coordinator {
 	name := "leader"
 	endsTerm := func(f fault) bool { return slices.Contains(leaderFaults, f.kind) && f.to > c.now() }
@@ -72,7 +73,8 @@ func (c *cluster) nextLeader() rules.Coordinator {
 	return rules.Coordinator{Name: name, Host: name}
 }
 
-// control describes the coordinators. The faults of nodes never cost the quorum, because a majority runs on machines of their own.
+// control describes the coordinators. The faults of nodes never cost the quorum, because a majority
+// runs on machines of their own.
 func (c *cluster) control(context.Context) (control rules.Control) {
 	control.Coordinators = []rules.Coordinator{{Name: "leader", Host: "leader"}}
 	for _, n := range c.nodes {
@@ -90,7 +92,8 @@ func (c *cluster) control(context.Context) (control rules.Control) {
 	return control
 }
 
-// stopLeader ends the leader without a last write, like a loss of power. Before a handover, the leader only announces its end.
+// stopLeader ends the leader without a last write, like a loss of power. Before a handover, the
+// leader only announces its end.
 func (c *cluster) stopLeader() {
 	if c.leader == nil {
 		return
@@ -138,7 +141,8 @@ func (c *cluster) shiftStoredTimes(offset time.Duration) {
 			}
 			c.put(record.Key, &shifted)
 		case *spec.Blob:
-			// The time of a gap is also its name, so it stays. The record of the clock repeats the times of lost nodes.
+			// The time of a gap is also its name, so it stays. The record of the clock repeats the
+			// times of lost nodes.
 			isAlert := record.Key.Family == store.Alerts && !bytes.Contains(value.Data, []byte(rules.MonitoringGap))
 			if !isAlert && !bytes.Contains(value.Data, []byte(`"Losses"`)) {
 				continue

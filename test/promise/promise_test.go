@@ -70,7 +70,8 @@ func runAndJudge(t *testing.T, w *world) *judge {
 	return j
 }
 
-// describe returns what a person needs to understand a failed test: the settings, and the faults and the webhooks' messages by time.
+// describe returns what a person needs to understand a failed test: the settings, and the faults
+// and the webhooks' messages by time.
 func (j *judge) describe() string {
 	lines := []string{fmt.Sprintf("nodes %s, seed %d, length %v", j.layout, j.seed, j.length)}
 	for _, c := range j.checks {

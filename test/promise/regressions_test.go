@@ -19,7 +19,8 @@ func exactly(from, to, subject string, kind faultKind) fault {
 	return newFault(subject, kind, parse(from), parse(to))
 }
 
-// Random histories have found these cases. Each depends on the moments of the attempts, so it keeps its seed, periods and exact times.
+// Random histories have found these cases. Each depends on the moments of the attempts, so it keeps
+// its seed, periods and exact times.
 func TestPromiseHoldsInHistoriesThatOnceBrokeIt(t *testing.T) {
 	testenv.Slow(t, "simulates up to an hour for each history")
 	for name, history := range map[string]struct {
@@ -88,7 +89,8 @@ func TestPromiseHoldsInHistoriesThatOnceBrokeIt(t *testing.T) {
 			}
 			w.add(history.faults...)
 			w.length += calmTime
-			// The judge allows a long warning after short spells, but none of these targets is flaky.
+			// The judge allows a long warning after short spells, but none of these targets is
+			// flaky.
 			for subject, spans := range runAndJudge(t, w).spans {
 				for _, s := range spans {
 					if s.Annotations["reason"] == "Flaky" {

@@ -13,9 +13,11 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// This file draws silences and acknowledgements, makes them as a user does, and judges their effects.
+// This file draws silences and acknowledgements, makes them as a user does, and judges their
+// effects.
 
-// drawSilences lets users react to the trouble in half of the histories. Its own source keeps the other faults of a seed the same.
+// drawSilences lets users react to the trouble in half of the histories. Its own source keeps the
+// other faults of a seed the same.
 func (d *drawer) drawSilences() {
 	d.random = rand.New(rand.NewPCG(d.seed, 1))
 	if d.oneIn(2) {
@@ -67,7 +69,8 @@ func (d *drawer) subjectNear(f fault) string {
 type taking struct {
 	at     time.Duration
 	labels map[string]string
-	// targets has the URLs in an alert about several targets. deleted is when the user deletes the acknowledgement, or the history's end.
+	// targets has the URLs in an alert about several targets. deleted is when the user deletes the
+	// acknowledgement, or the history's end.
 	targets []string
 	deleted time.Duration
 }
@@ -124,7 +127,8 @@ func (c *cluster) stepAcknowledgement(f fault, at time.Duration) {
 	}
 }
 
-// isAcknowledgement reports whether a stored record is one. A restore brings these back, together with their alerts.
+// isAcknowledgement reports whether a stored record is one. A restore brings these back, together
+// with their alerts.
 func isAcknowledgement(record store.Record) bool {
 	s, ok := record.Value.(*silence.Silence)
 	return ok && s.Spec.Acknowledgement != nil
@@ -144,7 +148,8 @@ func (w *world) mayBeSilenced(subject string, from, to time.Duration) bool {
 	return slices.ContainsFunc(w.faults, func(f fault) bool { return f.overlaps(from, to) && f.silences(subject) })
 }
 
-// isSilenced reports whether a subject surely has a silence. A clock that steps ahead may end a silence early.
+// isSilenced reports whether a subject surely has a silence. A clock that steps ahead may end a
+// silence early.
 func (w *world) isSilenced(subject string, at time.Duration) bool {
 	return slices.ContainsFunc(w.faults, func(f fault) bool {
 		if !f.silences(subject) || !f.contains(at-second, at) {
@@ -169,8 +174,9 @@ func (j *judge) isExcused(subject string, at time.Duration) bool {
 	})
 }
 
-// isTakenUnnamed reports whether a user has acknowledged an alert while a silence kept one of its targets out of the message, and that
-// acknowledgement still lasts. It applies to all targets of the alert, so the end of the silence sends nothing.
+// isTakenUnnamed reports whether a user has acknowledged an alert while a silence kept one of its
+// targets out of the message, and that acknowledgement still lasts. It applies to all targets of
+// the alert, so the end of the silence sends nothing.
 // An empty severity matches all.
 func (j *judge) isTakenUnnamed(url, severity string, at time.Duration) bool {
 	return slices.ContainsFunc(j.takings, func(t taking) bool {
@@ -185,7 +191,8 @@ func (j *judge) isTakenUnnamed(url, severity string, at time.Duration) bool {
 	})
 }
 
-// mayBeLifted reports whether a silence or an acknowledgement of an alert may have ended between two of its messages.
+// mayBeLifted reports whether a silence or an acknowledgement of an alert may have ended between
+// two of its messages.
 func (j *judge) mayBeLifted(n notification, first, again time.Duration) bool {
 	isTaken := slices.ContainsFunc(j.takings, func(t taking) bool {
 		return first-second <= t.at && t.at <= again && maps.Equal(t.labels, n.Labels)
@@ -193,12 +200,14 @@ func (j *judge) mayBeLifted(n notification, first, again time.Duration) bool {
 	return isTaken || slices.ContainsFunc(n.subjects(), func(subject string) bool { return j.mayBeSilenced(subject, first-second, again) })
 }
 
-// isHeldBack reports whether a message may come later than its alert has begun, because of a silence or an acknowledgement.
+// isHeldBack reports whether a message may come later than its alert has begun, because of a
+// silence or an acknowledgement.
 func (j *judge) isHeldBack(s *span) bool {
 	return s.Annotations["acknowledged_by"] != "" || j.mayBeSilenced(s.subject, j.troubleSince(s.receiver, s.from), s.from)
 }
 
-// troubleSince returns the earliest time at which a message may have become due, if a receiver has got it at the given time.
+// troubleSince returns the earliest time at which a message may have become due, if a receiver has
+// got it at the given time.
 func (j *judge) troubleSince(receiver string, at time.Duration) time.Duration {
 	since := at - liftTime
 	for _, f := range slices.Backward(j.faults) {
@@ -211,7 +220,8 @@ func (j *judge) troubleSince(receiver string, at time.Duration) time.Duration {
 	return since
 }
 
-// usersAct reports whether any silence is present in a time, or any alert was acknowledged before its end.
+// usersAct reports whether any silence is present in a time, or any alert was acknowledged before
+// its end.
 func (j *judge) usersAct(from, to time.Duration) bool {
 	isTaken := len(j.takings) > 0 && j.takings[0].at <= to
 	return isTaken || j.hasSilence(from, to)
@@ -222,12 +232,14 @@ func (w *world) hasSilence(from, to time.Duration) bool {
 	return slices.ContainsFunc(w.faults, func(f fault) bool { return f.kind == silenced && f.overlaps(from, to) })
 }
 
-// requireSilencesKept checks that a webhook gets no silenced subject as a problem, and no end of an alert that it never had.
+// requireSilencesKept checks that a webhook gets no silenced subject as a problem, and no end of an
+// alert that it never had.
 func (j *judge) requireSilencesKept(receiver string) {
 	told := map[string]bool{}
 	for _, m := range j.to(receiver, 0, j.length) {
 		for _, n := range m.Alerts {
-			// A silence for a node does not name the coordinator on its machine, unless both are away.
+			// A silence for a node does not name the coordinator on its machine, unless both are
+			// away.
 			if n.name() == "CoordinatorFlapping" {
 				continue
 			}
@@ -247,7 +259,8 @@ func (j *judge) requireSilencesKept(receiver string) {
 	}
 }
 
-// requireTakingsTold checks that a webhook learns who has taken an alert that it has, and that no other alert counts as taken.
+// requireTakingsTold checks that a webhook learns who has taken an alert that it has, and that no
+// other alert counts as taken.
 func (j *judge) requireTakingsTold(receiver string) {
 	// states returns the notifications about an acknowledged alert in a time.
 	states := func(t taking, from, to time.Duration) (found []notification) {

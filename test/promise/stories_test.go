@@ -26,7 +26,8 @@ func leaderChange(at time.Duration, kind faultKind, offset time.Duration) fault 
 	return newFault("", kind, at*minute, at*minute+3*second).withOffset(offset)
 }
 
-// reboot returns the faults of a machine that is drained at a minute, is off for some time, and is uncordoned after that.
+// reboot returns the faults of a machine that is drained at a minute, is off for some time, and is
+// uncordoned after that.
 func reboot(at time.Duration, node string, away, announced time.Duration) []fault {
 	off := at*minute + 10*second
 	return []fault{newFault(node, drained, at*minute, off+away+20*second).withOffset(announced), newFault(node, noPower, off, off+away)}
@@ -35,7 +36,8 @@ func reboot(at time.Duration, node string, away, announced time.Duration) []faul
 // shortStories has the stories that also run with -short.
 var shortStories = []string{"takeovers and an edit", "broken uplink", "restore after a recovery"}
 
-// The judge allows some messages in doubt. These stories have few faults, and state exactly what a person gets.
+// The judge allows some messages in doubt. These stories have few faults, and state exactly what a
+// person gets.
 func TestEachCauseGivesOneMessageAndOneAtItsEnd(t *testing.T) {
 	quickly := func(w *world) { w.check("web").period = 5 * second }
 	patiently := func(w *world) { w.check("web").alertAfter = 5 * minute }
@@ -46,7 +48,8 @@ func TestEachCauseGivesOneMessageAndOneAtItsEnd(t *testing.T) {
 		layout string
 		change func(*world)
 		faults []fault
-		// alerts has the names of the alerts with their subjects, sorted. chats counts the chat's messages.
+		// alerts has the names of the alerts with their subjects, sorted. chats counts the chat's
+		// messages.
 		alerts string
 		chats  int
 	}{

@@ -5,7 +5,8 @@ import (
 	"time"
 )
 
-// timeline is a set of the seconds of a history. Element i is the sum of its seconds before second i.
+// timeline is a set of the seconds of a history. Element i is the sum of its seconds before second
+// i.
 type timeline []time.Duration
 
 func newTimeline(seconds []bool) timeline {
@@ -27,7 +28,8 @@ func (t timeline) between(from, to time.Duration) time.Duration { return t.befor
 
 func (t timeline) includes(at time.Duration) bool { return t.between(at, at+second) > 0 }
 
-// after returns when a duration of the timeline's time has passed. If the history is too short for that, it returns a time after its end.
+// after returns when a duration of the timeline's time has passed. If the history is too short for
+// that, it returns a time after its end.
 func (t timeline) after(from, duration time.Duration) time.Duration {
 	i, _ := slices.BinarySearch(t, t.before(from)+duration)
 	return time.Duration(i) * second

@@ -61,7 +61,8 @@ func (c *simulatedCheck) probe() check.Probe {
 	return check.Probe{Period: c.period}
 }
 
-// scheduleOf returns the line of a crontab for a cycle that divides an hour. A history begins at midnight.
+// scheduleOf returns the line of a crontab for a cycle that divides an hour. A history begins at
+// midnight.
 func scheduleOf(cycle time.Duration) string { return fmt.Sprintf("*/%d * * * *", int(cycle/minute)) }
 
 func (c *cluster) stepNotice(f fault, at time.Duration) {
@@ -97,7 +98,8 @@ func (c *cluster) putToken(job target) {
 	c.put(store.Key{Family: store.Secrets, Namespace: meta.Namespace, Name: meta.Name}, secret)
 }
 
-// stepJob passes the pings up to a time to the leader, as the coordinator does that has received them.
+// stepJob passes the pings up to a time to the leader, as the coordinator does that has received
+// them.
 func (c *cluster) stepJob(job target, at time.Duration) {
 	l := c.leader
 	if l == nil {

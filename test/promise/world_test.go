@@ -15,7 +15,8 @@ const (
 	calmTime = 10 * minute
 )
 
-// home is the zone of the coordinators. Each node in it shares its machine with a coordinator, which has the same name.
+// home is the zone of the coordinators. Each node in it shares its machine with a coordinator,
+// which has the same name.
 const home = "a"
 
 type node struct {
@@ -30,10 +31,11 @@ type simulatedCheck struct {
 	noAlert            bool
 	// receiver is the name of a webhook.
 	receiver string
-	// site is the zone of the targets, or "" for the internet. from is the zone that must probe them, or "".
+	// site is the zone of the targets, or "" for the internet. from is the zone that must probe
+	// them, or "".
 	site, from string
-	// grace is set only for a push check. Its job runs at the multiples of the period if it is scheduled, and otherwise one period after
-	// its last run.
+	// grace is set only for a push check. Its job runs at the multiples of the period if it is
+	// scheduled, and otherwise one period after its last run.
 	grace     time.Duration
 	scheduled bool
 }
@@ -66,29 +68,33 @@ const (
 	noSecret faultKind = "lacks its Secret"
 	paused   faultKind = "is paused"
 	edited   faultKind = "is edited"
-	// maintained is a notice with a schedule. Its spells are the windows, and one opens at each multiple of the fault's offset.
+	// maintained is a notice with a schedule. Its spells are the windows, and one opens at each
+	// multiple of the fault's offset.
 	maintained faultKind = "is in a window"
 )
 
-// The subject of these faults is the name of a push check. Its job also runs at the start and at the end of each spell of runsFail,
-// and at the end of runsMissing.
+// The subject of these faults is the name of a push check. Its job also runs at the start and at
+// the end of each spell of runsFail, and at the end of runsMissing.
 const (
 	runsFail    faultKind = "has failing runs"
 	runsMissing faultKind = "does not run"
 )
 
-// The subject of these faults is a node. A zone can lose its power too, and only the zone "home" its uplink.
+// The subject of these faults is a node. A zone can lose its power too, and only the zone "home"
+// its uplink.
 const (
 	noPower     faultKind = "has no power"
 	noUplink    faultKind = "has no uplink"
 	liesPass    faultKind = "reports only passes"
 	liesFail    faultKind = "reports only failures"
 	liesSilence faultKind = "reports nothing"
-	// drained lasts until the user uncordons the node. The fault's offset is the time that the user has announced for the work.
+	// drained lasts until the user uncordons the node. The fault's offset is the time that the user
+	// has announced for the work.
 	drained faultKind = "is drained"
 )
 
-// The subject of these faults is a target's URL, a check's name or a node. With an offset, the user deletes the silence at the fault's end.
+// The subject of these faults is a target's URL, a check's name or a node. With an offset, the user
+// deletes the silence at the fault's end.
 const (
 	// silenced is made for the fault's length plus its offset.
 	silenced faultKind = "is silenced"
@@ -103,12 +109,13 @@ const (
 	handover faultKind = "handover"
 	// restore goes back to the state at the fault's offset before its start.
 	restore faultKind = "restore"
-	// wrongClock is a takeover from a leader of an older build, whose clock was ahead by the fault's offset.
+	// wrongClock is a takeover from a leader of an older build, whose clock was ahead by the
+	// fault's offset.
 	wrongClock faultKind = "wrong clock"
 )
 
-// During clockStep, the leader's clock is ahead by the fault's offset. It steps at the start and at the end, unless the leader changes
-// then. The subject is theClock.
+// During clockStep, the leader's clock is ahead by the fault's offset. It steps at the start and at
+// the end, unless the leader changes then. The subject is theClock.
 const clockStep faultKind = "is wrong"
 
 const theClock = "the leader's clock"
@@ -138,7 +145,8 @@ func (i interval) overlaps(from, to time.Duration) bool { return i.from <= to &&
 
 func (i interval) contains(from, to time.Duration) bool { return i.from <= from && to < i.to }
 
-// fault is one cause of trouble, or one act of a user. It is present in its spells, and absent in the breaks between them.
+// fault is one cause of trouble, or one act of a user. It is present in its spells, and absent in
+// the breaks between them.
 type fault struct {
 	kind    faultKind
 	subject string
@@ -167,7 +175,8 @@ func takeoverFrom(node string, at time.Duration) fault {
 	return f
 }
 
-// split divides a fault into spells. It calls the functions for the length of each spell and of each break.
+// split divides a fault into spells. It calls the functions for the length of each spell and of
+// each break.
 func (f fault) split(spell, pause func() time.Duration) fault {
 	f.spells = nil
 	for at := f.from; at < f.to; at += pause() {
@@ -181,7 +190,8 @@ func (f fault) split(spell, pause func() time.Duration) fault {
 
 func always(length time.Duration) func() time.Duration { return func() time.Duration { return length } }
 
-// windows returns a recurring maintenance with a number of windows. The cycle must divide both an hour and the start.
+// windows returns a recurring maintenance with a number of windows. The cycle must divide both an
+// hour and the start.
 func windows(check string, from, open, cycle time.Duration, count int) fault {
 	return newFault(check, maintained, from, from+time.Duration(count)*cycle).split(always(open), always(cycle-open)).withOffset(cycle)
 }
@@ -321,7 +331,8 @@ func (w *world) linked(from, to string, at time.Duration) bool {
 	return (from == home) == (to == home) || !w.has(at, home, noUplink)
 }
 
-// breaks reports whether a fault makes a target fail. The failure of a whole check also breaks those that depend on it.
+// breaks reports whether a fault makes a target fail. The failure of a whole check also breaks
+// those that depend on it.
 func (w *world) breaks(f fault, t target) bool {
 	if f.kind == noPower {
 		return f.subject == t.site
@@ -339,7 +350,8 @@ func (w *world) dependencies(c *simulatedCheck) (names []string) {
 	return names
 }
 
-// answer returns what a node reports about an attempt: refuses, hangs, slow, noSecret, or "" for a success.
+// answer returns what a node reports about an attempt: refuses, hangs, slow, noSecret, or "" for a
+// success.
 func (w *world) answer(n node, t target, at time.Duration) faultKind {
 	switch {
 	case w.has(at, n.name, liesPass):
@@ -370,7 +382,8 @@ func (w *world) answer(n node, t target, at time.Duration) faultKind {
 type ping struct {
 	at     time.Duration
 	failed bool
-	// lost is true if no coordinator was running. In a quick takeover, a coordinator keeps the ping for the next leader.
+	// lost is true if no coordinator was running. In a quick takeover, a coordinator keeps the ping
+	// for the next leader.
 	lost bool
 }
 

@@ -1,7 +1,8 @@
-// Package release tests the files of "make release" as their users get them. "make soak SUITE=packages" runs it.
+// Package release tests the files of "make release" as their users get them. "make soak
+// SUITE=packages" runs it.
 //
-// MUSTER_DIST-old and MUSTER_DIST-new are the directories of two releases. MUSTER_NSPAWN has the result of
-// internal/tools/guest/nspawn.sh. Each machine is a copy of that under systemd-nspawn.
+// MUSTER_DIST-old and MUSTER_DIST-new are the directories of two releases. MUSTER_NSPAWN has the
+// result of internal/tools/guest/nspawn.sh. Each machine is a copy of that under systemd-nspawn.
 package release
 
 import (
@@ -92,7 +93,8 @@ type machine struct {
 	init       string // the PID of its systemd
 }
 
-// cgroups returns the machine's cgroup in each hierarchy. Without its own, its agent would share /muster with the other machines.
+// cgroups returns the machine's cgroup in each hierarchy. Without its own, its agent would share
+// /muster with the other machines.
 func (m *machine) cgroups() (dirs []string) {
 	mounts := sh(m.T, "findmnt -n -l -t cgroup,cgroup2 -o TARGET | grep -v cpuset")
 	for mount := range strings.FieldsSeq(mounts) {
@@ -101,7 +103,8 @@ func (m *machine) cgroups() (dirs []string) {
 	return dirs
 }
 
-// remountCgroups is a unit for machines with cgroup v1, whose controllers systemd-nspawn mounts read-only.
+// remountCgroups is a unit for machines with cgroup v1, whose controllers systemd-nspawn mounts
+// read-only.
 const remountCgroups = `[Unit]
 Before=muster-agent.service
 [Service]
@@ -191,7 +194,8 @@ func (m *machine) sh(script string) string {
 
 func (m *machine) await(what string, check func() error) {
 	m.Helper()
-	// These machines have no hardware IDs. After a reboot, one may have to wait for a lease that a stopping leader has extended to 2 min.
+	// These machines have no hardware IDs. After a reboot, one may have to wait for a lease that a
+	// stopping leader has extended to 2 min.
 	for end := time.Now().Add(4 * time.Minute); ; time.Sleep(500 * time.Millisecond) {
 		if err := check(); err == nil {
 			return
@@ -213,8 +217,8 @@ func (m *machine) awaitLines(command string, n int, pattern string) {
 	})
 }
 
-// commands returns the blocks of shell commands in the section of a page in docs whose heading begins with title. It fails unless
-// there are n, so the test can't miss a new one.
+// commands returns the blocks of shell commands in the section of a page in docs whose heading
+// begins with title. It fails unless there are n, so the test can't miss a new one.
 func commands(t *testing.T, path, title string, n int) (blocks []string) {
 	t.Helper()
 	page, err := os.ReadFile("../../" + path)
@@ -234,7 +238,8 @@ func step(t *testing.T, n int) string {
 	return commands(t, "docs/tutorials/set-up-a-cluster.md", fmt.Sprint(n, ". "), 1)[0]
 }
 
-// newNetwork creates the network of the machines, and serves the guide's target, receiver and heartbeat.
+// newNetwork creates the network of the machines, and serves the guide's target, receiver and
+// heartbeat.
 func newNetwork(t *testing.T) {
 	dist(t, "old", "*.deb") // skips the test unless it has its own namespaces
 	sh(t, "mount -t tmpfs none /run; ip link set lo up; ip link add lan up type bridge; ip address add 10.9.0.9/24 dev lan")

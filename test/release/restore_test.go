@@ -52,7 +52,8 @@ func TestRestoreGuideBringsBackTheClusterAndKeepsVolumes(t *testing.T) {
 	m3.awaitLines("muster get pods", 2, `^db-\S+ +1/1 +Running`)
 
 	var data string
-	// backUp takes a snapshot on m3. It then changes the store, which a restore undoes, and the volumes, which it must keep.
+	// backUp takes a snapshot on m3. It then changes the store, which a restore undoes, and the
+	// volumes, which it must keep.
 	backUp := func() {
 		m3.sh("rm -f manual.snapshot")
 		m3.sh(save)

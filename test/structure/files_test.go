@@ -8,11 +8,12 @@ import (
 	"testing"
 )
 
-// maxCommandFiles limits the files of a package in cmd, without its tests. Most commands have a file of their own, so these packages
-// grow with every feature.
+// maxCommandFiles limits the files of a package in cmd, without its tests. Most commands have a
+// file of their own, so these packages grow with every feature.
 const maxCommandFiles = 20
 
-// maxInternalFolders keeps the list of the shared packages short enough to read. A new package belongs in a group, such as internal/sys.
+// maxInternalFolders keeps the list of the shared packages short enough to read. A new package
+// belongs in a group, such as internal/sys.
 const maxInternalFolders = 20
 
 func TestInternalHasAtMost20Folders(t *testing.T) {

@@ -9,8 +9,9 @@ import (
 	"testing"
 )
 
-// waitingName matches the names of the functions and methods that are known to wait or to do I/O. The test has no type information, so
-// it can only go by names. Next is missing, because most methods with that name only compute a value.
+// waitingName matches the names of the functions and methods that are known to wait or to do I/O.
+// The test has no type information, so it can only go by names. Next is missing, because most
+// methods with that name only compute a value.
 var waitingName = regexp.MustCompile(
 	`^(?i:sleep|wait|await|recv|receive|send|accept|dial|scan|poll|acquire)([A-Z]\w*)?$|^(Read|Write)([A-Z]\w*)?$|^(Lock|RLock|Stat|Lstat)$`)
 
@@ -58,7 +59,8 @@ func TestLoopHeaderMayOnlyCompute(t *testing.T) {
 	}
 }
 
-// waitsInLoopHeaders returns the operations that may wait in the init statement, the condition or the post statement of a for loop.
+// waitsInLoopHeaders returns the operations that may wait in the init statement, the condition or
+// the post statement of a for loop.
 // Loops with a range clause are not checked.
 func waitsInLoopHeaders(file *ast.File) (waits []ast.Node) {
 	collect := func(node ast.Node) bool {
@@ -83,7 +85,8 @@ func waitsInLoopHeaders(file *ast.File) (waits []ast.Node) {
 	return waits
 }
 
-// mayWait reports whether a node is a channel operation, a call into package wake, or a call of a function with a waitingName.
+// mayWait reports whether a node is a channel operation, a call into package wake, or a call of a
+// function with a waitingName.
 func mayWait(node ast.Node) bool {
 	switch node := node.(type) {
 	case *ast.SendStmt:

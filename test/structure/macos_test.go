@@ -29,8 +29,8 @@ type importerFunc func(path string) *types.Package
 
 func (f importerFunc) Import(path string) (*types.Package, error) { return f(path), nil }
 
-// A build for another system shares nothing with the build cache, and takes minutes. A check of the types finds the same mistakes in
-// seconds, such as a system call that only Linux has.
+// A build for another system shares nothing with the build cache, and takes minutes. A check of the
+// types finds the same mistakes in seconds, such as a system call that only Linux has.
 func TestTheCommandHasNoTypeErrorsOnMacOS(t *testing.T) {
 	testenv.Slow(t, "reads all dependencies: make ci STAGE=unit-untimed")
 	t.Parallel()

@@ -10,10 +10,12 @@ import (
 	"testing"
 )
 
-// rawMemoryUsers lists the packages that may give a type to raw memory. They share that memory with the kernel or with other processes.
+// rawMemoryUsers lists the packages that may give a type to raw memory. They share that memory with
+// the kernel or with other processes.
 var rawMemoryUsers = []string{root + "/agent/supervisor", root + "/agent/probing/history"}
 
-// Any release of a library may change its private fields, and the compiler does not report that. announceOnlySelf then only loses speed.
+// Any release of a library may change its private fields, and the compiler does not report that.
+// announceOnlySelf then only loses speed.
 func TestOnlyAnnounceOnlySelfReachesPrivateFields(t *testing.T) {
 	for path, file := range sources(t) {
 		if strings.HasSuffix(path, "_test.go") {
@@ -62,8 +64,8 @@ func TestTheWaysToAPrivateFieldAreRecognized(t *testing.T) {
 	}
 }
 
-// reflectsOnField reports whether a node selects one certain field by reflection, or bypasses the checks of reflection. An exported field
-// needs neither.
+// reflectsOnField reports whether a node selects one certain field by reflection, or bypasses the
+// checks of reflection. An exported field needs neither.
 func reflectsOnField(node ast.Node) bool {
 	function, arguments := selectorCall(node)
 	if function == nil {

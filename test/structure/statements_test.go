@@ -42,7 +42,8 @@ func TestHeaderMayOnlyDeclareOrAssignAnError(t *testing.T) {
 	}
 }
 
-// hiddenStatements returns the statements that a reader may overlook: in the header of an if or a switch, or after a semicolon.
+// hiddenStatements returns the statements that a reader may overlook: in the header of an if or a
+// switch, or after a semicolon.
 func hiddenStatements(file *ast.File) (hidden []ast.Stmt) {
 	for node := range ast.Preorder(file) {
 		var header ast.Stmt
@@ -65,7 +66,8 @@ func hiddenStatements(file *ast.File) (hidden []ast.Stmt) {
 	return hidden
 }
 
-// belongsInHeader reports whether a statement declares variables, or assigns the results of one call that end in an error.
+// belongsInHeader reports whether a statement declares variables, or assigns the results of one
+// call that end in an error.
 func belongsInHeader(statement ast.Stmt) bool {
 	assignment, isAssignment := statement.(*ast.AssignStmt)
 	if !isAssignment {

@@ -33,7 +33,8 @@ var otherJSON = map[string]string{
 	"internal/model/spec/config.go":    "the format of Docker",
 }
 
-// plainWriters has the packages that write files or blobs, but no record of their own. The value says what they write.
+// plainWriters has the packages that write files or blobs, but no record of their own. The value
+// says what they write.
 var plainWriters = map[string]string{
 	"agent":                      "one address on each line",
 	"agent/container/process":    "a binary",
@@ -53,7 +54,8 @@ func TestEveryStoredJSONTypeHasAGoldenRecord(t *testing.T) {
 			continue
 		}
 		stored := withoutPointers(code.TypeOf(value))
-		// A function that takes any value hides the type. But a stored record is also decoded somewhere, and that call shows the type.
+		// A function that takes any value hides the type. But a stored record is also decoded
+		// somewhere, and that call shows the type.
 		if types.IsInterface(stored) {
 			continue
 		}
@@ -108,7 +110,8 @@ func TestEveryStoredFamilyHasAGoldenRecord(t *testing.T) {
 	}
 }
 
-// A golden record has only one value of each enum, and it lacks its own key. In constants.txt, a name may change, but no value.
+// A golden record has only one value of each enum, and it lacks its own key. In constants.txt, a
+// name may change, but no value.
 func TestStoredEnumsAndKeysAreUnchanged(t *testing.T) {
 	code := typedSources(t)
 	lines := map[string]bool{}
@@ -139,7 +142,8 @@ func (c *typedCode) pinnedTypes() (pinned []types.Type) {
 	return pinned
 }
 
-// jsonValue returns the value that a call of encoding/json encodes or decodes. It returns nil for other nodes.
+// jsonValue returns the value that a call of encoding/json encodes or decodes. It returns nil for
+// other nodes.
 func (c *typedCode) jsonValue(node ast.Node) ast.Expr {
 	call, ok := node.(*ast.CallExpr)
 	if !ok {

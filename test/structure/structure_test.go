@@ -1,4 +1,5 @@
-// Package structure checks rules about the shape of the whole source tree that the linter cannot check.
+// Package structure checks rules about the shape of the whole source tree that the linter cannot
+// check.
 package structure
 
 import (
@@ -18,7 +19,8 @@ const root = "../.."
 // positions belongs to the files of sources.
 var positions = token.NewFileSet()
 
-// sources returns the Go files by their paths, including tests and files for other platforms. Only generated files are exempt.
+// sources returns the Go files by their paths, including tests and files for other platforms. Only
+// generated files are exempt.
 func sources(t *testing.T) map[string]*ast.File {
 	t.Helper()
 	files, err := parseSources()

@@ -29,8 +29,8 @@ func Marshal(any) ([]byte, error)
 func MarshalIndent(any, string, string) ([]byte, error)
 func Unmarshal([]byte, any) error`
 
-// typedCode has the types in the code of the servers, and in its files stored_test.go. Loading libraries and generated code would need a
-// whole build, so their types are invalid.
+// typedCode has the types in the code of the servers, and in its files stored_test.go. Loading
+// libraries and generated code would need a whole build, so their types are invalid.
 type typedCode struct {
 	types.Info
 	// files and packages have import paths as keys.
@@ -83,7 +83,8 @@ func (c *typedCode) Import(importPath string) (*types.Package, error) {
 	return c.packages[importPath], nil
 }
 
-// nodes yields each node with the path of its file. It leaves out tests, and the packages that serve them.
+// nodes yields each node with the path of its file. It leaves out tests, and the packages that
+// serve them.
 func (c *typedCode) nodes() iter.Seq2[string, ast.Node] {
 	return func(yield func(string, ast.Node) bool) {
 		for _, file := range slices.Concat(slices.Collect(maps.Values(c.files))...) {

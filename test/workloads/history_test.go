@@ -20,7 +20,8 @@ const (
 	stepsPerHistory  = 24
 )
 
-// situation is something that the histories must reach. Otherwise a rule would hold only because it was never tried.
+// situation is something that the histories must reach. Otherwise a rule would hold only because it
+// was never tried.
 type situation string
 
 var situations []situation
@@ -74,8 +75,8 @@ func TestASeedAlwaysGivesTheSameHistory(t *testing.T) {
 	}
 }
 
-// runHistory starts a workload, disturbs it, and then follows muster's advice until the workload has reached its goal. At the end
-// all machines return, with the data that they have.
+// runHistory starts a workload, disturbs it, and then follows muster's advice until the workload
+// has reached its goal. At the end all machines return, with the data that they have.
 func runHistory(seed int, exercised map[situation]int, story *strings.Builder) *world {
 	w := &world{
 		kind: kinds[seed%len(kinds)], random: rand.New(rand.NewPCG(uint64(seed), 0)), exercised: exercised, story: story,
@@ -282,7 +283,8 @@ func (w *world) failReadiness() {
 	}
 }
 
-// loseResult lets the pod of a Job succeed, and switches its machine off before the agent reports that.
+// loseResult lets the pod of a Job succeed, and switches its machine off before the agent reports
+// that.
 func (w *world) loseResult() {
 	if p := find(w.pods, (*pod).runs); p != nil && p.Spec.RestartPolicy == spec.RestartNever {
 		w.note("%s succeeds unnoticed", p.Name)
@@ -321,8 +323,8 @@ func (w *world) takeSnapshot() {
 	w.snapshot = &snapshot{w.clone(), w.now}
 }
 
-// restore goes back to the snapshot. The machines keep their disks, and the pods that the snapshot knows. If the app is missing, the user
-// applies it again.
+// restore goes back to the snapshot. The machines keep their disks, and the pods that the snapshot
+// knows. If the app is missing, the user applies it again.
 func (w *world) restore() {
 	w.note("restore of the snapshot of %s", w.snapshot.time.Format(time.TimeOnly))
 	lost := w.records

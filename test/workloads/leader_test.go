@@ -21,13 +21,15 @@ import (
 // lostAfter is how long a machine is off before its pods fail over.
 const lostAfter = 15 * time.Second
 
-// leader stands in for package leader. It collects the facts for the pure code, and writes the decisions in the same order.
+// leader stands in for package leader. It collects the facts for the pure code, and writes the
+// decisions in the same order.
 type leader struct {
 	*world
 	restoreTime time.Time
 	// restoring is true from a restore until the leader has decided about each workload.
 	restoring bool
-	// held has the pods that must not fail over, and recheck is when the next pass is due. Both are from the last pass.
+	// held has the pods that must not fail over, and recheck is when the next pass is due. Both are
+	// from the last pass.
 	held    []*spec.Pod
 	recheck time.Time
 }
@@ -52,8 +54,8 @@ func (l *leader) reconcile() {
 	l.require(leaderRests, passes < maxPasses, "it still writes after %d passes", passes)
 }
 
-// decide writes one decision, and reports whether it has changed anything. Unless complete is true, the leader dies on the way: it writes
-// any part of the objects, and no status.
+// decide writes one decision, and reports whether it has changed anything. Unless complete is true,
+// the leader dies on the way: it writes any part of the objects, and no status.
 func (l *leader) decide(o spec.Workload, complete bool) bool {
 	out := workload.Decide(o, l.input(o))
 	if out.Remove && l.remove(o) {
@@ -279,8 +281,8 @@ func (l *leader) bind(p *pod) bool {
 	return true
 }
 
-// place lets the real scheduler choose among the nodes. Other workloads give each node a random load, and some nodes flap. So any
-// node can be the best choice.
+// place lets the real scheduler choose among the nodes. Other workloads give each node a random
+// load, and some nodes flap. So any node can be the best choice.
 func (l *leader) place(p *pod, allowed []*node) *node {
 	var offers []offer
 	var nodes []placement.Node
@@ -347,7 +349,8 @@ func (l *leader) describeClaim(c *claim) *claims.Claim {
 	return facts
 }
 
-// reconcileClaims warns about data that is left behind, and removes the deleted claims. It reports whether it has removed one.
+// reconcileClaims warns about data that is left behind, and removes the deleted claims. It reports
+// whether it has removed one.
 func (l *leader) reconcileClaims() (changed bool) {
 	for _, c := range l.claims {
 		facts := l.describeClaim(c)

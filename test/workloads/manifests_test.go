@@ -26,7 +26,8 @@ const (
 const (
 	works      = "works"
 	neverReady = "never-ready"
-	// killsAtStart switches its node off before the pod is ready, and killsLater one step after that.
+	// killsAtStart switches its node off before the pod is ready, and killsLater one step after
+	// that.
 	killsAtStart = "kills-at-start"
 	killsLater   = "kills-later"
 )
@@ -40,8 +41,9 @@ const (
 	inHostPath storage = "a hostPath"
 )
 
-// periods has the minutes between the runs of each schedule, and zoneOffsets has the minutes by which each time zone is ahead of UTC. With
-// them, the rules know the due times without the real parser.
+// periods has the minutes between the runs of each schedule, and zoneOffsets has the minutes by
+// which each time zone is ahead of UTC. With them, the rules know the due times without the real
+// parser.
 var (
 	periods     = map[string]int{"* * * * *": 1, "*/2 * * * *": 2, "*/4 * * * *": 4, "*/10 * * * *": 10}
 	zoneOffsets = map[string]int{"": 0, "Asia/Kathmandu": 345}
@@ -138,7 +140,8 @@ func (w *world) drawJobSpec() spec.JobSpec {
 	return s
 }
 
-// drawTemplate returns a template with a unique label "version". Only an update has a faulty program.
+// drawTemplate returns a template with a unique label "version". Only an update has a faulty
+// program.
 func (w *world) drawTemplate() spec.PodTemplate {
 	program := works
 	if w.app() != nil && !w.runsJobs() && !w.calm {
@@ -180,8 +183,9 @@ func admit(manifest spec.Workload) []validation.FieldError {
 	panic(fmt.Sprintf("%T is not a workload", manifest))
 }
 
-// mutableFields has the paths of the fields that an update may change, by kind. Reflection finds them, so a new field fails the test until
-// drawManifest varies it, or until it is listed here as immutable.
+// mutableFields has the paths of the fields that an update may change, by kind. Reflection finds
+// them, so a new field fails the test until drawManifest varies it, or until it is listed here as
+// immutable.
 var mutableFields = map[string][]string{
 	spec.KindDeployment: fieldsExcept(reflect.TypeFor[spec.DeploymentSpec](), "Selector"),
 	spec.KindStatefulSet: fieldsExcept(reflect.TypeFor[spec.StatefulSetSpec](),
@@ -191,7 +195,8 @@ var mutableFields = map[string][]string{
 	spec.KindCronJob:   fieldsExcept(reflect.TypeFor[spec.CronJobSpec]()),
 }
 
-// fieldsExcept returns paths such as "Strategy" and "Strategy.Type". A pod template counts as one field.
+// fieldsExcept returns paths such as "Strategy" and "Strategy.Type". A pod template counts as one
+// field.
 func fieldsExcept(t reflect.Type, immutable ...string) (paths []string) {
 	for f := range t.Fields() {
 		if slices.Contains(immutable, f.Name) {

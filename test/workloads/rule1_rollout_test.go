@@ -22,7 +22,8 @@ var (
 // rolloutRule judges each pod that a rollout creates or deletes.
 type rolloutRule struct {
 	*world
-	// suspects has the pods that had the newest template when their node failed. A restore forgets them, and so does the next rollout.
+	// suspects has the pods that had the newest template when their node failed. A restore forgets
+	// them, and so does the next rollout.
 	suspects []*pod
 	// versions has the templates in the order of their first use.
 	versions []string
@@ -61,7 +62,8 @@ func (w *world) available(p *pod) bool {
 
 func (w *world) inService(p *pod) bool { return !p.Deleting() && w.available(p) }
 
-// decided judges the world after a decision. complete is false if a takeover has dropped some of its writes.
+// decided judges the world after a decision. complete is false if a takeover has dropped some of
+// its writes.
 func (r *rolloutRule) decided(o spec.Workload, created, deleted []*pod, complete bool) {
 	if r.runsJobs() || o.ObjectMeta().Deleting() {
 		return
@@ -97,7 +99,8 @@ func (r *rolloutRule) deployment(d *spec.Deployment, grew bool, taken []*pod) {
 	}
 }
 
-// failsOver judges a pod that leaves its dead node. If all new pods could do that, one faulty template would kill node after node.
+// failsOver judges a pod that leaves its dead node. If all new pods could do that, one faulty
+// template would kill node after node.
 func (r *rolloutRule) failsOver(p *pod) {
 	awaitsUpdate := func(old *pod) bool {
 		switch app := r.app().(type) {

@@ -18,7 +18,8 @@ var (
 	exclusiveRunStarts = newSituation("rule 2: a CronJob starts a run that must not overlap another")
 )
 
-// workRule keeps the true record of the work that was due, and of the work that has succeeded. A restore does not erase it.
+// workRule keeps the true record of the work that was due, and of the work that has succeeded. A
+// restore does not erase it.
 type workRule struct {
 	*world
 	successes []*success
@@ -68,7 +69,8 @@ func (r *workRule) successesOf(job *spec.Job) (all, known []*success) {
 	return all, filter(all, func(s *success) bool { return !s.unknown })
 }
 
-// noteDueRuns adds the runs from now until the given time. Until a leader has seen an edit, either schedule may apply.
+// noteDueRuns adds the runs from now until the given time. Until a leader has seen an edit, either
+// schedule may apply.
 func (r *workRule) noteDueRuns(until time.Time) {
 	for at := r.now.Truncate(time.Minute).Add(time.Minute); !at.After(until); at = at.Add(time.Minute) {
 		stored, observed := scheduled(r.app(), at), scheduled(r.observed, at)
@@ -129,7 +131,8 @@ func (r *workRule) podStarts(p *pod) {
 	}
 }
 
-// hasOutcome reports whether a Job is complete or bound to fail. As in Kubernetes, a later success changes nothing.
+// hasOutcome reports whether a Job is complete or bound to fail. As in Kubernetes, a later success
+// changes nothing.
 func hasOutcome(job *spec.Job) bool {
 	return job.Status.Finished() != nil || job.Status.Holds(spec.JobFailureTarget) != nil
 }

@@ -18,7 +18,8 @@ var (
 // dataRule compares the place where a pod starts with the places that really have its data.
 type dataRule struct {
 	*world
-	// hostData has the last writer of each hostPath. The key is the pod's name in a StatefulSet, and otherwise empty.
+	// hostData has the last writer of each hostPath. The key is the pod's name in a StatefulSet,
+	// and otherwise empty.
 	hostData map[string]hostWrite
 }
 
@@ -49,8 +50,8 @@ func (r *dataRule) podStarts(p *pod) {
 	}
 }
 
-// claimPlaced judges the choice of a node for a claim without data. Only an absent node can hide earlier data, and muster must wait for
-// such a node if it knows it.
+// claimPlaced judges the choice of a node for a claim without data. Only an absent node can hide
+// earlier data, and muster must wait for such a node if it knows it.
 func (r *dataRule) claimPlaced(c *claim, p *pod) {
 	for _, m := range r.machines {
 		if p.machine.volumes[c.UID] == "" && len(r.earlierData(c, m)) > 0 {
@@ -67,7 +68,8 @@ func (r *dataRule) startsOnHostPath(p *pod) {
 	if !exists || last.machine == p.machine {
 		return
 	}
-	// Other pods have no identity, and a restore forgets the last node. The warning of apply can name only the path.
+	// Other pods have no identity, and a restore forgets the last node. The warning of apply can
+	// name only the path.
 	r.require(podLeavesData, r.warned(hostPath, "another node"), "no warning names %s", hostPath)
 	if r.kind == spec.KindStatefulSet && last.restores == r.restores {
 		names := func(m message) bool {
@@ -77,7 +79,8 @@ func (r *dataRule) startsOnHostPath(p *pod) {
 	}
 }
 
-// earlierData returns the UIDs of the other claims with the same name that have data on a machine, and that the user has not deleted.
+// earlierData returns the UIDs of the other claims with the same name that have data on a machine,
+// and that the user has not deleted.
 func (r *dataRule) earlierData(c *claim, m *machine) (uids []string) {
 	for uid, name := range m.volumes {
 		if uid != c.UID && name == c.Key().String() && !slices.Contains(r.released, uid) {
@@ -87,8 +90,8 @@ func (r *dataRule) earlierData(c *claim, m *machine) (uids []string) {
 	return uids
 }
 
-// check requires a warning for each claim that is in use although a connected node has earlier data. If there are several such
-// directories, muster names one at a time.
+// check requires a warning for each claim that is in use although a connected node has earlier
+// data. If there are several such directories, muster names one at a time.
 func (r *dataRule) check() {
 	for _, c := range r.claims {
 		var visible, warned bool

@@ -68,8 +68,8 @@ func (r waitRule) explains(m message, i int) bool {
 	return !first.After(runs[i].time) && between <= more
 }
 
-// followAdvice ends all disturbances. Whenever the app stands still, the user does what "muster why" says. That must end the wait, and the
-// app must reach its goal.
+// followAdvice ends all disturbances. Whenever the app stands still, the user does what "muster
+// why" says. That must end the wait, and the app must reach its goal.
 func (r waitRule) followAdvice() {
 	const maxSteps = 300
 	r.note("the disturbances end")
@@ -102,13 +102,15 @@ func (r waitRule) provideNode() {
 	}
 }
 
-// standsStill reports whether nothing has changed for too long. A CronJob may rest until a run is due.
+// standsStill reports whether nothing has changed for too long. A CronJob may rest until a run is
+// due.
 func (r waitRule) standsStill() bool {
 	due := slices.ContainsFunc(r.work.runs, func(due *run) bool { return due.time.After(r.lastChange) })
 	return r.now.Sub(r.lastChange) > patience && (due || r.kind != spec.KindCronJob)
 }
 
-// atGoal reports whether the app is as its manifest says. A CronJob must have started a run after the given time.
+// atGoal reports whether the app is as its manifest says. A CronJob must have started a run after
+// the given time.
 func (r waitRule) atGoal(since time.Time) bool {
 	done := func(p *pod) bool { return p.updated(r.app()) && r.inService(p) }
 	switch app := r.app().(type) {
@@ -129,7 +131,8 @@ func (r waitRule) atGoal(since time.Time) bool {
 	}
 }
 
-// why stands in for "muster why KIND/NAME". If only the scheduler blocks a Job, the explanation is that of its pod.
+// why stands in for "muster why KIND/NAME". If only the scheduler blocks a Job, the explanation is
+// that of its pod.
 func (r waitRule) why(o spec.Workload) string {
 	text := waiting(o)
 	if r.kind == spec.KindJob {

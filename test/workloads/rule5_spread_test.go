@@ -16,14 +16,16 @@ var (
 	placesInRollout    = newSituation("rule 5: a pod has a choice of nodes, and some replicas will not remain")
 )
 
-// spreadRule compares each deletion and each placement with all its alternatives. It counts the pods of the world again each time.
+// spreadRule compares each deletion and each placement with all its alternatives. It counts the
+// pods of the world again each time.
 type spreadRule struct{ *world }
 
 func countOn(m *machine, pods []*pod) int {
 	return count(pods, func(p *pod) bool { return p.machine == m })
 }
 
-// deletes judges the deletions of a decision in their order. Rule 1 judges how many old and how many new pods go.
+// deletes judges the deletions of a decision in their order. Rule 1 judges how many old and how
+// many new pods go.
 func (r *spreadRule) deletes(o spec.Workload, deleted []*spec.Pod) {
 	if r.kind != spec.KindDeployment {
 		return

@@ -9,7 +9,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// user reads a message, and runs the command that it names. An unknown command, or one that muster would refuse, violates rule 4.
+// user reads a message, and runs the command that it names. An unknown command, or one that muster
+// would refuse, violates rule 4.
 type user struct {
 	*world
 	rolledBack bool
@@ -21,7 +22,8 @@ var (
 	namedJob      = regexp.MustCompile(`waits for job ([\w-]+)`)
 )
 
-// follow acts on a message. It returns the message that has led to an action, which can be the answer of a further "muster why".
+// follow acts on a message. It returns the message that has led to an action, which can be the
+// answer of a further "muster why".
 func (u *user) follow(advice string) string {
 	u.note("the user reads: %s", advice)
 	if match := renameAdvice.FindStringSubmatch(advice); match != nil {
@@ -143,7 +145,8 @@ func (u *user) deletePods(args []string) bool {
 	return len(pods) > 0
 }
 
-// renameDirectory gives the data of a forgotten claim to a new one. The user must start the machine for that.
+// renameDirectory gives the data of a forgotten claim to a new one. The user must start the machine
+// for that.
 func (u *user) renameDirectory(m *machine, from, to string) {
 	u.switchOn(m)
 	if name, exists := m.volumes[from]; exists {

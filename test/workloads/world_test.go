@@ -12,7 +12,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// world is the state of one history. It has one workload, the app, and the Jobs that are made from it.
+// world is the state of one history. It has one workload, the app, and the Jobs that are made from
+// it.
 type world struct {
 	kind    string
 	storage storage
@@ -59,7 +60,8 @@ type machine struct {
 	volumes map[string]string
 }
 
-// records is the content of the store. The objects of package spec in it are replaced, and never changed.
+// records is the content of the store. The objects of package spec in it are replaced, and never
+// changed.
 type records struct {
 	// workloads have their status.
 	workloads []spec.Workload

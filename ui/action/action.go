@@ -1,6 +1,7 @@
-// Package action carries out the forms of the team's page: acknowledge or silence an alert and probe now (oncall.go), add or delete
-// a check (addcheck.go), and post an incident (incidents.go). It turns the fields of a form into calls of the API, and their errors into
-// messages for those fields. It does not check who may act, because the coordinator does.
+// Package action carries out the forms of the team's page: acknowledge or silence an alert and
+// probe now (oncall.go), add or delete a check (addcheck.go), and post an incident (incidents.go).
+// It turns the fields of a form into calls of the API, and their errors into messages for those
+// fields. It does not check who may act, because the coordinator does.
 package action
 
 import (
@@ -16,11 +17,14 @@ import (
 )
 
 const (
-	// writeTimeout limits the calls of an action that writes. It is longer than an ordinary takeover.
+	// writeTimeout limits the calls of an action that writes. It is longer than an ordinary
+	// takeover.
 	writeTimeout = 15 * time.Second
-	// Timeout is the longest time that [Do] takes. It limits "Probe now" and "Try", and is longer than the longest timeout of a check.
+	// Timeout is the longest time that [Do] takes. It limits "Probe now" and "Try", and is longer
+	// than the longest timeout of a check.
 	Timeout = 75 * time.Second
-	// MaxAcknowledged limits the alerts that one tap acknowledges. The button stays if there are more.
+	// MaxAcknowledged limits the alerts that one tap acknowledges. The button stays if there are
+	// more.
 	MaxAcknowledged = 50
 )
 
@@ -33,7 +37,8 @@ type Request struct {
 	Checks iter.Seq[*musterv1.Check]
 }
 
-// Change describes what an action has stored, so that the caller can wait until its views show it. Exactly one field is set.
+// Change describes what an action has stored, so that the caller can wait until its views show it.
+// Exactly one field is set.
 type Change struct {
 	// Silence and Notice have the stored version of the object.
 	Silence, Notice *musterv1.ObjectMeta
@@ -53,7 +58,8 @@ type action struct {
 	checks iter.Seq[*musterv1.Check]
 }
 
-// writes has the actions that change the cluster, by the value of the field "do". A repetition of each changes nothing more.
+// writes has the actions that change the cluster, by the value of the field "do". A repetition of
+// each changes nothing more.
 var writes = map[string]func(action, context.Context) (*Change, error){
 	"acknowledge":      action.acknowledge,
 	"silence-1h":       func(a action, ctx context.Context) (*Change, error) { return a.silence(ctx, time.Hour) },
@@ -74,8 +80,9 @@ var trials = map[string]func(action, context.Context) error{
 	"check-yaml": action.writeYAML,
 }
 
-// Do carries out the action of a form. ctx must have the visitor's token; see [client.WithToken]. The change is nil unless the action
-// writes and has succeeded. The form then has the errors or the results.
+// Do carries out the action of a form. ctx must have the visitor's token; see [client.WithToken].
+// The change is nil unless the action writes and has succeeded. The form then has the errors or the
+// results.
 func Do(ctx context.Context, api *client.Client, r Request) (*Form, *Change) {
 	f := &Form{Values: r.Fields, Errors: map[string]string{}, Status: http.StatusOK}
 	change, err := action{api: api, form: f, user: r.User, checks: r.Checks}.run(ctx)
@@ -96,7 +103,8 @@ func (a action) run(ctx context.Context) (*Change, error) {
 	if write == nil {
 		return nil, errors.New("the page has no such action")
 	}
-	// At a second tap, the browser drops its first request. That must not stop an action between two of its calls.
+	// At a second tap, the browser drops its first request. That must not stop an action between
+	// two of its calls.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), writeTimeout)
 	defer cancel()
 	return write(a, ctx)

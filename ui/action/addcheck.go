@@ -25,7 +25,8 @@ import (
 // errInvalidCheck means that the form has the reasons why its check is not valid.
 var errInvalidCheck = errors.New("the check is not valid")
 
-// newCheck returns the check that the form "Add check" describes, without defaults. It completes the form's URL and name.
+// newCheck returns the check that the form "Add check" describes, without defaults. It completes
+// the form's URL and name.
 func (a action) newCheck() (*musterv1.Check, error) {
 	url := a.form.text("url")
 	if url == "" {
@@ -34,7 +35,8 @@ func (a action) newCheck() (*musterv1.Check, error) {
 	if !strings.Contains(url, "://") {
 		url = "https://" + url
 	}
-	// The error of ParseTarget lists all schemes. Some of them need settings that the form lacks, or the role editor.
+	// The error of ParseTarget lists all schemes. Some of them need settings that the form lacks,
+	// or the role editor.
 	if parsed, err := neturl.Parse(url); err != nil || parsed.Opaque != "" || check.HandlerOf(url) == "" {
 		return nil, fieldError{"url", "Enter a valid URL with https://, http://, tcp://, tls://, icmp://, grpc:// or grpcs://."}
 	}
@@ -46,7 +48,8 @@ func (a action) newCheck() (*musterv1.Check, error) {
 		return nil, fieldError{"url", `A push:// check needs a token of its own. Create it with "muster create check".`}
 	}
 	a.form.Set("url", url)
-	// The hidden field "derived" has the name that the page has suggested. That name follows the URL until the visitor changes it.
+	// The hidden field "derived" has the name that the page has suggested. That name follows the
+	// URL until the visitor changes it.
 	name := a.form.text("name")
 	if name == "" || name == a.form.Get("derived") {
 		name = a.nameFor(url, target.Host)
@@ -54,7 +57,8 @@ func (a action) newCheck() (*musterv1.Check, error) {
 	}
 	a.form.Set("name", name)
 	c := &check.Check{Meta: spec.Meta{Namespace: "default", Name: name}, Spec: check.Spec{Targets: []string{url}}}
-	// Admit adds the defaults. Convert the check before that, so that its manifest has only the visitor's settings.
+	// Admit adds the defaults. Convert the check before that, so that its manifest has only the
+	// visitor's settings.
 	pb := kind.Check.ToProto(c).(*musterv1.Check)
 	_, violations := validation.SplitWarnings(kind.Check.Admit(c, manifest.AnyHost))
 	for _, violation := range violations {
@@ -66,8 +70,8 @@ func (a action) newCheck() (*musterv1.Check, error) {
 	return pb, nil
 }
 
-// nameFor suggests a name for a check of the given URL, such as "shop-example-com". It adds a number if a check of another URL has
-// that name.
+// nameFor suggests a name for a check of the given URL, such as "shop-example-com". It adds a
+// number if a check of another URL has that name.
 func (a action) nameFor(url, host string) string {
 	words := strings.NewReplacer(".", "-", "_", "-").Replace(strings.TrimPrefix(strings.ToLower(host), "www."))
 	base := cmp.Or(display.LabelText(fmt.Sprintf("%.50s", words)), "check")
@@ -112,7 +116,8 @@ func (a action) writeYAML(context.Context) error {
 	return err
 }
 
-// saveCheck creates the check. It never changes an existing one, but succeeds if that has the same URL.
+// saveCheck creates the check. It never changes an existing one, but succeeds if that has the same
+// URL.
 func (a action) saveCheck(ctx context.Context) (*Change, error) {
 	c, err := a.newCheck()
 	if err != nil {
@@ -130,7 +135,8 @@ func (a action) saveCheck(ctx context.Context) (*Change, error) {
 	return &Change{Check: c}, err
 }
 
-// deleteCheck deletes the check that the visitor has seen. The UID protects a newer check with the same name.
+// deleteCheck deletes the check that the visitor has seen. The UID protects a newer check with the
+// same name.
 func (a action) deleteCheck(ctx context.Context) (*Change, error) {
 	meta := &musterv1.ObjectMeta{Namespace: a.form.Get("namespace"), Name: a.form.Get("check"), Uid: a.form.Get("uid")}
 	_, err := a.api.Checks.DeleteCheck(ctx, &musterv1.DeleteCheckRequest{Namespace: meta.Namespace, Name: meta.Name, Uid: meta.Uid})

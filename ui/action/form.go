@@ -20,7 +20,8 @@ import (
 type Form struct {
 	// Values has the fields. An action may complete them, for example with a suggested name.
 	url.Values
-	// Errors has a message for each wrong field, by the field's name. Failure is a message that belongs to no field.
+	// Errors has a message for each wrong field, by the field's name. Failure is a message that
+	// belongs to no field.
 	Errors  map[string]string
 	Failure string
 	// Results has the attempts of "Probe now" or "Try", and YAML has the manifest of a new check.
@@ -33,7 +34,8 @@ type Form struct {
 // Failed reports whether the form has any error.
 func (f *Form) Failed() bool { return f.Failure != "" || len(f.Errors) > 0 }
 
-// text returns what the visitor has typed into a field, without the space around it. A browser sends each line break as CRLF.
+// text returns what the visitor has typed into a field, without the space around it. A browser
+// sends each line break as CRLF.
 func (f *Form) text(name string) string {
 	return strings.ToValidUTF8(strings.TrimSpace(strings.ReplaceAll(f.Get(name), "\r\n", "\n")), "\uFFFD")
 }

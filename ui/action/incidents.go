@@ -18,8 +18,8 @@ import (
 // errNoMessage is the error for an incident or an update without a text.
 var errNoMessage = fieldError{"message", "Enter a text."}
 
-// postIncident creates an Incident with a name such as "incident-2026-11-30-1". It creates none if an active one of the same day
-// says the same.
+// postIncident creates an Incident with a name such as "incident-2026-11-30-1". It creates none if
+// an active one of the same day says the same.
 func (a action) postIncident(ctx context.Context) (*Change, error) {
 	want := &musterv1.NoticeSpec{
 		Type: musterv1.NoticeType_NOTICE_TYPE_INCIDENT, Message: a.form.text("message"), Public: a.form.Has("public"),
@@ -71,8 +71,9 @@ func (a action) resolveIncident(ctx context.Context) (*Change, error) {
 	})
 }
 
-// editIncident adds the form's text to the form's incident, unless it is empty or already the last update. It also applies the given
-// change. If another user has changed the incident at the same time, it begins again.
+// editIncident adds the form's text to the form's incident, unless it is empty or already the last
+// update. It also applies the given change. If another user has changed the incident at the same
+// time, it begins again.
 func (a action) editIncident(ctx context.Context, change func(*musterv1.Notice)) (*Change, error) {
 	text := a.form.text("message")
 	// The loop ends with ctx at the latest.

@@ -20,7 +20,8 @@ import (
 // morningHour is the hour at which a silence "until morning" ends, in the visitor's time zone.
 const morningHour = 8
 
-// subjectLabels returns the labels of the form's subject. The hidden fields "match" have them as NAME=VALUE.
+// subjectLabels returns the labels of the form's subject. The hidden fields "match" have them as
+// NAME=VALUE.
 func (f *Form) subjectLabels() map[string]string {
 	labels := map[string]string{}
 	for _, matcher := range f.Values["match"] {
@@ -47,8 +48,8 @@ func (a action) acknowledge(ctx context.Context) (*Change, error) {
 	return &Change{Silence: made[len(made)-1].GetMeta()}, nil
 }
 
-// silence silences the subject of the form. The silence's name follows from the subject and the user. So a second tap replaces the
-// first silence, and leaves those of other users alone.
+// silence silences the subject of the form. The silence's name follows from the subject and the
+// user. So a second tap replaces the first silence, and leaves those of other users alone.
 func (a action) silence(ctx context.Context, length time.Duration) (*Change, error) {
 	name := fmt.Sprintf("page-%.6x", sha256.Sum256(fmt.Appendf(nil, "%q %q", a.user, a.form.Values["match"])))
 	quiet := &musterv1.Silence{
@@ -63,7 +64,8 @@ func (a action) silence(ctx context.Context, length time.Duration) (*Change, err
 	return &Change{Silence: r.GetSilence().GetMeta()}, err
 }
 
-// silenceUntilMorning uses the browser's time zone, which the script adds to the form. Without the script, that is UTC.
+// silenceUntilMorning uses the browser's time zone, which the script adds to the form. Without the
+// script, that is UTC.
 func (a action) silenceUntilMorning(ctx context.Context) (*Change, error) {
 	zone, err := time.LoadLocation(a.form.Get("zone"))
 	if err != nil {
@@ -74,7 +76,8 @@ func (a action) silenceUntilMorning(ctx context.Context) (*Change, error) {
 	return a.silence(ctx, nextMorning(now).Sub(now).Truncate(time.Second)+time.Second)
 }
 
-// nextMorning returns the next time after now at which a clock in the zone of now shows morningHour.
+// nextMorning returns the next time after now at which a clock in the zone of now shows
+// morningHour.
 func nextMorning(now time.Time) time.Time {
 	year, month, date := now.Date()
 	if now.Hour() >= morningHour {
@@ -92,7 +95,8 @@ func (a action) endSilence(ctx context.Context) (*Change, error) {
 	return &Change{EndedSilence: name}, err
 }
 
-// probeNow runs the stored check that is the subject of the form. If the subject is one target, only its results are shown.
+// probeNow runs the stored check that is the subject of the form. If the subject is one target,
+// only its results are shown.
 func (a action) probeNow(ctx context.Context) error {
 	labels := a.form.subjectLabels()
 	r, err := a.api.Checks.RunCheck(ctx, &musterv1.RunCheckRequest{Namespace: labels["namespace"], Name: labels["check"]})

@@ -13,13 +13,14 @@ import (
 )
 
 const (
-	// barDays is the largest number of UTC days in a bar. The coordinator keeps the history of the same number of days.
+	// barDays is the largest number of UTC days in a bar. The coordinator keeps the history of the
+	// same number of days.
 	barDays = 90
 	day     = spec.Day
 	// rowMarks limits the marks of a bar in a list of targets, which is narrower than a page.
 	rowMarks = 60
-	// minorOutage separates warnings from failures in a bar. A day on which less than this share of the measured time
-	// was Down is drawn as a warning.
+	// minorOutage separates warnings from failures in a bar. A day on which less than this share of
+	// the measured time was Down is drawn as a warning.
 	minorOutage = 0.01
 )
 
@@ -29,16 +30,19 @@ var markSteps = []time.Duration{
 	time.Hour, 2 * time.Hour, 4 * time.Hour, day,
 }
 
-// Axis is the time axis that all bars of a view share. It has N marks, and the last one contains the present. The marks begin at
-// multiples of Step, so the HTML of a bar stays the same for a whole step.
+// Axis is the time axis that all bars of a view share. It has N marks, and the last one contains
+// the present. The marks begin at multiples of Step, so the HTML of a bar stays the same for a
+// whole step.
 type Axis struct {
 	Start time.Time
 	Step  time.Duration
 	N     int
 }
 
-// newAxis returns an axis for the given length of time before now, with the first of the steps that needs at most maxMarks marks.
-// The axis is shorter if the history has begun later, so the bars of a new cluster are not mostly empty.
+// newAxis returns an axis for the given length of time before now, with the first of the steps that
+// needs at most maxMarks marks.
+// The axis is shorter if the history has begun later, so the bars of a new cluster are not mostly
+// empty.
 func newAxis(now, began time.Time, length time.Duration, maxMarks int, steps ...time.Duration) (a Axis) {
 	for _, step := range steps {
 		last := now.Truncate(step)
@@ -62,13 +66,14 @@ func (a Axis) Days() int {
 // Middle returns the time at the middle of the axis.
 func (a Axis) Middle() time.Time { return a.Start.Add(time.Duration(a.N) * a.Step / 2) }
 
-// NewListAxis returns the axis for the narrow bars in a list of targets. It covers the given length of time before now, but no time
-// before the history began.
+// NewListAxis returns the axis for the narrow bars in a list of targets. It covers the given length
+// of time before now, but no time before the history began.
 func NewListAxis(now, began time.Time, length time.Duration) Axis {
 	return newAxis(now, began, length, rowMarks, markSteps...)
 }
 
-// NewWideAxis returns the axis of a wide bar, which has the whole history. Only complete transitions can fill marks below a day.
+// NewWideAxis returns the axis of a wide bar, which has the whole history. Only complete
+// transitions can fill marks below a day.
 func NewWideAxis(now, began time.Time, hasAllTransitions bool) Axis {
 	if !hasAllTransitions {
 		return newAxis(now, began, barDays*day, barDays, day)
@@ -76,8 +81,8 @@ func NewWideAxis(now, began time.Time, hasAllTransitions bool) Axis {
 	return newAxis(now, began, barDays*day, barDays, markSteps...)
 }
 
-// VerdictBar draws the verdicts of some targets on an axis. It assumes that the latest verdicts have lasted until end. One more mark
-// follows, which has the present status.
+// VerdictBar draws the verdicts of some targets on an axis. It assumes that the latest verdicts
+// have lasted until end. One more mark follows, which has the present status.
 func VerdictBar(a Axis, end time.Time, targets []*musterv1.CheckTarget, present health.State) Strip {
 	bar := Strip{Marks: verdictMarks(a, end, targets), Axis: a}
 	if a.Step == day {
@@ -93,8 +98,9 @@ func VerdictBar(a Axis, end time.Time, targets []*musterv1.CheckTarget, present 
 	return bar
 }
 
-// verdictMarks gives each mark of an axis the worst verdict that one of the targets had in its time. It reads their transitions, and
-// assumes that the latest verdicts have lasted until end. A mark without a verdict is unknown.
+// verdictMarks gives each mark of an axis the worst verdict that one of the targets had in its
+// time. It reads their transitions, and assumes that the latest verdicts have lasted until end. A
+// mark without a verdict is unknown.
 func verdictMarks(a Axis, end time.Time, targets []*musterv1.CheckTarget) []Mark {
 	marks := slices.Repeat([]Mark{{Level: health.Unknown}}, a.N)
 	for _, t := range targets {
@@ -119,8 +125,10 @@ func verdictMarks(a Axis, end time.Time, targets []*musterv1.CheckTarget) []Mark
 	return marks
 }
 
-// countDays corrects marks that stand for whole days. The daily counters reach further back than the transitions, but have no warnings.
-// So a mark keeps only a warning of the transitions. The parameter start is the beginning of the first day.
+// countDays corrects marks that stand for whole days. The daily counters reach further back than
+// the transitions, but have no warnings.
+// So a mark keeps only a warning of the transitions. The parameter start is the beginning of the
+// first day.
 func countDays(marks []Mark, start time.Time, targets []*musterv1.CheckTarget) {
 	var measured, down [barDays]time.Duration
 	for _, t := range targets {
@@ -149,8 +157,9 @@ func countDays(marks []Mark, start time.Time, targets []*musterv1.CheckTarget) {
 		case marks[i].Level == health.Warning:
 			m.Level, m.Title = health.Warning, "a warning, but no outage"
 		case measured[i] < time.Millisecond:
-			// A measured time below 1 ms counts as not measured. The coordinator computes the unmeasured time with the monotonic clock, so
-			// subtracting that time from the length of a day can leave a small remainder.
+			// A measured time below 1 ms counts as not measured. The coordinator computes the
+			// unmeasured time with the monotonic clock, so subtracting that time from the length of
+			// a day can leave a small remainder.
 			m.Level, m.Title = health.Unknown, "not measured"
 		}
 		m.Title = start.Add(time.Duration(i)*day).UTC().Format("Jan 2: ") + m.Title
@@ -158,15 +167,17 @@ func countDays(marks []Mark, start time.Time, targets []*musterv1.CheckTarget) {
 	}
 }
 
-// RunBar draws the last runs of a push check's job, oldest first, including those that the job has missed. A job that is late has missed
-// one run, and one more in each further period. A job with a schedule gets one mark for each time that it was late.
+// RunBar draws the last runs of a push check's job, oldest first, including those that the job has
+// missed. A job that is late has missed one run, and one more in each further period. A job with a
+// schedule gets one mark for each time that it was late.
 func RunBar(results []*musterv1.CheckResult, record *musterv1.TargetRecord, now time.Time, probe *musterv1.CheckProbe) Strip {
 	type run struct {
 		time time.Time
 		Mark
 	}
 	var runs []run
-	// The coordinator keeps the runs only in memory. Misses from before the oldest run would lack the runs between them.
+	// The coordinator keeps the runs only in memory. Misses from before the oldest run would lack
+	// the runs between them.
 	oldest := now
 	for _, r := range results {
 		a := r.GetAttempt()

@@ -1,6 +1,7 @@
-// Package chart lays out the pictures of the page: bars of verdicts (bars.go), lanes of attempts and stacks of phases (marks.go),
-// the plot of response times (plot.go), and network paths (paths.go). It returns positions and texts, which the page's templates and
-// script draw. It makes no calls, and has no clock.
+// Package chart lays out the pictures of the page: bars of verdicts (bars.go), lanes of attempts
+// and stacks of phases (marks.go), the plot of response times (plot.go), and network paths
+// (paths.go). It returns positions and texts, which the page's templates and script draw. It makes
+// no calls, and has no clock.
 package chart
 
 import (
@@ -20,17 +21,20 @@ import (
 )
 
 const (
-	// lanePeriods is the length of a lane, in periods of the probe or check. A lane is a time axis with one mark for
-	// each attempt. The coordinator keeps the same number of attempts per node.
+	// lanePeriods is the length of a lane, in periods of the probe or check. A lane is a time axis
+	// with one mark for each attempt. The coordinator keeps the same number of attempts per node.
 	lanePeriods = 20
-	// markWidth is the width of the mark for one attempt, in percent of the time axis. The style sheet has the same value.
+	// markWidth is the width of the mark for one attempt, in percent of the time axis. The style
+	// sheet has the same value.
 	markWidth = 2
 )
 
-// Mark is a rectangle in an uptime bar, or in a lane (a time axis of attempts). Both its colour and its height show its level.
+// Mark is a rectangle in an uptime bar, or in a lane (a time axis of attempts). Both its colour and
+// its height show its level.
 type Mark struct {
 	Level health.Level
-	// X is the horizontal position of the mark on a time axis, in percent of the axis. It is not used in an uptime bar.
+	// X is the horizontal position of the mark on a time axis, in percent of the axis. It is not
+	// used in an uptime bar.
 	X     float64
 	Title string
 	// Hollow is true for a run that a job has missed.
@@ -45,8 +49,8 @@ type Strip struct {
 	Axis Axis
 }
 
-// HTML returns the marks of a bar as HTML. It builds the text directly, because a page has thousands of marks, and a
-// template would be several times slower.
+// HTML returns the marks of a bar as HTML. It builds the text directly, because a page has
+// thousands of marks, and a template would be several times slower.
 func (s Strip) HTML() template.HTML {
 	var b strings.Builder
 	for _, m := range s.Marks {
@@ -84,8 +88,9 @@ type attempt interface {
 	GetOutcome() musterv1.ProbeOutcome
 }
 
-// lane draws the attempts of the last 20 periods as marks on a time axis. The parameter end is the time at the right edge. If a retry
-// follows closely, the mark before it moves to the left, so that both are visible.
+// lane draws the attempts of the last 20 periods as marks on a time axis. The parameter end is the
+// time at the right edge. If a retry follows closely, the mark before it moves to the left, so that
+// both are visible.
 func lane[A attempt](attempts []A, end time.Time, period *durationpb.Duration, describe func(A) string) (s Strip) {
 	x := 100.0
 	newestFirst := func(a, b A) int { return b.GetTime().AsTime().Compare(a.GetTime().AsTime()) }
@@ -99,7 +104,8 @@ func lane[A attempt](attempts []A, end time.Time, period *durationpb.Duration, d
 	return s.ofAttempts()
 }
 
-// LaneStart returns the time at the left edge of a lane (a time axis with one mark for each attempt).
+// LaneStart returns the time at the left edge of a lane (a time axis with one mark for each
+// attempt).
 func LaneStart(end time.Time, period *durationpb.Duration) time.Time {
 	return end.Add(-lanePeriods * period.AsDuration())
 }
@@ -117,8 +123,8 @@ func NodeLane(results []*musterv1.CheckResult, node string, end time.Time, perio
 	})
 }
 
-// ProbeLane draws the attempts of one probe. It prefers the attempts that the agent has returned. The coordinator has
-// only the last eight, and most of those lack their output.
+// ProbeLane draws the attempts of one probe. It prefers the attempts that the agent has returned.
+// The coordinator has only the last eight, and most of those lack their output.
 func ProbeLane(fromAgent []*musterv1.ProbeAttempt, p *musterv1.ProbeState, end time.Time) Strip {
 	attempts := slices.DeleteFunc(slices.Clone(fromAgent), func(a *musterv1.ProbeAttempt) bool {
 		return a.GetContainer() != p.GetContainer() || a.GetKind() != p.GetKind()
@@ -149,8 +155,9 @@ type Segment struct {
 	X, Width float64
 }
 
-// Stack draws the phases that took any time as segments of one bar. The parameter scale is the duration that the full width of the bar
-// represents. If the sum of the phases is longer, the full width represents that sum.
+// Stack draws the phases that took any time as segments of one bar. The parameter scale is the
+// duration that the full width of the bar represents. If the sum of the phases is longer, the full
+// width represents that sum.
 func Stack(phases []display.Phase, scale time.Duration) (segments []Segment) {
 	var total time.Duration
 	for _, p := range phases {
@@ -167,7 +174,8 @@ func Stack(phases []display.Phase, scale time.Duration) (segments []Segment) {
 	return segments
 }
 
-// longest returns the longest duration in a list. All bars of the list use it as their scale, so that their lengths can be compared.
+// longest returns the longest duration in a list. All bars of the list use it as their scale, so
+// that their lengths can be compared.
 func longest[T any](list []T, duration func(T) *durationpb.Duration) (scale time.Duration) {
 	for _, item := range list {
 		scale = max(scale, duration(item).AsDuration())

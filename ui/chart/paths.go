@@ -14,16 +14,19 @@ import (
 )
 
 const (
-	// These are the sizes in the picture of network paths, in pixels. trackWidth is the width of one node's column. stopHeight is the height
-	// of one row, and noteHeight is the extra height of a row with a note. charWidth is the width of a character in the font of page.css.
+	// These are the sizes in the picture of network paths, in pixels. trackWidth is the width of
+	// one node's column. stopHeight is the height of one row, and noteHeight is the extra height of
+	// a row with a note. charWidth is the width of a character in the font of page.css.
 	trackWidth, stopHeight, noteHeight, charWidth = 14, 24, 14, 7.3
-	// maxStopLabel limits the length of a node's name in the picture. The value is the length of the longest IPv6 address.
+	// maxStopLabel limits the length of a node's name in the picture. The value is the length of
+	// the longest IPv6 address.
 	maxStopLabel = 39
 )
 
-// Paths draws the network paths from several nodes to a target, from top to bottom, like the graph of a Git history. Each stop (a
-// point on a path, such as a router) has its own row, so labels never overlap. Each node has its own column, called a track. If several
-// nodes share a stop or a line, the shared part is drawn on the track of the first of these nodes.
+// Paths draws the network paths from several nodes to a target, from top to bottom, like the graph
+// of a Git history. Each stop (a point on a path, such as a router) has its own row, so labels
+// never overlap. Each node has its own column, called a track. If several nodes share a stop or a
+// line, the shared part is drawn on the track of the first of these nodes.
 type Paths struct {
 	// Votes has the results of the nodes that have traced a path to the target.
 	Votes []*musterv1.NodeVote
@@ -32,17 +35,18 @@ type Paths struct {
 	LabelX, Width, Height int
 }
 
-// stopKey identifies a stop (a point on a network path, such as a router). Two paths may share a stop only if its key is the same in both.
+// stopKey identifies a stop (a point on a network path, such as a router). Two paths may share a
+// stop only if its key is the same in both.
 type stopKey struct {
 	// Class is a list of CSS classes.
 	Class, Label, Note string
-	// after is the previous stop on the path. It is set only for silent hops and loops, which have no address to tell
-	// them apart.
+	// after is the previous stop on the path. It is set only for silent hops and loops, which have
+	// no address to tell them apart.
 	after *Stop
 }
 
-// Stop is one row in the picture of network paths. It stands for a node, a router, or the end of a path. It can
-// also stand for consecutive hops that did not answer or that form a loop.
+// Stop is one row in the picture of network paths. It stands for a node, a router, or the end of a
+// path. It can also stand for consecutive hops that did not answer or that form a loop.
 type Stop struct {
 	stopKey
 	X, Y int
@@ -52,7 +56,8 @@ type Stop struct {
 	lastOf int
 }
 
-// Line connects two stops in the picture. The field x is the horizontal position of the line's vertical part.
+// Line connects two stops in the picture. The field x is the horizontal position of the line's
+// vertical part.
 type Line struct {
 	from, to *Stop
 	x        int
@@ -67,7 +72,8 @@ func (l *Line) Shape() string {
 	return fmt.Sprintf("%s V%d Q%d %d %d %d", leave, l.to.Y-bend, l.x, l.to.Y, l.to.X, l.to.Y)
 }
 
-// connect adds a line from another stop to s. If that line already exists, connect only updates its field Complete.
+// connect adds a line from another stop to s. If that line already exists, connect only updates its
+// field Complete.
 func (s *Stop) connect(from *Stop, track int, complete bool) {
 	for _, l := range s.Lines {
 		if l.from == from {
@@ -78,7 +84,8 @@ func (s *Stop) connect(from *Stop, track int, complete bool) {
 	s.Lines = append(s.Lines, &Line{from, s, track, complete})
 }
 
-// NewPaths draws the network paths that the nodes have traced to a target. It returns nil if no node has reported a path.
+// NewPaths draws the network paths that the nodes have traced to a target. It returns nil if no
+// node has reported a path.
 func NewPaths(votes []*musterv1.NodeVote) *Paths {
 	p := &Paths{}
 	for _, vote := range votes {
@@ -106,11 +113,13 @@ func NewPaths(votes []*musterv1.NodeVote) *Paths {
 	return p
 }
 
-// add merges one node's network path into the picture. The path shares a stop (a row, such as a router) with an earlier path
-// only if that stop is below the path's previous stop. So all lines lead downwards.
+// add merges one node's network path into the picture. The path shares a stop (a row, such as a
+// router) with an earlier path only if that stop is below the path's previous stop. So all lines
+// lead downwards.
 func (p *Paths) add(vote *musterv1.NodeVote, track int) {
 	var previous, lastAnswer *Stop
-	// own has the stops that only this path uses, since the last stop that it shares with another path.
+	// own has the stops that only this path uses, since the last stop that it shares with another
+	// path.
 	var own []*Stop
 	next, complete := 0, vote.GetPath().GetReached()
 	for _, key := range stopsOf(vote) {
@@ -156,8 +165,8 @@ func stopsOf(vote *musterv1.NodeVote) []stopKey {
 		case address == "":
 			class = "silent"
 		case address == previous:
-			// The same address has answered twice in a row. That is no routing loop: a router that rejects the
-			// packet also answers for the next TTL. Skip the repeated hop.
+			// The same address has answered twice in a row. That is no routing loop: a router that
+			// rejects the packet also answers for the next TTL. Skip the repeated hop.
 			continue
 		case path.GetReached() && address == path.GetAddress():
 			// The traced address is added below, as the last stop.
@@ -190,5 +199,6 @@ func stopsOf(vote *musterv1.NodeVote) []stopKey {
 	return append(stops, end)
 }
 
-// runWords has the end of the label for consecutive hops that share one row, as in "3 hops in a loop". The key is the row's CSS class.
+// runWords has the end of the label for consecutive hops that share one row, as in "3 hops in a
+// loop". The key is the row's CSS class.
 var runWords = map[string]string{"silent": " without an answer", "loop": " in a loop"}

@@ -12,7 +12,8 @@ import (
 	"github.com/musterhq/muster/ui/uitest"
 )
 
-// tracedVotes returns a vote of n1, n2 and so on for each path to the address T. A path is a list of hops, where * is a silent one.
+// tracedVotes returns a vote of n1, n2 and so on for each path to the address T. A path is a list
+// of hops, where * is a silent one.
 // "..." stands for silent hops up to the highest TTL.
 func tracedVotes(paths ...string) (votes []*musterv1.NodeVote) {
 	for i, text := range paths {

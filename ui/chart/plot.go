@@ -12,7 +12,8 @@ import (
 	"github.com/musterhq/muster/ui/health"
 )
 
-// maxAttemptStep is the longest interval that the plot computes from single attempts. The stored intervals are as good for longer ones.
+// maxAttemptStep is the longest interval that the plot computes from single attempts. The stored
+// intervals are as good for longer ones.
 const maxAttemptStep = 2 * time.Minute
 
 // PlotSource is what the plot of a target's response times is made from.
@@ -29,27 +30,32 @@ type PlotSource struct {
 
 // Plot has the response times of a target.
 type Plot struct {
-	// From is the start of the selected range, or the target's creation time if that is later. Mean is the mean duration of the attempts
-	// since From, and Peak is the highest mean of one interval. Both are nil if no attempt has passed.
+	// From is the start of the selected range, or the target's creation time if that is later. Mean
+	// is the mean duration of the attempts since From, and Peak is the highest mean of one
+	// interval. Both are nil if no attempt has passed.
 	From, PeakTime time.Time
 	Mean, Peak     *durationpb.Duration
-	// HasAttempts is true if the plot covers at most one hour. The plot then also shows each single attempt.
+	// HasAttempts is true if the plot covers at most one hour. The plot then also shows each single
+	// attempt.
 	HasAttempts bool
 	// JSON is the data for page.js.
 	JSON string
 }
 
-// plotData is the content of Plot.JSON. Its times are Unix seconds, and its durations are milliseconds.
+// plotData is the content of Plot.JSON. Its times are Unix seconds, and its durations are
+// milliseconds.
 type plotData struct {
 	From, To float64
 	Points   []interval
-	// Attempts has the time and the duration of each passing attempt, and Outages has the start and the end of each outage.
+	// Attempts has the time and the duration of each passing attempt, and Outages has the start and
+	// the end of each outage.
 	Attempts, Outages [][2]float64
 	// Edits has the times at which the target's URL was changed.
 	Edits []float64
 }
 
-// interval describes the attempts between two times. The durations mean and longest are 0 if all attempts have failed.
+// interval describes the attempts between two times. The durations mean and longest are 0 if all
+// attempts have failed.
 type interval struct {
 	start, end, mean, longest, failedShare float64
 }
@@ -127,8 +133,9 @@ func (d *plotData) addAttempts(results []*musterv1.CheckResult) {
 	}
 }
 
-// interrupt ends the line at the start of an outage, and begins it again at the end. The mean of a stored interval comes from its passing
-// attempts, and would otherwise be drawn across the part of the interval in which the target was Down.
+// interrupt ends the line at the start of an outage, and begins it again at the end. The mean of a
+// stored interval comes from its passing attempts, and would otherwise be drawn across the part of
+// the interval in which the target was Down.
 func (d *plotData) interrupt(from, to float64) {
 	var points []interval
 	for _, point := range d.Points {
@@ -152,8 +159,9 @@ func (d *plotData) interrupt(from, to float64) {
 	d.Points = points
 }
 
-// refine replaces the newest points with intervals of the given step, as far as the attempts reach back. The attempts are sorted oldest
-// first. A stored interval has 5 minutes, which is most of the life of a young check.
+// refine replaces the newest points with intervals of the given step, as far as the attempts reach
+// back. The attempts are sorted oldest first. A stored interval has 5 minutes, which is most of the
+// life of a young check.
 func (d *plotData) refine(attempts []*musterv1.CheckResult, step time.Duration) {
 	if step <= 0 || step > maxAttemptStep {
 		return
@@ -170,7 +178,8 @@ func (d *plotData) refine(attempts []*musterv1.CheckResult, step time.Duration) 
 	d.Points = append(d.Points, fine...)
 }
 
-// intervalsOf divides sorted attempts into intervals of the given step. It leaves out the attempts that could not run.
+// intervalsOf divides sorted attempts into intervals of the given step. It leaves out the attempts
+// that could not run.
 func intervalsOf(attempts []*musterv1.CheckResult, step time.Duration) (list []interval) {
 	var passed, failed, sum float64
 	for _, r := range attempts {

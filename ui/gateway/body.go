@@ -16,11 +16,14 @@ import (
 	"github.com/musterhq/muster/proto/httpapi"
 )
 
-// maxBodyBytes limits the body of a request. A check with the most and the longest targets has about 1 MiB.
+// maxBodyBytes limits the body of a request. A check with the most and the longest targets has
+// about 1 MiB.
 const maxBodyBytes = 2 << 20
 
-// checkBody returns an error unless every part of a body has an effect. pathValues has the fields that the request's path sets.
-// grpc-gateway would ignore a body where it expects none, text after the first JSON value, and a name that differs from the path.
+// checkBody returns an error unless every part of a body has an effect. pathValues has the fields
+// that the request's path sets.
+// grpc-gateway would ignore a body where it expects none, text after the first JSON value, and a
+// name that differs from the path.
 func (r *route) checkBody(body []byte, pathValues map[string]string) error {
 	isEmpty := len(bytes.TrimSpace(body)) == 0
 	switch {
@@ -49,8 +52,9 @@ func (r *route) checkBody(body []byte, pathValues map[string]string) error {
 	return nil
 }
 
-// findBadField returns the path of a field that makes a JSON object invalid for a message, and what is wrong with it. The errors of
-// protojson have only a line and a column. The path is empty if no single field is at fault, as with a syntax error.
+// findBadField returns the path of a field that makes a JSON object invalid for a message, and what
+// is wrong with it. The errors of protojson have only a line and a column. The path is empty if no
+// single field is at fault, as with a syntax error.
 func findBadField(shape protoreflect.MessageDescriptor, object []byte) (path, problem string) {
 	var members map[string]json.RawMessage
 	if json.Unmarshal(object, &members) != nil {
@@ -76,7 +80,8 @@ func findBadField(shape protoreflect.MessageDescriptor, object []byte) (path, pr
 	return "", ""
 }
 
-// findBadFieldBelow is like findBadField for the value of a field. A path begins with "." or with an index, as in "[2].name".
+// findBadFieldBelow is like findBadField for the value of a field. A path begins with "." or with
+// an index, as in "[2].name".
 func findBadFieldBelow(field protoreflect.FieldDescriptor, value []byte) (path, problem string) {
 	hasObjects := field.Message() != nil && !field.IsMap() && field.Message().ParentFile().Package() != "google.protobuf"
 	if !hasObjects {

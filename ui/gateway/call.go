@@ -15,13 +15,16 @@ import (
 )
 
 const (
-	// refusalWait is how long a watch waits for the coordinator's first message or error, before it sends the status 200.
+	// refusalWait is how long a watch waits for the coordinator's first message or error, before it
+	// sends the status 200.
 	refusalWait = 500 * time.Millisecond
-	// keepalivePeriod is the longest silence of a watch. Reverse proxies, such as nginx, close a response after 60 s without data.
+	// keepalivePeriod is the longest silence of a watch. Reverse proxies, such as nginx, close a
+	// response after 60 s without data.
 	keepalivePeriod = 45 * time.Second
 )
 
-// visitor is what a gRPC call needs from its HTTP request. It travels through the generated handlers in the context.
+// visitor is what a gRPC call needs from its HTTP request. It travels through the generated
+// handlers in the context.
 type visitor struct {
 	token    string
 	response *response
@@ -55,8 +58,9 @@ func (c tokenConn) NewStream(ctx context.Context, desc *grpc.StreamDesc, method 
 	return &watch{ClientStream: stream, response: visitorOf(ctx).response, answered: make(chan struct{})}, nil
 }
 
-// watch is a stream from the coordinator. It writes to the HTTP response while the coordinator is silent, which the generated
-// handlers don't do. They call Header once, and then RecvMsg for each line.
+// watch is a stream from the coordinator. It writes to the HTTP response while the coordinator is
+// silent, which the generated handlers don't do. They call Header once, and then RecvMsg for each
+// line.
 type watch struct {
 	grpc.ClientStream
 	response *response
@@ -64,9 +68,11 @@ type watch struct {
 	answered chan struct{}
 }
 
-// Header returns the error of a refused watch, so that the response gets that error's status. Otherwise it sends the status 200.
+// Header returns the error of a refused watch, so that the response gets that error's status.
+// Otherwise it sends the status 200.
 //
-// The coordinator does not confirm a watch. Most watches begin with a list, but a resumed one may be silent for hours.
+// The coordinator does not confirm a watch. Most watches begin with a list, but a resumed one may
+// be silent for hours.
 // So Header waits for at most refusalWait. A later error becomes a line of the response.
 func (w *watch) Header() (metadata.MD, error) {
 	var header metadata.MD
@@ -90,7 +96,8 @@ func (w *watch) Header() (metadata.MD, error) {
 	return nil, w.response.FlushError()
 }
 
-// RecvMsg waits for the next message. During a long wait it writes spaces, which JSON allows before the next line's value.
+// RecvMsg waits for the next message. During a long wait it writes spaces, which JSON allows before
+// the next line's value.
 func (w *watch) RecvMsg(message any) error {
 	received := make(chan error, 1)
 	// If RecvMsg returns early, the handler cancels the stream. That ends this goroutine.

@@ -1,10 +1,12 @@
-// Package gateway serves the gRPC API as JSON over HTTP, at /api/v1/ of "muster ui". Package httpapi has the routes, and
-// docs/reference/api.md describes them for users.
+// Package gateway serves the gRPC API as JSON over HTTP, at /api/v1/ of "muster ui". Package
+// httpapi has the routes, and docs/reference/api.md describes them for users.
 //
-// The gateway adds no rights. Its connection has no certificate, and a call carries only the named token of its request (call.go).
+// The gateway adds no rights. Its connection has no certificate, and a call carries only the named
+// token of its request (call.go).
 //
-// The handlers come from grpc-gateway, which ignores much of the input that it does not understand. So this package first
-// finds the route (route.go), and checks the query (query.go) and the body (body.go). The handlers get a new, clean request.
+// The handlers come from grpc-gateway, which ignores much of the input that it does not understand.
+// So this package first finds the route (route.go), and checks the query (query.go) and the body
+// (body.go). The handlers get a new, clean request.
 package gateway
 
 import (
@@ -31,19 +33,22 @@ const (
 	openAPIPath = httpapi.Root + "openapi.json"
 	// authTimeout limits the wait for the coordinator's decision about a token.
 	authTimeout = 10 * time.Second
-	// callTimeout limits a call that is not a watch. The slowest is RunCheck with traces, which can take about two minutes.
+	// callTimeout limits a call that is not a watch. The slowest is RunCheck with traces, which can
+	// take about two minutes.
 	callTimeout = 3 * time.Minute
 )
 
 // Config describes a Gateway.
 type Config struct {
-	// Prefix is a path such as "/muster/", below which a reverse proxy offers the server. It may be empty. The gateway serves its
-	// routes with and without it, because a proxy may remove it.
+	// Prefix is a path such as "/muster/", below which a reverse proxy offers the server. It may be
+	// empty. The gateway serves its routes with and without it, because a proxy may remove it.
 	Prefix string
-	// AcceptsTokens must be false if requests cross a network in plain text. The gateway then refuses all of them.
+	// AcceptsTokens must be false if requests cross a network in plain text. The gateway then
+	// refuses all of them.
 	AcceptsTokens bool
-	// KeepConnection is called with the context of a watch that has a valid token. The server must then exempt the request's
-	// connection from its limits for strangers. The gateway closes that connection when the watch ends. It may be nil.
+	// KeepConnection is called with the context of a watch that has a valid token. The server must
+	// then exempt the request's connection from its limits for strangers. The gateway closes that
+	// connection when the watch ends. It may be nil.
 	KeepConnection func(context.Context)
 }
 
@@ -58,7 +63,8 @@ type Gateway struct {
 	calls, watches quota
 }
 
-// New returns a Gateway that calls the cluster through conn. The connection must not have a client certificate.
+// New returns a Gateway that calls the cluster through conn. The connection must not have a client
+// certificate.
 func New(cfg Config, conn grpc.ClientConnInterface) *Gateway {
 	conn = tokenConn{conn}
 	mux := runtime.NewServeMux(
@@ -99,7 +105,8 @@ func (g *Gateway) path(r *http.Request) string {
 	return path
 }
 
-// ServeHTTP implements http.Handler. It sets its own write deadlines, so the server's WriteTimeout does not end a watch.
+// ServeHTTP implements http.Handler. It sets its own write deadlines, so the server's WriteTimeout
+// does not end a watch.
 // The writer must not buffer or compress.
 func (g *Gateway) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	h := w.Header()
@@ -117,7 +124,8 @@ func (g *Gateway) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 func (g *Gateway) serve(w *response, r *http.Request) error {
 	ctx, user, err := g.authenticate(w, r)
 	if err != nil {
-		// A refused client could otherwise keep the server busy with many requests whose responses it never reads.
+		// A refused client could otherwise keep the server busy with many requests whose responses
+		// it never reads.
 		w.Header().Set("Connection", "close")
 		return err
 	}
@@ -153,10 +161,12 @@ func (g *Gateway) serve(w *response, r *http.Request) error {
 	return nil
 }
 
-// authenticate asks the coordinator who has the request's token. It returns the context for the request's calls, and the user's name.
+// authenticate asks the coordinator who has the request's token. It returns the context for the
+// request's calls, and the user's name.
 //
-// The coordinator checks the token again in the real call. This first call keeps strangers away from the gateway's memory and
-// quotas. It also lets a quiet watch send its status line, although the coordinator has not responded yet.
+// The coordinator checks the token again in the real call. This first call keeps strangers away
+// from the gateway's memory and quotas. It also lets a quiet watch send its status line, although
+// the coordinator has not responded yet.
 func (g *Gateway) authenticate(w *response, r *http.Request) (context.Context, string, error) {
 	scheme, token, _ := strings.Cut(r.Header.Get("Authorization"), " ")
 	token = strings.TrimSpace(token)
@@ -180,8 +190,8 @@ func (g *Gateway) authenticate(w *response, r *http.Request) (context.Context, s
 const needsEncryption = `this server accepts no tokens, because they would cross the network unencrypted: ` +
 	`start "muster ui" with --tls-cert-file, with an https --external-url, or on loopback without a proxy`
 
-// keepConnection exempts the connection of a watch from the server's limits. The quota of watches limits it instead, so the
-// connection must not outlive the watch.
+// keepConnection exempts the connection of a watch from the server's limits. The quota of watches
+// limits it instead, so the connection must not outlive the watch.
 func (g *Gateway) keepConnection(w *response, r *http.Request) {
 	w.Header().Set("Connection", "close")
 	if g.cfg.KeepConnection != nil {
@@ -189,8 +199,9 @@ func (g *Gateway) keepConnection(w *response, r *http.Request) {
 	}
 }
 
-// cleanRequest checks a request, and returns the request for the generated handlers. That one has no headers, because
-// grpc-gateway obeys several of them, such as Grpc-Timeout and X-HTTP-Method-Override.
+// cleanRequest checks a request, and returns the request for the generated handlers. That one has
+// no headers, because grpc-gateway obeys several of them, such as Grpc-Timeout and
+// X-HTTP-Method-Override.
 func cleanRequest(route *route, path string, r *http.Request) (*http.Request, error) {
 	values, err := route.pathValues(path)
 	if err != nil {
@@ -210,12 +221,14 @@ func cleanRequest(route *route, path string, r *http.Request) (*http.Request, er
 	if err := route.checkBody(body, values); err != nil {
 		return nil, err
 	}
-	// grpc-gateway unescapes RawPath. If that is empty, it unescapes Path, which net/http has unescaped already.
+	// grpc-gateway unescapes RawPath. If that is empty, it unescapes Path, which net/http has
+	// unescaped already.
 	u := &url.URL{Path: path, RawPath: path, RawQuery: query.Encode()}
 	return &http.Request{Method: r.Method, URL: u, Header: http.Header{}, Body: io.NopCloser(bytes.NewReader(body))}, nil
 }
 
-// serveOpenAPI serves the OpenAPI file, with the prefix as its base path. Clients take the host and the scheme from the file's URL.
+// serveOpenAPI serves the OpenAPI file, with the prefix as its base path. Clients take the host and
+// the scheme from the file's URL.
 func (g *Gateway) serveOpenAPI(w http.ResponseWriter, r *http.Request) error {
 	if r.Method != http.MethodGet {
 		return &methodError{method: r.Method, allowed: []string{http.MethodGet}}

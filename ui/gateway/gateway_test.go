@@ -120,7 +120,8 @@ func (f *fixture) takeCalls() []call {
 	return calls
 }
 
-// open sends "METHOD PATH [BODY]" with the token of alice and with pairs of headers. It returns when the status line has come.
+// open sends "METHOD PATH [BODY]" with the token of alice and with pairs of headers. It returns
+// when the status line has come.
 func (f *fixture) open(line string, headers ...string) *http.Response {
 	f.t.Helper()
 	method, rest, _ := strings.Cut(line, " ")
@@ -154,7 +155,8 @@ func (f *fixture) do(line string, headers ...string) (*http.Response, string) {
 	return response, string(body)
 }
 
-// wantError checks that a request gets an error in JSON with the status and the reason, and that its message begins with the text.
+// wantError checks that a request gets an error in JSON with the status and the reason, and that
+// its message begins with the text.
 func (f *fixture) wantError(line string, code int, why client.Reason, text string, headers ...string) *http.Response {
 	f.t.Helper()
 	response, body := f.do(line, headers...)
@@ -241,8 +243,8 @@ func TestTokensAreRefusedWithoutEncryption(t *testing.T) {
 	})
 }
 
-// With its defaults, grpc-gateway 2.31.0 responds with 404 to %2F in a path. With UnescapingModeAllExceptReserved, it unescapes
-// %25 twice (runtime/mux.go, ServeHTTP).
+// With its defaults, grpc-gateway 2.31.0 responds with 404 to %2F in a path. With
+// UnescapingModeAllExceptReserved, it unescapes %25 twice (runtime/mux.go, ServeHTTP).
 func TestPathQueryAndBodyBecomeTheRequest(t *testing.T) {
 	inBubble(t, loopback, func(t *testing.T, f *fixture) {
 		for line, want := range map[string]string{
@@ -271,8 +273,9 @@ func TestPathQueryAndBodyBecomeTheRequest(t *testing.T) {
 	})
 }
 
-// grpc-gateway 2.31.0 ignores most of this input: unknown fields, a query field that the path or the body sets, a body that the
-// route lacks, and text after the body's first value (runtime/query.go, runtime/marshal_jsonpb.go and the generated handlers).
+// grpc-gateway 2.31.0 ignores most of this input: unknown fields, a query field that the path or
+// the body sets, a body that the route lacks, and text after the body's first value
+// (runtime/query.go, runtime/marshal_jsonpb.go and the generated handlers).
 func TestBadInputIsRefusedWithTheNameOfItsField(t *testing.T) {
 	inBubble(t, loopback, func(t *testing.T, f *fixture) {
 		for line, want := range map[string]string{
@@ -321,7 +324,8 @@ func TestBadInputIsRefusedWithTheNameOfItsField(t *testing.T) {
 	})
 }
 
-// grpc-gateway 2.31.0 responds to a wrong method with 501, and treats the POST of a form as a GET (runtime/mux.go).
+// grpc-gateway 2.31.0 responds to a wrong method with 501, and treats the POST of a form as a GET
+// (runtime/mux.go).
 func TestWrongMethodGets405WithTheAllowedMethods(t *testing.T) {
 	inBubble(t, loopback, func(t *testing.T, f *fixture) {
 		for line, want := range map[string]string{
@@ -363,7 +367,8 @@ func TestEmptyListIsAnEmptyArray(t *testing.T) {
 	})
 }
 
-// A gRPC client refuses a message above 4 MiB by default, and grpc-gateway reports that as 429. Package client raises the limit.
+// A gRPC client refuses a message above 4 MiB by default, and grpc-gateway reports that as 429.
+// Package client raises the limit.
 func TestLargeResponsePassesWithTheRealClient(t *testing.T) {
 	f := &fixture{respond: func(s grpc.ServerStream) error {
 		return s.SendMsg(&musterv1.ListProbesResponse{NextPageToken: strings.Repeat("x", 5<<20)})
@@ -404,8 +409,8 @@ func TestCallMayTakeLongerThanTheServersTimeoutsButNotForever(t *testing.T) {
 	})
 }
 
-// grpc-gateway 2.31.0 sends no status line before a stream's first message. It wraps each message in "result", and a later error
-// in "error" (runtime/handler.go).
+// grpc-gateway 2.31.0 sends no status line before a stream's first message. It wraps each message
+// in "result", and a later error in "error" (runtime/handler.go).
 func TestQuietWatchGetsItsStatusAtOnceAndThenLines(t *testing.T) {
 	inBubble(t, loopback, func(t *testing.T, f *fixture) {
 		f.respond = func(s grpc.ServerStream) error {

@@ -21,7 +21,8 @@ type parameter struct {
 	parent string
 }
 
-// queryParameters returns the fields of a route's request that come from neither the path nor the body.
+// queryParameters returns the fields of a route's request that come from neither the path nor the
+// body.
 func queryParameters(r httpapi.Route) []parameter {
 	if r.Body == httpapi.WholeRequest {
 		return nil
@@ -50,14 +51,15 @@ func fieldsOf(message protoreflect.MessageDescriptor) []protoreflect.FieldDescri
 	return fields
 }
 
-// hasName reports whether a query may use this name for the parameter. It accepts filter.labelSelector, filter.label_selector,
-// labelSelector and label_selector.
+// hasName reports whether a query may use this name for the parameter. It accepts
+// filter.labelSelector, filter.label_selector, labelSelector and label_selector.
 func (p parameter) hasName(name string) bool {
 	name = strings.TrimPrefix(name, p.parent)
 	return name == p.field.JSONName() || name == string(p.field.Name())
 }
 
-// fullQuery checks a raw query, and returns it with the full names of fields and enum values, which grpc-gateway needs.
+// fullQuery checks a raw query, and returns it with the full names of fields and enum values, which
+// grpc-gateway needs.
 func (r *route) fullQuery(raw string) (url.Values, error) {
 	given, err := url.ParseQuery(raw)
 	if err != nil {

@@ -5,8 +5,9 @@ import (
 	"sync"
 )
 
-// maxRunning limits the running watches, and separately the other calls. All of them share one connection, on which the coordinator
-// allows 1,000 streams. maxRunningPerUser keeps one user's program from taking all of them.
+// maxRunning limits the running watches, and separately the other calls. All of them share one
+// connection, on which the coordinator allows 1,000 streams. maxRunningPerUser keeps one user's
+// program from taking all of them.
 const maxRunning, maxRunningPerUser = 200, 100
 
 // quota counts running requests.
@@ -19,7 +20,8 @@ type quota struct {
 	byUser map[string]int
 }
 
-// acquire counts a request of a user, or returns an error if a limit is reached. After a success, the caller must call release.
+// acquire counts a request of a user, or returns an error if a limit is reached. After a success,
+// the caller must call release.
 func (q *quota) acquire(user string) error {
 	q.mu.Lock()
 	defer q.mu.Unlock()

@@ -10,16 +10,19 @@ import (
 	"google.golang.org/protobuf/encoding/protojson"
 )
 
-// writeTimeout limits how long a client may take to read a response, or one line of a watch. After that, its connection is closed.
+// writeTimeout limits how long a client may take to read a response, or one line of a watch. After
+// that, its connection is closed.
 const writeTimeout = 30 * time.Second
 
-// marshaler also writes the fields that are zero, false or empty. A script then finds an empty list where there are no objects.
+// marshaler also writes the fields that are zero, false or empty. A script then finds an empty list
+// where there are no objects.
 var marshaler = lineMarshaler{&runtime.JSONPb{MarshalOptions: protojson.MarshalOptions{EmitDefaultValues: true}}}
 
 // lineMarshaler writes each message as one line of JSON.
 type lineMarshaler struct{ *runtime.JSONPb }
 
-// Marshal implements runtime.Marshaler. It removes the spaces that protojson adds in some builds and not in others.
+// Marshal implements runtime.Marshaler. It removes the spaces that protojson adds in some builds
+// and not in others.
 func (m lineMarshaler) Marshal(v any) ([]byte, error) {
 	text, err := m.JSONPb.Marshal(v)
 	if err != nil {
@@ -31,11 +34,13 @@ func (m lineMarshaler) Marshal(v any) ([]byte, error) {
 	return line.Bytes(), err
 }
 
-// Delimiter implements runtime.Delimited. The messages of a watch need no delimiter, because each ends with a newline.
+// Delimiter implements runtime.Delimited. The messages of a watch need no delimiter, because each
+// ends with a newline.
 func (lineMarshaler) Delimiter() []byte { return nil }
 
-// response is an http.ResponseWriter whose write deadline runs only while it writes. A call may therefore wait for the cluster
-// longer than writeTimeout. It ignores errors of SetWriteDeadline, because a write to a closed connection fails anyway.
+// response is an http.ResponseWriter whose write deadline runs only while it writes. A call may
+// therefore wait for the cluster longer than writeTimeout. It ignores errors of SetWriteDeadline,
+// because a write to a closed connection fails anyway.
 type response struct {
 	http.ResponseWriter
 	control   *http.ResponseController
@@ -54,7 +59,8 @@ func (r *response) clearDeadline() { _ = r.control.SetWriteDeadline(time.Time{})
 // finish limits the time for what net/http writes after the handler has returned.
 func (r *response) finish() { r.setDeadline() }
 
-// WriteHeader ignores a second status. grpc-gateway writes one if a watch fails before its first message.
+// WriteHeader ignores a second status. grpc-gateway writes one if a watch fails before its first
+// message.
 func (r *response) WriteHeader(code int) {
 	if !r.hasStatus {
 		r.hasStatus = true

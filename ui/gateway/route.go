@@ -60,7 +60,8 @@ func fieldOfSegment(template string) (field string, isField bool) {
 	return strings.CutPrefix(strings.TrimSuffix(template, "}"), "{")
 }
 
-// pathValues returns the values in an escaped path that matches the route. A key is the path of a field, such as "check.meta.name".
+// pathValues returns the values in an escaped path that matches the route. A key is the path of a
+// field, such as "check.meta.name".
 func (r *route) pathValues(path string) (map[string]string, error) {
 	values := map[string]string{}
 	for i, segment := range strings.Split(path, "/") {

@@ -18,7 +18,8 @@ type clause struct {
 	n, total    int
 }
 
-// Add counts an object if it is a problem or paused. noun is its kind, such as "node", and total is the number of all such objects.
+// Add counts an object if it is a problem or paused. noun is its kind, such as "node", and total is
+// the number of all such objects.
 func (h *Headline) Add(noun string, total int, s State) {
 	if s.Level < Paused {
 		return
@@ -31,7 +32,8 @@ func (h *Headline) Add(noun string, total int, s State) {
 	(*h)[i].n++
 }
 
-// Sentence returns a text such as "2 of 140 targets are down; 1 of 3 nodes is lost". If something fails, it leaves out the warnings.
+// Sentence returns a text such as "2 of 140 targets are down; 1 of 3 nodes is lost". If something
+// fails, it leaves out the warnings.
 func (h Headline) Sentence(otherwise string) (s State) {
 	var clauses []string
 	slices.SortStableFunc(h, func(a, b clause) int { return int(b.level - a.level) })

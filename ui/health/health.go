@@ -1,5 +1,6 @@
-// Package health decides what the page says about a target, a node, a pod or a coordinator: how much attention it needs, its status,
-// and the evidence. A [Headline] puts many such states into one sentence. The package makes no calls, and has no clock.
+// Package health decides what the page says about a target, a node, a pod or a coordinator: how
+// much attention it needs, its status, and the evidence. A [Headline] puts many such states into
+// one sentence. The package makes no calls, and has no clock.
 package health
 
 import (
@@ -12,7 +13,8 @@ import (
 	"github.com/musterhq/muster/internal/model/wire"
 )
 
-// Level says how much attention something needs. Its name is a class in the style sheet, which gives it a colour and a shape.
+// Level says how much attention something needs. Its name is a class in the style sheet, which
+// gives it a colour and a shape.
 type Level int
 
 // These are the levels, from the lowest to the highest.
@@ -29,7 +31,8 @@ func (l Level) String() string {
 	return [...]string{"ok", "neutral", "paused", "unknown", "warning", "failing"}[l]
 }
 
-// Passes reports whether an attempt or a vote with this level has succeeded, perhaps with a warning.
+// Passes reports whether an attempt or a vote with this level has succeeded, perhaps with a
+// warning.
 func (l Level) Passes() bool { return l == OK || l == Warning }
 
 // State is what the page says about a target, a node, a pod or a coordinator.
@@ -46,7 +49,8 @@ type State struct {
 // IsProblem reports whether the state needs attention.
 func (s State) IsProblem() bool { return s.Level >= Unknown }
 
-// OfVerdict returns the state for the verdict of a check or a target. A paused one is never failing.
+// OfVerdict returns the state for the verdict of a check or a target. A paused one is never
+// failing.
 func OfVerdict(v musterv1.CheckVerdict, isPaused bool) State {
 	s := State{Level: Unknown, Word: display.CheckVerdict(v), Claim: "has no verdict"}
 	switch v {
@@ -143,7 +147,8 @@ func OfProbe(p *musterv1.ProbeState) State {
 	return s
 }
 
-// ClaimBlocked is the headline's text for a node whose only problem is the condition NetworkBlocked.
+// ClaimBlocked is the headline's text for a node whose only problem is the condition
+// NetworkBlocked.
 const ClaimBlocked = "has a blocked network path"
 
 // OfNode returns the state of a node.

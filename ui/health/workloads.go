@@ -15,11 +15,13 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// readyTime is how long a new pod may run without being ready. startTime is how long the creation of its containers may take.
+// readyTime is how long a new pod may run without being ready. startTime is how long the creation
+// of its containers may take.
 // The page shows the pod as a problem only after one of these limits has passed.
 const readyTime, startTime = 10 * time.Second, 5 * time.Minute
 
-// restartTime is how long a pod has a warning after a restart. Otherwise a pod that keeps crashing would look healthy most of the time.
+// restartTime is how long a pod has a warning after a restart. Otherwise a pod that keeps crashing
+// would look healthy most of the time.
 const restartTime = 2 * time.Minute
 
 // OfPod returns the state of a pod at the given time.
@@ -35,8 +37,8 @@ func OfPod(p *musterv1.Pod, now time.Time) State {
 		Level: Failing, Word: strings.TrimPrefix(display.PodStatus(p), "Pending,"), Claim: "is not ready",
 		Since: cmp.Or(p.GetMeta().GetDeleteTime(), ready.GetTransitionTime(), p.GetMeta().GetCreateTime()),
 	}
-	// A pod that is stopping in time, or has succeeded, is no problem. The failed pod of a Job is none either, because
-	// FailedJobs reports the Job itself.
+	// A pod that is stopping in time, or has succeeded, is no problem. The failed pod of a Job is
+	// none either, because FailedJobs reports the Job itself.
 	switch age := now.Sub(s.Since.AsTime()); {
 	case s.Word == "Terminating" && age < startTime+p.GetMeta().GetDeleteGrace().AsDuration(),
 		status.GetPhase() == musterv1.PodPhase_POD_PHASE_SUCCEEDED,
@@ -47,10 +49,12 @@ func OfPod(p *musterv1.Pod, now time.Time) State {
 	case ready.GetStatus() == musterv1.ConditionStatus_CONDITION_STATUS_TRUE:
 		s.Level, s.Word = OK, "Ready"
 	case strings.HasSuffix(s.Word, "CrashLoopBackOff"):
-		// Show no start time for this problem. The time of the latest crash would make an old problem look new.
+		// Show no start time for this problem. The time of the latest crash would make an old
+		// problem look new.
 		s.Since = nil
 	case s.Word == "Running", s.Word == "Completed":
-		// The pod has not succeeded, so "Completed" means here that only some of its containers have finished.
+		// The pod has not succeeded, so "Completed" means here that only some of its containers
+		// have finished.
 		s.Word = "NotReady"
 		if justStarted(p, now) {
 			s.Level, s.Word = Neutral, "Starting"
@@ -101,7 +105,8 @@ func Restarts(p *musterv1.Pod) (n int32) {
 	return n
 }
 
-// Explanation returns the summary of a diagnosis, with its latest evidence: a failed attempt, or an exit and the last output.
+// Explanation returns the summary of a diagnosis, with its latest evidence: a failed attempt, or an
+// exit and the last output.
 func Explanation(d *musterv1.PodDiagnosis) string {
 	var evidence []string
 	for _, step := range d.GetSteps() {
@@ -129,7 +134,8 @@ func isInitProgress(word string) bool {
 	return err == nil
 }
 
-// justStarted reports whether a pod is unready only because it is new. Each unready container must be in its first run.
+// justStarted reports whether a pod is unready only because it is new. Each unready container must
+// be in its first run.
 // It must also have run for less than readyTime, or still be waiting for its startup probe.
 func justStarted(p *musterv1.Pod, now time.Time) bool {
 	late := func(c *musterv1.ContainerStatus) bool {
@@ -143,8 +149,9 @@ func justStarted(p *musterv1.Pod, now time.Time) bool {
 		!slices.ContainsFunc(p.GetStatus().GetInitContainers(), func(c *musterv1.ContainerStatus) bool { return !finished(c) && late(c) })
 }
 
-// OfDeployment returns a problem of a Deployment that the states of its pods don't show. There are two such problems: a rollout is
-// stuck, or muster has postponed restarts after failed liveness probes and needs an operator's decision.
+// OfDeployment returns a problem of a Deployment that the states of its pods don't show. There are
+// two such problems: a rollout is stuck, or muster has postponed restarts after failed liveness
+// probes and needs an operator's decision.
 func OfDeployment(d *musterv1.Deployment) State {
 	for _, c := range d.GetStatus().GetConditions() {
 		s := State{Level: Warning, Word: c.GetType(), Reason: c.GetMessage(), Since: c.GetTransitionTime(), Claim: "has deferred restarts"}
@@ -159,7 +166,8 @@ func OfDeployment(d *musterv1.Deployment) State {
 	return State{}
 }
 
-// FailedJobs returns the Jobs that have failed, sorted by name. It omits those whose CronJob has had a success since then.
+// FailedJobs returns the Jobs that have failed, sorted by name. It omits those whose CronJob has
+// had a success since then.
 func FailedJobs(jobs map[string]*musterv1.Job) (failed []*musterv1.Job) {
 	lastSuccess := map[string]time.Time{} // by the CronJob's UID
 	for _, j := range jobs {

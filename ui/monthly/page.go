@@ -1,5 +1,6 @@
-// Package monthly reads the report of a month for the page, and words it for the template "report". That report is a document of its
-// own. It has no menu, no script and no live state, because a customer gets it as it is.
+// Package monthly reads the report of a month for the page, and words it for the template "report".
+// That report is a document of its own. It has no menu, no script and no live state, because a
+// customer gets it as it is.
 package monthly
 
 import (
@@ -29,7 +30,8 @@ type Page struct {
 	HasLogo bool
 	// Selector and Namespace are what the visitor has typed.
 	Selector, Namespace string
-	// Errors has a text for each wrong field of the form, by its name. The name "" is for any other failure.
+	// Errors has a text for each wrong field of the form, by its name. The name "" is for any other
+	// failure.
 	Errors map[string]string
 	Months []Month
 	// Title names the month. The remaining fields are empty after an error.
@@ -135,8 +137,8 @@ func (p *Page) ShowReport(r *report.Report, query report.Query) {
 	slices.SortStableFunc(p.Rows, func(a, b Row) int { return strings.Compare(strings.ToLower(a.Title), strings.ToLower(b.Title)) })
 }
 
-// selectedLabels words the values that a selector asks for. It leaves out the other terms, because one such as "customer!=globex" names
-// someone whom the report is not about.
+// selectedLabels words the values that a selector asks for. It leaves out the other terms, because
+// one such as "customer!=globex" names someone whom the report is not about.
 func selectedLabels(text string) string {
 	selector, _ := spec.ParseSelector(text) // the coordinator has accepted it
 	var terms []string

@@ -12,10 +12,12 @@ import (
 )
 
 const (
-	// maxChecks limits the checks of a report on the page. With their outages, they take up to about 50 MB.
+	// maxChecks limits the checks of a report on the page. With their outages, they take up to
+	// about 50 MB.
 	maxChecks = 1000
-	// readInterval is the shortest time between two reads of a report, by all visitors together. lifetime is how long the last
-	// report is served again, so that its files have the figures that the visitor has just seen.
+	// readInterval is the shortest time between two reads of a report, by all visitors together.
+	// lifetime is how long the last report is served again, so that its files have the figures that
+	// the visitor has just seen.
 	readInterval, lifetime = 500 * time.Millisecond, 5 * time.Second
 	// readTimeout limits the wait for a turn and the read.
 	readTimeout = 15 * time.Second
@@ -39,7 +41,8 @@ func NewReader(checks musterv1.CheckServiceClient) *Reader {
 	return &Reader{checks: checks, pace: rate.NewLimiter(rate.Every(readInterval), 1), turn: make(chan struct{}, 1)}
 }
 
-// Read returns a report, which the caller must not modify. It may be up to 5 s old. Read fails if it gets no turn within 15 s.
+// Read returns a report, which the caller must not modify. It may be up to 5 s old. Read fails if
+// it gets no turn within 15 s.
 func (r *Reader) Read(ctx context.Context, query report.Query) (*report.Report, error) {
 	ctx, cancel := context.WithTimeout(ctx, readTimeout)
 	defer cancel()

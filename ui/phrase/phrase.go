@@ -1,5 +1,5 @@
-// Package phrase has the wording that several parts of the page share: numbers with a noun, causes of failed calls, and reasons that
-// quote a target's response.
+// Package phrase has the wording that several parts of the page share: numbers with a noun, causes
+// of failed calls, and reasons that quote a target's response.
 package phrase
 
 import (
@@ -37,13 +37,14 @@ func Cause(err error) string {
 	}
 }
 
-// Quote is a reason that is split for display. Body is the part that comes from a target's response, which a page sets as code. It may
-// be empty. Text is the rest.
+// Quote is a reason that is split for display. Body is the part that comes from a target's
+// response, which a page sets as code. It may be empty. Text is the rest.
 type Quote struct {
 	Text, Body string
 }
 
-// bodyPattern finds a response's body in a reason: after a wrong status, or where JSON or HTML begins. A note on a redirect may follow.
+// bodyPattern finds a response's body in a reason: after a wrong status, or where JSON or HTML
+// begins. A note on a redirect may follow.
 var bodyPattern = regexp.MustCompile(`^(?:(.*?got \d{3}, want [^:(]+): (.+?)|(.*?): ((?:[{<]|\[[{"]).*?))( \(after a redirect[^()]*\))?$`)
 
 // QuoteOf splits a reason into its text and the body that it quotes.

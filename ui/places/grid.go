@@ -1,5 +1,6 @@
-// Package places arranges targets in a grid, with one column for each place that probes them. A place is a node or a zone. A bad place
-// shows as a column, and an outage as a row. The package makes no calls, and has no clock.
+// Package places arranges targets in a grid, with one column for each place that probes them. A
+// place is a node or a zone. A bad place shows as a column, and an outage as a row. The package
+// makes no calls, and has no clock.
 package places
 
 import (
@@ -17,12 +18,14 @@ import (
 const (
 	// maxPlaces limits the columns of the grid to what a wide screen can show.
 	maxPlaces = 12
-	// A place is slow for a target if it takes slowFactor times as long as the other places, and slowMargin longer. The margin hides
-	// differences that matter to no user.
+	// A place is slow for a target if it takes slowFactor times as long as the other places, and
+	// slowMargin longer. The margin hides differences that matter to no user.
 	slowFactor, slowMargin = 2, 50 * time.Millisecond
-	// minTrouble is how many slow or missing votes move a place to the front. They must also be a tenth of its votes.
+	// minTrouble is how many slow or missing votes move a place to the front. They must also be a
+	// tenth of its votes.
 	minTrouble = 3
-	// manyVotes is the number of votes in a row from which one place hardly changes the row's median.
+	// manyVotes is the number of votes in a row from which one place hardly changes the row's
+	// median.
 	manyVotes = 20
 	// noZone is the zone of the nodes that have none. No label can have this value.
 	noZone = "no zone"
@@ -73,7 +76,8 @@ type Place struct {
 	Several bool
 	// State is set if the place is a node with a problem.
 	State health.State
-	// Votes counts all votes of the place. Failing counts its failures of targets that pass elsewhere.
+	// Votes counts all votes of the place. Failing counts its failures of targets that pass
+	// elsewhere.
 	Votes, Failing, Slow, Missing int
 
 	zone   string
@@ -82,7 +86,8 @@ type Place struct {
 	shared bool
 }
 
-// Row is a target. The targets of a check with eachNode share one row for each URL, and the embedded target is the worst of them.
+// Row is a target. The targets of a check with eachNode share one row for each URL, and the
+// embedded target is the worst of them.
 type Row struct {
 	*Target
 	// Cells has one entry for each column. It is nil until Grid.Show has run.
@@ -90,7 +95,8 @@ type Row struct {
 	votes []placedVote
 }
 
-// Cell shows the worst vote of a place for a target. Class is empty if the place does not probe the target.
+// Cell shows the worst vote of a place for a target. Class is empty if the place does not probe the
+// target.
 type Cell struct {
 	// Class is a level, or "slow". Word says the same to a screen reader.
 	Class, Word, Text, Note, Title string
@@ -98,8 +104,9 @@ type Cell struct {
 	Node string
 }
 
-// NewGrid arranges the targets by place. The parameter by is "node" or "zone". With any other value, the places are zones
-// if the nodes are too many. If zone is set, the grid has only the targets that this zone probes, and compares its nodes with the rest.
+// NewGrid arranges the targets by place. The parameter by is "node" or "zone". With any other
+// value, the places are zones if the nodes are too many. If zone is set, the grid has only the
+// targets that this zone probes, and compares its nodes with the rest.
 func NewGrid(c Cluster, by, zone string) *Grid {
 	g := &Grid{Zone: zone}
 	g.addRows(c.Targets)
@@ -177,7 +184,8 @@ func (g *Grid) zonesOfNodes() map[string]string {
 	return zones
 }
 
-// nodePlaces returns a place for each node that votes. A lost node has given its targets to others, and gets an empty column.
+// nodePlaces returns a place for each node that votes. A lost node has given its targets to others,
+// and gets an empty column.
 func (g *Grid) nodePlaces(zones map[string]string, lost map[string]LostNode) map[string]*Place {
 	places := map[string]*Place{}
 	add := func(name, zone string) {
@@ -219,7 +227,8 @@ func (p *Place) trouble() int {
 	return healthy
 }
 
-// selectColumns gives columns to the places with the most trouble, and then to those with the most votes. The rest share the last column.
+// selectColumns gives columns to the places with the most trouble, and then to those with the most
+// votes. The rest share the last column.
 func (g *Grid) selectColumns(all []*Place) {
 	slices.SortFunc(all, func(a, b *Place) int {
 		return cmp.Or(b.trouble()-a.trouble(), b.Failing-a.Failing, b.Votes-a.Votes, cmp.Compare(a.Name, b.Name))
@@ -273,8 +282,9 @@ func (g *Grid) addSharedColumn(all []*Place) {
 	g.Places = append(g.Places, others)
 }
 
-// SortRows puts the problems first, and then the rows in which a place disagrees. The order of the other rows stays the same while the
-// latencies change, unless the view has no room for all rows. The rows with a slow place then follow.
+// SortRows puts the problems first, and then the rows in which a place disagrees. The order of the
+// other rows stays the same while the latencies change, unless the view has no room for all rows.
+// The rows with a slow place then follow.
 func (g *Grid) SortRows(room int) {
 	const problem, disagreement, slow, inOwnColumn, other = 0, 1, 2, 3, 4
 	crowded := len(g.Rows) > room

@@ -14,8 +14,9 @@ import (
 	"github.com/musterhq/muster/ui/health"
 )
 
-// placed returns a target from a line such as "shop Up a=20 eu/b=fail". Each vote has a node, which may follow its zone, and a result:
-// the milliseconds of a pass, "fail", "missing", or "suspect" for a failure that does not count. "disk@a" is a target with eachNode.
+// placed returns a target from a line such as "shop Up a=20 eu/b=fail". Each vote has a node, which
+// may follow its zone, and a result: the milliseconds of a pass, "fail", "missing", or "suspect"
+// for a failure that does not count. "disk@a" is a target with eachNode.
 func placed(line string) *musterv1.CheckTarget {
 	fields := strings.Fields(line)
 	name, node, _ := strings.Cut(fields[0], "@")
@@ -50,7 +51,8 @@ func clusterOf(lines ...string) (c Cluster) {
 	return c
 }
 
-// gridText returns the heading and the first rows of a grid. A place has its numbers of failing and slow votes.
+// gridText returns the heading and the first rows of a grid. A place has its numbers of failing and
+// slow votes.
 func gridText(c Cluster, by, zone string, room int) []string {
 	g := NewGrid(c, by, zone)
 	g.SortRows(room)

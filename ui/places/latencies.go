@@ -8,8 +8,8 @@ import (
 	"github.com/musterhq/muster/ui/health"
 )
 
-// Latencies has the durations of the last passing attempts of each vote. A vote has only its latest attempt, so the caller collects
-// them from one list of targets to the next.
+// Latencies has the durations of the last passing attempts of each vote. A vote has only its latest
+// attempt, so the caller collects them from one list of targets to the next.
 type Latencies map[voteID]recent
 
 // voteID identifies the vote of one node for one target. targetNode is set only with eachNode.
@@ -19,7 +19,8 @@ func idOf(t *musterv1.CheckTarget, v *musterv1.NodeVote) voteID {
 	return voteID{t.GetNamespace(), t.GetCheck(), t.GetTarget(), t.GetNode(), v.GetNode()}
 }
 
-// Add stores the latest attempts of a target's votes, together with the ones that earlier has of the same votes.
+// Add stores the latest attempts of a target's votes, together with the ones that earlier has of
+// the same votes.
 func (l Latencies) Add(t *musterv1.CheckTarget, earlier Latencies) {
 	for _, v := range t.GetVotes() {
 		id := idOf(t, v)
@@ -27,7 +28,8 @@ func (l Latencies) Add(t *musterv1.CheckTarget, earlier Latencies) {
 	}
 }
 
-// recent has the durations of the last passing attempts of one vote, newest first. Unused entries are 0.
+// recent has the durations of the last passing attempts of one vote, newest first. Unused entries
+// are 0.
 type recent struct {
 	newest time.Time
 	took   [3]time.Duration

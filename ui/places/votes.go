@@ -20,7 +20,8 @@ type placedVote struct {
 	vote   *musterv1.NodeVote
 	place  *Place
 	level  health.Level
-	// times is how many times longer than the other places the node has taken. It is 0 unless the node is slow.
+	// times is how many times longer than the other places the node has taken. It is 0 unless the
+	// node is slow.
 	times int
 }
 
@@ -28,9 +29,10 @@ func (v placedVote) passes() bool { return v.level.Passes() }
 
 func (v placedVote) took() time.Duration { return v.vote.GetCause().GetDuration().AsDuration() }
 
-// placeLevel returns the level of a vote in the grid. The votes of a node that fails many targets stop counting, and become missing.
-// That node is the bad place that the grid must show, so a missing vote fails if its latest attempt has failed. The latest attempt of a
-// lost node is old, and does not count.
+// placeLevel returns the level of a vote in the grid. The votes of a node that fails many targets
+// stop counting, and become missing.
+// That node is the bad place that the grid must show, so a missing vote fails if its latest attempt
+// has failed. The latest attempt of a lost node is old, and does not count.
 func placeLevel(v *musterv1.NodeVote, lost map[string]LostNode) health.Level {
 	level := health.VoteLevel(v.GetVote())
 	if level != health.Unknown || health.OutcomeLevel(v.GetCause().GetOutcome()) != health.Failing {
@@ -45,7 +47,8 @@ func placeLevel(v *musterv1.NodeVote, lost map[string]LostNode) health.Level {
 // compare finds the slow votes of a row, and adds the row's votes to the counters of their places.
 // One slow attempt is common, so a vote is slow only if its earlier attempts were slow too.
 func (r *Row) compare(earlier Latencies) {
-	// An outage is the fault of the target, even if one place still reaches it. With eachNode, each verdict is about one place.
+	// An outage is the fault of the target, even if one place still reaches it. With eachNode, each
+	// verdict is about one place.
 	isOutage := r.GetVerdict() == musterv1.CheckVerdict_CHECK_VERDICT_DOWN && r.GetNode() == ""
 	blamesPlace := !isOutage && slices.ContainsFunc(r.votes, placedVote.passes)
 	var usual time.Duration
@@ -76,7 +79,8 @@ func (r *Row) compare(earlier Latencies) {
 	}
 }
 
-// medianWithout returns the median duration of the passing votes of the other places, or 0 if there are none.
+// medianWithout returns the median duration of the passing votes of the other places, or 0 if there
+// are none.
 func (r *Row) medianWithout(p *Place) time.Duration {
 	times := make([]time.Duration, 0, manyVotes)
 	for _, v := range r.votes {

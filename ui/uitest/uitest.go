@@ -14,7 +14,8 @@ type Message[T any] interface {
 	proto.Message
 }
 
-// Parse returns the message for a text in the format of prototext, after fmt has expanded it. It panics if the text is not valid.
+// Parse returns the message for a text in the format of prototext, after fmt has expanded it. It
+// panics if the text is not valid.
 func Parse[T any, M Message[T]](format string, args ...any) M {
 	m := M(new(T))
 	if err := prototext.Unmarshal(fmt.Appendf(nil, format, args...), m); err != nil {

@@ -9,9 +9,11 @@ import (
 
 // ServerError is an error that a server has reported.
 type ServerError struct {
-	// Code and Meaning come from the tables in this file, so they never repeat a secret. Code is empty if the tables lack the error.
+	// Code and Meaning come from the tables in this file, so they never repeat a secret. Code is
+	// empty if the tables lack the error.
 	Code, Meaning string
-	// IsOutage is true if the server can't serve its clients. It is false if the server refuses the check's credentials or its query.
+	// IsOutage is true if the server can't serve its clients. It is false if the server refuses the
+	// check's credentials or its query.
 	IsOutage bool
 	// Text is the server's own message. If Code is empty, Text includes the server's code.
 	Text string
@@ -64,7 +66,8 @@ var (
 	otherRefusal  = refusal("the server refuses the request")
 )
 
-// lookUp returns the error for a code. If the table lacks the code, the error has the condition other.
+// lookUp returns the error for a code. If the table lacks the code, the error has the condition
+// other.
 func lookUp(table map[string]condition, code, text string, other condition) *ServerError {
 	if known, isKnown := table[code]; isKnown {
 		return &ServerError{Code: code, Meaning: known.meaning, IsOutage: known.isOutage, Text: text}
@@ -72,8 +75,9 @@ func lookUp(table map[string]condition, code, text string, other condition) *Ser
 	return &ServerError{Meaning: other.meaning, IsOutage: other.isOutage, Text: code + " " + text}
 }
 
-// refusalClass matches the classes of SQLSTATE that blame the request: an unsupported feature, invalid data, a constraint (in MySQL
-// also an ambiguous name), a forbidden transaction state, the login, an unknown database or schema, and the syntax or the permissions.
+// refusalClass matches the classes of SQLSTATE that blame the request: an unsupported feature,
+// invalid data, a constraint (in MySQL also an ambiguous name), a forbidden transaction state, the
+// login, an unknown database or schema, and the syntax or the permissions.
 var refusalClass = regexp.MustCompile(`^(0A|2[12358]|3[DF]|42)`)
 
 func conditionOfClass(sqlState string) condition {
@@ -107,8 +111,9 @@ var postgresCodes = map[string]condition{
 	"57P03": outage("the server is starting, is shutting down, or is a standby that refuses connections"),
 }
 
-// poolerRefusal matches the messages with which PgBouncer or its backend refuses the check's settings. PgBouncer 1.18 gives all these
-// errors the code 08P01, so only the text separates a wrong password from a dead backend.
+// poolerRefusal matches the messages with which PgBouncer or its backend refuses the check's
+// settings. PgBouncer 1.18 gives all these errors the code 08P01, so only the text separates a
+// wrong password from a dead backend.
 var poolerRefusal = regexp.MustCompile(`^(\S+ authentication failed|no such (database|user)|database ".*" does not exist|` +
 	`login rejected|no authentication method|SSL required|` +
 	`pg_hba.conf rejects|no pg_hba.conf entry|permission denied for database|role ".*" (does not exist|is not permitted to log in))`)
@@ -123,14 +128,15 @@ func postgresError(code, text string) *ServerError {
 	case strings.HasSuffix(text, "not supported by admin console"):
 		return &ServerError{Code: code, Meaning: "muster can't query the pooler's admin console", Text: text}
 	case strings.HasPrefix(text, "transaction blocks not allowed"):
-		// A failed query leaves its transaction open. In the pool mode "statement", PgBouncer's error about that can replace the server's.
+		// A failed query leaves its transaction open. In the pool mode "statement", PgBouncer's
+		// error about that can replace the server's.
 		return &ServerError{Code: code, Meaning: "the query has failed, and the pooler hides the cause", Text: text}
 	}
 	return lookUp(postgresCodes, code, text, conditionOfClass(code))
 }
 
-// mysqlCodes has numbers from the error references of MySQL and MariaDB. Many mistakes in a query have the general SQLSTATE HY000, so only
-// this table separates them from outages.
+// mysqlCodes has numbers from the error references of MySQL and MariaDB. Many mistakes in a query
+// have the general SQLSTATE HY000, so only this table separates them from outages.
 var mysqlCodes = map[string]condition{
 	"1021": diskFull,
 	"1037": outOfMemory,

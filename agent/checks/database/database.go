@@ -1,8 +1,9 @@
 // Package database logs in to PostgreSQL, MySQL or Redis, and runs one query.
 //
-// The caller opens the only connection, sets its deadline and makes the TLS handshake. So no driver resolves a name, dials, or reads a file
-// or an environment variable. Drivers trust the sizes that a server announces, so stream.go and each protocol's file test these sizes
-// before a driver sees them. codes.go says which errors of a server are outages.
+// The caller opens the only connection, sets its deadline and makes the TLS handshake. So no driver
+// resolves a name, dials, or reads a file or an environment variable. Drivers trust the sizes that
+// a server announces, so stream.go and each protocol's file test these sizes before a driver sees
+// them. codes.go says which errors of a server are outages.
 package database
 
 import (
@@ -31,7 +32,8 @@ type Request struct {
 	Query string
 	// TLS is true if the login must wait for a successful call of Conn.StartTLS.
 	TLS bool
-	// Timeout is the time after which an SQL server cancels the statement. Without it, slow statements would pile up on the server.
+	// Timeout is the time after which an SQL server cancels the statement. Without it, slow
+	// statements would pile up on the server.
 	Timeout time.Duration
 }
 
@@ -61,7 +63,8 @@ func scalar(value any) Value {
 
 var boolTexts = map[string]string{"true": "t", "false": "f"}
 
-// Equals reports whether the value exists and has the text. A boolean of PostgreSQL also equals "true" or "false".
+// Equals reports whether the value exists and has the text. A boolean of PostgreSQL also equals
+// "true" or "false".
 func (v Value) Equals(text string) bool {
 	if short, isWord := boolTexts[text]; isWord && v.isBool {
 		text = short
@@ -72,7 +75,8 @@ func (v Value) Equals(text string) bool {
 // ErrNoTLS means that the request requires TLS, and the server does not offer it.
 var ErrNoTLS = errors.New("the server does not offer TLS")
 
-// Limitation is an error whose cause is a rule of muster or a setting of the check. Its text contains nothing from the server.
+// Limitation is an error whose cause is a rule of muster or a setting of the check. Its text
+// contains nothing from the server.
 type Limitation string
 
 func (l Limitation) Error() string { return string(l) }
@@ -102,8 +106,9 @@ type Result struct {
 	First    Value
 }
 
-// Run logs in, runs the query and logs out. It reads at most 64 KiB. An error is a *ServerError, a Limitation, ErrNoTLS or an error of
-// conn. Any other error means that the server has sent invalid data, and its text may quote that data.
+// Run logs in, runs the query and logs out. It reads at most 64 KiB. An error is a *ServerError, a
+// Limitation, ErrNoTLS or an error of conn. Any other error means that the server has sent invalid
+// data, and its text may quote that data.
 func Run(conn Conn, request Request) (Result, error) {
 	s := &stream{Conn: conn, left: maxBytes}
 	var client session

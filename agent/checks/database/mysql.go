@@ -12,7 +12,8 @@ import (
 	"github.com/go-sql-driver/mysql"
 )
 
-// placeholderUser is the user of the login that follows a failure of TLS. The server's log shows this name.
+// placeholderUser is the user of the login that follows a failure of TLS. The server's log shows
+// this name.
 const placeholderUser = "muster-tls-failed"
 
 // mysqlConn is the part of the driver's connection that a session uses.
@@ -28,8 +29,9 @@ type mysqlSession struct {
 	request Request
 }
 
-// logIn never leaves a login unfinished if the server still responds. MySQL and MariaDB count each unfinished login, and block the client's
-// address after max_connect_errors of them in a row. They don't count a refused login.
+// logIn never leaves a login unfinished if the server still responds. MySQL and MariaDB count each
+// unfinished login, and block the client's address after max_connect_errors of them in a row. They
+// don't count a refused login.
 func (m *mysqlSession) logIn() (err error) {
 	m.driver, err = m.connect(m.request, nil)
 	switch {
@@ -59,7 +61,8 @@ func (m *mysqlSession) logInAsPlaceholder() {
 	}
 }
 
-// connect lets the driver log in. If the server's greeting has already been read, the caller passes it.
+// connect lets the driver log in. If the server's greeting has already been read, the caller passes
+// it.
 func (m *mysqlSession) connect(request Request, greeting []byte) (mysqlConn, error) {
 	cfg := mysql.NewConfig()
 	cfg.User, cfg.Passwd, cfg.DBName = request.User, request.Password, request.Database
@@ -68,8 +71,9 @@ func (m *mysqlSession) connect(request Request, greeting []byte) (mysqlConn, err
 		return &driverConn{Writer: &m.wire, next: m.wire.nextPacket, unread: greeting}, nil
 	}
 	if request.TLS {
-		// The driver does not know about the TLS below it. Over TLS, caching_sha2_password needs the password itself, which the driver sends
-		// only if it takes the transport for a safe one. The name of the network has no other effect, because DialFunc ignores it.
+		// The driver does not know about the TLS below it. Over TLS, caching_sha2_password needs
+		// the password itself, which the driver sends only if it takes the transport for a safe
+		// one. The name of the network has no other effect, because DialFunc ignores it.
 		cfg.Net = "unix"
 		cfg.AllowCleartextPasswords = true
 	}
@@ -93,10 +97,12 @@ func (m *mysqlSession) query() (Value, error) {
 // runTransaction leaves the transaction open. The server rolls it back at the end of the session.
 func (m *mysqlSession) runTransaction() (Value, error) {
 	ctx := context.Background()
-	// The two servers have different names for the timeout. Only MariaDB runs the first comment, and only MySQL runs the second.
+	// The two servers have different names for the timeout. Only MariaDB runs the first comment,
+	// and only MySQL runs the second.
 	limits := fmt.Sprintf("SET sql_select_limit = 1 /*M!100101 , max_statement_time = %.3f */ /*!50708 , max_execution_time = %d */",
 		m.request.Timeout.Seconds(), m.request.Timeout.Milliseconds())
-	// A statement such as DROP TABLE first commits the open transaction. So the whole session must be read-only, and not just one transaction.
+	// A statement such as DROP TABLE first commits the open transaction. So the whole session must
+	// be read-only, and not just one transaction.
 	for _, statement := range []string{limits, "SET SESSION TRANSACTION READ ONLY", "START TRANSACTION"} {
 		if _, err := m.driver.ExecContext(ctx, statement, nil); err != nil {
 			return Value{}, err

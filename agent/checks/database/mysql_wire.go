@@ -8,17 +8,21 @@ import (
 	"slices"
 )
 
-// The source of these numbers is the chapter "Client/Server Protocol" of MySQL's source documentation.
+// The source of these numbers is the chapter "Client/Server Protocol" of MySQL's source
+// documentation.
 const (
-	// headerBytes is the size of a packet's header: three bytes for the payload's length, and a sequence number.
+	// headerBytes is the size of a packet's header: three bytes for the payload's length, and a
+	// sequence number.
 	headerBytes = 4
-	// tlsRequestBytes is the size of an SSLRequest, which is the beginning of the client's first payload.
+	// tlsRequestBytes is the size of an SSLRequest, which is the beginning of the client's first
+	// payload.
 	tlsRequestBytes = 32
 
 	flagLocalFiles = 1 << 7
 	flagTLS        = 1 << 11
 
-	// The first byte of a response says what it is. A smaller value than startsLocalFile is a number of columns.
+	// The first byte of a response says what it is. A smaller value than startsLocalFile is a
+	// number of columns.
 	startsOK          = 0x00
 	startsLocalFile   = 0xfb
 	startsManyColumns = 0xfc
@@ -29,7 +33,8 @@ const (
 )
 
 const (
-	// maxLoginPacket limits a packet before the login. That also limits the time for an encryption with the server's RSA key.
+	// maxLoginPacket limits a packet before the login. That also limits the time for an encryption
+	// with the server's RSA key.
 	maxLoginPacket = 4 << 10
 	// maxPrompts limits the prompts of a login method that get an empty password.
 	maxPrompts = 3
@@ -37,8 +42,8 @@ const (
 	errLocalFile Limitation = "the server asks for a file of the node (LOCAL INFILE), which muster refuses"
 )
 
-// mysqlWire is between the driver and the stream, and tests each packet from the server. It must see the packets without encryption, so it
-// also starts TLS in place of the driver.
+// mysqlWire is between the driver and the stream, and tests each packet from the server. It must
+// see the packets without encryption, so it also starts TLS in place of the driver.
 type mysqlWire struct {
 	stream *stream
 	// If needsTLS is true, the first write starts TLS, and sets hasTriedTLS.
@@ -47,7 +52,8 @@ type mysqlWire struct {
 	greeting []byte
 	// tlsErr says why the connection has no verified TLS although it needs that.
 	tlsErr error
-	// sequence is the number of the next packet of the login. hidden counts the sent packets that the driver does not know about.
+	// sequence is the number of the next packet of the login. hidden counts the sent packets that
+	// the driver does not know about.
 	sequence, hidden byte
 	// awaitsResult is true if the next packet may begin a result.
 	awaitsResult bool
@@ -97,7 +103,8 @@ func (w *mysqlWire) readPacket() ([]byte, error) {
 	return packet, err
 }
 
-// checkResultStart returns an error if the first payload of a result asks for a file, or announces an impossible number of columns.
+// checkResultStart returns an error if the first payload of a result asks for a file, or announces
+// an impossible number of columns.
 func checkResultStart(payload []byte) error {
 	switch start := payload[0]; {
 	case start < startsLocalFile, start == startsError:
@@ -138,7 +145,8 @@ func (w *mysqlWire) Write(packet []byte) (int, error) {
 
 // correctFlags changes the flags at the start of the client's first payload.
 func (w *mysqlWire) correctFlags(payload []byte) {
-	// The driver always offers local files. Without that flag, an honest server refuses LOCAL INFILE itself.
+	// The driver always offers local files. Without that flag, an honest server refuses LOCAL
+	// INFILE itself.
 	flags := binary.LittleEndian.Uint32(payload) &^ flagLocalFiles
 	if w.needsTLS && w.serverOffersTLS() {
 		flags |= flagTLS
@@ -156,7 +164,8 @@ func (w *mysqlWire) send(payload []byte) error {
 }
 
 func (w *mysqlWire) serverOffersTLS() bool {
-	// The driver has validated the greeting. After the server's version, it has 13 other bytes, and then the flags.
+	// The driver has validated the greeting. After the server's version, it has 13 other bytes, and
+	// then the flags.
 	_, fields, _ := bytes.Cut(w.greeting[headerBytes:], []byte{0})
 	return binary.LittleEndian.Uint16(fields[13:])&flagTLS != 0
 }

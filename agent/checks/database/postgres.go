@@ -18,7 +18,8 @@ import (
 
 const (
 	scramMechanism = "SCRAM-SHA-256"
-	// maxIterations limits the work that a server may request for SCRAM, because nothing can interrupt it. PostgreSQL's default is 4,096.
+	// maxIterations limits the work that a server may request for SCRAM, because nothing can
+	// interrupt it. PostgreSQL's default is 4,096.
 	maxIterations = 100_000
 	// boolType is the OID of PostgreSQL's type boolean.
 	boolType = 16
@@ -26,8 +27,9 @@ const (
 	errIterations Limitation = "the server asks for more than 100,000 iterations of SCRAM"
 )
 
-// postgresSession uses pgproto3, which is the protocol layer of pgconn. pgconn itself accepts only a configuration from its ParseConfig,
-// which always reads the variables PG* and looks for files in the home directory.
+// postgresSession uses pgproto3, which is the protocol layer of pgconn. pgconn itself accepts only
+// a configuration from its ParseConfig, which always reads the variables PG* and looks for files in
+// the home directory.
 type postgresSession struct {
 	stream   *stream
 	frontend *pgproto3.Frontend
@@ -47,7 +49,8 @@ func (p *postgresSession) send(messages ...pgproto3.FrontendMessage) error {
 	return p.frontend.Flush()
 }
 
-// receive returns the next message, which is valid until the next call. It returns an ErrorResponse as a *ServerError.
+// receive returns the next message, which is valid until the next call. It returns an ErrorResponse
+// as a *ServerError.
 func (p *postgresSession) receive() (pgproto3.BackendMessage, error) {
 	message, err := p.frontend.Receive()
 	if errors.As(err, new(*pgproto3.ExceededMaxBodyLenErr)) {
@@ -72,7 +75,8 @@ func (p *postgresSession) logIn() error {
 	if err := p.send(&pgproto3.StartupMessage{ProtocolVersion: pgproto3.ProtocolVersion30, Parameters: parameters}); err != nil {
 		return err
 	}
-	// A server asks for at most one method. Later requests get no response, so a server can't repeat the work of SCRAM.
+	// A server asks for at most one method. Later requests get no response, so a server can't
+	// repeat the work of SCRAM.
 	challenge, err := p.receive()
 	if err != nil {
 		return err
@@ -88,7 +92,8 @@ func (p *postgresSession) startTLS() error {
 	if err := p.send(&pgproto3.SSLRequest{}); err != nil {
 		return err
 	}
-	// Read one byte without a buffer, so that no byte from before the handshake can count as encrypted.
+	// Read one byte without a buffer, so that no byte from before the handshake can count as
+	// encrypted.
 	var response [1]byte
 	if _, err := io.ReadFull(p.stream, response[:]); err != nil {
 		return err
@@ -161,8 +166,9 @@ func (p *postgresSession) authenticateWithSCRAM() error {
 	return err
 }
 
-// preparePassword applies PostgreSQL's variant of SASLprep (RFC 4013). That variant turns a zero-width space into a space, and looks for
-// forbidden characters before it normalizes. If it refuses a password or leaves nothing of it, the password stays unchanged.
+// preparePassword applies PostgreSQL's variant of SASLprep (RFC 4013). That variant turns a
+// zero-width space into a space, and looks for forbidden characters before it normalizes. If it
+// refuses a password or leaves nothing of it, the password stays unchanged.
 func preparePassword(password string) string {
 	profile := stringprep.SASLprep
 	profile.Normalize = false
@@ -173,7 +179,8 @@ func preparePassword(password string) string {
 	return norm.NFKC.String(mapped)
 }
 
-// asksForTooMuchWork reports whether a server-first-message of SCRAM (RFC 5802) has an iteration count above maxIterations.
+// asksForTooMuchWork reports whether a server-first-message of SCRAM (RFC 5802) has an iteration
+// count above maxIterations.
 func asksForTooMuchWork(message string) bool {
 	for attribute := range strings.SplitSeq(message, ",") {
 		text, isCount := strings.CutPrefix(attribute, "i=")
@@ -205,8 +212,9 @@ func unexpected(message pgproto3.BackendMessage) error {
 	return fmt.Errorf("unexpected message %T", message)
 }
 
-// query sends the whole transaction at once, with a single Sync. So it takes one round trip, and works in each pool mode of PgBouncer. In
-// the extended protocol, the server refuses a text with several statements.
+// query sends the whole transaction at once, with a single Sync. So it takes one round trip, and
+// works in each pool mode of PgBouncer. In the extended protocol, the server refuses a text with
+// several statements.
 func (p *postgresSession) query() (Value, error) {
 	statements := []string{
 		"BEGIN READ ONLY",
@@ -225,7 +233,8 @@ func (p *postgresSession) query() (Value, error) {
 	return p.awaitReady()
 }
 
-// awaitReady reads messages until the server is ready for a query. It returns the first value of the row among them, if there is one.
+// awaitReady reads messages until the server is ready for a query. It returns the first value of
+// the row among them, if there is one.
 func (p *postgresSession) awaitReady() (first Value, _ error) {
 	for {
 		message, err := p.receive()

@@ -14,7 +14,8 @@ import (
 )
 
 const (
-	// defaultCommand reads a key, because a server that can't serve its data may still respond to PING. The key need not exist.
+	// defaultCommand reads a key, because a server that can't serve its data may still respond to
+	// PING. The key need not exist.
 	defaultCommand = "GET muster"
 	// itemBytes is the memory that redigo allocates for each item of an array.
 	itemBytes = 16
@@ -37,8 +38,8 @@ func newRedis(s *stream, request Request) *redisSession {
 	return r
 }
 
-// nextItem returns the next line of a reply, or a whole bulk string. It limits the sum of all announced sizes, and with that also the depth
-// of nested arrays.
+// nextItem returns the next line of a reply, or a whole bulk string. It limits the sum of all
+// announced sizes, and with that also the depth of nested arrays.
 func (r *redisSession) nextItem() ([]byte, error) {
 	line, err := r.lines.ReadBytes('\n')
 	if err != nil {
@@ -97,7 +98,8 @@ func (r *redisSession) logIn() (err error) {
 	if err != nil {
 		return err
 	}
-	// After a failed save, Redis still serves reads. PING is the only command that gets the error MISCONF without being a write.
+	// After a failed save, Redis still serves reads. PING is the only command that gets the error
+	// MISCONF without being a write.
 	_, err = r.do("PING")
 	if hasCode(err, "NOPERM") {
 		return errNoPing
@@ -115,7 +117,8 @@ func (r *redisSession) query() (Value, error) {
 		return Value{}, Limitation("database.query " + err.Error())
 	}
 	reply, err := r.do(words...)
-	// In a healthy Redis Cluster, all nodes but one redirect the default command to the owner of its key.
+	// In a healthy Redis Cluster, all nodes but one redirect the default command to the owner of
+	// its key.
 	isRedirect := hasCode(err, "MOVED") || hasCode(err, "ASK")
 	if isRedirect && r.request.Query == "" {
 		return Value{}, nil

@@ -11,7 +11,8 @@ import (
 // maxBytes limits the bytes that one session reads. A login and one row need a few KiB.
 const maxBytes = 64 << 10
 
-// stream limits the bytes that a session reads. It also keeps the first error, because drivers replace errors with their own.
+// stream limits the bytes that a session reads. It also keeps the first error, because drivers
+// replace errors with their own.
 type stream struct {
 	Conn
 	// left is the number of bytes that the session may still read.
@@ -40,13 +41,15 @@ func (s *stream) fail(err error) error {
 	return err
 }
 
-// override makes err the first error, and returns it. It hides the errors of the work that was done after err had occurred.
+// override makes err the first error, and returns it. It hides the errors of the work that was done
+// after err had occurred.
 func (s *stream) override(err error) error {
 	s.err = err
 	return err
 }
 
-// tooLarge returns the error for a size above a limit. No real server sends much before the login, so that is invalid data.
+// tooLarge returns the error for a size above a limit. No real server sends much before the login,
+// so that is invalid data.
 func (s *stream) tooLarge() error {
 	if s.loggedIn {
 		return errTooLarge
@@ -62,8 +65,8 @@ func (s *stream) cause(err error) error {
 	return cmp.Or(s.err, err)
 }
 
-// driverConn is the net.Conn for a driver. The driver reads only complete messages that have passed the tests of the function next. It
-// can't close the real connection or change its deadline.
+// driverConn is the net.Conn for a driver. The driver reads only complete messages that have passed
+// the tests of the function next. It can't close the real connection or change its deadline.
 type driverConn struct {
 	io.Writer
 	next func() ([]byte, error)

@@ -21,22 +21,25 @@ var nat64 = netip.MustParsePrefix("64:ff9b::/96")
 // deniedByFlag is the value of rule.why for the networks in Config.Deny.
 const deniedByFlag = "in --check-deny"
 
-// errTunnelPort denies UDP to the port of the pod network's tunnel, which trusts whatever comes from a node's address. It applies to all
-// addresses, because an agent does not know each address of each node.
+// errTunnelPort denies UDP to the port of the pod network's tunnel, which trusts whatever comes
+// from a node's address. It applies to all addresses, because an agent does not know each address
+// of each node.
 var errTunnelPort = fmt.Errorf("UDP port %d is denied, because the nodes use it for the pod network", spec.TunnelPort)
 
-// rule allows or denies a network. why is empty if the network is allowed. Otherwise it gives the reason for the denial.
+// rule allows or denies a network. why is empty if the network is allowed. Otherwise it gives the
+// reason for the denial.
 type rule struct {
 	network netip.Prefix
 	why     string
 }
 
-// access decides which addresses checks may reach. The longest matching prefix wins. Among equal prefixes, Config.Deny beats
-// Config.Allow, which beats the defaults. An address that no rule matches is allowed.
+// access decides which addresses checks may reach. The longest matching prefix wins. Among equal
+// prefixes, Config.Deny beats Config.Allow, which beats the defaults. An address that no rule
+// matches is allowed.
 //
-// An outpost also denies the networks of its own interfaces. The prefix lengths
-// of these networks can change at any time, so the longest prefix does not decide here. Instead, any matching
-// rule overrides this denial, unless the rule has the prefix /0.
+// An outpost also denies the networks of its own interfaces. The prefix lengths of these networks
+// can change at any time, so the longest prefix does not decide here. Instead, any matching rule
+// overrides this denial, unless the rule has the prefix /0.
 type access struct {
 	rules   []rule // in the order of precedence
 	outpost bool
@@ -118,8 +121,8 @@ func (a *access) check(ip netip.Addr) *problem {
 	return denial
 }
 
-// ownAddresses returns the node's addresses with their prefix lengths. It omits loopback and link-local addresses, because the default
-// rules already cover them.
+// ownAddresses returns the node's addresses with their prefix lengths. It omits loopback and
+// link-local addresses, because the default rules already cover them.
 func (a *access) ownAddresses() ([]netip.Prefix, error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -134,7 +137,8 @@ func (a *access) ownAddresses() ([]netip.Prefix, error) {
 	a.listed = time.Now()
 	for _, address := range addresses {
 		if p, err := netip.ParsePrefix(address.String()); err == nil && p.Addr().IsGlobalUnicast() {
-			// Widen an IPv6 prefix to at least a /64. DHCPv6 assigns an address as a /128, although its neighbors are in the same /64 (RFC 5942).
+			// Widen an IPv6 prefix to at least a /64. DHCPv6 assigns an address as a /128, although
+			// its neighbors are in the same /64 (RFC 5942).
 			a.own = append(a.own, netip.PrefixFrom(p.Addr(), min(p.Bits(), 64)))
 		}
 	}

@@ -25,13 +25,15 @@ const MaxAddresses = 16
 
 type addressCountKey struct{}
 
-// WithAddressCount returns a context for Probe.Attempt. If the check probes all addresses of its target, the attempt calls the
-// function report with the number of addresses, as soon as that number is known.
+// WithAddressCount returns a context for Probe.Attempt. If the check probes all addresses of its
+// target, the attempt calls the function report with the number of addresses, as soon as that
+// number is known.
 func WithAddressCount(ctx context.Context, report func(int)) context.Context {
 	return context.WithValue(ctx, addressCountKey{}, report)
 }
 
-// addressesOf returns the addresses of a host that the check's settings select. There is at least one.
+// addressesOf returns the addresses of a host that the check's settings select. There is at least
+// one.
 func (a *attempt) addressesOf(host string) ([]netip.Addr, *problem) {
 	if a.pinned.IsValid() && dns.CanonicalName(host) == dns.CanonicalName(a.target.Host) {
 		return []netip.Addr{a.pinned}, nil
@@ -44,12 +46,14 @@ func (a *attempt) addressesOf(host string) ([]netip.Addr, *problem) {
 	if fault != nil || a.spec.IPFamily == "" {
 		return all, fault
 	}
-	// A redirect can lead to another host. As in blackbox_exporter, a family that is only preferred does not apply there.
+	// A redirect can lead to another host. As in blackbox_exporter, a family that is only preferred
+	// does not apply there.
 	if a.spec.IPFamilyFallback && dns.CanonicalName(host) != dns.CanonicalName(a.target.Host) {
 		return all, nil
 	}
 	preferred := slices.DeleteFunc(slices.Clone(all), func(ip netip.Addr) bool { return ip.Is4() != (a.spec.IPFamily == check.IPv4) })
-	// Many healthy nodes have no IPv6. On such a node, a check that only prefers IPv6 falls back to IPv4.
+	// Many healthy nodes have no IPv6. On such a node, a check that only prefers IPv6 falls back to
+	// IPv4.
 	if a.spec.IPFamilyFallback {
 		preferred = slices.DeleteFunc(preferred, func(ip netip.Addr) bool { return ip.Is6() && !a.ipv6Source(ip).IsValid() })
 	}
@@ -62,8 +66,8 @@ func (a *attempt) addressesOf(host string) ([]netip.Addr, *problem) {
 	return nil, problemOf(resolve.NoAddress(required))
 }
 
-// reach resolves a host, and calls try for the addresses that the access rules allow. It returns the value of the first call that
-// succeeds. try may be called concurrently.
+// reach resolves a host, and calls try for the addresses that the access rules allow. It returns
+// the value of the first call that succeeds. try may be called concurrently.
 func reach[V any](a *attempt, host string, port int, try func(context.Context, netip.AddrPort) (V, *problem)) (none V, _ error) {
 	a.result.Address = ""
 	addresses, fault := a.addressesOf(host)
@@ -71,7 +75,8 @@ func reach[V any](a *attempt, host string, port int, try func(context.Context, n
 		return none, fault
 	}
 	addresses = a.inDialOrder(addresses)
-	// Choose the delay so that the tries of all addresses start within the first half of the remaining time.
+	// Choose the delay so that the tries of all addresses start within the first half of the
+	// remaining time.
 	// The last address then still has the second half to respond.
 	delay := min(race.HeadStart, race.TimeLeft(a.ctx)/time.Duration(2*len(addresses)))
 	best := race.Run(a.ctx, addresses, delay, func(ctx context.Context, ip netip.Addr) (V, *problem) {
@@ -89,8 +94,9 @@ func reach[V any](a *attempt, host string, port int, try func(context.Context, n
 	return best.Value, nil
 }
 
-// inDialOrder returns at most MaxAddresses addresses, in the order in which to try them. Like a browser, it prefers IPv6 (RFC 6724, RFC
-// 8305). It moves the first IPv6 address to the front if that address and the node's own IPv6 address are both private or both public.
+// inDialOrder returns at most MaxAddresses addresses, in the order in which to try them. Like a
+// browser, it prefers IPv6 (RFC 6724, RFC 8305). It moves the first IPv6 address to the front if
+// that address and the node's own IPv6 address are both private or both public.
 func (h *Handlers) inDialOrder(addresses []netip.Addr) []netip.Addr {
 	if i := slices.IndexFunc(addresses, netip.Addr.Is6); i > 0 {
 		if source := h.ipv6Source(addresses[i]); source.IsValid() && source.IsPrivate() == addresses[i].IsPrivate() {
@@ -100,7 +106,8 @@ func (h *Handlers) inDialOrder(addresses []netip.Addr) []netip.Addr {
 	return addresses[:min(len(addresses), MaxAddresses)]
 }
 
-// ipv6Source returns the node's address for packets to an IPv6 address. It returns the zero value if the node has no route to it.
+// ipv6Source returns the node's address for packets to an IPv6 address. It returns the zero value
+// if the node has no route to it.
 func (h *Handlers) ipv6Source(ip netip.Addr) netip.Addr {
 	if h.dialer == nil || ip.Zone() != "" {
 		return route.Source(ip)
@@ -108,8 +115,8 @@ func (h *Handlers) ipv6Source(ip netip.Addr) netip.Addr {
 	return h.dialer.IPv6Source(ip)
 }
 
-// probeAll probes all addresses of the target at the same time, each with its own copy of the attempt. If there are more than
-// MaxAddresses, it takes the lowest ones.
+// probeAll probes all addresses of the target at the same time, each with its own copy of the
+// attempt. If there are more than MaxAddresses, it takes the lowest ones.
 func (a *attempt) probeAll() {
 	addresses, fault := a.addressesOf(a.target.Host)
 	if fault != nil {
@@ -130,7 +137,8 @@ func (a *attempt) probeAll() {
 	}
 	running.Wait()
 	*a.result = *forks[0].result
-	// The node may be unable to try an address, for example because the node has no IPv6. Leave such an address out of the result.
+	// The node may be unable to try an address, for example because the node has no IPv6. Leave
+	// such an address out of the result.
 	forks = slices.DeleteFunc(forks, func(fork attempt) bool { return fork.result.Outcome == spec.OutcomeErrored && !fork.reached })
 	if len(forks) > 0 && len(addresses) > 1 {
 		a.merge(forks, len(addresses))
@@ -139,8 +147,9 @@ func (a *attempt) probeAll() {
 
 var worstFirst = []spec.Outcome{spec.OutcomeFailure, spec.OutcomeWarning, spec.OutcomeErrored, spec.OutcomeSuccess}
 
-// merge combines the results of several addresses. The worst one becomes the attempt's result. If only some addresses fail, the outcome is
-// a warning. total is the number of all addresses, including those without a result.
+// merge combines the results of several addresses. The worst one becomes the attempt's result. If
+// only some addresses fail, the outcome is a warning. total is the number of all addresses,
+// including those without a result.
 func (a *attempt) merge(forks []attempt, total int) {
 	worst := slices.MinFunc(forks, func(x, y attempt) int {
 		return cmp.Or(slices.Index(worstFirst, x.result.Outcome)-slices.Index(worstFirst, y.result.Outcome),
@@ -159,8 +168,8 @@ func (a *attempt) merge(forks []attempt, total int) {
 		if own.Outcome == spec.OutcomeFailure {
 			failing = append(failing, fork.pinned.String())
 		} else if own.LostRequests > mostLost {
-			// A dead address loses all its echo requests, but that is not packet loss. So take the number of
-			// lost requests only from the addresses that have not failed.
+			// A dead address loses all its echo requests, but that is not packet loss. So take the
+			// number of lost requests only from the addresses that have not failed.
 			mostLost = own.LostRequests
 			r.Requests, r.LostRequests = own.Requests, own.LostRequests
 		}

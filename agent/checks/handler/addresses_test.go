@@ -44,7 +44,8 @@ func everyHandler(t *testing.T) []testCheck {
 	return checks
 }
 
-// The dialer of Go 1.26 gives each address at least 2 s (partialDeadline in net/dial.go), and a UDP socket connects to any address.
+// The dialer of Go 1.26 gives each address at least 2 s (partialDeadline in net/dial.go), and a UDP
+// socket connects to any address.
 func TestOneLiveAddressPassesAnyAndWarnsAll(t *testing.T) {
 	testenv.Slow(t, "waits for the timeouts of every handler")
 	if !inNamespace(t) {
@@ -140,7 +141,8 @@ func TestFamilyFallsBackOnlyForNameWithoutSuchAddress(t *testing.T) {
 	testCheck{target: onlySix, Probe: check.Probe{IPFamily: check.IPv4, IPFamilyFallback: true}}.want(t, "Refused: …")
 }
 
-// Linux also reports EACCES for the ICMPv6 error "administratively prohibited" of another machine (icmpv6_err_convert).
+// Linux also reports EACCES for the ICMPv6 error "administratively prohibited" of another machine
+// (icmpv6_err_convert).
 func TestOnlyPolicyOfNodeIsErrored(t *testing.T) {
 	testenv.Slow(t, "starts a process in a network namespace")
 	if !inNamespace(t) {

@@ -40,7 +40,8 @@ func compileDatabase(p *Probe) (runFunc, error) {
 	}, nil
 }
 
-// refuseZeroByte is the check.Escape for a database's password. In the protocols of SQL servers, a zero byte ends the password.
+// refuseZeroByte is the check.Escape for a database's password. In the protocols of SQL servers, a
+// zero byte ends the password.
 func refuseZeroByte(value string) (string, error) {
 	if strings.ContainsRune(value, 0) {
 		return "", errors.New("contains a zero byte")
@@ -60,7 +61,8 @@ func (c databaseConn) StartTLS() error {
 	return a.handshake(c.conn, a.target.Host, true)
 }
 
-// judgeValue compares the first value of a result with the wanted text. If want is nil, any result passes.
+// judgeValue compares the first value of a result with the wanted text. If want is nil, any result
+// passes.
 func (a *attempt) judgeValue(first database.Value, want *string) error {
 	switch {
 	case want == nil:

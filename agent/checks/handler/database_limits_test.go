@@ -25,7 +25,8 @@ const (
 
 var databaseSchemes = []string{"postgres", "mysql", "redis"}
 
-// scripted returns a check of a server that sends all its responses at once, and then waits for the client to close.
+// scripted returns a check of a server that sends all its responses at once, and then waits for the
+// client to close.
 func scripted(t *testing.T, scheme string, responses ...string) testCheck {
 	return testCheck{target: scheme + "://monitor@" + serve(t, func(c net.Conn) {
 		io.WriteString(c, strings.Join(responses, ""))
@@ -33,7 +34,8 @@ func scripted(t *testing.T, scheme string, responses ...string) testCheck {
 	})}
 }
 
-// recorded is like scripted. The check has markedPassword, and the channel gets all bytes that the server has received.
+// recorded is like scripted. The check has markedPassword, and the channel gets all bytes that the
+// server has received.
 func recorded(t *testing.T, scheme string, responses ...string) (testCheck, <-chan string) {
 	received := make(chan string, 1)
 	return withLogin(scheme+"://monitor@"+serve(t, func(c net.Conn) {
@@ -107,7 +109,8 @@ func TestEndlessResponsesOfDatabasesAreLimited(t *testing.T) {
 	}
 }
 
-// redigo removes the deadline of a connection before each read. pgconn would open a second connection to cancel the query.
+// redigo removes the deadline of a connection before each read. pgconn would open a second
+// connection to cancel the query.
 func TestSilentDatabaseTimesOutWithOneConnection(t *testing.T) {
 	t.Parallel()
 	for scheme, login := range map[string]string{"postgres": postgresLogin, "mysql": mysqlLogin, "redis": redisLogin} {
@@ -146,7 +149,8 @@ func TestDatabaseGetsNoPasswordInClearTextWithoutTLS(t *testing.T) {
 	}
 }
 
-// The handshake with MySQL continues after an invalid certificate, so that the server does not block the node.
+// The handshake with MySQL continues after an invalid certificate, so that the server does not
+// block the node.
 func TestMySQLWithInvalidCertificateGetsNoCredentials(t *testing.T) {
 	t.Parallel()
 	cfg := siteCert.config()

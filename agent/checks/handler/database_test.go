@@ -19,7 +19,8 @@ import (
 	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
-// These tests use real servers: PostgreSQL 15, PgBouncer 1.18, MariaDB 10.11, MySQL 9.6 and Redis 7.0.
+// These tests use real servers: PostgreSQL 15, PgBouncer 1.18, MariaDB 10.11, MySQL 9.6 and Redis
+// 7.0.
 
 const queryPasses = "ok: the query succeeds"
 
@@ -58,7 +59,8 @@ func (c testCheck) replacing(old, with string) testCheck {
 	return c
 }
 
-// await repeats the attempt until it has a summary. A server needs a moment to notice that a client has left.
+// await repeats the attempt until it has a summary. A server needs a moment to notice that a client
+// has left.
 func (c testCheck) await(t *testing.T, want string) {
 	t.Helper()
 	for end := time.Now().Add(patience); time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
@@ -87,7 +89,8 @@ func wantNoLog(t *testing.T, s *databasetest.Server, checks ...testCheck) {
 	for _, c := range checks {
 		c.want(t, "ok: …")
 	}
-	// An attempt ends after the server has closed the connection. The server may write its line a moment later.
+	// An attempt ends after the server has closed the connection. The server may write its line a
+	// moment later.
 	time.Sleep(100 * time.Millisecond)
 	if added := strings.TrimPrefix(s.Log(), before); added != "" {
 		t.Errorf("the server has logged:\n%s", added)
@@ -133,13 +136,15 @@ func wantSQL(t *testing.T, c testCheck) {
 		c.querying(mistake).want(t, "errored: query: …")
 	}
 	c.querying("DELETE FROM orders").want(t, "errored: query: the query writes, but the transaction is read-only (…)")
-	// MariaDB 10.11 and MySQL 9.6 run this statement after START TRANSACTION READ ONLY, because it first commits the transaction.
+	// MariaDB 10.11 and MySQL 9.6 run this statement after START TRANSACTION READ ONLY, because it
+	// first commits the transaction.
 	c.querying("DROP TABLE orders").want(t, "errored: query: the query writes, but the transaction is read-only (…)")
 	c.querying("SELECT 1; COMMIT; DELETE FROM orders").want(t, "errored: query: the query is not one valid statement (…)")
 	c.querying("SELECT count(*) FROM orders", "1").want(t, "ok: …")
 }
 
-// wantCancellation tests that the server ends a slow query of an attempt that has timed out. The statement count counts such queries.
+// wantCancellation tests that the server ends a slow query of an attempt that has timed out. The
+// statement count counts such queries.
 func wantCancellation(t *testing.T, s *databasetest.Server, slow testCheck, count string) {
 	t.Helper()
 	slow.wantAtTimeout(t, "Timeout: query: timed out after …")
@@ -173,7 +178,8 @@ func TestPostgresLoginsAndQueries(t *testing.T) {
 	c.querying("SELECT 'f'", "false").want(t, "Content: …")
 	c.querying("WITH d AS (DELETE FROM orders RETURNING id) SELECT * FROM d").want(t, "errored: … (25006)")
 
-	// PostgreSQL 15 and 18 differ from RFC 4013 for these passwords: see pg_saslprep in src/common/saslprep.c.
+	// PostgreSQL 15 and 18 differ from RFC 4013 for these passwords: see pg_saslprep in
+	// src/common/saslprep.c.
 	for _, password := range []string{"a\u200bb", "\u00ad", "\u0340a", "\U0001f130"} {
 		s.Admin("ALTER USER wide PASSWORD '" + password + "'")
 		as("wide", password).want(t, queryPasses)
@@ -198,7 +204,8 @@ func TestPostgresThatCannotServeIsDown(t *testing.T) {
 	s.Admin("ALTER DATABASE shop SET default_transaction_read_only = on")
 	c.await(t, queryPasses)
 
-	// The client's start can lose the only connection to a backend that is about to end, so it is repeated.
+	// The client's start can lose the only connection to a backend that is about to end, so it is
+	// repeated.
 	waitFor(t, "a client", func() bool {
 		t.Cleanup(c.querying("SELECT pg_sleep(100)").occupy(t))
 		time.Sleep(200 * time.Millisecond)
@@ -223,7 +230,8 @@ func TestPostgresThatCannotServeIsDown(t *testing.T) {
 	wantNoLog(t, s, c.querying("SELECT pg_is_in_recovery()", "true"))
 }
 
-// PgBouncer 1.18 gives each of its errors the code 08P01. It accepts a login although its backend has stopped.
+// PgBouncer 1.18 gives each of its errors the code 08P01. It accepts a login although its backend
+// has stopped.
 func TestPgBouncerIsDownOnlyIfItCannotServe(t *testing.T) {
 	t.Parallel()
 	backend := databasetest.Postgres(t, nil)
@@ -320,7 +328,8 @@ func TestMariaDBLoginsAndQueries(t *testing.T) {
 	wantMySQL(t, databasetest.MariaDB(t, certificateFiles(), mysqlTLS...))
 }
 
-// After a restart or FLUSH PRIVILEGES, caching_sha2_password needs the password itself: over TLS, or encrypted with the server's RSA key.
+// After a restart or FLUSH PRIVILEGES, caching_sha2_password needs the password itself: over TLS,
+// or encrypted with the server's RSA key.
 func TestMySQLLoginsAndQueries(t *testing.T) {
 	t.Parallel()
 	s := databasetest.MySQL(t, certificateFiles(), mysqlTLS...)
@@ -332,7 +341,8 @@ func TestMySQLLoginsAndQueries(t *testing.T) {
 	wantMySQL(t, s)
 }
 
-// MariaDB 10.11 counts a TLS handshake that the client aborts toward max_connect_errors, and also a login method that the client leaves.
+// MariaDB 10.11 counts a TLS handshake that the client aborts toward max_connect_errors, and also a
+// login method that the client leaves.
 // So an expired certificate would lock out all clients on the node.
 func TestFailingLoginsDoNotLockOutTheNode(t *testing.T) {
 	testenv.Slow(t, "starts a database server")
@@ -369,8 +379,9 @@ func TestFailingLoginsDoNotLockOutTheNode(t *testing.T) {
 		t.Errorf("a server without a valid certificate must see only the placeholder:\n%s", log)
 	}
 
-	// This shows that the server of this test does block an address. Each connection has its own thread in the server, and a login that
-	// overtakes those threads resets the count. So wait until the server has closed each connection.
+	// This shows that the server of this test does block an address. Each connection has its own
+	// thread in the server, and a login that overtakes those threads resets the count. So wait
+	// until the server has closed each connection.
 	for range 4 {
 		aborted := must(net.Dial("tcp", net.JoinHostPort(lockoutHost, s.Port))).(*net.TCPConn)
 		must(0, aborted.SetDeadline(time.Now().Add(time.Minute)))

@@ -20,7 +20,8 @@ import (
 const (
 	// closeWait limits the wait for the target to close its side of a connection.
 	closeWait = time.Second
-	// closeBytes limits the bytes that are read and discarded while waiting for the target to close its side.
+	// closeBytes limits the bytes that are read and discarded while waiting for the target to close
+	// its side.
 	closeBytes = 1 << 20
 )
 
@@ -44,12 +45,14 @@ func (a *attempt) dial(host string, port int) (*conn, error) {
 		a.result.FailedPhase = check.PhaseConnect
 		return nil, err
 	}
-	// Any failure from here on happens during the exchange. a.record clears FailedPhase if the attempt does not fail.
+	// Any failure from here on happens during the exchange. a.record clears FailedPhase if the
+	// attempt does not fail.
 	a.result.FailedPhase = check.PhaseExchange
 	return a.attach(socket), nil
 }
 
-// attach gives a socket the attempt's deadline. It also makes the socket's reads and writes end when the caller cancels the attempt.
+// attach gives a socket the attempt's deadline. It also makes the socket's reads and writes end
+// when the caller cancels the attempt.
 func (a *attempt) attach(socket net.Conn) *conn {
 	deadline, _ := a.ctx.Deadline()
 	_ = socket.SetDeadline(deadline) // fails only for a closed socket
@@ -69,8 +72,8 @@ func (a *attempt) openSocket(ctx context.Context, to netip.AddrPort) (net.Conn, 
 	return socket, nil
 }
 
-// connect opens a connection over "tcp" or "udp". It uses the cheaper sockets of fast.Dialer if it can, and package net
-// otherwise. In both cases, the same code reads and judges the response.
+// connect opens a connection over "tcp" or "udp". It uses the cheaper sockets of fast.Dialer if it
+// can, and package net otherwise. In both cases, the same code reads and judges the response.
 func (h *Handlers) connect(ctx context.Context, network string, to netip.AddrPort) (net.Conn, error) {
 	if network == "udp" && to.Port() == spec.TunnelPort {
 		return nil, errTunnelPort
@@ -90,7 +93,8 @@ func (a *attempt) explainConnect(ip netip.Addr, err error) *problem {
 		p = errored("%v", err)
 		p.reason = check.ReasonDenied
 	case ip.Is4() && errors.Is(err, syscall.EACCES):
-		// With IPv4, only the node's own policy causes EACCES. With IPv6, the target's firewall can cause it too.
+		// With IPv4, only the node's own policy causes EACCES. With IPv6, the target's firewall can
+		// cause it too.
 		return a.explain("connect", syscall.EPERM)
 	case ip.Is6() && p.reason == check.ReasonUnreachable && !a.ipv6Source(ip).IsValid():
 		// Many healthy nodes have no IPv6, so a missing route is not the target's fault.
@@ -107,7 +111,8 @@ func (c *conn) forTLS() net.Conn {
 	return c.Conn
 }
 
-// holdNextWrite saves a packet, if the socket is able to. The next write must soon be followed by another write, a read or a close.
+// holdNextWrite saves a packet, if the socket is able to. The next write must soon be followed by
+// another write, a read or a close.
 func (c *conn) holdNextWrite() {
 	if c.stream != nil {
 		c.stream.HoldNextWrite()
@@ -120,8 +125,9 @@ func (c *conn) abort() {
 	c.socket.Close()
 }
 
-// finish closes a TCP connection gracefully: it sends close_notify and FIN, and reads until the target closes too. A close with unread data
-// would send a TCP reset. Servers log such resets, and some servers even exit. finish returns the error of the last read, or nil.
+// finish closes a TCP connection gracefully: it sends close_notify and FIN, and reads until the
+// target closes too. A close with unread data would send a TCP reset. Servers log such resets, and
+// some servers even exit. finish returns the error of the last read, or nil.
 func (c *conn) finish() error {
 	// The last read is useful only with TLS, where it may return an alert.
 	if _, isTLS := c.Conn.(*tls.Conn); !isTLS && c.stream != nil {
@@ -144,13 +150,15 @@ func (c *conn) linger() {
 	c.stream.Linger()
 }
 
-// closeWrite closes the sending side, and limits later reads to closeWait. It fails only if the target has already closed the connection.
+// closeWrite closes the sending side, and limits later reads to closeWait. It fails only if the
+// target has already closed the connection.
 func (c *conn) closeWrite() error {
 	c.notifyClose()
 	return c.socket.(interface{ CloseWrite() error }).CloseWrite()
 }
 
-// notifyClose sends close_notify if the connection has TLS, and limits later reads to closeWait. The caller must send FIN next.
+// notifyClose sends close_notify if the connection has TLS, and limits later reads to closeWait.
+// The caller must send FIN next.
 func (c *conn) notifyClose() {
 	_ = c.socket.SetDeadline(time.Now().Add(closeWait))
 	if t, ok := c.Conn.(*tls.Conn); ok {
@@ -159,7 +167,8 @@ func (c *conn) notifyClose() {
 	}
 }
 
-// end records the attempt's duration and closes the connection. It does not wait for the target to close its side.
+// end records the attempt's duration and closes the connection. It does not wait for the target to
+// close its side.
 func (a *attempt) end(c *conn) {
 	a.stopClock()
 	if a.hasTimedOut() {
@@ -169,8 +178,8 @@ func (a *attempt) end(c *conn) {
 	c.linger()
 }
 
-// endAndRead is like end, but waits for the target unless the attempt has timed out. It returns the error of the last read, which may be
-// a TLS alert.
+// endAndRead is like end, but waits for the target unless the attempt has timed out. It returns the
+// error of the last read, which may be a TLS alert.
 func (a *attempt) endAndRead(c *conn) error {
 	a.stopClock()
 	if a.hasTimedOut() {
@@ -182,8 +191,9 @@ func (a *attempt) endAndRead(c *conn) error {
 
 func (a *attempt) hasTimedOut() bool { return time.Since(a.result.Time) >= a.spec.Timeout }
 
-// explain turns a network error into a problem, and decides whether the target or the node is at fault. phase begins the message, and is a
-// word such as "connect". If err is already a *problem, explain returns it unchanged.
+// explain turns a network error into a problem, and decides whether the target or the node is at
+// fault. phase begins the message, and is a word such as "connect". If err is already a *problem,
+// explain returns it unchanged.
 func (a *attempt) explain(phase string, err error) *problem {
 	if p, ok := errors.AsType[*problem](err); ok {
 		return p
@@ -193,8 +203,9 @@ func (a *attempt) explain(phase string, err error) *problem {
 	case errors.Is(err, os.ErrDeadlineExceeded), errors.Is(err, context.DeadlineExceeded), errno == syscall.ETIMEDOUT:
 		return failure(check.ReasonTimeout, "%s: timed out after %v", phase, a.spec.Timeout)
 	case isAlert(err):
-		// crypto/tls does not export the type of a received alert, so the alert's name is only in the text. A library may have wrapped
-		// the error with a URL or with text from the server, so only the innermost text is safe to show.
+		// crypto/tls does not export the type of a received alert, so the alert's name is only in
+		// the text. A library may have wrapped the error with a URL or with text from the server,
+		// so only the innermost text is safe to show.
 		remote, _ := errors.AsType[*net.OpError](err)
 		alert := strings.TrimPrefix(remote.Err.Error(), "tls: ")
 		p := failure(check.ReasonTLS, "%s: the target sent the alert %q", phase, alert)
@@ -216,7 +227,8 @@ func (a *attempt) explain(phase string, err error) *problem {
 	return failure(check.ReasonUnreachable, "%s: %v", phase, errno)
 }
 
-// isAlert reports whether err is a TLS alert from the peer. crypto/tls has no exported type for that.
+// isAlert reports whether err is a TLS alert from the peer. crypto/tls has no exported type for
+// that.
 func isAlert(err error) bool {
 	op, ok := errors.AsType[*net.OpError](err)
 	return ok && op.Op == "remote error"

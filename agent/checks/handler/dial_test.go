@@ -20,8 +20,8 @@ import (
 	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
-// politeListener makes a server close its connections only after the client, so that the server causes no reset. The server sends last
-// before that.
+// politeListener makes a server close its connections only after the client, so that the server
+// causes no reset. The server sends last before that.
 type politeListener struct {
 	net.Listener
 	last string
@@ -75,7 +75,8 @@ func TestIPv6TargetsWork(t *testing.T) {
 	}
 }
 
-// blackbox_exporter 0.23 tries one address of a name. In our trial it failed for localhost, where curl succeeded with the other family.
+// blackbox_exporter 0.23 tries one address of a name. In our trial it failed for localhost, where
+// curl succeeded with the other family.
 func TestBothFamiliesAreTriedUnlessOneIsForced(t *testing.T) {
 	testenv.Slow(t, "starts a process in a network namespace")
 	if !inNamespace(t) { // on the machine's loopback, another process may have the port in the other family
@@ -118,7 +119,8 @@ func TestFaultsOfTargetAreFailuresInEveryHandler(t *testing.T) {
 	})}.want(t, "Refused: response: connection reset by peer")
 }
 
-// A node without an IPv4 route has lost its uplink, which a check must notice. Many healthy nodes have no IPv6 route.
+// A node without an IPv4 route has lost its uplink, which a check must notice. Many healthy nodes
+// have no IPv6 route.
 func TestMissingRouteIsErroredOnlyForIPv6(t *testing.T) {
 	if !inNamespace(t) {
 		return
@@ -184,9 +186,10 @@ func wantNoResets(t *testing.T, after string) {
 	}
 }
 
-// Linux sends a reset for a socket that is closed with unread data, such as a greeting or a TLS 1.3 ticket. In our trials, that ended a
-// server on Node 20 without an error handler, and HAProxy 2.6 logged an error each time. grpc-js 1.14 got a reset in
-// 50 of 50 attempts if the client closed right after its GOAWAY.
+// Linux sends a reset for a socket that is closed with unread data, such as a greeting or a TLS 1.3
+// ticket. In our trials, that ended a server on Node 20 without an error handler, and HAProxy 2.6
+// logged an error each time. grpc-js 1.14 got a reset in 50 of 50 attempts if the client closed
+// right after its GOAWAY.
 func TestAttemptsEndWithoutReset(t *testing.T) {
 	testenv.Slow(t, "makes many TLS handshakes")
 	if !inNamespace(t) {
@@ -209,7 +212,8 @@ func TestAttemptsEndWithoutReset(t *testing.T) {
 	}
 }
 
-// serveNginx starts nginx in the test's network namespace, and returns its address. options are those of the directive "listen".
+// serveNginx starts nginx in the test's network namespace, and returns its address. options are
+// those of the directive "listen".
 func serveNginx(t *testing.T, options, directives string) string {
 	const address = "127.0.0.1:8080"
 	dir := t.TempDir()
@@ -229,8 +233,8 @@ func serveNginx(t *testing.T, options, directives string) string {
 	return address
 }
 
-// nginx 1.22 compresses a body if the check sends Accept-Encoding. In our trial, blackbox_exporter 0.23 applied its patterns to the
-// compressed bytes, so a forbidden text was not found.
+// nginx 1.22 compresses a body if the check sends Accept-Encoding. In our trial, blackbox_exporter
+// 0.23 applied its patterns to the compressed bytes, so a forbidden text was not found.
 func TestPatternsSeeDecodedBodyOfNginx(t *testing.T) {
 	testenv.Slow(t, "starts real servers")
 	if !inNamespace(t) {
@@ -243,7 +247,8 @@ func TestPatternsSeeDecodedBodyOfNginx(t *testing.T) {
 	withHTTP(target, check.HTTP{Headers: gzip, FailIfBodyMatchesRegexp: []string{"read-only mode"}}).want(t, "Content: the body matches…")
 }
 
-// nginx 1.22 sends no alert for a missing client certificate. In our trial it completed the handshake and responded with status 400.
+// nginx 1.22 sends no alert for a missing client certificate. In our trial it completed the
+// handshake and responded with status 400.
 func TestNginxRefusesMissingClientCertificateWithStatus(t *testing.T) {
 	testenv.Slow(t, "starts real servers")
 	if !inNamespace(t) {
@@ -254,7 +259,8 @@ func TestNginxRefusesMissingClientCertificateWithStatus(t *testing.T) {
 	c.withTLS(check.TLS{}, "tls.crt", siteCert.certPEM(), "tls.key", siteCert.keyPEM()).want(t, "ok: status 204")
 }
 
-// nginx 1.22 sends tickets after a TLS 1.3 handshake. In our trial, a client that closed at once caused a reset in 10 of 10 attempts.
+// nginx 1.22 sends tickets after a TLS 1.3 handshake. In our trial, a client that closed at once
+// caused a reset in 10 of 10 attempts.
 func TestNginxGetsNoResetAfterItsTickets(t *testing.T) {
 	testenv.Slow(t, "starts real servers")
 	if !inNamespace(t) {

@@ -23,8 +23,9 @@ var zoneEscape = regexp.MustCompile(`\\(\d{3}|.)`)
 type dnsProbe struct {
 	*check.DNS
 	question dns.Question
-	// The field some has patterns that must each match at least one record of the answer. The field every has patterns that must match
-	// all records. The field none has patterns that must not match any record.
+	// The field some has patterns that must each match at least one record of the answer. The field
+	// every has patterns that must match all records. The field none has patterns that must not
+	// match any record.
 	some, every, none []*regexp.Regexp
 }
 
@@ -72,8 +73,9 @@ func (d *dnsProbe) hasType(record dns.RR) bool {
 	return d.QueryType == "ANY" || record.Header().Rrtype == d.question.Qtype
 }
 
-// allowsEmpty reports whether an answer without a record of the queried type may pass. That is so if dns.allowEmpty is set, and in three
-// more cases. The check accepts NXDOMAIN, or it forbids all records of that type, or it has its own patterns for the required records.
+// allowsEmpty reports whether an answer without a record of the queried type may pass. That is so
+// if dns.allowEmpty is set, and in three more cases. The check accepts NXDOMAIN, or it forbids all
+// records of that type, or it has its own patterns for the required records.
 func (d *dnsProbe) allowsEmpty() bool {
 	forbidsAll := func(re *regexp.Regexp) bool { return re.MatchString(d.question.Name + "\t\tIN\t" + d.QueryType + "\t") }
 	return d.AllowEmpty || slices.Contains(d.ValidRcodes, "NXDOMAIN") || slices.ContainsFunc(d.none, forbidsAll) || len(d.some) > 0
@@ -100,8 +102,9 @@ func (d *dnsProbe) judgeRecords(a *attempt, records []dns.RR) error {
 	return nil
 }
 
-// matchRecord reports whether a pattern matches a record in zone file format. For a TXT record, it also tries the pattern on the record's
-// text alone. That text is the record's strings, joined without a separator (RFC 6376, 3.6.2.2).
+// matchRecord reports whether a pattern matches a record in zone file format. For a TXT record, it
+// also tries the pattern on the record's text alone. That text is the record's strings, joined
+// without a separator (RFC 6376, 3.6.2.2).
 func (a *attempt) matchRecord(pattern *regexp.Regexp, record dns.RR) bool {
 	if a.match(pattern, record.String()) {
 		return true

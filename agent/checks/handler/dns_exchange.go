@@ -19,17 +19,19 @@ import (
 // dnsHeader is the size of the header of a DNS message, in bytes.
 const dnsHeader = 12
 
-// datagrams has buffers for responses over UDP. They have the full size even for a query without EDNS, because some routers send more than
-// 512 bytes.
+// datagrams has buffers for responses over UDP. They have the full size even for a query without
+// EDNS, because some routers send more than 512 bytes.
 var datagrams = sync.Pool{New: func() any { return new([resolve.EDNSSize]byte) }}
 
-// dnsExchange is one query to one server, with its repetitions. Each repetition in another form has its own socket.
+// dnsExchange is one query to one server, with its repetitions. Each repetition in another form has
+// its own socket.
 type dnsExchange struct {
 	probe  *Probe
 	ctx    context.Context
 	server netip.AddrPort
 	query  *dns.Msg
-	// isCheck is true for the query of a dns:// check, which is repeated after a loss, and without EDNS if the server may not know EDNS.
+	// isCheck is true for the query of a dns:// check, which is repeated after a loss, and without
+	// EDNS if the server may not know EDNS.
 	// Other queries only resolve a host name, and package resolve repeats them itself.
 	isCheck bool
 
@@ -39,7 +41,8 @@ type dnsExchange struct {
 	dialErr, sendErr error
 }
 
-// sendUDP sends the query without blocking. The caller must call finish, which also reports the errors.
+// sendUDP sends the query without blocking. The caller must call finish, which also reports the
+// errors.
 func (x *dnsExchange) sendUDP() {
 	x.overUDP = true
 	x.socket, x.dialErr = x.probe.connect(x.ctx, "udp", x.server)
@@ -57,10 +60,12 @@ func writeDNS(socket net.Conn, query *dns.Msg) error {
 	return err
 }
 
-// finish returns the response. It uses TCP if sendUDP was not called, and after a truncated response. It calls beforeTCP before that.
+// finish returns the response. It uses TCP if sendUDP was not called, and after a truncated
+// response. It calls beforeTCP before that.
 func (x *dnsExchange) finish(beforeTCP func()) (_ *dns.Msg, fault *problem) {
 	defer func() {
-		// A bug in the parser must not end the agent. attempt.probe recovers too, but it may run on another goroutine.
+		// A bug in the parser must not end the agent. attempt.probe recovers too, but it may run on
+		// another goroutine.
 		if recover() != nil {
 			fault = errored("the DNS parser has a bug")
 		}
@@ -80,7 +85,8 @@ func (x *dnsExchange) finish(beforeTCP func()) (_ *dns.Msg, fault *problem) {
 		}
 		return x.finish(beforeTCP)
 	}
-	// Some servers ignore the query's size limit. The read then cuts their packet, and the parser returns a part of it with an error.
+	// Some servers ignore the query's size limit. The read then cuts their packet, and the parser
+	// returns a part of it with an error.
 	isPartial := response != nil && (response.Truncated || err != nil)
 	if isPartial && x.overUDP {
 		// The server may have dropped the query with EDNS, and may do that over TCP too.
@@ -91,17 +97,19 @@ func (x *dnsExchange) finish(beforeTCP func()) (_ *dns.Msg, fault *problem) {
 		return x.finish(beforeTCP)
 	}
 	if err != nil {
-		// When ctx ends, the read fails as a result. Report the error of ctx, which is the real cause.
+		// When ctx ends, the read fails as a result. Report the error of ctx, which is the real
+		// cause.
 		return nil, x.detached().explain("response", cmp.Or(x.ctx.Err(), err))
 	}
 	return response, nil
 }
 
-// detached returns an attempt that only explains errors. The query of a lookup may outlive the real attempt.
+// detached returns an attempt that only explains errors. The query of a lookup may outlive the real
+// attempt.
 func (x *dnsExchange) detached() *attempt { return &attempt{Probe: x.probe} }
 
-// receive returns the response on x.socket, and closes the socket. Over TCP, it also sends the query. If the response is invalid, receive
-// may return a part of it with the error.
+// receive returns the response on x.socket, and closes the socket. Over TCP, it also sends the
+// query. If the response is invalid, receive may return a part of it with the error.
 func (x *dnsExchange) receive() (*dns.Msg, error) {
 	socket, query := x.socket, x.query
 	// The response is read in full, so this close sends no reset.
@@ -131,8 +139,8 @@ func (x *dnsExchange) receive() (*dns.Msg, error) {
 	return readDatagrams(socket, query.Id)
 }
 
-// readDatagrams returns the first response that has the ID, or that is invalid. It follows the rules of dns.Client, which can't read
-// without sending first.
+// readDatagrams returns the first response that has the ID, or that is invalid. It follows the
+// rules of dns.Client, which can't read without sending first.
 func readDatagrams(socket net.Conn, id uint16) (*dns.Msg, error) {
 	buffer := datagrams.Get().(*[resolve.EDNSSize]byte)
 	defer datagrams.Put(buffer)
@@ -163,8 +171,9 @@ func withoutEDNS(query *dns.Msg) *dns.Msg {
 	return &dns.Msg{MsgHdr: query.MsgHdr, Question: query.Question}
 }
 
-// mayRejectEDNS reports whether a response may mean that the server does not know EDNS. Such a server should send FORMERR (RFC 6891, 7),
-// but old ones send NOTIMP or SERVFAIL (RFC 2671, 5.3). The response may be nil.
+// mayRejectEDNS reports whether a response may mean that the server does not know EDNS. Such a
+// server should send FORMERR (RFC 6891, 7), but old ones send NOTIMP or SERVFAIL (RFC 2671, 5.3).
+// The response may be nil.
 func mayRejectEDNS(response *dns.Msg) bool {
 	if response == nil {
 		return false

@@ -13,7 +13,8 @@ import (
 	"github.com/musterhq/muster/internal/model/check"
 )
 
-// serveUDP returns the address of a server that responds to each packet with the packets of respond.
+// serveUDP returns the address of a server that responds to each packet with the packets of
+// respond.
 func serveUDP(t *testing.T, ip string, respond func([]byte) [][]byte) string {
 	socket, err := net.ListenPacket("udp", net.JoinHostPort(ip, "0"))
 	if err != nil {
@@ -50,7 +51,8 @@ func replies(changes ...func(*dns.Msg)) func([]byte) [][]byte {
 
 func rcode(code int) func(*dns.Msg) { return func(r *dns.Msg) { r.Rcode = code } }
 
-// withRecords adds records for the name of the query. It changes the name's case, as some servers do.
+// withRecords adds records for the name of the query. It changes the name's case, as some servers
+// do.
 func withRecords(records ...string) func(*dns.Msg) {
 	return func(r *dns.Msg) {
 		for _, record := range records {
@@ -96,7 +98,8 @@ func TestDNSAnswerNeedsTheRecordsThatTheCheckExpects(t *testing.T) {
 	}
 }
 
-// miekg/dns v1.1.74 escapes the strings in TXT.Txt as in a zone file, so joining them is not enough.
+// miekg/dns v1.1.74 escapes the strings in TXT.Txt as in a zone file, so joining them is not
+// enough.
 func TestPatternsSeeBothFormsOfTXTRecord(t *testing.T) {
 	t.Parallel()
 	key := strings.Repeat("k", 300)
@@ -127,7 +130,8 @@ func TestDNSRepeatsQueryWithoutEDNS(t *testing.T) {
 	}
 }
 
-// miekg/dns v1.1.74 reads only as many bytes of a packet as the query has allowed. dig 9.18 reads the whole packet.
+// miekg/dns v1.1.74 reads only as many bytes of a packet as the query has allowed. dig 9.18 reads
+// the whole packet.
 func TestDNSRepeatsQueryOverTCPAfterOversizedPacket(t *testing.T) {
 	if !inNamespace(t) {
 		return
@@ -176,8 +180,8 @@ func TestDNSJudgesResponses(t *testing.T) {
 	withQuery(server(replies()), valid).wantAtTimeout(t, "Timeout: response: timed out after …")
 }
 
-// For 60 records that do not fit a UDP response, dnsmasq 2.90 sent a part of them in our trial, and unbound 1.17 sent none. Both set the
-// flag TC, and blackbox_exporter 0.23 reported success.
+// For 60 records that do not fit a UDP response, dnsmasq 2.90 sent a part of them in our trial, and
+// unbound 1.17 sent none. Both set the flag TC, and blackbox_exporter 0.23 reported success.
 func TestDNSRepeatsTruncatedQueryOverTCP(t *testing.T) {
 	if !inNamespace(t) {
 		return

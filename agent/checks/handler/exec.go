@@ -16,14 +16,17 @@ import (
 )
 
 const (
-	// maxPlugins limits how many plugins run at the same time. Further attempts wait, and their timeout starts only after that wait.
+	// maxPlugins limits how many plugins run at the same time. Further attempts wait, and their
+	// timeout starts only after that wait.
 	maxPlugins = 32
-	// nobody is the ID of the user and group "nobody". Plugins run with this ID if the agent runs as the root user.
+	// nobody is the ID of the user and group "nobody". Plugins run with this ID if the agent runs
+	// as the root user.
 	nobody = 65534
 )
 
-// crashReport matches what shells, Python, Perl and Go write to stderr if a program is broken or has wrong arguments. Such a program may
-// exit with code 2. From a working plugin, that code means that the target is down, so the code alone is not enough.
+// crashReport matches what shells, Python, Perl and Go write to stderr if a program is broken or
+// has wrong arguments. Such a program may exit with code 2. From a working plugin, that code means
+// that the target is down, so the code alone is not enough.
 var crashReport = regexp.MustCompile(`(?im)^usage\b|^traceback |^goroutine \d|\d: syntax error|unexpected EOF while|open file '|@INC`)
 
 func compileExec(p *Probe) (runFunc, error) {
@@ -55,7 +58,8 @@ func compileExec(p *Probe) (runFunc, error) {
 		if err := cmd.Start(); err != nil {
 			return errored("start the plugin %s of --check-plugins: %v", command[0], causeOf(err))
 		}
-		// The plugin has inherited the agent's protection from the OOM killer. Remove that protection.
+		// The plugin has inherited the agent's protection from the OOM killer. Remove that
+		// protection.
 		// The write fails only if the plugin has already exited.
 		_ = os.WriteFile(fmt.Sprintf("/proc/%d/oom_score_adj", cmd.Process.Pid), []byte("1000"), 0)
 		// judgeExit reads the exit status, so the error of Wait is not needed.
@@ -66,8 +70,8 @@ func compileExec(p *Probe) (runFunc, error) {
 	}, err
 }
 
-// pluginEnvironment returns the environment of the check's plugin. Validation has refused unsafe names, but the node applies the rule
-// itself, as it does for the name of the plugin.
+// pluginEnvironment returns the environment of the check's plugin. Validation has refused unsafe
+// names, but the node applies the rule itself, as it does for the name of the plugin.
 func (p *Probe) pluginEnvironment() ([]string, error) {
 	environment := []string{"PATH=/usr/local/bin:/usr/bin:/bin", "LC_ALL=C"}
 	for _, variable := range p.spec.Env {
@@ -91,9 +95,10 @@ func causeOf(err error) error {
 	return err
 }
 
-// judgeExit converts a plugin's exit code and output to the attempt's result. As in the Monitoring Plugins' guidelines, the
-// message is the first line of stdout, up to the "|" that starts the performance data. If stdout is empty, the message is
-// the last line of stderr, because a traceback names its cause there.
+// judgeExit converts a plugin's exit code and output to the attempt's result. As in the Monitoring
+// Plugins' guidelines, the message is the first line of stdout, up to the "|" that starts the
+// performance data. If stdout is empty, the message is the last line of stderr, because a traceback
+// names its cause there.
 func (a *attempt) judgeExit(exit *os.ProcessState, stdout, stderr string) error {
 	text, _, _ := strings.Cut(stdout, "\n")
 	text, _, _ = strings.Cut(text, "|")

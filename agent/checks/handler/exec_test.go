@@ -50,8 +50,8 @@ func TestPluginsExitCodeDecides(t *testing.T) {
 	}
 }
 
-// Python 3.11 exits with 1 for an uncaught exception, and with 2 for a wrong flag. dash 0.5 and bash 5.2 exit with 2 for a syntax error,
-// Perl 5.36 for a missing module, and Go for a panic.
+// Python 3.11 exits with 1 for an uncaught exception, and with 2 for a wrong flag. dash 0.5 and
+// bash 5.2 exit with 2 for a syntax error, Perl 5.36 for a missing module, and Go for a panic.
 func TestBrokenPluginIsErrored(t *testing.T) {
 	t.Parallel()
 	const broken, traceback = "errored: the plugin gave no result: exit status ", "Traceback (most recent call last):\n"
@@ -73,8 +73,9 @@ func TestBrokenPluginIsErrored(t *testing.T) {
 	withScript(t, "if then").want(t, broken+"2: …")
 }
 
-// check_http of monitoring-plugins 2.3.3 exits with 1 for status 404, with 2 for status 500 and for a refusal, and with 3 for a wrong
-// flag. We saw that in a trial, and the project's development guidelines define the codes.
+// check_http of monitoring-plugins 2.3.3 exits with 1 for status 404, with 2 for status 500 and for
+// a refusal, and with 3 for a wrong flag. We saw that in a trial, and the project's development
+// guidelines define the codes.
 func TestMonitoringPluginsGiveAllOutcomes(t *testing.T) {
 	testenv.Slow(t, "starts real plugins")
 	t.Parallel()

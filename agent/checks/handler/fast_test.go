@@ -69,7 +69,8 @@ func (s *script) serve(c net.Conn) {
 	}
 }
 
-// observe makes an attempt, and describes its result and its requests. Of the phases, it keeps only which ones took time.
+// observe makes an attempt, and describes its result and its requests. Of the phases, it keeps only
+// which ones took time.
 func (s *script) observe(c testCheck) string {
 	r := c.run()
 	r.Time, r.Duration = time.Time{}, 0
@@ -123,7 +124,8 @@ func FuzzBothPathsGiveTheSameResult(f *testing.F) {
 	})
 }
 
-// A UDP socket keeps its source address when it is connected again (Linux 7.3, ip6_datagram_dst_update in net/ipv6/datagram.c).
+// A UDP socket keeps its source address when it is connected again (Linux 7.3,
+// ip6_datagram_dst_update in net/ipv6/datagram.c).
 func TestEachIPv6AddressGetsItsOwnSource(t *testing.T) {
 	if !inNamespace(t) {
 		return
@@ -170,8 +172,8 @@ func TestEmptyPacketOfNameServerIsTheSameFaultOnBothPaths(t *testing.T) {
 	c.want(t, summary(c.from(generalNode()).run()))
 }
 
-// The HTTP/2 client reports the code of a GOAWAY frame only if the next read returns io.EOF or a *net.OpError (Go 1.26,
-// isEOFOrNetReadError in net/http).
+// The HTTP/2 client reports the code of a GOAWAY frame only if the next read returns io.EOF or a
+// *net.OpError (Go 1.26, isEOFOrNetReadError in net/http).
 func TestResetAfterGOAWAYKeepsItsCodeOnBothPaths(t *testing.T) {
 	t.Parallel()
 	cfg := siteCert.config()
@@ -181,7 +183,8 @@ func TestResetAfterGOAWAYKeepsItsCodeOnBothPaths(t *testing.T) {
 		io.CopyN(io.Discard, secured, int64(len(http2.ClientPreface)))
 		frames := http2.NewFramer(secured, secured)
 		frames.WriteSettings()
-		// The client must have nothing left to write, because a write could take the error of the reset.
+		// The client must have nothing left to write, because a write could take the error of the
+		// reset.
 		for hasRequest, hasACK := false, false; !hasRequest || !hasACK; {
 			frame, err := frames.ReadFrame()
 			if err != nil {

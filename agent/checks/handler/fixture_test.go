@@ -42,7 +42,8 @@ const (
 	day      = 24 * time.Hour
 )
 
-// names maps a name to its addresses, or to SERVFAIL, NXDOMAIN or "silent". Other names under .test have the address 127.0.0.1.
+// names maps a name to its addresses, or to SERVFAIL, NXDOMAIN or "silent". Other names under .test
+// have the address 127.0.0.1.
 var names sync.Map
 
 // TestMain starts the name server of newNode, so that no query leaves the machine.
@@ -114,7 +115,8 @@ func waitFor(t *testing.T, what string, done func() bool) {
 // sharedDialer lets the tests share one dialer, as the checks of a node do.
 var sharedDialer = fast.NewDialer()
 
-// newNode returns the handlers of a node that trusts testCA. Unless cfg has rules, it may reach loopback addresses.
+// newNode returns the handlers of a node that trusts testCA. Unless cfg has rules, it may reach
+// loopback addresses.
 func newNode(cfg Config) *Handlers {
 	if cfg.Allow == nil && cfg.Deny == nil {
 		cfg.Allow = []string{"127.0.0.0/8", "::1"}
@@ -147,7 +149,8 @@ func (c testCheck) compile() func(context.Context) *check.Attempt {
 
 func (c testCheck) run() *check.Attempt { return c.compile()(context.Background()) }
 
-// summary returns "ok: MESSAGE", "errored: MESSAGE", "denied: MESSAGE", "warning REASON: MESSAGE", or for a failure "REASON: MESSAGE".
+// summary returns "ok: MESSAGE", "errored: MESSAGE", "denied: MESSAGE", "warning REASON: MESSAGE",
+// or for a failure "REASON: MESSAGE".
 func summary(r *check.Attempt) string {
 	if r.Outcome == spec.OutcomeErrored && r.Reason == check.ReasonDenied {
 		return "denied: " + r.Message
@@ -175,8 +178,8 @@ func (c testCheck) want(t *testing.T, want string) *check.Attempt {
 	return wantResult(t, c.run(), want)
 }
 
-// wantAtTimeout is like want, for an attempt that lasts until its timeout. On a busy machine a short timeout may pass in an earlier
-// phase, so the attempt is repeated with longer ones.
+// wantAtTimeout is like want, for an attempt that lasts until its timeout. On a busy machine a
+// short timeout may pass in an earlier phase, so the attempt is repeated with longer ones.
 func (c testCheck) wantAtTimeout(t *testing.T, want string) (r *check.Attempt) {
 	t.Helper()
 	for _, c.Timeout = range []time.Duration{100 * time.Millisecond, time.Second, 4 * time.Second, 16 * time.Second} {
@@ -229,7 +232,8 @@ func listen(t *testing.T, ip string) net.Listener {
 // named replaces the host of an address.
 func named(name, address string) string { return name + address[strings.LastIndex(address, ":"):] }
 
-// closedPort returns an address that refuses TCP connections. The port stays bound, so no other test can get it.
+// closedPort returns an address that refuses TCP connections. The port stays bound, so no other
+// test can get it.
 func closedPort(t *testing.T) string {
 	fd := must(syscall.Socket(syscall.AF_INET, syscall.SOCK_STREAM|syscall.SOCK_CLOEXEC, 0))
 	t.Cleanup(func() { syscall.Close(fd) })
@@ -237,7 +241,8 @@ func closedPort(t *testing.T) string {
 	return fmt.Sprint("127.0.0.1:", must(syscall.Getsockname(fd)).(*syscall.SockaddrInet4).Port)
 }
 
-// serve calls handle for each connection, and then closes the connection in order. It returns the server's address.
+// serve calls handle for each connection, and then closes the connection in order. It returns the
+// server's address.
 func serve(t *testing.T, handle func(net.Conn)) string {
 	return serveOn(t, listen(t, "127.0.0.1"), handle)
 }
@@ -326,7 +331,8 @@ var (
 	siteTLS  = siteCert.config()
 )
 
-// issue returns a certificate for the hosts, or without hosts a CA. If ca is nil, the certificate signs itself.
+// issue returns a certificate for the hosts, or without hosts a CA. If ca is nil, the certificate
+// signs itself.
 func (ca *identity) issue(name string, life time.Duration, hosts ...string) *identity {
 	id := &identity{key: must(ecdsa.GenerateKey(elliptic.P256(), rand.Reader)), Certificate: &x509.Certificate{
 		Subject: pkix.Name{CommonName: name}, NotBefore: time.Now().Add(-1000 * day), NotAfter: time.Now().Add(life),

@@ -64,8 +64,9 @@ func compileGRPC(p *Probe) (runFunc, error) {
 		response, err := healthpb.NewHealthClient(client).Check(a.ctx, req)
 		a.lap(&a.result.Phases.Processing)
 		a.stopClock()
-		// The call may have failed because of a TLS alert, but grpc-go does not return the alert. A TLS connection returns the
-		// same alert from every later read, so the read in a.endAndRead still finds it.
+		// The call may have failed because of a TLS alert, but grpc-go does not return the alert. A
+		// TLS connection returns the same alert from every later read, so the read in a.endAndRead
+		// still finds it.
 		if target.TLS && status.Code(err) == codes.Unavailable {
 			if last := a.endAndRead(c); isAlert(last) {
 				return a.explain("handshake", last)
@@ -86,11 +87,13 @@ func (a *attempt) judgeHealth(response *healthpb.HealthCheckResponse, err error)
 	case err == nil:
 		return failure(check.ReasonStatus, "got %s, want SERVING", response.GetStatus())
 	case a.result.Duration > a.spec.Timeout-10*time.Millisecond:
-		// The call has failed at about the deadline, so report a timeout. gRPC sends the deadline to the server, and the
-		// server may report the timeout slightly before the client notices it.
+		// The call has failed at about the deadline, so report a timeout. gRPC sends the deadline
+		// to the server, and the server may report the timeout slightly before the client notices
+		// it.
 		return a.explain("response", context.DeadlineExceeded)
 	case strings.Contains(s.Message(), "message larger than max"), strings.Contains(s.Message(), "header list size"):
-		// grpc-go has no error types for its size limits, and a server may send the same codes. Only the text shows the cause.
+		// grpc-go has no error types for its size limits, and a server may send the same codes.
+		// Only the text shows the cause.
 		return errored("the response is too large for muster%s", a.evidence(s.Message()))
 	case a.result.StatusCode != 0 && a.result.HTTPVersion < 2:
 		return failure(check.ReasonStatus, "got the HTTP status %d over HTTP/1, but gRPC needs HTTP/2", a.result.StatusCode)
@@ -103,28 +106,32 @@ func (a *attempt) judgeHealth(response *healthpb.HealthCheckResponse, err error)
 	}
 }
 
-// alreadySecure is the gRPC credentials for a connection on which muster has already made the TLS handshake. With these credentials, gRPC
-// makes no second handshake, but still uses the scheme https in its requests.
+// alreadySecure is the gRPC credentials for a connection on which muster has already made the TLS
+// handshake. With these credentials, gRPC makes no second handshake, but still uses the scheme
+// https in its requests.
 type alreadySecure struct {
 	credentials.TransportCredentials
 }
 
 func (alreadySecure) Info() credentials.ProtocolInfo { return credentials.NewTLS(nil).Info() }
 
-// lentConn wraps a connection that muster passes to a client library. When the library calls Close, only the sending side is closed. The
-// library then reads until the target closes too, or until closeWait has passed. This avoids a TCP reset.
+// lentConn wraps a connection that muster passes to a client library. When the library calls Close,
+// only the sending side is closed. The library then reads until the target closes too, or until
+// closeWait has passed. This avoids a TCP reset.
 type lentConn struct{ *conn }
 
 func (c lentConn) Close() error { return c.closeWrite() }
 
-// grpcConn is like lentConn. But after the attempt's result is known, its Close ends the library's read at once.
+// grpcConn is like lentConn. But after the attempt's result is known, its Close ends the library's
+// read at once.
 type grpcConn struct {
 	*conn
 	isJudged atomic.Bool
 }
 
 func (c *grpcConn) Close() error {
-	// A socket of package net can't linger, because the attempt closes it as soon as the library has returned.
+	// A socket of package net can't linger, because the attempt closes it as soon as the library
+	// has returned.
 	if c.isJudged.Load() && c.stream != nil {
 		c.linger()
 		return nil

@@ -13,17 +13,21 @@ import (
 	"golang.org/x/net/http2/hpack"
 )
 
-// A proxy or a web server may respond to a gRPC call with plain HTTP. grpc-go then converts the status to a gRPC code, so that 404 looks
-// like a server without the health service. It has no API for the status, so this file reads the status from the received bytes.
+// A proxy or a web server may respond to a gRPC call with plain HTTP. grpc-go then converts the
+// status to a gRPC code, so that 404 looks like a server without the health service. It has no API
+// for the status, so this file reads the status from the received bytes.
 
 const (
-	// maxRecording limits the bytes that a recordedConn keeps. That is enough for the first frames and for the header of an error page.
+	// maxRecording limits the bytes that a recordedConn keeps. That is enough for the first frames
+	// and for the header of an error page.
 	maxRecording = 32 << 10
-	// hpackTableSize is the initial size of HTTP/2's header table, in bytes (RFC 9113, 6.5.2). grpc-go does not change it.
+	// hpackTableSize is the initial size of HTTP/2's header table, in bytes (RFC 9113, 6.5.2).
+	// grpc-go does not change it.
 	hpackTableSize = 4096
 )
 
-// recordedConn keeps the first bytes that are read from a connection. It is safe for concurrent use.
+// recordedConn keeps the first bytes that are read from a connection. It is safe for concurrent
+// use.
 type recordedConn struct {
 	net.Conn
 
@@ -39,7 +43,8 @@ func (c *recordedConn) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// plainResponse returns the status code and the HTTP version of the response. Both are 0 for a gRPC response, and if there is none.
+// plainResponse returns the status code and the HTTP version of the response. Both are 0 for a gRPC
+// response, and if there is none.
 func (c *recordedConn) plainResponse() (code int32, version float32) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -9,8 +9,9 @@ import (
 	"github.com/musterhq/muster/internal/model/check"
 )
 
-// grpc-go 1.85.1 converts the status of a plain HTTP response to a gRPC code, such as 404 to Unimplemented, and has the status only in the
-// text of its error (operateHeaders in internal/transport/http2_client.go).
+// grpc-go 1.85.1 converts the status of a plain HTTP response to a gRPC code, such as 404 to
+// Unimplemented, and has the status only in the text of its error (operateHeaders in
+// internal/transport/http2_client.go).
 func TestFailedGRPCCallNamesTheHTTPStatus(t *testing.T) {
 	t.Parallel()
 	for _, code := range []int{200, 302, 401, 404, 502} {

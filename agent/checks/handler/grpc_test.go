@@ -18,7 +18,8 @@ import (
 	"github.com/musterhq/muster/internal/model/check"
 )
 
-// serveGRPC returns the address of a healthy server whose service "db" is not. It uses TLS unless cfg is nil.
+// serveGRPC returns the address of a healthy server whose service "db" is not. It uses TLS unless
+// cfg is nil.
 func serveGRPC(t *testing.T, l net.Listener, cfg *tls.Config) string {
 	var options []grpc.ServerOption
 	if cfg != nil {

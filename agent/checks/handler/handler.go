@@ -1,14 +1,18 @@
-// Package handler makes one attempt at the target of a check. Each protocol has its own files and one line in the table "handlers".
+// Package handler makes one attempt at the target of a check. Each protocol has its own files and
+// one line in the table "handlers".
 // docs/design/extending.md shows how to add one.
 //
-// Every attempt resolves the name, opens a new connection and makes a full TLS handshake, so it sees what a new client sees. It ends
-// within the check's timeout plus judgeTime and closeWait, and reads a bounded number of bytes. A fault of the node gives the outcome
-// errored, and never a failure.
+// Every attempt resolves the name, opens a new connection and makes a full TLS handshake, so it
+// sees what a new client sees. It ends within the check's timeout plus judgeTime and closeWait, and
+// reads a bounded number of bytes. A fault of the node gives the outcome errored, and never a
+// failure.
 //
-// lookup.go gets the addresses of a name from package resolve, and addresses.go tries one or all of them. dial.go and tls.go open
-// connections for all handlers, and access.go decides which addresses they may reach. match.go limits the CPU time of patterns.
-// route.go decides whether package route may search for the routers on the way to an address. The files http_proxy*.go send
-// requests through the node's proxy, and separate its faults from the target's. The files http_login*.go have basic auth and OAuth.
+// lookup.go gets the addresses of a name from package resolve, and addresses.go tries one or all of
+// them. dial.go and tls.go open connections for all handlers, and access.go decides which addresses
+// they may reach. match.go limits the CPU time of patterns.
+// route.go decides whether package route may search for the routers on the way to an address. The
+// files http_proxy*.go send requests through the node's proxy, and separate its faults from the
+// target's. The files http_login*.go have basic auth and OAuth.
 package handler
 
 import (
@@ -54,29 +58,37 @@ var handlers = map[spec.CheckHandler]func(*Probe) (runFunc, error){
 	check.HandlerDatabase:  compileDatabase,
 }
 
-// runFunc makes one attempt. It returns nil if the target passes, and a *problem otherwise. It is called concurrently.
+// runFunc makes one attempt. It returns nil if the target passes, and a *problem otherwise. It is
+// called concurrently.
 type runFunc func(*attempt) error
 
-// stallAfter detects a stall of the agent. If an attempt fails more than stallAfter after its timeout, the agent itself must have been
-// stalled. The outcome is then "errored" instead of a failure of the target.
+// stallAfter detects a stall of the agent. If an attempt fails more than stallAfter after its
+// timeout, the agent itself must have been stalled. The outcome is then "errored" instead of a
+// failure of the target.
 const stallAfter = time.Second
 
 var userAgent = "muster-check/" + version.Version
 
 // Config is the node's policy for checks. Errors about it name the flags of "muster agent".
 type Config struct {
-	// Allow and Deny list networks or addresses. The longest matching prefix wins; see access.go for the defaults.
+	// Allow and Deny list networks or addresses. The longest matching prefix wins; see access.go
+	// for the defaults.
 	Allow, Deny []string
-	// DenyPrivate is true if the private networks and the networks of the node's interfaces are also denied by default.
+	// DenyPrivate is true if the private networks and the networks of the node's interfaces are
+	// also denied by default.
 	DenyPrivate bool
-	// CAFile is an optional PEM file with root certificates, which are trusted in addition to the system's.
+	// CAFile is an optional PEM file with root certificates, which are trusted in addition to the
+	// system's.
 	CAFile string
-	// Proxy is an optional http:// URL for HTTP checks. NoProxy lists the exceptions, in the format of NO_PROXY.
+	// Proxy is an optional http:// URL for HTTP checks. NoProxy lists the exceptions, in the format
+	// of NO_PROXY.
 	Proxy   string
 	NoProxy []string
-	// PluginDir is the directory with the programs that exec:// checks may run. If it is "", the node does not support exec:// checks.
+	// PluginDir is the directory with the programs that exec:// checks may run. If it is "", the
+	// node does not support exec:// checks.
 	PluginDir string
-	// Trace is true if Handlers.FindRoute may trace routes. It is the value of the flag --check-trace.
+	// Trace is true if Handlers.FindRoute may trace routes. It is the value of the flag
+	// --check-trace.
 	Trace bool
 }
 
@@ -89,10 +101,11 @@ type Handlers struct {
 	proxy    func(*url.URL) (*url.URL, error)
 	resolver *resolve.Resolver
 	routes   *route.Finder
-	// silentLookups has the hosts behind the proxy for which the node's name servers gave no response.
+	// silentLookups has the hosts behind the proxy for which the node's name servers gave no
+	// response.
 	silentLookups *lru.Cache[silentLookup, struct{}]
-	// dialer opens sockets that are cheaper than those of package net. If dialer is nil, all connections come from
-	// package net. Tests set it to nil to compare both kinds of socket.
+	// dialer opens sockets that are cheaper than those of package net. If dialer is nil, all
+	// connections come from package net. Tests set it to nil to compare both kinds of socket.
 	dialer *fast.Dialer
 	// plugins limits the plugins that run at the same time.
 	plugins *semaphore.Weighted
@@ -176,8 +189,9 @@ type Probe struct {
 	run          runFunc
 }
 
-// Compile prepares the attempts of a check. secrets has the values of Secrets by "NAME/KEY". If the settings can't be used, for
-// example because a Secret is missing, every attempt is errored and names the cause.
+// Compile prepares the attempts of a check. secrets has the values of Secrets by "NAME/KEY". If the
+// settings can't be used, for example because a Secret is missing, every attempt is errored and
+// names the cause.
 func (h *Handlers) Compile(name spec.CheckHandler, settings *check.Probe, secrets map[string][]byte) *Probe {
 	p := &Probe{Handlers: h, spec: settings, secrets: secrets, confidential: settings.IsConfidential()}
 	var err error
@@ -209,15 +223,19 @@ type attempt struct {
 	*Probe
 	target *check.Target
 	result *check.Attempt
-	// ctx ends at the attempt's deadline. parent is the caller's context, which ends only if the caller cancels the attempt.
+	// ctx ends at the attempt's deadline. parent is the caller's context, which ends only if the
+	// caller cancels the attempt.
 	ctx, parent context.Context
-	// pinned is set if the check probes all addresses of its target. It is the only address that this attempt uses for the target's host.
+	// pinned is set if the check probes all addresses of its target. It is the only address that
+	// this attempt uses for the target's host.
 	pinned netip.Addr
 	// reached is true if the pinned address has responded.
 	reached bool
-	// resolverWait is the time that was lost on faulty name servers. It does not count toward the warning for a slow target.
+	// resolverWait is the time that was lost on faulty name servers. It does not count toward the
+	// warning for a slow target.
 	resolverWait time.Duration
-	// loginWait is the time that was spent on getting a token. It is not a part of the duration of an attempt that passes.
+	// loginWait is the time that was spent on getting a token. It is not a part of the duration of
+	// an attempt that passes.
 	loginWait time.Duration
 	// relay describes the latest request through the proxy. It is nil before the first one.
 	relay *relay
@@ -225,12 +243,15 @@ type attempt struct {
 	lapStart time.Time
 	// passed is the message to report if the attempt succeeds, such as "status 200".
 	passed string
-	// cookies has the values of all cookies that were sent or received. The method evidence hides them in messages.
+	// cookies has the values of all cookies that were sent or received. The method evidence hides
+	// them in messages.
 	cookies []string
-	// redirectedTo is the URL of the last redirect, without its tokens. It is appended to the message. To leave room for it,
-	// the method evidence shortens its quote by the length of redirectedTo.
+	// redirectedTo is the URL of the last redirect, without its tokens. It is appended to the
+	// message. To leave room for it, the method evidence shortens its quote by the length of
+	// redirectedTo.
 	redirectedTo string
-	// overrun is true if the check's assertions ran out of time and were stopped. Their result is then meaningless.
+	// overrun is true if the check's assertions ran out of time and were stopped. Their result is
+	// then meaningless.
 	overrun bool
 	// flow is nil unless the check has HTTP steps.
 	flow *flow
@@ -239,7 +260,8 @@ type attempt struct {
 
 // Attempt probes a target once. The result is meaningless if ctx has ended.
 func (p *Probe) Attempt(ctx context.Context, target *check.Target) *check.Attempt {
-	// A plugin may have to wait for other plugins. It waits before the attempt's time starts, so that the wait causes no timeout.
+	// A plugin may have to wait for other plugins. It waits before the attempt's time starts, so
+	// that the wait causes no timeout.
 	if target.Handler == check.HandlerExec {
 		if err := p.plugins.Acquire(ctx, 1); err == nil {
 			defer p.plugins.Release(1)
@@ -250,8 +272,8 @@ func (p *Probe) Attempt(ctx context.Context, target *check.Target) *check.Attemp
 	var cancel context.CancelFunc
 	a.ctx, cancel = context.WithDeadline(ctx, r.Time.Add(p.spec.Timeout))
 	defer cancel()
-	// A proxy chooses the target's address itself, so an attempt through a proxy can't probe all addresses. If a
-	// check asks for that, a.probe runs, and dialProxy returns an error.
+	// A proxy chooses the target's address itself, so an attempt through a proxy can't probe all
+	// addresses. If a check asks for that, a.probe runs, and dialProxy returns an error.
 	if p.spec.Addresses == check.AllAddresses && !p.usesProxy(target) {
 		a.probeAll()
 	} else {
@@ -338,15 +360,17 @@ func (a *attempt) lap(phase *time.Duration) {
 	a.lapStart = now
 }
 
-// stopClock sets the attempt's duration, unless the duration is already set. Later work, such as closing the connection, is not included.
+// stopClock sets the attempt's duration, unless the duration is already set. Later work, such as
+// closing the connection, is not included.
 func (a *attempt) stopClock() {
 	if a.result.Duration == 0 {
 		a.result.Duration = time.Since(a.result.Time)
 	}
 }
 
-// evidence formats a text from the target for the end of a message. It returns ": " and the beginning of the text. If the check is
-// confidential, evidence returns "", because the target may repeat a secret value in its response.
+// evidence formats a text from the target for the end of a message. It returns ": " and the
+// beginning of the text. If the check is confidential, evidence returns "", because the target may
+// repeat a secret value in its response.
 func (a *attempt) evidence(text string) string {
 	if a.confidential || text == "" {
 		return ""
@@ -359,7 +383,8 @@ type problem struct {
 	outcome spec.Outcome
 	reason  check.Reason
 	message string
-	// refusesProtocol means that the target has rejected a TLS handshake because it supports none of the offered protocols (ALPN).
+	// refusesProtocol means that the target has rejected a TLS handshake because it supports none
+	// of the offered protocols (ALPN).
 	refusesProtocol bool
 }
 
@@ -376,7 +401,8 @@ func warning(reason check.Reason, format string, args ...any) *problem {
 	return &problem{outcome: spec.OutcomeWarning, reason: reason, message: fmt.Sprintf(format, args...)}
 }
 
-// errored describes a fault of the node or of the check's settings. It proves nothing about the target.
+// errored describes a fault of the node or of the check's settings. It proves nothing about the
+// target.
 func errored(format string, args ...any) *problem {
 	return &problem{outcome: spec.OutcomeErrored, message: fmt.Sprintf(format, args...)}
 }

@@ -133,7 +133,8 @@ func TestHostileTargetsCostBoundedMemoryAndLeakNothing(t *testing.T) {
 	defer debug.SetGCPercent(debug.SetGCPercent(-1)) // finalizers would close leaked sockets
 	goroutines, open := runtime.NumGoroutine(), openSockets()
 	body := check.HTTP{FailIfBodyNotMatchesRegexp: []string{"end"}}
-	// The race detector makes sync.Pool drop a quarter of its items, so package regexp allocates 32 KiB for every fourth line.
+	// The race detector makes sync.Pool drop a quarter of its items, so package regexp allocates 32
+	// KiB for every fourth line.
 	build, _ := debug.ReadBuildInfo()
 	isRaced := slices.Contains(build.Settings, debug.BuildSetting{Key: "-race", Value: "true"})
 	t.Run("attempts", func(t *testing.T) {
@@ -210,7 +211,8 @@ func TestHostileTargetsCostBoundedMemoryAndLeakNothing(t *testing.T) {
 	waitFor(t, "all sockets to be closed", func() bool { return openSockets() <= open })
 }
 
-// openSockets counts the sockets of the process. Other descriptors don't count, because the dialer keeps epoll instances for reuse.
+// openSockets counts the sockets of the process. Other descriptors don't count, because the dialer
+// keeps epoll instances for reuse.
 func openSockets() (count int) {
 	for _, path := range must(filepath.Glob("/proc/self/fd/*")) {
 		if target, _ := os.Readlink(path); strings.HasPrefix(target, "socket:") {

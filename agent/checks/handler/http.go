@@ -19,10 +19,12 @@ import (
 	"github.com/musterhq/muster/internal/model/check"
 )
 
-// maxRedirects limits the redirects that an attempt follows for the target, or for one step. Browsers have the same limit.
+// maxRedirects limits the redirects that an attempt follows for the target, or for one step.
+// Browsers have the same limit.
 const maxRedirects = 20
 
-// oddInURL matches percent signs with their digits, and the characters that browsers escape in a URL.
+// oddInURL matches percent signs with their digits, and the characters that browsers escape in a
+// URL.
 var oddInURL = regexp.MustCompile(`%[[:xdigit:]]{0,2}|[^!-~]`)
 
 var (
@@ -33,19 +35,21 @@ var (
 // defaultHeader has the headers of every request, unless the check replaces them.
 var defaultHeader = http.Header{"User-Agent": {userAgent}, "Accept": {"*/*"}}
 
-// httpProbe is the compiled form of check.HTTP. It uses http.Transport only for HTTP/2, because the transport's pool and goroutines would
-// double the cost of an attempt.
+// httpProbe is the compiled form of check.HTTP. It uses http.Transport only for HTTP/2, because the
+// transport's pool and goroutines would double the cost of an attempt.
 type httpProbe struct {
 	*check.HTTP
 	content
 	// step is nil for the target's own request.
 	step *httpStep
-	// usesExtracted is true if the content has variables from steps. Each attempt must then expand it again.
+	// usesExtracted is true if the content has variables from steps. Each attempt must then expand
+	// it again.
 	usesExtracted bool
 	// needsBody is true if an assertion or an extraction reads the response's body.
 	needsBody bool
 	json      []*jsonassert.Assertion
-	// jsonText is all JSON assertions, encoded as one text. It is used to test whether the assertions contain non-ASCII characters.
+	// jsonText is all JSON assertions, encoded as one text. It is used to test whether the
+	// assertions contain non-ASCII characters.
 	jsonText string
 	// protocols has the names of the HTTP versions that a TLS handshake offers (ALPN).
 	protocols []string
@@ -58,10 +62,12 @@ type httpProbe struct {
 
 // content is what a request sends, with the values of its Secrets and variables.
 type content struct {
-	// header has the headers for the server in the request's URL. A redirect to another server gets publicHeader, which has no credentials.
+	// header has the headers for the server in the request's URL. A redirect to another server gets
+	// publicHeader, which has no credentials.
 	header, publicHeader http.Header
 	body                 string
-	// bodyHasVariable is true if the body must not follow a redirect to another scheme, host or port.
+	// bodyHasVariable is true if the body must not follow a redirect to another scheme, host or
+	// port.
 	bodyHasVariable bool
 }
 
@@ -71,10 +77,11 @@ type hop struct {
 	method, body string
 	// lostBody is true if a redirect has changed the method to GET, or has dropped the body.
 	lostBody bool
-	// own is true if the request goes to the target itself (see isSameOriginOrUpgrade). Only such a request gets the target's Host header,
-	// the check's server name and its client certificate.
+	// own is true if the request goes to the target itself (see isSameOriginOrUpgrade). Only such a
+	// request gets the target's Host header, the check's server name and its client certificate.
 	own bool
-	// atOrigin is true if the request goes to the server that got the request before the redirects. Only such a request gets credentials.
+	// atOrigin is true if the request goes to the server that got the request before the redirects.
+	// Only such a request gets credentials.
 	// It differs from own only in a step.
 	atOrigin bool
 	jar      http.CookieJar // nil until a redirect or a step sets a cookie
@@ -93,7 +100,8 @@ func compileHTTP(p *Probe) (runFunc, error) {
 	return h.run, nil
 }
 
-// compileRequest compiles the request of a step or of the target. settings may be nil. values has the variables that it may use.
+// compileRequest compiles the request of a step or of the target. settings may be nil. values has
+// the variables that it may use.
 func (p *Probe) compileRequest(settings *check.HTTP, values map[string]string) (h *httpProbe, err error) {
 	h = &httpProbe{HTTP: settings.WithDefaults(), protocols: []string{"http/1.1"}}
 	h.needsBody = h.NeedsBody()
@@ -139,7 +147,8 @@ func (p *Probe) compileContent(h *check.HTTP, values map[string]string) (c conte
 	return c, nil
 }
 
-// compileHeaders returns a check's headers with the values of their Secrets and variables, and the default headers.
+// compileHeaders returns a check's headers with the values of their Secrets and variables, and the
+// default headers.
 func (p *Probe) compileHeaders(headers []check.Header, values map[string]string) (http.Header, error) {
 	if len(headers) == 0 {
 		return defaultHeader, nil
@@ -180,7 +189,8 @@ func (h *httpProbe) run(a *attempt) error {
 	a.cookies = append(a.cookies, h.header["Cookie"]...)
 	for redirects := 0; ; redirects++ {
 		var next *hop
-		// Retry only the handshake of this hop. A retry of the whole attempt would send the earlier requests twice.
+		// Retry only the handshake of this hop. A retry of the whole attempt would send the earlier
+		// requests twice.
 		err := a.retryHandshake(func(a *attempt) (err error) {
 			next, err = h.exchangeWithLogin(a, at, a.variables())
 			return err
@@ -205,7 +215,8 @@ func (h *httpProbe) run(a *attempt) error {
 	}
 }
 
-// exchange sends one request. It returns the next one if the response is a redirect, and otherwise judges the response.
+// exchange sends one request. It returns the next one if the response is a redirect, and otherwise
+// judges the response.
 func (h *httpProbe) exchange(a *attempt, at *hop) (next *hop, err error) {
 	a.result.StatusCode, a.result.HTTPVersion = 0, 0
 	req := h.request(at)
@@ -256,12 +267,13 @@ func (h *httpProbe) exchange(a *attempt, at *hop) (next *hop, err error) {
 	return nil, h.noteWithheldCredentials(a, at, h.judge(a, c, resp))
 }
 
-// roundTripHTTP1 sends a request, and reads the head of its response. It uses reader as the buffer. isRelayed means that a proxy gets the
-// request without a tunnel.
+// roundTripHTTP1 sends a request, and reads the head of its response. It uses reader as the buffer.
+// isRelayed means that a proxy gets the request without a tunnel.
 func (a *attempt) roundTripHTTP1(
 	c *conn, req *http.Request, send func(io.Writer) error, reader *bufio.Reader, isRelayed bool,
 ) (*http.Response, error) {
-	// If the write fails, the read gives a better error: the target may have sent a TLS alert or an early response.
+	// If the write fails, the read gives a better error: the target may have sent a TLS alert or an
+	// early response.
 	_ = sendBuffered(c, send)
 	wire := &meter{Reader: c}
 	reader.Reset(wire)
@@ -271,7 +283,8 @@ func (a *attempt) roundTripHTTP1(
 	return a.readResponse(req, reader, wire)
 }
 
-// sendBuffered calls send with a buffer from a pool. Without it, net/http would allocate a buffer for each request.
+// sendBuffered calls send with a buffer from a pool. Without it, net/http would allocate a buffer
+// for each request.
 func sendBuffered(c *conn, send func(io.Writer) error) error {
 	writer := writers.Get().(*bufio.Writer)
 	defer writers.Put(writer)
@@ -283,8 +296,9 @@ func sendBuffered(c *conn, send func(io.Writer) error) error {
 	return writer.Flush()
 }
 
-// suggestVersion adds a hint to an error if the target may need HTTP/2. Such a target either refuses the offered protocol in
-// the TLS handshake, or ignores the offer and then closes without a response.
+// suggestVersion adds a hint to an error if the target may need HTTP/2. Such a target either
+// refuses the offered protocol in the TLS handshake, or ignores the offer and then closes without a
+// response.
 func (h *httpProbe) suggestVersion(a *attempt, c *conn, err error) error {
 	p := a.explain("response", err)
 	ignoresOffer := a.result.TLS && c.protocol() == "" && p.reason == check.ReasonRefused && a.result.HTTPVersion == 0
@@ -303,7 +317,8 @@ func (c *conn) protocol() string {
 	return ""
 }
 
-// handshakeHTTP starts TLS for a request. As in blackbox_exporter, a Host header also names the server in the handshake.
+// handshakeHTTP starts TLS for a request. As in blackbox_exporter, a Host header also names the
+// server in the handshake.
 func (a *attempt) handshakeHTTP(c *conn, req *http.Request, own bool, protocols ...string) error {
 	return a.handshake(c, cmp.Or((&url.URL{Host: req.Host}).Hostname(), req.URL.Hostname()), own, protocols...)
 }
@@ -329,8 +344,8 @@ func (h *httpProbe) request(at *hop) *http.Request {
 	return req
 }
 
-// redirect returns the next request. As in net/http, which blackbox_exporter and Gatus use, only the statuses 307 and 308 keep the body
-// and a method other than HEAD.
+// redirect returns the next request. As in net/http, which blackbox_exporter and Gatus use, only
+// the statuses 307 and 308 keep the body and a method other than HEAD.
 func (a *attempt) redirect(from *hop, resp *http.Response) (*hop, error) {
 	location := resp.Header.Get("Location")
 	u, err := from.URL.Parse(oddInURL.ReplaceAllStringFunc(location, escapeOnce))
@@ -391,7 +406,8 @@ func (h *httpProbe) judge(a *attempt, c *conn, resp *http.Response) error {
 	return h.readBody(a, c, resp)
 }
 
-// judgeHeader applies the check's assertions to the response headers. As in blackbox_exporter, each line of a header is one value.
+// judgeHeader applies the check's assertions to the response headers. As in blackbox_exporter, each
+// line of a header is one value.
 func (h *httpProbe) judgeHeader(a *attempt, header http.Header) error {
 	for i, match := range h.headerMatches {
 		isForbidden := i < len(h.FailIfHeaderMatches)

@@ -19,20 +19,23 @@ import (
 const (
 	// maxBody is the number of bytes at the start of a decoded body that assertions see.
 	maxBody = 1 << 20
-	// smallBody is how many bytes of a body every attempt may keep in memory. maxLargeBodies is how many attempts at a time may keep
-	// more than that. Together they limit the memory that endless bodies can take.
+	// smallBody is how many bytes of a body every attempt may keep in memory. maxLargeBodies is how
+	// many attempts at a time may keep more than that. Together they limit the memory that endless
+	// bodies can take.
 	smallBody, maxLargeBodies = 32 << 10, 64
-	// maxDownload is the largest Content-Length, in bytes, for which an attempt reads the whole body. If the length is
-	// larger or unknown, the attempt stops reading soon after maxBody bytes.
+	// maxDownload is the largest Content-Length, in bytes, for which an attempt reads the whole
+	// body. If the length is larger or unknown, the attempt stops reading soon after maxBody bytes.
 	maxDownload = 16 << 20
 	// maxCodings limits how many encodings, such as gzip, one body may have on top of each other.
 	maxCodings = 5
-	// streamWait is how long an attempt reads a streaming body (see streamType) if the check has no assertions on the body.
+	// streamWait is how long an attempt reads a streaming body (see streamType) if the check has no
+	// assertions on the body.
 	streamWait = time.Second
-	// pauseMargin helps to decide whether a body with a Content-Length has stalled. The body has stalled if the final wait
-	// for data is longer than every earlier wait by at least this margin.
+	// pauseMargin helps to decide whether a body with a Content-Length has stalled. The body has
+	// stalled if the final wait for data is longer than every earlier wait by at least this margin.
 	pauseMargin = time.Second
-	// evidenceWait limits the wait for the body of a response with a wrong status. The body is only needed for the message.
+	// evidenceWait limits the wait for the body of a response with a wrong status. The body is only
+	// needed for the message.
 	evidenceWait = 200 * time.Millisecond
 )
 
@@ -45,8 +48,8 @@ type transfer struct {
 	// kept is the start of the decompressed body. cut is true if the body continues after kept.
 	kept strings.Builder
 	cut  bool
-	// places is 1 while this transfer holds the semaphore Handlers.largeBodies, and otherwise 0. waited is
-	// the time that the transfer has waited for the semaphore.
+	// places is 1 while this transfer holds the semaphore Handlers.largeBodies, and otherwise 0.
+	// waited is the time that the transfer has waited for the semaphore.
 	places int64
 	waited time.Duration
 }
@@ -68,26 +71,30 @@ func (h *httpProbe) readBody(a *attempt, c *conn, resp *http.Response) error {
 	}
 	err := t.read(raw, resp, h.needsBody)
 
-	// The read may have ended at the deadline. That is a failure only if the body has stalled. If data was still arriving, or if the body is a
-	// stream that may be idle, the part that has arrived is judged as a truncated body.
+	// The read may have ended at the deadline. That is a failure only if the body has stalled. If
+	// data was still arriving, or if the body is a stream that may be idle, the part that has
+	// arrived is judged as a truncated body.
 	isIncomplete := err != nil || t.cut
 	timedOut := isIncomplete && time.Now().After(deadline)
-	// Decide whether data was still arriving at the deadline. At any steady pace, some data arrives in the second half of the read. So the
-	// final pause is normal if it is shorter than the time from the start of the read to the last data. If the body has a Content-Length, the
-	// final pause must also be shorter than the longest earlier pause plus pauseMargin.
+	// Decide whether data was still arriving at the deadline. At any steady pace, some data arrives
+	// in the second half of the read. So the final pause is normal if it is shorter than the time
+	// from the start of the read to the last data. If the body has a Content-Length, the final
+	// pause must also be shorter than the longest earlier pause plus pauseMargin.
 	usualPause := raw.arrived.Sub(a.lapStart)
 	if !mayBeEndless {
 		usualPause = min(usualPause, raw.pause+pauseMargin)
 	}
 	keepsArriving := deadline.Sub(raw.arrived) < usualPause
-	// A body without a length or chunks has no end marker. Once some of it has arrived, it may already be complete.
+	// A body without a length or chunks has no end marker. Once some of it has arrived, it may
+	// already be complete.
 	mayBeComplete := resp.Close && !raw.arrived.IsZero()
 	isHealthy := keepsArriving || isStream || mayBeComplete
 	isCutByDeadline := timedOut && isHealthy
 	isCut := errors.Is(err, errBound) || isCutByDeadline
 	a.result.Duration = a.lapStart.Sub(a.result.Time)
-	// Add the transfer time to the attempt's duration, unless muster has stopped reading a body of unknown length. In that case
-	// the time depends on muster's limits, and not on the target's speed.
+	// Add the transfer time to the attempt's duration, unless muster has stopped reading a body of
+	// unknown length. In that case the time depends on muster's limits, and not on the target's
+	// speed.
 	if !isCut || !mayBeEndless {
 		a.result.Phases.Transfer = time.Since(a.lapStart) - t.waited
 		a.result.Duration += a.result.Phases.Transfer
@@ -127,7 +134,8 @@ func (t *transfer) read(raw io.Reader, resp *http.Response, keep bool) error {
 	return err
 }
 
-// keep stores the start of a body. It stores up to maxBody+1 bytes, and the last of them shows that the body is longer than maxBody.
+// keep stores the start of a body. It stores up to maxBody+1 bytes, and the last of them shows that
+// the body is longer than maxBody.
 func (t *transfer) keep(body io.Reader) error {
 	n, err := io.CopyBuffer(&t.kept, io.LimitReader(body, smallBody), make([]byte, 512))
 	if err != nil || n < smallBody {
@@ -137,8 +145,8 @@ func (t *transfer) keep(body io.Reader) error {
 	err = t.largeBodies.Acquire(t.ctx, 1)
 	t.waited = time.Since(asked)
 	if err != nil {
-		// The attempt has timed out while it waited for the semaphore. If the wait was long, readBody reports
-		// a fault of the node instead of a failure of the target.
+		// The attempt has timed out while it waited for the semaphore. If the wait was long,
+		// readBody reports a fault of the node instead of a failure of the target.
 		return errBound
 	}
 	t.places = 1
@@ -146,15 +154,17 @@ func (t *transfer) keep(body io.Reader) error {
 	return err
 }
 
-// shortenRead sets the read deadline to now plus wait, or to the attempt's deadline if that is earlier. It returns the new deadline.
+// shortenRead sets the read deadline to now plus wait, or to the attempt's deadline if that is
+// earlier. It returns the new deadline.
 func (a *attempt) shortenRead(c *conn, wait time.Duration) time.Time {
 	deadline := a.result.Time.Add(min(time.Since(a.result.Time)+wait, a.spec.Timeout))
 	_ = c.SetReadDeadline(deadline) // fails only for a closed socket
 	return deadline
 }
 
-// wrongStatus returns the failure for an unexpected status code. The message quotes the start
-// of the body if the body arrives within evidenceWait. For a redirect that the check does not follow, it names the location instead.
+// wrongStatus returns the failure for an unexpected status code. The message quotes the start of
+// the body if the body arrives within evidenceWait. For a redirect that the check does not follow,
+// it names the location instead.
 func (a *attempt) wrongStatus(c *conn, resp *http.Response, want string) error {
 	a.stopClock()
 	if to := a.unfollowedRedirect(resp); to != nil {
@@ -171,12 +181,14 @@ func (a *attempt) wrongStatus(c *conn, resp *http.Response, want string) error {
 	return failure(check.ReasonStatus, "got %d, want %s%s", resp.StatusCode, want, a.textEvidence(text))
 }
 
-// decompress returns a reader for the decompressed body. A target compresses if the check sends Accept-Encoding, and some targets always
-// do. If muster does not support the coding, the error is a *problem.
+// decompress returns a reader for the decompressed body. A target compresses if the check sends
+// Accept-Encoding, and some targets always do. If muster does not support the coding, the error is
+// a *problem.
 func (a *attempt) decompress(body io.Reader, resp *http.Response) (io.Reader, error) {
 	codings := listItems(slices.Concat(resp.Header["Content-Encoding"], resp.Header["Transfer-Encoding"]))
 	for _, coding := range slices.Backward(codings) {
-		// These codings need no decompression. The last three are not valid, but some servers send them.
+		// These codings need no decompression. The last three are not valid, but some servers send
+		// them.
 		if slices.Contains([]string{"chunked", "aws-chunked", "identity", "none", "utf-8"}, coding) {
 			continue
 		}
@@ -190,7 +202,8 @@ func (a *attempt) decompress(body io.Reader, resp *http.Response) (io.Reader, er
 		case len(codings) > maxCodings || !slices.Contains([]string{"gzip", "x-gzip", "deflate"}, coding):
 			err = errored("muster can't decode the body, so set Accept-Encoding to gzip%s", a.evidence("it is "+strings.Join(codings, ", ")))
 		case magic[0]&0x0f == 8:
-			// The data has a zlib header. The low four bits of its first byte are the compression method, which is always 8 (deflate).
+			// The data has a zlib header. The low four bits of its first byte are the compression
+			// method, which is always 8 (deflate).
 			body, err = zlib.NewReader(packed)
 		case coding == "deflate":
 			// Some servers send deflate data without the zlib header.
@@ -208,8 +221,9 @@ func (a *attempt) decompress(body io.Reader, resp *http.Response) (io.Reader, er
 	return body, nil
 }
 
-// gzipMembers reads a gzip stream, which consists of one or more compressed parts ("members"). Like browsers, it ignores other
-// data after the last member. Server scripts often print a newline there.
+// gzipMembers reads a gzip stream, which consists of one or more compressed parts ("members"). Like
+// browsers, it ignores other data after the last member. Server scripts often print a newline
+// there.
 type gzipMembers struct {
 	gzip.Reader
 	packed *bufio.Reader

@@ -22,20 +22,23 @@ const (
 var (
 	cookieValue = regexp.MustCompile(`=[^;]*`)
 	cookieLine  = regexp.MustCompile(`(?i)(cookies?"? ?: ?).+`)
-	// longWord matches the words that hideCookies compares with the cookies. A word of up to three characters would often occur in a
-	// cookie by chance. So longWord matches such a short word only if it follows "=".
+	// longWord matches the words that hideCookies compares with the cookies. A word of up to three
+	// characters would often occur in a cookie by chance. So longWord matches such a short word
+	// only if it follows "=".
 	longWord = regexp.MustCompile(`[\pL\d]{4,}|=\w{1,3}\b`)
 )
 
-// cookieURL returns the URL that selects a request's cookies. As in curl, a Host header replaces the host.
+// cookieURL returns the URL that selects a request's cookies. As in curl, a Host header replaces
+// the host.
 func cookieURL(req *http.Request) *url.URL {
 	u := *req.URL
 	u.Host = cmp.Or(req.Host, u.Host)
 	return &u
 }
 
-// storeCookies keeps the cookies that a redirect or a step sets. Browsers send a cookie back unchanged, but net/http drops or changes some
-// names and values, such as JSON. So storeCookies extracts the name and the value itself, and lets net/http parse only the attributes.
+// storeCookies keeps the cookies that a redirect or a step sets. Browsers send a cookie back
+// unchanged, but net/http drops or changes some names and values, such as JSON. So storeCookies
+// extracts the name and the value itself, and lets net/http parse only the attributes.
 func (at *hop) storeCookies(req *http.Request, lines []string) {
 	for _, line := range lines[:min(len(lines), maxCookies)] {
 		pair, attributes, _ := strings.Cut(line, ";")
@@ -65,14 +68,15 @@ func (at *hop) addCookies(req *http.Request) {
 	}
 }
 
-// hideCookies replaces cookie values in a short text with "*". It compares single words instead of whole values, because a
-// target may repeat only a part of a value, or may escape some characters.
+// hideCookies replaces cookie values in a short text with "*". It compares single words instead of
+// whole values, because a target may repeat only a part of a value, or may escape some characters.
 func (a *attempt) hideCookies(text string) string {
 	values := strings.Join(a.cookies, ";")
 	return longWord.ReplaceAllStringFunc(cookieLine.ReplaceAllString(text, "$1*"), func(word string) string {
 		size := min(len(word), cookiePart)
 		inCookie := strings.Contains(values, word[:size]) || strings.Contains(values, word[len(word)-size:])
-		// A cookie often contains the target's URL. The host stays visible, because messages must be able to name it.
+		// A cookie often contains the target's URL. The host stays visible, because messages must
+		// be able to name it.
 		if inCookie && !strings.Contains("https "+a.target.Host, word) {
 			return "*"
 		}

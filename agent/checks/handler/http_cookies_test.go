@@ -24,7 +24,8 @@ func serveRedirect(t *testing.T, location, cookie string, next http.HandlerFunc)
 	})
 }
 
-// In Go 1.26, Response.Cookies drops a value with a quote, a backslash or UTF-8, and AddCookie quotes one with a space or a comma.
+// In Go 1.26, Response.Cookies drops a value with a quote, a backslash or UTF-8, and AddCookie
+// quotes one with a space or a comma.
 func TestHTTPReturnsCookiesUnchanged(t *testing.T) {
 	t.Parallel()
 	echo := func(w http.ResponseWriter, r *http.Request) { io.WriteString(w, r.Header.Get("Cookie")) }

@@ -11,10 +11,12 @@ import (
 	"github.com/musterhq/muster/internal/model/check"
 )
 
-// maxExtracted limits the size of all values that the steps of one attempt extract, in bytes. A SAML response fits.
+// maxExtracted limits the size of all values that the steps of one attempt extract, in bytes. A
+// SAML response fits.
 const maxExtracted = 128 << 10
 
-// extraction is the compiled form of check.Extraction. For a header, selector and pattern are both nil.
+// extraction is the compiled form of check.Extraction. For a header, selector and pattern are both
+// nil.
 type extraction struct {
 	check.Extraction
 	selector *jsonassert.Selector
@@ -57,7 +59,8 @@ func (s *httpStep) extractFromHeader(a *attempt, header http.Header) error {
 	return nil
 }
 
-// judgeStepBody applies a step's assertions to a body, and then sets the variables that come from the body.
+// judgeStepBody applies a step's assertions to a body, and then sets the variables that come from
+// the body.
 func (h *httpProbe) judgeStepBody(a *attempt, body bodyText) error {
 	began := time.Now()
 	defer func() { a.flow.judging += time.Since(began) }()
@@ -83,7 +86,8 @@ func (h *httpProbe) judgeStepBody(a *attempt, body bodyText) error {
 
 func (a *attempt) extractMatch(e extraction, body bodyText) error {
 	at, _ := a.search(e.pattern, body.text, (*regexp.Regexp).FindReaderSubmatchIndex)
-	// If a match reaches the end of a body that is cut, the value may be only the first part of the real one.
+	// If a match reaches the end of a body that is cut, the value may be only the first part of the
+	// real one.
 	reachesEnd := at == nil || at[1] == len(body.text)
 	mayBeIncomplete := body.cut && reachesEnd
 	mayBeHidden := at == nil && body.mayHide(e.Regexp)
@@ -121,7 +125,8 @@ func (a *attempt) extractFromJSON(extractions []extraction, body bodyText) error
 	return err
 }
 
-// set gives a variable its value. An empty value counts as missing. source says where the step has looked for it.
+// set gives a variable its value. An empty value counts as missing. source says where the step has
+// looked for it.
 func (f *flow) set(name, value, source string) error {
 	f.extracted += len(value)
 	switch {

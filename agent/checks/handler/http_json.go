@@ -11,7 +11,8 @@ import (
 func compileJSON(assertions []check.JSONAssertion) (compiled []*jsonassert.Assertion, err error) {
 	for i, assertion := range assertions {
 		next, errs := jsonassert.Compile(fmt.Sprintf("spec.http.json[%d]", i), assertion)
-		// The API refuses an assertion that does not compile. But the check may have been stored when the rules were less strict.
+		// The API refuses an assertion that does not compile. But the check may have been stored
+		// when the rules were less strict.
 		if len(errs) > 0 {
 			return nil, errors.New(errs[0].String())
 		}
@@ -20,10 +21,12 @@ func compileJSON(assertions []check.JSONAssertion) (compiled []*jsonassert.Asser
 	return compiled, nil
 }
 
-// withDocument parses a complete body as JSON, and returns the result of use. If the attempt has no time left, it only sets a.overrun.
+// withDocument parses a complete body as JSON, and returns the result of use. If the attempt has no
+// time left, it only sets a.overrun.
 func (a *attempt) withDocument(body string, use func(document any) error) error {
-	// Parsing takes many times the body's size in memory, so only a few large bodies are parsed at once. Acquire fails only if the caller has
-	// canceled the attempt. In that case mayJudge below returns false, and the body is not parsed.
+	// Parsing takes many times the body's size in memory, so only a few large bodies are parsed at
+	// once. Acquire fails only if the caller has canceled the attempt. In that case mayJudge below
+	// returns false, and the body is not parsed.
 	if len(body) > smallBody {
 		if err := a.documents.Acquire(a.parent, 1); err == nil {
 			defer a.documents.Release(1)

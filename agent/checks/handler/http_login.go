@@ -9,15 +9,17 @@ import (
 	"github.com/musterhq/muster/internal/model/check"
 )
 
-// This file adds a login to the requests of an attempt. http_login_oauth.go shares tokens between attempts, and http_login_token.go
-// requests them.
+// This file adds a login to the requests of an attempt. http_login_oauth.go shares tokens between
+// attempts, and http_login_token.go requests them.
 
 // login is the compiled form of check.BasicAuth or check.OAuth2. It is safe for concurrent use.
 type login interface {
-	// authorize returns the credential for a request. variables has the values for the login's fields.
+	// authorize returns the credential for a request. variables has the values for the login's
+	// fields.
 	authorize(a *attempt, variables map[string]string) (credential, *problem)
-	// refused is called if a server has responded to a credential with 401. It returns the attempt's result, or nil if authorize can
-	// give a better credential. status is the failure that the response would cause without a login.
+	// refused is called if a server has responded to a credential with 401. It returns the
+	// attempt's result, or nil if authorize can give a better credential. status is the failure
+	// that the response would cause without a login.
 	refused(a *attempt, sent credential, status *problem) *problem
 }
 
@@ -40,8 +42,9 @@ func (p *Probe) compileLogin(h *check.HTTP) (login, error) {
 	return nil, nil
 }
 
-// exchangeWithLogin is like exchange, and adds the login if the request goes to the origin of the target or of its step. If the server
-// refuses an old token, the request is sent once more with a new one.
+// exchangeWithLogin is like exchange, and adds the login if the request goes to the origin of the
+// target or of its step. If the server refuses an old token, the request is sent once more with a
+// new one.
 func (h *httpProbe) exchangeWithLogin(a *attempt, at *hop, variables map[string]string) (*hop, error) {
 	if h.login == nil {
 		return h.exchange(a, at)
@@ -74,7 +77,8 @@ func (h *httpProbe) exchangeWithLogin(a *attempt, at *hop, variables map[string]
 		if isRetry {
 			return nil, status
 		}
-		// The refused request was only a part of the login, so it does not count as the target's time.
+		// The refused request was only a part of the login, so it does not count as the target's
+		// time.
 		a.result.Duration = 0
 		a.result.Phases = phases
 		a.resolverWait = resolverWait
@@ -82,7 +86,8 @@ func (h *httpProbe) exchangeWithLogin(a *attempt, at *hop, variables map[string]
 	}
 }
 
-// unauthorized returns the failure of an exchange if its cause is the status 401, and otherwise nil. A check may also expect that status.
+// unauthorized returns the failure of an exchange if its cause is the status 401, and otherwise
+// nil. A check may also expect that status.
 func (a *attempt) unauthorized(err error) *problem {
 	if err == nil || a.result.StatusCode != http.StatusUnauthorized {
 		return nil
@@ -103,13 +108,14 @@ func (a *attempt) countAsLogin(start time.Time) {
 	a.loginWait += a.lapStart.Sub(start)
 }
 
-// lostTimeToLogin reports whether an attempt has timed out after the login had used more than half of the timeout.
+// lostTimeToLogin reports whether an attempt has timed out after the login had used more than half
+// of the timeout.
 func (a *attempt) lostTimeToLogin(p *problem) bool {
 	return p.reason == check.ReasonTimeout && a.loginWait > a.spec.Timeout/2
 }
 
-// loginFailed removes the address and the status of an earlier request from the result, because that request is not the cause. It returns
-// a copy of fault, which other attempts may share.
+// loginFailed removes the address and the status of an earlier request from the result, because
+// that request is not the cause. It returns a copy of fault, which other attempts may share.
 func (a *attempt) loginFailed(fault *problem) *problem {
 	a.result.Address = ""
 	a.result.StatusCode = 0

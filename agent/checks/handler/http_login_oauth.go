@@ -11,14 +11,16 @@ import (
 )
 
 const (
-	// maxGrants limits the tokens of one login. A login has more than one only if its fields use extracted variables.
+	// maxGrants limits the tokens of one login. A login has more than one only if its fields use
+	// extracted variables.
 	maxGrants = 64
 	// shareFailureFor limits how long a failed login also counts for the other targets of a check.
 	shareFailureFor = 10 * time.Second
 )
 
-// oauthLogin is the login with client credentials. All attempts of a check on a node share its tokens, and only one of them at a time
-// requests a token. The agent compiles a check again when a Secret changes, which drops the tokens.
+// oauthLogin is the login with client credentials. All attempts of a check on a node share its
+// tokens, and only one of them at a time requests a token. The agent compiles a check again when a
+// Secret changes, which drops the tokens.
 type oauthLogin struct {
 	*check.OAuth2
 	// server has the settings for the connections to the token server.
@@ -29,7 +31,8 @@ type oauthLogin struct {
 	grants *simplelru.LRU[tokenRequest, *grant]
 }
 
-// grant is one token request with its result. oauthLogin.mu guards its fields. Only usableUntil and failedFor change after done is closed.
+// grant is one token request with its result. oauthLogin.mu guards its fields. Only usableUntil and
+// failedFor change after done is closed.
 type grant struct {
 	// done is closed when the request has ended. ended is zero until then.
 	done  chan struct{}
@@ -39,8 +42,9 @@ type grant struct {
 	fault *problem
 	// usableUntil is when the next attempt must make a new request.
 	usableUntil time.Time
-	// failedFor has the targets for which the request has failed, or which have refused the token although it was new. The next attempt
-	// at such a target makes a new request, so that one failure never counts twice toward failureThreshold.
+	// failedFor has the targets for which the request has failed, or which have refused the token
+	// although it was new. The next attempt at such a target makes a new request, so that one
+	// failure never counts twice toward failureThreshold.
 	failedFor map[destination]bool
 }
 
@@ -85,7 +89,8 @@ func (l *oauthLogin) authorize(a *attempt, variables map[string]string) (credent
 	}
 }
 
-// join returns the grant for an attempt at a destination. If isNew is true, the caller must call fetch.
+// join returns the grant for an attempt at a destination. If isNew is true, the caller must call
+// fetch.
 func (l *oauthLogin) join(request tokenRequest, to destination) (g *grant, isNew bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -124,14 +129,16 @@ func (l *oauthLogin) fetch(a *attempt, request tokenRequest, g *grant) {
 	switch {
 	case fault == nil:
 	case a.parent.Err() != nil, ranOutOfTime:
-		// The cause is this attempt, and not the token server. Abandon the request, so that other attempts don't fail with it.
+		// The cause is this attempt, and not the token server. Abandon the request, so that other
+		// attempts don't fail with it.
 		fault = nil
 	default:
 		usableUntil = time.Now().Add(shareFailureFor)
 	}
 }
 
-// isOver reports whether the attempt was canceled or has reached its deadline. A socket can notice the deadline before the context does.
+// isOver reports whether the attempt was canceled or has reached its deadline. A socket can notice
+// the deadline before the context does.
 func (a *attempt) isOver() bool {
 	return a.ctx.Err() != nil || time.Since(a.result.Time) >= a.spec.Timeout
 }
@@ -143,7 +150,8 @@ func (a *attempt) await(g *grant) bool {
 		return true
 	case <-a.ctx.Done():
 	}
-	// The request probably times out now too. Its result can take closeWait longer, and shows whether the node's proxy is at fault.
+	// The request probably times out now too. Its result can take closeWait longer, and shows
+	// whether the node's proxy is at fault.
 	a.stopClock()
 	select {
 	case <-g.done:
@@ -160,7 +168,8 @@ func (l *oauthLogin) noteFailure(g *grant, to destination) {
 	g.failedFor[to] = true
 }
 
-// refused drops an old token. A target that refuses a new token has failed, because the token server has accepted the credentials.
+// refused drops an old token. A target that refuses a new token has failed, because the token
+// server has accepted the credentials.
 func (l *oauthLogin) refused(a *attempt, sent credential, status *problem) *problem {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -171,7 +180,8 @@ func (l *oauthLogin) refused(a *attempt, sent credential, status *problem) *prob
 		g.usableUntil = time.Time{}
 		return nil
 	}
-	// Another token would not help. The other targets keep this one for a short time, so that they don't request one each.
+	// Another token would not help. The other targets keep this one for a short time, so that they
+	// don't request one each.
 	g.failedFor[a.destination()] = true
 	if limit := g.ended.Add(shareFailureFor); limit.Before(g.usableUntil) {
 		g.usableUntil = limit

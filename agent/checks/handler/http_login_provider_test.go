@@ -15,10 +15,12 @@ import (
 	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
-// providerDir is where internal/tools/install.sh puts npm's oidc-provider, and a version of Node that it supports.
+// providerDir is where internal/tools/install.sh puts npm's oidc-provider, and a version of Node
+// that it supports.
 const providerDir = "/usr/local/lib/oidc-provider"
 
-// providerScript serves oidc-provider on the file descriptor 3. The client "muster" logs in, and the client "api" examines its tokens.
+// providerScript serves oidc-provider on the file descriptor 3. The client "muster" logs in, and
+// the client "api" examines its tokens.
 const providerScript = `
 import Provider from 'oidc-provider';
 const client = (client_id, client_secret) =>
@@ -31,7 +33,8 @@ new Provider('http://127.0.0.1', {
 }).listen({fd: 3});
 `
 
-// oidc-provider 9.13.3 decodes the Basic header as RFC 6749, section 2.3.1, demands. So it refuses a secret with "+" that is not escaped.
+// oidc-provider 9.13.3 decodes the Basic header as RFC 6749, section 2.3.1, demands. So it refuses
+// a secret with "+" that is not escaped.
 func TestLoginAtOIDCProvider(t *testing.T) {
 	testenv.Slow(t, "starts Node")
 	if _, err := os.Stat(providerDir + "/node_modules/oidc-provider"); err != nil {

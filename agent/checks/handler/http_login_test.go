@@ -16,7 +16,8 @@ import (
 	"github.com/musterhq/muster/internal/model/check"
 )
 
-// loginSecret has the characters that the styles of a token request treat differently. Only secret values contain "MARK".
+// loginSecret has the characters that the styles of a token request treat differently. Only secret
+// values contain "MARK".
 const loginSecret = `MARK+/= &"%:é`
 
 // withPassword gives the check the variable PASSWORD, from a Secret.
@@ -45,11 +46,13 @@ func respondsWith(status int, body string) http.HandlerFunc {
 	}
 }
 
-// tokenIssuer is a token server with an API. The API accepts the tokens that were issued after the last call of revoke.
+// tokenIssuer is a token server with an API. The API accepts the tokens that were issued after the
+// last call of revoke.
 type tokenIssuer struct {
 	// fields is added to the JSON of each token.
 	fields string
-	// before is called first for each token request, unless it is nil. It returns false if it has responded itself.
+	// before is called first for each token request, unless it is nil. It returns false if it has
+	// responded itself.
 	before func(w http.ResponseWriter, r *http.Request, number int64) bool
 
 	requests, revoked, calls atomic.Int64
@@ -85,7 +88,8 @@ func (s *tokenIssuer) wantRequests(t *testing.T, want int64) {
 	}
 }
 
-// compileForPaths returns a function that probes a path of the target. All calls share one Probe, as the targets of a check do.
+// compileForPaths returns a function that probes a path of the target. All calls share one Probe,
+// as the targets of a check do.
 func (c testCheck) compileForPaths(timeout time.Duration) func(ctx context.Context, path string) *check.Attempt {
 	c.Timeout = timeout
 	p := newNode(Config{}).Compile(check.HandlerHTTP, &c.Probe, c.secrets)
@@ -172,8 +176,9 @@ func TestTokenRequestCarriesEachFieldInItsStyle(t *testing.T) {
 	}
 }
 
-// x/oauth2 0.37.0 refuses a response with "expires_in": 3600.0, and never reuses a token that lives for 10 s or less. It also reads JSON
-// as a form if its type is text/plain, as it is here. Source: internal/token.go and token.go of that module.
+// x/oauth2 0.37.0 refuses a response with "expires_in": 3600.0, and never reuses a token that lives
+// for 10 s or less. It also reads JSON as a form if its type is text/plain, as it is here. Source:
+// internal/token.go and token.go of that module.
 func TestTokenIsReusedWhateverTheFormOfItsExpiry(t *testing.T) {
 	for _, expiry := range []string{"", "0", "-1", "null", "9", "3600", "3600.0", `"3600"`, "99999999999"} {
 		issuer := new(tokenIssuer)
@@ -265,7 +270,8 @@ func TestFailedTokenRequestCountsOnceForEachTarget(t *testing.T) {
 	issuer.wantRequests(t, 2)
 }
 
-// This test is not parallel. Under the race detector, its burst of attempts would starve the others, and they would starve it.
+// This test is not parallel. Under the race detector, its burst of attempts would starve the
+// others, and they would starve it.
 func TestHangingTokenServerGetsOneRequestForAllTargets(t *testing.T) {
 	issuer := &tokenIssuer{before: func(http.ResponseWriter, *http.Request, int64) bool {
 		<-t.Context().Done()

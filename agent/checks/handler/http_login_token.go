@@ -23,29 +23,35 @@ import (
 )
 
 const (
-	// maxTokenResponse limits the body of a token server's response, in bytes. Few servers accept a header of more than 16 KiB.
+	// maxTokenResponse limits the body of a token server's response, in bytes. Few servers accept a
+	// header of more than 16 KiB.
 	maxTokenResponse = 64 << 10
 	// maxTokenRedirects limits the redirects within the token server.
 	maxTokenRedirects = 3
-	// assumedTokenLife is the life of a token without an expiry. It needs a limit, because not all servers refuse an old token with 401.
+	// assumedTokenLife is the life of a token without an expiry. It needs a limit, because not all
+	// servers refuse an old token with 401.
 	assumedTokenLife = time.Hour
-	// maxRenewEarly limits how long before its expiry a token is replaced. A token must still be valid when it arrives at the target.
+	// maxRenewEarly limits how long before its expiry a token is replaced. A token must still be
+	// valid when it arrives at the target.
 	maxRenewEarly = 10 * time.Second
 )
 
 var (
-	// refusalCodes and outageCodes are the only error codes that a message shows (RFC 6749, 4.1.2.1 and 5.2, and RFC 8707).
+	// refusalCodes and outageCodes are the only error codes that a message shows (RFC 6749, 4.1.2.1
+	// and 5.2, and RFC 8707).
 	refusalCodes = []string{
 		"access_denied", "invalid_client", "invalid_grant", "invalid_request", "invalid_scope", "invalid_target", "unauthorized_client",
 		"unsupported_grant_type",
 	}
 	outageCodes = []string{"server_error", "temporarily_unavailable"}
 
-	// fractionOfExpiry matches "expires_in" with a fraction, such as 3600.0. Its group is the text before the point.
+	// fractionOfExpiry matches "expires_in" with a fraction, such as 3600.0. Its group is the text
+	// before the point.
 	fractionOfExpiry = regexp.MustCompile(`("expires_in"\s*:\s*"?\d+)\.\d+`)
 )
 
-// tokenRequest has the expanded fields of check.OAuth2. It is comparable, so that a token belongs to exactly these values.
+// tokenRequest has the expanded fields of check.OAuth2. It is comparable, so that a token belongs
+// to exactly these values.
 type tokenRequest struct {
 	url, clientID, clientSecret string
 	// params has the scopes and endpointParams, encoded as a form.
@@ -76,8 +82,9 @@ func expandTokenRequest(probe *check.Probe, settings *check.OAuth2, variables ma
 	return request, fields.fault
 }
 
-// forTokenServer returns a copy of the probe without the settings that describe only the target: its name, and the choice of its
-// addresses. A target with a private CA often has a public token server, so the copy also trusts the node's roots.
+// forTokenServer returns a copy of the probe without the settings that describe only the target:
+// its name, and the choice of its addresses. A target with a private CA often has a public token
+// server, so the copy also trusts the node's roots.
 func (p *Probe) forTokenServer() *Probe {
 	server := *p
 	server.spec = &check.Probe{Timeout: p.spec.Timeout, Nameservers: p.spec.Nameservers}
@@ -86,19 +93,22 @@ func (p *Probe) forTokenServer() *Probe {
 	return &server
 }
 
-// send requests a token within the time of the attempt a. server has the settings for the connections.
+// send requests a token within the time of the attempt a. server has the settings for the
+// connections.
 func (r tokenRequest) send(server *Probe, a *attempt) (token string, usableUntil time.Time, fault *problem) {
 	target, err := check.ParseTarget(r.url)
 	if err != nil {
 		return "", usableUntil, errored("oauth2.tokenURL: %v", err)
 	}
 	start := time.Now()
-	// The request has its own result, so that its address, phases and certificate don't count as the target's.
+	// The request has its own result, so that its address, phases and certificate don't count as
+	// the target's.
 	transport := &tokenTransport{attempt: &attempt{
 		Probe: server, target: &target, result: &check.Attempt{Time: a.result.Time}, ctx: a.ctx, parent: a.parent, lapStart: start,
 	}}
 	params, _ := url.ParseQuery(r.params) // Encode has written the text
-	// The style must be set. Otherwise x/oauth2 repeats a failed request in another style, and returns only the second error.
+	// The style must be set. Otherwise x/oauth2 repeats a failed request in another style, and
+	// returns only the second error.
 	config := clientcredentials.Config{
 		TokenURL: r.url, ClientID: r.clientID, ClientSecret: r.clientSecret, EndpointParams: params, AuthStyle: oauth2.AuthStyleInHeader,
 	}
@@ -112,14 +122,16 @@ func (r tokenRequest) send(server *Probe, a *attempt) (token string, usableUntil
 	granted, err := config.Token(context.WithValue(a.ctx, oauth2.HTTPClient, client))
 	if err != nil {
 		fault = transport.explainError(err)
-		// A test of the proxy may have continued after the deadline. That time must not look like a stall of the agent.
+		// A test of the proxy may have continued after the deadline. That time must not look like a
+		// stall of the agent.
 		a.result.Duration = transport.attempt.result.Duration
 		return "", usableUntil, fault
 	}
 	if !check.IsHeaderValue(granted.AccessToken) {
 		return "", usableUntil, failure(check.ReasonLogin, "the token server sent a token with control characters")
 	}
-	// x/oauth2 has counted the token's life from the arrival of the response. The server may have counted it from the request.
+	// x/oauth2 has counted the token's life from the arrival of the response. The server may have
+	// counted it from the request.
 	life := time.Until(granted.Expiry)
 	if life <= 0 {
 		life = assumedTokenLife
@@ -127,12 +139,13 @@ func (r tokenRequest) send(server *Probe, a *attempt) (token string, usableUntil
 	return granted.AccessToken, start.Add(life - min(life/10, maxRenewEarly)), nil
 }
 
-// tokenTransport is an http.RoundTripper that sends token requests like the requests to a target. So the node's resolver, access rules and
-// proxy apply to them.
+// tokenTransport is an http.RoundTripper that sends token requests like the requests to a target.
+// So the node's resolver, access rules and proxy apply to them.
 type tokenTransport struct {
 	// attempt has the token server as its target.
 	attempt *attempt
-	// rawHeader replaces the header Authorization, unless it is empty. x/oauth2 always escapes the credentials in that header.
+	// rawHeader replaces the header Authorization, unless it is empty. x/oauth2 always escapes the
+	// credentials in that header.
 	rawHeader string
 }
 
@@ -194,7 +207,8 @@ func (a *attempt) exchangeToken(req *http.Request) (resp *http.Response, err err
 	if err != nil && isSuccess {
 		return nil, err
 	}
-	// x/oauth2 0.37 reads JSON with the type text/plain as a form, and refuses a response with "expires_in": 3600.0.
+	// x/oauth2 0.37 reads JSON with the type text/plain as a form, and refuses a response with
+	// "expires_in": 3600.0.
 	if json.Valid(body) {
 		resp.Header.Set("Content-Type", "application/json")
 		body = fractionOfExpiry.ReplaceAll(body, []byte("$1"))
@@ -219,7 +233,8 @@ func (a *attempt) readTokenBody(resp *http.Response) ([]byte, error) {
 	return body, nil
 }
 
-// explainError turns an error of x/oauth2 into the attempt's outcome. It never uses the error's text, which can quote the response.
+// explainError turns an error of x/oauth2 into the attempt's outcome. It never uses the error's
+// text, which can quote the response.
 func (t *tokenTransport) explainError(err error) *problem {
 	if p, isOwn := errors.AsType[*problem](err); isOwn {
 		p.message = "token server: " + strings.ReplaceAll(p.message, "the target", "the server")
@@ -235,7 +250,8 @@ func (t *tokenTransport) explainError(err error) *problem {
 	return judgeTokenError(int(t.attempt.result.StatusCode), code)
 }
 
-// judgeTokenError returns the outcome for a response without a token. code is the response's field "error", or empty.
+// judgeTokenError returns the outcome for a response without a token. code is the response's field
+// "error", or empty.
 func judgeTokenError(status int, code string) *problem {
 	got := strconv.Itoa(status)
 	if slices.Contains(refusalCodes, code) || slices.Contains(outageCodes, code) {

@@ -30,7 +30,8 @@ func (a *attempt) dialHTTP(at *hop, req *http.Request, proxy *url.URL) (c *conn,
 		c, err = a.tunnel(proxy, at.Host, at.Port)
 		return c, req.Write, err
 	case req.Host != "" && !strings.EqualFold(req.Host, at.URL.Host):
-		// Refuse the request. The proxy would connect to the host named in the Host header, and the access rules have not checked that host.
+		// Refuse the request. The proxy would connect to the host named in the Host header, and the
+		// access rules have not checked that host.
 		return nil, nil, errored("a Host header needs https:// with a proxy: add the target to the agent's --check-no-proxy")
 	}
 	req.Header = withProxyCredentials(req.Header.Clone(), proxy)
@@ -42,16 +43,16 @@ func (a *attempt) dialHTTP(at *hop, req *http.Request, proxy *url.URL) (c *conn,
 	return c, req.WriteProxy, err
 }
 
-// dialProxy connects to the node's proxy, for a request to a host and port, and sets a.relay. If the proxy is unreachable, the
-// outcome is "errored", because the target is not at fault.
+// dialProxy connects to the node's proxy, for a request to a host and port, and sets a.relay. If
+// the proxy is unreachable, the outcome is "errored", because the target is not at fault.
 func (a *attempt) dialProxy(proxy *url.URL, host string, port int) (*conn, error) {
 	a.result.Address = ""
 	a.result.TLS = false
 	if a.spec.Addresses == check.AllAddresses || len(a.spec.Nameservers) > 0 {
 		return nil, errored("a proxy ignores addresses and dnsConfig: add the target to the agent's --check-no-proxy")
 	}
-	// Apply the access rules to the host's addresses. This is only a best effort: the proxy resolves the name
-	// again, and may know names that the node does not know.
+	// Apply the access rules to the host's addresses. This is only a best effort: the proxy
+	// resolves the name again, and may know names that the node does not know.
 	hostAddresses := a.lookUpBehindProxy(host)
 	lastLabel := host[strings.LastIndexByte(strings.TrimSuffix(host, "."), '.')+1:]
 	isNumeric := lastLabel[0] >= '0' && lastLabel[0] <= '9'
@@ -85,7 +86,8 @@ func (a *attempt) dialProxy(proxy *url.URL, host string, port int) (*conn, error
 // usesProxy reports whether the first request to a target goes through the proxy.
 func (h *Handlers) usesProxy(target *check.Target) bool {
 	u := target.URL
-	// h.proxy returns a proxy only for http and https. Map ws and wss to these schemes, because WebSocket also uses the proxy.
+	// h.proxy returns a proxy only for http and https. Map ws and wss to these schemes, because
+	// WebSocket also uses the proxy.
 	proxy, _ := h.proxy(&url.URL{Scheme: strings.Replace(u.Scheme, "ws", "http", 1), Host: u.Host})
 	return proxy != nil
 }
@@ -131,12 +133,14 @@ func (a *attempt) tunnel(proxy *url.URL, host string, port int) (*conn, error) {
 	case proxyHangs():
 		return nil, errProxyHangs()
 	}
-	// A proxy does not respond until it has connected to the target. So a timeout at a working proxy is the target's failure.
+	// A proxy does not respond until it has connected to the target. So a timeout at a working
+	// proxy is the target's failure.
 	return nil, a.explain("connect through the proxy", err)
 }
 
-// readRelayedResponse is like readResponse, for a request that the proxy has got without a tunnel. Both the proxy and the target
-// can respond to such a request. Only a response of the target is returned, so validStatusCodes never apply to the proxy's.
+// readRelayedResponse is like readResponse, for a request that the proxy has got without a tunnel.
+// Both the proxy and the target can respond to such a request. Only a response of the target is
+// returned, so validStatusCodes never apply to the proxy's.
 func (a *attempt) readRelayedResponse(req *http.Request, reader *bufio.Reader, wire *meter) (*http.Response, error) {
 	proxyHangs, stop := a.relay.watch(a.parent, race.TimeLeft(a.ctx))
 	defer stop()
@@ -169,7 +173,8 @@ func errProxyHangs() *problem {
 	return errored("the proxy of --check-proxy does not respond to a control request: it hangs, or its name servers are silent")
 }
 
-// explainProxyResponse returns the outcome for a response that the proxy itself has written, and that opens no tunnel.
+// explainProxyResponse returns the outcome for a response that the proxy itself has written, and
+// that opens no tunnel.
 func (a *attempt) explainProxyResponse(resp *http.Response) *problem {
 	switch resp.StatusCode {
 	case http.StatusProxyAuthRequired, http.StatusUnauthorized: // tinyproxy responds to a wrong password with 401

@@ -16,8 +16,10 @@ import (
 // The behaviours of a scripted proxy, in addition to the head of a response.
 const staysSilent, closes = "silent", "closes"
 
-// behindProxy returns a node with a scripted proxy. The script has pairs: the start of a request, and the proxy's reaction.
-// The first pair that fits counts. A request is written like "GET site.test" or "CONNECT site.test:80".
+// behindProxy returns a node with a scripted proxy. The script has pairs: the start of a request,
+// and the proxy's reaction.
+// The first pair that fits counts. A request is written like "GET site.test" or "CONNECT
+// site.test:80".
 func behindProxy(t *testing.T, script ...string) *Handlers {
 	proxy := serve(t, func(c net.Conn) {
 		r, err := http.ReadRequest(bufio.NewReader(c))
@@ -42,8 +44,9 @@ func behindProxy(t *testing.T, script ...string) *Handlers {
 	return newNode(Config{Proxy: "http://" + proxy})
 }
 
-// The heads are those of tinyproxy 1.11.1 and Squid 5.7, which test/compare/checks runs. tinyproxy adds Via only to the responses that
-// it passes on, and Squid also to its own. tinyproxy responds to a wrong password with 401, and to a target that is down with 500.
+// The heads are those of tinyproxy 1.11.1 and Squid 5.7, which test/compare/checks runs. tinyproxy
+// adds Via only to the responses that it passes on, and Squid also to its own. tinyproxy responds
+// to a wrong password with 401, and to a target that is down with 500.
 func TestValidCodesApplyOnlyToResponsesOfTarget(t *testing.T) {
 	t.Parallel()
 	const (
@@ -163,7 +166,8 @@ func TestSilentLookupsDelayOnlyFirstRequestThroughProxy(t *testing.T) {
 	c.want(t, passed)
 	waitFor(t, "an attempt without a long wait", func() bool { return c.want(t, passed).Duration < c.Timeout/4 })
 
-	// The access rules still apply to other hosts, and they apply to this host again when its name server has returned.
+	// The access rules still apply to other hosts, and they apply to this host again when its name
+	// server has returned.
 	names.Store("loud.test", "169.254.0.1")
 	other := c
 	other.target = "http://loud.test"

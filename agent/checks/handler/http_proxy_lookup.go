@@ -9,24 +9,29 @@ import (
 )
 
 const (
-	// shortLookupWait limits the wait for a lookup that will probably get no response. It is enough for the hosts file.
+	// shortLookupWait limits the wait for a lookup that will probably get no response. It is enough
+	// for the hosts file.
 	shortLookupWait = 25 * time.Millisecond
-	// maxSilentLookups limits the entries of Handlers.silentLookups. A host whose entry was dropped costs one more long wait.
+	// maxSilentLookups limits the entries of Handlers.silentLookups. A host whose entry was dropped
+	// costs one more long wait.
 	maxSilentLookups = 1 << 14
 )
 
-// silentLookup identifies a lookup that has used all of its time without a result. A silent host must not weaken the access rules
-// for other hosts, or for checks that can wait longer. So the key has both the host and the time.
+// silentLookup identifies a lookup that has used all of its time without a result. A silent host
+// must not weaken the access rules for other hosts, or for checks that can wait longer. So the key
+// has both the host and the time.
 type silentLookup struct {
 	host  string
 	limit time.Duration
 }
 
-// lookUpBehindProxy returns the addresses that the node knows for a host, or nil. The proxy resolves the host itself.
+// lookUpBehindProxy returns the addresses that the node knows for a host, or nil. The proxy
+// resolves the host itself.
 //
-// On a node behind a proxy, DNS queries may get no response at all. So the lookup gets only a quarter of the timeout. If the host's
-// last lookup was silent, or if the attempt has already lost that time, the attempt waits only for shortLookupWait. The lookup then
-// continues in the background, so that the next attempt knows whether the name servers have returned.
+// On a node behind a proxy, DNS queries may get no response at all. So the lookup gets only a
+// quarter of the timeout. If the host's last lookup was silent, or if the attempt has already lost
+// that time, the attempt waits only for shortLookupWait. The lookup then continues in the
+// background, so that the next attempt knows whether the name servers have returned.
 func (a *attempt) lookUpBehindProxy(host string) []netip.Addr {
 	key := silentLookup{host: host, limit: a.spec.Timeout / 4}
 	_, wasSilent := a.silentLookups.Get(key)

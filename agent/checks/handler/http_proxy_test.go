@@ -13,7 +13,8 @@ import (
 	"github.com/musterhq/muster/internal/model/check"
 )
 
-// serveProxy returns the address of a proxy that passes all requests to one server. It sends each request's line and credentials to seen.
+// serveProxy returns the address of a proxy that passes all requests to one server. It sends each
+// request's line and credentials to seen.
 func serveProxy(t *testing.T, server string, seen chan<- string) string {
 	return serve(t, func(c net.Conn) {
 		r, err := http.ReadRequest(bufio.NewReader(c))

@@ -11,7 +11,8 @@ import (
 	"github.com/musterhq/muster/internal/model/check"
 )
 
-// This file runs the steps of an HTTP check, and then the target's own request. Each is an httpProbe with its own redirects and assertions.
+// This file runs the steps of an HTTP check, and then the target's own request. Each is an
+// httpProbe with its own redirects and assertions.
 // http_extract.go takes values from the responses.
 
 // targetRequest names the target's own request in the messages of a check with steps.
@@ -27,7 +28,8 @@ type stepsProbe struct {
 type httpStep struct {
 	*check.Step
 	extractions []extraction
-	// mayShareLogin is true if the step gets the check's login, provided that its URL has the target's origin.
+	// mayShareLogin is true if the step gets the check's login, provided that its URL has the
+	// target's origin.
 	mayShareLogin bool
 }
 
@@ -44,7 +46,8 @@ type flow struct {
 	host string
 	// login is the check's login, or nil.
 	login login
-	// request names the current request for messages, as in `step "login"`. It is empty after all requests have passed.
+	// request names the current request for messages, as in `step "login"`. It is empty after all
+	// requests have passed.
 	request string
 	// origin is where the current request goes before its redirects.
 	origin *check.Target
@@ -52,8 +55,9 @@ type flow struct {
 
 func stepName(step *check.Step) string { return fmt.Sprintf("step %q", step.Name) }
 
-// compileSteps compiles all requests. It uses a sample for each value that a step will extract. So a fault of the settings or of a Secret
-// shows before the first request, and a later fault can only come from a server's value.
+// compileSteps compiles all requests. It uses a sample for each value that a step will extract. So
+// a fault of the settings or of a Secret shows before the first request, and a later fault can only
+// come from a server's value.
 func compileSteps(p *Probe) (runFunc, error) {
 	s := &stepsProbe{}
 	values := p.copyEnv()
@@ -94,8 +98,9 @@ func (p *Probe) compileStep(step *check.Step, values map[string]string) (*httpPr
 	return h, err
 }
 
-// mayShareLogin reports whether a step can use the check's login. The step must have no credentials of its own, and values must have all
-// variables of the login. A step that fetches the login's password therefore runs without it.
+// mayShareLogin reports whether a step can use the check's login. The step must have no credentials
+// of its own, and values must have all variables of the login. A step that fetches the login's
+// password therefore runs without it.
 func (p *Probe) mayShareLogin(step *httpProbe, values map[string]string) bool {
 	isMissing := func(name string) bool {
 		_, isSet := values[name]
@@ -105,7 +110,8 @@ func (p *Probe) mayShareLogin(step *httpProbe, values map[string]string) bool {
 	return !hasOwn && !slices.ContainsFunc(p.spec.LoginVariables(), isMissing)
 }
 
-// usesExtracted reports whether the headers or the body of a request use a variable that a step sets.
+// usesExtracted reports whether the headers or the body of a request use a variable that a step
+// sets.
 func (p *Probe) usesExtracted(h *check.HTTP) bool {
 	names := p.spec.Variables(h.Body)
 	for _, header := range h.Headers {
@@ -121,7 +127,8 @@ func (s *stepsProbe) run(a *attempt) error {
 	jar, _ := cookiejar.New(nil) // never fails
 	a.flow = &flow{jar: jar, values: a.copyEnv(), host: s.target.header.Get("Host"), login: s.target.login}
 	err := s.runRequests(a)
-	// The steps' assertions have used up the time of the later requests, so the timeout is not the fault of a server.
+	// The steps' assertions have used up the time of the later requests, so the timeout is not the
+	// fault of a server.
 	if err != nil && a.flow.judging > a.spec.Timeout/2 && a.explain("response", err).reason == check.ReasonTimeout {
 		a.overrun = true
 	}
@@ -154,8 +161,8 @@ func (s *stepsProbe) runRequests(a *attempt) error {
 	return s.target.runInFlow(a)
 }
 
-// beginRequest removes the facts about the previous request from the attempt. The phases and the certificates' dates stay, because they
-// describe all requests.
+// beginRequest removes the facts about the previous request from the attempt. The phases and the
+// certificates' dates stay, because they describe all requests.
 func (a *attempt) beginRequest(name string) {
 	r := a.result
 	*r = check.Attempt{Time: r.Time, Phases: r.Phases, CertificateExpiry: r.CertificateExpiry, Steps: r.Steps}
@@ -178,7 +185,8 @@ func (h *httpProbe) runStep(a *attempt) error {
 	a.flow.origin = &origin
 	legacy := a.legacy
 	err = h.runInFlow(a)
-	// Only the target's own request can pass by mistake at a login page. A step may well be meant to end there.
+	// Only the target's own request can pass by mistake at a login page. A step may well be meant
+	// to end there.
 	a.result.PassedElsewhere = false
 	if err != nil {
 		return err
@@ -186,7 +194,8 @@ func (h *httpProbe) runStep(a *attempt) error {
 	if a.legacy != legacy {
 		a.legacy = a.flow.prefix() + a.legacy
 	}
-	// A body that never ends passes at the deadline. The next request would then get the blame for the timeout.
+	// A body that never ends passes at the deadline. The next request would then get the blame for
+	// the timeout.
 	if a.isOver() {
 		a.result.Duration = 0
 		return failure(check.ReasonTimeout, "body: timed out after %v", a.spec.Timeout)
@@ -194,7 +203,8 @@ func (h *httpProbe) runStep(a *attempt) error {
 	return nil
 }
 
-// runInFlow is like run, with the values that the earlier steps have extracted. A step may also get the check's login.
+// runInFlow is like run, with the values that the earlier steps have extracted. A step may also get
+// the check's login.
 func (h *httpProbe) runInFlow(a *attempt) (err error) {
 	expanded := *h
 	if h.usesExtracted {
@@ -224,7 +234,8 @@ func (a *attempt) origin() *check.Target {
 	return a.flow.origin
 }
 
-// prefix returns the beginning of a message about the current request. It returns "" if f is nil, or if all requests have passed.
+// prefix returns the beginning of a message about the current request. It returns "" if f is nil,
+// or if all requests have passed.
 func (f *flow) prefix() string {
 	if f == nil || f.request == "" {
 		return ""
@@ -234,7 +245,8 @@ func (f *flow) prefix() string {
 
 // withStep names the request that has ended an attempt with steps.
 //
-// A trace goes to the result's address, with the target's port. So the address of a step at another host or port moves into the message.
+// A trace goes to the result's address, with the target's port. So the address of a step at another
+// host or port moves into the message.
 func (a *attempt) withStep(p *problem) *problem {
 	if a.flow == nil {
 		return p

@@ -42,7 +42,8 @@ type requestLog struct {
 	lines []string
 }
 
-// record returns a handler that adds a line with the path, the named headers and the body, and then calls next.
+// record returns a handler that adds a line with the path, the named headers and the body, and then
+// calls next.
 func (l *requestLog) record(next http.HandlerFunc, headers ...string) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		words := []string{r.RequestURI}

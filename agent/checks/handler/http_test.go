@@ -205,7 +205,8 @@ func TestHTTPSendsCredentialsOnlyToOwnHost(t *testing.T) {
 	}
 }
 
-// A redirect keeps the credentials only within the target's origin, or for the step from HTTP to HTTPS on its host.
+// A redirect keeps the credentials only within the target's origin, or for the step from HTTP to
+// HTTPS on its host.
 func TestRedirectIsOwnOnlyForSameOriginOrUpgrade(t *testing.T) {
 	t.Parallel()
 	var origins []check.Target

@@ -17,11 +17,13 @@ import (
 )
 
 var (
-	// headerCharset finds the charset in a Content-Type. mime.ParseMediaType would drop the charset if another parameter is malformed.
+	// headerCharset finds the charset in a Content-Type. mime.ParseMediaType would drop the charset
+	// if another parameter is malformed.
 	headerCharset = regexp.MustCompile(`charset\s*=\s*["']?([\w.:-]+)`)
 	xmlCharset    = regexp.MustCompile(`^\s*<\?xml[^>]+encoding\s*=\s*["']([\w.:-]+)`)
 	textType      = regexp.MustCompile(`^text/|json|xml|charset`)
-	// nonASCII matches the source text of a regular expression that refers to a non-ASCII character, directly or with an escape.
+	// nonASCII matches the source text of a regular expression that refers to a non-ASCII
+	// character, directly or with an escape.
 	nonASCII = regexp.MustCompile(`[^[:ascii:]]|\\p|\\x[^0-7]`)
 )
 
@@ -30,7 +32,8 @@ type bodyText struct {
 	text string
 	// cut means that the body continues after text.
 	cut bool
-	// garbled is true if the non-ASCII characters may be decoded wrongly. opaque is true if even the ASCII characters may be decoded wrongly.
+	// garbled is true if the non-ASCII characters may be decoded wrongly. opaque is true if even
+	// the ASCII characters may be decoded wrongly.
 	garbled, opaque bool
 }
 
@@ -38,7 +41,8 @@ type bodyText struct {
 func decodeText(raw string, header http.Header, cut bool) bodyText {
 	contentType := strings.ToLower(strings.Join(header["Content-Type"], ","))
 	encoding, name := charset.Lookup(declaredCharset(raw, contentType))
-	// charset.Lookup returns the name "replacement" for the charsets that browsers no longer support.
+	// charset.Lookup returns the name "replacement" for the charsets that browsers no longer
+	// support.
 	isUnknown := encoding == nil || name == "replacement"
 	if isUnknown {
 		encoding = unicode.UTF8
@@ -69,18 +73,20 @@ func declaredCharset(raw, contentType string) string {
 	case inHeader != nil:
 		return inHeader[1]
 	case inXML != nil && inXML[1] != "utf-16":
-		// Use the charset of the XML declaration, unless it is UTF-16. A declaration of UTF-16 must be wrong here,
-		// because xmlCharset can't match a body that is really in UTF-16.
+		// Use the charset of the XML declaration, unless it is UTF-16. A declaration of UTF-16 must
+		// be wrong here, because xmlCharset can't match a body that is really in UTF-16.
 		return inXML[1]
 	case strings.Contains(cmp.Or(contentType, http.DetectContentType([]byte(start))), "html"):
-		// Without a <meta> tag, DetermineEncoding would guess windows-1252 for ASCII text. The added "é" makes it guess UTF-8.
+		// Without a <meta> tag, DetermineEncoding would guess windows-1252 for ASCII text. The
+		// added "é" makes it guess UTF-8.
 		_, name, _ := charset.DetermineEncoding([]byte("é "+start), "")
 		return name
 	}
 	return "utf-8"
 }
 
-// mayHide reports whether an assertion may miss its text in the body, because the body may have been decoded wrongly.
+// mayHide reports whether an assertion may miss its text in the body, because the body may have
+// been decoded wrongly.
 func (b bodyText) mayHide(assertion string) bool {
 	if b.opaque {
 		return true
@@ -88,7 +94,8 @@ func (b bodyText) mayHide(assertion string) bool {
 	return b.garbled && nonASCII.MatchString(assertion)
 }
 
-// undecided returns the error for an assertion that can't be decided, because the body is cut or can't be decoded.
+// undecided returns the error for an assertion that can't be decided, because the body is cut or
+// can't be decoded.
 func (b bodyText) undecided(assertion string) error {
 	if b.cut {
 		return errored("%s is undecided: muster reads a body only up to 1 MiB, and until the timeout", assertion)
@@ -96,7 +103,8 @@ func (b bodyText) undecided(assertion string) error {
 	return errored("%s is undecided: muster can't decode the body's charset", assertion)
 }
 
-// judgeBody applies the assertions to a body. If one assertion fails and another is undecided, it returns the failure.
+// judgeBody applies the assertions to a body. If one assertion fails and another is undecided, it
+// returns the failure.
 func (h *httpProbe) judgeBody(a *attempt, body bodyText) error {
 	var open error
 	for i, pattern := range h.bodyPatterns {
@@ -126,11 +134,12 @@ func (h *httpProbe) judgeBody(a *attempt, body bodyText) error {
 	return open
 }
 
-// textEvidence quotes a text for a message, like the method evidence. It returns "" if the text is binary data.
+// textEvidence quotes a text for a message, like the method evidence. It returns "" if the text is
+// binary data.
 func (a *attempt) textEvidence(text string) string {
 	text = strings.TrimSpace(text)
-	// DetectContentType recognizes file formats by their first bytes. The added space prevents that, so that it looks only for binary
-	// bytes.
+	// DetectContentType recognizes file formats by their first bytes. The added space prevents
+	// that, so that it looks only for binary bytes.
 	if !strings.HasPrefix(http.DetectContentType([]byte(" "+excerpt.Head(text, 256))), "text/") {
 		return ""
 	}

@@ -14,8 +14,9 @@ func typed(contentType, body string) string {
 	return okHeader + "Content-Type: " + contentType + "\r\n\r\n" + body
 }
 
-// charset.NewReader of x/net 0.64 reads UTF-8 as windows-1252 after 1,024 bytes of ASCII, obeys <meta> in any type, ignores an XML
-// declaration, and keeps the byte order mark (html/charset/charset.go).
+// charset.NewReader of x/net 0.64 reads UTF-8 as windows-1252 after 1,024 bytes of ASCII, obeys
+// <meta> in any type, ignores an XML declaration, and keeps the byte order mark
+// (html/charset/charset.go).
 func TestPatternsSeeDecodedText(t *testing.T) {
 	t.Parallel()
 	const meta = "<meta charset='windows-1251'>"

@@ -17,14 +17,17 @@ import (
 	"github.com/musterhq/muster/internal/model/check"
 )
 
-// This file reads HTTP responses. It does not use http.ReadResponse, which refuses many responses that curl accepts, removes headers,
-// and quotes cookies in its errors. http.ReadResponse is strict in order to protect proxies and reused connections. An attempt does not
-// need that protection, because it forwards nothing and reuses no connection.
+// This file reads HTTP responses. It does not use http.ReadResponse, which refuses many responses
+// that curl accepts, removes headers, and quotes cookies in its errors. http.ReadResponse is strict
+// in order to protect proxies and reused connections. An attempt does not need that protection,
+// because it forwards nothing and reuses no connection.
 
 const (
-	// maxHeader limits the headers of an HTTP/1 response, including informational responses before it, in bytes.
+	// maxHeader limits the headers of an HTTP/1 response, including informational responses before
+	// it, in bytes.
 	maxHeader = 64 << 10
-	// http2Buffer limits the header and the unread body of an HTTP/2 response, in bytes. Chromium has the same limit for headers.
+	// http2Buffer limits the header and the unread body of an HTTP/2 response, in bytes. Chromium
+	// has the same limit for headers.
 	http2Buffer = 256 << 10
 )
 
@@ -34,8 +37,8 @@ var (
 	errBound = errors.New("more data than muster reads")
 )
 
-// meter limits the bytes of a reader, and measures its pauses. At the limit, it returns errBound. io.LimitedReader would return io.EOF,
-// which looks like the end of the data.
+// meter limits the bytes of a reader, and measures its pauses. At the limit, it returns errBound.
+// io.LimitedReader would return io.EOF, which looks like the end of the data.
 type meter struct {
 	io.Reader
 	left int64
@@ -59,8 +62,8 @@ func (m *meter) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// readResponse reads the status line and the header of an HTTP/1 response. It skips informational (1xx) responses before
-// it. The parameter reader must be a buffer on top of the parameter wire.
+// readResponse reads the status line and the header of an HTTP/1 response. It skips informational
+// (1xx) responses before it. The parameter reader must be a buffer on top of the parameter wire.
 func (a *attempt) readResponse(req *http.Request, reader *bufio.Reader, wire *meter) (*http.Response, error) {
 	wire.left = maxHeader
 	resp, err := a.readHead(reader)
@@ -83,7 +86,8 @@ func (a *attempt) readResponse(req *http.Request, reader *bufio.Reader, wire *me
 	return resp, err
 }
 
-// noteResponse records the status code of a final response. It also records the response's cookies, so that messages can hide them.
+// noteResponse records the status code of a final response. It also records the response's cookies,
+// so that messages can hide them.
 func (a *attempt) noteResponse(resp *http.Response) {
 	a.result.StatusCode = int32(resp.StatusCode)
 	for _, line := range resp.Header["Set-Cookie"] {
@@ -91,7 +95,8 @@ func (a *attempt) noteResponse(resp *http.Response) {
 	}
 }
 
-// readHead reads a status line and its header. Like browsers, it accepts any value, and ignores lines without a colon.
+// readHead reads a status line and its header. Like browsers, it accepts any value, and ignores
+// lines without a colon.
 func (a *attempt) readHead(reader *bufio.Reader) (*http.Response, error) {
 	lines := textproto.NewReader(reader)
 	line, err := lines.ReadLine()
@@ -129,7 +134,8 @@ func listItems(values []string) []string {
 	return strings.Fields(strings.ToLower(strings.ReplaceAll(strings.Join(values, " "), ",", " ")))
 }
 
-// frameBody sets a response's Body and ContentLength. It sets Close if the body ends only with the connection.
+// frameBody sets a response's Body and ContentLength. It sets Close if the body ends only with the
+// connection.
 func frameBody(resp *http.Response, reader *bufio.Reader) error {
 	body := &framedBody{reader: reader, chunked: slices.Contains(listItems(resp.Header["Transfer-Encoding"]), "chunked")}
 	resp.Body = io.NopCloser(body)
@@ -141,8 +147,8 @@ func frameBody(resp *http.Response, reader *bufio.Reader) error {
 		resp.Body = io.NopCloser(reader)
 		resp.Close = true
 	default:
-		// The response may have several Content-Length values that differ. ParseInt then fails on the
-		// joined text, so the response is invalid, as in browsers.
+		// The response may have several Content-Length values that differ. ParseInt then fails on
+		// the joined text, so the response is invalid, as in browsers.
 		text := strings.Join(lengths, ", ")
 		length, err := strconv.ParseInt(text, 10, 64)
 		if err != nil || length < 0 {
@@ -154,7 +160,8 @@ func frameBody(resp *http.Response, reader *bufio.Reader) error {
 	return nil
 }
 
-// framedBody reads a body that has a length or chunks. It returns io.ErrUnexpectedEOF if the body breaks off.
+// framedBody reads a body that has a length or chunks. It returns io.ErrUnexpectedEOF if the body
+// breaks off.
 type framedBody struct {
 	reader *bufio.Reader
 	// left is the rest of the body or of the current chunk, in bytes.
@@ -180,7 +187,8 @@ func (b *framedBody) Read(p []byte) (n int, err error) {
 	return n, err
 }
 
-// nextChunk reads one line between chunks. It ignores the trailer, because the body is complete without it.
+// nextChunk reads one line between chunks. It ignores the trailer, because the body is complete
+// without it.
 func (b *framedBody) nextChunk() error {
 	line, err := b.reader.ReadSlice('\n')
 	text, _, _ := strings.Cut(string(line), ";")
@@ -197,7 +205,8 @@ func (b *framedBody) nextChunk() error {
 	return nil
 }
 
-// roundTripHTTP2 makes a request after a handshake that has chosen h2. The client's goroutines end when the connection is closed.
+// roundTripHTTP2 makes a request after a handshake that has chosen h2. The client's goroutines end
+// when the connection is closed.
 func (a *attempt) roundTripHTTP2(c *conn, req *http.Request) (*http.Response, error) {
 	defer a.lap(&a.result.Phases.Processing)
 	transport := &http.Transport{
@@ -228,7 +237,8 @@ func (a *attempt) roundTripHTTP2(c *conn, req *http.Request) (*http.Response, er
 	return resp, nil
 }
 
-// meteredConn limits all bytes that the HTTP/2 client reads. A limit on the body alone would miss frames that have no data.
+// meteredConn limits all bytes that the HTTP/2 client reads. A limit on the body alone would miss
+// frames that have no data.
 type meteredConn struct {
 	lentConn
 	io.Reader

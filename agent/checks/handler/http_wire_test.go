@@ -39,7 +39,8 @@ func offering(protocols ...string) *tls.Config {
 	return cfg
 }
 
-// http.ReadResponse of Go 1.26 refuses or misreads most of these. curl 7.88 accepts all but the line without a colon.
+// http.ReadResponse of Go 1.26 refuses or misreads most of these. curl 7.88 accepts all but the
+// line without a colon.
 func TestHTTPAcceptsWhatOrdinaryClientsAccept(t *testing.T) {
 	t.Parallel()
 	for _, response := range []string{
@@ -207,7 +208,8 @@ func TestHTTP2WorksWithNginx(t *testing.T) {
 	testCheck{target: "http://127.0.0.1:8082"}.want(t, "Content: …http.version…")
 }
 
-// The HTTP/2 client of Go 1.26 gives such a response a body that fails with io.ErrUnexpectedEOF (missingBody in h2_bundle.go).
+// The HTTP/2 client of Go 1.26 gives such a response a body that fails with io.ErrUnexpectedEOF
+// (missingBody in h2_bundle.go).
 func TestHTTP2StatusWithoutBodyMayHaveLength(t *testing.T) {
 	t.Parallel()
 	target := "https://" + serveHTTP(t, offering("h2"), func(w http.ResponseWriter, _ *http.Request) {

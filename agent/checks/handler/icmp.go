@@ -19,8 +19,9 @@ import (
 	"github.com/musterhq/muster/internal/model/check"
 )
 
-// pingSocket opens an unprivileged ping socket. If that fails, it opens a raw socket. In a new network namespace, even the root user needs
-// the raw socket, because the sysctl net.ipv4.ping_group_range allows no group there.
+// pingSocket opens an unprivileged ping socket. If that fails, it opens a raw socket. In a new
+// network namespace, even the root user needs the raw socket, because the sysctl
+// net.ipv4.ping_group_range allows no group there.
 func pingSocket(family, protocol int) (fd int, err error) {
 	const flags = syscall.SOCK_NONBLOCK | syscall.SOCK_CLOEXEC
 	if fd, err = syscall.Socket(family, syscall.SOCK_DGRAM|flags, protocol); err == nil {
@@ -39,7 +40,8 @@ func compileICMP(*Probe) (runFunc, error) { return ping, nil }
 // echoes counts the echo requests to one address.
 type echoes struct {
 	replies, lost int32
-	// total is the sum of the round-trip times of all replies. slowest is the longest of these times.
+	// total is the sum of the round-trip times of all replies. slowest is the longest of these
+	// times.
 	total, slowest time.Duration
 }
 
@@ -52,7 +54,8 @@ func ping(a *attempt) error {
 		return err
 	}
 	r.Phases.Processing = e.total / time.Duration(e.replies)
-	// The duration has only the lookup and the average round trip. It omits the pauses between requests, and the wait for lost ones.
+	// The duration has only the lookup and the average round trip. It omits the pauses between
+	// requests, and the wait for lost ones.
 	r.Duration = r.Phases.Resolve + r.Phases.Processing
 	a.passed = "echo reply"
 	if r.Requests > 1 {
@@ -92,7 +95,8 @@ func (a *attempt) pingAddress(ctx context.Context, address netip.AddrPort) (echo
 	return p.echoes, nil
 }
 
-// echoHeader is the length of an echo request's header, in bytes. echoPayload is the length of its payload.
+// echoHeader is the length of an echo request's header, in bytes. echoPayload is the length of its
+// payload.
 const echoHeader, echoPayload = 8, 26
 
 // pinger sends a series of echo requests to one address.
@@ -101,12 +105,14 @@ type pinger struct {
 	socket  *os.File
 	request icmp.Type
 	reply   byte
-	// unanswered has the send time of each request without a reply. The key is the request's random payload. The ICMP ID would
-	// not work as a key, because the kernel replaces the ID on a ping socket.
+	// unanswered has the send time of each request without a reply. The key is the request's random
+	// payload. The ICMP ID would not work as a key, because the kernel replaces the ID on a ping
+	// socket.
 	unanswered map[string]time.Time
 }
 
-// run sends count echo requests. It returns when each request has a reply or an error, or when ctx ends.
+// run sends count echo requests. It returns when each request has a reply or an error, or when ctx
+// ends.
 // The result is the last error that a request has had, or nil.
 func (p *pinger) run(ctx context.Context, count int32) (last error) {
 	var sent, failed int32
@@ -128,8 +134,9 @@ func (p *pinger) run(ctx context.Context, count int32) (last error) {
 		}
 	}
 	for _, sendTime := range p.unanswered {
-		// The attempt may have timed out just after a request was sent, so the reply may still be on its way. Count a
-		// request as lost only if it is older than twice the slowest round trip.
+		// The attempt may have timed out just after a request was sent, so the reply may still be
+		// on its way. Count a request as lost only if it is older than twice the slowest round
+		// trip.
 		if time.Since(sendTime) > 2*p.slowest {
 			p.lost++
 		}
@@ -153,7 +160,8 @@ func (p *pinger) receive(deadline time.Time) error {
 	_ = p.socket.SetReadDeadline(deadline)
 	buffer := make([]byte, 256)
 	n, err := p.socket.Read(buffer)
-	// Find the start of the ICMP message by counting from the end, because a raw IPv4 socket puts the IP header before the message.
+	// Find the start of the ICMP message by counting from the end, because a raw IPv4 socket puts
+	// the IP header before the message.
 	// A reply is as long as the request, and its first byte is the ICMP type.
 	start := n - echoPayload - echoHeader
 	if start < 0 || buffer[start] != p.reply {

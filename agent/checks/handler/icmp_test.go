@@ -27,8 +27,9 @@ func sysctl(t *testing.T, name, value string) {
 	}
 }
 
-// In a new network namespace of Linux 7.3, even root can't open a ping socket, because ping_group_range is empty. On a ping socket,
-// the kernel replaces the ID of an echo request. We saw both in a trial; icmp(7) describes the setting.
+// In a new network namespace of Linux 7.3, even root can't open a ping socket, because
+// ping_group_range is empty. On a ping socket, the kernel replaces the ID of an echo request. We
+// saw both in a trial; icmp(7) describes the setting.
 func TestPingWorksWithRawAndPingSockets(t *testing.T) {
 	testenv.Slow(t, "starts a process in a network namespace")
 	if !inNamespace(t) {

@@ -19,7 +19,8 @@ import (
 // lockoutHost is the address of servers and clients. MariaDB never blocks a loopback address.
 const lockoutHost = "192.0.2.1"
 
-// inLockoutNamespace is like inNamespace. It also returns the directory of internal/tools/lockout.sh.
+// inLockoutNamespace is like inNamespace. It also returns the directory of
+// internal/tools/lockout.sh.
 func inLockoutNamespace(t *testing.T) (string, bool) {
 	root := os.Getenv("MUSTER_LOCKOUT")
 	if root == "" {
@@ -79,7 +80,8 @@ func TestRemediesPreventLockoutByMariaDB(t *testing.T) {
 	}
 }
 
-// Each connection without a login adds a penalty of one second, so a period of 1 s leaves no reserve. Here, three nodes share an address.
+// Each connection without a login adds a penalty of one second, so a period of 1 s leaves no
+// reserve. Here, three nodes share an address.
 func TestRemediesPreventLockoutByOpenSSH(t *testing.T) {
 	root, ok := inLockoutNamespace(t)
 	if !ok {
@@ -99,7 +101,8 @@ func TestRemediesPreventLockoutByOpenSSH(t *testing.T) {
 		port := fmt.Sprint(2200 + i)
 		server := exec.Command(root+"/openssh/bin/sshd", "-Deq", "-h", key, "-p", port,
 			"-f", writeFile(t.TempDir(), "config", "PidFile none\n"+tc.config))
-		// As root, sshd would need its own user and directory. In this user namespace, it is nobody.
+		// As root, sshd would need its own user and directory. In this user namespace, it is
+		// nobody.
 		server.SysProcAttr = &syscall.SysProcAttr{
 			Cloneflags: syscall.CLONE_NEWUSER, UidMappings: []syscall.SysProcIDMap{{ContainerID: nobody, Size: 1}},
 		}

@@ -56,7 +56,8 @@ func nodeAsking(lines string, servers ...string) *Handlers {
 	return node
 }
 
-// wantWithin is like want, with a short timeout. It repeats the attempt, because a busy machine may stall it.
+// wantWithin is like want, with a short timeout. It repeats the attempt, because a busy machine may
+// stall it.
 func (c testCheck) wantWithin(t *testing.T, timeout time.Duration, want string) *check.Attempt {
 	t.Helper()
 	c.Timeout = timeout
@@ -68,7 +69,8 @@ func (c testCheck) wantWithin(t *testing.T, timeout time.Duration, want string) 
 	return c.want(t, want)
 }
 
-// Go 1.26 and glibc wait 5 s for each name server, which is a whole attempt; see "timeout" in resolv.conf(5).
+// Go 1.26 and glibc wait 5 s for each name server, which is a whole attempt; see "timeout" in
+// resolv.conf(5).
 func TestFaultyFirstNameServersMakeNoTargetFailOrSlow(t *testing.T) {
 	testenv.Slow(t, "repeats package resolve with real sockets, for every handler")
 	t.Parallel()
@@ -203,8 +205,9 @@ func TestNodeMayResolveOnlyOverTCP(t *testing.T) {
 	testCheck{target: "tcp://" + named("site.test", serve(t, drain))}.from(node).want(t, "ok: …")
 }
 
-// In our trial, dnsmasq 2.90 refused a name without an upstream server, and gave an extended error. It also refused queries above
-// --dns-forward-max while its upstream server was silent, without that error.
+// In our trial, dnsmasq 2.90 refused a name without an upstream server, and gave an extended error.
+// It also refused queries above --dns-forward-max while its upstream server was silent, without
+// that error.
 func TestRefusalOfDnsmasqClearsItOnlyIfItHasNoUpstream(t *testing.T) {
 	testenv.Slow(t, "starts real servers")
 	if !inNamespace(t) {

@@ -46,7 +46,8 @@ func TestMatchAgreesWithPackageRegexp(t *testing.T) {
 func TestExpensivePatternsEndSoonAfterTimeout(t *testing.T) {
 	testenv.Slow(t, "keeps all cores busy")
 	t.Parallel()
-	// Without a limit, they would take several seconds. Being forbidden, they would also pass if they were only cut short.
+	// Without a limit, they would take several seconds. Being forbidden, they would also pass if
+	// they were only cut short.
 	patterns := slices.Repeat([]string{slowPattern}, 320)
 	c := withHTTP("http://"+serveHTTP(t, nil, page(slowText)), check.HTTP{FailIfBodyMatchesRegexp: patterns})
 	c.node = newNode(Config{})

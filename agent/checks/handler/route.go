@@ -9,8 +9,9 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// FindRoute finds the routers on the way to an address of a target, if the node's policy allows that. It may wait for up to 40 s,
-// and then takes up to 60 s. If the search can't run, the result's message gives the reason.
+// FindRoute finds the routers on the way to an address of a target, if the node's policy allows
+// that. It may wait for up to 40 s, and then takes up to 60 s. If the search can't run, the
+// result's message gives the reason.
 func (h *Handlers) FindRoute(ctx context.Context, target *check.Target, address string) *check.Path {
 	ip, err := netip.ParseAddr(address)
 	refuse := func(message string) *check.Path { return &check.Path{Time: time.Now(), Message: message} }

@@ -13,7 +13,8 @@ import (
 	"github.com/musterhq/muster/internal/model/check"
 )
 
-// maxDialogue limits the total number of bytes that an attempt reads during a check's send and expect steps.
+// maxDialogue limits the total number of bytes that an attempt reads during a check's send and
+// expect steps.
 const maxDialogue = 64 << 10
 
 // dialogue is the state of one attempt at a tcp:// or tls:// target.
@@ -22,7 +23,8 @@ type dialogue struct {
 	conn  *conn
 	limit io.LimitedReader
 	lines *bufio.Reader
-	// greeting is the first line that the target has sent. sent is the last text that muster has sent to the target.
+	// greeting is the first line that the target has sent. sent is the last text that muster has
+	// sent to the target.
 	greeting, sent string
 }
 
@@ -61,8 +63,9 @@ func compileTCP(p *Probe) (runFunc, error) {
 			// A mail server logs a lost connection if the client leaves without QUIT.
 			_, _ = io.WriteString(c, "QUIT\r\n")
 		}
-		// With TLS 1.3, a server refuses a missing client certificate only after the handshake has succeeded on the client's side. So
-		// check whether the last read, during the close, has returned a TLS alert.
+		// With TLS 1.3, a server refuses a missing client certificate only after the handshake has
+		// succeeded on the client's side. So check whether the last read, during the close, has
+		// returned a TLS alert.
 		if last := a.endAndRead(c); isAlert(last) && !a.tls.CertificateOnly {
 			return a.explain("handshake", last)
 		}
@@ -96,13 +99,15 @@ func (d *dialogue) step(index int, step check.QueryResponse, expected *regexp.Re
 	if !step.StartTLS {
 		return nil
 	}
-	// Drop the buffer. Bytes that arrived before the handshake must not count as part of the encrypted dialogue.
+	// Drop the buffer. Bytes that arrived before the handshake must not count as part of the
+	// encrypted dialogue.
 	d.lines = nil
 	return d.handshake(d.conn, d.target.Host, true)
 }
 
-// explainStep converts an error that occurred while a step waited for its expected text. Users often write {send: ping, expect: pong} as
-// one step, and assume that the step sends first. But a step waits first, and so times out. The message then gets a hint.
+// explainStep converts an error that occurred while a step waited for its expected text. Users
+// often write {send: ping, expect: pong} as one step, and assume that the step sends first. But a
+// step waits first, and so times out. The message then gets a hint.
 func (a *attempt) explainStep(err error, index int, send string) *problem {
 	p := a.explain("response", err)
 	if index == 0 && send != "" && p.reason == check.ReasonTimeout {
@@ -127,8 +132,8 @@ func (d *dialogue) expectBytes(want []byte) error {
 	return err
 }
 
-// expect reads lines until one matches. As in blackbox_exporter, a line ends with a newline or with the connection. If partial is true,
-// the part of a line that has arrived may match too.
+// expect reads lines until one matches. As in blackbox_exporter, a line ends with a newline or with
+// the connection. If partial is true, the part of a line that has arrived may match too.
 func (d *dialogue) expect(pattern *regexp.Regexp, partial bool) error {
 	var line strings.Builder
 	last := ""
@@ -165,7 +170,8 @@ func (d *dialogue) expect(pattern *regexp.Regexp, partial bool) error {
 	}
 }
 
-// explainWait converts the error of a read to a problem. The parameter what names the pattern or byte that the read has waited for.
+// explainWait converts the error of a read to a problem. The parameter what names the pattern or
+// byte that the read has waited for.
 func (d *dialogue) explainWait(what string, err error) error {
 	if d.limit.N == 0 {
 		return errored("wait for %s: muster reads only the first %d KiB", what, maxDialogue>>10)

@@ -51,8 +51,8 @@ func TestDialogueFailsAtEveryKindOfStepAfterReset(t *testing.T) {
 	withDialogue(target, step{StartTLS: true}).want(t, "Refused: handshake: …")
 }
 
-// serveMail returns the address of a small SMTP server, and a channel with the commands of each connection. The server sends extra
-// together with its response to STARTTLS.
+// serveMail returns the address of a small SMTP server, and a channel with the commands of each
+// connection. The server sends extra together with its response to STARTTLS.
 func serveMail(t *testing.T, extra string) (string, <-chan string) {
 	sessions := make(chan string, 1)
 	var talk func(c net.Conn, commands *[]string)
@@ -106,7 +106,8 @@ func TestDialogueDropsPlainTextAtSTARTTLS(t *testing.T) {
 		want(t, "Content: no complete line matches `plain`: secured")
 }
 
-// Postfix 3.7 logs "lost connection" for each session that ends without QUIT. We saw that in 20 of 20 attempts.
+// Postfix 3.7 logs "lost connection" for each session that ends without QUIT. We saw that in 20 of
+// 20 attempts.
 func TestDialogueEndsMailSessionWithOneQUIT(t *testing.T) {
 	t.Parallel()
 	address, sessions := serveMail(t, "")

@@ -20,27 +20,31 @@ import (
 )
 
 const (
-	// chainLife is how long a verified certificate chain is cached. Verifying a chain can cost more than the rest of an attempt.
+	// chainLife is how long a verified certificate chain is cached. Verifying a chain can cost more
+	// than the rest of an attempt.
 	chainLife = time.Hour
 	maxChains = 1 << 16
 )
 
-// classicCurves are Go's default key exchanges without the post-quantum ones, which add about a third to the cost of an attempt.
+// classicCurves are Go's default key exchanges without the post-quantum ones, which add about a
+// third to the cost of an attempt.
 var classicCurves = []tls.CurveID{tls.X25519, tls.CurveP256, tls.CurveP384, tls.CurveP521}
 
-// mayBeOwnLimit matches the errors of a handshake in which the server may need a feature that crypto/tls lacks. crypto/tls has no types
-// for these errors, so only their text is available.
+// mayBeOwnLimit matches the errors of a handshake in which the server may need a feature that
+// crypto/tls lacks. crypto/tls has no types for these errors, so only their text is available.
 var mayBeOwnLimit = regexp.MustCompile(`handshake failure|security|support|parse`)
 
-// errCertificateOnly ends an attempt with tlsConfig.certificateOnly after a valid certificate. The attempt passes.
+// errCertificateOnly ends an attempt with tlsConfig.certificateOnly after a valid certificate. The
+// attempt passes.
 var errCertificateOnly = errors.New("the certificate is accepted")
 
-// keepBallast allocates 8 MiB at its first call, to make garbage collections rarer. Handshakes leave much garbage, and an agent's heap is
-// small, so the collector would run often. The ballast counts as live heap. Nothing writes to it, so it takes almost no real memory.
+// keepBallast allocates 8 MiB at its first call, to make garbage collections rarer. Handshakes
+// leave much garbage, and an agent's heap is small, so the collector would run often. The ballast
+// counts as live heap. Nothing writes to it, so it takes almost no real memory.
 var keepBallast = sync.OnceValue(func() []byte { return make([]byte, 8<<20) })
 
-// digest is a SHA-256 hash. The key of a cached chain is the hash of the roots, the server's name, the stapled OCSP response and the
-// certificates.
+// digest is a SHA-256 hash. The key of a cached chain is the hash of the roots, the server's name,
+// the stapled OCSP response and the certificates.
 type digest = [sha256.Size]byte
 
 type verifiedChain struct{ expiry, cachedUntil time.Time }
@@ -48,11 +52,13 @@ type verifiedChain struct{ expiry, cachedUntil time.Time }
 // tlsSettings is the compiled form of check.TLS.
 type tlsSettings struct {
 	check.TLS
-	// roots has the root certificates from the check's Secret. If roots is nil, the node's root certificates are used.
+	// roots has the root certificates from the check's Secret. If roots is nil, the node's root
+	// certificates are used.
 	roots     *x509.CertPool
 	rootsHash digest
 	client    tls.Certificate
-	// rootCerts has the certificates in ca.crt of the check's Secret. clientChain has the certificates in tls.crt of that Secret.
+	// rootCerts has the certificates in ca.crt of the check's Secret. clientChain has the
+	// certificates in tls.crt of that Secret.
 	rootCerts, clientChain []*x509.Certificate
 	// keepsNodeRoots is true if the node's root certificates are trusted in addition to roots.
 	keepsNodeRoots bool
@@ -61,7 +67,8 @@ type tlsSettings struct {
 // handshakes is the TLS state of an attempt.
 type handshakes struct {
 	retryState
-	// legacy is a message about the outdated TLS version or cipher that the server needs. It is empty if the server needs neither.
+	// legacy is a message about the outdated TLS version or cipher that the server needs. It is
+	// empty if the server needs neither.
 	legacy string
 	// expiring describes the certificate whose expiry is in the result's CertificateExpiry.
 	expiring string
@@ -69,13 +76,15 @@ type handshakes struct {
 	certifiedName string
 	// clientRequested means that the server of the latest handshake asked for a client certificate.
 	clientRequested bool
-	// If finishesHandshakes is true, a handshake continues after muster has rejected a certificate or a cipher. The method handshake still
-	// returns the error, which rejection holds until then. The server gets no client certificate, and must get no other secret.
+	// If finishesHandshakes is true, a handshake continues after muster has rejected a certificate
+	// or a cipher. The method handshake still returns the error, which rejection holds until then.
+	// The server gets no client certificate, and must get no other secret.
 	finishesHandshakes bool
 	rejection          error
 }
 
-// retryState is the information that a TLS handshake leaves for its retry. retryHandshake resets the state before it returns.
+// retryState is the information that a TLS handshake leaves for its retry. retryHandshake resets
+// the state before it returns.
 type retryState struct {
 	// refusal is the error of a handshake that failed before the server's certificate, or nil.
 	refusal error
@@ -127,21 +136,24 @@ func parseCertificates(text []byte) (certs []*x509.Certificate) {
 	return certs
 }
 
-// retryHandshake calls run, and calls it once more if the target refuses a handshake. The second handshake offers more algorithms.
+// retryHandshake calls run, and calls it once more if the target refuses a handshake. The second
+// handshake offers more algorithms.
 // If calls are nested, only the innermost one retries.
 func (a *attempt) retryHandshake(run runFunc) error {
 	err := run(a)
 	again := func() {
-		// The first try has set the attempt's duration. Clear the duration, so that it is measured again and includes the second try.
+		// The first try has set the attempt's duration. Clear the duration, so that it is measured
+		// again and includes the second try.
 		a.result.Duration = 0
 		err = run(a)
 	}
 	if a.refusal != nil {
 		again()
 	}
-	// Unlike OpenSSL, crypto/tls fails if application data arrives during a renegotiation. A server that sends such
-	// data does not wait for the renegotiation. So try again, and decline the renegotiation this time. The call of
-	// Handshake here does no I/O: it only returns the stored error.
+	// Unlike OpenSSL, crypto/tls fails if application data arrives during a renegotiation. A server
+	// that sends such data does not wait for the renegotiation. So try again, and decline the
+	// renegotiation this time. The call of Handshake here does no I/O: it only returns the stored
+	// error.
 	if err != nil && a.session != nil && isLocalAlert(a.session.Handshake(), "unexpected message") {
 		a.noRenegotiation = true
 		again()
@@ -160,15 +172,16 @@ func (c *conn) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// isLocalAlert reports whether crypto/tls has sent the named alert to the peer. It does not export the type of such an error, so this
-// compares the text.
+// isLocalAlert reports whether crypto/tls has sent the named alert to the peer. It does not export
+// the type of such an error, so this compares the text.
 func isLocalAlert(err error, name string) bool {
 	return err != nil && err.Error() == "local error: tls: "+name
 }
 
-// handshake starts TLS on a connection, and verifies the certificate for the host. The parameter own is false if a redirect or a step has
-// led to another server than the target. Such a server gets neither the configured server name nor the client certificate. Sessions are
-// never resumed, because a resumed handshake would hide a replaced certificate.
+// handshake starts TLS on a connection, and verifies the certificate for the host. The parameter
+// own is false if a redirect or a step has led to another server than the target. Such a server
+// gets neither the configured server name nor the client certificate. Sessions are never resumed,
+// because a resumed handshake would hide a replaced certificate.
 func (a *attempt) handshake(c *conn, host string, own bool, protocols ...string) error {
 	keepBallast()
 	cfg := a.offer(protocols)
@@ -182,11 +195,13 @@ func (a *attempt) handshake(c *conn, host string, own bool, protocols ...string)
 	sawCertificate := false
 	cfg.VerifyConnection = func(s tls.ConnectionState) error {
 		sawCertificate = true
-		// With TLS 1.3, the client's next write ends the handshake. It can share a packet with the request.
+		// With TLS 1.3, the client's next write ends the handshake. It can share a packet with the
+		// request.
 		if s.Version == tls.VersionTLS13 {
 			c.holdNextWrite()
 		}
-		// Both calls must run, because both record facts in the attempt. An invalid certificate is the more important error.
+		// Both calls must run, because both record facts in the attempt. An invalid certificate is
+		// the more important error.
 		certificateErr := a.verify(&s, cfg.ServerName, own)
 		secondTryErr := a.judgeSecondTry(&s)
 		return a.reject(cmp.Or(certificateErr, secondTryErr))
@@ -200,7 +215,8 @@ func (a *attempt) handshake(c *conn, host string, own bool, protocols ...string)
 		a.result.TLS = a.rejection == nil
 	}
 	err = cmp.Or(a.rejection, err)
-	// crypto/tls handles a request for a client certificate only after it has verified the server's certificate and signature.
+	// crypto/tls handles a request for a client certificate only after it has verified the server's
+	// certificate and signature.
 	isVerified := err == nil || a.clientRequested
 	switch {
 	case isVerified && a.tls.CertificateOnly:
@@ -223,8 +239,8 @@ func (a *attempt) handshake(c *conn, host string, own bool, protocols ...string)
 	return p
 }
 
-// reject returns the error with which a callback of crypto/tls ends the handshake. If the attempt finishes its handshakes, reject keeps the
-// first error for later, and returns nil.
+// reject returns the error with which a callback of crypto/tls ends the handshake. If the attempt
+// finishes its handshakes, reject keeps the first error for later, and returns nil.
 func (a *attempt) reject(err error) error {
 	if !a.finishesHandshakes {
 		return err
@@ -233,11 +249,12 @@ func (a *attempt) reject(err error) error {
 	return nil
 }
 
-// offer returns a TLS configuration with the versions and algorithms that a handshake offers. Outdated ones are offered only in the retry
-// after a refused handshake. Some servers would choose them even though they support better ones.
+// offer returns a TLS configuration with the versions and algorithms that a handshake offers.
+// Outdated ones are offered only in the retry after a refused handshake. Some servers would choose
+// them even though they support better ones.
 func (a *attempt) offer(protocols []string) *tls.Config {
-	// Turn off the built-in verification. The caller verifies the certificate in VerifyConnection instead, so that
-	// the certificate's expiry is known even if the verification fails.
+	// Turn off the built-in verification. The caller verifies the certificate in VerifyConnection
+	// instead, so that the certificate's expiry is known even if the verification fails.
 	cfg := &tls.Config{NextProtos: protocols, InsecureSkipVerify: true}
 	// HTTP/2 forbids renegotiation (RFC 9113, 9.2.1).
 	if !a.noRenegotiation && !slices.Contains(protocols, "h2") {
@@ -255,8 +272,9 @@ func (a *attempt) offer(protocols []string) *tls.Config {
 	return cfg
 }
 
-// judgeSecondTry applies to the retry of a refused handshake. It returns an error if the retry must not continue with the version and
-// cipher that the server has chosen. At this point, the client has sent only its ClientHello.
+// judgeSecondTry applies to the retry of a refused handshake. It returns an error if the retry must
+// not continue with the version and cipher that the server has chosen. At this point, the client
+// has sent only its ClientHello.
 func (a *attempt) judgeSecondTry(s *tls.ConnectionState) error {
 	if a.refusal == nil {
 		return nil
@@ -266,8 +284,9 @@ func (a *attempt) judgeSecondTry(s *tls.ConnectionState) error {
 		if s.Version == tls.VersionTLS13 && !slices.Contains(classicCurves, s.CurveID) {
 			return nil
 		}
-		// The first handshake has already offered what the server now chooses, so missing algorithms did not cause the refusal. Report the first
-		// error. If the attempt passed instead, it would hide that the server drops some connections.
+		// The first handshake has already offered what the server now chooses, so missing
+		// algorithms did not cause the refusal. Report the first error. If the attempt passed
+		// instead, it would hide that the server drops some connections.
 		return a.refusal
 	}
 	a.legacy = fmt.Sprintf("the target needs %s with %s, which is outdated: set tlsConfig.allowLegacy to true to accept it",
@@ -281,7 +300,8 @@ func (a *attempt) judgeSecondTry(s *tls.ConnectionState) error {
 	return nil
 }
 
-// clientCertificate returns the Secret's certificate, or an empty one. Like curl, it ignores the server's list of CAs.
+// clientCertificate returns the Secret's certificate, or an empty one. Like curl, it ignores the
+// server's list of CAs.
 func (a *attempt) clientCertificate(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
 	a.clientRequested = true
 	for _, cert := range a.tls.clientChain {
@@ -295,8 +315,9 @@ func (a *attempt) clientCertificate(*tls.CertificateRequestInfo) (*tls.Certifica
 	return &a.tls.client, nil
 }
 
-// checkOwnDates returns an error if a certificate from the check's Secret is outside its validity period. The parameter key
-// names the Secret's entry that contains the certificate, such as "tls.crt".
+// checkOwnDates returns an error if a certificate from the check's Secret is outside its validity
+// period. The parameter key names the Secret's entry that contains the certificate, such as
+// "tls.crt".
 func (a *attempt) checkOwnDates(key string, cert *x509.Certificate) error {
 	switch now := time.Now(); {
 	case now.After(cert.NotAfter):
@@ -311,12 +332,14 @@ func (t *tlsSettings) describe(key string) string {
 	return "a certificate in " + key + " of the Secret " + t.SecretName
 }
 
-// verify judges the server's certificates. It records the expiry of the verified chain, or else that of the server's own certificate.
+// verify judges the server's certificates. It records the expiry of the verified chain, or else
+// that of the server's own certificate.
 func (a *attempt) verify(s *tls.ConnectionState, name string, own bool) error {
 	leaf := s.PeerCertificates[0]
 	expiry, err := a.findChain(s, name, own)
 	name = strings.ToLower(name)
-	// The target may have copied a Secret into the host name of a redirect, so messages must not always show that name.
+	// The target may have copied a Secret into the host name of a redirect, so messages must not
+	// always show that name.
 	// A name that is listed in a verified certificate is safe to show.
 	isCertified := !expiry.IsZero() && slices.Contains(leaf.DNSNames, name)
 	if isCertified {
@@ -343,7 +366,8 @@ func (a *attempt) verify(s *tls.ConnectionState, name string, own bool) error {
 	return err
 }
 
-// findChain verifies the server's certificate chain, and returns when the chain expires. The time is zero if no chain was verified.
+// findChain verifies the server's certificate chain, and returns when the chain expires. The time
+// is zero if no chain was verified.
 func (a *attempt) findChain(s *tls.ConnectionState, name string, own bool) (expiry time.Time, err error) {
 	if a.tls.InsecureSkipVerify {
 		return expiry, nil
@@ -366,7 +390,8 @@ func (a *attempt) findChain(s *tls.ConnectionState, name string, own bool) (expi
 	fault := failure(check.ReasonCertificate, "%s", a.certificateFault(s.PeerCertificates, err))
 	invalid, _ := errors.AsType[x509.CertificateInvalidError](err)
 	if invalid.Cert != s.PeerCertificates[0] && slices.ContainsFunc(a.tls.rootCerts, invalid.Cert.Equal) {
-		// If a root from the check's own Secret is outside its validity period, the target is not at fault.
+		// If a root from the check's own Secret is outside its validity period, the target is not
+		// at fault.
 		if err := a.checkOwnDates(check.SecretKeyCA, invalid.Cert); err != nil {
 			return expiry, err
 		}
@@ -374,7 +399,8 @@ func (a *attempt) findChain(s *tls.ConnectionState, name string, own bool) (expi
 	return expiry, fault
 }
 
-// certificateFault explains why a chain is invalid. It quotes names with the method evidence, which omits them if the check uses a Secret.
+// certificateFault explains why a chain is invalid. It quotes names with the method evidence, which
+// omits them if the check uses a Secret.
 // A target could have copied the Secret from the request into the host name of a redirect.
 func (a *attempt) certificateFault(certs []*x509.Certificate, err error) string {
 	invalid, isInvalid := errors.AsType[x509.CertificateInvalidError](err)
@@ -392,7 +418,8 @@ func (a *attempt) certificateFault(certs []*x509.Certificate, err error) string 
 	return "the chain is invalid" + a.evidence(strings.TrimPrefix(err.Error(), "x509: "))
 }
 
-// verifyChain returns when the longest-lived valid chain expires. Certificates that no chain needs are ignored.
+// verifyChain returns when the longest-lived valid chain expires. Certificates that no chain needs
+// are ignored.
 func (h *Handlers) verifyChain(s *tls.ConnectionState, name string, roots *x509.CertPool, rootsHash digest) (time.Time, error) {
 	now := time.Now()
 	certs := s.PeerCertificates
@@ -426,18 +453,18 @@ func (h *Handlers) verifyChain(s *tls.ConnectionState, name string, roots *x509.
 	return expiry, err
 }
 
-// checkStaple returns a failure if the stapled OCSP response says that the certificate is revoked. The response
-// must be signed by the issuer or by the issuer's responder. checkStaple ignores all other responses. The age
-// of a response does not matter, because a revocation is final.
+// checkStaple returns a failure if the stapled OCSP response says that the certificate is revoked.
+// The response must be signed by the issuer or by the issuer's responder. checkStaple ignores all
+// other responses. The age of a response does not matter, because a revocation is final.
 func checkStaple(staple []byte, leaf, issuer *x509.Certificate) error {
-	// Don't pass the issuer to the parser. With it, the parser would refuse a response to which an intermediate CA has attached its own
-	// certificate. The signature is verified below.
+	// Don't pass the issuer to the parser. With it, the parser would refuse a response to which an
+	// intermediate CA has attached its own certificate. The signature is verified below.
 	r, err := ocsp.ParseResponseForCert(staple, leaf, nil)
 	if err != nil || r.Status != ocsp.Revoked {
 		return nil
 	}
-	// If the response includes a responder's certificate, the parser has verified the response with it. The issuer must have signed that
-	// certificate.
+	// If the response includes a responder's certificate, the parser has verified the response with
+	// it. The issuer must have signed that certificate.
 	isDelegated := r.Certificate != nil && r.Certificate.CheckSignatureFrom(issuer) == nil
 	if isDelegated || r.CheckSignatureFrom(issuer) == nil {
 		return failure(check.ReasonCertificate, "the certificate was revoked on %s (stapled OCSP response)", date(r.RevokedAt))
@@ -445,7 +472,8 @@ func checkStaple(staple []byte, leaf, issuer *x509.Certificate) error {
 	return nil
 }
 
-// firstExpiry returns the certificate that expires first, among those of the servers and the client. The time is zero without TLS.
+// firstExpiry returns the certificate that expires first, among those of the servers and the
+// client. The time is zero without TLS.
 func (a *attempt) firstExpiry() (name string, expiry time.Time) {
 	name, expiry = a.expiring, a.result.CertificateExpiry
 	for _, cert := range a.tls.clientChain {
@@ -456,8 +484,8 @@ func (a *attempt) firstExpiry() (name string, expiry time.Time) {
 	return name, expiry
 }
 
-// withClientHint adds advice to a failure's message if a missing client certificate may have caused the failure. That
-// includes 4xx responses, because nginx responds with status 400 in this case.
+// withClientHint adds advice to a failure's message if a missing client certificate may have caused
+// the failure. That includes 4xx responses, because nginx responds with status 400 in this case.
 func (a *attempt) withClientHint(p *problem) *problem {
 	isRefusal := p.reason == check.ReasonTLS || p.reason == check.ReasonRefused || a.result.StatusCode/100 == 4
 	if isRefusal && a.clientRequested && a.tls.clientChain == nil {

@@ -26,7 +26,8 @@ func wantExpiry(t *testing.T, r *check.Attempt, of *identity) {
 	}
 }
 
-// blackbox_exporter 0.23 has no metric for the expiry once verification fails, which is when people need it. We saw that in a trial.
+// blackbox_exporter 0.23 has no metric for the expiry once verification fails, which is when people
+// need it. We saw that in a trial.
 func TestInvalidCertificateFailsAndKeepsItsExpiry(t *testing.T) {
 	t.Parallel()
 	expired, intermediate, lapsed := testCA.issue("old", -2*day, "site.test"), testCA.issue("Middle", 100*day), testCA.issue("Lapsed", -day)
@@ -83,8 +84,8 @@ func TestWithoutVerificationExpiryIsOnlyWarning(t *testing.T) {
 	wantExpiry(t, r, cert)
 }
 
-// Servers often still send an expired certificate that no chain needs. In our trial, blackbox_exporter 0.23 reported that one's date
-// for a valid site.
+// Servers often still send an expired certificate that no chain needs. In our trial,
+// blackbox_exporter 0.23 reported that one's date for a valid site.
 func TestExpiryIsThatOfVerifiedChain(t *testing.T) {
 	t.Parallel()
 	middle := testCA.issue("Middle", 40*day)
@@ -113,8 +114,9 @@ func TestExpiryIsEarliestOfAllHops(t *testing.T) {
 	}
 }
 
-// A resumed handshake has no certificate, and TLS 1.3 renews the ticket each time. In our trials, a resuming client saw the old
-// certificate without end at HAProxy 2.6, and at a server of Go 1.26.8 with GetCertificate.
+// A resumed handshake has no certificate, and TLS 1.3 renews the ticket each time. In our trials, a
+// resuming client saw the old certificate without end at HAProxy 2.6, and at a server of Go 1.26.8
+// with GetCertificate.
 func TestReplacedCertificateIsSeenAlthoughTicketKeysAreKept(t *testing.T) {
 	t.Parallel()
 	for _, version := range []uint16{tls.VersionTLS12, tls.VersionTLS13} {
@@ -137,7 +139,8 @@ func TestReplacedCertificateIsSeenAlthoughTicketKeysAreKept(t *testing.T) {
 	}
 }
 
-// With Go 1.26.8, a resuming client passed in our trial although the server's key did not fit its certificate.
+// With Go 1.26.8, a resuming client passed in our trial although the server's key did not fit its
+// certificate.
 func TestWrongKeyFailsAlthoughChainIsCached(t *testing.T) {
 	t.Parallel()
 	node := newNode(Config{})
@@ -228,8 +231,9 @@ func TestUnusableTLSSecretIsErrored(t *testing.T) {
 		want(t, "errored: tls.crt and tls.key of the Secret tls are not a certificate and its key in PEM format")
 }
 
-// With TLS 1.3, the client's handshake ends before the server has judged the client's certificate. In our trials, HAProxy 2.6 and
-// Go 1.26.8 sent their alert only after that, and a failed write could hide it.
+// With TLS 1.3, the client's handshake ends before the server has judged the client's certificate.
+// In our trials, HAProxy 2.6 and Go 1.26.8 sent their alert only after that, and a failed write
+// could hide it.
 func TestMissingClientCertificateIsReported(t *testing.T) {
 	t.Parallel()
 	cfg := siteCert.config()
@@ -304,7 +308,8 @@ func TestFailedHandshakeIsExplained(t *testing.T) {
 	}
 }
 
-// PostgreSQL 15.18 logs a reset for each TLS connection that ends without close_notify. We saw that in 20 of 20 attempts.
+// PostgreSQL 15.18 logs a reset for each TLS connection that ends without close_notify. We saw that
+// in 20 of 20 attempts.
 func TestTLSEndsWithCloseNotify(t *testing.T) {
 	t.Parallel()
 	cfg := siteCert.config()

@@ -81,7 +81,8 @@ func TestOwnClientCertificateWarnsAndThenIsErrored(t *testing.T) {
 	testCheck{target: "tls://" + closedPort(t)}.asClient(expired).want(t, "Refused: …")
 }
 
-// tlsVersions returns the versions for tests that make many handshakes. With -short, it returns only the cheaper one.
+// tlsVersions returns the versions for tests that make many handshakes. With -short, it returns
+// only the cheaper one.
 func tlsVersions() []uint16 {
 	if testing.Short() {
 		return []uint16{tls.VersionTLS12}
@@ -108,7 +109,8 @@ func TestOwnCAWarnsAndThenIsErrored(t *testing.T) {
 	tlsTarget(t, pinned.config()).withTLS(check.TLS{}, "ca.crt", pinned.certPEM()).want(t, "Certificate: the certificate expired on …")
 }
 
-// Go 1.26.8 sends a certificate of Config.Certificates only if the server lists its issuer: see getClientCertificate in crypto/tls.
+// Go 1.26.8 sends a certificate of Config.Certificates only if the server lists its issuer: see
+// getClientCertificate in crypto/tls.
 func TestClientCertificateIsSentAlthoughServerListsOtherCAs(t *testing.T) {
 	t.Parallel()
 	cfg := requiresClient(tls.VersionTLS13)
@@ -222,7 +224,8 @@ func TestSecondHandshakeRepeatsNoRequest(t *testing.T) {
 	}
 }
 
-// Go's servers can't renegotiate. OpenSSL 3.0 does it for the path /reneg, and asks for a client certificate with /renegcert.
+// Go's servers can't renegotiate. OpenSSL 3.0 does it for the path /reneg, and asks for a client
+// certificate with /renegcert.
 // It sends its response during the renegotiation, which Go 1.26.8 refuses as an unexpected message.
 func TestServerMayRenegotiate(t *testing.T) {
 	testenv.Slow(t, "starts real servers")
@@ -238,7 +241,8 @@ func TestServerMayRenegotiate(t *testing.T) {
 	waits.asClient(testCA.issue("client", -day, "a")).want(t, "errored: a certificate in tls.crt …")
 }
 
-// Since Go 1.23, x509.ParseCertificate refuses such a certificate unless GODEBUG has x509negativeserial=1.
+// Since Go 1.23, x509.ParseCertificate refuses such a certificate unless GODEBUG has
+// x509negativeserial=1.
 func TestCertificateWithNegativeSerialNumberIsRead(t *testing.T) {
 	t.Parallel()
 	template := *siteCert.Certificate
@@ -265,8 +269,9 @@ func TestExpiryWarningNamesHostOfRedirect(t *testing.T) {
 	testCheck{target: "https://" + serveHTTP(t, siteTLS, redirectTo(end))}.asClient(siteCert).want(t, hidden)
 }
 
-// ParseResponseForCert of x/crypto v0.60.0 reports a bad signature if an intermediate CA attaches its own certificate, as
-// "openssl ocsp" 3.0 does. It returns errors for "try later" and for another serial number, and ignores the dates.
+// ParseResponseForCert of x/crypto v0.60.0 reports a bad signature if an intermediate CA attaches
+// its own certificate, as "openssl ocsp" 3.0 does. It returns errors for "try later" and for
+// another serial number, and ignores the dates.
 func TestOnlyAuthenticStapledRevocationFails(t *testing.T) {
 	t.Parallel()
 	issuer := testCA.issue("Issuer", 100*day)

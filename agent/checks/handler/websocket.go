@@ -19,7 +19,8 @@ import (
 	"github.com/musterhq/muster/internal/model/check"
 )
 
-// webSocketProbe upgrades a connection to WebSocket (RFC 6455), and then runs the check's send and expect steps.
+// webSocketProbe upgrades a connection to WebSocket (RFC 6455), and then runs the check's send and
+// expect steps.
 type webSocketProbe struct {
 	options websocket.DialOptions
 	steps   []check.WebSocketStep
@@ -53,7 +54,8 @@ func compileWebSocket(p *Probe) (runFunc, error) {
 	return w.run, err
 }
 
-// run makes one attempt. It passes no deadline to the library, because the connection already has the attempt's deadline.
+// run makes one attempt. It passes no deadline to the library, because the connection already has
+// the attempt's deadline.
 func (w *webSocketProbe) run(a *attempt) error {
 	session := &webSocketSession{attempt: a}
 	a.cookies = slices.Clone(w.options.HTTPHeader["Cookie"])
@@ -83,7 +85,8 @@ func (w *webSocketProbe) run(a *attempt) error {
 	return nil
 }
 
-// webSocketSession is the state of one attempt at a ws:// or wss:// target. The library uses it as its transport and connection.
+// webSocketSession is the state of one attempt at a ws:// or wss:// target. The library uses it as
+// its transport and connection.
 type webSocketSession struct {
 	*attempt
 	conn     *conn // nil until the target is connected
@@ -108,7 +111,8 @@ func (s *webSocketSession) open(options websocket.DialOptions) error {
 	return nil
 }
 
-// RoundTrip connects and sends the upgrade request. Any status other than 101 is a failure. As in browsers, redirects are not followed.
+// RoundTrip connects and sends the upgrade request. Any status other than 101 is a failure. As in
+// browsers, redirects are not followed.
 func (s *webSocketSession) RoundTrip(req *http.Request) (*http.Response, error) {
 	if err := s.connect(req); err != nil {
 		return nil, err
@@ -136,8 +140,8 @@ func (s *webSocketSession) RoundTrip(req *http.Request) (*http.Response, error) 
 
 // Read returns the bytes after the response's header.
 func (s *webSocketSession) Read(p []byte) (int, error) {
-	// The upgrade is not verified yet. If it is invalid, the WebSocket library reads the response body for its error
-	// message. Return EOF at once, so that the library does not wait for data.
+	// The upgrade is not verified yet. If it is invalid, the WebSocket library reads the response
+	// body for its error message. Return EOF at once, so that the library does not wait for data.
 	if s.messages == nil {
 		return 0, io.EOF
 	}
@@ -149,8 +153,8 @@ func (s *webSocketSession) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// Write never fails, and stores its error in writeErr instead. Otherwise the library would stop after a failed pong, and would not read
-// the messages that have already arrived.
+// Write never fails, and stores its error in writeErr instead. Otherwise the library would stop
+// after a failed pong, and would not read the messages that have already arrived.
 func (s *webSocketSession) Write(p []byte) (int, error) {
 	if s.writeErr == nil {
 		_, s.writeErr = s.conn.Write(p)
@@ -161,7 +165,8 @@ func (s *webSocketSession) Write(p []byte) (int, error) {
 // Close does nothing. The method finish closes the connection later.
 func (s *webSocketSession) Close() error { return nil }
 
-// connect opens the connection to the target. Through a proxy, it always uses a CONNECT tunnel, even for ws:// (RFC 6455, 4.1).
+// connect opens the connection to the target. Through a proxy, it always uses a CONNECT tunnel,
+// even for ws:// (RFC 6455, 4.1).
 func (s *webSocketSession) connect(req *http.Request) (err error) {
 	if proxy, _ := s.proxy(req.URL); proxy != nil { // New has validated the proxy
 		s.conn, err = s.tunnel(proxy, s.target.Host, s.target.Port)
@@ -193,7 +198,8 @@ func (s *webSocketSession) expect(pattern *regexp.Regexp) error {
 	}
 }
 
-// explainWait converts the error that has ended the wait for a pattern. last is the last message before it, or "".
+// explainWait converts the error that has ended the wait for a pattern. last is the last message
+// before it, or "".
 func (s *webSocketSession) explainWait(pattern *regexp.Regexp, last string, err error) *problem {
 	phase := fmt.Sprintf("wait for %#.100q", pattern)
 	closed, isClosed := errors.AsType[websocket.CloseError](err)
@@ -208,7 +214,8 @@ func (s *webSocketSession) explainWait(pattern *regexp.Regexp, last string, err 
 	return s.explain(phase, err)
 }
 
-// finish exchanges close frames, so that the server logs no abnormal closure. It then closes the connection. It ignores all errors.
+// finish exchanges close frames, so that the server logs no abnormal closure. It then closes the
+// connection. It ignores all errors.
 func (s *webSocketSession) finish() {
 	if s.conn == nil {
 		return

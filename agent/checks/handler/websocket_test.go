@@ -36,7 +36,8 @@ func withMessages(target string, steps ...message) testCheck {
 	return testCheck{target: target, Probe: check.Probe{WebSocket: &check.WebSocket{QueryResponse: steps}}}
 }
 
-// echoMessages is a WebSocket server that describes the request in its first message, and then returns each message.
+// echoMessages is a WebSocket server that describes the request in its first message, and then
+// returns each message.
 func echoMessages(w http.ResponseWriter, r *http.Request) {
 	c, err := websocket.Accept(w, r, &websocket.AcceptOptions{Subprotocols: []string{"mqtt"}})
 	if err != nil {
@@ -99,8 +100,8 @@ func TestWebSocketPassesOnlyForValidUpgrade(t *testing.T) {
 	}
 }
 
-// coder/websocket 1.8.15 returns the first part of a message without an error if the connection ends between two fragments, or after
-// a frame's header (msgReader.Read in read.go).
+// coder/websocket 1.8.15 returns the first part of a message without an error if the connection
+// ends between two fragments, or after a frame's header (msgReader.Read in read.go).
 func TestWebSocketMessageThatBreaksOffMatchesNothing(t *testing.T) {
 	t.Parallel()
 	frames := frame(firstFragment, "ab") + frame(pingFrame, "c") + frame(lastFragment, "de")
@@ -131,7 +132,8 @@ func TestWebSocketDialogueMatchesWholeMessages(t *testing.T) {
 	}
 }
 
-// coder/websocket 1.8.15 fails a read if it can't answer a ping, although the message behind the ping has arrived.
+// coder/websocket 1.8.15 fails a read if it can't answer a ping, although the message behind the
+// ping has arrived.
 func TestWebSocketFailsForLostMessageButNotForLostPong(t *testing.T) {
 	t.Parallel()
 	frames := strings.Repeat(frame(pingFrame, ""), 1000) + frame(textFrame, "bye")
@@ -198,8 +200,9 @@ func TestWebSocketGetsTunnelFromProxy(t *testing.T) {
 	}
 }
 
-// The server is Node's library ws, which shares no code with the client. nginx 1.22 drops the headers Upgrade and Connection unless its
-// configuration passes them on (nginx.org/en/docs/http/websocket.html), so the second location is a common fault.
+// The server is Node's library ws, which shares no code with the client. nginx 1.22 drops the
+// headers Upgrade and Connection unless its configuration passes them on
+// (nginx.org/en/docs/http/websocket.html), so the second location is a common fault.
 func TestWebSocketWorksWithRealServerBehindNginx(t *testing.T) {
 	testenv.Slow(t, "starts real servers")
 	if !inNamespace(t) {

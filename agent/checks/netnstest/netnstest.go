@@ -1,4 +1,5 @@
-// Package netnstest runs a test in its own network namespace, where it may change addresses, routes and firewall rules.
+// Package netnstest runs a test in its own network namespace, where it may change addresses, routes
+// and firewall rules.
 package netnstest
 
 import (
@@ -20,7 +21,8 @@ const childVariable = "NETNSTEST_CHILD"
 // IsInside reports whether this process runs in a namespace that Enter has created.
 func IsInside() bool { return os.Getenv(childVariable) != "" }
 
-// SetUp turns on the loopback interface of a new namespace. TestMain must call it first. Outside of such a namespace, it does nothing.
+// SetUp turns on the loopback interface of a new namespace. TestMain must call it first. Outside of
+// such a namespace, it does nothing.
 func SetUp() error {
 	if !IsInside() {
 		return nil
@@ -32,9 +34,10 @@ func SetUp() error {
 	return netlink.LinkSetUp(loopback)
 }
 
-// Enter runs a top-level test again in a child process, as the root user in a new network namespace. In the child,
-// Enter returns true, and the test may change the network and the state of the process. In the parent, Enter
-// returns false after the child has ended, and the test must return.
+// Enter runs a top-level test again in a child process, as the root user in a new network
+// namespace. In the child, Enter returns true, and the test may change the network and the state of
+// the process. In the parent, Enter returns false after the child has ended, and the test must
+// return.
 func Enter(t *testing.T) bool {
 	t.Helper()
 	if IsInside() {

@@ -1,4 +1,5 @@
-// Package race tries several addresses or name servers, so that a silent one causes only a short delay (RFC 8305, "Happy Eyeballs").
+// Package race tries several addresses or name servers, so that a silent one causes only a short
+// delay (RFC 8305, "Happy Eyeballs").
 package race
 
 import (
@@ -8,13 +9,15 @@ import (
 	"time"
 )
 
-// HeadStart is the longest time for which one address or name server is tried before the next one is tried too (RFC 8305, 5).
+// HeadStart is the longest time for which one address or name server is tried before the next one
+// is tried too (RFC 8305, 5).
 const HeadStart = 250 * time.Millisecond
 
 // Fault is the reason why a candidate has not succeeded. The zero value means success.
 type Fault interface {
 	comparable
-	// IsLocal reports whether the fault is the node's own. Such a fault proves nothing about the target.
+	// IsLocal reports whether the fault is the node's own. Such a fault proves nothing about the
+	// target.
 	IsLocal() bool
 }
 
@@ -25,12 +28,14 @@ type Result[C, V any, F Fault] struct {
 	Fault     F
 }
 
-// Run tries one or more candidates in order. The next candidate starts when the previous candidate has failed or has run for the given
-// delay. A success cancels all other candidates. Run returns when all calls of try have returned.
+// Run tries one or more candidates in order. The next candidate starts when the previous candidate
+// has failed or has run for the given delay. A success cancels all other candidates. Run returns
+// when all calls of try have returned.
 //
-// Run returns the result of the first candidate that has succeeded. Without a success, it returns the first result whose fault is
-// not the node's own (see Fault.IsLocal). If there is no such result, it returns the first candidate's result. If several
-// candidates succeed and their values are io.Closers, Run closes the unused values.
+// Run returns the result of the first candidate that has succeeded. Without a success, it returns
+// the first result whose fault is not the node's own (see Fault.IsLocal). If there is no such
+// result, it returns the first candidate's result. If several candidates succeed and their values
+// are io.Closers, Run closes the unused values.
 func Run[C, V any, F Fault](ctx context.Context, candidates []C, delay time.Duration, try func(context.Context, C) (V, F)) Result[C, V, F] {
 	first := Result[C, V, F]{Candidate: candidates[0]}
 	if len(candidates) == 1 {
@@ -77,7 +82,8 @@ func isSuccess[F Fault](fault F) bool {
 	return fault == none
 }
 
-// ranksBefore reports whether a comes before b in this order: a success, a fault that is not local, a local fault.
+// ranksBefore reports whether a comes before b in this order: a success, a fault that is not local,
+// a local fault.
 func ranksBefore[F Fault](a, b F) bool {
 	switch {
 	case isSuccess(b):
@@ -88,7 +94,8 @@ func ranksBefore[F Fault](a, b F) bool {
 	return !a.IsLocal() && b.IsLocal()
 }
 
-// TimeLeft returns the time until the deadline of ctx, which must have a deadline. Callers use it to compute the delay for Run.
+// TimeLeft returns the time until the deadline of ctx, which must have a deadline. Callers use it
+// to compute the delay for Run.
 func TimeLeft(ctx context.Context) time.Duration {
 	deadline, _ := ctx.Deadline()
 	return time.Until(deadline)

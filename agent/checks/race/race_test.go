@@ -12,7 +12,8 @@ type fault string
 
 func (f fault) IsLocal() bool { return f == "local" }
 
-// candidate ends with its fault after a number of seconds. If it is canceled earlier, its fault is local, unless it ignores that.
+// candidate ends with its fault after a number of seconds. If it is canceled earlier, its fault is
+// local, unless it ignores that.
 type candidate struct {
 	seconds       time.Duration
 	fault         fault

@@ -21,7 +21,8 @@ import (
 const (
 	// filesTTL is how long the node's files are cached.
 	filesTTL = 5 * time.Second
-	// defaultTimeout and maxTimeout are the default and the limit of the option timeout in resolv.conf(5).
+	// defaultTimeout and maxTimeout are the default and the limit of the option timeout in
+	// resolv.conf(5).
 	defaultTimeout, maxTimeout = 5 * time.Second, 30 * time.Second
 )
 
@@ -33,7 +34,8 @@ type config struct {
 	hosts map[string][]netip.Addr
 	// hostname is the name of the node.
 	hostname string
-	// client has the name servers, the search domains and the option ndots. Its other fields are ignored.
+	// client has the name servers, the search domains and the option ndots. Its other fields are
+	// ignored.
 	client dns.ClientConfig
 	// serverTimeout is the time after which a name server without a response counts as failed.
 	serverTimeout time.Duration
@@ -48,7 +50,8 @@ func ownConfig(servers []string) config {
 	return config{sources: onlyDNS, client: dns.ClientConfig{Servers: servers}, serverTimeout: defaultTimeout, protocol: "udp", edns: true}
 }
 
-// listed returns the addresses of a host in the hosts file. Like glibc, it ignores an entry without an address of the family.
+// listed returns the addresses of a host in the hosts file. Like glibc, it ignores an entry without
+// an address of the family.
 func (c *config) listed(host string, family check.IPFamily) []netip.Addr {
 	addresses := c.hosts[hostKey(host)]
 	hasFamily := func(ip netip.Addr) bool { return ip.Is4() == (family == check.IPv4) }
@@ -89,8 +92,9 @@ func (f *nodeFiles) config() (config, error) {
 	return f.cached, nil
 }
 
-// refreshHostsLocked parses the hosts file if its content has changed. A list of blocked names can have many megabytes. The time of the
-// last change would be cheaper than a hash, but some programs preserve that time when they write the file.
+// refreshHostsLocked parses the hosts file if its content has changed. A list of blocked names can
+// have many megabytes. The time of the last change would be cheaper than a hash, but some programs
+// preserve that time when they write the file.
 func (f *nodeFiles) refreshHostsLocked() error {
 	f.hostsHash.Reset()
 	if err := f.copy(&f.hostsHash, "hosts"); err != nil {
@@ -110,7 +114,8 @@ func (f *nodeFiles) refreshHostsLocked() error {
 	return nil
 }
 
-// copy writes the content of a file. A file that is missing, or that the agent may not read, counts as empty.
+// copy writes the content of a file. A file that is missing, or that the agent may not read, counts
+// as empty.
 func (f *nodeFiles) copy(to io.Writer, name string) error {
 	file, err := f.etc.Open(name)
 	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, fs.ErrPermission) {
@@ -155,7 +160,8 @@ func hostKey(name string) string { return strings.ToLower(strings.TrimSuffix(nam
 
 func parseHosts(text string) map[string][]netip.Addr {
 	hosts := map[string][]netip.Addr{}
-	// Blocked names have the same address, so they share a slice. It has no spare capacity, so append copies it.
+	// Blocked names have the same address, so they share a slice. It has no spare capacity, so
+	// append copies it.
 	var shared []netip.Addr
 	for line := range strings.Lines(text) {
 		line, _, _ = strings.Cut(line, "#")

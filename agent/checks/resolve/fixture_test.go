@@ -20,13 +20,17 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// timeout is that of a lookup. So a name server has a head start of 250 ms, and the second try begins after 4 s.
+// timeout is that of a lookup. So a name server has a head start of 250 ms, and the second try
+// begins after 4 s.
 const timeout = 12 * time.Second
 
-// network is a set of scripted name servers. It describes a query as "PROTOCOL SERVER TYPE NAME", such as "udp 10.0.0.1 A site.test.".
-// With EDNS, it begins with "edns ". The first rule that matches gives the response. Without one, the response is NXDOMAIN.
+// network is a set of scripted name servers. It describes a query as "PROTOCOL SERVER TYPE NAME",
+// such as "udp 10.0.0.1 A site.test.".
+// With EDNS, it begins with "edns ". The first rule that matches gives the response. Without one,
+// the response is NXDOMAIN.
 //
-// A rule is "PATTERN: WORD WORD…". The pattern is a regular expression for the query. The words are:
+// A rule is "PATTERN: WORD WORD…". The pattern is a regular expression for the query. The words
+// are:
 //
 //	192.0.2.1  a record, if the query has that type
 //	>NAME      a CNAME record
@@ -153,7 +157,8 @@ func (n *network) Send(ctx context.Context, protocol string, server netip.AddrPo
 	}
 }
 
-// scene is one lookup with its surroundings. By default, the host is site.test, and the node's name server is 10.0.0.1.
+// scene is one lookup with its surroundings. By default, the host is site.test, and the node's name
+// server is 10.0.0.1.
 type scene struct {
 	Request
 	resolvConf, hosts, nsswitch string

@@ -11,13 +11,16 @@ import (
 )
 
 const (
-	// maxRecords limits the records of a history. Only a slow or silent name needs one, and that may be the name of each target.
+	// maxRecords limits the records of a history. Only a slow or silent name needs one, and that
+	// may be the name of each target.
 	maxRecords = check.MaxClusterTargets
-	// lately is how long a silence is trusted without a new sign of it. After that, the server may be back, and may be slow.
+	// lately is how long a silence is trusted without a new sign of it. After that, the server may
+	// be back, and may be slow.
 	lately = time.Minute
 )
 
-// question is a fully qualified name at a name server. Without a name, it stands for all questions to the server.
+// question is a fully qualified name at a name server. Without a name, it stands for all questions
+// to the server.
 type question struct{ server, name string }
 
 func (q question) anyName() question { return question{server: q.server} }
@@ -31,11 +34,13 @@ type record struct {
 	took  time.Duration
 }
 
-// silence begins at the start of the oldest query without an answer. until is the last time at which a lookup has given up on one.
+// silence begins at the start of the oldest query without an answer. until is the last time at
+// which a lookup has given up on one.
 type silence struct{ since, until time.Time }
 
-// history remembers which name servers are slow or silent. It has records for whole servers and for single names, because a
-// half-broken server answers some names and drops others. It is safe for concurrent use.
+// history remembers which name servers are slow or silent. It has records for whole servers and for
+// single names, because a half-broken server answers some names and drops others. It is safe for
+// concurrent use.
 type history struct {
 	mu      sync.Mutex
 	records *simplelru.LRU[question, *record]
@@ -57,8 +62,9 @@ func (h *history) recordLocked(q question) *record {
 
 // noteReply notes the end of a question that was asked at start.
 //
-// An error code shows that the server is alive, but only an answer ends the silence of the name. A server may need longer for the
-// code than an attempt can wait, and each such attempt would otherwise be errored.
+// An error code shows that the server is alive, but only an answer ends the silence of the name. A
+// server may need longer for the code than an attempt can wait, and each such attempt would
+// otherwise be errored.
 func (h *history) noteReply(q question, fault *Fault, start, now time.Time) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -74,7 +80,8 @@ func (h *history) noteReply(q question, fault *Fault, start, now time.Time) {
 	}
 }
 
-// noteWait notes that a question from the time start has no answer yet. It returns the records of the name and of the server.
+// noteWait notes that a question from the time start has no answer yet. It returns the records of
+// the name and of the server.
 func (h *history) noteWait(q question, start, now time.Time) (name, server record) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -85,7 +92,8 @@ func (h *history) noteWait(q question, start, now time.Time) (name, server recor
 		return *r
 	}
 	server = note(h.recordLocked(q.anyName()))
-	// The silence of a dead server says nothing about this name. Without a note, the server's next answer restores all names at once.
+	// The silence of a dead server says nothing about this name. Without a note, the server's next
+	// answer restores all names at once.
 	isDead := !server.since.IsZero() && start.Sub(server.since) >= defaultTimeout
 	if !isDead {
 		return note(h.recordLocked(q)), server
@@ -108,27 +116,31 @@ func (h *history) noteGiveUp(q question, now time.Time) {
 
 // patience has the times that decide how long a lookup waits for a name server.
 type patience struct {
-	// shortChance and longChance are the shortest and the longest wait for a server that is known to be silent.
+	// shortChance and longChance are the shortest and the longest wait for a server that is known
+	// to be silent.
 	shortChance, longChance time.Duration
 	// attemptTimeout is that of the check, and serverTimeout is that of resolv.conf.
 	attemptTimeout, serverTimeout time.Duration
 }
 
-// end returns the time from which a later server's answer may replace the answer to a question that was asked at start.
+// end returns the time from which a later server's answer may replace the answer to a question that
+// was asked at start.
 //
-// glibc waits for serverTimeout in each lookup, which by default is a whole attempt. So the lookups share that wait: it counts from
-// the start of the silence, and not from the start of this lookup.
+// glibc waits for serverTimeout in each lookup, which by default is a whole attempt. So the lookups
+// share that wait: it counts from the start of the silence, and not from the start of this lookup.
 func (p patience) end(name, server record, start time.Time) time.Time {
 	expected := 2 * cmp.Or(name.took, server.took)
-	// A check with a short timeout waits for only one attempt, unless the server is known to need longer.
+	// A check with a short timeout waits for only one attempt, unless the server is known to need
+	// longer.
 	limit := min(p.serverTimeout, max(p.attemptTimeout, expected))
 	wait := p.serverTimeout
 	for _, s := range []silence{name.silence, server.silence} {
 		if s.since.IsZero() {
 			continue
 		}
-		// A silent server may be back, so it always gets a chance. It may also drop only other names, so a name that is known to be slow
-		// gets its usual time. That time is lost for the target, so the name gets it only until a lookup has waited for it in vain.
+		// A silent server may be back, so it always gets a chance. It may also drop only other
+		// names, so a name that is known to be slow gets its usual time. That time is lost for the
+		// target, so the name gets it only until a lookup has waited for it in vain.
 		chance := p.shortChance
 		if hasFailed := name.until.After(s.since) && !name.until.After(start); !hasFailed {
 			chance = max(chance, min(2*name.took, p.longChance))

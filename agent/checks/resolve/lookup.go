@@ -17,19 +17,22 @@ import (
 )
 
 const (
-	// EDNSSize is the largest UDP response that a query allows, in bytes. It avoids fragmentation on almost every path (DNS Flag Day 2020).
+	// EDNSSize is the largest UDP response that a query allows, in bytes. It avoids fragmentation
+	// on almost every path (DNS Flag Day 2020).
 	EDNSSize = 1232
 	// maxAliases limits the queries for one chain of CNAME records.
 	maxAliases = 8
 )
 
-// The faults for the response codes REFUSED and SERVFAIL. Other code recognizes them by these pointers.
+// The faults for the response codes REFUSED and SERVFAIL. Other code recognizes them by these
+// pointers.
 var (
 	refused       = failure(check.ReasonStatus, "got REFUSED")
 	serverFailure = failure(check.ReasonStatus, "got SERVFAIL")
 )
 
-// lookup is a request that needs name servers. Its fields never change, so its queries can run concurrently.
+// lookup is a request that needs name servers. Its fields never change, so its queries can run
+// concurrently.
 //
 // If a method of lookup returns neither addresses nor a fault, the name has no address.
 type lookup struct {
@@ -38,8 +41,8 @@ type lookup struct {
 	*memory
 	// names has the fully qualified names to try for the host, in glibc's order.
 	names []string
-	// likeliest is the name that the user most likely means. If the host contains a dot, that is the host itself. Otherwise it is
-	// the host plus the first search domain.
+	// likeliest is the name that the user most likely means. If the host contains a dot, that is
+	// the host itself. Otherwise it is the host plus the first search domain.
 	likeliest string
 	// budget is the time that was left when the lookup began.
 	budget time.Duration
@@ -66,15 +69,16 @@ func (l *lookup) isHostItself(name string) bool {
 	return strings.TrimSuffix(name, ".") == strings.TrimSuffix(l.Host, ".")
 }
 
-// search tries the host's full names in order. Like glibc, it asks all name servers for one name before it tries the next name.
+// search tries the host's full names in order. Like glibc, it asks all name servers for one name
+// before it tries the next name.
 func (l *lookup) search(ctx context.Context) (Answer, *Fault) {
 	if l.noAAAA && l.Family == check.IPv6 {
 		return Answer{}, errored("resolve: the node's resolv.conf has the option no-aaaa")
 	}
 	// failed has the replies for the first name that got no answer.
 	var failed replies
-	// The search domains can use up the time. A failure proves something only if half of the time was left for that name and for the
-	// likeliest one.
+	// The search domains can use up the time. A failure proves something only if half of the time
+	// was left for that name and for the likeliest one.
 	hadItsChance := false
 	skipsDomains := false
 	for _, name := range l.names {
@@ -99,13 +103,14 @@ func (l *lookup) search(ctx context.Context) (Answer, *Fault) {
 			silent := asked[slices.IndexFunc(asked, reply.isAwaited)].server
 			return Answer{}, errored("resolve: the name server %s has not responded in time, and the next one may give another answer", silent)
 		}
-		// A server that has only a few zones refuses the names in other search domains, which is normal. So a refusal
-		// is a fault only for the name that the user most likely means.
+		// A server that has only a few zones refuses the names in other search domains, which is
+		// normal. So a refusal is a fault only for the name that the user most likely means.
 		isNormalRefusal := asked.lastCode() == refused && name != l.likeliest && !isOver(ctx)
 		if failed == nil && !isNormalRefusal {
 			failed = asked
 		}
-		// After a search domain has failed, glibc tries the other domains only if the last response was SERVFAIL.
+		// After a search domain has failed, glibc tries the other domains only if the last response
+		// was SERVFAIL.
 		if !l.isHostItself(name) && asked.lastCode() != serverFailure {
 			skipsDomains = true
 		}
@@ -116,7 +121,8 @@ func (l *lookup) search(ctx context.Context) (Answer, *Fault) {
 	return Answer{}, l.blame(ctx, failed, hadItsChance)
 }
 
-// blame decides whether a name without an answer is the fault of the name, or of the node and its name servers.
+// blame decides whether a name without an answer is the fault of the name, or of the node and its
+// name servers.
 func (l *lookup) blame(ctx context.Context, failed replies, hadItsChance bool) *Fault {
 	for _, r := range failed {
 		if r.control != nil && serverIsHealthy(r.control.wait(ctx), r.fault) {
@@ -144,8 +150,8 @@ type route struct {
 	edns   bool
 }
 
-// askFamilies queries A and AAAA at the same time. If it finds AAAA records but the query for A fails, it returns the records, as
-// glibc does.
+// askFamilies queries A and AAAA at the same time. If it finds AAAA records but the query for A
+// fails, it returns the records, as glibc does.
 func (l *lookup) askFamilies(ctx context.Context, to route, name string) (Answer, *Fault) {
 	start := time.Now()
 	ctx, cancel := context.WithCancel(ctx)
@@ -158,7 +164,8 @@ func (l *lookup) askFamilies(ctx context.Context, to route, name string) (Answer
 	if l.Family != check.IPv4 && !l.noAAAA {
 		receiveSix = l.send(ctx, to, name, dns.TypeAAAA)
 	}
-	// Usually this goroutine reads one response after the other. If A needs more queries, AAAA continues on another goroutine.
+	// Usually this goroutine reads one response after the other. If A needs more queries, AAAA
+	// continues on another goroutine.
 	var sixOnce, detachOnce sync.Once
 	finishSix := func() {
 		sixOnce.Do(func() { six = l.readType(ctx, to, receiveSix, dns.TypeAAAA, func() {}) })
@@ -170,11 +177,12 @@ func (l *lookup) askFamilies(ctx context.Context, to route, name string) (Answer
 	took := time.Since(start)
 
 	if len(four.addresses) > 0 || four.noSuchName {
-		// The response for A is enough for a result. Some servers and firewalls drop the query for AAAA, so the wait for it is short.
+		// The response for A is enough for a result. Some servers and firewalls drop the query for
+		// AAAA, so the wait for it is short.
 		wait := 2 * l.headStart
 		if l.WantsAll {
-			// The caller needs all addresses, so wait longer, but only for a quarter of the remaining time. After a
-			// third of the time, askServer would begin a second try.
+			// The caller needs all addresses, so wait longer, but only for a quarter of the
+			// remaining time. After a third of the time, askServer would begin a second try.
 			wait = race.TimeLeft(ctx) / 4
 		}
 		defer time.AfterFunc(wait, cancel).Stop()
@@ -184,8 +192,9 @@ func (l *lookup) askFamilies(ctx context.Context, to route, name string) (Answer
 
 	finishSix()
 	if four.fault != nil && isOver(ctx) {
-		// The time is over, or another try has won and has canceled this one. Drop the AAAA records, because the A records are
-		// missing. Otherwise this partial answer could replace the winner's complete one.
+		// The time is over, or another try has won and has canceled this one. Drop the AAAA
+		// records, because the A records are missing. Otherwise this partial answer could replace
+		// the winner's complete one.
 		return Answer{}, four.fault
 	}
 	if len(six.addresses) > 0 {
@@ -202,11 +211,12 @@ type addressRecords struct {
 	fault      *Fault
 }
 
-// readType returns the records of one type. receive belongs to the first query, and is nil if the lookup skips the type. readType calls
-// beforeMore before each further query.
+// readType returns the records of one type. receive belongs to the first query, and is nil if the
+// lookup skips the type. readType calls beforeMore before each further query.
 //
-// The node's name servers are recursive, so they follow aliases themselves. A check may name an authoritative server, whose answer can
-// end with a CNAME record. In that case, readType asks the same server for the target of the alias.
+// The node's name servers are recursive, so they follow aliases themselves. A check may name an
+// authoritative server, whose answer can end with a CNAME record. In that case, readType asks the
+// same server for the target of the alias.
 func (l *lookup) readType(ctx context.Context, to route, receive Receive, recordType uint16, beforeMore func()) addressRecords {
 	var result addressRecords
 	for queries := 1; receive != nil; queries++ {
@@ -258,7 +268,8 @@ func (l *lookup) send(ctx context.Context, to route, name string, recordType uin
 	return l.Network.Send(ctx, l.protocol, to.server, query)
 }
 
-// faultOf returns a fault if a response leaves open whether the name has records. NXDOMAIN is a clear answer, so it is not a fault.
+// faultOf returns a fault if a response leaves open whether the name has records. NXDOMAIN is a
+// clear answer, so it is not a fault.
 func faultOf(response *dns.Msg) *Fault {
 	switch {
 	case response.Rcode == dns.RcodeNameError:

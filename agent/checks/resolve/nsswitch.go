@@ -18,7 +18,8 @@ const moduleFiles, moduleDNS = "files", "dns"
 var (
 	// hostsLine matches the modules for host names in nsswitch.conf.
 	hostsLine = regexp.MustCompile(`(?m)^[ \t]*hosts[ \t]*:([^#\n]*)`)
-	// moduleWithActions matches a module and the actions behind it, such as "dns [NOTFOUND=return]".
+	// moduleWithActions matches a module and the actions behind it, such as "dns
+	// [NOTFOUND=return]".
 	moduleWithActions = regexp.MustCompile(`([^\s\[]+)\s*(\[[^\]]*\])?`)
 	// returnsIfNotFound matches the actions that end a lookup if the module does not know the name.
 	returnsIfNotFound = regexp.MustCompile(`(?i)[\[\s](NOTFOUND|!UNAVAIL|!TRYAGAIN|!SUCCESS)\s*=\s*return`)
@@ -43,7 +44,8 @@ func parseSources(nsswitch string) []source {
 	var sources []source
 	for _, match := range moduleWithActions.FindAllStringSubmatch(line[1], -1) {
 		added := []source{{module: match[1], isFinal: returnsIfNotFound.MatchString(match[2])}}
-		// This module asks systemd-resolved, which reads the hosts file, and is usually also the name server of resolv.conf.
+		// This module asks systemd-resolved, which reads the hosts file, and is usually also the
+		// name server of resolv.conf.
 		if match[1] == "resolve" {
 			added = filesAndDNS
 		}
@@ -56,8 +58,9 @@ func parseSources(nsswitch string) []source {
 	return sources
 }
 
-// isForMDNS reports whether a module is one of nss-mdns, and the host is a name that it resolves. By default, these are only the
-// names with two labels, so db.cluster.local is left to the name servers.
+// isForMDNS reports whether a module is one of nss-mdns, and the host is a name that it resolves.
+// By default, these are only the names with two labels, so db.cluster.local is left to the name
+// servers.
 func isForMDNS(module, host string) bool {
 	if !strings.HasPrefix(module, "mdns") {
 		return false
@@ -66,7 +69,8 @@ func isForMDNS(module, host string) bool {
 	return domain == "local"
 }
 
-// hasLocalZone reports whether a name server has a SOA record for "local". nss-mdns then leaves all names to the name servers.
+// hasLocalZone reports whether a name server has a SOA record for "local". nss-mdns then leaves all
+// names to the name servers.
 func (l *lookup) hasLocalZone(ctx context.Context) bool {
 	// A dead server must not use up the time of the attempt.
 	ctx, cancel := context.WithTimeout(ctx, l.budget/2)
@@ -76,7 +80,8 @@ func (l *lookup) hasLocalZone(ctx context.Context) bool {
 		if fault != nil {
 			return false, fault
 		}
-		// A fault lets the race continue, because an earlier server may be slow and may have the zone.
+		// A fault lets the race continue, because an earlier server may be slow and may have the
+		// zone.
 		if len(response.Answer) == 0 {
 			return false, NoAddress("")
 		}
@@ -85,7 +90,8 @@ func (l *lookup) hasLocalZone(ctx context.Context) bool {
 	return best.Value
 }
 
-// mayKnow reports whether a module that this package lacks may know a host that the name servers don't know.
+// mayKnow reports whether a module that this package lacks may know a host that the name servers
+// don't know.
 func (c *config) mayKnow(module, host string) bool {
 	name := hostKey(host)
 	switch {
@@ -96,7 +102,8 @@ func (c *config) mayKnow(module, host string) bool {
 		isLocalhost := strings.HasSuffix("."+strings.TrimSuffix(name, ".localdomain"), ".localhost")
 		return isLocalhost || name == hostKey(c.hostname) || name == "_gateway" || name == "_outbound"
 	}
-	// Modules such as wins, libvirt and mymachines know machines by a single label. For other names, the name servers decide.
+	// Modules such as wins, libvirt and mymachines know machines by a single label. For other
+	// names, the name servers decide.
 	return !strings.Contains(name, ".")
 }
 

@@ -31,7 +31,8 @@ func TestNsswitchOrdersTheHostsFileAndTheNameServers(t *testing.T) {
 	}
 }
 
-// nss-mdns 0.15 resolves only the names with two labels, and none if a name server has a SOA record for "local"; see its README.
+// nss-mdns 0.15 resolves only the names with two labels, and none if a name server has a SOA record
+// for "local"; see its README.
 func TestNameForMDNSIsErrored(t *testing.T) {
 	s := withRules().with(modules("files mdns4_minimal [NOTFOUND=return] dns")).with(host("nas.local"))
 	s.want(t, lacks("mdns4_minimal"))

@@ -13,7 +13,8 @@ import (
 	"github.com/musterhq/muster/internal/model/check"
 )
 
-// Most tests here begin with a scene that has one result. They then change one detail, and expect another result.
+// Most tests here begin with a scene that has one result. They then change one detail, and expect
+// another result.
 
 const (
 	ms = time.Millisecond

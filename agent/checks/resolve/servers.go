@@ -9,7 +9,8 @@ import (
 	"github.com/musterhq/muster/internal/model/check"
 )
 
-// maxWatches limits the questions that continue in the background. Each has two sockets, and a dead server keeps them all in use.
+// maxWatches limits the questions that continue in the background. Each has two sockets, and a dead
+// server keeps them all in use.
 const maxWatches = 128
 
 // replyState says whether a lookup waits for a name server.
@@ -18,9 +19,11 @@ type replyState int
 const (
 	// ended means that the server has answered or has failed.
 	ended replyState = iota
-	// awaited means that the server has not responded, but may only be slow. No later server may answer in its place.
+	// awaited means that the server has not responded, but may only be slow. No later server may
+	// answer in its place.
 	awaited
-	// overdue means that the server has been silent for so long that a later server may answer in its place.
+	// overdue means that the server has been silent for so long that a later server may answer in
+	// its place.
 	overdue
 )
 
@@ -29,7 +32,8 @@ type reply struct {
 	question
 	state replyState
 	start time.Time
-	// isLate means that the shortest wait has passed without a response, so the history knows of the wait.
+	// isLate means that the shortest wait has passed without a response, so the history knows of
+	// the wait.
 	isLate bool
 	answer Answer
 	fault  *Fault
@@ -41,7 +45,8 @@ func (r reply) isAnswer() bool  { return r.state == ended && r.fault == nil }
 func (r reply) isAwaited() bool { return r.state == awaited }
 func (r reply) isPending() bool { return r.state != ended }
 
-// replies has the replies for one name, in the order of the servers. It lacks the servers that were not asked.
+// replies has the replies for one name, in the order of the servers. It lacks the servers that were
+// not asked.
 type replies []reply
 
 // answer returns the first answer, unless an earlier server is awaited.
@@ -65,9 +70,10 @@ func (rs replies) lastCode() *Fault {
 
 // askServers asks the name servers for one name, in their order.
 //
-// The next server is asked when the previous one has failed or is overdue. It is also asked after a third of the remaining time, so
-// that one attempt is enough to find two dead servers. askServers returns when there is an answer, when all servers have failed, or
-// when the time is over. For a name that is only a guess of the search list, it also gives up on overdue servers.
+// The next server is asked when the previous one has failed or is overdue. It is also asked after a
+// third of the remaining time, so that one attempt is enough to find two dead servers. askServers
+// returns when there is an answer, when all servers have failed, or when the time is over. For a
+// name that is only a guess of the search list, it also gives up on overdue servers.
 func (l *lookup) askServers(ctx context.Context, name string) replies {
 	servers := l.client.Servers
 	isGuess := name != l.likeliest
@@ -84,7 +90,8 @@ func (l *lookup) askServers(ctx context.Context, name string) replies {
 	running := 0
 	p := l.patienceFor(name)
 	var askNextAt time.Time // The first server is due at once.
-	// The first server is asked even if the time is over, so that there is always a reply with a fault.
+	// The first server is asked even if the time is over, so that there is always a reply with a
+	// fault.
 	for len(asked) == 0 || !isOver(ctx) {
 		now := time.Now()
 		wait := l.updateStates(asked, p, now)
@@ -127,7 +134,8 @@ func (l *lookup) askServers(ctx context.Context, name string) replies {
 	return asked
 }
 
-// patienceFor returns the times for one of the host's names. A dead server delays each of them, so the later names get shorter times.
+// patienceFor returns the times for one of the host's names. A dead server delays each of them, so
+// the later names get shorter times.
 func (l *lookup) patienceFor(name string) patience {
 	p := patience{shortChance: l.headStart, longChance: l.budget / 3, attemptTimeout: l.Timeout, serverTimeout: l.serverTimeout}
 	if name != l.names[0] {
@@ -137,10 +145,12 @@ func (l *lookup) patienceFor(name string) patience {
 	return p
 }
 
-// isOver reports whether ctx has ended. A socket can notice the deadline a moment before the context does.
+// isOver reports whether ctx has ended. A socket can notice the deadline a moment before the
+// context does.
 func isOver(ctx context.Context) bool { return ctx.Err() != nil || race.TimeLeft(ctx) <= 0 }
 
-// updateStates marks the replies that are overdue. It returns the time after which a state may change again.
+// updateStates marks the replies that are overdue. It returns the time after which a state may
+// change again.
 func (l *lookup) updateStates(asked replies, p patience, now time.Time) time.Duration {
 	wait := l.budget
 	for i := range asked {
@@ -164,7 +174,8 @@ func (l *lookup) updateStates(asked replies, p patience, now time.Time) time.Dur
 	return wait
 }
 
-// complete stores the result of askServer. If the end of ctx has interrupted the question, the reply keeps its state.
+// complete stores the result of askServer. If the end of ctx has interrupted the question, the
+// reply keeps its state.
 func (l *lookup) complete(ctx context.Context, r *reply, result reply) {
 	isDenied := result.fault != nil && result.fault.Reason == check.ReasonDenied
 	if result.fault != nil && !isDenied && isOver(ctx) {
@@ -177,8 +188,8 @@ func (l *lookup) complete(ctx context.Context, r *reply, result reply) {
 	*r = result
 }
 
-// watch repeats a question in the background, and notes the reply. A server that is slow, or that has recovered, gets its place back
-// in this way, although no lookup has waited long enough for it.
+// watch repeats a question in the background, and notes the reply. A server that is slow, or that
+// has recovered, gets its place back in this way, although no lookup has waited long enough for it.
 func (l *lookup) watch(q question) {
 	if !l.watches.TryAcquire(1) {
 		return
@@ -192,19 +203,22 @@ func (l *lookup) watch(q question) {
 	}()
 }
 
-// secondRoute returns the route for a repeated question. No resolv.conf says whether a check's own server knows EDNS, and an old
-// server may drop or reject such a query. So these servers get EDNS only at the first try.
+// secondRoute returns the route for a repeated question. No resolv.conf says whether a check's own
+// server knows EDNS, and an old server may drop or reject such a query. So these servers get EDNS
+// only at the first try.
 func (l *lookup) secondRoute(server string) route {
 	return route{server: check.ParseNameserver(server), edns: l.edns && !l.hasOwnServers()}
 }
 
-// bothTries has one value for each of the two tries that askServer passes to race.Run. The value true marks the second try.
+// bothTries has one value for each of the two tries that askServer passes to race.Run. The value
+// true marks the second try.
 var bothTries = []bool{false, true}
 
 // askServer asks one name server for one name.
 //
-// A packet may be lost, so a second try begins when the first try has failed or has used a third of the remaining time. A test query
-// for a random name (controlQuery) runs together with the second try.
+// A packet may be lost, so a second try begins when the first try has failed or has used a third of
+// the remaining time. A test query for a random name (controlQuery) runs together with the second
+// try.
 func (l *lookup) askServer(ctx context.Context, q question) reply {
 	to := route{server: check.ParseNameserver(q.server), edns: l.edns}
 	if l.hasOwnServers() {

@@ -227,7 +227,8 @@ func TestDeadServerDelaysALongSearchOnlyALittle(t *testing.T) {
 	})
 }
 
-// A target that needs most of its timeout would otherwise be Down for as long as the server is dead.
+// A target that needs most of its timeout would otherwise be Down for as long as the server is
+// dead.
 func TestDeadServerThatWasSlowCostsEachLookupOnlyAShortWait(t *testing.T) {
 	office.first("10.0.0.1: 900ms "+inner).onNode(t, func(n *node) {
 		names := []string{"site.test", "other.test"}

@@ -1,18 +1,21 @@
-// Package route finds the routers on the way to an address, as traceroute does. It needs no privileges.
+// Package route finds the routers on the way to an address, as traceroute does. It needs no
+// privileges.
 //
-// A search sends packets with a rising time to live (TTL), which begins at 1. The router at which a packet's TTL runs out sends an ICMP
-// error back, and so reveals its address. Each TTL is one hop of the route. A search has four states:
+// A search sends packets with a rising time to live (TTL), which begins at 1. The router at which a
+// packet's TTL runs out sends an ICMP error back, and so reveals its address. Each TTL is one hop
+// of the route. A search has four states:
 //
 //	waiting        The node starts one search per second. A search that would have to wait for more than 40 s fails at once.
 //	walking        The search probes one hop after the other. Only one packet is awaited at a time.
 //	looking ahead  Three hops in a row were silent. The search probes all remaining hops without waiting for each reply.
 //	ended          The target has replied, a router has rejected a packet, or all 30 hops have been probed.
 //
-// A search sends at most 63 packets, but Linux repeats a SYN if the node is late for its deadline. A search takes about 10 s if the
-// target is silent, and it fails after 60 s.
+// A search sends at most 63 packets, but Linux repeats a SYN if the node is late for its deadline.
+// A search takes about 10 s if the target is silent, and it fails after 60 s.
 //
-// In flags, messages and the API, a search is called a "trace", and its result is called a "path". The caller decides which
-// addresses may be searched. route.go starts a search, walk.go chooses the packets, and socket.go sends them.
+// In flags, messages and the API, a search is called a "trace", and its result is called a "path".
+// The caller decides which addresses may be searched. route.go starts a search, walk.go chooses the
+// packets, and socket.go sends them.
 package route
 
 import (
@@ -31,10 +34,12 @@ import (
 const (
 	// maxSearchTime limits a search after its start. The coordinator waits that long for a path.
 	maxSearchTime = time.Minute
-	// maxStartDelay limits how long a route search waits for its start. One search starts per second, so this also limits the queue to 40
-	// searches. That is enough for 16 failed targets plus a one-time test of a check with 20 targets.
+	// maxStartDelay limits how long a route search waits for its start. One search starts per
+	// second, so this also limits the queue to 40 searches. That is enough for 16 failed targets
+	// plus a one-time test of a check with 20 targets.
 	maxStartDelay = 40 * time.Second
-	// traceroutePort is the UDP port for icmp:// targets. IANA reserves it for traceroute, so the target replies "port unreachable".
+	// traceroutePort is the UDP port for icmp:// targets. IANA reserves it for traceroute, so the
+	// target replies "port unreachable".
 	traceroutePort = 33434
 )
 
@@ -50,8 +55,9 @@ type Finder struct {
 // NewFinder returns a Finder whose first search starts at once.
 func NewFinder() *Finder { return &Finder{starts: rate.NewLimiter(1, 1)} }
 
-// Find returns the route to one address of a target. It may wait for up to 40 s, and then takes up to 60 s. If the search fails,
-// the result has a message and no hops. Find leaves the result's Address empty.
+// Find returns the route to one address of a target. It may wait for up to 40 s, and then takes up
+// to 60 s. If the search fails, the result has a message and no hops. Find leaves the result's
+// Address empty.
 func (f *Finder) Find(ctx context.Context, target *check.Target, ip netip.Addr) *check.Path {
 	asked := time.Now()
 	queued, cancel := context.WithTimeout(ctx, maxStartDelay)
@@ -69,8 +75,8 @@ func (f *Finder) Find(ctx context.Context, target *check.Target, ip netip.Addr) 
 	return path
 }
 
-// search finds the hops on the way to ip. It uses the target's own protocol and port where it can. It sends UDP packets
-// for icmp:// and dns:// targets, and TCP packets for all other targets.
+// search finds the hops on the way to ip. It uses the target's own protocol and port where it can.
+// It sends UDP packets for icmp:// and dns:// targets, and TCP packets for all other targets.
 func search(ctx context.Context, target *check.Target, ip netip.Addr) (hops []check.PathHop, reached bool, err error) {
 	source := Source(ip)
 	if !source.IsValid() {

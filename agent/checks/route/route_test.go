@@ -68,7 +68,8 @@ func echoOnce(t *testing.T) string {
 	return server.LocalAddr().String()
 }
 
-// pathText returns the message of a path, or else its hops. A silent hop is "*", and "reached" is the last word of a complete path.
+// pathText returns the message of a path, or else its hops. A silent hop is "*", and "reached" is
+// the last word of a complete path.
 func pathText(p *check.Path) string {
 	var words []string
 	for i, hop := range p.Hops {
@@ -83,7 +84,8 @@ func pathText(p *check.Path) string {
 	return p.Message + strings.Join(words, " ")
 }
 
-// network plays the routers behind a link of the test's network namespace. The kernel handles their ICMP errors like real ones.
+// network plays the routers behind a link of the test's network namespace. The kernel handles their
+// ICMP errors like real ones.
 type network struct {
 	mu sync.Mutex
 	// scripts has one letter for each hop on the way to an address. All later hops are silent.
@@ -124,7 +126,8 @@ func startNetwork(t *testing.T) *network {
 	return n
 }
 
-// headersOf returns a packet's destination and TTL. flow has the fields by which routers choose a path.
+// headersOf returns a packet's destination and TTL. flow has the fields by which routers choose a
+// path.
 func headersOf(packet []byte) (to netip.Addr, ttl int, flow string) {
 	if packet[0]>>4 == 4 {
 		return netip.AddrFrom4([4]byte(packet[16:])), int(packet[8]), fmt.Sprint(packet[9], packet[12:24])
@@ -183,8 +186,9 @@ func sendError(packet []byte, from netip.Addr, rejects bool) {
 	must(socket.WriteTo(must(message.Marshal(nil)), &net.IPAddr{IP: node}))
 }
 
-// Linux 7.3 gives each IPv6 socket its own flow label, and its routers choose among several paths by that label (ip-sysctl.rst:
-// auto_flowlabels, fib_multipath_hash_policy). So one source port does not keep a trace on one path.
+// Linux 7.3 gives each IPv6 socket its own flow label, and its routers choose among several paths
+// by that label (ip-sysctl.rst: auto_flowlabels, fib_multipath_hash_policy). So one source port
+// does not keep a trace on one path.
 func TestTraceWithoutPrivilegesNamesEachRouterWithinItsBounds(t *testing.T) {
 	if !netnstest.Enter(t) {
 		return
@@ -308,8 +312,9 @@ func TestSearchLeavesNoSocketOpen(t *testing.T) {
 	}
 }
 
-// Between fork and exec, a child process has a copy of each descriptor, also of those with close-on-exec (Linux 7.3, fork(2)). A closed
-// socket then keeps its addresses and ports, and a second connect with them fails with EADDRNOTAVAIL.
+// Between fork and exec, a child process has a copy of each descriptor, also of those with
+// close-on-exec (Linux 7.3, fork(2)). A closed socket then keeps its addresses and ports, and a
+// second connect with them fails with EADDRNOTAVAIL.
 func TestTraceGoesOnWhileAChildProcessHasACopyOfItsSocket(t *testing.T) {
 	if !netnstest.Enter(t) {
 		return
@@ -334,7 +339,8 @@ func TestStalledNodeStillSeesAReplyThatHasArrived(t *testing.T) {
 	if !netnstest.Enter(t) {
 		return
 	}
-	// The reply arrives while the process is stopped, and the deadline passes too. A second packet would get no reply.
+	// The reply arrives while the process is stopped, and the deadline passes too. A second packet
+	// would get no reply.
 	server := must(net.ListenUDP("udp", &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1)}))
 	defer server.Close()
 	var stall sync.WaitGroup
@@ -400,8 +406,9 @@ func TestTraceSendsANameServerAValidQuery(t *testing.T) {
 	}
 }
 
-// mustOpenNoConnection calls reach with the address of a server, which must then have no connection to accept. reach reports whether
-// the server has replied. Linux delays the last ACK for 200 ms at most, so a stalled test may complete a handshake, and tries again.
+// mustOpenNoConnection calls reach with the address of a server, which must then have no connection
+// to accept. reach reports whether the server has replied. Linux delays the last ACK for 200 ms at
+// most, so a stalled test may complete a handshake, and tries again.
 func mustOpenNoConnection(t *testing.T, reach func(server netip.AddrPort) bool) {
 	for range 5 {
 		l := listen(t, "127.0.0.1").(*net.TCPListener)
@@ -420,7 +427,8 @@ func TestTraceOpensNoConnectionThatAServerSees(t *testing.T) {
 	})
 }
 
-// TCP_QUICKACK=0 also delays the last ACK, but Linux 7.3 forgets that option when a socket disconnects (net/ipv4/tcp.c, tcp_disconnect).
+// TCP_QUICKACK=0 also delays the last ACK, but Linux 7.3 forgets that option when a socket
+// disconnects (net/ipv4/tcp.c, tcp_disconnect).
 // It keeps TCP_DEFER_ACCEPT.
 func TestRetryOpensNoConnectionThatAServerSees(t *testing.T) {
 	mustOpenNoConnection(t, func(server netip.AddrPort) bool {

@@ -16,11 +16,12 @@ import (
 	"github.com/musterhq/muster/internal/sys/rawsock"
 )
 
-// maxLateReplies limits how many late replies a search drops in a row, so that a flood can't keep it from its deadline. It is about
-// the number of packets in a search.
+// maxLateReplies limits how many late replies a search drops in a row, so that a flood can't keep
+// it from its deadline. It is about the number of packets in a search.
 const maxLateReplies = packetsPerHop * check.MaxPathHops
 
-// Source returns the node's address for packets to ip. It returns the zero value if the node has no route to ip.
+// Source returns the node's address for packets to ip. It returns the zero value if the node has no
+// route to ip.
 func Source(ip netip.Addr) netip.Addr {
 	// Connecting a UDP socket makes the kernel choose the address. It sends no packet.
 	c, err := net.DialUDP("udp", nil, net.UDPAddrFromAddrPort(netip.AddrPortFrom(ip, 9)))
@@ -41,7 +42,8 @@ func SocketAddress(a netip.AddrPort) (family int, _ syscall.Sockaddr) {
 
 // sockets is the transport of a search on Linux. It is not safe for concurrent use.
 //
-// Each awaited packet has its own socket, because an ICMP error ends a TCP connection, and makes the next send of a UDP socket fail.
+// Each awaited packet has its own socket, because an ICMP error ends a TCP connection, and makes
+// the next send of a UDP socket fail.
 type sockets struct {
 	// socketType is SOCK_STREAM for TCP, or SOCK_DGRAM for UDP.
 	socketType int
@@ -49,7 +51,8 @@ type sockets struct {
 	to         netip.AddrPort
 	// sharedAddress is the node's address with the shared port.
 	sharedAddress syscall.Sockaddr
-	// reservationFD is a socket that stays bound to sharedAddress, so that no other connection gets the port between two packets.
+	// reservationFD is a socket that stays bound to sharedAddress, so that no other connection gets
+	// the port between two packets.
 	reservationFD int
 	// epoll watches the sockets of the awaited packets, and Go's network poller watches epollFile.
 	epoll     int
@@ -63,7 +66,8 @@ type sentPacket struct {
 	time time.Time
 }
 
-// openSockets returns a transport from one address to one address and port. The caller must close it.
+// openSockets returns a transport from one address to one address and port. The caller must close
+// it.
 func openSockets(socketType int, source netip.Addr, to netip.AddrPort) (*sockets, error) {
 	s := &sockets{socketType: socketType, to: to, byTTL: map[int]sentPacket{}}
 	s.family, s.sharedAddress = SocketAddress(netip.AddrPortFrom(source, 0))
@@ -113,12 +117,14 @@ func (s *sockets) configure(fd, ttl int, port sourcePort) error {
 		options = append(options, option{unix.SOL_IP, unix.IP_RECVERR, 1}, option{unix.SOL_IP, unix.IP_TTL, ttl})
 	} else {
 		options = append(options, option{unix.SOL_IPV6, unix.IPV6_RECVERR, 1}, option{unix.SOL_IPV6, unix.IPV6_UNICAST_HOPS, ttl})
-		// By default, each socket gets its own flow label. Routers also choose a path by that label, so turn it off.
+		// By default, each socket gets its own flow label. Routers also choose a path by that
+		// label, so turn it off.
 		options = append(options, option{unix.SOL_IPV6, unix.IPV6_AUTOFLOWLABEL, 0})
 	}
 	if s.socketType == syscall.SOCK_STREAM {
-		// A server might count a connection without data as a failed login, so the handshake must not complete. On a client's
-		// socket, this option delays the last ACK, and disconnect sends a reset instead.
+		// A server might count a connection without data as a failed login, so the handshake must
+		// not complete. On a client's socket, this option delays the last ACK, and disconnect sends
+		// a reset instead.
 		options = append(options, option{unix.SOL_TCP, unix.TCP_DEFER_ACCEPT, 1})
 	}
 	for _, o := range options {
@@ -134,8 +140,9 @@ func (s *sockets) configure(fd, ttl int, port sourcePort) error {
 
 func (s *sockets) send(ttl int, port sourcePort) error {
 	if earlier, isRetry := s.byTTL[ttl]; isRetry {
-		// A new TCP socket costs more CPU time than its packet, so a retry reuses the socket. A UDP socket is not reused, because
-		// a late reply to the earlier packet would make the send fail.
+		// A new TCP socket costs more CPU time than its packet, so a retry reuses the socket. A UDP
+		// socket is not reused, because a late reply to the earlier packet would make the send
+		// fail.
 		if s.socketType == syscall.SOCK_STREAM {
 			_ = rawsock.Disconnect(earlier.fd)
 			return s.sendOn(earlier.fd, ttl)
@@ -149,7 +156,8 @@ func (s *sockets) send(ttl int, port sourcePort) error {
 	if err := s.sendOn(fd, ttl); err != nil {
 		return err
 	}
-	// A reply of the target makes a UDP socket readable, and a TCP socket writable. epoll always reports ICMP errors too.
+	// A reply of the target makes a UDP socket readable, and a TCP socket writable. epoll always
+	// reports ICMP errors too.
 	// The field Fd is only a tag, which epoll returns with each event.
 	event := unix.EpollEvent{Events: unix.EPOLLIN, Fd: int32(ttl)}
 	if s.socketType == syscall.SOCK_STREAM {
@@ -158,7 +166,8 @@ func (s *sockets) send(ttl int, port sourcePort) error {
 	return unix.EpollCtl(s.epoll, unix.EPOLL_CTL_ADD, fd, &event)
 }
 
-// sendOn sends a SYN or a datagram. It first stores fd in byTTL, so that close releases the socket after an error.
+// sendOn sends a SYN or a datagram. It first stores fd in byTTL, so that close releases the socket
+// after an error.
 func (s *sockets) sendOn(fd, ttl int) error {
 	s.byTTL[ttl] = sentPacket{fd: fd, time: time.Now()}
 	_, to := SocketAddress(s.to)
@@ -168,8 +177,8 @@ func (s *sockets) sendOn(fd, ttl int) error {
 	if s.socketType == syscall.SOCK_STREAM {
 		return nil
 	}
-	// The target may be a name server, which replies only to a valid query. The query's ID is the TTL, so that readReply can match an
-	// ICMP error with its packet.
+	// The target may be a name server, which replies only to a valid query. The query's ID is the
+	// TTL, so that readReply can match an ICMP error with its packet.
 	query := new(dns.Msg).SetQuestion(".", dns.TypeA)
 	query.Id = uint16(ttl)
 	packet, _ := query.Pack()
@@ -180,8 +189,9 @@ func (s *sockets) sendOn(fd, ttl int) error {
 func (s *sockets) forget(ttl int) {
 	fd := s.byTTL[ttl].fd
 	delete(s.byTTL, ttl)
-	// To close the socket is not enough: a child process of the agent has a copy of each socket until it calls exec. epoll would still
-	// report the socket, and its addresses and ports would stay in use.
+	// To close the socket is not enough: a child process of the agent has a copy of each socket
+	// until it calls exec. epoll would still report the socket, and its addresses and ports would
+	// stay in use.
 	_ = unix.EpollCtl(s.epoll, unix.EPOLL_CTL_DEL, fd, nil)
 	_ = rawsock.Disconnect(fd)
 	syscall.Close(fd)
@@ -199,7 +209,8 @@ func (s *sockets) receive(ctx context.Context, deadline time.Time) (replies []re
 		return len(replies) > 0 || err != nil
 	})
 	if timeoutErr != nil {
-		// If the node was stalled, a reply may have arrived unnoticed. Its router must not count as silent.
+		// If the node was stalled, a reply may have arrived unnoticed. Its router must not count as
+		// silent.
 		return s.readReplies()
 	}
 	return replies, err
@@ -208,7 +219,8 @@ func (s *sockets) receive(ctx context.Context, deadline time.Time) (replies []re
 // readReplies returns the replies that have arrived. It does not wait.
 func (s *sockets) readReplies() ([]reply, error) {
 	var events [check.MaxPathHops]unix.EpollEvent
-	// Late replies to earlier packets may be queued in front of a reply, so read until there is a reply or nothing is queued.
+	// Late replies to earlier packets may be queued in front of a reply, so read until there is a
+	// reply or nothing is queued.
 	for range maxLateReplies {
 		count, err := unix.EpollWait(s.epoll, events[:], 0)
 		if count == 0 || err != nil {
@@ -241,24 +253,28 @@ func (s *sockets) readEach(events []unix.EpollEvent) ([]reply, error) {
 	return replies, nil
 }
 
-// readReply reads the reply that is waiting on a socket. It ignores a late reply to a packet with another TTL.
+// readReply reads the reply that is waiting on a socket. It ignores a late reply to a packet with
+// another TTL.
 func (s *sockets) readReply(fd int, ttl byte) (reply, error) {
 	queryID, control := make([]byte, 2), make([]byte, 128)
 	quoted, length, _, _, err := syscall.Recvmsg(fd, queryID, control, syscall.MSG_ERRQUEUE)
 	if err != nil {
-		// No ICMP error is queued. Unless the socket has failed, the target itself has sent a SYN-ACK, a reset or a datagram.
+		// No ICMP error is queued. Unless the socket has failed, the target itself has sent a
+		// SYN-ACK, a reset or a datagram.
 		code, _ := syscall.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_ERROR)
 		if errno := syscall.Errno(code); errno != 0 && errno != syscall.ECONNREFUSED {
 			return reply{}, errno
 		}
 		return reply{from: s.to.Addr(), isFinal: true}, nil
 	}
-	// An ICMP error quotes the start of the packet that caused it. For UDP, the quoted query ID is that packet's TTL, so ignore an error with
-	// another ID. For TCP, the kernel has already matched the error by its sequence number.
+	// An ICMP error quotes the start of the packet that caused it. For UDP, the quoted query ID is
+	// that packet's TTL, so ignore an error with another ID. For TCP, the kernel has already
+	// matched the error by its sequence number.
 	if s.socketType == syscall.SOCK_DGRAM && quoted == len(queryID) && queryID[1] != ttl {
 		return reply{}, nil
 	}
-	// The data is a struct sock_extended_err of 16 bytes, followed by the sender's struct sockaddr_in or sockaddr_in6.
+	// The data is a struct sock_extended_err of 16 bytes, followed by the sender's struct
+	// sockaddr_in or sockaddr_in6.
 	data := control[syscall.CmsgLen(0):length]
 	const typeAt, timeExceeded4, timeExceeded6 = 5, 11, 3
 	if s.family == syscall.AF_INET {

@@ -40,8 +40,8 @@ type chainCase struct {
 // The hosts of a chain listen on openPort, and refuse connections to closedPort.
 const openPort, closedPort = 80, 81
 
-// chainCases crosses routers with all ends, protocols and families. A soak suite gets every subset of six routers, and each length of a
-// silent run.
+// chainCases crosses routers with all ends, protocols and families. A soak suite gets every subset
+// of six routers, and each length of a silent run.
 func chainCases() (cases []chainCase) {
 	routers := []string{"rrrrr", "r***r", "rr***", "*****", "*r*r*", "r2*2", "***2", "r*******r"}
 	if os.Getenv("MUSTER_ROUNDS") != "" {
@@ -72,8 +72,8 @@ func (c chainCase) hostAddress(host int) string {
 	return fmt.Sprintf("10.0.%d.1", host)
 }
 
-// addresses returns the node's and the target's address for the trace with the given number. Linux limits its ICMP errors for each
-// receiver, so each trace has a source of its own.
+// addresses returns the node's and the target's address for the trace with the given number. Linux
+// limits its ICMP errors for each receiver, so each trace has a source of its own.
 func (c chainCase) addresses(number int) (source, target string) {
 	if c.ipv6 {
 		return fmt.Sprintf("2001:db8:19::1:%x", number), fmt.Sprintf("2001:db8:18::1:%x", number)
@@ -99,7 +99,8 @@ func (c chainCase) want(target string) (hops []string, end string) {
 	return append(hops, slices.Repeat([]string{"*"}, check.MaxPathHops-len(hops))...), end
 }
 
-// firewall has a set of target addresses for each fault and family. The chain "early" sees a packet before the host looks at its TTL.
+// firewall has a set of target addresses for each fault and family. The chain "early" sees a packet
+// before the host looks at its TTL.
 const firewall = `table inet t {
 	set silent4 { type ipv4_addr; }; set dropped4 { type ipv4_addr; }; set rejected4 { type ipv4_addr; }
 	set silent6 { type ipv6_addr; }; set dropped6 { type ipv6_addr; }; set rejected6 { type ipv6_addr; }
@@ -134,7 +135,8 @@ func (h *chainHost) do(f func()) {
 	done.Wait()
 }
 
-// newChain creates the node and the given number of hosts behind it. The hosts keep Linux's limits of ICMP errors.
+// newChain creates the node and the given number of hosts behind it. The hosts keep Linux's limits
+// of ICMP errors.
 func newChain(t *testing.T, length int) []*chainHost {
 	chain := []*chainHost{{namespace: must(netns.Get())}}
 	for range length {
@@ -203,7 +205,8 @@ func (c chainCase) addTo(chain []*chainHost, number int) {
 	}
 }
 
-// startChain applies the hosts' settings, and waits until packets of both families can pass all links.
+// startChain applies the hosts' settings, and waits until packets of both families can pass all
+// links.
 func startChain(t *testing.T, chain []*chainHost) {
 	ip, nft := testenv.Program(t, "ip"), testenv.Program(t, "nft")
 	run := func(input []string, program string, args ...string) {
@@ -268,8 +271,9 @@ func TestTraceFindsTheSameHopsAsTraceroute(t *testing.T) {
 		traces.Go(func() {
 			_, target := c.addresses(2 * i)
 			want, _ := c.want(target)
-			// traceroute 2.1.2 does not always print a reply at the TTL that has caused it. After a silent hop, it guesses the distance
-			// of the final reply from that reply's own TTL (traceroute.c, check_expired). So a rejecting router replaces its silent hop.
+			// traceroute 2.1.2 does not always print a reply at the TTL that has caused it. After a
+			// silent hop, it guesses the distance of the final reply from that reply's own TTL
+			// (traceroute.c, check_expired). So a rejecting router replaces its silent hop.
 			if strings.HasSuffix(c.script, "*!") {
 				want = slices.Delete(want, len(want)-2, len(want)-1)
 			}

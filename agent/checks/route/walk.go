@@ -10,28 +10,34 @@ import (
 )
 
 const (
-	// replyTimeout limits the wait for the reply to one packet. It matches the rate limit of a Linux
-	// router, which sends one ICMP error per second to each host.
+	// replyTimeout limits the wait for the reply to one packet. It matches the rate limit of a
+	// Linux router, which sends one ICMP error per second to each host.
 	replyTimeout = time.Second
-	// deadlineTick is the precision of replyTimeout. The packets that leave within one tick share their deadline.
+	// deadlineTick is the precision of replyTimeout. The packets that leave within one tick share
+	// their deadline.
 	deadlineTick = 10 * time.Millisecond
-	// maxSilentHops is the number of hops in a row without a reply after which a search looks ahead.
+	// maxSilentHops is the number of hops in a row without a reply after which a search looks
+	// ahead.
 	maxSilentHops = 3
-	// packetsPerHop is the number of packets without a reply after which a hop counts as silent. One packet is not enough, because
-	// a healthy router may have reached its limit of ICMP errors.
+	// packetsPerHop is the number of packets without a reply after which a hop counts as silent.
+	// One packet is not enough, because a healthy router may have reached its limit of ICMP errors.
 	packetsPerHop = 2
-	// lookAheadBatch is the number of hops that a search probes at the same moment while it looks ahead. To wake the process costs more CPU
-	// time than a packet. A target may get a whole batch, and Linux sends it only a burst of six ICMP errors.
+	// lookAheadBatch is the number of hops that a search probes at the same moment while it looks
+	// ahead. To wake the process costs more CPU time than a packet. A target may get a whole batch,
+	// and Linux sends it only a burst of six ICMP errors.
 	lookAheadBatch = 5
-	// lookAheadGap is the time between two batches. The target's reply usually arrives in that time, so it gets no further batch.
+	// lookAheadGap is the time between two batches. The target's reply usually arrives in that
+	// time, so it gets no further batch.
 	lookAheadGap = 250 * time.Millisecond
 )
 
-// sourcePort says which source port a packet has. A router with several paths chooses one by a packet's protocol, addresses and ports.
+// sourcePort says which source port a packet has. A router with several paths chooses one by a
+// packet's protocol, addresses and ports.
 type sourcePort int
 
 const (
-	// sharedPort is one port for the whole search. Its packets all take the same path, but only one of them can be awaited at a time.
+	// sharedPort is one port for the whole search. Its packets all take the same path, but only one
+	// of them can be awaited at a time.
 	sharedPort sourcePort = iota
 	// freePort is any unused port.
 	freePort
@@ -42,15 +48,18 @@ type reply struct {
 	ttl       int
 	from      netip.Addr
 	roundTrip time.Duration
-	// isFinal means that a higher TTL would not get further: the target has replied, or a router has rejected the packet.
+	// isFinal means that a higher TTL would not get further: the target has replied, or a router
+	// has rejected the packet.
 	isFinal bool
 }
 
 // transport sends the packets of one search. It awaits at most one packet for each TTL.
 type transport interface {
-	// send sends a packet, which replaces the awaited packet with the same TTL. Such a retry must pass the same port.
+	// send sends a packet, which replaces the awaited packet with the same TTL. Such a retry must
+	// pass the same port.
 	send(ttl int, port sourcePort) error
-	// receive waits for replies to the awaited packets. It returns none if the deadline passes or ctx ends before one has arrived.
+	// receive waits for replies to the awaited packets. It returns none if the deadline passes or
+	// ctx ends before one has arrived.
 	receive(ctx context.Context, deadline time.Time) ([]reply, error)
 	// forget stops awaiting a packet.
 	forget(ttl int)
@@ -65,10 +74,12 @@ type awaitedPacket struct {
 	retries int
 }
 
-// walker is the state of one search. One goroutine awaits all its packets, which takes much less CPU time than one for each hop.
+// walker is the state of one search. One goroutine awaits all its packets, which takes much less
+// CPU time than one for each hop.
 type walker struct {
 	transport transport
-	// tickOrigin is the start time, rounded down to a second. It has a monotonic reading, so a step of the clock changes no wait.
+	// tickOrigin is the start time, rounded down to a second. It has a monotonic reading, so a step
+	// of the clock changes no wait.
 	tickOrigin time.Time
 	// awaited is in the order of sending, so its first packet has the earliest deadline.
 	awaited []awaitedPacket
@@ -76,9 +87,9 @@ type walker struct {
 	replies [check.MaxPathHops]reply
 }
 
-// walk probes the hops until the search ends. It returns the hops up to the first final reply, or else all 30. reached reports whether
-// the last hop is the target. A search that fails or runs out of time returns no hops, because its last reply would look like the end
-// of the route.
+// walk probes the hops until the search ends. It returns the hops up to the first final reply, or
+// else all 30. reached reports whether the last hop is the target. A search that fails or runs out
+// of time returns no hops, because its last reply would look like the end of the route.
 func walk(ctx context.Context, target netip.Addr, transport transport) (hops []check.PathHop, reached bool, err error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, maxSearchTime, errOutOfTime)
 	defer cancel()
@@ -100,7 +111,8 @@ func walk(ctx context.Context, target netip.Addr, transport transport) (hops []c
 	return hops, false, nil
 }
 
-// probe fills in the replies, one hop after the other. After maxSilentHops, it leaves the rest to lookAhead.
+// probe fills in the replies, one hop after the other. After maxSilentHops, it leaves the rest to
+// lookAhead.
 func (w *walker) probe(ctx context.Context) error {
 	lastAnswered := 0
 	for ttl := 1; ttl <= check.MaxPathHops && !w.endsBefore(ttl); ttl++ {
@@ -122,10 +134,12 @@ func (w *walker) probe(ctx context.Context) error {
 	return nil
 }
 
-// lookAhead fills in the replies of the hops behind lastSilent, which is the last of maxSilentHops silent hops. Any number of routers
-// in a row may be silent, so each remaining hop needs its packets. Their waits overlap, because they add up to almost a minute.
+// lookAhead fills in the replies of the hops behind lastSilent, which is the last of maxSilentHops
+// silent hops. Any number of routers in a row may be silent, so each remaining hop needs its
+// packets. Their waits overlap, because they add up to almost a minute.
 //
-// The silent hops may only have reached their limit of ICMP errors. Some seconds have passed since, so each gets one more packet.
+// The silent hops may only have reached their limit of ICMP errors. Some seconds have passed since,
+// so each gets one more packet.
 func (w *walker) lookAhead(ctx context.Context, lastSilent int) error {
 	nextSilent := lastSilent - maxSilentHops + 1
 	nextAhead := lastSilent + 1
@@ -197,7 +211,8 @@ func (w *walker) wait(ctx context.Context, until time.Time) error {
 	case err != nil:
 		return err
 	case len(replies) == 0:
-		// A reply may arrive during a stall after receive. So compare the deadlines with until, and not with the current time.
+		// A reply may arrive during a stall after receive. So compare the deadlines with until, and
+		// not with the current time.
 		return w.expire(until)
 	}
 	for _, r := range replies {
@@ -224,8 +239,9 @@ func (w *walker) expire(until time.Time) error {
 	return nil
 }
 
-// endOfWait returns the end of a wait that begins now, rounded down to a multiple of tick. In a large outage, about ten searches run
-// at a time. They end their waits at such multiples, so that one wake-up of the process serves them all.
+// endOfWait returns the end of a wait that begins now, rounded down to a multiple of tick. In a
+// large outage, about ten searches run at a time. They end their waits at such multiples, so that
+// one wake-up of the process serves them all.
 func (w *walker) endOfWait(wait, tick time.Duration) time.Time {
 	return w.tickOrigin.Add((time.Since(w.tickOrigin) + wait).Truncate(tick))
 }

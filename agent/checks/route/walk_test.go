@@ -18,7 +18,8 @@ import (
 
 var scriptTarget = netip.MustParseAddr("192.0.2.9")
 
-// scriptedRoute answers packets on fake time. Its script has one letter for each hop, and the last letter holds for all later hops.
+// scriptedRoute answers packets on fake time. Its script has one letter for each hop, and the last
+// letter holds for all later hops.
 //
 //	r  a router
 //	*  a silent hop
@@ -86,7 +87,8 @@ func (s *scriptedRoute) forget(ttl int) {
 	}
 }
 
-// walk returns the path, and its letters: "r" is a router, "T" the target's address, and "*" a silent hop.
+// walk returns the path, and its letters: "r" is a router, "T" the target's address, and "*" a
+// silent hop.
 func (s *scriptedRoute) walk(ctx context.Context) (path check.Path, letters string, err error) {
 	path.Hops, path.Reached, err = walk(ctx, scriptTarget, s)
 	for i, hop := range path.Hops {
@@ -156,7 +158,8 @@ func TestWalkSpendsFewPacketsAndSeconds(t *testing.T) {
 	}
 }
 
-// The node stalls at the time of the second batch. The replies to the first batch then arrive, and their deadline passes.
+// The node stalls at the time of the second batch. The replies to the first batch then arrive, and
+// their deadline passes.
 func TestWalkLosesNoReplyThatArrivesDuringAStall(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &scriptedRoute{script: "r***22T", roundTrip: 2 * lookAheadGap, stall: 2 * replyTimeout}
@@ -175,7 +178,8 @@ func TestWalkThatCannotFinishHasNoHops(t *testing.T) {
 			}
 		})
 	}
-	// A stalled node needs longer for each packet. The time is over during the walk, or during the look ahead.
+	// A stalled node needs longer for each packet. The time is over during the walk, or during the
+	// look ahead.
 	for _, timeout := range []time.Duration{30 * time.Second, 9 * time.Second} {
 		synctest.Test(t, func(t *testing.T) {
 			start := time.Now()

@@ -13,8 +13,9 @@ import (
 
 const unlimited = math.MaxInt64
 
-// Capacity returns how many bytes of memory, and how many processes and threads, the agent and its pods can use. These are normally the
-// values of the machine. If a cgroup that contains the agent or its pods has a lower limit, Capacity returns that limit.
+// Capacity returns how many bytes of memory, and how many processes and threads, the agent and its
+// pods can use. These are normally the values of the machine. If a cgroup that contains the agent
+// or its pods has a lower limit, Capacity returns that limit.
 func (m *Manager) Capacity() (memoryBytes, pids int64) {
 	var info unix.Sysinfo_t
 	_ = unix.Sysinfo(&info) // fails only for an invalid pointer
@@ -25,7 +26,8 @@ func (m *Manager) Capacity() (memoryBytes, pids int64) {
 	return memoryBytes, pids
 }
 
-// lowestLimit returns the lowest value of a controller's file in this process's cgroup, in Config.Parent, and in their ancestors.
+// lowestLimit returns the lowest value of a controller's file in this process's cgroup, in
+// Config.Parent, and in their ancestors.
 func (m *Manager) lowestLimit(controller, file, key string) int64 {
 	mount := m.v2
 	own := ""
@@ -47,7 +49,8 @@ func (m *Manager) lowestLimit(controller, file, key string) int64 {
 	return lowest
 }
 
-// LimitPods sets the limits that all pods share, as Group.Limit does. It skips the limits whose controller is unavailable.
+// LimitPods sets the limits that all pods share, as Group.Limit does. It skips the limits whose
+// controller is unavailable.
 func (m *Manager) LimitPods(l Limits) error { return m.root.Limit(m.Enforceable(l)) }
 
 // Enforceable returns a copy of l in which a limit is zero if its controller is unavailable.

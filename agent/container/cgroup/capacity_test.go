@@ -22,7 +22,8 @@ func TestCapacityIsTheLowestLimitAroundTheAgentAndItsPods(t *testing.T) {
 		dir := tr.createGroup(path, "cpu memory pids")
 		tr.file(dir, "memory.max", "33554432\n")
 		tr.file(dir, "pids.max", "200\n")
-		// The pods' own limit must not count, or each restart of the agent would lower the capacity.
+		// The pods' own limit must not count, or each restart of the agent would lower the
+		// capacity.
 		if err := m.LimitPods(Limits{MemoryBytes: 16 << 20, PIDs: 100}); err != nil {
 			t.Fatal(err)
 		}

@@ -1,12 +1,14 @@
-// Package cgroup creates cgroups for pods and containers, sets their limits, reads their usage, and kills their processes. It
-// supports cgroup v1, v2 and hybrid machines.
+// Package cgroup creates cgroups for pods and containers, sets their limits, reads their usage, and
+// kills their processes. It supports cgroup v1, v2 and hybrid machines.
 //
-// A [Manager] owns one agent's root cgroup, by default /muster/HASH. HASH is derived from the agent's data directory, so several
-// agents can share a machine. Each pod has the [Group] /muster/HASH/UID-EPOCH, with one child per container. Processes must go
-// into the containers' groups, because cgroup v2 allows them only in leaves. agent/supervisor puts them there.
+// A [Manager] owns one agent's root cgroup, by default /muster/HASH. HASH is derived from the
+// agent's data directory, so several agents can share a machine. Each pod has the [Group]
+// /muster/HASH/UID-EPOCH, with one child per container. Processes must go into the containers'
+// groups, because cgroup v2 allows them only in leaves. agent/supervisor puts them there.
 //
-// The library opencontainers/cgroups writes the limits and lists the processes. docs/design/decisions/0001-libraries.md explains why the
-// rest is muster's own code. agent/supervisor must not import this package, because the supervisor's binary must stay small.
+// The library opencontainers/cgroups writes the limits and lists the processes.
+// docs/design/decisions/0001-libraries.md explains why the rest is muster's own code.
+// agent/supervisor must not import this package, because the supervisor's binary must stay small.
 package cgroup
 
 import (
@@ -35,7 +37,8 @@ var (
 	ErrBusy = errors.New("still present")
 )
 
-// The controllers that muster uses. In cgroup v2, every group has the features of cpuacct and freezer built in.
+// The controllers that muster uses. In cgroup v2, every group has the features of cpuacct and
+// freezer built in.
 const (
 	CPU     = "cpu"
 	CPUAcct = "cpuacct"
@@ -51,10 +54,12 @@ const DefaultParent = "/muster"
 
 // Config selects the location of an agent's cgroups.
 type Config struct {
-	// DataDir is the absolute path of the agent's data directory. The agent's root cgroup is named after a hash of this path.
+	// DataDir is the absolute path of the agent's data directory. The agent's root cgroup is named
+	// after a hash of this path.
 	DataDir string
-	// Parent is the cgroup in which the agent's root cgroup is created. The path starts with a slash, but is relative to the
-	// cgroup mount points. The default is DefaultParent. A non-root agent needs a cgroup that is delegated to its user.
+	// Parent is the cgroup in which the agent's root cgroup is created. The path starts with a
+	// slash, but is relative to the cgroup mount points. The default is DefaultParent. A non-root
+	// agent needs a cgroup that is delegated to its user.
 	Parent string
 	// Mountinfo is the path of the mount table. The default is /proc/self/mountinfo.
 	Mountinfo string
@@ -74,13 +79,15 @@ type Manager struct {
 	root   Group
 	parent Group
 	found  []Controller
-	// v1 maps each cgroup v1 controller to its mount point. v2 is the mount point of cgroup v2. parentPath is Config.Parent.
+	// v1 maps each cgroup v1 controller to its mount point. v2 is the mount point of cgroup v2.
+	// parentPath is Config.Parent.
 	v1             map[string]string
 	v2, parentPath string
 }
 
-// New detects the mounted cgroup hierarchies, and creates the agent's root cgroup in each writable hierarchy. It succeeds even if
-// cgroups are unavailable. In that case, the methods Available and MakePod return ErrUnavailable.
+// New detects the mounted cgroup hierarchies, and creates the agent's root cgroup in each writable
+// hierarchy. It succeeds even if cgroups are unavailable. In that case, the methods Available and
+// MakePod return ErrUnavailable.
 func New(cfg Config) (*Manager, error) {
 	if !filepath.IsAbs(cfg.DataDir) {
 		return nil, fmt.Errorf("data directory %q of cgroups is not an absolute path", cfg.DataDir)
@@ -129,11 +136,13 @@ func New(cfg Config) (*Manager, error) {
 	return m, nil
 }
 
-// builtinV2Files maps cgroup v1 controllers to the v2 files that provide the same feature. On a machine with both versions, the
-// v2 files are preferred. Using the v1 controller would need another cgroup per pod, which slows down the pod's start.
+// builtinV2Files maps cgroup v1 controllers to the v2 files that provide the same feature. On a
+// machine with both versions, the v2 files are preferred. Using the v1 controller would need
+// another cgroup per pod, which slows down the pod's start.
 var builtinV2Files = map[string]string{CPUAcct: "cpu.stat", Freezer: "cgroup.freeze"}
 
-// hasV2Builtin reports whether cgroup v2 can replace the named v1 controller on this machine. See builtinV2Files.
+// hasV2Builtin reports whether cgroup v2 can replace the named v1 controller on this machine. See
+// builtinV2Files.
 func (m *Manager) hasV2Builtin(name string) bool {
 	file := builtinV2Files[name]
 	if file == "" || m.root.Unified == "" {
@@ -143,8 +152,9 @@ func (m *Manager) hasV2Builtin(name string) bool {
 	return err == nil
 }
 
-// hierarchies returns the mount point of each v1 controller and of the v2 hierarchy. If a hierarchy is mounted several times, its
-// last mount under /sys/fs/cgroup is used. If it has no mount there, its last mount elsewhere is used.
+// hierarchies returns the mount point of each v1 controller and of the v2 hierarchy. If a hierarchy
+// is mounted several times, its last mount under /sys/fs/cgroup is used. If it has no mount there,
+// its last mount elsewhere is used.
 func hierarchies(mounts []proc.Mount) (v1 map[string]string, v2 string) {
 	const usual = "/sys/fs/cgroup"
 	better := func(old, point string) string {
@@ -169,7 +179,8 @@ func hierarchies(mounts []proc.Mount) (v1 map[string]string, v2 string) {
 	return v1, v2
 }
 
-// makeRoot creates the agent's root cgroup and its parents. It retries, because another agent may concurrently remove the empty parent.
+// makeRoot creates the agent's root cgroup and its parents. It retries, because another agent may
+// concurrently remove the empty parent.
 func makeRoot(mount, root string) (err error) {
 	if _, err := os.Stat(mount); err != nil {
 		return err
@@ -182,7 +193,8 @@ func makeRoot(mount, root string) (err error) {
 	return err
 }
 
-// makeRootV2 creates the agent's root cgroup in the v2 hierarchy, and enables the controllers in that cgroup and its ancestors.
+// makeRootV2 creates the agent's root cgroup in the v2 hierarchy, and enables the controllers in
+// that cgroup and its ancestors.
 // It returns the usable controllers, or nil if the cgroup cannot be created.
 func makeRootV2(mount, root string) (usable []string, reasons map[string]string) {
 	reasons = map[string]string{}
@@ -234,7 +246,8 @@ func unavailableReason(name, dir string, err error) string {
 // Controllers returns the availability of cpu, cpuacct, memory, pids and freezer.
 func (m *Manager) Controllers() []Controller { return slices.Clone(m.found) }
 
-// Available returns nil if the controller can be used. Otherwise it returns ErrUnavailable with the reason.
+// Available returns nil if the controller can be used. Otherwise it returns ErrUnavailable with the
+// reason.
 func (m *Manager) Available(controller string) error {
 	for _, c := range m.found {
 		if c.Name == controller && c.Version == 0 {
@@ -253,8 +266,8 @@ func PodName(uid string, epoch int64) string { return uid + "-" + strconv.Format
 // Pod returns the group of a pod. The name must be a result of PodName. The group need not exist.
 func (m *Manager) Pod(name string) Group { return m.root.Child(name) }
 
-// MakePod creates a pod's group if necessary and sets its limits. It fails with ErrUnavailable if cgroups or a required
-// controller are unavailable. A newly created group is removed on failure.
+// MakePod creates a pod's group if necessary and sets its limits. It fails with ErrUnavailable if
+// cgroups or a required controller are unavailable. A newly created group is removed on failure.
 func (m *Manager) MakePod(name string, limits Limits) (Group, error) {
 	if !m.Usable() {
 		return Group{}, fmt.Errorf("create cgroup %s: %w", name, m.Available(Freezer))
@@ -289,8 +302,9 @@ func (m *Manager) List() ([]string, error) {
 	return slices.Sorted(maps.Keys(names)), nil
 }
 
-// Sweep removes each pod group for which wanted(name) is false. It kills the group's processes first. The timeout applies
-// separately to each kill and each removal. Sweep continues after an error.
+// Sweep removes each pod group for which wanted(name) is false. It kills the group's processes
+// first. The timeout applies separately to each kill and each removal. Sweep continues after an
+// error.
 func (m *Manager) Sweep(wanted func(name string) bool, timeout time.Duration) (removed []string, err error) {
 	names, err := m.List()
 	if err != nil {
@@ -311,7 +325,8 @@ func (m *Manager) Sweep(wanted func(name string) bool, timeout time.Duration) (r
 	return removed, errors.Join(errs...)
 }
 
-// Close removes the agent's root cgroup and its parent if they are empty. The Manager must not be used afterwards.
+// Close removes the agent's root cgroup and its parent if they are empty. The Manager must not be
+// used afterwards.
 func (m *Manager) Close() {
 	for _, dir := range append(m.root.uniqueDirs(), m.parent.uniqueDirs()...) {
 		unix.Rmdir(dir) //nolint:errcheck // fails if the group is not empty
@@ -332,7 +347,8 @@ func childNames(dir string) (names []string, err error) {
 	return names, nil
 }
 
-// isGone reports whether err means that the group was removed. This includes ENODEV, which the kernel returns while it removes a group.
+// isGone reports whether err means that the group was removed. This includes ENODEV, which the
+// kernel returns while it removes a group.
 func isGone(err error) bool { return errors.Is(err, fs.ErrNotExist) || errors.Is(err, unix.ENODEV) }
 
 // write writes a cgroup file with plain system calls. Package os would try to register the
@@ -350,5 +366,6 @@ func write(dir, file, value string) error {
 	return nil
 }
 
-// maxFile limits the size of a cgroup file, in bytes. Reading a larger file fails. The largest, memory.stat, has about 3 KiB.
+// maxFile limits the size of a cgroup file, in bytes. Reading a larger file fails. The largest,
+// memory.stat, has about 3 KiB.
 const maxFile = 64 << 10

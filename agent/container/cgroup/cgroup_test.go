@@ -54,8 +54,8 @@ func TestSharesWeightAndQuotaStayInTheKernelsBounds(t *testing.T) {
 	})
 }
 
-// tree simulates a cgroup v2 mount with regular files. The kernel does not create the control files here, so a test must call
-// createGroup before it uses a group.
+// tree simulates a cgroup v2 mount with regular files. The kernel does not create the control files
+// here, so a test must call createGroup before it uses a group.
 type tree struct {
 	t     *testing.T
 	mount string
@@ -112,7 +112,8 @@ func (tr tree) text(dir, name string) string {
 	return strings.TrimSpace(string(text))
 }
 
-// root is the cgroup for dataDir. The name must never change, or an upgraded agent would not find its groups.
+// root is the cgroup for dataDir. The name must never change, or an upgraded agent would not find
+// its groups.
 const root = DefaultParent + "/8984b5214e72de0e"
 
 func (tr tree) pod() (m *Manager, pod, container Group) {
@@ -179,8 +180,9 @@ func TestVersion2WritesItsLimits(t *testing.T) {
 	}
 }
 
-// A kernel without swap accounting has no memory.memsw files. With cgroup v1, opencontainers/cgroups v0.1.2 fails there if it is
-// given a swap limit (setMemoryAndSwap in fs/memory.go). With cgroup v2, it ignores the missing file.
+// A kernel without swap accounting has no memory.memsw files. With cgroup v1,
+// opencontainers/cgroups v0.1.2 fails there if it is given a swap limit (setMemoryAndSwap in
+// fs/memory.go). With cgroup v2, it ignores the missing file.
 func TestVersion1LimitsSwapOnlyIfTheKernelAccountsForIt(t *testing.T) {
 	const swapFile = "memory.memsw.limit_in_bytes"
 	for _, hasSwapFile := range []bool{true, false} {
@@ -211,7 +213,8 @@ func TestVersion1LimitsSwapOnlyIfTheKernelAccountsForIt(t *testing.T) {
 func TestVersion2LimitsMemoryWithoutSwapAccounting(t *testing.T) {
 	tr := newTree(t, "cpu memory pids")
 	_, _, container := tr.pod()
-	// In its test mode, the library creates a missing file. A link into a missing directory gives the error of a real kernel instead.
+	// In its test mode, the library creates a missing file. A link into a missing directory gives
+	// the error of a real kernel instead.
 	swapFile := filepath.Join(container.Unified, "memory.swap.max")
 	if err := errors.Join(os.Remove(swapFile), os.Symlink("missing/file", swapFile)); err != nil {
 		t.Fatal(err)

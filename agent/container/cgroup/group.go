@@ -23,18 +23,21 @@ import (
 
 // Group is one cgroup across all hierarchies. It contains only paths, so the cgroup need not exist.
 type Group struct {
-	// Dirs maps each available cgroup controller to the group's directory. All cgroup v2 controllers map to Group.Unified.
+	// Dirs maps each available cgroup controller to the group's directory. All cgroup v2
+	// controllers map to Group.Unified.
 	Dirs map[string]string
 	// Unified is the group's directory in the v2 hierarchy, or empty if there is none.
 	Unified string
 }
 
-// Limits are a group's resource settings. Zero means unlimited. The fields must match those of container.Limits.
+// Limits are a group's resource settings. Zero means unlimited. The fields must match those of
+// container.Limits.
 type Limits struct {
-	// MilliCPU is the CPU limit in thousandths of a core. It becomes a quota of at least 1 ms per 100 ms.
+	// MilliCPU is the CPU limit in thousandths of a core. It becomes a quota of at least 1 ms per
+	// 100 ms.
 	MilliCPU int64
-	// CPURequest is the CPU request in thousandths of a core. It determines the group's CPU weight, and defaults to MilliCPU. It
-	// is ignored if the cpu controller is unavailable.
+	// CPURequest is the CPU request in thousandths of a core. It determines the group's CPU weight,
+	// and defaults to MilliCPU. It is ignored if the cpu controller is unavailable.
 	CPURequest int64
 	// MemoryBytes is the memory limit. Setting it also disables swap.
 	MemoryBytes int64
@@ -67,7 +70,8 @@ func (g Group) uniqueDirs() (dirs []string) {
 	return dirs
 }
 
-// MakeChild creates the named child of g if necessary and sets its limits. A newly created child is removed on failure.
+// MakeChild creates the named child of g if necessary and sets its limits. A newly created child is
+// removed on failure.
 func (g Group) MakeChild(name string, limits Limits) (Group, error) {
 	if name == "" || name == "." || name == ".." || strings.ContainsAny(name, "/\n\x00") || len(name) > 255 {
 		return Group{}, fmt.Errorf("create cgroup %q: invalid name", name)
@@ -109,11 +113,12 @@ func quota(milliCPU int64) int64 {
 	return max(min(milliCPU, math.MaxInt64/periodMicros)*periodMicros/1000, 1000)
 }
 
-// Limit applies the limits in l to the group. A field that is zero removes the corresponding limit. Limit fails with
-// ErrUnavailable if a nonzero limit needs a controller that is unavailable.
+// Limit applies the limits in l to the group. A field that is zero removes the corresponding limit.
+// Limit fails with ErrUnavailable if a nonzero limit needs a controller that is unavailable.
 func (g Group) Limit(l Limits) error { return g.limit(l, false) }
 
-// limit implements Limit. isNew means that the group was just created, so there are no old limits to remove.
+// limit implements Limit. isNew means that the group was just created, so there are no old limits
+// to remove.
 func (g Group) limit(l Limits, isNew bool) error {
 	for _, wanted := range []struct {
 		controller, text string
@@ -130,13 +135,14 @@ func (g Group) limit(l Limits, isNew bool) error {
 	return errors.Join(g.limitCPU(l, isNew), g.limitMemory(l.MemoryBytes, isNew), g.limitPIDs(l.PIDs, isNew))
 }
 
-// noLimit is the value that removes a limit in cgroups.Resources. There, the value 0 leaves the limit unchanged.
+// noLimit is the value that removes a limit in cgroups.Resources. There, the value 0 leaves the
+// limit unchanged.
 const noLimit = -1
 
 // limitCPU sets the group's CPU weight and quota.
 func (g Group) limitCPU(l Limits, isNew bool) error {
-	// Set both the v1 shares and the v2 weight. With only the shares, the cgroups library would compute the weight
-	// itself, and its result differs from that of the function Weight.
+	// Set both the v1 shares and the v2 weight. With only the shares, the cgroups library would
+	// compute the weight itself, and its result differs from that of the function Weight.
 	shares := Shares(cmp.Or(l.CPURequest, l.MilliCPU))
 	r := &cgroups.Resources{CpuShares: uint64(shares), CpuWeight: uint64(Weight(shares))}
 	if l.MilliCPU > 0 {
@@ -158,8 +164,9 @@ func (g Group) limitMemory(bytes int64, isNew bool) error {
 	}
 	// MemorySwap limits the sum of memory and swap. If it equals Memory, no swap is left.
 	r := &cgroups.Resources{Memory: cmp.Or(bytes, noLimit)}
-	// The swap files do not exist if the kernel has no swap accounting. The cgroups library tolerates missing swap files only
-	// with cgroup v2. So with v1, set the swap limit only if its file exists.
+	// The swap files do not exist if the kernel has no swap accounting. The cgroups library
+	// tolerates missing swap files only with cgroup v2. So with v1, set the swap limit only if its
+	// file exists.
 	if dir == g.Unified || cgroups.PathExists(filepath.Join(dir, "memory.memsw.limit_in_bytes")) {
 		r.MemorySwap = r.Memory
 	}
@@ -174,10 +181,12 @@ func (g Group) limitPIDs(pids int64, isNew bool) error {
 	return g.set(PIDs, new(fs.PidsGroup).Set, &cgroups.Resources{PidsLimit: new(cmp.Or(pids, noLimit))})
 }
 
-// set writes the settings in r to the files of one controller. It does nothing if the controller is unavailable.
+// set writes the settings in r to the files of one controller. It does nothing if the controller is
+// unavailable.
 //
-// The library's managers use one cgroup version for all controllers, but a hybrid machine can have controllers of both versions. So
-// set chooses the version for each controller. setV1 is the library's function for the controller in cgroup v1.
+// The library's managers use one cgroup version for all controllers, but a hybrid machine can have
+// controllers of both versions. So set chooses the version for each controller. setV1 is the
+// library's function for the controller in cgroup v1.
 func (g Group) set(controller string, setV1 func(dir string, r *cgroups.Resources) error, r *cgroups.Resources) error {
 	dir := g.Dirs[controller]
 	if dir == "" {
@@ -193,7 +202,8 @@ func (g Group) set(controller string, setV1 func(dir string, r *cgroups.Resource
 	return v2.Set(r)
 }
 
-// Unlimit removes the CPU limits of the group and of the named children. If no names are given, it does this for all children.
+// Unlimit removes the CPU limits of the group and of the named children. If no names are given, it
+// does this for all children.
 // Use it when killing processes, because they need CPU time to exit.
 func (g Group) Unlimit(children ...string) error {
 	dir := g.Dirs[CPU]
@@ -210,7 +220,8 @@ func (g Group) Unlimit(children ...string) error {
 	}
 	for _, name := range append([]string{"."}, children...) {
 		if limit, _ := proc.Read(filepath.Join(dir, name, file), make([]byte, 64), maxFile); strings.HasPrefix(string(limit), none) {
-			// The group is already unlimited. Skip the write, which makes the kernel check every cgroup on the machine.
+			// The group is already unlimited. Skip the write, which makes the kernel check every
+			// cgroup on the machine.
 			continue
 		}
 		if failed := write(filepath.Join(dir, name), file, none); !isGone(failed) {
@@ -220,8 +231,9 @@ func (g Group) Unlimit(children ...string) error {
 	return err
 }
 
-// Usage returns the cumulative CPU time and the working set of the group and its descendants. The working set is all memory
-// except inactive file cache. A value is -1 if its controller is unavailable, and both are -1 after an error.
+// Usage returns the cumulative CPU time and the working set of the group and its descendants. The
+// working set is all memory except inactive file cache. A value is -1 if its controller is
+// unavailable, and both are -1 after an error.
 func (g Group) Usage() (cpu time.Duration, memoryBytes int64, err error) {
 	cpu, memoryBytes = -1, -1
 	var errs []error
@@ -250,7 +262,8 @@ func (g Group) Usage() (cpu time.Duration, memoryBytes int64, err error) {
 	return cpu, memoryBytes, nil
 }
 
-// OOMFile returns the path of the file with the group's oom_kill counter, or "" if the memory controller is unavailable.
+// OOMFile returns the path of the file with the group's oom_kill counter, or "" if the memory
+// controller is unavailable.
 // With cgroup v1 the counter excludes the group's children.
 func (g Group) OOMFile() string {
 	switch dir := g.Dirs[Memory]; dir {
@@ -263,8 +276,8 @@ func (g Group) OOMFile() string {
 	}
 }
 
-// SetOOMGroup makes the kernel kill all processes of the group when it kills one for lack of memory. It does nothing with cgroup v1,
-// and before Linux 4.19.
+// SetOOMGroup makes the kernel kill all processes of the group when it kills one for lack of
+// memory. It does nothing with cgroup v1, and before Linux 4.19.
 func (g Group) SetOOMGroup() error {
 	if g.Unified == "" || g.Dirs[Memory] != g.Unified {
 		return nil
@@ -281,13 +294,14 @@ func (g Group) OOMKills() int64 {
 	return readOr(0, dir, file, "oom_kill")
 }
 
-// RefusedForks returns how often a PID limit has prevented a new process or thread, or 0 if that is unknown. With cgroup v2 on
-// Linux 6.11 and later, the kernel counts such an event in the group that has the limit, and in that group's ancestors.
+// RefusedForks returns how often a PID limit has prevented a new process or thread, or 0 if that is
+// unknown. With cgroup v2 on Linux 6.11 and later, the kernel counts such an event in the group
+// that has the limit, and in that group's ancestors.
 // Otherwise the kernel counts it in the group of the process that tried to fork.
 func (g Group) RefusedForks() int64 { return readOr(0, g.Dirs[PIDs], "pids.events", "max") }
 
-// readOr is like readInt, but returns fallback if dir is empty or the file is missing. It also returns fallback if the value is not a
-// number, such as "max".
+// readOr is like readInt, but returns fallback if dir is empty or the file is missing. It also
+// returns fallback if the value is not a number, such as "max".
 func readOr(fallback int64, dir, file, key string) int64 {
 	if n, err := readInt(dir, file, key); err == nil && dir != "" {
 		return n
@@ -295,7 +309,8 @@ func readOr(fallback int64, dir, file, key string) int64 {
 	return fallback
 }
 
-// ProcsFiles returns the group's cgroup.procs file in each hierarchy. A process joins the group by writing "0" to all of them.
+// ProcsFiles returns the group's cgroup.procs file in each hierarchy. A process joins the group by
+// writing "0" to all of them.
 func (g Group) ProcsFiles() (files []string) {
 	for _, dir := range g.uniqueDirs() {
 		files = append(files, filepath.Join(dir, "cgroup.procs"))
@@ -303,7 +318,8 @@ func (g Group) ProcsFiles() (files []string) {
 	return files
 }
 
-// readInt reads the integer that follows key in a cgroup file. If key is empty, the whole file is the integer.
+// readInt reads the integer that follows key in a cgroup file. If key is empty, the whole file is
+// the integer.
 func readInt(dir, file, key string) (int64, error) {
 	var room [4096]byte
 	path := dir + "/" + file

@@ -13,8 +13,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Processes returns the sorted PIDs of the live processes in the group and its descendants. Processes outside this PID
-// namespace appear as 0.
+// Processes returns the sorted PIDs of the live processes in the group and its descendants.
+// Processes outside this PID namespace appear as 0.
 func (g Group) Processes() ([]int, error) {
 	var all []int
 	for _, dir := range g.uniqueDirs() {
@@ -28,8 +28,8 @@ func (g Group) Processes() ([]int, error) {
 	return slices.Compact(all), nil
 }
 
-// Kill kills all processes in the group and its descendants, including those that fork during the call. It fails with ErrBusy
-// if any remain after the timeout.
+// Kill kills all processes in the group and its descendants, including those that fork during the
+// call. It fails with ErrBusy if any remain after the timeout.
 func (g Group) Kill(timeout time.Duration) error {
 	end := time.Now().Add(timeout)
 	for round := 0; ; round++ {
@@ -47,8 +47,9 @@ func (g Group) Kill(timeout time.Duration) error {
 	}
 }
 
-// killOnce sends SIGKILL to all processes of the cgroup. Kill calls it repeatedly. The first four calls use the v2 file
-// cgroup.kill. In later calls, or if that file is missing, killOnce freezes the cgroup and kills each process individually.
+// killOnce sends SIGKILL to all processes of the cgroup. Kill calls it repeatedly. The first four
+// calls use the v2 file cgroup.kill. In later calls, or if that file is missing, killOnce freezes
+// the cgroup and kills each process individually.
 // Freezing prevents forks and PID reuse.
 func (g Group) killOnce(round int, left []int, end time.Time) error {
 	if slices.Contains(left, os.Getpid()) {
@@ -74,8 +75,9 @@ func (g Group) killOnce(round int, left []int, end time.Time) error {
 	return errors.Join(err, thaw())
 }
 
-// freeze suspends the group's processes until the returned function is called. It waits at most 100 ms for the processes to stop,
-// because a process in an uninterruptible system call cannot be frozen.
+// freeze suspends the group's processes until the returned function is called. It waits at most 100
+// ms for the processes to stop, because a process in an uninterruptible system call cannot be
+// frozen.
 func (g Group) freeze(end time.Time) (thaw func() error) {
 	dir := g.Dirs[Freezer]
 	file := "freezer.state"
@@ -111,8 +113,8 @@ func (g Group) freeze(end time.Time) (thaw func() error) {
 	}
 }
 
-// Remove removes the group and its descendants. It retries while they are in use, and fails with ErrBusy after the timeout. It
-// returns nil if the group does not exist.
+// Remove removes the group and its descendants. It retries while they are in use, and fails with
+// ErrBusy after the timeout. It returns nil if the group does not exist.
 func (g Group) Remove(timeout time.Duration) error {
 	end := time.Now().Add(timeout)
 	for wait := time.Millisecond; ; wait = min(2*wait, 50*time.Millisecond) {

@@ -14,13 +14,15 @@ import (
 	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
-// realManager returns a manager for this machine's cgroups. The cgroups that it creates are removed when the test ends.
+// realManager returns a manager for this machine's cgroups. The cgroups that it creates are removed
+// when the test ends.
 func realManager(t *testing.T) *Manager {
 	t.Helper()
 	return manager(t, "")
 }
 
-// realManagerV1 is like realManager, but ignores cgroup v2. It skips the test if the machine has no v1 hierarchy.
+// realManagerV1 is like realManager, but ignores cgroup v2. It skips the test if the machine has no
+// v1 hierarchy.
 func realManagerV1(t *testing.T) *Manager {
 	t.Helper()
 	text, err := os.ReadFile("/proc/self/mountinfo")
@@ -142,8 +144,8 @@ func TestAProcessStartsInsideEveryHierarchy(t *testing.T) {
 
 func TestAProcessOverItsMemoryIsKilledAndCounted(t *testing.T) {
 	_, container := makePodAndContainer(t, realManager(t), Limits{MemoryBytes: 32 << 20})
-	// /dev/zero has no newline, so tail buffers its input until it is killed. Run only one process, because a second process
-	// could be OOM-killed too.
+	// /dev/zero has no newline, so tail buffers its input until it is killed. Run only one process,
+	// because a second process could be OOM-killed too.
 	cmd, _ := start(t, container, "exec tail /dev/zero")
 	timer := time.AfterFunc(10*time.Second, func() { container.Kill(time.Second) })
 	defer timer.Stop()
@@ -179,7 +181,8 @@ func TestAQuotaThrottles(t *testing.T) {
 	cpu, _, err := container.Usage()
 	took := time.Since(begin)
 	t.Logf("CPU %v in %v", cpu, took)
-	// The kernel enforces the CPU quota per 100 ms period, and not precisely. Allow some extra CPU time for that.
+	// The kernel enforces the CPU quota per 100 ms period, and not precisely. Allow some extra CPU
+	// time for that.
 	if most := took/10 + 100*time.Millisecond; err != nil || cpu > most {
 		t.Errorf("used %v in %v, %v; want at most %v", cpu, took, err, most)
 	}

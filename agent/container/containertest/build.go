@@ -1,6 +1,6 @@
-// Package containertest supports tests that involve a container.Runtime. [Run] is the conformance suite for runtime
-// implementations. [Fake] is a scriptable in-memory runtime that also works with fake time. [BuildSupervisor] compiles the
-// supervisor binary.
+// Package containertest supports tests that involve a container.Runtime. [Run] is the conformance
+// suite for runtime implementations. [Fake] is a scriptable in-memory runtime that also works with
+// fake time. [BuildSupervisor] compiles the supervisor binary.
 package containertest
 
 import (
@@ -21,12 +21,12 @@ var supervisorBinary struct {
 	err  error
 }
 
-// EnvSupervisor is the environment variable for the path of a prebuilt supervisor binary. A test sets this variable before it
-// reruns itself as another user.
+// EnvSupervisor is the environment variable for the path of a prebuilt supervisor binary. A test
+// sets this variable before it reruns itself as another user.
 const EnvSupervisor = "MUSTER_TEST_SUPERVISOR"
 
-// BuildSupervisor builds the supervisor binary with release flags, once per test process, and returns its path. All users can
-// execute it. Call RemoveSupervisor from TestMain to delete it.
+// BuildSupervisor builds the supervisor binary with release flags, once per test process, and
+// returns its path. All users can execute it. Call RemoveSupervisor from TestMain to delete it.
 func BuildSupervisor(t testing.TB) string {
 	t.Helper()
 	b := &supervisorBinary
@@ -55,8 +55,9 @@ func BuildSupervisor(t testing.TB) string {
 	return b.path
 }
 
-// BuildSupervisorWithC builds the supervisor binary with cgo, as "go install" does by default, and returns its path. Without a C
-// compiler it skips the test, unless CI is set. It also skips the test with -short.
+// BuildSupervisorWithC builds the supervisor binary with cgo, as "go install" does by default, and
+// returns its path. Without a C compiler it skips the test, unless CI is set. It also skips the
+// test with -short.
 func BuildSupervisorWithC(t testing.TB) string {
 	t.Helper()
 	testenv.Slow(t, "compiles and links with cgo")
@@ -71,8 +72,9 @@ func BuildSupervisorWithC(t testing.TB) string {
 	return path
 }
 
-// WriteProgram writes an executable file, and blocks forks during the write. Otherwise, a child process of a parallel test could inherit
-// the open file. The program would then fail to start with "text file busy" (go.dev/issue/22315).
+// WriteProgram writes an executable file, and blocks forks during the write. Otherwise, a child
+// process of a parallel test could inherit the open file. The program would then fail to start with
+// "text file busy" (go.dev/issue/22315).
 func WriteProgram(t testing.TB, path string, content []byte) {
 	t.Helper()
 	syscall.ForkLock.RLock()
@@ -82,7 +84,8 @@ func WriteProgram(t testing.TB, path string, content []byte) {
 	}
 }
 
-// RemoveSupervisor deletes the binary that BuildSupervisor built, if any. Call it from TestMain after m.Run.
+// RemoveSupervisor deletes the binary that BuildSupervisor built, if any. Call it from TestMain
+// after m.Run.
 func RemoveSupervisor() {
 	if supervisorBinary.dir != "" {
 		os.RemoveAll(supervisorBinary.dir)

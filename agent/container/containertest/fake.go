@@ -18,42 +18,50 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// Behaviour describes what a fake container does. With the zero value, the container runs until it is stopped, and then exits
-// immediately with code 143.
+// Behaviour describes what a fake container does. With the zero value, the container runs until it
+// is stopped, and then exits immediately with code 143.
 type Behaviour struct {
 	// StartErr makes StartContainer fail. It should wrap an error from package container.
 	StartErr error
 	// StartTakes is how long StartContainer takes.
 	StartTakes time.Duration
-	// RunFor is the time after which the container exits with ExitCode. Zero means never, and a negative value means immediately.
+	// RunFor is the time after which the container exits with ExitCode. Zero means never, and a
+	// negative value means immediately.
 	RunFor   time.Duration
 	ExitCode int32
-	// TermTakes is how long the container takes to exit after SIGTERM. If it is negative, SIGTERM is ignored.
+	// TermTakes is how long the container takes to exit after SIGTERM. If it is negative, SIGTERM
+	// is ignored.
 	TermTakes time.Duration
 	// TermCode is the exit code after SIGTERM. The default is 143.
 	TermCode int32
 	// TermClean makes the default exit code after SIGTERM 0 instead of 143.
 	TermClean bool
-	// Command, if set, is called as the container's command and returns its exit code. It overrides RunFor.
+	// Command, if set, is called as the container's command and returns its exit code. It overrides
+	// RunFor.
 	Command func(*Inside) int32
-	// Allocates is the memory in bytes that the container needs to start. If it exceeds an enforced limit, the container is OOM-killed.
+	// Allocates is the memory in bytes that the container needs to start. If it exceeds an enforced
+	// limit, the container is OOM-killed.
 	Allocates int64
 	// Output lists the lines that the container writes to stdout when it starts.
 	Output []string
-	// MilliCPU is the constant CPU usage of the running container, in thousandths of a core. MemoryBytes is its constant memory usage.
+	// MilliCPU is the constant CPU usage of the running container, in thousandths of a core.
+	// MemoryBytes is its constant memory usage.
 	MilliCPU, MemoryBytes int64
 }
 
-// Fake is an in-memory container.Runtime. It uses only timers, so it works in a synctest bubble. Its methods are safe for
-// concurrent use. Set the exported fields before the first call.
+// Fake is an in-memory container.Runtime. It uses only timers, so it works in a synctest bubble.
+// Its methods are safe for concurrent use. Set the exported fields before the first call.
 type Fake struct {
 	// Behave returns the behaviour of a new instance. If it is nil, the zero Behaviour is used.
 	Behave func(pod container.PodRef, c container.ContainerConfig) Behaviour
-	// OnExec handles Exec for a running container. If it blocks, it must honor ctx. If it is nil, commands exit with 0.
+	// OnExec handles Exec for a running container. If it blocks, it must honor ctx. If it is nil,
+	// commands exit with 0.
 	OnExec func(ctx context.Context, id container.ContainerID, cmd container.ExecConfig) (container.ExecResult, error)
-	// OnInteract handles Interact for a running container. If it blocks, it must honor ctx. If it is nil, commands exit with 0.
+	// OnInteract handles Interact for a running container. If it blocks, it must honor ctx. If it
+	// is nil, commands exit with 0.
 	OnInteract func(ctx context.Context, id container.ContainerID, cmd container.Interaction) (int32, error)
-	// Disk returns the disk usage of a pod that has a sandbox or retained data. If it is nil, only the files in volumes count.
+	// Disk returns the disk usage of a pod that has a sandbox or retained data. If it is nil, only
+	// the files in volumes count.
 	Disk func(pod container.PodRef) container.DiskUsage
 	// Hits handles LimitHits. If it is nil, no pod hits a limit.
 	Hits func(pod container.PodRef) map[container.LimitHit]int64
@@ -118,7 +126,8 @@ func (f *Fake) Dirs(ref container.PodRef) container.Dirs {
 	return container.Dirs{Pod: dir, Home: dir + "/home", Tmp: dir + "/tmp"}
 }
 
-// FailNext makes the next call of the named method, such as "StartContainer", fail with err. Repeated calls queue further errors.
+// FailNext makes the next call of the named method, such as "StartContainer", fail with err.
+// Repeated calls queue further errors.
 func (f *Fake) FailNext(method string, err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -133,7 +142,8 @@ func (f *Fake) SetIncomplete(on bool) {
 	wake.Notify(f.changes)
 }
 
-// Calls returns the recorded method calls, such as "StartContainer UID/web 0". Read-only methods are not recorded.
+// Calls returns the recorded method calls, such as "StartContainer UID/web 0". Read-only methods
+// are not recorded.
 func (f *Fake) Calls() []string {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -149,7 +159,8 @@ func (f *Fake) Exit(id container.ContainerID, code int32) {
 	}
 }
 
-// Die simulates the death of a pod's supervisor, which kills its containers. reason is LeaseExpired or SupervisorDied.
+// Die simulates the death of a pod's supervisor, which kills its containers. reason is LeaseExpired
+// or SupervisorDied.
 func (f *Fake) Die(uid, reason string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -240,8 +251,8 @@ func (f *Fake) EnsurePod(_ context.Context, cfg container.PodConfig) (container.
 	return p.view(), nil
 }
 
-// takeRetainedLocked returns the retained volumes that a new sandbox takes over, or nil. It also moves the retained logs to that
-// sandbox.
+// takeRetainedLocked returns the retained volumes that a new sandbox takes over, or nil. It also
+// moves the retained logs to that sandbox.
 func (f *Fake) takeRetainedLocked(cfg *container.PodConfig) map[string]map[string]string {
 	for ref, old := range f.retained {
 		inheritable := cfg.Inherit && ref.UID == cfg.UID
@@ -556,7 +567,8 @@ func (f *Fake) DiskUsage(_ context.Context, ref container.PodRef) (container.Dis
 	return u, nil
 }
 
-// Config returns the configuration of a container's newest instance, and whether such an instance exists.
+// Config returns the configuration of a container's newest instance, and whether such an instance
+// exists.
 func (f *Fake) Config(uid, name string) (container.ContainerConfig, bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -15,7 +15,8 @@ import (
 	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
-// programs lists the commands that the tests in containertest.Run start. newFake simulates each command based on its name.
+// programs lists the commands that the tests in containertest.Run start. newFake simulates each
+// command based on its name.
 var programs = containertest.Programs{
 	Forever: []string{"forever"}, IgnoreTerm: []string{"stubborn"}, HandleTerm: []string{"polite"}, Fill: []string{"fill"},
 	Exit3: []string{"exit3"}, Missing: []string{"missing"},
@@ -131,7 +132,8 @@ func interact(ctx context.Context, _ container.ContainerID, cmd container.Intera
 	return 0, ctx.Err()
 }
 
-// succeedsIf returns the behaviour of a container that calls f. The container exits with 0 if f returns true, and with 1 otherwise.
+// succeedsIf returns the behaviour of a container that calls f. The container exits with 0 if f
+// returns true, and with 1 otherwise.
 func succeedsIf(f func(*containertest.Inside) bool) containertest.Behaviour {
 	return containertest.Behaviour{Command: func(in *containertest.Inside) int32 {
 		if f(in) {

@@ -12,19 +12,23 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// Programs lists the commands that the suite runs. Each runtime's test supplies versions that work on that runtime.
+// Programs lists the commands that the suite runs. Each runtime's test supplies versions that work
+// on that runtime.
 type Programs struct {
 	// Forever runs until it is killed.
 	Forever []string
 	// IgnoreTerm prints the line "ready" once it ignores SIGTERM, and then runs until it is killed.
 	IgnoreTerm []string
-	// HandleTerm prints the line "ready" once it has a handler for SIGTERM. The handler exits with 143.
+	// HandleTerm prints the line "ready" once it has a handler for SIGTERM. The handler exits
+	// with 143.
 	HandleTerm []string
 	// Fill writes between 64 and 200 KiB to the directory /volume and exits with 0.
 	Fill []string
-	// Write writes the line "kept" to /volume/file, and Read prints that file. Both exit with a nonzero code on failure.
+	// Write writes the line "kept" to /volume/file, and Read prints that file. Both exit with a
+	// nonzero code on failure.
 	Write, Read []string
-	// Hostname prints the hostname, WhoAmI prints the UID, and Processes prints the number of visible processes.
+	// Hostname prints the hostname, WhoAmI prints the UID, and Processes prints the number of
+	// visible processes.
 	Hostname, WhoAmI, Processes []string
 	// Hog allocates more than 100 MiB and exits with 0.
 	Hog []string
@@ -75,8 +79,8 @@ var Shell = Programs{
 	ExecBurn:  []string{"/bin/sh", "-c", "i=0; while [ $i -lt 300000 ]; do i=$((i+1)); done"},
 }
 
-// Run checks that a runtime meets the contract of container.Runtime. newRuntime must return a runtime without pods, and register
-// its cleanup with t.
+// Run checks that a runtime meets the contract of container.Runtime. newRuntime must return a
+// runtime without pods, and register its cleanup with t.
 func Run(t *testing.T, newRuntime func(t *testing.T) (container.Runtime, Programs)) {
 	for _, c := range []struct {
 		name string
@@ -666,9 +670,10 @@ func usage(t *testing.T, s *suite) {
 	first := s.until(t, busy.ID, func(u container.Usage) bool { return u.MemoryBytes >= 32<<20 })
 	calm := s.mustMeasure(t, idle.ID)
 	last := s.until(t, busy.ID, func(u container.Usage) bool { return u.CPU-first.CPU >= 300*time.Millisecond })
-	// The busy loop uses at most one core, so its CPU time must not exceed the elapsed time. The 100 ms tolerance allows for the init
-	// process's CPU time and for rounding to 10 ms clock ticks. The elapsed time runs until now, and not until last.At. last.At is
-	// only the start of a measurement, which can take long on a busy machine.
+	// The busy loop uses at most one core, so its CPU time must not exceed the elapsed time. The
+	// 100 ms tolerance allows for the init process's CPU time and for rounding to 10 ms clock
+	// ticks. The elapsed time runs until now, and not until last.At. last.At is only the start of a
+	// measurement, which can take long on a busy machine.
 	if took := time.Since(first.At); !last.At.After(first.At) || last.CPU-first.CPU > took+100*time.Millisecond {
 		t.Errorf("usage went from %+v to %+v within %v", first, last, took)
 	}

@@ -13,8 +13,8 @@ import (
 	"github.com/musterhq/muster/agent/container"
 )
 
-// This file contains the conformance tests for a pod's namespaces, volumes and limits. If the isolation level lacks a feature,
-// the runtime must return ErrUnsupported.
+// This file contains the conformance tests for a pod's namespaces, volumes and limits. If the
+// isolation level lacks a feature, the runtime must return ErrUnsupported.
 
 func (s *suite) info(t *testing.T) container.Info {
 	t.Helper()

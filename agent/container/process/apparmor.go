@@ -10,9 +10,10 @@ import (
 	"strings"
 )
 
-// appArmorName is the AppArmor profile of containers that run from an image. When a process without a profile executes a program,
-// AppArmor selects a profile by the program's path. A program in an image could then get a profile that is meant for the node's program
-// at the same path. Giving the container its own profile prevents that.
+// appArmorName is the AppArmor profile of containers that run from an image. When a process without
+// a profile executes a program, AppArmor selects a profile by the program's path. A program in an
+// image could then get a profile that is meant for the node's program at the same path. Giving the
+// container its own profile prevents that.
 const appArmorName = "muster-default"
 
 // appArmorProfile allows everything. The rule "file" also makes all programs inherit the profile.
@@ -29,9 +30,9 @@ type appArmor struct {
 
 var nodeAppArmor = appArmor{sys: "/sys", parser: "/sbin/apparmor_parser"}
 
-// ensureProfile loads the containers' AppArmor profile if the kernel does not have it yet, and returns the
-// profile's name. That profile only keeps the node's other profiles from applying to a container. So if the node
-// has no profiles at all, ensureProfile loads nothing and returns "".
+// ensureProfile loads the containers' AppArmor profile if the kernel does not have it yet, and
+// returns the profile's name. That profile only keeps the node's other profiles from applying to a
+// container. So if the node has no profiles at all, ensureProfile loads nothing and returns "".
 func (a appArmor) ensureProfile(ctx context.Context) (string, error) {
 	loaded, _ := os.ReadDir(filepath.Join(a.sys, "kernel/security/apparmor/policy/profiles"))
 	if len(loaded) == 0 {

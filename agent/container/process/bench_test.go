@@ -42,7 +42,8 @@ func (p *probedPod) podCPU() (total time.Duration) {
 	return total
 }
 
-// anonKiB returns the anonymous memory of processes. A shared page is divided among the processes that use it.
+// anonKiB returns the anonymous memory of processes. A shared page is divided among the processes
+// that use it.
 func anonKiB(b *testing.B, processes []proc.Stat) (total float64) {
 	for _, s := range processes {
 		text, _ := proc.ReadFile(fmt.Sprintf("/proc/%d/smaps_rollup", s.PID))
@@ -56,8 +57,10 @@ func anonKiB(b *testing.B, processes []proc.Stat) (total float64) {
 	return total
 }
 
-// BenchmarkExec measures the CPU time of the cheapest exec probe in all processes, and the memory of a pod's helpers.
-// MUSTER_BASELINE_SUPERVISOR can name the file agent/supervisor/embedded/supervisor of another build. The two then take turns.
+// BenchmarkExec measures the CPU time of the cheapest exec probe in all processes, and the memory
+// of a pod's helpers.
+// MUSTER_BASELINE_SUPERVISOR can name the file agent/supervisor/embedded/supervisor of another
+// build. The two then take turns.
 func BenchmarkExec(b *testing.B) {
 	programs := map[string]string{"": containertest.BuildSupervisor(b)}
 	if path := os.Getenv("MUSTER_BASELINE_SUPERVISOR"); path != "" {

@@ -15,7 +15,8 @@ import (
 	"github.com/musterhq/muster/internal/sys/proc"
 )
 
-// cgroupRemoveTimeout is how long to retry removing a pod's cgroups after its processes have exited.
+// cgroupRemoveTimeout is how long to retry removing a pod's cgroups after its processes have
+// exited.
 const cgroupRemoveTimeout = 2 * time.Second
 
 func (r *Runtime) createPodCgroup(p *pod, l container.Limits) error {
@@ -52,7 +53,8 @@ func (r *Runtime) createContainerCgroup(p *pod, c *container.ContainerConfig, cf
 	return nil
 }
 
-// LimitHits implements container.Runtime. It reads the cgroups, and the state that the supervisor has last reported.
+// LimitHits implements container.Runtime. It reads the cgroups, and the state that the supervisor
+// has last reported.
 func (r *Runtime) LimitHits(ref container.PodRef) map[container.LimitHit]int64 {
 	p := r.lookup(ref.UID)
 	if p == nil || p.ref != ref {
@@ -77,7 +79,8 @@ func (r *Runtime) LimitHits(ref container.PodRef) map[container.LimitHit]int64 {
 	return hits
 }
 
-// cgroupMounts returns read-only mounts of a container's own cgroups. Java, Go and .NET read their limits from these.
+// cgroupMounts returns read-only mounts of a container's own cgroups. Java, Go and .NET read their
+// limits from these.
 func cgroupMounts(g cgroup.Group) (all []supervisor.Mount) {
 	add := func(dir, name string) {
 		all = append(all, supervisor.Mount{Source: dir, Target: filepath.Join(supervisor.CgroupDir, name), ReadOnly: true})
@@ -93,8 +96,8 @@ func cgroupMounts(g cgroup.Group) (all []supervisor.Mount) {
 		}
 		return all
 	}
-	// With cgroup v1, Java ignores all limits unless it also finds cpuset and cpuacct. If the container has no v1 cgroup of its own
-	// for one of them, mount the agent's cgroup instead.
+	// With cgroup v1, Java ignores all limits unless it also finds cpuset and cpuacct. If the
+	// container has no v1 cgroup of its own for one of them, mount the agent's cgroup instead.
 	for _, controller := range []string{"cpuset", cgroup.CPUAcct} {
 		if own, dir := g.Dirs[controller], agentCgroups()[controller]; (own == "" || own == g.Unified) && exists(dir) {
 			add(dir, controller)
@@ -103,8 +106,8 @@ func cgroupMounts(g cgroup.Group) (all []supervisor.Mount) {
 	return all
 }
 
-// agentCgroups maps each cgroup v1 controller to the directory of the agent's own cgroup. If muster does not manage a controller,
-// containers stay in the agent's cgroup for that controller.
+// agentCgroups maps each cgroup v1 controller to the directory of the agent's own cgroup. If muster
+// does not manage a controller, containers stay in the agent's cgroup for that controller.
 var agentCgroups = sync.OnceValue(func() map[string]string {
 	dirs := map[string]string{}
 	for _, g := range proc.Cgroups() {
@@ -115,8 +118,10 @@ var agentCgroups = sync.OnceValue(func() map[string]string {
 	return dirs
 })
 
-// liftCPULimits removes the CPU limits of the pod and of the named containers, because a throttled process is slow to exit after SIGKILL.
-// If no names are given, it removes the limits of all containers. A container's limit is restored at its next start.
+// liftCPULimits removes the CPU limits of the pod and of the named containers, because a throttled
+// process is slow to exit after SIGKILL.
+// If no names are given, it removes the limits of all containers. A container's limit is restored
+// at its next start.
 func (r *Runtime) liftCPULimits(p *pod, containers ...string) {
 	if !r.usesCgroups() {
 		return
@@ -126,7 +131,8 @@ func (r *Runtime) liftCPULimits(p *pod, containers ...string) {
 	}
 }
 
-// removeCgroup removes the pod's cgroups, and kills any processes that are unexpectedly still in them.
+// removeCgroup removes the pod's cgroups, and kills any processes that are unexpectedly still in
+// them.
 func (r *Runtime) removeCgroup(p *pod) error {
 	if r.cfg.Cgroups == nil {
 		return nil

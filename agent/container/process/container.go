@@ -38,7 +38,8 @@ func splitID(id container.ContainerID) (uid, name, instance string) {
 	return parts[0], parts[1], parts[2]
 }
 
-// resolve parses a container ID. It returns the pod, the container's name and the ID of the container instance.
+// resolve parses a container ID. It returns the pod, the container's name and the ID of the
+// container instance.
 func (r *Runtime) resolve(id container.ContainerID) (p *pod, name, instance string, err error) {
 	uid, name, instance := splitID(id)
 	p = r.lookup(uid)
@@ -75,7 +76,8 @@ func (r *Runtime) start(ctx context.Context, ref container.PodRef, c container.C
 	return p.container(rec), nil
 }
 
-// startConfig converts c to a request for the supervisor. It also protects the image from removal and creates the container's cgroup.
+// startConfig converts c to a request for the supervisor. It also protects the image from removal
+// and creates the container's cgroup.
 func (r *Runtime) startConfig(ctx context.Context, p *pod, c *container.ContainerConfig) (supervisor.StartConfig, error) {
 	cfg := supervisor.StartConfig{
 		Name: c.Name, Instance: strconv.Itoa(int(c.Attempt)) + "-" + randomID(), Attempt: c.Attempt, Argv: c.Argv, Env: c.Env,
@@ -124,8 +126,8 @@ func (r *Runtime) startConfig(ctx context.Context, p *pod, c *container.Containe
 	}
 	for _, g := range c.Groups {
 		cfg.Groups = append(cfg.Groups, int64(g))
-		// A container without an image runs a host program, outside the pod's user namespace. To access volumes, it also needs
-		// the host GID that g maps to.
+		// A container without an image runs a host program, outside the pod's user namespace. To
+		// access volumes, it also needs the host GID that g maps to.
 		if p.rec.UserNamespace && c.Image == "" && g < spec.UserNamespaceIDs {
 			cfg.Groups = append(cfg.Groups, int64(container.FirstMappedID+g))
 		}
@@ -133,9 +135,10 @@ func (r *Runtime) startConfig(ctx context.Context, p *pod, c *container.Containe
 	if err := r.setCapabilities(c, &cfg); err != nil {
 		return cfg, err
 	}
-	// A container with CAP_MKNOD can create device files, and can use them on any mount that lacks the flag nodev. The mounts of
-	// the node and of other pods lack this flag. A container reaches such mounts through a writable host path, or with hostPID. In
-	// these cases, drop CAP_MKNOD unless the container has added it explicitly.
+	// A container with CAP_MKNOD can create device files, and can use them on any mount that lacks
+	// the flag nodev. The mounts of the node and of other pods lack this flag. A container reaches
+	// such mounts through a writable host path, or with hostPID. In these cases, drop CAP_MKNOD
+	// unless the container has added it explicitly.
 	writable := func(m container.Mount) bool { return m.Volume == "" && !m.ReadOnly }
 	reachesNodeMounts := p.rec.HostPID || slices.ContainsFunc(c.Mounts, writable)
 	if c.Image != "" && !p.rec.UserNamespace && reachesNodeMounts {
@@ -163,15 +166,17 @@ func (r *Runtime) setCapabilities(c *container.ContainerConfig, cfg *supervisor.
 	bounding := r.boundingSet(c)
 	cfg.DropCapabilities = ^uint64(bounding)
 	if c.UID > 0 && r.isolation != supervisor.IsolationUser {
-		// If the container does not run as the root user, pass the added capabilities as ambient capabilities, so that its processes really have
-		// them. The kubelet does not do this (docs/design/decisions/0063-requested-rights.md).
+		// If the container does not run as the root user, pass the added capabilities as ambient
+		// capabilities, so that its processes really have them. The kubelet does not do this
+		// (docs/design/decisions/0063-requested-rights.md).
 		cfg.AmbientCapabilities = uint64(bounding&spec.CapabilitiesOf(c.AddCapabilities)) & proc.Capabilities()
 	}
 	return nil
 }
 
-// givesCapabilities reports whether the container can have capabilities. This is always true for a container that runs from an
-// image. For a host program, the agent must be root and must not use IsolationUser.
+// givesCapabilities reports whether the container can have capabilities. This is always true for a
+// container that runs from an image. For a host program, the agent must be root and must not use
+// IsolationUser.
 func (r *Runtime) givesCapabilities(c *container.ContainerConfig) bool {
 	agentIsPrivileged := os.Geteuid() == 0 && r.isolation != supervisor.IsolationUser
 	return c.Image != "" || agentIsPrivileged
@@ -222,7 +227,8 @@ func (r *Runtime) StopContainer(ctx context.Context, id container.ContainerID, g
 	}
 	defer p.invalidate()
 	lifted := make(chan struct{})
-	// When the grace period ends, the supervisor sends SIGKILL. Lift the CPU limits at that time, so that the processes exit quickly.
+	// When the grace period ends, the supervisor sends SIGKILL. Lift the CPU limits at that time,
+	// so that the processes exit quickly.
 	liftTimer := time.AfterFunc(grace, func() {
 		r.liftCPULimits(p, name)
 		close(lifted)
@@ -283,7 +289,8 @@ func (p *pod) exec(ctx context.Context, name, instance string, cmd container.Exe
 	return supervisor.ExecReply{}, p.execError(ctx, err)
 }
 
-// execError converts the error of a failed exec request. A broken connection usually means that the container has exited.
+// execError converts the error of a failed exec request. A broken connection usually means that the
+// container has exited.
 func (p *pod) execError(ctx context.Context, err error) error {
 	switch _, answered := errors.AsType[*supervisor.Error](err); {
 	case ctx.Err() != nil:
@@ -309,7 +316,8 @@ func (p *pod) execConn(ctx context.Context, name, instance string) (*supervisor.
 	return p.client.Attach(ctx, name, instance)
 }
 
-// releaseConn keeps an exec connection for reuse. If the container has restarted, it closes the idle connections to the older instances.
+// releaseConn keeps an exec connection for reuse. If the container has restarted, it closes the
+// idle connections to the older instances.
 func (p *pod) releaseConn(name, instance string, c *supervisor.ExecConn) {
 	key := name + "_" + instance
 	p.mu.Lock()

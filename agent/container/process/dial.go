@@ -66,8 +66,8 @@ func (p *pod) dial(ctx context.Context, port int) (container.Conn, error) {
 	return nil, connectError(lastErr)
 }
 
-// Networks yields the name and the network namespace of each running pod that has its own network. A handle is valid until the next one
-// is yielded.
+// Networks yields the name and the network namespace of each running pod that has its own network.
+// A handle is valid until the next one is yielded.
 func (r *Runtime) Networks(yield func(pod string, ns netns.NsHandle) bool) {
 	for _, p := range r.allPods() {
 		if !p.isReady() || p.err != nil || !p.rec.OwnNetwork {
@@ -90,7 +90,8 @@ func (p *pod) openNetwork() (netns.NsHandle, error) {
 	if err != nil {
 		return netns.None(), fmt.Errorf("%w: %w", container.ErrNotRunning, err)
 	}
-	// If the supervisor has died, ns may belong to another process that has reused its PID. So check that after ns is open.
+	// If the supervisor has died, ns may belong to another process that has reused its PID. So
+	// check that after ns is open.
 	if !p.sup.Alive() {
 		ns.Close()
 		return netns.None(), fmt.Errorf("the pod has ended: %w", container.ErrNotRunning)
@@ -106,8 +107,9 @@ func connectError(err error) error {
 	return fmt.Errorf("%w: %w", container.ErrCannotConnect, err)
 }
 
-// dialInside opens a TCP connection in another network namespace. Only one goroutine enters the namespace, and the socket must be
-// created on that goroutine. The host must therefore be an IP address: with a name, Go may dial from other goroutines.
+// dialInside opens a TCP connection in another network namespace. Only one goroutine enters the
+// namespace, and the socket must be created on that goroutine. The host must therefore be an IP
+// address: with a name, Go may dial from other goroutines.
 func dialInside(ctx context.Context, ns netns.NsHandle, host string, port int) (conn *net.TCPConn, err error) {
 	addr, err := netip.ParseAddr(host)
 	if err != nil || !addr.Is4() || port != int(uint16(port)) {

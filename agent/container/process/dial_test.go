@@ -12,7 +12,8 @@ import (
 	"github.com/musterhq/muster/agent/container/process"
 )
 
-// echo is a shell command that runs a concurrent echo server on 127.0.0.1:8080. The server responds after it has read EOF.
+// echo is a shell command that runs a concurrent echo server on 127.0.0.1:8080. The server responds
+// after it has read EOF.
 const echo = `exec perl -e 'use Socket; $|=1; socket(S,PF_INET,SOCK_STREAM,0); setsockopt(S,SOL_SOCKET,SO_REUSEADDR,1);
 bind(S,sockaddr_in(8080,INADDR_LOOPBACK)) or die; listen(S,64); print "listens\n"; $SIG{CHLD}="IGNORE";
 while(accept(C,S)){ if(!fork){ local $/; my $all=<C>; print C $all; close C; exit } close C }'`

@@ -19,7 +19,8 @@ import (
 	"github.com/musterhq/muster/agent/supervisor"
 )
 
-// The tests in this file compare muster's containers with those of containerd 1.6 and runc 1.1, driven as the kubelet drives them.
+// The tests in this file compare muster's containers with those of containerd 1.6 and runc 1.1,
+// driven as the kubelet drives them.
 
 func withAndWithoutImage(t *testing.T, test func(t *testing.T, b *fixture)) {
 	t.Parallel()
@@ -316,7 +317,8 @@ func TestExecSeesOnlyItsReaperOrPauseOfMuster(t *testing.T) {
 	}
 }
 
-// The container sees an exec's process from its fork on. The test stretches that moment with a long search in PATH.
+// The container sees an exec's process from its fork on. The test stretches that moment with a long
+// search in PATH.
 func TestStartingExecRevealsNothingOfMuster(t *testing.T) {
 	t.Parallel()
 	b := newImageFixture(t, userNamespace)

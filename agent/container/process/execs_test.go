@@ -54,8 +54,8 @@ func TestExecsOfEveryKindLeaveNoZombieAndNoOrphan(t *testing.T) {
 		n, _ := podProcesses(t, b.ref.UID)
 		return len(n)
 	}
-	// Wait until the shell has replaced itself with sleep. During execve, podProcesses would miss the process, because its
-	// environment variables cannot be read.
+	// Wait until the shell has replaced itself with sleep. During execve, podProcesses would miss
+	// the process, because its environment variables cannot be read.
 	b.until("the container's own program runs", func() bool {
 		n, _ := podProcesses(t, b.ref.UID)
 		return slices.Contains(n, "sleep 1000000 ")

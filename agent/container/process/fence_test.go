@@ -27,7 +27,8 @@ const killLead = fence.KillLead
 // longLease is long enough for a test's setup, even if the machine stalls for several seconds.
 const longLease = 8 * time.Second
 
-// fenced returns a fixture with a guard. It prepares a lease that expires after the given duration, for a pod with FenceSlot 3.
+// fenced returns a fixture with a guard. It prepares a lease that expires after the given duration,
+// for a pod with FenceSlot 3.
 // Call ensure to create that pod.
 func fenced(t *testing.T, left time.Duration, change ...func(*process.Config)) (*fixture, *guard.Client) {
 	t.Helper()
@@ -68,8 +69,8 @@ func (b *fixture) ensure() (container.Pod, error) {
 	}))
 }
 
-// writers starts a container in which the main process and a daemon each write a file every 5 ms. The returned function reports
-// the time of the last write.
+// writers starts a container in which the main process and a daemon each write a file every 5 ms.
+// The returned function reports the time of the last write.
 func (b *fixture) writers() (container.Container, func() time.Time) {
 	b.t.Helper()
 	dir := b.Dirs(b.ref).Pod
@@ -122,11 +123,12 @@ func testStoppedSupervisor(t *testing.T, shape func(*container.PodConfig)) {
 		t.Fatal(err)
 	}
 	b.until("the process to be suspended", func() bool { return sup.Stopped() })
-	// Extending the lease has no effect now. A suspended supervisor cannot reset the timer that kills the pod.
+	// Extending the lease has no effect now. A suspended supervisor cannot reset the timer that
+	// kills the pod.
 	g.Page().SetDeadline(3, proc.Boottime()+time.Hour)
 	b.until("the pod's death", func() bool { return b.listedPod().Dead })
-	// The container's last write must be shortly before the lease deadline. Allow it to be a few seconds early, because a busy
-	// machine may stall the container.
+	// The container's last write must be shortly before the lease deadline. Allow it to be a few
+	// seconds early, because a busy machine may stall the container.
 	if lead := deadline.Sub(last()); lead <= 0 || lead > killLead+3*time.Second {
 		t.Errorf("last write %v before the deadline, want about %v", lead, killLead)
 	} else {
@@ -143,7 +145,8 @@ func testStoppedSupervisor(t *testing.T, shape func(*container.PodConfig)) {
 	}
 }
 
-// After the fence has killed the supervisor, all of the pod's processes must stop within fence.KillLead.
+// After the fence has killed the supervisor, all of the pod's processes must stop within
+// fence.KillLead.
 func TestThrottledContainerDiesWithSupervisor(t *testing.T) {
 	t.Parallel()
 	groups := cgroups(t)
@@ -197,7 +200,8 @@ func TestThrottledContainerStopsQuickly(t *testing.T) {
 			all, err := group.Processes()
 			return err == nil && len(all) > 100
 		})
-		// Set a very low CPU limit. Killed processes need CPU time to exit, which would take over ten seconds under this limit.
+		// Set a very low CPU limit. Killed processes need CPU time to exit, which would take over
+		// ten seconds under this limit.
 		if _, err := groups(b.dir).MakePod(cgroup.PodName(b.ref.UID, b.ref.Epoch), cgroup.Limits{MilliCPU: 10}); err != nil {
 			t.Fatal(err)
 		}
@@ -233,7 +237,8 @@ func TestPodRunsWhileDeadlineIsExtended(t *testing.T) {
 
 func TestFenceSendsSIGTERMBeforeKill(t *testing.T) {
 	t.Parallel()
-	// SIGKILL comes 500 ms after SIGTERM. On a stalled machine, the container may die before it handles SIGTERM, so try up to five times.
+	// SIGKILL comes 500 ms after SIGTERM. On a stalled machine, the container may die before it
+	// handles SIGTERM, so try up to five times.
 	for range 5 {
 		if reply := logOfExpiredPod(t); reply == "ready\nasked\n" {
 			return
@@ -244,7 +249,8 @@ func TestFenceSendsSIGTERMBeforeKill(t *testing.T) {
 	t.Error("no pod received SIGTERM")
 }
 
-// logOfExpiredPod lets a pod's lease expire and returns its log. The container prints "asked" on SIGTERM.
+// logOfExpiredPod lets a pod's lease expire and returns its log. The container prints "asked" on
+// SIGTERM.
 func logOfExpiredPod(t *testing.T) string {
 	t.Helper()
 	b, _ := fenced(t, longLease)
@@ -285,8 +291,8 @@ func TestNothingStartsWithoutValidLease(t *testing.T) {
 		t.Fatal(err)
 	}
 	b.sh("exec sleep 3600")
-	// Shorten the lease. The supervisor's next periodic check of the deadline is half an hour away. The test passes only if the
-	// supervisor also checks the deadline when it starts a container.
+	// Shorten the lease. The supervisor's next periodic check of the deadline is half an hour away.
+	// The test passes only if the supervisor also checks the deadline when it starts a container.
 	g.Page().SetDeadline(3, proc.Boottime()+900*time.Millisecond)
 	_, err := b.StartContainer(b.ctx, b.ref, container.ContainerConfig{Name: "late", Argv: []string{"/bin/true"}, UID: -1, GID: -1})
 	if !errors.Is(err, container.ErrFenced) {

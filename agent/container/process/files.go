@@ -23,8 +23,9 @@ func (p *pod) volumeDir(name string) string {
 // etcFiles lists the files in /etc that are generated for each pod.
 var etcFiles = []string{"hosts", "hostname", "resolv.conf"}
 
-// etcMounts returns the mounts for the files in etcFiles. If the container runs a host program, a file is mounted only if it also exists in
-// the host's /etc. As with the kubelet, /etc/hosts stays writable even if the root file system is read-only.
+// etcMounts returns the mounts for the files in etcFiles. If the container runs a host program, a
+// file is mounted only if it also exists in the host's /etc. As with the kubelet, /etc/hosts stays
+// writable even if the root file system is read-only.
 func (p *pod) etcMounts(inImage, readOnlyRoot bool) (all []supervisor.Mount) {
 	for _, name := range etcFiles {
 		if own := filepath.Join(p.dir, etcDir, name); exists(own) && (inImage || exists("/etc/"+name)) {
@@ -34,19 +35,21 @@ func (p *pod) etcMounts(inImage, readOnlyRoot bool) (all []supervisor.Mount) {
 	return all
 }
 
-// With full isolation and without hostIPC, a pod has a private /dev/shm. hostShm is the path at which it is
-// mounted. shmDir is its directory inside the pod's directory. shmSize is its size in bytes, which is containerd's
-// default. Its files count towards the containers' memory usage.
+// With full isolation and without hostIPC, a pod has a private /dev/shm. hostShm is the path at
+// which it is mounted. shmDir is its directory inside the pod's directory. shmSize is its size in
+// bytes, which is containerd's default. Its files count towards the containers' memory usage.
 const (
 	hostShm = "/dev/shm"
 	shmDir  = "shm"
 	shmSize = 64 << 20
 )
 
-// shmMount returns the mount for a container's /dev/shm, or nil if none is needed. It mounts the pod's private /dev/shm if one
-// exists, and otherwise the host's /dev/shm. There are two exceptions:
+// shmMount returns the mount for a container's /dev/shm, or nil if none is needed. It mounts the
+// pod's private /dev/shm if one exists, and otherwise the host's /dev/shm. There are two
+// exceptions:
 //   - A container that runs from an image gets the host's /dev/shm only with hostIPC.
-//   - A container that runs a host program gets no mount if the mount would hide the agent's data directory.
+//   - A container that runs a host program gets no mount if the mount would hide the agent's data
+//     directory.
 func (p *pod) shmMount(inImage bool) []supervisor.Mount {
 	if !inImage {
 		hidesDataDir := strings.HasPrefix(p.dir, hostShm+"/")
@@ -74,8 +77,9 @@ func (p *pod) chown(path string, gid int) error {
 // etcDir is the subdirectory of a pod's directory that contains etcFiles.
 const etcDir = "etc"
 
-// writeEtc sets the content of one of the pod's etcFiles. Running containers have mounted the file, and must never find it empty. So
-// writeEtc overwrites the file in place, and only then truncates it to the new length.
+// writeEtc sets the content of one of the pod's etcFiles. Running containers have mounted the file,
+// and must never find it empty. So writeEtc overwrites the file in place, and only then truncates
+// it to the new length.
 func (p *pod) writeEtc(name, text string) error {
 	path := filepath.Join(p.dir, etcDir, name)
 	_ = os.Chmod(path, 0o644) // a container may have made the file read-only
@@ -100,8 +104,9 @@ func (p *pod) writeEtc(name, text string) error {
 	return p.chown(path, -1)
 }
 
-// makeVolume prepares a volume for a new sandbox. An emptyDir from an earlier sandbox stays as it is. Its owner and mode must not be
-// reset, because programs such as PostgreSQL change them and check them at each start.
+// makeVolume prepares a volume for a new sandbox. An emptyDir from an earlier sandbox stays as it
+// is. Its owner and mode must not be reset, because programs such as PostgreSQL change them and
+// check them at each start.
 func (p *pod) makeVolume(v container.PodVolume) error {
 	dir := p.volumeDir(v.Name)
 	if v.Files || !exists(dir) {
@@ -115,7 +120,8 @@ func (p *pod) makeVolume(v container.PodVolume) error {
 		if err := dirtree.RemoveAll(dir); err != nil {
 			return err
 		}
-		// Prepare the directory under another name, so that a crash can't leave a volume with the wrong owner or mode.
+		// Prepare the directory under another name, so that a crash can't leave a volume with the
+		// wrong owner or mode.
 		next := dir + ".new"
 		if err := os.MkdirAll(next, 0o700); err != nil {
 			return err
@@ -130,8 +136,9 @@ func (p *pod) makeVolume(v container.PodVolume) error {
 			return err
 		}
 	}
-	// A volume is writable for all users, so only the mode of its parent directory keeps the node's users out. Set that mode each time,
-	// because a parent directory that was kept from an earlier sandbox may have a different mode.
+	// A volume is writable for all users, so only the mode of its parent directory keeps the node's
+	// users out. Set that mode each time, because a parent directory that was kept from an earlier
+	// sandbox may have a different mode.
 	if err := os.Chmod(filepath.Dir(dir), 0o700); err != nil {
 		return err
 	}
@@ -139,7 +146,8 @@ func (p *pod) makeVolume(v container.PodVolume) error {
 	case v.Memory && v.Files:
 		p.rec.Memory = append(p.rec.Memory, supervisor.MemoryDir{Path: filepath.Join(supervisor.VolumesDir, v.Name), Size: v.SizeLimit})
 	case v.Memory && !isMountPoint(dir):
-		// Mount the tmpfs in the agent's mount namespace, so that its content outlives the supervisor.
+		// Mount the tmpfs in the agent's mount namespace, so that its content outlives the
+		// supervisor.
 		return supervisor.MountMemory(dir, v.SizeLimit)
 	}
 	return nil
@@ -151,8 +159,9 @@ func isMountPoint(dir string) bool {
 	return unix.Stat(dir, &st) == nil && unix.Stat(filepath.Dir(dir), &parent) == nil && st.Dev != parent.Dev
 }
 
-// createPodDir creates the pod's directory and its contents. It writes the file supervisor.PodFile last. The earlier writes need
-// not be atomic, because after a crash the agent clears every pod directory without that file.
+// createPodDir creates the pod's directory and its contents. It writes the file supervisor.PodFile
+// last. The earlier writes need not be atomic, because after a crash the agent clears every pod
+// directory without that file.
 func (r *Runtime) createPodDir(p *pod, cfg *container.PodConfig) error {
 	if err := r.dirs.takeRetained(p, cfg.Inherit); err != nil {
 		return err

@@ -16,8 +16,9 @@ import (
 // ImageStore is an image store whose layers the runtime can mount.
 type ImageStore interface {
 	container.Images
-	// Acquire returns the layers of the image with the given ID. The image cannot be removed until the returned function is
-	// called. Acquire fails with container.ErrNotFound if the image is missing.
+	// Acquire returns the layers of the image with the given ID. The image cannot be removed until
+	// the returned function is called. Acquire fails with container.ErrNotFound if the image is
+	// missing.
 	Acquire(id string) (layers container.Layers, release func(), err error)
 }
 
@@ -36,7 +37,8 @@ func (r *Runtime) needsUserNamespaces() bool {
 	return r.cfg.UserNamespaces && r.isolation == supervisor.IsolationFull
 }
 
-// tryImages tests whether this machine can run images. It returns "" if images work, or an explanation if they do not.
+// tryImages tests whether this machine can run images. It returns "" if images work, or an
+// explanation if they do not.
 func (r *Runtime) tryImages(ctx context.Context) (string, error) {
 	switch {
 	case r.cfg.Images == nil:
@@ -65,8 +67,8 @@ func (r *Runtime) tryImages(ctx context.Context) (string, error) {
 	return reason, err
 }
 
-// image protects a container's image from removal, and returns what the supervisor needs to mount the image. It returns nil if
-// the container runs a program from the host instead of an image.
+// image protects a container's image from removal, and returns what the supervisor needs to mount
+// the image. It returns nil if the container runs a program from the host instead of an image.
 func (r *Runtime) image(p *pod, c *container.ContainerConfig) (*supervisor.Image, error) {
 	switch {
 	case c.Image == "":
@@ -91,8 +93,8 @@ func (r *Runtime) image(p *pod, c *container.ContainerConfig) (*supervisor.Image
 	return image, nil
 }
 
-// acquire protects the image of the named container from removal. The protection lasts until the next call for that container, or
-// until the pod is removed.
+// acquire protects the image of the named container from removal. The protection lasts until the
+// next call for that container, or until the pod is removed.
 func (r *Runtime) acquire(p *pod, name, id string) (container.Layers, error) {
 	layers, release, err := r.cfg.Images.Acquire(id)
 	if err != nil {
@@ -109,7 +111,8 @@ func (r *Runtime) acquire(p *pod, name, id string) (container.Layers, error) {
 	return layers, nil
 }
 
-// acquireImages prevents the removal of a pod's images. It is used for pods that an earlier agent process started.
+// acquireImages prevents the removal of a pod's images. It is used for pods that an earlier agent
+// process started.
 func (r *Runtime) acquireImages(p *pod) {
 	if r.cfg.Images == nil {
 		return

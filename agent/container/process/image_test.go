@@ -49,7 +49,8 @@ func needsImages(t testing.TB, r container.Runtime) {
 	}
 }
 
-// userNamespace gives the pod a user namespace if the test runs as root, as an agent does by default.
+// userNamespace gives the pod a user namespace if the test runs as root, as an agent does by
+// default.
 func userNamespace(c *container.PodConfig) { c.UserNamespace = os.Geteuid() == 0 }
 
 // newImageFixture returns a fixture whose containers run as root in a BusyBox image.
@@ -62,8 +63,9 @@ func newImageFixture(t testing.TB, shape func(*container.PodConfig), change ...f
 	return b
 }
 
-// expect runs a script as a container and compares its output with want, ignoring differences in white space. The script can call
-// "may COMMAND", which prints yes if the command succeeds and no otherwise.
+// expect runs a script as a container and compares its output with want, ignoring differences in
+// white space. The script can call "may COMMAND", which prints yes if the command succeeds and no
+// otherwise.
 func (b *fixture) expect(script, want string, change ...func(*container.ContainerConfig)) {
 	b.t.Helper()
 	got := b.output(`may() { (eval "$*") >/dev/null 2>&1 && echo yes || echo no; }; `+script, change...)
@@ -112,8 +114,8 @@ func TestRootOfAnImageCannotChangeTheNode(t *testing.T) {
 					shape(c)
 				}
 			})
-			// These commands should fail, but they do no harm if they succeed. The device is /dev/zero, and the sysctl affects
-			// only the pod.
+			// These commands should fail, but they do no harm if they succeed. The device is
+			// /dev/zero, and the sysctl affects only the pod.
 			b.expect(`for d in / /dev /dev/shm /v $MUSTER_POD_DIR; do may "mknod $d/z c 1 5 && head -c 1 $d/z"; done; find /dev -type b`,
 				"no no no no no", func(c *container.ContainerConfig) { c.Mounts = []container.Mount{{Volume: "v", Target: "/v"}} })
 			b.expect(`may 'echo x > /proc/sys/kernel/domainname'; may cat /proc/sys/kernel/domainname`, "no yes")
@@ -280,8 +282,8 @@ func TestWhiteoutsAndOpaqueDirectoriesHideLowerLayers(t *testing.T) {
 	b.expect("cd /d; rm -r opaque kept && mkdir opaque tree && find opaque tree; may stat kept", "opaque tree no")
 }
 
-// manyLayers is an image store that adds empty layers until each image has 500, the limit of overlayfs. The names of the added
-// layers have the maximum length.
+// manyLayers is an image store that adds empty layers until each image has 500, the limit of
+// overlayfs. The names of the added layers have the maximum length.
 type manyLayers struct{ process.ImageStore }
 
 func (s manyLayers) Acquire(id string) (container.Layers, func(), error) {
@@ -347,7 +349,8 @@ func TestImageEndsWithItsSupervisor(t *testing.T) {
 	b.sh("setsid /bin/sleep "+sleep+" & exec /bin/sleep "+sleep, asUser)
 	b.until("both sleeps", func() bool { return running("/bin/sleep", sleep) == 2 })
 	record := b.supervisor()
-	// Close the runtime first. Otherwise, it could kill the container's processes itself when the supervisor dies.
+	// Close the runtime first. Otherwise, it could kill the container's processes itself when the
+	// supervisor dies.
 	if err := errors.Join(b.Close(), record.Kill()); err != nil {
 		t.Fatal(err)
 	}

@@ -39,7 +39,8 @@ func (r *Runtime) Interact(ctx context.Context, id container.ContainerID, cmd co
 	defer s.close()
 	var copies sync.WaitGroup
 	req := supervisor.ExecRequest{Argv: cmd.Argv, Env: cmd.Env, TTY: cmd.TTY}
-	// containerd always sets TERM=xterm, and ignores the type of the client's terminal. muster does the same.
+	// containerd always sets TERM=xterm, and ignores the type of the client's terminal. muster does
+	// the same.
 	if cmd.TTY {
 		req.Env = append([]string{"TERM=xterm"}, req.Env...)
 	}
@@ -47,13 +48,15 @@ func (r *Runtime) Interact(ctx context.Context, id container.ContainerID, cmd co
 	defer fail(nil)
 	reply, err := conn.Interact(cmdCtx, req, s.child, func() { s.copy(&copies, &cmd, fail) })
 	if err != nil {
-		// Closing the connection makes the supervisor kill the command. Closing only the terminal would just send SIGHUP.
+		// Closing the connection makes the supervisor kill the command. Closing only the terminal
+		// would just send SIGHUP.
 		conn.Close()
 	}
 	if err != nil || cmd.TTY {
 		s.commandExited()
 	} else {
-		// The command may have left background jobs. Like containerd, forward their output until they close the pipes.
+		// The command may have left background jobs. Like containerd, forward their output until
+		// they close the pipes.
 		defer context.AfterFunc(cmdCtx, s.commandExited)()
 	}
 	copies.Wait()
@@ -77,8 +80,8 @@ type streams struct {
 	done  chan struct{}
 }
 
-// openStreams creates the pipes or the terminal for a command. They are owned by the container's user, so that the command can
-// open paths such as /dev/stdout.
+// openStreams creates the pipes or the terminal for a command. They are owned by the container's
+// user, so that the command can open paths such as /dev/stdout.
 func openStreams(cmd *container.Interaction, c *supervisor.ContainerRecord) (*streams, error) {
 	init := "/proc/" + strconv.Itoa(c.PID)
 	var owner unix.Stat_t
@@ -96,7 +99,8 @@ func openStreams(cmd *container.Interaction, c *supervisor.ContainerRecord) (*st
 		err = s.terminal("/", "dev/ptmx", 0, cmd.Sizes)
 	}
 	for i, f := range s.child {
-		// A command without input has /dev/null as its stdin. The owner of that file must not change.
+		// A command without input has /dev/null as its stdin. The owner of that file must not
+		// change.
 		isDevNull := i == 0 && s.in == nil
 		if err == nil && !isDevNull {
 			err = f.Chown(int(owner.Uid), int(owner.Gid))
@@ -123,8 +127,9 @@ func (s *streams) pipes(withInput bool) (err error) {
 	return err
 }
 
-// terminal creates a pseudo-terminal by opening the device at filepath.Join(root, ptmx). The parameter resolve contains RESOLVE_* flags for
-// openat2(2). The call fails if a container has replaced the device with another file.
+// terminal creates a pseudo-terminal by opening the device at filepath.Join(root, ptmx). The
+// parameter resolve contains RESOLVE_* flags for openat2(2). The call fails if a container has
+// replaced the device with another file.
 func (s *streams) terminal(root, ptmx string, resolve uint64, sizes <-chan container.TerminalSize) error {
 	dir, err := unix.Open(root, unix.O_PATH|unix.O_CLOEXEC, 0)
 	if err != nil {
@@ -167,8 +172,9 @@ func (s *streams) resize(size container.TerminalSize) {
 	})
 }
 
-// copy starts the goroutines that copy the command's input and output. Call it after the files in s.child were sent to the
-// container. It first closes those files in this process, because otherwise the streams would never reach EOF.
+// copy starts the goroutines that copy the command's input and output. Call it after the files in
+// s.child were sent to the container. It first closes those files in this process, because
+// otherwise the streams would never reach EOF.
 func (s *streams) copy(out *sync.WaitGroup, cmd *container.Interaction, fail context.CancelCauseFunc) {
 	for i, f := range s.child {
 		if i == 0 || f != s.child[0] {
@@ -176,7 +182,8 @@ func (s *streams) copy(out *sync.WaitGroup, cmd *container.Interaction, fail con
 		}
 	}
 	if s.in != nil && cmd.Stdin != nil {
-		// Do not wait for this goroutine. It may block in the Read method of cmd.Stdin, which only the caller can interrupt.
+		// Do not wait for this goroutine. It may block in the Read method of cmd.Stdin, which only
+		// the caller can interrupt.
 		go s.feed(cmd.Stdin)
 	}
 	for i, to := range []io.Writer{cmd.Stdout, cmd.Stderr}[:len(s.outs)] {
@@ -219,8 +226,8 @@ func (s *streams) drain(from *os.File, to io.Writer) error {
 	buf := make([]byte, 32<<10)
 	for {
 		n, err := from.Read(buf)
-		// The deadline means that the command has exited (see commandExited). A background process may keep the pipe open, so read only
-		// the output that is already buffered.
+		// The deadline means that the command has exited (see commandExited). A background process
+		// may keep the pipe open, so read only the output that is already buffered.
 		if errors.Is(err, os.ErrDeadlineExceeded) {
 			n, err = s.readNonblocking(from, buf)
 		}

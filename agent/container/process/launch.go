@@ -28,8 +28,9 @@ import (
 	"github.com/musterhq/muster/internal/sys/proc"
 )
 
-// launch starts the pod's supervisor, the parent process of its containers, as a detached process (setsid). It waits until the supervisor
-// is ready. If the pod must be killed when the node's lease expires, the timer for that is already running when launch returns.
+// launch starts the pod's supervisor, the parent process of its containers, as a detached process
+// (setsid). It waits until the supervisor is ready. If the pod must be killed when the node's lease
+// expires, the timer for that is already running when launch returns.
 func (r *Runtime) launch(ctx context.Context, p *pod) error {
 	read, write, err := os.Pipe()
 	if err != nil {
@@ -90,8 +91,9 @@ func (r *Runtime) launch(ctx context.Context, p *pod) error {
 	return errors.New("supervisor: " + text)
 }
 
-// startWithTimerSlack starts the supervisor and lets the kernel delay its timers by up to supervisor.TimerSlack. A new process
-// inherits this "timer slack" from its parent thread, so the function temporarily sets it on the current thread.
+// startWithTimerSlack starts the supervisor and lets the kernel delay its timers by up to
+// supervisor.TimerSlack. A new process inherits this "timer slack" from its parent thread, so the
+// function temporarily sets it on the current thread.
 //
 // Containers have a separate timer slack, which the supervisor receives in an environment variable.
 func (r *Runtime) startWithTimerSlack(cmd *exec.Cmd) error {
@@ -127,7 +129,8 @@ func supervisorOutput(ctx context.Context, argv, args []string, attr *syscall.Sy
 	return strings.TrimSpace(string(out)), nil
 }
 
-// detectIsolation runs the supervisor binary to find the strongest isolation that the kernel allows.
+// detectIsolation runs the supervisor binary to find the strongest isolation that the kernel
+// allows.
 func detectIsolation(ctx context.Context, argv []string) (supervisor.Isolation, error) {
 	out, err := supervisorOutput(ctx, argv, []string{"isolation"}, nil)
 	if err != nil {
@@ -140,10 +143,12 @@ func detectIsolation(ctx context.Context, argv []string) (supervisor.Isolation, 
 	return "", fmt.Errorf("run %s isolation: unexpected output %q", argv[0], out)
 }
 
-// SupervisorArgv returns the command that starts supervisors and the guard. It installs the embedded supervisor binary in
-// dataDir/bin, which must not be mounted noexec. It also removes other versions of the binary that are no longer running.
+// SupervisorArgv returns the command that starts supervisors and the guard. It installs the
+// embedded supervisor binary in dataDir/bin, which must not be mounted noexec. It also removes
+// other versions of the binary that are no longer running.
 //
-// If no binary is embedded, it returns fallback, such as {"/path/muster", "pod-supervisor"}, together with a note for the user.
+// If no binary is embedded, it returns fallback, such as {"/path/muster", "pod-supervisor"},
+// together with a note for the user.
 func SupervisorArgv(dataDir string, fallback []string) (argv []string, note string, err error) {
 	if len(embedded.Binary) == 0 {
 		return fallback, "this build has no embedded supervisor binary, so each pod needs more memory and CPU (use make build)", nil
@@ -155,8 +160,8 @@ func SupervisorArgv(dataDir string, fallback []string) (argv []string, note stri
 	return []string{path}, "", nil
 }
 
-// InstallDNS installs the embedded binary of the DNS server in dataDir/bin, in the same way as SupervisorArgv. It returns the binary's
-// path, or "" if no binary is embedded.
+// InstallDNS installs the embedded binary of the DNS server in dataDir/bin, in the same way as
+// SupervisorArgv. It returns the binary's path, or "" if no binary is embedded.
 func InstallDNS(dataDir string) (string, error) {
 	if len(embedded.DNS) == 0 {
 		return "", nil
@@ -182,15 +187,16 @@ func install(bin, prefix string, binary []byte) (string, error) {
 			return "", err
 		}
 	}
-	// The umask may have removed permissions. Set the mode again, because all users must be able to run the binary.
+	// The umask may have removed permissions. Set the mode again, because all users must be able to
+	// run the binary.
 	if err := os.Chmod(path, 0o755); err != nil {
 		return "", err
 	}
 	return path, removeUnusedBinaries(bin, prefix, path)
 }
 
-// removeUnusedBinaries removes the files in the directory bin whose names start with prefix. It keeps the current binary, and each
-// binary that a process is running.
+// removeUnusedBinaries removes the files in the directory bin whose names start with prefix. It
+// keeps the current binary, and each binary that a process is running.
 func removeUnusedBinaries(bin, prefix, current string) error {
 	entries, err := os.ReadDir(bin)
 	if err != nil {

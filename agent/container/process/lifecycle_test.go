@@ -48,7 +48,8 @@ func newFixture(t testing.TB, change ...func(*process.Config)) *fixture {
 	return newFixtureOf(t, nil, change...)
 }
 
-// newFixtureOf is like newFixture, but also takes a callback that modifies the configuration of each pod.
+// newFixtureOf is like newFixture, but also takes a callback that modifies the configuration of
+// each pod.
 func newFixtureOf(t testing.TB, shape func(*container.PodConfig), change ...func(*process.Config)) *fixture {
 	t.Helper()
 	dir := t.TempDir()
@@ -209,7 +210,8 @@ func pids(words ...string) []int {
 	})
 }
 
-// unique returns a unique duration for the sleep command. A test can then find the sleep process by its command line.
+// unique returns a unique duration for the sleep command. A test can then find the sleep process by
+// its command line.
 func unique() string {
 	return fmt.Sprintf("%d.%d", 100000+os.Getpid(), sequence.Add(1))
 }

@@ -127,7 +127,8 @@ func TestDiscardedOutputOfExecsIsSlowed(t *testing.T) {
 	}
 }
 
-// inotifyArg makes the test binary open inotify instances until it is refused. It then prints their number and sleeps.
+// inotifyArg makes the test binary open inotify instances until it is refused. It then prints their
+// number and sleeps.
 const inotifyArg = "use-up-inotify"
 
 func init() {
@@ -149,7 +150,8 @@ func TestEachPodHasItsOwnInotifyInstances(t *testing.T) {
 	if n, _ := strconv.Atoi(strings.TrimSpace(string(limit))); err != nil || n > 10000 {
 		t.Skipf("the limit is %q, %v", limit, err)
 	}
-	// Check the owner first. If it were root, this test would use up the instances of the machine's root.
+	// Check the owner first. If it were root, this test would use up the instances of the machine's
+	// root.
 	b.sh("exec sleep 3600")
 	for _, s := range proc.Stats() {
 		if s.PPID != b.supervisor().PID {

@@ -44,8 +44,9 @@ func (r *Runtime) Logs(ctx context.Context, id container.ContainerID, opts conta
 		return fmt.Errorf("read logs of container %s: %w", name, err)
 	}
 	for {
-		// First check whether the container is running, and then read the log. In the opposite order, the container could write its last lines
-		// and exit between the two steps, and Logs would miss those lines.
+		// First check whether the container is running, and then read the log. In the opposite
+		// order, the container could write its last lines and exit between the two steps, and Logs
+		// would miss those lines.
 		running := opts.Follow && p != nil && p.running(name, instance)
 		if err := l.copy(ctx); err != nil {
 			return fmt.Errorf("read logs of container %s: %w", name, err)
@@ -56,7 +57,8 @@ func (r *Runtime) Logs(ctx context.Context, id container.ContainerID, opts conta
 	}
 }
 
-// running reports whether a container instance is running. It reads the state from disk, so it works without a supervisor.
+// running reports whether a container instance is running. It reads the state from disk, so it
+// works without a supervisor.
 func (p *pod) running(name, instance string) bool {
 	recs, err := supervisor.ReadContainerRecords(p.dir)
 	return err == nil && slices.ContainsFunc(recs, func(c supervisor.ContainerRecord) bool {
@@ -64,7 +66,8 @@ func (p *pod) running(name, instance string) bool {
 	})
 }
 
-// logReader reads the log of a container instance. When the log is rotated, it continues with the new file.
+// logReader reads the log of a container instance. When the log is rotated, it continues with the
+// new file.
 type logReader struct {
 	dir  string
 	opts container.LogOptions
@@ -72,7 +75,8 @@ type logReader struct {
 	f    *os.File
 	in   *bufio.Reader
 	part []byte // the start of a log entry whose end has not been written yet
-	// midLine is keyed by the stream's name (stdout or stderr). A value is true if the last output of that stream did not end with a newline.
+	// midLine is keyed by the stream's name (stdout or stderr). A value is true if the last output
+	// of that stream did not end with a newline.
 	midLine map[string]bool
 }
 
@@ -125,8 +129,8 @@ func (l *logReader) countLines(name string) (int, error) {
 	n := 0
 	in := bufio.NewReader(f)
 	for {
-		// A log entry may be longer than the buffer. That is harmless, because only e.Time and e.Full are needed, and both are at
-		// the start of the entry.
+		// A log entry may be longer than the buffer. That is harmless, because only e.Time and
+		// e.Full are needed, and both are at the start of the entry.
 		line, err := in.ReadSlice('\n')
 		e, ok := supervisor.ParseLogEntry(line)
 		for errors.Is(err, bufio.ErrBufferFull) {
@@ -141,7 +145,8 @@ func (l *logReader) countLines(name string) (int, error) {
 	}
 }
 
-// advance opens the next log file. If no file is open, it opens the oldest file. l.f stays nil if no log file exists yet.
+// advance opens the next log file. If no file is open, it opens the oldest file. l.f stays nil if
+// no log file exists yet.
 func (l *logReader) advance() error {
 	var previous fs.FileInfo
 	if l.f != nil {
@@ -150,8 +155,8 @@ func (l *logReader) advance() error {
 			return err
 		}
 	}
-	// Open the current log file before checking the rotated one. In the opposite order, a rotation between the two steps would make
-	// the reader skip a whole file.
+	// Open the current log file before checking the rotated one. In the opposite order, a rotation
+	// between the two steps would make the reader skip a whole file.
 	if err := l.open(supervisor.LogFile); err != nil {
 		return err
 	}
@@ -183,7 +188,8 @@ func (l *logReader) close() {
 	}
 }
 
-// next returns the next log entry, or io.EOF if none is available yet. At the end of a rotated file it continues with the next file.
+// next returns the next log entry, or io.EOF if none is available yet. At the end of a rotated file
+// it continues with the next file.
 func (l *logReader) next() (supervisor.LogEntry, error) {
 	for {
 		if l.f == nil {
@@ -230,7 +236,8 @@ func (l *logReader) rotated() (bool, error) {
 	if err != nil {
 		return false, err
 	}
-	// The size in this result is final if the file has been rotated, because a rotated file gets no more writes.
+	// The size in this result is final if the file has been rotated, because a rotated file gets no
+	// more writes.
 	opened, err := l.f.Stat()
 	if err != nil {
 		return false, err
@@ -238,7 +245,8 @@ func (l *logReader) rotated() (bool, error) {
 	if os.SameFile(opened, current) {
 		return false, nil
 	}
-	// The file is rotated, but it may have grown after the last read. Check that it was read to its end.
+	// The file is rotated, but it may have grown after the last read. Check that it was read to its
+	// end.
 	pos, err := l.f.Seek(0, io.SeekCurrent)
 	return err == nil && pos >= opened.Size(), err
 }

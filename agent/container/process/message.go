@@ -9,8 +9,9 @@ import (
 	"github.com/musterhq/muster/agent/supervisor"
 )
 
-// The limits for a container's termination message are the same as in the kubelet. maxMessageBytes applies if the message comes from the
-// container's termination file. maxLogBytes and maxLogLines apply if the message comes from the end of the container's log.
+// The limits for a container's termination message are the same as in the kubelet. maxMessageBytes
+// applies if the message comes from the container's termination file. maxLogBytes and maxLogLines
+// apply if the message comes from the end of the container's log.
 const (
 	maxMessageBytes = 4096
 	maxLogBytes     = 2048

@@ -10,8 +10,9 @@ import (
 	"github.com/musterhq/muster/agent/container"
 )
 
-// symlinkTree creates a host directory with the files "run/file" and "own", and the symlinks "var-run" -> "run" and "link" ->
-// "run/file". The returned function converts such a name to an absolute path.
+// symlinkTree creates a host directory with the files "run/file" and "own", and the symlinks
+// "var-run" -> "run" and "link" -> "run/file". The returned function converts such a name to an
+// absolute path.
 func symlinkTree(t *testing.T) (at func(name string) string) {
 	t.Helper()
 	dir, err := os.MkdirTemp("/var/tmp", "muster-test-") // containers cannot see the host's /tmp

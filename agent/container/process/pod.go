@@ -22,31 +22,36 @@ import (
 //
 //   - Creating: ready is open. Other callers must wait for it before they read err, rec or sup.
 //   - Failed: ready is closed and err is set. The pod is no longer in Runtime.pods.
-//   - Running: ready is closed, err is nil and dead is false. A goroutine watches the supervisor (see Runtime.watch).
+//   - Running: ready is closed, err is nil and dead is false. A goroutine watches the supervisor
+//     (see Runtime.watch).
 //   - Dead: dead is true. The supervisor has exited, and the pod's processes have been killed.
 //
-// A pod goes from Creating to Failed or Running, and from Running to Dead. A pod that an earlier agent process created starts as Running. A
-// dead pod stays in Runtime.pods until StopPod has removed its sandbox.
+// A pod goes from Creating to Failed or Running, and from Running to Dead. A pod that an earlier
+// agent process created starts as Running. A dead pod stays in Runtime.pods until StopPod has
+// removed its sandbox.
 type pod struct {
 	ref    container.PodRef
 	dir    string
 	client supervisor.Client
-	// ready is closed when the creation of the pod has finished. After a failure, p.err is set. After a success, p.rec and p.sup are set.
+	// ready is closed when the creation of the pod has finished. After a failure, p.err is set.
+	// After a success, p.rec and p.sup are set.
 	ready chan struct{}
 	err   error
 	rec   supervisor.PodRecord
 	sup   supervisor.ProcessRecord
 
 	mu sync.Mutex
-	// The next six fields cache the pod's state, which the pod's supervisor process reports. While a pod does not change, List therefore sends
-	// no request to its supervisor. See cacheValidLocked.
+	// The next six fields cache the pod's state, which the pod's supervisor process reports. While
+	// a pod does not change, List therefore sends no request to its supervisor. See
+	// cacheValidLocked.
 	cached        []supervisor.ContainerRecord
 	cachedChange  int64  // the supervisor's State.Changes counter when the cache was filled
 	latestChange  int64  // the highest State.Changes that the supervisor has reported
 	invalidations uint64 // counts how often the cache was invalidated
 	refreshed     uint64 // how many of those invalidations happened before the last cache refresh started
 	watched       bool
-	// seenRunning is the last time at which a check found that the supervisor process was not suspended (for example, by SIGSTOP).
+	// seenRunning is the last time at which a check found that the supervisor process was not
+	// suspended (for example, by SIGSTOP).
 	seenRunning time.Time
 
 	dead       bool
@@ -54,7 +59,8 @@ type pod struct {
 	idle       map[string][]*supervisor.ExecConn // reusable exec connections, keyed by "<container name>_<instance ID>"
 	releases   map[string]func()                 // by container name; each function ends the container's use of its image
 	messages   map[string]terminationMessage     // keyed by container name
-	// removing is a lock that is held while the pod's processes are being killed. A process that does not die can keep the lock held forever.
+	// removing is a lock that is held while the pod's processes are being killed. A process that
+	// does not die can keep the lock held forever.
 	// The lock is a channel, so that a waiting caller can give up when its context ends.
 	removing chan struct{}
 	writing  sync.Mutex // serializes WriteFiles
@@ -146,7 +152,8 @@ func (r *Runtime) ensure(ctx context.Context, cfg container.PodConfig) (*pod, er
 	return p, p.err
 }
 
-// create creates the pod's directory and cgroup, starts its supervisor, and attaches it to the network. It cleans up on failure.
+// create creates the pod's directory and cgroup, starts its supervisor, and attaches it to the
+// network. It cleans up on failure.
 func (r *Runtime) create(ctx context.Context, p *pod, cfg container.PodConfig) error {
 	p.rec = supervisor.PodRecord{
 		UID: cfg.UID, Epoch: cfg.Epoch, Namespace: cfg.Namespace, Name: cfg.Name, Hostname: cfg.Hostname, IP: cfg.IP,
@@ -173,7 +180,8 @@ func (r *Runtime) create(ctx context.Context, p *pod, cfg container.PodConfig) e
 			if kerr := p.sup.Kill(); kerr != nil {
 				return errors.Join(err, kerr)
 			}
-			// Wait until the killed supervisor has released its lock, because removePodDir needs that lock.
+			// Wait until the killed supervisor has released its lock, because removePodDir needs
+			// that lock.
 			end := time.Now().Add(killTimeout)
 			for time.Now().Before(end) {
 				if !locked(p.dir) {
@@ -194,7 +202,8 @@ func (r *Runtime) create(ctx context.Context, p *pod, cfg container.PodConfig) e
 	return err
 }
 
-// checkSupported returns an error that names the first feature of cfg that is unavailable on this machine.
+// checkSupported returns an error that names the first feature of cfg that is unavailable on this
+// machine.
 func (r *Runtime) checkSupported(cfg *container.PodConfig) error {
 	full := r.isolation == supervisor.IsolationFull
 	hasPodNetwork := full && r.cfg.Network != nil
@@ -226,8 +235,8 @@ func (r *Runtime) checkSupported(cfg *container.PodConfig) error {
 	return nil
 }
 
-// adopt loads a pod that an earlier agent created. If that agent did not finish creating the pod, adopt removes the pod's
-// sandbox instead.
+// adopt loads a pod that an earlier agent created. If that agent did not finish creating the pod,
+// adopt removes the pod's sandbox instead.
 func (r *Runtime) adopt(dir string) error {
 	if name, ok := strings.CutSuffix(dir, retainedSuffix); ok {
 		if ref, ok := parsePodDir(name); ok {
@@ -245,7 +254,8 @@ func (r *Runtime) adopt(dir string) error {
 		return fmt.Errorf("record of pod %s epoch %d is a duplicate or in the wrong directory", rec.UID, rec.Epoch)
 	}
 	p.rec = rec
-	// The previous agent may have started the supervisor only a moment ago. Wait until the supervisor has written the file with its PID.
+	// The previous agent may have started the supervisor only a moment ago. Wait until the
+	// supervisor has written the file with its PID.
 	for end := time.Now().Add(2 * time.Second); ; {
 		p.sup, err = supervisor.ReadSupervisorRecord(dir)
 		if err == nil || time.Now().After(end) || !locked(dir) {
@@ -280,7 +290,8 @@ func locked(dir string) bool {
 	return unix.Flock(fd, unix.LOCK_EX|unix.LOCK_NB) != nil
 }
 
-// watch starts a goroutine that keeps the pod's cached state current, and cleans up when the supervisor dies.
+// watch starts a goroutine that keeps the pod's cached state current, and cleans up when the
+// supervisor dies.
 func (r *Runtime) watch(p *pod) {
 	r.wg.Go(func() {
 		pause := 10 * time.Millisecond
@@ -309,7 +320,8 @@ func (r *Runtime) watch(p *pod) {
 	})
 }
 
-// beginRemoval acquires the lock p.removing. It fails if ctx is done first. Call endRemoval to release the lock.
+// beginRemoval acquires the lock p.removing. It fails if ctx is done first. Call endRemoval to
+// release the lock.
 func (p *pod) beginRemoval(ctx context.Context) error {
 	select {
 	case p.removing <- struct{}{}:
@@ -321,7 +333,8 @@ func (p *pod) beginRemoval(ctx context.Context) error {
 
 func (p *pod) endRemoval() { <-p.removing }
 
-// cleanUpDeadPod kills the processes that a dead supervisor left behind, records the containers' exits, and marks the pod dead.
+// cleanUpDeadPod kills the processes that a dead supervisor left behind, records the containers'
+// exits, and marks the pod dead.
 // It retries until no process remains or ctx is done.
 func (r *Runtime) cleanUpDeadPod(ctx context.Context, p *pod) error {
 	if err := p.beginRemoval(ctx); err != nil {

@@ -38,7 +38,8 @@ func (b *fixture) addPod(change func(*container.PodConfig)) container.PodRef {
 	return cfg.PodRef
 }
 
-// runIn runs a script as the named container of a pod, waits for it to exit, and returns its output.
+// runIn runs a script as the named container of a pod, waits for it to exit, and returns its
+// output.
 func (b *fixture) runIn(ref container.PodRef, name, script string, change ...func(*container.ContainerConfig)) string {
 	b.t.Helper()
 	cfg := container.ContainerConfig{
@@ -56,8 +57,8 @@ func (b *fixture) runIn(ref container.PodRef, name, script string, change ...fun
 	return b.log(c.ID)
 }
 
-// removeOnCleanup removes the pod when the test ends, using b.Runtime. The fixture's default cleanup creates a new Runtime, which
-// would leave the pod's cgroups behind.
+// removeOnCleanup removes the pod when the test ends, using b.Runtime. The fixture's default
+// cleanup creates a new Runtime, which would leave the pod's cgroups behind.
 func (b *fixture) removeOnCleanup() {
 	b.t.Cleanup(func() {
 		if err := b.RemovePod(context.Background(), b.ref); err != nil {
@@ -803,7 +804,8 @@ func TestLimitsAreEnforced(t *testing.T) {
 	limited := func(l container.Limits) func(*container.ContainerConfig) {
 		return func(c *container.ContainerConfig) { c.Limits = l }
 	}
-	// Cause some OOM kills first. They must not affect the exit reason of later instances of this container.
+	// Cause some OOM kills first. They must not affect the exit reason of later instances of this
+	// container.
 	for range 2 {
 		c, err := b.StartContainer(b.ctx, ref, container.ContainerConfig{
 			Name: "memory", Argv: []string{"/bin/sh", "-c", "exec head -c 200m /dev/zero | tail"}, WorkingDir: "/", UID: -1, GID: -1,
@@ -867,7 +869,8 @@ func TestLimitsAreEnforced(t *testing.T) {
 	}
 }
 
-// cgroups returns a function that creates the cgroup manager for a data directory. The manager is closed when the test ends.
+// cgroups returns a function that creates the cgroup manager for a data directory. The manager is
+// closed when the test ends.
 func cgroups(t testing.TB) func(dir string) *cgroup.Manager {
 	return func(dir string) *cgroup.Manager {
 		m, err := cgroup.New(cgroup.Config{DataDir: dir})

@@ -26,8 +26,9 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-// quickTests lists the tests with real containers that also run with -short. Each real pod costs about 0.1 s of CPU time, and this
-// package starts hundreds of them. The listed tests are cheap, and together they reach most of the package's code.
+// quickTests lists the tests with real containers that also run with -short. Each real pod costs
+// about 0.1 s of CPU time, and this package starts hundreds of them. The listed tests are cheap,
+// and together they reach most of the package's code.
 var quickTests = []string{
 	"TestDevHasTheStandardDevices",
 	"TestDialReachesOnlyThePodsLoopback",
@@ -59,7 +60,8 @@ var quickTests = []string{
 	"TestWriteFilesKeepsNestedMounts",
 }
 
-// skipUnlessQuick skips the test with -short, unless the test or its top-level test is in quickTests.
+// skipUnlessQuick skips the test with -short, unless the test or its top-level test is in
+// quickTests.
 func skipUnlessQuick(t testing.TB) {
 	t.Helper()
 	topLevel, _, _ := strings.Cut(t.Name(), "/")
@@ -68,7 +70,8 @@ func skipUnlessQuick(t testing.TB) {
 	}
 }
 
-// start returns a runtime that uses dir as its data directory. The runtime is closed when the test ends.
+// start returns a runtime that uses dir as its data directory. The runtime is closed when the test
+// ends.
 func start(t testing.TB, dir string, change ...func(*process.Config)) *process.Runtime {
 	t.Helper()
 	skipUnlessQuick(t)

@@ -18,8 +18,9 @@ import (
 	"github.com/musterhq/muster/agent/container"
 )
 
-// Projected volumes have the same layout as in the kubelet. dataLink is a symlink to the directory with the current files. Each
-// visible file is a symlink to dataLink/NAME. Replacing dataLink therefore updates all files atomically.
+// Projected volumes have the same layout as in the kubelet. dataLink is a symlink to the directory
+// with the current files. Each visible file is a symlink to dataLink/NAME. Replacing dataLink
+// therefore updates all files atomically.
 const (
 	dataLink    = "..data"
 	newDataLink = "..data_tmp"
@@ -41,7 +42,8 @@ func (r *Runtime) WriteFiles(_ context.Context, ref container.PodRef, volume str
 	defer p.writing.Unlock()
 	dir := p.volumeDir(volume)
 	if p.mountsInMemory(volume) {
-		// A memory volume is mounted only in the pod's mount namespace, so access it through the supervisor's /proc/PID/root.
+		// A memory volume is mounted only in the pod's mount namespace, so access it through the
+		// supervisor's /proc/PID/root.
 		if !p.sup.Alive() {
 			return notFound()
 		}
@@ -116,8 +118,8 @@ func writeDataDir(root *os.Root, dir string, files []container.File) error {
 	})
 }
 
-// adopt gives a file, link or directory the owner and group of its volume. It also sets the mode of a directory, so that the mode does
-// not depend on the umask.
+// adopt gives a file, link or directory the owner and group of its volume. It also sets the mode of
+// a directory, so that the mode does not depend on the umask.
 func adopt(root *os.Root, path string) error {
 	volume, err := root.Stat(".")
 	if err != nil {
@@ -154,8 +156,9 @@ func hasExactly(root *os.Root, dir string, files []container.File) bool {
 	return err == nil && left == 0
 }
 
-// updateLinks creates a symlink NAME -> ..data/NAME for each top-level file or directory of a volume. It removes obsolete symlinks
-// and old versions of the files. It keeps all other entries, because running containers may use them as mount points.
+// updateLinks creates a symlink NAME -> ..data/NAME for each top-level file or directory of a
+// volume. It removes obsolete symlinks and old versions of the files. It keeps all other entries,
+// because running containers may use them as mount points.
 func updateLinks(root *os.Root, data string, files []container.File) error {
 	wanted := map[string]bool{data: true, dataLink: true}
 	for i := range files {
@@ -169,7 +172,8 @@ func updateLinks(root *os.Root, data string, files []container.File) error {
 		if err != nil && !existed {
 			return err
 		}
-		// If a file or link with this name already existed, ignore a failure to change its owner, and continue the update.
+		// If a file or link with this name already existed, ignore a failure to change its owner,
+		// and continue the update.
 		if err := adopt(root, top); err != nil && !existed {
 			return err
 		}

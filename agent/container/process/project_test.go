@@ -120,7 +120,8 @@ func TestAReaderSeesTheOldFilesOrTheNewOnes(t *testing.T) {
 		}
 	})
 	for range 2000 {
-		// Resolve the symlink "..data" once, and read both files from its target. They must have the same version.
+		// Resolve the symlink "..data" once, and read both files from its target. They must have
+		// the same version.
 		now, err := os.Readlink(filepath.Join(dir, "..data"))
 		if err != nil {
 			t.Fatalf("the files were missing during an update: %v", err)

@@ -14,7 +14,8 @@ import (
 	"github.com/musterhq/muster/internal/sys/proc"
 )
 
-// server is a container whose process 1 starts no child and reaps none. So each process that it has ever inherited is still its child.
+// server is a container whose process 1 starts no child and reaps none. So each process that it has
+// ever inherited is still its child.
 type server struct {
 	*fixture
 	id        container.ContainerID
@@ -37,7 +38,8 @@ func (s *server) probe(script string, timeout time.Duration) (container.ExecResu
 	return s.Exec(s.ctx, s.id, container.ExecConfig{Argv: []string{"sh", "-c", script}, Timeout: timeout})
 }
 
-// expectAlone waits until all execs have ended, and fails the test if process 1 has inherited a process.
+// expectAlone waits until all execs have ended, and fails the test if process 1 has inherited a
+// process.
 func (s *server) expectAlone() {
 	s.t.Helper()
 	s.until("the end of all execs and reapers", func() bool { return len(childrenOf(s.init)) == 1 })
@@ -135,7 +137,8 @@ func TestDaemonsOfExecsLiveOnAndDoNotBlockLaterExecs(t *testing.T) {
 	s.expectAlone()
 }
 
-// awaitReaper is a script that fails without a reaper, and otherwise waits until the reaper has finished its setup.
+// awaitReaper is a script that fails without a reaper, and otherwise waits until the reaper has
+// finished its setup.
 const awaitReaper = `[ $PPID -gt 1 ] || exit 1; until grep -q '^SigBlk:.0*$' /proc/$PPID/status; do sleep 0.01; done; `
 
 func TestReaperWorksAfterEachSignalButSIGKILL(t *testing.T) {

@@ -21,15 +21,18 @@ import (
 )
 
 const (
-	// retainedSuffix is appended to the name of a pod's directory while the pod has no sandbox, but its volumes or logs are kept.
-	// The rename also changes the modification time of the parent directory. The node's guard process (see agent/guard) polls that
-	// time, and reads the list of pods again after a change.
+	// retainedSuffix is appended to the name of a pod's directory while the pod has no sandbox, but
+	// its volumes or logs are kept.
+	// The rename also changes the modification time of the parent directory. The node's guard
+	// process (see agent/guard) polls that time, and reads the list of pods again after a change.
 	retainedSuffix = ".retained"
-	// lastLogPrefix is the prefix of the directories that contain the log of a container instance from an earlier sandbox.
+	// lastLogPrefix is the prefix of the directories that contain the log of a container instance
+	// from an earlier sandbox.
 	lastLogPrefix = "last_"
 )
 
-// podDirs names and removes the directories of pods, and keeps a pod's data between two sandboxes. It is safe for concurrent use.
+// podDirs names and removes the directories of pods, and keeps a pod's data between two sandboxes.
+// It is safe for concurrent use.
 type podDirs struct {
 	root string
 	log  *slog.Logger
@@ -60,11 +63,12 @@ func parsePodDir(dir string) (container.PodRef, bool) {
 
 var errLocked = errors.New("a supervisor has locked")
 
-// removePodDir removes a pod's directory, but retains its volumes and last logs. It fails with errLocked if the pod's supervisor is
-// running.
+// removePodDir removes a pod's directory, but retains its volumes and last logs. It fails with
+// errLocked if the pod's supervisor is running.
 //
-// The pod's supervisor process may be starting at the same time. To make that process exit, removePodDir first locks the directory and
-// deletes supervisor.PodFile. A supervisor cannot start without that file.
+// The pod's supervisor process may be starting at the same time. To make that process exit,
+// removePodDir first locks the directory and deletes supervisor.PodFile. A supervisor cannot start
+// without that file.
 func (d *podDirs) removePodDir(dir string) error {
 	lock, err := unix.Open(filepath.Join(dir, supervisor.LockFile), unix.O_RDWR|unix.O_CREAT|unix.O_CLOEXEC, 0o600)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -83,9 +87,9 @@ func (d *podDirs) removePodDir(dir string) error {
 	return d.retain(dir)
 }
 
-// retain deletes everything in a pod's directory except the volumes and each container's last log. It then renames the directory. All
-// processes of the pod must have exited before the call. retain creates no files, so it works on a full disk. It is safe to call it
-// again after a crash.
+// retain deletes everything in a pod's directory except the volumes and each container's last log.
+// It then renames the directory. All processes of the pod must have exited before the call. retain
+// creates no files, so it works on a full disk. It is safe to call it again after a crash.
 func (d *podDirs) retain(dir string) error {
 	ref, ok := parsePodDir(dir)
 	if !ok {
@@ -131,9 +135,10 @@ func removeEntries(dir string, keep func(name string) bool) error {
 	return err
 }
 
-// takeRetained reuses the volumes and logs that were kept from the pod's previous sandbox, if there are any. It renames their directory to
-// p.dir. Normally that sandbox must have the same epoch as p, which means the same placement of the pod on this node. If inherit is true,
-// takeRetained also accepts earlier epochs, and chooses the latest one.
+// takeRetained reuses the volumes and logs that were kept from the pod's previous sandbox, if there
+// are any. It renames their directory to p.dir. Normally that sandbox must have the same epoch as
+// p, which means the same placement of the pod on this node. If inherit is true, takeRetained also
+// accepts earlier epochs, and chooses the latest one.
 func (d *podDirs) takeRetained(p *pod, inherit bool) error {
 	var from container.PodRef
 	for _, ref := range d.retainedPods() {
@@ -147,8 +152,8 @@ func (d *podDirs) takeRetained(p *pod, inherit bool) error {
 		return nil
 	}
 	err := os.Rename(d.retainedDir(from), p.dir)
-	// The rename fails if an admin has deleted the retained directory. Forget the directory in that case too, so that the next attempt
-	// starts with empty volumes.
+	// The rename fails if an admin has deleted the retained directory. Forget the directory in that
+	// case too, so that the next attempt starts with empty volumes.
 	if err == nil || !exists(d.retainedDir(from)) {
 		d.setRetained(from, false)
 	}

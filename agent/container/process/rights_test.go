@@ -63,7 +63,8 @@ func TestEscalationInAUserNamespaceNeverGivesTheNodesRoot(t *testing.T) {
 	if err := os.Chmod(program, 0o755|os.ModeSetuid); err != nil {
 		t.Fatal(err)
 	}
-	// BusyBox gives up its raised user at once. But the kernel has then taken the process's files in /proc from their user.
+	// BusyBox gives up its raised user at once. But the kernel has then taken the process's files
+	// in /proc from their user.
 	const script = `for sh in /setuid/sh /host/sh; do $sh -c 'true </proc/$$/environ' 2>/dev/null && echo same || echo raised; done`
 	for noNewPrivileges, want := range map[bool]string{false: "raised same", true: "same same"} {
 		b.expect(script, want, asUser, func(c *container.ContainerConfig) {

@@ -11,8 +11,8 @@ import (
 	"github.com/musterhq/muster/agent/supervisor"
 )
 
-// List implements container.Runtime. If a supervisor is suspended or does not respond within stateTimeout, List reads that pod's
-// state from disk and marks the result incomplete.
+// List implements container.Runtime. If a supervisor is suspended or does not respond within
+// stateTimeout, List reads that pod's state from disk and marks the result incomplete.
 func (r *Runtime) List(ctx context.Context) (container.List, error) {
 	all := r.allPods()
 	out := make([]container.Pod, len(all))
@@ -37,7 +37,8 @@ func (r *Runtime) List(ctx context.Context) (container.List, error) {
 		p.mu.Lock()
 		valid := p.cacheValidLocked() && !p.dead
 		p.mu.Unlock()
-		// If the cache is valid, describe does not wait for the supervisor, so it needs no goroutine.
+		// If the cache is valid, describe does not wait for the supervisor, so it needs no
+		// goroutine.
 		if valid {
 			describe()
 			continue
@@ -61,8 +62,8 @@ func (r *Runtime) List(ctx context.Context) (container.List, error) {
 	return l, nil
 }
 
-// describe returns the pod's state, and reports whether that state is up to date. If the supervisor is dead or does not respond,
-// the state is read from disk.
+// describe returns the pod's state, and reports whether that state is up to date. If the supervisor
+// is dead or does not respond, the state is read from disk.
 func (r *Runtime) describe(ctx context.Context, p *pod) (container.Pod, bool) {
 	out := container.Pod{
 		PodRef: p.ref, Namespace: p.rec.Namespace, Name: p.rec.Name, IP: p.rec.IP, FenceSlot: p.rec.FenceSlot,
@@ -95,8 +96,8 @@ func (r *Runtime) describe(ctx context.Context, p *pod) (container.Pod, bool) {
 	return out, answered
 }
 
-// suspended reports whether the supervisor process is suspended, for example by SIGSTOP. A result of false is cached for
-// suspendCheckInterval.
+// suspended reports whether the supervisor process is suspended, for example by SIGSTOP. A result
+// of false is cached for suspendCheckInterval.
 func (p *pod) suspended() bool {
 	p.mu.Lock()
 	seenRunning := p.seenRunning
@@ -121,7 +122,8 @@ func (p *pod) container(c supervisor.ContainerRecord) container.Container {
 	}
 }
 
-// records returns the pod's containers from the cache, or from the supervisor if the cache is stale.
+// records returns the pod's containers from the cache, or from the supervisor if the cache is
+// stale.
 func (p *pod) records(ctx context.Context) ([]supervisor.ContainerRecord, error) {
 	p.mu.Lock()
 	last := p.cached
@@ -170,8 +172,8 @@ func (p *pod) cacheValidLocked() bool {
 	return p.watched && p.cachedChange >= p.latestChange && p.refreshed == p.invalidations
 }
 
-// invalidate marks the cache as stale. Call it after a request that may have changed the pod, because the supervisor's watch
-// event for that change may arrive later.
+// invalidate marks the cache as stale. Call it after a request that may have changed the pod,
+// because the supervisor's watch event for that change may arrive later.
 func (p *pod) invalidate() {
 	p.mu.Lock()
 	defer p.mu.Unlock()

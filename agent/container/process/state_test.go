@@ -14,7 +14,8 @@ import (
 )
 
 func TestStateIsCachedUntilInvalidated(t *testing.T) {
-	// On a cache miss, p.records asks the supervisor. This pod has no supervisor, so every miss returns an error.
+	// On a cache miss, p.records asks the supervisor. This pod has no supervisor, so every miss
+	// returns an error.
 	p := newPod(container.PodRef{UID: "uid", Epoch: 1}, t.TempDir())
 	want := func(containers int, when string) {
 		t.Helper()
@@ -56,7 +57,8 @@ func TestStateIsCachedUntilInvalidated(t *testing.T) {
 	want(2, "watched again")
 }
 
-// Interact and Usage have no other source for the state, and a supervisor on a busy node can be slow.
+// Interact and Usage have no other source for the state, and a supervisor on a busy node can be
+// slow.
 func TestCallerLimitsWaitForState(t *testing.T) {
 	t.Parallel()
 	dir, err := os.Open(t.TempDir())

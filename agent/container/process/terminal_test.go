@@ -19,7 +19,8 @@ func TestStdinStaysOpenAndTerminalReachesTheLog(t *testing.T) {
 		func(c *container.ContainerConfig) { c.TTY = true })
 }
 
-// The setup process has root's rights. The links lead to a file of the test, so the test does no harm if it fails.
+// The setup process has root's rights. The links lead to a file of the test, so the test does no
+// harm if it fails.
 func TestVolumeAtDevCannotMakeTheSetupOpenAnotherFile(t *testing.T) {
 	t.Parallel()
 	b := newFixtureOf(t, func(c *container.PodConfig) { c.Volumes = []container.PodVolume{{Name: "v", GID: -1}} })

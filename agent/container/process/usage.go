@@ -21,10 +21,12 @@ import (
 )
 
 const (
-	// procSnapshotTTL is how long a scan of /proc is reused, so that measuring all containers needs only one scan.
+	// procSnapshotTTL is how long a scan of /proc is reused, so that measuring all containers needs
+	// only one scan.
 	procSnapshotTTL = 500 * time.Millisecond
-	// maxPSSBytes is the largest resident size for which memoryOf reads a process's proportional set size (PSS). Reading it is
-	// slow for larger processes, because the kernel must visit every memory page.
+	// maxPSSBytes is the largest resident size for which memoryOf reads a process's proportional
+	// set size (PSS). Reading it is slow for larger processes, because the kernel must visit every
+	// memory page.
 	maxPSSBytes = 1 << 30
 )
 
@@ -69,8 +71,9 @@ func (l *procSnapshot) tree(root int) []proc.Stat {
 	return all
 }
 
-// usage sums the CPU time and memory of a container's init process and its descendants. The CPU time includes processes that have exited,
-// because the kernel adds their time to the parent's WaitedCPU. The kernel does not do that if the parent ignores SIGCHLD.
+// usage sums the CPU time and memory of a container's init process and its descendants. The CPU
+// time includes processes that have exited, because the kernel adds their time to the parent's
+// WaitedCPU. The kernel does not do that if the parent ignores SIGCHLD.
 func (l *procSnapshot) usage(init int) container.Usage {
 	u := container.Usage{At: l.at, CPU: -1, MemoryBytes: -1}
 	if _, ok := l.stats[init]; !ok || init == 0 {
@@ -86,8 +89,9 @@ func (l *procSnapshot) usage(init int) container.Usage {
 	return u
 }
 
-// memoryOf returns the proportional set size of a process. This measure divides each shared page among the processes that use the
-// page. If it is unavailable or too costly to read, memoryOf returns the resident size. It returns 0 if the process has exited.
+// memoryOf returns the proportional set size of a process. This measure divides each shared page
+// among the processes that use the page. If it is unavailable or too costly to read, memoryOf
+// returns the resident size. It returns 0 if the process has exited.
 func memoryOf(pid int) int64 {
 	dir := filepath.Join("/proc", strconv.Itoa(pid))
 	statm, err := os.ReadFile(filepath.Join(dir, "statm"))
@@ -120,7 +124,8 @@ func memoryOf(pid int) int64 {
 	return resident
 }
 
-// Usage implements container.Runtime. It reads the container's cgroup, and falls back to /proc if a controller is unavailable.
+// Usage implements container.Runtime. It reads the container's cgroup, and falls back to /proc if a
+// controller is unavailable.
 func (r *Runtime) Usage(ctx context.Context, id container.ContainerID) (container.Usage, error) {
 	p, name, instance, err := r.resolve(id)
 	if err != nil {
@@ -153,8 +158,8 @@ func (r *Runtime) Usage(ctx context.Context, id container.ContainerID) (containe
 	return u, nil
 }
 
-// runningInstance returns the state of a running container instance. It fails with ErrNotRunning or ErrNotFound. If the
-// supervisor is suspended, it uses the cached state.
+// runningInstance returns the state of a running container instance. It fails with ErrNotRunning or
+// ErrNotFound. If the supervisor is suspended, it uses the cached state.
 func (p *pod) runningInstance(ctx context.Context, name, instance string) (supervisor.ContainerRecord, error) {
 	p.mu.Lock()
 	dead, recs := p.dead, p.cached

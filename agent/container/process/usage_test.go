@@ -38,7 +38,8 @@ func TestUsageIncludesExitedProcesses(t *testing.T) {
 				command := burn + "; echo " + unique()
 				c := b.sh(fmt.Sprintf(script, command))
 				b.until("the command to exit", func() bool { return b.log(c.ID) != "" && running("sh", "-c", command) == 0 })
-				// The test takes no earlier sample. A process that exits during a scan of /proc may be counted twice or missed.
+				// The test takes no earlier sample. A process that exits during a scan of /proc may
+				// be counted twice or missed.
 				b.until("the CPU time", func() bool { return b.usage(c.ID).CPU >= 100*time.Millisecond })
 			})
 		})

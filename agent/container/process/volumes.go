@@ -16,7 +16,8 @@ import (
 	"github.com/musterhq/muster/internal/sys/proc"
 )
 
-// mountsInMemory reports whether the supervisor has mounted a tmpfs on the volume, in the pod's mount namespace.
+// mountsInMemory reports whether the supervisor has mounted a tmpfs on the volume, in the pod's
+// mount namespace.
 func (p *pod) mountsInMemory(volume string) bool {
 	path := filepath.Join(supervisor.VolumesDir, volume)
 	return slices.ContainsFunc(p.rec.Memory, func(m supervisor.MemoryDir) bool { return m.Path == path })

@@ -1,4 +1,5 @@
-// Package seccomp compiles the RuntimeDefault seccomp profile to a BPF program. agent/supervisor installs the program in containers.
+// Package seccomp compiles the RuntimeDefault seccomp profile to a BPF program. agent/supervisor
+// installs the program in containers.
 package seccomp
 
 import (
@@ -16,11 +17,12 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// RuntimeDefault compiles Docker's default profile for this architecture. The argument caps is the container's capability
-// bounding set. The result is an array of struct sock_filter in native byte order, and is smaller than 8 KiB.
+// RuntimeDefault compiles Docker's default profile for this architecture. The argument caps is the
+// container's capability bounding set. The result is an array of struct sock_filter in native byte
+// order, and is smaller than 8 KiB.
 //
-// Denied system calls and calls of other architectures fail with EPERM. Calls that are newer than the profile fail with ENOSYS,
-// so that programs fall back to older calls.
+// Denied system calls and calls of other architectures fail with EPERM. Calls that are newer than
+// the profile fail with ENOSYS, so that programs fall back to older calls.
 func RuntimeDefault(caps spec.CapabilitySet) ([]byte, error) {
 	p, err := profile.GetDefaultProfile(&specs.Spec{Process: &specs.Process{
 		Capabilities: &specs.LinuxCapabilities{Bounding: kernelNames(caps)},
@@ -47,18 +49,20 @@ func kernelNames(caps spec.CapabilitySet) []string {
 	return names
 }
 
-// These constants are the byte offsets of fields in struct seccomp_data (linux/seccomp.h). The kernel passes that struct to a filter.
+// These constants are the byte offsets of fields in struct seccomp_data (linux/seccomp.h). The
+// kernel passes that struct to a filter.
 const (
 	callOffset = 0
 	archOffset = 4
 	argsOffset = 16
 )
 
-// x32Bit is set in all system call numbers of the x32 ABI. The filter needs this bit to recognize such calls,
-// because x32 has the same architecture ID as x86-64.
+// x32Bit is set in all system call numbers of the x32 ABI. The filter needs this bit to recognize
+// such calls, because x32 has the same architecture ID as x86-64.
 const x32Bit = 0x4000_0000
 
-// rules is a profile indexed by system call number. An unconditional rule overrides conditional rules for the same call.
+// rules is a profile indexed by system call number. An unconditional rule overrides conditional
+// rules for the same call.
 type rules struct {
 	defaultAction uint32
 	newest        uint32
@@ -159,13 +163,14 @@ func returnValue(a specs.LinuxSeccompAction, errno *uint) (uint32, error) {
 	return 0, fmt.Errorf("action %s is not known", a)
 }
 
-// returnIf emits instructions that compare the loaded system call number with n. If the comparison is true, the filter returns
-// the given action.
+// returnIf emits instructions that compare the loaded system call number with n. If the comparison
+// is true, the filter returns the given action.
 func returnIf(cond bpf.JumpTest, n, action uint32) []bpf.Instruction {
 	return []bpf.Instruction{bpf.JumpIf{Cond: cond, Val: n, SkipFalse: 1}, bpf.RetConstant{Val: action}}
 }
 
-// ranges emits the unconditional rules. Consecutive system call numbers with the same action share one range check.
+// ranges emits the unconditional rules. Consecutive system call numbers with the same action share
+// one range check.
 func (r *rules) ranges() (program []bpf.Instruction) {
 	numbers := slices.Sorted(maps.Keys(r.unconditional))
 	for len(numbers) > 0 {
@@ -183,13 +188,15 @@ func (r *rules) ranges() (program []bpf.Instruction) {
 	return program
 }
 
-// conditional returns the BPF instructions that check the arguments of one system call. If no rule matches, the instructions load the
-// system call number again, and the rest of the filter runs. The filter then returns its default action.
+// conditional returns the BPF instructions that check the arguments of one system call. If no rule
+// matches, the instructions load the system call number again, and the rest of the filter runs. The
+// filter then returns its default action.
 func conditional(number uint32, of []rule) ([]bpf.Instruction, error) {
 	var body []bpf.Instruction
 	for _, r := range of {
 		var tests []bpf.Instruction
-		// Build the checks from the last to the first. A check that fails jumps over all later checks, so their length must already be known.
+		// Build the checks from the last to the first. A check that fails jumps over all later
+		// checks, so their length must already be known.
 		for _, arg := range slices.Backward(r.args) {
 			t, err := compareArg(arg, len(tests)+1)
 			if err != nil {
@@ -206,9 +213,10 @@ func conditional(number uint32, of []rule) ([]bpf.Instruction, error) {
 	}, body...), nil
 }
 
-// compareArg returns the BPF instructions that check one argument of a system call. If the argument does not match, they jump
-// over the next instructions, whose number is the parameter skip. An unknown operator is an error, because a filter without
-// that check would allow calls that the profile forbids.
+// compareArg returns the BPF instructions that check one argument of a system call. If the argument
+// does not match, they jump over the next instructions, whose number is the parameter skip. An
+// unknown operator is an error, because a filter without that check would allow calls that the
+// profile forbids.
 func compareArg(a specs.LinuxSeccompArg, skip int) ([]bpf.Instruction, error) {
 	high, low := uint32(a.Value>>32), uint32(a.Value)
 	over, after := uint8(skip), uint8(skip+2)

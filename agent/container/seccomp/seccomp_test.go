@@ -101,8 +101,10 @@ func TestAllowsOrdinaryCallsAndDeniesPrivilegedOnes(t *testing.T) {
 	}
 }
 
-// The profile and the table of system calls come from different libraries, and may name a call differently. That call is then denied.
-// On arm64, call 79 is "newfstatat" in Docker's profile and "fstatat" in go-seccomp-bpf v1.6.0. glibc uses it for stat.
+// The profile and the table of system calls come from different libraries, and may name a call
+// differently. That call is then denied.
+// On arm64, call 79 is "newfstatat" in Docker's profile and "fstatat" in go-seccomp-bpf v1.6.0.
+// glibc uses it for stat.
 func TestOnArm64OnlyKnownCallsAreDeniedWithAllCapabilities(t *testing.T) {
 	var caps []string
 	for _, name := range spec.EffectiveCapabilities([]string{"ALL"}, nil).Names() {

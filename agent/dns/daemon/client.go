@@ -22,13 +22,15 @@ import (
 )
 
 const (
-	// pingInterval is the longest time between two requests from the agent to the DNS server process. The server reports rate-limited clients
-	// only in its replies, so Config.Throttled is called at most this much later.
+	// pingInterval is the longest time between two requests from the agent to the DNS server
+	// process. The server reports rate-limited clients only in its replies, so Config.Throttled is
+	// called at most this much later.
 	pingInterval = 2 * time.Second
 	// idlePingInterval replaces pingInterval on a node without pods, where no query is expected.
 	idlePingInterval = 30 * time.Second
-	// replyTimeout is how long the DNS server process may take to reply before the agent treats it as stuck and replaces it. The time is long,
-	// because killing a server that is only slow loses DNS queries.
+	// replyTimeout is how long the DNS server process may take to reply before the agent treats it
+	// as stuck and replaces it. The time is long, because killing a server that is only slow loses
+	// DNS queries.
 	replyTimeout = 5 * time.Second
 	// retryInterval is the shortest time between two attempts to start a server.
 	retryInterval = time.Second
@@ -38,20 +40,22 @@ const (
 type Config struct {
 	// DataDir is the absolute path of the agent's data directory.
 	DataDir string
-	// Program is the absolute path of an executable that passes its arguments to Main. If the running server uses a
-	// different executable, the Client replaces that server.
+	// Program is the absolute path of an executable that passes its arguments to Main. If the
+	// running server uses a different executable, the Client replaces that server.
 	Program string
-	// Names has the DNS records to serve. After an agent restart, Names does not have the full list of Services at first. During that time,
-	// the server keeps the records that it got from the previous agent.
+	// Names has the DNS records to serve. After an agent restart, Names does not have the full list
+	// of Services at first. During that time, the server keeps the records that it got from the
+	// previous agent.
 	Names *dns.Names
-	// Address returns the IPv4 address to listen on. The address does not have to be on an interface yet. If Address
-	// returns the zero value, the Client stops the server.
+	// Address returns the IPv4 address to listen on. The address does not have to be on an
+	// interface yet. If Address returns the zero value, the Client stops the server.
 	Address func() netip.Addr
 	// AnyPort is true if the server may listen on any free port when port 53 is unavailable.
 	AnyPort bool
 	// Clients returns the addresses that may send queries.
 	Clients func() []netip.Prefix
-	// Throttled is called when a client has sent too many queries. message describes the limit to the user.
+	// Throttled is called when a client has sent too many queries. message describes the limit to
+	// the user.
 	Throttled func(client netip.Addr, message string)
 	// FirstPod returns nil if the node has pods, and otherwise a channel that the first pod closes.
 	FirstPod func() <-chan struct{}
@@ -64,8 +68,8 @@ type Client struct {
 	changed   chan struct{}
 	tried     chan struct{}
 	markTried func()
-	// inherited contains the DNS records that the running server got from the previous agent. They are passed to a new server until
-	// Config.Names has received the full list of Services.
+	// inherited contains the DNS records that the running server got from the previous agent. They
+	// are passed to a new server until Config.Names has received the full list of Services.
 	inherited *dns.Records
 
 	mu sync.Mutex
@@ -86,8 +90,8 @@ func (c *Client) Refresh() { wake.Notify(c.changed) }
 // Tried returns a channel that is closed after the first attempt to listen.
 func (c *Client) Tried() <-chan struct{} { return c.tried }
 
-// Bound returns the server's address, or the zero value if it has none. While a server process starts,
-// queries to that address wait in the socket's buffer.
+// Bound returns the server's address, or the zero value if it has none. While a server process
+// starts, queries to that address wait in the socket's buffer.
 func (c *Client) Bound() netip.AddrPort {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -101,8 +105,9 @@ func (c *Client) setSockets(s *sockets) {
 	c.sockets = s
 }
 
-// Run connects to the running DNS server process, or starts one. It replaces the server if the server exits, hangs or runs an outdated
-// executable. Run logs failures and retries. The server keeps running after ctx is done.
+// Run connects to the running DNS server process, or starts one. It replaces the server if the
+// server exits, hangs or runs an outdated executable. Run logs failures and retries. The server
+// keeps running after ctx is done.
 func (c *Client) Run(ctx context.Context) error {
 	defer c.setSockets(nil)
 	lastLogged := ""
@@ -137,7 +142,8 @@ func (c *Client) serve(ctx context.Context) error {
 	c.markTried()
 	if !c.Bound().IsValid() {
 		l.close()
-		// No socket is bound: either there is no address, or listen has failed. In both cases, stop the old server.
+		// No socket is bound: either there is no address, or listen has failed. In both cases, stop
+		// the old server.
 		stopErr := Stop(c.cfg.DataDir)
 		if err != nil {
 			return err
@@ -151,7 +157,8 @@ func (c *Client) serve(ctx context.Context) error {
 	if usable := l != nil && c.Bound() == before; !usable || l.runsOtherThan(c.cfg.Program) {
 		switch next, err := c.launch(ctx); {
 		case err == nil:
-			// Closing the connection makes the old server exit, because the new server has taken over the socket file.
+			// Closing the connection makes the old server exit, because the new server has taken
+			// over the socket file.
 			l.close()
 			l = next
 		case usable:
@@ -176,15 +183,16 @@ func (c *Client) serve(ctx context.Context) error {
 		case <-firstPod:
 		case <-time.After(pause):
 		case <-l.replies:
-			// No request is pending, and the server only sends replies. So this case means that the channel was
-			// closed, because the server has exited or ctx is done.
+			// No request is pending, and the server only sends replies. So this case means that the
+			// channel was closed, because the server has exited or ctx is done.
 			return l.err
 		}
 	}
 	return nil
 }
 
-// listen binds a UDP and a TCP socket to ip, unless the client already has sockets for that address. It prefers port 53.
+// listen binds a UDP and a TCP socket to ip, unless the client already has sockets for that
+// address. It prefers port 53.
 func (c *Client) listen(ip netip.Addr) error {
 	if c.Bound().Addr() != ip {
 		c.setSockets(nil)
@@ -202,7 +210,8 @@ func (c *Client) listen(ip netip.Addr) error {
 	return err
 }
 
-// update sends the DNS records to the server, and waits for the reply. If the parameter all is true, update sends every record.
+// update sends the DNS records to the server, and waits for the reply. If the parameter all is
+// true, update sends every record.
 // Otherwise it sends only the records that have changed.
 func (c *Client) update(l *link, all bool) error {
 	records := c.cfg.Names.Take(all)
@@ -222,8 +231,8 @@ func (c *Client) update(l *link, all bool) error {
 	return err
 }
 
-// adopt connects to a running server, and receives copies of the server's sockets and DNS records. It returns nil if there
-// is no server. It kills a server that does not reply.
+// adopt connects to a running server, and receives copies of the server's sockets and DNS records.
+// It returns nil if there is no server. It kills a server that does not reply.
 func (c *Client) adopt(ctx context.Context) (*link, error) {
 	conn, err := supervisor.Dial(ctx, c.cfg.DataDir, socketFile)
 	if errors.Is(err, unix.ENOENT) || errors.Is(err, unix.ECONNREFUSED) {
@@ -315,7 +324,8 @@ func (c *Client) launch(ctx context.Context) (*link, error) {
 	go func() { _, _ = process.Wait() }() // reap the server if it exits before this process
 	conn, err := net.FileConn(own)
 	if err != nil {
-		// The new server needs no kill here. It exits when the deferred call closes the agent's end of the socket pair.
+		// The new server needs no kill here. It exits when the deferred call closes the agent's end
+		// of the socket pair.
 		return nil, err
 	}
 	l := newLink(ctx, conn, process)
@@ -333,12 +343,14 @@ func (c *Client) launch(ctx context.Context) (*link, error) {
 type link struct {
 	conn    net.Conn
 	process *os.Process
-	// replies delivers the server's replies. The channel is closed when the connection ends, and link.err then contains the reason.
+	// replies delivers the server's replies. The channel is closed when the connection ends, and
+	// link.err then contains the reason.
 	replies chan reply
 	err     error
 }
 
-// newLink returns a link, and starts a goroutine that reads the server's replies. The connection is closed when ctx is done.
+// newLink returns a link, and starts a goroutine that reads the server's replies. The connection is
+// closed when ctx is done.
 func newLink(ctx context.Context, conn net.Conn, process *os.Process) *link {
 	l := &link{conn: conn, process: process, replies: make(chan reply)}
 	go func() {
@@ -374,7 +386,8 @@ func (l *link) next() (reply, error) {
 	}
 }
 
-// runsOtherThan reports whether the server's executable differs from program, as it does after an upgrade.
+// runsOtherThan reports whether the server's executable differs from program, as it does after an
+// upgrade.
 func (l *link) runsOtherThan(program string) bool {
 	running, err := os.Stat(fmt.Sprintf("/proc/%d/exe", l.process.Pid))
 	wanted, wantedErr := os.Stat(program)

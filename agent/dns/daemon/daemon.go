@@ -1,14 +1,18 @@
-// Package daemon runs a node's DNS server in a process that outlives the agent, so that pods resolve names while the agent is away.
-// [Main] is that process, and [Client] is the agent's side. docs/design/decisions/0064-dns-outlives-the-agent.md has the reasons.
+// Package daemon runs a node's DNS server in a process that outlives the agent, so that pods
+// resolve names while the agent is away.
+// [Main] is that process, and [Client] is the agent's side.
+// docs/design/decisions/0064-dns-outlives-the-agent.md has the reasons.
 //
-// The agent binds the UDP and the TCP socket, and starts the server with them. The agent then sends requests, and the server
-// answers each with one reply. Requests and replies are JSON. After a restart, the agent connects to DATA/dns.sock, and first
-// receives the two sockets and all records from the server. So if one of the two processes restarts, the other still has the
-// sockets and the records, and no coordinator is needed.
+// The agent binds the UDP and the TCP socket, and starts the server with them. The agent then sends
+// requests, and the server answers each with one reply. Requests and replies are JSON. After a
+// restart, the agent connects to DATA/dns.sock, and first receives the two sockets and all records
+// from the server. So if one of the two processes restarts, the other still has the sockets and the
+// records, and no coordinator is needed.
 //
-// A new server replaces the file dns.sock with its own socket. While no agent is connected, a server exits in two cases: its dns.sock was
-// replaced or deleted, or the node's other helper processes (the guard and the pods' supervisors) have all exited. A server also exits on
-// SIGTERM. Before it exits, it answers the queries that it has already read.
+// A new server replaces the file dns.sock with its own socket. While no agent is connected, a
+// server exits in two cases: its dns.sock was replaced or deleted, or the node's other helper
+// processes (the guard and the pods' supervisors) have all exited. A server also exits on SIGTERM.
+// Before it exits, it answers the queries that it has already read.
 package daemon
 
 import (
@@ -32,12 +36,14 @@ import (
 	"github.com/musterhq/muster/agent/guard"
 )
 
-// Subcommand is the first argument of the server's process. The second is the agent's data directory.
+// Subcommand is the first argument of the server's process. The second is the agent's data
+// directory.
 const Subcommand = "dns-server"
 
 const (
 	socketFile = "dns.sock"
-	// A new server inherits three file descriptors. udpFD and tcpFD are the sockets for DNS queries. agentFD is the connection to the agent.
+	// A new server inherits three file descriptors. udpFD and tcpFD are the sockets for DNS
+	// queries. agentFD is the connection to the agent.
 	udpFD, tcpFD, agentFD = 3, 4, 5
 	// checkInterval is how often a server without an agent checks whether it is still needed.
 	checkInterval = time.Second
@@ -50,20 +56,23 @@ const (
 type request struct {
 	// Clients lists the addresses that may send queries.
 	Clients []netip.Prefix `json:"Clients"`
-	// Records is nil if the agent has not received the list of Services yet. The server then keeps the records that it already has.
+	// Records is nil if the agent has not received the list of Services yet. The server then keeps
+	// the records that it already has.
 	Records *dns.Records `json:"Records"`
 }
 
 // reply is a message from the server.
 type reply struct {
-	// Records is set only in the first reply to an agent that has connected to an already running server. It contains all DNS records.
+	// Records is set only in the first reply to an agent that has connected to an already running
+	// server. It contains all DNS records.
 	Records   *dns.Records `json:"Records"`
 	Throttled []report     `json:"Throttled"`
 	// Err explains why a new server can't start.
 	Err string `json:"Err"`
 }
 
-// report tells the agent that a client has sent too many queries. Its fields are the arguments of dns.Config.Throttled.
+// report tells the agent that a client has sent too many queries. Its fields are the arguments of
+// dns.Config.Throttled.
 type report struct {
 	Client  netip.Addr `json:"Client"`
 	Message string     `json:"Message"`
@@ -76,7 +85,8 @@ type server struct {
 	reports chan report
 }
 
-// Main runs the server and returns its exit status. args is Subcommand and the data directory. Only a Client can start a server.
+// Main runs the server and returns its exit status. args is Subcommand and the data directory. Only
+// a Client can start a server.
 func Main(args []string) int {
 	if len(args) != 2 {
 		fmt.Fprintln(os.Stderr, "usage: muster-dns "+Subcommand+" DATA")
@@ -116,8 +126,8 @@ func run(ctx context.Context, dataDir string) error {
 		return err
 	}
 	s := &server{names: dns.NewNames(), reports: make(chan report, maxReports)}
-	// Wait for the DNS records from the agent before reading any query. During this wait, the previous server process still
-	// answers the queries and still listens on dns.sock.
+	// Wait for the DNS records from the agent before reading any query. During this wait, the
+	// previous server process still answers the queries and still listens on dns.sock.
 	requests := json.NewDecoder(agent)
 	if err := s.receive(requests); err != nil {
 		return err
@@ -157,7 +167,8 @@ func listen() (*net.UnixListener, os.FileInfo, error) {
 
 var errNotNeeded = errors.New("the server is no longer needed")
 
-// acceptAgents serves one agent after the other. It returns errNotNeeded when the server should exit.
+// acceptAgents serves one agent after the other. It returns errNotNeeded when the server should
+// exit.
 func (s *server) acceptAgents(ctx context.Context, agents *net.UnixListener, own os.FileInfo) error {
 	for {
 		current, err := os.Stat(socketFile)
@@ -167,7 +178,8 @@ func (s *server) acceptAgents(ctx context.Context, agents *net.UnixListener, own
 		}
 		_ = agents.SetDeadline(time.Now().Add(checkInterval))
 		if agent, err := agents.AcceptUnix(); err == nil {
-			// Send the two DNS sockets to the agent. The error is ignored, because the first write in serveAgent then fails too.
+			// Send the two DNS sockets to the agent. The error is ignored, because the first write
+			// in serveAgent then fails too.
 			_, _, _ = agent.WriteMsgUnix([]byte{0}, unix.UnixRights(udpFD, tcpFD), nil)
 			s.serveAgent(ctx, agent, json.NewDecoder(agent), s.names.Take(true))
 		} else if !os.IsTimeout(err) {
@@ -176,7 +188,8 @@ func (s *server) acceptAgents(ctx context.Context, agents *net.UnixListener, own
 	}
 }
 
-// serveAgent sends a first reply with the given records, and then answers requests until the agent disconnects.
+// serveAgent sends a first reply with the given records, and then answers requests until the agent
+// disconnects.
 func (s *server) serveAgent(ctx context.Context, agent net.Conn, requests *json.Decoder, first *dns.Records) {
 	defer agent.Close()
 	defer context.AfterFunc(ctx, func() { agent.Close() })()
@@ -216,8 +229,9 @@ func (s *server) throttled(client netip.Addr, message string) {
 	}
 }
 
-// Stop makes the DNS server of a data directory exit, by deleting its socket file. The server notices this within about a second, but only
-// while no agent is connected. Stop succeeds if there is no server.
+// Stop makes the DNS server of a data directory exit, by deleting its socket file. The server
+// notices this within about a second, but only while no agent is connected. Stop succeeds if there
+// is no server.
 func Stop(dataDir string) error {
 	if err := os.Remove(filepath.Join(dataDir, socketFile)); !errors.Is(err, os.ErrNotExist) {
 		return err

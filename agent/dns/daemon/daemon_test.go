@@ -139,7 +139,8 @@ func (n *node) startAgent(program string) *agent {
 	return a
 }
 
-// startServing starts an agent whose Service resolves to 10.0.0.1, and returns the server's address too.
+// startServing starts an agent whose Service resolves to 10.0.0.1, and returns the server's address
+// too.
 func (n *node) startServing() (*agent, netip.AddrPort) {
 	a := n.startAgent("")
 	n.setAndAwait(a, "10.0.0.1", true)
@@ -165,7 +166,8 @@ func lookUp(network string, at netip.AddrPort, timeout time.Duration) string {
 	return reply.Answer[0].(*miekg.A).A.String()
 }
 
-// keepAsking sends queries over UDP and TCP, each only once, until the result is called. All must return 10.0.0.1.
+// keepAsking sends queries over UDP and TCP, each only once, until the result is called. All must
+// return 10.0.0.1.
 func (n *node) keepAsking(at netip.AddrPort) (stop func()) {
 	var stopped atomic.Bool
 	var askers sync.WaitGroup

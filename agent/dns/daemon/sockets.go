@@ -7,13 +7,15 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// sockets is a UDP and a TCP socket with the same address. The agent never reads from them, so it keeps them as plain file descriptors. If
-// it used a net.Conn, Go's network poller would wake the agent for each query.
+// sockets is a UDP and a TCP socket with the same address. The agent never reads from them, so it
+// keeps them as plain file descriptors. If it used a net.Conn, Go's network poller would wake the
+// agent for each query.
 type sockets struct{ udp, tcp int }
 
 // bind listens on a port of ip. With port 0, it chooses a free one.
 func bind(ip netip.Addr, port uint16) (s *sockets, err error) {
-	// With port 0, the kernel picks a free UDP port. The same TCP port may be in use, so try several times.
+	// With port 0, the kernel picks a free UDP port. The same TCP port may be in use, so try
+	// several times.
 	for range 10 {
 		s = &sockets{-1, -1}
 		if s.udp, err = bindOne(unix.SOCK_DGRAM, netip.AddrPortFrom(ip, port)); err == nil {
@@ -37,7 +39,8 @@ func bindOne(kind int, at netip.AddrPort) (int, error) {
 	if err != nil {
 		return -1, err
 	}
-	// Use IP_FREEBIND, because the address may belong to a network interface that does not exist yet.
+	// Use IP_FREEBIND, because the address may belong to a network interface that does not exist
+	// yet.
 	if err := unix.SetsockoptInt(fd, unix.SOL_IP, unix.IP_FREEBIND, 1); err != nil {
 		return fd, err
 	}

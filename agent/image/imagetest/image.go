@@ -31,8 +31,9 @@ type Config = v1.Config
 
 // File is a file, directory or link in an image layer.
 type File struct {
-	// Name is the file's path in the layer. Its form selects the file type: "dir/" is a directory, "name -> target" a symbolic
-	// link, and "name => target" a hard link. Any other name is a regular file.
+	// Name is the file's path in the layer. Its form selects the file type: "dir/" is a directory,
+	// "name -> target" a symbolic link, and "name => target" a hard link. Any other name is a
+	// regular file.
 	Name    string
 	Content string
 	// Mode defaults to 0644 for a regular file, and to 0755 otherwise.
@@ -101,7 +102,8 @@ func Image(t testing.TB, config Config, layers ...v1.Layer) v1.Image {
 	return img
 }
 
-// BusyBox returns an image that contains BusyBoxFiles and /tmp. Its users are "root", "app" (UID 1000) and "nobody" (UID 65534).
+// BusyBox returns an image that contains BusyBoxFiles and /tmp. Its users are "root", "app"
+// (UID 1000) and "nobody" (UID 65534).
 // "app" is also in the group "staff" (GID 50). Any extra files form a second layer.
 func BusyBox(t testing.TB, config Config, extra ...File) v1.Image {
 	t.Helper()
@@ -119,7 +121,8 @@ func BusyBox(t testing.TB, config Config, extra ...File) v1.Image {
 	return Image(t, config, layers...)
 }
 
-// BusyBoxFiles returns the files for an image's /bin: the host's static BusyBox binary, and a symlink for each of its commands.
+// BusyBoxFiles returns the files for an image's /bin: the host's static BusyBox binary, and a
+// symlink for each of its commands.
 // If BusyBox is not installed, it skips the test. With CI=true, it fails the test instead.
 func BusyBoxFiles(t testing.TB) []File {
 	t.Helper()

@@ -15,11 +15,13 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/remote"
 )
 
-// Registry is an in-memory registry that serves plain HTTP on loopback until the test ends. It is safe for concurrent use.
+// Registry is an in-memory registry that serves plain HTTP on loopback until the test ends. It is
+// safe for concurrent use.
 type Registry struct {
 	// Host is "127.0.0.1:PORT".
 	Host string
-	// Backend serves the registry's content directly. It needs no password, ignores SetHook, and is not counted by Requests.
+	// Backend serves the registry's content directly. It needs no password, ignores SetHook, and is
+	// not counted by Requests.
 	Backend http.Handler
 
 	mu             sync.Mutex
@@ -28,8 +30,8 @@ type Registry struct {
 	requests       []string
 }
 
-// Hook intercepts each request to the registry, and reports whether it has sent a response. It may block until the request's
-// context ends.
+// Hook intercepts each request to the registry, and reports whether it has sent a response. It may
+// block until the request's context ends.
 type Hook func(http.ResponseWriter, *http.Request) (handled bool)
 
 // NewRegistry starts an empty registry that needs no password.
@@ -44,7 +46,8 @@ func NewRegistry(t testing.TB) *Registry {
 	return r
 }
 
-// Push stores an image or a multi-platform index under a name such as "team/app:1", and returns the full reference.
+// Push stores an image or a multi-platform index under a name such as "team/app:1", and returns the
+// full reference.
 func (r *Registry) Push(t testing.TB, repoTag string, img remote.Taggable) string {
 	t.Helper()
 	server := httptest.NewServer(r.Backend)
@@ -55,7 +58,8 @@ func (r *Registry) Push(t testing.TB, repoTag string, img remote.Taggable) strin
 	return r.Host + "/" + repoTag
 }
 
-// RequirePassword turns on basic authentication for pulls, and returns a matching Docker config.json.
+// RequirePassword turns on basic authentication for pulls, and returns a matching Docker
+// config.json.
 func (r *Registry) RequirePassword(user, password string) []byte {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -1,5 +1,5 @@
-// Package prepull pulls the images of pods that may move to this node, so that a failover does not wait for a registry. The coordinator
-// chooses the images.
+// Package prepull pulls the images of pods that may move to this node, so that a failover does not
+// wait for a registry. The coordinator chooses the images.
 package prepull
 
 import (
@@ -16,8 +16,8 @@ import (
 )
 
 const (
-	// touchEvery is how often the Puller looks up each of its images in the store. A lookup updates the image's last-used
-	// time, so garbage collection does not delete the image.
+	// touchEvery is how often the Puller looks up each of its images in the store. A lookup updates
+	// the image's last-used time, so garbage collection does not delete the image.
 	touchEvery = time.Minute
 	// The pause after a failed pull starts at minBackoff, and doubles up to maxBackoff.
 	minBackoff, maxBackoff = 10 * time.Second, 5 * time.Minute
@@ -27,8 +27,9 @@ const (
 type Image struct {
 	// Name is the full image reference, including the registry.
 	Name string
-	// ImageID is the ID or digest of the image that the pod runs on its current node. It is optional. If this node has a different image under
-	// the same name, the Puller pulls that name again. After one successful pull, it accepts the image even if the ID still differs.
+	// ImageID is the ID or digest of the image that the pod runs on its current node. It is
+	// optional. If this node has a different image under the same name, the Puller pulls that name
+	// again. After one successful pull, it accepts the image even if the ID still differs.
 	ImageID string
 	// Auth has the pod's pull secrets. They are kept in memory only.
 	Auth []container.DockerConfig
@@ -59,13 +60,14 @@ type entry struct {
 	pulled  bool
 }
 
-// New returns a Puller with an empty list of images. The Puller records node events through the given callback, which must not block.
+// New returns a Puller with an empty list of images. The Puller records node events through the
+// given callback, which must not block.
 func New(store Store, event func(warning bool, reason, message string), log *slog.Logger) *Puller {
 	return &Puller{store: store, event: event, log: log, changed: make(chan struct{}, 1)}
 }
 
-// Set replaces the list of images. It does not block, and does not cancel a pull that is in progress. If an image was already in the list
-// and its pull has failed, it keeps its retry delay.
+// Set replaces the list of images. It does not block, and does not cancel a pull that is in
+// progress. If an image was already in the list and its pull has failed, it keeps its retry delay.
 func (p *Puller) Set(images []Image) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -13,7 +13,8 @@ import (
 	"github.com/musterhq/muster/agent/container"
 )
 
-// fakeStore is an image store in which each pull takes one second. The image "private" needs a credential.
+// fakeStore is an image store in which each pull takes one second. The image "private" needs a
+// credential.
 type fakeStore struct {
 	start          time.Time
 	stored         map[string]bool

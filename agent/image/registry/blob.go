@@ -14,7 +14,8 @@ import (
 const (
 	// maxAttempts limits the consecutive requests for one object that bring no new data.
 	maxAttempts = 4
-	// resumeDelay is the pause before a broken download continues. It limits the rate of requests to a server that sends tiny parts.
+	// resumeDelay is the pause before a broken download continues. It limits the rate of requests
+	// to a server that sends tiny parts.
 	resumeDelay = 20 * time.Millisecond
 )
 
@@ -25,11 +26,13 @@ func (s *Session) Blob(ctx context.Context, digest string) (io.ReadCloser, error
 	return s.BlobFrom(ctx, digest, 0, 0), nil
 }
 
-// BlobFrom returns the content of a blob from the given offset on. size is the blob's expected size in bytes, or 0 if it is unknown.
+// BlobFrom returns the content of a blob from the given offset on. size is the blob's expected size
+// in bytes, or 0 if it is unknown.
 // The first Read sends the request.
 //
-// After a broken connection or a server error, Read continues with a range request. It fails after four requests without new data,
-// or if the requests together are slower than the minimum speed (see Config.StallTimeout).
+// After a broken connection or a server error, Read continues with a range request. It fails after
+// four requests without new data, or if the requests together are slower than the minimum speed
+// (see Config.StallTimeout).
 func (s *Session) BlobFrom(ctx context.Context, digest string, offset, size int64) io.ReadCloser {
 	return &blobReader{ctx: ctx, session: s, digest: digest, offset: offset, size: size, checkedOffset: offset, checkedAt: time.Now()}
 }
@@ -48,7 +51,8 @@ type blobReader struct {
 	// noRange is true if the server refused the last request with a Range header, or sent a wrong
 	// range. The next request then asks for the whole blob.
 	noRange bool
-	// checkedOffset and checkedAt are the offset and the time at which the current measurement of the download speed started.
+	// checkedOffset and checkedAt are the offset and the time at which the current measurement of
+	// the download speed started.
 	checkedOffset int64
 	checkedAt     time.Time
 }
@@ -63,7 +67,8 @@ func (r *blobReader) Read(p []byte) (n int, err error) {
 	return n, err
 }
 
-// readOnce reads from the current response, or from a new one. It returns an error only if the download must end.
+// readOnce reads from the current response, or from a new one. It returns an error only if the
+// download must end.
 func (r *blobReader) readOnce(p []byte) (n int, err error) {
 	if r.body == nil {
 		r.failures++
@@ -85,15 +90,17 @@ func (r *blobReader) readOnce(p []byte) (n int, err error) {
 		r.checkedOffset = r.offset
 		r.checkedAt = time.Now()
 	}
-	// A proxy may end a response early without an error. So after an EOF before the expected size, send another request. Return the EOF to the
-	// caller only if that request brings no new data either.
+	// A proxy may end a response early without an error. So after an EOF before the expected size,
+	// send another request. Return the EOF to the caller only if that request brings no new data
+	// either.
 	ended := err == io.EOF //nolint:errorlint // a wrapped io.EOF is a broken connection
 	atEnd := ended && (r.offset >= r.size || r.failures > 0)
 	if atEnd || !isTemporary(err) || r.failures == maxAttempts {
 		return n, err
 	}
 	if time.Since(r.checkedAt) >= cfg.StallTimeout {
-		// The download is too slow. If the last request brought no data, its error explains the cause best.
+		// The download is too slow. If the last request brought no data, its error explains the
+		// cause best.
 		if r.failures > 0 {
 			return n, err
 		}
@@ -103,8 +110,9 @@ func (r *blobReader) readOnce(p []byte) (n int, err error) {
 	return n, r.ctx.Err()
 }
 
-// open sends a request for the blob from r.offset on, and skips any earlier bytes in the response. Such bytes can arrive because a server
-// may ignore the Range header (RFC 9110, section 14.2), and some caches send a larger range than requested.
+// open sends a request for the blob from r.offset on, and skips any earlier bytes in the response.
+// Such bytes can arrive because a server may ignore the Range header (RFC 9110, section 14.2), and
+// some caches send a larger range than requested.
 func (r *blobReader) open() error {
 	byteRange := ""
 	if r.offset > 0 && !r.noRange {

@@ -37,7 +37,8 @@ func rangeStart(r *http.Request) (start int) {
 	return start
 }
 
-// sendPart announces the blob from start to its end, and closes the connection after at most limit bytes.
+// sendPart announces the blob from start to its end, and closes the connection after at most limit
+// bytes.
 func sendPart(w http.ResponseWriter, blob []byte, start, limit int) {
 	w.Header().Set("Content-Length", strconv.Itoa(len(blob)-start))
 	if start > 0 {

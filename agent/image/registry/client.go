@@ -1,4 +1,5 @@
-// Package registry reads manifests and blobs from image registries. It chooses the server, the credential and the TLS settings.
+// Package registry reads manifests and blobs from image registries. It chooses the server, the
+// credential and the TLS settings.
 // The caller verifies the content.
 package registry
 
@@ -26,8 +27,8 @@ import (
 // maxSecrets limits how many of a pod's image pull credentials are tried on each registry server.
 const maxSecrets = 32
 
-// minBytesPerSecond is the minimum speed of a response. A slower response fails with a timeout. The value is so low that
-// even a modem reaches it with three parallel downloads.
+// minBytesPerSecond is the minimum speed of a response. A slower response fails with a timeout. The
+// value is so low that even a modem reaches it with three parallel downloads.
 const minBytesPerSecond = 1024
 
 // Config has a node's registry settings. All are optional.
@@ -36,12 +37,14 @@ type Config struct {
 	HostsDir string
 	// AuthFile is the path of a Docker config.json. It is read again for each pull.
 	AuthFile string
-	// Insecure lists the servers that may use plain HTTP or an untrusted certificate. An entry is HOST:PORT, or just HOST to
-	// allow all ports.
+	// Insecure lists the servers that may use plain HTTP or an untrusted certificate. An entry is
+	// HOST:PORT, or just HOST to allow all ports.
 	Insecure []string
-	// StallTimeout ends a request that receives no data, or less than 1 KiB per second, for this long. The default is one minute.
+	// StallTimeout ends a request that receives no data, or less than 1 KiB per second, for this
+	// long. The default is one minute.
 	StallTimeout time.Duration
-	// RetryDelay is the pause after a request that brought no data. The pause grows with each further such request.
+	// RetryDelay is the pause after a request that brought no data. The pause grows with each
+	// further such request.
 	// The default is 500 ms.
 	RetryDelay time.Duration
 
@@ -52,7 +55,8 @@ type Config struct {
 // minBytes returns the number of bytes that must arrive within each StallTimeout.
 func (c *Config) minBytes() int64 { return int64(c.StallTimeout.Seconds() * minBytesPerSecond) }
 
-// timeoutError returns the error for a server that has sent only the given number of bytes within StallTimeout.
+// timeoutError returns the error for a server that has sent only the given number of bytes within
+// StallTimeout.
 func (c *Config) timeoutError(received int64) error {
 	if received == 0 {
 		return fmt.Errorf("%w: the registry sent no data for %v", errStalled, c.StallTimeout)
@@ -70,7 +74,8 @@ type Client struct {
 	pauses map[sessionKey]pause
 }
 
-// New validates the settings and their files. It reads HTTPS_PROXY, HTTP_PROXY and NO_PROXY from the environment.
+// New validates the settings and their files. It reads HTTPS_PROXY, HTTP_PROXY and NO_PROXY from
+// the environment.
 func New(cfg Config) (*Client, error) {
 	cfg.StallTimeout = cmp.Or(cfg.StallTimeout, time.Minute)
 	cfg.RetryDelay = cmp.Or(cfg.RetryDelay, 500*time.Millisecond)
@@ -138,14 +143,16 @@ func plainHTTPError(host string) error {
 	return fmt.Errorf("plain HTTP is not allowed; use HTTPS, or start the agent with --insecure-registry %s", host)
 }
 
-// Try calls the pull function with different servers and credentials, until a call succeeds. The version argument is the image's
-// tag or digest. Mirrors are tried before the registry.
+// Try calls the pull function with different servers and credentials, until a call succeeds. The
+// version argument is the image's tag or digest. Mirrors are tried before the registry.
 //
-// On each server, Try first uses the pod's pull secrets, then the node's credentials, and then anonymous access. It tries
-// the next credential only if the server has answered with an error status below 500 and without a Retry-After header. After
-// any other error, it continues with the next server.
+// On each server, Try first uses the pod's pull secrets, then the node's credentials, and then
+// anonymous access. It tries the next credential only if the server has answered with an error
+// status below 500 and without a Retry-After header. After any other error, it continues with the
+// next server.
 //
-// Try stops at once if the disk is full (syscall.ENOSPC). If all servers fail, the error lists each failure.
+// Try stops at once if the disk is full (syscall.ENOSPC). If all servers fail, the error lists each
+// failure.
 func (c *Client) Try(
 	ctx context.Context, ref Reference, secrets []container.DockerConfig, pull func(s *Session, version string) error,
 ) error {
@@ -160,8 +167,8 @@ func (c *Client) Try(
 	a.pod, a.invalidSecret = parseSecrets(secrets)
 	pullers := slices.DeleteFunc(slices.Clone(endpoints), func(e endpoint) bool { return !e.canPull })
 	version := cmp.Or(ref.Digest, ref.Tag)
-	// hosts.toml may trust only some servers to translate a tag into a digest (capability "resolve"). Get the digest from such a
-	// server first.
+	// hosts.toml may trust only some servers to translate a tag into a digest (capability
+	// "resolve"). Get the digest from such a server first.
 	if ref.Digest == "" && slices.ContainsFunc(endpoints, func(e endpoint) bool { return e.canPull != e.canResolve }) {
 		resolvers := slices.DeleteFunc(endpoints, func(e endpoint) bool { return !e.canResolve })
 		err := a.tryEndpoints(ctx, resolvers, func(s *Session) (err error) {
@@ -233,8 +240,8 @@ func (a attempts) tryCredentials(e endpoint, wait time.Duration, try func(*Sessi
 		if !ok || status.code >= http.StatusInternalServerError || !status.retryAt.IsZero() {
 			return err
 		}
-		// Prefer any other error to "unauthorized". For example, if one credential is rejected and another gets "not found", the
-		// second error is more helpful.
+		// Prefer any other error to "unauthorized". For example, if one credential is rejected and
+		// another gets "not found", the second error is more helpful.
 		moreHelpful := isUnauthorized(refusal) && !isUnauthorized(err)
 		if refusal == nil || moreHelpful {
 			refusal = err

@@ -22,7 +22,8 @@ import (
 	"github.com/musterhq/muster/agent/image/imagetest"
 )
 
-// writeFiles creates files in a new directory and returns the directory. The arguments are pairs of file name and content.
+// writeFiles creates files in a new directory and returns the directory. The arguments are pairs of
+// file name and content.
 func writeFiles(t *testing.T, pairs ...string) string {
 	dir := t.TempDir()
 	for i := 0; i < len(pairs); i += 2 {
@@ -72,8 +73,9 @@ func secret(host, password string) container.DockerConfig {
 	return imagetest.DockerConfig(host, "ann", password)
 }
 
-// expect fetches the manifest of the image app:1 twice, using the same registry Session. It checks that the manifest contains the
-// wanted text. If fetching fails, it checks the error message instead.
+// expect fetches the manifest of the image app:1 twice, using the same registry Session. It checks
+// that the manifest contains the wanted text. If fetching fails, it checks the error message
+// instead.
 func expect(t *testing.T, cfg Config, host, want string, secrets ...container.DockerConfig) {
 	t.Helper()
 	c, err := New(cfg)

@@ -23,7 +23,8 @@ type statusError struct {
 	// detail is the server's own message, if any.
 	detail    string
 	anonymous bool
-	// retryAt is the earliest time for the next request, from the header Retry-After. It is zero if the server has not sent that header.
+	// retryAt is the earliest time for the next request, from the header Retry-After. It is zero if
+	// the server has not sent that header.
 	retryAt time.Time
 }
 
@@ -63,7 +64,8 @@ func isTemporary(err error) bool {
 	return code >= http.StatusInternalServerError || code == http.StatusTooManyRequests || code == http.StatusRequestTimeout
 }
 
-// explain rewrites a request's error for users. It drops response bodies and URLs, which may contain secrets.
+// explain rewrites a request's error for users. It drops response bodies and URLs, which may
+// contain secrets.
 func (s *Session) explain(err error) error {
 	if refusal, ok := errors.AsType[*transport.Error](err); ok {
 		status := &statusError{code: refusal.StatusCode, anonymous: s.auth == authn.AuthConfig{}}

@@ -22,7 +22,8 @@ import (
 const (
 	dockerHub       = "docker.io"
 	dockerHubServer = "registry-1.docker.io"
-	// defaultDialTimeout limits the time to connect, so that an unreachable mirror does not delay a pull for long.
+	// defaultDialTimeout limits the time to connect, so that an unreachable mirror does not delay a
+	// pull for long.
 	defaultDialTimeout = 10 * time.Second
 )
 
@@ -48,7 +49,8 @@ type hostsFile struct {
 type hostSettings struct {
 	Capabilities []string
 	CA           oneOrMany[string]
-	// Client lists TLS client certificates. Each entry is either a certificate file and a key file, or one file that contains both.
+	// Client lists TLS client certificates. Each entry is either a certificate file and a key file,
+	// or one file that contains both.
 	Client       oneOrMany[any]
 	Header       map[string]oneOrMany[string]
 	SkipVerify   bool   `toml:"skip_verify"`
@@ -131,8 +133,8 @@ func (c *Client) readHostDir(dir, host string) ([]endpoint, error) {
 	return append(endpoints, server), nil
 }
 
-// readDockerCerts reads a registry's certificates from a directory in Docker's layout. NAME.crt is a CA certificate. NAME.cert
-// and NAME.key are a client certificate and its key.
+// readDockerCerts reads a registry's certificates from a directory in Docker's layout. NAME.crt is
+// a CA certificate. NAME.cert and NAME.key are a client certificate and its key.
 func readDockerCerts(dir string) (s hostSettings, err error) {
 	entries, err := os.ReadDir(dir)
 	for _, entry := range entries {

@@ -24,14 +24,15 @@ type credential struct {
 	auth    authn.AuthConfig
 }
 
-// id returns a hash that identifies the credential for the given registry host, without revealing the password.
+// id returns a hash that identifies the credential for the given registry host, without revealing
+// the password.
 func (c credential) id(host string) string {
 	fields := []string{host, c.pattern, c.auth.Username, c.auth.Password, c.auth.IdentityToken, c.auth.RegistryToken}
 	return fmt.Sprintf("%x", sha256.Sum256(fmt.Appendf(nil, "%q", fields)))
 }
 
-// SecretIDs returns an ID for each credential in the given pull secrets. Compare the IDs with Session.SecretID to find out
-// whether the image was pulled with one of these credentials.
+// SecretIDs returns an ID for each credential in the given pull secrets. Compare the IDs with
+// Session.SecretID to find out whether the image was pulled with one of these credentials.
 func SecretIDs(ref Reference, secrets []container.DockerConfig) []string {
 	ring, _ := parseSecrets(secrets) // invalid secrets are reported later, by Client.Try
 	var ids []string
@@ -43,7 +44,8 @@ func SecretIDs(ref Reference, secrets []container.DockerConfig) []string {
 
 type keyring []credential
 
-// lookup returns the credentials that match a repository, using the same rules as the kubelet. The most specific match comes first.
+// lookup returns the credentials that match a repository, using the same rules as the kubelet. The
+// most specific match comes first.
 func (k keyring) lookup(host, repository string) keyring {
 	target := url.URL{Host: canonicalHost(host)}
 	var found keyring
@@ -68,8 +70,8 @@ func canonicalHost(host string) string {
 	return host
 }
 
-// parseSecrets returns the credentials in the valid secrets. If any secrets are invalid, it also returns the error for the last
-// invalid secret.
+// parseSecrets returns the credentials in the valid secrets. If any secrets are invalid, it also
+// returns the error for the last invalid secret.
 func parseSecrets(secrets []container.DockerConfig) (ring keyring, invalid error) {
 	for i, secret := range secrets {
 		var config struct{ Auths json.RawMessage }
@@ -115,7 +117,8 @@ var (
 	authKeys = strings.Fields("auth username password identitytoken registrytoken email serveraddress")
 )
 
-// readAuthFile reads the node's Docker config.json. Unlike parseSecrets, it rejects unknown JSON fields.
+// readAuthFile reads the node's Docker config.json. Unlike parseSecrets, it rejects unknown JSON
+// fields.
 func readAuthFile(file string) (ring keyring, err error) {
 	data, err := os.ReadFile(file)
 	if err != nil {

@@ -13,7 +13,8 @@ import (
 // Reference is a parsed image name. Either Tag or Digest is set.
 type Reference struct{ Host, Path, Tag, Digest string }
 
-// referencePattern follows the OCI distribution specification. It is compiled on first use, to keep muster's start fast.
+// referencePattern follows the OCI distribution specification. It is compiled on first use, to keep
+// muster's start fast.
 var referencePattern = sync.OnceValue(func() *regexp.Regexp {
 	const (
 		label = `[a-zA-Z0-9]+(?:-+[a-zA-Z0-9]+)*`
@@ -23,8 +24,8 @@ var referencePattern = sync.OnceValue(func() *regexp.Regexp {
 	return regexp.MustCompile(`^(` + host + `)/(` + path + `)(?::(\w[\w.-]{0,127})|@(sha256:[0-9a-f]{64}))$`)
 })
 
-// ParseReference parses an image name as it is written in a pod's manifest. It fails with container.ErrInvalidImageName if the
-// name is invalid.
+// ParseReference parses an image name as it is written in a pod's manifest. It fails with
+// container.ErrInvalidImageName if the name is invalid.
 func ParseReference(s string) (Reference, error) {
 	m := referencePattern().FindStringSubmatch(spec.NormalizeImage(s))
 	if m == nil || len(m[1]) > 255 || len(m[2]) > 255 || strings.ContainsAny(s, " \t\n") {

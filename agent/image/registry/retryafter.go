@@ -12,25 +12,29 @@ import (
 )
 
 const (
-	// maxRetryAfter limits the pause that a server can demand, so that one wrong header can't block an image for days.
+	// maxRetryAfter limits the pause that a server can demand, so that one wrong header can't block
+	// an image for days.
 	maxRetryAfter = 15 * time.Minute
-	// maxWait limits how long a pull waits because of Retry-After. If the server demands a longer pause, the pull fails, so that the
-	// user sees the reason.
+	// maxWait limits how long a pull waits because of Retry-After. If the server demands a longer
+	// pause, the pull fails, so that the user sees the reason.
 	maxWait = 30 * time.Second
-	// maxMirrorWait limits how long a pull waits because of Retry-After if it can still try another server. It is used instead of maxWait.
+	// maxMirrorWait limits how long a pull waits because of Retry-After if it can still try another
+	// server. It is used instead of maxWait.
 	maxMirrorWait = 2 * time.Second
 )
 
-// pause is a time during which a server wants no requests, as stated in a Retry-After header. It applies to all sessions with the same
-// server, repository and credential, including the sessions of later pulls.
+// pause is a time during which a server wants no requests, as stated in a Retry-After header. It
+// applies to all sessions with the same server, repository and credential, including the sessions
+// of later pulls.
 type pause struct {
 	// code is the status of the response.
 	code  int
 	until time.Time
 }
 
-// retryAfter returns the pause that a response with status 429 or 503 demands in its Retry-After header (RFC 9110, section 10.2.3). The
-// result is at most maxRetryAfter. It returns false for any other status, or if the header is missing or invalid.
+// retryAfter returns the pause that a response with status 429 or 503 demands in its Retry-After
+// header (RFC 9110, section 10.2.3). The result is at most maxRetryAfter. It returns false for any
+// other status, or if the header is missing or invalid.
 func retryAfter(resp *http.Response) (time.Duration, bool) {
 	if resp.StatusCode != http.StatusTooManyRequests && resp.StatusCode != http.StatusServiceUnavailable {
 		return 0, false
@@ -40,7 +44,8 @@ func retryAfter(resp *http.Response) (time.Duration, bool) {
 		return min(time.Duration(seconds)*time.Second, maxRetryAfter), true
 	}
 	until, err := http.ParseTime(value)
-	// The server's clock may differ from the node's, so compare the date with the server's own time.
+	// The server's clock may differ from the node's, so compare the date with the server's own
+	// time.
 	now, dateErr := http.ParseTime(resp.Header.Get("Date"))
 	if dateErr != nil {
 		now = time.Now()
@@ -64,15 +69,17 @@ func (s *Session) recordPause(resp *http.Response) {
 	}
 }
 
-// pause returns the latest pause that the session's server has demanded with Retry-After. The pause may have ended already.
+// pause returns the latest pause that the session's server has demanded with Retry-After. The pause
+// may have ended already.
 func (s *Session) pause() pause {
 	s.client.mu.Lock()
 	defer s.client.mu.Unlock()
 	return s.client.pauses[s.key()]
 }
 
-// request is like requestOnce, but honours the server's Retry-After header. If the server demands a pause of at most s.maxWait, request
-// waits and tries again. If the pause is longer, request fails without sending anything more.
+// request is like requestOnce, but honours the server's Retry-After header. If the server demands a
+// pause of at most s.maxWait, request waits and tries again. If the pause is longer, request fails
+// without sending anything more.
 func (s *Session) request(ctx context.Context, method, kind, id, byteRange string) (*http.Response, error) {
 	var refusal *statusError
 	for attempts := 0; ; {

@@ -27,7 +27,8 @@ func TestRetryAfterIsReadAsSecondsOrADate(t *testing.T) {
 	}
 }
 
-// throttle starts a registry with a token service. It refuses the first request whose path contains the given text.
+// throttle starts a registry with a token service. It refuses the first request whose path contains
+// the given text.
 func throttle(t *testing.T, path string, code int, retryAfter string) (host string, requests *atomic.Int32) {
 	var refused atomic.Bool
 	requests = new(atomic.Int32)

@@ -25,17 +25,18 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/types"
 )
 
-// MaxManifestBytes limits the size of a manifest. The OCI distribution specification recommends this value.
+// MaxManifestBytes limits the size of a manifest. The OCI distribution specification recommends
+// this value.
 const MaxManifestBytes = 4 << 20
 
 const acceptedTypes = string(types.OCIImageIndex + ", " + types.OCIManifestSchema1 + ", " +
 	types.DockerManifestList + ", " + types.DockerManifestSchema2 + ", */*")
 
-// Session reads one image repository from one registry server with one credential. It is safe for concurrent use, and remains
-// usable after Client.Try has returned.
+// Session reads one image repository from one registry server with one credential. It is safe for
+// concurrent use, and remains usable after Client.Try has returned.
 type Session struct {
-	// SecretID is a hash of the credential if it comes from a pod's pull secret. It is empty for anonymous access and for the
-	// node's credentials.
+	// SecretID is a hash of the credential if it comes from a pod's pull secret. It is empty for
+	// anonymous access and for the node's credentials.
 	SecretID string
 
 	client    *Client
@@ -63,7 +64,8 @@ func (s *Session) key() sessionKey { return sessionKey{s.endpoint.url, s.ref.Rep
 // Equal reports whether two sessions use the same server, repository and credential.
 func (s *Session) Equal(other *Session) bool { return s.key() == other.key() }
 
-// Resolve returns the digest of a manifest. It tries HEAD first, which Docker Hub does not count as a pull.
+// Resolve returns the digest of a manifest. It tries HEAD first, which Docker Hub does not count as
+// a pull.
 func (s *Session) Resolve(ctx context.Context, version string) (string, error) {
 	resp, err := s.request(ctx, http.MethodHead, "manifests", version, "")
 	if err == nil {
@@ -92,13 +94,14 @@ func (s *Session) Manifest(ctx context.Context, version string) (io.ReadCloser, 
 	return resp.Body, nil
 }
 
-// requestOnce sends a request to the registry, and fails unless the response has status 200 or 206. byteRange is the value of the
-// Range header, or empty. If the server answers 401, requestOnce authenticates and tries again. An expired token is renewed in the
-// same way.
+// requestOnce sends a request to the registry, and fails unless the response has status 200 or 206.
+// byteRange is the value of the Range header, or empty. If the server answers 401, requestOnce
+// authenticates and tries again. An expired token is renewed in the same way.
 func (s *Session) requestOnce(ctx context.Context, method, kind, id, byteRange string) (*http.Response, error) {
 	u := s.endpoint.url.JoinPath(s.ref.Path, kind, id)
 	if canonicalHost(u.Host) != canonicalHost(s.ref.Host) {
-		// The server is a mirror. Add the registry's name to the request, because a mirror may serve several registries.
+		// The server is a mirror. Add the registry's name to the request, because a mirror may
+		// serve several registries.
 		u.RawQuery = url.Values{"ns": {s.ref.Host}}.Encode()
 	}
 	resp, err := s.send(ctx, method, u, byteRange)
@@ -115,7 +118,8 @@ func (s *Session) requestOnce(ctx context.Context, method, kind, id, byteRange s
 	return nil, s.explain(err)
 }
 
-// send sends a request to the URL u. It falls back from HTTPS to HTTP if that is necessary and allowed, and updates u.Scheme.
+// send sends a request to the URL u. It falls back from HTTPS to HTTP if that is necessary and
+// allowed, and updates u.Scheme.
 func (s *Session) send(ctx context.Context, method string, u *url.URL, byteRange string) (*http.Response, error) {
 	s.mu.Lock()
 	scheme, authorization := s.scheme, s.authorization
@@ -137,16 +141,19 @@ func (s *Session) send(ctx context.Context, method string, u *url.URL, byteRange
 	return resp, err
 }
 
-// lacksTLS reports whether the error of an HTTPS request suggests that the server supports only plain HTTP.
+// lacksTLS reports whether the error of an HTTPS request suggests that the server supports only
+// plain HTTP.
 func lacksTLS(err error) bool {
 	_, untrusted := errors.AsType[*tls.CertificateVerificationError](err)
 	op, _ := errors.AsType[*net.OpError](err)
-	// crypto/tls has no exported error type for a TLS alert from the server. It returns a net.OpError whose Op is "remote error".
+	// crypto/tls has no exported error type for a TLS alert from the server. It returns a
+	// net.OpError whose Op is "remote error".
 	alert := op != nil && op.Op == "remote error"
 	return !untrusted && !alert && !errors.Is(err, errDowngrade) && !errors.Is(err, errStalled)
 }
 
-// follow sends a request and follows its redirects. It sends the Authorization header only to the host and port of the original URL.
+// follow sends a request and follows its redirects. It sends the Authorization header only to the
+// host and port of the original URL.
 func (s *Session) follow(ctx context.Context, method string, u *url.URL, authorization, byteRange string) (*http.Response, error) {
 	req, err := http.NewRequestWithContext(ctx, method, u.String(), nil)
 	if err != nil {
@@ -170,8 +177,8 @@ func sameOrigin(a, b *url.URL) bool {
 	return a.Scheme == b.Scheme && strings.EqualFold(strings.TrimSuffix(a.Host, ":443"), strings.TrimSuffix(b.Host, ":443"))
 }
 
-// authenticate answers the challenge of a 401 response and repeats the request. It sends no credentials if the request was
-// redirected to another server.
+// authenticate answers the challenge of a 401 response and repeats the request. It sends no
+// credentials if the request was redirected to another server.
 func (s *Session) authenticate(ctx context.Context, resp *http.Response) (*http.Response, error) {
 	u := resp.Request.URL
 	server := s.endpoint.url
@@ -224,9 +231,10 @@ func bearerChallenge(header http.Header) map[string]string {
 }
 
 func (s *Session) fetchToken(ctx context.Context, server *url.URL, auth authn.AuthConfig, challenge map[string]string) (string, error) {
-	// go-containerregistry refuses a token service at a private address, unless the service has the same host and port as the
-	// registry. In private networks, the token service often has a different address. To allow this, give the library the token
-	// service's host as if it were the registry's host.
+	// go-containerregistry refuses a token service at a private address, unless the service has the
+	// same host and port as the registry. In private networks, the token service often has a
+	// different address. To allow this, give the library the token service's host as if it were the
+	// registry's host.
 	trusted := server.Host
 	if realm, err := url.Parse(challenge["realm"]); err == nil && realm.Host != server.Host && isInternal(realm) {
 		if !isLoopback(server) && !s.client.isInsecure(realm) && !s.client.inSameNetwork(ctx, server, realm) {
@@ -258,12 +266,12 @@ func isInternal(u *url.URL) bool {
 	return ip != nil && (ip.IsPrivate() || !ip.IsGlobalUnicast())
 }
 
-// inSameNetwork reports whether a registry server may use the token service at the URL realm, which has an internal
-// address. A server with a private address may use a token service with a private address. A server on loopback may use a
-// token service with a private or a loopback address.
+// inSameNetwork reports whether a registry server may use the token service at the URL realm, which
+// has an internal address. A server with a private address may use a token service with a private
+// address. A server on loopback may use a token service with a private or a loopback address.
 //
-// The method resolves the server's host name first. Users often refer to a registry by name, while the
-// registry refers to its token service by IP address.
+// The method resolves the server's host name first. Users often refer to a registry by name, while
+// the registry refers to its token service by IP address.
 func (c *Client) inSameNetwork(ctx context.Context, server, realm *url.URL) bool {
 	addresses, _ := c.cfg.lookupIP(ctx, "ip", server.Hostname())
 	realmIsPrivate := net.ParseIP(realm.Hostname()).IsPrivate()
@@ -279,8 +287,8 @@ type roundTripper func(*http.Request) (*http.Response, error)
 
 func (f roundTripper) RoundTrip(req *http.Request) (*http.Response, error) { return f(req) }
 
-// roundTrip sends one HTTP request. All requests go through it, including redirects and token requests. It enforces HTTPS and
-// Config.StallTimeout, and records Retry-After.
+// roundTrip sends one HTTP request. All requests go through it, including redirects and token
+// requests. It enforces HTTPS and Config.StallTimeout, and records Retry-After.
 func (s *Session) roundTrip(req *http.Request) (*http.Response, error) {
 	if req.URL.Scheme != "https" {
 		if req.Response != nil && req.Response.Request.URL.Scheme == "https" && !s.client.isInsecure(req.URL) {
@@ -309,13 +317,15 @@ func (s *Session) roundTrip(req *http.Request) (*http.Response, error) {
 	return resp, nil
 }
 
-// timedBody is a response body whose reads fail if too little data arrives within Config.StallTimeout. It measures only the time spent
-// inside Read. A caller that writes to a slow disk between two reads therefore causes no timeout.
+// timedBody is a response body whose reads fail if too little data arrives within
+// Config.StallTimeout. It measures only the time spent inside Read. A caller that writes to a slow
+// disk between two reads therefore causes no timeout.
 type timedBody struct {
 	body   io.ReadCloser
 	cfg    *Config
 	cancel context.CancelCauseFunc
-	// received is the number of bytes that were read. Whenever it reaches Config.minBytes, it is reset to zero.
+	// received is the number of bytes that were read. Whenever it reaches Config.minBytes, it is
+	// reset to zero.
 	received int64
 	// waited is the time spent in Read since the last reset of timedBody.received.
 	waited time.Duration

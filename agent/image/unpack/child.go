@@ -15,22 +15,25 @@ import (
 )
 
 const (
-	// childName is argv[0] of the child process that unpacks layers. The child gets no other arguments.
+	// childName is argv[0] of the child process that unpacks layers. The child gets no other
+	// arguments.
 	childName = "muster-image-unpack"
-	// maxAccountsBytes limits the size of an image's /etc/passwd and /etc/group. The agent reads them each time it starts a container.
+	// maxAccountsBytes limits the size of an image's /etc/passwd and /etc/group. The agent reads
+	// them each time it starts a container.
 	maxAccountsBytes = 1 << 20
 	// maxPaddingBytes limits the data after the end of an archive. tar pads to 10 KiB by default.
 	maxPaddingBytes = 64 << 20
 )
 
-// init checks whether this process was started to unpack layers. If so, it does that work and exits, and main never runs. Go initializes
-// this package early because the package has few imports. The process thus avoids the slow initialization of other packages.
+// init checks whether this process was started to unpack layers. If so, it does that work and
+// exits, and main never runs. Go initializes this package early because the package has few
+// imports. The process thus avoids the slow initialization of other packages.
 func init() {
 	if len(os.Args) != 1 || os.Args[0] != childName {
 		return
 	}
-	// Do the work on a new goroutine. The goroutine that runs init is locked to the main thread, which makes switching between it
-	// and other goroutines slow.
+	// Do the work on a new goroutine. The goroutine that runs init is locked to the main thread,
+	// which makes switching between it and other goroutines slow.
 	go func() {
 		resp, err := serve()
 		if err != nil {
@@ -39,7 +42,8 @@ func init() {
 		if json.NewEncoder(os.Stdout).Encode(resp) != nil {
 			unix.Exit(1)
 		}
-		// Do not call os.Exit. In a build with -cover or -race it runs exit hooks, and these must not run inside the chroot.
+		// Do not call os.Exit. In a build with -cover or -race it runs exit hooks, and these must
+		// not run inside the chroot.
 		unix.Exit(0)
 	}()
 	select {}
@@ -69,8 +73,8 @@ func serve() (resp response, err error) {
 	return resp, err
 }
 
-// checkOwner is an fs.WalkDirFunc. A pod's user namespace has only the IDs 0 to 65535. If the file's user or group ID is higher,
-// checkOwner sets HighOwner and ends the walk.
+// checkOwner is an fs.WalkDirFunc. A pod's user namespace has only the IDs 0 to 65535. If the
+// file's user or group ID is higher, checkOwner sets HighOwner and ends the walk.
 func (r *response) checkOwner(name string, _ os.DirEntry, _ error) error {
 	var st unix.Stat_t
 	if unix.Lstat(name, &st) != nil || max(st.Uid, st.Gid) <= math.MaxUint16 {
@@ -80,8 +84,9 @@ func (r *response) checkOwner(name string, _ os.DirEntry, _ error) error {
 	return filepath.SkipAll
 }
 
-// createDirs creates a layer's directories. It copies the owner and mode of the layer's root directory from the layer below. overlayfs
-// shows the attributes of the top layer, so without this copy each new layer would reset the owner and mode of "/" in the image.
+// createDirs creates a layer's directories. It copies the owner and mode of the layer's root
+// directory from the layer below. overlayfs shows the attributes of the top layer, so without this
+// copy each new layer would reset the owner and mode of "/" in the image.
 func createDirs(layer *Layer, lower []string) error {
 	root := unix.Stat_t{Mode: 0o755}
 	if len(lower) > 0 {
@@ -93,17 +98,19 @@ func createDirs(layer *Layer, lower []string) error {
 		os.Chown(layer.Name, int(root.Uid), int(root.Gid)), unix.Chmod(layer.Name, root.Mode&0o7777))
 }
 
-// enterImage mounts the layers as one file system, and makes that mount the root directory of this process.
+// enterImage mounts the layers as one file system, and makes that mount the root directory of this
+// process.
 func enterImage(req request) error {
-	// Turn off overlayfs features that some kernels enable by default. A layer that was written with these features could later
-	// be used only with matching mount options.
+	// Turn off overlayfs features that some kernels enable by default. A layer that was written
+	// with these features could later be used only with matching mount options.
 	options := "index=off,metacopy=off,redirect_dir=nofollow,lowerdir=" + strings.Join(req.Lower, ":")
 	if req.Rootless {
 		options += ",userxattr"
 	}
 	layers := req.Lower
 	if l := req.Layer; l != nil {
-		// The option "volatile" saves time. Without it, each unmount flushes the whole underlying file system.
+		// The option "volatile" saves time. Without it, each unmount flushes the whole underlying
+		// file system.
 		options += ",volatile,upperdir=" + l.Name + ",workdir=" + l.Work
 		layers = append([]string{l.Name}, layers...)
 	}

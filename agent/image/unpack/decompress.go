@@ -12,8 +12,8 @@ import (
 // maxWindowBytes limits the memory for a zstd stream. It is the default limit of the zstd program.
 const maxWindowBytes = 128 << 20
 
-// Decompress returns a reader that decompresses gzip or zstd data, and passes other data through unchanged. It detects the format
-// from the content, because media types are often wrong.
+// Decompress returns a reader that decompresses gzip or zstd data, and passes other data through
+// unchanged. It detects the format from the content, because media types are often wrong.
 func Decompress(r io.Reader) (io.ReadCloser, error) {
 	buffered := bufio.NewReaderSize(r, 128<<10)
 	start, err := buffered.Peek(zstd.HeaderMaxSize)

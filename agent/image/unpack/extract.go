@@ -17,31 +17,35 @@ import (
 const (
 	whiteoutPrefix = ".wh."
 	opaqueWhiteout = ".wh..wh..opq"
-	// These sizes are used to estimate disk usage. blockBytes is the assumed size of a disk block. inodeBytes is the assumed size of an inode.
+	// These sizes are used to estimate disk usage. blockBytes is the assumed size of a disk block.
+	// inodeBytes is the assumed size of an inode.
 	blockBytes, inodeBytes = 4096, 256
 	// maxEntries limits the number of files in a layer.
 	maxEntries = 2_000_000
 	// maxPathBytes limits the total length of a layer's file paths, which are kept in memory.
 	maxPathBytes = 256 << 20
-	// maxLinks limits the number of symbolic links that are followed in one path. The kernel has the same limit.
+	// maxLinks limits the number of symbolic links that are followed in one path. The kernel has
+	// the same limit.
 	maxLinks = 40
 )
 
-// extractor extracts a layer into "/", following layer.md of the OCI image specification. The process must have called chroot
-// first, because nothing else keeps the files inside the image.
+// extractor extracts a layer into "/", following layer.md of the OCI image specification. The
+// process must have called chroot first, because nothing else keeps the files inside the image.
 type extractor struct {
 	rootless bool
 	space    SpaceGuard
 	buffer   []byte
-	// added maps each path that this layer wrote to its tar entry type. Parent directories are included. A whiteout (a tar entry that marks a
-	// file as deleted) applies only to lower layers, so it must not delete these paths.
+	// added maps each path that this layer wrote to its tar entry type. Parent directories are
+	// included. A whiteout (a tar entry that marks a file as deleted) applies only to lower layers,
+	// so it must not delete these paths.
 	added     map[string]byte
 	pathBytes int
-	// dirTimes stores the modification times of directories. They are applied last, because creating a file changes the time of
-	// its directory.
+	// dirTimes stores the modification times of directories. They are applied last, because
+	// creating a file changes the time of its directory.
 	dirTimes map[string]time.Time
-	// lastDir is the most recently resolved directory. It exists and has no symlink in its path. Caching it saves work, because
-	// the next tar entry is usually in the same directory or in a parent.
+	// lastDir is the most recently resolved directory. It exists and has no symlink in its path.
+	// Caching it saves work, because the next tar entry is usually in the same directory or in a
+	// parent.
 	lastDir string
 }
 
@@ -68,7 +72,8 @@ func extract(r io.Reader, rootless bool) (sizeBytes int64, err error) {
 	}
 	for dir, t := range e.dirTimes {
 		if e.added[dir] == tar.TypeDir {
-			// Ignore the error. The call can fail if a later tar entry has replaced a parent directory.
+			// Ignore the error. The call can fail if a later tar entry has replaced a parent
+			// directory.
 			_ = setTime(dir, t)
 		}
 	}
@@ -119,7 +124,8 @@ func (e *extractor) markAdded(name string, kind byte) {
 	}
 }
 
-// resolveDir resolves all symbolic links in a directory's path. It creates missing directories, including the target of a dangling link.
+// resolveDir resolves all symbolic links in a directory's path. It creates missing directories,
+// including the target of a dangling link.
 func (e *extractor) resolveDir(name string) (string, error) {
 	dir := "/"
 	for links := 0; name != ""; {
@@ -167,7 +173,8 @@ func (e *extractor) mkdir(name string) error {
 	return os.Mkdir(name, 0o755)
 }
 
-// create creates the file for a tar entry. If the name exists, it fails with EEXIST without reading any content.
+// create creates the file for a tar entry. If the name exists, it fails with EEXIST without reading
+// any content.
 func (e *extractor) create(name string, h *tar.Header, content io.Reader) error {
 	if err := e.space.add(inodeBytes); err != nil {
 		return err
@@ -187,11 +194,12 @@ func (e *extractor) create(name string, h *tar.Header, content io.Reader) error 
 	return fmt.Errorf("unsupported tar entry type %q", h.Typeflag)
 }
 
-// replace writes a tar entry to a path that already exists. If the entry and the existing file are both directories, the existing
-// contents are kept.
+// replace writes a tar entry to a path that already exists. If the entry and the existing file are
+// both directories, the existing contents are kept.
 func (e *extractor) replace(name string, h *tar.Header, content io.Reader) error {
 	if h.Typeflag == tar.TypeLink && path.Clean("/"+h.Linkname) == path.Clean("/"+h.Name) {
-		// The entry is a hard link to itself. GNU tar writes such an entry if it is given the same file twice.
+		// The entry is a hard link to itself. GNU tar writes such an entry if it is given the same
+		// file twice.
 		return nil
 	}
 	info, err := os.Lstat(name)
@@ -231,8 +239,8 @@ func (e *extractor) writeFile(name string, size int64, content io.Reader) error 
 	return f.Close()
 }
 
-// setAttributes sets a file's owner, extended attributes, mode and time. It sets the owner first, because chown clears
-// set-user-ID bits and file capabilities.
+// setAttributes sets a file's owner, extended attributes, mode and time. It sets the owner first,
+// because chown clears set-user-ID bits and file capabilities.
 func (e *extractor) setAttributes(name string, h *tar.Header) error {
 	if uint64(h.Uid) > math.MaxUint32 || uint64(h.Gid) > math.MaxUint32 {
 		return fmt.Errorf("owner %d:%d is out of range", h.Uid, h.Gid)
@@ -244,11 +252,11 @@ func (e *extractor) setAttributes(name string, h *tar.Header) error {
 	}
 	for key, value := range h.PAXRecords {
 		if attr, ok := strings.CutPrefix(key, "SCHILY.xattr."); ok && e.keepsXattr(attr) {
-			// Two errors are ignored. ENOTSUP means that the file system has no extended attributes. EPERM is returned for user.*
-			// attributes on symlinks and pipes.
+			// Two errors are ignored. ENOTSUP means that the file system has no extended
+			// attributes. EPERM is returned for user.* attributes on symlinks and pipes.
 			if err := unix.Lsetxattr(name, attr, []byte(value), 0); err != nil && err != unix.ENOTSUP && err != unix.EPERM {
-				// Do not wrap err. Callers would treat ENOSPC as a full disk, but here it can also mean that the attribute is
-				// too large.
+				// Do not wrap err. Callers would treat ENOSPC as a full disk, but here it can also
+				// mean that the attribute is too large.
 				return fmt.Errorf("set attribute %.100q: %s", attr, err.Error())
 			}
 		}
@@ -265,8 +273,8 @@ func (e *extractor) setAttributes(name string, h *tar.Header) error {
 	return setTime(name, h.ModTime)
 }
 
-// keepsXattr reports whether an image may set the named extended attribute. Attributes that control overlayfs or the node's
-// security modules are not allowed.
+// keepsXattr reports whether an image may set the named extended attribute. Attributes that control
+// overlayfs or the node's security modules are not allowed.
 func (e *extractor) keepsXattr(attr string) bool {
 	isUserAttr := strings.HasPrefix(attr, "user.") && !strings.HasPrefix(attr, "user.overlay.")
 	isAllowedACL := strings.HasPrefix(attr, "system.posix_acl_") && !e.rootless
@@ -288,7 +296,8 @@ func (e *extractor) whiteout(parent, base string) error {
 	}
 	for p := parent; p != "/"; p = path.Dir(p) {
 		if kind, ok := e.added[p]; ok && kind != tar.TypeDir {
-			// This layer has replaced a parent directory with another type of file, so the file to delete is already gone.
+			// This layer has replaced a parent directory with another type of file, so the file to
+			// delete is already gone.
 			return nil
 		}
 	}
@@ -305,7 +314,8 @@ func (e *extractor) whiteout(parent, base string) error {
 	return e.removeLower(path.Join(dir, target))
 }
 
-// removeLower recursively removes the named file or directory, but keeps the files that the current layer wrote.
+// removeLower recursively removes the named file or directory, but keeps the files that the current
+// layer wrote.
 func (e *extractor) removeLower(name string) error {
 	kind, added := e.added[name]
 	if !added {

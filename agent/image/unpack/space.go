@@ -10,15 +10,16 @@ import (
 	"github.com/musterhq/muster/internal/sys/datadir"
 )
 
-// Images must leave 10% of the disk free for logs, volumes and the agent's state. On a large disk, it is enough to leave
-// maxReserveBytes bytes and maxReserveInodes inodes free.
+// Images must leave 10% of the disk free for logs, volumes and the agent's state. On a large disk,
+// it is enough to leave maxReserveBytes bytes and maxReserveInodes inodes free.
 const (
 	maxReserveBytes  = 2 << 30
 	maxReserveInodes = 50_000
 )
 
-// CheckSpace returns syscall.ENOSPC if writing the given number of bytes in dir would leave too little free space. At least 10%
-// of the disk's bytes and inodes must stay free. On a large disk, maxReserveBytes and maxReserveInodes are enough.
+// CheckSpace returns syscall.ENOSPC if writing the given number of bytes in dir would leave too
+// little free space. At least 10% of the disk's bytes and inodes must stay free. On a large disk,
+// maxReserveBytes and maxReserveInodes are enough.
 func CheckSpace(dir string, bytes int64) error {
 	space, err := datadir.SpaceOf(dir)
 	if err != nil {
@@ -35,12 +36,14 @@ func fits(s datadir.Space, bytes int64) bool {
 	return bytesFit && s.FreeInodes >= min(s.Inodes/10, maxReserveInodes)
 }
 
-// Usable returns the free bytes that images may use. It subtracts the reserve, which is the space that must stay free (see CheckSpace).
+// Usable returns the free bytes that images may use. It subtracts the reserve, which is the space
+// that must stay free (see CheckSpace).
 // The result is negative if a part of the reserve is already in use.
 func Usable(s datadir.Space) int64 { return s.FreeBytes - min(s.Bytes/10, maxReserveBytes) }
 
-// Simulate is a dry run of Apply, and writes nothing. It reduces the free bytes and inodes in *space by the amounts that the layer would
-// need. It returns syscall.ENOSPC at the first file that does not fit.
+// Simulate is a dry run of Apply, and writes nothing. It reduces the free bytes and inodes in
+// *space by the amounts that the layer would need. It returns syscall.ENOSPC at the first file that
+// does not fit.
 func Simulate(blob io.Reader, space *datadir.Space) error {
 	plain, err := Decompress(blob)
 	if err != nil {
@@ -60,8 +63,9 @@ func Simulate(blob io.Reader, space *datadir.Space) error {
 			h.Size = blockBytes
 		}
 		space.FreeBytes -= inodeBytes + wholeBlocks(h.Size)
-		// A file system without an inode limit reports 0 free inodes, so this unsigned subtraction wraps around to a huge number. That is
-		// harmless, because inodes can't run out there. On other file systems, the loop ends before the count goes below 0.
+		// A file system without an inode limit reports 0 free inodes, so this unsigned subtraction
+		// wraps around to a huge number. That is harmless, because inodes can't run out there. On
+		// other file systems, the loop ends before the count goes below 0.
 		space.FreeInodes--
 	}
 	return unix.ENOSPC
@@ -76,8 +80,8 @@ type SpaceGuard struct {
 	total, nextCheck int64
 }
 
-// Write counts the bytes in p without storing them. In an io.MultiWriter, list the SpaceGuard before the file, so that the free
-// space is checked before the data is written.
+// Write counts the bytes in p without storing them. In an io.MultiWriter, list the SpaceGuard
+// before the file, so that the free space is checked before the data is written.
 func (g *SpaceGuard) Write(p []byte) (int, error) { return len(p), g.add(int64(len(p))) }
 
 func (g *SpaceGuard) add(bytes int64) error {

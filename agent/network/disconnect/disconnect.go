@@ -1,17 +1,21 @@
-// Package disconnect ends the TCP connections that lead through this node to dead endpoints. The leader decides which endpoints are dead
-// (coordinator/leader/departure).
+// Package disconnect ends the TCP connections that lead through this node to dead endpoints. The
+// leader decides which endpoints are dead (coordinator/leader/departure).
 //
-// Conntrack knows the real endpoint of each connection, whichever address the client has dialed. For each list of dead endpoints, the
-// package does this:
+// Conntrack knows the real endpoint of each connection, whichever address the client has dialed.
+// For each list of dead endpoints, the package does this:
 //
-//  1. It refuses new connections to them for a short time (rules.go). So a client that reconnects at once can't hang again, even if it has
-//     cached the address, or if the rules of its Service are not updated yet.
+//  1. It refuses new connections to them for a short time (rules.go). So a client that reconnects
+//     at once can't hang again, even if it has cached the address, or if the rules of its Service
+//     are not updated yet.
 //  2. It closes the sockets of this node's pods (sockets.go).
-//  3. It marks the conntrack entries of all other connections, and a rule answers their next packet with a reset. The mark belongs to one
-//     connection, so it never affects a new pod with the same address.
-//  4. It prompts those clients to send that packet now (prompt.go), and again later if they have not answered.
+//  3. It marks the conntrack entries of all other connections, and a rule answers their next packet
+//     with a reset. The mark belongs to one connection, so it never affects a new pod with the same
+//     address.
+//  4. It prompts those clients to send that packet now (prompt.go), and again later if they have
+//     not answered.
 //
-// Each step is idempotent, so the package stores nothing. Until a pod has left a failed node, it has no rules and no timers.
+// Each step is idempotent, so the package stores nothing. Until a pod has left a failed node, it
+// has no rules and no timers.
 package disconnect
 
 import (
@@ -35,14 +39,16 @@ import (
 )
 
 const (
-	// validity is how long after its request a list of dead endpoints may be used. A node that returns keeps the addresses of its old pods
-	// free for this time.
+	// validity is how long after its request a list of dead endpoints may be used. A node that
+	// returns keeps the addresses of its old pods free for this time.
 	validity = network.ReuseDelay
-	// gatherTime is the pause before each request. It lets one pass handle many pods, and lets the Service proxy write its rules first.
+	// gatherTime is the pause before each request. It lets one pass handle many pods, and lets the
+	// Service proxy write its rules first.
 	gatherTime = 100 * time.Millisecond
 	// minRetry and maxRetry limit the pause after a failure. The pause doubles each time.
 	minRetry, maxRetry = 500 * time.Millisecond, time.Minute
-	// maxFollowUp limits the pause before a follow-up. The pause doubles each time, so the last one comes after more than an hour.
+	// maxFollowUp limits the pause before a follow-up. The pause doubles each time, so the last one
+	// comes after more than an hour.
 	maxFollowUp = time.Hour
 )
 
@@ -52,7 +58,8 @@ var errOutdated = errors.New("the list of dead endpoints is outdated")
 type Config struct {
 	// Cluster identifies the cluster.
 	Cluster string
-	// IsPod reports whether a connection from an address may belong to a pod. It is nil if the node has no pod network.
+	// IsPod reports whether a connection from an address may belong to a pod. It is nil if the node
+	// has no pod network.
 	IsPod func(netip.Addr) bool
 	// Pods is required.
 	Pods Pods
@@ -63,8 +70,8 @@ type Config struct {
 // Pods yields the name and the network namespace of each pod of this node that has its own network.
 type Pods = iter.Seq2[string, netns.NsHandle]
 
-// List asks the leader for the dead endpoints after a revision. It must limit its own time. It returns context.Canceled once its session
-// has ended.
+// List asks the leader for the dead endpoints after a revision. It must limit its own time. It
+// returns context.Canceled once its session has ended.
 type List = func(after int64) (spec.DeadEndpoints, error)
 
 type announcement struct {
@@ -96,7 +103,8 @@ func New(cfg Config, log *slog.Logger) *Closer {
 	return &Closer{cfg: cfg, log: log, wake: make(chan struct{}, 1), refused: map[netip.AddrPort]time.Time{}}
 }
 
-// Announce reports that the leader has dead endpoints up to a revision. It does not block, and is safe for concurrent use.
+// Announce reports that the leader has dead endpoints up to a revision. It does not block, and is
+// safe for concurrent use.
 func (c *Closer) Announce(revision int64, list List) {
 	c.left.Store(false)
 	c.latest.Store(&announcement{revision, list})
@@ -150,8 +158,9 @@ func (c *Closer) Run(ctx context.Context) error {
 	}
 }
 
-// followUp forgets the connections that have got their reset, and reports whether no marked connection is left. A prompt can be lost, and
-// a firewall's reload can remove the rules. So followUp repeats both for the remaining connections.
+// followUp forgets the connections that have got their reset, and reports whether no marked
+// connection is left. A prompt can be lost, and a firewall's reload can remove the rules. So
+// followUp repeats both for the remaining connections.
 func (c *Closer) followUp() (finished bool, err error) {
 	if err := forgetResetFlows(); err != nil {
 		return false, fmt.Errorf("delete conntrack entries: %w", err)
@@ -187,7 +196,8 @@ func (c *Closer) pass(list List) error {
 	return nil
 }
 
-// apply ends the connections to the endpoints. It affects no connection that begins after the deadline.
+// apply ends the connections to the endpoints. It affects no connection that begins after the
+// deadline.
 func (c *Closer) apply(endpoints spec.DeadEndpoints, deadline time.Time) error {
 	for _, address := range endpoints.Reusable {
 		delete(c.refused, address)

@@ -36,8 +36,8 @@ func check(t *testing.T, err error) {
 	}
 }
 
-// start runs the test in its own network namespace with two echo servers. It returns nil in the parent process. If inPod is true, the
-// namespace also counts as that of the client's pod.
+// start runs the test in its own network namespace with two echo servers. It returns nil in the
+// parent process. If inPod is true, the namespace also counts as that of the client's pod.
 func start(t *testing.T, inPod bool) *Closer {
 	if os.Geteuid() != 0 {
 		testenv.Unprivileged(t, "conntrack needs root")
@@ -257,8 +257,9 @@ func TestAWaitingClientGetsAResetAlthoughItsPromptAndTheRulesWereLost(t *testing
 	check(t, echo(other))
 }
 
-// With br_netfilter, Linux 7.3 sends the reset of a reject rule straight to the bridge, without reversing DNAT (nf_send_reset in
-// net/ipv4/netfilter/nf_reject_ipv4.c). The client ignores a reset from an address that it has not dialed.
+// With br_netfilter, Linux 7.3 sends the reset of a reject rule straight to the bridge, without
+// reversing DNAT (nf_send_reset in net/ipv4/netfilter/nf_reject_ipv4.c). The client ignores a reset
+// from an address that it has not dialed.
 func TestAPodOnAFilteredBridgeIsRefusedAtTheAddressOfAService(t *testing.T) {
 	c := start(t, false)
 	if c == nil {

@@ -15,7 +15,8 @@ import (
 	"github.com/musterhq/muster/internal/sys/netdump"
 )
 
-// closeTimeout is how long a conntrack entry stays after its reset, in case the reset is lost. It is the kernel's default too.
+// closeTimeout is how long a conntrack entry stays after its reset, in case the reset is lost. It
+// is the kernel's default too.
 const closeTimeout = 10 * time.Second
 
 // connection is a TCP connection as its client sees it.
@@ -56,10 +57,12 @@ func listFlows() (flows []flow, err error) {
 	return flows, err
 }
 
-// choose returns the flows that must end, and the flows that may lead to the old or to a new pod. isPod may be nil.
+// choose returns the flows that must end, and the flows that may lead to the old or to a new pod.
+// isPod may be nil.
 //
-// A prompt resolves the doubt, because only a dead connection gets a reset from the endpoint's node. It is harmless to Linux, but other
-// systems may treat it differently. So only pods get one for a connection that may be alive.
+// A prompt resolves the doubt, because only a dead connection gets a reset from the endpoint's
+// node. It is harmless to Linux, but other systems may treat it differently. So only pods get one
+// for a connection that may be alive.
 func choose(flows []flow, endpoints spec.DeadEndpoints, isPod func(netip.Addr) bool) (dead, doubtful []flow) {
 	isDead := matcher(endpoints.Dead)
 	isReusable := matcher(endpoints.Reusable)
@@ -74,7 +77,8 @@ func choose(flows []flow, endpoints spec.DeadEndpoints, isPod func(netip.Addr) b
 	return dead, doubtful
 }
 
-// matcher returns a function that reports whether an address is in the list. In the list, the port 0 stands for all ports.
+// matcher returns a function that reports whether an address is in the list. In the list, the port
+// 0 stands for all ports.
 func matcher(list []netip.AddrPort) func(netip.AddrPort) bool {
 	set := map[netip.AddrPort]bool{}
 	for _, a := range list {
@@ -83,8 +87,9 @@ func matcher(list []netip.AddrPort) func(netip.AddrPort) bool {
 	return func(a netip.AddrPort) bool { return set[a] || set[netip.AddrPortFrom(a.Addr(), 0)] }
 }
 
-// endFlows marks the conntrack entries of the connections that need a reset, and returns those. It lets the other entries expire: a
-// closed socket sends nothing more, and a repeated SYN must choose its endpoint again.
+// endFlows marks the conntrack entries of the connections that need a reset, and returns those. It
+// lets the other entries expire: a closed socket sends nothing more, and a repeated SYN must choose
+// its endpoint again.
 func endFlows(flows []flow, closed map[connection]bool) (marked []flow, failed error) {
 	conntrack, err := netlink.NewHandle(unix.NETLINK_NETFILTER)
 	if err != nil {
@@ -108,8 +113,9 @@ func endFlows(flows []flow, closed map[connection]bool) (marked []flow, failed e
 	return marked, failed
 }
 
-// forgetResetFlows deletes the conntrack entries of the connections that have got their reset. Older kernels keep such an entry for days,
-// and a new connection from the same port would inherit its mark.
+// forgetResetFlows deletes the conntrack entries of the connections that have got their reset.
+// Older kernels keep such an entry for days, and a new connection from the same port would inherit
+// its mark.
 func forgetResetFlows() error {
 	_, err := netlink.ConntrackDeleteFilters(netlink.ConntrackTable, unix.AF_INET, resetFilter{})
 	return err

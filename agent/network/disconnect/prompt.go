@@ -10,11 +10,12 @@ import (
 	"github.com/musterhq/muster/agent/network/nft"
 )
 
-// prompt makes the client of each flow send a packet, even if it only waits. A pod needs that if it uses the node port of another node,
-// because only that node knows the endpoint. A reset can't be sent directly, because it needs the client's sequence number.
+// prompt makes the client of each flow send a packet, even if it only waits. A pod needs that if it
+// uses the node port of another node, because only that node knows the endpoint. A reset can't be
+// sent directly, because it needs the client's sequence number.
 //
-// The prompt is a SYN-ACK from the address that the client has dialed. An open connection answers it with an ACK, and does not change
-// (RFC 5961, section 4.2).
+// The prompt is a SYN-ACK from the address that the client has dialed. An open connection answers
+// it with an ACK, and does not change (RFC 5961, section 4.2).
 func prompt(flows []flow) (failed error) {
 	if len(flows) == 0 {
 		return nil
@@ -24,7 +25,8 @@ func prompt(flows []flow) (failed error) {
 		return fmt.Errorf("open a raw socket: %w", err)
 	}
 	defer unix.Close(fd)
-	// The packets leave in one burst. The default buffer holds only a few hundred, and a full buffer is reported below.
+	// The packets leave in one burst. The default buffer holds only a few hundred, and a full
+	// buffer is reported below.
 	const bufferBytes = 32 << 20
 	_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_SNDBUFFORCE, bufferBytes)
 	for _, f := range flows {
@@ -35,7 +37,8 @@ func prompt(flows []flow) (failed error) {
 	return failed
 }
 
-// synAck returns an IPv4 packet with a SYN-ACK for the client. The kernel fills in the length and the checksum of the IP header.
+// synAck returns an IPv4 packet with a SYN-ACK for the client. The kernel fills in the length and
+// the checksum of the IP header.
 func synAck(c connection) []byte {
 	const headerBytes, version, timeToLive = 20, 4, 64
 	ip := make([]byte, headerBytes)

@@ -18,7 +18,8 @@ import (
 	"github.com/musterhq/muster/agent/network/nft"
 )
 
-// These conntrack marks use all 32 bits, so that no mark of another program matches. They differ only in the lowest bit.
+// These conntrack marks use all 32 bits, so that no mark of another program matches. They differ
+// only in the lowest bit.
 const (
 	// deadMark means that the connection's next packet gets a reset.
 	deadMark uint32 = 0x6d75dea0
@@ -34,7 +35,8 @@ func tableOf(cluster string) *nftables.Table {
 	return &nftables.Table{Family: nftables.TableFamilyIPv4, Name: fmt.Sprintf("muster_dead_%08x", crc32.ChecksumIEEE([]byte(cluster)))}
 }
 
-// resetMarked returns the rule that answers the clients of marked connections. Prompts and resets pass.
+// resetMarked returns the rule that answers the clients of marked connections. Prompts and resets
+// pass.
 func resetMarked() rule {
 	encode := binaryutil.NativeEndian.PutUint32
 	marked := rule{
@@ -56,7 +58,8 @@ func opens(set *nftables.Set, key ...expr.Any) rule {
 	return slices.Concat(nft.TCPFlags(nft.FlagSYN|nft.FlagACK, nft.FlagSYN), key, isInSet)
 }
 
-// writeRules atomically replaces the table. The kernel ends each refusal at its time, even if the agent is gone.
+// writeRules atomically replaces the table. The kernel ends each refusal at its time, even if the
+// agent is gone.
 func writeRules(cluster string, exempt *nft.Exempt, refused map[netip.AddrPort]time.Time) error {
 	conn, err := nft.Dial(netns.None())
 	if err != nil {
@@ -98,7 +101,8 @@ func writeRules(cluster string, exempt *nft.Exempt, refused map[netip.AddrPort]t
 			conn.AddRule(&nftables.Rule{Table: table, Chain: chain, Exprs: r})
 		}
 	}
-	// The route to a deleted node is gone, so the reset must come before NAT and routing. The refusal needs the address after NAT.
+	// The route to a deleted node is gone, so the reset must come before NAT and routing. The
+	// refusal needs the address after NAT.
 	afterConntrack := *nftables.ChainPriorityConntrack + 1
 	addChain("reset_prerouting", nftables.ChainHookPrerouting, afterConntrack, resetMarked())
 	addChain("reset_output", nftables.ChainHookOutput, afterConntrack, resetMarked())
@@ -106,7 +110,8 @@ func writeRules(cluster string, exempt *nft.Exempt, refused map[netip.AddrPort]t
 	var resets, icmpErrors []rule
 	for _, match := range []rule{opens(addresses, destination), opens(ports, destination, nft.Port(reg+1))} {
 		resets = append(resets, slices.Concat(match, rule{&expr.Reject{Type: unix.NFT_REJECT_TCP_RST}}))
-		// With br_netfilter, a reset to a pod skips NAT. The client of a Service would ignore it, so that client gets an ICMP error.
+		// With br_netfilter, a reset to a pod skips NAT. The client of a Service would ignore it,
+		// so that client gets an ICMP error.
 		icmpErrors = append(icmpErrors, slices.Concat(match, nft.Translated, rule{nft.RejectWithICMP}))
 	}
 	addChain("refuse_forward", nftables.ChainHookForward, *nftables.ChainPriorityFilter, slices.Concat(icmpErrors, resets)...)

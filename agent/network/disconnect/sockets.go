@@ -15,10 +15,11 @@ import (
 	"github.com/musterhq/muster/internal/sys/netdump"
 )
 
-// closeSockets closes the sockets of this node's pods that belong to one of the flows. It returns the connections that it has closed.
+// closeSockets closes the sockets of this node's pods that belong to one of the flows. It returns
+// the connections that it has closed.
 //
-// Conntrack forgets a connection after some idle days, or when it is flushed. So until the deadline, closeSockets also closes each socket
-// that is connected directly to a dead address.
+// Conntrack forgets a connection after some idle days, or when it is flushed. So until the
+// deadline, closeSockets also closes each socket that is connected directly to a dead address.
 func (c *Closer) closeSockets(flows []flow, dead []netip.AddrPort, deadline time.Time) map[connection]bool {
 	if len(dead) == 0 {
 		return nil
@@ -45,8 +46,8 @@ func (c *Closer) closeSockets(flows []flow, dead []netip.AddrPort, deadline time
 	return closed
 }
 
-// closeUnroutable closes the node's own sockets that can't get a reset, because they can't send a packet. That happens if the endpoint's
-// node was deleted, and this node has no default route.
+// closeUnroutable closes the node's own sockets that can't get a reset, because they can't send a
+// packet. That happens if the endpoint's node was deleted, and this node has no default route.
 func closeUnroutable(flows []flow) error {
 	unroutable := map[netip.Addr]bool{}
 	wanted := map[connection]bool{}
@@ -71,8 +72,9 @@ func closeUnroutable(flows []flow) error {
 
 // closeIn closes the wanted sockets of clients in a network namespace, and adds them to closed.
 //
-// If the requested connection does not exist, SOCK_DESTROY closes the listener on its local port. A conntrack entry can outlive its socket,
-// so closeIn requests only the sockets that the kernel lists.
+// If the requested connection does not exist, SOCK_DESTROY closes the listener on its local port. A
+// conntrack entry can outlive its socket, so closeIn requests only the sockets that the kernel
+// lists.
 func closeIn(ns netns.NsHandle, wanted func(connection) bool, closed map[connection]bool) error {
 	diag, err := netlink.NewHandleAt(ns, unix.NETLINK_INET_DIAG)
 	if err != nil {

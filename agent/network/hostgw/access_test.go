@@ -39,7 +39,8 @@ func (s *namespace) mustNotReach(addresses ...string) {
 	}
 }
 
-// serve gives a pod the cluster IP 10.96.0.80 and the node port 30080 on the host, with rules like those of package proxy.
+// serve gives a pod the cluster IP 10.96.0.80 and the node port 30080 on the host, with rules like
+// those of package proxy.
 func (h *host) serve(p *pod) {
 	h.t.Helper()
 	toPod := " dnat to " + p.ip + ":8080"

@@ -19,7 +19,8 @@ import (
 // podLink is the name of the interface inside a pod.
 const podLink = "eth0"
 
-// podSysctls are set in each pod's network namespace. They disable ICMP redirects, so that the node stays the only gateway.
+// podSysctls are set in each pod's network namespace. They disable ICMP redirects, so that the node
+// stays the only gateway.
 var podSysctls = map[string]string{
 	"/proc/sys/net/ipv4/conf/all/accept_redirects":             "0",
 	"/proc/sys/net/ipv4/conf/" + podLink + "/accept_redirects": "0",
@@ -55,7 +56,8 @@ func (k *kernel) attach(a alias, name, netNS string, own netip.Prefix, to bridge
 	return k.connect(a, name, pod, own, to)
 }
 
-// reuse keeps an existing veth pair if it is correctly configured, and reports whether it did. Otherwise it deletes the pair.
+// reuse keeps an existing veth pair if it is correctly configured, and reports whether it did.
+// Otherwise it deletes the pair.
 func (k *kernel) reuse(a alias, name string, pod netns.NsHandle, own netip.Prefix, to bridge) (done bool, err error) {
 	in, err := netlink.NewHandleAt(pod, unix.NETLINK_ROUTE)
 	if err != nil {
@@ -125,14 +127,15 @@ func attached(in *netlink.Handle, ip netip.Addr, own netip.Prefix) bool {
 	return has && hasRoute
 }
 
-// connect creates and configures a veth pair between the bridge and the pod. It fails with EEXIST if either end exists.
+// connect creates and configures a veth pair between the bridge and the pod. It fails with EEXIST
+// if either end exists.
 func (k *kernel) connect(a alias, name string, pod netns.NsHandle, own netip.Prefix, to bridge) error {
 	mtu := uint32Attr(unix.IFLA_MTU, uint32(to.mtu))
-	// Request only one queue per direction. By default, each end of a veth pair gets one queue per possible CPU. The extra queues
-	// are not used, but cost time and memory.
+	// Request only one queue per direction. By default, each end of a veth pair gets one queue per
+	// possible CPU. The extra queues are not used, but cost time and memory.
 	transmit, receive := uint32Attr(unix.IFLA_NUM_TX_QUEUES, 1), uint32Attr(unix.IFLA_NUM_RX_QUEUES, 1)
-	// Derive the MAC address from the IP address. If another pod later gets this IP address, it gets the same MAC
-	// address, so existing ARP cache entries stay valid.
+	// Derive the MAC address from the IP address. If another pod later gets this IP address, it
+	// gets the same MAC address, so existing ARP cache entries stay valid.
 	mac := append([]byte{0x0a, 0x78}, a.ip.AsSlice()...)
 	peer := nested(nl.VETH_INFO_PEER, nl.NewIfInfomsg(unix.AF_UNSPEC), stringAttr(unix.IFLA_IFNAME, podLink), mtu, transmit, receive,
 		nl.NewRtAttr(unix.IFLA_ADDRESS, mac), uint32Attr(unix.IFLA_NET_NS_FD, uint32(pod)))
@@ -141,7 +144,8 @@ func (k *kernel) connect(a alias, name string, pod netns.NsHandle, own netip.Pre
 		newRequest("add link "+name, unix.RTM_NEWLINK, unix.NLM_F_CREATE|unix.NLM_F_EXCL, nl.NewIfInfomsg(unix.AF_UNSPEC), nameAttr,
 			mtu, transmit, receive, uint32Attr(unix.IFLA_MASTER, uint32(to.index)),
 			nested(unix.IFLA_LINKINFO, stringAttr(nl.IFLA_INFO_KIND, "veth"), nested(nl.IFLA_INFO_DATA, peer))),
-		// Disabling IPv6 addresses is only an optimization. It fails harmlessly if the kernel has no IPv6.
+		// Disabling IPv6 addresses is only an optimization. It fails harmlessly if the kernel has
+		// no IPv6.
 		newRequest("disable IPv6 addresses on link "+name, unix.RTM_SETLINK, 0, nl.NewIfInfomsg(unix.AF_UNSPEC), nameAttr,
 			nested(unix.IFLA_AF_SPEC, nested(unix.AF_INET6, nl.NewRtAttr(unix.IFLA_INET6_ADDR_GEN_MODE, []byte{ip6None})))).bestEffort(),
 		newRequest("enable hairpin mode on link "+name, unix.RTM_NEWLINK, 0, nl.NewIfInfomsg(unix.AF_UNSPEC), nameAttr,
@@ -166,7 +170,8 @@ func (k *kernel) connect(a alias, name string, pod netns.NsHandle, own netip.Pre
 	return err
 }
 
-// configurePodNetNS sets the address, default route and sysctls of a pod. The calling thread must be in the pod's network namespace.
+// configurePodNetNS sets the address, default route and sysctls of a pod. The calling thread must
+// be in the pod's network namespace.
 func configurePodNetNS(ip netip.Prefix, gateway netip.Addr) error {
 	s, err := openSocket()
 	if err != nil {
@@ -196,7 +201,8 @@ func configurePodNetNS(ip netip.Prefix, gateway netip.Addr) error {
 	return routeViaNode(s, eth, ip.Masked())
 }
 
-// writeSysctl writes a file in /proc/sys. It is faster than os.WriteFile, which registers the file with Go's network poller.
+// writeSysctl writes a file in /proc/sys. It is faster than os.WriteFile, which registers the file
+// with Go's network poller.
 func writeSysctl(path, value string) error {
 	fd, err := unix.Open(path, unix.O_WRONLY|unix.O_CLOEXEC, 0)
 	if err == nil {
@@ -245,7 +251,8 @@ func (k *kernel) clean(n names) error {
 		}
 	}
 	if failed != nil {
-		// Keep the bridge, so that the cleanup can be retried. A retry reads the agent's ID from the bridge's interface alias.
+		// Keep the bridge, so that the cleanup can be retried. A retry reads the agent's ID from
+		// the bridge's interface alias.
 		return failed
 	}
 	for _, l := range s.links {

@@ -12,7 +12,8 @@ import (
 )
 
 const (
-	// podsSet has the pod CIDRs of all nodes. After a downgrade, version 0.1.0 can replace the table only if a set has this name.
+	// podsSet has the pod CIDRs of all nodes. After a downgrade, version 0.1.0 can replace the
+	// table only if a set has this name.
 	podsSet = "inside"
 	// nodesSet has the addresses of all nodes of the pod network.
 	nodesSet = "nodes"
@@ -69,7 +70,8 @@ func (w *desired) chains() []*chain {
 	return slices.Concat(w.natChains(), w.refusalChains(), w.tunnelChains(), w.accessChains(), w.routerChains())
 }
 
-// natChains forwards the host ports, and masquerades the traffic of pods whose destination has no route back to them.
+// natChains forwards the host ports, and masquerades the traffic of pods whose destination has no
+// route back to them.
 func (w *desired) natChains() []*chain {
 	own := w.cluster.Own
 	toClusterCIDR := toNet(cmp.Or(w.cluster.All, own))
@@ -82,26 +84,28 @@ func (w *desired) natChains() []*chain {
 		prerouting.add("cloud metadata", fromLink(w.bridge), toNet(m.Addresses), toPort(m.Port), reset)
 	}
 	prerouting.add("host ports", nft.ToThisNode, dnat)
-	// Refuse pod traffic if its destination is in the cluster CIDR but belongs to no known node. Do this before routing, which
-	// fails if there is no default route.
+	// Refuse pod traffic if its destination is in the cluster CIDR but belongs to no known node. Do
+	// this before routing, which fails if there is no default route.
 	//
-	// Connections to Services skip this NAT chain. So this rule never refuses them, even if the Service's
-	// pod is on a node that this agent does not know yet.
+	// Connections to Services skip this NAT chain. So this rule never refuses them, even if the
+	// Service's pod is on a node that this agent does not know yet.
 	toNoNode := slices.Concat(fromLink(w.bridge), leaving, toClusterCIDR, toUnicast)
 	prerouting.add("no such node", toNoNode, reset)
 	prerouting.add("no such node", toNoNode, reject)
 
-	// Forward host ports for programs on the node too. Exclude destinations in 127.0.0.0/8: such a connection has a loopback address as
-	// its source, and a pod cannot reply to that address.
+	// Forward host ports for programs on the node too. Exclude destinations in 127.0.0.0/8: such a
+	// connection has a loopback address as its source, and a pod cannot reply to that address.
 	output := natChain("output", nftables.ChainHookOutput, nftables.ChainPriorityNATDest)
 	output.add("host ports", nft.ToThisNode, not(toNet(netip.MustParsePrefix("127.0.0.0/8"))), dnat)
 
 	postrouting := natChain("postrouting", nftables.ChainHookPostrouting, nftables.ChainPriorityNATSource)
-	// Masquerade connections from a pod to a host port of its own node, so that the replies also pass through NAT.
+	// Masquerade connections from a pod to a host port of its own node, so that the replies also
+	// pass through NAT.
 	postrouting.add("hairpin", nft.Translated, fromNet(own), toNet(own), masquerade)
 	postrouting.add("leaves the cluster", leaving, not(toClusterCIDR), masquerade)
 	if w.cluster.Tunnel == TunnelOn {
-		// A reply must take the same way as its request. So only the addresses of pods appear inside the tunnel, and none outside it.
+		// A reply must take the same way as its request. So only the addresses of pods appear
+		// inside the tunnel, and none outside it.
 		postrouting.add("enters the tunnel", toLink(w.tunnel), not(fromSet(podsSet)), masqueradeRandomly)
 		postrouting.add("from a pod to a node", fromNet(own), toSet(nodesSet), masqueradeRandomly)
 	} else if w.cluster.Restricted {
@@ -110,7 +114,8 @@ func (w *desired) natChains() []*chain {
 	return []*chain{prerouting, output, postrouting}
 }
 
-// refusalChains refuses connections to the unused addresses of the node's pod CIDR; see attachedSet.
+// refusalChains refuses connections to the unused addresses of the node's pod CIDR; see
+// attachedSet.
 func (w *desired) refusalChains() []*chain {
 	forwarded := filterChain("forward", nftables.ChainHookForward, nftables.ChainPriorityFilter)
 	local := filterChain("local", nftables.ChainHookOutput, nftables.ChainPriorityFilter)

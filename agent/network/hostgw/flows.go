@@ -11,9 +11,10 @@ import (
 	"github.com/musterhq/muster/internal/sys/netdump"
 )
 
-// staleFlows matches the UDP conntrack entries that still forward a host port to its previous target. NAT rules apply only
-// to the first packet of a flow, and later packets follow the conntrack entry. So a client that keeps its source port
-// reaches the new pod only after that entry is deleted.
+// staleFlows matches the UDP conntrack entries that still forward a host port to its previous
+// target. NAT rules apply only to the first packet of a flow, and later packets follow the
+// conntrack entry. So a client that keeps its source port reaches the new pod only after that entry
+// is deleted.
 type staleFlows struct {
 	own      netip.Prefix
 	ports    []portMapping
@@ -38,12 +39,14 @@ func (m *staleFlows) MatchConntrackFlow(f *netlink.ConntrackFlow) bool {
 	if slices.Contains(m.withheld, portMapping{"udp", f.Forward.DstPort, netip.AddrPortFrom(target, f.Reverse.SrcPort)}) {
 		return true
 	}
-	// The destination port is either a removed host port or a Service's node port. Node ports must keep working, so match the
-	// conntrack entry only if it leads to a pod that no longer exists on this node.
+	// The destination port is either a removed host port or a Service's node port. Node ports must
+	// keep working, so match the conntrack entry only if it leads to a pod that no longer exists on
+	// this node.
 	return target != to && m.own.Contains(target) && !slices.Contains(m.podIPs, target)
 }
 
-// deleteStaleFlows deletes the conntrack entries that send UDP traffic for a host port to an outdated destination.
+// deleteStaleFlows deletes the conntrack entries that send UDP traffic for a host port to an
+// outdated destination.
 func (k *kernel) deleteStaleFlows(w *desired) error {
 	addresses, err := netdump.Complete(func() ([]netlink.Addr, error) { return k.handle.AddrList(nil, netlink.FAMILY_V4) })
 	if err != nil {

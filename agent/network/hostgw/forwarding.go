@@ -14,11 +14,13 @@ import (
 	"github.com/musterhq/muster/internal/sys/proc"
 )
 
-// Pods need IP forwarding, but the kernel then forwards between all links. A machine with a public and a private card would become a
-// router between the two networks. So an agent that turns forwarding on also drops what goes from one card to another. If forwarding
-// was on already, the administrator may want a router.
+// Pods need IP forwarding, but the kernel then forwards between all links. A machine with a public
+// and a private card would become a router between the two networks. So an agent that turns
+// forwarding on also drops what goes from one card to another. If forwarding was on already, the
+// administrator may want a router.
 
-// These are NFT_META_SECPATH and NFT_RT_XFRM. They tell whether a packet has come out of IPsec, and whether it will enter IPsec.
+// These are NFT_META_SECPATH and NFT_RT_XFRM. They tell whether a packet has come out of IPsec, and
+// whether it will enter IPsec.
 const metaIPsec, routeIPsec = 25, 4
 
 // kernelHasIPsec reports whether the kernel accepts rules about IPsec.
@@ -27,7 +29,8 @@ var kernelHasIPsec = sync.OnceValue(func() bool {
 	return err == nil
 })
 
-// cardsToSeparate returns the machine's cards if forwarding is on only because of this agent, or will be. Otherwise it returns nil.
+// cardsToSeparate returns the machine's cards if forwarding is on only because of this agent, or
+// will be. Otherwise it returns nil.
 func (n *Network) cardsToSeparate(s *observed) []string {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -35,7 +38,8 @@ func (n *Network) cardsToSeparate(s *observed) []string {
 	if turnsItOn && n.state.ForwardingBoot != proc.BootID() {
 		n.state.ForwardingBoot = proc.BootID()
 		n.state.FirstLinks = s.linksWithAddress()
-		// A full disk must not keep the pods from their network. After a failure, Run saves the state later and logs the error.
+		// A full disk must not keep the pods from their network. After a failure, Run saves the
+		// state later and logs the error.
 		n.unsaved = true
 		_ = n.storeLocked(n.state)
 	}
@@ -52,8 +56,9 @@ func (s *observed) linksWithAddress() (links []string) {
 	return slices.Compact(links)
 }
 
-// restoreForwarding turns forwarding off again if the agent with this state has turned it on. Without the agent's rules, the machine would
-// be a router. Forwarding stays on if the machine has a link of Docker, a VPN or another agent, which may have come to rely on it.
+// restoreForwarding turns forwarding off again if the agent with this state has turned it on.
+// Without the agent's rules, the machine would be a router. Forwarding stays on if the machine has
+// a link of Docker, a VPN or another agent, which may have come to rely on it.
 func (k *kernel) restoreForwarding(n names, stored state) error {
 	if stored.ForwardingBoot != proc.BootID() {
 		return nil
@@ -69,10 +74,12 @@ func (k *kernel) restoreForwarding(n names, stored state) error {
 	return network.InNamespace(k.ns, func() error { return writeSysctl(forwardingFile, "0") })
 }
 
-// cards returns the names of the links that connect the machine to a network. The links of VPNs and of local containers are no cards.
+// cards returns the names of the links that connect the machine to a network. The links of VPNs and
+// of local containers are no cards.
 //
-// A veth usually leads to a local container. But a machine without another card is a container itself. Its cards are the veths that it
-// had before it could forward (firstLinks), and those with the usual name of a card.
+// A veth usually leads to a local container. But a machine without another card is a container
+// itself. Its cards are the veths that it had before it could forward (firstLinks), and those with
+// the usual name of a card.
 func (s *observed) cards(firstLinks []string) (cards []string) {
 	var veths []string
 	for _, l := range s.links {

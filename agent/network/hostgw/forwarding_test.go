@@ -7,7 +7,8 @@ import (
 	"github.com/vishvananda/netlink"
 )
 
-// plug connects a new machine at NETWORK.2 to a new link of the host. The machine's gateway is NETWORK.1, and it serves port 80.
+// plug connects a new machine at NETWORK.2 to a new link of the host. The machine's gateway is
+// NETWORK.1, and it serves port 80.
 func (h *host) plug(link, network string) *namespace {
 	h.t.Helper()
 	machine := newNamespace(h.t)
@@ -24,7 +25,8 @@ func (h *host) plug(link, network string) *namespace {
 	return machine
 }
 
-// betweenTwoNetworks starts a host with the given value of ip_forward and two cards. Both neighbors use it as their gateway.
+// betweenTwoNetworks starts a host with the given value of ip_forward and two cards. Both neighbors
+// use it as their gateway.
 func betweenTwoNetworks(t *testing.T, forwarding string) (h *host, private, public *namespace) {
 	t.Helper()
 	hosts, private := segment(t, 1)

@@ -1,24 +1,30 @@
-// Package hostgw sets up a node's part of the pod network, in which the host is the gateway of its pods. It creates a bridge, a veth
-// pair for each pod, and a route to each other node's pod CIDR. The routes lead through a VXLAN tunnel (tunnel.go), or directly to the
-// nodes. nftables rules (chains.go) forward host ports, and masquerade traffic that leaves the pod network. Traffic between pods is never
-// translated. Further rules keep strangers away from the pods (access.go), and the machine's networks apart (forwarding.go).
+// Package hostgw sets up a node's part of the pod network, in which the host is the gateway of its
+// pods. It creates a bridge, a veth pair for each pod, and a route to each other node's pod CIDR.
+// The routes lead through a VXLAN tunnel (tunnel.go), or directly to the nodes. nftables rules
+// (chains.go) forward host ports, and masquerade traffic that leaves the pod network. Traffic
+// between pods is never translated. Further rules keep strangers away from the pods (access.go),
+// and the machine's networks apart (forwarding.go).
 //
-// [Network.Run] is a reconcile loop. It reads all links, addresses, routes and nftables rules (kernel.go), computes the necessary steps
-// with a pure function (plan.go), and applies them. Each step is idempotent. [Network.Attach] connects a pod (attach.go).
+// [Network.Run] is a reconcile loop. It reads all links, addresses, routes and nftables rules
+// (kernel.go), computes the necessary steps with a pure function (plan.go), and applies them. Each
+// step is idempotent. [Network.Attach] connects a pod (attach.go).
 //
-// The loop always reads the kernel's state instead of remembering it, because the kernel silently removes the routes of an interface that
-// goes down. The loop runs after netlink events (watch.go), so routes are restored 0.3 s after their interface comes up. It also runs
-// every 30 s. It does not run more often, because one pass over 110 pods costs 4 ms of CPU time. Some settings change without an event, so
-// a smaller check reads only those every 3 s, which takes 0.1 ms.
+// The loop always reads the kernel's state instead of remembering it, because the kernel silently
+// removes the routes of an interface that goes down. The loop runs after netlink events (watch.go),
+// so routes are restored 0.3 s after their interface comes up. It also runs every 30 s. It does not
+// run more often, because one pass over 110 pods costs 4 ms of CPU time. Some settings change
+// without an event, so a smaller check reads only those every 3 s, which takes 0.1 ms.
 //
-// The loop replaces the whole nftables table instead of editing single rules. The replacement is one atomic
-// transaction, and takes 0.1 s for 5,000 nodes and 1,000 ports.
+// The loop replaces the whole nftables table instead of editing single rules. The replacement is
+// one atomic transaction, and takes 0.1 s for 5,000 nodes and 1,000 ports.
 //
-// [Network.RunSelfTest] sends real packets to detect a firewall (selftest.go), and adds rules to iptables for Docker (iptables.go).
+// [Network.RunSelfTest] sends real packets to detect a firewall (selftest.go), and adds rules to
+// iptables for Docker (iptables.go).
 // [Network.PingPods] tests the path to another node's pods (ping.go).
 //
-// The names of all kernel objects are derived from the agent's ID, so the package never modifies the objects of other programs. Pod
-// addresses come from agent/network. Pod CIDRs come from the coordinator.
+// The names of all kernel objects are derived from the agent's ID, so the package never modifies
+// the objects of other programs. Pod addresses come from agent/network. Pod CIDRs come from the
+// coordinator.
 package hostgw
 
 import (
@@ -54,10 +60,11 @@ const (
 	checkInterval = 3 * time.Second
 	// resyncInterval is how often Run reconciles even if nothing has changed.
 	resyncInterval = 30 * time.Second
-	// minPause is the minimum time between two calls of reconcile. The pause lets one call handle a whole burst of changes.
+	// minPause is the minimum time between two calls of reconcile. The pause lets one call handle a
+	// whole burst of changes.
 	minPause = 200 * time.Millisecond
-	// maxRounds limits how many times one call of reconcile plans and applies changes. Once may not be enough, because some
-	// changes depend on earlier ones.
+	// maxRounds limits how many times one call of reconcile plans and applies changes. Once may not
+	// be enough, because some changes depend on earlier ones.
 	maxRounds = 6
 
 	maxFile = 8 << 20
@@ -70,24 +77,30 @@ var ErrPortTaken = errors.New("host port is taken")
 
 // Config configures a Network.
 type Config struct {
-	// ID is a stable identifier of the agent, such as its data directory's ID. All kernel object names are derived from it.
+	// ID is a stable identifier of the agent, such as its data directory's ID. All kernel object
+	// names are derived from it.
 	ID string
-	// Node identifies the node, and is unique across clusters. If Config.ID changes between runs, the agent uses Node to find and
-	// remove its old bridge, routes and rules.
+	// Node identifies the node, and is unique across clusters. If Config.ID changes between runs,
+	// the agent uses Node to find and remove its old bridge, routes and rules.
 	Node string
-	// Path is the file in which the nodes' pod CIDRs and the pods' host ports persist across agent restarts.
+	// Path is the file in which the nodes' pod CIDRs and the pods' host ports persist across agent
+	// restarts.
 	Path string
 	// Address is the node's initial IPv4 address. See SetAddress.
 	Address netip.Addr
-	// NetNS is the path of the network namespace to configure. If it is empty, the process's namespace is used.
+	// NetNS is the path of the network namespace to configure. If it is empty, the process's
+	// namespace is used.
 	NetNS string
-	// Problem, if not nil, is called when pods become unreachable, and again when the cause changes. The argument is a message
-	// for the user, or empty once the problem is solved. The callback must not block.
+	// Problem, if not nil, is called when pods become unreachable, and again when the cause
+	// changes. The argument is a message for the user, or empty once the problem is solved. The
+	// callback must not block.
 	Problem func(text string)
-	// Reserved, if not nil, reports whether a port is reserved for a program on the node. Such a port is not forwarded, even if a pod has
-	// requested it as a host port. Run calls Reserved every checkInterval. Reserved must not block.
+	// Reserved, if not nil, reports whether a port is reserved for a program on the node. Such a
+	// port is not forwarded, even if a pod has requested it as a host port. Run calls Reserved
+	// every checkInterval. Reserved must not block.
 	Reserved func(Port) bool
-	// AllowCloudMetadata is true if pods may connect to the metadata services of cloud providers, which spec.MetadataServices lists.
+	// AllowCloudMetadata is true if pods may connect to the metadata services of cloud providers,
+	// which spec.MetadataServices lists.
 	AllowCloudMetadata bool
 }
 
@@ -115,21 +128,24 @@ type Network struct {
 	state    state
 	unsaved  bool // state has changes that are not on disk yet
 	problems string
-	// unavailable is the result of the last test of the pod network (see RunSelfTest). It is "" if the test passed, and otherwise the reason
-	// for the failure. Before the first test, its value is spec.NetworkUntested.
+	// unavailable is the result of the last test of the pod network (see RunSelfTest). It is "" if
+	// the test passed, and otherwise the reason for the failure. Before the first test, its value
+	// is spec.NetworkUntested.
 	unavailable string
 	forwarding  forwarding
 
-	// pingMu guards pingNS. PingPods holds the lock while it enters that namespace, so that the namespace is not closed at the same time.
+	// pingMu guards pingNS. PingPods holds the lock while it enters that namespace, so that the
+	// namespace is not closed at the same time.
 	pingMu sync.RWMutex
-	// pingNS is the network namespace from which PingPods sends its packets. RunSelfTest creates it. It is nil unless RunSelfTest is running.
+	// pingNS is the network namespace from which PingPods sends its packets. RunSelfTest creates
+	// it. It is nil unless RunSelfTest is running.
 	pingNS *netns.NsHandle
 
 	kernelMu sync.Mutex // guards the fields of this block, and serializes changes to the kernel
 	kernel   *kernel
 	links    map[string]alias // pods' links by name; nil before the first reconcile
-	// unclaimed contains the links whose address no longer belongs to their pod. It maps the link name to the time when this
-	// was noticed.
+	// unclaimed contains the links whose address no longer belongs to their pod. It maps the link
+	// name to the time when this was noticed.
 	unclaimed         map[string]time.Time
 	ports             []portMapping // host ports at the last reconcile
 	stale             bool          // true if outdated conntrack entries may exist, which is assumed when the agent starts
@@ -141,17 +157,20 @@ type Network struct {
 	tunnelErr         error  // the result of the last attempt to create the tunnel
 }
 
-// state is the content of the file at Config.Path. Do not modify its maps and slices in place. To change one, replace it with a new one.
+// state is the content of the file at Config.Path. Do not modify its maps and slices in place. To
+// change one, replace it with a new one.
 type state struct {
 	Cluster Cluster           `json:"cluster"`
 	Ports   map[string][]Port `json:"ports"`
-	// ForwardingBoot is the ID of the machine's last boot in which the agent has turned IP forwarding on.
+	// ForwardingBoot is the ID of the machine's last boot in which the agent has turned IP
+	// forwarding on.
 	ForwardingBoot string `json:"forwardingBoot,omitempty"`
 	// FirstLinks names the links that had an address at that moment.
 	FirstLinks []string `json:"firstLinks,omitempty"`
 }
 
-// Permitted reports whether this process may configure the network, which requires root with CAP_NET_ADMIN.
+// Permitted reports whether this process may configure the network, which requires root with
+// CAP_NET_ADMIN.
 func Permitted() bool {
 	if os.Geteuid() != 0 {
 		return false
@@ -161,7 +180,8 @@ func Permitted() bool {
 	return unix.Capget(&header, &data[0]) == nil && data[0].Effective&(1<<unix.CAP_NET_ADMIN) != 0
 }
 
-// New loads the saved state and opens netlink sockets, but does not change the kernel. The caller must call Close.
+// New loads the saved state and opens netlink sockets, but does not change the kernel. The caller
+// must call Close.
 func New(cfg Config, addresses Addresses, log *slog.Logger) (*Network, error) {
 	n, err := build(cfg, addresses, log)
 	if err != nil {
@@ -283,7 +303,8 @@ func (n *Network) Set(c Cluster) error {
 	return n.addresses.Use(c.Own)
 }
 
-// Cluster returns the last argument of Set, which may be from an earlier agent process. Do not modify its slices.
+// Cluster returns the last argument of Set, which may be from an earlier agent process. Do not
+// modify its slices.
 func (n *Network) Cluster() Cluster {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -306,10 +327,12 @@ func (n *Network) replace(c Cluster) error {
 	switch {
 	case c.Own != n.state.Cluster.Own:
 		wake.Notify(n.newCIDR)
-		// Save the new pod CIDR immediately. It must be on disk before any pod gets an address from it.
+		// Save the new pod CIDR immediately. It must be on disk before any pod gets an address from
+		// it.
 		return n.storeLocked(s)
 	case !reflect.DeepEqual(n.state.Cluster, c):
-		// Let Run save the state later. Saving here would write the file once per joining node, and thousands of nodes may join together.
+		// Let Run save the state later. Saving here would write the file once per joining node, and
+		// thousands of nodes may join together.
 		n.state = s
 		n.unsaved = true
 		wake.Notify(n.wake)
@@ -327,12 +350,13 @@ func (n *Network) Gateway() netip.Addr {
 	return netip.Addr{}
 }
 
-// Transactions returns the counter of this Network's nftables transactions. The Service proxy watches all nftables transactions to detect
-// changes to its own table. It uses this counter to ignore the transactions of this Network, which never change that table.
+// Transactions returns the counter of this Network's nftables transactions. The Service proxy
+// watches all nftables transactions to detect changes to its own table. It uses this counter to
+// ignore the transactions of this Network, which never change that table.
 func (n *Network) Transactions() *nft.Exempt { return &n.kernel.rules.transactions }
 
-// Has reports whether ip is in one of the networks that Prefixes returns. Has does not call Prefixes, because it must be fast:
-// the Service proxy calls it for each conntrack entry.
+// Has reports whether ip is in one of the networks that Prefixes returns. Has does not call
+// Prefixes, because it must be fast: the Service proxy calls it for each conntrack entry.
 func (n *Network) Has(ip netip.Addr) bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -340,7 +364,8 @@ func (n *Network) Has(ip netip.Addr) bool {
 	return c.Own.Contains(ip) || c.All.Contains(ip) || slices.ContainsFunc(c.Nodes, func(o Node) bool { return o.Pods.Contains(ip) })
 }
 
-// MayBePod reports whether a connection from ip may belong to a pod. With the tunnel, a pod reaches other nodes from its node's address.
+// MayBePod reports whether a connection from ip may belong to a pod. With the tunnel, a pod reaches
+// other nodes from its node's address.
 func (n *Network) MayBePod(ip netip.Addr) bool {
 	if n.Has(ip) {
 		return true
@@ -349,7 +374,8 @@ func (n *Network) MayBePod(ip netip.Addr) bool {
 	return c.Tunnel == TunnelOn && slices.ContainsFunc(c.Nodes, func(o Node) bool { return o.Address == ip })
 }
 
-// Prefixes returns the pod network of the cluster. It includes the old pod CIDRs that nodes keep after a change of the cluster CIDR.
+// Prefixes returns the pod network of the cluster. It includes the old pod CIDRs that nodes keep
+// after a change of the cluster CIDR.
 func (n *Network) Prefixes() []netip.Prefix {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -363,15 +389,17 @@ func (n *Network) Prefixes() []netip.Prefix {
 	return all
 }
 
-// AllowsProbeHost reports whether ip is in a network that the coordinator's flag --allow-probe-host lists (see Cluster.ProbeHosts).
+// AllowsProbeHost reports whether ip is in a network that the coordinator's flag --allow-probe-host
+// lists (see Cluster.ProbeHosts).
 func (n *Network) AllowsProbeHost(ip netip.Addr) bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return slices.ContainsFunc(n.state.Cluster.ProbeHosts, func(p netip.Prefix) bool { return p.Contains(ip) })
 }
 
-// Publish replaces a pod's host ports. The ports are forwarded for as long as the pod has an address. If another pod already uses
-// one of the ports, Publish fails with ErrPortTaken and changes nothing.
+// Publish replaces a pod's host ports. The ports are forwarded for as long as the pod has an
+// address. If another pod already uses one of the ports, Publish fails with ErrPortTaken and
+// changes nothing.
 func (n *Network) Publish(uid string, ports []Port) error {
 	if len(ports) > maxPorts {
 		return fmt.Errorf("%d host ports for one pod, at most %d", len(ports), maxPorts)
@@ -390,8 +418,9 @@ func (n *Network) Publish(uid string, ports []Port) error {
 	if next == nil {
 		next = map[string][]Port{}
 	}
-	// List the pods while holding n.mu. Otherwise, a concurrent call could publish the ports of a new pod that is missing from this list. The
-	// code below would then delete the ports of that pod.
+	// List the pods while holding n.mu. Otherwise, a concurrent call could publish the ports of a
+	// new pod that is missing from this list. The code below would then delete the ports of that
+	// pod.
 	podIPs := n.addresses.Pods()
 	maps.DeleteFunc(next, func(other string, _ []Port) bool {
 		_, ok := podIPs[other]
@@ -442,7 +471,8 @@ func (n *Network) desired() *desired {
 	return w
 }
 
-// Run reconciles the network until ctx is done. It leaves the network configured, because pods outlive the agent.
+// Run reconciles the network until ctx is done. It leaves the network configured, because pods
+// outlive the agent.
 func (n *Network) Run(ctx context.Context) error {
 	var watching sync.WaitGroup
 	defer watching.Wait()
@@ -466,8 +496,8 @@ func (n *Network) Run(ctx context.Context) error {
 	return n.save()
 }
 
-// due reports whether reconcile must run. Netlink events do not cover every change, so due also polls the IP forwarding setting and
-// the desired host ports.
+// due reports whether reconcile must run. Netlink events do not cover every change, so due also
+// polls the IP forwarding setting and the desired host ports.
 func (n *Network) due(lastSync time.Time) bool {
 	if n.changes.take() || n.now().Sub(lastSync) >= resyncInterval {
 		return true
@@ -478,7 +508,8 @@ func (n *Network) due(lastSync time.Time) bool {
 	return err != nil || !forwarding || !slices.Equal(n.desired().ports, n.ports)
 }
 
-// logResult logs the result of a reconcile if it differs from lastErr, and returns the new error text.
+// logResult logs the result of a reconcile if it differs from lastErr, and returns the new error
+// text.
 func (n *Network) logResult(err error, lastErr string) string {
 	text := ""
 	if err != nil {
@@ -495,7 +526,8 @@ func (n *Network) logResult(err error, lastErr string) string {
 	return text
 }
 
-// reconcile plans and applies steps until the kernel matches the desired state. It stops after maxRounds rounds.
+// reconcile plans and applies steps until the kernel matches the desired state. It stops after
+// maxRounds rounds.
 func (n *Network) reconcile() error {
 	n.kernelMu.Lock()
 	defer n.kernelMu.Unlock()
@@ -559,7 +591,8 @@ func (n *Network) reconcileLocked() error {
 	return failed
 }
 
-// flowsDeleted records the result of deleting stale conntrack entries. It returns err only if a retry could help.
+// flowsDeleted records the result of deleting stale conntrack entries. It returns err only if a
+// retry could help.
 func (n *Network) flowsDeleted(err error) error {
 	if errors.Is(err, unix.EINVAL) || errors.Is(err, unix.EOPNOTSUPP) {
 		if !n.warnedNoConntrack {
@@ -572,8 +605,9 @@ func (n *Network) flowsDeleted(err error) error {
 	return err
 }
 
-// trackUnclaimed rebuilds n.links and n.unclaimed from s.links. A pod's network link is unclaimed if its IP address is no longer
-// allocated to the pod. trackUnclaimed also records in s.links how long each link has been unclaimed.
+// trackUnclaimed rebuilds n.links and n.unclaimed from s.links. A pod's network link is unclaimed
+// if its IP address is no longer allocated to the pod. trackUnclaimed also records in s.links how
+// long each link has been unclaimed.
 func (n *Network) trackUnclaimed(s *observed) {
 	podIPs := n.addresses.Pods()
 	now := n.now()
@@ -599,8 +633,9 @@ func (n *Network) trackUnclaimed(s *observed) {
 	n.unclaimed = unclaimed
 }
 
-// reportProblems joins the problems that plan has found with the failure message of the last network test (see RunSelfTest). It logs that
-// text and passes it to Config.Problem, unless the text is the same as in the previous call. The caller must hold kernelMu.
+// reportProblems joins the problems that plan has found with the failure message of the last
+// network test (see RunSelfTest). It logs that text and passes it to Config.Problem, unless the
+// text is the same as in the previous call. The caller must hold kernelMu.
 func (n *Network) reportProblems(planProblems string) {
 	n.planProblems = planProblems
 	n.mu.Lock()
@@ -621,7 +656,8 @@ func (n *Network) reportProblems(planProblems string) {
 	}
 }
 
-// Err returns network.ErrNoNetwork if the node has no pod CIDR. Otherwise it returns the current problems, or nil.
+// Err returns network.ErrNoNetwork if the node has no pod CIDR. Otherwise it returns the current
+// problems, or nil.
 func (n *Network) Err() error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -634,8 +670,9 @@ func (n *Network) Err() error {
 	return nil
 }
 
-// Attach creates eth0 in the network namespace at the path netNS, with the address ip and the node as its gateway. It is
-// synchronous and idempotent. It fails with network.ErrNoNetwork if the node has no pod CIDR yet.
+// Attach creates eth0 in the network namespace at the path netNS, with the address ip and the node
+// as its gateway. It is synchronous and idempotent. It fails with network.ErrNoNetwork if the node
+// has no pod CIDR yet.
 func (n *Network) Attach(ctx context.Context, ref container.PodRef, netNS, ip string) error {
 	a := alias{uid: ref.UID, epoch: ref.Epoch}
 	var err error
@@ -690,7 +727,8 @@ func (n *Network) Attach(ctx context.Context, ref container.PodRef, netNS, ip st
 	return n.kernel.rules.setAttached(n.names.table, a.ip, true)
 }
 
-// Detach deletes a pod's link if it exists. The kernel would also delete it with the network namespace, but only after a delay.
+// Detach deletes a pod's link if it exists. The kernel would also delete it with the network
+// namespace, but only after a delay.
 func (n *Network) Detach(ref container.PodRef) error {
 	n.kernelMu.Lock()
 	defer n.kernelMu.Unlock()
@@ -708,7 +746,8 @@ func (n *Network) Detach(ref container.PodRef) error {
 
 func podName(uid string, epoch int64) string { return fmt.Sprintf("%s %d", uid, epoch) }
 
-// Leave removes the node's links, routes and rules until Set is called again. It does nothing while any pod has an address.
+// Leave removes the node's links, routes and rules until Set is called again. It does nothing while
+// any pod has an address.
 func (n *Network) Leave() {
 	if len(n.addresses.Pods()) > 0 {
 		return
@@ -723,8 +762,8 @@ func (n *Network) Leave() {
 	}
 }
 
-// Clean removes the links, routes, rules and state file of an agent that no longer uses the pod network. It does nothing if
-// cfg.Path does not exist.
+// Clean removes the links, routes, rules and state file of an agent that no longer uses the pod
+// network. It does nothing if cfg.Path does not exist.
 func Clean(cfg Config) error {
 	if _, err := os.Stat(cfg.Path); errors.Is(err, fs.ErrNotExist) {
 		return nil

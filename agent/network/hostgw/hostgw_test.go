@@ -178,8 +178,9 @@ func TestFlowDeletionIsRetriedUnlessUnsupported(t *testing.T) {
 	}
 }
 
-// racingAddresses simulates a race with a second pod. Its Pods method lists the pods, calls other() to start the second pod, and
-// returns the outdated list. This happens only once, and only while Network.mu is unlocked.
+// racingAddresses simulates a race with a second pod. Its Pods method lists the pods, calls other()
+// to start the second pod, and returns the outdated list. This happens only once, and only while
+// Network.mu is unlocked.
 type racingAddresses struct {
 	fakeAddresses
 	net   *Network
@@ -280,7 +281,8 @@ func TestManyPodsComeAndGoAndLeaveNothing(t *testing.T) {
 		t.Errorf("no sync is due %v after the last", resyncInterval)
 	}
 	for i, p := range pods {
-		// Detach only half of the pods. The kernel deletes the links of the other pods together with their network namespaces.
+		// Detach only half of the pods. The kernel deletes the links of the other pods together
+		// with their network namespaces.
 		if i%2 == 0 {
 			if err := h.net.Detach(p.ref); err != nil {
 				t.Error(err)

@@ -28,7 +28,8 @@ import (
 	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
-// namespace is a network namespace created by a test. The kernel removes it when its last descriptor is closed.
+// namespace is a network namespace created by a test. The kernel removes it when its last
+// descriptor is closed.
 type namespace struct {
 	t      *testing.T
 	ns     netns.NsHandle
@@ -220,7 +221,8 @@ func (h *host) Write(p []byte) (int, error) {
 	return h.log.Write(p)
 }
 
-// segment creates a LAN with n hosts at 192.0.2.1 and up, and a machine outside the cluster at 192.0.2.99.
+// segment creates a LAN with n hosts at 192.0.2.1 and up, and a machine outside the cluster at
+// 192.0.2.99.
 func segment(t *testing.T, n int) (hosts []*host, outsider *namespace) {
 	t.Helper()
 	if os.Geteuid() != 0 {
@@ -357,7 +359,8 @@ func eventually(t *testing.T, within time.Duration, f func() error) time.Duratio
 	}
 }
 
-// reaches returns a function that connects from s to a server, and checks which source address the server sees.
+// reaches returns a function that connects from s to a server, and checks which source address the
+// server sees.
 func reaches(s *namespace, to, from string) func() error {
 	return func() error {
 		got, err := s.queryTCP(to)
@@ -368,7 +371,8 @@ func reaches(s *namespace, to, from string) func() error {
 	}
 }
 
-// must asserts that f succeeds. It retries only because a single attempt can time out on a stalled machine.
+// must asserts that f succeeds. It retries only because a single attempt can time out on a stalled
+// machine.
 func must(t *testing.T, f func() error) {
 	t.Helper()
 	eventually(t, 5*time.Second, f)
@@ -627,8 +631,9 @@ func (s sender) answered() error {
 	return err
 }
 
-// flowsDeleted returns nil once the nftables rules are up to date and the stale conntrack entries are deleted. Tests must wait
-// for this before they send packets. Otherwise, a late reply could create a new conntrack entry that misdirects later packets.
+// flowsDeleted returns nil once the nftables rules are up to date and the stale conntrack entries
+// are deleted. Tests must wait for this before they send packets. Otherwise, a late reply could
+// create a new conntrack entry that misdirects later packets.
 func (h *host) flowsDeleted() error {
 	if err := h.settled(); err != nil {
 		return err
@@ -641,11 +646,13 @@ func (h *host) flowsDeleted() error {
 	return nil
 }
 
-// misses returns a check that packets from s no longer reach pod p. The check sends a packet and fails if a reply arrives.
+// misses returns a check that packets from s no longer reach pod p. The check sends a packet and
+// fails if a reply arrives.
 func (s sender) misses(h *host, p *pod) func() error {
 	return func() error {
 		_, _ = s.Write([]byte("?")) // may fail with ECONNREFUSED from an earlier packet
-		// The pod answers packets in order. So if it received the packet above, it replies to s before it answers this query.
+		// The pod answers packets in order. So if it received the packet above, it replies to s
+		// before it answers this query.
 		if _, err := h.queryUDP(p.ip + ":53"); err != nil {
 			return err
 		}
@@ -671,7 +678,8 @@ func TestUDPFlowMovesToNewOwnerOfHostPort(t *testing.T) {
 		t.Fatal(err)
 	}
 	eventually(t, 20*time.Second, client.answered)
-	// Release the pod's IP address, but keep the pod running. If a stale conntrack entry remains, the pod will still reply.
+	// Release the pod's IP address, but keep the pod running. If a stale conntrack entry remains,
+	// the pod will still reply.
 	h.allocator.Release("first")
 	eventually(t, 20*time.Second, h.flowsDeleted)
 	must(t, client.misses(h, first))
@@ -694,7 +702,8 @@ func TestRestartedAgentDeletesStaleFlows(t *testing.T) {
 	client := newSender(t, outsider, h.address+":53")
 	eventually(t, 20*time.Second, client.answered)
 	h.stop()
-	// Release the pod's address, but keep the pod running. A reply from the pod then reveals a stale conntrack entry.
+	// Release the pod's address, but keep the pod running. A reply from the pod then reveals a
+	// stale conntrack entry.
 	h.allocator.Release("a")
 	table := &tableClient{ns: h.ns}
 	defer table.close()
@@ -833,7 +842,8 @@ func (h *host) listing() string {
 	}
 	defer k.close()
 	s, err := k.observe(namesOf(h.name))
-	// A sync can delete a link or replace the table during the listing. google/nftables 0.3.0 returns the table's ENOENT only as text.
+	// A sync can delete a link or replace the table during the listing. google/nftables 0.3.0
+	// returns the table's ENOENT only as text.
 	for errors.Is(err, netlink.ErrDumpInterrupted) || err != nil && strings.HasSuffix(err.Error(), unix.ENOENT.Error()) {
 		s, err = k.observe(namesOf(h.name))
 	}
@@ -847,8 +857,8 @@ func TestCleanRemovesOnlyOwnObjects(t *testing.T) {
 	t.Parallel()
 	hosts, _ := segment(t, 2)
 	h := hosts[0]
-	// Create objects that belong to other programs: a bridge, an nftables table and two routes into the cluster CIDR. The second
-	// route has muster's protocol number, but not this agent's metric.
+	// Create objects that belong to other programs: a bridge, an nftables table and two routes into
+	// the cluster CIDR. The second route has muster's protocol number, but not this agent's metric.
 	attrs := netlink.NewLinkAttrs()
 	attrs.Name = "br0"
 	if err := h.handle.LinkAdd(&netlink.Bridge{LinkAttrs: attrs}); err != nil {
@@ -1045,7 +1055,8 @@ func TestPodsAreRefusedOutsideThePodCIDRsOfNodes(t *testing.T) {
 		return nil
 	})
 
-	// Simulate an unrelated network that overlaps the cluster CIDR. The server pod now acts as a machine in that network.
+	// Simulate an unrelated network that overlaps the cluster CIDR. The server pod now acts as a
+	// machine in that network.
 	h.route("10.0.0.0/8", hosts[1].net.self.String())
 	must(t, reaches(h.namespace, server.ip+":8080", h.net.self.String()))
 	must(t, reaches(server.namespace, client.ip+":8080", server.ip))

@@ -15,11 +15,13 @@ import (
 	"github.com/musterhq/muster/agent/network"
 )
 
-// iptablesTimeout limits one run of iptables, including its wait for the lock of the legacy backend.
+// iptablesTimeout limits one run of iptables, including its wait for the lock of the legacy
+// backend.
 const iptablesTimeout = 5 * time.Second
 
-// forwardRules returns the iptables rules that accept the traffic of the pod network. Each rule has the same iptables comment, which is the
-// second result. That comment begins with the name of the bridge.
+// forwardRules returns the iptables rules that accept the traffic of the pod network. Each rule has
+// the same iptables comment, which is the second result. That comment begins with the name of the
+// bridge.
 func forwardRules(bridge string, cluster netip.Prefix) (rules []string, comment string) {
 	comment = bridge + ":" + cluster.String()
 	for _, match := range []string{
@@ -32,14 +34,16 @@ func forwardRules(bridge string, cluster netip.Prefix) (rules []string, comment 
 	return rules, comment
 }
 
-// syncForwardRules lets pod traffic pass the FORWARD chain of iptables. Docker sets the policy of that chain to DROP. A rule in the agent's
-// own nftables table can't override that, because a packet is lost if any table drops it. So syncForwardRules appends forwardRules to each
-// FORWARD chain that has the policy DROP. The rules come last, so an administrator's explicit rules still apply. If cluster is the zero
-// Prefix, syncForwardRules removes the rules.
+// syncForwardRules lets pod traffic pass the FORWARD chain of iptables. Docker sets the policy of
+// that chain to DROP. A rule in the agent's own nftables table can't override that, because a
+// packet is lost if any table drops it. So syncForwardRules appends forwardRules to each FORWARD
+// chain that has the policy DROP. The rules come last, so an administrator's explicit rules still
+// apply. If cluster is the zero Prefix, syncForwardRules removes the rules.
 //
-// syncForwardRules runs the machine's iptables programs instead of writing the rules over netlink. Rules that are written over
-// netlink may have a form that iptables can't translate, and iptables would then refuse to list the whole table. The programs offer
-// only text, so syncForwardRules has to parse their output.
+// syncForwardRules runs the machine's iptables programs instead of writing the rules over netlink.
+// Rules that are written over netlink may have a form that iptables can't translate, and iptables
+// would then refuse to list the whole table. The programs offer only text, so syncForwardRules has
+// to parse their output.
 func (k *kernel) syncForwardRules(bridge string, cluster netip.Prefix) error {
 	want, comment := forwardRules(bridge, cluster)
 	return network.InNamespace(k.ns, func() (failed error) {
@@ -71,8 +75,9 @@ func (k *kernel) syncForwardRules(bridge string, cluster netip.Prefix) error {
 	})
 }
 
-// iptablesPrograms returns one installed program for each backend of iptables. It includes the legacy backend only if that backend is
-// already in use, because even listing its rules would create its table.
+// iptablesPrograms returns one installed program for each backend of iptables. It includes the
+// legacy backend only if that backend is already in use, because even listing its rules would
+// create its table.
 func iptablesPrograms() []string {
 	missing := func(program string) bool {
 		_, err := exec.LookPath(program)

@@ -21,17 +21,20 @@ import (
 
 const forwardingFile = "/proc/sys/net/ipv4/ip_forward"
 
-// kernel reads and changes the configuration of one network namespace. It is not safe for concurrent use.
+// kernel reads and changes the configuration of one network namespace. It is not safe for
+// concurrent use.
 type kernel struct {
 	ns     netns.NsHandle
 	handle *netlink.Handle
 	socket *socket
 	rules  *tableClient
-	// tunnelIndex is the interface index that the tunnel had when observe last saw it. Any goroutine may read it.
+	// tunnelIndex is the interface index that the tunnel had when observe last saw it. Any
+	// goroutine may read it.
 	tunnelIndex atomic.Int32
 }
 
-// openKernel opens netlink sockets in the network namespace at path, or in the process's namespace if path is empty.
+// openKernel opens netlink sockets in the network namespace at path, or in the process's namespace
+// if path is empty.
 func openKernel(path string) (*kernel, error) {
 	path = cmp.Or(path, "/proc/self/ns/net")
 	ns, err := netns.GetFromPath(path)
@@ -227,9 +230,9 @@ func (k *kernel) apply(w *desired, st step) error {
 	return fmt.Errorf("step %q is unknown", st.do)
 }
 
-// addBridgePort attaches a link to the bridge in hairpin mode, which lets a packet leave through the bridge port on which it
-// arrived. With br_netfilter, a pod needs this mode to reach its own host port, because that traffic is bridged instead of
-// routed.
+// addBridgePort attaches a link to the bridge in hairpin mode, which lets a packet leave through
+// the bridge port on which it arrived. With br_netfilter, a pod needs this mode to reach its own
+// host port, because that traffic is bridged instead of routed.
 func (k *kernel) addBridgePort(l netlink.Link, bridge int) error {
 	if err := k.handle.LinkSetMasterByIndex(l, bridge); err != nil {
 		return err

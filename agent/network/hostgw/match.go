@@ -12,7 +12,8 @@ import (
 	"github.com/musterhq/muster/agent/network/nft"
 )
 
-// This file has the parts from which the rules are made. "from" is about a packet's source, and "to" is about its destination.
+// This file has the parts from which the rules are made. "from" is about a packet's source, and
+// "to" is about its destination.
 
 var (
 	accept     = []expr.Any{&expr.Verdict{Kind: expr.VerdictAccept}}

@@ -23,19 +23,21 @@ import (
 const (
 	// echoPort is the TCP port on which the self-test's second namespace answers PingPods.
 	echoPort = 7
-	// Any pod can connect to echoPort. These limit the concurrent connections, and the bytes and the time of each.
+	// Any pod can connect to echoPort. These limit the concurrent connections, and the bytes and
+	// the time of each.
 	maxEchoes, maxEchoBytes, maxEchoTime = 64, 64 << 10, 3 * time.Second
 )
 
-// PingPods tests the path from this node's pods to another node's pods with one TCP connection. The parameter pods is the other node's
-// pod CIDR. If fullSize is true, a segment of the largest size must also get there and back. Both ends agree on that size, so their MTUs
-// may differ.
+// PingPods tests the path from this node's pods to another node's pods with one TCP connection. The
+// parameter pods is the other node's pod CIDR. If fullSize is true, a segment of the largest size
+// must also get there and back. Both ends agree on that size, so their MTUs may differ.
 //
-// On each node, RunSelfTest attaches test namespaces to the network in the same way as pods. The connection leads from such a namespace on
-// this node to one on the other node, so both nodes forward it like the traffic of pods.
+// On each node, RunSelfTest attaches test namespaces to the network in the same way as pods. The
+// connection leads from such a namespace on this node to one on the other node, so both nodes
+// forward it like the traffic of pods.
 //
-// The result is PathRefused if a firewall refuses the connection, or if the other agent is dead or of version 0.1.0. It is PathUntested
-// unless this node forwards the packets of its own pods.
+// The result is PathRefused if a firewall refuses the connection, or if the other agent is dead or
+// of version 0.1.0. It is PathUntested unless this node forwards the packets of its own pods.
 func (n *Network) PingPods(ctx context.Context, pods netip.Prefix, fullSize bool, timeout time.Duration) spec.NodePathOutcome {
 	if n.lastForwarding() != forwardingWorks || !pods.Addr().Is4() {
 		return spec.PathUntested
@@ -57,7 +59,8 @@ func (n *Network) PingPods(ctx context.Context, pods netip.Prefix, fullSize bool
 	return spec.PathAnswered
 }
 
-// dialEcho connects from the self-test's first namespace. It returns a connection only with PathAnswered.
+// dialEcho connects from the self-test's first namespace. It returns a connection only with
+// PathAnswered.
 func (n *Network) dialEcho(ctx context.Context, to netip.Addr) (conn *net.TCPConn, outcome spec.NodePathOutcome) {
 	n.pingMu.RLock()
 	defer n.pingMu.RUnlock()
@@ -90,7 +93,8 @@ func (n *Network) setPingNamespace(ns *netns.NsHandle) {
 	n.pingNS = ns
 }
 
-// abort closes a connection with a reset, so that no socket stays behind and keeps its namespace alive.
+// abort closes a connection with a reset, so that no socket stays behind and keeps its namespace
+// alive.
 func abort(conn *net.TCPConn) {
 	_ = conn.SetLinger(0) // fails only if the connection is already closed
 	conn.Close()
@@ -135,7 +139,8 @@ func answerPings(ctx context.Context, ns netns.NsHandle) (stop func(), err error
 	}, nil
 }
 
-// serveEchoes accepts connections even beyond maxEchoes, and closes those. With a full backlog, the node's pods would seem unreachable.
+// serveEchoes accepts connections even beyond maxEchoes, and closes those. With a full backlog, the
+// node's pods would seem unreachable.
 func serveEchoes(ctx context.Context, listener *net.TCPListener) {
 	var echoes errgroup.Group
 	echoes.SetLimit(maxEchoes)

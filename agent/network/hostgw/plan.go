@@ -16,8 +16,8 @@ import (
 )
 
 const (
-	// staleAfter is how long to wait before deleting a veth interface that belongs to no known pod. The delay gives a restarted
-	// agent time to find its running pods.
+	// staleAfter is how long to wait before deleting a veth interface that belongs to no known pod.
+	// The delay gives a restarted agent time to find its running pods.
 	staleAfter = time.Minute
 )
 
@@ -29,17 +29,20 @@ type Cluster struct {
 	All netip.Prefix `json:"all,omitzero"`
 	// Nodes are the other nodes of the network.
 	Nodes []Node `json:"nodes"`
-	// ProbeHosts lists the networks from the coordinator's flag --allow-probe-host. The list is saved on disk with the rest of Cluster, so
-	// that it applies after an agent restart even before the agent has reconnected.
+	// ProbeHosts lists the networks from the coordinator's flag --allow-probe-host. The list is
+	// saved on disk with the rest of Cluster, so that it applies after an agent restart even before
+	// the agent has reconnected.
 	ProbeHosts []netip.Prefix `json:"probeHosts,omitempty"`
 	// Tunnel says whether the node has a VXLAN tunnel, and whether the traffic of pods uses it.
 	Tunnel TunnelState `json:"tunnel,omitempty"`
 	// Services is the range of cluster IPs.
 	Services netip.Prefix `json:"services,omitzero"`
-	// Restricted is true if only pods, Nodes and AccessFrom may connect to pods and cluster IPs. Node ports and host ports are always open.
+	// Restricted is true if only pods, Nodes and AccessFrom may connect to pods and cluster IPs.
+	// Node ports and host ports are always open.
 	Restricted bool `json:"restricted,omitempty"`
-	// AccessFrom has the networks of the setting pod-access-from. It also has the addresses of the coordinators, and of the nodes that
-	// are not part of the pod network. IPv6 networks are ignored.
+	// AccessFrom has the networks of the setting pod-access-from. It also has the addresses of the
+	// coordinators, and of the nodes that are not part of the pod network. IPv6 networks are
+	// ignored.
 	AccessFrom []netip.Prefix `json:"accessFrom,omitempty"`
 }
 
@@ -49,7 +52,8 @@ type TunnelState string
 const (
 	// TunnelOff means that there is no tunnel. The traffic of pods takes direct routes.
 	TunnelOff TunnelState = ""
-	// TunnelStandby means that the tunnel exists and can be tested. The traffic of pods still takes direct routes.
+	// TunnelStandby means that the tunnel exists and can be tested. The traffic of pods still takes
+	// direct routes.
 	TunnelStandby TunnelState = "standby"
 	// TunnelOn means that the traffic of pods takes the tunnel.
 	TunnelOn TunnelState = "on"
@@ -72,7 +76,8 @@ type Port struct {
 	Pod uint16 `json:"pod"`
 }
 
-// names identifies one agent's kernel objects, so that several agents can share a network namespace.
+// names identifies one agent's kernel objects, so that several agents can share a network
+// namespace.
 type names struct {
 	// bridge is the name of the bridge interface.
 	bridge string
@@ -84,8 +89,8 @@ type names struct {
 	table string
 	// metric is the route metric by which the agent recognizes its own routes.
 	metric int
-	// mac is the bridge's MAC address. It is set explicitly, because the kernel would otherwise change it when bridge ports are
-	// added or removed.
+	// mac is the bridge's MAC address. It is set explicitly, because the kernel would otherwise
+	// change it when bridge ports are added or removed.
 	mac [6]byte
 }
 
@@ -99,7 +104,8 @@ func namesOf(id string) names {
 	}
 }
 
-// tunnelName returns the name of the tunnel that belongs to the bridge with the given suffix. It has at most 15 bytes.
+// tunnelName returns the name of the tunnel that belongs to the bridge with the given suffix. It
+// has at most 15 bytes.
 func tunnelName(suffix string) string { return fmt.Sprintf("%sv%.7s", nft.BridgePrefix, suffix) }
 
 // link returns the name of a pod's link. It fits the kernel's limit of 15 bytes.
@@ -108,7 +114,8 @@ func (n names) link(pod string) string {
 	return n.podLinkPrefix + hex.EncodeToString(sum[:4])
 }
 
-// alias identifies the pod that a network interface belongs to. It is stored in the kernel, as the interface's alias.
+// alias identifies the pod that a network interface belongs to. It is stored in the kernel, as the
+// interface's alias.
 type alias struct {
 	uid   string
 	epoch int64
@@ -128,11 +135,12 @@ func parseAlias(s string) (alias, bool) {
 	return a, err == nil && a.String() == s
 }
 
-// bridgeAlias identifies the agent and the node that own a bridge. It is stored as the bridge's interface alias. An agent whose
-// ID has changed uses the alias to find the node's old bridge.
+// bridgeAlias identifies the agent and the node that own a bridge. It is stored as the bridge's
+// interface alias. An agent whose ID has changed uses the alias to find the node's old bridge.
 type bridgeAlias struct{ id, node string }
 
-// bridgeAliasOf returns the alias of an agent's bridge. The node's identifier is hashed to keep the alias short.
+// bridgeAliasOf returns the alias of an agent's bridge. The node's identifier is hashed to keep the
+// alias short.
 func bridgeAliasOf(id, node string) bridgeAlias {
 	sum := sha256.Sum256([]byte(node))
 	return bridgeAlias{id, hex.EncodeToString(sum[:8])}
@@ -154,7 +162,8 @@ type link struct {
 	mtu    int
 	// vxlan is the zero value for other kinds of links.
 	vxlan vxlan
-	// unclaimedFor is how long ago the pod that uses this interface lost its IP address. It is 0 while the pod has the address.
+	// unclaimedFor is how long ago the pod that uses this interface lost its IP address. It is 0
+	// while the pod has the address.
 	unclaimedFor time.Duration
 }
 
@@ -190,8 +199,9 @@ type desired struct {
 	cluster     Cluster
 	// self is the node's own address.
 	self netip.Addr
-	// ports lists the host ports that are forwarded to pods. withheld lists the host ports that pods have requested, but that are not
-	// forwarded because they are reserved for a program on the node.
+	// ports lists the host ports that are forwarded to pods. withheld lists the host ports that
+	// pods have requested, but that are not forwarded because they are reserved for a program on
+	// the node.
 	ports, withheld []portMapping
 	// podIPs are the addresses of the node's pods.
 	podIPs []netip.Addr
@@ -199,7 +209,8 @@ type desired struct {
 	attached []netip.Addr
 	// blocked lists the destinations that pods must not connect to.
 	blocked []spec.MetadataService
-	// carrierMTU is the MTU of the link over which the node reaches other nodes, or 0 if it is unknown.
+	// carrierMTU is the MTU of the link over which the node reaches other nodes, or 0 if it is
+	// unknown.
 	carrierMTU int
 	// separated lists the network cards between which the machine must not route.
 	separated []string
@@ -216,7 +227,8 @@ type observed struct {
 	neighbors []neighbor
 	// table is the agent's nftables table. It is nil if the table is missing.
 	table *table
-	// hasStaleFlows is true if outdated conntrack entries may exist, because the host ports changed or the agent has just started.
+	// hasStaleFlows is true if outdated conntrack entries may exist, because the host ports changed
+	// or the agent has just started.
 	hasStaleFlows bool
 }
 
@@ -275,8 +287,9 @@ func (s step) String() string {
 	return b.String()
 }
 
-// plan returns the steps, in order, that turn the observed state into the desired state. It also returns messages about problems
-// that only the user can fix. It returns nothing if the node has no pod CIDR.
+// plan returns the steps, in order, that turn the observed state into the desired state. It also
+// returns messages about problems that only the user can fix. It returns nothing if the node has no
+// pod CIDR.
 func plan(w *desired, s *observed) (steps []step, problems []string) {
 	own := w.cluster.Own
 	if !own.IsValid() {
@@ -332,9 +345,10 @@ func (w *desired) podMTU() int {
 	return w.carrierMTU
 }
 
-// planMTUs returns the MTU of the bridge, and the routes that some pods need. A pod keeps the MTU with which it has started, so a node
-// can have several after a change of the mode or of its card. The bridge gets the largest. It silently drops a packet that is too large
-// for a pod, so each smaller pod gets a route with its MTU.
+// planMTUs returns the MTU of the bridge, and the routes that some pods need. A pod keeps the MTU
+// with which it has started, so a node can have several after a change of the mode or of its card.
+// The bridge gets the largest. It silently drops a packet that is too large for a pod, so each
+// smaller pod gets a route with its MTU.
 func planMTUs(w *desired, s *observed) (bridgeMTU int, routes []route) {
 	bridgeMTU = w.podMTU()
 	for _, l := range s.links {
@@ -346,7 +360,8 @@ func planMTUs(w *desired, s *observed) (bridgeMTU int, routes []route) {
 	return bridgeMTU, slices.DeleteFunc(routes, func(r route) bool { return r.mtu == bridgeMTU })
 }
 
-// planAddress makes want the only address of a link. It adds before it removes, because a link without an address loses its routes.
+// planAddress makes want the only address of a link. It adds before it removes, because a link
+// without an address loses its routes.
 func planAddress(s *observed, link string, want netip.Prefix) (steps []step) {
 	if !slices.Contains(s.addresses, address{link, want}) {
 		steps = append(steps, step{do: addAddress, link: link, net: want})
@@ -359,7 +374,8 @@ func planAddress(s *observed, link string, want netip.Prefix) (steps []step) {
 	return steps
 }
 
-// planRules keeps the nftables table up to date, and deletes the conntrack entries that a change makes stale.
+// planRules keeps the nftables table up to date, and deletes the conntrack entries that a change
+// makes stale.
 func planRules(w *desired, s *observed) (steps []step) {
 	stale := s.hasStaleFlows
 	if want := w.content(); !want.equal(s.table) {
@@ -372,8 +388,9 @@ func planRules(w *desired, s *observed) (steps []step) {
 	return steps
 }
 
-// planOldAgents returns steps that remove this node's old pod networks. An old network remains if the agent restarts with a new
-// data directory. It is removed only when no pods are attached to its bridge.
+// planOldAgents returns steps that remove this node's old pod networks. An old network remains if
+// the agent restarts with a new data directory. It is removed only when no pods are attached to its
+// bridge.
 func planOldAgents(w *desired, s *observed) (steps []step) {
 	for _, l := range s.links {
 		of, ok := parseBridgeAlias(l.alias)
@@ -387,7 +404,8 @@ func planOldAgents(w *desired, s *observed) (steps []step) {
 	return steps
 }
 
-// planLinks keeps the pods' links up and attached to the bridge, and deletes the links of pods that are gone.
+// planLinks keeps the pods' links up and attached to the bridge, and deletes the links of pods that
+// are gone.
 func planLinks(w *desired, s *observed) (steps []step) {
 	for _, l := range s.links {
 		if _, ok := parseAlias(l.alias); !ok || !strings.HasPrefix(l.name, w.podLinkPrefix) || l.kind != "veth" {
@@ -433,7 +451,8 @@ func planPeers(w *desired, s *observed) (steps []step, routes []route, problems 
 	return steps, routes, problems
 }
 
-// directRoutes returns a route to the pod CIDR of each peer on a directly connected network. The other peers are a problem.
+// directRoutes returns a route to the pod CIDR of each peer on a directly connected network. The
+// other peers are a problem.
 func directRoutes(w *desired, s *observed, peers []Node) (routes []route, problems []string) {
 	var behind []string
 	for _, n := range peers {
@@ -458,7 +477,8 @@ func directRoutes(w *desired, s *observed, peers []Node) (routes []route, proble
 		`with direct routes, so give the coordinator the setting "pod-network: vxlan"`, text, w.self)}
 }
 
-// planRoutes makes want the agent's only routes. This also restores routes that the kernel dropped when an interface went down.
+// planRoutes makes want the agent's only routes. This also restores routes that the kernel dropped
+// when an interface went down.
 func planRoutes(s *observed, want []route) (steps []step) {
 	isWanted := map[netip.Prefix]bool{}
 	for _, r := range want {
@@ -492,7 +512,8 @@ func (s *observed) local(a netip.Addr) bool {
 	return slices.ContainsFunc(s.addresses, func(at address) bool { return at.net.Addr() == a })
 }
 
-// overlap returns a network of this machine that overlaps net. It ignores the network interfaces with the given names.
+// overlap returns a network of this machine that overlaps net. It ignores the network interfaces
+// with the given names.
 func (s *observed) overlap(net netip.Prefix, except ...string) (address, bool) {
 	for _, a := range s.addresses {
 		if !slices.Contains(except, a.link) && a.net.Overlaps(net) {
@@ -512,8 +533,8 @@ func (s *observed) routeTo(to netip.Addr, bridge string) (best route, ok bool) {
 	return best, ok
 }
 
-// carrierMTU returns the MTU of the link that has the node's address. Behind NAT no link has it, so the link on the way to that address
-// counts. The result is 0 if there is none.
+// carrierMTU returns the MTU of the link that has the node's address. Behind NAT no link has it, so
+// the link on the way to that address counts. The result is 0 if there is none.
 func (s *observed) carrierMTU(self netip.Addr) int {
 	through, _ := s.routeTo(self, "")
 	name := through.link
@@ -536,7 +557,8 @@ func comparePorts(a, b portMapping) int {
 
 func singleIP(a netip.Addr) netip.Prefix { return netip.PrefixFrom(a, a.BitLen()) }
 
-// spanOf returns the address range of an IPv4 network. For any other value, it returns an empty range.
+// spanOf returns the address range of an IPv4 network. For any other value, it returns an empty
+// range.
 func spanOf(p netip.Prefix) span {
 	if !p.Addr().Is4() {
 		return span{}

@@ -14,15 +14,18 @@ import (
 	"github.com/musterhq/muster/agent/network/nft"
 )
 
-// attachedSet names the nftables set with the addresses of the pods on the bridge. The node refuses connections to the rest of
-// its pod CIDR. A client that still uses a deleted pod's address therefore fails immediately instead of timing out.
+// attachedSet names the nftables set with the addresses of the pods on the bridge. The node refuses
+// connections to the rest of its pod CIDR. A client that still uses a deleted pod's address
+// therefore fails immediately instead of timing out.
 const attachedSet = "attached"
 
-// icmpHostUnreachable is the ICMP code for "host unreachable". icmpRedirect is the ICMP type for "redirect". Both are from RFC 792.
+// icmpHostUnreachable is the ICMP code for "host unreachable". icmpRedirect is the ICMP type for
+// "redirect". Both are from RFC 792.
 const icmpHostUnreachable, icmpRedirect = 1, 5
 
 var (
-	// reset refuses TCP packets with a TCP reset. Unlike ICMP errors, resets are not rate-limited by the kernel.
+	// reset refuses TCP packets with a TCP reset. Unlike ICMP errors, resets are not rate-limited
+	// by the kernel.
 	reset = append(isProtocol(unix.IPPROTO_TCP), &expr.Reject{Type: unix.NFT_REJECT_TCP_RST})
 	// reject refuses any packet with an ICMP error.
 	reject = []expr.Any{&expr.Reject{Type: unix.NFT_REJECT_ICMP_UNREACH, Code: icmpHostUnreachable}}
@@ -33,20 +36,23 @@ var (
 	}
 )
 
-// toUnattached matches packets for unused addresses in the node's pod CIDR. It matches only packets that leave through this agent's bridge.
-// If the rule remains after this agent is gone, it therefore cannot affect a later agent that has the same CIDR.
+// toUnattached matches packets for unused addresses in the node's pod CIDR. It matches only packets
+// that leave through this agent's bridge.
+// If the rule remains after this agent is gone, it therefore cannot affect a later agent that has
+// the same CIDR.
 func (w *desired) toUnattached() []expr.Any {
 	return slices.Concat(toNet(w.cluster.Own), toLink(w.bridge), not(toSet(attachedSet)), toUnicast)
 }
 
-// dropRedirects returns the rule that drops ICMP redirects to this node's pods. The kernel sends such redirects when it
-// routes a packet between two pods on the same bridge.
+// dropRedirects returns the rule that drops ICMP redirects to this node's pods. The kernel sends
+// such redirects when it routes a packet between two pods on the same bridge.
 func dropRedirects(own netip.Prefix) []expr.Any {
 	return slices.Concat(isProtocol(unix.IPPROTO_ICMP), toNet(own), hasBytes(0, []byte{icmpRedirect}), drop)
 }
 
-// routeViaNode makes a pod use its gateway to reach other pods on the same node. Packets that go directly over the bridge would
-// bypass the node's nftables rules. The socket and the link eth must belong to the pod's network namespace.
+// routeViaNode makes a pod use its gateway to reach other pods on the same node. Packets that go
+// directly over the bridge would bypass the node's nftables rules. The socket and the link eth must
+// belong to the pod's network namespace.
 func routeViaNode(s *socket, eth int32, own netip.Prefix) error {
 	direct, routed := nl.NewRtMsg(), nl.NewRtMsg()
 	direct.Family = unix.AF_INET
@@ -63,7 +69,8 @@ func routeViaNode(s *socket, eth int32, own netip.Prefix) error {
 			nl.NewRtAttr(unix.RTA_DST, own.Addr().AsSlice()), nl.NewRtAttr(unix.RTA_GATEWAY, gateway)))
 }
 
-// attachedLocked returns the sorted IP addresses of the pods that have a network interface. The caller must hold kernelMu.
+// attachedLocked returns the sorted IP addresses of the pods that have a network interface. The
+// caller must hold kernelMu.
 func (n *Network) attachedLocked() (ips []netip.Addr) {
 	for _, a := range n.links {
 		ips = append(ips, a.ip)
@@ -72,8 +79,8 @@ func (n *Network) attachedLocked() (ips []netip.Addr) {
 	return slices.Compact(ips)
 }
 
-// setAttached adds ip to the nftables set of this node's pod addresses, or removes it. A missing table is not an error, because
-// the next reconciliation recreates the table.
+// setAttached adds ip to the nftables set of this node's pod addresses, or removes it. A missing
+// table is not an error, because the next reconciliation recreates the table.
 func (r *tableClient) setAttached(table string, ip netip.Addr, attached bool) error {
 	set := &nftables.Set{Table: &nftables.Table{Family: nftables.TableFamilyIPv4, Name: table}, Name: attachedSet}
 	err := r.with(func(c *nft.Conn) error {
@@ -81,8 +88,9 @@ func (r *tableClient) setAttached(table string, ip netip.Addr, attached bool) er
 		if attached {
 			change = c.SetAddElements
 		}
-		// The Flush call below requires a transaction that changes something. Adding ip changes nothing if it is already in the
-		// set. So also update a chain, which the kernel always counts as a change.
+		// The Flush call below requires a transaction that changes something. Adding ip changes
+		// nothing if it is already in the set. So also update a chain, which the kernel always
+		// counts as a change.
 		c.AddChain(&nftables.Chain{Table: set.Table, Name: "forward"})
 		return errors.Join(change(set, addressElements(ip)), r.transactions.Flush(c))
 	})

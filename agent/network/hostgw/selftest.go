@@ -18,14 +18,17 @@ import (
 )
 
 const (
-	// selfTestUID is used instead of a pod's UID when RunSelfTest attaches its two test namespaces to the pod network.
+	// selfTestUID is used instead of a pod's UID when RunSelfTest attaches its two test namespaces
+	// to the pod network.
 	selfTestUID = "self-test"
 	// selfTestInterval is the pause between two self-tests.
 	selfTestInterval = 5 * time.Second
-	// repairEvery is the number of self-tests between two routine repairs of the iptables rules. Such a repair runs even if the test passes.
+	// repairEvery is the number of self-tests between two routine repairs of the iptables rules.
+	// Such a repair runs even if the test passes.
 	repairEvery = 12
-	// selfTestPackets is how many packets a self-test sends to one destination at most. selfTestPause is the time between two packets. The
-	// test fails if no packet arrives. A failing test thus takes 2 s, so a lost ARP request or a briefly busy DNS server causes no failure.
+	// selfTestPackets is how many packets a self-test sends to one destination at most.
+	// selfTestPause is the time between two packets. The test fails if no packet arrives. A failing
+	// test thus takes 2 s, so a lost ARP request or a briefly busy DNS server causes no failure.
 	selfTestPackets, selfTestPause = 20, 100 * time.Millisecond
 )
 
@@ -44,10 +47,12 @@ type selfTestResult struct {
 	forwarding forwarding
 }
 
-// ForwardingFails reports whether the node has dropped the last self-test's packets between pods. A failure of DNS does not count.
+// ForwardingFails reports whether the node has dropped the last self-test's packets between pods. A
+// failure of DNS does not count.
 func (n *Network) ForwardingFails() bool { return n.lastForwarding() == forwardingFails }
 
-// OnlyDNSFails reports whether the last self-test has failed, although the node has forwarded its packets between pods.
+// OnlyDNSFails reports whether the last self-test has failed, although the node has forwarded its
+// packets between pods.
 func (n *Network) OnlyDNSFails() bool {
 	return n.lastForwarding() == forwardingWorks && n.Unavailable() != ""
 }
@@ -68,11 +73,13 @@ func (n *Network) Unavailable() string {
 	return n.unavailable
 }
 
-// RunSelfTest tests the pod network until ctx is done, and repairs what it can. It creates two empty network namespaces, called the ends,
-// and attaches them like pods, with addresses that no pod gets. The first end sends packets through the node to the second end, and to the
-// DNS server on the gateway.
+// RunSelfTest tests the pod network until ctx is done, and repairs what it can. It creates two
+// empty network namespaces, called the ends, and attaches them like pods, with addresses that no
+// pod gets. The first end sends packets through the node to the second end, and to the DNS server
+// on the gateway.
 //
-// Probes can't replace this test. Their packets start on the node, so probes succeed even if a firewall drops all traffic from pods.
+// Probes can't replace this test. Their packets start on the node, so probes succeed even if a
+// firewall drops all traffic from pods.
 //
 // RunSelfTest calls changed whenever the result of Unavailable changes.
 func (n *Network) RunSelfTest(ctx context.Context, changed func()) error {
@@ -84,7 +91,8 @@ func (n *Network) RunSelfTest(ctx context.Context, changed func()) error {
 		}); err != nil {
 			return fmt.Errorf("create a network namespace to test the pod network: %w", err)
 		}
-		// Closing the handle destroys the namespace. The kernel then also deletes the namespace's veth pair.
+		// Closing the handle destroys the namespace. The kernel then also deletes the namespace's
+		// veth pair.
 		defer ends[i].Close()
 	}
 	stopAnswers, err := answerPings(ctx, ends[1])
@@ -101,7 +109,8 @@ func (n *Network) RunSelfTest(ctx context.Context, changed func()) error {
 			if last != "" || round%repairEvery == 0 || blockedPath(ctx, ends, own).failure != "" {
 				result = n.repairAndTest(ctx, ends, own)
 			}
-			// Confirm a new failure with a second test, because the network may have been changing during the first one.
+			// Confirm a new failure with a second test, because the network may have been changing
+			// during the first one.
 			if result.failure != "" && (last == "" || last == spec.NetworkUntested) {
 				result = n.repairAndTest(ctx, ends, own)
 			}
@@ -128,12 +137,14 @@ func (n *Network) recordSelfTest(result selfTestResult) {
 	n.unavailable = ""
 	n.forwarding = result.forwarding
 	if result.failure != "" {
-		// Use n.problems instead of only the test's message. It also lists the configuration problems, which may explain the failure.
+		// Use n.problems instead of only the test's message. It also lists the configuration
+		// problems, which may explain the failure.
 		n.unavailable = n.problems
 	}
 }
 
-// repairAndTest attaches the two test namespaces (the parameter ends) like pods, updates the iptables rules and sends the test packets.
+// repairAndTest attaches the two test namespaces (the parameter ends) like pods, updates the
+// iptables rules and sends the test packets.
 func (n *Network) repairAndTest(ctx context.Context, ends [2]netns.NsHandle, own netip.Prefix) selfTestResult {
 	var err error
 	for i, ns := range ends {
@@ -169,7 +180,8 @@ func (n *Network) repairAndTest(ctx context.Context, ends [2]netns.NsHandle, own
 	return result
 }
 
-// segment returns the local network that contains the node's own address, which is the parameter self.
+// segment returns the local network that contains the node's own address, which is the parameter
+// self.
 func (n *Network) segment(self netip.Addr) netip.Prefix {
 	n.kernelMu.Lock()
 	defer n.kernelMu.Unlock()
@@ -181,19 +193,20 @@ func (n *Network) segment(self netip.Addr) netip.Prefix {
 	return segment
 }
 
-// selfTestAddress returns the address of one of the self-test's two network namespaces in the given pod CIDR. The parameter end selects the
-// namespace, and is 0 or 1. Both addresses are higher than the addresses that pods get.
+// selfTestAddress returns the address of one of the self-test's two network namespaces in the given
+// pod CIDR. The parameter end selects the namespace, and is 0 or 1. Both addresses are higher than
+// the addresses that pods get.
 func selfTestAddress(own netip.Prefix, end int) netip.Addr {
 	b := own.Addr().As4()
 	b[3] = byte(network.MaxPods + 2 + end)
 	return netip.AddrFrom4(b)
 }
 
-// blockedPath sends test packets from the first test namespace to the second one, and then to the node's DNS server. The result names
-// the first of these paths that fails.
+// blockedPath sends test packets from the first test namespace to the second one, and then to the
+// node's DNS server. The result names the first of these paths that fails.
 //
-// Each call uses new ports. A firewall that has just been enabled still lets established flows pass, so a
-// test with the old ports would not detect the firewall.
+// Each call uses new ports. A firewall that has just been enabled still lets established flows
+// pass, so a test with the old ports would not detect the firewall.
 func blockedPath(ctx context.Context, ends [2]netns.NsHandle, own netip.Prefix) selfTestResult {
 	var conns [2]*net.UDPConn
 	for i, ns := range ends {

@@ -31,7 +31,8 @@ func (s *namespace) run(program string, args ...string) string {
 	return string(out)
 }
 
-// selfTest runs the host's self-test, and a stand-in for its DNS server. The returned function stops the self-test.
+// selfTest runs the host's self-test, and a stand-in for its DNS server. The returned function
+// stops the self-test.
 func (h *host) selfTest() (stop func()) {
 	h.echo(":53")
 	ctx, cancel := context.WithCancel(context.Background())
@@ -49,7 +50,8 @@ func (h *host) selfTest() (stop func()) {
 	return stop
 }
 
-// awaitResult waits until the self-test reports a failure that contains all parts. Without parts, it waits for a pass.
+// awaitResult waits until the self-test reports a failure that contains all parts. Without parts,
+// it waits for a pass.
 func (h *host) awaitResult(parts ...string) {
 	h.t.Helper()
 	eventually(h.t, time.Minute, func() error {
@@ -159,7 +161,8 @@ func TestPodsWorkDespiteDropPolicyOfIptables(t *testing.T) {
 			if err := h.net.Publish("b", []Port{{"tcp", 8080, 80}}); err != nil {
 				t.Fatal(err)
 			}
-			// Port 30080 acts as a node port with an endpoint on the other node. Port 30099 is not muster's.
+			// Port 30080 acts as a node port with an endpoint on the other node. Port 30099 is not
+			// muster's.
 			h.run("nft", `add table ip nat2; add chain ip nat2 pre { type nat hook prerouting priority -100;`+
 				`tcp dport 30080 dnat to `+far.ip+`:80; tcp dport 30099 dnat to 192.0.2.2:80; };`+
 				`add chain ip nat2 post { type nat hook postrouting priority 100; ip saddr 192.0.2.99 oif eth0 masquerade; }`)

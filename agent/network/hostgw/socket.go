@@ -12,14 +12,15 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// socket is a minimal rtnetlink client for attaching pods quickly. Unlike netlink.Handle, it sends several requests in one system
-// call and parses only their error codes.
+// socket is a minimal rtnetlink client for attaching pods quickly. Unlike netlink.Handle, it sends
+// several requests in one system call and parses only their error codes.
 type socket struct {
 	fd  int
 	seq uint32
 }
 
-// replyTimeoutSeconds limits the wait for a netlink reply. Normally the reply is ready as soon as the request has been sent.
+// replyTimeoutSeconds limits the wait for a netlink reply. Normally the reply is ready as soon as
+// the request has been sent.
 const replyTimeoutSeconds = 10
 
 // openSocket opens a socket in the network namespace of the calling thread.
@@ -37,7 +38,8 @@ func openSocket() (*socket, error) {
 
 func (s *socket) close() { _ = unix.Close(s.fd) }
 
-// index returns a link's interface index. mtu returns a link's MTU. Both fail with ENODEV if the link does not exist.
+// index returns a link's interface index. mtu returns a link's MTU. Both fail with ENODEV if the
+// link does not exist.
 func (s *socket) index(name string) (int32, error) { return s.ioctl(unix.SIOCGIFINDEX, name) }
 func (s *socket) mtu(name string) (int32, error)   { return s.ioctl(unix.SIOCGIFMTU, name) }
 
@@ -73,7 +75,8 @@ func newRequest(what string, kind, flags int, data ...nl.NetlinkRequestData) req
 	return r
 }
 
-// do sends the requests as one batch and returns the first error. The kernel executes them in order, and continues after a failure.
+// do sends the requests as one batch and returns the first error. The kernel executes them in
+// order, and continues after a failure.
 func (s *socket) do(all ...request) error {
 	var out []byte
 	first := s.seq + 1
@@ -120,7 +123,8 @@ func (s *socket) do(all ...request) error {
 	}
 }
 
-// up returns a message that brings a link up. If index is 0, an IFLA_IFNAME attribute must select the link.
+// up returns a message that brings a link up. If index is 0, an IFLA_IFNAME attribute must select
+// the link.
 func up(index int32) *nl.IfInfomsg {
 	m := nl.NewIfInfomsg(unix.AF_UNSPEC)
 	m.Index = index
@@ -144,7 +148,8 @@ func nested(kind int, parts ...nl.NetlinkRequestData) *nl.RtAttr {
 	return nl.NewRtAttr(kind, data)
 }
 
-// address4 returns the payload of an RTM_NEWADDR request that adds p to the link with the given index.
+// address4 returns the payload of an RTM_NEWADDR request that adds p to the link with the given
+// index.
 func address4(index int32, p netip.Prefix) []nl.NetlinkRequestData {
 	m := nl.NewIfAddrmsg(unix.AF_INET)
 	m.Index = uint32(index)

@@ -42,7 +42,8 @@ func (w *desired) tags() (tags []string) {
 	return tags
 }
 
-// hasRules reports whether the kernel has the desired chains and rules. The content of the sets may be outdated.
+// hasRules reports whether the kernel has the desired chains and rules. The content of the sets may
+// be outdated.
 func (s *observed) hasRules(w *desired) bool {
 	return s.table != nil && slices.Equal(s.table.tags, w.tags())
 }
@@ -60,7 +61,8 @@ func chainTag(ch *nftables.Chain) string {
 	return fmt.Sprintf("%s: type %s hook %d priority %d", ch.Name, ch.Type, *ch.Hooknum, *ch.Priority)
 }
 
-// tag returns the rule's comment. The kernel does not return a rule in the form in which it was written, so the comment has a checksum.
+// tag returns the rule's comment. The kernel does not return a rule in the form in which it was
+// written, so the comment has a checksum.
 func (r rule) tag() string {
 	return fmt.Sprintf("muster: %s (%s)", r.purpose, nft.Checksum(r.exprs))
 }
@@ -72,8 +74,8 @@ type tableClient struct {
 	transactions nft.Exempt
 }
 
-// with calls f with a netlink connection that is reused between calls. If f fails, the connection is closed, because unread
-// replies may still be queued.
+// with calls f with a netlink connection that is reused between calls. If f fails, the connection
+// is closed, because unread replies may still be queued.
 func (r *tableClient) with(f func(*nft.Conn) error) (err error) {
 	if r.conn == nil {
 		if r.conn, err = nft.Dial(r.ns); err != nil {
@@ -129,7 +131,8 @@ func readTable(c *nft.Conn, name string) (*table, error) {
 			out.tags = append(out.tags, tag)
 		}
 	}
-	// A table of another version may lack sets. google/nftables 0.3.0 reports a missing set only as text, so list them first.
+	// A table of another version may lack sets. google/nftables 0.3.0 reports a missing set only as
+	// text, so list them first.
 	sets, err := c.GetSets(t)
 	if err != nil {
 		return nil, err
@@ -162,7 +165,8 @@ func (r *tableClient) writeTable(c *nft.Conn, w *desired) error {
 	c.DelTable(t)
 	c.AddTable(t)
 	var failed error
-	// Give each set an explicit ID, because the nftables library's ID counter is not safe for concurrent use.
+	// Give each set an explicit ID, because the nftables library's ID counter is not safe for
+	// concurrent use.
 	var id uint32
 	addSet := func(set *nftables.Set, elements []nftables.SetElement) {
 		id++
@@ -238,7 +242,8 @@ func addressesOf(elements []nftables.SetElement) (out []netip.Addr) {
 	return out
 }
 
-// intervals converts ranges to the elements of an nftables interval set, whose upper bounds are exclusive.
+// intervals converts ranges to the elements of an nftables interval set, whose upper bounds are
+// exclusive.
 func intervals(spans []span) (out []nftables.SetElement) {
 	for _, s := range spans {
 		out = append(out, nftables.SetElement{Key: s.from.AsSlice()})

@@ -12,7 +12,8 @@ import (
 	"github.com/musterhq/muster/agent/network/nft"
 )
 
-// Linux 6.1 without CONFIG_NF_TABLES_IPV4, such as Debian 12's user-mode-linux, refuses a new IPv4 table with EOPNOTSUPP.
+// Linux 6.1 without CONFIG_NF_TABLES_IPV4, such as Debian 12's user-mode-linux, refuses a new IPv4
+// table with EOPNOTSUPP.
 func TestTableRemovalSucceedsOnAKernelWithoutNftablesForIPv4(t *testing.T) {
 	for reply, want := range map[unix.Errno]error{unix.EOPNOTSUPP: nil, unix.EPERM: unix.EPERM} {
 		conn, err := nftables.New(nftables.WithTestDial(func(requests []netlink.Message) ([]netlink.Message, error) {

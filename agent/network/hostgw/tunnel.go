@@ -22,19 +22,25 @@ import (
 // The tunnel is one VXLAN device. For each other node, the kernel has three entries:
 //   - a route from the node's pod CIDR to a next hop, which is the first address of that CIDR
 //   - a neighbor entry from the next hop to the MAC address of the node's device
-//   - an entry in the forwarding database (FDB) from that MAC address to the node's address and its VXLAN network identifier (VNI)
+//   - an entry in the forwarding database (FDB) from that MAC address to the node's address and its
+//     VXLAN network identifier (VNI)
 //
-// The MAC address and the VNI follow from the pod CIDR. The device learns nothing, and needs no process.
+// The MAC address and the VNI follow from the pod CIDR. The device learns nothing, and needs no
+// process.
 
 const (
-	// tunnelHeaders is the size of the outer IPv4, UDP and VXLAN headers and the inner Ethernet header, in bytes.
+	// tunnelHeaders is the size of the outer IPv4, UDP and VXLAN headers and the inner Ethernet
+	// header, in bytes.
 	tunnelHeaders = 50
-	// ethernetMTU limits the outer packets. A card may allow larger ones, but a router between two nodes rarely does.
+	// ethernetMTU limits the outer packets. A card may allow larger ones, but a router between two
+	// nodes rarely does.
 	ethernetMTU = 1500
-	// The kernel chooses the outer source port by the inner connection, and each port costs an entry in conntrack and in a cloud's
-	// firewall. A small range limits those entries, and still spreads the traffic over the queues of a card.
+	// The kernel chooses the outer source port by the inner connection, and each port costs an
+	// entry in conntrack and in a cloud's firewall. A small range limits those entries, and still
+	// spreads the traffic over the queues of a card.
 	firstSourcePort, sourcePorts = 61000, 256
-	// tunnelTestPort is the TCP port to which TestTunnel connects. A rule of the other node answers with a reset.
+	// tunnelTestPort is the TCP port to which TestTunnel connects. A rule of the other node answers
+	// with a reset.
 	tunnelTestPort = 9
 	// tunnelTestTimeout allows for the loss of one packet.
 	tunnelTestTimeout = 3 * time.Second
@@ -44,7 +50,8 @@ const (
 type vxlan struct {
 	mac       [6]byte
 	vni, port int
-	// source is the outer source address. If it is the zero Addr, the route to each node chooses one.
+	// source is the outer source address. If it is the zero Addr, the route to each node chooses
+	// one.
 	source netip.Addr
 }
 
@@ -61,12 +68,14 @@ func tunnelMAC(pods netip.Prefix) [6]byte {
 	return [6]byte(append([]byte{0x0a, 0x79}, pods.Addr().AsSlice()...))
 }
 
-// vniOf returns the VNI with which a node receives. Each node has its own, so that two agents on one machine can share the UDP port.
+// vniOf returns the VNI with which a node receives. Each node has its own, so that two agents on
+// one machine can share the UDP port.
 func vniOf(pods netip.Prefix) int {
 	return int(binary.BigEndian.Uint32(pods.Addr().AsSlice()) >> 8)
 }
 
-// tunnelTestAddress returns the only address of a pod CIDR that is reached through a tunnel in standby. No pod gets it.
+// tunnelTestAddress returns the only address of a pod CIDR that is reached through a tunnel in
+// standby. No pod gets it.
 func tunnelTestAddress(pods netip.Prefix) netip.Addr { return selfTestAddress(pods, 1).Next() }
 
 func tunnelMTU(carrierMTU int) int {
@@ -79,8 +88,9 @@ func tunnelMTU(carrierMTU int) int {
 // vxlan returns the settings that the tunnel's device should have.
 func (w *desired) vxlan(s *observed) vxlan {
 	want := vxlan{mac: tunnelMAC(w.cluster.Own), vni: vniOf(w.cluster.Own), port: spec.TunnelPort}
-	// The other nodes accept only this node's address, but a route would choose the first address of a card. So the device is bound to the
-	// address, unless the machine lacks it, as behind NAT. A bound device stays bound, because the address of a VPN comes and goes.
+	// The other nodes accept only this node's address, but a route would choose the first address
+	// of a card. So the device is bound to the address, unless the machine lacks it, as behind NAT.
+	// A bound device stays bound, because the address of a VPN comes and goes.
 	device, _ := s.link(w.tunnel)
 	if s.local(w.self) || device.vxlan.source == w.self {
 		want.source = w.self
@@ -88,12 +98,14 @@ func (w *desired) vxlan(s *observed) vxlan {
 	return want
 }
 
-// planTunnel maintains the tunnel's device and its entries for the peers. It reports whether routes can use the device.
+// planTunnel maintains the tunnel's device and its entries for the peers. It reports whether routes
+// can use the device.
 func planTunnel(w *desired, s *observed, peers []Node) (steps []step, usable bool) {
 	device, exists := s.link(w.tunnel)
 	wanted := w.cluster.Tunnel != TunnelOff
 	if !exists {
-		// The device accepts packets from any sender, so it is created only after the kernel has the filter.
+		// The device accepts packets from any sender, so it is created only after the kernel has
+		// the filter.
 		if wanted && s.hasRules(w) {
 			steps = append(steps, step{do: addTunnel, link: w.tunnel, vxlan: w.vxlan(s)})
 		}
@@ -150,12 +162,14 @@ func tunnelRoutes(w *desired, peers []Node) (routes []route) {
 	return routes
 }
 
-// addTunnel creates the device. It is bound to no link, so it follows policy routes, and survives the restart of a VPN.
+// addTunnel creates the device. It is bound to no link, so it follows policy routes, and survives
+// the restart of a VPN.
 func (k *kernel) addTunnel(name string, want vxlan) error {
 	attrs := netlink.NewLinkAttrs()
 	attrs.Name = name
 	attrs.Flags = net.FlagUp
-	// systemd replaces a MAC address that the kernel has chosen, so the device must have its address from the start.
+	// systemd replaces a MAC address that the kernel has chosen, so the device must have its
+	// address from the start.
 	attrs.HardwareAddr = want.mac[:]
 	return explainTunnelError(k.handle.LinkAdd(&netlink.Vxlan{
 		LinkAttrs: attrs, VxlanId: want.vni, Port: want.port, SrcAddr: want.source.AsSlice(), UDPCSum: true,
@@ -215,8 +229,9 @@ func (n neighbor) on(l netlink.Link) *netlink.Neigh {
 	return entry
 }
 
-// TestTunnel sends a TCP packet through the tunnel to the node with the given pod CIDR, and waits up to 3 s for the answer to come the
-// same way. Both nodes must be in TunnelStandby. The test does not need the direct routes to work. The error is a message for the user.
+// TestTunnel sends a TCP packet through the tunnel to the node with the given pod CIDR, and waits
+// up to 3 s for the answer to come the same way. Both nodes must be in TunnelStandby. The test does
+// not need the direct routes to work. The error is a message for the user.
 // For a node on this machine, such as the node itself, the test passes if the device exists.
 func (n *Network) TestTunnel(ctx context.Context, pods netip.Prefix) error {
 	if !pods.Addr().Is4() {
@@ -230,7 +245,8 @@ func (n *Network) TestTunnel(ctx context.Context, pods netip.Prefix) error {
 	if setupErr != nil || onThisMachine {
 		return setupErr
 	}
-	// Until the tunnel is set up, the packet would take a direct route, and could get a reset too. So bind the socket to the device.
+	// Until the tunnel is set up, the packet would take a direct route, and could get a reset too.
+	// So bind the socket to the device.
 	dialer := net.Dialer{Timeout: tunnelTestTimeout, Control: func(_, _ string, socket syscall.RawConn) error {
 		var bindErr error
 		err := socket.Control(func(fd uintptr) { bindErr = unix.BindToDevice(int(fd), n.names.tunnel) })

@@ -50,14 +50,16 @@ func (s *namespace) runIP(command string) {
 	s.run("ip", strings.Fields(command)...)
 }
 
-// hook adds a chain of another program, such as "filter hook input priority 0; drop". It returns a function that removes the chain.
+// hook adds a chain of another program, such as "filter hook input priority 0; drop". It returns a
+// function that removes the chain.
 func (s *namespace) hook(name, content string) (remove func()) {
 	s.t.Helper()
 	s.run("nft", fmt.Sprintf("table ip %s { chain c { type %s; }; }", name, content))
 	return func() { s.run("nft", "delete table ip "+name) }
 }
 
-// filteredSegment is like segment, but the addresses of pods don't pass it, and the hosts filter by the reverse path.
+// filteredSegment is like segment, but the addresses of pods don't pass it, and the hosts filter by
+// the reverse path.
 func filteredSegment(t *testing.T, n int) (hosts []*host, outsider *namespace) {
 	t.Helper()
 	needTools(t)
@@ -71,7 +73,8 @@ func filteredSegment(t *testing.T, n int) (hosts []*host, outsider *namespace) {
 	return hosts, outsider
 }
 
-// twoServers starts a pod on each of the first two hosts. The returned function checks that each sees the other's own address.
+// twoServers starts a pod on each of the first two hosts. The returned function checks that each
+// sees the other's own address.
 func twoServers(hosts []*host) (a, b *pod, connected func() error) {
 	a = hosts[0].pod("a")
 	b = hosts[1].pod("b")
@@ -187,7 +190,8 @@ func TestTunnelInStandbyIsTestedInBothDirections(t *testing.T) {
 	must(t, func() error { return hosts[0].net.TestTunnel(t.Context(), cidr("10.77.1.0/24")) })
 }
 
-// echoStream opens a connection between two pods. Each call of the result sends 200 kB there and back.
+// echoStream opens a connection between two pods. Each call of the result sends 200 kB there and
+// back.
 func echoStream(t *testing.T, from, to *pod) func() error {
 	t.Helper()
 	var listener net.Listener
@@ -298,7 +302,8 @@ func TestTunnelIsCreatedOnlyAfterItsFilter(t *testing.T) {
 	}
 }
 
-// To a kernel without VXLAN, "vxlan" is an unknown type of device. So another unknown type gets the same error from this kernel.
+// To a kernel without VXLAN, "vxlan" is an unknown type of device. So another unknown type gets the
+// same error from this kernel.
 func TestErrorOfAKernelWithoutVXLANNamesTheSetting(t *testing.T) {
 	needTools(t)
 	t.Parallel()
@@ -332,7 +337,8 @@ func TestTunnelThatCannotBeCreatedMattersOnlyOnceItIsOn(t *testing.T) {
 	h.awaitResult("UDP port 7708", "pod-network")
 }
 
-// sendEmptyFrame sends a VXLAN packet for the second host. It has an Ethernet header and no content. from is the source address, or "".
+// sendEmptyFrame sends a VXLAN packet for the second host. It has an Ethernet header and no
+// content. from is the source address, or "".
 func (s *namespace) sendEmptyFrame(from, to string) {
 	s.t.Helper()
 	pods := cidr("10.77.2.0/24")
@@ -392,7 +398,8 @@ func TestOnlyNodesSendToTheTunnelsPort(t *testing.T) {
 	} {
 		before := received()
 		tc.sender.sendEmptyFrame(tc.from, tc.to)
-		// A node's own packet follows. It shows that the packet is valid, and that the first one has had its time.
+		// A node's own packet follows. It shows that the packet is valid, and that the first one
+		// has had its time.
 		neighbor.sendEmptyFrame("", "192.0.2.2:7708")
 		must(t, func() error {
 			if got := received() - before; got != 1 {

@@ -12,7 +12,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// These are the offsets of the VXLAN header and of its VNI, from the start of the UDP header (RFC 7348, section 5).
+// These are the offsets of the VXLAN header and of its VNI, from the start of the UDP header (RFC
+// 7348, section 5).
 const vxlanOffset, vniOffset = 8, 12
 
 var (
@@ -28,8 +29,9 @@ func (w *desired) tunnelChains() []*chain {
 	}
 	leaving := filterChain("from_tunnel", nftables.ChainHookPrerouting, nftables.ChainPriorityMangle)
 	leaving.add("test of the tunnel", fromLink(w.tunnel), toNet(singleIP(tunnelTestAddress(w.cluster.Own))), toPort(tunnelTestPort), reset)
-	// A client of a node port does not know the tunnel's MTU, and neither does a pod that is older than the tunnel. Without the clamp, their
-	// connections would depend on ICMP and on fragments, which many firewalls drop.
+	// A client of a node port does not know the tunnel's MTU, and neither does a pod that is older
+	// than the tunnel. Without the clamp, their connections would depend on ICMP and on fragments,
+	// which many firewalls drop.
 	clamp := clampMSS(tunnelMTU(w.carrierMTU))
 	leaving.add("segment size", fromLink(w.tunnel), clamp)
 	entering := filterChain("to_tunnel", nftables.ChainHookPostrouting, nftables.ChainPriorityMangle)
@@ -37,10 +39,11 @@ func (w *desired) tunnelChains() []*chain {
 	return append(w.tunnelPortChains(), leaving, entering)
 }
 
-// tunnelPortChains lets only nodes send to the tunnel's port. VXLAN has no authentication, so a sender can put any packet into the pod
-// network.
+// tunnelPortChains lets only nodes send to the tunnel's port. VXLAN has no authentication, so a
+// sender can put any packet into the pod network.
 func (w *desired) tunnelPortChains() []*chain {
-	// The kernel drops packets with an unknown VNI. Those for another agent on this machine are left to that agent's table.
+	// The kernel drops packets with an unknown VNI. Those for another agent on this machine are
+	// left to that agent's table.
 	vni := binary.BigEndian.AppendUint32(nil, uint32(vniOf(w.cluster.Own)))[1:]
 	toDevice := slices.Concat(toTunnelPort, hasBytes(vniOffset, vni))
 	input := filterChain("tunnel_port_input", nftables.ChainHookInput, nftables.ChainPriorityFilter)
@@ -48,8 +51,9 @@ func (w *desired) tunnelPortChains() []*chain {
 	input.add("from a pod", toDevice, fromPodNetwork, drop)
 	input.add("through a Service", toDevice, nft.Translated, drop)
 
-	// NAT may give a relayed packet this node's address, which the other nodes trust. This node does not know all their addresses, so it
-	// also drops each packet with a VXLAN header. Other protocols can still use the port number outside the cluster.
+	// NAT may give a relayed packet this node's address, which the other nodes trust. This node
+	// does not know all their addresses, so it also drops each packet with a VXLAN header. Other
+	// protocols can still use the port number outside the cluster.
 	relayed := plainChain("tunnel_port_relayed")
 	relayed.add("to a node", toSet(nodesSet), drop)
 	relayed.add("to any tunnel", isVXLAN, drop)
@@ -63,7 +67,8 @@ func (w *desired) tunnelPortChains() []*chain {
 	return []*chain{input, relayed, forwarded, output}
 }
 
-// clampMSS lowers the maximum segment size in a TCP SYN, so that the segments fit the MTU. The kernel never raises the size.
+// clampMSS lowers the maximum segment size in a TCP SYN, so that the segments fit the MTU. The
+// kernel never raises the size.
 func clampMSS(mtu int) []expr.Any {
 	const optionMSS, headers = 2, 40
 	return append(nft.TCPFlags(nft.FlagSYN, nft.FlagSYN),

@@ -46,8 +46,9 @@ func (s *changeTracker) take() bool {
 	return was
 }
 
-// watch receives netlink events until ctx is done. Most events wake Run immediately. Events about pod links and nftables are very frequent,
-// so they do not wake Run. Run handles them at its next periodic check, within checkInterval.
+// watch receives netlink events until ctx is done. Most events wake Run immediately. Events about
+// pod links and nftables are very frequent, so they do not wake Run. Run handles them at its next
+// periodic check, within checkInterval.
 func (n *Network) watch(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -74,7 +75,8 @@ func (n *Network) onRouteEvent(m *syscall.NetlinkMessage) {
 	}
 }
 
-// onTableEvent wakes Run only if a table was deleted. The reload of a firewall may delete all tables, and the filters with them.
+// onTableEvent wakes Run only if a table was deleted. The reload of a firewall may delete all
+// tables, and the filters with them.
 func (n *Network) onTableEvent(m *syscall.NetlinkMessage) {
 	n.changes.mark(m.Header.Type == unix.NFNL_SUBSYS_NFTABLES<<8|unix.NFT_MSG_DELTABLE)
 }

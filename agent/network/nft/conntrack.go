@@ -11,15 +11,16 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The library google/nftables v0.3.0 can neither write nor read rules with the nftables expression "ct original" correctly. This file has
-// the workarounds. See findings/nftables-ct-direction.sh.
+// The library google/nftables v0.3.0 can neither write nor read rules with the nftables expression
+// "ct original" correctly. This file has the workarounds. See findings/nftables-ct-direction.sh.
 
-// OriginalDestination loads the destination address that a connection had before NAT. Rules that use it must be written with Conn.Writer.
+// OriginalDestination loads the destination address that a connection had before NAT. Rules that
+// use it must be written with Conn.Writer.
 var OriginalDestination expr.Any = &expr.Ct{Key: expr.CtKeyDST, Register: Register}
 
-// Writer returns a write-only connection for rules that use OriginalDestination. The library google/nftables cannot encode that
-// expression correctly. The connection therefore uses the library's TestDial hook to replace NFT_CT_DST with NFT_CT_DST_IP in
-// each outgoing rule.
+// Writer returns a write-only connection for rules that use OriginalDestination. The library
+// google/nftables cannot encode that expression correctly. The connection therefore uses the
+// library's TestDial hook to replace NFT_CT_DST with NFT_CT_DST_IP in each outgoing rule.
 func (c *Conn) Writer() *nftables.Conn {
 	key := func(k uint32) []byte {
 		attr, _ := netlink.MarshalAttributes([]netlink.Attribute{{Type: unix.NFTA_CT_KEY, Data: binaryutil.BigEndian.PutUint32(k)}})
@@ -41,8 +42,8 @@ func (c *Conn) Writer() *nftables.Conn {
 	}}
 }
 
-// RawRules returns the undecoded rules of an IPv4 chain, or no rules if the chain is missing. It replaces the library's GetRules,
-// which cannot decode rules that use OriginalDestination.
+// RawRules returns the undecoded rules of an IPv4 chain, or no rules if the chain is missing. It
+// replaces the library's GetRules, which cannot decode rules that use OriginalDestination.
 func (c *Conn) RawRules(table, chain string) ([]netlink.Message, error) {
 	attrs := netlink.NewAttributeEncoder()
 	attrs.String(unix.NFTA_RULE_TABLE, table)

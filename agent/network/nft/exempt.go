@@ -2,8 +2,9 @@ package nft
 
 import "sync"
 
-// Exempt counts nftables transactions that are known not to affect the Service proxy's table. The proxy ignores them when it
-// checks for changes by other programs. The zero value is ready to use. Exempt is safe for concurrent use.
+// Exempt counts nftables transactions that are known not to affect the Service proxy's table. The
+// proxy ignores them when it checks for changes by other programs. The zero value is ready to use.
+// Exempt is safe for concurrent use.
 type Exempt struct {
 	mu    sync.Mutex // held during Flush, so that count and the kernel's transaction counter change together
 	count uint32
@@ -11,7 +12,8 @@ type Exempt struct {
 
 // Flush commits the transaction of c and increments e.count.
 //
-// The transaction must change something. The kernel does not count a transaction without changes, so e.count would become too high.
+// The transaction must change something. The kernel does not count a transaction without changes,
+// so e.count would become too high.
 // [Exempt.Generation] could then miss a change by another program.
 func (e *Exempt) Flush(c *Conn) error {
 	e.mu.Lock()
@@ -23,8 +25,8 @@ func (e *Exempt) Flush(c *Conn) error {
 	return err
 }
 
-// Generation returns the kernel's counter of nftables transactions, minus the transactions committed with e.Flush. If e is nil,
-// nothing is subtracted.
+// Generation returns the kernel's counter of nftables transactions, minus the transactions
+// committed with e.Flush. If e is nil, nothing is subtracted.
 func (e *Exempt) Generation(c *Conn) (uint32, error) {
 	if e == nil {
 		return c.Generation()

@@ -1,4 +1,5 @@
-// Package nft provides the nftables connection and rule expressions that packages hostgw and proxy share.
+// Package nft provides the nftables connection and rule expressions that packages hostgw and proxy
+// share.
 package nft
 
 import (
@@ -18,20 +19,24 @@ import (
 )
 
 const (
-	// Chunk is the maximum number of set elements in one message. The limit is needed because a netlink attribute can be at most 64 KiB.
+	// Chunk is the maximum number of set elements in one message. The limit is needed because a
+	// netlink attribute can be at most 64 KiB.
 	Chunk = 500
-	// socketBytes is the size of the netlink socket's buffer. It is enough for a transaction with about a million set elements.
+	// socketBytes is the size of the netlink socket's buffer. It is enough for a transaction with
+	// about a million set elements.
 	socketBytes = 32 << 20
 	// BridgePrefix is the name prefix of muster's pod bridges and tunnels.
 	BridgePrefix = "muster-"
-	// Source is the byte offset of the source address in the IPv4 header. Destination is the byte offset of the destination address.
+	// Source is the byte offset of the source address in the IPv4 header. Destination is the byte
+	// offset of the destination address.
 	Source, Destination = 12, 16
-	// Register is the first 4-byte register of nftables. If a lookup key has several parts, such as a protocol and a port, the
-	// further parts go into Register+1, Register+2 and so on.
+	// Register is the first 4-byte register of nftables. If a lookup key has several parts, such as
+	// a protocol and a port, the further parts go into Register+1, Register+2 and so on.
 	Register = unix.NFT_REG32_00
 )
 
-// Conn is a persistent nftables connection. Close it after an error, because replies to the failed request may still be queued.
+// Conn is a persistent nftables connection. Close it after an error, because replies to the failed
+// request may still be queued.
 type Conn struct {
 	*nftables.Conn
 	socket *netlink.Conn
@@ -75,7 +80,8 @@ var (
 		&expr.Fib{Register: Register, FlagDADDR: true, ResultADDRTYPE: true},
 		&expr.Cmp{Op: expr.CmpOpEq, Register: Register, Data: binaryutil.NativeEndian.PutUint32(unix.RTN_LOCAL)},
 	}
-	// Translated matches connections whose destination was changed by DNAT (conntrack status IPS_DST_NAT).
+	// Translated matches connections whose destination was changed by DNAT (conntrack status
+	// IPS_DST_NAT).
 	Translated = []expr.Any{
 		&expr.Ct{Register: Register, Key: expr.CtKeySTATUS},
 		Mask(binaryutil.NativeEndian.PutUint32(1<<5), make([]byte, 4)),
@@ -85,16 +91,18 @@ var (
 
 const portUnreachable = 3 // RFC 792
 
-// RejectWithICMP answers a packet with "port unreachable". Its sender gets ECONNREFUSED. The kernel limits the rate of these answers.
+// RejectWithICMP answers a packet with "port unreachable". Its sender gets ECONNREFUSED. The kernel
+// limits the rate of these answers.
 var RejectWithICMP = &expr.Reject{Type: unix.NFT_REJECT_ICMP_UNREACH, Code: portUnreachable}
 
-// Mask returns an expression that changes the value in Register. It applies a bitwise AND with the first
-// argument, and then a bitwise XOR with the second argument.
+// Mask returns an expression that changes the value in Register. It applies a bitwise AND with the
+// first argument, and then a bitwise XOR with the second argument.
 func Mask(and, xor []byte) expr.Any {
 	return &expr.Bitwise{SourceRegister: Register, DestRegister: Register, Len: 4, Mask: and, Xor: xor}
 }
 
-// Address loads one of the packet's IP addresses into a register. The offset selects which one, and must be Source or Destination.
+// Address loads one of the packet's IP addresses into a register. The offset selects which one, and
+// must be Source or Destination.
 func Address(offset, register uint32) expr.Any {
 	return &expr.Payload{DestRegister: register, Base: expr.PayloadBaseNetworkHeader, Offset: offset, Len: 4}
 }
@@ -127,8 +135,8 @@ func Checksum(rule []expr.Any) string {
 	return fmt.Sprintf("%08x", crc32.ChecksumIEEE(text))
 }
 
-// DNAT rewrites a packet's destination to an address and port from the named nftables map. The lookup key must already be loaded
-// into Register.
+// DNAT rewrites a packet's destination to an address and port from the named nftables map. The
+// lookup key must already be loaded into Register.
 func DNAT(mapName string) []expr.Any {
 	return []expr.Any{
 		&expr.Lookup{SourceRegister: Register, SetName: mapName, IsDestRegSet: true, DestRegister: Register},
@@ -136,8 +144,9 @@ func DNAT(mapName string) []expr.Any {
 	}
 }
 
-// InNet matches packets with an address in the network p. The offset selects which address is tested, and must be Source or
-// Destination. If op is CmpOpNeq, InNet matches addresses outside p instead.
+// InNet matches packets with an address in the network p. The offset selects which address is
+// tested, and must be Source or Destination. If op is CmpOpNeq, InNet matches addresses outside p
+// instead.
 func InNet(offset uint32, p netip.Prefix, op expr.CmpOp) []expr.Any {
 	return []expr.Any{
 		Address(offset, Register),

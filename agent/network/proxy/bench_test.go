@@ -15,8 +15,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// numbered returns test Service number i, which has one TCP port and four endpoints on loopback. Increasing the shift argument by
-// 1 replaces exactly one endpoint.
+// numbered returns test Service number i, which has one TCP port and four endpoints on loopback.
+// Increasing the shift argument by 1 replaces exactly one endpoint.
 func numbered(i, shift int) *spec.ServiceRoute {
 	var endpoints []*machine
 	for n := range 4 {
@@ -27,7 +27,8 @@ func numbered(i, shift int) *spec.ServiceRoute {
 	return s
 }
 
-// withServices starts an agent, lets it write the nftables rules for n Services, and stops it. It returns the stopped agent.
+// withServices starts an agent, lets it write the nftables rules for n Services, and stops it. It
+// returns the stopped agent.
 func withServices(b *testing.B, n int) *agent {
 	a := newAgent(newMachine(b, "127.0.0.1"), newClusterID(), "10.96.0.0/16", nil)
 	var all []*spec.ServiceRoute
@@ -39,7 +40,8 @@ func withServices(b *testing.B, n int) *agent {
 	return a
 }
 
-// withKubeProxy is like withServices, but the rules are written by kube-proxy (see test/bench/peers/kubelet/kubeproxy).
+// withKubeProxy is like withServices, but the rules are written by kube-proxy (see
+// test/bench/peers/kubelet/kubeproxy).
 func withKubeProxy(b *testing.B, n int) *agent {
 	a := withServices(b, 1) // adds the route to the service CIDR; the Service itself is not needed
 	a.model.kernel.conn.FlushRuleset()
@@ -52,7 +54,8 @@ func withKubeProxy(b *testing.B, n int) *agent {
 	return a
 }
 
-// BenchmarkConnect reports the median time of connect(2), which includes the handshake. The measurements of the cases are interleaved.
+// BenchmarkConnect reports the median time of connect(2), which includes the handshake. The
+// measurements of the cases are interleaved.
 func BenchmarkConnect(b *testing.B) {
 	type side struct {
 		name, to           string
@@ -103,8 +106,8 @@ func BenchmarkConnect(b *testing.B) {
 	}
 }
 
-// BenchmarkWrite reports the CPU time of two operations: changing one endpoint, and checking the whole table as the agent does
-// after a restart.
+// BenchmarkWrite reports the CPU time of two operations: changing one endpoint, and checking the
+// whole table as the agent does after a restart.
 func BenchmarkWrite(b *testing.B) {
 	cpu := func() int64 {
 		var ts unix.Timespec

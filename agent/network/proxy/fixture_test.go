@@ -65,7 +65,8 @@ type machine struct {
 	ip, node string
 }
 
-// restoringNamespace calls the function f and then restores the thread's network namespace, which f may have changed.
+// restoringNamespace calls the function f and then restores the thread's network namespace, which f
+// may have changed.
 func restoringNamespace(t testing.TB, f func()) {
 	runtime.LockOSThread()
 	was, err := netns.Get()
@@ -113,7 +114,8 @@ func (m *machine) up(name string) netlink.Link {
 	return l
 }
 
-// serve runs TCP and UDP servers on port 8080 of ip. They reply to every byte with the addresses of the server and the client.
+// serve runs TCP and UDP servers on port 8080 of ip. They reply to every byte with the addresses of
+// the server and the client.
 func (m *machine) serve(ip string) *machine {
 	reply := func(from net.Addr) []byte { return []byte(ip + " " + strings.Split(from.String(), ":")[0]) }
 	m.do(func() {
@@ -167,7 +169,8 @@ var udpFlows atomic.Int64
 func (m *machine) dial(protocol, to string) (c net.Conn, err error) {
 	dialer := net.Dialer{Timeout: 3 * time.Second}
 	if protocol == "udp" {
-		// A random port may be that of an earlier flow, whose conntrack entry still leads to the old endpoint. So take the ports in turn.
+		// A random port may be that of an earlier flow, whose conntrack entry still leads to the
+		// old endpoint. So take the ports in turn.
 		const firstPort, ports = 40000, 20000
 		dialer.LocalAddr = &net.UDPAddr{Port: firstPort + int(udpFlows.Add(1)%ports)}
 	}
@@ -217,7 +220,8 @@ func (m *machine) mustReach(to string, servers ...*machine) {
 	}
 }
 
-// service returns a Service that forwards port 80 and node port 30080 to the endpoints, for both TCP and UDP.
+// service returns a Service that forwards port 80 and node port 30080 to the endpoints, for both
+// TCP and UDP.
 func service(ip string, endpoints ...*machine) *spec.ServiceRoute {
 	s := &spec.ServiceRoute{ClusterIP: netip.MustParseAddr(ip)}
 	var ports []spec.EndpointPort
@@ -300,8 +304,8 @@ func (a *agent) routes() int {
 	return len(routes)
 }
 
-// cluster consists of two nodes and an outside host. Pods a and b are on the first node, and pod c is on the second. The nodes
-// have no default route.
+// cluster consists of two nodes and an outside host. Pods a and b are on the first node, and pod c
+// is on the second. The nodes have no default route.
 type cluster struct {
 	n1, n2           *agent
 	a, b, c, outside *machine

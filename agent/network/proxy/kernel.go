@@ -26,8 +26,8 @@ import (
 
 const loopbackIndex = 1
 
-// owner is a hash that identifies a cluster. It is part of the name of the cluster's nftables table. It is also used as the
-// metric of the route to the cluster's service CIDR.
+// owner is a hash that identifies a cluster. It is part of the name of the cluster's nftables
+// table. It is also used as the metric of the route to the cluster's service CIDR.
 type owner int
 
 func ownerOf(cluster string) owner { return owner(crc32.ChecksumIEEE([]byte(cluster)) >> 1) }
@@ -36,8 +36,8 @@ func (o owner) table() *nftables.Table {
 	return &nftables.Table{Family: nftables.TableFamilyIPv4, Name: fmt.Sprintf("muster_services_%08x", int(o))}
 }
 
-// socket returns the address of an abstract Unix socket that shows that this cluster is running. One of the cluster's agents
-// binds the socket. Other clusters on the same machine check it.
+// socket returns the address of an abstract Unix socket that shows that this cluster is running.
+// One of the cluster's agents binds the socket. Other clusters on the same machine check it.
 func (o owner) socket() *net.UnixAddr {
 	return &net.UnixAddr{Net: "unixgram", Name: "@" + o.table().Name}
 }
@@ -47,7 +47,8 @@ func (o owner) alive() bool {
 	return err == nil && c.Close() == nil
 }
 
-// kernel reads and writes a cluster's nftables table and its route to the service CIDR. Close it after an error.
+// kernel reads and writes a cluster's nftables table and its route to the service CIDR. Close it
+// after an error.
 type kernel struct {
 	owner owner
 	table *nftables.Table
@@ -55,13 +56,14 @@ type kernel struct {
 	conn  *nft.Conn
 	tx    *nftables.Conn // collects the next transaction
 	ip    *netlink.Handle
-	// generation is the expected value of the nftables transaction counter, as read by Config.Exempt.Generation. Any other value
-	// means that another process has changed nftables.
+	// generation is the expected value of the nftables transaction counter, as read by
+	// Config.Exempt.Generation. Any other value means that another process has changed nftables.
 	generation uint32
 }
 
 func openKernel(netNS string, o owner) (_ *kernel, err error) {
-	// Use no namespace handle by default. Entering a namespace needs CAP_SYS_ADMIN, even if the process is already in that namespace.
+	// Use no namespace handle by default. Entering a namespace needs CAP_SYS_ADMIN, even if the
+	// process is already in that namespace.
 	ns := netns.None()
 	if netNS != "" {
 		if ns, err = netns.GetFromPath(netNS); err != nil {
@@ -88,8 +90,8 @@ func (k *kernel) close() {
 	}
 }
 
-// comment returns an nftables comment with a checksum of r. It lets an agent detect rules that were written by another muster
-// version or for another service CIDR.
+// comment returns an nftables comment with a checksum of r. It lets an agent detect rules that were
+// written by another muster version or for another service CIDR.
 func comment(r rule) []byte {
 	return userdata.AppendString(nil, userdata.TypeComment, nft.Checksum(r))
 }
@@ -105,8 +107,9 @@ func (k *kernel) hasRules(chains []chain) (bool, error) {
 	return true, nil
 }
 
-// subtract reads the named nftables sets from the kernel, and subtracts 1 from d's count of each element that it finds. If d contained the
-// desired elements before, it afterwards contains the changes that the kernel needs.
+// subtract reads the named nftables sets from the kernel, and subtracts 1 from d's count of each
+// element that it finds. If d contained the desired elements before, it afterwards contains the
+// changes that the kernel needs.
 func (k *kernel) subtract(d delta, sets ...string) error {
 	seen := map[element]bool{} // the kernel can return an element twice while it resizes a set
 	for _, name := range sets {
@@ -128,13 +131,14 @@ func (k *kernel) subtract(d delta, sets ...string) error {
 	return nil
 }
 
-// chainOfVerdict returns the name of the chain that an encoded nftables jump leads to. The name follows the verdict code and an
-// attribute header, which take 12 bytes.
+// chainOfVerdict returns the name of the chain that an encoded nftables jump leads to. The name
+// follows the verdict code and an attribute header, which take 12 bytes.
 func chainOfVerdict(data []byte) string {
 	return strings.TrimRight(string(data[min(12, len(data)):]), "\x00")
 }
 
-// queueDelete adds the deletion of a table to the transaction. The deletion succeeds even if the table does not exist.
+// queueDelete adds the deletion of a table to the transaction. The deletion succeeds even if the
+// table does not exist.
 func (k *kernel) queueDelete(t *nftables.Table) { k.tx.DelTable(k.tx.AddTable(t)) }
 
 // queueChain adds a chain to the transaction, or replaces its rules.
@@ -147,7 +151,8 @@ func (k *kernel) queueChain(c chain) {
 		if c.hook == nftables.ChainHookPostrouting || c.hook == nftables.ChainHookInput {
 			ch.Priority = nftables.ChainPriorityNATSource
 		}
-		// Only the first matching NAT rule applies, so the order relative to the chains of the pod network matters.
+		// Only the first matching NAT rule applies, so the order relative to the chains of the pod
+		// network matters.
 		if c.name == masqueradeChain {
 			ch.Priority = new(*ch.Priority + 1)
 		} else {
@@ -175,8 +180,8 @@ func (k *kernel) replace(chains []chain, elements delta) error {
 	return k.commit(elements)
 }
 
-// commit adds and deletes the set elements in d in one transaction. The whole transaction fails if it tries to delete an element
-// that does not exist.
+// commit adds and deletes the set elements in d in one transaction. The whole transaction fails if
+// it tries to delete an element that does not exist.
 func (k *kernel) commit(d delta) (err error) {
 	deleted := map[string][]nftables.SetElement{}
 	added := map[string][]nftables.SetElement{}
@@ -218,8 +223,9 @@ func (k *kernel) commit(d delta) (err error) {
 	return k.tx.Flush()
 }
 
-// queueDeleteUnusedChains finds the session affinity chains that are unused after the change d, because no element of timeoutsMap jumps to
-// them. It adds the deletion of these chains to the transaction.
+// queueDeleteUnusedChains finds the session affinity chains that are unused after the change d,
+// because no element of timeoutsMap jumps to them. It adds the deletion of these chains to the
+// transaction.
 func (k *kernel) queueDeleteUnusedChains(d delta) error {
 	present := delta{}
 	jumps := map[string]int{}
@@ -240,7 +246,8 @@ func (k *kernel) queueDeleteUnusedChains(d delta) error {
 	return err
 }
 
-// claim checks that this cluster can use cidr. It fails if the machine or another running cluster uses addresses in that range.
+// claim checks that this cluster can use cidr. It fails if the machine or another running cluster
+// uses addresses in that range.
 // If a stopped cluster used the range, claim removes that cluster's route and table.
 func (k *kernel) claim(cidr netip.Prefix) error {
 	routes, err := netdump.Complete(func() ([]netlink.Route, error) { return k.ip.RouteList(nil, netlink.FAMILY_V4) })
@@ -261,15 +268,16 @@ func (k *kernel) claim(cidr netip.Prefix) error {
 	return err
 }
 
-// route adds a route to cidr, so that local programs can reach Services even without a default route. The route is needed because
-// the kernel selects a route and a source address before it applies NAT rules.
+// route adds a route to cidr, so that local programs can reach Services even without a default
+// route. The route is needed because the kernel selects a route and a source address before it
+// applies NAT rules.
 func (k *kernel) route(cidr netip.Prefix, source netip.Addr) error {
 	r := &netlink.Route{
 		Dst: &net.IPNet{IP: cidr.Addr().AsSlice(), Mask: net.CIDRMask(cidr.Bits(), 32)}, Src: source.AsSlice(),
 		LinkIndex: loopbackIndex, Scope: netlink.SCOPE_LINK, Protocol: localaddr.ServiceRouteProtocol, Priority: int(k.owner),
 	}
-	// If the node is behind NAT, no local interface has the node's address, and the route must have no source. The kernel refuses such
-	// a source, unless a local route exists for it.
+	// If the node is behind NAT, no local interface has the node's address, and the route must have
+	// no source. The kernel refuses such a source, unless a local route exists for it.
 	if !localaddr.HasHairpin(source) && k.ip.RouteReplace(r) == nil {
 		return nil
 	}

@@ -1,12 +1,15 @@
-// Package proxy forwards the cluster IPs and node ports of Services to their endpoints with nftables, like kube-proxy.
+// Package proxy forwards the cluster IPs and node ports of Services to their endpoints with
+// nftables, like kube-proxy.
 //
-// The rules are fixed (rules.go), and Services are elements of hash maps (model.go). The cost of a connection or an update
-// therefore does not depend on the number of Services. The nftables table outlives the agent. A restarted agent leaves it
-// unchanged until it has received all Services, and then writes only the difference.
+// The rules are fixed (rules.go), and Services are elements of hash maps (model.go). The cost of a
+// connection or an update therefore does not depend on the number of Services. The nftables table
+// outlives the agent. A restarted agent leaves it unchanged until it has received all Services, and
+// then writes only the difference.
 //
-// A cluster has one table per machine, so the agents of "muster dev" share it. The table stores a checksum of its elements, and
-// every transaction updates that checksum. The fastest agent applies an update. The others see the new checksum and skip the
-// update. No agent depends on another being alive.
+// A cluster has one table per machine, so the agents of "muster dev" share it. The table stores a
+// checksum of its elements, and every transaction updates that checksum. The fastest agent applies
+// an update. The others see the new checksum and skip the update. No agent depends on another being
+// alive.
 package proxy
 
 import (
@@ -30,13 +33,15 @@ import (
 )
 
 const (
-	// auditInterval is how often the proxy checks its nftables rules, and repairs them if another program has changed them.
+	// auditInterval is how often the proxy checks its nftables rules, and repairs them if another
+	// program has changed them.
 	auditInterval = 2 * time.Second
-	// retryAfter is the pause after a failed write to nftables. Agents on one machine share a table, and another agent may have
-	// written a newer Service update to it. The pause gives this agent time to receive that update too.
+	// retryAfter is the pause after a failed write to nftables. Agents on one machine share a
+	// table, and another agent may have written a newer Service update to it. The pause gives this
+	// agent time to receive that update too.
 	retryAfter = 100 * time.Millisecond
-	// maxFailures is how many times in a row Proxy.audit may fail before it replaces the whole nftables table. If the replacement
-	// also fails, the error is reported.
+	// maxFailures is how many times in a row Proxy.audit may fail before it replaces the whole
+	// nftables table. If the replacement also fails, the error is reported.
 	maxFailures = 3
 )
 
@@ -48,17 +53,20 @@ type Config struct {
 	Node string
 	// Address returns the node's address.
 	Address func() netip.Addr
-	// IsPod reports whether an address is in the pod network. It is nil if the node has no pod network.
+	// IsPod reports whether an address is in the pod network. It is nil if the node has no pod
+	// network.
 	IsPod func(netip.Addr) bool
-	// Exempt lets the proxy ignore the nftables changes that the agent makes for the pod network. Without it, the proxy would
-	// check all its rules each time a pod starts. It may be nil.
+	// Exempt lets the proxy ignore the nftables changes that the agent makes for the pod network.
+	// Without it, the proxy would check all its rules each time a pod starts. It may be nil.
 	Exempt *nft.Exempt
 	// NetNS is the path of the network namespace; empty means the process's own.
 	NetNS string
-	// Report is called with an error message when the nftables rules can't be written, and with "" after recovery.
+	// Report is called with an error message when the nftables rules can't be written, and with ""
+	// after recovery.
 	Report func(status string)
-	// Conflict is called when the proxy does not open a Service's node port because that port is reserved. The argument why describes the
-	// reservation. Conflict must be set if Proxy.Reserve is used.
+	// Conflict is called when the proxy does not open a Service's node port because that port is
+	// reserved. The argument why describes the reservation. Conflict must be set if Proxy.Reserve
+	// is used.
 	Conflict func(service spec.ObjectName, why string)
 }
 
@@ -67,12 +75,17 @@ func (c *Config) loopback() bool { return c.Address().IsLoopback() }
 // Proxy maintains a node's nftables rules for Services. It needs root with CAP_NET_ADMIN.
 //
 // Run is in one of these states:
-//   - Not synced: the complete list of Services has not arrived. The proxy only closes reserved node ports.
-//   - Clean: the last update has been written. The next one is written as a small transaction (applyPending).
-//   - Dirty: an update could not be written in that way. The next audit compares the whole table with the desired state.
-//   - Failing: failures counts the audits that have failed in a row. After maxFailures, an audit replaces the whole table.
+//   - Not synced: the complete list of Services has not arrived. The proxy only closes reserved
+//     node ports.
+//   - Clean: the last update has been written. The next one is written as a small transaction
+//     (applyPending).
+//   - Dirty: an update could not be written in that way. The next audit compares the whole table
+//     with the desired state.
+//   - Failing: failures counts the audits that have failed in a row. After maxFailures, an audit
+//     replaces the whole table.
 //
-// Once the proxy is synced, the field sum is always the checksum of the field frontends. The nftables table should have the same checksum.
+// Once the proxy is synced, the field sum is always the checksum of the field frontends. The
+// nftables table should have the same checksum.
 type Proxy struct {
 	cfg  Config
 	log  *slog.Logger
@@ -88,22 +101,23 @@ type Proxy struct {
 	applied *spec.ReservedPorts
 	synced  bool // the complete list of Services has arrived
 	kernel  *kernel
-	// presence is a socket that shows other clusters on this machine that this cluster is running. It is nil if
-	// another agent of this cluster has bound the socket.
+	// presence is a socket that shows other clusters on this machine that this cluster is running.
+	// It is nil if another agent of this cluster has bound the socket.
 	presence  *net.UnixConn
 	cidr      netip.Prefix
 	services  map[spec.ObjectName]*spec.ServiceRoute
 	frontends map[frontend]backend
 	sum       checksum
 	dirty     bool // an update has not been written to nftables yet
-	// unswept is the set of frontends that have changed. The kernel may still have outdated conntrack or session
-	// affinity entries for them, which the method sweep deletes.
+	// unswept is the set of frontends that have changed. The kernel may still have outdated
+	// conntrack or session affinity entries for them, which the method sweep deletes.
 	unswept  map[frontend]bool
 	failures int
 	status   string
 }
 
-// New returns a proxy. The proxy does not change the kernel until Run is called and Update has delivered the complete list of Services.
+// New returns a proxy. The proxy does not change the kernel until Run is called and Update has
+// delivered the complete list of Services.
 func New(cfg Config, log *slog.Logger) *Proxy {
 	return &Proxy{
 		cfg: cfg, log: log, wake: make(chan struct{}, 1), applied: &spec.ReservedPorts{},
@@ -111,8 +125,8 @@ func New(cfg Config, log *slog.Logger) *Proxy {
 	}
 }
 
-// Update queues a change to the Services. It is safe for concurrent use. In the first call, u.Full must be true. If u.Full is
-// true and u.CIDR is unset, the proxy removes all of its rules.
+// Update queues a change to the Services. It is safe for concurrent use. In the first call, u.Full
+// must be true. If u.Full is true and u.CIDR is unset, the proxy removes all of its rules.
 func (p *Proxy) Update(u spec.ServiceUpdate) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -141,8 +155,8 @@ func (p *Proxy) Run(ctx context.Context) error {
 				continue
 			}
 			if p.cfg.loopback() && len(p.frontends) > 0 && p.kernel != nil {
-				// The agents on this machine share the nftables table, and another agent may have written a newer update. Wait
-				// before overwriting the table.
+				// The agents on this machine share the nftables table, and another agent may have
+				// written a newer update. Wait before overwriting the table.
 				due = time.After(retryAfter)
 				continue
 			}
@@ -155,15 +169,15 @@ func (p *Proxy) Run(ctx context.Context) error {
 	}
 }
 
-// idle reports whether the proxy's nftables table is unnecessary. That is the case if no Service CIDR is known, or if the node
-// has neither a pod network nor a Service to proxy.
+// idle reports whether the proxy's nftables table is unnecessary. That is the case if no Service
+// CIDR is known, or if the node has neither a pod network nor a Service to proxy.
 func (p *Proxy) idle() bool {
 	nothingToProxy := p.cfg.IsPod == nil && len(p.frontends) == 0
 	return !p.cidr.IsValid() || nothingToProxy
 }
 
-// merge applies an update to the desired state and returns the changes that the table needs. It also reports whether conntrack
-// entries or session affinity records may now be stale.
+// merge applies an update to the desired state and returns the changes that the table needs. It
+// also reports whether conntrack entries or session affinity records may now be stale.
 func (p *Proxy) merge(u spec.ServiceUpdate) (d delta, sweep bool) {
 	if u.Full {
 		p.cidr = u.CIDR
@@ -210,7 +224,8 @@ func (p *Proxy) merge(u spec.ServiceUpdate) (d delta, sweep bool) {
 	return d, sweep
 }
 
-// applyPending writes the queued updates as one small transaction. It reports whether the nftables table is now up to date.
+// applyPending writes the queued updates as one small transaction. It reports whether the nftables
+// table is now up to date.
 func (p *Proxy) applyPending() bool {
 	p.mu.Lock()
 	u := p.pending
@@ -218,7 +233,8 @@ func (p *Proxy) applyPending() bool {
 	p.mu.Unlock()
 	if r := p.reserved.Load(); r != nil && r != p.applied {
 		p.applied = r
-		// The reserved ports have changed. Merge all Services again, to open or close their node ports.
+		// The reserved ports have changed. Merge all Services again, to open or close their node
+		// ports.
 		if !u.Full {
 			changed := u.Services
 			u.Services = maps.Clone(p.services)
@@ -240,8 +256,9 @@ func (p *Proxy) applyPending() bool {
 	if p.idle() {
 		return !p.dirty
 	}
-	// A failed nftables commit takes milliseconds, so check the table's checksum first when a failure is likely. That is the case
-	// if other agents share the table, or if an earlier update has not been written yet.
+	// A failed nftables commit takes milliseconds, so check the table's checksum first when a
+	// failure is likely. That is the case if other agents share the table, or if an earlier update
+	// has not been written yet.
 	commitMayFail := p.cfg.loopback() || p.dirty
 	tableDiffers := commitMayFail && !p.hasChecksum(before)
 	if tableDiffers || p.kernel.commit(d) != nil {
@@ -255,8 +272,9 @@ func (p *Proxy) hasChecksum(sum checksum) bool {
 	return p.kernel.subtract(has, checksumSet) == nil && has[sum.element()] != 0
 }
 
-// audit makes the nftables table match the desired state. It does the same for the route to the service CIDR. It reads the whole
-// table only if an update is pending, or if another process has changed nftables.
+// audit makes the nftables table match the desired state. It does the same for the route to the
+// service CIDR. It reads the whole table only if an update is pending, or if another process has
+// changed nftables.
 func (p *Proxy) audit() (err error) {
 	if p.idle() && !p.dirty {
 		return nil
@@ -283,8 +301,8 @@ func (p *Proxy) audit() (err error) {
 	if err == nil && !p.idle() {
 		err = k.route(p.cidr, p.cfg.Address())
 	}
-	// Delete stale conntrack entries again. The first cleanup, in applyPending, can miss a connection that was being opened
-	// during the update.
+	// Delete stale conntrack entries again. The first cleanup, in applyPending, can miss a
+	// connection that was being opened during the update.
 	if err == nil && len(p.unswept) > 0 && (p.idle() || p.hasChecksum(p.sum)) {
 		err = p.sweep()
 	}
@@ -348,8 +366,8 @@ func (p *Proxy) finish(err error) time.Duration {
 	return auditInterval
 }
 
-// Clean removes a cluster's rules and route from the network namespace at the path netNS, or from the current namespace if netNS
-// is empty.
+// Clean removes a cluster's rules and route from the network namespace at the path netNS, or from
+// the current namespace if netNS is empty.
 func Clean(cluster, netNS string) error {
 	k, err := openKernel(netNS, ownerOf(cluster))
 	if errors.Is(err, unix.EPROTONOSUPPORT) {

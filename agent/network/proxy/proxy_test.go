@@ -212,7 +212,8 @@ func TestAffinityExpiresOnlyForAnIdleClient(t *testing.T) {
 func TestAReusedSourcePortDoesNotLeadToAnUnreachablePod(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t)
-	// On a busy machine, a dial can time out although the kernel has connected. Without a reset, that socket would keep the port.
+	// On a busy machine, a dial can time out although the kernel has connected. Without a reset,
+	// that socket would keep the port.
 	closeWithReset := func(_, _ string, socket syscall.RawConn) error {
 		return socket.Control(func(fd uintptr) {
 			_ = syscall.SetsockoptLinger(int(fd), syscall.SOL_SOCKET, syscall.SO_LINGER, &syscall.Linger{Onoff: 1})
@@ -280,7 +281,8 @@ func TestNoConnectionFailsDuringUpdatesAndRestarts(t *testing.T) {
 			check(t, c.a.ask("tcp", web).err)
 		}
 	}
-	// Changing the service CIDR changes the rules, so the agent replaces the whole table. The same can happen in an upgrade.
+	// Changing the service CIDR changes the rules, so the agent replaces the whole table. The same
+	// can happen in an upgrade.
 	c.n1.stop()
 	c.n1.cidr = netip.MustParsePrefix("10.96.0.0/15")
 	c.n1.start()
@@ -315,8 +317,9 @@ func TestPodChangesNeitherCauseNorHideARepair(t *testing.T) {
 	check(t, p.audit())
 	attach := func() error { return podNet.Attach(t.Context(), pod, c.a.path(), c.a.ip) }
 
-	// Damage the nftables table without the proxy noticing: empty the endpoints map in a transaction that the proxy ignores. The
-	// map then stays empty until the proxy checks the whole table.
+	// Damage the nftables table without the proxy noticing: empty the endpoints map in a
+	// transaction that the proxy ignores. The map then stays empty until the proxy checks the whole
+	// table.
 	p.kernel.conn.FlushSet(p.kernel.sets[endpointsMap])
 	check(t, p.cfg.Exempt.Flush(p.kernel.conn))
 	check(t, errors.Join(podNet.Detach(pod), attach(), p.audit()))
@@ -324,8 +327,9 @@ func TestPodChangesNeitherCauseNorHideARepair(t *testing.T) {
 		t.Fatal("restarting a pod caused a check of the whole table")
 	}
 
-	// Damage the nftables table, as another program might. Then attach the pod again, which changes nothing. The proxy ignores
-	// transactions that attach pods, but it must still notice the damage.
+	// Damage the nftables table, as another program might. Then attach the pod again, which changes
+	// nothing. The proxy ignores transactions that attach pods, but it must still notice the
+	// damage.
 	p.kernel.conn.FlushSet(p.kernel.sets[nodePortsSet])
 	check(t, errors.Join(p.kernel.conn.Flush(), attach(), p.audit()))
 	c.n1.mustReach(web, c.c)
@@ -441,8 +445,9 @@ func TestEveryEndpointOfALargeServiceGetsTraffic(t *testing.T) {
 
 func TestEndpointsGetEqualShares(t *testing.T) {
 	for n := uint32(1); n <= maxEndpoints/4; n++ {
-		// Each nftables rule picks a random index below its bound, and misses if no endpoint has that index. Only rules with
-		// bound >= n can pick the last endpoint. Compute the probability that all of them miss.
+		// Each nftables rule picks a random index below its bound, and misses if no endpoint has
+		// that index. Only rules with bound >= n can pick the last endpoint. Compute the
+		// probability that all of them miss.
 		missed := 1.0
 		for _, bound := range bounds() {
 			if bound >= n && (n > fewEndpoints || bound <= fewEndpoints) {

@@ -16,7 +16,8 @@ func (p *Proxy) Reserve(ports *spec.ReservedPorts) {
 	wake.Notify(p.wake)
 }
 
-// conflict returns the reason why a port is reserved on this node, and so can't be a node port. It returns "" if the port is not reserved.
+// conflict returns the reason why a port is reserved on this node, and so can't be a node port. It
+// returns "" if the port is not reserved.
 func (p *Proxy) conflict(protocol byte, port uint16) string {
 	name := "TCP"
 	if protocol == unix.IPPROTO_UDP {
@@ -25,11 +26,12 @@ func (p *Proxy) conflict(protocol byte, port uint16) string {
 	return p.applied.Conflict(spec.HostPort{Protocol: name, Number: int32(port)})
 }
 
-// closeReserved closes the node ports that use a reserved port. It removes them from the nftables table
-// that an earlier run of the agent has left behind.
+// closeReserved closes the node ports that use a reserved port. It removes them from the nftables
+// table that an earlier run of the agent has left behind.
 //
-// Run calls closeReserved before the first list of Services arrives from the coordinator. Waiting for that list could take forever: a node
-// port may capture the port of a coordinator on this machine, and the agent could then never connect.
+// Run calls closeReserved before the first list of Services arrives from the coordinator. Waiting
+// for that list could take forever: a node port may capture the port of a coordinator on this
+// machine, and the agent could then never connect.
 func (p *Proxy) closeReserved() error {
 	k, err := openKernel(p.cfg.NetNS, ownerOf(p.cfg.Cluster))
 	if err != nil {

@@ -20,17 +20,19 @@ const (
 	clientsMap   = "clients"    // for session affinity: the endpoint of each client and destination; filled by the kernel
 	checksumSet  = "checksum"   // stores a checksum of the sets and maps above, except clientsMap
 
-	// rememberChain is the format for the names of the chains that record session affinity in clientsMap. There is one chain per
-	// affinity timeout, and %d is that timeout in seconds.
+	// rememberChain is the format for the names of the chains that record session affinity in
+	// clientsMap. There is one chain per affinity timeout, and %d is that timeout in seconds.
 	rememberChain = "remember_%d"
-	// masqueradeChain is the only chain that runs after those of the pod network, which may need a certain source address.
+	// masqueradeChain is the only chain that runs after those of the pod network, which may need a
+	// certain source address.
 	masqueradeChain = "masquerading"
-	// maxClients is the maximum number of entries in clientsMap. When the map is full, new clients get no session affinity.
+	// maxClients is the maximum number of entries in clientsMap. When the map is full, new clients
+	// get no session affinity.
 	maxClients = 65535
 	// maxEndpoints is the maximum number of endpoints per frontend that receive traffic.
 	maxEndpoints = 10000
-	// fewEndpoints is the largest number of endpoints for which a Service counts as small. Connections to a
-	// small Service pass through fewer rules; see [balance].
+	// fewEndpoints is the largest number of endpoints for which a Service counts as small.
+	// Connections to a small Service pass through fewer rules; see [balance].
 	fewEndpoints = 8
 
 	reg = nft.Register
@@ -38,8 +40,8 @@ const (
 
 var (
 	loopbackNet = netip.MustParsePrefix("127.0.0.0/8")
-	// loopbackNodes is the range of loopback addresses on which node ports are open. The rest of loopbackNet belongs to pods and
-	// other programs.
+	// loopbackNodes is the range of loopback addresses on which node ports are open. The rest of
+	// loopbackNet belongs to pods and other programs.
 	loopbackNodes = netip.MustParsePrefix("127.0.0.0/24")
 )
 
@@ -66,7 +68,8 @@ func setsOf(t *nftables.Table) map[string]*nftables.Set {
 
 type rule = []expr.Any
 
-// chain is an nftables NAT chain, which sees only the first packet of each connection. hook is nil if the chain is reached by a jump.
+// chain is an nftables NAT chain, which sees only the first packet of each connection. hook is nil
+// if the chain is reached by a jump.
 type chain struct {
 	name  string
 	hook  *nftables.ChainHook
@@ -75,21 +78,24 @@ type chain struct {
 
 var (
 	loadProtocol = &expr.Meta{Key: expr.MetaKeyL4PROTO, Register: reg + 1}
-	// dialed loads the packet's destination address, protocol and port into registers, as the key for a lookup.
+	// dialed loads the packet's destination address, protocol and port into registers, as the key
+	// for a lookup.
 	dialed = rule{nft.Address(nft.Destination, reg), loadProtocol, nft.Port(reg + 2)}
 	// originallyDialed is like [dialed], but loads the destination that the packet had before DNAT.
 	originallyDialed = rule{nft.OriginalDestination, loadProtocol, &expr.Ct{Key: expr.CtKeyPROTODST, Register: reg + 2}}
 )
 
-// nodePort returns a rule that loads the lookup key of a node port. A node port is open on all addresses of the node, so the key has a
-// placeholder instead of the packet's destination address. The argument load must be one of the variables [dialed] and [originallyDialed].
+// nodePort returns a rule that loads the lookup key of a node port. A node port is open on all
+// addresses of the node, so the key has a placeholder instead of the packet's destination address.
+// The argument load must be one of the variables [dialed] and [originallyDialed].
 func nodePort(load rule, placeholder netip.Addr) rule {
 	return slices.Concat(load[:1], rule{nft.Mask(make([]byte, 4), placeholder.AsSlice())}, load[1:])
 }
 
 func jump(name string) rule { return rule{&expr.Verdict{Kind: expr.VerdictJump, Chain: name}} }
 
-// chainsOf returns the table's chains, ordered so that jump targets come first. The chains do not depend on the Services.
+// chainsOf returns the table's chains, ordered so that jump targets come first. The chains do not
+// depend on the Services.
 func chainsOf(cidr netip.Prefix, loopback bool) []chain {
 	and := slices.Concat[rule]
 	exists := rule{&expr.Lookup{SourceRegister: reg, SetName: nodePortsSet}}
@@ -109,7 +115,8 @@ func chainsOf(cidr netip.Prefix, loopback bool) []chain {
 	notClusterIP := and(originallyDialed[:1], nft.InNet(nft.Destination, cidr, expr.CmpOpNeq)[1:])
 	viaNodePort := and(nft.Translated, notClusterIP, nodePort(originallyDialed, anyClient))
 	affinity := []rule{and(nft.Translated, originallyDialed, timeout), and(viaNodePort, timeout)}
-	// Masquerade node port traffic, so that replies from endpoints on other nodes return through this node.
+	// Masquerade node port traffic, so that replies from endpoints on other nodes return through
+	// this node.
 	masquerade := []rule{and(viaNodePort, exists, nodePort(originallyDialed, externalClient), missing, rule{&expr.Masq{FullyRandom: true}})}
 	chains := slices.Concat(balance("cluster_ip", dialed), balance("node_port", nodePort(dialed, anyClient)), []chain{
 		{"output", nftables.ChainHookOutput, []rule{toClusterIP, toNodePort}},
@@ -125,12 +132,13 @@ func chainsOf(cidr netip.Prefix, loopback bool) []chain {
 	})
 }
 
-// balance returns chains that send a connection to the client's previous endpoint or to a random endpoint. The chains reject the
-// connection if there is no endpoint.
+// balance returns chains that send a connection to the client's previous endpoint or to a random
+// endpoint. The chains reject the connection if there is no endpoint.
 //
-// In nftables, the upper bound of a random number must be a constant, but Services have different numbers of endpoints. One chain
-// per Service would be slow, because the kernel validates all chains on every change. Instead, all Services share a list of
-// rules. Each rule draws a random index and looks it up. If the Service has no endpoint with that index, the next rule tries a
+// In nftables, the upper bound of a random number must be a constant, but Services have different
+// numbers of endpoints. One chain per Service would be slow, because the kernel validates all
+// chains on every change. Instead, all Services share a list of rules. Each rule draws a random
+// index and looks it up. If the Service has no endpoint with that index, the next rule tries a
 // smaller upper bound.
 func balance(name string, frontend rule) []chain {
 	large := chain{name: name + "_large"}
@@ -152,18 +160,20 @@ func balance(name string, frontend rule) []chain {
 	return []chain{large, {name, nil, rules}}
 }
 
-// bounds returns the upper bounds for choosing a random endpoint index, in decreasing order. The function balance creates one
-// rule per bound. With up to maxEndpoints/4 endpoints, each endpoint gets an equal share of the connections, within 1%.
+// bounds returns the upper bounds for choosing a random endpoint index, in decreasing order. The
+// function balance creates one rule per bound. With up to maxEndpoints/4 endpoints, each endpoint
+// gets an equal share of the connections, within 1%.
 func bounds() (out []uint32) {
 	for n := uint32(maxEndpoints); n > 0; n -= max(1, n/5) {
 		out = append(out, n)
 	}
-	// A bound of 1 always selects the first endpoint. Try it twice, because a lookup can miss an endpoint that is being
-	// replaced.
+	// A bound of 1 always selects the first endpoint. Try it twice, because a lookup can miss an
+	// endpoint that is being replaced.
 	return append(out, 1)
 }
 
-// remember returns the session affinity rules. They record which endpoint a client was sent to, or restart the timeout of that record.
+// remember returns the session affinity rules. They record which endpoint a client was sent to, or
+// restart the timeout of that record.
 func remember(timeout time.Duration) []rule {
 	return []rule{slices.Concat(originallyDialed, rule{
 		nft.Address(nft.Source, reg+3), nft.Address(nft.Destination, reg+4), nft.Port(reg + 5),

@@ -12,24 +12,26 @@ import (
 	"github.com/musterhq/muster/internal/sys/netdump"
 )
 
-// staleFilter finds the UDP flows, unanswered TCP handshakes and session affinity records that lead to a removed endpoint.
+// staleFilter finds the UDP flows, unanswered TCP handshakes and session affinity records that lead
+// to a removed endpoint.
 //
-// Unanswered handshakes matter because conntrack keeps them for two minutes. During that time, a new connection from the same source
-// port would also go to the removed endpoint.
+// Unanswered handshakes matter because conntrack keeps them for two minutes. During that time, a
+// new connection from the same source port would also go to the removed endpoint.
 type staleFilter struct {
 	// These fields are copied from the Proxy. The filter does not modify the maps.
 	cidr      netip.Prefix
 	frontends map[frontend]backend
 	unswept   map[frontend]bool
-	// loopback is true if the node's address is a loopback address. The field isPod is a copy of Config.IsPod, and may be nil.
+	// loopback is true if the node's address is a loopback address. The field isPod is a copy of
+	// Config.IsPod, and may be nil.
 	loopback bool
 	isPod    func(netip.Addr) bool
 	// local is the set of this machine's IP addresses.
 	local map[netip.Addr]bool
 }
 
-// resolve returns the endpoints to which nftables may forward a client that connects to f. It returns false if f is neither in
-// the service CIDR nor a node port.
+// resolve returns the endpoints to which nftables may forward a client that connects to f. It
+// returns false if f is neither in the service CIDR nor a node port.
 func (s staleFilter) resolve(client netip.Addr, f frontend) (backend, bool) {
 	if s.cidr.Contains(f.addr) {
 		return s.frontends[f], true
@@ -62,8 +64,8 @@ func addrOf(ip []byte) netip.Addr {
 	return addr.Unmap()
 }
 
-// sweep deletes the session affinity records and conntrack entries that lead to removed endpoints. They would not
-// expire by themselves while the client keeps sending packets.
+// sweep deletes the session affinity records and conntrack entries that lead to removed endpoints.
+// They would not expire by themselves while the client keeps sending packets.
 func (p *Proxy) sweep() error {
 	addresses, err := netdump.Complete(func() ([]netlink.Addr, error) { return p.kernel.ip.AddrList(nil, netlink.FAMILY_V4) })
 	if err != nil {

@@ -44,7 +44,8 @@ func listen(t *testing.T) (net.Listener, int32) {
 	return l, int32(l.Addr().(*net.TCPAddr).Port)
 }
 
-// Rule 3.3.3 of docs/reference/probes.md. A resumed TLS handshake uses neither the certificate nor the key (RFC 8446, section 2.2).
+// Rule 3.3.3 of docs/reference/probes.md. A resumed TLS handshake uses neither the certificate nor
+// the key (RFC 8446, section 2.2).
 func TestBrokenKeyFailsTheNextTLSProbe(t *testing.T) {
 	example := httptest.NewTLSServer(nil)
 	example.Close()
@@ -91,7 +92,8 @@ func TestBrokenKeyFailsTheNextTLSProbe(t *testing.T) {
 	}
 }
 
-// Rule 3.1.4 of docs/reference/probes.md. In each case the server writes again after it has read the probe's FIN.
+// Rule 3.1.4 of docs/reference/probes.md. In each case the server writes again after it has read
+// the probe's FIN.
 func TestServerCanFinishWritingAfterTheProbe(t *testing.T) {
 	body := strings.Repeat("x", 3*MaxOutput)
 	for name, tc := range map[string]struct {
@@ -261,7 +263,8 @@ func TestWaitReturnsAfterServerClosesOrAtItsLimit(t *testing.T) {
 	}
 }
 
-// Node 20 ends the process if a socket without an error handler is reset (https://nodejs.org/api/events.html#error-events).
+// Node 20 ends the process if a socket without an error handler is reset
+// (https://nodejs.org/api/events.html#error-events).
 func TestNodeServerThatGreetsFirstSurvivesTCPProbes(t *testing.T) {
 	testenv.Slow(t, "starts a real Node.js server")
 	testenv.Program(t, "node")

@@ -20,12 +20,14 @@ import (
 	"github.com/musterhq/muster/internal/sys/rawsock"
 )
 
-// This file is the fast path for TCP probes and plain HTTP probes of an IP address. An attempt uses a non-blocking socket and has
-// no goroutine or timer of its own. The goroutine that calls Begin connects and sends the request. If the socket would block, a
-// shared poller goroutine finishes the attempt. That goroutine starts on demand.
+// This file is the fast path for TCP probes and plain HTTP probes of an IP address. An attempt uses
+// a non-blocking socket and has no goroutine or timer of its own. The goroutine that calls Begin
+// connects and sends the request. If the socket would block, a shared poller goroutine finishes the
+// attempt. That goroutine starts on demand.
 
 const (
-	// bufferSize is the size of the read buffer. The response headers and the first MaxOutput bytes of the body must fit in it.
+	// bufferSize is the size of the read buffer. The response headers and the first MaxOutput bytes
+	// of the body must fit in it.
 	// Otherwise the attempt falls back to net/http.
 	bufferSize = 16 << 10
 	// sweepInterval is how often the poller checks pending attempts for a canceled context.
@@ -38,9 +40,11 @@ const (
 type Progress uint8
 
 const (
-	// NotStarted means that Begin cannot run this probe without blocking. The caller must use Attempt instead.
+	// NotStarted means that Begin cannot run this probe without blocking. The caller must use
+	// Attempt instead.
 	NotStarted Progress = iota
-	// Pending means that the attempt is still running. The Callback that was passed to Begin will receive the result exactly once.
+	// Pending means that the attempt is still running. The Callback that was passed to Begin will
+	// receive the result exactly once.
 	Pending
 	// Finished means that Begin has returned the result. The callback is not called.
 	Finished
@@ -51,7 +55,8 @@ type Callback interface {
 	Done(a Result)
 }
 
-// codePath says how a Request is executed: with the standard library, or with the non-blocking sockets of this file.
+// codePath says how a Request is executed: with the standard library, or with the non-blocking
+// sockets of this file.
 type codePath uint8
 
 const (
@@ -61,7 +66,8 @@ const (
 	fastPath
 )
 
-// target returns the address to connect to. It returns false if the probe cannot run directly on a non-blocking socket.
+// target returns the address to connect to. It returns false if the probe cannot run directly on a
+// non-blocking socket.
 func (q *Request) target() (netip.AddrPort, bool) {
 	isHTTP1 := q.Probe.HTTP != nil && q.Probe.HTTP.Protocol == ""
 	isSupported := isHTTP1 || q.Probe.TCP != nil
@@ -79,8 +85,9 @@ func (q *Request) target() (netip.AddrPort, bool) {
 	return to, ok && q.path == fastPath
 }
 
-// choosePath decides whether the request uses non-blocking sockets (fastPath) or the standard library. For fastPath, it also
-// encodes the HTTP request into q.raw, unless the request is a simple GET.
+// choosePath decides whether the request uses non-blocking sockets (fastPath) or the standard
+// library. For fastPath, it also encodes the HTTP request into q.raw, unless the request is a
+// simple GET.
 func (q *Request) choosePath(host string, to netip.AddrPort) codePath {
 	if q.Probe.HTTP == nil || isSimpleGet(q.Probe.HTTP, host, to) {
 		return fastPath
@@ -97,7 +104,8 @@ func (q *Request) choosePath(host string, to netip.AddrPort) codePath {
 	return fastPath
 }
 
-// isSimpleGet reports whether the request needs no escaping and no custom headers, so that appendRequest can build it directly.
+// isSimpleGet reports whether the request needs no escaping and no custom headers, so that
+// appendRequest can build it directly.
 func isSimpleGet(a *spec.HTTPAction, host string, to netip.AddrPort) bool {
 	var text [64]byte
 	if !strings.EqualFold(a.Scheme, "http") || len(a.Headers) > 0 || string(to.Addr().AppendTo(text[:0])) != host ||
@@ -131,9 +139,9 @@ func address(host string, port int) (netip.AddrPort, bool) {
 	return netip.AddrPortFrom(ip.Unmap(), uint16(port)), true
 }
 
-// Begin starts an attempt without blocking. It supports only TCP and plain HTTP probes of an IP address, and otherwise returns
-// NotStarted. The Callback may be called before Begin returns. The attempt takes at most the probe's timeout, and stops within 50
-// ms after ctx ends.
+// Begin starts an attempt without blocking. It supports only TCP and plain HTTP probes of an IP
+// address, and otherwise returns NotStarted. The Callback may be called before Begin returns. The
+// attempt takes at most the probe's timeout, and stops within 50 ms after ctx ends.
 func (a *Attempter) Begin(ctx context.Context, q *Request, done Callback) (Result, Progress) {
 	to, ok := q.target()
 	if !ok || a.noFastPath || ctx.Err() != nil {
@@ -165,7 +173,8 @@ func (a *Attempter) Begin(ctx context.Context, q *Request, done Callback) (Resul
 	return Result{}, Pending
 }
 
-// attemptFast runs one attempt on a non-blocking socket and waits for the result. It returns false if the probe cannot run that way.
+// attemptFast runs one attempt on a non-blocking socket and waits for the result. It returns false
+// if the probe cannot run that way.
 func (a *Attempter) attemptFast(ctx context.Context, q *Request) (Result, bool) {
 	done := make(resultChan, 1)
 	switch result, begun := a.Begin(ctx, q, done); begun {
@@ -201,12 +210,14 @@ type conn struct {
 	sent     int
 	// read holds the part of the response that has arrived so far.
 	read []byte
-	// err is the socket's read or write error. If the socket is later passed to net/http, this error is passed with it.
+	// err is the socket's read or write error. If the socket is later passed to net/http, this
+	// error is passed with it.
 	err error
 	// result is only valid once the attempt has finished.
 	result Result
 
-	// slot is the attempt's index in poller.slots. After poller.add, only the poller goroutine uses it.
+	// slot is the attempt's index in poller.slots. After poller.add, only the poller goroutine uses
+	// it.
 	slot int32
 	// next is the attempt's next step. After poller.add, only the poller goroutine uses it.
 	next stage
@@ -216,7 +227,8 @@ type conn struct {
 type socket struct {
 	// fd is negative if no socket is open.
 	fd int
-	// watched means that the socket is registered with epoll. The registration is one-shot and must be rearmed for each event.
+	// watched means that the socket is registered with epoll. The registration is one-shot and must
+	// be rearmed for each event.
 	watched bool
 }
 
@@ -245,8 +257,9 @@ const (
 	fallBack
 )
 
-// advance starts the attempt if buf is nil, and otherwise continues it. It turns a panic into an error result, so that a parser
-// bug cannot crash the agent (rule 5.1.5 of docs/reference/probes.md).
+// advance starts the attempt if buf is nil, and otherwise continues it. It turns a panic into an
+// error result, so that a parser bug cannot crash the agent (rule 5.1.5 of
+// docs/reference/probes.md).
 func (c *conn) advance(buf []byte) (next stage) {
 	defer func() {
 		if r := recover(); r != nil {
@@ -266,7 +279,8 @@ func (c *conn) begin() stage {
 	return c.dial()
 }
 
-// dial starts to connect. It uses the socket in c if there is one to reuse, and otherwise opens a new socket.
+// dial starts to connect. It uses the socket in c if there is one to reuse, and otherwise opens a
+// new socket.
 func (c *conn) dial() stage {
 	if c.fd < 0 {
 		var err error
@@ -279,7 +293,8 @@ func (c *conn) dial() stage {
 	case err == nil:
 		return c.finishConnect() // a local connection is usually established already
 	case errors.Is(err, unix.EADDRNOTAVAIL):
-		// Package net retries a connect that fails with this error, so let that package run the attempt.
+		// Package net retries a connect that fails with this error, so let that package run the
+		// attempt.
 		return fallBack
 	default:
 		return c.dialFailed(err)
@@ -316,7 +331,8 @@ func (c *conn) head() (h head) {
 	return h
 }
 
-// finishConnect continues after a non-blocking connect. An HTTP probe writes its request, and a TCP probe checks the socket's state.
+// finishConnect continues after a non-blocking connect. An HTTP probe writes its request, and a TCP
+// probe checks the socket's state.
 func (c *conn) finishConnect() stage {
 	if len(c.request) > 0 {
 		return c.write()
@@ -331,7 +347,8 @@ func (c *conn) finishConnect() stage {
 	return finished
 }
 
-// write sends the rest of the request. If an error occurs before any byte was sent, it is reported as a failure to connect.
+// write sends the rest of the request. If an error occurs before any byte was sent, it is reported
+// as a failure to connect.
 func (c *conn) write() stage {
 	for c.sent < len(c.request) {
 		switch n, err := write(c.fd, c.request[c.sent:]); {
@@ -393,7 +410,8 @@ func (c *conn) receive(buf []byte) stage {
 	}
 }
 
-// keepPartOfResponse stores all that has arrived so far. The server may wait for the ACK of its first bytes before it sends the rest.
+// keepPartOfResponse stores all that has arrived so far. The server may wait for the ACK of its
+// first bytes before it sends the rest.
 func (c *conn) keepPartOfResponse(part []byte) {
 	if len(c.read) == 0 && len(part) > 0 {
 		stopDeferringACKs(c.fd)
@@ -401,8 +419,9 @@ func (c *conn) keepPartOfResponse(part []byte) {
 	c.read = append(c.read[:0], part...)
 }
 
-// evaluate parses the response bytes received so far into h. It decides whether the attempt is finished, must wait for more bytes, or
-// needs net/http. The second argument is true if the read buffer is full.
+// evaluate parses the response bytes received so far into h. It decides whether the attempt is
+// finished, must wait for more bytes, or needs net/http. The second argument is true if the read
+// buffer is full.
 func (h *head) evaluate(read []byte, full bool) (stage, Result) {
 	switch state := h.parse(read); {
 	case state == unsupported, state == partial && full:
@@ -434,8 +453,8 @@ func (c *conn) expire() stage {
 	return c.dialFailed(errTimeout)
 }
 
-// handOver lets net/http finish the probe attempt. It does not release c for reuse, because net/http may still use the buffer
-// c.read afterwards.
+// handOver lets net/http finish the probe attempt. It does not release c for reuse, because
+// net/http may still use the buffer c.read afterwards.
 func (c *conn) handOver(client *httpClient) Result {
 	ctx, cancel := context.WithDeadline(c.ctx, c.deadline)
 	defer cancel()
@@ -450,12 +469,14 @@ func (c *conn) handOver(client *httpClient) Result {
 	return client.handOver(req, file, c.to, c.sent, c.read, c.err)
 }
 
-// poller finishes the TCP and HTTP probe attempts that must wait for their socket. It uses one goroutine for all of them.
+// poller finishes the TCP and HTTP probe attempts that must wait for their socket. It uses one
+// goroutine for all of them.
 type poller struct {
 	client *httpClient
 
 	mu sync.Mutex
-	// poll is an epoll instance that is itself watched by Go's network poller. It is created on first use.
+	// poll is an epoll instance that is itself watched by Go's network poller. It is created on
+	// first use.
 	poll  *os.File
 	epoll int
 	slots []slot
@@ -472,8 +493,8 @@ type poller struct {
 	ended  []*conn
 }
 
-// slot holds one pending attempt. Its generation increases each time the slot is reused, so that epoll events for an earlier
-// attempt can be ignored.
+// slot holds one pending attempt. Its generation increases each time the slot is reused, so that
+// epoll events for an earlier attempt can be ignored.
 type slot struct {
 	conn       *conn
 	generation int32
@@ -559,8 +580,8 @@ func (w *poller) serve() {
 	}
 }
 
-// armTimer sets the time of the next check for timed-out and canceled attempts. It returns false if no attempt is pending. The
-// serve goroutine must then exit.
+// armTimer sets the time of the next check for timed-out and canceled attempts. It returns false if
+// no attempt is pending. The serve goroutine must then exit.
 func (w *poller) armTimer(now, swept time.Time) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -580,8 +601,8 @@ func (w *poller) armTimer(now, swept time.Time) bool {
 	return true
 }
 
-// step advances the probe attempts that have epoll events. If an attempt finishes or must fall back to net/http, step appends it
-// to the slice "ended". It returns that slice.
+// step advances the probe attempts that have epoll events. If an attempt finishes or must fall back
+// to net/http, step appends it to the slice "ended". It returns that slice.
 func (w *poller) step(events []unix.EpollEvent, buf []byte, ended []*conn) []*conn {
 	var ready [maxEvents]*conn
 	now := time.Now()
@@ -615,7 +636,8 @@ func (w *poller) step(events []unix.EpollEvent, buf []byte, ended []*conn) []*co
 	return ended
 }
 
-// sweep finds the attempts that have timed out or were canceled, and appends them to the given slice.
+// sweep finds the attempts that have timed out or were canceled, and appends them to the given
+// slice.
 func (w *poller) sweep(now time.Time, ended []*conn) []*conn {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -638,8 +660,8 @@ func (w *poller) sweep(now time.Time, ended []*conn) []*conn {
 	return ended
 }
 
-// finish removes the given probe attempts from the poller and delivers their results. If the poller could not complete an
-// attempt, net/http continues that attempt.
+// finish removes the given probe attempts from the poller and delivers their results. If the poller
+// could not complete an attempt, net/http continues that attempt.
 func (w *poller) finish(ended []*conn) {
 	if len(ended) == 0 {
 		return

@@ -287,7 +287,8 @@ func TestDescriptorExhaustionFailsLikePackageNet(t *testing.T) {
 	}
 	port := port32(t)
 	a := New(nil)
-	// Run one attempt first, so that the poller creates its epoll instance. The server stays open, so no socket is kept for reuse.
+	// Run one attempt first, so that the poller creates its epoll instance. The server stays open,
+	// so no socket is kept for reuse.
 	a.Attempt(t.Context(), get(rawServer(t, responses[3], nil, hangs), nil))
 	none := was
 	none.Cur = 3
@@ -342,7 +343,8 @@ func (r release) Done(a Result) {
 	<-r
 }
 
-// The server counts the SYN, and then the request or the FIN. A separate ACK would be a third segment.
+// The server counts the SYN, and then the request or the FIN. A separate ACK would be a third
+// segment.
 func TestTheLastACKOfTheHandshakeTravelsWithTheRequestOrFIN(t *testing.T) {
 	for _, deferred := range []int{0, 30} { // seconds; nginx's "listen deferred" drops an ACK that has neither data nor FIN
 		l, port := listen(t)
@@ -366,7 +368,8 @@ func TestTheLastACKOfTheHandshakeTravelsWithTheRequestOrFIN(t *testing.T) {
 	}
 }
 
-// Python's http.server uses Nagle's algorithm, so it sends the body only after the ACK of the header.
+// Python's http.server uses Nagle's algorithm, so it sends the body only after the ACK of the
+// header.
 // TestPartOfTheFirstResponseIsAcknowledgedBeforeAWait explains why Linux may delay that ACK.
 func TestServerWithNaglesAlgorithmDoesNotWaitForADelayedACK(t *testing.T) {
 	const delayedACK = 40 * time.Millisecond
@@ -392,7 +395,8 @@ func TestServerWithNaglesAlgorithmDoesNotWaitForADelayedACK(t *testing.T) {
 	}
 }
 
-// segmentsOfAttempt serves one attempt, and returns how many segments had arrived with its request or FIN. The socket is spare afterwards.
+// segmentsOfAttempt serves one attempt, and returns how many segments had arrived with its request
+// or FIN. The socket is spare afterwards.
 func segmentsOfAttempt(t *testing.T, a *Attempter, q *Request, l net.Listener) (segments uint32) {
 	t.Helper()
 	result := make(resultChan, 1)

@@ -13,8 +13,9 @@ import (
 	"time"
 )
 
-// This file runs HTTP probes without net/http, for speed (see fast.go). It parses only simple responses. For any other response,
-// net/http takes over the open connection and the bytes read so far. The server therefore still sees a single request.
+// This file runs HTTP probes without net/http, for speed (see fast.go). It parses only simple
+// responses. For any other response, net/http takes over the open connection and the bytes read so
+// far. The server therefore still sees a single request.
 
 // timeout imitates the unexported timeout error of package net.
 type timeout struct{}
@@ -29,10 +30,12 @@ var (
 	errCanceled = errors.New("operation was canceled")
 )
 
-// connectionClose is the last header that net/http sends if keep-alives are disabled, plus the end of the headers.
+// connectionClose is the last header that net/http sends if keep-alives are disabled, plus the end
+// of the headers.
 const connectionClose = "Connection: close\r\n\r\n"
 
-// serialize returns the bytes that net/http would send for req. It returns false if req has headers that net/http treats specially.
+// serialize returns the bytes that net/http would send for req. It returns false if req has headers
+// that net/http treats specially.
 func serialize(req *http.Request) ([]byte, bool) {
 	for _, name := range []string{"Connection", "Upgrade", "Expect"} {
 		if _, given := req.Header[name]; given {
@@ -48,8 +51,9 @@ func serialize(req *http.Request) ([]byte, bool) {
 	return b.Bytes(), true
 }
 
-// handOver lets net/http finish a request that the fast path started. The last three parameters describe the progress so far: the
-// number of request bytes written, the response bytes received, and the socket's error, if any.
+// handOver lets net/http finish a request that the fast path started. The last three parameters
+// describe the progress so far: the number of request bytes written, the response bytes received,
+// and the socket's error, if any.
 func (c *httpClient) handOver(req *http.Request, file *os.File, to netip.AddrPort, sent int, read []byte, err error) Result {
 	conn := &resumedConn{file: file, to: to, sent: sent, read: read, err: err, requestSent: make(chan struct{}), closed: make(chan struct{})}
 	ctx := context.WithValue(req.Context(), handoverKey{}, &handover{conn: conn})
@@ -58,7 +62,8 @@ func (c *httpClient) handOver(req *http.Request, file *os.File, to netip.AddrPor
 
 type handoverKey struct{}
 
-// handover passes an open connection to net/http, which uses it instead of dialing. Only the first request gets this connection.
+// handover passes an open connection to net/http, which uses it instead of dialing. Only the first
+// request gets this connection.
 // Requests after a redirect open new connections.
 type handover struct {
 	once sync.Once
@@ -76,8 +81,9 @@ func (c *httpClient) dialContext(ctx context.Context, network, addr string) (con
 	return c.sockets.dial(ctx, network, addr)
 }
 
-// resumedConn makes a partly used socket look new to net/http. Write skips the bytes that were already sent, and Read first
-// replays the bytes that were already received. Its errors match those of net.TCPConn.
+// resumedConn makes a partly used socket look new to net/http. Write skips the bytes that were
+// already sent, and Read first replays the bytes that were already received. Its errors match those
+// of net.TCPConn.
 type resumedConn struct {
 	file *os.File // a non-blocking socket
 	to   netip.AddrPort
@@ -85,8 +91,8 @@ type resumedConn struct {
 	read []byte
 	err  error // a socket error from before net/http took over, or nil
 
-	// requestSent is closed after net/http has written the request. Read waits for this channel, because net/http rejects a
-	// response that arrives before the request was written.
+	// requestSent is closed after net/http has written the request. Read waits for this channel,
+	// because net/http rejects a response that arrives before the request was written.
 	requestSent chan struct{}
 	closed      chan struct{}
 	closeOnce   sync.Once
@@ -162,13 +168,15 @@ func (h *resumedConn) LocalAddr() net.Addr {
 
 func (h *resumedConn) RemoteAddr() net.Addr { return net.TCPAddrFromAddrPort(h.to) }
 
-// Close unblocks pending reads and writes. It leaves the socket open; the method conn.handOver closes the socket later.
+// Close unblocks pending reads and writes. It leaves the socket open; the method conn.handOver
+// closes the socket later.
 func (h *resumedConn) Close() error {
 	h.closeOnce.Do(func() { close(h.closed) })
 	return h.file.SetDeadline(time.Unix(1, 0))
 }
 
-// The deadline methods do nothing, because the request's context already limits the duration of the attempt.
+// The deadline methods do nothing, because the request's context already limits the duration of the
+// attempt.
 func (h *resumedConn) SetDeadline(time.Time) error      { return nil }
 func (h *resumedConn) SetReadDeadline(time.Time) error  { return nil }
 func (h *resumedConn) SetWriteDeadline(time.Time) error { return nil }
@@ -185,7 +193,8 @@ const (
 	unsupported
 )
 
-// head is the parsed start of a simple HTTP response. A simple response has a Content-Length, and its status is not 1xx, 204 or 3xx.
+// head is the parsed start of a simple HTTP response. A simple response has a Content-Length, and
+// its status is not 1xx, 204 or 3xx.
 type head struct {
 	// size is the length of the status line and headers in bytes.
 	size   int
@@ -194,8 +203,9 @@ type head struct {
 	contentLength int
 }
 
-// parse parses the status line and headers in b. At the first unusual line, it returns the state "unsupported", so that net/http
-// takes over. It does not wait for more lines, because net/http may reject the unusual line immediately.
+// parse parses the status line and headers in b. At the first unusual line, it returns the state
+// "unsupported", so that net/http takes over. It does not wait for more lines, because net/http may
+// reject the unusual line immediately.
 func (h *head) parse(b []byte) parseState {
 	*h = head{contentLength: -1}
 	for at := 0; ; {
@@ -246,7 +256,8 @@ func (h *head) statusLine(line []byte) bool {
 	return h.status >= 200 && h.status != 204 && !isRedirect
 }
 
-// field parses a header line. It returns false if this parser does not support the line, so that net/http must take over.
+// field parses a header line. It returns false if this parser does not support the line, so that
+// net/http must take over.
 func (h *head) field(line []byte) bool {
 	name, value, ok := bytes.Cut(line, []byte(":"))
 	if !ok || len(name) == 0 || !token(name) || !printable(value) {

@@ -26,8 +26,9 @@ const (
 	endings
 )
 
-// rawServer starts a server that answers every request with the given text, and returns its port. The server sends the text in
-// pieces of the given sizes. The last argument selects how the connection ends.
+// rawServer starts a server that answers every request with the given text, and returns its port.
+// The server sends the text in pieces of the given sizes. The last argument selects how the
+// connection ends.
 func rawServer(t testing.TB, text string, splits []byte, ending int) int32 {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -83,11 +84,13 @@ var ephemeral = regexp.MustCompile(`(127\.0\.0\.1|\[::1\]):[0-9]+->`)
 // enough is a timeout that expires only if the server does not respond at all.
 const enough = 10 * time.Second
 
-// reusing is an Attempter that several tests share, so that the fast path is also tested with reused sockets.
+// reusing is an Attempter that several tests share, so that the fast path is also tested with
+// reused sockets.
 var reusing = New(nil)
 
-// attemptOnBothPaths runs an attempt on the fast path and on the standard path, and checks that the results are equal. If they
-// differ and the timeout was short, the cause may be a busy machine, so it tries again with a longer timeout.
+// attemptOnBothPaths runs an attempt on the fast path and on the standard path, and checks that the
+// results are equal. If they differ and the timeout was short, the cause may be a busy machine, so
+// it tries again with a longer timeout.
 func attemptOnBothPaths(t testing.TB, q *Request) Result {
 	t.Helper()
 	standard := New(nil)
@@ -176,7 +179,8 @@ func TestFastAndStandardHTTPPathsAgree(t *testing.T) {
 	}
 }
 
-// FuzzBothPathsOfAnHTTPAttemptAgree checks that the HTTP client in fasthttp.go gives the same probe outcome and output as net/http.
+// FuzzBothPathsOfAnHTTPAttemptAgree checks that the HTTP client in fasthttp.go gives the same probe
+// outcome and output as net/http.
 func FuzzBothPathsOfAnHTTPAttemptAgree(f *testing.F) {
 	for i, result := range responses {
 		f.Add(result, []byte{byte(i), 3, 200}, uint8(i))
@@ -307,7 +311,8 @@ func TestADialEndsWithItsContext(t *testing.T) {
 	}
 }
 
-// BenchmarkHTTP compares the cost of one attempt with muster's own HTTP client ("fast") and with net/http ("standard").
+// BenchmarkHTTP compares the cost of one attempt with muster's own HTTP client ("fast") and with
+// net/http ("standard").
 func BenchmarkHTTP(b *testing.B) {
 	port := rawServer(b, responses[0], nil, hangs)
 	for _, path := range []string{"fast", "standard"} {

@@ -14,29 +14,33 @@ import (
 	"golang.org/x/net/http2/hpack"
 )
 
-// This file has the code that gRPC and HTTPS probes share. It opens a connection for one request, and sends that request as a fixed series
-// of HTTP/2 frames. This avoids the goroutines, pools and buffers of a general client.
+// This file has the code that gRPC and HTTPS probes share. It opens a connection for one request,
+// and sends that request as a fixed series of HTTP/2 frames. This avoids the goroutines, pools and
+// buffers of a general client.
 
 const (
-	// maxFrame is HTTP/2's default limit for the size of a frame. hpackTable is the default size of the
-	// table for header compression. Both are in bytes.
+	// maxFrame is HTTP/2's default limit for the size of a frame. hpackTable is the default size of
+	// the table for header compression. Both are in bytes.
 	maxFrame, hpackTable = 16 << 10, 4 << 10
-	// connWindow is the HTTP/2 flow-control window for the connection, and streamWindow is the window for the stream. Both are in bytes, and
-	// are the same as in net/http. With smaller windows, a server could not finish writing a long response, and would log an error.
+	// connWindow is the HTTP/2 flow-control window for the connection, and streamWindow is the
+	// window for the stream. Both are in bytes, and are the same as in net/http. With smaller
+	// windows, a server could not finish writing a long response, and would log an error.
 	connWindow, streamWindow = 1 << 30, 4 << 20
-	// maxFrames limits the number of frames in one response. The limit is high enough for a body that arrives with one byte per frame.
+	// maxFrames limits the number of frames in one response. The limit is high enough for a body
+	// that arrives with one byte per frame.
 	maxFrames = 2 * MaxOutput
 	// closeTimeout limits how long batchConn.Close waits to send the remaining buffered data.
 	closeTimeout = 10 * time.Millisecond
 )
 
-// errUnusual means that the minimal client in this package can't handle a request or its response. grpc-go or net/http then repeats the
-// request on a new connection, and also makes all later attempts of the same probe.
+// errUnusual means that the minimal client in this package can't handle a request or its response.
+// grpc-go or net/http then repeats the request on a new connection, and also makes all later
+// attempts of the same probe.
 var errUnusual = errors.New("unusual exchange")
 
-// batchConn is a connection that buffers writes until the next Read or Close. The end of a TLS handshake, a
-// request and HTTP/2 acknowledgements can therefore share one packet. Reads fail when the connection's context
-// ends. A batchConn is not safe for concurrent use.
+// batchConn is a connection that buffers writes until the next Read or Close. The end of a TLS
+// handshake, a request and HTTP/2 acknowledgements can therefore share one packet. Reads fail when
+// the connection's context ends. A batchConn is not safe for concurrent use.
 type batchConn struct {
 	net.Conn
 	ctx  context.Context
@@ -54,8 +58,9 @@ func (p *socketPool) dialBatched(ctx context.Context, address string) (*batchCon
 	return c, nil
 }
 
-// contextError returns the context's error if the context has ended, and otherwise err. It treats the context as ended as soon as the
-// deadline has passed, even if the context's timer has not fired yet.
+// contextError returns the context's error if the context has ended, and otherwise err. It treats
+// the context as ended as soon as the deadline has passed, even if the context's timer has not
+// fired yet.
 func contextError(ctx context.Context, err error) error {
 	if deadline, ok := ctx.Deadline(); ok && !time.Now().Before(deadline) {
 		return context.DeadlineExceeded
@@ -74,8 +79,9 @@ func (c *batchConn) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// flush sends the buffered writes, and ignores errors. A write fails if the server has closed the connection. The server may have sent the
-// reason first, such as a TLS alert, and the next read returns that reason.
+// flush sends the buffered writes, and ignores errors. A write fails if the server has closed the
+// connection. The server may have sent the reason first, such as a TLS alert, and the next read
+// returns that reason.
 func (c *batchConn) flush() {
 	if len(c.out) > 0 {
 		_, _ = c.Conn.Write(c.out)
@@ -101,9 +107,10 @@ func (c *batchConn) Close() error {
 
 // handshake makes a full TLS handshake, and closes c if that fails.
 //
-// It does not offer Go's hybrid post-quantum key exchange, which causes a quarter of an attempt's cost and protects nothing in a probe. A
-// server that requires that exchange sends an alert or closes the connection, instead of sending its ServerHello. In both cases handshake
-// returns errUnusual, so that the caller retries with a standard client.
+// It does not offer Go's hybrid post-quantum key exchange, which causes a quarter of an attempt's
+// cost and protects nothing in a probe. A server that requires that exchange sends an alert or
+// closes the connection, instead of sending its ServerHello. In both cases handshake returns
+// errUnusual, so that the caller retries with a standard client.
 func (c *batchConn) handshake(host string, protocols ...string) (*tls.Conn, error) {
 	cfg := tlsConfig()
 	cfg.ServerName = host
@@ -127,15 +134,15 @@ func (c *batchConn) handshake(host string, protocols ...string) (*tls.Conn, erro
 // exchange is one request and its response, on stream 1 of a new HTTP/2 connection.
 type exchange struct {
 	framer *http2.Framer
-	// requestSize is the size of the request's headers, as defined for SETTINGS_MAX_HEADER_LIST_SIZE. bodySize is
-	// the size of the request's body. Both are in bytes.
+	// requestSize is the size of the request's headers, as defined for
+	// SETTINGS_MAX_HEADER_LIST_SIZE. bodySize is the size of the request's body. Both are in bytes.
 	requestSize, bodySize uint32
 
-	// greeted is true once the server's SETTINGS frame has arrived. acknowledged is true once the server
-	// has acknowledged the client's SETTINGS frame.
+	// greeted is true once the server's SETTINGS frame has arrived. acknowledged is true once the
+	// server has acknowledged the client's SETTINGS frame.
 	greeted, acknowledged bool
-	// header has the response's headers, and trailer has its trailers. Each is nil until it has arrived. The
-	// headers of informational (1xx) responses are not stored.
+	// header has the response's headers, and trailer has its trailers. Each is nil until it has
+	// arrived. The headers of informational (1xx) responses are not stored.
 	header, trailer []hpack.HeaderField
 	// body is nil until a DATA frame has arrived.
 	body []byte
@@ -143,9 +150,9 @@ type exchange struct {
 	ended bool
 }
 
-// run sends a request without waiting for the server's settings, which RFC 9113 allows in section 3.4. It reads
-// until the response has ended, or its body has at least bodyLimit bytes. conn must be a batchConn, or a TLS
-// connection over a batchConn. The caller must close conn.
+// run sends a request without waiting for the server's settings, which RFC 9113 allows in section
+// 3.4. It reads until the response has ended, or its body has at least bodyLimit bytes. conn must
+// be a batchConn, or a TLS connection over a batchConn. The caller must close conn.
 //
 // If the server does not speak HTTP/2, run returns the error from parsing the first frame. Any
 // other error is errUnusual or comes from conn.
@@ -154,7 +161,8 @@ func (x *exchange) run(conn net.Conn, header []hpack.HeaderField, body []byte, h
 	encoder := hpack.NewEncoder(&block)
 	for _, field := range header {
 		x.requestSize += field.Size()
-		// A sensitive field is not added to the compression table. There is no later request that could use the table.
+		// A sensitive field is not added to the compression table. There is no later request that
+		// could use the table.
 		field.Sensitive = true
 		_ = encoder.WriteField(field)
 	}
@@ -162,7 +170,8 @@ func (x *exchange) run(conn net.Conn, header []hpack.HeaderField, body []byte, h
 	if max(block.Len(), len(body)) > maxFrame {
 		return errUnusual
 	}
-	// Frames are collected in out, because each write to a TLS connection becomes a separate TLS record. Writes to out can't fail.
+	// Frames are collected in out, because each write to a TLS connection becomes a separate TLS
+	// record. Writes to out can't fail.
 	in := &errorReader{Conn: conn}
 	out := bytes.NewBufferString(http2.ClientPreface)
 	x.framer = http2.NewFramer(out, bufio.NewReaderSize(in, 1<<10))
@@ -199,7 +208,8 @@ func (x *exchange) run(conn net.Conn, header []hpack.HeaderField, body []byte, h
 	return nil
 }
 
-// errorReader remembers the last error of a connection, so that exchange.run can distinguish a read error from an invalid frame.
+// errorReader remembers the last error of a connection, so that exchange.run can distinguish a read
+// error from an invalid frame.
 type errorReader struct {
 	net.Conn
 	err error
@@ -210,7 +220,8 @@ func (r *errorReader) Read(b []byte) (n int, err error) {
 	return n, r.err
 }
 
-// accept records or acknowledges a frame. It returns false if a server would not send that frame in an ordinary response.
+// accept records or acknowledges a frame. It returns false if a server would not send that frame in
+// an ordinary response.
 func (x *exchange) accept(frame http2.Frame) bool {
 	if settings, ok := frame.(*http2.SettingsFrame); ok && !settings.IsAck() {
 		x.greeted = true
@@ -229,7 +240,8 @@ func (x *exchange) accept(frame http2.Frame) bool {
 	case *http2.PingFrame:
 		return f.IsAck() || x.framer.WritePing(true, f.Data) == nil
 	case *http2.GoAwayFrame:
-		// A server sends GOAWAY when it shuts down, or if it allows only one request. It may still answer this request.
+		// A server sends GOAWAY when it shuts down, or if it allows only one request. It may still
+		// answer this request.
 		includesRequest := f.LastStreamID == 1 || f.LastStreamID == 1<<31-1
 		return f.ErrCode == http2.ErrCodeNo && includesRequest
 	case *http2.DataFrame:
@@ -257,8 +269,8 @@ func (x *exchange) accept(frame http2.Frame) bool {
 	return false
 }
 
-// checkSetting returns an error if the request violates a setting of the server. That can happen because run sends the request before the
-// settings arrive.
+// checkSetting returns an error if the request violates a setting of the server. That can happen
+// because run sends the request before the settings arrive.
 func (x *exchange) checkSetting(s http2.Setting) error {
 	allowsNoStream := s.ID == http2.SettingMaxConcurrentStreams && s.Val == 0
 	headerTooLarge := s.ID == http2.SettingMaxHeaderListSize && s.Val < x.requestSize

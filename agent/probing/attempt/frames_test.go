@@ -89,7 +89,8 @@ func (s *script) grpc(pairs ...string) *script {
 func (s *script) serving() *script { return s.data(false, "\x00\x00\x00\x00\x02\x08\x01") }
 func (s *script) ok() *script      { return s.header(true, "grpc-status", "0") }
 
-// serveConns runs a handler for each connection, over TLS if protocol is not empty. It ends each connection without a reset.
+// serveConns runs a handler for each connection, over TLS if protocol is not empty. It ends each
+// connection without a reset.
 func serveConns(t testing.TB, protocol string, handle func(net.Conn)) int32 {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -113,8 +114,8 @@ func serveConns(t testing.TB, protocol string, handle func(net.Conn)) int32 {
 	return int32(l.Addr().(*net.TCPAddr).Port)
 }
 
-// serveFrames starts an HTTP/2 server that answers each request with the same bytes. Like a strict server, it first waits until the
-// client has acknowledged its settings.
+// serveFrames starts an HTTP/2 server that answers each request with the same bytes. Like a strict
+// server, it first waits until the client has acknowledged its settings.
 func serveFrames(t testing.TB, protocol string, response []byte) int32 {
 	return serveFramesFunc(t, protocol, func() []byte { return response })
 }
@@ -143,7 +144,8 @@ func getHTTPS(port int32) *Request {
 	return q
 }
 
-// attemptWithAndWithoutLibrary returns the result of a first attempt, and that of grpc-go or http.Transport.
+// attemptWithAndWithoutLibrary returns the result of a first attempt, and that of grpc-go or
+// http.Transport.
 func attemptWithAndWithoutLibrary(q *Request) (got, want Result) {
 	byLibrary := *q
 	byLibrary.unusual = true
@@ -229,7 +231,8 @@ func TestFramesGiveTheResultsOfTheLibraries(t *testing.T) {
 	}
 }
 
-// The outputs may differ, because the libraries' messages depend on which of their goroutines first sees the end of a connection.
+// The outputs may differ, because the libraries' messages depend on which of their goroutines first
+// sees the end of a connection.
 func FuzzBothPathsOfAnHTTP2AttemptAgree(f *testing.F) {
 	for _, s := range grpcScripts {
 		f.Add(s.Bytes(), false)
@@ -238,7 +241,8 @@ func FuzzBothPathsOfAnHTTP2AttemptAgree(f *testing.F) {
 		f.Add(s.Bytes(), true)
 	}
 	f.Fuzz(func(t *testing.T, response []byte, https bool) {
-		// Only the first request of an attempt gets the response. net/http would retry a refused stream until the timeout.
+		// Only the first request of an attempt gets the response. net/http would retry a refused
+		// stream until the timeout.
 		var answered atomic.Bool
 		once := func() []byte {
 			if answered.Swap(true) {
@@ -362,7 +366,8 @@ func TestOtherFailedHandshakesAreNotRepeated(t *testing.T) {
 	}
 }
 
-// With HTTP/2's default windows of 64 KiB, HAProxy 2.6 can't finish a longer response, and logs that the client has aborted ("CD--").
+// With HTTP/2's default windows of 64 KiB, HAProxy 2.6 can't finish a longer response, and logs
+// that the client has aborted ("CD--").
 func TestAnHTTPSProbeGrantsTheWindowsOfTheTransport(t *testing.T) {
 	windows := make(chan [2]uint32, 2)
 	attemptWithAndWithoutLibrary(getHTTPS(serveConns(t, "h2", func(c net.Conn) {
@@ -401,8 +406,9 @@ func TestTheResponsesOfGRPCGoNeedNoFallback(t *testing.T) {
 	}
 }
 
-// nginx 1.22 answers "return 444" with RST_STREAM and PROTOCOL_ERROR. The HTTP/2 client in Go 1.26's net/http then repeats the request
-// on new connections until the timeout (http2canRetryError). That of x/net 0.64 fails at once.
+// nginx 1.22 answers "return 444" with RST_STREAM and PROTOCOL_ERROR. The HTTP/2 client in Go
+// 1.26's net/http then repeats the request on new connections until the timeout
+// (http2canRetryError). That of x/net 0.64 fails at once.
 func TestAServerThatResetsEveryStreamFailsTheProbeAtOnce(t *testing.T) {
 	reset := newScript().raw(http2.FrameRSTStream, 1, "\x00\x00\x00\x01").Bytes()
 	plain := get(serveFrames(t, "", reset), func(a *spec.HTTPAction) { a.Protocol = spec.ProtocolHTTP2 })

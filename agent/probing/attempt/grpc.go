@@ -26,19 +26,23 @@ import (
 )
 
 const (
-	// maxGRPCMessage limits the size of a response message. maxGRPCHeader limits the size of the response's headers. Both are in bytes.
+	// maxGRPCMessage limits the size of a response message. maxGRPCHeader limits the size of the
+	// response's headers. Both are in bytes.
 	maxGRPCMessage, maxGRPCHeader = MaxOutput, 64 << 10
-	// grpcBuffer is the size of a connection's buffers. A typical response has only a few dozen bytes.
+	// grpcBuffer is the size of a connection's buffers. A typical response has only a few dozen
+	// bytes.
 	grpcBuffer = 4 << 10
-	// maxGRPCTimeout is the largest number that the gRPC protocol allows in the header grpc-timeout.
+	// maxGRPCTimeout is the largest number that the gRPC protocol allows in the header
+	// grpc-timeout.
 	maxGRPCTimeout = 99_999_999
 )
 
 // errNotConnected means that no server has answered in HTTP/2.
 var errNotConnected = errors.New("not connected")
 
-// health runs a gRPC health check on a new connection. Any status except SERVING is a failure (rule 3.5). A failed connect is
-// reported immediately, whereas the kubelet retries until the timeout (3.5.1).
+// health runs a gRPC health check on a new connection. Any status except SERVING is a failure (rule
+// 3.5). A failed connect is reported immediately, whereas the kubelet retries until the timeout
+// (3.5.1).
 func (a *Attempter) health(ctx context.Context, q *Request, address string) Result {
 	var result *healthpb.HealthCheckResponse
 	err := errUnusual
@@ -65,8 +69,9 @@ func (a *Attempter) health(ctx context.Context, q *Request, address string) Resu
 	}
 }
 
-// checkByFrames calls the gRPC health service by writing HTTP/2 frames directly, which costs much less than grpc-go. If it returns
-// errUnusual, the caller must repeat the call with checkByLibrary. ctx must have a deadline.
+// checkByFrames calls the gRPC health service by writing HTTP/2 frames directly, which costs much
+// less than grpc-go. If it returns errUnusual, the caller must repeat the call with checkByLibrary.
+// ctx must have a deadline.
 func (a *Attempter) checkByFrames(ctx context.Context, address string, action *spec.GRPCAction) (*healthpb.HealthCheckResponse, error) {
 	message, err := proto.Marshal(&healthpb.HealthCheckRequest{Service: action.Service})
 	if err != nil {
@@ -99,13 +104,15 @@ func (a *Attempter) checkByFrames(ctx context.Context, address string, action *s
 	return nil, status.Errorf(codes.Unavailable, "error reading from server: %v", err)
 }
 
-// dialGRPC opens a connection for one gRPC call, with TLS if the probe asks for it. It also returns the URL scheme, "http" or "https".
+// dialGRPC opens a connection for one gRPC call, with TLS if the probe asks for it. It also returns
+// the URL scheme, "http" or "https".
 func (a *Attempter) dialGRPC(ctx context.Context, address string, action *spec.GRPCAction) (net.Conn, string, error) {
 	raw, err := a.sockets.dialBatched(ctx, address)
 	if err != nil || action.Mode != spec.ModeTLS {
 		return raw, "http", err
 	}
-	// Pass no server name. The target is a pod's IP address, and TLS never sends an IP address as the server name (SNI).
+	// Pass no server name. The target is a pod's IP address, and TLS never sends an IP address as
+	// the server name (SNI).
 	conn, err := raw.handshake("", "h2")
 	if err == nil && conn.ConnectionState().NegotiatedProtocol == "" {
 		conn.Close()
@@ -114,8 +121,9 @@ func (a *Attempter) dialGRPC(ctx context.Context, address string, action *spec.G
 	return conn, "https", err
 }
 
-// healthResponse decodes the response to a gRPC health check. If the gRPC status is OK, it returns the response's single, uncompressed
-// message. It returns any other status as an error. For a response that it can't decode, it returns errUnusual.
+// healthResponse decodes the response to a gRPC health check. If the gRPC status is OK, it returns
+// the response's single, uncompressed message. It returns any other status as an error. For a
+// response that it can't decode, it returns errUnusual.
 func (x *exchange) healthResponse() (*healthpb.HealthCheckResponse, error) {
 	header, headerOK := grpcFields(x.header)
 	last, trailerOK := grpcFields(x.trailer)
@@ -139,8 +147,9 @@ func (x *exchange) healthResponse() (*healthpb.HealthCheckResponse, error) {
 	return &result, nil
 }
 
-// grpcFields converts a header list to a map. If a name is repeated, the last value wins. grpcFields returns false if grpc-go might reject
-// one of the headers, so that the caller can leave the call to grpc-go.
+// grpcFields converts a header list to a map. If a name is repeated, the last value wins.
+// grpcFields returns false if grpc-go might reject one of the headers, so that the caller can leave
+// the call to grpc-go.
 func grpcFields(list []hpack.HeaderField) (map[string]string, bool) {
 	values := make(map[string]string, len(list))
 	for _, f := range list {
@@ -163,7 +172,8 @@ func grpcFields(list []hpack.HeaderField) (map[string]string, bool) {
 	return values, true
 }
 
-// checkByLibrary calls the health service with grpc-go. Its error is errNotConnected or a gRPC status.
+// checkByLibrary calls the health service with grpc-go. Its error is errNotConnected or a gRPC
+// status.
 func (a *Attempter) checkByLibrary(ctx context.Context, address string, action *spec.GRPCAction) (*healthpb.HealthCheckResponse, error) {
 	creds := insecure.NewCredentials()
 	if action.Mode == spec.ModeTLS {
@@ -197,7 +207,8 @@ func connected(ctx context.Context, conn *grpc.ClientConn) bool {
 		at := conn.GetState()
 		switch {
 		case at == connectivity.Ready, at == connectivity.Idle && begun:
-			// If the state is Idle again, the connection was established and then closed. The RPC will report why it was closed.
+			// If the state is Idle again, the connection was established and then closed. The RPC
+			// will report why it was closed.
 			return true
 		case at == connectivity.TransientFailure, at == connectivity.Shutdown:
 			return false

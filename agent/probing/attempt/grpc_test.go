@@ -45,7 +45,8 @@ func refusing(code codes.Code, message string) healthServer {
 	}}
 }
 
-// serveGRPC starts a gRPC server on a loopback address and returns its port. If s is nil, the server has no health service.
+// serveGRPC starts a gRPC server on a loopback address and returns its port. If s is nil, the
+// server has no health service.
 func serveGRPC(t *testing.T, address string, s healthpb.HealthServer, opts ...grpc.ServerOption) int32 {
 	t.Helper()
 	l, err := net.Listen("tcp", net.JoinHostPort(address, "0"))

@@ -24,15 +24,18 @@ const maxRequests = 10
 // maxHeader limits the size of the response headers, in bytes.
 const maxHeader = 1 << 20
 
-// handshakeTimeout is the kubelet's limit for a TLS handshake. It matters only if a probe's timeout is longer.
+// handshakeTimeout is the kubelet's limit for a TLS handshake. It matters only if a probe's timeout
+// is longer.
 const handshakeTimeout = 10 * time.Second
 
-// tlsConfig returns the TLS settings of all probes and hooks. They don't verify certificates (rule 3.3.3 of docs/reference/probes.md).
-// There is no TLS session cache. A resumed handshake does not use the server's certificate and key, so a probe would not notice if they
-// were broken.
+// tlsConfig returns the TLS settings of all probes and hooks. They don't verify certificates (rule
+// 3.3.3 of docs/reference/probes.md).
+// There is no TLS session cache. A resumed handshake does not use the server's certificate and key,
+// so a probe would not notice if they were broken.
 func tlsConfig() *tls.Config { return &tls.Config{InsecureSkipVerify: true} } //nolint:gosec // rule 3.3.3
 
-// httpClient sends requests like the kubelet: on a new connection each time, without a proxy and without verifying certificates.
+// httpClient sends requests like the kubelet: on a new connection each time, without a proxy and
+// without verifying certificates.
 type httpClient struct {
 	client *http.Client
 	// h2c uses HTTP/2 without TLS and without negotiation (rule 3.3.4 of docs/reference/probes.md).
@@ -55,8 +58,9 @@ func newHTTPClient(sockets *socketPool) *httpClient {
 	h2c := &http.Transport{DisableKeepAlives: true, DisableCompression: true, Proxy: nil, DialContext: sockets.dial,
 		MaxResponseHeaderBytes: maxHeader, Protocols: &http.Protocols{}}
 	h2c.Protocols.SetUnencryptedHTTP2(true)
-	// Use the HTTP/2 client of golang.org/x/net, as the kubelet does. Go 1.26 contains an older copy of that client, which has two bugs. It
-	// can ignore the timeout after a malformed response, and it reconnects without a limit if the server resets every stream.
+	// Use the HTTP/2 client of golang.org/x/net, as the kubelet does. Go 1.26 contains an older
+	// copy of that client, which has two bugs. It can ignore the timeout after a malformed
+	// response, and it reconnects without a limit if the server resets every stream.
 	for _, transport := range []*http.Transport{c.client.Transport.(*http.Transport), h2c} {
 		_ = http2.ConfigureTransport(transport) //nolint:staticcheck // Protocols selects Go's copy. Only a second call can fail.
 	}
@@ -72,8 +76,8 @@ func (c *httpClient) clientFor(a *spec.HTTPAction) *http.Client {
 	return c.client
 }
 
-// checkRedirect follows redirects to the same host (rule 3.3.6). A redirect to another host is not followed, and becomes the
-// probe's response (3.3.7).
+// checkRedirect follows redirects to the same host (rule 3.3.6). A redirect to another host is not
+// followed, and becomes the probe's response (3.3.7).
 func checkRedirect(req *http.Request, via []*http.Request) error {
 	if req.URL.Hostname() != via[0].URL.Hostname() {
 		return http.ErrUseLastResponse
@@ -154,12 +158,14 @@ func do(client *http.Client, req *http.Request) Result {
 	}
 	defer resp.Body.Close()
 	if resp.StatusCode == http.StatusSwitchingProtocols {
-		// Do not read the body. After status 101, the body is the raw connection, and reading from it would ignore the deadline.
+		// Do not read the body. After status 101, the body is the raw connection, and reading from
+		// it would ignore the deadline.
 		return failedWithStatus(resp.StatusCode)
 	}
 	body, err := io.ReadAll(io.LimitReader(resp.Body, MaxOutput))
-	// Check the context too, because a timeout can look like a complete body. At the timeout, the client sends FIN, and the server may then
-	// close the connection. If the response has no Content-Length, that close looks like the normal end of the body.
+	// Check the context too, because a timeout can look like a complete body. At the timeout, the
+	// client sends FIN, and the server may then close the connection. If the response has no
+	// Content-Length, that close looks like the normal end of the body.
 	if err == nil {
 		err = req.Context().Err()
 	}
@@ -176,8 +182,8 @@ func do(client *http.Client, req *http.Request) Result {
 	return failedWithStatus(resp.StatusCode)
 }
 
-// HTTPHook sends the request of an httpGet lifecycle hook to a pod. Any response counts as success, regardless of its status. The
-// other arguments have the same meaning as in a Request.
+// HTTPHook sends the request of an httpGet lifecycle hook to a pod. Any response counts as success,
+// regardless of its status. The other arguments have the same meaning as in a Request.
 func (a *Attempter) HTTPHook(ctx context.Context, action *spec.HTTPAction, address string, ports []spec.Port, dial DialFunc) error {
 	q := &Request{Probe: &spec.Probe{Handler: spec.Handler{HTTP: action}}, Address: address, Ports: ports, Dial: dial}
 	host, port, err := q.endpoint()

@@ -17,14 +17,16 @@ import (
 	"golang.org/x/net/http2/hpack"
 )
 
-// directHTTPS is an http.RoundTripper that sends the first request of an HTTPS attempt without http.Transport, for speed. It uses
-// http.Transport for redirects, and for probes that it can't handle itself (see errUnusual).
+// directHTTPS is an http.RoundTripper that sends the first request of an HTTPS attempt without
+// http.Transport, for speed. It uses http.Transport for redirects, and for probes that it can't
+// handle itself (see errUnusual).
 type directHTTPS struct {
 	client *httpClient
 	q      *Request
 }
 
-// specialHeaders lists the request headers that net/http changes or drops. A request with such a header is left to net/http.
+// specialHeaders lists the request headers that net/http changes or drops. A request with such a
+// header is left to net/http.
 var specialHeaders = []string{
 	"Connection", "Content-Length", "Cookie", "Expect", "Keep-Alive", "Proxy-Connection", "Te", "Trailer", "Transfer-Encoding", "Upgrade",
 }
@@ -70,7 +72,8 @@ func (d directHTTPS) send(req *http.Request) (resp *http.Response, err error) {
 	return resp, nil
 }
 
-// requestFields returns the HTTP/2 header list of a GET request. It returns false if net/http would change or refuse a header.
+// requestFields returns the HTTP/2 header list of a GET request. It returns false if net/http would
+// change or refuse a header.
 func requestFields(req *http.Request) ([]hpack.HeaderField, bool) {
 	host := cmp.Or(req.Host, req.URL.Host)
 	list := fields(":authority", host, ":method", "GET", ":path", req.URL.RequestURI(), ":scheme", "https")
@@ -89,13 +92,15 @@ func requestFields(req *http.Request) ([]hpack.HeaderField, bool) {
 	return list, httpguts.ValidHostHeader(host)
 }
 
-// exchangeHTTP1 sends a request, and reads the response with net/http's parser. Its errors have the same text as those of http.Transport.
+// exchangeHTTP1 sends a request, and reads the response with net/http's parser. Its errors have the
+// same text as those of http.Transport.
 func exchangeHTTP1(conn net.Conn, req *http.Request) (*http.Response, error) {
 	text, ok := serialize(req)
 	if !ok {
 		return nil, errUnusual
 	}
-	// Ignore a write error. If the server has closed the connection, the read below returns the reason; see batchConn.flush.
+	// Ignore a write error. If the server has closed the connection, the read below returns the
+	// reason; see batchConn.flush.
 	_, _ = conn.Write(text)
 	limited := &io.LimitedReader{R: conn, N: maxHeader}
 	in := bufio.NewReader(limited)
@@ -115,8 +120,8 @@ func exchangeHTTP1(conn net.Conn, req *http.Request) (*http.Response, error) {
 	}
 }
 
-// exchangeHTTP2 sends a request, and reads up to MaxOutput bytes of the body at once. If an error has interrupted the body, the response's
-// Body returns that error after the data.
+// exchangeHTTP2 sends a request, and reads up to MaxOutput bytes of the body at once. If an error
+// has interrupted the body, the response's Body returns that error after the data.
 func exchangeHTTP2(conn net.Conn, header []hpack.HeaderField) (*http.Response, error) {
 	var x exchange
 	err := x.run(conn, header, nil, maxHeader, MaxOutput)
@@ -143,7 +148,8 @@ func exchangeHTTP2(conn net.Conn, header []hpack.HeaderField) (*http.Response, e
 	return resp, nil
 }
 
-// failingReader is a reader without data. Read returns the field err, or io.EOF if that field is nil.
+// failingReader is a reader without data. Read returns the field err, or io.EOF if that field is
+// nil.
 type failingReader struct{ err error }
 
 func (r failingReader) Read([]byte) (int, error) { return 0, cmp.Or(r.err, io.EOF) }

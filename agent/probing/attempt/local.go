@@ -14,20 +14,22 @@ import (
 	"github.com/musterhq/muster/agent/container"
 )
 
-// pipeDelay limits how long Exec waits for more output after the command has exited. A remaining child process may keep the pipes open.
+// pipeDelay limits how long Exec waits for more output after the command has exited. A remaining
+// child process may keep the pipes open.
 const pipeDelay = 100 * time.Millisecond
 
-// Local is an Execer that runs commands directly on this machine as the current user. It is used to try probes without a pod.
+// Local is an Execer that runs commands directly on this machine as the current user. It is used to
+// try probes without a pod.
 type Local struct {
-	// Env is the complete environment, as NAME=value pairs. Its PATH is used to look up commands; relative directories in PATH
-	// are ignored.
+	// Env is the complete environment, as NAME=value pairs. Its PATH is used to look up commands;
+	// relative directories in PATH are ignored.
 	Env []string
 	// Dir is the absolute path of the working directory.
 	Dir string
 }
 
-// Exec runs a command and waits for it. On timeout it kills the process group and returns container.ErrTimeout. If the command
-// cannot start, it returns container.ErrCannotStart.
+// Exec runs a command and waits for it. On timeout it kills the process group and returns
+// container.ErrTimeout. If the command cannot start, it returns container.ErrCannotStart.
 func (l Local) Exec(ctx context.Context, _ container.ContainerID, cmd container.ExecConfig) (container.ExecResult, error) {
 	if cmd.Timeout > 0 {
 		var cancel context.CancelFunc

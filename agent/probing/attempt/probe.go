@@ -1,14 +1,18 @@
-// Package attempt executes a single attempt of an exec, HTTP, TCP or gRPC probe, following section 3 of docs/reference/probes.md.
+// Package attempt executes a single attempt of an exec, HTTP, TCP or gRPC probe, following section
+// 3 of docs/reference/probes.md.
 // agent/probing/prober schedules the attempts, and agent/probing/health applies the thresholds.
 //
-// [Attempter] performs the attempts. [Local] runs exec probes outside a container, for "muster probe run".
+// [Attempter] performs the attempts. [Local] runs exec probes outside a container, for "muster
+// probe run".
 //
-// TCP probes and plain HTTP probes of an IP address take a fast path that uses non-blocking sockets directly (fast.go). It
-// gives the same results as the standard path (probe.go, http.go) with less CPU. gRPC and HTTPS probes use a minimal client
-// for a single request (frames.go, https.go). They fall back to grpc-go or http.Transport if the request or response is
-// unusual. close.go closes the connections of all probes.
+// TCP probes and plain HTTP probes of an IP address take a fast path that uses non-blocking sockets
+// directly (fast.go). It gives the same results as the standard path (probe.go, http.go) with less
+// CPU. gRPC and HTTPS probes use a minimal client for a single request (frames.go, https.go). They
+// fall back to grpc-go or http.Transport if the request or response is unusual. close.go closes the
+// connections of all probes.
 //
-// [Dialer] offers non-blocking sockets to checks, which monitor services that muster does not run (stream.go, waiter.go).
+// [Dialer] offers non-blocking sockets to checks, which monitor services that muster does not run
+// (stream.go, waiter.go).
 // [Records] makes TLS on such a socket cheaper.
 package attempt
 
@@ -29,14 +33,15 @@ import (
 // MaxOutput limits the output of an attempt, in bytes (rules 3.2.3 and 3.3.9).
 const MaxOutput = 10240
 
-// UserAgent is sent by HTTP and gRPC probes. It is the kubelet's value, because applications filter on it.
+// UserAgent is sent by HTTP and gRPC probes. It is the kubelet's value, because applications filter
+// on it.
 const UserAgent = "kube-probe/1.37"
 
 // HookUserAgent is sent by httpGet hooks. It is the kubelet's value.
 const HookUserAgent = "kube-lifecycle/1.37"
 
-// Request is a probe together with its target. It caches data between attempts, so it must not be modified after the first
-// attempt or used concurrently.
+// Request is a probe together with its target. It caches data between attempts, so it must not be
+// modified after the first attempt or used concurrently.
 type Request struct {
 	Probe *spec.Probe
 	// Address is the pod's IP address.
@@ -45,13 +50,16 @@ type Request struct {
 	Ports []spec.Port
 	// Instance is the container instance to run commands in.
 	Instance container.ContainerID
-	// Dial is optional, and is used only if the probe sets the field "host". Dial then opens all connections, including those for redirects.
+	// Dial is optional, and is used only if the probe sets the field "host". Dial then opens all
+	// connections, including those for redirects.
 	Dial DialFunc
 
-	// raw caches the serialized HTTP request for the fast path. It is empty for a simple GET, which is cheap to rebuild.
+	// raw caches the serialized HTTP request for the fast path. It is empty for a simple GET, which
+	// is cheap to rebuild.
 	raw  string
 	path codePath
-	// unusual is set once an attempt has failed with errUnusual. All later attempts then use grpc-go or http.Transport.
+	// unusual is set once an attempt has failed with errUnusual. All later attempts then use
+	// grpc-go or http.Transport.
 	unusual bool
 }
 
@@ -80,13 +88,16 @@ func (q *Request) withDial(ctx context.Context) context.Context {
 
 // Result is the result of one attempt.
 type Result struct {
-	// Outcome is never OutcomeInconclusive here. Package prober sets that value later, if the attempt timed out while the agent was stalled.
+	// Outcome is never OutcomeInconclusive here. Package prober sets that value later, if the
+	// attempt timed out while the agent was stalled.
 	Outcome spec.Outcome
-	// HTTPStatus is the response's status code if an httpGet attempt failed because of that code. It is 0 for all other attempts.
+	// HTTPStatus is the response's status code if an httpGet attempt failed because of that code.
+	// It is 0 for all other attempts.
 	HTTPStatus int32
 	// Output has up to MaxOutput bytes of output, or the error message.
 	Output string
-	// CPU is the CPU time of an exec probe, including child processes. It is negative if it was not measured.
+	// CPU is the CPU time of an exec probe, including child processes. It is negative if it was not
+	// measured.
 	CPU time.Duration
 }
 
@@ -100,7 +111,8 @@ type Attempter struct {
 	exec    Execer
 	http    *httpClient
 	sockets *socketPool
-	// noFastPath makes all attempts of TCP and plain HTTP probes use net and net/http. Tests set it to compare both paths.
+	// noFastPath makes all attempts of TCP and plain HTTP probes use net and net/http. Tests set it
+	// to compare both paths.
 	noFastPath bool
 	poller     poller
 }
@@ -119,7 +131,8 @@ func failed(output string) Result {
 	return Result{Outcome: spec.OutcomeFailure, Output: clip(output), CPU: -1}
 }
 
-// failedWithStatus returns the result of an httpGet attempt that failed because of the response's status. The output is the kubelet's.
+// failedWithStatus returns the result of an httpGet attempt that failed because of the response's
+// status. The output is the kubelet's.
 func failedWithStatus(code int) Result {
 	output := "HTTP probe failed with statuscode: " + strconv.Itoa(code)
 	return Result{Outcome: spec.OutcomeFailure, HTTPStatus: int32(code), Output: output, CPU: -1}
@@ -150,7 +163,8 @@ func (a *Attempter) Attempt(ctx context.Context, q *Request) Result {
 	return a.health(ctx, q, net.JoinHostPort(host, strconv.Itoa(port)))
 }
 
-// endpoint returns the host and port of an HTTP, TCP or gRPC probe. The default host is the pod's address (rule 3.1.2).
+// endpoint returns the host and port of an HTTP, TCP or gRPC probe. The default host is the pod's
+// address (rule 3.1.2).
 func (q *Request) endpoint() (host string, port int, err error) {
 	var ref spec.PortRef
 	switch p := q.Probe; {
@@ -164,7 +178,8 @@ func (q *Request) endpoint() (host string, port int, err error) {
 		return "", 0, errors.New("missing probe handler")
 	}
 	host = cmp.Or(host, q.Address)
-	// Refuse an empty host. Dialing it would connect to the node's own loopback address instead of the pod.
+	// Refuse an empty host. Dialing it would connect to the node's own loopback address instead of
+	// the pod.
 	if host == "" {
 		return "", 0, errors.New("the pod has no address")
 	}
@@ -190,7 +205,8 @@ func (a *Attempter) execute(ctx context.Context, q *Request) Result {
 	return result
 }
 
-// connect runs a TCP probe by opening and closing a connection (rule 3.4 of docs/reference/probes.md).
+// connect runs a TCP probe by opening and closing a connection (rule 3.4 of
+// docs/reference/probes.md).
 func (a *Attempter) connect(ctx context.Context, address string) Result {
 	conn, err := a.sockets.dial(ctx, "tcp", address)
 	if err != nil {

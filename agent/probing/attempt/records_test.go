@@ -126,7 +126,8 @@ func TestWaitWithinARecordEndsWithItsCause(t *testing.T) {
 	}
 }
 
-// awaitSleepWithoutData returns when the reader has taken all data, and sleeps without a low-water mark.
+// awaitSleepWithoutData returns when the reader has taken all data, and sleeps without a low-water
+// mark.
 func awaitSleepWithoutData(s *Stream) {
 	for isReached := false; !isReached; {
 		time.Sleep(time.Millisecond)
@@ -150,9 +151,10 @@ func TestRecordLargerThanTheReceiveBufferArrives(t *testing.T) {
 	mustSucceed(t, err)
 }
 
-// Linux acknowledges a single small segment when the program reads it, or else after 40 ms. SO_RCVLOWAT keeps the program asleep, so a
-// sender with Nagle's algorithm stalls for that time. TCP_QUICKACK helps only for the first 16 segments of a connection (Linux 7.3,
-// __tcp_ack_snd_check in net/ipv4/tcp_input.c, __tcp_cleanup_rbuf in net/ipv4/tcp.c).
+// Linux acknowledges a single small segment when the program reads it, or else after 40 ms.
+// SO_RCVLOWAT keeps the program asleep, so a sender with Nagle's algorithm stalls for that time.
+// TCP_QUICKACK helps only for the first 16 segments of a connection (Linux 7.3, __tcp_ack_snd_check
+// in net/ipv4/tcp_input.c, __tcp_cleanup_rbuf in net/ipv4/tcp.c).
 func TestServerWithNagleDoesNotStallWithinARecord(t *testing.T) {
 	stream, server := connectedPair(t)
 	records := NewRecords(stream)

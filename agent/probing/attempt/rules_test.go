@@ -14,7 +14,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// Rule 3.1.2 of docs/reference/probes.md: the host defaults to the pod's address. A gRPC probe has no host field.
+// Rule 3.1.2 of docs/reference/probes.md: the host defaults to the pod's address. A gRPC probe has
+// no host field.
 func TestProbeTargetsPodUnlessHostIsSet(t *testing.T) {
 	asked := make(chan string, 1)
 	listen := func(address string, port int) int32 {
@@ -59,7 +60,8 @@ func TestProbeTargetsPodUnlessHostIsSet(t *testing.T) {
 	}
 }
 
-// Rule 3.1.4 of docs/reference/probes.md. Probes must close gracefully, because some servers crash on a connection reset.
+// Rule 3.1.4 of docs/reference/probes.md. Probes must close gracefully, because some servers crash
+// on a connection reset.
 func TestServerReadsEOFOnProbeConnection(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -119,8 +121,8 @@ func TestProbesIgnoreProxySettings(t *testing.T) {
 	for _, name := range []string{"HTTP_PROXY", "http_proxy", "HTTPS_PROXY", "ALL_PROXY"} {
 		t.Setenv(name, fmt.Sprintf("http://127.0.0.1:%d", proxy))
 	}
-	// The target is unreachable, so a success would mean that the proxy was used. The target must not be a loopback address,
-	// because Go never uses a proxy for loopback.
+	// The target is unreachable, so a success would mean that the proxy was used. The target must
+	// not be a loopback address, because Go never uses a proxy for loopback.
 	for name, standard := range map[string]bool{"3.3.5 fast path": false, "3.3.5 net/http": true} {
 		a := New(nil)
 		a.noFastPath = standard

@@ -11,10 +11,12 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// This file has the system calls for probes that use non-blocking sockets. The calls never block, so they use RawSyscall and
-// bypass Go's scheduler. A normal system call would wake an extra runtime thread each time the agent has been idle.
+// This file has the system calls for probes that use non-blocking sockets. The calls never block,
+// so they use RawSyscall and bypass Go's scheduler. A normal system call would wake an extra
+// runtime thread each time the agent has been idle.
 
-// openSocket returns a non-blocking socket for the family of an address, or -1 with an error. kind is SOCK_STREAM or SOCK_DGRAM.
+// openSocket returns a non-blocking socket for the family of an address, or -1 with an error. kind
+// is SOCK_STREAM or SOCK_DGRAM.
 func openSocket(to netip.Addr, kind int) (int, error) {
 	family := unix.AF_INET
 	if to.Is6() {
@@ -33,7 +35,8 @@ func startConnect(fd int, to netip.AddrPort) error {
 	return os.NewSyscallError("connect", err)
 }
 
-// connectResult returns the result of a TCP connect. The error is EINPROGRESS while there is no result.
+// connectResult returns the result of a TCP connect. The error is EINPROGRESS while there is no
+// result.
 func connectResult(fd int, to netip.AddrPort) error {
 	events := pollConnect(fd)
 	if events == 0 {
@@ -50,8 +53,8 @@ func connectResult(fd int, to netip.AddrPort) error {
 	return nil
 }
 
-// selfConnected reports whether the socket is connected to itself. This can happen if nothing listens on a local destination port
-// and the kernel picks that same port as the source port.
+// selfConnected reports whether the socket is connected to itself. This can happen if nothing
+// listens on a local destination port and the kernel picks that same port as the source port.
 func selfConnected(fd int, to netip.AddrPort) bool {
 	return to.Port() >= 1024 && localAddr(fd) == to // the kernel never picks a source port below 1024
 }
@@ -68,21 +71,22 @@ func connect(fd int, to netip.AddrPort) error {
 	return errnoErr(unix.RawSyscall(unix.SYS_CONNECT, uintptr(fd), uintptr(unsafe.Pointer(&at)), unsafe.Sizeof(at)))
 }
 
-// deferACK saves one packet per connection. With it, the last ACK of the handshake is sent together with the request or the FIN. If
-// neither follows, Linux sends the ACK after 200 ms.
+// deferACK saves one packet per connection. With it, the last ACK of the handshake is sent together
+// with the request or the FIN. If neither follows, Linux sends the ACK after 200 ms.
 //
-// The option is TCP_DEFER_ACCEPT, which has this effect on a client's socket. The option stays set when the socket is reused. Errors
-// are ignored, because a failure only costs one extra packet.
+// The option is TCP_DEFER_ACCEPT, which has this effect on a client's socket. The option stays set
+// when the socket is reused. Errors are ignored, because a failure only costs one extra packet.
 func deferACK(fd int) { enable(fd, unix.TCP_DEFER_ACCEPT) }
 
-// stopDeferringACKs sends the ACK that is delayed because of deferACK, if there is one. Later ACKs are sent as usual.
+// stopDeferringACKs sends the ACK that is delayed because of deferACK, if there is one. Later ACKs
+// are sent as usual.
 func stopDeferringACKs(fd int) { enable(fd, unix.TCP_QUICKACK) }
 
 // enable turns a TCP option on.
 func enable(fd int, option uintptr) { setOption(fd, unix.IPPROTO_TCP, option, 1) }
 
-// setLowWater sets how many bytes must have arrived before epoll reports a TCP socket as readable. Linux also reports it at the end of
-// the connection, and if the receive buffer is full.
+// setLowWater sets how many bytes must have arrived before epoll reports a TCP socket as readable.
+// Linux also reports it at the end of the connection, and if the receive buffer is full.
 func setLowWater(fd, bytes int) { setOption(fd, unix.SOL_SOCKET, unix.SO_RCVLOWAT, int32(bytes)) }
 
 // setOption ignores errors, because the options only make a connection cheaper or faster.
@@ -95,7 +99,8 @@ func shutdown(fd int) error {
 	return errnoErr(unix.RawSyscall(unix.SYS_SHUTDOWN, uintptr(fd), unix.SHUT_WR, 0))
 }
 
-// discard drops up to limit received bytes without copying them. It returns 0 at the end of the stream, and -1 with an error.
+// discard drops up to limit received bytes without copying them. It returns 0 at the end of the
+// stream, and -1 with an error.
 func discard(fd, limit int) (int, error) {
 	n, _, err := unix.RawSyscall6(unix.SYS_RECVFROM, uintptr(fd), 0, uintptr(limit), unix.MSG_TRUNC, 0, 0)
 	return int(n), errnoErr(0, 0, err)
@@ -129,7 +134,8 @@ func send(fd int, b []byte, flags int) (int, error) {
 
 func closeSocket(fd int) { _, _, _ = unix.RawSyscall(unix.SYS_CLOSE, uintptr(fd), 0, 0) }
 
-// pollConnect returns the poll events of a connecting socket, or 0 while the connect is in progress.
+// pollConnect returns the poll events of a connecting socket, or 0 while the connect is in
+// progress.
 func pollConnect(fd int) int16 {
 	var now unix.Timespec
 	at := unix.PollFd{Fd: int32(fd), Events: unix.POLLOUT}
@@ -158,8 +164,8 @@ func errnoErr(_, _ uintptr, err syscall.Errno) error {
 	return nil
 }
 
-// localAddr returns the local address of a socket, or the zero value on error. It uses package syscall,
-// because unix.Getsockname makes an extra system call.
+// localAddr returns the local address of a socket, or the zero value on error. It uses package
+// syscall, because unix.Getsockname makes an extra system call.
 func localAddr(fd int) netip.AddrPort {
 	switch at, _ := syscall.Getsockname(fd); at := at.(type) {
 	case *syscall.SockaddrInet4:

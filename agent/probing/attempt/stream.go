@@ -13,25 +13,29 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// This file lets checks (the monitoring of services that muster does not run) use the non-blocking sockets of socket.go. A check has its
-// own rules for judging a response, so it gets the raw bytes and not a Result.
+// This file lets checks (the monitoring of services that muster does not run) use the non-blocking
+// sockets of socket.go. A check has its own rules for judging a response, so it gets the raw bytes
+// and not a Result.
 
-// Dialer opens Streams. It shares nothing with an Attempter, so its load can't delay one. It is safe for concurrent use.
+// Dialer opens Streams. It shares nothing with an Attempter, so its load can't delay one. It is
+// safe for concurrent use.
 type Dialer struct {
 	sockets socketPool
 	waiters waiterPool
 	sources sourceFinder
 }
 
-// NewDialer returns a Dialer. Its sockets that wait for the server's FIN use at most about 1/16 of the process's limit of open files.
+// NewDialer returns a Dialer. Its sockets that wait for the server's FIN use at most about 1/16 of
+// the process's limit of open files.
 func NewDialer() *Dialer {
 	var files unix.Rlimit
 	_ = unix.Getrlimit(unix.RLIMIT_NOFILE, &files) // never fails
 	return &Dialer{sockets: socketPool{limit: int(min(maxLingering, 1+files.Cur/16))}}
 }
 
-// Stream is a TCP or UDP connection that is cheaper than those of package net. It has a single deadline for reads and writes. It
-// needs a second file descriptor to wait; see waiter. It is safe for concurrent use.
+// Stream is a TCP or UDP connection that is cheaper than those of package net. It has a single
+// deadline for reads and writes. It needs a second file descriptor to wait; see waiter. It is safe
+// for concurrent use.
 type Stream struct {
 	dialer *Dialer
 	to     netip.AddrPort
@@ -39,36 +43,44 @@ type Stream struct {
 	// reading and writing let one read and one write run at a time.
 	reading, writing sync.Mutex
 
-	// mu is held during each system call, so that no call uses a closed descriptor. It is released during a wait.
+	// mu is held during each system call, so that no call uses a closed descriptor. It is released
+	// during a wait.
 	mu sync.Mutex
 	// fd is negative after the close.
 	fd       int
 	ctx      context.Context
 	deadline time.Time
-	// stopWatching unregisters the callback that interrupts the waits at the end of ctx. A wait sets it if it is nil.
+	// stopWatching unregisters the callback that interrupts the waits at the end of ctx. A wait
+	// sets it if it is nil.
 	stopWatching func() bool
 	// in is for reads and for the connect, and out is for writes.
 	in, out direction
 	// lowWater is the socket's SO_RCVLOWAT, or 0 for the default.
 	lowWater int
 	ack      ackState
-	// hasWritten is true after the first write, and hasNoDelay after Nagle's algorithm was turned off.
+	// hasWritten is true after the first write, and hasNoDelay after Nagle's algorithm was turned
+	// off.
 	hasWritten, hasNoDelay bool
-	// holdsNext is true if the next write must be held. isHolding is true while the kernel holds written data. See HoldNextWrite.
+	// holdsNext is true if the next write must be held. isHolding is true while the kernel holds
+	// written data. See HoldNextWrite.
 	holdsNext, isHolding bool
 }
 
-// ackState says which ACK the kernel delays because of deferACK. The server may be waiting for that ACK.
+// ackState says which ACK the kernel delays because of deferACK. The server may be waiting for that
+// ACK.
 type ackState int
 
 const (
 	// ackNormal means that the socket sends ACKs like one of package net.
 	ackNormal ackState = iota
-	// ackOfHandshake means that the last ACK of the TCP handshake waits for the first write, or else for 200 ms.
+	// ackOfHandshake means that the last ACK of the TCP handshake waits for the first write, or
+	// else for 200 ms.
 	ackOfHandshake
-	// ackAfterRequest means that the first write has completed the handshake. No data has been read yet, so no ACK is due.
+	// ackAfterRequest means that the first write has completed the handshake. No data has been read
+	// yet, so no ACK is due.
 	ackAfterRequest
-	// ackOfResponse means that the ACK of the first response waits for the next write, or else for 40 ms.
+	// ackOfResponse means that the ACK of the first response waits for the next write, or else for
+	// 40 ms.
 	ackOfResponse
 )
 
@@ -80,11 +92,13 @@ type direction struct {
 	isAsleep bool
 }
 
-// Dial opens a connection over "tcp" or "udp". ctx must have a deadline, and applies to later reads and writes too. If Dial returns
-// errors.ErrUnsupported, the caller must connect with package net instead.
+// Dial opens a connection over "tcp" or "udp". ctx must have a deadline, and applies to later reads
+// and writes too. If Dial returns errors.ErrUnsupported, the caller must connect with package net
+// instead.
 //
-// Dial always opens a new socket, because a reused socket would continue the sequence numbers of its last connection. One target could
-// then predict the sequence numbers for the next target. Also, a server without TCP timestamps would reject some SYNs as old.
+// Dial always opens a new socket, because a reused socket would continue the sequence numbers of
+// its last connection. One target could then predict the sequence numbers for the next target.
+// Also, a server without TCP timestamps would reject some SYNs as old.
 func (d *Dialer) Dial(ctx context.Context, network string, to netip.AddrPort) (*Stream, error) {
 	if to.Addr().Zone() != "" || ctx.Err() != nil {
 		return nil, errors.ErrUnsupported
@@ -104,7 +118,8 @@ func (s *Stream) connect() error {
 	if s.isUDP {
 		return s.connectUDPLocked()
 	}
-	// A caller that tries several addresses cancels ctx after the connect. The callback would then start a goroutine for nothing.
+	// A caller that tries several addresses cancels ctx after the connect. The callback would then
+	// start a goroutine for nothing.
 	defer s.unwatchContextLocked()
 	return s.connectTCPLocked()
 }
@@ -121,7 +136,8 @@ func (s *Stream) connectUDPLocked() (err error) {
 }
 
 func (s *Stream) connectTCPLocked() (err error) {
-	// Take the waiter now. If the node lacked a descriptor in a later read, a client library could report that as a fault of the server.
+	// Take the waiter now. If the node lacked a descriptor in a later read, a client library could
+	// report that as a fault of the server.
 	if s.in.waiter, err = s.dialer.waiters.take(); err != nil {
 		return err
 	}
@@ -161,8 +177,9 @@ func (s *Stream) expiredLocked() error {
 	return s.ctx.Err()
 }
 
-// awaitLocked releases mu until the socket has one of the epoll events, until the given time, or until an interrupt. It may also
-// return earlier, so the caller must check again what it waits for. It fails only for a lack of resources.
+// awaitLocked releases mu until the socket has one of the epoll events, until the given time, or
+// until an interrupt. It may also return earlier, so the caller must check again what it waits for.
+// It fails only for a lack of resources.
 func (s *Stream) awaitLocked(d *direction, events uint32, until time.Time) (err error) {
 	if d.waiter == nil {
 		if d.waiter, err = s.dialer.waiters.take(); err != nil {
@@ -203,8 +220,8 @@ func (s *Stream) interruptLocked() {
 	}
 }
 
-// releaseWaiterLocked removes the socket from a waiter, and returns the waiter to the pool. If a goroutine sleeps in the waiter, that
-// goroutine returns it later.
+// releaseWaiterLocked removes the socket from a waiter, and returns the waiter to the pool. If a
+// goroutine sleeps in the waiter, that goroutine returns it later.
 func (s *Stream) releaseWaiterLocked(d *direction) {
 	if d.waiter == nil {
 		return
@@ -222,8 +239,9 @@ func (s *Stream) Read(p []byte) (int, error) { return s.read(p, 0) }
 // errNoData means that nothing has arrived during a short wait.
 var errNoData = errors.New("no data has arrived")
 
-// read returns the data that has arrived. If there is none and lowWater is 0, it waits for the first byte. Otherwise it waits for lowWater
-// bytes or the end of the connection, but only for lowWaterTime. It then returns what has arrived, or errNoData.
+// read returns the data that has arrived. If there is none and lowWater is 0, it waits for the
+// first byte. Otherwise it waits for lowWater bytes or the end of the connection, but only for
+// lowWaterTime. It then returns what has arrived, or errNoData.
 func (s *Stream) read(p []byte, lowWater int) (int, error) {
 	s.reading.Lock()
 	defer s.reading.Unlock()
@@ -280,8 +298,9 @@ func (s *Stream) flushLocked() {
 	}
 }
 
-// HoldNextWrite makes the data of the next write share a TCP packet with the write or the FIN after it. A read or a close also sends the
-// data. The caller must start one of these operations soon. Otherwise Linux sends the data after 200 ms or more.
+// HoldNextWrite makes the data of the next write share a TCP packet with the write or the FIN after
+// it. A read or a close also sends the data. The caller must start one of these operations soon.
+// Otherwise Linux sends the data after 200 ms or more.
 func (s *Stream) HoldNextWrite() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -316,7 +335,8 @@ func (s *Stream) Write(p []byte) (sent int, _ error) {
 
 // sendLocked writes once, without blocking.
 func (s *Stream) sendLocked(p []byte, holds bool) (int, error) {
-	// Turn off Nagle's algorithm before the second write. It would delay that write until the earlier data is acknowledged.
+	// Turn off Nagle's algorithm before the second write. It would delay that write until the
+	// earlier data is acknowledged.
 	if s.hasWritten && !s.hasNoDelay && !s.isUDP {
 		enable(s.fd, unix.TCP_NODELAY)
 		s.hasNoDelay = true
@@ -341,7 +361,8 @@ func (s *Stream) sendLocked(p []byte, holds bool) (int, error) {
 	return n, nil
 }
 
-// opError gives the error of a system call the form of package net. The HTTP/2 client depends on that form.
+// opError gives the error of a system call the form of package net. The HTTP/2 client depends on
+// that form.
 func (s *Stream) opError(op string, err error) error {
 	to := s.RemoteAddr()
 	return &net.OpError{Op: op, Net: to.Network(), Addr: to, Err: os.NewSyscallError(op, err)}
@@ -358,7 +379,8 @@ func (s *Stream) CloseWrite() error {
 	return shutdown(s.fd)
 }
 
-// Close closes the socket at once, and ends the reads and writes of other goroutines. Unread data causes a reset.
+// Close closes the socket at once, and ends the reads and writes of other goroutines. Unread data
+// causes a reset.
 func (s *Stream) Close() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -372,7 +394,8 @@ func (s *Stream) Close() error {
 	return nil
 }
 
-// Linger is like Close, but closes a TCP connection without a reset. It does not wait for the server; see close.go.
+// Linger is like Close, but closes a TCP connection without a reset. It does not wait for the
+// server; see close.go.
 func (s *Stream) Linger() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -381,7 +404,8 @@ func (s *Stream) Linger() {
 	}
 }
 
-// detachLocked ends the Stream, and returns its socket. The result is negative if the Stream has already ended.
+// detachLocked ends the Stream, and returns its socket. The result is negative if the Stream has
+// already ended.
 func (s *Stream) detachLocked() (fd int) {
 	s.unwatchContextLocked()
 	s.interruptLocked()
@@ -399,7 +423,8 @@ func (s *Stream) unwatchContextLocked() {
 	}
 }
 
-// SetContext replaces the context that was passed to Dial. It does not change the Stream's deadline.
+// SetContext replaces the context that was passed to Dial. It does not change the Stream's
+// deadline.
 func (s *Stream) SetContext(ctx context.Context) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -420,8 +445,9 @@ func (s *Stream) SetDeadline(t time.Time) error {
 // SetReadDeadline is the same as SetDeadline.
 func (s *Stream) SetReadDeadline(t time.Time) error { return s.SetDeadline(t) }
 
-// SetWriteDeadline does nothing. crypto/tls sets a write deadline in the past after it has sent close_notify. A Stream has a single
-// deadline for reads and writes, so applying that deadline would make reads fail too.
+// SetWriteDeadline does nothing. crypto/tls sets a write deadline in the past after it has sent
+// close_notify. A Stream has a single deadline for reads and writes, so applying that deadline
+// would make reads fail too.
 func (s *Stream) SetWriteDeadline(time.Time) error { return nil }
 
 // LocalAddr implements net.Conn.

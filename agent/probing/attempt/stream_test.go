@@ -12,8 +12,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A socket that was disconnected with AF_UNSPEC gets no random sequence number for its next connection. It continues after the last
-// one, also with another server (Linux 7.3, tcp_disconnect in net/ipv4/tcp.c).
+// A socket that was disconnected with AF_UNSPEC gets no random sequence number for its next
+// connection. It continues after the last one, also with another server (Linux 7.3, tcp_disconnect
+// in net/ipv4/tcp.c).
 func TestEachStreamHasANewSocket(t *testing.T) {
 	listener, err := net.Listen("tcp4", "127.0.0.1:0")
 	mustSucceed(t, err)
@@ -98,7 +99,8 @@ func tcpInfo(t *testing.T, s *Stream) *unix.TCPInfo {
 	return info
 }
 
-// Without the last ACK of the handshake, a server that speaks first would see the connection 200 ms late.
+// Without the last ACK of the handshake, a server that speaks first would see the connection 200 ms
+// late.
 func TestFirstReadCompletesTheTCPHandshake(t *testing.T) {
 	stream, _ := streamPair(t)
 	go stream.Read(make([]byte, 1))
@@ -200,9 +202,10 @@ func TestHeldWriteArrivesBeforeAReset(t *testing.T) {
 	}
 }
 
-// With TCP_DEFER_ACCEPT, the first write of a client counts as a quick reply. Linux then delays the ACKs of the server's first response by
-// 40 ms, which it does not do for a normal socket (Linux 7.3, tcp_event_data_sent in net/ipv4/tcp_output.c). A server with Nagle's
-// algorithm sends the rest of its response only after that ACK.
+// With TCP_DEFER_ACCEPT, the first write of a client counts as a quick reply. Linux then delays the
+// ACKs of the server's first response by 40 ms, which it does not do for a normal socket (Linux
+// 7.3, tcp_event_data_sent in net/ipv4/tcp_output.c). A server with Nagle's algorithm sends the
+// rest of its response only after that ACK.
 func TestPartOfTheFirstResponseIsAcknowledgedBeforeAWait(t *testing.T) {
 	stream, server := connectedPair(t)
 	_, err := io.WriteString(server, "b")

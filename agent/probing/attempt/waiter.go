@@ -12,14 +12,16 @@ import (
 	"github.com/musterhq/muster/internal/sys/rawsock"
 )
 
-// maxIdleWaiters limits the waiters that are kept for reuse. This many are enough for one batch of attempts.
+// maxIdleWaiters limits the waiters that are kept for reuse. This many are enough for one batch of
+// attempts.
 const maxIdleWaiters = 64
 
-// waiter lets one goroutine sleep until one socket is ready. It is an epoll instance that Go's network poller watches, so the runtime
-// wakes that goroutine directly.
+// waiter lets one goroutine sleep until one socket is ready. It is an epoll instance that Go's
+// network poller watches, so the runtime wakes that goroutine directly.
 //
-// The runtime could watch the socket itself, as an os.File. But closing a file is a normal system call, which wakes an extra runtime
-// thread; see socket.go. A waiter stays open for the next socket.
+// The runtime could watch the socket itself, as an os.File. But closing a file is a normal system
+// call, which wakes an extra runtime thread; see socket.go. A waiter stays open for the next
+// socket.
 type waiter struct {
 	file  *os.File
 	raw   syscall.RawConn
@@ -29,7 +31,8 @@ type waiter struct {
 	// deadline is the file's read deadline.
 	deadline time.Time
 
-	// hasPolled belongs to the goroutine in sleep. poll is the method isAwake, stored so that sleep allocates nothing.
+	// hasPolled belongs to the goroutine in sleep. poll is the method isAwake, stored so that sleep
+	// allocates nothing.
 	hasPolled bool
 	poll      func(uintptr) bool
 }
@@ -82,8 +85,8 @@ func (w *waiter) sleep() error {
 	return os.NewSyscallError("epoll_ctl", unix.ENOMEM)
 }
 
-// isAwake is called once before the goroutine sleeps, and again after the runtime has woken it. The runtime ignores the events from before
-// the first call, so that call must poll.
+// isAwake is called once before the goroutine sleeps, and again after the runtime has woken it. The
+// runtime ignores the events from before the first call, so that call must poll.
 func (w *waiter) isAwake(uintptr) bool {
 	if w.hasPolled {
 		return true

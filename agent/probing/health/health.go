@@ -1,7 +1,9 @@
-// Package health turns the results of a probe into a verdict. It applies the success and failure thresholds and decides when the
-// probe may run, following sections 4 and 5 of docs/reference/probes.md.
+// Package health turns the results of a probe into a verdict. It applies the success and failure
+// thresholds and decides when the probe may run, following sections 4 and 5 of
+// docs/reference/probes.md.
 //
-// The package does no I/O. Package agent/probing/prober supplies the results, and package agent/pod acts on the verdict.
+// The package does no I/O. Package agent/probing/prober supplies the results, and package agent/pod
+// acts on the verdict.
 package health
 
 import (
@@ -17,13 +19,14 @@ type Container struct {
 	// StartedAt must come from the same clock as the other times passed to the Tracker.
 	StartedAt time.Time
 	Running   bool
-	// Started is true once the container has passed its startup probe, if it has one. Liveness and readiness probes run only from
-	// then on.
+	// Started is true once the container has passed its startup probe, if it has one. Liveness and
+	// readiness probes run only from then on.
 	Started bool
 	// Adopted means that the instance was started before the agent restarted.
 	Adopted bool
-	// Deferred is true if the liveness probe has failed, but the restart must wait for the coordinator's permission. The probe
-	// keeps running during the wait, so the container can recover.
+	// Deferred is true if the liveness probe has failed, but the restart must wait for the
+	// coordinator's permission. The probe keeps running during the wait, so the container can
+	// recover.
 	Deferred bool
 }
 
@@ -40,7 +43,8 @@ type Tracker struct {
 	delay            time.Duration
 	successThreshold int32
 	failureThreshold int32
-	// consecutive is the number of times in a row that the probe has had its latest result. The field last stores that result.
+	// consecutive is the number of times in a row that the probe has had its latest result. The
+	// field last stores that result.
 	consecutive int32
 	kind        spec.ProbeKind
 	last        spec.Result
@@ -57,9 +61,10 @@ func New(kind spec.ProbeKind, p *spec.Probe) Tracker {
 
 // SetContainer updates the container's state and reports whether the verdict changed.
 //
-// For a new container instance, it resets the counters, resumes a paused probe, and sets the initial verdict for this kind of
-// probe (rules 5.2.4 and 5.3). If the instance was started before the agent restarted, the initial verdict is unknown (11.2). If
-// the container has exited, the verdict becomes failure, unless the probe is paused (5.2.6).
+// For a new container instance, it resets the counters, resumes a paused probe, and sets the
+// initial verdict for this kind of probe (rules 5.2.4 and 5.3). If the instance was started before
+// the agent restarted, the initial verdict is unknown (11.2). If the container has exited, the
+// verdict becomes failure, unless the probe is paused (5.2.6).
 func (t *Tracker) SetContainer(c Container, now time.Time) (changed bool) {
 	before := t.verdict
 	if c.Instance != t.container.Instance {
@@ -102,14 +107,15 @@ func (t *Tracker) set(v spec.Result, now time.Time) {
 	t.verdict = v
 }
 
-// MayRun reports whether an attempt may run now: the probe is enabled and its initial delay has passed (rule 5.2.8 of
-// docs/reference/probes.md).
+// MayRun reports whether an attempt may run now: the probe is enabled and its initial delay has
+// passed (rule 5.2.8 of docs/reference/probes.md).
 func (t *Tracker) MayRun(now time.Time) bool {
 	return t.Enabled() && now.Sub(t.container.StartedAt) >= t.delay
 }
 
-// Enabled reports whether the probe is active. The container must be running, and the probe must not be paused after a verdict
-// (rule 5.2.5). A startup probe is active only until Container.Started is true, and the other probes only afterwards (5.2.9).
+// Enabled reports whether the probe is active. The container must be running, and the probe must
+// not be paused after a verdict (rule 5.2.5). A startup probe is active only until
+// Container.Started is true, and the other probes only afterwards (5.2.9).
 func (t *Tracker) Enabled() bool {
 	if t.paused || !t.container.Running || t.container.Instance == "" {
 		return false
@@ -120,11 +126,13 @@ func (t *Tracker) Enabled() bool {
 // DelayEnd returns the time at which the probe's initial delay ends.
 func (t *Tracker) DelayEnd() time.Time { return t.container.StartedAt.Add(t.delay) }
 
-// Observe records a result and reports whether the verdict changed. The verdict changes when the number of equal results in a row
-// reaches the threshold (rules 5.2.11 to 5.2.13 of docs/reference/probes.md).
+// Observe records a result and reports whether the verdict changed. The verdict changes when the
+// number of equal results in a row reaches the threshold (rules 5.2.11 to 5.2.13 of
+// docs/reference/probes.md).
 //
-// A startup probe pauses after any verdict. A liveness probe pauses after a failing verdict, except while the restart waits for the
-// coordinator's permission (Container.Deferred). A paused probe resumes with the next container instance.
+// A startup probe pauses after any verdict. A liveness probe pauses after a failing verdict, except
+// while the restart waits for the coordinator's permission (Container.Deferred). A paused probe
+// resumes with the next container instance.
 func (t *Tracker) Observe(r spec.Result, now time.Time) (changed bool) {
 	if r == spec.ResultUnknown || t.paused {
 		return false // the result is discarded (rule 4.3)
@@ -146,7 +154,8 @@ func (t *Tracker) Observe(r spec.Result, now time.Time) (changed bool) {
 	return changed
 }
 
-// AtThreshold reports whether the latest result has occurred often enough in a row to reach successThreshold or failureThreshold.
+// AtThreshold reports whether the latest result has occurred often enough in a row to reach
+// successThreshold or failureThreshold.
 func (t *Tracker) AtThreshold() bool {
 	if t.last == spec.ResultFailure {
 		return t.consecutive >= t.failureThreshold
@@ -160,7 +169,8 @@ func (t *Tracker) Verdict() spec.Result { return t.verdict }
 // Since returns the time at which the current verdict was reached.
 func (t *Tracker) Since() time.Time { return t.since }
 
-// RunLength returns how many times in a row the probe has had its latest result. It is reset to 0 when Observe pauses the probe.
+// RunLength returns how many times in a row the probe has had its latest result. It is reset to 0
+// when Observe pauses the probe.
 func (t *Tracker) RunLength() int32 { return t.consecutive }
 
 // Instance returns the ID of the newest instance.

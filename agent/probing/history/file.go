@@ -21,21 +21,24 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// The history file has a 4 KiB header followed by a ring of blocks. When all blocks are full, the oldest block is overwritten.
+// The history file has a 4 KiB header followed by a ring of blocks. When all blocks are full, the
+// oldest block is overwritten.
 //
-// A block contains records for probe attempts, and for all strings and probe IDs that these attempts refer to. Each block can
-// therefore be read alone.
+// A block contains records for probe attempts, and for all strings and probe IDs that these
+// attempts refer to. Each block can therefore be read alone.
 //
-// A block starts with its sequence number, length and checksum. After an attempt is appended, one atomic write updates the length
-// and checksum. A killed process therefore loses at most one attempt. The checksum detects blocks that were only partly written
-// when the machine crashed.
+// A block starts with its sequence number, length and checksum. After an attempt is appended, one
+// atomic write updates the length and checksum. A killed process therefore loses at most one
+// attempt. The checksum detects blocks that were only partly written when the machine crashed.
 const (
 	fileVersion = 2
 	pageBytes   = 4 << 10
 	blockBytes  = 256 << 10
-	// blockHead is the size in bytes of a block's header, which contains its sequence number, length and checksum.
+	// blockHead is the size in bytes of a block's header, which contains its sequence number,
+	// length and checksum.
 	blockHead = 16
-	// maxTexts limits the bytes of probe output in a block, so that enough space remains for the attempt records.
+	// maxTexts limits the bytes of probe output in a block, so that enough space remains for the
+	// attempt records.
 	maxTexts = blockBytes / 4
 	// growBytes is how much disk space is allocated at a time.
 	growBytes = 4 << 20
@@ -49,18 +52,21 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
 // The types and sizes of the records in the history file.
 const (
-	// A text record is a string with a uint16 length prefix. Each block of the file numbers its text records, starting at firstText.
+	// A text record is a string with a uint16 length prefix. Each block of the file numbers its
+	// text records, starting at firstText.
 	recordText = 1
-	// A probe record contains the pod UID, the container name and the probe kind. The UID and the name are uint32 references to
-	// text records. In each block, probe records are numbered from 0.
+	// A probe record contains the pod UID, the container name and the probe kind. The UID and the
+	// name are uint32 references to text records. In each block, probe records are numbered from 0.
 	recordProbe   = 2
 	recordAttempt = 3
-	// attemptBytes is the size of an attempt record: type, three references (probe, instance, output), start time, three
-	// durations (elapsed, CPU, lag), one byte for outcome and result, and the HTTP status.
+	// attemptBytes is the size of an attempt record: type, three references (probe, instance,
+	// output), start time, three durations (elapsed, CPU, lag), one byte for outcome and result,
+	// and the HTTP status.
 	attemptBytes = 1 + 3*4 + 8 + 3*4 + 1 + 2
 	probeBytes   = 1 + 2*4 + 1
-	// firstText is the number of the first text record in a block. The numbers 0 and 1 are reserved: noOutput stands for an empty string,
-	// and lostOutput for an output that was dropped for lack of space.
+	// firstText is the number of the first text record in a block. The numbers 0 and 1 are
+	// reserved: noOutput stands for an empty string, and lostOutput for an output that was dropped
+	// for lack of space.
 	firstText = 2
 	// maxText is the maximum length of a string in the file, in bytes.
 	maxText = MaxOutput
@@ -69,7 +75,8 @@ const (
 // errNewer means that the file was written by a newer version of muster.
 var errNewer = errors.New("has a newer format")
 
-// File stores attempts in a memory-mapped file. Its content survives a process crash; a power failure may lose the last seconds.
+// File stores attempts in a memory-mapped file. Its content survives a process crash; a power
+// failure may lose the last seconds.
 // It is safe for concurrent use.
 type File struct {
 	path string
@@ -77,8 +84,8 @@ type File struct {
 
 	mu sync.Mutex
 	f  *os.File
-	// data is the memory mapping of the file. It covers the maximum file size, but only the allocated blocks may be accessed. It
-	// is nil after Close.
+	// data is the memory mapping of the file. It covers the maximum file size, but only the
+	// allocated blocks may be accessed. It is nil after Close.
 	data         []byte
 	blocks       int
 	allocated    int
@@ -95,9 +102,9 @@ type File struct {
 	head         [3]byte
 }
 
-// OpenFile opens or creates a history file with the given maximum size in bytes. An existing file is resized if necessary, and
-// its damaged blocks are skipped. An unusable file is renamed to PATH.newer or PATH.damaged and replaced with an empty one. All
-// these cases are logged.
+// OpenFile opens or creates a history file with the given maximum size in bytes. An existing file
+// is resized if necessary, and its damaged blocks are skipped. An unusable file is renamed to
+// PATH.newer or PATH.damaged and replaced with an empty one. All these cases are logged.
 func OpenFile(path string, size int64, log *slog.Logger) (*File, error) {
 	if size < MinFile || size > MaxFile {
 		return nil, fmt.Errorf("size of the history: %d, must be %d to %d", size, MinFile, MaxFile)
@@ -131,8 +138,9 @@ var (
 	errFault   = errors.New("I/O error on the mapped file")
 )
 
-// catchFault calls f, a function that accesses the memory-mapped file. It returns errFault if the access causes an I/O error. The
-// kernel reports such errors with SIGBUS, which would otherwise kill the process.
+// catchFault calls f, a function that accesses the memory-mapped file. It returns errFault if the
+// access causes an I/O error. The kernel reports such errors with SIGBUS, which would otherwise
+// kill the process.
 func catchFault(f func()) (err error) {
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() {
@@ -219,7 +227,8 @@ func mapFile(f *os.File, path string, blocks int, log *slog.Logger) (*File, erro
 	return h, nil
 }
 
-// scan discards the damaged blocks, and starts a new block after the newest valid block. It returns false if no block can be allocated.
+// scan discards the damaged blocks, and starts a new block after the newest valid block. It returns
+// false if no block can be allocated.
 func (h *File) scan() bool {
 	damaged := 0
 	h.current = -1
@@ -259,7 +268,8 @@ func verifyBlock(b []byte) (records []byte, ok bool) {
 	return b[blockHead : blockHead+used], sum == uint32(word>>32)
 }
 
-// nextBlock starts a new block, growing the file if necessary. It returns false if no block can be allocated.
+// nextBlock starts a new block, growing the file if necessary. It returns false if no block can be
+// allocated.
 func (h *File) nextBlock() bool {
 	next := (h.current + 1) % h.blocks
 	if next >= h.allocated {
@@ -290,7 +300,8 @@ func (h *File) nextBlock() bool {
 	return true
 }
 
-// grow allocates disk space for more blocks in advance, so that writes to the mapped memory cannot fail on a full disk.
+// grow allocates disk space for more blocks in advance, so that writes to the mapped memory cannot
+// fail on a full disk.
 func (h *File) grow() error {
 	from := int64(pageBytes + h.allocated*blockBytes)
 	more := min(h.blocks-h.allocated, growBytes/blockBytes)
@@ -378,10 +389,11 @@ func (h *File) addLocked(id spec.ProbeID, a *spec.Attempt) {
 
 func bounded(s string) string { return s[:min(len(s), maxText)] }
 
-// text returns the ID of the string s in the file's current block, b. It stores s if the block does not have it yet.
+// text returns the ID of the string s in the file's current block, b. It stores s if the block does
+// not have it yet.
 //
-// Set the parameter output to true if s is the output of a probe. Each block has room for maxTexts bytes of such
-// strings. If s does not fit, the result is lostOutput.
+// Set the parameter output to true if s is the output of a probe. Each block has room for maxTexts
+// bytes of such strings. If s does not fit, the result is lostOutput.
 func (h *File) text(b []byte, s string, output bool) uint32 {
 	if s == "" {
 		return noOutput
@@ -407,7 +419,8 @@ func (h *File) text(b []byte, s string, output bool) uint32 {
 	return n
 }
 
-// Last returns the last n attempts of a probe, oldest first. It releases the lock after each block, so Add is not blocked for long.
+// Last returns the last n attempts of a probe, oldest first. It releases the lock after each block,
+// so Add is not blocked for long.
 func (h *File) Last(id spec.ProbeID, n int) []spec.Attempt {
 	var parts [][]spec.Attempt
 	found := 0
@@ -426,8 +439,9 @@ func (h *File) Last(id spec.ProbeID, n int) []spec.Attempt {
 	return slices.Concat(parts...)
 }
 
-// older returns a probe's attempts from one block of the file, and that block's sequence number. It reads the newest
-// block whose number is less than the parameter "below". If that parameter is 0, it reads the newest block of all.
+// older returns a probe's attempts from one block of the file, and that block's sequence number. It
+// reads the newest block whose number is less than the parameter "below". If that parameter is 0,
+// it reads the newest block of all.
 // If there is no such block, the returned number is 0.
 func (h *File) older(below uint64, id *spec.ProbeID) (out []spec.Attempt, number uint64) {
 	h.mu.Lock()
@@ -468,7 +482,8 @@ type blockProbe struct {
 	kind           spec.ProbeKind
 }
 
-// read calls f for each probe attempt in p, one block of the history file. It reads in order, and stops at the first invalid record.
+// read calls f for each probe attempt in p, one block of the history file. It reads in order, and
+// stops at the first invalid record.
 func read(p []byte, f func(probe *blockProbe, attempt func() spec.Attempt)) {
 	texts := [][]byte{nil, []byte(LostOutput)}
 	var probes []blockProbe
@@ -524,7 +539,8 @@ func (h *File) resize(blocks int) (*File, error) {
 	return dst, nil
 }
 
-// copyTo adds all attempts to dst, oldest first. It takes no locks, because neither file is shared yet.
+// copyTo adds all attempts to dst, oldest first. It takes no locks, because neither file is shared
+// yet.
 func (h *File) copyTo(dst *File) {
 	blocks := map[uint64][]byte{}
 	for i := range h.allocated {

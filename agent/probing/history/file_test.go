@@ -116,7 +116,8 @@ func TestFileReturnsAddedAttempts(t *testing.T) {
 		}
 		added := map[spec.ProbeID][]spec.Attempt{}
 		for i := range rapid.IntRange(1, 60).Draw(rt, "steps") {
-			// Each restart uses a new block. Limit the number of restarts, so that old blocks are not overwritten.
+			// Each restart uses a new block. Limit the number of restarts, so that old blocks are
+			// not overwritten.
 			if rapid.IntRange(0, 9).Draw(rt, "restart") == 0 && len(all) < MinFile/blockBytes-2 {
 				f = reopen()
 			}

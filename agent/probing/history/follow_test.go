@@ -16,7 +16,8 @@ type batch struct {
 	dropped  uint64
 }
 
-// whileFollowing runs f while History.Follow watches the probes of pod "u". The first batch of attempts is received immediately.
+// whileFollowing runs f while History.Follow watches the probes of pod "u". The first batch of
+// attempts is received immediately.
 // Each later batch is blocked until f sends on the given channel or closes it.
 func whileFollowing(t *testing.T, f func(h *History, gate chan struct{})) (calls []batch, err error) {
 	t.Helper()

@@ -1,21 +1,27 @@
-// Package history stores the probe attempts of a node, for "muster probe history" and "muster probe tail".
+// Package history stores the probe attempts of a node, for "muster probe history" and "muster probe
+// tail".
 //
-// The latest attempts of each probe are in memory (ring.go), together with the probe's total CPU time. All attempts also go to an
-// optional file of fixed size that survives agent restarts (file.go). Clients can follow new attempts.
+// The latest attempts of each probe are in memory (ring.go), together with the probe's total CPU
+// time. All attempts also go to an optional file of fixed size that survives agent restarts
+// (file.go). Clients can follow new attempts.
 //
-// The file is a memory-mapped ring of independent blocks of 256 KiB. It survives kill -9, and blocks that a power loss has damaged are
-// skipped. Storing an attempt takes 34 to 75 bytes and 178 ns. Disk space is allocated in advance, because on a full disk a write to a
-// mapped page would kill the process. A library such as bbolt would need system calls for each write. Equal outputs are stored once per
-// block, not once per file. An index for the whole file would point to blocks that have been overwritten.
+// The file is a memory-mapped ring of independent blocks of 256 KiB. It survives kill -9, and
+// blocks that a power loss has damaged are skipped. Storing an attempt takes 34 to 75 bytes and 178
+// ns. Disk space is allocated in advance, because on a full disk a write to a mapped page would
+// kill the process. A library such as bbolt would need system calls for each write. Equal outputs
+// are stored once per block, not once per file. An index for the whole file would point to blocks
+// that have been overwritten.
 //
-// The coordinator keeps only eight attempts per probe, without their output. If agents always sent the output, their traffic to the
-// coordinator would multiply, and most of the output would never be read. So "muster probe tail" opens a stream to the agent, as "muster
-// logs" does. The stream follows a pod across restarts of its containers. The coordinator closes the stream when the pod finishes, moves
-// or is deleted, because the agent of a lost node can't do that.
+// The coordinator keeps only eight attempts per probe, without their output. If agents always sent
+// the output, their traffic to the coordinator would multiply, and most of the output would never
+// be read. So "muster probe tail" opens a stream to the agent, as "muster logs" does. The stream
+// follows a pod across restarts of its containers. The coordinator closes the stream when the pod
+// finishes, moves or is deleted, because the agent of a lost node can't do that.
 //
-// Each client that follows attempts has a queue of QueueSize attempts on the agent. If the queue is full, the oldest attempts are dropped
-// and counted, so a slow client never delays a probe. There is no second queue between the agent and the client. Such a queue would only
-// drop the same attempts later, and would need its own counter.
+// Each client that follows attempts has a queue of QueueSize attempts on the agent. If the queue is
+// full, the oldest attempts are dropped and counted, so a slow client never delays a probe. There
+// is no second queue between the agent and the client. Such a queue would only drop the same
+// attempts later, and would need its own counter.
 package history
 
 import (
@@ -34,12 +40,14 @@ const (
 	MaxOutput = 1 << 10
 	// MaxOutputs limits the total size of all distinct probe outputs in memory, in bytes.
 	MaxOutputs = 16 << 20
-	// QueueSize limits how many attempts are buffered for each caller of Follow. If the caller is too slow, the oldest attempts are dropped.
+	// QueueSize limits how many attempts are buffered for each caller of Follow. If the caller is
+	// too slow, the oldest attempts are dropped.
 	QueueSize = 256
 )
 
-// History stores probe attempts. Each probe uses about 1 KiB of memory until Forget is called for it. In addition, the outputs of
-// all probes together use up to MaxOutputs bytes. History is safe for concurrent use.
+// History stores probe attempts. Each probe uses about 1 KiB of memory until Forget is called for
+// it. In addition, the outputs of all probes together use up to MaxOutputs bytes. History is safe
+// for concurrent use.
 type History struct {
 	mu      sync.Mutex
 	rings   map[spec.ProbeID]*ring
@@ -48,7 +56,8 @@ type History struct {
 	live    feed.Feed[spec.ProbeID, spec.ProbeAttempt]
 }
 
-// New returns a History that also writes all attempts to the given file. If the file is nil, attempts are kept in memory only.
+// New returns a History that also writes all attempts to the given file. If the file is nil,
+// attempts are kept in memory only.
 func New(file *File) *History {
 	return &History{file: file, rings: map[spec.ProbeID]*ring{}, outputs: outputs{numbers: map[string]uint32{}}}
 }
@@ -67,7 +76,8 @@ func (h *History) Add(id spec.ProbeID, a spec.Attempt) {
 	e.outcome = a.Outcome
 	e.result = a.Result
 	e.httpStatus = uint16(a.HTTPStatus)
-	// Fast path: the output is usually the same as that of the previous attempt, so skip the map lookup.
+	// Fast path: the output is usually the same as that of the previous attempt, so skip the map
+	// lookup.
 	if last := r.newest(); last != nil && h.outputs.text(last.output) == a.Output {
 		e.output = last.output
 		h.outputs.retain(e.output)
@@ -92,8 +102,8 @@ func (h *History) Follow(
 	return h.live.Follow(ctx, QueueSize, match, take)
 }
 
-// Usage returns the total CPU time of a probe's attempts, and the number of these attempts. It counts every attempt whose CPU
-// time was measured, even if the attempt is no longer stored.
+// Usage returns the total CPU time of a probe's attempts, and the number of these attempts. It
+// counts every attempt whose CPU time was measured, even if the attempt is no longer stored.
 func (h *History) Usage(id spec.ProbeID) (cpu time.Duration, attempts int) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -103,7 +113,8 @@ func (h *History) Usage(id spec.ProbeID) (cpu time.Duration, attempts int) {
 	return 0, 0
 }
 
-// Last returns the last n attempts of a probe, oldest first. If fewer than n attempts are in memory, it reads the history file.
+// Last returns the last n attempts of a probe, oldest first. If fewer than n attempts are in
+// memory, it reads the history file.
 // The file also contains attempts from before the agent restarted.
 func (h *History) Last(id spec.ProbeID, n int) []spec.Attempt {
 	recent := h.recent(id, n)

@@ -92,8 +92,8 @@ func TestUsageIncludesOverwrittenAttempts(t *testing.T) {
 	}
 }
 
-// After any sequence of operations, History.Last must return the attempts that were added. A probe's output must be freed once no
-// stored attempt refers to it.
+// After any sequence of operations, History.Last must return the attempts that were added. A
+// probe's output must be freed once no stored attempt refers to it.
 func TestHistoryReturnsAddedAttempts(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		h := New(nil)

@@ -7,8 +7,9 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// entry is the compact form of an attempt. Durations are stored in microseconds, and strings are replaced with numbers. An entry
-// has no pointers, so the garbage collector does not scan it. This matters because 10,000 probes need 320,000 entries.
+// entry is the compact form of an attempt. Durations are stored in microseconds, and strings are
+// replaced with numbers. An entry has no pointers, so the garbage collector does not scan it. This
+// matters because 10,000 probes need 320,000 entries.
 type entry struct {
 	start          int64 // nanoseconds since 1970
 	took, cpu, lag uint32
@@ -59,8 +60,8 @@ func (r *ring) newest() *entry {
 	return r.at(len(r.entries) - 1)
 }
 
-// add appends a probe attempt. If the ring is full, add overwrites the oldest attempt. It returns the output ID of the overwritten
-// attempt, so that the caller can free that output.
+// add appends a probe attempt. If the ring is full, add overwrites the oldest attempt. It returns
+// the output ID of the overwritten attempt, so that the caller can free that output.
 func (r *ring) add(e entry, instance string) (evicted uint32) {
 	if n := len(r.instances); n == 0 || r.instances[n-1] != instance {
 		r.instances = append(r.instances, instance)
@@ -105,8 +106,9 @@ type slot struct {
 	uses int
 }
 
-// Each stored probe output is identified by a number, starting at firstSlot. The number noOutput stands for an empty output. The number
-// lostOutput stands for an output that was dropped for lack of space.
+// Each stored probe output is identified by a number, starting at firstSlot. The number noOutput
+// stands for an empty output. The number lostOutput stands for an output that was dropped for lack
+// of space.
 const (
 	noOutput, lostOutput uint32 = 0, 1
 	firstSlot            uint32 = 2

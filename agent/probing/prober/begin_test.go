@@ -13,7 +13,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// fakeAttempter fakes Config.Begin and Config.Attempt. The address in the request selects the behavior.
+// fakeAttempter fakes Config.Begin and Config.Attempt. The address in the request selects the
+// behavior.
 type fakeAttempter struct {
 	mu    sync.Mutex
 	asked map[string]int
@@ -93,8 +94,9 @@ func TestBeginIsPreferredAndAttemptIsTheFallback(t *testing.T) {
 			}
 		}
 	}
-	// The prober falls back to Config.Attempt only if Config.Begin reports an error or does not support the probe. The attempt on
-	// the address "never" ends after shutdown, so it must not be reported.
+	// The prober falls back to Config.Attempt only if Config.Begin reports an error or does not
+	// support the probe. The attempt on the address "never" ends after shutdown, so it must not be
+	// reported.
 	if b.asked["errored"] != len(attempts["errored"]) || b.asked["another"] != len(attempts["another"]) ||
 		len(b.asked) != 2 || len(attempts["never"]) != 0 {
 		t.Errorf("attempted %v, never attempted %v", b.asked, attempts["never"])

@@ -17,7 +17,8 @@ func TestStatesAreReportedOnlyForNewVerdictsAndCauses(t *testing.T) {
 	for name, c := range map[string]struct {
 		kind    spec.ProbeKind
 		adopted bool
-		// attempts has one outcome per attempt, and the last one repeats. Each attempt's output is its number.
+		// attempts has one outcome per attempt, and the last one repeats. Each attempt's output is
+		// its number.
 		attempts string
 		want     []string
 	}{

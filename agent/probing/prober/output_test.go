@@ -23,7 +23,8 @@ func TestRecordedAttemptHasTheHTTPStatus(t *testing.T) {
 	}
 }
 
-// Protobuf rejects strings with invalid UTF-8. A probe output with such bytes would break the agent's session with the coordinator.
+// Protobuf rejects strings with invalid UTF-8. A probe output with such bytes would break the
+// agent's session with the coordinator.
 func TestTruncatedOutputIsValidUTF8(t *testing.T) {
 	for name, output := range map[string]string{
 		"binary": "\xff\xfe\x00", "cut within a character": strings.Repeat("x", maxOutput-1) + "é",

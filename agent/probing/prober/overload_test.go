@@ -17,7 +17,8 @@ import (
 func TestOverloadStartAndEndAreReportedOnce(t *testing.T) {
 	var o overload
 	now := time.Unix(1000, 0)
-	// second simulates one second with 100 attempts, some of them late, and returns the overload reports.
+	// second simulates one second with 100 attempts, some of them late, and returns the overload
+	// reports.
 	second := func(late int, lag, period time.Duration) (reports []spec.ProbeLateness) {
 		for i := range 100 {
 			is := time.Duration(0)
@@ -59,7 +60,8 @@ func TestOverloadStartAndEndAreReportedOnce(t *testing.T) {
 	}
 }
 
-// The test overloads the prober: 1,024 attempts are due per second, but it can run only 640 (MaxInFlight at a time, 400 ms each).
+// The test overloads the prober: 1,024 attempts are due per second, but it can run only 640
+// (MaxInFlight at a time, 400 ms each).
 func TestOverloadedProberIsFairAndFailsNoProbe(t *testing.T) {
 	const rows = 4 * MaxInFlight
 	var mu sync.Mutex

@@ -1,13 +1,15 @@
-// Package prober schedules the probes of a node, runs them with limited concurrency and reports the results.
+// Package prober schedules the probes of a node, runs them with limited concurrency and reports the
+// results.
 //
-// A waiting probe is an entry in a timing wheel and has no goroutine or timer. Probes that are due at about the same time
-// share one wake-up.
+// A waiting probe is an entry in a timing wheel and has no goroutine or timer. Probes that are due
+// at about the same time share one wake-up.
 //
-// An agent that is short of CPU must not fail healthy containers. If an attempt times out because the agent was stalled, the attempt
-// does not count (stall.go). If many attempts start late, the prober reports that it is overloaded (overload.go).
+// An agent that is short of CPU must not fail healthy containers. If an attempt times out because
+// the agent was stalled, the attempt does not count (stall.go). If many attempts start late, the
+// prober reports that it is overloaded (overload.go).
 //
-// agent/probing/attempt executes a single attempt, and agent/probing/health applies the thresholds. Comments cite the numbered rules of
-// docs/reference/probes.md.
+// agent/probing/attempt executes a single attempt, and agent/probing/health applies the thresholds.
+// Comments cite the numbered rules of docs/reference/probes.md.
 package prober
 
 import (
@@ -31,22 +33,26 @@ import (
 )
 
 const (
-	// FineSlot is the finest precision with which probes are scheduled. Every result of SlotWidth is a multiple of it.
+	// FineSlot is the finest precision with which probes are scheduled. Every result of SlotWidth
+	// is a multiple of it.
 	FineSlot = 5 * time.Millisecond
-	// MaxSlot is the longest delay that the prober adds to an attempt so that several probes share one wake-up. See SlotWidth.
+	// MaxSlot is the longest delay that the prober adds to an attempt so that several probes share
+	// one wake-up. See SlotWidth.
 	MaxSlot = 100 * time.Millisecond
-	// MaxInFlight is the maximum number of concurrent attempts. Further attempts must wait, and the waiting time is reported as
-	// their lag.
+	// MaxInFlight is the maximum number of concurrent attempts. Further attempts must wait, and the
+	// waiting time is reported as their lag.
 	MaxInFlight = 256
-	// maxAttempts limits how often a probe is tried each time it is due. The prober retries only if the probe could not be executed (the
-	// outcome "errored"), not if it failed (rule 4.1 of docs/reference/probes.md).
+	// maxAttempts limits how often a probe is tried each time it is due. The prober retries only if
+	// the probe could not be executed (the outcome "errored"), not if it failed (rule 4.1 of
+	// docs/reference/probes.md).
 	maxAttempts = 3
 	// maxOutput limits the recorded output of an attempt, in bytes.
 	maxOutput = 1 << 10
 )
 
-// SlotWidth returns the scheduling precision for a probe with the given period. An attempt starts late by at most this duration,
-// unless the agent is short of CPU. A longer duration saves CPU, because more probes share one wake-up.
+// SlotWidth returns the scheduling precision for a probe with the given period. An attempt starts
+// late by at most this duration, unless the agent is short of CPU. A longer duration saves CPU,
+// because more probes share one wake-up.
 func SlotWidth(period time.Duration) time.Duration {
 	switch {
 	case period >= 10*time.Second:
@@ -64,7 +70,8 @@ type Target struct {
 	Probe   *spec.Probe
 	Address string
 	Ports   []spec.Port
-	// Dial is optional. It opens the connections of a probe that sets the field "host"; see attempt.Request.
+	// Dial is optional. It opens the connections of a probe that sets the field "host"; see
+	// attempt.Request.
 	Dial attempt.DialFunc
 	// Instance, StartedAt and Running describe the container's newest instance.
 	Instance  container.ContainerID
@@ -75,16 +82,17 @@ type Target struct {
 	Started bool
 	// Adopted means that the instance was started before the agent restarted.
 	Adopted bool
-	// ReportFirst makes the prober always report an instance's first verdict. Otherwise, the first success of a liveness probe is
-	// not reported, because success is the default.
+	// ReportFirst makes the prober always report an instance's first verdict. Otherwise, the first
+	// success of a liveness probe is not reported, because success is the default.
 	ReportFirst bool
-	// Deferred is true if the container has failed its liveness probe, but must wait for the coordinator's permission to
-	// restart. The probe keeps running at its normal period.
+	// Deferred is true if the container has failed its liveness probe, but must wait for the
+	// coordinator's permission to restart. The probe keeps running at its normal period.
 	Deferred bool
 }
 
-// verdictReason returns the reason for a verdict that was set because the container's state changed, and not because of an attempt. The
-// parameter fresh is true if the prober sees this container instance for the first time.
+// verdictReason returns the reason for a verdict that was set because the container's state
+// changed, and not because of an attempt. The parameter fresh is true if the prober sees this
+// container instance for the first time.
 func (r *Target) verdictReason(fresh bool) spec.VerdictReason {
 	switch {
 	case fresh && r.Adopted:
@@ -95,15 +103,16 @@ func (r *Target) verdictReason(fresh bool) spec.VerdictReason {
 	return spec.ReasonContainerStarted
 }
 
-// Report is the result of an attempt. The prober reports only results that may affect the pod, for example by causing an event or
-// a restart.
+// Report is the result of an attempt. The prober reports only results that may affect the pod, for
+// example by causing an event or a restart.
 type Report struct {
 	ID       spec.ProbeID
 	Instance container.ContainerID
 	Outcome  spec.Outcome
 	Output   string
-	// Verdict is the probe's state after successThreshold and failureThreshold are applied. It is ResultUnknown until the instance reaches one
-	// of these thresholds, and becomes unknown again when the agent restarts.
+	// Verdict is the probe's state after successThreshold and failureThreshold are applied. It is
+	// ResultUnknown until the instance reaches one of these thresholds, and becomes unknown again
+	// when the agent restarts.
 	Verdict spec.Result
 }
 
@@ -113,21 +122,24 @@ type Config struct {
 	Attempt func(ctx context.Context, q *attempt.Request) attempt.Result
 	// Begin starts an attempt without blocking; see attempt.Attempter.Begin. It may be nil.
 	Begin func(ctx context.Context, q *attempt.Request, done attempt.Callback) (attempt.Result, attempt.Progress)
-	// Report is called after an attempt that did not give OutcomeSuccess, changed the verdict, or followed an errored attempt. If
-	// Target.ReportFirst is set, Report is also called for the first verdict of each container instance.
+	// Report is called after an attempt that did not give OutcomeSuccess, changed the verdict, or
+	// followed an errored attempt. If Target.ReportFirst is set, Report is also called for the
+	// first verdict of each container instance.
 	Report func(Report)
-	// Result is called each time a probe has run. If the probe was retried, Result receives only the last attempt.
+	// Result is called each time a probe has run. If the probe was retried, Result receives only
+	// the last attempt.
 	Result func(spec.ProbeID, spec.Attempt)
-	// Last is an optional callback that supplies ProbeState.Last. It returns the probe's latest attempt that was passed to
-	// Result, or nil if there is none.
+	// Last is an optional callback that supplies ProbeState.Last. It returns the probe's latest
+	// attempt that was passed to Result, or nil if there is none.
 	Last func(spec.ProbeID) *spec.Attempt
-	// StateChanged is called when one of these changes: the probe's verdict, the attempt that caused the verdict, the
-	// container instance, or whether the probe can be executed.
+	// StateChanged is called when one of these changes: the probe's verdict, the attempt that
+	// caused the verdict, the container instance, or whether the probe can be executed.
 	StateChanged func(spec.ProbeState)
-	// Late, if not nil, returns how long the agent process was stalled since the given time. Tests use it to replace the real
-	// measurement.
+	// Late, if not nil, returns how long the agent process was stalled since the given time. Tests
+	// use it to replace the real measurement.
 	Late func(began time.Time) time.Duration
-	// Overload is called when the prober falls behind its schedule, and again when it has caught up. It may be nil.
+	// Overload is called when the prober falls behind its schedule, and again when it has caught
+	// up. It may be nil.
 	Overload func(spec.ProbeLateness)
 	// Removed is called when a probe is removed.
 	Removed func(spec.ObjectName, spec.ProbeID)
@@ -137,16 +149,18 @@ type Config struct {
 
 // Metrics counts probe runs in the same way as the kubelet.
 type Metrics interface {
-	// Run records that a probe has succeeded or failed, and how long it took. If the probe was retried, the duration is that of
-	// the last attempt.
+	// Run records that a probe has succeeded or failed, and how long it took. If the probe was
+	// retried, the duration is that of the last attempt.
 	Run(pod spec.ObjectName, id spec.ProbeID, r spec.Result, took time.Duration)
 	// Lag records the delay between the scheduled and the actual start of an attempt.
 	Lag(d time.Duration)
 }
 
-// entry is the scheduling state of one probe, guarded by Prober.mu. Keep it small, since a node may have thousands.
+// entry is the scheduling state of one probe, guarded by Prober.mu. Keep it small, since a node may
+// have thousands.
 //
-// The flags queued and running are never both set. Together with the flag removed, they define four states:
+// The flags queued and running are never both set. Together with the flag removed, they define four
+// states:
 //
 //	idle     The probe is not enabled. Prober.Set queues it when that changes.
 //	queued   The next attempt starts at the time due, or later if MaxInFlight attempts are running.
@@ -161,15 +175,18 @@ type entry struct {
 	phase   time.Duration
 	// started is Target.StartedAt converted to the monotonic clock.
 	started time.Time
-	// periodStart is the planned time of the attempt, before it is rounded up to a multiple of SlotWidth. Later attempts are planned
-	// at whole periods after this time.
+	// periodStart is the planned time of the attempt, before it is rounded up to a multiple of
+	// SlotWidth. Later attempts are planned at whole periods after this time.
 	periodStart moment
-	// due is when the attempt will start. It is the planned time, rounded up to a multiple of SlotWidth.
+	// due is when the attempt will start. It is the planned time, rounded up to a multiple of
+	// SlotWidth.
 	due moment
-	// inconclusiveSince is the time of the first inconclusive attempt since the last success, or zero if there was none. An attempt
-	// is inconclusive if it timed out while the agent was stalled.
+	// inconclusiveSince is the time of the first inconclusive attempt since the last success, or
+	// zero if there was none. An attempt is inconclusive if it timed out while the agent was
+	// stalled.
 	inconclusiveSince moment
-	// errored is set while the probe cannot be executed. It is the error message of the first attempt that had this problem.
+	// errored is set while the probe cannot be executed. It is the error message of the first
+	// attempt that had this problem.
 	errored string
 	// reason says why the probe has its current verdict. The field cause is the attempt that led to
 	// the verdict, or nil. See spec.VerdictChange.
@@ -177,16 +194,18 @@ type entry struct {
 	cause  *spec.Attempt
 	// last is the outcome of the latest attempt. It is zero if there has been no attempt yet.
 	last spec.Outcome
-	// thresholdMet is true once the instance has reached a success or failure threshold. An agent restart resets it.
+	// thresholdMet is true once the instance has reached a success or failure threshold. An agent
+	// restart resets it.
 	thresholdMet bool
-	// causeFinal is true once the field cause holds the attempt that reached the success or failure threshold. That
-	// field then stays the same until the verdict changes.
+	// causeFinal is true once the field cause holds the attempt that reached the success or failure
+	// threshold. That field then stays the same until the verdict changes.
 	causeFinal  bool
 	reportFirst bool
 	queued      bool
 	running     bool
-	// again means that another attempt must start as soon as the current one ends. It is set if the probe is triggered during an
-	// attempt, or if the container's instance changes during an attempt.
+	// again means that another attempt must start as soon as the current one ends. It is set if the
+	// probe is triggered during an attempt, or if the container's instance changes during an
+	// attempt.
 	again   bool
 	removed bool
 }
@@ -197,8 +216,8 @@ type Prober struct {
 	clock clock
 	wake  chan struct{}
 	slots chan struct{}
-	// runs is the channel on which idle worker goroutines receive work. Reusing a worker is cheaper than starting a goroutine,
-	// whose stack would have to grow again.
+	// runs is the channel on which idle worker goroutines receive work. Reusing a worker is cheaper
+	// than starting a goroutine, whose stack would have to grow again.
 	runs chan *run
 	// wg counts the workers and the non-blocking attempts in flight.
 	wg sync.WaitGroup
@@ -221,8 +240,8 @@ func New(cfg Config) *Prober {
 	}
 }
 
-// phaseOf returns the point within each period at which the probe should run, as an offset from the period's start. The offset is
-// a hash of the probe's ID, which spreads probes evenly over time.
+// phaseOf returns the point within each period at which the probe should run, as an offset from the
+// period's start. The offset is a hash of the probe's ID, which spreads probes evenly over time.
 func phaseOf(id spec.ProbeID, period time.Duration) time.Duration {
 	h := fnv.New64a()
 	h.Write([]byte(id.PodUID))
@@ -231,14 +250,16 @@ func phaseOf(id spec.ProbeID, period time.Duration) time.Duration {
 	return time.Duration(h.Sum64() % uint64(max(period, 1)))
 }
 
-// untilPhase returns the delay from the given time until the probe's next preferred start time. That time comes once per period,
-// at a fixed offset (see phaseOf). The delay is less than one period.
+// untilPhase returns the delay from the given time until the probe's next preferred start time.
+// That time comes once per period, at a fixed offset (see phaseOf). The delay is less than one
+// period.
 func (w *entry) untilPhase(at moment) time.Duration {
 	period := max(w.request.Probe.Period, 1)
 	return (w.phase - time.Duration(at)%period + period) % period
 }
 
-// Set adds or updates a probe. If the container instance has changed, the probe's counters and verdict are reset.
+// Set adds or updates a probe. If the container instance has changed, the probe's counters and
+// verdict are reset.
 func (p *Prober) Set(r Target) {
 	at := time.Now()
 	p.mu.Lock()
@@ -283,7 +304,8 @@ func (p *Prober) Set(r Target) {
 		if next <= now {
 			next = now
 			if r.Adopted {
-				// The agent has restarted. Wait for this probe's own offset within its period, so that the probes don't all run at once.
+				// The agent has restarted. Wait for this probe's own offset within its period, so
+				// that the probes don't all run at once.
 				next = now.add(w.untilPhase(now))
 			}
 		}
@@ -291,8 +313,8 @@ func (p *Prober) Set(r Target) {
 	}
 }
 
-// Remove removes a probe. It ignores unknown IDs. A readiness probe is removed only together with its container, so Remove first sets its
-// verdict to failure.
+// Remove removes a probe. It ignores unknown IDs. A readiness probe is removed only together with
+// its container, so Remove first sets its verdict to failure.
 func (p *Prober) Remove(id spec.ProbeID) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -307,8 +329,8 @@ func (p *Prober) Remove(id spec.ProbeID) {
 	}
 }
 
-// Trigger runs a probe immediately and restarts its period (rule 5.5 of docs/reference/probes.md). It does nothing if the probe is not
-// allowed to run now.
+// Trigger runs a probe immediately and restarts its period (rule 5.5 of docs/reference/probes.md).
+// It does nothing if the probe is not allowed to run now.
 func (p *Prober) Trigger(id spec.ProbeID) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -358,7 +380,8 @@ func (w *entry) state(last *spec.Attempt) spec.ProbeState {
 	}
 }
 
-// queue schedules the probe to run at runAt, replacing any earlier schedule. Its next period is counted from periodStart.
+// queue schedules the probe to run at runAt, replacing any earlier schedule. Its next period is
+// counted from periodStart.
 func (p *Prober) queue(w *entry, periodStart, runAt moment) {
 	w.periodStart = periodStart
 	w.queued = true
@@ -408,7 +431,8 @@ func (p *Prober) Run(ctx context.Context) error {
 	}
 }
 
-// begin starts the probe if it is due. It returns false if the probe must wait because MaxInFlight attempts are already running.
+// begin starts the probe if it is due. It returns false if the probe must wait because MaxInFlight
+// attempts are already running.
 func (p *Prober) begin(ctx context.Context, w *entry) bool {
 	now := time.Now()
 	r, ok := p.admit(w, now)
@@ -433,8 +457,9 @@ func (p *Prober) begin(ctx context.Context, w *entry) bool {
 	return true
 }
 
-// admit decides whether the probe can start now. If so, it counts the probe against MaxInFlight and returns the state for this
-// execution. It returns (nil, true) if the probe should not run now, and (nil, false) if MaxInFlight is reached.
+// admit decides whether the probe can start now. If so, it counts the probe against MaxInFlight and
+// returns the state for this execution. It returns (nil, true) if the probe should not run now, and
+// (nil, false) if MaxInFlight is reached.
 func (p *Prober) admit(w *entry, now time.Time) (*run, bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -473,7 +498,8 @@ func (p *Prober) admit(w *entry, now time.Time) (*run, bool) {
 	return r, true
 }
 
-// run is one scheduled attempt of a probe, together with its retries. It makes at most maxAttempts attempts in total.
+// run is one scheduled attempt of a probe, together with its retries. It makes at most maxAttempts
+// attempts in total.
 type run struct {
 	p        *Prober
 	ctx      context.Context
@@ -482,7 +508,8 @@ type run struct {
 	began    time.Time     // start of the current attempt
 	lag      time.Duration // how late the first attempt started
 	attempts int           // number of finished attempts
-	// watched measures how long the agent process is stalled during the attempt. It is unused if Config.Late is set.
+	// watched measures how long the agent process is stalled during the attempt. It is unused if
+	// Config.Late is set.
 	watched watch
 }
 
@@ -522,8 +549,8 @@ func (p *Prober) dispatch(r *run) {
 	}
 }
 
-// work is a worker goroutine. It runs the given probe, and then the probes from p.runs until the context ends. MaxInFlight limits
-// the number of workers.
+// work is a worker goroutine. It runs the given probe, and then the probes from p.runs until the
+// context ends. MaxInFlight limits the number of workers.
 func (p *Prober) work(r *run) {
 	ctx := r.ctx
 	for {
@@ -536,7 +563,8 @@ func (p *Prober) work(r *run) {
 	}
 }
 
-// runAttempts repeats the probe until an attempt ends without an error or maxAttempts is reached. It then records the last result.
+// runAttempts repeats the probe until an attempt ends without an error or maxAttempts is reached.
+// It then records the last result.
 func (r *run) runAttempts() {
 	for {
 		r.began = time.Now()
@@ -551,7 +579,8 @@ func (r *run) runAttempts() {
 	}
 }
 
-// end applies the result of the last attempt. Afterwards, the probe no longer counts against MaxInFlight.
+// end applies the result of the last attempt. Afterwards, the probe no longer counts against
+// MaxInFlight.
 func (r *run) end(res *attempt.Result, lateness time.Duration) {
 	p := r.p
 	p.mu.Lock()
@@ -562,7 +591,8 @@ func (r *run) end(res *attempt.Result, lateness time.Duration) {
 	<-p.slots
 }
 
-// applyResult records the result and schedules the probe's next attempt. It drops results for removed probes and replaced instances.
+// applyResult records the result and schedules the probe's next attempt. It drops results for
+// removed probes and replaced instances.
 func (r *run) applyResult(res *attempt.Result, lateness time.Duration) {
 	p, w := r.p, r.entry
 	took := time.Since(r.began)
@@ -582,8 +612,8 @@ func (r *run) applyResult(res *attempt.Result, lateness time.Duration) {
 	p.scheduleNext(w, w.due.add(r.lag))
 }
 
-// attempt executes a probe once. It turns a panic into OutcomeErrored, so a bug in a probe handler cannot crash the agent (rule
-// 5.1.5 of docs/reference/probes.md).
+// attempt executes a probe once. It turns a panic into OutcomeErrored, so a bug in a probe handler
+// cannot crash the agent (rule 5.1.5 of docs/reference/probes.md).
 func (p *Prober) attempt(ctx context.Context, q *attempt.Request) (res attempt.Result) {
 	defer func() {
 		if r := recover(); r != nil {
@@ -638,13 +668,16 @@ func (p *Prober) record(w *entry, res *attempt.Result, start time.Time, took, la
 	}
 }
 
-// updateCause decides whether the attempt a is the one that explains the probe's verdict. If so, it stores the attempt in w.cause and
-// returns true. The caller must first pass the attempt's result to w.tracker.Observe.
+// updateCause decides whether the attempt a is the one that explains the probe's verdict. If so, it
+// stores the attempt in w.cause and returns true. The caller must first pass the attempt's result
+// to w.tracker.Observe.
 //
-// Normally the cause is the attempt that changed the verdict. But some verdicts don't come from an attempt. For example, a readiness probe
-// begins with the verdict failure, and may keep it forever. The cause is then the first attempt that confirms the verdict or can't be
-// executed. That attempt often only shows that the server is still starting, so the attempt that reaches the threshold replaces it. Later
-// attempts do not replace the cause, because the coordinator would have to store each change.
+// Normally the cause is the attempt that changed the verdict. But some verdicts don't come from an
+// attempt. For example, a readiness probe begins with the verdict failure, and may keep it forever.
+// The cause is then the first attempt that confirms the verdict or can't be executed. That attempt
+// often only shows that the server is still starting, so the attempt that reaches the threshold
+// replaces it. Later attempts do not replace the cause, because the coordinator would have to store
+// each change.
 func (w *entry) updateCause(a *spec.Attempt, verdictChanged bool) bool {
 	confirms := a.Result != spec.ResultUnknown && a.Result == w.tracker.Verdict()
 	mayBeFirstCause := confirms || a.Outcome == spec.OutcomeErrored
@@ -662,7 +695,8 @@ func (w *entry) updateCause(a *spec.Attempt, verdictChanged bool) bool {
 	return true
 }
 
-// sanitizeOutput replaces invalid UTF-8 with U+FFFD and truncates the output to maxOutput bytes, at a character boundary.
+// sanitizeOutput replaces invalid UTF-8 with U+FFFD and truncates the output to maxOutput bytes, at
+// a character boundary.
 func sanitizeOutput(output string) string {
 	output = strings.ToValidUTF8(output[:min(len(output), maxOutput+utf8.UTFMax-1)], "\uFFFD")
 	for len(output) > maxOutput {
@@ -683,12 +717,14 @@ func resultOf(o spec.Outcome) spec.Result {
 	return spec.ResultUnknown
 }
 
-// scheduleNext queues the probe for its next period. If the last attempt began several periods late, those periods are skipped, so
-// that no burst of attempts follows. If the attempt itself lasted longer than a period, the next one starts immediately (rule 5.1.3
-// of docs/reference/probes.md).
+// scheduleNext queues the probe for its next period. If the last attempt began several periods
+// late, those periods are skipped, so that no burst of attempts follows. If the attempt itself
+// lasted longer than a period, the next one starts immediately (rule 5.1.3 of
+// docs/reference/probes.md).
 //
-// scheduleNext also spreads out the probes of pods that started together. After each success, it delays the next attempt by up to a
-// tenth of the period, until the probe runs at its own offset (see phaseOf).
+// scheduleNext also spreads out the probes of pods that started together. After each success, it
+// delays the next attempt by up to a tenth of the period, until the probe runs at its own offset
+// (see phaseOf).
 func (p *Prober) scheduleNext(w *entry, began moment) {
 	again := w.again
 	w.again = false
@@ -702,14 +738,15 @@ func (p *Prober) scheduleNext(w *entry, began moment) {
 		return
 	}
 	passed := max(0, began.sub(w.periodStart))/period + 1
-	// During overload, skip the periods that have passed until now. The probe then goes to the back of the
-	// queue, so that all probes get an equal share.
+	// During overload, skip the periods that have passed until now. The probe then goes to the back
+	// of the queue, so that all probes get an equal share.
 	if p.overload.active {
 		passed = max(1, now.sub(w.periodStart)/period)
 	}
 	next := w.periodStart.add(passed * period)
 	if soon := began.add(inconclusiveRetry); w.last == spec.OutcomeInconclusive && soon < next {
-		// The attempt timed out while the agent was stalled, so try again soon. This extra attempt does not shift the regular schedule.
+		// The attempt timed out while the agent was stalled, so try again soon. This extra attempt
+		// does not shift the regular schedule.
 		p.queue(w, w.periodStart, max(soon, now))
 		return
 	}

@@ -38,7 +38,8 @@ func (r *recorder) Run(_ spec.ObjectName, _ spec.ProbeID, result spec.Result, _ 
 }
 func (r *recorder) Lag(time.Duration) {}
 
-// probing runs a prober for the duration d in a synctest bubble. The last argument is a function that adds the probes.
+// probing runs a prober for the duration d in a synctest bubble. The last argument is a function
+// that adds the probes.
 func probing(
 	t *testing.T, d time.Duration, attempt func(ctx context.Context, q *attempt.Request) attempt.Result, set func(r *recorder),
 ) *recorder {
@@ -179,7 +180,8 @@ func TestAProbeThatFailsKeepsItsPeriod(t *testing.T) {
 	}
 }
 
-// Rules 5.1.2, 5.3.1 and 5.3.3 of docs/reference/probes.md. muster deliberately differs from the kubelet in 5.1.2 and 5.3.3.
+// Rules 5.1.2, 5.3.1 and 5.3.3 of docs/reference/probes.md. muster deliberately differs from the
+// kubelet in 5.1.2 and 5.3.3.
 func TestFirstAttemptRunsRightAfterInitialDelay(t *testing.T) {
 	target := Target{}
 	r := probing(t, time.Minute, always(spec.OutcomeSuccess), func(r *recorder) {
@@ -192,7 +194,8 @@ func TestFirstAttemptRunsRightAfterInitialDelay(t *testing.T) {
 	}
 }
 
-// Target.StartedAt is a wall-clock time. If the system clock is changed, the same instance can get a different StartedAt.
+// Target.StartedAt is a wall-clock time. If the system clock is changed, the same instance can get
+// a different StartedAt.
 func TestClockJumpDoesNotShiftInitialDelay(t *testing.T) {
 	for name, stats := range map[string][2]time.Duration{"back": {time.Hour, 2 * time.Hour}, "forward": {0, -time.Hour}} {
 		target := Target{}
@@ -248,8 +251,9 @@ func TestNewInstanceWaitsOnlyForAttemptInFlight(t *testing.T) {
 	}
 }
 
-// The test adds 1,000 probes, as after an agent restart, and checks two things. The number of goroutines stays far below the number
-// of probes. The first attempts are spread evenly over one period (rule 11.4 of docs/reference/probes.md).
+// The test adds 1,000 probes, as after an agent restart, and checks two things. The number of
+// goroutines stays far below the number of probes. The first attempts are spread evenly over one
+// period (rule 11.4 of docs/reference/probes.md).
 func TestAdoptedProbesAreSpreadAndShareGoroutines(t *testing.T) {
 	most := 0
 	var mu sync.Mutex
@@ -396,7 +400,8 @@ func TestSlowProbeBlocksNoOther(t *testing.T) {
 	}
 }
 
-// Rule 5.1.3 of docs/reference/probes.md: missed periods are dropped, like the ticks of a time.Ticker.
+// Rule 5.1.3 of docs/reference/probes.md: missed periods are dropped, like the ticks of a
+// time.Ticker.
 func TestDelayedProbeKeepsItsSchedule(t *testing.T) {
 	const ms = time.Millisecond
 	for _, c := range []struct {

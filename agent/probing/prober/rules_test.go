@@ -47,8 +47,8 @@ func TestAPanicInAnAttemptEndsNeitherTheProbeNorTheAgent(t *testing.T) {
 	}
 }
 
-// Rules 5.2.10, 5.2.11 and 13 of docs/reference/probes.md: in the metrics, an attempt and its retries count as one result. If all of them
-// end with OutcomeErrored, no result is counted.
+// Rules 5.2.10, 5.2.11 and 13 of docs/reference/probes.md: in the metrics, an attempt and its
+// retries count as one result. If all of them end with OutcomeErrored, no result is counted.
 func TestARunIsCountedOnceUnlessItErrored(t *testing.T) {
 	n := 0
 	outcomes := []spec.Outcome{
@@ -70,7 +70,8 @@ func TestARunIsCountedOnceUnlessItErrored(t *testing.T) {
 	}
 }
 
-// Rules 5.5.3, 5.2.8 and 5.2.9 of docs/reference/probes.md, for attempts that Prober.Trigger requests.
+// Rules 5.5.3, 5.2.8 and 5.2.9 of docs/reference/probes.md, for attempts that Prober.Trigger
+// requests.
 func TestTriggerRespectsInitialDelayAndStartup(t *testing.T) {
 	delayed, gated := Target{}, Target{}
 	r := probing(t, 8*time.Second, always(spec.OutcomeSuccess), func(r *recorder) {
@@ -123,8 +124,8 @@ func TestStateIsReportedOnlyOnChange(t *testing.T) {
 	}
 }
 
-// Rule 5.3.2 of docs/reference/probes.md: the kubelet truncates the start time to seconds, so its initial delay can end early. muster uses
-// the exact start time.
+// Rule 5.3.2 of docs/reference/probes.md: the kubelet truncates the start time to seconds, so its
+// initial delay can end early. muster uses the exact start time.
 func TestInitialDelayHasSubsecondPrecision(t *testing.T) {
 	target := Target{}
 	r := probing(t, 10*time.Second, always(spec.OutcomeSuccess), func(r *recorder) {
@@ -138,7 +139,8 @@ func TestInitialDelayHasSubsecondPrecision(t *testing.T) {
 	}
 }
 
-// Rule 5.1.3 of docs/reference/probes.md: if a probe is triggered several times during an attempt, it runs only once more afterwards.
+// Rule 5.1.3 of docs/reference/probes.md: if a probe is triggered several times during an attempt,
+// it runs only once more afterwards.
 func TestTriggerDuringAttemptRunsOnceMoreAfterIt(t *testing.T) {
 	target := Target{}
 	r := probing(t, 20*time.Second, func(ctx context.Context, q *attempt.Request) attempt.Result {

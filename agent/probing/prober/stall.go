@@ -5,25 +5,28 @@ import (
 	"time"
 )
 
-// An attempt that times out while the agent is starved of CPU proves nothing about the container, so it counts as inconclusive.
+// An attempt that times out while the agent is starved of CPU proves nothing about the container,
+// so it counts as inconclusive.
 // The stall monitor detects starvation by measuring how late its own timer fires.
 const (
-	// watchAfter is how long an attempt runs before stallMonitor starts to measure stalls. This delay is capped at a quarter of
-	// the probe's timeout. Most attempts finish sooner, and so never wake stallMonitor.
+	// watchAfter is how long an attempt runs before stallMonitor starts to measure stalls. This
+	// delay is capped at a quarter of the probe's timeout. Most attempts finish sooner, and so
+	// never wake stallMonitor.
 	watchAfter = 30 * time.Millisecond
 	// tickInterval is the period of stallMonitor's timer.
 	tickInterval = 20 * time.Millisecond
 	// minDelay is how late a timer may fire without counting as a stall.
 	minDelay = 5 * time.Millisecond
-	// minStall is how long the agent must have been stalled for a timed-out attempt to be ignored as inconclusive. The
-	// stall must also be at least 5% of the probe's timeout.
+	// minStall is how long the agent must have been stalled for a timed-out attempt to be ignored
+	// as inconclusive. The stall must also be at least 5% of the probe's timeout.
 	minStall = 20 * time.Millisecond
-	// inconclusiveRetry is the longest time until a probe runs again after an attempt that timed out while the agent was stalled.
+	// inconclusiveRetry is the longest time until a probe runs again after an attempt that timed
+	// out while the agent was stalled.
 	inconclusiveRetry = time.Second
 )
 
-// stallMonitor measures how long this process is stalled. Its timer runs only while a probe attempt needs this measurement. The
-// zero value is ready to use.
+// stallMonitor measures how long this process is stalled. Its timer runs only while a probe attempt
+// needs this measurement. The zero value is ready to use.
 type stallMonitor struct {
 	mu       sync.Mutex
 	watching int
@@ -33,7 +36,8 @@ type stallMonitor struct {
 	sum time.Duration
 }
 
-// watch measures how long the agent process is stalled during one attempt. It can be reused after its end method has been called.
+// watch measures how long the agent process is stalled during one attempt. It can be reused after
+// its end method has been called.
 type watch struct {
 	m     *stallMonitor
 	timer *time.Timer
@@ -45,11 +49,13 @@ type watch struct {
 	done   bool
 	// sumAtJoin is the total stall time (m.sum) when the monitor began to watch this attempt.
 	sumAtJoin time.Duration
-	// timerDelay is the stall time that this watch measured itself: the delay with which its timer fired.
+	// timerDelay is the stall time that this watch measured itself: the delay with which its timer
+	// fired.
 	timerDelay time.Duration
 }
 
-// begin starts watching for CPU starvation of the agent during one probe attempt. The argument is the probe's timeout.
+// begin starts watching for CPU starvation of the agent during one probe attempt. The argument is
+// the probe's timeout.
 func (w *watch) begin(timeout time.Duration) {
 	after := min(watchAfter, timeout/4)
 	w.m.mu.Lock()
@@ -71,8 +77,8 @@ func (w *watch) join() {
 	m := w.m
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	// Do nothing if the attempt has ended or is already being measured. Attempts reuse w, so the timer of the previous attempt can
-	// cause an extra call.
+	// Do nothing if the attempt has ended or is already being measured. Attempts reuse w, so the
+	// timer of the previous attempt can cause an extra call.
 	if w.done || w.joined {
 		return
 	}
@@ -88,8 +94,8 @@ func (w *watch) join() {
 	}
 }
 
-// tick is called by a timer. If the call is late, the process was stalled, so tick adds the delay to m.sum. It schedules the next
-// call only if some probe attempt still needs this measurement.
+// tick is called by a timer. If the call is late, the process was stalled, so tick adds the delay
+// to m.sum. It schedules the next call only if some probe attempt still needs this measurement.
 func (m *stallMonitor) tick() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -114,7 +120,8 @@ func (m *stallMonitor) overdueLocked(now time.Time) time.Duration {
 	return 0
 }
 
-// end stops the measurement. It returns how long the process was stalled since the begin method was called.
+// end stops the measurement. It returns how long the process was stalled since the begin method was
+// called.
 func (w *watch) end() time.Duration {
 	w.timer.Stop()
 	m := w.m
@@ -123,7 +130,8 @@ func (w *watch) end() time.Duration {
 	w.done = true
 	now := time.Now()
 	if !w.joined {
-		// w.timer has not fired yet. If it should have fired by now, the delay counts as a stall of the agent.
+		// w.timer has not fired yet. If it should have fired by now, the delay counts as a stall of
+		// the agent.
 		if own := now.Sub(w.begun) - w.after; own > minDelay {
 			return own
 		}
@@ -133,14 +141,15 @@ func (w *watch) end() time.Duration {
 	return w.timerDelay + max(0, m.sum+m.overdueLocked(now)-w.sumAtJoin)
 }
 
-// significantStall reports whether the agent was stalled for long enough to explain a probe timeout.
+// significantStall reports whether the agent was stalled for long enough to explain a probe
+// timeout.
 func significantStall(lateness, timeout time.Duration) bool {
 	return lateness >= max(minStall, timeout/20)
 }
 
-// inconclusive reports whether a failed attempt should be ignored because it timed out while the agent was stalled. A series of such
-// attempts is ignored for at most FailureThreshold × Period. Detecting a hung container therefore takes at most twice the normal
-// time.
+// inconclusive reports whether a failed attempt should be ignored because it timed out while the
+// agent was stalled. A series of such attempts is ignored for at most FailureThreshold × Period.
+// Detecting a hung container therefore takes at most twice the normal time.
 func (w *entry) inconclusive(took, lateness time.Duration, now moment) bool {
 	cfg := w.request.Probe
 	if took < cfg.Timeout || !significantStall(lateness, cfg.Timeout) {

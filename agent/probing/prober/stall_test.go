@@ -12,8 +12,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// runStalled runs a prober for the duration d in a synctest bubble, and returns the reports and their times. The last argument is
-// used as Config.Late, to simulate stalls of the agent.
+// runStalled runs a prober for the duration d in a synctest bubble, and returns the reports and
+// their times. The last argument is used as Config.Late, to simulate stalls of the agent.
 func runStalled(
 	t *testing.T, d time.Duration, target Target, attempt func(context.Context, *attempt.Request) attempt.Result,
 	late func(began time.Time) time.Duration,
@@ -56,8 +56,9 @@ func TestStallsAtMostDoubleFailureDetectionTime(t *testing.T) {
 			if r.Verdict != spec.ResultFailure {
 				continue
 			}
-			// Detection may take about twice the normal time, counted from when the container hung. This test counts from the
-			// first failed attempt, which can be a whole period later. So subtract one period.
+			// Detection may take about twice the normal time, counted from when the container hung.
+			// This test counts from the first failed attempt, which can be a whole period later. So
+			// subtract one period.
 			if most := 2*normal + time.Second - c.period; at[i] > most+MaxSlot || inconclusiveCount == 0 {
 				t.Errorf("period %v, threshold %d: failed after %v and %d inconclusive attempts, want at most %v",
 					c.period, c.threshold, at[i], inconclusiveCount, most)

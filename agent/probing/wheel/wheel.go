@@ -1,4 +1,5 @@
-// Package wheel provides the timing wheel that schedules probes and checks. Items that are due at about the same time share one wake-up.
+// Package wheel provides the timing wheel that schedules probes and checks. Items that are due at
+// about the same time share one wake-up.
 package wheel
 
 import (
@@ -6,9 +7,10 @@ import (
 	"time"
 )
 
-// Wheel groups items by the time slot in which they are due. T is a time in nanoseconds. If an item is added again with a new
-// time, it also stays in its old slot. The caller of Take must therefore check whether each returned item is really due. The
-// zero value is empty. A Wheel is not safe for concurrent use.
+// Wheel groups items by the time slot in which they are due. T is a time in nanoseconds. If an item
+// is added again with a new time, it also stays in its old slot. The caller of Take must therefore
+// check whether each returned item is really due. The zero value is empty. A Wheel is not safe for
+// concurrent use.
 type Wheel[T ~int64, E any] struct {
 	slots map[T][]E
 	times times[T]
@@ -33,8 +35,8 @@ func (t *times[T]) Pop() any {
 	return last
 }
 
-// Add queues an item for the given time, rounded up to a multiple of width. It returns that rounded time. The second
-// result is true if the item is due before all other items.
+// Add queues an item for the given time, rounded up to a multiple of width. It returns that rounded
+// time. The second result is true if the item is due before all other items.
 func (w *Wheel[T, E]) Add(item E, at T, width time.Duration) (end T, soonest bool) {
 	if w.slots == nil {
 		w.slots = map[T][]E{}

@@ -1,4 +1,5 @@
-// Package admin implements the commands that manage a cluster, its nodes and its users, such as drain, token and snapshot.
+// Package admin implements the commands that manage a cluster, its nodes and its users, such as
+// drain, token and snapshot.
 package admin
 
 import (
@@ -9,7 +10,8 @@ import (
 	"github.com/musterhq/muster/cmd/muster/cli/command"
 )
 
-// Commands returns the commands that manage a cluster. restore is "muster snapshot restore", which differs by platform.
+// Commands returns the commands that manage a cluster. restore is "muster snapshot restore", which
+// differs by platform.
 func Commands(o *command.Options, restore *cobra.Command) []*cobra.Command {
 	return []*cobra.Command{
 		statusCommand(o), alerts.AckCommand(o), alerts.SilenceCommand(o),

@@ -128,8 +128,9 @@ func exportContext(o *command.Options, target clientconfig.Context, dir string) 
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
-	// The directory may belong to another Unix user, such as the account of Prometheus. Use os.Root, so that this user cannot redirect the
-	// writes out of the directory with symbolic links.
+	// The directory may belong to another Unix user, such as the account of Prometheus. Use
+	// os.Root, so that this user cannot redirect the writes out of the directory with symbolic
+	// links.
 	root, err := os.OpenRoot(dir)
 	if err != nil {
 		return err
@@ -143,8 +144,9 @@ func exportContext(o *command.Options, target clientconfig.Context, dir string) 
 		{"ca.pem", target.CA}, {"cert.pem", target.Certificate}, {"key.pem", target.Key}, {"client.yaml", string(conf)},
 	} {
 		err := root.WriteFile(f.name, []byte(f.text), 0o600)
-		// WriteFile does not change the mode of an existing file, so Chmod is needed. Call Chmod even after a failed write, because the file may
-		// contain a part of the private key. The file keeps its owner.
+		// WriteFile does not change the mode of an existing file, so Chmod is needed. Call Chmod
+		// even after a failed write, because the file may contain a part of the private key. The
+		// file keeps its owner.
 		if chmodErr := root.Chmod(f.name, 0o600); err == nil {
 			err = chmodErr
 		}

@@ -46,7 +46,8 @@ without an alert. Any other node gets that drain as soon as it is empty. See "mu
 	return cmd
 }
 
-// setCordon cordons or uncordons a node, and prints that. It returns the node as it is stored now, or nil if nothing has changed.
+// setCordon cordons or uncordons a node, and prints that. It returns the node as it is stored now,
+// or nil if nothing has changed.
 func setCordon(ctx context.Context, o *command.Options, c *object.Client, name, verb string, unschedulable bool) (*musterv1.Node, error) {
 	r, err := object.Edit(ctx, c, object.Ref{Kind: kind.Node, Namespace: "", Name: name}, func(n *musterv1.Node) error {
 		if n.GetUnschedulable() == unschedulable {

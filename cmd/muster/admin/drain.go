@@ -108,8 +108,8 @@ type drain struct {
 	node  string
 	// evicted has the pods whose eviction is in progress, by UID.
 	evicted map[string]evicted
-	// lastError maps a pod's UID to the last eviction error that was printed for the pod. It is used to avoid printing the same
-	// error again.
+	// lastError maps a pod's UID to the last eviction error that was printed for the pod. It is
+	// used to avoid printing the same error again.
 	lastError map[string]string
 }
 
@@ -135,7 +135,8 @@ func (d *drain) cordon(ctx context.Context) error {
 	return nil
 }
 
-// remaining has a message for each pod that is still on the node. The key of each map is "NAMESPACE/NAME".
+// remaining has a message for each pod that is still on the node. The key of each map is
+// "NAMESPACE/NAME".
 type remaining struct {
 	// leaving has the pods that are being evicted.
 	leaving map[string]string
@@ -186,8 +187,8 @@ func (d *drain) run(ctx context.Context) error {
 	}
 }
 
-// setEnd stores and prints until when the machine may be away. It is called after the evictions, even if some pods can't be evicted:
-// the user may reboot the machine with them.
+// setEnd stores and prints until when the machine may be away. It is called after the evictions,
+// even if some pods can't be evicted: the user may reboot the machine with them.
 func (d *drain) setEnd(ctx context.Context) error {
 	r, err := d.c.Nodes.SetDrainEnd(ctx, &musterv1.SetDrainEndRequest{Name: d.node, Duration: durationpb.New(d.flags.duration)})
 	if err != nil {
@@ -206,8 +207,9 @@ func (d *drain) reportEnd(l remaining) error {
 	return nil
 }
 
-// timedOut prints the remaining pods if --timeout has expired. Otherwise it returns err. A DeadlineExceeded error from the server
-// also counts as a timeout, because it may arrive just before ctx expires.
+// timedOut prints the remaining pods if --timeout has expired. Otherwise it returns err. A
+// DeadlineExceeded error from the server also counts as a timeout, because it may arrive just
+// before ctx expires.
 func (d *drain) timedOut(ctx context.Context, l remaining, err error) error {
 	expired := status.Code(err) == codes.DeadlineExceeded || errors.Is(context.Cause(ctx), context.DeadlineExceeded)
 	if d.o.Timeout > 0 && expired {
@@ -226,8 +228,9 @@ func (d *drain) report(l remaining, why string) error {
 	return cli.ErrReported
 }
 
-// pods returns the pods that must leave the node. The pods of a DaemonSet stay. A finished pod also stays if it belongs to a Job or has no
-// owner. If a pod stays because it has failed during its eviction, this method prints the failure.
+// pods returns the pods that must leave the node. The pods of a DaemonSet stay. A finished pod also
+// stays if it belongs to a Job or has no owner. If a pod stays because it has failed during its
+// eviction, this method prints the failure.
 func (d *drain) pods(ctx context.Context) ([]*musterv1.Pod, error) {
 	pods, _, err := object.ListPods(ctx, d.c, kind.Request{Node: d.node, LabelSelector: d.flags.selector})
 	return slices.DeleteFunc(pods, func(p *musterv1.Pod) bool {
@@ -254,8 +257,8 @@ func fullName(p *musterv1.Pod) string {
 	return p.GetMeta().GetNamespace() + "/" + p.GetMeta().GetName()
 }
 
-// checkLocalStorage fails if an eviction would make a pod lose data that is stored on the node. The error names all such pods. The flags
-// --delete-emptydir-data and --force allow the loss.
+// checkLocalStorage fails if an eviction would make a pod lose data that is stored on the node. The
+// error names all such pods. The flags --delete-emptydir-data and --force allow the loss.
 func (d *drain) checkLocalStorage(ctx context.Context) error {
 	pods, err := d.pods(ctx)
 	if err != nil {
@@ -266,8 +269,9 @@ func (d *drain) checkLocalStorage(ctx context.Context) error {
 		if slices.ContainsFunc(p.GetSpec().GetVolumes(), func(v *musterv1.Volume) bool { return v.GetEmptyDir() != nil }) {
 			emptyDirs = append(emptyDirs, fullName(p))
 		}
-		// Find the pods whose data would stay behind on the node. Skip a pod that this client cannot decode. Also skip a pod with volume claims,
-		// because a local claim may keep the pod on its node. Skipping is safe, because the coordinator checks each eviction again.
+		// Find the pods whose data would stay behind on the node. Skip a pod that this client
+		// cannot decode. Also skip a pod with volume claims, because a local claim may keep the pod
+		// on its node. Skipping is safe, because the coordinator checks each eviction again.
 		if pod, err := wire.PodFromProto(p); err == nil && !pod.Deleting() && len(pod.Spec.Claims()) == 0 && len(pod.LocalData()) > 0 {
 			localData = append(localData, fmt.Sprintf("%s (%s)", fullName(p), strings.Join(pod.LocalData(), ", ")))
 		}
@@ -286,7 +290,8 @@ func (d *drain) checkLocalStorage(ctx context.Context) error {
 	return fmt.Errorf("node/%s is not drained: %s", d.node, strings.Join(problems, "; "))
 }
 
-// evictAll tries once to evict each pod that is still on the node. It also prints the pods that have left since the previous call.
+// evictAll tries once to evict each pod that is still on the node. It also prints the pods that
+// have left since the previous call.
 func (d *drain) evictAll(ctx context.Context) (remaining, error) {
 	l := remaining{leaving: map[string]string{}, refused: map[string]string{}, stuck: map[string]string{}}
 	pods, err := d.pods(ctx)
@@ -368,7 +373,8 @@ func (d *drain) evict(ctx context.Context, p *musterv1.Pod, l remaining) error {
 	return nil
 }
 
-// markLeaving records that the coordinator has accepted the eviction of a pod. It prints at most one message per pod.
+// markLeaving records that the coordinator has accepted the eviction of a pod. It prints at most
+// one message per pod.
 func (d *drain) markLeaving(p *musterv1.Pod, how musterv1.Eviction, l remaining) {
 	m := p.GetMeta()
 	name := fullName(p)
@@ -386,7 +392,8 @@ func (d *drain) markLeaving(p *musterv1.Pod, how musterv1.Eviction, l remaining)
 	case how == musterv1.Eviction_EVICTION_MOVE:
 		fmt.Fprintf(d.o.Env.Stdout, "moving pod %s%s\n", name, dry)
 	case m.GetOwner() == nil && m.GetDeleteTime() == nil:
-		// The pod was already leaving before this command. It has no owner and is not being deleted, so it is moving.
+		// The pod was already leaving before this command. It has no owner and is not being
+		// deleted, so it is moving.
 		how = musterv1.Eviction_EVICTION_MOVE
 	}
 	d.evicted[m.GetUid()] = evicted{m.GetName(), how}

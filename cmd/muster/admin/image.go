@@ -29,8 +29,8 @@ import (
 )
 
 const (
-	// maxConcurrentNodes limits the number of nodes on which an image command runs at the same time. The limit protects the
-	// registry and the coordinator's network from overload.
+	// maxConcurrentNodes limits the number of nodes on which an image command runs at the same
+	// time. The limit protects the registry and the coordinator's network from overload.
 	maxConcurrentNodes = 16
 	// archivePartBytes is the maximum data size of one ImportImages message.
 	archivePartBytes = 32 << 10
@@ -72,7 +72,8 @@ type imageRun struct {
 	images  musterv1.ImageServiceClient
 	printer *output.Printer
 	nodes   []string
-	// results collects the images that the nodes return. For output formats other than a table, they are printed together at the end.
+	// results collects the images that the nodes return. For output formats other than a table,
+	// they are printed together at the end.
 	results []nodeImage
 	failed  bool
 }
@@ -82,7 +83,8 @@ type nodeImage struct {
 	*musterv1.Image
 }
 
-// names returns the image's tags. If the image has no tags, it returns the digests. If it has no digests either, it returns the ID.
+// names returns the image's tags. If the image has no tags, it returns the digests. If it has no
+// digests either, it returns the ID.
 func (i nodeImage) names() []string {
 	switch {
 	case len(i.GetTags()) > 0:
@@ -108,8 +110,9 @@ func imageSubcommand(o *command.Options, run func(*imageRun, context.Context, []
 		o.OutputFlag(cmd, "table", "wide", "json", "yaml", "name", "jsonpath=…")
 	}
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		// Refuse an empty --node, because an empty list of nodes selects all nodes. Otherwise, a script that passes --node "$NODE" with an unset
-		// variable would act on all nodes by mistake.
+		// Refuse an empty --node, because an empty list of nodes selects all nodes. Otherwise, a
+		// script that passes --node "$NODE" with an unset variable would act on all nodes by
+		// mistake.
 		if cmd.Flags().Changed("node") && len(nodes) == 0 {
 			return cli.Usagef("--node: must not be empty")
 		}
@@ -133,8 +136,8 @@ func imageSubcommand(o *command.Options, run func(*imageRun, context.Context, []
 	return cmd
 }
 
-// findNodes sets r.nodes to the nodes that support container images and are Ready or Partitioned. A Partitioned node still reaches the
-// coordinator, although the other nodes can't reach it.
+// findNodes sets r.nodes to the nodes that support container images and are Ready or Partitioned. A
+// Partitioned node still reaches the coordinator, although the other nodes can't reach it.
 func (r *imageRun) findNodes(ctx context.Context, c *object.Client) error {
 	nodes, _, err := object.ListAll[*musterv1.Node](ctx, c, kind.Node, kind.Request{})
 	if err != nil {
@@ -155,8 +158,9 @@ func (r *imageRun) findNodes(ctx context.Context, c *object.Client) error {
 	return nil
 }
 
-// onNodes runs the callback for all nodes concurrently, and handles the results in the order of the nodes. The callback may
-// return a line of text, which is printed only if the output format is a table.
+// onNodes runs the callback for all nodes concurrently, and handles the results in the order of the
+// nodes. The callback may return a line of text, which is printed only if the output format is a
+// table.
 func (r *imageRun) onNodes(ctx context.Context, call func(node string) (images []*musterv1.Image, line string, err error)) {
 	var g errgroup.Group
 	g.SetLimit(maxConcurrentNodes)
@@ -269,7 +273,8 @@ func (r *imageRun) remove(ctx context.Context, names []string) error {
 
 func (r *imageRun) importArchive(ctx context.Context, args []string) error {
 	in := r.env.Stdin
-	// regular is set if the archive is in a regular file. Unlike a pipe, such a file can be read again for each node.
+	// regular is set if the archive is in a regular file. Unlike a pipe, such a file can be read
+	// again for each node.
 	var regular *os.File
 	if args[0] != "-" {
 		f, err := os.Open(args[0])
@@ -314,7 +319,8 @@ func (r *imageRun) importArchive(ctx context.Context, args []string) error {
 	return nil
 }
 
-// interruptible wraps a reader. Reads from the result fail when ctx ends, even if the underlying reader is blocked.
+// interruptible wraps a reader. Reads from the result fail when ctx ends, even if the underlying
+// reader is blocked.
 func interruptible(ctx context.Context, in io.Reader) io.ReadCloser {
 	r, w := io.Pipe()
 	// This goroutine may never exit, because a read from a terminal can't be interrupted.
@@ -349,7 +355,8 @@ func (r *imageRun) sendArchive(ctx context.Context, node string, archive io.Read
 	}
 	m := &musterv1.ImportImagesRequest{Node: node}
 	for {
-		// An error from Send only means that the RPC has ended. CloseAndRecv then returns the real result.
+		// An error from Send only means that the RPC has ended. CloseAndRecv then returns the real
+		// result.
 		if stream.Send(m) != nil {
 			break
 		}

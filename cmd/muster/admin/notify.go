@@ -37,8 +37,8 @@ Receivers are settings of the coordinator: --notify, --webhook, --alertmanager a
 			if name == "" && len(display.ReceiverNames(tested.GetReceivers())) == 0 {
 				return errors.New(display.NoReceiver)
 			}
-			// The error message does not include the name that the user has passed. The user may have passed a receiver's URL by
-			// mistake, and such a URL contains a secret.
+			// The error message does not include the name that the user has passed. The user may
+			// have passed a receiver's URL by mistake, and such a URL contains a secret.
 			if len(tested.GetReceivers()) == 0 {
 				return errors.New(`no receiver has that name: "muster get receivers" lists them`)
 			}

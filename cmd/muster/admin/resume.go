@@ -48,8 +48,8 @@ With a notice, end it now. If it has a schedule, only the open window ends.`,
 	return cmd
 }
 
-// resumeRestarts allows the deferred restarts of the named Deployments. muster defers restarts if too many pods of a Deployment
-// fail their liveness probes at the same time.
+// resumeRestarts allows the deferred restarts of the named Deployments. muster defers restarts if
+// too many pods of a Deployment fail their liveness probes at the same time.
 func resumeRestarts(ctx context.Context, o *command.Options, args []string) error {
 	names, err := command.ParseNames(args)
 	if err != nil {

@@ -17,8 +17,8 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// rotationTimeout is how long "muster rotate" waits without progress before it fails. That is enough time, because a running node
-// gets its new certificate within seconds.
+// rotationTimeout is how long "muster rotate" waits without progress before it fails. That is
+// enough time, because a running node gets its new certificate within seconds.
 const rotationTimeout = 30 * time.Second
 
 func rotateCommand(o *command.Options) *cobra.Command {
@@ -55,8 +55,8 @@ Take a new snapshot afterwards, because the nodes don't trust the CA in older on
 	return cli.Parent("rotate", "Replace the cluster's CA and gossip key", start, finish)
 }
 
-// awaitRotation waits until all coordinators and nodes have applied the current step of the CA rotation, and prints the progress. At the
-// end, it prints the text in the parameter done.
+// awaitRotation waits until all coordinators and nodes have applied the current step of the CA
+// rotation, and prints the progress. At the end, it prints the text in the parameter done.
 func awaitRotation(ctx context.Context, o *command.Options, c *object.Client, done string) error {
 	waiting := "a coordinator"
 	for progress := time.Now(); time.Since(progress) < rotationTimeout; {

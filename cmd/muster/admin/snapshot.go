@@ -51,8 +51,8 @@ Secrets are encrypted with the coordinator's DIR/secrets.key, which you must bac
 	return cmd
 }
 
-// saveSnapshot downloads a snapshot to a temporary file, verifies it, and renames it to path. It replaces an existing file only
-// if force is true.
+// saveSnapshot downloads a snapshot to a temporary file, verifies it, and renames it to path. It
+// replaces an existing file only if force is true.
 func saveSnapshot(ctx context.Context, c *object.Client, path string, force bool) (s *snapshot.Summary, err error) {
 	exists := fmt.Errorf("%s exists: choose another name, or pass --force to replace it", path)
 	if info, err := os.Lstat(path); err == nil {

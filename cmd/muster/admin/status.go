@@ -31,7 +31,8 @@ func statusCommand(o *command.Options) *cobra.Command {
 			if o.Printer.Format != "table" {
 				return o.Printer.Value(statusValue(s))
 			}
-			// Ignore an error, so that the status is still printed. The alerts are only needed for one line of the output.
+			// Ignore an error, so that the status is still printed. The alerts are only needed for
+			// one line of the output.
 			alerts, _ := c.Alerts.ListAlerts(ctx, &musterv1.ListAlertsRequest{PageSize: 1})
 			return printStatus(o.Env.Stdout, c.Target.Server, s, len(alerts.GetAlerts()) > 0)
 		}),
@@ -53,7 +54,8 @@ func printStatus(out io.Writer, server string, s *musterv1.GetStatusResponse, al
 	}
 	several := len(s.GetCoordinators()) > 1
 	if several {
-		// With several coordinators, the one in the client config may be down. So show the address of the coordinator that has answered.
+		// With several coordinators, the one in the client config may be down. So show the address
+		// of the coordinator that has answered.
 		server = cmp.Or(s.GetAddresses()["listen"], server)
 	}
 	rows := [][2]string{
@@ -99,8 +101,9 @@ func printStatus(out io.Writer, server string, s *musterv1.GetStatusResponse, al
 	return output.Fields(out, 10, rows)
 }
 
-// networkLine describes the pod network, or returns "". A leader of version 0.1.0 reports no mode, and ignores the settings that an
-// upgraded coordinator has stored. So the client must explain why they have no effect.
+// networkLine describes the pod network, or returns "". A leader of version 0.1.0 reports no mode,
+// and ignores the settings that an upgraded coordinator has stored. So the client must explain why
+// they have no effect.
 func networkLine(s *musterv1.GetStatusResponse) string {
 	release, _, _ := strings.Cut(s.GetVersion(), "+")
 	leaderIsOld := s.GetPodNetwork() == "" && release == "0.1.0"
@@ -113,7 +116,8 @@ func networkLine(s *musterv1.GetStatusResponse) string {
 	return s.GetPodNetwork()
 }
 
-// otherCoordinators describes the coordinators other than the leader, such as "m2 follows, m3 is unreachable".
+// otherCoordinators describes the coordinators other than the leader, such as "m2 follows, m3 is
+// unreachable".
 func otherCoordinators(s *musterv1.GetStatusResponse) string {
 	var parts []string
 	for _, c := range s.GetCoordinators() {

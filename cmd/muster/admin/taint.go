@@ -48,7 +48,8 @@ NoExecute also moves running pods away, after their tolerationSeconds if set.`,
 	return cmd
 }
 
-// taintChange is a request to add or remove one taint. If a removal has an empty Effect, it removes all taints with the given key.
+// taintChange is a request to add or remove one taint. If a removal has an empty Effect, it removes
+// all taints with the given key.
 type taintChange struct {
 	spec.Taint
 	remove bool
@@ -65,7 +66,8 @@ func (c taintChange) appliesTo(t spec.Taint) bool {
 
 // parseTaints splits args into node names and taint changes.
 func parseTaints(args []string) (nodes []string, changes []taintChange, err error) {
-	// Find the first argument that is a taint. A taint contains "=" or ":", or ends in "-". A node name never does.
+	// Find the first argument that is a taint. A taint contains "=" or ":", or ends in "-". A node
+	// name never does.
 	first := slices.IndexFunc(args, func(a string) bool { return strings.ContainsAny(a, "=:") || strings.HasSuffix(a, "-") })
 	if first < 0 {
 		return nil, nil, cli.Usagef("a taint is missing: KEY=VALUE:EFFECT, or KEY- to remove one")
@@ -134,8 +136,8 @@ func setTaints(ctx context.Context, o *command.Options, c *object.Client, name s
 	return err
 }
 
-// changeTaints applies the changes to a copy of taints. It returns the copy and a word for the output, such as "tainted". After
-// an error, the copy must not be used.
+// changeTaints applies the changes to a copy of taints. It returns the copy and a word for the
+// output, such as "tainted". After an error, the copy must not be used.
 func changeTaints(taints []spec.Taint, changes []taintChange, overwrite bool) (out []spec.Taint, done string, err error) {
 	out = slices.Clone(taints)
 	added, removed := false, false

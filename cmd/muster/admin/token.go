@@ -139,7 +139,8 @@ func createAPIToken(cmd *cobra.Command, o *command.Options, req *musterv1.Create
 	})
 }
 
-// joinCommand returns the command with which a machine joins in the given role. The caller appends the token.
+// joinCommand returns the command with which a machine joins in the given role. The caller appends
+// the token.
 func joinCommand(ctx context.Context, c *object.Client, role musterv1.Role) (string, error) {
 	s, err := c.Cluster.GetStatus(ctx, &musterv1.GetStatusRequest{})
 	command := "muster join " + s.GetAddresses()["listen"]

@@ -75,7 +75,8 @@ func acknowledge(ctx context.Context, c *object.Client, ref object.Ref, reason s
 	return r.GetSilences(), err
 }
 
-// selectAlerts returns a request for the alerts about an object. If the object is an alert, its name may be in any case, or be an ID.
+// selectAlerts returns a request for the alerts about an object. If the object is an alert, its
+// name may be in any case, or be an ID.
 func selectAlerts(ctx context.Context, c *object.Client, ref object.Ref) (*musterv1.AcknowledgeAlertsRequest, error) {
 	if ref.Kind != kind.Alert {
 		matchers, err := matchersFor(ctx, c, ref)

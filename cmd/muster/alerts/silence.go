@@ -44,7 +44,8 @@ public page don't change. If an alert still fires when the silence ends, its mes
 	}
 	cli.DurationFlag(cmd.Flags(), &s.Spec.Duration, "for", "`duration` of the silence, such as 2h or 1d, up to 30d (required)")
 	cmd.Flags().StringVar(&s.Spec.Reason, "reason", "", "why the alerts are silenced, as `text` of at most 1 KiB")
-	// With a plain string, a second -l would replace the first, and so silence more than the user wants.
+	// With a plain string, a second -l would replace the first, and so silence more than the user
+	// wants.
 	cmd.Flags().FuncP("selector", "l", "label `selector`, such as team=shop; if repeated, all must match", func(text string) error {
 		if o.Selector != "" {
 			text = o.Selector + "," + text
@@ -98,7 +99,8 @@ func silenceSelector(ctx context.Context, o *command.Options, s *silence.Silence
 		namesNamespace := slices.ContainsFunc(s.Spec.Matchers, func(m silence.Matcher) bool { return m.Name == "namespace" })
 		if !o.AllNamespaces && !namesNamespace {
 			checks.Namespace = o.Namespace
-			// The alerts about nodes and coordinators have no namespace, so the pattern also matches an empty label.
+			// The alerts about nodes and coordinators have no namespace, so the pattern also
+			// matches an empty label.
 			pattern := regexp.QuoteMeta(o.Namespace) + "|"
 			s.Spec.Matchers = append(s.Spec.Matchers, silence.Matcher{Name: "namespace", MatchType: silence.Regexp, Value: pattern})
 		}
@@ -134,7 +136,8 @@ func printSilences(o *command.Options, silences ...*musterv1.Silence) error {
 		return o.Printer.List(items, 0, len(items) == 1)
 	}
 	for i, s := range silences {
-		// An acknowledgement may be an earlier one of another user, so only a plain silence is surely new.
+		// An acknowledgement may be an earlier one of another user, so only a plain silence is
+		// surely new.
 		head := items[i].Ref()
 		if s.GetSpec().GetAcknowledgement() == nil {
 			head += " created"

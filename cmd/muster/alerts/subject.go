@@ -1,4 +1,5 @@
-// Package alerts implements "muster silence" and "muster ack", and finds the alerts about an object.
+// Package alerts implements "muster silence" and "muster ack", and finds the alerts about an
+// object.
 package alerts
 
 import (
@@ -33,8 +34,8 @@ func parseOne(args []string) (object.Name, error) {
 	return names[0], nil
 }
 
-// matchersFor returns the matchers for the alerts about an object. It fails if the object does not exist, because a misspelled name would
-// match nothing.
+// matchersFor returns the matchers for the alerts about an object. It fails if the object does not
+// exist, because a misspelled name would match nothing.
 func matchersFor(ctx context.Context, c *object.Client, ref object.Ref) ([]silence.Matcher, error) {
 	top, err := topOwner(ctx, c, ref)
 	if err != nil {
@@ -57,10 +58,12 @@ func equal(label, value string) silence.Matcher {
 	return silence.Matcher{Name: label, MatchType: silence.Equal, Value: value}
 }
 
-// maxOwners is the length of the longest chain of owners: a pod belongs to a Job, which belongs to a CronJob.
+// maxOwners is the length of the longest chain of owners: a pod belongs to a Job, which belongs to
+// a CronJob.
 const maxOwners = 2
 
-// topOwner returns the topmost owner of an object, or the object itself if it has none. The alerts about pods name that owner.
+// topOwner returns the topmost owner of an object, or the object itself if it has none. The alerts
+// about pods name that owner.
 func topOwner(ctx context.Context, c *object.Client, ref object.Ref) (object.Ref, error) {
 	for range maxOwners {
 		item, err := c.Find(ctx, ref.Kind, ref.Namespace, ref.Name)
@@ -84,8 +87,8 @@ func listFiring(ctx context.Context, c *object.Client) ([]*musterv1.Alert, error
 	return firing, err
 }
 
-// SilenceNotes returns a sentence for each silence of the firing alerts about a pod's workload. The sentences only add to an explanation,
-// so it returns nil if a request fails.
+// SilenceNotes returns a sentence for each silence of the firing alerts about a pod's workload. The
+// sentences only add to an explanation, so it returns nil if a request fails.
 func SilenceNotes(ctx context.Context, c *object.Client, pod object.Ref) (notes []string) {
 	firing, err := listFiring(ctx, c)
 	if err != nil || len(firing) == 0 {

@@ -1,4 +1,5 @@
-// Package checks implements the commands for checks, and the parts of "why", "probe" and "resume" that apply to a check.
+// Package checks implements the commands for checks, and the parts of "why", "probe" and "resume"
+// that apply to a check.
 package checks
 
 import (
@@ -25,8 +26,8 @@ import (
 	"github.com/musterhq/muster/internal/model/wire"
 )
 
-// Try lets the nodes make one attempt at each target of a check, and prints the results. It returns an error if any attempt fails, or
-// if no attempt passes.
+// Try lets the nodes make one attempt at each target of a check, and prints the results. It returns
+// an error if any attempt fails, or if no attempt passes.
 func Try(ctx context.Context, o *command.Options, c *object.Client, req *musterv1.RunCheckRequest) error {
 	r, err := c.Checks.RunCheck(ctx, req)
 	if err != nil {
@@ -72,7 +73,8 @@ func stepRows(results []*musterv1.CheckResult) (rows [][]string) {
 
 var resultHeader = []string{"TIME", "NODE", "OUTCOME", "DURATION", "TARGET", "MESSAGE"}
 
-// resultWidths are column widths that fit typical values. They are fixed because the rows of a stream are not known in advance.
+// resultWidths are column widths that fit typical values. They are fixed because the rows of a
+// stream are not known in advance.
 var resultWidths = []int{12, 12, 7, 8, 30}
 
 func resultCells(r *musterv1.CheckResult) []string {
@@ -103,8 +105,8 @@ func historyRequest(t *musterv1.CheckTarget) *musterv1.GetCheckHistoryRequest {
 	return &musterv1.GetCheckHistoryRequest{Namespace: t.GetNamespace(), Name: t.GetCheck(), Target: t.GetTarget(), Node: t.GetNode()}
 }
 
-// History prints the latest probe attempts of a check. If onlyChanges is true, it instead prints the
-// stored verdict changes of the check's targets.
+// History prints the latest probe attempts of a check. If onlyChanges is true, it instead prints
+// the stored verdict changes of the check's targets.
 func History(ctx context.Context, o *command.Options, c *object.Client, name string, limit int32, onlyChanges bool) error {
 	if !onlyChanges {
 		r, err := c.Checks.ListCheckResults(ctx, &musterv1.ListCheckResultsRequest{Namespace: o.Namespace, Name: name, Limit: limit})
@@ -147,8 +149,9 @@ func History(ctx context.Context, o *command.Options, c *object.Client, name str
 	return output.Table(o.Env.Stdout, []string{"TIME", "VERDICT", "TARGET", "REASON"}, rows)
 }
 
-// Series prints the latency of a check's targets over time. The parameter since is how far back the output starts, such as 12 hours. The
-// parameter step is the time that one row covers, and 0 selects the default.
+// Series prints the latency of a check's targets over time. The parameter since is how far back the
+// output starts, such as 12 hours. The parameter step is the time that one row covers, and 0
+// selects the default.
 func Series(ctx context.Context, o *command.Options, c *object.Client, name string, since, step time.Duration) error {
 	targets, err := listTargets(ctx, o, c, name)
 	if err != nil {
@@ -170,7 +173,8 @@ func Series(ctx context.Context, o *command.Options, c *object.Client, name stri
 			if p.GetMean().AsDuration() > peak.GetMean().AsDuration() {
 				peak = p
 			}
-			// ProtoJSON omits fields whose value is zero. Each line must have all keys, so they are added here.
+			// ProtoJSON omits fields whose value is zero. Each line must have all keys, so they are
+			// added here.
 			line := kind.ProtoJSON(p)
 			maps.Copy(line, map[string]any{"failedRatio": p.GetFailedRatio(), "mean": line["mean"], "max": line["max"]})
 			line["target"] = target.GetTarget()
@@ -187,7 +191,8 @@ func Series(ctx context.Context, o *command.Options, c *object.Client, name stri
 	if o.Output == "json" {
 		return output.JSONLines(o.Env.Stdout, lines)
 	}
-	// Use defer to print the highest latency after the table. Above a long table, this line would scroll off the screen.
+	// Use defer to print the highest latency after the table. Above a long table, this line would
+	// scroll off the screen.
 	if peak != nil {
 		defer fmt.Fprintf(o.Env.Stderr, "the highest mean was %s at %s\n", display.Latency(peak.GetMean()), display.LocalTime(peak.GetTime()))
 	}
@@ -220,8 +225,8 @@ func checkName(args []string) string {
 	return ""
 }
 
-// Accept extends a command for pods, so that it also accepts a check. If the arguments name a check, the command calls f instead of
-// its own function.
+// Accept extends a command for pods, so that it also accepts a check. If the arguments name a
+// check, the command calls f instead of its own function.
 func Accept(o *command.Options, cmd *cobra.Command, f func(ctx context.Context, o *command.Options, c *object.Client, name string) error) {
 	validate, run := cmd.Args, cmd.RunE
 	cmd.Args = func(cmd *cobra.Command, args []string) error {
@@ -243,8 +248,9 @@ func Accept(o *command.Options, cmd *cobra.Command, f func(ctx context.Context, 
 	}
 }
 
-// suggestCheck helps a user who has passed the name of a check without "check/". If err is about a missing pod, and a check has the
-// same name, it returns an error with that hint. Otherwise it returns err.
+// suggestCheck helps a user who has passed the name of a check without "check/". If err is about a
+// missing pod, and a check has the same name, it returns an error with that hint. Otherwise it
+// returns err.
 func suggestCheck(ctx context.Context, o *command.Options, err error) error {
 	missing, ok := errors.AsType[*object.NotFoundError](err)
 	if !ok {

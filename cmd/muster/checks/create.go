@@ -30,8 +30,9 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// firstVerdictWait limits how long "muster create check" waits for the first verdict of the new check, such as Up or Down. This time is
-// long enough for a target that refuses connections to become Down.
+// firstVerdictWait limits how long "muster create check" waits for the first verdict of the new
+// check, such as Up or Down. This time is long enough for a target that refuses connections to
+// become Down.
 const firstVerdictWait = 6 * time.Second
 
 // dryRunUsage is the help for --dry-run of the commands that create one object.
@@ -213,10 +214,11 @@ func (r *createFlags) validate(o *command.Options) error {
 	return printCreated(o, kind.Check, created, r.dryRun.Suffix)
 }
 
-// admitLocally validates a new object without a cluster, and returns what its creation would respond. flags replaces the paths of fields
-// in an error.
+// admitLocally validates a new object without a cluster, and returns what its creation would
+// respond. flags replaces the paths of fields in an error.
 func admitLocally(k *kind.Kind, value spec.Object, flags *strings.Replacer) (created kind.Response, err error) {
-	// Admit adds the defaults. Convert the object before that, so that the printed manifest has only the user's settings.
+	// Admit adds the defaults. Convert the object before that, so that the printed manifest has
+	// only the user's settings.
 	created.Object = k.ToProto(value)
 	warnings, wrong := validation.SplitWarnings(k.Admit(value, manifest.AnyHost))
 	for _, field := range wrong {
@@ -226,7 +228,8 @@ func admitLocally(k *kind.Kind, value spec.Object, flags *strings.Replacer) (cre
 	return created, err
 }
 
-// send creates the check in the cluster. With --try, the nodes only probe the targets once, and the check is not stored.
+// send creates the check in the cluster. With --try, the nodes only probe the targets once, and the
+// check is not stored.
 func (r *createFlags) send(ctx context.Context, o *command.Options, c *object.Client) (err error) {
 	r.check.Namespace = o.Namespace
 	check := kind.Check.ToProto(&r.check).(*musterv1.Check)
@@ -263,8 +266,9 @@ func (r *createFlags) send(ctx context.Context, o *command.Options, c *object.Cl
 	return err
 }
 
-// printCreated prints the warnings about a new object. With -o, it then prints the object's manifest. Without -o, it prints "TYPE/NAME
-// created", followed by the text from the callback named result.
+// printCreated prints the warnings about a new object. With -o, it then prints the object's
+// manifest. Without -o, it prints "TYPE/NAME created", followed by the text from the callback named
+// result.
 func printCreated(o *command.Options, k *kind.Kind, created kind.Response, result func() string) error {
 	item := object.NewItem(k, created.Object)
 	for _, warning := range created.Warnings {
@@ -281,8 +285,9 @@ func printCreated(o *command.Options, k *kind.Kind, created kind.Response, resul
 	return o.Printer.Value(fields)
 }
 
-// firstVerdict polls a new check until its first verdict is known, and returns the check's status. If that takes longer than
-// firstVerdictWait, it returns the latest status. It ignores failed requests.
+// firstVerdict polls a new check until its first verdict is known, and returns the check's status.
+// If that takes longer than firstVerdictWait, it returns the latest status. It ignores failed
+// requests.
 func firstVerdict(ctx context.Context, c *object.Client, check *musterv1.Check) *musterv1.CheckStatus {
 	ctx, cancel := context.WithTimeout(ctx, firstVerdictWait)
 	defer cancel()

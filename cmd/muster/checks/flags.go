@@ -7,8 +7,8 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// flagGuard returns an error for a value that pflag would accept with another meaning than the user's. The parameter isRepeated is true if
-// the flag has been given before.
+// flagGuard returns an error for a value that pflag would accept with another meaning than the
+// user's. The parameter isRepeated is true if the flag has been given before.
 type flagGuard func(text string, isRepeated bool) error
 
 // guardFlags makes the named flags refuse the values that the guard refuses.
@@ -37,7 +37,8 @@ func (v *guardedValue) Set(text string) error {
 	return v.Value.Set(text)
 }
 
-// refuseEmpty is for a flag whose empty value would select the default. Such a value usually comes from a shell variable that is not set.
+// refuseEmpty is for a flag whose empty value would select the default. Such a value usually comes
+// from a shell variable that is not set.
 func refuseEmpty(text string, _ bool) error {
 	if text == "" {
 		return errors.New("must not be empty")
@@ -55,8 +56,8 @@ func refuseOctal(text string, _ bool) error {
 	return nil
 }
 
-// refuseRepetition is for a flag that a user may expect to add up. pflag keeps only the last value, so "-l team=shop -l env=test" would
-// silence the checks of all teams.
+// refuseRepetition is for a flag that a user may expect to add up. pflag keeps only the last value,
+// so "-l team=shop -l env=test" would silence the checks of all teams.
 func refuseRepetition(_ string, isRepeated bool) error {
 	if isRepeated {
 		return errors.New("may be given only once")

@@ -58,7 +58,8 @@ Incident is only a text. "muster create update notice/NAME" adds a dated text, a
 			if r.dryRun != cli.ClientDryRun {
 				return o.WithClient(cmd.Context(), func(ctx context.Context, c *object.Client) error { return r.send(ctx, o, c) })
 			}
-			// This has only the value of -n. The method send also gets the namespace of the context, because it has read the config.
+			// This has only the value of -n. The method send also gets the namespace of the
+			// context, because it has read the config.
 			r.notice.Namespace = o.Namespace
 			created, err := admitLocally(kind.Notice, &r.notice, noticeFlagNames)
 			if err != nil {
@@ -139,7 +140,8 @@ func (r *noticeFlags) setTimes() (err error) {
 	return nil
 }
 
-// parseStart parses --start. A time without an offset is in the named zone, or in the local one if the name is empty.
+// parseStart parses --start. A time without an offset is in the named zone, or in the local one if
+// the name is empty.
 func parseStart(text, zoneName string) (_ time.Time, err error) {
 	zone := time.Local
 	if zoneName != "" {
@@ -168,7 +170,8 @@ func (r *noticeFlags) send(ctx context.Context, o *command.Options, c *object.Cl
 	return printCreated(o, kind.Notice, created, r.result)
 }
 
-// result returns the text that follows "created". It repeats --start with its offset, so that the user sees a wrong time zone.
+// result returns the text that follows "created". It repeats --start with its offset, so that the
+// user sees a wrong time zone.
 func (r *noticeFlags) result() string {
 	if r.start == "" {
 		return r.dryRun.Suffix()
@@ -216,7 +219,8 @@ func CreateUpdateCommand(o *command.Options) *cobra.Command {
 	return cmd
 }
 
-// endNotice ends a notice (a maintenance or an incident) that is active now, and returns a text for the user.
+// endNotice ends a notice (a maintenance or an incident) that is active now, and returns a text for
+// the user.
 func endNotice(ctx context.Context, c *object.Client, ref object.Ref) (done string, err error) {
 	_, err = object.EditIfChanged(ctx, c, ref, func(notice *musterv1.Notice) error {
 		done = closeWindow(notice)
@@ -225,8 +229,8 @@ func endNotice(ctx context.Context, c *object.Client, ref object.Ref) (done stri
 	return done, err
 }
 
-// closeWindow changes an active notice so that it ends now, and returns a text for the user. If the notice repeats on a schedule, only the
-// current period ends.
+// closeWindow changes an active notice so that it ends now, and returns a text for the user. If the
+// notice repeats on a schedule, only the current period ends.
 func closeWindow(notice *musterv1.Notice) string {
 	status := notice.GetStatus()
 	switch {

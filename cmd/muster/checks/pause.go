@@ -46,8 +46,9 @@ In a real outage, use "muster ack" or "muster silence". They stop only the messa
 	return cmd
 }
 
-// AcceptResume extends cmd, which is "muster resume", to checks and to notices (maintenances and incidents). If the arguments or flags
-// select such objects, the command resumes the checks or ends the notices. Otherwise it calls its original function.
+// AcceptResume extends cmd, which is "muster resume", to checks and to notices (maintenances and
+// incidents). If the arguments or flags select such objects, the command resumes the checks or ends
+// the notices. Otherwise it calls its original function.
 func AcceptResume(o *command.Options, cmd *cobra.Command) {
 	var p pause
 	p.selectionFlags(cmd, o)
@@ -65,15 +66,15 @@ func AcceptResume(o *command.Options, cmd *cobra.Command) {
 	}
 }
 
-// pause is a request to pause or resume the selected checks. until is the end of the pause, in RFC 3339 format. If until is empty,
-// the checks are resumed.
+// pause is a request to pause or resume the selected checks. until is the end of the pause, in RFC
+// 3339 format. If until is empty, the checks are resumed.
 type pause struct {
 	until, reason string
 	all           bool
 }
 
-// accepts reports whether the request p supports the kind of the object n. A check can be paused and resumed. A notice (a maintenance or an
-// incident) can only be resumed, which ends the notice.
+// accepts reports whether the request p supports the kind of the object n. A check can be paused
+// and resumed. A notice (a maintenance or an incident) can only be resumed, which ends the notice.
 func (p *pause) accepts(n object.Name) bool {
 	resumesNotice := n.Kind == kind.Notice && p.until == ""
 	return n.Kind == kind.Check || resumesNotice
@@ -85,8 +86,8 @@ func (p *pause) selectionFlags(cmd *cobra.Command, o *command.Options) {
 	guardFlags(cmd.Flags(), refuseRepetition, "selector")
 }
 
-// run pauses or resumes each selected check. After an error for one check, run continues with the others. It returns an error if any
-// change has failed, or if no check is selected.
+// run pauses or resumes each selected check. After an error for one check, run continues with the
+// others. It returns an error if any change has failed, or if no check is selected.
 func (p *pause) run(cmd *cobra.Command, o *command.Options, args []string) error {
 	if len(args) == 0 {
 		args = []string{kind.Check.Plural()}
@@ -146,7 +147,8 @@ func outageOf(status *musterv1.CheckStatus) string {
 	return ""
 }
 
-// apply pauses or resumes one check, or ends one notice. It returns a text for the user, such as "resumed".
+// apply pauses or resumes one check, or ends one notice. It returns a text for the user, such as
+// "resumed".
 func (p *pause) apply(ctx context.Context, c *object.Client, ref object.Ref) (done string, err error) {
 	if ref.Kind == kind.Notice {
 		return endNotice(ctx, c, ref)

@@ -17,12 +17,14 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// ensureToken returns the token for a new push check. A job reports to such a check through a URL that contains the token. If the
-// check's Secret is missing, ensureToken creates the Secret with a new token. An existing Secret is kept, so that the job's URL still
-// works if a check is deleted and created again.
+// ensureToken returns the token for a new push check. A job reports to such a check through a URL
+// that contains the token. If the check's Secret is missing, ensureToken creates the Secret with a
+// new token. An existing Secret is kept, so that the job's URL still works if a check is deleted
+// and created again.
 func ensureToken(ctx context.Context, c *object.Client, chk *check.Check) (string, error) {
-	// The Secret must not be created for a check that the cluster will refuse. So first make sure that the name is free and the check is
-	// valid. If the name is taken, return no error, because the caller's Create request reports it.
+	// The Secret must not be created for a check that the cluster will refuse. So first make sure
+	// that the name is free and the check is valid. If the name is taken, return no error, because
+	// the caller's Create request reports it.
 	if _, err := c.Checks.GetCheck(ctx, &musterv1.GetCheckRequest{Namespace: chk.Namespace, Name: chk.Name}); err == nil {
 		return "", nil
 	}
@@ -47,8 +49,8 @@ func ensureToken(ctx context.Context, c *object.Client, chk *check.Check) (strin
 	return token, nil
 }
 
-// printPingPath prints the address and the URL path that a job must request to report to its push check. With -o, it prints to
-// stderr, so that stdout has only the manifest.
+// printPingPath prints the address and the URL path that a job must request to report to its push
+// check. With -o, it prints to stderr, so that stdout has only the manifest.
 func printPingPath(ctx context.Context, o *command.Options, c *object.Client, token string) {
 	out := o.Env.Stdout
 	if o.Output != "" {

@@ -11,7 +11,8 @@ import (
 	"github.com/musterhq/muster/internal/model/kind/display"
 )
 
-// firstResults waits for the first verdict of a new check, and returns it as a text. It also returns the latest passing attempts.
+// firstResults waits for the first verdict of a new check, and returns it as a text. It also
+// returns the latest passing attempts.
 func firstResults(ctx context.Context, c *object.Client, check *musterv1.Check) (verdict string, passed []*musterv1.CheckResult) {
 	status := firstVerdict(ctx, c, check)
 	verdict = verdictText(status)
@@ -30,7 +31,8 @@ func firstResults(ctx context.Context, c *object.Client, check *musterv1.Check) 
 	return verdict, passed
 }
 
-// warnOfOtherHosts prints one warning for each target that has passed only by the status of another host.
+// warnOfOtherHosts prints one warning for each target that has passed only by the status of another
+// host.
 func warnOfOtherHosts(o *command.Options, results []*musterv1.CheckResult) {
 	warned := map[string]bool{}
 	for _, r := range results {

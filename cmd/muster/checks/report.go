@@ -113,7 +113,8 @@ func printReport(o *command.Options, r *report.Report, outages bool) error {
 	return output.Table(out, lines[0], lines[1:])
 }
 
-// checkLines returns the header and the rows of the table of checks. The second column is the namespace.
+// checkLines returns the header and the rows of the table of checks. The second column is the
+// namespace.
 func checkLines(r *report.Report) [][]string {
 	percent := func(number string) string {
 		if number == "" {

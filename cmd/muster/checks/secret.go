@@ -68,7 +68,8 @@ A value is exactly the file's content, so write a password without a final newli
 	return cli.Parent("secret", "Create a Secret", cmd)
 }
 
-// readValues adds the values of the flags to the Secret, and validates it. No error repeats a value.
+// readValues adds the values of the flags to the Secret, and validates it. No error repeats a
+// value.
 func (r *secretFlags) readValues() (err error) {
 	r.secret.Data = map[string][]byte{}
 	for _, literal := range r.literals {
@@ -85,7 +86,8 @@ func (r *secretFlags) readValues() (err error) {
 			return fmt.Errorf("--from-file %s: %w", source, err)
 		}
 	}
-	// Admit adds the defaults. It gets a copy, so that a printed manifest has no namespace without -n.
+	// Admit adds the defaults. It gets a copy, so that a printed manifest has no namespace without
+	// -n.
 	_, wrong := validation.SplitWarnings(kind.Secret.Admit(new(r.secret), manifest.AnyHost))
 	for _, field := range wrong {
 		err = errors.Join(err, errors.New(field.String()))
@@ -140,7 +142,8 @@ func (r *secretFlags) add(key string, value []byte) error {
 	if _, exists := r.secret.Data[key]; exists {
 		return fmt.Errorf("the key %q is given twice", key)
 	}
-	// Validation applies the exact limit later. This one only keeps a large directory out of the memory.
+	// Validation applies the exact limit later. This one only keeps a large directory out of the
+	// memory.
 	r.size += len(value)
 	if r.size > manifest.MaxFile {
 		return errors.New("the values are too large for a Secret")
@@ -149,7 +152,8 @@ func (r *secretFlags) add(key string, value []byte) error {
 	return nil
 }
 
-// warnOfNewlines warns about each value that is one line with a final newline. echo and editors add that newline to a password unseen.
+// warnOfNewlines warns about each value that is one line with a final newline. echo and editors add
+// that newline to a password unseen.
 func (r *secretFlags) warnOfNewlines(out io.Writer) {
 	for _, key := range slices.Sorted(maps.Keys(r.secret.Data)) {
 		if _, rest, hasNewline := bytes.Cut(r.secret.Data[key], []byte("\n")); hasNewline && len(rest) == 0 {

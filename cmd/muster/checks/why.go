@@ -111,8 +111,9 @@ func targetNotes(t *musterv1.CheckTarget, outages []*musterv1.Outage) []string {
 	return append(notes, outageNote(t, outages)...)
 }
 
-// outageNote returns a sentence about the last series of short outages, or about the last outage before the current one. It returns nil
-// if there is neither. The duration leaves out pauses and good times, so the sentence does not say that the outage has lasted that long.
+// outageNote returns a sentence about the last series of short outages, or about the last outage
+// before the current one. It returns nil if there is neither. The duration leaves out pauses and
+// good times, so the sentence does not say that the outage has lasted that long.
 func outageNote(t *musterv1.CheckTarget, outages []*musterv1.Outage) []string {
 	for _, outage := range slices.Backward(outages) {
 		start, down := clockTime(outage.GetStartTime()), display.Duration(outage.GetDuration().AsDuration())
@@ -124,7 +125,8 @@ func outageNote(t *musterv1.CheckTarget, outages []*musterv1.Outage) []string {
 			}
 			return []string{fmt.Sprintf("%s, the target was Down %d times, for %s in all. %s", when, outage.GetCount(), down, cause)}
 		}
-		// An older coordinator also sets the end of the current outage while the check is paused. So the start must be tested too.
+		// An older coordinator also sets the end of the current outage while the check is paused.
+		// So the start must be tested too.
 		if outage.GetEndTime() != nil && outage.GetStartTime().AsTime().Before(t.GetSince().AsTime()) {
 			return []string{fmt.Sprintf("The last outage began at %s, and counts as %s of downtime. %s", start, down, cause)}
 		}
@@ -147,16 +149,18 @@ func drainNotes(ctx context.Context, c *object.Client, t *musterv1.CheckTarget) 
 	return notes
 }
 
-// deliveryNotes returns sentences about the alerts that are firing for a target. They name the receivers that have accepted each alert, and
-// the receivers that have not accepted it yet. They also say who has silenced an alert.
+// deliveryNotes returns sentences about the alerts that are firing for a target. They name the
+// receivers that have accepted each alert, and the receivers that have not accepted it yet. They
+// also say who has silenced an alert.
 func deliveryNotes(ctx context.Context, c *object.Client, t *musterv1.CheckTarget, history []*musterv1.CheckTransition) (notes []string) {
 	req := &musterv1.ListAlertsRequest{Check: t.GetNamespace() + "/" + t.GetCheck(), Target: t.GetTarget(), Node: t.GetNode()}
 	r, err := c.Alerts.ListAlerts(ctx, req)
 	if err != nil {
 		return []string{"The alerts can't be listed: " + err.Error()}
 	}
-	// The time of the notification is taken from the target's last verdict change, and may be missing there. For example, if a target keeps
-	// going up and down, its alert was sent for an earlier change.
+	// The time of the notification is taken from the target's last verdict change, and may be
+	// missing there. For example, if a target keeps going up and down, its alert was sent for an
+	// earlier change.
 	when := ""
 	if n := len(history); n > 0 && history[n-1].GetNotifyTime() != nil {
 		when = " at " + clockTime(history[n-1].GetNotifyTime())

@@ -1,8 +1,9 @@
-// Package cli is the base of all muster commands: the process environment ([Env]), the root command ([NewRoot], [Run]),
-// the choice of a cluster ([ConfigFlags]), and the conversion of errors into exit statuses (errors.go).
+// Package cli is the base of all muster commands: the process environment ([Env]), the root command
+// ([NewRoot], [Run]), the choice of a cluster ([ConfigFlags]), and the conversion of errors into
+// exit statuses (errors.go).
 //
-// Commands write results to stdout and everything else to stderr. The exit status is 0 for success, 1 for a failure
-// and 2 for an invalid command line.
+// Commands write results to stdout and everything else to stderr. The exit status is 0 for success,
+// 1 for a failure and 2 for an invalid command line.
 package cli
 
 import (
@@ -27,7 +28,8 @@ type Env struct {
 	Stdout, Stderr io.Writer
 	Getenv         func(string) string
 	Environ        func() []string
-	// Exec re-executes the program with one more environment variable, NAME=VALUE. It returns only on failure. It is nil in tests.
+	// Exec re-executes the program with one more environment variable, NAME=VALUE. It returns only
+	// on failure. It is nil in tests.
 	Exec func(variable string) error
 }
 
@@ -77,7 +79,8 @@ For a cluster of real machines, start with "muster init".`
 	root.Flags().Bool("version", false, `print the version of this program; "muster version" also shows the cluster's`)
 	root.SilenceErrors, root.SilenceUsage = true, true
 	root.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error {
-		// For "muster aply -f x", cobra reports the unknown flag -f. The real mistake is the misspelled command, so report that.
+		// For "muster aply -f x", cobra reports the unknown flag -f. The real mistake is the
+		// misspelled command, so report that.
 		if cmd.HasSubCommands() {
 			if unknown := UnknownCommand(cmd, cmd.Flags().Args()); unknown != nil {
 				return Usage(unknown)
@@ -114,7 +117,8 @@ func Run(ctx context.Context, root *cobra.Command, args []string, env Env) int {
 		}
 		return ExitUsage
 	case ctx.Err() == nil:
-		// After Ctrl-C, most commands fail with an error about the canceled context. Such an error is expected, so it is not printed.
+		// After Ctrl-C, most commands fail with an error about the canceled context. Such an error
+		// is expected, so it is not printed.
 		fmt.Fprintln(env.Stderr, apicall.Explain(err))
 	}
 	return ExitFailed
@@ -130,7 +134,8 @@ func wrapArgsErrors(cmd *cobra.Command) {
 	}
 }
 
-// UnknownCommand is a [cobra.PositionalArgs] that rejects any argument and suggests similar subcommands.
+// UnknownCommand is a [cobra.PositionalArgs] that rejects any argument and suggests similar
+// subcommands.
 func UnknownCommand(cmd *cobra.Command, args []string) error {
 	if len(args) == 0 {
 		return nil
@@ -143,8 +148,8 @@ func UnknownCommand(cmd *cobra.Command, args []string) error {
 	return errors.New(msg)
 }
 
-// Parent returns a command that only groups subcommands. If it is run without a subcommand, it prints its help and fails with a
-// usage error.
+// Parent returns a command that only groups subcommands. If it is run without a subcommand, it
+// prints its help and fails with a usage error.
 func Parent(use, short string, commands ...*cobra.Command) *cobra.Command {
 	c := &cobra.Command{Use: use, Short: short, Args: UnknownCommand, RunE: func(cmd *cobra.Command, _ []string) error {
 		cmd.SetOut(cmd.ErrOrStderr())

@@ -15,13 +15,15 @@ type ConfigFlags struct{ File, Context string }
 // DefaultConfigPath returns the default location of the client config, or "" if HOME is not set.
 func (e Env) DefaultConfigPath() string { return clientconfig.DefaultPath(e.Getenv("HOME")) }
 
-// Path returns the path of the client config, and whether the user named it with --config or MUSTER_CONFIG.
+// Path returns the path of the client config, and whether the user named it with --config or
+// MUSTER_CONFIG.
 func (f ConfigFlags) Path(env Env) (path string, named bool) {
 	path = cmp.Or(f.File, env.Getenv(clientconfig.PathEnv))
 	return cmp.Or(path, env.DefaultConfigPath()), path != ""
 }
 
-// ContextName returns the value of --context or MUSTER_CONTEXT. If it returns "", the client config's current context applies.
+// ContextName returns the value of --context or MUSTER_CONTEXT. If it returns "", the client
+// config's current context applies.
 func (f ConfigFlags) ContextName(env Env) string {
 	return cmp.Or(f.Context, env.Getenv(clientconfig.ContextEnv))
 }
@@ -47,7 +49,8 @@ func (f ConfigFlags) Target(env Env) (clientconfig.Context, error) {
 	if err != nil {
 		return target, fmt.Errorf("%s: %w", path, err)
 	}
-	// Package client accepts a config without a certificate, but the commands have no token to use instead.
+	// Package client accepts a config without a certificate, but the commands have no token to use
+	// instead.
 	if target.Certificate == "" && target.Key == "" {
 		return target, fmt.Errorf(`%s: context %q: certificate and key: required: "muster config export" writes them`, path, target.Name)
 	}

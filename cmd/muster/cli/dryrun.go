@@ -16,13 +16,15 @@ const (
 	ServerDryRun DryRun = "server"
 )
 
-// DryRunFlag declares --dry-run. Every command accepts the same values, and the flag alone means client.
+// DryRunFlag declares --dry-run. Every command accepts the same values, and the flag alone means
+// client.
 func DryRunFlag(f *pflag.FlagSet, to *DryRun, usage string) {
 	f.Var(to, "dry-run", usage)
 	f.Lookup("dry-run").NoOptDefVal = string(ClientDryRun)
 }
 
-// Set implements pflag.Value. It also accepts true and false, because the flag was a bool in some commands.
+// Set implements pflag.Value. It also accepts true and false, because the flag was a bool in some
+// commands.
 func (d *DryRun) Set(text string) error {
 	switch text {
 	case "none", "false":

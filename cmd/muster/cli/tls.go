@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// LoadTLS returns the TLS configuration for a server. During a handshake it reads the files again, but at most every 10 s. So the
-// server uses a renewed certificate without a restart.
+// LoadTLS returns the TLS configuration for a server. During a handshake it reads the files again,
+// but at most every 10 s. So the server uses a renewed certificate without a restart.
 func LoadTLS(certFile, keyFile string, log *slog.Logger) (*tls.Config, error) {
 	current, err := tls.LoadX509KeyPair(certFile, keyFile)
 	var mu sync.Mutex

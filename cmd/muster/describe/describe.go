@@ -178,7 +178,8 @@ type description struct {
 	b strings.Builder
 }
 
-// line writes "key: value", indented by two spaces per level. Further values are aligned below the first.
+// line writes "key: value", indented by two spaces per level. Further values are aligned below the
+// first.
 func (d *description) line(level int, key string, values ...string) {
 	indent := strings.Repeat("  ", level)
 	if len(values) == 0 {
@@ -218,7 +219,8 @@ func (d *description) head(level int, name string) {
 	fmt.Fprintf(&d.b, "%s%s:\n", strings.Repeat("  ", level), name)
 }
 
-// columns writes a generic description that works for any kind. It shows the object's metadata and the columns of its table row.
+// columns writes a generic description that works for any kind. It shows the object's metadata and
+// the columns of its table row.
 func (d *description) columns(i object.Item) {
 	d.meta(i.Object.GetMeta())
 	for n, c := range i.Kind.Columns {

@@ -249,7 +249,8 @@ func (d *description) endpoints(e *musterv1.Endpoints) {
 	d.optional(0, "Not Ready", unready...)
 }
 
-// config describes a ConfigMap or Secret. It prints text values in full. For binary or secret values, it prints only the size.
+// config describes a ConfigMap or Secret. It prints text values in full. For binary or secret
+// values, it prints only the size.
 func (d *description) config(m *musterv1.ObjectMeta, texts map[string]string, sizes map[string]int) {
 	d.meta(m)
 	d.head(0, "Data")
@@ -296,10 +297,12 @@ func (d *description) budget(b *musterv1.PodDisruptionBudget) {
 	d.line(1, "Total", fmt.Sprint(st.GetExpectedPods()))
 }
 
-// diskPressure is the name of a Kubernetes node condition. It means that pods cannot start because of a problem with the node's disk.
+// diskPressure is the name of a Kubernetes node condition. It means that pods cannot start because
+// of a problem with the node's disk.
 const diskPressure = "DiskPressure"
 
-// check writes the targets of a check, and its settings with the names that they have in a manifest. pingAddress may be empty.
+// check writes the targets of a check, and its settings with the names that they have in a
+// manifest. pingAddress may be empty.
 func (d *description) check(c *musterv1.Check, pingAddress string) {
 	d.optional(0, "Uptime Since", display.LocalTime(c.GetStatus().GetUptimeStart()))
 	d.line(0, "URLs", c.GetSpec().GetTargets()...)
@@ -312,10 +315,11 @@ func (d *description) check(c *musterv1.Check, pingAddress string) {
 	d.settings(kind.Check, c)
 }
 
-// settings writes the fields of an object's spec. It omits the field "targets", which description.check prints separately. Each step of an
-// HTTP check gets its own line.
+// settings writes the fields of an object's spec. It omits the field "targets", which
+// description.check prints separately. Each step of an HTTP check gets its own line.
 func (d *description) settings(k *kind.Kind, m kind.Message) {
-	// Encode fails for an object from a newer version of muster. Such an object is shown without its settings.
+	// Encode fails for an object from a newer version of muster. Such an object is shown without
+	// its settings.
 	document, _ := k.Encode(m)
 	settings, _ := manifest.Lookup(document, "spec").(manifest.JSON)
 	delete(settings, "targets")

@@ -212,7 +212,8 @@ func placementOf(s *musterv1.PodSpec) *spec.PodSpec {
 		Affinity: s.GetAffinity(), Tolerations: s.GetTolerations(), TopologySpreadConstraints: s.GetTopologySpreadConstraints(),
 	}})
 	if err != nil {
-		// A newer coordinator may send values that this client does not know. The constraints are then not shown.
+		// A newer coordinator may send values that this client does not know. The constraints are
+		// then not shown.
 		return &spec.PodSpec{}
 	}
 	return p.Spec

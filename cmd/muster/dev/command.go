@@ -19,7 +19,8 @@ import (
 	"github.com/musterhq/muster/machine/devcluster"
 )
 
-// defaultDir returns the default value of --data-dir. It returns "" if neither XDG_STATE_HOME nor HOME is usable.
+// defaultDir returns the default value of --data-dir. It returns "" if neither XDG_STATE_HOME nor
+// HOME is usable.
 func defaultDir(env cli.Env) string {
 	if state := env.Getenv("XDG_STATE_HOME"); filepath.IsAbs(state) {
 		return filepath.Join(state, "muster", "dev")

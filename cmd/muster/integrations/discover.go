@@ -1,4 +1,5 @@
-// Package integrations implements the commands that connect muster with other tools: discover, convert and operator.
+// Package integrations implements the commands that connect muster with other tools: discover,
+// convert and operator.
 // The packages in the top-level folder integrations do the work.
 package integrations
 
@@ -90,7 +91,8 @@ func nodesCommand(env cli.Env) *cobra.Command {
 	}, func([]string) discovery.Source { return discovery.Nodes{} })
 }
 
-// withSource completes a subcommand of "muster discover". It adds the flags that all sources of targets share.
+// withSource completes a subcommand of "muster discover". It adds the flags that all sources of
+// targets share.
 // The function source gets the arguments after the flags are read.
 func withSource(env cli.Env, cmd *cobra.Command, source func(args []string) discovery.Source) *cobra.Command {
 	o := &command.Options{Env: env}

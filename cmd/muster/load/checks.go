@@ -65,7 +65,8 @@ func runChecks(cmd *cobra.Command, o *Options, cfg *checks.Config) (err error) {
 	case cfg.Cluster != nil && cfg.Simulated:
 		return cli.Usagef("--simulated: cannot be set for a running cluster, because the agents would vote on its real checks")
 	case cfg.Cluster == nil:
-		// Ignore the error. Without the program's path, harness.StartReady fails below and reports the problem.
+		// Ignore the error. Without the program's path, harness.StartReady fails below and reports
+		// the problem.
 		program, _ := os.Executable()
 		cfg.Dir = filepath.Join(os.TempDir(), "muster-loadtest-"+rand.Text())
 		job := devcluster.Config{Program: program, Dir: cfg.Dir, Nodes: cfg.Agents}
@@ -77,7 +78,8 @@ func runChecks(cmd *cobra.Command, o *Options, cfg *checks.Config) (err error) {
 			return failed
 		}
 		defer cluster.Finish("the cluster", &err)
-		// Ignore the error. The cluster has just written this file, and has connected with the same settings.
+		// Ignore the error. The cluster has just written this file, and has connected with the same
+		// settings.
 		target, _ := harness.LoadContext(filepath.Join(cfg.Dir, "client.yaml"))
 		cfg.Cluster = &target
 	}
@@ -87,10 +89,12 @@ func runChecks(cmd *cobra.Command, o *Options, cfg *checks.Config) (err error) {
 	return err
 }
 
-// runCluster implements the child process that runs a temporary cluster. It removes the cluster when its standard input is closed. The
-// input is also closed if the parent process is killed, so no cluster is left behind.
+// runCluster implements the child process that runs a temporary cluster. It removes the cluster
+// when its standard input is closed. The input is also closed if the parent process is killed, so
+// no cluster is left behind.
 func runCluster(ctx context.Context, in io.Reader, out io.Writer) error {
-	// Catch SIGPIPE. Otherwise, a write after the parent process has exited would kill this process before it removes the cluster.
+	// Catch SIGPIPE. Otherwise, a write after the parent process has exited would kill this process
+	// before it removes the cluster.
 	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
 	var cfg devcluster.Config
 	ctx, cancel, _, err := harness.ReadJob(ctx, in, &cfg)

@@ -113,7 +113,8 @@ func fleetProgress(cfg *fleet.Config, p fleet.Progress) string {
 		return p.Activity
 	}
 	text := ""
-	// Show a progress bar only during the warm-up and the measured runs. The later phases of the test have no known duration.
+	// Show a progress bar only during the warm-up and the measured runs. The later phases of the
+	// test have no known duration.
 	if s.WarmUp || s.Run > 0 {
 		text = Bar(s.At, int((cfg.Warmup + time.Duration(cfg.Runs)*cfg.Duration).Seconds()))
 	}
@@ -130,8 +131,8 @@ func (o *Options) clusterFlags(cmd *cobra.Command) {
 	cmd.Flags().StringVar(&o.config.Context, "context", "", "measure the running cluster of this context instead of starting one")
 }
 
-// selectCoordinator sets the command lines of the load test's child processes in cfg. If --config or --context selects a running cluster,
-// it also sets cfg.External to that cluster.
+// selectCoordinator sets the command lines of the load test's child processes in cfg. If --config
+// or --context selects a running cluster, it also sets cfg.External to that cluster.
 func (o *Options) selectCoordinator(cfg *fleet.Config) error {
 	program, err := os.Executable()
 	cfg.CoordinatorArgv, cfg.AgentsArgv = []string{program, "loadtest", "coordinator"}, []string{program, "loadtest", "agents"}
@@ -141,8 +142,9 @@ func (o *Options) selectCoordinator(cfg *fleet.Config) error {
 	return err
 }
 
-// running returns the running cluster that --config or --context selects. It returns nil if neither flag is set, even if environment
-// variables select a cluster. This protects real clusters from an accidental load test.
+// running returns the running cluster that --config or --context selects. It returns nil if neither
+// flag is set, even if environment variables select a cluster. This protects real clusters from an
+// accidental load test.
 func (o *Options) running() (*clientconfig.Context, error) {
 	if o.config == (cli.ConfigFlags{}) {
 		return nil, nil

@@ -1,5 +1,7 @@
-// Package load implements "muster loadtest": its flags, progress line and output. The packages in loadtest/ do the measuring.
-// Hidden subcommands are the child processes that the tests start. The benchmarks in test/bench share the exported helpers.
+// Package load implements "muster loadtest": its flags, progress line and output. The packages in
+// loadtest/ do the measuring.
+// Hidden subcommands are the child processes that the tests start. The benchmarks in test/bench
+// share the exported helpers.
 package load
 
 import (
@@ -39,8 +41,9 @@ func Command(env cli.Env) *cobra.Command {
 			tuning.RaiseTimerSlack(o.Env.Getenv, o.Env.Exec)
 			return fleet.RunCoordinator(ctx, in, out, &tuning.Heap{Getenv: o.Env.Getenv})
 		}), ChildCommand(o.Env, "agents", func(ctx context.Context, in io.Reader, out io.Writer) error {
-			// This process simulates many agents, and each lease renewal touches the memory of a different agent. Ask for huge memory pages, because
-			// with small pages the CPU would spend much of its time on page table lookups.
+			// This process simulates many agents, and each lease renewal touches the memory of a
+			// different agent. Ask for huge memory pages, because with small pages the CPU would
+			// spend much of its time on page table lookups.
 			new(tuning.Heap).RequestHugePages(int(harness.ThisMachine().MemoryBytes / 6))
 			return fleet.RunAgents(ctx, in, out)
 		}))
@@ -53,8 +56,9 @@ func Bar(done float64, steps int) string {
 	return "[" + strings.Repeat("#", n) + strings.Repeat("-", width-n) + "]  "
 }
 
-// ChildCommand returns a hidden command that runs as a child process of a load test. The command returns only the text of an error, and
-// drops the error's type. For some error types, the CLI would add hints that are meant for people and not for the parent process.
+// ChildCommand returns a hidden command that runs as a child process of a load test. The command
+// returns only the text of an error, and drops the error's type. For some error types, the CLI
+// would add hints that are meant for people and not for the parent process.
 func ChildCommand(env cli.Env, name string, run func(ctx context.Context, in io.Reader, out io.Writer) error) *cobra.Command {
 	return &cobra.Command{
 		Use: name, Hidden: true, Args: cobra.NoArgs,
@@ -67,7 +71,8 @@ func ChildCommand(env cli.Env, name string, run func(ctx context.Context, in io.
 	}
 }
 
-// agentChildCommand is like ChildCommand, but first gives the process the same garbage collector and timer settings as a real agent.
+// agentChildCommand is like ChildCommand, but first gives the process the same garbage collector
+// and timer settings as a real agent.
 func agentChildCommand(env cli.Env, name string, run func(ctx context.Context, in io.Reader, out io.Writer) error) *cobra.Command {
 	return ChildCommand(env, name, func(ctx context.Context, in io.Reader, out io.Writer) error {
 		tuning.ReduceGCPercent(env.Getenv)

@@ -160,7 +160,8 @@ Other machines cannot connect. Kind slow responds to HTTP after --delay, and kin
 	f.DurationVar(&delay, "delay", delay, "response delay of kind slow, 0 to 1m")
 	f.StringVar(&caFile, "ca-file", "", "give kind https a certificate chain for \"localhost\", and write its root to this file")
 	f.BoolVar(&driven, "driven", false, "print the connection counts for each line on stdin, and exit at EOF")
-	// The flag --driven is hidden, because only the load tests use it, when they start this command as a child process.
+	// The flag --driven is hidden, because only the load tests use it, when they start this command
+	// as a child process.
 	f.Lookup("driven").Hidden = true
 	o.OutputFlag(cmd)
 	return cmd

@@ -25,15 +25,16 @@ type result[R any] interface {
 	Report(io.Writer) error
 }
 
-// answer is a result that embeds harness.Answer. The results of the benchmarks in test/bench do not.
+// answer is a result that embeds harness.Answer. The results of the benchmarks in test/bench do
+// not.
 type answer interface {
 	Headline() string
 	Err() error
 }
 
-// Measure runs a load test and shows its progress. It then writes the --report file and prints the result. If the test fails or
-// is interrupted, Measure may return a partial result together with the error. Attempts that have failed although no
-// flag asked for it are an error too.
+// Measure runs a load test and shows its progress. It then writes the --report file and prints the
+// result. If the test fails or is interrupted, Measure may return a partial result together with
+// the error. Attempts that have failed although no flag asked for it are an error too.
 func Measure[P, R any, PR result[R]](cmd *cobra.Command, o *Options, run func(context.Context, func(P)) (PR, error),
 	progress func(P) string) (PR, error) {
 	if err := checkWritable(o.report); err != nil {
@@ -53,7 +54,8 @@ func Measure[P, R any, PR result[R]](cmd *cobra.Command, o *Options, run func(co
 	if r == nil {
 		return nil, err
 	}
-	// Write the report before printing the result. If stdout is a closed pipe, printing terminates the process, and the report would be lost.
+	// Write the report before printing the result. If stdout is a closed pipe, printing terminates
+	// the process, and the report would be lost.
 	if o.report != "" {
 		var page bytes.Buffer
 		reportErr := r.Report(&page)
@@ -85,8 +87,9 @@ func redraw(w io.Writer, text string) {
 	fmt.Fprint(f, "\r\x1b[K"+text)
 }
 
-// checkWritable checks that a file can be written at path. An empty path is accepted. The check does not modify an existing file or
-// leave a new file behind. It skips special files, because opening and closing a pipe would send EOF to its reader.
+// checkWritable checks that a file can be written at path. An empty path is accepted. The check
+// does not modify an existing file or leave a new file behind. It skips special files, because
+// opening and closing a pipe would send EOF to its reader.
 func checkWritable(path string) error {
 	if path == "" {
 		return nil
@@ -108,8 +111,9 @@ func checkWritable(path string) error {
 	return errors.Join(f.Close(), os.Remove(path))
 }
 
-// replace overwrites a file atomically, so that a full disk does not destroy the previous report. Some files cannot be replaced
-// by a rename, such as special files and mount points. These are written in place.
+// replace overwrites a file atomically, so that a full disk does not destroy the previous report.
+// Some files cannot be replaced by a rename, such as special files and mount points. These are
+// written in place.
 func replace(path string, data []byte) error {
 	perm := fs.FileMode(0o644)
 	if fi, err := os.Lstat(path); err == nil {

@@ -1,4 +1,5 @@
-// Package machine implements the commands that prepare the machine on which they run: init, join, doctor, reset and snapshot restore.
+// Package machine implements the commands that prepare the machine on which they run: init, join,
+// doctor, reset and snapshot restore.
 // The packages machine/setup and coordinator/backup/rebuild do the work.
 package machine
 

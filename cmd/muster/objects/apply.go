@@ -68,7 +68,8 @@ You can apply the output of "muster get -o yaml". The status and other server-se
 	return cmd
 }
 
-// parseArgs refuses arguments, except for the value in "--dry-run server". Scripts from the time when the flag needed a value write that.
+// parseArgs refuses arguments, except for the value in "--dry-run server". Scripts from the time
+// when the flag needed a value write that.
 func (a *applyFlags) parseArgs(cmd *cobra.Command, args []string) error {
 	if len(args) == 1 && a.dryRun == cli.ClientDryRun && a.dryRun.Set(args[0]) == nil {
 		return nil
@@ -112,7 +113,8 @@ func runApply(ctx context.Context, o *command.Options, a applyFlags) error {
 
 // outcome is the result of applying one object.
 type outcome struct {
-	// done is the word that describes the result to the user: "created", "configured", "unchanged" or "replaced".
+	// done is the word that describes the result to the user: "created", "configured", "unchanged"
+	// or "replaced".
 	done     string
 	warnings []warning
 	// node is the node on which a dry run would place a new pod, or empty.
@@ -125,7 +127,8 @@ type outcome struct {
 // warning is a warning about an object.
 type warning struct {
 	text string
-	// detail is nil if the warning is the client's own, or if the coordinator has sent only the text.
+	// detail is nil if the warning is the client's own, or if the coordinator has sent only the
+	// text.
 	detail *musterv1.WarningDetail
 }
 
@@ -137,9 +140,10 @@ func warningsOf(r kind.Response) (warnings []warning) {
 	return warnings
 }
 
-// dropWarningsAbout drops each warning about a missing object if the same command also applies that object, in the same namespace.
-// The coordinator sends such needless warnings because it sees one object at a time. The missing object may come later in the
-// manifests, or a dry run may have left it unstored.
+// dropWarningsAbout drops each warning about a missing object if the same command also applies that
+// object, in the same namespace.
+// The coordinator sends such needless warnings because it sees one object at a time. The missing
+// object may come later in the manifests, or a dry run may have left it unstored.
 func (r *outcome) dropWarningsAbout(objects []object.Manifest, namespace string) {
 	r.warnings = slices.DeleteFunc(r.warnings, func(w warning) bool {
 		missing := w.detail.GetMissingObject()
@@ -149,7 +153,8 @@ func (r *outcome) dropWarningsAbout(objects []object.Manifest, namespace string)
 	})
 }
 
-// printOutcome prints the warnings and the result for an object, and reports whether applying it failed.
+// printOutcome prints the warnings and the result for an object, and reports whether applying it
+// failed.
 func printOutcome(o *command.Options, x *object.Manifest, a applyFlags, r outcome) (failed bool) {
 	x.Name = cmp.Or(x.Name, r.generated, x.Value.GetMeta().GetGenerateName())
 	if printProblems(o, x, r) {
@@ -184,8 +189,9 @@ func printProblems(o *command.Options, x *object.Manifest, r outcome) bool {
 	return r.err != nil
 }
 
-// batchSize returns how many objects at the start of the list can be written concurrently. These objects have the same kind. An object of
-// another kind ends the batch, because that object may depend on the earlier objects.
+// batchSize returns how many objects at the start of the list can be written concurrently. These
+// objects have the same kind. An object of another kind ends the batch, because that object may
+// depend on the earlier objects.
 func batchSize(objects []object.Manifest) int {
 	for i := range objects {
 		if objects[i].Kind != objects[0].Kind {
@@ -198,8 +204,8 @@ func batchSize(objects []object.Manifest) int {
 // maxApplies is the maximum number of tries for a write that keeps losing against other writers.
 const maxApplies = 10
 
-// applyObject stores the object, or performs the requested dry run. If another client writes the object between the read and the write,
-// applyObject starts again.
+// applyObject stores the object, or performs the requested dry run. If another client writes the
+// object between the read and the write, applyObject starts again.
 func applyObject(ctx context.Context, x object.Manifest, c *object.Client, a applyFlags) outcome {
 	for try := 1; ; try++ {
 		r := applyOnce(ctx, x, c, a)
@@ -252,7 +258,8 @@ func readLive(ctx context.Context, x object.Manifest, c *object.Client) (kind.Me
 	if err != nil || x.Kind != kind.Endpoints {
 		return live.Object, err
 	}
-	// Endpoints that the coordinator computes show the metadata of their Service. That metadata must not get into the write.
+	// Endpoints that the coordinator computes show the metadata of their Service. That metadata
+	// must not get into the write.
 	service, err := kind.Service.Call(ctx, c, kind.Get, req)
 	if status.Code(err) == codes.NotFound {
 		return live.Object, nil
@@ -289,7 +296,8 @@ func writeObject(ctx context.Context, x object.Manifest, live kind.Message, c *o
 	return r
 }
 
-// checkReplaceable rejects --replace for a pod that has an owner, because the owner would create its own replacement.
+// checkReplaceable rejects --replace for a pod that has an owner, because the owner would create
+// its own replacement.
 func checkReplaceable(k *kind.Kind, live kind.Message) error {
 	if o := live.GetMeta().GetOwner(); k == kind.Pod && o != nil {
 		return fmt.Errorf("it belongs to %s/%s, which would create another pod: change the owner instead",
@@ -298,8 +306,8 @@ func checkReplaceable(k *kind.Kind, live kind.Message) error {
 	return nil
 }
 
-// serverDryRun asks the coordinator to simulate a write. It returns the outcome and the object that would be stored. For a new
-// pod, the outcome includes the node on which the pod would run.
+// serverDryRun asks the coordinator to simulate a write. It returns the outcome and the object that
+// would be stored. For a new pod, the outcome includes the node on which the pod would run.
 func serverDryRun(ctx context.Context, x object.Manifest, live kind.Message, c *object.Client, replace bool) (outcome, kind.Message) {
 	if live == nil {
 		return dryRunCreate(ctx, x, nil, c)
@@ -316,7 +324,8 @@ func serverDryRun(ctx context.Context, x object.Manifest, live kind.Message, c *
 	return r, stored
 }
 
-// dryRunCreate asks the coordinator to simulate the creation of an object. old is the metadata of the object that it replaces, or nil.
+// dryRunCreate asks the coordinator to simulate the creation of an object. old is the metadata of
+// the object that it replaces, or nil.
 func dryRunCreate(ctx context.Context, x object.Manifest, old *musterv1.ObjectMeta, c *object.Client) (outcome, kind.Message) {
 	req := kind.Request{Object: apply.Create(x.Kind, x.Value, old), AllowMissing: true, ValidateOnly: true}
 	if x.Kind.FullMethod(kind.Create) == "" {
@@ -337,8 +346,8 @@ func dryRunCreate(ctx context.Context, x object.Manifest, old *musterv1.ObjectMe
 	return out, r.Object
 }
 
-// place returns the node that the scheduler would choose for an existing, unbound pod, or for one replica of a workload. For
-// any other object, it returns "".
+// place returns the node that the scheduler would choose for an existing, unbound pod, or for one
+// replica of a workload. For any other object, it returns "".
 func place(ctx context.Context, x object.Manifest, c *object.Client) (node string, err error) {
 	trial := object.Manifest{Kind: kind.Pod}
 	switch w := kind.WorkloadOf(x.Value); {
@@ -358,8 +367,8 @@ func place(ctx context.Context, x object.Manifest, c *object.Client) (node strin
 		}
 		template := w.GetTemplate()
 		meta := &musterv1.ObjectMeta{Namespace: x.Namespace, Name: "muster-dry-run", Labels: template.GetLabels()}
-		// Give the dry-run pod the name of an existing replica. The scheduler then treats it as a replacement for that replica,
-		// and not as an additional pod.
+		// Give the dry-run pod the name of an existing replica. The scheduler then treats it as a
+		// replacement for that replica, and not as an additional pod.
 		for _, p := range pods {
 			if p.GetMeta().GetOwner().GetName() == x.Name && p.GetNode() != "" {
 				meta.Name = p.GetMeta().GetName()
@@ -375,7 +384,8 @@ func place(ctx context.Context, x object.Manifest, c *object.Client) (node strin
 		return "", nil
 	}
 	r, _ := dryRunCreate(ctx, trial, nil, c)
-	// Return no node for a DaemonSet, a Job or a CronJob, because a single node name would mislead the user. A DaemonSet runs on all nodes.
+	// Return no node for a DaemonSet, a Job or a CronJob, because a single node name would mislead
+	// the user. A DaemonSet runs on all nodes.
 	// The pods of a Job or a CronJob may run much later, or may have finished already.
 	if x.Kind != kind.Pod && !x.Kind.Scalable() {
 		r.node = ""
@@ -401,16 +411,18 @@ func (e *unschedulableError) Error() string {
 	return fmt.Sprintf(`it would not fit on any node: %s: "muster describe nodes" shows the nodes`, e.why)
 }
 
-// updateObject creates the object if live is nil, and otherwise updates it. It returns the stored version. The write fails if the cluster
-// no longer has the state live. If validateOnly is true, nothing is stored.
+// updateObject creates the object if live is nil, and otherwise updates it. It returns the stored
+// version. The write fails if the cluster no longer has the state live. If validateOnly is true,
+// nothing is stored.
 func updateObject(ctx context.Context, x object.Manifest, live kind.Message, c *object.Client, validateOnly bool) (outcome, kind.Message) {
 	if live == nil {
 		req := createRequest(x, nil)
 		req.ValidateOnly = validateOnly
 		return sendUpdate(ctx, x.Kind, c, req)
 	}
-	// With AllowMissing, the coordinator would keep some annotations, such as a pause, although they have left the manifest. Only Endpoints
-	// need the option, because computed Endpoints are not stored.
+	// With AllowMissing, the coordinator would keep some annotations, such as a pause, although
+	// they have left the manifest. Only Endpoints need the option, because computed Endpoints are
+	// not stored.
 	req := kind.Request{Object: apply.Update(x.Kind, x.Value, live), AllowMissing: x.Kind == kind.Endpoints, ValidateOnly: validateOnly}
 	if !validateOnly {
 		req.Object.GetMeta().Revision = live.GetMeta().GetRevision()
@@ -422,8 +434,8 @@ func updateObject(ctx context.Context, x object.Manifest, live kind.Message, c *
 	return r, stored
 }
 
-// createRequest returns a request of the method Update that creates the object. It fails with a conflict if the object exists. old is the
-// metadata of the object that it replaces, or nil.
+// createRequest returns a request of the method Update that creates the object. It fails with a
+// conflict if the object exists. old is the metadata of the object that it replaces, or nil.
 func createRequest(x object.Manifest, old *musterv1.ObjectMeta) kind.Request {
 	value := apply.Create(x.Kind, x.Value, old)
 	// Every stored object is newer than the store's first revision.
@@ -439,7 +451,8 @@ func sendUpdate(ctx context.Context, k *kind.Kind, c *object.Client, req kind.Re
 	return outcome{done: wire.Text(r.Result), warnings: warningsOf(r), generated: r.Object.GetMeta().GetName()}, r.Object
 }
 
-// differOnlyInMark reports whether two versions of an object have different marks, and are otherwise the same for the user.
+// differOnlyInMark reports whether two versions of an object have different marks, and are
+// otherwise the same for the user.
 func differOnlyInMark(k *kind.Kind, a, b kind.Message) bool {
 	if a.GetMeta().GetAnnotations()[spec.AnnotationApplied] == b.GetMeta().GetAnnotations()[spec.AnnotationApplied] {
 		return false
@@ -449,7 +462,8 @@ func differOnlyInMark(k *kind.Kind, a, b kind.Message) bool {
 	return beforeErr == nil && afterErr == nil && reflect.DeepEqual(before, after)
 }
 
-// clientDryRunCreate returns the outcome that the creation of a valid object would have. It has the warnings that need no cluster.
+// clientDryRunCreate returns the outcome that the creation of a valid object would have. It has the
+// warnings that need no cluster.
 func clientDryRunCreate(x object.Manifest) outcome {
 	value, err := x.Kind.FromProto(x.Value)
 	if err != nil {
@@ -459,11 +473,12 @@ func clientDryRunCreate(x object.Manifest) outcome {
 	return outcome{done: "created", warnings: warningsOf(kind.Response{Warnings: texts})}
 }
 
-// checkServerFields looks for fields in the manifest that only the server may set, such as metadata.uid. It returns a warning for
-// each such field that differs from the live object. There are two exceptions:
+// checkServerFields looks for fields in the manifest that only the server may set, such as
+// metadata.uid. It returns a warning for each such field that differs from the live object. There
+// are two exceptions:
 //   - The output of "muster get" causes no such warnings.
-//   - A different metadata.ownerReferences is an error, because users expect this field to take effect. With x.Lenient, it is a
-//     warning.
+//   - A different metadata.ownerReferences is an error, because users expect this field to take
+//     effect. With x.Lenient, it is a warning.
 func checkServerFields(x object.Manifest, live kind.Message) (warnings []warning, err error) {
 	if len(x.ServerFields) == 0 || x.Name == "" {
 		return nil, nil
@@ -474,8 +489,8 @@ func checkServerFields(x object.Manifest, live kind.Message) (warnings []warning
 			return nil, err
 		}
 	}
-	// A manifest with a resourceVersion was printed by "muster get". The user has not written its server-set fields, so a difference
-	// needs no warning.
+	// A manifest with a resourceVersion was printed by "muster get". The user has not written its
+	// server-set fields, so a difference needs no warning.
 	exported := slices.ContainsFunc(x.ServerFields, func(f manifest.ServerField) bool { return f.Path == "metadata.resourceVersion" })
 	var rejected error
 	for _, claim := range x.ServerFields {
@@ -498,8 +513,9 @@ func checkServerFields(x object.Manifest, live kind.Message) (warnings []warning
 	return warnings, rejected
 }
 
-// isImmutableError reports whether a write was rejected only because it changes immutable fields. It returns false if there is
-// also another field error, because then recreating the object would fail too.
+// isImmutableError reports whether a write was rejected only because it changes immutable fields.
+// It returns false if there is also another field error, because then recreating the object would
+// fail too.
 func isImmutableError(err error) bool {
 	violations := apicall.FieldViolations(err)
 	for _, v := range violations {
@@ -513,7 +529,8 @@ func isImmutableError(err error) bool {
 // maxProbeWarnings limits the lint warnings that apply prints per object.
 const maxProbeWarnings = 5
 
-// warnOfProbes prints lint warnings for an applied object. It omits the "no-liveness" warning, which most new manifests would get.
+// warnOfProbes prints lint warnings for an applied object. It omits the "no-liveness" warning,
+// which most new manifests would get.
 func warnOfProbes(o *command.Options, x *object.Manifest) {
 	found := slices.DeleteFunc(x.Lint(), func(f probelint.Warning) bool { return f.Rule == "no-liveness" })
 	for i, f := range found {

@@ -177,7 +177,8 @@ func TestApplyWithoutReplicasKeepsScale(t *testing.T) {
 	}
 }
 
-// realShell starts an empty cluster, in which deleted pods never stop. It returns a shell whose commands connect to it.
+// realShell starts an empty cluster, in which deleted pods never stop. It returns a shell whose
+// commands connect to it.
 func realShell(t *testing.T) *shell {
 	return shellWithAlerter(t, fixedAlerter{receivers: working("webhook", "default")})
 }

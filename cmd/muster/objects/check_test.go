@@ -24,7 +24,8 @@ import (
 	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
-// checkShell returns a shell for a real API with three real outposts, and a web server whose status the test sets.
+// checkShell returns a shell for a real API with three real outposts, and a web server whose status
+// the test sets.
 func checkShell(t *testing.T) (s *shell, url string, status *atomic.Int32) {
 	s, status = realShell(t), &atomic.Int32{}
 	status.Store(http.StatusOK)

@@ -48,7 +48,8 @@ type shell struct {
 	env map[string]string
 }
 
-// newShell returns a shell whose commands connect to the cluster f. If f is nil, there is no client config.
+// newShell returns a shell whose commands connect to the cluster f. If f is nil, there is no client
+// config.
 func newShell(t *testing.T, f *cluster) *shell {
 	t.Helper()
 	s := &shell{t, map[string]string{"HOME": t.TempDir()}}
@@ -233,7 +234,8 @@ func TestClientConfigPrecedence(t *testing.T) {
 	}
 }
 
-// Root may run "muster config export" into a directory that another user owns, for example to renew Prometheus's certificate.
+// Root may run "muster config export" into a directory that another user owns, for example to renew
+// Prometheus's certificate.
 // That user must not be able to redirect root's writes with a symlink.
 func TestConfigExportDoesNotFollowLinksOutOfTheDirectory(t *testing.T) {
 	dir, outside := t.TempDir(), filepath.Join(t.TempDir(), "passwd")

@@ -43,8 +43,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// cluster is the real API of a coordinator, on a store in memory. It runs no leader and no agents. stubs_test.go stands in for them,
-// and objects_test.go writes the records that they would write.
+// cluster is the real API of a coordinator, on a store in memory. It runs no leader and no agents.
+// stubs_test.go stands in for them, and objects_test.go writes the records that they would write.
 type cluster struct {
 	t     testing.TB
 	store *memory.Store
@@ -63,7 +63,8 @@ type cluster struct {
 	onCall []func(proto.Message) (proto.Message, error)
 	// onStream, if set, handles each streaming call. serve passes the call on to the API.
 	onStream func(method string, stream grpc.ServerStream, serve func(grpc.ServerStream) error) error
-	// deleteAfter is the time that a deleted or evicted pod needs to stop. A negative value means that it never stops.
+	// deleteAfter is the time that a deleted or evicted pod needs to stop. A negative value means
+	// that it never stops.
 	deleteAfter time.Duration
 	// frozen is the reason why failover is frozen, or "".
 	frozen       string
@@ -144,8 +145,10 @@ func set[T any](c *cluster, field *T, value T) {
 	*field = value
 }
 
-// intercept lets f see each unary request of the type R before the API does. If f returns a response or an error, the client gets that.
-// Otherwise the call goes on. A later function is asked before an earlier one. f runs with c.mu held.
+// intercept lets f see each unary request of the type R before the API does. If f returns a
+// response or an error, the client gets that.
+// Otherwise the call goes on. A later function is asked before an earlier one. f runs with c.mu
+// held.
 func intercept[R proto.Message](c *cluster, f func(R) (proto.Message, error)) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -157,7 +160,8 @@ func intercept[R proto.Message](c *cluster, f func(R) (proto.Message, error)) {
 	})
 }
 
-// fail makes each unary call with a request of the type R fail. With the type proto.Message, all unary calls fail.
+// fail makes each unary call with a request of the type R fail. With the type proto.Message, all
+// unary calls fail.
 func fail[R proto.Message](c *cluster, err error) {
 	intercept(c, func(R) (proto.Message, error) { return nil, err })
 }
@@ -177,7 +181,8 @@ func called[T proto.Message](c *cluster) (found []T) {
 	return found
 }
 
-// receive records a request, and returns the first result of a function that was passed to intercept.
+// receive records a request, and returns the first result of a function that was passed to
+// intercept.
 func (c *cluster) receive(req proto.Message) (proto.Message, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -211,7 +216,8 @@ func (c *cluster) interceptStream(server any, stream grpc.ServerStream, info *gr
 	return serve(server, stream)
 }
 
-// interceptStreams lets f handle the streaming calls of one method. serve passes a call on to the API.
+// interceptStreams lets f handle the streaming calls of one method. serve passes a call on to the
+// API.
 func (c *cluster) interceptStreams(method string, f func(stream grpc.ServerStream, serve func(grpc.ServerStream) error) error) {
 	set(c, &c.onStream, func(name string, stream grpc.ServerStream, serve func(grpc.ServerStream) error) error {
 		if name != method {
@@ -234,7 +240,8 @@ func withReason(code codes.Code, msg, reason string, more ...*errdetails.BadRequ
 
 func notFound(what string) error { return withReason(codes.NotFound, what+" not found", "NOT_FOUND") }
 
-// newCredentials creates a CA. It returns the settings for a server at the address, and the contexts for its clients.
+// newCredentials creates a CA. It returns the settings for a server at the address, and the
+// contexts for its clients.
 func newCredentials(t testing.TB, address string) (server *tls.Config, target, viewer clientconfig.Context) {
 	ca, caKey := certificate(t, identity.Principal{}, nil, nil)
 	cert, key := certificate(t, identity.Principal{Kind: identity.KindCoordinator, Name: "test"}, ca, caKey)

@@ -18,7 +18,8 @@ const (
 	learns  = musterv1.CoordinatorRole_COORDINATOR_ROLE_LEARNER
 )
 
-// coordinatorServer stands in for the coordinator service, which is not part of coordinator/api. It has three coordinators, and m3 is away.
+// coordinatorServer stands in for the coordinator service, which is not part of coordinator/api. It
+// has three coordinators, and m3 is away.
 type coordinatorServer struct {
 	musterv1.UnimplementedCoordinatorServiceServer
 }

@@ -119,7 +119,8 @@ func runDelete(ctx context.Context, o *command.Options, d deleteFlags, args []st
 // maxConcurrentDeletes limits the delete requests in flight.
 const maxConcurrentDeletes = 16
 
-// deleteAll requests all deletions first and then waits for them, so that their grace periods overlap.
+// deleteAll requests all deletions first and then waits for them, so that their grace periods
+// overlap.
 func deleteAll(ctx context.Context, o *command.Options, c *object.Client, d deleteFlags, targets []object.Ref) error {
 	failed := false
 	type deletion struct {
@@ -141,7 +142,8 @@ func deleteAll(ctx context.Context, o *command.Options, c *object.Client, d dele
 		return true
 	})
 	for _, w := range waiting {
-		// There is no need to wait for a coordinator, because it is already removed when DeleteCoordinator returns.
+		// There is no need to wait for a coordinator, because it is already removed when
+		// DeleteCoordinator returns.
 		if d.wait && w.Kind != kind.Coordinator {
 			if err := waitForDeletion(ctx, c, w.Ref, w.uid); err != nil {
 				if errors.Is(err, context.DeadlineExceeded) {
@@ -200,8 +202,8 @@ func deleteOne(ctx context.Context, o *command.Options, c *object.Client, d dele
 	return uid, nil
 }
 
-// waitForDeletion blocks until the object no longer exists. If uid is set, it also returns when an object with another UID has
-// taken the name.
+// waitForDeletion blocks until the object no longer exists. If uid is set, it also returns when an
+// object with another UID has taken the name.
 func waitForDeletion(ctx context.Context, c *object.Client, t object.Ref, uid string) error {
 	q := object.Query{Request: kind.Request{Namespace: t.Namespace, Name: t.Name}}
 	if !t.Kind.Namespaced {

@@ -26,7 +26,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// envDiff names the environment variable with which users can replace the built-in diff by another command.
+// envDiff names the environment variable with which users can replace the built-in diff by another
+// command.
 const envDiff = "MUSTER_EXTERNAL_DIFF"
 
 // Exit statuses of "muster diff", as in kubectl.
@@ -74,8 +75,8 @@ of the live and the applied objects as arguments, and determines the exit status
 	return cmd
 }
 
-// comparison contains the YAML of an object before and after "muster apply". For a new object, the field "live" is empty. For
-// a pruned object, the field "applied" is empty.
+// comparison contains the YAML of an object before and after "muster apply". For a new object, the
+// field "live" is empty. For a pruned object, the field "applied" is empty.
 type comparison struct {
 	// name has the form KIND.NAMESPACE.NAME, or KIND.NAME for a cluster-wide object.
 	name          string
@@ -124,7 +125,8 @@ func runDiff(ctx context.Context, o *command.Options, d applyFlags, selector spe
 	})
 }
 
-// skipSecrets returns the objects without the Secrets, which only an editor can read. It prints a warning for each Secret.
+// skipSecrets returns the objects without the Secrets, which only an editor can read. It prints a
+// warning for each Secret.
 func skipSecrets(o *command.Options, objects []object.Manifest, prune bool) (others []object.Manifest) {
 	for _, x := range objects {
 		if x.Kind == kind.Secret {
@@ -139,7 +141,8 @@ func skipSecrets(o *command.Options, objects []object.Manifest, prune bool) (oth
 	return others
 }
 
-// compare fetches the live object and performs a dry run. It stores both versions of the object in *out.
+// compare fetches the live object and performs a dry run. It stores both versions of the object in
+// *out.
 func compare(ctx context.Context, x object.Manifest, c *object.Client, replace, isBelowEditor bool, out *comparison) outcome {
 	live, err := readLive(ctx, x, c)
 	if err != nil {
@@ -157,10 +160,12 @@ func compare(ctx context.Context, x object.Manifest, c *object.Client, replace, 
 		r, stored = serverDryRun(ctx, x, live, c, replace)
 	}
 	if _, pending := errors.AsType[*unschedulableError](r.err); pending {
-		// This is not an error for diff, because "muster apply" stores a pod even if it fits on no node.
+		// This is not an error for diff, because "muster apply" stores a pod even if it fits on no
+		// node.
 		r.err = nil
 	}
-	// If nothing would change, the coordinator's warnings describe the live object. diff reports only differences, so it drops them.
+	// If nothing would change, the coordinator's warnings describe the live object. diff reports
+	// only differences, so it drops them.
 	if r.done == "unchanged" {
 		r.warnings = nil
 	}
@@ -171,8 +176,8 @@ func compare(ctx context.Context, x object.Manifest, c *object.Client, replace, 
 	return r
 }
 
-// comparePruned returns a comparison for each object that --prune would delete, and prints which history would be lost. See planPruning
-// for writeFailed.
+// comparePruned returns a comparison for each object that --prune would delete, and prints which
+// history would be lost. See planPruning for writeFailed.
 func comparePruned(ctx context.Context, o *command.Options, c *object.Client, in input, writeFailed bool) (all []comparison, err error) {
 	plan, err := planPruning(ctx, o, c, in, writeFailed)
 	if err != nil {
@@ -191,7 +196,8 @@ func comparePruned(ctx context.Context, o *command.Options, c *object.Client, in
 	return all, nil
 }
 
-// newComparison converts two versions of an object to YAML. A version is nil if the object does not exist at that time.
+// newComparison converts two versions of an object to YAML. A version is nil if the object does not
+// exist at that time.
 func newComparison(ref object.Ref, live, stored kind.Message) (comparison, error) {
 	before, beforeErr := comparedFields(ref.Kind, live)
 	after, afterErr := comparedFields(ref.Kind, stored)
@@ -211,7 +217,8 @@ func newComparison(ref object.Ref, live, stored kind.Message) (comparison, error
 	return out, cmp.Or(beforeErr, afterErr)
 }
 
-// comparedFields returns an object as generic JSON, without the mark of apply and the fields that the server sets. It returns nil for nil.
+// comparedFields returns an object as generic JSON, without the mark of apply and the fields that
+// the server sets. It returns nil for nil.
 func comparedFields(k *kind.Kind, m kind.Message) (any, error) {
 	if m == nil {
 		return nil, nil
@@ -219,11 +226,12 @@ func comparedFields(k *kind.Kind, m kind.Message) (any, error) {
 	return object.UserFields(object.JSONValue(k, apply.WithoutMark(m)))
 }
 
-// kubectlRecord is the annotation in which kubectl keeps a whole manifest. For a Secret, that includes the values.
+// kubectlRecord is the annotation in which kubectl keeps a whole manifest. For a Secret, that
+// includes the values.
 const kubectlRecord = "kubectl.kubernetes.io/last-applied-configuration"
 
-// mask replaces the values in two versions of a Secret with asterisks. It marks the values that differ, so that they still appear
-// in the diff.
+// mask replaces the values in two versions of a Secret with asterisks. It marks the values that
+// differ, so that they still appear in the diff.
 func mask(before, after any) {
 	was, _ := manifest.Lookup(before, "data").(map[string]any)
 	is, _ := manifest.Lookup(after, "data").(map[string]any)
@@ -275,7 +283,8 @@ func showDiff(ctx context.Context, o *command.Options, all []comparison) error {
 	return nil
 }
 
-// externalDiff writes the changed objects to two temporary directories and runs the user's diff program on them.
+// externalDiff writes the changed objects to two temporary directories and runs the user's diff
+// program on them.
 func externalDiff(ctx context.Context, o *command.Options, program []string, all []comparison) error {
 	dir, err := os.MkdirTemp("", "muster-diff-")
 	if err != nil {

@@ -14,7 +14,8 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 )
 
-// These are the tests of "muster discover" that need an API. The others are in integrations/discovery.
+// These are the tests of "muster discover" that need an API. The others are in
+// integrations/discovery.
 
 const oneTarget = "- targets: [a:1]\n"
 

@@ -15,8 +15,8 @@ import (
 	"github.com/musterhq/muster/internal/model/manifest"
 )
 
-// download reads the manifests at a URL through the given transport. It replaces http.DefaultTransport during the call, so the test
-// must not be parallel.
+// download reads the manifests at a URL through the given transport. It replaces
+// http.DefaultTransport during the call, so the test must not be parallel.
 func download(t *testing.T, transport http.RoundTripper, url string) ([]object.Manifest, error) {
 	original := http.DefaultTransport
 	http.DefaultTransport = transport

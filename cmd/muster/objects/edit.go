@@ -55,8 +55,9 @@ func runEdit(ctx context.Context, o *command.Options, c *object.Client, ref obje
 	if err != nil {
 		return err
 	}
-	// The coordinator computes the Endpoints of most Services itself, and refuses writes to them. Try the write as a dry run first, so that
-	// the user sees the refusal before spending time in the editor.
+	// The coordinator computes the Endpoints of most Services itself, and refuses writes to them.
+	// Try the write as a dry run first, so that the user sees the refusal before spending time in
+	// the editor.
 	if ref.Kind == kind.Endpoints {
 		if _, err := ref.Kind.Call(ctx, c, kind.Update, kind.Request{Object: live.Object, ValidateOnly: true}); err != nil {
 			return err
@@ -116,8 +117,9 @@ func runEditor(env cli.Env, path string) error {
 	return nil
 }
 
-// storeEdit replaces an object with the manifest in a file. The parameter before is the object as it was when the editor started. If
-// another client has changed the object's manifest since then, storeEdit fails. A change of only the status is no conflict.
+// storeEdit replaces an object with the manifest in a file. The parameter before is the object as
+// it was when the editor started. If another client has changed the object's manifest since then,
+// storeEdit fails. A change of only the status is no conflict.
 func storeEdit(ctx context.Context, o *command.Options, c *object.Client, before object.Item, path string) error {
 	objects, invalid, err := o.ReadManifests(ctx, []string{path}, manifest.Options{})
 	if err != nil {

@@ -43,7 +43,8 @@ var tomorrow = time.Now().Add(24 * time.Hour).Format(time.RFC3339)
 
 const editedWorkload = `spec: {selector: {matchLabels: {app: x}}, template: {metadata: {labels: {app: x}}, spec: ` + editedPod + `}}`
 
-// editShell returns a shell for a real API that has the object "x" of a kind, with the label "color: red".
+// editShell returns a shell for a real API that has the object "x" of a kind, with the label
+// "color: red".
 func editShell(t *testing.T, kindName string) *shell {
 	s := realShell(t)
 	s.env["PATH"] = os.Getenv("PATH")

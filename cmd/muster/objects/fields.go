@@ -16,7 +16,8 @@ import (
 
 // This file implements --sort-by and --field-selector of "get", which read the JSON of an object.
 
-// sortItems sorts items of one kind by the value at path. Numbers and times are compared by value, and other types as text.
+// sortItems sorts items of one kind by the value at path. Numbers and times are compared by value,
+// and other types as text.
 // Items without a value come first.
 func sortItems(items []object.Item, path *output.JSONPath) error {
 	keys := map[kind.ID]any{}
@@ -37,7 +38,8 @@ func sortItems(items []object.Item, path *output.JSONPath) error {
 	return nil
 }
 
-// rankOf returns the sort key of a JSON value. The first result orders the types: missing values, numbers, times, and then text.
+// rankOf returns the sort key of a JSON value. The first result orders the types: missing values,
+// numbers, times, and then text.
 func rankOf(v any) (rank int, number float64, at time.Time, text string) {
 	switch v := v.(type) {
 	case nil:

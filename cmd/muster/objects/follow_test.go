@@ -18,7 +18,8 @@ import (
 	"github.com/musterhq/muster/internal/model/kind"
 )
 
-// flakyServer serves a number of probe watches. Each has an empty list, and breaks after an hour. Later watches fail at once.
+// flakyServer serves a number of probe watches. Each has an empty list, and breaks after an hour.
+// Later watches fail at once.
 type flakyServer struct {
 	grpc.ClientConnInterface
 	grpc.ClientStream

@@ -215,7 +215,8 @@ func listObjects(ctx context.Context, o *command.Options, g getFlags, c *object.
 			if err != nil {
 				return err
 			}
-			// A Get request has no field "since". So with --since, the object is fetched again by the List request below.
+			// A Get request has no field "since". So with --since, the object is fetched again by
+			// the List request below.
 			if g.since == 0 {
 				ofKind = append(ofKind, i)
 				continue
@@ -247,7 +248,8 @@ func listObjects(ctx context.Context, o *command.Options, g getFlags, c *object.
 		}
 		return printNoObjects(o, objects, g)
 	}
-	// If the user has asked for one object and it is missing, print nothing instead of an empty list.
+	// If the user has asked for one object and it is missing, print nothing instead of an empty
+	// list.
 	if len(items) == 0 && single {
 		return nil
 	}

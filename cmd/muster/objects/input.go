@@ -32,7 +32,8 @@ func (f *inputFlags) declare(cmd *cobra.Command, o *command.Options) {
 	command.IgnoreUnsupportedFlag(cmd, &f.ignoreUnsupported)
 }
 
-// validate checks the flags, and returns the selector of -l. Without that flag, the selector matches everything.
+// validate checks the flags, and returns the selector of -l. Without that flag, the selector
+// matches everything.
 func (f *inputFlags) validate() (spec.Selector, error) {
 	if len(f.files) == 0 {
 		return spec.Selector{}, cli.Usagef("-f is required: a file, a directory, or - for stdin")
@@ -59,7 +60,8 @@ type input struct {
 	selector   spec.Selector
 }
 
-// read reads the manifests, and prints their problems. It leaves out the objects that are invalid or given twice.
+// read reads the manifests, and prints their problems. It leaves out the objects that are invalid
+// or given twice.
 func (f *inputFlags) read(ctx context.Context, o *command.Options, selector spec.Selector) (input, error) {
 	all, err := o.ReadInput(ctx, f.files, manifest.Options{IgnoreUnsupported: f.ignoreUnsupported, KeepServerFields: true})
 	if errors.Is(err, command.ErrNoManifests) && f.prune {
@@ -88,7 +90,8 @@ func (f *inputFlags) read(ctx context.Context, o *command.Options, selector spec
 	return in, nil
 }
 
-// dropDuplicates prints an error for each object that is given twice. It drops all copies, because it can't know which one is meant.
+// dropDuplicates prints an error for each object that is given twice. It drops all copies, because
+// it can't know which one is meant.
 func dropDuplicates(o *command.Options, objects []object.Manifest) []object.Manifest {
 	refOf := func(x object.Manifest) object.Ref {
 		return object.Ref{Kind: x.Kind, Namespace: x.Namespace, Name: x.Name}

@@ -20,7 +20,8 @@ func TestGetWarnsOfEnumValuesFromANewerCoordinator(t *testing.T) {
 	}
 }
 
-// No cluster-wide kind can be used in a manifest yet, so this test pretends that pods are cluster-wide.
+// No cluster-wide kind can be used in a manifest yet, so this test pretends that pods are
+// cluster-wide.
 func TestClusterWideObjectHasNoNamespace(t *testing.T) {
 	kind.Pod.Namespaced = false
 	t.Cleanup(func() { kind.Pod.Namespaced = true })

@@ -93,7 +93,8 @@ type metaChange struct {
 // maxMetaChanges limits the keys that one command may change.
 const maxMetaChanges = 1000
 
-// parse splits args into two parts: the objects to modify, followed by changes of the form KEY=VALUE or KEY-.
+// parse splits args into two parts: the objects to modify, followed by changes of the form
+// KEY=VALUE or KEY-.
 func (m *metaField) parse(args []string) (objects []string, changes []metaChange, err error) {
 	for _, a := range args {
 		key, value, sets := strings.Cut(a, "=")
@@ -209,7 +210,8 @@ func editMeta(
 	if !same {
 		stored = *m.of(r.Object.GetMeta())
 	}
-	// Check that each change was stored. The coordinator ignores changes to keys that an agent or controller owns.
+	// Check that each change was stored. The coordinator ignores changes to keys that an agent or
+	// controller owns.
 	for _, ch := range changes {
 		v, ok := stored[ch.key]
 		if ok == !ch.remove && v == ch.value {

@@ -120,7 +120,8 @@ func TestDiffShowsNoValueOfASecret(t *testing.T) {
 	r.want(r.sync("diff"), 1, "-  name: pruned\n", "+  a: '*** (after)'\n", "+  name: new\n", "!HIDE")
 }
 
-// diffAsViewer runs diff with a viewer's certificate, and checks that it makes only the calls that a viewer may make.
+// diffAsViewer runs diff with a viewer's certificate, and checks that it makes only the calls that
+// a viewer may make.
 func (r *repository) diffAsViewer(flags ...string) result {
 	r.t.Helper()
 	path := r.t.TempDir() + "/viewer.yaml"

@@ -15,7 +15,8 @@ import (
 
 var update = flag.Bool("update", false, "update the golden files in testdata")
 
-// wrong lists typical user mistakes. The first line of an entry has the arguments, and the rest is stdin.
+// wrong lists typical user mistakes. The first line of an entry has the arguments, and the rest is
+// stdin.
 var wrong = []string{
 	// Mistakes on the command line.
 	"",

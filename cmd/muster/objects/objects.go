@@ -1,18 +1,23 @@
 // Package objects implements the commands that work alike for every kind, such as apply and get.
-// Commands turn arguments into API calls and responses into text. The coordinator decides what happens to the objects.
+// Commands turn arguments into API calls and responses into text. The coordinator decides what
+// happens to the objects.
 //
-// The tests here run whole command lines against the coordinator's real API, with a store in memory. They also cover the packages admin,
-// alerts, checks, describe, proberun and workloads, because each further test program takes seconds to link.
+// The tests here run whole command lines against the coordinator's real API, with a store in
+// memory. They also cover the packages admin, alerts, checks, describe, proberun and workloads,
+// because each further test program takes seconds to link.
 //
 // # Design
 //
-// The API has no patch method. A patch would save one round trip, but it would be a second way to write every kind. So commands such
-// as label and annotate read the whole object, modify it and write it back. After a conflict they start again (see object.Edit).
+// The API has no patch method. A patch would save one round trip, but it would be a second way to
+// write every kind. So commands such as label and annotate read the whole object, modify it and
+// write it back. After a conflict they start again (see object.Edit).
 //
-// A manifest may have fields that only the server sets, such as metadata.uid. apply compares them with the live object and reports
-// the differences. If it ignored them silently, a hand-written ownerReferences would be lost without a warning.
+// A manifest may have fields that only the server sets, such as metadata.uid. apply compares them
+// with the live object and reports the differences. If it ignored them silently, a hand-written
+// ownerReferences would be lost without a warning.
 //
-// apply writes objects of the same kind in parallel, because the store commits parallel writes with a single disk sync.
+// apply writes objects of the same kind in parallel, because the store commits parallel writes with
+// a single disk sync.
 package objects
 
 import (

@@ -111,8 +111,8 @@ func seconds(n float64) *durationpb.Duration {
 
 func ago(d time.Duration) *timestamppb.Timestamp { return timestamppb.New(time.Now().Add(-d)) }
 
-// minutesAgo returns the time n minutes and 5 seconds ago, so tables show an age of n minutes for the next 55 seconds. n must be
-// at least 10, because tables show smaller ages with seconds.
+// minutesAgo returns the time n minutes and 5 seconds ago, so tables show an age of n minutes for
+// the next 55 seconds. n must be at least 10, because tables show smaller ages with seconds.
 func minutesAgo(n int) *timestamppb.Timestamp {
 	return ago(time.Duration(n)*time.Minute + 5*time.Second)
 }
@@ -161,7 +161,8 @@ func (c *cluster) write(writes ...store.Write) int64 {
 	return revision
 }
 
-// objectWrite returns the write that stores an object with its defaults. Unlike the API, it keeps fields such as the UID.
+// objectWrite returns the write that stores an object with its defaults. Unlike the API, it keeps
+// fields such as the UID.
 func objectWrite(k *kind.Kind, m kind.Message) store.Write {
 	object := must(k.FromProto(m))
 	if k != kind.Event {
@@ -171,7 +172,8 @@ func objectWrite(k *kind.Kind, m kind.Message) store.Write {
 	return store.Write{Key: store.Key{Family: store.Family(k.Family), Namespace: name.Namespace, Name: name.Name}, Value: object}
 }
 
-// setPod stores a pod. If it has a node, setPod also stores its binding and its status, as the leader and the agent would.
+// setPod stores a pod. If it has a node, setPod also stores its binding and its status, as the
+// leader and the agent would.
 func (c *cluster) setPod(p *musterv1.Pod) {
 	pod := objectWrite(kind.Pod, p)
 	name, uid := pod.Key.ObjectName(), p.GetMeta().GetUid()
@@ -258,7 +260,8 @@ func (c *cluster) setFailover(f *musterv1.Failover) {
 	c.write(store.Write{Key: store.Key{Family: store.Failovers, Name: f.GetId()}, Value: must(wire.FailoverFromProto(f))})
 }
 
-// setProbes sets the response to ListProbes. The states of probes come from the agents, and are not in the store.
+// setProbes sets the response to ListProbes. The states of probes come from the agents, and are not
+// in the store.
 func (c *cluster) setProbes(all []*musterv1.ProbeState) {
 	intercept(c, func(r *musterv1.ListProbesRequest) (proto.Message, error) {
 		q := r.GetFilter()
@@ -269,7 +272,8 @@ func (c *cluster) setProbes(all []*musterv1.ProbeState) {
 	})
 }
 
-// allows reports whether a field of a filter matches a value. A field that is not set matches every value.
+// allows reports whether a field of a filter matches a value. A field that is not set matches every
+// value.
 func allows[T comparable](filter, value T) bool { return filter == *new(T) || filter == value }
 
 func where[T any](all []T, keep func(T) bool) []T {

@@ -36,7 +36,8 @@ func (p *syncBuffer) String() string {
 	return p.b.String()
 }
 
-// background starts a command in a goroutine. The returned function stops the command and returns its exit status.
+// background starts a command in a goroutine. The returned function stops the command and returns
+// its exit status.
 func (s *shell) background(args ...string) (stdout, stderr *syncBuffer, stop func() int) {
 	ctx, cancel := context.WithCancel(s.t.Context())
 	stdout, stderr = &syncBuffer{}, &syncBuffer{}
@@ -114,7 +115,8 @@ func TestPortForwardSurvivesFailedConnection(t *testing.T) {
 	if strings.Count(stderr.String(), "\n") != 1 {
 		t.Errorf("unexpected message %q", stderr)
 	}
-	// Another test may be starting a program. That process has a copy of the listener until its exec.
+	// Another test may be starting a program. That process has a copy of the listener until its
+	// exec.
 	for stopped := time.Now(); ; time.Sleep(10 * time.Millisecond) {
 		conn, err := net.Dial("tcp", open)
 		if err != nil {

@@ -16,8 +16,8 @@ import (
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 )
 
-// probedServers starts an HTTP and a gRPC server on loopback. The HTTP server returns 200 for /ok and 500 for other paths. The
-// gRPC server reports SERVING for the service name "up".
+// probedServers starts an HTTP and a gRPC server on loopback. The HTTP server returns 200 for /ok
+// and 500 for other paths. The gRPC server reports SERVING for the service name "up".
 func probedServers(t *testing.T) (httpPort, grpcPort int) {
 	t.Helper()
 	web := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

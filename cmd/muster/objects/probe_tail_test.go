@@ -10,7 +10,8 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 )
 
-// streamResults makes WatchProbeResults record its request, send the responses, and end with the error.
+// streamResults makes WatchProbeResults record its request, send the responses, and end with the
+// error.
 func (c *cluster) streamResults(responses []*musterv1.WatchProbeResultsResponse, end error) {
 	const method = musterv1.ProbeService_WatchProbeResults_FullMethodName
 	c.interceptStreams(method, func(stream grpc.ServerStream, _ func(grpc.ServerStream) error) error {

@@ -19,8 +19,9 @@ import (
 	"github.com/musterhq/muster/internal/model/kind"
 )
 
-// planPruning decides what --prune deletes, and prints the objects that it only names. writeFailed is true if the write or the dry run of
-// an object has failed. planPruning fails if the input may be incomplete, because an object that seems removed may then still be wanted.
+// planPruning decides what --prune deletes, and prints the objects that it only names. writeFailed
+// is true if the write or the dry run of an object has failed. planPruning fails if the input may
+// be incomplete, because an object that seems removed may then still be wanted.
 func planPruning(ctx context.Context, o *command.Options, c *object.Client, in input, writeFailed bool) (apply.Plan, error) {
 	refuse := func(why string) (apply.Plan, error) {
 		return apply.Plan{}, errors.New("--prune deletes nothing, because " + why)
@@ -53,7 +54,8 @@ func planPruning(ctx context.Context, o *command.Options, c *object.Client, in i
 // namespaces returns the sorted namespaces of all objects.
 func (in input) namespaces() (names []string) {
 	for _, x := range slices.Concat(in.Objects, in.unselected) {
-		// An object such as a silence has no namespace. A list for the empty name would have the objects of all namespaces.
+		// An object such as a silence has no namespace. A list for the empty name would have the
+		// objects of all namespaces.
 		if x.Kind.Namespaced {
 			names = append(names, x.Namespace)
 		}
@@ -69,9 +71,11 @@ func valuesOf(manifests []object.Manifest) (objects []apply.Object) {
 	return objects
 }
 
-// listLive returns the objects in the namespaces, of all kinds that apply writes. For a role below editor, it leaves out the Secrets.
+// listLive returns the objects in the namespaces, of all kinds that apply writes. For a role below
+// editor, it leaves out the Secrets.
 //
-// The coordinator can't filter these lists by the selector, because someone may have changed a label after it was applied.
+// The coordinator can't filter these lists by the selector, because someone may have changed a
+// label after it was applied.
 func listLive(ctx context.Context, c *object.Client, namespaces []string) (live []apply.Object, err error) {
 	kinds := slices.DeleteFunc(kind.All(), func(k *kind.Kind) bool { return k.Form == nil || !k.Namespaced })
 	if c.IsBelowEditor() {
@@ -91,7 +95,8 @@ func listLive(ctx context.Context, c *object.Client, namespaces []string) (live 
 	return live, nil
 }
 
-// prune deletes the objects of the plan, and prints the results. It does not wait until pods have stopped.
+// prune deletes the objects of the plan, and prints the results. It does not wait until pods have
+// stopped.
 func prune(ctx context.Context, o *command.Options, c *object.Client, in input, plan apply.Plan, dryRun cli.DryRun) error {
 	namesNamespace := len(in.namespaces()) > 1
 	for _, objects := range [][]apply.Object{plan.Delete, plan.DeleteLast} {
@@ -120,7 +125,8 @@ func prune(ctx context.Context, o *command.Options, c *object.Client, in input, 
 	return nil
 }
 
-// deleteUnchanged deletes an object, unless someone has changed or replaced it since it was listed. It succeeds if the object is gone.
+// deleteUnchanged deletes an object, unless someone has changed or replaced it since it was listed.
+// It succeeds if the object is gone.
 func deleteUnchanged(ctx context.Context, c *object.Client, x apply.Object) error {
 	meta := x.Value.GetMeta()
 	req := kind.Request{Namespace: meta.GetNamespace(), Name: meta.GetName(), UID: meta.GetUid(), Revision: meta.GetRevision()}

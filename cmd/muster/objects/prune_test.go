@@ -58,7 +58,8 @@ func (r *repository) write(name string, documents ...string) {
 	r.must(os.WriteFile(path, []byte(strings.Join(documents, "\n---\n")), 0o600))
 }
 
-// applyElsewhere applies manifests that the directory lacks, as if their file was removed afterwards.
+// applyElsewhere applies manifests that the directory lacks, as if their file was removed
+// afterwards.
 func (r *repository) applyElsewhere(documents ...string) {
 	r.t.Helper()
 	r.want(r.runWith(strings.Join(documents, "\n---\n"), "apply", "-f", "-"), 0)
@@ -69,7 +70,8 @@ func (r *repository) sync(verb string, flags ...string) result {
 	return r.run(append([]string{verb, "-f", r.dir, "--prune", "-l", "team=a"}, flags...)...)
 }
 
-// want checks the exit status, and that the output has the texts. A text that begins with "!" must be absent.
+// want checks the exit status, and that the output has the texts. A text that begins with "!" must
+// be absent.
 func (r *repository) want(got result, exit int, texts ...string) {
 	r.t.Helper()
 	if got.status != exit {
@@ -92,7 +94,8 @@ func (r *repository) wantNoDeletion() {
 	}
 }
 
-// meddle labels a stored object, as another client would. Unlike a command, it works inside of intercept.
+// meddle labels a stored object, as another client would. Unlike a command, it works inside of
+// intercept.
 func (r *repository) meddle(k *kind.Kind, name string) {
 	key := store.Key{Family: store.Family(k.Family), Name: name}
 	if k.Namespaced {
@@ -377,7 +380,8 @@ func TestPruningLeavesAnObjectThatChangesAfterTheList(t *testing.T) {
 func TestPruningKeepsTheSecretAfterAnyFailedDeletionAndTheNextRunFinishes(t *testing.T) {
 	testenv.Slow(t, "runs 60 commands")
 	type fault struct {
-		// isGone is true if the check is deleted despite the error. Without an error, another client was faster.
+		// isGone is true if the check is deleted despite the error. Without an error, another
+		// client was faster.
 		isGone bool
 		err    error
 	}

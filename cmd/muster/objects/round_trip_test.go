@@ -56,7 +56,8 @@ spec:
     startupProbe: {tcpSocket: {port: 80}, initialDelaySeconds: 1, timeoutSeconds: 5, failureThreshold: 6}
 `
 
-// rolling is a manifest with Deployments that set all rollout fields, and with PodDisruptionBudgets.
+// rolling is a manifest with Deployments that set all rollout fields, and with
+// PodDisruptionBudgets.
 const rolling = `
 apiVersion: apps/v1
 kind: Deployment

@@ -14,7 +14,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// alertedShell has the checks a and b, the node n1, the Deployment site with its pod site-1, and the bare pod web.
+// alertedShell has the checks a and b, the node n1, the Deployment site with its pod site-1, and
+// the bare pod web.
 func alertedShell(t *testing.T, firing ...alert.Status) *shell {
 	c := clusterWithAlerter(t, fixedAlerter{alerts: firing, receivers: working("webhook", "default")})
 	c.setNode(readyNode())

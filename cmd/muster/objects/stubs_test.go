@@ -19,7 +19,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// leaderStub stands in for the leader. Each pod fits on the node n1, unless it has the node selector "nowhere". Evicted pods move to n2.
+// leaderStub stands in for the leader. Each pod fits on the node n1, unless it has the node
+// selector "nowhere". Evicted pods move to n2.
 type leaderStub struct{ c *cluster }
 
 func (l leaderStub) Frozen() string                              { return get(l.c, &l.c.frozen) }
@@ -64,7 +65,8 @@ func (l leaderStub) Evict(_ context.Context, p *fleet.Pod, _ store.Txn) error {
 	return nil
 }
 
-// finishDeletion does the leader's part after a successful call. If the call has marked an object as deleted, it removes the object.
+// finishDeletion does the leader's part after a successful call. If the call has marked an object
+// as deleted, it removes the object.
 func (c *cluster) finishDeletion(req, resp any) {
 	remove := func(family store.Family, m *musterv1.ObjectMeta) {
 		if m.GetDeleteTime() != nil {
@@ -89,7 +91,8 @@ func (c *cluster) later(w store.Write) {
 	}
 }
 
-// agentStub stands in for the agents. A node is connected if its stored verdict is Ready, and it is not an outpost.
+// agentStub stands in for the agents. A node is connected if its stored verdict is Ready, and it is
+// not an outpost.
 type agentStub struct{ c *cluster }
 
 func (a agentStub) Connected(name string) bool {
@@ -97,8 +100,9 @@ func (a agentStub) Connected(name string) bool {
 	return n.Verdict() == spec.VerdictReady && !n.Outpost()
 }
 
-// Ask answers requests for the history of probes, and for logs. The log of the pod "web" is a line that describes the request. The logs
-// of the pods "chunks…" arrive in parts that end within a line.
+// Ask answers requests for the history of probes, and for logs. The log of the pod "web" is a line
+// that describes the request. The logs of the pods "chunks…" arrive in parts that end within a
+// line.
 func (a agentStub) Ask(ctx context.Context, _ string, ask *agentv1.Ask, receive func(*agentv1.AnswerRequest) error) error {
 	if ask.GetResults() != nil {
 		history := &agentv1.ProbeResults{Results: get(a.c, &a.c.results)}
@@ -126,7 +130,8 @@ func (a agentStub) Ask(ctx context.Context, _ string, ask *agentv1.Ask, receive 
 	return api.ErrNotRunning
 }
 
-// Exec simulates a pod with a server on port 80, which reads until EOF and then echoes the data. All other ports refuse connections.
+// Exec simulates a pod with a server on port 80, which reads until EOF and then echoes the data.
+// All other ports refuse connections.
 func (agentStub) Exec(
 	ctx context.Context, _ string, ask *agentv1.Ask, input <-chan *agentv1.InteractResponse, receive func(*agentv1.InteractRequest) error,
 ) error {
@@ -154,7 +159,8 @@ func (agentStub) Exec(
 	return receive(&agentv1.InteractRequest{Output: &agentv1.InteractRequest_StdoutClosed{StdoutClosed: true}})
 }
 
-// tokenStub stands in for the cluster's authority. It has a join token with the ID "id", and lists a named token too.
+// tokenStub stands in for the cluster's authority. It has a join token with the ID "id", and lists
+// a named token too.
 type tokenStub struct{}
 
 func (tokenStub) Create(context.Context, musterv1.Role, time.Duration, int, map[string]string, bool) (string, error) {

@@ -9,7 +9,8 @@ import (
 	"pgregory.net/rapid"
 )
 
-// padded is the format that scripts rely on: each cell but the last is padded to its width, and is followed by three spaces.
+// padded is the format that scripts rely on: each cell but the last is padded to its width, and is
+// followed by three spaces.
 func padded(lines [][]string, widths []int) string {
 	var b strings.Builder
 	for _, line := range lines {

@@ -10,7 +10,8 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 )
 
-// The measurements come from the agents, and are not in the store. So these methods set the responses of the usage service.
+// The measurements come from the agents, and are not in the store. So these methods set the
+// responses of the usage service.
 
 func (c *cluster) setPodUsages(all []*musterv1.PodUsage) {
 	intercept(c, func(r *musterv1.ListPodUsagesRequest) (proto.Message, error) {

@@ -12,8 +12,9 @@ import (
 	"github.com/musterhq/muster/internal/model/validation"
 )
 
-// localDryRun is like serverDryRun, for a viewer or a responder. A dry run needs the same role as the write. So localDryRun applies
-// the coordinator's defaults and rules in the client. It lacks what depends on the cluster, such as the address of a new Service.
+// localDryRun is like serverDryRun, for a viewer or a responder. A dry run needs the same role as
+// the write. So localDryRun applies the coordinator's defaults and rules in the client. It lacks
+// what depends on the cluster, such as the address of a new Service.
 func localDryRun(x object.Manifest, live kind.Message, replace bool) (outcome, kind.Message) {
 	if live == nil {
 		return localCreate(x, nil)

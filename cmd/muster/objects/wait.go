@@ -27,7 +27,8 @@ import (
 const week = 7 * 24 * time.Hour
 
 func waitCommand(env cli.Env) *cobra.Command {
-	// This command does not use the shared Options, because its --timeout defaults to 30 s. In the other commands, the default is 0.
+	// This command does not use the shared Options, because its --timeout defaults to 30 s. In the
+	// other commands, the default is 0.
 	o := &command.Options{Env: env, Timeout: 30 * time.Second}
 	w := waitSpec{}
 	all := false
@@ -117,7 +118,8 @@ func (w *waitSpec) parse() error {
 	return cli.Usagef("--for=%q: want condition=…, delete, create or jsonpath=…", w.forWhat)
 }
 
-// cutJSONPath splits "{.a}=v" at the first "=" outside braces and brackets. anyValue is true if there is no such "=".
+// cutJSONPath splits "{.a}=v" at the first "=" outside braces and brackets. anyValue is true if
+// there is no such "=".
 func cutJSONPath(s string) (expr, want string, anyValue bool) {
 	depth := 0
 	for i, r := range s {
@@ -133,8 +135,8 @@ func cutJSONPath(s string) (expr, want string, anyValue bool) {
 	return s, "", true
 }
 
-// hasCondition reports whether status.conditions has the named condition with the wanted status, ignoring case. It returns false
-// if the status is from an older generation.
+// hasCondition reports whether status.conditions has the named condition with the wanted status,
+// ignoring case. It returns false if the status is from an older generation.
 func hasCondition(document any, name, want string) bool {
 	generation, _ := manifest.Lookup(document, "metadata.generation").(float64)
 	if seen, ok := manifest.Lookup(document, "status.observedGeneration").(float64); ok && seen < generation {
@@ -197,16 +199,19 @@ func runWait(ctx context.Context, o *command.Options, w *waitSpec, all bool, arg
 	})
 }
 
-// waitGroup tracks all objects of one kind that the command waits for. It uses a single watch for them.
+// waitGroup tracks all objects of one kind that the command waits for. It uses a single watch for
+// them.
 //
-// Each object starts in the map pending. An object that meets the condition is removed from pending. An object that can no longer meet it
-// moves to the map failed. The group is finished when pending is empty and the field "any" is false.
+// Each object starts in the map pending. An object that meets the condition is removed from
+// pending. An object that can no longer meet it moves to the map failed. The group is finished when
+// pending is empty and the field "any" is false.
 type waitGroup struct {
 	kind  *kind.Kind
 	query object.Query
 	// any is true while --for=create waits for the first object that matches a selector.
 	any bool
-	// pending contains the objects that do not meet the condition yet. The value is the object's last known UID.
+	// pending contains the objects that do not meet the condition yet. The value is the object's
+	// last known UID.
 	pending map[object.Ref]string
 	// failed contains the objects that can no longer meet the condition.
 	failed map[object.Ref]error
@@ -214,8 +219,8 @@ type waitGroup struct {
 	seen map[object.Ref]bool
 }
 
-// waitGroups finds the objects that the arguments refer to, and returns one group per kind. The second result lists the objects
-// in the order of the arguments.
+// waitGroups finds the objects that the arguments refer to, and returns one group per kind. The
+// second result lists the objects in the order of the arguments.
 func waitGroups(
 	ctx context.Context, o *command.Options, c *object.Client, w *waitSpec, objects []object.Name,
 ) (groups []*waitGroup, order []object.Ref, err error) {
@@ -258,8 +263,8 @@ func waitGroups(
 		}
 	}
 	for _, g := range groups {
-		// The label selector has already chosen the objects, so remove it from the query. A watch with the selector would stop reporting
-		// an object if the object's labels changed.
+		// The label selector has already chosen the objects, so remove it from the query. A watch
+		// with the selector would stop reporting an object if the object's labels changed.
 		g.query.LabelSelector = ""
 		if g.any {
 			g.query.LabelSelector = o.Selector
@@ -272,8 +277,8 @@ func waitGroups(
 	return groups, order, nil
 }
 
-// run watches the group's objects until each has met the condition or failed. A timeout is not an error here, because the caller
-// reports the remaining objects.
+// run watches the group's objects until each has met the condition or failed. A timeout is not an
+// error here, because the caller reports the remaining objects.
 func (g *waitGroup) run(ctx context.Context, c *object.Client, w *waitSpec, out *orderedOutput) error {
 	if g.over() {
 		return nil
@@ -340,8 +345,9 @@ func (g *waitGroup) handle(w *waitSpec, ch object.Change, out *orderedOutput) er
 	return nil
 }
 
-// synced is called after the watch has sent its initial list. A pending object that was not in this list does not exist. That is a success
-// for --for=delete, and --for=create keeps waiting. For any other condition, it is an error.
+// synced is called after the watch has sent its initial list. A pending object that was not in this
+// list does not exist. That is a success for --for=delete, and --for=create keeps waiting. For any
+// other condition, it is an error.
 func (g *waitGroup) synced(w *waitSpec, out *orderedOutput) {
 	if w.created {
 		return
@@ -364,7 +370,8 @@ func (g *waitGroup) done(t object.Ref, word string, out *orderedOutput) {
 	out.set(t, fmt.Sprintf("%s/%s %s\n", t.Kind.Singular(), t.Name, word))
 }
 
-// problems returns an error message for each object that has not met the condition. The messages are sorted.
+// problems returns an error message for each object that has not met the condition. The messages
+// are sorted.
 func (g *waitGroup) problems(w *waitSpec, timeout time.Duration) (lines []string) {
 	for _, err := range g.failed {
 		lines = append(lines, err.Error())
@@ -390,8 +397,8 @@ func (g *waitGroup) problems(w *waitSpec, timeout time.Duration) (lines []string
 	return lines
 }
 
-// orderedOutput prints one line per object, in the order of the arguments. It delays a line until the results of all earlier
-// objects are known. It is safe for concurrent use.
+// orderedOutput prints one line per object, in the order of the arguments. It delays a line until
+// the results of all earlier objects are known. It is safe for concurrent use.
 type orderedOutput struct {
 	o     *command.Options
 	mu    sync.Mutex

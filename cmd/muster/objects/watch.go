@@ -69,7 +69,8 @@ func (w *watcher) handle(ch object.Change) error {
 	}
 	switch {
 	case !ok && !had:
-		// The object does not match --field-selector, and it did not match before this change either.
+		// The object does not match --field-selector, and it did not match before this change
+		// either.
 		return nil
 	case !w.synced:
 		w.first = append(w.first, ch.Item)
@@ -78,7 +79,8 @@ func (w *watcher) handle(ch object.Change) error {
 	return w.printer.One(ch.Item)
 }
 
-// printInitial prints the initial list of objects. A table is printed as a whole, so that all its rows determine the column widths.
+// printInitial prints the initial list of objects. A table is printed as a whole, so that all its
+// rows determine the column widths.
 func (w *watcher) printInitial() error {
 	if len(w.first) == 0 || w.flags.watchOnly {
 		return nil

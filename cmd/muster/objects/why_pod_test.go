@@ -32,7 +32,8 @@ func diagnosisPod() *spec.Pod {
 	}
 }
 
-// runningStatus returns the status of a pod whose only container has been running since the given time.
+// runningStatus returns the status of a pod whose only container has been running since the given
+// time.
 func runningStatus(since time.Time, ready bool, restarts int32) spec.PodStatus {
 	truth := spec.ConditionFalse
 	if ready {
@@ -57,7 +58,8 @@ func diagnosisEnd(code, signal int32, reason string, started, finished time.Dura
 		StartedAt: before(started), FinishedAt: before(finished)}}
 }
 
-// diagnosisInput returns the input for the diagnosis of a ready pod on node-1. e is the container history that the agent has reported.
+// diagnosisInput returns the input for the diagnosis of a ready pod on node-1. e is the container
+// history that the agent has reported.
 func diagnosisInput(e spec.ContainerHistory) *diagnosis.Input {
 	e.Container = "main"
 	return &diagnosis.Input{Now: diagnosedAt, Pod: diagnosisPod(), Node: "node-1",

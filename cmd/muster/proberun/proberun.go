@@ -1,4 +1,5 @@
-// Package proberun implements "muster probe run". It runs probes on this machine with the code of the agent, so it needs Linux.
+// Package proberun implements "muster probe run". It runs probes on this machine with the code of
+// the agent, so it needs Linux.
 package proberun
 
 import (
@@ -61,7 +62,8 @@ The exit status is 1 if a probe or a check fails.`,
 	return cmd
 }
 
-// parseProbeHost parses the value of --address. The second result is true for "localhost" and for loopback addresses.
+// parseProbeHost parses the value of --address. The second result is true for "localhost" and for
+// loopback addresses.
 func parseProbeHost(address string) (host string, loopback bool, err error) {
 	host = address
 	if bare, ok := strings.CutPrefix(address, "["); ok {
@@ -142,7 +144,8 @@ func runProbes(ctx context.Context, o *command.Options, r probeRunFlags) error {
 	return nil
 }
 
-// tryCheck lets the cluster try a check, prints the result, and reports whether the check has passed.
+// tryCheck lets the cluster try a check, prints the result, and reports whether the check has
+// passed.
 func tryCheck(ctx context.Context, o *command.Options, x object.Manifest) bool {
 	err := o.WithClient(ctx, func(ctx context.Context, c *object.Client) error {
 		x.Value.GetMeta().Namespace = cmp.Or(x.Namespace, o.Namespace)
@@ -198,7 +201,8 @@ func runTrials(ctx context.Context, o *command.Options, trials []trial, host str
 	return tried, failed, nil
 }
 
-// localAttempt returns the environment and directory for an exec probe. It warns about variables that only a node can resolve.
+// localAttempt returns the environment and directory for an exec probe. It warns about variables
+// that only a node can resolve.
 func localAttempt(o *command.Options, t trial, host string) attempt.Local {
 	env, missing := podconfig.LocalEnvironment(t.container, o.Env.Environ(), func(path string) (string, bool) {
 		value, ok := map[string]string{"metadata.name": t.pod.Name, "metadata.namespace": t.pod.Namespace, "status.podIP": host}[path]
@@ -219,8 +223,8 @@ type trialJSON struct {
 	*display.AttemptJSON
 }
 
-// trialLines returns a function that prints one probe attempt. If the output is a table, the function also prints the header on
-// its first call.
+// trialLines returns a function that prints one probe attempt. If the output is a table, the
+// function also prints the header on its first call.
 func trialLines(o *command.Options, trials []trial) func(trial, *spec.Attempt) error {
 	if o.Output == "json" {
 		return func(t trial, a *spec.Attempt) error {

@@ -121,7 +121,8 @@ func (s *agentFlags) add(f *pflag.FlagSet) {
 	config.Secret(f, "token")
 }
 
-// CheckFlags declares the node's policy for checks. Both "muster agent" and "muster dev" have these flags.
+// CheckFlags declares the node's policy for checks. Both "muster agent" and "muster dev" have these
+// flags.
 func CheckFlags(f *pflag.FlagSet, to *handler.Config) {
 	f.StringSliceVar(&to.Allow, "check-allow", nil, "networks that checks may reach although they are denied by default: "+
 		"loopback, link-local and metadata addresses, the node's own, and on an outpost private ones and its own networks")
@@ -205,8 +206,9 @@ If systemd stops the agent because the machine shuts down, the agent stops its p
 	return cmd
 }
 
-// SupervisorCommand returns a hidden command that acts as a supervisor (the parent process of a pod's containers). The
-// command is used by builds that do not embed the separate supervisor binary.
+// SupervisorCommand returns a hidden command that acts as a supervisor (the parent process of a
+// pod's containers). The command is used by builds that do not embed the separate supervisor
+// binary.
 func SupervisorCommand() *cobra.Command {
 	self := []string{"muster", "pod-supervisor"}
 	return &cobra.Command{
@@ -217,7 +219,8 @@ func SupervisorCommand() *cobra.Command {
 	}
 }
 
-// DNSCommand returns a hidden command that acts as a node's DNS server, in builds that do not embed the separate binary.
+// DNSCommand returns a hidden command that acts as a node's DNS server, in builds that do not embed
+// the separate binary.
 func DNSCommand() *cobra.Command {
 	return &cobra.Command{
 		Use: daemon.Subcommand, Hidden: true, DisableFlagParsing: true,

@@ -127,7 +127,8 @@ func (s *coordinatorFlags) pingTLS(log *slog.Logger) (*tls.Config, error) {
 	return cfg, nil
 }
 
-// parseNetworks parses the values of a flag. It skips empty ones, which is how a settings file passes "".
+// parseNetworks parses the values of a flag. It skips empty ones, which is how a settings file
+// passes "".
 func parseNetworks(flag string, values []string) ([]netip.Prefix, error) {
 	var networks []netip.Prefix
 	for _, text := range values {
@@ -143,8 +144,8 @@ func parseNetworks(flag string, values []string) ([]netip.Prefix, error) {
 	return networks, nil
 }
 
-// awaitJoin waits until a coordinator on Kubernetes may start. If the coordinator must join a cluster, awaitJoin sets
-// s.token. Otherwise, it clears s.join.
+// awaitJoin waits until a coordinator on Kubernetes may start. If the coordinator must join a
+// cluster, awaitJoin sets s.token. Otherwise, it clears s.join.
 func (s *coordinatorFlags) awaitJoin(ctx context.Context, log *slog.Logger) error {
 	_, port, _ := net.SplitHostPort(s.listen)
 	start := operator.Start{
@@ -232,7 +233,8 @@ receivers of alerts. To change one for all, change it on any coordinator and res
 	return cmd
 }
 
-// HistoryFlags declares the flags for the stored latency history of checks. Both "muster coordinator" and "muster dev" have these flags.
+// HistoryFlags declares the flags for the stored latency history of checks. Both "muster
+// coordinator" and "muster dev" have these flags.
 func HistoryFlags(f *pflag.FlagSet, to *series.Config) {
 	f.IntVar(&to.Targets, "check-history-targets", series.Defaults.Targets,
 		"number of targets whose latency is kept for 30 days, at most 100000; 0 turns that off and deletes it")
@@ -240,7 +242,8 @@ func HistoryFlags(f *pflag.FlagSet, to *series.Config) {
 		"for tests: shortest interval of the kept latency, 1s to 5m; a change discards the kept latency")
 }
 
-// AlertFlags declares the settings about alerts. Both "muster coordinator" and "muster dev" have these flags.
+// AlertFlags declares the settings about alerts. Both "muster coordinator" and "muster dev" have
+// these flags.
 func AlertFlags(f *pflag.FlagSet, to *alert.Config) {
 	f.StringArrayVar(&to.Chats, "notify", nil,
 		"[NAME=]URL of a chat, push or mail service for alerts, such as slack://… or smtp://… (may be repeated)")
@@ -254,13 +257,15 @@ func AlertFlags(f *pflag.FlagSet, to *alert.Config) {
 	config.Secret(f, "notify", "webhook", "alertmanager", "heartbeat")
 }
 
-// ServiceCIDRFlag declares the --service-cidr flag. Both "muster coordinator" and "muster dev" have this flag.
+// ServiceCIDRFlag declares the --service-cidr flag. Both "muster coordinator" and "muster dev" have
+// this flag.
 func ServiceCIDRFlag(f *pflag.FlagSet, to *string) {
 	f.StringVar(to, "service-cidr", "", "IPv4 range for the virtual addresses of Services, /12 to /30; can be enlarged later "+
 		"(default: "+servicenet.Default+"; on loopback a /19 in 127.128.0.0/9)")
 }
 
-// ParseServiceCIDR parses --service-cidr. An empty value gives the zero prefix, which selects the default.
+// ParseServiceCIDR parses --service-cidr. An empty value gives the zero prefix, which selects the
+// default.
 func ParseServiceCIDR(text string) (netip.Prefix, error) {
 	cidr, err := netip.ParsePrefix(text)
 	if err != nil && text != "" {

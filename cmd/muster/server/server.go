@@ -1,5 +1,6 @@
-// Package server implements "muster coordinator" and "muster agent". It declares their flags with defaults and help texts,
-// validates them, and runs the server in the foreground. The servers themselves are the packages coordinator and agent.
+// Package server implements "muster coordinator" and "muster agent". It declares their flags with
+// defaults and help texts, validates them, and runs the server in the foreground. The servers
+// themselves are the packages coordinator and agent.
 package server
 
 import (
@@ -45,13 +46,14 @@ func (s *serverFlags) check() error {
 	return cli.Usage(telemetry.CheckExport())
 }
 
-// setRun sets cmd.RunE. The command reads its settings from the flags, the environment and the config file. It then validates the
-// shared settings and runs the callback. With --print-config, it only prints the settings. Declare all flags before calling
-// setRun.
+// setRun sets cmd.RunE. The command reads its settings from the flags, the environment and the
+// config file. It then validates the shared settings and runs the callback. With --print-config, it
+// only prints the settings. Declare all flags before calling setRun.
 func (s *serverFlags) setRun(cmd *cobra.Command, env cli.Env, run func(context.Context, *slog.Logger) error) {
 	settings := config.Add(cmd.Name(), cmd.Flags())
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		// This may execute the program again. Do it before the config file is read, because that file may be a pipe.
+		// This may execute the program again. Do it before the config file is read, because that
+		// file may be a pipe.
 		tuning.RaiseTimerSlack(env.Getenv, env.Exec)
 		if err := settings.Resolve(env.Environ()); err != nil {
 			return cli.Usage(err)
@@ -70,9 +72,10 @@ func (s *serverFlags) setRun(cmd *cobra.Command, env cli.Env, run func(context.C
 	}
 }
 
-// ReadSettings returns the settings that a server would have if it were started with the given config file and environment. The
-// parameter server is "agent" or "coordinator". The keys of the result are the names of that server's flags. The file may be
-// missing. After an error, the result has the settings that were read up to that point.
+// ReadSettings returns the settings that a server would have if it were started with the given
+// config file and environment. The parameter server is "agent" or "coordinator". The keys of the
+// result are the names of that server's flags. The file may be missing. After an error, the result
+// has the settings that were read up to that point.
 func ReadSettings(server, file string, environ []string) (map[string]string, error) {
 	flags := pflag.NewFlagSet(server, pflag.ContinueOnError)
 	if server == "agent" {

@@ -13,8 +13,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// podRank rates a pod. If the user names a workload, a command that needs one pod takes the pod with the highest rank. It never takes
-// a pod with the rank 0.
+// podRank rates a pod. If the user names a workload, a command that needs one pod takes the pod
+// with the highest rank. It never takes a pod with the rank 0.
 type podRank func(*musterv1.Pod) int
 
 // runningPod is a podRank that accepts only running pods, and prefers ready ones.
@@ -36,8 +36,9 @@ func podWithLogs(p *musterv1.Pod) int {
 	return 2 + runningPod(p)
 }
 
-// troubledPod is a podRank that prefers a pod that is not ready and has not succeeded. Among those, it prefers a pod whose node works,
-// because "muster get nodes" already shows the cause for the others. After them comes a ready pod with a probe that can't run.
+// troubledPod is a podRank that prefers a pod that is not ready and has not succeeded. Among those,
+// it prefers a pod whose node works, because "muster get nodes" already shows the cause for the
+// others. After them comes a ready pod with a probe that can't run.
 func troubledPod(p *musterv1.Pod) int {
 	conditions := p.GetStatus().GetConditions()
 	nodeIsAway := func(c *musterv1.Condition) bool { return c.GetReason() == "NodeUnreachable" }
@@ -75,11 +76,12 @@ func bestPod(t object.Name, pods []*musterv1.Pod, rank podRank) (best *musterv1.
 	return best, nil
 }
 
-// podChooser picks the pod of a workload that a command acts on. If it returns a nil pod and no error, the command
-// ends successfully without acting on a pod.
+// podChooser picks the pod of a workload that a command acts on. If it returns a nil pod and no
+// error, the command ends successfully without acting on a pod.
 type podChooser func(o *command.Options, t object.Name, workload object.Item, pods []*musterv1.Pod) (*musterv1.Pod, error)
 
-// chooseBest returns a podChooser that picks the pod with the highest rank. If the workload has several pods, it prints its choice.
+// chooseBest returns a podChooser that picks the pod with the highest rank. If the workload has
+// several pods, it prints its choice.
 func chooseBest(rank podRank) podChooser {
 	return func(o *command.Options, t object.Name, workload object.Item, pods []*musterv1.Pod) (*musterv1.Pod, error) {
 		pod, err := bestPod(t, pods, rank)
@@ -96,7 +98,8 @@ func chooseBest(rank podRank) podChooser {
 	}
 }
 
-// runOnPodOrWorkload is like RunOnPod. If the argument is a workload, it passes the name of the chosen pod.
+// runOnPodOrWorkload is like RunOnPod. If the argument is a workload, it passes the name of the
+// chosen pod.
 func runOnPodOrWorkload(
 	o *command.Options, choose podChooser, f func(ctx context.Context, c *object.Client, name string) error,
 ) func(*cobra.Command, []string) error {

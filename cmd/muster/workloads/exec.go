@@ -100,7 +100,8 @@ func runExec(ctx context.Context, o *command.Options, c *object.Client, start *m
 		in.forwardResizes(ctx, terminal)
 	}
 	if start.GetStdin() {
-		// A read from stdin cannot be canceled, so this goroutine may block until the process exits.
+		// A read from stdin cannot be canceled, so this goroutine may block until the process
+		// exits.
 		go in.copy(o.Env.Stdin)
 	}
 	return execError(ctx, o, c, start, copyExecOutput(o, stream))
@@ -133,8 +134,9 @@ func copyExecOutput(o *command.Options, stream musterv1.PodService_ExecPodClient
 	}
 }
 
-// execError converts an error from an exec. If the command could not start, it prints the error and returns the exit status
-// exitCannotStart. If the pod does not exist, it returns a more helpful error.
+// execError converts an error from an exec. If the command could not start, it prints the error and
+// returns the exit status exitCannotStart. If the pod does not exist, it returns a more helpful
+// error.
 func execError(ctx context.Context, o *command.Options, c *object.Client, start *musterv1.ExecStart, err error) error {
 	if reason.Of(err) == reason.CannotStart {
 		fmt.Fprintln(o.Env.Stderr, apicall.Explain(err))

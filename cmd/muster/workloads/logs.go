@@ -134,7 +134,8 @@ func (p *logPrinter) requests(pods []*musterv1.Pod) (all []*musterv1.ReadPodLogs
 	return all
 }
 
-// printPods prints the logs in order, or concurrently with -f. It reports a log that fails, and continues with the others.
+// printPods prints the logs in order, or concurrently with -f. It reports a log that fails, and
+// continues with the others.
 func (p *logPrinter) printPods(ctx context.Context, c *object.Client, pods ...*musterv1.Pod) error {
 	requests := p.requests(pods)
 	var group errgroup.Group
@@ -143,7 +144,8 @@ func (p *logPrinter) printPods(ctx context.Context, c *object.Client, pods ...*m
 	} else if len(requests) > p.maxFollowed {
 		return cli.Usagef("-f would follow %d logs, but the limit is %d: raise --max-log-requests", len(requests), p.maxFollowed)
 	}
-	// With -f, several goroutines print at the same time. A Logger has a lock, so their lines are not mixed.
+	// With -f, several goroutines print at the same time. A Logger has a lock, so their lines are
+	// not mixed.
 	stdout, stderr := log.New(p.o.Env.Stdout, "", 0), log.New(p.o.Env.Stderr, "", 0)
 	for _, req := range requests {
 		group.Go(func() error {
@@ -164,8 +166,8 @@ func (p *logPrinter) printPods(ctx context.Context, c *object.Client, pods ...*m
 	return group.Wait()
 }
 
-// readLogLines calls the function handle for each line of a log. If a line is split over several messages of the
-// stream, readLogLines joins the parts first.
+// readLogLines calls the function handle for each line of a log. If a line is split over several
+// messages of the stream, readLogLines joins the parts first.
 func readLogLines(ctx context.Context, c *object.Client, req *musterv1.ReadPodLogsRequest, handle func(string)) error {
 	stream, err := c.Pods.ReadPodLogs(ctx, req)
 	if err != nil {

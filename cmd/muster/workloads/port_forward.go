@@ -76,7 +76,8 @@ func forwardCommand(o *command.Options) *cobra.Command {
 type portPair struct {
 	// local is the local port. 0 picks a free port.
 	local int
-	// same is true if the argument has no "LOCAL:" part. The local port then equals the remote port.
+	// same is true if the argument has no "LOCAL:" part. The local port then equals the remote
+	// port.
 	same bool
 	// remote is the number or the name of the remote port.
 	remote string
@@ -135,8 +136,8 @@ func parseAddresses(words []string) (hosts []string, err error) {
 	return slices.Compact(hosts), nil
 }
 
-// resolveForward returns a running pod for t, which names a pod, a workload or a Service. For a Service, it also translates the
-// ports into target ports.
+// resolveForward returns a running pod for t, which names a pod, a workload or a Service. For a
+// Service, it also translates the ports into target ports.
 func resolveForward(
 	ctx context.Context, o *command.Options, c *object.Client, t object.Name, ports []portPair,
 ) (*musterv1.Pod, []portPair, error) {
@@ -245,7 +246,8 @@ func remotePort(p *musterv1.Pod, remote string) (int, error) {
 		display.OrNone(strings.Join(names, ", ")))
 }
 
-// runForward serves the local ports. It returns nil when ctx is canceled, and an error when it finds that the pod is gone.
+// runForward serves the local ports. It returns nil when ctx is canceled, and an error when it
+// finds that the pod is gone.
 func runForward(ctx context.Context, o *command.Options, c *object.Client, target object.Name, ports []portPair, hosts []string) error {
 	pod, ports, err := resolveForward(ctx, o, c, target, ports)
 	if err != nil {
@@ -282,8 +284,8 @@ func runForward(ctx context.Context, o *command.Options, c *object.Client, targe
 	return context.Cause(running)
 }
 
-// listenOn listens on the same port at each of the given addresses. Many machines have no IPv6, so it ignores a failure on ::1 if
-// another address works.
+// listenOn listens on the same port at each of the given addresses. Many machines have no IPv6, so
+// it ignores a failure on ::1 if another address works.
 func listenOn(ctx context.Context, hosts []string, port int) (all []net.Listener, err error) {
 	var config net.ListenConfig
 	for _, h := range hosts {
@@ -381,7 +383,8 @@ func (f *forwarder) proxy(ctx context.Context, conn *net.TCPConn, port int) erro
 	if err != nil && !errors.Is(err, io.EOF) {
 		return err
 	}
-	// The first response confirms the connection. If the agent cannot connect to the pod, the error arrives here.
+	// The first response confirms the connection. If the agent cannot connect to the pod, the error
+	// arrives here.
 	if _, err := stream.Recv(); err != nil {
 		return err
 	}
@@ -399,7 +402,8 @@ func (f *forwarder) proxy(ctx context.Context, conn *net.TCPConn, port int) erro
 		select {
 		case broken := <-local:
 			if broken != nil {
-				// The stream has failed only because the local client has disconnected. That is not an error.
+				// The stream has failed only because the local client has disconnected. That is not
+				// an error.
 				return nil
 			}
 		default:
@@ -409,7 +413,8 @@ func (f *forwarder) proxy(ctx context.Context, conn *net.TCPConn, port int) erro
 	return nil
 }
 
-// toPod copies data from conn to the stream, and forwards EOF. It returns an error only if reading from conn fails.
+// toPod copies data from conn to the stream, and forwards EOF. It returns an error only if reading
+// from conn fails.
 func toPod(conn *net.TCPConn, stream musterv1.PodService_PortForwardPodClient) error {
 	buf := make([]byte, forwardChunk)
 	for {

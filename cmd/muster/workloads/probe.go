@@ -81,9 +81,10 @@ For a check, show the latest attempts, or the last 50 changes of each target. Wi
 	return cmd
 }
 
-// probeHistory prints the probe attempts that the agent on the pod's current node has recorded. If the pod has moved, it first prints how
-// the probes' verdicts changed on the earlier nodes. The coordinator stores these changes. If the agent can't be reached, probeHistory
-// prints only the stored changes, from all nodes.
+// probeHistory prints the probe attempts that the agent on the pod's current node has recorded. If
+// the pod has moved, it first prints how the probes' verdicts changed on the earlier nodes. The
+// coordinator stores these changes. If the agent can't be reached, probeHistory prints only the
+// stored changes, from all nodes.
 func probeHistory(
 	ctx context.Context, o *command.Options, c *object.Client, req *musterv1.ListProbeResultsRequest, onlyChanges bool,
 ) error {

@@ -146,8 +146,9 @@ func printLint(o *command.Options, all []lintWarning) error {
 	return fmt.Errorf("%s found", english.Plural(len(all), "problem", ""))
 }
 
-// fetchOutputs adds the missing output and HTTP status to the last attempt of each liveness probe. The coordinator receives these details
-// only when a probe's state changes. So fetchOutputs reads them from the agent's history, which has them for all attempts.
+// fetchOutputs adds the missing output and HTTP status to the last attempt of each liveness probe.
+// The coordinator receives these details only when a probe's state changes. So fetchOutputs reads
+// them from the agent's history, which has them for all attempts.
 func fetchOutputs(ctx context.Context, c *object.Client, pod object.Ref, states map[string]*musterv1.ProbeState) error {
 	for _, s := range states {
 		if s.GetKind() != musterv1.ProbeKind_PROBE_KIND_LIVENESS || s.GetLast() == nil || s.GetLast().GetOutput() != "" {

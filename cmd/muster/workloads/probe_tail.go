@@ -57,11 +57,12 @@ func tailProbes(ctx context.Context, o *command.Options, c *object.Client, req *
 	})
 }
 
-// attemptWidths are column widths that fit typical values. They are fixed because the rows of a stream are not known in advance.
+// attemptWidths are column widths that fit typical values. They are fixed because the rows of a
+// stream are not known in advance.
 var attemptWidths = []int{12, 12, 9, 7, 7, 8, 8, 8}
 
-// attemptLines returns a function that prints one line per probe attempt. If the output is a table, the function also prints the
-// header on its first call.
+// attemptLines returns a function that prints one line per probe attempt. If the output is a table,
+// the function also prints the header on its first call.
 func attemptLines(out io.Writer, format string) func([]*musterv1.ProbeAttempt) error {
 	if format == "json" {
 		return func(attempts []*musterv1.ProbeAttempt) error {

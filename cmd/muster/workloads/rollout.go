@@ -117,8 +117,9 @@ func setPaused(paused bool) func(object.Ref, kind.Message) error {
 	}
 }
 
-// rolloutProgress returns kubectl's status message for a rollout, and whether the rollout has finished. The parameter pinned is the value
-// of --revision. If it is positive and another revision is rolling out, rolloutProgress returns an error.
+// rolloutProgress returns kubectl's status message for a rollout, and whether the rollout has
+// finished. The parameter pinned is the value of --revision. If it is positive and another revision
+// is rolling out, rolloutProgress returns an error.
 func rolloutProgress(m kind.Message, pinned int64) (text string, done bool, err error) {
 	var revision int64
 	switch w := m.(type) {
@@ -182,7 +183,8 @@ func statefulSetProgress(set *musterv1.StatefulSet) (text string, done bool, err
 	return fmt.Sprintf("statefulset rolling update complete %d pods at revision %s...", want, s.GetCurrentRevision()), true, nil
 }
 
-// deadlineExceeded reports whether a Deployment's rollout has made no progress for progressDeadlineSeconds.
+// deadlineExceeded reports whether a Deployment's rollout has made no progress for
+// progressDeadlineSeconds.
 func deadlineExceeded(d *musterv1.Deployment) bool {
 	exceeded := func(c *musterv1.Condition) bool { return c.GetReason() == spec.ReasonProgressDeadlineExceeded }
 	return slices.ContainsFunc(d.GetStatus().GetConditions(), exceeded)
@@ -212,7 +214,8 @@ func deploymentProgress(d *musterv1.Deployment) (text string, done bool, err err
 	return fmt.Sprintf("deployment %q successfully rolled out", name), true, nil
 }
 
-// rolloutStatus prints the status of a rollout. If watch is true, it prints each change until the rollout finishes.
+// rolloutStatus prints the status of a rollout. If watch is true, it prints each change until the
+// rollout finishes.
 func rolloutStatus(ctx context.Context, o *command.Options, c *object.Client, t object.Ref, watch bool, pinned int64) error {
 	printed := ""
 	q := object.Query{Request: kind.Request{Namespace: t.Namespace, Name: t.Name}}

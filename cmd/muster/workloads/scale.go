@@ -56,7 +56,8 @@ func ScaleCommand(o *command.Options) *cobra.Command {
 	return cmd
 }
 
-// workloadNames parses args, which must name objects of the accepted kinds. The parameter want lists these kinds for the error message.
+// workloadNames parses args, which must name objects of the accepted kinds. The parameter want
+// lists these kinds for the error message.
 func workloadNames(verb string, args []string, accepted func(*kind.Kind) bool, want string) ([]object.Name, error) {
 	objects, err := command.ParseNames(args)
 	for _, obj := range objects {

@@ -33,7 +33,8 @@ func (t *topFlags) sortFlag(cmd *cobra.Command) {
 	cmd.Flags().StringVar(&t.sortBy, "sort-by", "", "sort by highest cpu or memory usage (default: by name)")
 }
 
-// sortUsages sorts a list by the resource that --sort-by selects. The highest usage comes first, and unknown usage comes last.
+// sortUsages sorts a list by the resource that --sort-by selects. The highest usage comes first,
+// and unknown usage comes last.
 func sortUsages[T any](t *topFlags, all []T, usage func(T) *musterv1.Usage) {
 	figure := microCPU
 	switch t.sortBy {
@@ -60,11 +61,12 @@ func known(v int64, ok bool) int64 {
 	return v
 }
 
-// topFunc prints the output of a "muster top" subcommand for the named object, or for all objects if name is empty.
+// topFunc prints the output of a "muster top" subcommand for the named object, or for all objects
+// if name is empty.
 type topFunc func(ctx context.Context, o *command.Options, c *object.Client, t *topFlags, name string) error
 
-// run returns a cobra RunE function that validates the flags and the optional NAME argument, and then calls show. If isPod is
-// true, the argument may also have the form pod/NAME.
+// run returns a cobra RunE function that validates the flags and the optional NAME argument, and
+// then calls show. If isPod is true, the argument may also have the form pod/NAME.
 func (t *topFlags) run(o *command.Options, isPod bool, show topFunc) func(*cobra.Command, []string) error {
 	return func(cmd *cobra.Command, args []string) (err error) {
 		name := ""
@@ -88,7 +90,8 @@ func (t *topFlags) run(o *command.Options, isPod bool, show topFunc) func(*cobra
 	}
 }
 
-// namespacedRow returns the cells of a table row. If the -A flag is set, it adds the namespace as the first cell.
+// namespacedRow returns the cells of a table row. If the -A flag is set, it adds the namespace as
+// the first cell.
 func namespacedRow(o *command.Options, namespace string, cells ...string) []string {
 	if o.AllNamespaces {
 		return append([]string{namespace}, cells...)

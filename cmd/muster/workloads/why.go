@@ -54,8 +54,8 @@ For a check, show the vote of each node with its evidence.`,
 	return cmd
 }
 
-// choosePodToExplain picks the pod of a workload that "muster why" explains. It prefers a pod that is not ready. In text output,
-// it first prints the workload's own state.
+// choosePodToExplain picks the pod of a workload that "muster why" explains. It prefers a pod that
+// is not ready. In text output, it first prints the workload's own state.
 func choosePodToExplain(o *command.Options, t object.Name, workload object.Item, pods []*musterv1.Pod) (*musterv1.Pod, error) {
 	state := object.WorkloadState(workload.Object)
 	if d, ok := workload.Object.(*musterv1.Deployment); ok && deadlineExceeded(d) {
@@ -65,7 +65,8 @@ func choosePodToExplain(o *command.Options, t object.Name, workload object.Item,
 		return chooseBest(troubledPod)(o, t, workload, pods)
 	}
 	fmt.Fprintf(o.Env.Stdout, "%s: %s\n", workload.Ref(), state)
-	// bestPod fails only if the workload has no pods. Ignore that error, because the line above is then the whole explanation.
+	// bestPod fails only if the workload has no pods. Ignore that error, because the line above is
+	// then the whole explanation.
 	pod, _ := bestPod(t, pods, troubledPod)
 	return pod, nil
 }
@@ -102,7 +103,8 @@ func printDiagnosis(out io.Writer, s *musterv1.PodDiagnosis) error {
 	return nil
 }
 
-// stepTime formats t as a time of day. It adds the date if the diagnosis was made on a different day.
+// stepTime formats t as a time of day. It adds the date if the diagnosis was made on a different
+// day.
 func stepTime(t *timestamppb.Timestamp, s *musterv1.PodDiagnosis) string {
 	at, now := t.AsTime().Local(), s.GetTime().AsTime().Local()
 	if at.Format(time.DateOnly) == now.Format(time.DateOnly) {

@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// In these tables, each case is built from another one by a single change. So each part of a condition has two cases that differ only
-// in that part.
+// In these tables, each case is built from another one by a single change. So each part of a
+// condition has two cases that differ only in that part.
 
 var now = time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC)
 

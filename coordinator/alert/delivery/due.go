@@ -7,33 +7,41 @@ import (
 )
 
 const (
-	// CollectQuiet is how long a message to a chat waits after the last change of an alert, so that further changes can share the message.
+	// CollectQuiet is how long a message to a chat waits after the last change of an alert, so that
+	// further changes can share the message.
 	CollectQuiet = 10 * time.Second
-	// maxCollect limits how long a message to a chat waits for further changes of alerts, counted from the first change.
+	// maxCollect limits how long a message to a chat waits for further changes of alerts, counted
+	// from the first change.
 	maxCollect = 30 * time.Second
-	// MaxDoublings limits how often the waiting times CollectQuiet and maxCollect are doubled. When many targets fail
-	// together, their alerts begin one by one during a whole period of the check, which can be minutes. To send fewer
-	// messages, both times double with each message that is sent while changes keep coming.
+	// MaxDoublings limits how often the waiting times CollectQuiet and maxCollect are doubled. When
+	// many targets fail together, their alerts begin one by one during a whole period of the check,
+	// which can be minutes. To send fewer messages, both times double with each message that is
+	// sent while changes keep coming.
 	MaxDoublings = 2
 
-	// refreshInterval is how often Alertmanager gets all alerts again. It forgets an alert that is not repeated.
+	// refreshInterval is how often Alertmanager gets all alerts again. It forgets an alert that is
+	// not repeated.
 	refreshInterval = time.Minute
-	// firstEndRefresh is the delay before an ended alert is sent to Alertmanager for the second time. After that, the ended
-	// alert is repeated together with the other alerts, every refreshInterval.
+	// firstEndRefresh is the delay before an ended alert is sent to Alertmanager for the second
+	// time. After that, the ended alert is repeated together with the other alerts, every
+	// refreshInterval.
 	firstEndRefresh = 10 * time.Second
-	// maxIdle is the longest time between two calls of [Due]. Plan.Next is never further in the future.
+	// maxIdle is the longest time between two calls of [Due]. Plan.Next is never further in the
+	// future.
 	maxIdle = time.Hour
 )
 
-// Schedule is what [Due] needs to know about a receiver's earlier messages. A new leader knows only Reminded.
+// Schedule is what [Due] needs to know about a receiver's earlier messages. A new leader knows only
+// Reminded.
 type Schedule struct {
 	// Reminded is when the receiver last accepted a reminder.
 	Reminded time.Time
-	// Doublings is how often the waiting times CollectQuiet and maxCollect are doubled for the next message. It goes
-	// back to 0 if the first change for that message comes after QuietAt.
+	// Doublings is how often the waiting times CollectQuiet and maxCollect are doubled for the next
+	// message. It goes back to 0 if the first change for that message comes after QuietAt.
 	Doublings int
-	// QuietAt is when the last message would have been sent if maxCollect did not limit the wait. It is the time of the last change
-	// in that message, plus the current value of CollectQuiet with its doublings.
+	// QuietAt is when the last message would have been sent if maxCollect did not limit the wait.
+	// It is the time of the last change in that message, plus the current value of CollectQuiet
+	// with its doublings.
 	QuietAt time.Time
 }
 
@@ -58,9 +66,11 @@ type Plan struct {
 	Schedule Schedule
 }
 
-// Due decides which notifications a receiver gets now. The caller must leave out the notifications that [Expire] has reported as finished.
+// Due decides which notifications a receiver gets now. The caller must leave out the notifications
+// that [Expire] has reported as finished.
 //
-// All changes are sent together. So are all reminders: when the first one is due, the others are sent early.
+// All changes are sent together. So are all reminders: when the first one is due, the others are
+// sent early.
 func Due(r Receiver, s Schedule, notifications []Notification, now time.Time) Plan {
 	idleUntil := now.Add(maxIdle)
 	remindAt := idleUntil
@@ -119,14 +129,15 @@ func reminderInterval(r Receiver, s Schedule, n Notification) time.Duration {
 	return 0
 }
 
-// collect returns the time at which a receiver gets the waiting changes of alerts. The parameters first and last are the times of the
-// oldest and the newest change. If the changes are due now, the returned schedule has doubled waiting times for the next message.
+// collect returns the time at which a receiver gets the waiting changes of alerts. The parameters
+// first and last are the times of the oldest and the newest change. If the changes are due now, the
+// returned schedule has doubled waiting times for the next message.
 func collect(r Receiver, s Schedule, first, last, now time.Time) (sendAt time.Time, _ Schedule) {
 	if !r.Collects {
 		return now, s
 	}
-	// The waiting times stay doubled only while changes keep coming. Go back to the normal times after a period
-	// without changes. Also go back during a retry, which must not be delayed.
+	// The waiting times stay doubled only while changes keep coming. Go back to the normal times
+	// after a period without changes. Also go back during a retry, which must not be delayed.
 	if first.After(s.QuietAt) || r.Retrying {
 		s.Doublings = 0
 	}

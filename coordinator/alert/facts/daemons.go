@@ -7,8 +7,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// daemonIndex knows on which nodes each DaemonSet has a ready pod. It is updated pod by pod, so that a collection need not read the healthy
-// pods. The zero value is an empty index.
+// daemonIndex knows on which nodes each DaemonSet has a ready pod. It is updated pod by pod, so
+// that a collection need not read the healthy pods. The zero value is an empty index.
 type daemonIndex struct {
 	// nodes has the nodes on which the pods of DaemonSets must be ready, sorted by name.
 	nodes []workload.Node
@@ -35,7 +35,8 @@ func (x *daemonIndex) setNodes(view *store.View) {
 	}
 }
 
-// addPod adds a pod if it belongs to a DaemonSet and is ready. A pod whose alerts are turned off counts as ready.
+// addPod adds a pod if it belongs to a DaemonSet and is ready. A pod whose alerts are turned off
+// counts as ready.
 func (x *daemonIndex) addPod(view *store.View, p *fleet.Pod) {
 	if !p.OwnerRules().PerNode {
 		return
@@ -64,7 +65,8 @@ func (x *daemonIndex) removePod(name spec.ObjectName) {
 	}
 }
 
-// unservedNodes returns the sorted names of the Ready nodes that should have a ready pod of the DaemonSet, and have none.
+// unservedNodes returns the sorted names of the Ready nodes that should have a ready pod of the
+// DaemonSet, and have none.
 func (x *daemonIndex) unservedNodes(d *spec.DaemonSet) (names []string) {
 	for i := range x.nodes {
 		node := &x.nodes[i]

@@ -8,8 +8,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// drainsAt returns the drains that have not ended at the given time. It includes the nodes whose alerts are turned off, because their
-// drains still cover their coordinators.
+// drainsAt returns the drains that have not ended at the given time. It includes the nodes whose
+// alerts are turned off, because their drains still cover their coordinators.
 func drainsAt(view *store.View, now time.Time) rules.Drains {
 	drains := rules.Drains{}
 	for record := range view.All(store.Nodes) {

@@ -13,7 +13,8 @@ func coordinatorFault(c rules.Coordinator) func(*fixture) {
 	return func(f *fixture) { f.control.Store(&rules.Control{Coordinators: []rules.Coordinator{c}}) }
 }
 
-// machineFaults has what can be wrong with the machine of n1, and the alerts that follow without a drain.
+// machineFaults has what can be wrong with the machine of n1, and the alerts that follow without a
+// drain.
 var machineFaults = map[string]struct {
 	set  func(*fixture)
 	want string

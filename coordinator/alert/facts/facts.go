@@ -1,10 +1,12 @@
-// Package facts collects what the rules about the cluster need to know. It also stores the progress of these rules (rules.Wait) for the
-// next leader.
+// Package facts collects what the rules about the cluster need to know. It also stores the progress
+// of these rules (rules.Wait) for the next leader.
 //
-// An evaluation reads only the store's cache and the results of background work, so neither the store nor an agent can block it.
-// objects.go finds the nodes and workloads with problems, network.go the nodes with blocked paths, and drains.go the planned work.
-// daemons.go finds the nodes that lack the pod of a DaemonSet, and rollouts.go the rollouts that may be stuck. terms.go keeps the history
-// of the leadership.
+// An evaluation reads only the store's cache and the results of background work, so neither the
+// store nor an agent can block it.
+// objects.go finds the nodes and workloads with problems, network.go the nodes with blocked paths,
+// and drains.go the planned work.
+// daemons.go finds the nodes that lack the pod of a DaemonSet, and rollouts.go the rollouts that
+// may be stuck. terms.go keeps the history of the leadership.
 package facts
 
 import (
@@ -27,18 +29,20 @@ import (
 )
 
 const (
-	// saveInterval is the time between two writes of the rules' timers (rules.Wait), which track how long each problem has
-	// lasted. After a change of the leader, the timers lose at most this much time. quickSaveInterval replaces it while terms are
-	// frequent, because each of them would lose that time again.
+	// saveInterval is the time between two writes of the rules' timers (rules.Wait), which track
+	// how long each problem has lasted. After a change of the leader, the timers lose at most this
+	// much time. quickSaveInterval replaces it while terms are frequent, because each of them would
+	// lose that time again.
 	saveInterval, quickSaveInterval = 10 * time.Second, 2 * time.Second
-	// whyTimeout limits how long an alert waits for Deps.Why to explain a pod's state. keepTime is how long the Collector remembers such an
-	// explanation. It is also how long the Collector remembers a failed Job, which may have been deleted since.
+	// whyTimeout limits how long an alert waits for Deps.Why to explain a pod's state. keepTime is
+	// how long the Collector remembers such an explanation. It is also how long the Collector
+	// remembers a failed Job, which may have been deleted since.
 	whyTimeout, keepTime = 7 * time.Second, 15 * time.Second
-	// whyWorkers limits the concurrent calls of Deps.Why. maxQuestions limits the calls that wait in
-	// the queue. maxCause limits the length of a result in bytes.
+	// whyWorkers limits the concurrent calls of Deps.Why. maxQuestions limits the calls that wait
+	// in the queue. maxCause limits the length of a result in bytes.
 	whyWorkers, maxQuestions, maxCause = 8, 1000, 1000
-	// pausePerPod is the pause between two collections, for each unhealthy pod. It limits the CPU time in a large outage: with 100,000
-	// unhealthy pods, the facts are collected every 10 s.
+	// pausePerPod is the pause between two collections, for each unhealthy pod. It limits the CPU
+	// time in a large outage: with 100,000 unhealthy pods, the facts are collected every 10 s.
 	pausePerPod = 100 * time.Microsecond
 )
 
@@ -47,18 +51,22 @@ var waitsKey = store.Key{Family: store.Config, Name: "alertwaits"}
 
 // Deps are the sources of the facts.
 type Deps struct {
-	// Off is true if the alerts about the cluster are turned off. Firing alerts then end, and no new ones begin.
+	// Off is true if the alerts about the cluster are turned off. Firing alerts then end, and no
+	// new ones begin.
 	Off bool
-	// PlannedStart is when a user started the whole cluster, or zero. The cluster was off on purpose before that time, so a monitoring
-	// gap that began earlier gets no alert. The time is in the steady time of Clock.
+	// PlannedStart is when a user started the whole cluster, or zero. The cluster was off on
+	// purpose before that time, so a monitoring gap that began earlier gets no alert. The time is
+	// in the steady time of Clock.
 	PlannedStart time.Time
-	// Self has the addresses of this coordinator. With them, the next leader can tell whether this one ran on a drained machine.
+	// Self has the addresses of this coordinator. With them, the next leader can tell whether this
+	// one ran on a drained machine.
 	Self rules.Coordinator
 	// Clock is the clock of the term. If it is nil, the Collector uses [clock.Runtime].
 	Clock *clock.Clock
 	Store store.Store
 	Cache *store.Cache
-	// Control and Why are called in the background, and may take some seconds. Why returns the cause of a pod's state.
+	// Control and Why are called in the background, and may take some seconds. Why returns the
+	// cause of a pod's state.
 	Control func(context.Context) rules.Control
 	Why     func(context.Context, spec.ObjectName) string
 	// ReportGaps calls its argument for each monitoring gap (a time without a leader) that is not
@@ -72,7 +80,8 @@ type Collector struct {
 	deps      Deps
 	questions chan spec.ObjectName
 	unsaved   chan []rules.Wait
-	// terms includes the current term, and never changes. ending passes the calls of EndInOrder to keepTerms.
+	// terms includes the current term, and never changes. ending passes the calls of EndInOrder to
+	// keepTerms.
 	terms  rules.Terms
 	ending chan chan struct{}
 
@@ -85,8 +94,9 @@ type Collector struct {
 	mu      sync.Mutex
 	control rules.Control
 	causes  map[spec.ObjectName]cause
-	// failures has the Jobs that have just failed, with their status, and the time at which the failure was seen. They are kept here,
-	// because a Job may be deleted before the next evaluation.
+	// failures has the Jobs that have just failed, with their status, and the time at which the
+	// failure was seen. They are kept here, because a Job may be deleted before the next
+	// evaluation.
 	failures map[*spec.Job]time.Time
 }
 
@@ -95,7 +105,8 @@ type cause struct {
 	asked time.Time
 }
 
-// New returns a Collector. It loads the rules' timers (rules.Wait) that the previous leader has stored. The cache must be ready.
+// New returns a Collector. It loads the rules' timers (rules.Wait) that the previous leader has
+// stored. The cache must be ready.
 func New(deps Deps) *Collector {
 	if deps.Clock == nil {
 		deps.Clock = clock.New(clock.Runtime(), 0)
@@ -104,8 +115,9 @@ func New(deps Deps) *Collector {
 	if err := json.Unmarshal(storedJSON(deps.Cache, waitsKey), &waits); err != nil {
 		deps.Log.Warn("cannot read the stored waits of alerts: they begin again", "err", err)
 	}
-	// If a user has just started the cluster, drop the stored timers of the rules. With the old timers, the problems during several
-	// planned restarts would add up, and look like one problem that keeps coming back.
+	// If a user has just started the cluster, drop the stored timers of the rules. With the old
+	// timers, the problems during several planned restarts would add up, and look like one problem
+	// that keeps coming back.
 	if deps.Clock.Read().Steady().Sub(deps.PlannedStart) < time.Minute {
 		waits = nil
 	}
@@ -168,7 +180,8 @@ func offer[T any](queue chan<- T, item T) {
 }
 
 func (c *Collector) save(ctx context.Context, waits []rules.Wait) {
-	// The error is ignored, because the next call writes again. If the store fails for longer, the alert StoreAlmostFull reports that.
+	// The error is ignored, because the next call writes again. If the store fails for longer, the
+	// alert StoreAlmostFull reports that.
 	_ = c.storeJSON(ctx, waitsKey, waits)
 }
 
@@ -201,8 +214,9 @@ func (c *Collector) whyLocked(pod rules.Pod) string {
 	return known.text
 }
 
-// followJobs watches the store and adds each failed Job to c.failures. Reading the cache once per evaluation would miss some, because a
-// TTL or a history limit of 0 deletes a Job right after its failure.
+// followJobs watches the store and adds each failed Job to c.failures. Reading the cache once per
+// evaluation would miss some, because a TTL or a history limit of 0 deletes a Job right after its
+// failure.
 func (c *Collector) followJobs(ctx context.Context) {
 	jobs := map[spec.ObjectName]*store.Record{}
 	c.deps.Cache.Follow(ctx, func(view *store.View) {
@@ -275,8 +289,9 @@ func (c *Collector) Rule(e *rules.Evaluation) {
 	}
 }
 
-// Delivered marks a monitoring gap (a time without a leader) as reported when a receiver has accepted its alert. Until
-// then, each new leader reports the gap again. Pass it as alert.Deps.Delivered.
+// Delivered marks a monitoring gap (a time without a leader) as reported when a receiver has
+// accepted its alert. Until then, each new leader reports the gap again. Pass it as
+// alert.Deps.Delivered.
 func (c *Collector) Delivered(alerts map[rules.Key]*rules.Alert) {
 	c.deps.ReportGaps(func(gap uptime.Gap) bool { return alerts[rules.GapKey(gap)] != nil })
 }

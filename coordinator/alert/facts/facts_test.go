@@ -86,7 +86,8 @@ func TestAProblemGivesOneAlertAndOneEndDespiteFlappingAndTakeovers(t *testing.T)
 						f.takeOver(0)
 					}
 				}
-				// A machine that is back for most of the time gets the warning in place of the critical alert.
+				// A machine that is back for most of the time gets the warning in place of the
+				// critical alert.
 				if good > bad && len(f.changes) == 1 {
 					f.changes[0] = strings.NewReplacer(rules.NodeFlapping, rules.NodeLost,
 						rules.CoordinatorFlapping, rules.CoordinatorUnreachable).Replace(f.changes[0])

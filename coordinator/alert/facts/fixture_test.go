@@ -19,7 +19,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// fixture is a cluster on fake time. It begins with the Ready nodes n1 and n2, and a Deployment web with a ready pod on n1.
+// fixture is a cluster on fake time. It begins with the Ready nodes n1 and n2, and a Deployment web
+// with a ready pod on n1.
 type fixture struct {
 	*testing.T
 	deps      Deps
@@ -27,7 +28,8 @@ type fixture struct {
 	collector *Collector
 	e         *rules.Evaluation
 	stop      func()
-	// changes has "+NAME" for each start of an alert, and "-NAME" for each end. text has their labels and annotations.
+	// changes has "+NAME" for each start of an alert, and "-NAME" for each end. text has their
+	// labels and annotations.
 	changes []string
 	text    string
 }

@@ -9,7 +9,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// notForwarded is the cause for nodes whose own test shows that they drop the packets of pods. It has the form of spec.NodePaths.Cause.
+// notForwarded is the cause for nodes whose own test shows that they drop the packets of pods. It
+// has the form of spec.NodePaths.Cause.
 const notForwarded = string(spec.PathPodNetwork) + "/not-forwarded"
 
 // nodesChanged reports whether two views differ in a record that collectBlocked reads.
@@ -22,8 +23,8 @@ func nodesChanged(view, earlier *store.View) bool {
 	return false
 }
 
-// collectBlocked groups the nodes with the condition NetworkBlocked by their cause. One firewall rule can affect all nodes, and should
-// cause only one alert.
+// collectBlocked groups the nodes with the condition NetworkBlocked by their cause. One firewall
+// rule can affect all nodes, and should cause only one alert.
 func (o *objects) collectBlocked() {
 	before := o.blocked
 	o.blocked = map[string][]rules.BlockedNode{}
@@ -52,5 +53,6 @@ func (o *objects) collectBlocked() {
 	}
 }
 
-// getsAlerts reports whether a node exists, has its alerts turned on, and is not part of a load test.
+// getsAlerts reports whether a node exists, has its alerts turned on, and is not part of a load
+// test.
 func (o *objects) getsAlerts(node string) bool { return o.nodeResolution(node) == "" }

@@ -20,26 +20,31 @@ const (
 	// loadTestLabel marks the nodes and pods of "muster loadtest".
 	loadTestLabel = "muster.dev/loadtest"
 	kindPod       = "Pod"
-	// jobStartTime is how long the pod of a Job may take to start before the Job counts as unavailable. The number of ready pods can't be
-	// used for that, because a healthy Job with short-lived pods may never have a ready one.
+	// jobStartTime is how long the pod of a Job may take to start before the Job counts as
+	// unavailable. The number of ready pods can't be used for that, because a healthy Job with
+	// short-lived pods may never have a ready one.
 	jobStartTime = 2 * time.Minute
-	// maxStepsBytes limits the part of spec.AnnotationFailoverSteps that an alert shows. The operator writes less.
+	// maxStepsBytes limits the part of spec.AnnotationFailoverSteps that an alert shows. The
+	// operator writes less.
 	maxStepsBytes = 1500
 )
 
 // objects has the nodes and workloads with problems, in one view of the store.
 type objects struct {
 	view *store.View
-	// suspects has the pods that were unhealthy in the last collection, or have changed since then. A collection reads only these pods.
+	// suspects has the pods that were unhealthy in the last collection, or have changed since then.
+	// A collection reads only these pods.
 	suspects  map[spec.ObjectName]bool
 	nodes     map[string]*rules.Node
 	workloads map[string]*rules.Workload
-	// unready has the status of each node that is not Ready. Unlike the field nodes, it includes the nodes whose alerts are
-	// turned off. simulatedLoss is true if a node of a load test is not Ready.
+	// unready has the status of each node that is not Ready. Unlike the field nodes, it includes
+	// the nodes whose alerts are turned off. simulatedLoss is true if a node of a load test is not
+	// Ready.
 	unready       map[string]*spec.NodeStatus
 	simulatedLoss bool
-	// blocked has the nodes with the condition NetworkBlocked, by the cause of the condition. unblocked has the causes whose remaining nodes
-	// were all deleted or had their alerts turned off. Each value of unblocked is the reason with which the alert about that cause ends.
+	// blocked has the nodes with the condition NetworkBlocked, by the cause of the condition.
+	// unblocked has the causes whose remaining nodes were all deleted or had their alerts turned
+	// off. Each value of unblocked is the reason with which the alert about that cause ends.
 	blocked   map[string][]rules.BlockedNode
 	unblocked map[string]string
 	daemons   daemonIndex
@@ -90,7 +95,8 @@ func (o *objects) collect(view *store.View, e *rules.Evaluation, failures iter.S
 	for job := range failures {
 		o.addFailure(job)
 	}
-	// The alert about a failed run of a CronJob keeps firing after the Job is deleted, until a later run succeeds.
+	// The alert about a failed run of a CronJob keeps firing after the Job is deleted, until a
+	// later run succeeds.
 	for key, alert := range e.Firing {
 		if key.Name == rules.JobFailed && alert.Labels["kind"] == spec.KindCronJob && o.resolution(key, alert) == "" {
 			o.workload(spec.KindCronJob, o.lookup(spec.KindCronJob, workloadName(alert))).Failure = &spec.Condition{}
@@ -141,7 +147,8 @@ func (o *objects) collectNodes() {
 	}
 }
 
-// causeOf returns why a node is not Ready, for the text of an alert. No alert begins during a drain, so the drain of the node is over.
+// causeOf returns why a node is not Ready, for the text of an alert. No alert begins during a
+// drain, so the drain of the node is over.
 func causeOf(node *fleet.Node) string {
 	cause := fmt.Sprintf("Node %s is %s: %s", node.Name, node.Status.Verdict, node.Status.Cause)
 	if node.User != nil && !node.User.DrainEndTime.IsZero() {
@@ -183,8 +190,9 @@ func (o *objects) collectStatuses() {
 					w.Waiting = status.Waiting
 				}
 			case *spec.JobStatus:
-				// Treat a Job whose pods keep failing as unavailable while it waits for a retry. Waiting for the Job itself to fail could miss the
-				// problem: by default that takes 10 minutes of retries, and a CronJob may replace the Job earlier.
+				// Treat a Job whose pods keep failing as unavailable while it waits for a retry.
+				// Waiting for the Job itself to fail could miss the problem: by default that takes
+				// 10 minutes of retries, and a CronJob may replace the Job earlier.
 				backsOff := status.ConsecutiveFailures > 1 && status.Active == 0
 				noneReady = backsOff && status.Finished() == nil && status.Holds(spec.JobSuspended) == nil
 				if job := failedJob(o.view.Lookup(key), record); job != nil {
@@ -201,8 +209,8 @@ func (o *objects) collectStatuses() {
 	}
 }
 
-// failedJob returns a Job with its status if it has failed, and otherwise nil. The Job's pods may still be running. Both records may be
-// nil.
+// failedJob returns a Job with its status if it has failed, and otherwise nil. The Job's pods may
+// still be running. Both records may be nil.
 func failedJob(job, status *store.Record) *spec.Job {
 	if job == nil || status == nil || status.Value.(*spec.JobStatus).Holds(spec.JobFailureTarget) == nil {
 		return nil
@@ -225,8 +233,8 @@ func (o *objects) succeededSince(kind string, name spec.ObjectName, failure time
 	return ok && !status.LastSuccessfulTime.Before(failure)
 }
 
-// addPod adds a pod to the facts of its node and its workload. It reports whether the next collection must read the pod again, even if it
-// does not change.
+// addPod adds a pod to the facts of its node and its workload. It reports whether the next
+// collection must read the pod again, even if it does not change.
 func (o *objects) addPod(p *fleet.Pod, now time.Time) bool {
 	state := p.State(o.view)
 	if state == fleet.Succeeded || p.Labels[loadTestLabel] != "" {
@@ -304,8 +312,9 @@ func (o *objects) lookup(kind string, name spec.ObjectName) spec.Object {
 	return object
 }
 
-// workload returns the facts of an object's topmost owner, and adds them to o.workloads. If the owner is deleted, or alerts are turned off,
-// the result is not added to o.workloads. The caller can still set fields of the result, but no rule sees it.
+// workload returns the facts of an object's topmost owner, and adds them to o.workloads. If the
+// owner is deleted, or alerts are turned off, the result is not added to o.workloads. The caller
+// can still set fields of the result, but no rule sees it.
 func (o *objects) workload(kind string, object spec.Object) *rules.Workload {
 	if object == nil || isObjectMuted(object) {
 		return &rules.Workload{}
@@ -343,7 +352,8 @@ func (o *objects) resolution(key rules.Key, alert *rules.Alert) string {
 		return ""
 	}
 	switch object := o.lookup(kind, workloadName(alert)); {
-	// The Job was deleted right after its failure. Its alert must fire until the Collector forgets the failure.
+	// The Job was deleted right after its failure. Its alert must fire until the Collector forgets
+	// the failure.
 	case object == nil && o.workloads[key.Subject] != nil:
 		return ""
 	case object == nil:

@@ -9,9 +9,11 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// collectRollouts sets rules.Workload.Rollout. Call it after the pods have been added to their workloads.
+// collectRollouts sets rules.Workload.Rollout. Call it after the pods have been added to their
+// workloads.
 //
-// Only a Deployment has a progress deadline in its spec. StatefulSets and DaemonSets get its default, in addition to their minReadySeconds.
+// Only a Deployment has a progress deadline in its spec. StatefulSets and DaemonSets get its
+// default, in addition to their minReadySeconds.
 func (o *objects) collectRollouts() {
 	for record := range o.view.All(store.DeployState) {
 		if status := record.Value.(*spec.DeploymentStatus); status.DeadlineExceeded() {
@@ -58,7 +60,8 @@ func (o *objects) addStatefulSetRollout(name spec.ObjectName, status *spec.State
 	if !hasPodsLeft && !isIncomplete {
 		return
 	}
-	// A rollout that has reached its partition stays incomplete on purpose. It is stuck only if one of its new pods is not ready.
+	// A rollout that has reached its partition stays incomplete on purpose. It is stuck only if one
+	// of its new pods is not ready.
 	w := o.workload(spec.KindStatefulSet, set)
 	isNew := func(p rules.Pod) bool {
 		return o.lookup(kindPod, p.Name).ObjectMeta().Labels[spec.LabelControllerRevision] == status.UpdateRevision
@@ -76,7 +79,8 @@ func (o *objects) addDaemonSetRollout(name spec.ObjectName, status *spec.DaemonS
 	if !ok || isPaused(d) {
 		return
 	}
-	// A node that is away keeps its old pod until it returns. Only the alerts about the node report that.
+	// A node that is away keeps its old pod until it returns. Only the alerts about the node report
+	// that.
 	w := o.workload(spec.KindDaemonSet, d)
 	if slices.ContainsFunc(w.Pods, func(p rules.Pod) bool { return o.unready[p.Node] == nil }) {
 		setRollout(w, rules.Rollout{
@@ -86,7 +90,8 @@ func (o *objects) addDaemonSetRollout(name spec.ObjectName, status *spec.DaemonS
 	}
 }
 
-// setRollout adds a rollout to the facts of a workload, unless the rollout waits only for pods whose alerts are turned off.
+// setRollout adds a rollout to the facts of a workload, unless the rollout waits only for pods
+// whose alerts are turned off.
 func setRollout(w *rules.Workload, rollout rules.Rollout, waiting string) {
 	if w.HasMutedPod && len(w.Pods) == 0 {
 		return

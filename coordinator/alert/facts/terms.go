@@ -11,10 +11,11 @@ import (
 )
 
 const (
-	// endTimeout limits how long EndInOrder delays the end of a term. If the store is slower, the next term counts as unplanned.
+	// endTimeout limits how long EndInOrder delays the end of a term. If the store is slower, the
+	// next term counts as unplanned.
 	endTimeout = 500 * time.Millisecond
-	// rewriteDelay is the pause before the terms are written again: after an error, and after an announced end that has not come. It is
-	// longer than a hand-over or a shutdown takes.
+	// rewriteDelay is the pause before the terms are written again: after an error, and after an
+	// announced end that has not come. It is longer than a hand-over or a shutdown takes.
 	rewriteDelay = 10 * time.Second
 )
 
@@ -35,7 +36,8 @@ func beginTerm(deps Deps) rules.Terms {
 	return terms.Begin(deps.Self, drainsAt(deps.Cache.View(), now.Wall), now.Steady())
 }
 
-// keepTerms stores the history of the leadership at the start of the term, and for each call of EndInOrder, until ctx ends.
+// keepTerms stores the history of the leadership at the start of the term, and for each call of
+// EndInOrder, until ctx ends.
 func (c *Collector) keepTerms(ctx context.Context) {
 	terms := c.terms
 	var written chan struct{}
@@ -59,8 +61,8 @@ func (c *Collector) keepTerms(ctx context.Context) {
 	}
 }
 
-// EndInOrder stores that this leader is about to end its term on purpose. The next term then does not count for LeaderFlapping. It takes at
-// most 500 ms, and is safe for concurrent use.
+// EndInOrder stores that this leader is about to end its term on purpose. The next term then does
+// not count for LeaderFlapping. It takes at most 500 ms, and is safe for concurrent use.
 func (c *Collector) EndInOrder(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, endTimeout)
 	defer cancel()
@@ -72,7 +74,8 @@ func (c *Collector) EndInOrder(ctx context.Context) {
 	}
 }
 
-// Warnings returns a warning for "muster status" while the leader changes too often. It is safe for concurrent use.
+// Warnings returns a warning for "muster status" while the leader changes too often. It is safe for
+// concurrent use.
 func (c *Collector) Warnings() []string {
 	if !c.terms.ChangesTooOften(c.deps.Clock.Read().Steady()) {
 		return nil

@@ -134,7 +134,8 @@ func TestLeadersThatDieAgainAndAgainAreOneAlert(t *testing.T) {
 
 func TestNoWaitStartsAgainWithANewLeader(t *testing.T) {
 	testenv.Slow(t, "takes too many steps for the race detector")
-	// Each step measures the seconds until the alert begins or ends. A wait that outlasts the rest would make the third step faster.
+	// Each step measures the seconds until the alert begins or ends. A wait that outlasts the rest
+	// would make the third step faster.
 	steps := []struct {
 		bad  bool
 		rest time.Duration

@@ -22,7 +22,8 @@ var (
 // pastDeadline is longer than the progress deadline of a StatefulSet or DaemonSet.
 const pastDeadline = 11 * time.Minute
 
-// setOwnedPod writes a pod of a workload. If status is nil, it deletes the pod. The pod's template has the name revision.
+// setOwnedPod writes a pod of a workload. If status is nil, it deletes the pod. The pod's template
+// has the name revision.
 func (f *fixture) setOwnedPod(kind, owner, name, node, revision string, status *spec.PodStatus) {
 	if status == nil {
 		f.put(store.Pods, name, nil)
@@ -42,7 +43,8 @@ func (f *fixture) addNode(name string) {
 	f.setLost(name, false)
 }
 
-// setDaemons writes the DaemonSet logs, and its pod for each node. A nil status means that the node has no pod.
+// setDaemons writes the DaemonSet logs, and its pod for each node. A nil status means that the node
+// has no pod.
 func (f *fixture) setDaemons(pods map[string]*spec.PodStatus) {
 	f.put(store.DaemonSets, "logs", &spec.DaemonSet{Meta: meta("logs")})
 	counts := &spec.DaemonSetStatus{DesiredNumberScheduled: int32(len(pods)), UpdatedNumberScheduled: int32(len(pods))}
@@ -256,7 +258,8 @@ func TestADeploymentPastItsDeadlineIsOneAlert(t *testing.T) {
 
 func TestOtherRolloutsAreStuckAfterTenMinutesWithoutProgress(t *testing.T) {
 	testenv.Slow(t, "takes too many steps for the race detector")
-	// roll writes a StatefulSet with three pods, of which the pod with the given revision is not ready.
+	// roll writes a StatefulSet with three pods, of which the pod with the given revision is not
+	// ready.
 	roll := func(f *fixture, strategy spec.UpdateStrategy, updated int32, revision string) {
 		f.put(store.StatefulSets, "db", &spec.StatefulSet{Meta: meta("db"), Spec: spec.StatefulSetSpec{Replicas: 3, UpdateStrategy: strategy}})
 		f.put(store.StatefulSetState, "db", &spec.StatefulSetStatus{

@@ -24,12 +24,15 @@ const (
 	defaultGroupWait = 30 * time.Second
 	// expireAfter is how long Alertmanager keeps an alert firing after muster has last sent it.
 	expireAfter = time.Hour
-	// maxSkew is the difference from Alertmanager's clock at which muster starts to correct the times of alerts. A smaller difference may make
-	// Alertmanager ignore an alert's end time. That is accepted, because ended alerts are sent several times. It also shortens group_wait.
+	// maxSkew is the difference from Alertmanager's clock at which muster starts to correct the
+	// times of alerts. A smaller difference may make Alertmanager ignore an alert's end time. That
+	// is accepted, because ended alerts are sent several times. It also shortens group_wait.
 	maxSkew = 10 * time.Second
-	// statusTimeout limits the request for Alertmanager's configuration, which delays new alerts. maxStatusBytes limits the response.
+	// statusTimeout limits the request for Alertmanager's configuration, which delays new alerts.
+	// maxStatusBytes limits the response.
 	statusTimeout, maxStatusBytes = 5 * time.Second, 4 << 20
-	// listTimeout limits the request for Alertmanager's alerts. maxListBytes limits the response, and is enough for about 30,000 alerts.
+	// listTimeout limits the request for Alertmanager's alerts. maxListBytes limits the response,
+	// and is enough for about 30,000 alerts.
 	listTimeout, maxListBytes = 10 * time.Second, 32 << 20
 )
 
@@ -52,8 +55,8 @@ func (m *Manager) endpoint(name string) *url.URL {
 	return &address
 }
 
-// send posts alerts. Alertmanager uses its own clock to decide whether an alert has ended. If the response shows that the clock differs
-// too much, the alerts are sent again with corrected times.
+// send posts alerts. Alertmanager uses its own clock to decide whether an alert has ended. If the
+// response shows that the clock differs too much, the alerts are sent again with corrected times.
 func (m *Manager) send(ctx context.Context, message Message) error {
 	answer, err := m.post(message).exchange(ctx)
 	if err != nil || !m.correctSkew(answer) {
@@ -62,7 +65,8 @@ func (m *Manager) send(ctx context.Context, message Message) error {
 	return m.post(message).send(ctx)
 }
 
-// correctSkew reads Alertmanager's clock from a response, and reports whether the correction of times has changed.
+// correctSkew reads Alertmanager's clock from a response, and reports whether the correction of
+// times has changed.
 func (m *Manager) correctSkew(answer response) bool {
 	skew := time.Until(answer.date())
 	if (skew - time.Duration(m.skew.Load())).Abs() < maxSkew {
@@ -99,7 +103,8 @@ type route struct {
 	Routes        []route         `yaml:"routes"`
 }
 
-// longestTime returns the longest group_wait or group_interval of the route and its children. The arguments are the times of its parent.
+// longestTime returns the longest group_wait or group_interval of the route and its children. The
+// arguments are the times of its parent.
 func (r route) longestTime(wait, interval time.Duration) time.Duration {
 	if r.GroupWait != nil {
 		wait = time.Duration(*r.GroupWait)
@@ -122,8 +127,8 @@ type ManagerStatus struct {
 	Started time.Time
 }
 
-// Status reads Alertmanager's status, and blocks for at most 5 s. If the configuration can't be read, for example behind a proxy that
-// allows only POST, GroupTime is [DefaultGroupInterval].
+// Status reads Alertmanager's status, and blocks for at most 5 s. If the configuration can't be
+// read, for example behind a proxy that allows only POST, GroupTime is [DefaultGroupInterval].
 func (m *Manager) Status(ctx context.Context) ManagerStatus {
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
@@ -160,11 +165,11 @@ const (
 	Suppressed
 )
 
-// Standings returns the standing of each firing alert, in the same order. It blocks for at most 10 s. ok is false if Alertmanager's
-// alerts can't be listed.
+// Standings returns the standing of each firing alert, in the same order. It blocks for at most 10
+// s. ok is false if Alertmanager's alerts can't be listed.
 //
-// The status 200 does not prove that Alertmanager has an alert. Version 0.35.0 also answers so when it drops the alerts above its
-// --alerts.per-alertname-limit (Put in provider/mem/mem.go).
+// The status 200 does not prove that Alertmanager has an alert. Version 0.35.0 also answers so when
+// it drops the alerts above its --alerts.per-alertname-limit (Put in provider/mem/mem.go).
 func (m *Manager) Standings(ctx context.Context, alerts []*rules.Alert) (standings []Standing, ok bool) {
 	ctx, cancel := context.WithTimeout(ctx, listTimeout)
 	defer cancel()
@@ -198,7 +203,8 @@ func (m *Manager) Standings(ctx context.Context, alerts []*rules.Alert) (standin
 	return standings, true
 }
 
-// identityOf returns a text that is equal for two sets of labels if Alertmanager takes them for one alert. It ignores empty labels.
+// identityOf returns a text that is equal for two sets of labels if Alertmanager takes them for one
+// alert. It ignores empty labels.
 func identityOf(labels map[string]string) string {
 	labels = maps.Clone(labels)
 	maps.DeleteFunc(labels, func(_, value string) bool { return value == "" })

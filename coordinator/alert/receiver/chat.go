@@ -18,7 +18,8 @@ import (
 
 var schemeName = regexp.MustCompile(`^[a-z]*`)
 
-// parseChats parses a URL of --notify. It returns one receiver for each destination in the URL, as a copy of the parameter template.
+// parseChats parses a URL of --notify. It returns one receiver for each destination in the URL, as
+// a copy of the parameter template.
 func parseChats(template Receiver, text string) (all []*Receiver, _ error) {
 	scheme := schemeName.FindString(strings.ToLower(text))
 	service, known := services[scheme]
@@ -40,8 +41,9 @@ func parseChats(template Receiver, text string) (all []*Receiver, _ error) {
 	if err != nil {
 		return nil, invalid("has a wrong port, or a character that needs percent-encoding")
 	}
-	// The library shoutrrr checks many parts of a URL only when it sends. So do a dry run, and accept the URL if the run gets as far as the
-	// network. The library's error is not shown to the user, because it may quote secrets.
+	// The library shoutrrr checks many parts of a URL only when it sends. So do a dry run, and
+	// accept the URL if the run gets as far as the network. The library's error is not shown to the
+	// user, because it may quote secrets.
 	trial := delivery{service: service, url: *address, note: note{text: "trial"}, session: new(matrixSession), dry: true}
 	err = trial.send(context.Background())
 	server := parseHTTP(trial.server)

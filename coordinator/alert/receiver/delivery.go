@@ -17,40 +17,45 @@ import (
 	"github.com/nicholas-fedor/shoutrrr/pkg/types"
 )
 
-// delivery sends one message with the library shoutrrr. It also acts as the library's HTTP transport. So it sees each request and each
-// response, even if the library hides a failure.
+// delivery sends one message with the library shoutrrr. It also acts as the library's HTTP
+// transport. So it sees each request and each response, even if the library hides a failure.
 type delivery struct {
 	service
 	note
 	url     url.URL
 	session *matrixSession
 	dial    dialFunc
-	// dry is true for a trial that only validates the URL. The delivery then stops before it uses the network.
+	// dry is true for a trial that only validates the URL. The delivery then stops before it uses
+	// the network.
 	dry bool
 
 	ctx context.Context
 	// config is the URL as the library has parsed it. Its type depends on the service.
 	config any
-	// endpoint replaces the URL of the library's request, if it is set. extra has fields to add to the request's JSON.
+	// endpoint replaces the URL of the library's request, if it is set. extra has fields to add to
+	// the request's JSON.
 	endpoint string
 	extra    object
 	insecure bool
 
-	// server is the URL of the latest request. For mail, it is the server's address with the prefix "http://".
+	// server is the URL of the latest request. For mail, it is the server's address with the prefix
+	// "http://".
 	server   string
 	accepted bool
 	failure  error
 }
 
-// errNotSent means that the library has made no request with the message. Parse refuses the URLs that would cause this. So a user sees
-// the error only for a Matrix account that is in no room.
+// errNotSent means that the library has made no request with the message. Parse refuses the URLs
+// that would cause this. So a user sees the error only for a Matrix account that is in no room.
 var errNotSent = errors.New("found no room or chat to send to")
 
-// send returns nil if the receiver has accepted the message and no request has failed. The result of the library shoutrrr is not trusted,
-// because the library can hide failures. Its error is only used to explain why nothing was sent.
+// send returns nil if the receiver has accepted the message and no request has failed. The result
+// of the library shoutrrr is not trusted, because the library can hide failures. Its error is only
+// used to explain why nothing was sent.
 func (d *delivery) send(ctx context.Context) (err error) {
 	defer func() {
-		// The library indexes some parts of a URL without checking that they exist, and then panics.
+		// The library indexes some parts of a URL without checking that they exist, and then
+		// panics.
 		if cause := recover(); cause != nil {
 			err = fmt.Errorf("cannot send: %v", cause)
 		}
@@ -86,7 +91,8 @@ func (d *delivery) send(ctx context.Context) (err error) {
 	return nil
 }
 
-// destinationList returns the list of chats or addresses in the library's config. It is empty for most services.
+// destinationList returns the list of chats or addresses in the library's config. It is empty for
+// most services.
 func (d *delivery) destinationList() *[]string {
 	if d.destinations == nil || d.config == nil {
 		return new([]string)
@@ -94,8 +100,8 @@ func (d *delivery) destinationList() *[]string {
 	return d.destinations(d.config)
 }
 
-// explain returns why a message was not delivered. It prefers the error of a failed HTTP request, because
-// the error of the library shoutrrr has less detail and may be nil.
+// explain returns why a message was not delivered. It prefers the error of a failed HTTP request,
+// because the error of the library shoutrrr has less detail and may be nil.
 func (d *delivery) explain(libraryErr error) error {
 	switch {
 	case d.failure != nil:
@@ -106,12 +112,13 @@ func (d *delivery) explain(libraryErr error) error {
 	return errNotSent
 }
 
-// open returns a new instance of the library's service. Instances are not reused, because several services keep the title or the headers
-// of an earlier message.
+// open returns a new instance of the library's service. Instances are not reused, because several
+// services keep the title or the headers of an earlier message.
 func (d *delivery) open() (library types.Service, err error) {
 	library = reflect.New(reflect.TypeOf(d.library).Elem()).Interface().(types.Service)
 	address := &d.url
-	// A scheme such as "generic+https" is a service's own form of URL, which the library must convert first.
+	// A scheme such as "generic+https" is a service's own form of URL, which the library must
+	// convert first.
 	if _, known := services[address.Scheme]; !known {
 		custom, ok := library.(types.CustomURLService)
 		if !ok {
@@ -121,8 +128,8 @@ func (d *delivery) open() (library types.Service, err error) {
 			return nil, err
 		}
 	}
-	// Set the HTTP client both before and after Initialize. Some services of the library already use the
-	// client in Initialize, and other services replace the client there.
+	// Set the HTTP client both before and after Initialize. Some services of the library already
+	// use the client in Initialize, and other services replace the client there.
 	if setter, ok := library.(types.HTTPClientSetter); ok {
 		client := &http.Client{Transport: d}
 		setter.SetHTTPClient(client)
@@ -135,8 +142,8 @@ func (d *delivery) open() (library types.Service, err error) {
 	return library, err
 }
 
-// RoundTrip makes a request for the library, with the delivery's context. It records a failure in d.failure. The library gets
-// context.Canceled instead, so that it does not retry.
+// RoundTrip makes a request for the library, with the delivery's context. It records a failure in
+// d.failure. The library gets context.Canceled instead, so that it does not retry.
 func (d *delivery) RoundTrip(req *http.Request) (*http.Response, error) {
 	if d.skips != nil && d.skips(req) {
 		return nil, context.Canceled
@@ -161,14 +168,16 @@ func (d *delivery) RoundTrip(req *http.Request) (*http.Response, error) {
 	return &http.Response{StatusCode: http.StatusOK, Body: io.NopCloser(bytes.NewReader(answer.body))}, nil
 }
 
-// deliver makes the request that contains the message, and records whether the receiver has accepted it.
+// deliver makes the request that contains the message, and records whether the receiver has
+// accepted it.
 func (d *delivery) deliver(r request) (response, error) {
 	answer, err := r.with(d.extra).exchange(d.ctx)
 	d.accepted = err == nil
 	return answer, err
 }
 
-// with returns a copy of the request with extra fields in its body. It changes nothing unless the body is a JSON object.
+// with returns a copy of the request with extra fields in its body. It changes nothing unless the
+// body is a JSON object.
 func (r request) with(extra object) request {
 	var fields object
 	if extra != nil && json.Unmarshal(r.body, &fields) == nil {

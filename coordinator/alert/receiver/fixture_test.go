@@ -75,7 +75,8 @@ func (s sample) setting() string { return strings.ReplaceAll(s.url, "SECRET", se
 // network replaces all servers. Its connections are in memory, so they work on fake time.
 type network struct {
 	t *testing.T
-	// dial may fail or delay a connection, respond answers HTTP, and reply may replace the reply to a mail command.
+	// dial may fail or delay a connection, respond answers HTTP, and reply may replace the reply to
+	// a mail command.
 	dial    func(context.Context) error
 	respond http.HandlerFunc
 	reply   func(command string) string
@@ -83,7 +84,8 @@ type network struct {
 	delay time.Duration
 
 	mu sync.Mutex
-	// got has the fields of each request or mail by their path, such as "header.Title" or "body.embeds.0.title".
+	// got has the fields of each request or mail by their path, such as "header.Title" or
+	// "body.embeds.0.title".
 	got []map[string]string
 }
 

@@ -26,8 +26,8 @@ type request struct {
 	method, url string
 	header      http.Header
 	body        []byte
-	// successPattern is a regular expression that the response's body must match. The status is not enough, because some
-	// services also answer 200 when they fail.
+	// successPattern is a regular expression that the response's body must match. The status is not
+	// enough, because some services also answer 200 when they fail.
 	successPattern string
 	// insecure is true if the server's TLS certificate is not verified.
 	insecure bool
@@ -88,7 +88,8 @@ func (r request) exchange(ctx context.Context) (answer response, _ error) {
 		return answer, err
 	}
 	defer resp.Body.Close()
-	// A read error is ignored, because the status and a part of the body may be enough to judge the response.
+	// A read error is ignored, because the status and a part of the body may be enough to judge the
+	// response.
 	body, _ := io.ReadAll(io.LimitReader(resp.Body, cmp.Or(r.maxBody, maxResponseBytes)))
 	answer = response{resp.StatusCode, resp.Header, bytes.TrimSpace(body)}
 	if answer.status/100 != 2 || !regexp.MustCompile(r.successPattern).Match(answer.body) {
@@ -107,8 +108,8 @@ func unreachable(err error) error {
 	return &Error{Text: "cannot connect: " + err.Error(), Unreachable: true}
 }
 
-// keepMethod is the redirect policy. It refuses a redirect that would turn a POST into a GET or drop the body, because the message would
-// be lost.
+// keepMethod is the redirect policy. It refuses a redirect that would turn a POST into a GET or
+// drop the body, because the message would be lost.
 func keepMethod(req *http.Request, via []*http.Request) error {
 	if req.Method != via[0].Method || req.ContentLength != via[0].ContentLength || len(via) > 5 {
 		return http.ErrUseLastResponse
@@ -117,11 +118,11 @@ func keepMethod(req *http.Request, via []*http.Request) error {
 }
 
 var (
-	// explanation finds the cause of a failure in a response. It matches the usual JSON fields, or a whole body that is one short line
-	// without markup.
+	// explanation finds the cause of a failure in a response. It matches the usual JSON fields, or
+	// a whole body that is one short line without markup.
 	explanation = regexp.MustCompile(`"(?:description|error|errorMessage|message|msg|errmsg)": *"([^"]+)|^([^<{\n]{1,200})$`)
-	// pauseInBody finds the pause before a retry, which Telegram and Discord also put into the body. The
-	// alternative "$" makes it match every text, so FindSubmatch never returns nil.
+	// pauseInBody finds the pause before a retry, which Telegram and Discord also put into the
+	// body. The alternative "$" makes it match every text, so FindSubmatch never returns nil.
 	pauseInBody = regexp.MustCompile(`"retry_after": *([\d.]+)|$`)
 )
 
@@ -146,7 +147,8 @@ func (r response) failure() error {
 	return failure
 }
 
-// date returns the time on the receiver's clock. If the response has no valid Date header, it returns the local time.
+// date returns the time on the receiver's clock. If the response has no valid Date header, it
+// returns the local time.
 func (r response) date() time.Time {
 	date, _ := http.ParseTime(r.header.Get("Date"))
 	return cmp.Or(date, time.Now())

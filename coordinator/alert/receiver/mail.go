@@ -32,8 +32,8 @@ var mailService = service{
 // mailAddress matches a valid mail address, or a local name such as "root".
 var mailAddress = regexp.MustCompile(`^[^\s<>@;,]+(@[^\s<>@;,]+)?$`)
 
-// cleanAddresses restores the plus signs of the mail addresses, which the decoding of the URL has turned into spaces. It reports whether
-// the mail addresses and the server's address are valid.
+// cleanAddresses restores the plus signs of the mail addresses, which the decoding of the URL has
+// turned into spaces. It reports whether the mail addresses and the server's address are valid.
 func cleanAddresses(c *mailurl.Config, server *url.URL) bool {
 	for i, to := range c.ToAddresses {
 		c.ToAddresses[i] = strings.TrimSpace(to)
@@ -48,11 +48,13 @@ func cleanAddresses(c *mailurl.Config, server *url.URL) bool {
 	return parseHTTP("http://"+server.Host) != nil
 }
 
-// sendMail sends the message as a mail. It uses the library shoutrrr only to parse the URL. shoutrrr's own sender is not used,
-// because it takes no context, writes no Message-ID and hides the server's reply.
+// sendMail sends the message as a mail. It uses the library shoutrrr only to parse the URL.
+// shoutrrr's own sender is not used, because it takes no context, writes no Message-ID and hides
+// the server's reply.
 //
-// The library go-mail writes the mail and speaks SMTP. sendMail uses go-mail's package smtp, and not its mail.Client. That client can't
-// send to a local name such as "root", refuses a server without 8BITMIME, and keeps only the text of some replies.
+// The library go-mail writes the mail and speaks SMTP. sendMail uses go-mail's package smtp, and
+// not its mail.Client. That client can't send to a local name such as "root", refuses a server
+// without 8BITMIME, and keeps only the text of some replies.
 func (d *delivery) sendMail() error {
 	c := d.config.(*mailurl.Config)
 	if !cleanAddresses(c, &d.url) || c.Auth == mailurl.AuthLogin { // docs/reference/alerts.md says that LOGIN is not supported
@@ -76,7 +78,8 @@ func (d *delivery) sendMail() error {
 	return submit(client, c, d.note)
 }
 
-// limitedConn limits the bytes that are read from a mail server. go-mail itself reads a reply of any length.
+// limitedConn limits the bytes that are read from a mail server. go-mail itself reads a reply of
+// any length.
 type limitedConn struct {
 	net.Conn
 	reader io.Reader
@@ -121,8 +124,9 @@ func greet(conn net.Conn, c *mailurl.Config) (*smtp.Client, error) {
 	return client, err
 }
 
-// lastCause returns the last error that err wraps, if it wraps several. When EHLO fails, go-mail tries HELO, and wraps both errors. Only
-// the second one says whether the failure is permanent, because an old server always answers 5xx to EHLO.
+// lastCause returns the last error that err wraps, if it wraps several. When EHLO fails, go-mail
+// tries HELO, and wraps both errors. Only the second one says whether the failure is permanent,
+// because an old server always answers 5xx to EHLO.
 func lastCause(err error) error {
 	if wrapper, ok := err.(interface{ Unwrap() []error }); ok {
 		causes := wrapper.Unwrap()
@@ -145,7 +149,8 @@ func submit(client *smtp.Client, c *mailurl.Config, n note) error {
 	if err != nil {
 		return classify(err, false)
 	}
-	// A server may refuse a large mail before its end, and close the connection. The write then fails, but only the reply has the cause.
+	// A server may refuse a large mail before its end, and close the connection. The write then
+	// fails, but only the reply has the cause.
 	// So ignore that error. Close reads the reply, or reports the broken connection.
 	_, _ = composeMail(c, n).WriteTo(content)
 	return classify(content.Close(), true)

@@ -118,9 +118,10 @@ func TestMailIsEncryptedAsItsURLSays(t *testing.T) {
 	}
 }
 
-// go-mail 0.8.1 sends an address exactly as it gets it, without the angle brackets that net/smtp adds (smtp/smtp.go, Client.Mail). Its
-// mail.Client turns the local name "root" into "<root@>" (msg.go, GetRecipients), and refuses a server that does not offer 8BITMIME
-// (client.go, sendSingleMsg). The server of this test does not offer it.
+// go-mail 0.8.1 sends an address exactly as it gets it, without the angle brackets that net/smtp
+// adds (smtp/smtp.go, Client.Mail). Its mail.Client turns the local name "root" into "<root@>"
+// (msg.go, GetRecipients), and refuses a server that does not offer 8BITMIME (client.go,
+// sendSingleMsg). The server of this test does not offer it.
 func TestMailReachesALocalNameOnAServerWithoutExtensions(t *testing.T) {
 	onNetwork(t, "", func(t *testing.T, n *network) {
 		var commands []string
@@ -141,7 +142,8 @@ func TestMailReachesALocalNameOnAServerWithoutExtensions(t *testing.T) {
 	})
 }
 
-// If EHLO and HELO both fail, go-mail 0.8.1 wraps both errors (smtp/smtp.go, Client.hello). errors.As would find the reply to EHLO.
+// If EHLO and HELO both fail, go-mail 0.8.1 wraps both errors (smtp/smtp.go, Client.hello).
+// errors.As would find the reply to EHLO.
 func TestReplyToHELODecidesIfAServerLacksEHLO(t *testing.T) {
 	onNetwork(t, "", func(_ *testing.T, n *network) {
 		r := n.receiver(Notify, "smtp://a/?from=m@a&to=o@a")

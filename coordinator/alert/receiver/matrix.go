@@ -20,23 +20,25 @@ var matrixService = service{
 
 // matrixSession is what a receiver remembers between messages.
 type matrixSession struct {
-	// login has the server's responses to the login requests, by HTTP method. They are reused until the server refuses the token.
+	// login has the server's responses to the login requests, by HTTP method. They are reused until
+	// the server refuses the token.
 	login sync.Map
-	// accepted has the text that each room has accepted. If a message goes to several rooms and one fails, the retry
-	// skips the others. The map is cleared when all rooms have the message.
+	// accepted has the text that each room has accepted. If a message goes to several rooms and one
+	// fails, the retry skips the others. The map is cleared when all rooms have the message.
 	accepted sync.Map
 }
 
-// exchangeWithMatrix makes a request to a Matrix server. The library logs in for each message, and a retry sends to all rooms again. So
-// exchangeWithMatrix does not repeat a request that has already succeeded. It returns the result that d.session remembers.
+// exchangeWithMatrix makes a request to a Matrix server. The library logs in for each message, and
+// a retry sends to all rooms again. So exchangeWithMatrix does not repeat a request that has
+// already succeeded. It returns the result that d.session remembers.
 func (d *delivery) exchangeWithMatrix(r request) (answer response, err error) {
 	switch room, last := path.Split(r.url); {
 	case last == "login":
 		if known, ok := d.session.login.Load(r.method); ok {
 			return known.(response), nil
 		}
-		// The library always uses the same device ID for a user, and a login may end the other sessions of its device. So each login gets
-		// a random device ID.
+		// The library always uses the same device ID for a user, and a login may end the other
+		// sessions of its device. So each login gets a random device ID.
 		if answer, err = r.with(object{"device_id": rand.Text()}).exchange(d.ctx); err == nil {
 			d.session.login.Store(r.method, answer)
 		}

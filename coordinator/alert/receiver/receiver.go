@@ -1,8 +1,10 @@
-// Package receiver makes one attempt to send a message to a chat, a mail address, a webhook, Alertmanager or a watchdog. The attempt
-// succeeds only if the receiver accepts the message. Queues and retries belong to package alert.
+// Package receiver makes one attempt to send a message to a chat, a mail address, a webhook,
+// Alertmanager or a watchdog. The attempt succeeds only if the receiver accepts the message. Queues
+// and retries belong to package alert.
 //
-// The library shoutrrr parses the URLs of chats and builds their requests. This package sends those requests and judges the responses
-// itself. If the library sent them, it would hide failures and lose the message at a redirect, and its timeout is either 10 s or missing.
+// The library shoutrrr parses the URLs of chats and builds their requests. This package sends those
+// requests and judges the responses itself. If the library sent them, it would hide failures and
+// lose the message at a redirect, and its timeout is either 10 s or missing.
 //
 // The table in services.go has one entry for each service, with all that is special about it.
 package receiver
@@ -38,8 +40,9 @@ const (
 )
 
 const (
-	// Timeout limits one call of [Receiver.Send]. It is long, to avoid duplicates. A slow receiver may still accept a message after
-	// the call has timed out, and the retry then delivers the message a second time.
+	// Timeout limits one call of [Receiver.Send]. It is long, to avoid duplicates. A slow receiver
+	// may still accept a message after the call has timed out, and the retry then delivers the
+	// message a second time.
 	Timeout = 30 * time.Second
 	// maxResponseBytes limits what is read from a receiver.
 	maxResponseBytes = 64 << 10
@@ -53,11 +56,14 @@ type Receiver struct {
 	// ID identifies the receiver. It is a hash of the URL. If the URL lists several chats or mail
 	// addresses, the hash also covers this receiver's chat or address.
 	ID string
-	// Service is the scheme of the URL for a receiver from --notify, such as "ntfy". For other receivers, it equals Kind.
+	// Service is the scheme of the URL for a receiver from --notify, such as "ntfy". For other
+	// receivers, it equals Kind.
 	Service string
-	// Destination is the host of the server. If the URL lists mail addresses or chats, Destination also has this receiver's address or chat.
+	// Destination is the host of the server. If the URL lists mail addresses or chats, Destination
+	// also has this receiver's address or chat.
 	Destination string
-	// Collects means that a person reads each message. Changes then wait for a short time, so that several can share one message.
+	// Collects means that a person reads each message. Changes then wait for a short time, so that
+	// several can share one message.
 	Collects bool
 	// MaxBatch limits the alerts of one message.
 	MaxBatch int
@@ -72,7 +78,8 @@ type Receiver struct {
 
 type dialFunc func(ctx context.Context, network, address string) (net.Conn, error)
 
-// Message is the content of one delivery. It is empty for a heartbeat, and otherwise has at least one alert.
+// Message is the content of one delivery. It is empty for a heartbeat, and otherwise has at least
+// one alert.
 type Message struct {
 	Alerts []*rules.Alert `json:"Alerts"`
 	// Reminder means that the receiver has got these alerts before.
@@ -81,8 +88,8 @@ type Message struct {
 	ExternalURL string `json:"ExternalURL"`
 }
 
-// link returns the URL of a page, or "" if there is no ExternalURL. It leaves out the credentials and the query of ExternalURL, because
-// they may contain the token for the web page.
+// link returns the URL of a page, or "" if there is no ExternalURL. It leaves out the credentials
+// and the query of ExternalURL, because they may contain the token for the web page.
 func (m Message) link(page string) string {
 	base, err := url.Parse(m.ExternalURL)
 	if err != nil || base.Host == "" {
@@ -99,7 +106,8 @@ type Error struct {
 	Unreachable bool `json:"Unreachable"`
 	// Uncertain means that the receiver did not answer in time. The message may have arrived.
 	Uncertain bool `json:"Uncertain"`
-	// Interrupted means that the connection has broken before the response. The message may have arrived.
+	// Interrupted means that the connection has broken before the response. The message may have
+	// arrived.
 	Interrupted bool `json:"Interrupted"`
 	// Refused is true if the receiver refuses the content of this message. The receiver may
 	// still accept a message with only some of the alerts.
@@ -109,22 +117,23 @@ type Error struct {
 	// RetryAfter is the pause that the receiver asks for.
 	RetryAfter time.Duration `json:"RetryAfter"`
 
-	// quote is a text from the receiver or from a library, which may contain secrets. Send removes the secrets, and appends the rest to
-	// Text.
+	// quote is a text from the receiver or from a library, which may contain secrets. Send removes
+	// the secrets, and appends the rest to Text.
 	quote string
 }
 
 func (e *Error) Error() string { return e.Text }
 
 var (
-	// nameAndURL splits a setting of the form [NAME=]URL. It matches every text. An equals sign after the scheme belongs to the URL.
+	// nameAndURL splits a setting of the form [NAME=]URL. It matches every text. An equals sign
+	// after the scheme belongs to the URL.
 	nameAndURL = regexp.MustCompile(`(?s)^(?:([^:/=]+)=)?(.*)`)
 	validName  = regexp.MustCompile(`^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$`)
 )
 
-// Parse parses a setting of the form [NAME=]URL, without using the network. It returns one receiver for each mail address or chat, so
-// that the failure of one does not affect the others. An error names the flag and has an example. It quotes no part of the setting, which
-// may contain secrets.
+// Parse parses a setting of the form [NAME=]URL, without using the network. It returns one receiver
+// for each mail address or chat, so that the failure of one does not affect the others. An error
+// names the flag and has an example. It quotes no part of the setting, which may contain secrets.
 func Parse(kind Kind, setting string) ([]*Receiver, error) {
 	parts := nameAndURL.FindStringSubmatch(setting)
 	r := Receiver{Name: cmp.Or(parts[1], rules.DefaultReceiver), Kind: kind, ID: ShortHash(parts[2]), Service: string(kind), MaxBatch: 500}
@@ -166,8 +175,8 @@ func parseHTTP(text string) *url.URL {
 // ShortHash identifies a text without showing it. The text may be a secret URL.
 func ShortHash(text string) string { return fmt.Sprintf("%.16x", sha256.Sum256([]byte(text))) }
 
-// Send returns nil if the receiver has accepted the message, and otherwise an [*Error]. It does not retry, and blocks for at most
-// [Timeout]. It is safe for concurrent use.
+// Send returns nil if the receiver has accepted the message, and otherwise an [*Error]. It does not
+// retry, and blocks for at most [Timeout]. It is safe for concurrent use.
 func (r *Receiver) Send(ctx context.Context, message Message) error {
 	if len(message.Alerts) == 0 && r.Kind != Heartbeat {
 		return &Error{Text: "the message has no alerts"}
@@ -194,8 +203,8 @@ var (
 	urlPart = regexp.MustCompile(`[\pL\d]{4,}`)
 )
 
-// withoutSecrets removes credentials and all parts of the receiver's URL from a text. A server may quote the request in its error, and
-// any part of the URL may be a token.
+// withoutSecrets removes credentials and all parts of the receiver's URL from a text. A server may
+// quote the request in its error, and any part of the URL may be a token.
 func (r *Receiver) withoutSecrets(text string) string {
 	text = credentials.ReplaceAllString(text, "…")
 	password, _ := r.url.User.Password()

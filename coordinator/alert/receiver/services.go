@@ -31,27 +31,34 @@ import (
 	"github.com/nicholas-fedor/shoutrrr/pkg/types"
 )
 
-// service has everything that is special about one scheme of --notify. Only library and example are required.
+// service has everything that is special about one scheme of --notify. Only library and example are
+// required.
 type service struct {
-	// library is a value of the type with which the library shoutrrr implements the service. It is only used to
-	// create more values of that type. shoutrrr's router could create them too, but importing the router would add
-	// an MQTT client and the services that muster refuses to the binary.
+	// library is a value of the type with which the library shoutrrr implements the service. It is
+	// only used to create more values of that type. shoutrrr's router could create them too, but
+	// importing the router would add an MQTT client and the services that muster refuses to the
+	// binary.
 	library types.Service
 	// example is a valid URL without its scheme, for error messages.
 	example string
 	style   style
-	// successPattern is a regular expression that the body of the response must match for the message to count as accepted.
+	// successPattern is a regular expression that the body of the response must match for the
+	// message to count as accepted.
 	successPattern string
 	// textLimit limits the bytes of a message. 0 means maxText.
 	textLimit int
-	// showsNoTitle means that the service ignores titles. The title then becomes the first line of the text.
+	// showsNoTitle means that the service ignores titles. The title then becomes the first line of
+	// the text.
 	showsNoTitle bool
-	// setsClientOnce means that the library must get its HTTP client only before Initialize, and not again after it.
+	// setsClientOnce means that the library must get its HTTP client only before Initialize, and
+	// not again after it.
 	setsClientOnce bool
 
-	// destinations returns the list of chats or addresses in the library's config. Each of them becomes a receiver of its own.
+	// destinations returns the list of chats or addresses in the library's config. Each of them
+	// becomes a receiver of its own.
 	destinations func(config any) *[]string
-	// allowsEmptyDestination is true if "" is a valid item in the list that the field destinations returns.
+	// allowsEmptyDestination is true if "" is a valid item in the list that the field destinations
+	// returns.
 	allowsEmptyDestination bool
 
 	// complete reports whether the URL has the parts that the library needs but does not check.
@@ -78,7 +85,8 @@ const (
 	jsonOK     = `"ok": *true`
 )
 
-// incidentServices has the schemes that muster refuses, because it could open their incidents but never close them.
+// incidentServices has the schemes that muster refuses, because it could open their incidents but
+// never close them.
 var incidentServices = []string{"opsgenie", "pagerduty"}
 
 // services has the schemes of --notify.
@@ -96,7 +104,8 @@ var services = map[string]service{
 		library: new(discord.Service), example: "TOKEN@ID", style: markdown, successPattern: notHTML,
 		adapt: func(d *delivery, _ types.Params) {
 			c := d.config.(*discord.Config)
-			// Turn SplitLines off, because it loses text. When the library splits a message into lines, later lines overwrite the first ten.
+			// Turn SplitLines off, because it loses text. When the library splits a message into
+			// lines, later lines overwrite the first ten.
 			c.SplitLines = false
 			c.JSON = false
 			d.extra = object{"allowed_mentions": object{"parse": []string{}}}
@@ -104,7 +113,8 @@ var services = map[string]service{
 	},
 	"generic": {
 		library: new(generic.Service), example: "example.test/hook", successPattern: anyBody,
-		// The library sends the parameter "title" only if the URL asks for JSON. So put the title into the text too.
+		// The library sends the parameter "title" only if the URL asks for JSON. So put the title
+		// into the text too.
 		adapt: func(d *delivery, _ types.Params) { d.text = d.titled() },
 	},
 	"googlechat": googleChat,
@@ -148,7 +158,8 @@ var services = map[string]service{
 		library: new(pushover.Service), example: ":TOKEN@USER", successPattern: notHTML, textLimit: 1024,
 		adapt: func(d *delivery, params types.Params) {
 			params["priority"] = d.priority("1", "0", "-1")
-			// The URL may ask for the priority "emergency". The library would then use the normal one, so use "high" instead.
+			// The URL may ask for the priority "emergency". The library would then use the normal
+			// one, so use "high" instead.
 			if d.config.(*pushover.Config).Priority > 1 {
 				params["priority"] = "1"
 			}
@@ -185,7 +196,8 @@ var services = map[string]service{
 	"zulip": {
 		library: new(zulip.Service), example: "BOT%40example.test:KEY@zulip.example.test?stream=STREAM&topic=TOPIC",
 		style: markdown, successPattern: notHTML, showsNoTitle: true,
-		// Skip the request with which the library registers an event queue on the server. The library makes it only to learn the server's limits.
+		// Skip the request with which the library registers an event queue on the server. The
+		// library makes it only to learn the server's limits.
 		skips: func(req *http.Request) bool { return req.URL.Path == "/api/v1/register" },
 	},
 }
@@ -195,20 +207,22 @@ var googleChat = service{
 	style: markdown, successPattern: notHTML, showsNoTitle: true,
 }
 
-// teamsService sends to Microsoft Teams, which has two kinds of webhooks: workflows and connectors. Both accept the same
-// message format (a card), but the library shoutrrr supports only workflows.
+// teamsService sends to Microsoft Teams, which has two kinds of webhooks: workflows and connectors.
+// Both accept the same message format (a card), but the library shoutrrr supports only workflows.
 var teamsService = service{
 	library: new(teams.Service), example: "?host=ESCAPED_URL_OF_THE_WORKFLOW", style: markdown,
 	// A connector answers "1" if it accepts a message, and otherwise a sentence about the failure.
 	successPattern: `^\w*$|^\{`,
 	complete:       func(d *delivery) bool { return !isTeamsConnector(d) || strings.Count(d.url.Path, "/") >= 3 },
 	adapt: func(d *delivery, _ types.Params) {
-		// The cause in an alert's text is enclosed in backticks, but Teams does not support such code spans. Teams would
-		// treat characters such as * in the cause as formatting, so replace them.
+		// The cause in an alert's text is enclosed in backticks, but Teams does not support such
+		// code spans. Teams would treat characters such as * in the cause as formatting, so replace
+		// them.
 		d.text = codeSpan.ReplaceAllStringFunc(d.text, withoutEmphasis)
 		if isTeamsConnector(d) {
-			// The library supports only the Teams webhooks of the kind "workflow", and this URL is of the kind "connector". So give the library a
-			// dummy workflow address, and send its request to the connector's address instead.
+			// The library supports only the Teams webhooks of the kind "workflow", and this URL is
+			// of the kind "connector". So give the library a dummy workflow address, and send its
+			// request to the connector's address instead.
 			c := d.config.(*teams.Config)
 			d.endpoint = fmt.Sprintf("https://%s/webhookb2/%s@%s/IncomingWebhook%s", c.Host, d.url.User, d.url.Host, d.url.Path)
 			c.Host = "https://unused.logic.azure.com/workflows/"

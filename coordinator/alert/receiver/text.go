@@ -45,7 +45,8 @@ func urgencyOf(alert *rules.Alert) int {
 	return critical
 }
 
-// pastLead returns the words before the description of an alert that has ended. The description of a target's alert is its cause.
+// pastLead returns the words before the description of an alert that has ended. The description of
+// a target's alert is its cause.
 // Other descriptions also have effects, such as the pods that have moved.
 func pastLead(alert *rules.Alert) string {
 	if alert.Labels["check"] != "" || len(alert.Targets) > 0 {
@@ -54,7 +55,8 @@ func pastLead(alert *rules.Alert) string {
 	return ". The alert said"
 }
 
-// isReport reports whether an alert is about a past event. Such an alert has already ended when it is first sent.
+// isReport reports whether an alert is about a past event. Such an alert has already ended when it
+// is first sent.
 func isReport(alert *rules.Alert) bool { return alert.Unseen || isGap(alert) }
 
 func isGap(alert *rules.Alert) bool { return alert.Labels["alertname"] == rules.MonitoringGap }
@@ -72,7 +74,8 @@ func newFirst(a, b *rules.Alert) int {
 
 // note is a message for people.
 type note struct {
-	// The field text is the body of the message. It can be understood without the title, and ends with the link.
+	// The field text is the body of the message. It can be understood without the title, and ends
+	// with the link.
 	title, text, link string
 	urgency           int
 	// to is the mail address or chat, if the URL lists them.
@@ -84,8 +87,8 @@ type note struct {
 // titled returns the title and the text together, for a service that shows no titles.
 func (n note) titled() string { return n.title + "\n" + n.text }
 
-// priority selects the priority of the message. levels has the service's values for critical, warning and ended. A priority in the URL
-// overrides them.
+// priority selects the priority of the message. levels has the service's values for critical,
+// warning and ended. A priority in the URL overrides them.
 func (n note) priority(levels ...string) string {
 	return cmp.Or(n.fixedPriority, levels[min(n.urgency, len(levels)-1)])
 }
@@ -94,9 +97,11 @@ func (n note) priority(levels ...string) string {
 type part struct {
 	text string
 	rank int
-	// unit is "alerts" or "targets". If the part is left out, the message's last line counts it under this word.
+	// unit is "alerts" or "targets". If the part is left out, the message's last line counts it
+	// under this word.
 	unit string
-	// headline is the first line of the alert to which this part belongs, or nil. The part is shown only if its headline is.
+	// headline is the first line of the alert to which this part belongs, or nil. The part is shown
+	// only if its headline is.
 	headline *part
 	shown    bool
 }
@@ -121,9 +126,10 @@ func compose(m Message, limit int, style style) note {
 		n.link = m.link("/")
 	}
 
-	// The message may be too short for all alerts, so each part gets a rank, and the parts with the lowest ranks are kept. The
-	// first alert of each kind gets rank 0, the second rank 1, and so on. So many alerts of one kind can't push out another
-	// kind. Details get higher ranks than headlines, so they are left out first.
+	// The message may be too short for all alerts, so each part gets a rank, and the parts with the
+	// lowest ranks are kept. The first alert of each kind gets rank 0, the second rank 1, and so
+	// on. So many alerts of one kind can't push out another kind. Details get higher ranks than
+	// headlines, so they are left out first.
 	var parts []*part
 	turns := map[string]int{}
 	alerts = joinByLastHop(alerts)
@@ -160,12 +166,13 @@ func compose(m Message, limit int, style style) note {
 	return n
 }
 
-// minJoined is how many Down targets must be behind the same router before they share one line of a message.
+// minJoined is how many Down targets must be behind the same router before they share one line of a
+// message.
 // That router is the last one that answers on the path to these targets.
 const minJoined = 3
 
-// joinByLastHop merges the alerts about targets that are Down behind the same router into one alert. The merged alert takes the place of
-// the first one.
+// joinByLastHop merges the alerts about targets that are Down behind the same router into one
+// alert. The merged alert takes the place of the first one.
 func joinByLastHop(alerts []*rules.Alert) (joined []*rules.Alert) {
 	groups := map[string][]*rules.Alert{}
 	routerOf := func(alert *rules.Alert) string {
@@ -200,7 +207,8 @@ func joinByLastHop(alerts []*rules.Alert) (joined []*rules.Alert) {
 	return joined
 }
 
-// fit concatenates as many parts as fit into the size limit, which the parameter room gives in bytes.
+// fit concatenates as many parts as fit into the size limit, which the parameter room gives in
+// bytes.
 // If fit leaves some parts out, it adds a line with their number.
 func fit(parts []*part, room int) (text string) {
 	missing := map[string]int{}
@@ -281,7 +289,8 @@ func countOf(alerts []*rules.Alert, reminder bool) string {
 	return " (" + strings.Join(texts, ", ") + ")"
 }
 
-// takenBy returns the line that precedes an alert and says who has taken it, or that nobody has it any more. Otherwise it returns "".
+// takenBy returns the line that precedes an alert and says who has taken it, or that nobody has it
+// any more. Otherwise it returns "".
 func takenBy(alert *rules.Alert, style style) string {
 	if alert.Unsilenced {
 		return "Nobody has this now: its acknowledgement or silence has ended\n"
@@ -334,13 +343,14 @@ func votesAndTimes(alert *rules.Alert) string {
 var (
 	// markup matches the start of a mention, a tag or a Markdown link.
 	markup = regexp.MustCompile(`[@<]|\]\(`)
-	// address matches the parts of a text that a chat turns into a link: a scheme, a domain or an IP address.
+	// address matches the parts of a text that a chat turns into a link: a scheme, a domain or an
+	// IP address.
 	address  = regexp.MustCompile(`[.:][\pL/]|\.\d+\.\d`)
 	longWord = regexp.MustCompile(`(\S{160})\S+`)
 )
 
-// disarm puts a zero-width space after the first byte of each match. The text looks the same to a person, but a chat no longer treats the
-// match as a link or a mention.
+// disarm puts a zero-width space after the first byte of each match. The text looks the same to a
+// person, but a chat no longer treats the match as a link or a mention.
 func disarm(syntax *regexp.Regexp, text string) string {
 	return syntax.ReplaceAllStringFunc(text, func(match string) string { return match[:1] + "\u200b" + match[1:] })
 }
@@ -349,14 +359,14 @@ func withoutMarkup(text string) string {
 	return disarm(markup, strings.ReplaceAll(excerpt.OneLine(excerpt.Head(text, 4096)), "`", "'"))
 }
 
-// safeName removes markup from a text that names objects and targets, and limits its length. An admin has chosen those names, so a
-// target's URL may stay a link.
+// safeName removes markup from a text that names objects and targets, and limits its length. An
+// admin has chosen those names, so a target's URL may stay a link.
 func safeName(text string) string {
 	return excerpt.Truncate(longWord.ReplaceAllString(withoutMarkup(text), "$1…"), maxName)
 }
 
-// style is the delimiter that is put before and after the cause of an alert, such as a backtick. It keeps the
-// chat service from treating characters in the cause as formatting.
+// style is the delimiter that is put before and after the cause of an alert, such as a backtick. It
+// keeps the chat service from treating characters in the cause as formatting.
 type style string
 
 const (
@@ -364,8 +374,8 @@ const (
 	markdown style = "`"
 )
 
-// reason prepares an untrusted text, which may quote a target, a pod or a node. It disables markup and links, and limits the length. The
-// result begins with a colon, unless it is empty.
+// reason prepares an untrusted text, which may quote a target, a pod or a node. It disables markup
+// and links, and limits the length. The result begins with a colon, unless it is empty.
 func (s style) reason(text string, limit int) string {
 	text = excerpt.Truncate(disarm(address, withoutMarkup(text)), limit)
 	if text == "" {

@@ -30,7 +30,8 @@ func (r *Receiver) sendWebhook(ctx context.Context, m Message) error {
 		maps.DeleteFunc(labels, func(name, value string) bool { return alert.Labels[name] != value })
 		maps.DeleteFunc(annotations, func(name, value string) bool { return alert.Annotations[name] != value })
 		fingerprint := fnv.New64a()
-		// fmt prints a map in the order of its keys, so the same labels always give the same fingerprint.
+		// fmt prints a map in the order of its keys, so the same labels always give the same
+		// fingerprint.
 		fmt.Fprintf(fingerprint, "%q", alert.Labels)
 		fields := m.encode(alert, alert.StartsAt, alert.EndsAt)
 		fields["fingerprint"] = fmt.Sprintf("%016x", fingerprint.Sum64())

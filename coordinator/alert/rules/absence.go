@@ -5,12 +5,13 @@ import (
 	"time"
 )
 
-// Absences is a series of times in which a node or a coordinator was away. It is part of the [Wait] for NodeLost or
-// CoordinatorUnreachable, and so it is forgotten after a break of flapHold. It is empty while a critical alert or a drain
-// accounts for the machine.
+// Absences is a series of times in which a node or a coordinator was away. It is part of the [Wait]
+// for NodeLost or CoordinatorUnreachable, and so it is forgotten after a break of flapHold. It is
+// empty while a critical alert or a drain accounts for the machine.
 //
-// A long series ends in one of two ways. A machine that is away for most of the time is lost. Any other machine only flaps. A new series
-// then begins, so a machine that gets worse is still found to be lost.
+// A long series ends in one of two ways. A machine that is away for most of the time is lost. Any
+// other machine only flaps. A new series then begins, so a machine that gets worse is still found
+// to be lost.
 type Absences struct {
 	Count int `json:"Count"`
 	// Away is the sum of the absences. Back is the sum of the breaks between them.
@@ -18,7 +19,8 @@ type Absences struct {
 	Back time.Duration `json:"Back"`
 }
 
-// flappingKey returns the key of the warning about short absences, for the key of NodeLost or CoordinatorUnreachable.
+// flappingKey returns the key of the warning about short absences, for the key of NodeLost or
+// CoordinatorUnreachable.
 func flappingKey(lost Key) Key {
 	if lost.Name == NodeLost {
 		return keyOf(NodeFlapping, lost.Subject)
@@ -26,8 +28,9 @@ func flappingKey(lost Key) Key {
 	return keyOf(CoordinatorFlapping, lost.Subject)
 }
 
-// isLost is like due, for a node or a coordinator that is away. The critical alert is due if this absence has lasted for the whole wait. It
-// is also due if several absences have lasted that long together, and are longer than the breaks between them.
+// isLost is like due, for a node or a coordinator that is away. The critical alert is due if this
+// absence has lasted for the whole wait. It is also due if several absences have lasted that long
+// together, and are longer than the breaks between them.
 func (c *Cluster) isLost(p problem) bool {
 	var lastBreak time.Duration
 	if w := c.waits[p.key]; w != nil {
@@ -36,8 +39,8 @@ func (c *Cluster) isLost(p problem) bool {
 	p.restarts = true
 	longAway := c.due(p)
 
-	// A machine that is away for about half of the time must not get both alerts by chance. So after the warning, its absences must be
-	// longer than its breaks by a margin.
+	// A machine that is away for about half of the time must not get both alerts by chance. So
+	// after the warning, its absences must be longer than its breaks by a margin.
 	var margin time.Duration
 	if flapping := flappingKey(p.key); c.Firing[flapping] != nil {
 		c.due(problem{key: flapping, hold: flapHold}) // the warning continues
@@ -59,7 +62,8 @@ func (c *Cluster) isLost(p problem) bool {
 	return longAway || mostlyAway
 }
 
-// beginLoss fires the critical alert about a node or a coordinator. That alert replaces the warning about its short absences.
+// beginLoss fires the critical alert about a node or a coordinator. That alert replaces the warning
+// about its short absences.
 func (c *Cluster) beginLoss(key Key, title, summary, description string) *Alert {
 	flapping := flappingKey(key)
 	c.End(flapping, "now lost", c.Now)
@@ -68,8 +72,8 @@ func (c *Cluster) beginLoss(key Key, title, summary, description string) *Alert 
 	return c.begin(key, Critical, title, summary, description)
 }
 
-// judgeAbsences is the rule for NodeFlapping and CoordinatorFlapping. A warning begins only while its machine is back, because an absence
-// that still lasts may be a real loss.
+// judgeAbsences is the rule for NodeFlapping and CoordinatorFlapping. A warning begins only while
+// its machine is back, because an absence that still lasts may be a real loss.
 func (c *Cluster) judgeAbsences() {
 	for lost, w := range c.waits {
 		series := w.Absences
@@ -93,7 +97,8 @@ func (c *Cluster) judgeAbsences() {
 	}
 }
 
-// describeAbsences returns the warning about a series whose last absence has ended at the given time.
+// describeAbsences returns the warning about a series whose last absence has ended at the given
+// time.
 func describeAbsences(key Key, series Absences, end time.Time) *Alert {
 	kind, label, page := "Node", "node", "/node?name="+key.Subject
 	if key.Name == CoordinatorFlapping {

@@ -10,15 +10,17 @@ import (
 )
 
 const (
-	// windowParts sets the limit of bad time in a target's window (see uptime.Window). An alert is due if more than one of this many
-	// parts was bad. That is a quarter of the share that docs/reference/alerts.md promises, because the attempts miss many short spells.
+	// windowParts sets the limit of bad time in a target's window (see uptime.Window). An alert is
+	// due if more than one of this many parts was bad. That is a quarter of the share that
+	// docs/reference/alerts.md promises, because the attempts miss many short spells.
 	windowParts = 20
-	// chanceOutagePeriods and chanceBreakPeriods are the longest outage and the longest good time that a flaky target has by chance, as
-	// multiples of the check's period.
+	// chanceOutagePeriods and chanceBreakPeriods are the longest outage and the longest good time
+	// that a flaky target has by chance, as multiples of the check's period.
 	chanceOutagePeriods, chanceBreakPeriods = 25, 500
 )
 
-// badTime is the measure by which the alerts about a target begin and end. It has the target's recent bad spells, in watched time.
+// badTime is the measure by which the alerts about a target begin and end. It has the target's
+// recent bad spells, in watched time.
 type badTime struct {
 	// spells has the newest spell first.
 	spells []uptime.Spell
@@ -26,21 +28,25 @@ type badTime struct {
 	window time.Duration
 }
 
-// measure returns a target's bad time up to the given time. The function bad says which states count.
+// measure returns a target's bad time up to the given time. The function bad says which states
+// count.
 func measure(target *verdict.Facts, bad func(check.Transition) bool, until time.Time) badTime {
 	window := uptime.Window(target.Check)
-	// The end of an alert looks at the time before the recovery, so the spells must reach back further than one window.
+	// The end of an alert looks at the time before the recovery, so the spells must reach back
+	// further than one window.
 	horizon := max(2*window, uptime.FlapSpells*chanceBreakPeriods*target.Check.Spec.Probe.Period)
 	return badTime{target.Spells(bad, horizon, until), window}
 }
 
-// due reports whether a target that is bad now needs an alert. The parameter extra delays the result.
+// due reports whether a target that is bad now needs an alert. The parameter extra delays the
+// result.
 func (b badTime) due(wait, extra time.Duration) bool {
 	return b.mostlyBad(wait+extra) || b.oftenBad(extra)
 }
 
-// mostlyBad reports whether the target has been bad for at least half of some recent time span. The span must end now, and begin at a
-// moment when the target was bad. Its length must be at least the parameter wait, and at most twice that.
+// mostlyBad reports whether the target has been bad for at least half of some recent time span. The
+// span must end now, and begin at a moment when the target was bad. Its length must be at least the
+// parameter wait, and at most twice that.
 func (b badTime) mostlyBad(wait time.Duration) bool {
 	var bad time.Duration
 	for _, spell := range b.spells {
@@ -53,10 +59,11 @@ func (b badTime) mostlyBad(wait time.Duration) bool {
 	return false
 }
 
-// oftenBad reports whether the target's spells add up to more than its limit, in the window that has ended at the given age.
+// oftenBad reports whether the target's spells add up to more than its limit, in the window that
+// has ended at the given age.
 //
-// A single spell must last for the check's wait, also if it comes soon after a long outage. So each spell counts for at most half of the
-// limit, and it takes three spells to exceed the limit.
+// A single spell must last for the check's wait, also if it comes soon after a long outage. So each
+// spell counts for at most half of the limit, and it takes three spells to exceed the limit.
 func (b badTime) oftenBad(age time.Duration) bool {
 	limit := b.window / windowParts
 	var bad time.Duration
@@ -67,10 +74,12 @@ func (b badTime) oftenBad(age time.Duration) bool {
 	return bad > limit
 }
 
-// flapping reports whether the target has been bad three times within a window, up to its latest spell.
+// flapping reports whether the target has been bad three times within a window, up to its latest
+// spell.
 func (b badTime) flapping() bool { return uptime.Flapping(b.spells, b.window) }
 
-// describeFlapping returns a text such as "4 times in 12m5s, for 3m40s in all". The target must be flapping.
+// describeFlapping returns a text such as "4 times in 12m5s, for 3m40s in all". The target must be
+// flapping.
 func (b badTime) describeFlapping() string {
 	var count int
 	var span, bad time.Duration
@@ -84,7 +93,8 @@ func (b badTime) describeFlapping() string {
 	return fmt.Sprintf("%d times in %v, for %v in all", count, span.Round(time.Second), bad.Round(time.Second))
 }
 
-// series returns the number of the latest spells that have only breaks below the limit between them, and the longest of those breaks.
+// series returns the number of the latest spells that have only breaks below the limit between
+// them, and the longest of those breaks.
 // A break is the good time between two spells.
 func (b badTime) series(limit time.Duration) (count int, longestBreak time.Duration) {
 	for i, spell := range b.spells {
@@ -100,9 +110,10 @@ func (b badTime) series(limit time.Duration) (count int, longestBreak time.Durat
 	return count, longestBreak
 }
 
-// chanceBreak handles a flaky target, whose attempts fail at random. Several random failures in a row look like a short outage, and a good
-// period between two such outages does not prove a recovery. chanceBreak returns how long such a good period can last by chance. It returns
-// 0 if the target does not look flaky, because it had too few outages or its last outage was too long.
+// chanceBreak handles a flaky target, whose attempts fail at random. Several random failures in a
+// row look like a short outage, and a good period between two such outages does not prove a
+// recovery. chanceBreak returns how long such a good period can last by chance. It returns 0 if the
+// target does not look flaky, because it had too few outages or its last outage was too long.
 func (b badTime) chanceBreak(period time.Duration) time.Duration {
 	outages, _ := b.series(chanceBreakPeriods * period)
 	if outages < uptime.FlapSpells || b.spells[0].Length() > chanceOutagePeriods*period {

@@ -32,7 +32,8 @@ func (f *checkFixture) window(duration time.Duration, outcome spec.Outcome) {
 	f.check = unpaused
 }
 
-// messages describes the states that a person gets, such as "+CheckDown -CheckDown". A warning is named by its cause.
+// messages describes the states that a person gets, such as "+CheckDown -CheckDown". A warning is
+// named by its cause.
 func (f *checkFixture) messages() string {
 	var all []string
 	firing := map[string]bool{}

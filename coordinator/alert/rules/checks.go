@@ -17,7 +17,8 @@ import (
 )
 
 const (
-	// maxGroupBytes limits the total length of the target names in one alert, in bytes. Further targets get another alert.
+	// maxGroupBytes limits the total length of the target names in one alert, in bytes. Further
+	// targets get another alert.
 	maxGroupBytes = 32 << 10
 	// explainedTargets applies to an alert about several targets. Only this many targets at
 	// the top of its list can have their own reason shown.
@@ -32,8 +33,8 @@ type checkEvaluation struct {
 	named map[verdict.TargetID][]*targetRule
 	// withheld has the entries of named whose alerts cover no other; see [Silences.Withholds].
 	withheld map[naming]bool
-	// failingChecks has the checks for which CheckDown or ChecksUnconfirmed fires, and is not withheld. withheldChecks has those for which
-	// such an alert is withheld.
+	// failingChecks has the checks for which CheckDown or ChecksUnconfirmed fires, and is not
+	// withheld. withheldChecks has those for which such an alert is withheld.
 	failingChecks, withheldChecks map[spec.ObjectName]bool
 }
 
@@ -43,10 +44,11 @@ type naming struct {
 	rule   *targetRule
 }
 
-// Checks begins and ends the alerts about targets, and about suspect nodes (nodes that fail many targets
-// which other nodes reach). Checks must run after the rule for NodeLost.
+// Checks begins and ends the alerts about targets, and about suspect nodes (nodes that fail many
+// targets which other nodes reach). Checks must run after the rule for NodeLost.
 func Checks(e *Evaluation, table *verdict.Table) {
-	// The clock has stepped since the evaluation began, so the table's times can't be compared with e.Now. The next evaluation can do that.
+	// The clock has stepped since the evaluation began, so the table's times can't be compared with
+	// e.Now. The next evaluation can do that.
 	if table.ClockOffset() != e.ClockOffset {
 		return
 	}
@@ -170,8 +172,9 @@ func (c *checkEvaluation) beginAlerts() {
 	}
 }
 
-// beginHiddenCertificate begins the alert about an expiring certificate, if the target's reason hides it. A target may fail from one
-// node for months, and would otherwise go Down without a warning about its certificate.
+// beginHiddenCertificate begins the alert about an expiring certificate, if the target's reason
+// hides it. A target may fail from one node for months, and would otherwise go Down without a
+// warning about its certificate.
 func (c *checkEvaluation) beginHiddenCertificate(target *verdict.Facts) {
 	isHidden := hasFailuresWarning(target) && !target.ExpiringCertificate.IsZero()
 	isNamed := slices.Contains(c.named[target.ID], certificateRule) || c.coveredBy(target, certificateRule.replacedBy...)
@@ -186,7 +189,8 @@ func (c *checkEvaluation) beginHiddenCertificate(target *verdict.Facts) {
 	c.begin(groupKey{rule: certificateRule}, []*verdict.Facts{&expiring})
 }
 
-// groupCauseOf returns the value of the label "cause" for an alert about a group that includes this target.
+// groupCauseOf returns the value of the label "cause" for an alert about a group that includes this
+// target.
 func groupCauseOf(target *verdict.Facts) string {
 	switch {
 	case target.State.Reason == check.ReasonDependency:
@@ -197,7 +201,8 @@ func groupCauseOf(target *verdict.Facts) string {
 	return "checks"
 }
 
-// begin fires a new alert about the given targets. The alert gets only those labels that have the same value for all these targets.
+// begin fires a new alert about the given targets. The alert gets only those labels that have the
+// same value for all these targets.
 func (c *checkEvaluation) begin(group groupKey, targets []*verdict.Facts) {
 	rule := group.rule
 	alert := c.describe(rule, targets)
@@ -211,8 +216,9 @@ func (c *checkEvaluation) begin(group groupKey, targets []*verdict.Facts) {
 	if rule.cause != "" {
 		alert.Labels["cause"] = rule.cause
 	}
-	// Give each alert about a group of targets a unique label "batch". Alertmanager identifies an alert by its labels. Without this
-	// label, it would treat the alert about a second group as a repeat of the first alert.
+	// Give each alert about a group of targets a unique label "batch". Alertmanager identifies an
+	// alert by its labels. Without this label, it would treat the alert about a second group as a
+	// repeat of the first alert.
 	if rule.grouped {
 		key = Key{Name: rule.name, Subject: fmt.Sprintf("%.6x", sha256.Sum256(fmt.Append(nil, key, c.Now)))}
 		alert.Labels["cause"] = group.cause
@@ -222,9 +228,10 @@ func (c *checkEvaluation) begin(group groupKey, targets []*verdict.Facts) {
 	c.index(key, alert)
 }
 
-// updateAlert updates a firing alert about targets. It ends the alert if all targets have recovered. Otherwise it removes the recovered
-// targets, or applies a higher severity, or a change of the receivers, of Alert.Paused or of the annotation last_hop (the last router
-// that answers on the path to the target).
+// updateAlert updates a firing alert about targets. It ends the alert if all targets have
+// recovered. Otherwise it removes the recovered targets, or applies a higher severity, or a change
+// of the receivers, of Alert.Paused or of the annotation last_hop (the last router that answers on
+// the path to the target).
 func (c *checkEvaluation) updateAlert(rule *targetRule, key Key, alert *Alert) {
 	var remaining []*verdict.Facts
 	var recovered []string
@@ -257,7 +264,8 @@ func (c *checkEvaluation) updateAlert(rule *targetRule, key Key, alert *Alert) {
 		next.Annotations["recovered"] = strings.TrimSpace(strings.Join(recovered, "\n") + "\n" + alert.Annotations["recovered"])
 		c.Fire(key, next)
 	case raised != "":
-		// Receivers route by the severity, and an acknowledgement must end. So a new alert replaces this one.
+		// Receivers route by the severity, and an acknowledgement must end. So a new alert replaces
+		// this one.
 		next := *alert
 		next.Labels = maps.Clone(alert.Labels)
 		next.Labels["severity"] = raised
@@ -311,8 +319,9 @@ func explain(target *verdict.Facts) string {
 	return cmp.Or(target.State.Message, "it is Up, but not steady yet")
 }
 
-// describe returns an alert about targets. The caller adds the labels of the targets. The reason of the verdict is an annotation and not
-// a label. It can change during an outage, and receivers would take a changed label for a second alert.
+// describe returns an alert about targets. The caller adds the labels of the targets. The reason of
+// the verdict is an annotation and not a label. It can change during an outage, and receivers would
+// take a changed label for a second alert.
 func (c *checkEvaluation) describe(rule *targetRule, targets []*verdict.Facts) *Alert {
 	first := targets[0]
 	var ids []verdict.TargetID
@@ -348,7 +357,8 @@ func (c *checkEvaluation) describe(rule *targetRule, targets []*verdict.Facts) *
 	return alert
 }
 
-// nameTargets sets the texts and the page of an alert for one or more targets. reasons explains the first of them, and may be empty.
+// nameTargets sets the texts and the page of an alert for one or more targets. reasons explains the
+// first of them, and may be empty.
 func (r *targetRule) nameTargets(alert *Alert, ids []verdict.TargetID, reasons []string) {
 	id := ids[0]
 	subject := check.TargetName(cmp.Or(alert.Annotations[DisplayName], id.Check.Name), id.Node)
@@ -426,7 +436,8 @@ func labelsOf(rule *targetRule, id verdict.TargetID, of *check.Check) map[string
 // mildSeverities has the severities that are not critical, lowest first.
 var mildSeverities = []string{"none", "info", Warning}
 
-// severityRank orders severities. Each value that a check may set is critical, unless it is one of mildSeverities.
+// severityRank orders severities. Each value that a check may set is critical, unless it is one of
+// mildSeverities.
 func severityRank(severity string) int {
 	if i := slices.Index(mildSeverities, severity); i >= 0 {
 		return i
@@ -434,7 +445,8 @@ func severityRank(severity string) int {
 	return len(mildSeverities)
 }
 
-// raisedSeverity returns the highest severity that the targets' checks now set, if it is higher than the alert's. Otherwise it returns "".
+// raisedSeverity returns the highest severity that the targets' checks now set, if it is higher
+// than the alert's. Otherwise it returns "".
 func (r *targetRule) raisedSeverity(alert *Alert, targets []*verdict.Facts) (raised string) {
 	if r.severity == Warning {
 		return ""
@@ -449,8 +461,9 @@ func (r *targetRule) raisedSeverity(alert *Alert, targets []*verdict.Facts) (rai
 	return raised
 }
 
-// updateSuspects keeps one alert firing for each suspect node, which is a node that fails many targets that other nodes reach. These alerts
-// are the only stored record of the suspect nodes, so a new leader restores the list from them.
+// updateSuspects keeps one alert firing for each suspect node, which is a node that fails many
+// targets that other nodes reach. These alerts are the only stored record of the suspect nodes, so
+// a new leader restores the list from them.
 func (c *checkEvaluation) updateSuspects() {
 	for key, alert := range c.Firing {
 		if key.Name != CheckNodeSuspect {

@@ -14,7 +14,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// checkFixture runs the rule for one check, which one node probes each second. test/promise has whole clusters.
+// checkFixture runs the rule for one check, which one node probes each second. test/promise has
+// whole clusters.
 type checkFixture struct {
 	Evaluation
 	table *verdict.Table

@@ -6,8 +6,9 @@ import (
 	"github.com/musterhq/muster/internal/model/check"
 )
 
-// SetTime begins an evaluation at a wall time that is ahead of the steady time by offset. If the offset has changed, the wall clock has
-// stepped. TermStart and the firing alerts then move with it, so that no duration changes.
+// SetTime begins an evaluation at a wall time that is ahead of the steady time by offset. If the
+// offset has changed, the wall clock has stepped. TermStart and the firing alerts then move with
+// it, so that no duration changes.
 func (e *Evaluation) SetTime(now time.Time, offset time.Duration) {
 	e.Now = now
 	e.ClockStep = offset - e.ClockOffset

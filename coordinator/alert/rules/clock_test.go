@@ -15,7 +15,8 @@ func TestStepsOfTheClockChangeNoWaitAndNoLengthOfAnAlert(t *testing.T) {
 		broken := true
 		leaderless := Leaderless("c1", func() bool { return !broken })
 		for second := 1; second <= 140; second++ {
-			// The clock steps every 20 s: before the alerts begin, while they fire, and while they end.
+			// The clock steps every 20 s: before the alerts begin, while they fire, and while they
+			// end.
 			offset := step * time.Duration(second/20)
 			e.SetTime(start.Add(time.Duration(second)*time.Second+offset), offset)
 			broken = second <= 100

@@ -11,21 +11,25 @@ import (
 )
 
 const (
-	// clusterWait is how long a problem of the cluster must last before its alert begins. A message must arrive within 90 s of a power loss.
-	// The other 40 s are for electing a new leader, and for the delay in which a chat message collects further alerts.
+	// clusterWait is how long a problem of the cluster must last before its alert begins. A message
+	// must arrive within 90 s of a power loss.
+	// The other 40 s are for electing a new leader, and for the delay in which a chat message
+	// collects further alerts.
 	clusterWait = 50 * time.Second
 	// outpostWait replaces clusterWait for a lost outpost. It is shorter, because an outpost that
 	// stops answering still counts as Ready for up to 35 s before this wait begins.
 	outpostWait = 38 * time.Second
-	// effectWait is how long a problem must last before its alert begins, if a lost node could be the cause. It
-	// is longer than clusterWait, so that the alert NodeLost comes first.
+	// effectWait is how long a problem must last before its alert begins, if a lost node could be
+	// the cause. It is longer than clusterWait, so that the alert NodeLost comes first.
 	effectWait = 65 * time.Second
 	// fullShare is the share of its quota at which the store is almost full.
 	fullShare = 0.8
-	// caNotice is how long before the expiry of the cluster's CA an alert begins. coordinatorNotice is the same for a coordinator's
-	// certificate. A coordinator normally renews its certificate 30 days before the expiry, so that alert means that the renewal fails.
+	// caNotice is how long before the expiry of the cluster's CA an alert begins. coordinatorNotice
+	// is the same for a coordinator's certificate. A coordinator normally renews its certificate 30
+	// days before the expiry, so that alert means that the renewal fails.
 	caNotice, coordinatorNotice = 180 * 24 * time.Hour, 7 * 24 * time.Hour
-	// maxNamedPods limits how many waiting pods, and how many moved pods, an alert about a node lists.
+	// maxNamedPods limits how many waiting pods, and how many moved pods, an alert about a node
+	// lists.
 	maxNamedPods = 5
 )
 
@@ -45,11 +49,13 @@ type Control struct {
 	// StoreShare is the used share of the quota. StoreError is why the store accepts no writes.
 	StoreShare float64
 	StoreError error
-	// Frozen is the reason why the leader has paused moving pods off lost nodes, or "" if failover is not paused.
+	// Frozen is the reason why the leader has paused moving pods off lost nodes, or "" if failover
+	// is not paused.
 	Frozen   string
 	CAExpiry time.Time
-	// SplitGroups is a sentence that lists the groups of nodes that can't reach each other. It is set only for a split in which no node
-	// gets the verdict Partitioned. SplitNodes has the nodes of all groups.
+	// SplitGroups is a sentence that lists the groups of nodes that can't reach each other. It is
+	// set only for a split in which no node gets the verdict Partitioned. SplitNodes has the nodes
+	// of all groups.
 	SplitGroups string
 	SplitNodes  []string
 }
@@ -60,7 +66,8 @@ type Coordinator struct {
 	Host string `json:"Host"`
 	// IPs has the addresses of Host, if that is a DNS name.
 	IPs []string `json:"IPs"`
-	// Absence explains why the coordinator does not count for the quorum. It is "" for a healthy coordinator.
+	// Absence explains why the coordinator does not count for the quorum. It is "" for a healthy
+	// coordinator.
 	Absence  string `json:"Absence"`
 	DiskFull bool   `json:"DiskFull"`
 	// Expiry is when the coordinator's certificate expires, or zero if that is unknown.
@@ -76,16 +83,18 @@ func (c Coordinator) runsAt(address string) bool {
 type Node struct {
 	Host, Cause string
 	Outpost     bool
-	// Partitioned is true if the node renews its lease, but the other nodes can't reach it. Staying is set only in
-	// that case. It has the unfinished pods that keep running on the node.
+	// Partitioned is true if the node renews its lease, but the other nodes can't reach it. Staying
+	// is set only in that case. It has the unfinished pods that keep running on the node.
 	Partitioned bool
 	Staying     []Pod
-	// Pods has the pods that wait for the node to return. Moves has a sentence for each pod that has moved because the node was lost.
+	// Pods has the pods that wait for the node to return. Moves has a sentence for each pod that
+	// has moved because the node was lost.
 	Pods  []Pod
 	Moves []string
 }
 
-// ClusterFacts describes what is wrong with the cluster. It leaves out the objects whose alerts are turned off.
+// ClusterFacts describes what is wrong with the cluster. It leaves out the objects whose alerts are
+// turned off.
 type ClusterFacts struct {
 	Control
 	Drains Drains
@@ -93,16 +102,20 @@ type ClusterFacts struct {
 	// The keys of Nodes and Workloads are the subjects of their alerts.
 	Nodes     map[string]*Node
 	Workloads map[string]*Workload
-	// Blocked has the nodes with the condition NetworkBlocked, sorted by name. The key is spec.NodePaths.Cause.
+	// Blocked has the nodes with the condition NetworkBlocked, sorted by name. The key is
+	// spec.NodePaths.Cause.
 	Blocked map[string][]BlockedNode
-	// Resolution returns why a firing alert must end at once, for example because its object was deleted. Otherwise it returns "".
+	// Resolution returns why a firing alert must end at once, for example because its object was
+	// deleted. Otherwise it returns "".
 	Resolution func(Key, *Alert) string
-	// Why returns the cause of a pod's state, as "muster why" prints it. It returns "" while the cause is being looked up, which can take
-	// some seconds. The alert does not begin during that time.
+	// Why returns the cause of a pod's state, as "muster why" prints it. It returns "" while the
+	// cause is being looked up, which can take some seconds. The alert does not begin during that
+	// time.
 	Why func(Pod) string
 }
 
-// Cluster has the rules about nodes, coordinators, the store and workloads. All of them begin and end their alerts through wait.go.
+// Cluster has the rules about nodes, coordinators, the store and workloads. All of them begin and
+// end their alerts through wait.go.
 type Cluster struct {
 	*Evaluation
 	facts ClusterFacts
@@ -112,8 +125,8 @@ type Cluster struct {
 	evaluated time.Time
 }
 
-// NewCluster returns the rules for a new leader. The parameter waits has the timers of the problems,
-// as the previous leader last stored them (see [Cluster.Waits]).
+// NewCluster returns the rules for a new leader. The parameter waits has the timers of the
+// problems, as the previous leader last stored them (see [Cluster.Waits]).
 func NewCluster(waits []Wait) *Cluster {
 	c := &Cluster{waits: map[Key]*Wait{}}
 	for _, w := range waits {
@@ -122,8 +135,9 @@ func NewCluster(waits []Wait) *Cluster {
 	return c
 }
 
-// Evaluate begins and ends the alerts. It handles causes, such as a lost node, before their effects, such as a workload without pods. So
-// the rule for an effect can see that an alert already reports the cause.
+// Evaluate begins and ends the alerts. It handles causes, such as a lost node, before their
+// effects, such as a workload without pods. So the rule for an effect can see that an alert already
+// reports the cause.
 func (c *Cluster) Evaluate(e *Evaluation, facts ClusterFacts) {
 	c.Evaluation = e
 	c.facts = facts
@@ -168,8 +182,8 @@ func (c *Cluster) Evaluate(e *Evaluation, facts ClusterFacts) {
 	e.Drained = c.drainedNodes()
 }
 
-// inheritNamedCoordinators sets Wait.NamedBy from the alerts of the previous leader. That leader may have died after it stored an
-// alert NodeLost, and before it stored the waits.
+// inheritNamedCoordinators sets Wait.NamedBy from the alerts of the previous leader. That leader
+// may have died after it stored an alert NodeLost, and before it stored the waits.
 func (c *Cluster) inheritNamedCoordinators() {
 	for lost, alert := range c.Firing {
 		coordinator := alert.Labels["coordinator"]
@@ -198,26 +212,29 @@ func (e *Evaluation) coversNode(name string) bool {
 	return e.covers(NodeLost, name) || e.covers(NodePartitioned, name)
 }
 
-// explainsPodsOn reports whether the pods on a node need no alert of their own, because the node is the cause. That is so while an alert
-// says that the node is not Ready. It is also so while a drained or flapping node is away.
+// explainsPodsOn reports whether the pods on a node need no alert of their own, because the node is
+// the cause. That is so while an alert says that the node is not Ready. It is also so while a
+// drained or flapping node is away.
 func (c *Cluster) explainsPodsOn(node string) bool {
 	if c.facts.Nodes[node] == nil {
 		return c.coversNode(node)
 	}
-	// A series of absences counts before its alert begins, because it either stays short or leads to such an alert.
+	// A series of absences counts before its alert begins, because it either stays short or leads
+	// to such an alert.
 	w := c.waits[keyOf(NodeLost, node)]
 	awayAgain := w != nil && w.Absences.Count > 1 && !c.withholds(NodeLost, node) && !c.withholds(NodeFlapping, node)
 	return awayAgain || c.covers(NodeFlapping, node) || c.facts.Drains.hasNode(node) || c.coversNode(node)
 }
 
-// lossIsCovered reports whether the alert NodeLost is unnecessary for a node that is not Ready. That is the case if a user
-// has drained the node, or if the node gets the alert NodePartitioned instead.
+// lossIsCovered reports whether the alert NodeLost is unnecessary for a node that is not Ready.
+// That is the case if a user has drained the node, or if the node gets the alert NodePartitioned
+// instead.
 func (c *Cluster) lossIsCovered(name string) bool {
 	return c.facts.Drains.hasNode(name) || c.partitionCovers(name)
 }
 
-// explainPods returns a sentence for each of the first maxNamedPods pods, such as "Pod web waits: …". explained is false while the cause
-// of one of them is still unknown.
+// explainPods returns a sentence for each of the first maxNamedPods pods, such as "Pod web waits:
+// …". explained is false while the cause of one of them is still unknown.
 func (c *Cluster) explainPods(pods []Pod, verb string) (sentences []string, explained bool) {
 	explained = true
 	for _, pod := range pods[:min(len(pods), maxNamedPods)] {
@@ -339,11 +356,13 @@ func (c *Cluster) judgeCoordinator(coordinator Coordinator) {
 	}
 }
 
-// GapKey returns the key of the alert about a monitoring gap, which is a time in which no leader has watched the targets.
+// GapKey returns the key of the alert about a monitoring gap, which is a time in which no leader
+// has watched the targets.
 func GapKey(gap uptime.Gap) Key { return keyOf(MonitoringGap, gap.To.UTC().Format(time.RFC3339)) }
 
-// ReportGap reports a past time in which no leader has watched the targets. The alert begins and ends in the same evaluation. The gap is
-// in steady time, so its key stays the same when the clock steps.
+// ReportGap reports a past time in which no leader has watched the targets. The alert begins and
+// ends in the same evaluation. The gap is in steady time, so its key stays the same when the clock
+// steps.
 func ReportGap(e *Evaluation, gap uptime.Gap) {
 	key := GapKey(gap)
 	summary := fmt.Sprint("muster could not watch for ", gap.To.Sub(gap.From).Round(time.Second))

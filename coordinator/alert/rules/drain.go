@@ -1,6 +1,7 @@
 package rules
 
-// Drains has the nodes whose drain has not ended, and the address of each. A drain announces planned work on a machine.
+// Drains has the nodes whose drain has not ended, and the address of each. A drain announces
+// planned work on a machine.
 type Drains map[string]string
 
 func (d Drains) hasNode(name string) bool {

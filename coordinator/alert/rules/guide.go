@@ -9,15 +9,16 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// These annotations of an alert come from its check; see Alert.Annotations. The check's description gets another name, because an alert's
-// "description" is its cause.
+// These annotations of an alert come from its check; see Alert.Annotations. The check's description
+// gets another name, because an alert's "description" is its cause.
 const (
 	RunbookURL       = "runbook_url"
 	CheckDescription = "check_description"
 	DisplayName      = "display_name"
 )
 
-// guideOf returns the annotations that an alert takes from the checks of its targets. It has only those in which all checks agree.
+// guideOf returns the annotations that an alert takes from the checks of its targets. It has only
+// those in which all checks agree.
 func guideOf(targets []*verdict.Facts) map[string]string {
 	shared := annotationsOf(targets[0].Check)
 	for _, target := range targets[1:] {

@@ -9,38 +9,43 @@ import (
 )
 
 const (
-	// partitionWait is how long a node must be Partitioned (the other nodes can't reach it) before its alert begins. After 30 s the leader
-	// stops the pods that can move to other nodes. The wait is a little longer, so that the alert can list the pods that stay.
+	// partitionWait is how long a node must be Partitioned (the other nodes can't reach it) before
+	// its alert begins. After 30 s the leader stops the pods that can move to other nodes. The wait
+	// is a little longer, so that the alert can list the pods that stay.
 	partitionWait = 35 * time.Second
 	// maxNamedNodes limits the nodes in the text of NodeNetworkBlocked.
 	maxNamedNodes = 10
 )
 
-// SplitKey identifies the alert NodePartitioned about a cluster that has split into groups. Its subject is not a valid
-// node name, so the key never collides with the alert about a single node.
+// SplitKey identifies the alert NodePartitioned about a cluster that has split into groups. Its
+// subject is not a valid node name, so the key never collides with the alert about a single node.
 var SplitKey = keyOf(NodePartitioned, "/split")
 
 // BlockedNode is a node with the condition NetworkBlocked.
 type BlockedNode struct {
 	Name string
-	// Message is the message of the condition. It names the blocked ports, and what to do about them.
+	// Message is the message of the condition. It names the blocked ports, and what to do about
+	// them.
 	Message string
 }
 
-// isPartitioned reports whether a node has the verdict Partitioned, or NodePartitioned fires for it.
+// isPartitioned reports whether a node has the verdict Partitioned, or NodePartitioned fires for
+// it.
 func (c *Cluster) isPartitioned(name string) bool {
 	node := c.facts.Nodes[name]
 	hasVerdict := node != nil && node.Partitioned
 	return hasVerdict || c.fires(NodePartitioned, name)
 }
 
-// partitionCovers reports whether NodePartitioned takes the place of the other alerts about a node's network.
+// partitionCovers reports whether NodePartitioned takes the place of the other alerts about a
+// node's network.
 func (c *Cluster) partitionCovers(name string) bool {
 	return c.isPartitioned(name) && !c.withholds(NodePartitioned, name)
 }
 
-// judgePartition is the rule for NodePartitioned. It is called for each node that is not Ready. Once the alert fires, it continues until
-// the node is Ready again, even if the verdict changes in between.
+// judgePartition is the rule for NodePartitioned. It is called for each node that is not Ready.
+// Once the alert fires, it continues until the node is Ready again, even if the verdict changes in
+// between.
 func (c *Cluster) judgePartition(name string, node *Node) {
 	key := keyOf(NodePartitioned, name)
 	if c.isPartitioned(name) && c.due(problem{key: key, wait: partitionWait, covered: c.facts.Drains.hasNode(name)}) {
@@ -77,11 +82,13 @@ func (c *Cluster) judgeSplit() {
 	}
 }
 
-// withoutPartitioned removes the nodes that the other nodes can't reach, and the nodes of a cluster that has split into groups.
+// withoutPartitioned removes the nodes that the other nodes can't reach, and the nodes of a cluster
+// that has split into groups.
 // The alert NodePartitioned already reports the network problem of these nodes.
 func (c *Cluster) withoutPartitioned(nodes []BlockedNode) []BlockedNode {
-	// The alert about a split of the cluster into groups may fire while the groups are unknown, because a new leader needs some seconds
-	// to find them again. Any node could then be part of the split, so remove all nodes.
+	// The alert about a split of the cluster into groups may fire while the groups are unknown,
+	// because a new leader needs some seconds to find them again. Any node could then be part of
+	// the split, so remove all nodes.
 	if c.facts.SplitGroups == "" && c.covers(SplitKey.Name, SplitKey.Subject) {
 		return nil
 	}
@@ -98,8 +105,9 @@ func (c *Cluster) withoutPartitioned(nodes []BlockedNode) []BlockedNode {
 func (c *Cluster) judgeBlocked(cause string, nodes []BlockedNode) {
 	key := keyOf(NodeNetworkBlocked, cause)
 	nodes = c.withoutPartitioned(nodes)
-	// If a node is not Ready, its condition NetworkBlocked may be out of date. So a new alert needs at least
-	// one Ready node that is not drained. An alert that already fires continues without one.
+	// If a node is not Ready, its condition NetworkBlocked may be out of date. So a new alert needs
+	// at least one Ready node that is not drained. An alert that already fires continues without
+	// one.
 	anyReady := slices.ContainsFunc(nodes, func(n BlockedNode) bool { return c.facts.Nodes[n.Name] == nil && !c.facts.Drains.hasNode(n.Name) })
 	due := c.due(problem{key: key, wait: effectWait, covered: !anyReady})
 	if !anyReady {
@@ -128,7 +136,8 @@ func (c *Cluster) judgeBlocked(cause string, nodes []BlockedNode) {
 	}
 }
 
-// withoutSilenced returns the nodes that NodeNetworkBlocked names. If all nodes are silenced, it returns all: the alert is then silenced.
+// withoutSilenced returns the nodes that NodeNetworkBlocked names. If all nodes are silenced, it
+// returns all: the alert is then silenced.
 func (c *Cluster) withoutSilenced(cause string, nodes []BlockedNode) []BlockedNode {
 	if c.Silences == nil {
 		return nodes
@@ -143,8 +152,9 @@ func (c *Cluster) withoutSilenced(cause string, nodes []BlockedNode) []BlockedNo
 	return others
 }
 
-// describeBlocked returns the texts of NodeNetworkBlocked, and the nodes that they name. The description has the message of the first
-// node. It also names that node, because the others may use different ports.
+// describeBlocked returns the texts of NodeNetworkBlocked, and the nodes that they name. The
+// description has the message of the first node. It also names that node, because the others may
+// use different ports.
 func describeBlocked(nodes []BlockedNode) (summary, description string, names []string) {
 	for _, node := range nodes[:min(len(nodes), maxNamedNodes)] {
 		names = append(names, node.Name)

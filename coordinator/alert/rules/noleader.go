@@ -2,18 +2,20 @@ package rules
 
 import "time"
 
-// These constants count evaluations, which are a second apart. Unlike a time from the clock, the count does not jump when the machine is
-// suspended or its clock is set.
+// These constants count evaluations, which are a second apart. Unlike a time from the clock, the
+// count does not jump when the machine is suspended or its clock is set.
 const (
-	// leaderlessSeconds is how long there must be no leader before the alert begins. A message must arrive within 75 s. The other 25 s are for
-	// noticing the loss of the leader, and for the delay in which a chat message collects further alerts.
+	// leaderlessSeconds is how long there must be no leader before the alert begins. A message must
+	// arrive within 75 s. The other 25 s are for noticing the loss of the leader, and for the delay
+	// in which a chat message collects further alerts.
 	leaderlessSeconds = 50
 	// ledSeconds is how long a leader must stay before the alert ends.
 	ledSeconds = 30
 )
 
-// Leaderless returns the rule for one coordinator's NoLeader. The rule counts the seconds without a leader. Each second with a leader
-// subtracts only half a second, so the alert also begins if leaders come and go.
+// Leaderless returns the rule for one coordinator's NoLeader. The rule counts the seconds without a
+// leader. Each second with a leader subtracts only half a second, so the alert also begins if
+// leaders come and go.
 func Leaderless(coordinator string, reachesLeader func() bool) func(*Evaluation) {
 	key := Key{Name: NoLeader}
 	var absent, present float64

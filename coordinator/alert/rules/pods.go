@@ -1,7 +1,7 @@
 package rules
 
-// This file has the rules for trouble that can leave a workload with ready pods: a probe that can't run, a node without its DaemonSet's
-// pod, and a stuck rollout.
+// This file has the rules for trouble that can leave a workload with ready pods: a probe that can't
+// run, a node without its DaemonSet's pod, and a stuck rollout.
 
 import (
 	"cmp"
@@ -11,14 +11,17 @@ import (
 )
 
 const (
-	// daemonPodWait is how long a node must be without a ready pod of a DaemonSet before the alert DaemonSetPodNotReady begins. It is long
-	// enough for a rollout to stop and start the node's pod.
+	// daemonPodWait is how long a node must be without a ready pod of a DaemonSet before the alert
+	// DaemonSetPodNotReady begins. It is long enough for a rollout to stop and start the node's
+	// pod.
 	daemonPodWait = unavailableWait
-	// deadlineWait is how long a Deployment must be past its progress deadline before the alert RolloutStuck begins. The deadline also
-	// passes while the cluster has no leader, so the next leader needs a moment to notice the progress.
+	// deadlineWait is how long a Deployment must be past its progress deadline before the alert
+	// RolloutStuck begins. The deadline also passes while the cluster has no leader, so the next
+	// leader needs a moment to notice the progress.
 	deadlineWait = 10 * time.Second
-	// daemonNode is the Key.Name of the Wait for one node of a DaemonSet. No alert has this name. It sorts after the names of all alerts,
-	// so [Cluster.Waits] drops these waits first if there are too many.
+	// daemonNode is the Key.Name of the Wait for one node of a DaemonSet. No alert has this name.
+	// It sorts after the names of all alerts, so [Cluster.Waits] drops these waits first if there
+	// are too many.
 	daemonNode = "daemonNode"
 )
 
@@ -26,9 +29,11 @@ const (
 type Rollout struct {
 	// Revision identifies the template that is rolled out.
 	Revision string
-	// Updated is the number of pods that have this template. The rollout makes progress when the number reaches a new maximum.
+	// Updated is the number of pods that have this template. The rollout makes progress when the
+	// number reaches a new maximum.
 	Updated int32
-	// Deadline is how long the rollout may make no progress. It is 0 for a Deployment, whose status says that its own deadline has passed.
+	// Deadline is how long the rollout may make no progress. It is 0 for a Deployment, whose status
+	// says that its own deadline has passed.
 	Deadline time.Duration
 }
 
@@ -40,8 +45,9 @@ func (c *Cluster) reportsCause(subject string, p Pod) bool {
 	return crashes || waits || blocked || c.explainsPodsOn(p.Node)
 }
 
-// warnsAboutPod reports whether DaemonSetPodNotReady or RolloutStuck fires, and explains a pod for which hasProblem is true. These alerts
-// can begin before the alert about the pod's own problem. That second alert would only repeat the cause.
+// warnsAboutPod reports whether DaemonSetPodNotReady or RolloutStuck fires, and explains a pod for
+// which hasProblem is true. These alerts can begin before the alert about the pod's own problem.
+// That second alert would only repeat the cause.
 func (c *Cluster) warnsAboutPod(subject string, w *Workload, hasProblem func(Pod) bool) bool {
 	for _, name := range []string{DaemonSetPodNotReady, RolloutStuck} {
 		alert := c.Firing[keyOf(name, subject)]
@@ -76,7 +82,8 @@ func (c *Cluster) judgeProbes(subject string, w *Workload) {
 	if !c.due(problem{key: key, wait: effectWait, covered: cause == nil, version: w.Version}) {
 		return
 	}
-	// If the probe leaves the workload without a ready pod, this alert takes the place of WorkloadUnavailable.
+	// If the probe leaves the workload without a ready pod, this alert takes the place of
+	// WorkloadUnavailable.
 	severity := Warning
 	if w.Unavailable && cause.BlockedByProbe {
 		severity = Critical
@@ -86,8 +93,9 @@ func (c *Cluster) judgeProbes(subject string, w *Workload) {
 
 // judgeDaemonPods is the rule for the alert DaemonSetPodNotReady.
 //
-// During a healthy rollout or a series of reboots, some node is always without a ready pod. So each node has its own Wait until the alert
-// begins. The alert then fires until all Ready nodes have a ready pod.
+// During a healthy rollout or a series of reboots, some node is always without a ready pod. So each
+// node has its own Wait until the alert begins. The alert then fires until all Ready nodes have a
+// ready pod.
 func (c *Cluster) judgeDaemonPods(subject string, w *Workload) {
 	if len(w.UnservedNodes) == 0 {
 		return
@@ -141,8 +149,9 @@ func (c *Cluster) judgeRollout(subject string, w *Workload) {
 		return
 	}
 	key := keyOf(RolloutStuck, subject)
-	// The deadline limits one period without progress. So the Wait begins again with each step of the rollout. Unlike other problems,
-	// separate periods don't add up: a StatefulSet also lacks a pod for a moment at each eviction.
+	// The deadline limits one period without progress. So the Wait begins again with each step of
+	// the rollout. Unlike other problems, separate periods don't add up: a StatefulSet also lacks a
+	// pod for a moment at each eviction.
 	if wait := c.waits[key]; wait != nil && r.Deadline > 0 {
 		progressed := wait.Version != r.Revision || r.Updated > wait.Updated
 		interrupted := wait.Good >= minBreak && !c.fires(RolloutStuck, subject)

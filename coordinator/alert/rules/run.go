@@ -11,8 +11,9 @@ import (
 	"github.com/musterhq/muster/internal/model/check"
 )
 
-// This file has the rule for the runs of jobs. A server that recovers needs no message, but a backup that has failed is still missing
-// after the next success. So each failed or overdue run of a push check is an event, which stays pending until a CheckDown has counted it.
+// This file has the rule for the runs of jobs. A server that recovers needs no message, but a
+// backup that has failed is still missing after the next success. So each failed or overdue run of
+// a push check is an event, which stays pending until a CheckDown has counted it.
 
 // These annotations of CheckDown count the runs of a job; see Alert.Annotations.
 const (
@@ -21,14 +22,17 @@ const (
 )
 
 const (
-	// transitWait delays the alert about an overdue run. A ping that has reached another coordinator in time may still be on its way.
+	// transitWait delays the alert about an overdue run. A ping that has reached another
+	// coordinator in time may still be on its way.
 	transitWait = 5 * time.Second
-	// flappingJobHold is how long a flapping job must have no failure before its alert ends. Otherwise a job that fails and succeeds in
-	// turn would cause two messages and several writes for each failure.
+	// flappingJobHold is how long a flapping job must have no failure before its alert ends.
+	// Otherwise a job that fails and succeeds in turn would cause two messages and several writes
+	// for each failure.
 	flappingJobHold = 3 * time.Minute
 )
 
-// followsRuns reports whether the runs of a job decide about a target's CheckDown. A push check with a wait is judged like a server.
+// followsRuns reports whether the runs of a job decide about a target's CheckDown. A push check
+// with a wait is judged like a server.
 func followsRuns(target *verdict.Facts) bool {
 	return target.Check.Spec.Probe.Push != nil && *target.Check.Spec.AlertAfter == 0
 }
@@ -38,7 +42,8 @@ func (c *checkEvaluation) leftToRuns(rule *targetRule, target *verdict.Facts) bo
 	return rule.name == CheckDown && followsRuns(target) && c.table.Failures(target.ID).Count > 0
 }
 
-// beginRunAlerts begins a CheckDown for each job with pending failures, or clears the failures that need no alert.
+// beginRunAlerts begins a CheckDown for each job with pending failures, or clears the failures that
+// need no alert.
 func (c *checkEvaluation) beginRunAlerts() {
 	for target := range c.table.FailedJobs() {
 		first := c.table.Failures(target.ID).First
@@ -65,12 +70,13 @@ func (c *checkEvaluation) beginRunAlert(target *verdict.Facts, first check.RunFa
 	failed := *target
 	failed.State = check.Transition{Time: first.Time, Verdict: check.Down, Reason: first.Reason, Message: first.Message}
 	c.begin(groupKey{rule: c.ruleFor(&failed)}, []*verdict.Facts{&failed})
-	// A receiver may still lack the job's previous alert, and Alertmanager may still hold it. With the same labels, this alert would
-	// replace that one, and a failed run would be named nowhere.
+	// A receiver may still lack the job's previous alert, and Alertmanager may still hold it. With
+	// the same labels, this alert would replace that one, and a failed run would be named nowhere.
 	c.Firing[Key{Name: CheckDown, Target: target.ID}].Labels["failed_at"] = first.Time.UTC().Format(time.RFC3339)
 }
 
-// needsNoRunAlert reports whether the pending failures of a job without a CheckDown will never get one.
+// needsNoRunAlert reports whether the pending failures of a job without a CheckDown will never get
+// one.
 func (c *checkEvaluation) needsNoRunAlert(target *verdict.Facts) bool {
 	switch {
 	case alertsAreOff(target.Check):
@@ -82,7 +88,8 @@ func (c *checkEvaluation) needsNoRunAlert(target *verdict.Facts) bool {
 	return !followsRuns(target) && target.State.Verdict != check.Down
 }
 
-// unsent reports whether a working receiver still waits for the latest state of a target's CheckDown.
+// unsent reports whether a working receiver still waits for the latest state of a target's
+// CheckDown.
 func (c *checkEvaluation) unsent(target *verdict.Facts) bool {
 	return c.Unsent != nil && c.Unsent(Key{Name: CheckDown, Target: target.ID})
 }
@@ -101,15 +108,17 @@ func (c *checkEvaluation) decideRunEnd(target *verdict.Facts) ending {
 	}
 	past := measure(target, uptime.IsDown, c.Now)
 	mayRelapse := past.flapping() && past.spells[0].End < flappingJobHold
-	// A receiver gets only the latest state of an alert. So the alert must not end while a chat still collects its beginning.
+	// A receiver gets only the latest state of an alert. So the alert must not end while a chat
+	// still collects its beginning.
 	if c.unsent(target) || mayRelapse {
 		return ending{}
 	}
 	return end
 }
 
-// countRuns writes the failures of each job into its CheckDown. It must run after the alerts have begun and ended. The failures stay
-// pending until the alert ends, so a new leader finds them even if the alert was not stored.
+// countRuns writes the failures of each job into its CheckDown. It must run after the alerts have
+// begun and ended. The failures stay pending until the alert ends, so a new leader finds them even
+// if the alert was not stored.
 func (c *checkEvaluation) countRuns() {
 	for target := range c.table.FailedJobs() {
 		key := Key{Name: CheckDown, Target: target.ID}

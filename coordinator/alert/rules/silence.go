@@ -15,11 +15,14 @@ const (
 	AcknowledgedReason = "acknowledged_reason"
 )
 
-// Silences is what the rules know about silences. A silenced alert begins and ends like any other, and only its messages stop.
+// Silences is what the rules know about silences. A silenced alert begins and ends like any other,
+// and only its messages stop.
 type Silences interface {
-	// Matching returns the sorted names of the silences that match these labels, without acknowledgements.
+	// Matching returns the sorted names of the silences that match these labels, without
+	// acknowledgements.
 	Matching(labels map[string]string) []string
-	// Withholds reports whether a silence keeps a firing alert from a receiver that has never got it. Such an alert covers no other.
+	// Withholds reports whether a silence keeps a firing alert from a receiver that has never got
+	// it. Such an alert covers no other.
 	// The silence may also be an acknowledgement, or one in an Alertmanager.
 	// The target selects one of the alert's targets, and is zero for other subjects.
 	Withholds(key Key, alert *Alert, target verdict.TargetID) bool
@@ -31,7 +34,8 @@ func (e *Evaluation) withholds(name, subject string) bool {
 	return e.Silences != nil && e.Firing[key] != nil && e.Silences.Withholds(key, e.Firing[key], verdict.TargetID{})
 }
 
-// covers reports whether an alert about the cluster fires, and may take the place of the alerts about its effects.
+// covers reports whether an alert about the cluster fires, and may take the place of the alerts
+// about its effects.
 func (e *Evaluation) covers(name, subject string) bool {
 	return e.Firing[keyOf(name, subject)] != nil && !e.withholds(name, subject)
 }
@@ -46,8 +50,8 @@ func (c *checkEvaluation) silencesOf(rule *targetRule, target *verdict.Facts) st
 	return strings.Join(c.Silences.Matching(withAllLabels(labels, target.Check)), " ")
 }
 
-// LabelsAlone returns the labels by which silences match one target of an alert. They are those of an alert about this target alone, and
-// the further labels that its check has now.
+// LabelsAlone returns the labels by which silences match one target of an alert. They are those of
+// an alert about this target alone, and the further labels that its check has now.
 func LabelsAlone(key Key, alert *Alert, id verdict.TargetID, of *check.Check) map[string]string {
 	rule := ruleOf(key)
 	if rule == nil || !rule.grouped {
@@ -59,7 +63,8 @@ func LabelsAlone(key Key, alert *Alert, id verdict.TargetID, of *check.Check) ma
 	return withAllLabels(labels, of)
 }
 
-// withAllLabels adds the missing labels of a check. An alert carries only some of them, and only as they were at its start.
+// withAllLabels adds the missing labels of a check. An alert carries only some of them, and only as
+// they were at its start.
 func withAllLabels(labels map[string]string, of *check.Check) map[string]string {
 	for _, key := range slices.Sorted(maps.Keys(of.Labels)) {
 		if name := check.RoutingLabelName(key); labels[name] == "" {
@@ -69,8 +74,9 @@ func withAllLabels(labels map[string]string, of *check.Check) map[string]string 
 	return labels
 }
 
-// Without returns an alert about a group of targets as a receiver gets it while some of them are silenced. Its texts name the hidden
-// targets neither as bad nor as recovered. Its labels stay, because they identify it.
+// Without returns an alert about a group of targets as a receiver gets it while some of them are
+// silenced. Its texts name the hidden targets neither as bad nor as recovered. Its labels stay,
+// because they identify it.
 func Without(key Key, alert *Alert, hidden []verdict.TargetID) *Alert {
 	rule := ruleOf(key)
 	if len(hidden) == 0 || rule == nil || !rule.grouped {
@@ -111,7 +117,8 @@ func Without(key Key, alert *Alert, hidden []verdict.TargetID) *Alert {
 	return &rest
 }
 
-// nameNoTarget is like nameTargets, for a message that only reports recoveries, because all other targets are silenced.
+// nameNoTarget is like nameTargets, for a message that only reports recoveries, because all other
+// targets are silenced.
 func (r *targetRule) nameNoTarget(alert *Alert) {
 	alert.Targets = nil
 	alert.Reasons = nil

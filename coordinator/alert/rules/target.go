@@ -13,31 +13,38 @@ import (
 const (
 	// relapseTime is the longest break after which a second spell still counts as a relapse.
 	relapseTime = 3 * time.Minute
-	// dependencyWait limits how long the alert about a target is delayed while the check that it depends on (dependsOn) is failing. In that
-	// time, an alert about the dependency may begin, and then no alert about the target is needed.
+	// dependencyWait limits how long the alert about a target is delayed while the check that it
+	// depends on (dependsOn) is failing. In that time, an alert about the dependency may begin, and
+	// then no alert about the target is needed.
 	dependencyWait = 2 * time.Minute
-	// knownTime is how long an Unknown target must have another verdict before the alert ChecksUnknown ends. When a lost node returns, both
-	// ChecksUnknown and NodeLost end. The value is chosen so that both ends arrive in the same chat message.
+	// knownTime is how long an Unknown target must have another verdict before the alert
+	// ChecksUnknown ends. When a lost node returns, both ChecksUnknown and NodeLost end. The value
+	// is chosen so that both ends arrive in the same chat message.
 	knownTime = 25 * time.Second
-	// gapWait is the delay before an alert about a push check whose ping may have been lost (verdict Unknown, reason Gap). In this time,
-	// other coordinators can deliver the pings that they have queued. The usual delay, verdict.Grace, is too long here, because the check
-	// may leave this state before the delay ends.
+	// gapWait is the delay before an alert about a push check whose ping may have been lost
+	// (verdict Unknown, reason Gap). In this time, other coordinators can deliver the pings that
+	// they have queued. The usual delay, verdict.Grace, is too long here, because the check may
+	// leave this state before the delay ends.
 	gapWait = 10 * time.Second
 )
 
 // targetRule describes one of the alerts about targets.
 type targetRule struct {
 	name, severity string
-	// cause tells apart the rules that have the name CheckWarning. It is the value of their label "cause".
+	// cause tells apart the rules that have the name CheckWarning. It is the value of their label
+	// "cause".
 	cause string
-	// title is the first part of the alert's title. adjective describes the targets in the alert's text.
+	// title is the first part of the alert's title. adjective describes the targets in the alert's
+	// text.
 	title, adjective string
-	// begins reports whether a state of a target counts toward the start of the alert. continues reports whether a state keeps the alert
-	// firing.
+	// begins reports whether a state of a target counts toward the start of the alert. continues
+	// reports whether a state keeps the alert firing.
 	begins, continues func(check.Transition) bool
-	// replacedBy has the names of the more severe alerts. If one of them fires for a target, this alert ends for that target.
+	// replacedBy has the names of the more severe alerts. If one of them fires for a target, this
+	// alert ends for that target.
 	replacedBy []string
-	// grouped is true if targets share one alert when their alerts would begin at about the same time.
+	// grouped is true if targets share one alert when their alerts would begin at about the same
+	// time.
 	grouped bool
 }
 
@@ -45,11 +52,12 @@ func isWarning(s check.Transition) bool { return s.Verdict == check.Warning }
 func isNotUp(s check.Transition) bool   { return s.Verdict != check.Up }
 func isFailing(s check.Transition) bool { return uptime.IsDown(s) || verdict.MayBeDown(s.Reason) }
 
-// isFailingOrWarning reports whether a state shows trouble of the target itself. A time in which no node could probe it does not, and
-// may have been planned by a drain.
+// isFailingOrWarning reports whether a state shows trouble of the target itself. A time in which no
+// node could probe it does not, and may have been planned by a drain.
 func isFailingOrWarning(s check.Transition) bool { return isFailing(s) || isWarning(s) }
 
-// isNotPassing reports whether the verdict is Down or Unknown. Unknown is included, because it does not show that the target has recovered.
+// isNotPassing reports whether the verdict is Down or Unknown. Unknown is included, because it does
+// not show that the target has recovered.
 func isNotPassing(s check.Transition) bool { return isNotUp(s) && !isWarning(s) }
 
 // isFlaky reports whether a target has the reason Flaky, or had it right before it went Down.
@@ -62,7 +70,8 @@ func isFlaky(target *verdict.Facts) bool {
 	return false
 }
 
-// targetRules has a rule for every state other than Up. A target gets the first rule whose function "begins" accepts its state.
+// targetRules has a rule for every state other than Up. A target gets the first rule whose function
+// "begins" accepts its state.
 var targetRules = []*targetRule{
 	{name: CheckDown, severity: Critical, title: "Down", adjective: "Down", begins: uptime.IsDown, continues: isNotPassing},
 	{
@@ -86,13 +95,15 @@ var (
 	}
 )
 
-// warningRule returns the rule for one cause of warnings. Each cause needs another remedy, and so has an alert of its own.
+// warningRule returns the rule for one cause of warnings. Each cause needs another remedy, and so
+// has an alert of its own.
 func warningRule(label string, cause verdict.WarningCause) *targetRule {
 	return &targetRule{
 		name: CheckWarning, severity: Warning, cause: label, title: "Warning", adjective: "Warning",
 		begins: func(s check.Transition) bool { return isWarning(s) && verdict.CauseOf(s.Reason) == cause },
 		continues: func(s check.Transition) bool {
-			// Another cause may hide this one. But if the target shows a cause that this one would hide, this one is gone.
+			// Another cause may hide this one. But if the target shows a cause that this one would
+			// hide, this one is gone.
 			isGone := isWarning(s) && verdict.CauseOf(s.Reason) > cause
 			return isNotUp(s) && !isGone
 		},
@@ -113,8 +124,9 @@ func ruleOf(key Key) *targetRule {
 	return nil
 }
 
-// decision says whether an alert about a target begins now, and if not, why. docs/reference/alerts.md promises an alert for every
-// bad target. Only the decisions muted, alreadyNamed, covered, drained and nodeAway are exceptions to that promise. Each "awaits"
+// decision says whether an alert about a target begins now, and if not, why.
+// docs/reference/alerts.md promises an alert for every bad target. Only the decisions muted,
+// alreadyNamed, covered, drained and nodeAway are exceptions to that promise. Each "awaits"
 // decision only delays the alert for a limited time.
 type decision string
 
@@ -142,8 +154,8 @@ func alertsAreOff(check *check.Check) bool {
 	return check.Spec.NoAlert || check.Annotations[spec.AnnotationAlert] == "false"
 }
 
-// inRecurringWindow reports whether a check is muted only by a maintenance with a schedule. Its alerts go on then, because they
-// would otherwise end and begin again with each window.
+// inRecurringWindow reports whether a check is muted only by a maintenance with a schedule. Its
+// alerts go on then, because they would otherwise end and begin again with each window.
 func inRecurringWindow(check *check.Check, now time.Time) bool {
 	return now.Before(check.PausedUntil()) && check.PauseRecurs() && !alertsAreOff(check)
 }
@@ -163,8 +175,9 @@ func (c *checkEvaluation) allNodesLost(target *verdict.Facts) bool {
 	return target.Nodes > 0 && len(target.Unready) == target.Nodes && !slices.ContainsFunc(target.Unready, unreported)
 }
 
-// ownNodeIsAway reports whether a target of a check with eachNode is Unknown only because of its node. The alerts about nodes report
-// that. After its return, the node gets as much time for its first vote as a node that has just joined.
+// ownNodeIsAway reports whether a target of a check with eachNode is Unknown only because of its
+// node. The alerts about nodes report that. After its return, the node gets as much time for its
+// first vote as a node that has just joined.
 func (c *checkEvaluation) ownNodeIsAway(target *verdict.Facts) bool {
 	if target.ID.Node == "" {
 		return false
@@ -177,7 +190,8 @@ func (c *checkEvaluation) ownNodeIsAway(target *verdict.Facts) bool {
 
 // decideStart decides whether a rule's alert about a target begins now.
 func (c *checkEvaluation) decideStart(rule *targetRule, target *verdict.Facts) decision {
-	// An alert about a dependency can replace the alert about this target. That is only allowed if it goes to the same receivers.
+	// An alert about a dependency can replace the alert about this target. That is only allowed if
+	// it goes to the same receivers.
 	// Otherwise the people who are responsible for this target might get no message.
 	mayCover := slices.DeleteFunc(slices.Clone(target.Dependencies), func(dependency *check.Check) bool {
 		isWithheld := c.withheldChecks[dependency.Key()] && !c.failingChecks[dependency.Key()]
@@ -196,14 +210,15 @@ func (c *checkEvaluation) decideStart(rule *targetRule, target *verdict.Facts) d
 		return nodeAway
 	case !c.hasEvidence(rule, target):
 		return awaitsEvidence
-	// All nodes that probe this target are lost, and the alert NodeLost already fires for them. Begin this alert at once, so that one message
-	// can report both the nodes and the target.
+	// All nodes that probe this target are lost, and the alert NodeLost already fires for them.
+	// Begin this alert at once, so that one message can report both the nodes and the target.
 	case c.allNodesLost(target):
 		return begins
 	case !c.lasted(rule, target, 0, c.Now):
 		return awaitsTime
-	// A vote stays until the node's next attempt, so the target may have recovered unnoticed. A spell that is shorter than the wait must
-	// give no message. So only the time up to the latest bad attempt counts.
+	// A vote stays until the node's next attempt, so the target may have recovered unnoticed. A
+	// spell that is shorter than the wait must give no message. So only the time up to the latest
+	// bad attempt counts.
 	case !target.Confirmed.IsZero() && !c.lasted(rule, target, 0, target.Confirmed):
 		return awaitsAttempt
 	case len(mayCover) > 0 && !c.lasted(rule, target, dependencyWait, c.Now):
@@ -220,8 +235,9 @@ func (c *checkEvaluation) reachesReceivers(dependency, check *check.Check) bool 
 	return !slices.ContainsFunc(c.Route(check.Spec.Receivers), func(name string) bool { return !slices.Contains(reached, name) })
 }
 
-// hasEvidence reports whether the current votes (the results of the probing nodes) support the target's verdict. Votes can be missing, for
-// example after a change of the leader. The target then keeps its old verdict without evidence, for at most verdict.Grace.
+// hasEvidence reports whether the current votes (the results of the probing nodes) support the
+// target's verdict. Votes can be missing, for example after a change of the leader. The target then
+// keeps its old verdict without evidence, for at most verdict.Grace.
 func (c *checkEvaluation) hasEvidence(rule *targetRule, target *verdict.Facts) bool {
 	switch {
 	case rule == unknownRule:
@@ -236,16 +252,19 @@ func (c *checkEvaluation) hasEvidence(rule *targetRule, target *verdict.Facts) b
 	return target.Failing > 0
 }
 
-// nodesHaveReconnected reports whether the nodes have had the time to send their votes to this leader.
+// nodesHaveReconnected reports whether the nodes have had the time to send their votes to this
+// leader.
 func (c *checkEvaluation) nodesHaveReconnected() bool {
 	return c.Now.Sub(c.TermStart) >= verdict.ReconnectTime
 }
 
-// lasted reports whether a target's bad time up to the parameter until is enough for an alert. The parameter extra delays the result.
+// lasted reports whether a target's bad time up to the parameter until is enough for an alert. The
+// parameter extra delays the result.
 //
-// A target may alternate between bad states, such as Down and Unknown, so that no single state lasts long enough. So if no alert names the
-// target yet, the times of all bad states are added up. If the target has often failed or had a warning, the alert is due. If it has
-// mostly been bad, the state that this rule is about needs to last only one minute, or alertAfter if that is shorter.
+// A target may alternate between bad states, such as Down and Unknown, so that no single state
+// lasts long enough. So if no alert names the target yet, the times of all bad states are added up.
+// If the target has often failed or had a warning, the alert is due. If it has mostly been bad, the
+// state that this rule is about needs to last only one minute, or alertAfter if that is shorter.
 func (c *checkEvaluation) lasted(rule *targetRule, target *verdict.Facts, extra time.Duration, until time.Time) bool {
 	if !rule.begins(target.State) {
 		return false
@@ -257,15 +276,17 @@ func (c *checkEvaluation) lasted(rule *targetRule, target *verdict.Facts, extra 
 	if target.State.Reason == check.ReasonGap {
 		return c.Now.Sub(target.State.Time) >= gapWait+extra
 	}
-	// Before a target becomes Unconfirmed, it has already been failing while it waited for more votes.
+	// Before a target becomes Unconfirmed, it has already been failing while it waited for more
+	// votes.
 	// Subtract that time from the wait for the alert.
 	if target.State.Reason == check.ReasonUnconfirmed {
 		waited := target.Undecided - c.Now.Sub(target.State.Time)
 		wait -= min(max(waited, 0), verdict.Grace, wait)
 	}
 	own := measure(target, rule.begins, until)
-	// A flaky target fails some of its attempts, so it has short outages by chance. The alert CheckWarning already reports that. So CheckDown
-	// begins only if the target is Down for at least half of the time.
+	// A flaky target fails some of its attempts, so it has short outages by chance. The alert
+	// CheckWarning already reports that. So CheckDown begins only if the target is Down for at
+	// least half of the time.
 	if rule.name == CheckDown && isFlaky(target) && c.coveredBy(target, CheckWarning) {
 		return own.mostlyBad(wait + extra)
 	}
@@ -284,8 +305,10 @@ func (c *checkEvaluation) lasted(rule *targetRule, target *verdict.Facts, extra 
 	return waitIsOver && own.mostlyBad(min(wait, time.Minute)+extra)
 }
 
-// groupWait returns how long an alert for several targets is delayed after its first target is due, so that the other targets can join.
-// Targets with the same problem become due at different times, because their attempts are spread over the check's period.
+// groupWait returns how long an alert for several targets is delayed after its first target is due,
+// so that the other targets can join.
+// Targets with the same problem become due at different times, because their attempts are spread
+// over the check's period.
 func (r *targetRule) groupWait(target *verdict.Facts) time.Duration {
 	if !r.grouped {
 		return 0
@@ -296,23 +319,28 @@ func (r *targetRule) groupWait(target *verdict.Facts) time.Duration {
 	return min(target.Check.Spec.Probe.Period, 30*time.Second) + 5*time.Second
 }
 
-// ending says why and since when an alert no longer applies to a target. The zero value means that the alert still applies.
+// ending says why and since when an alert no longer applies to a target. The zero value means that
+// the alert still applies.
 type ending struct {
 	resolution string
 	since      time.Time
-	// awaitsGroup means that the update of the alert should wait, because its other targets may recover soon.
+	// awaitsGroup means that the update of the alert should wait, because its other targets may
+	// recover soon.
 	awaitsGroup bool
-	// longOverdue means that the update must no longer wait for other targets that have recovered, but may relapse.
+	// longOverdue means that the update must no longer wait for other targets that have recovered,
+	// but may relapse.
 	longOverdue bool
 }
 
 // NowUp is the resolution of an alert whose targets are Up again.
 var NowUp = resolutionFor(check.Up)
 
-// resolutionFor returns the resolution of an alert that ends because its target has got another verdict.
+// resolutionFor returns the resolution of an alert that ends because its target has got another
+// verdict.
 func resolutionFor(current check.Verdict) string { return "now " + string(current) }
 
-// decideEnd decides whether a rule's alert still applies to a target. The target is nil if it was removed.
+// decideEnd decides whether a rule's alert still applies to a target. The target is nil if it was
+// removed.
 func (c *checkEvaluation) decideEnd(rule *targetRule, target *verdict.Facts) ending {
 	switch {
 	case target == nil:
@@ -333,7 +361,8 @@ func (c *checkEvaluation) decideEnd(rule *targetRule, target *verdict.Facts) end
 	past := measure(target, rule.continues, c.Now)
 	recovered := recoveryOf(rule, target)
 	good := c.Now.Sub(recovered)
-	// Gaps and pauses are no good time. The exception is a target that recovers in a recurring window, which may be open for hours.
+	// Gaps and pauses are no good time. The exception is a target that recovers in a recurring
+	// window, which may be open for hours.
 	if len(past.spells) > 0 && !target.State.Paused {
 		good = past.spells[0].End
 	}
@@ -342,14 +371,16 @@ func (c *checkEvaluation) decideEnd(rule *targetRule, target *verdict.Facts) end
 		return ending{}
 	}
 	resolution := resolutionFor(target.State.Verdict)
-	// The cause of this warning is gone, and another one remains. "now Warning" would read like a new problem.
+	// The cause of this warning is gone, and another one remains. "now Warning" would read like a
+	// new problem.
 	if rule.name == CheckWarning && isWarning(target.State) {
 		resolution = "resolved"
 	}
 	return ending{resolution: resolution, since: recovered, awaitsGroup: overdue < rule.groupWait(target), longOverdue: overdue >= relapseTime}
 }
 
-// recoveryOf returns since when a target has had no state that keeps a rule's alert firing. The target must not have such a state now.
+// recoveryOf returns since when a target has had no state that keeps a rule's alert firing. The
+// target must not have such a state now.
 func recoveryOf(rule *targetRule, target *verdict.Facts) time.Time {
 	since := target.State.Time
 	for _, state := range target.Backward() {
@@ -361,15 +392,18 @@ func recoveryOf(rule *targetRule, target *verdict.Facts) time.Time {
 	return since
 }
 
-// hasFailuresWarning reports whether a target is Warning because some of its attempts fail. That reason hides all others.
+// hasFailuresWarning reports whether a target is Warning because some of its attempts fail. That
+// reason hides all others.
 func hasFailuresWarning(target *verdict.Facts) bool { return failuresRule.begins(target.State) }
 
-// isRenewedBehindFailures reports whether a target's certificate no longer expires soon, although its reason can't show that.
+// isRenewedBehindFailures reports whether a target's certificate no longer expires soon, although
+// its reason can't show that.
 func isRenewedBehindFailures(target *verdict.Facts) bool {
 	return hasFailuresWarning(target) && 2*target.Passing > target.Nodes && target.ExpiringCertificate.IsZero()
 }
 
-// keepFiringFor returns how long a target must stay recovered before its alert ends. The name is from Prometheus' alerting rules.
+// keepFiringFor returns how long a target must stay recovered before its alert ends. The name is
+// from Prometheus' alerting rules.
 func (r *targetRule) keepFiringFor(target *verdict.Facts, past badTime) time.Duration {
 	wait := *target.Check.Spec.AlertAfter
 	keep := min(2*wait, time.Minute)
@@ -380,8 +414,9 @@ func (r *targetRule) keepFiringFor(target *verdict.Facts, past badTime) time.Dur
 	if target.Check.Spec.Probe.Push != nil && !past.flapping() {
 		return 0
 	}
-	// The target has relapsed. Its next break may be longer than the earlier ones, and must not look like a recovery. The breaks of a
-	// target that is just bad enough for an alert last almost half of its window.
+	// The target has relapsed. Its next break may be longer than the earlier ones, and must not
+	// look like a recovery. The breaks of a target that is just bad enough for an alert last almost
+	// half of its window.
 	limit := max(relapseTime, wait)
 	if past.flapping() {
 		limit = past.window / 2

@@ -7,25 +7,28 @@ import (
 )
 
 const (
-	// recoveryTime is how long a problem must be absent before its alert ends. flapHold replaces recoveryTime for a problem that
-	// is flapping (it disappears and returns).
+	// recoveryTime is how long a problem must be absent before its alert ends. flapHold replaces
+	// recoveryTime for a problem that is flapping (it disappears and returns).
 	recoveryTime, flapHold = 30 * time.Second, 150 * time.Second
-	// minBreak is how long a problem must be absent before its return counts as a relapse. maxRelapses is the number of relapses after which
-	// the alert begins, even if the problem was present only briefly each time.
+	// minBreak is how long a problem must be absent before its return counts as a relapse.
+	// maxRelapses is the number of relapses after which the alert begins, even if the problem was
+	// present only briefly each time.
 	minBreak, maxRelapses = 5 * time.Second, 5
-	// notableTime is how long a problem must last before it is taken seriously. An ordinary start or restart causes shorter problems.
+	// notableTime is how long a problem must last before it is taken seriously. An ordinary start
+	// or restart causes shorter problems.
 	notableTime = 10 * time.Second
-	// maxStep limits the time that one evaluation adds to a Wait. Without it, a suspension of the machine between two evaluations would count
-	// as time in which the problem was observed.
+	// maxStep limits the time that one evaluation adds to a Wait. Without it, a suspension of the
+	// machine between two evaluations would count as time in which the problem was observed.
 	maxStep = 5 * time.Second
 	// maxSavedWaits limits the result of Cluster.Waits to about 100 kB.
 	maxSavedWaits = 500
 )
 
-// Wait is the progress of a problem toward the start or the end of its alert. It is stored as JSON. Only durations are stored, so the
-// next leader can continue even if its clock differs.
+// Wait is the progress of a problem toward the start or the end of its alert. It is stored as JSON.
+// Only durations are stored, so the next leader can continue even if its clock differs.
 //
-// A Wait is in one of four states. The state is not stored, because it follows from Good and from whether the alert fires:
+// A Wait is in one of four states. The state is not stored, because it follows from Good and from
+// whether the alert fires:
 //
 //	              problem is present   problem is absent
 //	no alert      pending              dormant
@@ -40,37 +43,46 @@ const (
 //	recovering → dormant     Good reaches the larger of Hold and recoveryTime, and the alert ends
 //	dormant    → (no Wait)   Good reaches the larger of Hold and flapHold
 //
-// There are two exceptions. After a restore from a snapshot, a recovering alert already ends when Good reaches minBreak. And a Wait is
-// deleted at once if its alert ends for another reason, such as the deletion of its object.
+// There are two exceptions. After a restore from a snapshot, a recovering alert already ends when
+// Good reaches minBreak. And a Wait is deleted at once if its alert ends for another reason, such
+// as the deletion of its object.
 //
 // These invariants hold after each evaluation:
 //
 //   - Each firing alert of [Cluster] has a Wait.
-//   - Good is 0 while the problem is present. Only then does Bad grow, and only up to the problem's wait.
+//   - Good is 0 while the problem is present. Only then does Bad grow, and only up to the problem's
+//     wait.
 //   - Hold never decreases.
 type Wait struct {
 	Key Key `json:"Key"`
-	// Bad is the total time for which the problem was present. Each return of the problem adds an extra 1/maxRelapses of
-	// problem.wait. Bad does not grow while another alert already reports the cause. When the alert ends, Bad is set to notableTime,
-	// so that a quick return counts as flapping. For a node or a coordinator that is away, Bad is only the time of the current absence.
+	// Bad is the total time for which the problem was present. Each return of the problem adds an
+	// extra 1/maxRelapses of problem.wait. Bad does not grow while another alert already reports
+	// the cause. When the alert ends, Bad is set to notableTime, so that a quick return counts as
+	// flapping. For a node or a coordinator that is away, Bad is only the time of the current
+	// absence.
 	Bad time.Duration `json:"Bad"`
 	// Good is the time since the problem was last present.
 	Good time.Duration `json:"Good"`
-	// Hold is how long the problem must be absent before its alert ends. Values below recoveryTime have no effect.
+	// Hold is how long the problem must be absent before its alert ends. Values below recoveryTime
+	// have no effect.
 	Hold time.Duration `json:"Hold"`
-	// Version is the value of problem.version when the problem was last present. It changes with each rollout of a workload.
+	// Version is the value of problem.version when the problem was last present. It changes with
+	// each rollout of a workload.
 	Version string `json:"Version"`
-	// Updated is used only for the alert RolloutStuck. It is the highest value of Rollout.Updated that the rollout has reached.
+	// Updated is used only for the alert RolloutStuck. It is the highest value of Rollout.Updated
+	// that the rollout has reached.
 	Updated int32 `json:"Updated,omitempty"`
-	// NamedBy is used only for the alert CoordinatorUnreachable. It is the name of a lost node whose alert NodeLost
-	// already mentions the unreachable coordinator.
+	// NamedBy is used only for the alert CoordinatorUnreachable. It is the name of a lost node
+	// whose alert NodeLost already mentions the unreachable coordinator.
 	NamedBy string `json:"NamedBy"`
 	// Absences is used only for the alerts NodeLost and CoordinatorUnreachable.
 	Absences Absences `json:"Absences,omitzero"`
-	// Drained is used only for the alert NodeLost. It is true if the node was drained during its latest absence.
+	// Drained is used only for the alert NodeLost. It is true if the node was drained during its
+	// latest absence.
 	Drained bool `json:"Drained,omitzero"`
 
-	// start becomes the StartsAt of the alert. It is zero until the problem is present, and again after the alert has ended.
+	// start becomes the StartsAt of the alert. It is zero until the problem is present, and again
+	// after the alert has ended.
 	start time.Time
 	// seen is the time of the last evaluation in which the problem was present.
 	seen time.Time
@@ -107,18 +119,22 @@ func (s waitState) hasAlert() bool { return s == firing || s == recovering }
 // problem is something that is wrong in this evaluation.
 type problem struct {
 	key Key
-	// wait is how long the problem must last before its alert begins. hold is the minimum time for which the
-	// problem must be absent before its alert ends.
+	// wait is how long the problem must last before its alert begins. hold is the minimum time for
+	// which the problem must be absent before its alert ends.
 	wait, hold time.Duration
-	// covered means that another firing alert already reports the cause. The problem's own alert then neither begins nor ends.
+	// covered means that another firing alert already reports the cause. The problem's own alert
+	// then neither begins nor ends.
 	covered bool
-	// version changes with each rollout of a workload. New pods are unready while they start, and that must not count as a relapse.
+	// version changes with each rollout of a workload. New pods are unready while they start, and
+	// that must not count as a relapse.
 	version string
-	// restarts means that the wait begins again with each relapse. isLost sets it, and adds up the earlier times itself.
+	// restarts means that the wait begins again with each relapse. isLost sets it, and adds up the
+	// earlier times itself.
 	restarts bool
 }
 
-// due records that a problem is present in this evaluation. It reports whether the problem's alert must begin.
+// due records that a problem is present in this evaluation. It reports whether the problem's alert
+// must begin.
 func (c *Cluster) due(p problem) bool {
 	w := c.waits[p.key]
 	rolledOut := w != nil && c.stateOf(w) == dormant && w.Version != p.version
@@ -184,11 +200,13 @@ func (c *Cluster) countRecoveries() {
 	}
 }
 
-// Waits returns the waits that must be stored, so that the next leader can pass them to NewCluster. The result stays the same while no
-// problem appears or disappears, even if alerts are firing. So it rarely causes a write to the store.
+// Waits returns the waits that must be stored, so that the next leader can pass them to NewCluster.
+// The result stays the same while no problem appears or disappears, even if alerts are firing. So
+// it rarely causes a write to the store.
 //
-// To save writes, it normally leaves out brief problems, and the time since a problem has gone. One takeover loses little by that. A series
-// of takeovers would lose it again and again, so the result is complete while terms are frequent.
+// To save writes, it normally leaves out brief problems, and the time since a problem has gone. One
+// takeover loses little by that. A series of takeovers would lose it again and again, so the result
+// is complete while terms are frequent.
 func (c *Cluster) Waits() (waits []Wait) {
 	complete := c.facts.Terms.Frequent(c.SteadyNow())
 	for _, w := range c.waits {

@@ -11,19 +11,22 @@ import (
 )
 
 const (
-	// unavailableWait is how long a workload must have no ready pod before the alert WorkloadUnavailable begins. It is long enough for a
-	// rollout to stop and start a workload's only pod.
+	// unavailableWait is how long a workload must have no ready pod before the alert
+	// WorkloadUnavailable begins. It is long enough for a rollout to stop and start a workload's
+	// only pod.
 	unavailableWait = 150 * time.Second
-	// maxCrashHold limits how long a pod must run before PodCrashLooping ends. After the same time, an agent forgets a container's
-	// earlier crashes.
+	// maxCrashHold limits how long a pod must run before PodCrashLooping ends. After the same time,
+	// an agent forgets a container's earlier crashes.
 	maxCrashHold = 10 * time.Minute
-	// maxRunDelay is how late the run of a CronJob may be before the alert CronJobMissed begins. catchUpWait is the last part of
-	// that delay, and it counts only while the cluster has a leader. So after an outage of the cluster, the leader has time to
-	// start the late run before an alert begins.
+	// maxRunDelay is how late the run of a CronJob may be before the alert CronJobMissed begins.
+	// catchUpWait is the last part of that delay, and it counts only while the cluster has a
+	// leader. So after an outage of the cluster, the leader has time to start the late run before
+	// an alert begins.
 	maxRunDelay, catchUpWait = 5 * time.Minute, 30 * time.Second
 )
 
-// Workload is a workload with a problem. A pod without an owner is its own workload, and the Jobs of a CronJob belong to the CronJob.
+// Workload is a workload with a problem. A pod without an owner is its own workload, and the Jobs
+// of a CronJob belong to the CronJob.
 type Workload struct {
 	Kind string
 	spec.ObjectName
@@ -35,15 +38,19 @@ type Workload struct {
 	Pods []Pod
 	// HasMutedPod means that a pod is left out of Pods because its alerts are turned off.
 	HasMutedPod bool
-	// Failure is the condition of a failed Job. It is nil if no Job has failed, or if the CronJob has succeeded since then.
+	// Failure is the condition of a failed Job. It is nil if no Job has failed, or if the CronJob
+	// has succeeded since then.
 	Failure *spec.Condition
-	// MissedSince is set for a CronJob whose due run has not started. It is when the first missed run was due.
+	// MissedSince is set for a CronJob whose due run has not started. It is when the first missed
+	// run was due.
 	MissedSince time.Time
-	// Waiting is copied from the workload's status if MissedSince, Rollout or UnservedNodes is set. It says what blocks the workload.
+	// Waiting is copied from the workload's status if MissedSince, Rollout or UnservedNodes is set.
+	// It says what blocks the workload.
 	Waiting string
 	// ErroredPods has the pods with a probe that can't run, sorted by name. They may be ready.
 	ErroredPods []Pod
-	// UnservedNodes is set only for a DaemonSet. It has the Ready nodes that should have a ready pod, and have none. It is sorted.
+	// UnservedNodes is set only for a DaemonSet. It has the Ready nodes that should have a ready
+	// pod, and have none. It is sorted.
 	UnservedNodes []string
 	// Rollout is nil unless a rollout may be stuck.
 	Rollout *Rollout
@@ -52,22 +59,26 @@ type Workload struct {
 // Pod is a pod with a problem.
 type Pod struct {
 	Name spec.ObjectName
-	// Node is the node to which the pod is bound. The pod of a DaemonSet has its node even before it is bound.
+	// Node is the node to which the pod is bound. The pod of a DaemonSet has its node even before
+	// it is bound.
 	Node    string
 	Created time.Time
 	// NodeIsAway is true if the pod's node is not Ready. The pod's status may then be out of date.
 	NodeIsAway bool
 	// BlockedByProbe is true if the pod is not ready because one of its probes can't run.
 	BlockedByProbe bool
-	// Waits is true if the pod waits for a failover to another node. BacksOff is true if a container is in CrashLoopBackOff. Restarted is true
-	// if a container has terminated and is not ready again. Failed is true if the pod has failed.
+	// Waits is true if the pod waits for a failover to another node. BacksOff is true if a
+	// container is in CrashLoopBackOff. Restarted is true if a container has terminated and is not
+	// ready again. Failed is true if the pod has failed.
 	Waits, BacksOff, Restarted, Failed bool
-	// LastRun is how long a restarted container ran before it terminated. With several of them, it is the longest time.
+	// LastRun is how long a restarted container ran before it terminated. With several of them, it
+	// is the longest time.
 	LastRun time.Duration
 }
 
 func (c *Cluster) judgeWorkload(subject string, w *Workload) {
-	// report records that a problem is present, and begins its alert if it is due. selects finds the pods that have the problem.
+	// report records that a problem is present, and begins its alert if it is due. selects finds
+	// the pods that have the problem.
 	report := func(name string, p problem, state string, selects func(Pod) bool) {
 		p.key = keyOf(name, subject)
 		p.version = w.Version
@@ -85,8 +96,8 @@ func (c *Cluster) judgeWorkload(subject string, w *Workload) {
 
 	backsOff := func(p Pod) bool { return p.BacksOff }
 	if i := slices.IndexFunc(w.Pods, backsOff); i >= 0 {
-		// A container that crashed after running for some time may do so again. It counts as recovered only when
-		// it has run for more than twice that time.
+		// A container that crashed after running for some time may do so again. It counts as
+		// recovered only when it has run for more than twice that time.
 		hold := min(recoveryTime+2*w.Pods[i].LastRun, maxCrashHold)
 		covered := reported || c.warnsAboutPod(subject, w, func(p Pod) bool { return p.Restarted })
 		report(PodCrashLooping, problem{wait: effectWait, hold: hold, covered: covered}, "is crash-looping", backsOff)
@@ -102,8 +113,8 @@ func (c *Cluster) judgeWorkload(subject string, w *Workload) {
 	c.judgeDaemonPods(subject, w)
 	c.judgeRollout(subject, w)
 
-	// The alert WorkloadUnavailable is left out if another alert already reports the cause, but only if that alert is critical. A warning
-	// about some pods must not hide the loss of all pods.
+	// The alert WorkloadUnavailable is left out if another alert already reports the cause, but
+	// only if that alert is critical. A warning about some pods must not hide the loss of all pods.
 	critical := func(name string) bool {
 		return c.covers(name, subject) && c.Firing[keyOf(name, subject)].Labels["severity"] == Critical
 	}
@@ -121,11 +132,13 @@ func (c *Cluster) judgeWorkload(subject string, w *Workload) {
 	}
 }
 
-// beginWorkload fires an alert about a workload. The alert's description explains why the pod w.Pods[index] is not ready. A negative index
-// means that there is no pod to explain. If the explanation is still being looked up, the alert does not begin yet.
+// beginWorkload fires an alert about a workload. The alert's description explains why the pod
+// w.Pods[index] is not ready. A negative index means that there is no pod to explain. If the
+// explanation is still being looked up, the alert does not begin yet.
 func (c *Cluster) beginWorkload(key Key, w *Workload, state string, index int) {
 	severity := Warning
-	// A crashing pod can be ready for a moment. So the alert is also critical if the workload was unavailable a short time ago.
+	// A crashing pod can be ready for a moment. So the alert is also critical if the workload was
+	// unavailable a short time ago.
 	outage := c.waits[keyOf(WorkloadUnavailable, key.Subject)]
 	recentOutage := outage != nil && outage.Good < recoveryTime && key.Name != JobFailed
 	if w.Unavailable || recentOutage {
@@ -150,8 +163,9 @@ func podAt(pods []Pod, index int) *Pod {
 	return &pods[index]
 }
 
-// beginWithCause fires an alert about a workload, and returns it. The description explains the state of the pod, which may be nil. While
-// that explanation is being looked up, beginWithCause does nothing and returns nil.
+// beginWithCause fires an alert about a workload, and returns it. The description explains the
+// state of the pod, which may be nil. While that explanation is being looked up, beginWithCause
+// does nothing and returns nil.
 func (c *Cluster) beginWithCause(key Key, w *Workload, severity, state string, pod *Pod) *Alert {
 	description := cmp.Or(w.Waiting, "There is no pod to examine")
 	if pod != nil {

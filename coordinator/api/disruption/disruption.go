@@ -1,13 +1,14 @@
-// Package disruption computes the status of PodDisruptionBudgets and decides whether they allow an eviction. It does no I/O.
+// Package disruption computes the status of PodDisruptionBudgets and decides whether they allow an
+// eviction. It does no I/O.
 //
-// The caller must serialize concurrent evictions. To do so, each eviction must update the spec.BudgetState of every affected
-// budget with a compare-and-swap.
+// The caller must serialize concurrent evictions. To do so, each eviction must update the
+// spec.BudgetState of every affected budget with a compare-and-swap.
 package disruption
 
 import "github.com/musterhq/muster/internal/model/spec"
 
-// NoReplicas is the value of Pod.Replicas if the pod's owner has no replica count, such as a Job. A budget
-// treats such a pod like a pod without an owner.
+// NoReplicas is the value of Pod.Replicas if the pod's owner has no replica count, such as a Job. A
+// budget treats such a pod like a pod without an owner.
 const NoReplicas = -1
 
 // Pod contains the state of a pod that matters to disruption budgets.
@@ -59,12 +60,12 @@ func Count(b *spec.PodDisruptionBudget, pods []Pod) spec.PodDisruptionBudgetStat
 	return st
 }
 
-// Exempt reports whether a pod may be evicted regardless of PodDisruptionBudgets. This is true if the pod is pending, has
-// finished, or is already being deleted or moved.
+// Exempt reports whether a pod may be evicted regardless of PodDisruptionBudgets. This is true if
+// the pod is pending, has finished, or is already being deleted or moved.
 func Exempt(p *Pod) bool { return p.Leaving || p.Phase == spec.PhasePending || p.Phase.Final() }
 
-// Allows reports whether a budget with status st allows the eviction of a pod that it selects. An unready pod may be evicted if
-// enough other pods are healthy, or if the policy is AlwaysAllow.
+// Allows reports whether a budget with status st allows the eviction of a pod that it selects. An
+// unready pod may be evicted if enough other pods are healthy, or if the policy is AlwaysAllow.
 func Allows(b *spec.PodDisruptionBudget, st spec.PodDisruptionBudgetStatus, p *Pod) bool {
 	switch {
 	case Exempt(p):

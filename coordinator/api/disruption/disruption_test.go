@@ -20,8 +20,8 @@ func budget(minAvailable, maxUnavailable *spec.IntOrPercent) *spec.PodDisruption
 	}}
 }
 
-// group returns n pods, of which the given number are ready. If replicas is negative, the pods have no owner. Otherwise, they
-// belong to one Deployment.
+// group returns n pods, of which the given number are ready. If replicas is negative, the pods have
+// no owner. Otherwise, they belong to one Deployment.
 func group(n, ready int, replicas int32) (pods []Pod) {
 	for i := range n {
 		p := Pod{
@@ -166,8 +166,8 @@ type evictionRead struct {
 	lost      int // how many times a pod had become unhealthy by itself before this eviction read the pods
 }
 
-// This test interleaves evictions with readiness changes and node losses. Each eviction has two steps, a read and a write. The
-// write fails if another eviction has committed since the read.
+// This test interleaves evictions with readiness changes and node losses. Each eviction has two
+// steps, a read and a write. The write fails if another eviction has committed since the read.
 func TestEvictionsNeverTakeTheHealthyPodsBelowTheBudget(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		n := rapid.IntRange(1, 8).Draw(t, "pods")

@@ -1,7 +1,9 @@
-// Package plain decides whether a check is plain. A user with the role responder may write and try only plain checks.
+// Package plain decides whether a check is plain. A user with the role responder may write and try
+// only plain checks.
 //
-// A plain check only reads from its targets. It carries no credential, and it has no effect on other objects. The package lists what such
-// a check may have, and refuses everything else. So a new field of the API is refused until someone adds it to the list.
+// A plain check only reads from its targets. It carries no credential, and it has no effect on
+// other objects. The package lists what such a check may have, and refuses everything else. So a
+// new field of the API is refused until someone adds it to the list.
 package plain
 
 import (
@@ -32,10 +34,12 @@ var handlers = []spec.CheckHandler{check.HandlerHTTP, check.HandlerTCP, check.Ha
 // methods lists the HTTP methods of plain checks. The empty method means GET.
 var methods = []string{"", "GET", "HEAD"}
 
-// methodOverride matches the headers with which many web frameworks replace the method of a request.
+// methodOverride matches the headers with which many web frameworks replace the method of a
+// request.
 var methodOverride = regexp.MustCompile(`(?i)^x[-_](http[-_])?method([-_]override)?$`)
 
-// annotations lists the annotations that a plain check may have. They are texts for people, and the mark of "muster apply".
+// annotations lists the annotations that a plain check may have. They are texts for people, and the
+// mark of "muster apply".
 var annotations = []string{
 	spec.AnnotationDisplayName, check.LabelGroup, check.AnnotationDescription, check.AnnotationRunbookURL, spec.AnnotationApplied,
 }
@@ -68,7 +72,8 @@ var allowedFields = map[protoreflect.Name][]protoreflect.Name{
 	"Duration":  {"seconds", "nanos"},
 }
 
-// refusedFields describes the other fields. It only improves the message, because a field that is in neither table is refused too.
+// refusedFields describes the other fields. It only improves the message, because a field that is
+// in neither table is refused too.
 var refusedFields = map[protoreflect.FullName]Violation{
 	"muster.v1.CheckProbe.exec":               {"spec.exec", "a plugin"},
 	"muster.v1.CheckProbe.websocket":          {"spec.websocket", "a WebSocket"},
@@ -116,7 +121,8 @@ func inFields(m protoreflect.Message) *Violation {
 	return nil
 }
 
-// messagesIn returns the messages that are the value of a field, or the elements of its list. The allowed maps contain only texts.
+// messagesIn returns the messages that are the value of a field, or the elements of its list. The
+// allowed maps contain only texts.
 func messagesIn(field protoreflect.FieldDescriptor, value protoreflect.Value) (messages []protoreflect.Message) {
 	if field.Message() == nil || field.IsMap() {
 		return nil
@@ -130,7 +136,8 @@ func messagesIn(field protoreflect.FieldDescriptor, value protoreflect.Value) (m
 	return messages
 }
 
-// inTargets searches for another protocol. It need not search for a login, because only the URL of a database is valid with a user.
+// inTargets searches for another protocol. It need not search for a login, because only the URL of
+// a database is valid with a user.
 func inTargets(targets []string) *Violation {
 	for i, target := range targets {
 		if handler := check.HandlerOf(target); !slices.Contains(handlers, handler) {
@@ -140,7 +147,8 @@ func inTargets(targets []string) *Violation {
 	return nil
 }
 
-// inRequest searches for a request that can change something at the target, or that logs in. request may be nil.
+// inRequest searches for a request that can change something at the target, or that logs in.
+// request may be nil.
 func inRequest(request *check.HTTP) *Violation {
 	if request == nil {
 		return nil
@@ -160,7 +168,8 @@ func inRequest(request *check.HTTP) *Violation {
 	return nil
 }
 
-// inMeta searches the labels and annotations. Labels select a check for public pages, notices and the routes of alerts.
+// inMeta searches the labels and annotations. Labels select a check for public pages, notices and
+// the routes of alerts.
 func inMeta(m *spec.Meta) *Violation {
 	for _, key := range slices.Sorted(maps.Keys(m.Labels)) {
 		if key != check.LabelGroup {

@@ -1,5 +1,6 @@
-// Package rebuild creates a coordinator's data directory from a snapshot, for "muster snapshot restore". Package restore has the rules
-// for the coordinator that starts on this directory. The packages are separate, so that those rules don't depend on etcd's server.
+// Package rebuild creates a coordinator's data directory from a snapshot, for "muster snapshot
+// restore". Package restore has the rules for the coordinator that starts on this directory. The
+// packages are separate, so that those rules don't depend on etcd's server.
 package rebuild
 
 import (
@@ -28,7 +29,8 @@ import (
 // Errors returned by CreateDataDir.
 var (
 	ErrNotEmpty = errors.New("is not empty: choose a new directory")
-	// ErrSecretsKey means that the snapshot contains Secrets or settings, and no matching key was provided.
+	// ErrSecretsKey means that the snapshot contains Secrets or settings, and no matching key was
+	// provided.
 	ErrSecretsKey = errors.New("the snapshot contains Secrets or settings, but not their encryption key")
 )
 
@@ -36,14 +38,15 @@ var (
 type Options struct {
 	// SecretsKey is the optional path of the encryption key for Secrets and settings.
 	SecretsKey string
-	// WithoutSecrets allows the restore to proceed although Secrets and settings cannot be decrypted.
+	// WithoutSecrets allows the restore to proceed although Secrets and settings cannot be
+	// decrypted.
 	WithoutSecrets bool
 	Now            time.Time
 	Log            *slog.Logger
 }
 
-// CreateDataDir creates a coordinator's data directory from a snapshot file. If dir already exists, it must be empty. The
-// directory is built under a temporary name and then renamed atomically.
+// CreateDataDir creates a coordinator's data directory from a snapshot file. If dir already exists,
+// it must be empty. The directory is built under a temporary name and then renamed atomically.
 func CreateDataDir(ctx context.Context, file, dir string, o Options) (*snapshot.Summary, *restore.State, error) {
 	dir, err := filepath.Abs(dir)
 	if err != nil {
@@ -56,8 +59,9 @@ func CreateDataDir(ctx context.Context, file, dir string, o Options) (*snapshot.
 	case len(entries) > 0:
 		return nil, nil, fmt.Errorf("data directory %s %w", dir, ErrNotEmpty)
 	}
-	// Find the longest lease that a node may still have. It is at least ShutdownTTL, because a coordinator that shuts down gracefully extends
-	// all leases to that value. The old coordinator may have done so after the snapshot was taken.
+	// Find the longest lease that a node may still have. It is at least ShutdownTTL, because a
+	// coordinator that shuts down gracefully extends all leases to that value. The old coordinator
+	// may have done so after the snapshot was taken.
 	longest := fence.ShutdownTTL
 	sum, err := snapshot.Read(file, func(r snapshot.Record) error {
 		if r.Family() == string(store.NodeLeases) {
@@ -106,8 +110,9 @@ func build(ctx context.Context, file, dir string, state *restore.State, o Option
 	if err := mark.CheckSpace(minFreeBytes); err != nil {
 		return err
 	}
-	// The modification time of this file tells the coordinator when the cluster last ran. Set it to the time of the snapshot, because the
-	// restored store has no results of checks after that time.
+	// The modification time of this file tells the coordinator when the cluster last ran. Set it to
+	// the time of the snapshot, because the restored store has no results of checks after that
+	// time.
 	alive := filepath.Join(dir, datadir.AliveFile)
 	if err := errors.Join(os.WriteFile(alive, nil, 0o600), os.Chtimes(alive, state.Time, state.Time)); err != nil {
 		return err
@@ -158,7 +163,8 @@ func build(ctx context.Context, file, dir string, state *restore.State, o Option
 // minFreeBytes is the disk space that etcd needs for one WAL segment and some data.
 const minFreeBytes = 80 << 20
 
-// restoreRecord checks that a record can be decoded, adjusts it for the restored store, and reports whether to keep it.
+// restoreRecord checks that a record can be decoded, adjusts it for the restored store, and reports
+// whether to keep it.
 func restoreRecord(r *snapshot.Record, codec wire.Codec, state *restore.State, o Options) (keep bool, err error) {
 	family := store.Family(r.Family())
 	value, err := codec.Decode(string(family), r.Value)
@@ -192,8 +198,9 @@ func restoreRecord(r *snapshot.Record, codec wire.Codec, state *restore.State, o
 			return false, err
 		}
 	case store.NodeLeases:
-		// A lease that is closed in the snapshot may have been opened again afterwards, so the node may still run its pods. To be safe, restore
-		// every lease as open, with the longest possible TTL.
+		// A lease that is closed in the snapshot may have been opened again afterwards, so the node
+		// may still run its pods. To be safe, restore every lease as open, with the longest
+		// possible TTL.
 		l := *value.(*spec.NodeLease)
 		l.State = spec.LeaseOpen
 		l.TTL = state.Longest
@@ -208,8 +215,9 @@ func restoreRecord(r *snapshot.Record, codec wire.Codec, state *restore.State, o
 	return true, nil
 }
 
-// checkSettings fails if the snapshot has settings that the key can't decrypt, unless the user accepts their loss. The restored
-// coordinator would replace them with its own flags, and might then have no receivers for its alerts.
+// checkSettings fails if the snapshot has settings that the key can't decrypt, unless the user
+// accepts their loss. The restored coordinator would replace them with its own flags, and might
+// then have no receivers for its alerts.
 func checkSettings(record *spec.Blob, key wire.Sealer, o Options) error {
 	_, onlyDefaults, err := trust.OpenSettings(record.Data, key)
 	switch {

@@ -155,7 +155,8 @@ func TestRestoreKeepsEpochsAndRaisesRevision(t *testing.T) {
 	if err := w.Err(); !errors.Is(err, store.ErrCompacted) {
 		t.Errorf("watch from before the restore: got %v, want %v", err, store.ErrCompacted)
 	}
-	// Restored bindings keep their epochs, so a compare-and-swap with such an epoch succeeds. The new binding gets a higher epoch.
+	// Restored bindings keep their epochs, so a compare-and-swap with such an epoch succeeds. The
+	// new binding gets a higher epoch.
 	key := store.BindingKey(name(7))
 	rev, err := db.Commit(t.Context(), store.Txn{
 		If: []store.Cond{{Key: key, Revision: epochs[key.String()]}}, Then: []store.Write{

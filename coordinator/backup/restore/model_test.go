@@ -19,8 +19,8 @@ type instance struct {
 	stopped  bool
 }
 
-// history models one fenced pod on two nodes. As with the real fence, a new epoch starts only after the previous one has stopped
-// or its deadline has passed.
+// history models one fenced pod on two nodes. As with the real fence, a new epoch starts only after
+// the previous one has stopped or its deadline has passed.
 type history struct {
 	now   int
 	node  int
@@ -90,7 +90,8 @@ func TestOnlyNewestEpochOfFencedPodSurvivesRestore(t *testing.T) {
 			}
 			return rev
 		}
-		// The binding must get the same revision as in the snapshot. Advance the store to just before that revision by rewriting the pod.
+		// The binding must get the same revision as in the snapshot. Advance the store to just
+		// before that revision by rewriting the pod.
 		name := spec.ObjectName{Namespace: "default", Name: "db"}
 		for put(store.PodKey(name), &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: "db", UID: "u"}, Spec: &spec.PodSpec{}}) < epoch-1 {
 		}

@@ -37,7 +37,8 @@ func TestRestoredRevisionExceedsAllRevisionsOfLostStore(t *testing.T) {
 	})
 }
 
-// restoredStore returns a restored in-memory store with one pod bound to n1, together with its cache and the pod's epoch.
+// restoredStore returns a restored in-memory store with one pod bound to n1, together with its
+// cache and the pod's epoch.
 func restoredStore(t *testing.T, status *spec.ReportedStatus) (*store.Cache, *memory.Store, int64) {
 	t.Helper()
 	db := memory.New()
@@ -268,8 +269,8 @@ func TestUnconfirmedFastPodsStartImmediatelyAndOthersAreSpared(t *testing.T) {
 			t.Fatalf("%d rewrites before the node has reported, want 0", n)
 		}
 		w.ReportLocalPods(cache.View(), "n1", nil)
-		// Change the failover class to fenced. The pod may have moved after the snapshot was taken, and may still run on another
-		// node. It therefore must not get a new binding yet.
+		// Change the failover class to fenced. The pod may have moved after the snapshot was taken,
+		// and may still run on another node. It therefore must not get a new binding yet.
 		fenced := pod.Clone()
 		fenced.Annotations = nil
 		write(store.Txn{Then: []store.Write{{Key: store.PodKey(name), Value: fenced}}})

@@ -13,8 +13,9 @@ import (
 	"github.com/musterhq/muster/internal/sys/atomicfile"
 )
 
-// Save creates a snapshot file at path, with mode 0600. The callback produces the content. The file appears atomically, after it
-// has been synced and verified. With replace=false, an existing file causes an error that matches [os.ErrExist].
+// Save creates a snapshot file at path, with mode 0600. The callback produces the content. The file
+// appears atomically, after it has been synced and verified. With replace=false, an existing file
+// causes an error that matches [os.ErrExist].
 func Save(path string, replace bool, write func(io.Writer) error) (*Summary, error) {
 	f, err := os.CreateTemp(filepath.Dir(path), tempPattern(filepath.Base(path)))
 	if err != nil {
@@ -38,7 +39,8 @@ func Save(path string, replace bool, write func(io.Writer) error) (*Summary, err
 	return summary, atomicfile.SyncParent(path)
 }
 
-// writeAndClose fills a file with the callback's output and syncs it. It also closes the file after an error.
+// writeAndClose fills a file with the callback's output and syncs it. It also closes the file after
+// an error.
 func writeAndClose(f *os.File, write func(io.Writer) error) error {
 	defer f.Close()
 	out := bufio.NewWriterSize(f, 1<<20)

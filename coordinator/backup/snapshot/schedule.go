@@ -16,12 +16,14 @@ import (
 )
 
 const (
-	// timeLayout is the time format for the last part of a scheduled snapshot's file name. Names in this format sort by time.
+	// timeLayout is the time format for the last part of a scheduled snapshot's file name. Names in
+	// this format sort by time.
 	timeLayout = "20060102T150405Z.snapshot"
-	// maxSleep limits how long Scheduler.Run sleeps. Waking up regularly lets it retry a failed snapshot and notice clock changes.
+	// maxSleep limits how long Scheduler.Run sleeps. Waking up regularly lets it retry a failed
+	// snapshot and notice clock changes.
 	maxSleep = time.Minute
-	// abandonedAfter is the age at which a temporary file is deleted. A newer one is kept, because another coordinator may still be
-	// writing it.
+	// abandonedAfter is the age at which a temporary file is deleted. A newer one is kept, because
+	// another coordinator may still be writing it.
 	abandonedAfter = 10 * time.Minute
 )
 
@@ -48,8 +50,9 @@ func (s Schedule) Check() error {
 	return nil
 }
 
-// Scheduler saves snapshots as muster-CLUSTER-TIME.snapshot and deletes the oldest ones. The file names are its only persistent
-// state. It never touches other files, so several clusters and coordinators can share a directory.
+// Scheduler saves snapshots as muster-CLUSTER-TIME.snapshot and deletes the oldest ones. The file
+// names are its only persistent state. It never touches other files, so several clusters and
+// coordinators can share a directory.
 type Scheduler struct {
 	schedule       Schedule
 	prefix         string
@@ -58,18 +61,21 @@ type Scheduler struct {
 	last, failures atomic.Int64
 }
 
-// NewScheduler returns a scheduler for the cluster with the given ID. The callback produces the content of one snapshot.
+// NewScheduler returns a scheduler for the cluster with the given ID. The callback produces the
+// content of one snapshot.
 func NewScheduler(s Schedule, cluster string, write func(context.Context, io.Writer) error, log *slog.Logger) *Scheduler {
 	return &Scheduler{schedule: s, prefix: "muster-" + cluster + "-", write: write, log: log}
 }
 
-// Status returns the Unix time of the newest snapshot and the number of failed attempts. The time is 0 if no snapshot is known.
+// Status returns the Unix time of the newest snapshot and the number of failed attempts. The time
+// is 0 if no snapshot is known.
 func (s *Scheduler) Status() (last, failures int64) { return s.last.Load(), s.failures.Load() }
 
 // Interval returns the time between two snapshots.
 func (s *Scheduler) Interval() time.Duration { return s.schedule.Every }
 
-// Run saves a snapshot whenever the newest one is older than the interval, until ctx is canceled. It logs and retries failures.
+// Run saves a snapshot whenever the newest one is older than the interval, until ctx is canceled.
+// It logs and retries failures.
 func (s *Scheduler) Run(ctx context.Context) error {
 	for {
 		err := s.saveIfDue(ctx)
@@ -87,8 +93,8 @@ func (s *Scheduler) Run(ctx context.Context) error {
 
 func (s *Scheduler) due() time.Time { return time.Unix(s.last.Load(), 0).Add(s.schedule.Every) }
 
-// saveIfDue saves a new snapshot if the interval has passed. It deletes old snapshots only after the new snapshot is verified and
-// synced to disk.
+// saveIfDue saves a new snapshot if the interval has passed. It deletes old snapshots only after
+// the new snapshot is verified and synced to disk.
 func (s *Scheduler) saveIfDue(ctx context.Context) error {
 	now := time.Now().UTC()
 	old, err := s.scan(now)
@@ -108,10 +114,11 @@ func (s *Scheduler) saveIfDue(ctx context.Context) error {
 	return err
 }
 
-// scan returns the paths of this cluster's snapshots, oldest first, and updates s.last. It also removes temporary files left by a crash.
+// scan returns the paths of this cluster's snapshots, oldest first, and updates s.last. It also
+// removes temporary files left by a crash.
 //
-// If the clock was set back, a snapshot can have a future date. Such a snapshot is ignored, because it would delay the next
-// snapshot until that date.
+// If the clock was set back, a snapshot can have a future date. Such a snapshot is ignored, because
+// it would delay the next snapshot until that date.
 func (s *Scheduler) scan(now time.Time) (paths []string, err error) {
 	if err := os.MkdirAll(s.schedule.Dir, 0o700); err != nil {
 		return nil, err

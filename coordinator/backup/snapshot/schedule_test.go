@@ -21,7 +21,8 @@ func writeEmpty(_ context.Context, out io.Writer) error {
 	return w.Close()
 }
 
-// runFor runs an hourly schedule that keeps two snapshots. The fake clock starts on 2000-01-01 at 00:00.
+// runFor runs an hourly schedule that keeps two snapshots. The fake clock starts on 2000-01-01 at
+// 00:00.
 func runFor(t *testing.T, d time.Duration, dir string, write func(context.Context, io.Writer) error) (age time.Duration, failures int64) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), d+time.Second)

@@ -1,9 +1,11 @@
-// Package snapshot reads and writes snapshot files, which contain the whole store at one revision. It treats values as opaque
-// bytes. [Scheduler] saves snapshots periodically and deletes old ones. Package restore creates a data directory from a snapshot.
+// Package snapshot reads and writes snapshot files, which contain the whole store at one revision.
+// It treats values as opaque bytes. [Scheduler] saves snapshots periodically and deletes old ones.
+// Package restore creates a data directory from a snapshot.
 //
-// A file consists of the 16 bytes "muster snapshot\n", the format version (4 bytes, big endian), a gzip stream of frames, and the
-// SHA-256 of everything before it. A frame is a varint length followed by that many bytes. The frames are a JSON header, the
-// records in key order, an empty frame and a JSON footer.
+// A file consists of the 16 bytes "muster snapshot\n", the format version (4 bytes, big endian), a
+// gzip stream of frames, and the SHA-256 of everything before it. A frame is a varint length
+// followed by that many bytes. The frames are a JSON header, the records in key order, an empty
+// frame and a JSON footer.
 package snapshot
 
 import (
@@ -25,12 +27,14 @@ import (
 	"github.com/musterhq/muster/internal/version"
 )
 
-// Format is the version of the file format that this build reads and writes. The version also applies to the encoding of the records.
+// Format is the version of the file format that this build reads and writes. The version also
+// applies to the encoding of the records.
 const Format = 2
 
 const (
 	magic = "muster snapshot\n"
-	// maxFrame limits the size of one length-prefixed part of the file, such as a record. A record's value is at most 1 MiB.
+	// maxFrame limits the size of one length-prefixed part of the file, such as a record. A
+	// record's value is at most 1 MiB.
 	maxFrame = 2 << 20
 	// maxKey limits the length of a key in bytes.
 	maxKey = 4 << 10
@@ -62,7 +66,8 @@ type Header struct {
 	LeaseTTL time.Duration `json:"lease_ttl_ns"`
 }
 
-// Record is one raw record of the store. Its value is still encoded, and Secrets are still encrypted.
+// Record is one raw record of the store. Its value is still encoded, and Secrets are still
+// encrypted.
 type Record struct {
 	// Key is relative to the store's root, such as "pods/default/web".
 	Key   string
@@ -111,7 +116,8 @@ type Writer struct {
 	last  string
 }
 
-// NewWriter returns a Writer for the stream out. It immediately writes the magic string, the format version and the header.
+// NewWriter returns a Writer for the stream out. It immediately writes the magic string, the format
+// version and the header.
 func NewWriter(out io.Writer, h Header) (*Writer, error) {
 	w := &Writer{out: out, sum: sha256.New(), head: h}
 	both := io.MultiWriter(out, w.sum)
@@ -153,7 +159,8 @@ func (w *Writer) Add(r Record) error {
 	return w.frame(w.buf)
 }
 
-// check validates a record's key and revisions. The key must sort after "last", which is the key of the previous record.
+// check validates a record's key and revisions. The key must sort after "last", which is the key of
+// the previous record.
 func check(r *Record, last string, revision int64) error {
 	switch {
 	case r.Key == "" || len(r.Key) > maxKey || r.Key <= last:
@@ -209,8 +216,9 @@ func (w *Writer) Close() error {
 	return err
 }
 
-// Read verifies the checksum of a file and then passes each record to the callback, which may be nil. A record is valid only
-// until the callback returns. For an invalid file, Read returns ErrNotSnapshot, ErrDamaged or version.ErrFormat.
+// Read verifies the checksum of a file and then passes each record to the callback, which may be
+// nil. A record is valid only until the callback returns. For an invalid file, Read returns
+// ErrNotSnapshot, ErrDamaged or version.ErrFormat.
 func Read(path string, each func(Record) error) (*Summary, error) {
 	f, err := os.Open(path)
 	if err != nil {
@@ -241,7 +249,8 @@ func read(f io.ReaderAt, size int64, each func(Record) error) (*Summary, error) 
 		return nil, fmt.Errorf("%w: it is empty", ErrNotSnapshot)
 	}
 	if text := head[:min(n, len(magic))]; !bytes.HasPrefix([]byte(magic), text) {
-		// The file does not begin with the magic string. It may be another kind of file or a damaged snapshot, so return both errors.
+		// The file does not begin with the magic string. It may be another kind of file or a
+		// damaged snapshot, so return both errors.
 		return nil, fmt.Errorf("%w, or %w", ErrNotSnapshot, ErrDamaged)
 	}
 	body := size - sha256.Size
@@ -270,7 +279,8 @@ func read(f io.ReaderAt, size int64, each func(Record) error) (*Summary, error) 
 	return s, nil
 }
 
-// frames decompresses and validates the file's header, records and footer, and fills in the summary.
+// frames decompresses and validates the file's header, records and footer, and fills in the
+// summary.
 func (s *Summary) frames(section io.Reader, each func(Record) error) error {
 	wrong := func(err error) error { return fmt.Errorf("%w: %w", ErrDamaged, err) }
 	packed := bufio.NewReader(section)

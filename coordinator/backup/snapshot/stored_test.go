@@ -12,7 +12,8 @@ func TestStoredFormatIsUnchanged(t *testing.T) {
 	storedtest.JSON[footer](t, "footer.json")
 }
 
-// Another version of Go may compress differently, so the test only reads the file. TestRoundTrip ties the writer to the reader.
+// Another version of Go may compress differently, so the test only reads the file. TestRoundTrip
+// ties the writer to the reader.
 func TestStoredSnapshotKeepsItsContent(t *testing.T) {
 	records, summary, err := readBytes(storedtest.Read(t, "snapshot.bin"))
 	if err != nil {

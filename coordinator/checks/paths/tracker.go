@@ -8,17 +8,20 @@ import (
 )
 
 const (
-	// traceInterval is the shortest time between two traces from one node to one network, because routers limit their ICMP errors.
+	// traceInterval is the shortest time between two traces from one node to one network, because
+	// routers limit their ICMP errors.
 	traceInterval = time.Minute
-	// traceTimeout is how long a node may take to respond. It is enough for the trace to wait in the node's full queue of traces, and then to
-	// run for a minute, which is the agent's limit.
+	// traceTimeout is how long a node may take to respond. It is enough for the trace to wait in
+	// the node's full queue of traces, and then to run for a minute, which is the agent's limit.
 	traceTimeout = 2 * time.Minute
 	// MaxRunning limits the traces for which a node has not responded yet.
 	MaxRunning = 16
-	// maxRecent limits how many traces a node is asked for within traceTimeout. An honest node starts only one trace a second, so only a
-	// hostile node can respond fast enough to reach this limit.
+	// maxRecent limits how many traces a node is asked for within traceTimeout. An honest node
+	// starts only one trace a second, so only a hostile node can respond fast enough to reach this
+	// limit.
 	maxRecent = 200
-	// firstHandle is the base of the handles (request IDs) of traces. A trace request uses the same message as a user's trial run of a check.
+	// firstHandle is the base of the handles (request IDs) of traces. A trace request uses the same
+	// message as a user's trial run of a check.
 	// The handles of those runs begin at 1, so this high value keeps the two ranges apart.
 	firstHandle = 1 << 63
 )
@@ -30,9 +33,11 @@ type Request struct {
 	Handle uint64
 }
 
-// Tracker knows the recent traces of all nodes. The zero value is ready for use. It is not safe for concurrent use.
+// Tracker knows the recent traces of all nodes. The zero value is ready for use. It is not safe for
+// concurrent use.
 type Tracker struct {
-	// recent has the requested traces of each node. Those older than traceTimeout are removed at the node's next request.
+	// recent has the requested traces of each node. Those older than traceTimeout are removed at
+	// the node's next request.
 	recent map[string][]*trace
 	// count is the number of requests so far.
 	count uint64
@@ -41,8 +46,9 @@ type Tracker struct {
 // RemoveNode forgets the traces of a deleted node.
 func (t *Tracker) RemoveNode(node string) { delete(t.recent, node) }
 
-// Observe applies a node's response to a Request. The votes get the path at their next Update. Observe ignores a second response, a
-// path that was not requested, and a path to another address. A response that only says why the trace could not run needs no address.
+// Observe applies a node's response to a Request. The votes get the path at their next Update.
+// Observe ignores a second response, a path that was not requested, and a path to another address.
+// A response that only says why the trace could not run needs no address.
 func (t *Tracker) Observe(node string, handle uint64, path check.Path) {
 	for _, trace := range t.recent[node] {
 		awaited := trace.handle == handle && trace.state == running
@@ -52,10 +58,12 @@ func (t *Tracker) Observe(node string, handle uint64, path check.Path) {
 	}
 }
 
-// Update sets the Evidence of all votes for the target with the given URL. It returns the requests that the caller must send.
+// Update sets the Evidence of all votes for the target with the given URL. It returns the requests
+// that the caller must send.
 func (t *Tracker) Update(url string, votes []Vote, now time.Time) (requests []Request) {
-	// failing is the trace of any vote that fails or is missing. Missing votes are included, because all votes are missing after a change of
-	// the leader, and their traces must not be dropped then.
+	// failing is the trace of any vote that fails or is missing. Missing votes are included,
+	// because all votes are missing after a change of the leader, and their traces must not be
+	// dropped then.
 	var failing *trace
 	for i := range votes {
 		vote := &votes[i]
@@ -80,7 +88,8 @@ func (t *Tracker) Update(url string, votes []Vote, now time.Time) (requests []Re
 	return requests
 }
 
-// updateTrace gives a vote a trace if its failure needs one, and removes a trace that no longer fits the vote. It appends to requests.
+// updateTrace gives a vote a trace if its failure needs one, and removes a trace that no longer
+// fits the vote. It appends to requests.
 func (t *Tracker) updateTrace(requests []Request, url string, vote *Vote, now time.Time) []Request {
 	evidence := &vote.Evidence
 	switch {
@@ -101,11 +110,13 @@ func (t *Tracker) updateTrace(requests []Request, url string, vote *Vote, now ti
 	return requests
 }
 
-// compare lets one node that reaches the target trace it too, so that users can compare a working path with the failing one. It does
-// nothing if a passing vote already has a trace. It appends to requests.
+// compare lets one node that reaches the target trace it too, so that users can compare a working
+// path with the failing one. It does nothing if a passing vote already has a trace. It appends to
+// requests.
 //
-// The passing node traces the address of its own attempt, and not the address that the failing node has reported. The failing node may be
-// untrusted (an outpost), and could otherwise make the passing node send packets to any host.
+// The passing node traces the address of its own attempt, and not the address that the failing node
+// has reported. The failing node may be untrusted (an outpost), and could otherwise make the
+// passing node send packets to any host.
 func (t *Tracker) compare(requests []Request, votes []Vote, failing *trace, now time.Time) []Request {
 	if slices.ContainsFunc(votes, func(vote Vote) bool { return vote.passes() && vote.Evidence.trace != nil }) {
 		return requests
@@ -118,8 +129,8 @@ func (t *Tracker) compare(requests []Request, votes []Vote, failing *trace, now 
 		}
 		var shared *trace
 		shared, requests = t.traceFor(requests, vote, now)
-		// traceFor may return an existing trace that this node made for a failure at another target in the same network. Such a trace
-		// does not show a working path, so skip it.
+		// traceFor may return an existing trace that this node made for a failure at another target
+		// in the same network. Such a trace does not show a working path, so skip it.
 		if shared.forComparison {
 			vote.Evidence.trace = shared
 			break
@@ -128,8 +139,8 @@ func (t *Tracker) compare(requests []Request, votes []Vote, failing *trace, now 
 	return requests
 }
 
-// traceFor returns the node's recent trace to the network of the vote's address. If there is none, it returns a new trace, which is
-// running or refused. For a running one, it appends to requests.
+// traceFor returns the node's recent trace to the network of the vote's address. If there is none,
+// it returns a new trace, which is running or refused. For a running one, it appends to requests.
 func (t *Tracker) traceFor(requests []Request, vote *Vote, now time.Time) (*trace, []Request) {
 	if t.recent == nil {
 		t.recent = map[string][]*trace{}

@@ -35,7 +35,8 @@ func (t *Tracker) respond(request Request, path check.Path) {
 	t.Observe(request.Node, request.Handle, path)
 }
 
-// shown describes the path of a vote: "complete", the last router of a broken path, the message, or "".
+// shown describes the path of a vote: "complete", the last router of a broken path, the message, or
+// "".
 func shown(vote Vote) string {
 	path := vote.Evidence.Path()
 	switch {

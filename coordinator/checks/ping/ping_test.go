@@ -42,7 +42,8 @@ type fixture struct {
 	contact time.Time
 	last    *musterv1.PingCheckRequest
 	calls   int
-	// delay is how long the next call takes to reach the leader. times has when the leader thinks that each ping has arrived.
+	// delay is how long the next call takes to reach the leader. times has when the leader thinks
+	// that each ping has arrived.
 	delay time.Duration
 	times []time.Time
 	// got has texts such as "SUCCESS 3 output 2s", with the exit code, the body and the age.

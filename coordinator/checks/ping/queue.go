@@ -19,14 +19,17 @@ import (
 )
 
 const (
-	// sendTimeout limits a call to the leader. It is well below the 5 s for which the client runitor waits for its response.
+	// sendTimeout limits a call to the leader. It is well below the 5 s for which the client
+	// runitor waits for its response.
 	sendTimeout = 2 * time.Second
 	retryPause  = 250 * time.Millisecond
-	// maxPerToken limits the queued pings of one token. crowded is the total number of pings at which the queue counts as nearly full.
-	// From then on, a token that has minPerToken pings gets no additional room. That is enough for the oldest ping, a failure and the
-	// newest ping.
+	// maxPerToken limits the queued pings of one token. crowded is the total number of pings at
+	// which the queue counts as nearly full.
+	// From then on, a token that has minPerToken pings gets no additional room. That is enough for
+	// the oldest ping, a failure and the newest ping.
 	maxPerToken, minPerToken, crowded = 100, 3, 10_000
-	// senders is the number of tokens whose pings are sent to the leader concurrently. The leader can then store several pings in one commit.
+	// senders is the number of tokens whose pings are sent to the leader concurrently. The leader
+	// can then store several pings in one commit.
 	senders = 32
 )
 
@@ -38,12 +41,15 @@ type ping struct {
 	runID    string
 	method   string
 	arrived  time.Time
-	// maybeRepeated is true if a call with this ping has failed, or if the job was told to send it again.
+	// maybeRepeated is true if a call with this ping has failed, or if the job was told to send it
+	// again.
 	maybeRepeated bool
-	// droppedSince is set if the queue has dropped the pings right before this one. It is when the first of those arrived.
+	// droppedSince is set if the queue has dropped the pings right before this one. It is when the
+	// first of those arrived.
 	droppedSince time.Time
-	// lag is the duration of the slowest call that has sent this ping. The leader computes the ping's time from the age in the request, and
-	// that age does not include the duration of the call. So the leader's time for the ping may be too late by up to lag.
+	// lag is the duration of the slowest call that has sent this ping. The leader computes the
+	// ping's time from the age in the request, and that age does not include the duration of the
+	// call. So the leader's time for the ping may be too late by up to lag.
 	lag time.Duration
 }
 
@@ -56,17 +62,20 @@ func refused(err error) bool {
 	return status.Code(err) == codes.NotFound || status.Code(err) == codes.InvalidArgument
 }
 
-// queue has the pings that the leader has not confirmed. It has room for every check, so a busy job can't crowd out another.
+// queue has the pings that the leader has not confirmed. It has room for every check, so a busy job
+// can't crowd out another.
 type queue struct {
 	call  func(context.Context, *musterv1.PingCheckRequest) error
 	woken chan struct{}
 
 	mu sync.Mutex
-	// waiting has the pings of each token, oldest first. Only drain may use or remove the oldest one, so it needs no lock to send it.
+	// waiting has the pings of each token, oldest first. Only drain may use or remove the oldest
+	// one, so it needs no lock to send it.
 	// count is the total number of pings in waiting.
 	waiting map[string][]*ping
 	count   int
-	// failingSince is when the first call began that has failed since the leader's last answer, or zero.
+	// failingSince is when the first call began that has failed since the leader's last answer, or
+	// zero.
 	failingSince time.Time
 }
 
@@ -74,7 +83,8 @@ func newQueue(call func(context.Context, *musterv1.PingCheckRequest) error) *que
 	return &queue{call: call, woken: make(chan struct{}, 1), waiting: map[string][]*ping{}}
 }
 
-// send calls the leader once. It sends the ping's age instead of its time, so the clocks of the coordinators need not agree.
+// send calls the leader once. It sends the ping's age instead of its time, so the clocks of the
+// coordinators need not agree.
 func (q *queue) send(ctx context.Context, p *ping) error {
 	ctx, cancel := context.WithTimeout(ctx, sendTimeout)
 	defer cancel()
@@ -118,7 +128,8 @@ func (q *queue) has(token string) bool {
 	return q.waiting[token] != nil
 }
 
-// add queues a ping, and reports false if the queue is full. It may drop another ping of the token to make room.
+// add queues a ping, and reports false if the queue is full. It may drop another ping of the token
+// to make room.
 func (q *queue) add(p *ping) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -137,8 +148,9 @@ func (q *queue) add(p *ping) bool {
 	return true
 }
 
-// dropOne removes one ping between the oldest and the newest. It keeps the failures if it can, because each of them must be named in an
-// alert. The next ping tells the leader about the loss, so that the job is not blamed for it.
+// dropOne removes one ping between the oldest and the newest. It keeps the failures if it can,
+// because each of them must be named in an alert. The next ping tells the leader about the loss, so
+// that the job is not blamed for it.
 func dropOne(pings []*ping) []*ping {
 	i := 1 + max(0, slices.IndexFunc(pings[1:len(pings)-1], func(p *ping) bool { return !p.reportsFailure() }))
 	dropped, next := pings[i], pings[i+1]
@@ -164,8 +176,8 @@ func (q *queue) remove(p *ping) {
 		return
 	}
 	q.waiting[p.token] = rest
-	// The leader's time for the removed ping may be too late by up to p.lag. Give the next ping at least that time. Otherwise the end of a
-	// short run could seem to come before its start.
+	// The leader's time for the removed ping may be too late by up to p.lag. Give the next ping at
+	// least that time. Otherwise the end of a short run could seem to come before its start.
 	rest[0].arrived = spec.Later(rest[0].arrived, p.arrived.Add(p.lag))
 }
 
@@ -186,7 +198,8 @@ func (q *queue) run(ctx context.Context) {
 	}
 }
 
-// drain sends the pings that are in the queue now to the leader. The pings of each token are sent in order. It stops at the first error.
+// drain sends the pings that are in the queue now to the leader. The pings of each token are sent
+// in order. It stops at the first error.
 func (q *queue) drain(ctx context.Context) error {
 	q.mu.Lock()
 	counts := make(map[string]int, len(q.waiting))

@@ -13,8 +13,9 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 )
 
-// This file reads what the URL of a ping reports. Healthchecks has the result in the path. Other services have it in a query parameter, and
-// a job that comes from there often keeps its parameters:
+// This file reads what the URL of a ping reports. Healthchecks has the result in the path. Other
+// services have it in a query parameter, and a job that comes from there often keeps its
+// parameters:
 //
 //	Uptime Kuma        status=up|down, msg
 //	Gatus              success=true|false, error
@@ -22,12 +23,14 @@ import (
 //	Sentry             status=in_progress|ok|error, check_in_id
 //	Dead Man's Snitch  s (the exit status), m
 
-// result is what one part of a URL states about a run. If the parts differ, the highest value wins, so that nothing hides a failure.
+// result is what one part of a URL states about a run. If the parts differ, the highest value wins,
+// so that nothing hides a failure.
 type result int
 
 const (
 	unstated result = iota
-	// hasError is a failure only if no other part states a result, because Gatus ignores the error text of a successful run.
+	// hasError is a failure only if no other part states a result, because Gatus ignores the error
+	// text of a successful run.
 	hasError
 	succeeded
 	started
@@ -53,12 +56,13 @@ type report struct {
 
 var errUnknownAction = errors.New("the path must end with the token, /start, /fail, /log or an exit status")
 
-// actionInQuery matches a query to which a tool has appended an action, because the URL in its settings already had a query. Only two
-// parameters, of Healthchecks and Uptime Kuma, can't have such a value of their own. After any other, only "/fail" counts.
+// actionInQuery matches a query to which a tool has appended an action, because the URL in its
+// settings already had a query. Only two parameters, of Healthchecks and Uptime Kuma, can't have
+// such a value of their own. After any other, only "/fail" counts.
 var actionInQuery = regexp.MustCompile(`(?:^|&)(?:create|ping)=[^&/]*/+(start|fail|log|\d+)$|/(fail)$`)
 
-// readReport reads the action, which is the part of the path after the token, and the query. It returns errUnknownAction for an unknown
-// path, and another error for a result that it can't read.
+// readReport reads the action, which is the part of the path after the token, and the query. It
+// returns errUnknownAction for an unknown path, and another error for a result that it can't read.
 func readReport(action string, u *url.URL) (report, error) {
 	ofPath, err := readAction(action)
 	if err != nil {
@@ -69,7 +73,8 @@ func readReport(action string, u *url.URL) (report, error) {
 		appended, _ := readAction(match[1] + match[2]) // the pattern matches only known actions
 		statements = append(statements, appended)
 	}
-	// URL.Query drops a parameter that has a semicolon or an invalid escape. That must not happen to a result.
+	// URL.Query drops a parameter that has a semicolon or an invalid escape. That must not happen
+	// to a result.
 	for parameter := range strings.FieldsFuncSeq(u.RawQuery, func(r rune) bool { return strings.ContainsRune("&;?", r) }) {
 		name, value, _ := strings.Cut(normalize(parameter), "=")
 		statements = append(statements, readParameter(strings.TrimSpace(name), strings.TrimSpace(value)))
@@ -95,7 +100,8 @@ func readReport(action string, u *url.URL) (report, error) {
 	return r, decisive.problem
 }
 
-// normalize returns a parameter without escapes, in lower case. It also removes backslashes, which zsh puts into a pasted URL.
+// normalize returns a parameter without escapes, in lower case. It also removes backslashes, which
+// zsh puts into a pasted URL.
 func normalize(text string) string {
 	if unescaped, err := url.QueryUnescape(text); err == nil {
 		text = unescaped
@@ -177,7 +183,8 @@ func readParameter(name, value string) statement {
 	return statement{}
 }
 
-// unreadableParameter leaves the value out of its message, because viewers see the message, and the value may be anything.
+// unreadableParameter leaves the value out of its message, because viewers see the message, and the
+// value may be anything.
 func unreadableParameter(name, want string) statement {
 	return statement{result: unreadable, problem: fmt.Errorf("the parameter %s must be %s", name, want)}
 }

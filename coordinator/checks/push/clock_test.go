@@ -7,7 +7,8 @@ import (
 	"github.com/musterhq/muster/internal/model/check"
 )
 
-// The job's machine may keep the right time, or step together with the leader. Its cron starts no run twice.
+// The job's machine may keep the right time, or step together with the leader. Its cron starts no
+// run twice.
 func TestScheduledJobIsLateAfterAStepOnlyIfItMissesARun(t *testing.T) {
 	const grace = time.Minute
 	midnight := time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
@@ -21,7 +22,8 @@ func TestScheduledJobIsLateAfterAStepOnlyIfItMissesARun(t *testing.T) {
 					j.MoveTimes(check.MoveBy(step))
 					j.AllowFor(ClockStep{Size: step, Time: now})
 					for range 2 {
-						// Find the leader's time of the next run. Cron makes up for a daily run that its clock has skipped.
+						// Find the leader's time of the next run. Cron makes up for a daily run
+						// that its clock has skipped.
 						jobNow := now.Add(jobStep - step)
 						run := jobNow.Truncate(every).Add(every)
 						if every == StepMemory && j.Record().Attempt == nil {
@@ -48,7 +50,8 @@ func TestScheduledJobIsLateAfterAStepOnlyIfItMissesARun(t *testing.T) {
 
 func TestATakeoverAfterAStepDoubtsNoPingThatIsNotDueYet(t *testing.T) {
 	probe := &check.Probe{Push: &check.Push{Schedule: "*/5 * * * *", Grace: new(time.Minute)}}
-	// The job has run at 00:15 by the old clock, which is 00:09 by the new one. Its next run is at 00:14 or at 00:15.
+	// The job has run at 00:15 by the old clock, which is 00:09 by the new one. Its next run is at
+	// 00:14 or at 00:15.
 	last := time.Date(2026, 3, 1, 0, 9, 0, 0, time.UTC)
 	step := ClockStep{Size: -6 * time.Minute, Time: last.Add(10 * time.Second)}
 	takeover := Gap{From: last.Add(90 * time.Second), To: last.Add(100 * time.Second)}

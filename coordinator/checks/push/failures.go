@@ -9,21 +9,25 @@ import (
 )
 
 const (
-	// maxFailures limits the failures in a record. Older ones still count for their alert, but a late ping can't refute them.
+	// maxFailures limits the failures in a record. Older ones still count for their alert, but a
+	// late ping can't refute them.
 	maxFailures = 10
-	// repeatTime is how far apart two copies of one ping can arrive. It covers the retries of a client such as "curl --retry 5".
+	// repeatTime is how far apart two copies of one ping can arrive. It covers the retries of a
+	// client such as "curl --retry 5".
 	repeatTime = 2 * time.Minute
 )
 
-// Failures sums up the failed and overdue runs that the firing alert counts, or that wait for an alert.
+// Failures sums up the failed and overdue runs that the firing alert counts, or that wait for an
+// alert.
 type Failures struct {
 	Count int
-	// First is the oldest of them that the record still has, and Last is the newest. Both are zero if Count is 0.
+	// First is the oldest of them that the record still has, and Last is the newest. Both are zero
+	// if Count is 0.
 	First, Last check.RunFailure
 }
 
-// PendingFailures returns the failed and overdue runs since the last call of ClearFailures. It leaves out the runs that failed during a
-// pause, and those that a late ping has refuted.
+// PendingFailures returns the failed and overdue runs since the last call of ClearFailures. It
+// leaves out the runs that failed during a pause, and those that a late ping has refuted.
 func (j *Job) PendingFailures() Failures {
 	pending := Failures{Count: int(j.record.PendingFailures)}
 	for _, failure := range j.record.Failures {
@@ -47,8 +51,9 @@ func (j *Job) ClearFailures() {
 	}
 }
 
-// addFailure appends a failure to the record. If the list is full, it drops the oldest failure that is not pending. If all are pending,
-// it drops the second one, because the alert describes the first.
+// addFailure appends a failure to the record. If the list is full, it drops the oldest failure that
+// is not pending. If all are pending, it drops the second one, because the alert describes the
+// first.
 func (j *Job) addFailure(failure check.RunFailure) {
 	if failure.Pending {
 		j.record.PendingFailures++
@@ -64,7 +69,8 @@ func (j *Job) addFailure(failure check.RunFailure) {
 	j.record.Failures = failures
 }
 
-// noteFailedRun adds the failure that a ping reports. It does nothing if the ping only repeats a known failure.
+// noteFailedRun adds the failure that a ping reports. It does nothing if the ping only repeats a
+// known failure.
 func (j *Job) noteFailedRun(ping Ping) {
 	isOriginal := func(known check.RunFailure) bool {
 		sameContent := known.Reason == check.ReasonExit && known.RunID == ping.RunID && known.Message == ping.Message
@@ -94,7 +100,8 @@ func keepsLate(failure check.RunFailure) bool {
 	return failure.Reason == check.ReasonLate && failure.EndTime.IsZero()
 }
 
-// endMisses notes that the selected overdue runs no longer make the job Late, from the given time on.
+// endMisses notes that the selected overdue runs no longer make the job Late, from the given time
+// on.
 func (j *Job) endMisses(end time.Time, selected func(check.RunFailure) bool) {
 	j.record.Missed = false
 	if !slices.ContainsFunc(j.record.Failures, keepsLate) {
@@ -109,10 +116,12 @@ func (j *Job) endMisses(end time.Time, selected func(check.RunFailure) bool) {
 	j.record.Missed = slices.ContainsFunc(j.record.Failures, keepsLate)
 }
 
-// Refutation is an interval in which a job seemed to be Late, although its ping had reached a coordinator in time.
+// Refutation is an interval in which a job seemed to be Late, although its ping had reached a
+// coordinator in time.
 type Refutation struct{ From, To time.Time }
 
-// refute takes back the misses that a ping disproves. The ping ends a run, and may have waited in a queue.
+// refute takes back the misses that a ping disproves. The ping ends a run, and may have waited in a
+// queue.
 func (j *Job) refute(ping Ping, now time.Time) (refuted []Refutation) {
 	for i := len(j.record.Failures) - 1; i >= 0; i-- {
 		miss := j.record.Failures[i]
@@ -120,8 +129,8 @@ func (j *Job) refute(ping Ping, now time.Time) (refuted []Refutation) {
 			continue
 		}
 		j.record.Failures = slices.Clone(j.record.Failures)
-		// The job has recovered through another coordinator, and this ping explains only the first part of its silence. The next ping from
-		// the same queue may explain the rest.
+		// The job has recovered through another coordinator, and this ping explains only the first
+		// part of its silence. The next ping from the same queue may explain the rest.
 		if next := j.deadlineAfter(ping.Time); miss.StartTime.IsZero() && next.Before(miss.EndTime) {
 			j.record.Failures[i].Time = next
 			refuted = append(refuted, Refutation{miss.Time, next})
@@ -159,7 +168,8 @@ func (j *Job) disproves(ping Ping, miss check.RunFailure) bool {
 // deadlineAfter returns the deadline that follows from a run that ends at the given time.
 func (j *Job) deadlineAfter(end time.Time) time.Time { return j.nextDue(end).Add(*j.probe.Push.Grace) }
 
-// endOfBlame returns until when a miss was the only cause of the state Late. The record no longer has that miss.
+// endOfBlame returns until when a miss was the only cause of the state Late. The record no longer
+// has that miss.
 func (j *Job) endOfBlame(miss check.RunFailure, now time.Time) time.Time {
 	end := miss.EndTime
 	if end.IsZero() {

@@ -184,7 +184,8 @@ func TestSixthGapDoesNotExtendTheDeadline(t *testing.T) {
 
 func TestJobIsUnsureLongEnoughForItsAlert(t *testing.T) {
 	j := Restore(every(5*second, 5*second), check.PingRecord{Since: at(0)}, gap(5*second, 6*second), ClockStep{})
-	// The alert comes 15 s after the original deadline, so the job must stay Unsure for longer than that.
+	// The alert comes 15 s after the original deadline, so the job must stay Unsure for longer than
+	// that.
 	const originalDeadline = 70 * second
 	wantDeadline(t, "after a short gap", j, originalDeadline+20*second)
 }
@@ -335,7 +336,8 @@ func TestRewindKeepsTheDeadlineAfterASmallStep(t *testing.T) {
 	}
 }
 
-// The last leader could not write for two hours, or the store is a snapshot from the end of such a time.
+// The last leader could not write for two hours, or the store is a snapshot from the end of such a
+// time.
 func TestRecordThatNoLeaderHasJudgedMakesTheJobUnsureAndNotLate(t *testing.T) {
 	started := hourly()
 	receive(started, Ping{Time: at(minute), Start: true, RunID: "a"})

@@ -8,11 +8,11 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// This file pairs the start and the end of a run by their ID. The record's slices are shared with its stored copies, so each change
-// makes a new slice.
+// This file pairs the start and the end of a run by their ID. The record's slices are shared with
+// its stored copies, so each change makes a new slice.
 
-// startRun notes the start of a run. If check.MaxOpenRuns are open, the new run is not tracked. The older runs are kept, because their
-// deadlines come first.
+// startRun notes the start of a run. If check.MaxOpenRuns are open, the new run is not tracked. The
+// older runs are kept, because their deadlines come first.
 func (j *Job) startRun(ping Ping) {
 	if ping.RunID == "" {
 		j.record.StartTime = spec.Later(j.record.StartTime, ping.Time)
@@ -32,10 +32,11 @@ func indexOfRun(runs []check.OpenRun, id string) int {
 	return slices.IndexFunc(runs, func(run check.OpenRun) bool { return run.ID == id })
 }
 
-// closeRun removes the run that a ping ends, and returns its start. It returns the zero time if there is no such run. A start that is
-// later than the ping belongs to the next run, so it is kept.
+// closeRun removes the run that a ping ends, and returns its start. It returns the zero time if
+// there is no such run. A start that is later than the ping belongs to the next run, so it is kept.
 //
-// A ping without an ID ends the run without an ID. If there is none, it ends the newest run, as in Healthchecks.
+// A ping without an ID ends the run without an ID. If there is none, it ends the newest run, as in
+// Healthchecks.
 func (j *Job) closeRun(ping Ping) time.Time {
 	if start := j.record.StartTime; ping.RunID == "" && !start.IsZero() && !start.After(ping.Time) {
 		j.record.StartTime = time.Time{}
@@ -71,7 +72,8 @@ func (j *Job) excuseRuns(gap Gap) {
 	j.markRuns(gap.From.Add(-j.lostPingGrace), gap.To, func(run *check.OpenRun) { run.Gap = true })
 }
 
-// expireRuns removes the open runs whose deadline has passed. Each is a failure, unless a pause or a gap excuses it.
+// expireRuns removes the open runs whose deadline has passed. Each is a failure, unless a pause or
+// a gap excuses it.
 func (j *Job) expireRuns(now time.Time) {
 	expired := func(run check.OpenRun) bool { return now.After(j.deadlineOf(run)) }
 	if !slices.ContainsFunc(j.record.OpenRuns, expired) {
@@ -91,7 +93,8 @@ func (j *Job) expireRuns(now time.Time) {
 	j.record.OpenRuns = slices.DeleteFunc(slices.Clone(j.record.OpenRuns), expired)
 }
 
-// becomeUnsure makes a job Unsure from the given time until its next run ends. A job that is Late or Failed stays so.
+// becomeUnsure makes a job Unsure from the given time until its next run ends. A job that is Late
+// or Failed stays so.
 func (j *Job) becomeUnsure(since time.Time) {
 	if j.Down() {
 		return

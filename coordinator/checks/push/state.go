@@ -13,16 +13,21 @@ type State string
 
 // The states of a job. The package comment has the diagram.
 const (
-	// Waiting means that no run has ended yet, and that no deadline has passed. The verdict is Unknown, with the reason NoPing.
+	// Waiting means that no run has ended yet, and that no deadline has passed. The verdict is
+	// Unknown, with the reason NoPing.
 	Waiting State = "Waiting"
-	// Healthy means that the last run has succeeded, and that no deadline has passed since. The verdict is Up.
+	// Healthy means that the last run has succeeded, and that no deadline has passed since. The
+	// verdict is Up.
 	Healthy State = "Healthy"
-	// Unsure means that a ping is overdue, but may have been lost while a coordinator could not receive pings. The original deadline
-	// has passed, and the extended one has not. The verdict is Unknown, with the reason Gap.
+	// Unsure means that a ping is overdue, but may have been lost while a coordinator could not
+	// receive pings. The original deadline has passed, and the extended one has not. The verdict is
+	// Unknown, with the reason Gap.
 	Unsure State = "Unsure"
-	// Late means that the deadline has passed, with all its extensions. The verdict is Down, with the reason Late.
+	// Late means that the deadline has passed, with all its extensions. The verdict is Down, with
+	// the reason Late.
 	Late State = "Late"
-	// Failed means that the job has reported a failure of its last run. No deadline applies. The verdict is Down, with the reason Exit.
+	// Failed means that the job has reported a failure of its last run. No deadline applies. The
+	// verdict is Down, with the reason Exit.
 	Failed State = "Failed"
 )
 

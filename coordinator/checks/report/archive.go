@@ -12,23 +12,28 @@ import (
 )
 
 const (
-	// maxDeletedBytes limits the stored entries of deleted checks. That is enough for about 30,000 checks that lived for less than a month.
+	// maxDeletedBytes limits the stored entries of deleted checks. That is enough for about 30,000
+	// checks that lived for less than a month.
 	maxDeletedBytes = 16 << 20
 	// keyBytes is added to the size of each entry, for its key and the store's own data.
 	keyBytes = 200
-	// maxLabels limits the labels that are kept of a check, so that its entry always fits into the store.
+	// maxLabels limits the labels that are kept of a check, so that its entry always fits into the
+	// store.
 	maxLabels = 100
-	// The months of a check share sharedOutages, and the newest are served first. That is enough for the running month and the last
-	// one. A month that gets no share still keeps its minOutages longest.
+	// The months of a check share sharedOutages, and the newest are served first. That is enough
+	// for the running month and the last one. A month that gets no share still keeps its minOutages
+	// longest.
 	sharedOutages, minOutages = 2 * maxOutages, 10
 )
 
-// Archive has what reports need besides the records of the current targets. A check has an entry only if it has labels, a display name
-// or an objective, or if it has lost a target or an outage. An Archive is not safe for concurrent use.
+// Archive has what reports need besides the records of the current targets. A check has an entry
+// only if it has labels, a display name or an objective, or if it has lost a target or an outage.
+// An Archive is not safe for concurrent use.
 type Archive struct {
 	entries map[spec.ObjectName]*entry
 	held    map[spec.ObjectName]map[TargetID]*held
-	// Lacking has the months of which Prune has dropped a deleted check to save space, oldest first.
+	// Lacking has the months of which Prune has dropped a deleted check to save space, oldest
+	// first.
 	Lacking []check.Month
 }
 
@@ -38,7 +43,8 @@ type entry struct {
 	DisplayName string            `json:"DisplayName,omitzero"`
 	// Objectives has one item for each month in which the objective has changed, oldest first.
 	Objectives []objective `json:"Objectives,omitempty"`
-	// Months has the totals of the targets that no longer exist, and the outages that records have dropped, oldest first.
+	// Months has the totals of the targets that no longer exist, and the outages that records have
+	// dropped, oldest first.
 	Months []Totals `json:"Months,omitempty"`
 	// DeleteTime is in steady time. It is zero while the check exists.
 	DeleteTime time.Time `json:"DeleteTime,omitzero"`
@@ -77,7 +83,8 @@ func (a *Archive) Load(name spec.ObjectName, data []byte) error {
 	return nil
 }
 
-// Encode returns what must be stored about a check, or nil if it has no entry. The result has less than 800 kB.
+// Encode returns what must be stored about a check, or nil if it has no entry. The result has less
+// than 800 kB.
 func (a *Archive) Encode(name spec.ObjectName) []byte {
 	e := a.entries[name]
 	if e == nil {
@@ -88,12 +95,14 @@ func (a *Archive) Encode(name spec.ObjectName) []byte {
 	return data
 }
 
-// Names returns the checks that have an entry or a held target, in any order. A name may appear twice.
+// Names returns the checks that have an entry or a held target, in any order. A name may appear
+// twice.
 func (a *Archive) Names() []spec.ObjectName {
 	return slices.AppendSeq(slices.Collect(maps.Keys(a.entries)), maps.Keys(a.held))
 }
 
-// Describe notes the labels, the display name and the objective that a check has now. It reports whether its entry has changed.
+// Describe notes the labels, the display name and the objective that a check has now. It reports
+// whether its entry has changed.
 func (a *Archive) Describe(c *check.Check, running check.Month) bool {
 	e := a.lookup(c.Key())
 	labels, displayName := firstLabels(c.Labels), c.Annotations[spec.AnnotationDisplayName]
@@ -130,10 +139,12 @@ func firstLabels(labels map[string]string) map[string]string {
 	return first
 }
 
-// newest returns the last items of a list. Months are dropped by their number and not by their age, so a wrong clock deletes none.
+// newest returns the last items of a list. Months are dropped by their number and not by their age,
+// so a wrong clock deletes none.
 func newest[T any](list []T, count int) []T { return list[max(0, len(list)-count):] }
 
-// NoteDeletion notes that a check does not exist. It reports whether its entry has changed. now is in steady time.
+// NoteDeletion notes that a check does not exist. It reports whether its entry has changed. now is
+// in steady time.
 func (a *Archive) NoteDeletion(name spec.ObjectName, now time.Time) bool {
 	e := a.entries[name]
 	if e == nil || !e.DeleteTime.IsZero() {
@@ -175,7 +186,8 @@ type Row struct {
 // Labels returns the last labels of a check. They must not be modified.
 func (a *Archive) Labels(name spec.ObjectName) map[string]string { return a.lookup(name).Labels }
 
-// Row returns what the Archive has about a check in a month. The caller adds the current targets, and sets Deleted.
+// Row returns what the Archive has about a check in a month. The caller adds the current targets,
+// and sets Deleted.
 func (a *Archive) Row(name spec.ObjectName, month check.Month) Row {
 	e := a.lookup(name)
 	row := Row{Name: name, DisplayName: e.DisplayName, Objective: e.objectiveIn(month), Totals: Totals{Month: month}}
@@ -197,8 +209,9 @@ func (r *Row) addOwnMonth(months []Totals) {
 	}
 }
 
-// Prune drops the deleted checks whose months are all too old, and returns their names. It drops more while the deleted checks exceed
-// maxDeletedBytes, and notes their months in Lacking. Checks without an objective go first, and then those that were deleted first.
+// Prune drops the deleted checks whose months are all too old, and returns their names. It drops
+// more while the deleted checks exceed maxDeletedBytes, and notes their months in Lacking. Checks
+// without an objective go first, and then those that were deleted first.
 // now is in steady time.
 func (a *Archive) Prune(now time.Time) (dropped []spec.ObjectName) {
 	// The extra month allows for the difference between the steady time and the wall clock.

@@ -21,12 +21,14 @@ type Target struct {
 	ID       TargetID
 	Past     uptime.Past
 	Calendar uptime.Calendar
-	// End is when the target was removed, or the current time. Targets is the number of targets that its check had until then.
+	// End is when the target was removed, or the current time. Targets is the number of targets
+	// that its check had until then.
 	End     time.Time
 	Targets int
 }
 
-// Totals returns the target's totals in a month. They have no span if the target has no time in that month.
+// Totals returns the target's totals in a month. They have no span if the target has no time in
+// that month.
 func (t *Target) Totals(month check.Month) Totals {
 	sum := t.Past.Month(t.Calendar, month, t.End)
 	if sum.From.Equal(sum.To) && sum.Down == 0 {
@@ -49,8 +51,9 @@ func outageOf(id TargetID, part check.Outage) Outage {
 	}
 }
 
-// held is what has left the past of one ID in memory, while the stored record of that ID may still have it. Rows include it at once. But
-// Encode leaves it out until Settle, or the next leader would count it twice.
+// held is what has left the past of one ID in memory, while the stored record of that ID may still
+// have it. Rows include it at once. But Encode leaves it out until Settle, or the next leader would
+// count it twice.
 type held struct {
 	// removed may have several items, because a URL can be added and removed again before a write.
 	removed []Target
@@ -77,7 +80,8 @@ func (a *Archive) HoldRemoved(target Target) {
 // ReplaceRemoved is like HoldRemoved, but forgets the targets that are held for the same ID.
 func (a *Archive) ReplaceRemoved(target Target) { a.heldFor(target.ID).removed = []Target{target} }
 
-// HoldDropped keeps the result of uptime.Past.Append until Settle. So later outages don't empty the list of a month.
+// HoldDropped keeps the result of uptime.Past.Append until Settle. So later outages don't empty the
+// list of a month.
 func (a *Archive) HoldDropped(id TargetID, parts []check.Outage) {
 	for _, part := range parts {
 		h := a.heldFor(id)
@@ -85,8 +89,9 @@ func (a *Archive) HoldDropped(id TargetID, parts []check.Outage) {
 	}
 }
 
-// Settle moves what is held for an ID into the entry of its check, and reports whether that entry has changed. The caller must store the
-// entry in the same transaction that deletes or replaces the record of the ID.
+// Settle moves what is held for an ID into the entry of its check, and reports whether that entry
+// has changed. The caller must store the entry in the same transaction that deletes or replaces the
+// record of the ID.
 func (a *Archive) Settle(id TargetID) bool {
 	h := a.held[id.Check][id]
 	if h == nil {

@@ -1,8 +1,12 @@
-// Package report sums up checks by calendar month; see docs/guides/reports.md. It has no clock, I/O or goroutines.
+// Package report sums up checks by calendar month; see docs/guides/reports.md. It has no clock, I/O
+// or goroutines.
 //
-// Each moment of a target is counted in exactly one place. While the target exists, that place is its own record; see package uptime.
-// After that, it is the [Archive], which also keeps what a report must know about a deleted check. totals.go adds up both.
-// In the same way, an outage moves to the Archive when the record of its target drops it. targets.go has both moves.
+// Each moment of a target is counted in exactly one place. While the target exists, that place is
+// its own record; see package uptime.
+// After that, it is the [Archive], which also keeps what a report must know about a deleted check.
+// totals.go adds up both.
+// In the same way, an outage moves to the Archive when the record of its target drops it.
+// targets.go has both moves.
 package report
 
 import (
@@ -22,14 +26,17 @@ const (
 	maxSpans = 20
 )
 
-// Totals sums up some targets of one check in one month. The zero value has no targets. The Archive stores it as JSON.
+// Totals sums up some targets of one check in one month. The zero value has no targets. The Archive
+// stores it as JSON.
 type Totals struct {
 	Month check.Month `json:"Month"`
-	// Spans has the times in which at least one of the targets existed. They are sorted, and don't touch each other.
+	// Spans has the times in which at least one of the targets existed. They are sorted, and don't
+	// touch each other.
 	Spans []Span `json:"Spans"`
 	// Targets is at least the highest number of targets that the check had at one time.
 	Targets int `json:"Targets"`
-	// These fields are sums over the targets, in seconds. Down is a part of Measured. A time.Duration would overflow at 3,400 targets.
+	// These fields are sums over the targets, in seconds. Down is a part of Measured. A
+	// time.Duration would overflow at 3,400 targets.
 	Measured    float64 `json:"Measured,omitzero"`
 	Down        float64 `json:"Down,omitzero"`
 	Paused      float64 `json:"Paused,omitzero"`
@@ -46,7 +53,8 @@ type Span struct {
 	To   time.Time `json:"To"`
 }
 
-// Outage is the part of a check.Outage that lies in one month. End is zero while the target is Down.
+// Outage is the part of a check.Outage that lies in one month. End is zero while the target is
+// Down.
 type Outage struct {
 	Target   string        `json:"Target"`
 	Node     string        `json:"Node,omitzero"`
@@ -57,7 +65,8 @@ type Outage struct {
 	Count    int32         `json:"Count"`
 }
 
-// Add adds the totals of other targets in the same month. It does not keep the slices of its argument.
+// Add adds the totals of other targets in the same month. It does not keep the slices of its
+// argument.
 func (t *Totals) Add(other Totals) {
 	t.Targets = max(t.Targets, other.Targets)
 	t.Measured += other.Measured
@@ -94,7 +103,8 @@ func (t *Totals) addSpan(added Span) {
 			merged = append(merged, span)
 		}
 	}
-	// A report excludes the time between two spans. So the oldest two can become one, if their targets count as Unknown in between.
+	// A report excludes the time between two spans. So the oldest two can become one, if their
+	// targets count as Unknown in between.
 	if len(merged) > maxSpans {
 		t.Unknown += merged[1].From.Sub(merged[0].To).Seconds() * t.meanTargets(merged)
 		merged[1].From = merged[0].From
@@ -103,8 +113,9 @@ func (t *Totals) addSpan(added Span) {
 	t.Spans = merged
 }
 
-// meanTargets returns the mean number of targets during the spans. After a step of the clock, the spans of removed targets may overlap
-// with those of their successors. The upper limit keeps that from looking like more targets.
+// meanTargets returns the mean number of targets during the spans. After a step of the clock, the
+// spans of removed targets may overlap with those of their successors. The upper limit keeps that
+// from looking like more targets.
 func (t *Totals) meanTargets(spans []Span) float64 {
 	var covered time.Duration
 	for _, span := range spans {
@@ -124,7 +135,8 @@ type Figures struct {
 	Incomplete bool
 }
 
-// tolerance is the error that the sums may have from floating-point arithmetic, in seconds or targets.
+// tolerance is the error that the sums may have from floating-point arithmetic, in seconds or
+// targets.
 const tolerance = 1e-6
 
 // Figures returns the mean of the targets, in whole seconds. There must be at least one span.
@@ -152,7 +164,8 @@ func (t *Totals) Figures() Figures {
 	f.Outages = slices.SortedFunc(slices.Values(t.Outages), func(a, b Outage) int {
 		return cmp.Or(a.Start.Compare(b.Start), cmp.Compare(a.Node, b.Node), cmp.Compare(a.Target, b.Target))
 	})
-	// The running sum is rounded, and not each outage. So the outages of one target add up to its downtime.
+	// The running sum is rounded, and not each outage. So the outages of one target add up to its
+	// downtime.
 	var listed, shown float64
 	for i := range f.Outages {
 		outage := &f.Outages[i]
@@ -166,7 +179,8 @@ func (t *Totals) Figures() Figures {
 	return f
 }
 
-// ErrorBudget returns the downtime that an objective allows in the measured time, rounded down to seconds. objective is a percentage.
+// ErrorBudget returns the downtime that an objective allows in the measured time, rounded down to
+// seconds. objective is a percentage.
 func (f *Figures) ErrorBudget(objective float64) time.Duration {
 	// 100 - 99.9 is a little less than 0.1 in floating-point arithmetic.
 	return time.Duration(f.Measured.Seconds()*(100-objective)/100+tolerance) * time.Second

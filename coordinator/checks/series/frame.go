@@ -9,12 +9,14 @@ import (
 )
 
 const (
-	// headerBytes is the size of a frame's header, which has its start, end and step. slotBytes is the size of one target's data in a frame.
+	// headerBytes is the size of a frame's header, which has its start, end and step. slotBytes is
+	// the size of one target's data in a frame.
 	headerBytes, slotBytes = 24, 4
-	// Values are stored as one byte on a logarithmic scale. ratio is the factor between two consecutive values of that scale. Rounding to
-	// the nearest one causes an error of at most 3%.
+	// Values are stored as one byte on a logarithmic scale. ratio is the factor between two
+	// consecutive values of that scale. Rounding to the nearest one causes an error of at most 3%.
 	ratio = 1.06
-	// unit is the shortest duration that the one-byte scale can store. The longest is 67 s, which is above every probe timeout.
+	// unit is the shortest duration that the one-byte scale can store. The longest is 67 s, which
+	// is above every probe timeout.
 	unit = 25 * time.Microsecond
 )
 
@@ -30,8 +32,9 @@ func codeOf(value float64) byte {
 	return byte(min(255, 1+math.Round(math.Log(max(1, value))/math.Log(ratio))))
 }
 
-// sum summarizes the probe attempts of one target in one interval. The fields attempts and failed are counts. total is the total duration
-// of the passing attempts, and longest is the duration of the slowest of them. Both are multiples of the constant unit.
+// sum summarizes the probe attempts of one target in one interval. The fields attempts and failed
+// are counts. total is the total duration of the passing attempts, and longest is the duration of
+// the slowest of them. Both are multiples of the constant unit.
 type sum struct{ attempts, failed, total, longest float64 }
 
 func (s *sum) add(other sum) {
@@ -63,11 +66,12 @@ func (s *sum) encode() [slotBytes]byte {
 	return [...]byte{codeOf(s.attempts), byte(share), codeOf(s.mean()), codeOf(s.longest)}
 }
 
-// frame is the encoded latency data of all targets for one interval. Each target has a fixed position in it,
-// called its slot. A frame is never modified.
+// frame is the encoded latency data of all targets for one interval. Each target has a fixed
+// position in it, called its slot. A frame is never modified.
 //
-// Its header has three numbers in nanoseconds: the start of the interval, the time up to which attempts are counted, and Config.Step. Each
-// slot then has four bytes: the number of attempts, the share that failed, and the mean and the longest duration of the others.
+// Its header has three numbers in nanoseconds: the start of the interval, the time up to which
+// attempts are counted, and Config.Step. Each slot then has four bytes: the number of attempts, the
+// share that failed, and the mean and the longest duration of the others.
 type frame []byte
 
 func newFrame(start, end time.Time, step time.Duration, slots int) frame {
@@ -89,8 +93,9 @@ func (f frame) start() time.Time    { return time.Unix(0, f.header(0)) }
 func (f frame) end() time.Time      { return time.Unix(0, f.header(1)) }
 func (f frame) step() time.Duration { return time.Duration(f.header(2)) }
 
-// sumOf returns a target's data in this frame. The slots (positions in a frame) of deleted targets are reused. If the frame ended before
-// the target got its slot, the data there belongs to another target, and the result is empty.
+// sumOf returns a target's data in this frame. The slots (positions in a frame) of deleted targets
+// are reused. If the frame ended before the target got its slot, the data there belongs to another
+// target, and the result is empty.
 func (f frame) sumOf(target *Position) sum {
 	end := headerBytes + int(target.Slot)*slotBytes
 	if end > len(f) || !f.end().After(target.SlotTime) {

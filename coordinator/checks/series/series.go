@@ -1,8 +1,10 @@
-// Package series keeps the latency of targets for 30 days, in four bytes for each target and interval.
+// Package series keeps the latency of targets for 30 days, in four bytes for each target and
+// interval.
 //
-// A frame has the data of all targets for one interval, so one write stores them all (decision 70). Each target has a slot, which is its
-// position in every frame. The frames form two ring buffers. One has 288 steps of five minutes. The other has 720 hours, which are computed
-// from the steps. The package has no clock, I/O or goroutines.
+// A frame has the data of all targets for one interval, so one write stores them all (decision 70).
+// Each target has a slot, which is its position in every frame. The frames form two ring buffers.
+// One has 288 steps of five minutes. The other has 720 hours, which are computed from the steps.
+// The package has no clock, I/O or goroutines.
 package series
 
 import (
@@ -16,7 +18,8 @@ import (
 )
 
 const (
-	// Frames is the total number of frames. They form two ring buffers: one for the steps (five minutes by default), and one for the hours.
+	// Frames is the total number of frames. They form two ring buffers: one for the steps (five
+	// minutes by default), and one for the hours.
 	// The frames of the steps have the lower indexes.
 	Frames = keptSteps + keptHours
 
@@ -25,9 +28,11 @@ const (
 
 // Config has the cluster's settings.
 type Config struct {
-	// Targets is the number of targets whose latency is kept, from 0 to check.MaxClusterTargets. Further targets have no latency history.
+	// Targets is the number of targets whose latency is kept, from 0 to check.MaxClusterTargets.
+	// Further targets have no latency history.
 	Targets int
-	// Step is the length of the shortest interval, from 1 s to 5 min. What this package calls an hour is always twelve steps.
+	// Step is the length of the shortest interval, from 1 s to 5 min. What this package calls an
+	// hour is always twelve steps.
 	Step time.Duration
 }
 
@@ -45,14 +50,16 @@ func (c Config) Check() error {
 	return nil
 }
 
-// Position is a target's place in the frames. The caller stores it in the fields of check.TargetRecord that have the same names.
+// Position is a target's place in the frames. The caller stores it in the fields of
+// check.TargetRecord that have the same names.
 type Position struct {
 	Slot     int32
 	SlotTime time.Time
 }
 
-// Recorder keeps the latency history of all targets, and counts the attempts of the current interval. It identifies a target by the pointer
-// to its Position. It is not safe for concurrent use.
+// Recorder keeps the latency history of all targets, and counts the attempts of the current
+// interval. It identifies a target by the pointer to its Position. It is not safe for concurrent
+// use.
 type Recorder struct {
 	cfg    Config
 	frames [Frames]frame
@@ -73,9 +80,10 @@ type slot struct {
 	sum sum
 }
 
-// New returns a Recorder. The function stored returns the stored frame with an index, or nil. A frame that was recorded with another
-// Config.Step is ignored. The function changed is called with the index of each frame that must be stored or deleted. With the zero Config,
-// the Recorder keeps nothing.
+// New returns a Recorder. The function stored returns the stored frame with an index, or nil. A
+// frame that was recorded with another Config.Step is ignored. The function changed is called with
+// the index of each frame that must be stored or deleted. With the zero Config, the Recorder keeps
+// nothing.
 func New(cfg Config, stored func(index int) []byte, changed func(index int)) *Recorder {
 	cfg.Step = cmp.Or(cfg.Step, Defaults.Step)
 	r := &Recorder{cfg: cfg, changed: changed}
@@ -90,17 +98,19 @@ func New(cfg Config, stored func(index int) []byte, changed func(index int)) *Re
 	return r
 }
 
-// SetClockOffset sets how far the wall clock is ahead of the steady time. The Recorder's methods get and return wall times. The frames and
-// SlotTime are in steady time, so a step of the wall clock neither leaves a hole nor overwrites a frame.
+// SetClockOffset sets how far the wall clock is ahead of the steady time. The Recorder's methods
+// get and return wall times. The frames and SlotTime are in steady time, so a step of the wall
+// clock neither leaves a hole nor overwrites a frame.
 func (r *Recorder) SetClockOffset(offset time.Duration) { r.offset = offset }
 
 func (r *Recorder) steady(wall time.Time) time.Time { return wall.Round(0).Add(-r.offset) }
 
-// Frame returns the bytes to store for an index, or nil if there are none. They must not be modified.
+// Frame returns the bytes to store for an index, or nil if there are none. They must not be
+// modified.
 func (r *Recorder) Frame(index int) []byte { return r.frames[index] }
 
-// Claim gives a target the slot (position in each frame) that its stored record names. If two records name the same slot,
-// the record with the later SlotTime gets it.
+// Claim gives a target the slot (position in each frame) that its stored record names. If two
+// records name the same slot, the record with the later SlotTime gets it.
 func (r *Recorder) Claim(target *Position) {
 	if target.Slot < 1 || int(target.Slot) > r.cfg.Targets {
 		return
@@ -129,8 +139,9 @@ func (r *Recorder) owns(target *Position) bool {
 	return target.Slot > 0 && int(target.Slot) <= len(r.slots) && r.slots[target.Slot-1].owner == target
 }
 
-// Add counts an attempt that has passed or failed, and reports whether it has changed the target's Position. If the
-// target has no slot (position in each frame), it gets a free one. So call Claim for all stored targets first.
+// Add counts an attempt that has passed or failed, and reports whether it has changed the target's
+// Position. If the target has no slot (position in each frame), it gets a free one. So call Claim
+// for all stored targets first.
 // Otherwise Add may give their slots to other targets.
 func (r *Recorder) Add(target *Position, attempt *check.Attempt, now time.Time) (changed bool) {
 	r.Tick(now)
@@ -158,7 +169,8 @@ func (r *Recorder) Add(target *Position, attempt *check.Attempt, now time.Time) 
 	return changed
 }
 
-// Tick creates the frames of the intervals that have ended. That includes the hours that an earlier leader did not finish.
+// Tick creates the frames of the intervals that have ended. That includes the hours that an earlier
+// leader did not finish.
 func (r *Recorder) Tick(now time.Time) {
 	now = r.steady(now)
 	if elapsed := now.Sub(r.start); elapsed >= 0 && elapsed < r.cfg.Step {
@@ -170,8 +182,9 @@ func (r *Recorder) Tick(now time.Time) {
 		hour := f.start().Truncate(r.hour())
 		made := r.frames[r.index(hour, r.hour())].start()
 		stillRunning := hour.Add(r.hour()).After(now)
-		// Skip the hour if its place in the ring buffer already has the frame of this hour or of a later one. A frame that starts in the future
-		// is an exception. It comes from a clock that was ahead, and is replaced.
+		// Skip the hour if its place in the ring buffer already has the frame of this hour or of a
+		// later one. A frame that starts in the future is an exception. It comes from a clock that
+		// was ahead, and is replaced.
 		alreadyMade := !made.Before(hour) && made.Before(now)
 		if f == nil || stillRunning || alreadyMade {
 			continue
@@ -185,7 +198,8 @@ func (r *Recorder) Tick(now time.Time) {
 	}
 }
 
-// Flush puts the attempts of the unfinished step into a frame, so that the next leader can continue it.
+// Flush puts the attempts of the unfinished step into a frame, so that the next leader can continue
+// it.
 func (r *Recorder) Flush(now time.Time) { r.flush(r.steady(now)) }
 
 func (r *Recorder) flush(now time.Time) {
@@ -233,8 +247,9 @@ func (r *Recorder) frame(start time.Time, length time.Duration) frame {
 	return nil
 }
 
-// stepSum returns a target's attempts in the step that begins at the given time. For the current step, it adds the attempts in memory to
-// those of any frame that the previous leader has stored for this step.
+// stepSum returns a target's attempts in the step that begins at the given time. For the current
+// step, it adds the attempts in memory to those of any frame that the previous leader has stored
+// for this step.
 func (r *Recorder) stepSum(start time.Time, target *Position) sum {
 	total := r.frame(start, r.cfg.Step).sumOf(target)
 	if start.Equal(r.start) {
@@ -243,8 +258,9 @@ func (r *Recorder) stepSum(start time.Time, target *Position) sum {
 	return total
 }
 
-// Points returns a target's latencies between the times from and now, oldest first. Each point sums up the stored intervals that begin
-// within it. The parameter step is the length of a point, unless the stored intervals are longer. A time without attempts has no point.
+// Points returns a target's latencies between the times from and now, oldest first. Each point sums
+// up the stored intervals that begin within it. The parameter step is the length of a point, unless
+// the stored intervals are longer. A time without attempts has no point.
 func (r *Recorder) Points(target *Position, from, now time.Time, step time.Duration) (points []check.Point) {
 	if !r.owns(target) {
 		return nil

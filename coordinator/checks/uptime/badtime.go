@@ -10,7 +10,8 @@ import (
 )
 
 const (
-	// windowWaits is the length of the window in which bad time adds up, as a multiple of the check's wait for an alert.
+	// windowWaits is the length of the window in which bad time adds up, as a multiple of the
+	// check's wait for an alert.
 	windowWaits = 20
 	// MinWindow is the window of a check that waits for a minute or less.
 	MinWindow = windowWaits * time.Minute
@@ -18,12 +19,12 @@ const (
 	FlapSpells = 3
 )
 
-// Window returns how much of a target's watched time the alert rules look at. It is 20 times the check's alertAfter, and at least 20
-// minutes.
+// Window returns how much of a target's watched time the alert rules look at. It is 20 times the
+// check's alertAfter, and at least 20 minutes.
 func Window(c *check.Check) time.Duration { return max(*c.Spec.AlertAfter*windowWaits, MinWindow) }
 
-// Timeline is what is stored about the past of a target's current URL. It is the only source for the target's bad time, so every leader
-// computes the same.
+// Timeline is what is stored about the past of a target's current URL. It is the only source for
+// the target's bad time, so every leader computes the same.
 type Timeline struct {
 	// transitions has the changes of the verdict, oldest first.
 	transitions []check.Transition
@@ -54,15 +55,17 @@ func (l Timeline) Backward() iter.Seq2[int, check.Transition] { return slices.Ba
 
 // Spell is a time in which a target was bad, without good time in between.
 //
-// Start and End are ages: they say how long ago the spell began and ended. Ages count only watched time, which leaves out pauses and
-// gaps. So a pause or a gap neither splits a spell, nor makes it longer or older. End is 0 if the spell still lasts.
+// Start and End are ages: they say how long ago the spell began and ended. Ages count only watched
+// time, which leaves out pauses and gaps. So a pause or a gap neither splits a spell, nor makes it
+// longer or older. End is 0 if the spell still lasts.
 type Spell struct{ Start, End time.Duration }
 
 // Length returns the watched time that the spell has lasted.
 func (s Spell) Length() time.Duration { return s.Start - s.End }
 
-// Spells returns the spells in which the target was bad, newest first. The function bad says which states count. The result covers at
-// least the watched time that the parameter horizon gives, as far as that time is stored. now must not be before the last transition.
+// Spells returns the spells in which the target was bad, newest first. The function bad says which
+// states count. The result covers at least the watched time that the parameter horizon gives, as
+// far as that time is stored. now must not be before the last transition.
 func (l Timeline) Spells(bad func(check.Transition) bool, horizon time.Duration, now time.Time) (spells []Spell) {
 	var age time.Duration
 	add := func(length time.Duration, isBad bool) {
@@ -90,8 +93,8 @@ func (l Timeline) Spells(bad func(check.Transition) bool, horizon time.Duration,
 	return spells
 }
 
-// badPart returns how much of a summed-up time was bad. Such a sum does not tell Warning from Unknown. So both count if the function
-// bad accepts Down and Warning.
+// badPart returns how much of a summed-up time was bad. Such a sum does not tell Warning from
+// Unknown. So both count if the function bad accepts Down and Warning.
 func badPart(part check.WatchedTime, bad func(check.Transition) bool) time.Duration {
 	switch {
 	case !bad(check.Transition{Verdict: check.Down}):
@@ -102,8 +105,9 @@ func badPart(part check.WatchedTime, bad func(check.Transition) bool) time.Durat
 	return part.Down
 }
 
-// watched yields the states that are not paused with their lengths, newest first. A state that gaps have interrupted comes in several
-// pieces. A state of no length is left out, unless it is the current one.
+// watched yields the states that are not paused with their lengths, newest first. A state that gaps
+// have interrupted comes in several pieces. A state of no length is left out, unless it is the
+// current one.
 func (l Timeline) watched(now time.Time) iter.Seq2[check.Transition, time.Duration] {
 	return func(yield func(check.Transition, time.Duration) bool) {
 		gaps := l.gaps
@@ -130,13 +134,14 @@ func (l Timeline) watched(now time.Time) iter.Seq2[check.Transition, time.Durati
 	}
 }
 
-// Flapping reports whether spells are frequent enough to count as flapping. It counts those that have ended less than a window before
-// the newest one.
+// Flapping reports whether spells are frequent enough to count as flapping. It counts those that
+// have ended less than a window before the newest one.
 func Flapping(spells []Spell, window time.Duration) bool {
 	return len(spells) >= FlapSpells && spells[FlapSpells-1].End-spells[0].End < window
 }
 
-// IsUnwell reports whether a state is anything other than Up. A push check that still waits for its first ping is not unwell.
+// IsUnwell reports whether a state is anything other than Up. A push check that still waits for its
+// first ping is not unwell.
 func IsUnwell(state check.Transition) bool {
 	return state.Verdict != check.Up && state.Reason != check.ReasonNoPing
 }
@@ -144,7 +149,8 @@ func IsUnwell(state check.Transition) bool {
 // IsDown reports whether a state has the verdict Down.
 func IsDown(state check.Transition) bool { return state.Verdict == check.Down }
 
-// IsFlapping computes check.TargetStatus.Flapping. A target may flap between Up and any other verdict, or between Warning and Down.
+// IsFlapping computes check.TargetStatus.Flapping. A target may flap between Up and any other
+// verdict, or between Warning and Down.
 func (p *Past) IsFlapping(cal Calendar, now time.Time) bool {
 	timeline := p.Timeline(cal)
 	// Fast path: most targets have too few transitions.
@@ -160,8 +166,8 @@ func (p *Past) IsFlapping(cal Calendar, now time.Time) bool {
 	return false
 }
 
-// sumUpOldest returns the value of check.TargetRecord.Earlier for the Past without its oldest transition. The Past must have at
-// least two transitions.
+// sumUpOldest returns the value of check.TargetRecord.Earlier for the Past without its oldest
+// transition. The Past must have at least two transitions.
 func (p *Past) sumUpOldest(gaps []Gap, window time.Duration) []check.WatchedTime {
 	oldest, kept := p.transitions[0], p.transitions[1:]
 	newest := kept[len(kept)-1]
@@ -171,7 +177,8 @@ func (p *Past) sumUpOldest(gaps []Gap, window time.Duration) []check.WatchedTime
 		return nil
 	}
 
-	// Spells takes the bad time of a part for one spell at the part's start. So a new part always begins with a bad state.
+	// Spells takes the bad time of a part for one spell at the part's start. So a new part always
+	// begins with a bad state.
 	parts := slices.Clone(p.earlier)
 	lastIsFull := len(parts) == 0 || parts[len(parts)-1].Total >= window/(2*windowWaits)
 	if lastIsFull && IsUnwell(oldest) {

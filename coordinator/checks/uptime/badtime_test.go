@@ -11,7 +11,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// drawPast gives a target random states, pauses and gaps. It returns the verdict of each watched second, newest first.
+// drawPast gives a target random states, pauses and gaps. It returns the verdict of each watched
+// second, newest first.
 func drawPast(rt *rapid.T, w *world, states, longest int) (watched []check.Verdict) {
 	for range states {
 		verdict := rapid.SampledFrom([]check.Verdict{check.Up, check.Up, check.Down, check.Unknown}).Draw(rt, "verdict")

@@ -8,7 +8,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// Calendar is what the pasts of all targets share: which time counts, and where days and months begin.
+// Calendar is what the pasts of all targets share: which time counts, and where days and months
+// begin.
 type Calendar struct {
 	// Gaps is in wall time, oldest first. Its items must not be modified.
 	Gaps []Gap
@@ -16,7 +17,8 @@ type Calendar struct {
 	Offset time.Duration
 }
 
-// Gap is an interval in which no coordinator ran. It counts as neither uptime nor downtime of any target.
+// Gap is an interval in which no coordinator ran. It counts as neither uptime nor downtime of any
+// target.
 type Gap struct {
 	From time.Time `json:"From"`
 	To   time.Time `json:"To"`
@@ -34,7 +36,8 @@ func (cal Calendar) WithOffset(offset time.Duration) Calendar {
 	return Calendar{Gaps: gaps, Offset: offset}
 }
 
-// measure returns the downtime and the unmeasured time of an interval that a target has spent in one state. Gaps are not measured.
+// measure returns the downtime and the unmeasured time of an interval that a target has spent in
+// one state. Gaps are not measured.
 func measure(gaps []Gap, state check.Transition, from, to time.Time) (down, notMeasured time.Duration) {
 	if !state.Measured() {
 		return 0, to.Sub(from)
@@ -70,7 +73,8 @@ func (cal Calendar) downtime(transitions []check.Transition, from, to time.Time)
 	return total
 }
 
-// withGaps returns a target's transitions as users see them. It inserts the verdict Unknown for each of the latest gaps.
+// withGaps returns a target's transitions as users see them. It inserts the verdict Unknown for
+// each of the latest gaps.
 func withGaps(transitions []check.Transition, gaps []Gap) []check.Transition {
 	// Remove the spare capacity, so that Insert copies the slice and leaves the Past unchanged.
 	transitions = slices.Clip(transitions)

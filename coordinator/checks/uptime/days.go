@@ -20,13 +20,15 @@ func (p *Past) Recent(cal Calendar, now time.Time) check.Measurement {
 	return recent
 }
 
-// countDays returns a copy of the daily counters of downtime and unmeasured time. It counts the interval from state.Time to end, which the
-// target has spent in that state. With sign 1 the interval is added, and with sign -1 it is subtracted. The days are those of steady time.
+// countDays returns a copy of the daily counters of downtime and unmeasured time. It counts the
+// interval from state.Time to end, which the target has spent in that state. With sign 1 the
+// interval is added, and with sign -1 it is subtracted. The days are those of steady time.
 func (cal Calendar) countDays(days []check.DaySummary, state check.Transition, end time.Time, sign time.Duration) []check.DaySummary {
 	return cal.countDaysAt(cal.Offset, days, state, end, sign)
 }
 
-// countDaysAt is like countDays, for days that begin at the given offset from the wall clock's midnight.
+// countDaysAt is like countDays, for days that begin at the given offset from the wall clock's
+// midnight.
 func (cal Calendar) countDaysAt(offset time.Duration, days []check.DaySummary, state check.Transition, end time.Time,
 	sign time.Duration) []check.DaySummary {
 	last := dayOf(end.Add(-offset))
@@ -51,11 +53,13 @@ func (cal Calendar) countDaysAt(offset time.Duration, days []check.DaySummary, s
 	})
 }
 
-// wallDays returns a target's daily counters up to now, for the days of the wall clock. The Past counts by the days of steady time.
+// wallDays returns a target's daily counters up to now, for the days of the wall clock. The Past
+// counts by the days of steady time.
 func (p *Past) wallDays(cal Calendar, now time.Time) []check.DaySummary {
 	days := p.days
 	if cal.Offset != 0 {
-		// The time between two known transitions is counted again. For the time before them, only the nearest day is known.
+		// The time between two known transitions is counted again. For the time before them, only
+		// the nearest day is known.
 		known := p.knownTransitions()
 		days = p.daysBefore(cal, known)
 		for i := range days {
@@ -68,7 +72,8 @@ func (p *Past) wallDays(cal Calendar, now time.Time) []check.DaySummary {
 	return cal.countDaysAt(0, days, p.Current(), now, 1)
 }
 
-// daysBefore returns a copy of the daily counters without the time of the result of knownTransitions.
+// daysBefore returns a copy of the daily counters without the time of the result of
+// knownTransitions.
 func (p *Past) daysBefore(cal Calendar, known []check.Transition) []check.DaySummary {
 	days := slices.Clone(p.days)
 	for i := 1; i < len(known); i++ {

@@ -13,17 +13,21 @@ const meanMonth = 30*spec.Day + 10*time.Hour + 30*time.Minute
 
 // Month is one target in one calendar month.
 type Month struct {
-	// From and To limit the time in which the target had its current URL. They are equal if the month has no such time.
+	// From and To limit the time in which the target had its current URL. They are equal if the
+	// month has no such time.
 	From, To time.Time
-	// Down is a part of Measured. Paused and Unknown are the rest of the time, and Unknown includes the gaps.
+	// Down is a part of Measured. Paused and Unknown are the rest of the time, and Unknown includes
+	// the gaps.
 	Measured, Down, Paused, Unknown time.Duration
-	// OutageCount includes the outages that were dropped. Outages has the others, cut at From and To.
+	// OutageCount includes the outages that were dropped. Outages has the others, cut at From and
+	// To.
 	OutageCount int32
 	Outages     []check.Outage
 }
 
-// Month returns a month up to the time end, which must not be before the last transition. The time of the current state follows from that
-// state and the gaps. So the end of a month needs no write, and no leader has to run at that moment.
+// Month returns a month up to the time end, which must not be before the last transition. The time
+// of the current state follows from that state and the gaps. So the end of a month needs no write,
+// and no leader has to run at that moment.
 func (p *Past) Month(cal Calendar, month check.Month, end time.Time) Month {
 	sum := p.countState(cal, p.transitions, month, end)
 	for _, counted := range p.months {
@@ -46,11 +50,12 @@ func (p *Past) Month(cal Calendar, month check.Month, end time.Time) Month {
 	return result
 }
 
-// FirstMonth returns the first month that may have time of the target. A step of the clock can leave counters in the month before the
-// target's start; see alignMonths.
+// FirstMonth returns the first month that may have time of the target. A step of the clock can
+// leave counters in the month before the target's start; see alignMonths.
 func (p *Past) FirstMonth() check.Month { return check.MonthOf(p.monthsSince) - 1 }
 
-// countMonths adds the time from the last of the given transitions until end to the months. With sign -1, it subtracts that time.
+// countMonths adds the time from the last of the given transitions until end to the months. With
+// sign -1, it subtracts that time.
 // Without a transition, the state is Unknown.
 func (p *Past) countMonths(cal Calendar, transitions []check.Transition, end time.Time, sign int32) {
 	months := slices.Clone(p.months)
@@ -69,7 +74,8 @@ func (p *Past) stateStart(transitions []check.Transition) time.Time {
 	return spec.Later(p.monthsSince, transitions[len(transitions)-1].Time)
 }
 
-// countState returns the counters of one month for the time from the last of the transitions until end.
+// countState returns the counters of one month for the time from the last of the transitions until
+// end.
 func (p *Past) countState(cal Calendar, transitions []check.Transition, month check.Month, end time.Time) check.MonthSummary {
 	counters := check.MonthSummary{Month: month}
 	from, to := spec.Later(p.stateStart(transitions), month.Start()), spec.Earlier(end, month.End())
@@ -91,7 +97,8 @@ func (p *Past) countState(cal Calendar, transitions []check.Transition, month ch
 	return counters
 }
 
-// continuesOutageSince reports whether the last transition continues an outage that has already had downtime after the given time.
+// continuesOutageSince reports whether the last transition continues an outage that has already had
+// downtime after the given time.
 func (cal Calendar) continuesOutageSince(transitions []check.Transition, since time.Time) bool {
 	first := len(transitions) - 1
 	for first > 0 && !transitions[first].URLChanged && !IsUp(transitions[first-1].Verdict) {
@@ -120,8 +127,8 @@ func addMonth(months []check.MonthSummary, added check.MonthSummary, sign int32)
 	return months
 }
 
-// countKnownMonths adds the time up to the last transition to the months, as far back as no transition was dropped. With sign -1,
-// it subtracts that time.
+// countKnownMonths adds the time up to the last transition to the months, as far back as no
+// transition was dropped. With sign -1, it subtracts that time.
 func (p *Past) countKnownMonths(cal Calendar, sign int32) {
 	known := p.knownTransitions()
 	for i := 1; i < len(known); i++ {
@@ -129,9 +136,9 @@ func (p *Past) countKnownMonths(cal Calendar, sign int32) {
 	}
 }
 
-// alignMonths moves the counters to the months of the current wall clock, if they were counted with another clock. The Past's
-// times must already be those of the current clock. The time between known transitions is counted again. For the time before them,
-// only the nearest month is known.
+// alignMonths moves the counters to the months of the current wall clock, if they were counted with
+// another clock. The Past's times must already be those of the current clock. The time between
+// known transitions is counted again. For the time before them, only the nearest month is known.
 func (p *Past) alignMonths(cal Calendar) {
 	step := cal.Offset - p.monthsOffset
 	if step == 0 {
@@ -148,7 +155,8 @@ func (p *Past) alignMonths(cal Calendar) {
 	p.countKnownMonths(cal, 1)
 }
 
-// outagesBetween returns the parts of the outages that lie between from and to. down is the target's downtime in that interval.
+// outagesBetween returns the parts of the outages that lie between from and to. down is the
+// target's downtime in that interval.
 func (p *Past) outagesBetween(cal Calendar, from, to, now time.Time, down time.Duration) (outages []check.Outage) {
 	shown := *p
 	shown.addOutage(cal, now)
@@ -170,8 +178,9 @@ func (p *Past) outagesBetween(cal Calendar, from, to, now time.Time, down time.D
 	return slices.DeleteFunc(outages, func(part check.Outage) bool { return part.Duration <= 0 })
 }
 
-// cutOutage returns the part of an outage that lies between from and to. Its duration is 0 if there is none. An outage may have
-// breaks. If it is cut, and its transitions were dropped, then the duration of the part is an estimate.
+// cutOutage returns the part of an outage that lies between from and to. Its duration is 0 if there
+// is none. An outage may have breaks. If it is cut, and its transitions were dropped, then the
+// duration of the part is an estimate.
 func (p *Past) cutOutage(cal Calendar, whole check.Outage, from, to time.Time) (part check.Outage, exact bool) {
 	part = whole
 	part.StartTime = spec.Later(whole.StartTime, from)
@@ -193,7 +202,8 @@ func (p *Past) cutOutage(cal Calendar, whole check.Outage, from, to time.Time) (
 	return part, true
 }
 
-// cutByMonth returns one part of an outage for each month in which the current URL has downtime from it.
+// cutByMonth returns one part of an outage for each month in which the current URL has downtime
+// from it.
 func (p *Past) cutByMonth(cal Calendar, whole check.Outage) (parts []check.Outage) {
 	for month := check.MonthOf(whole.StartTime); month <= check.MonthOf(whole.EndTime); month++ {
 		if part, _ := p.cutOutage(cal, whole, spec.Later(p.monthsSince, month.Start()), month.End()); part.Duration > 0 {

@@ -10,10 +10,12 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// MaxOutages limits the outages in a Past. MaxOutageText limits the message and the URL of each outage, in bytes.
+// MaxOutages limits the outages in a Past. MaxOutageText limits the message and the URL of each
+// outage, in bytes.
 const MaxOutages, MaxOutageText = 50, 160
 
-// FlapWindow is the time within which three outages must begin to share one row of the list of outages.
+// FlapWindow is the time within which three outages must begin to share one row of the list of
+// outages.
 const FlapWindow = 10 * time.Minute
 
 // IsOutage reports whether a transition begins or continues an outage.
@@ -21,8 +23,8 @@ func IsOutage(state check.Transition) bool {
 	return state.Verdict == check.Down && !state.Paused
 }
 
-// Outages returns the outages up to now, oldest first, and the time from which that list is complete. That time is zero if no outage was
-// dropped. An outage that still lasts has no EndTime.
+// Outages returns the outages up to now, oldest first, and the time from which that list is
+// complete. That time is zero if no outage was dropped. An outage that still lasts has no EndTime.
 func (p *Past) Outages(cal Calendar, now time.Time) (outages []check.Outage, since time.Time) {
 	shown := *p
 	shown.addOutage(cal, now)
@@ -34,8 +36,8 @@ func (p *Past) Outages(cal Calendar, now time.Time) (outages []check.Outage, sin
 	return shown.outages, shown.outagesSince
 }
 
-// addOutage adds the time from the last transition until end to the outages. It does nothing unless the target was Down in that
-// time. The short outages of a flapping target are merged into one row.
+// addOutage adds the time from the last transition until end to the outages. It does nothing unless
+// the target was Down in that time. The short outages of a flapping target are merged into one row.
 func (p *Past) addOutage(cal Calendar, end time.Time) {
 	state := p.Current()
 	if !IsOutage(state) {
@@ -104,8 +106,8 @@ func (p *Past) subtractOutage(cal Calendar, end time.Time) {
 	}
 }
 
-// restoreOutageTexts completes the rows that a correction has built again. An old transition has no message and no URL, so these come from
-// the rows before the correction.
+// restoreOutageTexts completes the rows that a correction has built again. An old transition has no
+// message and no URL, so these come from the rows before the correction.
 func (p *Past) restoreOutageTexts(before []check.Outage) {
 	p.outages = slices.Clone(p.outages)
 	for i := range p.outages {
@@ -133,7 +135,8 @@ func (p *Past) dropOutage() (oldest check.Outage, dropped bool) {
 	return oldest, true
 }
 
-// continuesOutage reports whether only pauses and the verdict Unknown are between the last transition and an earlier outage.
+// continuesOutage reports whether only pauses and the verdict Unknown are between the last
+// transition and an earlier outage.
 func continuesOutage(transitions []check.Transition) bool {
 	for _, earlier := range slices.Backward(transitions[:len(transitions)-1]) {
 		if IsOutage(earlier) || IsUp(earlier.Verdict) || earlier.URLChanged {
@@ -143,8 +146,8 @@ func continuesOutage(transitions []check.Transition) bool {
 	return false
 }
 
-// outageGoesOn reports whether the target is still Down in its last outage. A pause does not end that outage, although its time does not
-// count. There must be at least one transition.
+// outageGoesOn reports whether the target is still Down in its last outage. A pause does not end
+// that outage, although its time does not count. There must be at least one transition.
 func outageGoesOn(transitions []check.Transition) bool {
 	state := transitions[len(transitions)-1]
 	if state.Verdict != check.Down {
@@ -153,8 +156,8 @@ func outageGoesOn(transitions []check.Transition) bool {
 	return !state.Paused || continuesOutage(transitions)
 }
 
-// ShownSince returns when the current verdict began, for users. Frequent maintenance windows can push the start of a long outage out of
-// the transitions. The list of outages still has that start.
+// ShownSince returns when the current verdict began, for users. Frequent maintenance windows can
+// push the start of a long outage out of the transitions. The list of outages still has that start.
 func (p *Past) ShownSince() time.Time {
 	since := p.VerdictSince()
 	outages := p.outages

@@ -9,8 +9,8 @@ import (
 
 // Past is the history of one target, in wall time. check.TargetRecord explains its fields.
 //
-// An operation replaces the slices that it changes. So a copy of a Past is a snapshot, and so is each result of its methods. Those
-// results share slices with the Past, which must not be modified.
+// An operation replaces the slices that it changes. So a copy of a Past is a snapshot, and so is
+// each result of its methods. Those results share slices with the Past, which must not be modified.
 type Past struct {
 	createTime time.Time
 
@@ -57,8 +57,9 @@ func (p *Past) Record(cal Calendar) check.TargetRecord {
 	}
 }
 
-// History is like Record, but for users. It is in wall time, its days and outages include the current state, and each gap appears as a
-// transition to Unknown. It lacks the fields that only the next leader needs.
+// History is like Record, but for users. It is in wall time, its days and outages include the
+// current state, and each gap appears as a transition to Unknown. It lacks the fields that only the
+// next leader needs.
 func (p *Past) History(cal Calendar, now time.Time) check.TargetRecord {
 	outages, outagesSince := p.Outages(cal, now)
 	return check.TargetRecord{

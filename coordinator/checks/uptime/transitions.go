@@ -10,10 +10,12 @@ import (
 )
 
 const (
-	// MaxTransitions limits the transitions (changes of the verdict or the pause) in a Past. ExplainedTransitions is the number of latest
-	// transitions that keep their votes and their message; see dropExplanations.
+	// MaxTransitions limits the transitions (changes of the verdict or the pause) in a Past.
+	// ExplainedTransitions is the number of latest transitions that keep their votes and their
+	// message; see dropExplanations.
 	MaxTransitions, ExplainedTransitions = 50, 5
-	// recentTransitions is the number of latest transitions that dropTransitions never touches, because the alert rules read them.
+	// recentTransitions is the number of latest transitions that dropTransitions never touches,
+	// because the alert rules read them.
 	recentTransitions = 10
 )
 
@@ -34,7 +36,8 @@ func (p *Past) Current() check.Transition {
 	return check.Transition{Time: p.createTime, Verdict: check.Unknown, Reason: check.ReasonNoNodes, Message: "no result yet"}
 }
 
-// sinceURLChange returns the transitions of the current URL. Only these may influence its verdict and its alerts.
+// sinceURLChange returns the transitions of the current URL. Only these may influence its verdict
+// and its alerts.
 func (p *Past) sinceURLChange() []check.Transition {
 	for i, transition := range slices.Backward(p.transitions) {
 		if transition.URLChanged {
@@ -87,14 +90,16 @@ func (p *Past) PauseStart() (start time.Time) {
 	return start
 }
 
-// knownTransitions returns the states of a Past since it last dropped a transition. A new target has the state Unknown.
+// knownTransitions returns the states of a Past since it last dropped a transition. A new target
+// has the state Unknown.
 func (p *Past) knownTransitions() []check.Transition {
 	known := slices.Concat([]check.Transition{{Time: p.createTime, Verdict: check.Unknown}}, p.transitions)
 	return slices.DeleteFunc(known, func(state check.Transition) bool { return state.Time.Before(p.transitionsSince) })
 }
 
-// dropTransitions removes one or two old transitions from a full Past. It prefers those of pauses, so that a nightly
-// maintenance does not push out the outages. The parameter window is the result of Window for the check.
+// dropTransitions removes one or two old transitions from a full Past. It prefers those of pauses,
+// so that a nightly maintenance does not push out the outages. The parameter window is the result
+// of Window for the check.
 func (p *Past) dropTransitions(gaps []Gap, window time.Duration) {
 	all := p.transitions
 	isBeforeWindow := func(i int) bool {
@@ -112,8 +117,9 @@ func (p *Past) dropTransitions(gaps []Gap, window time.Duration) {
 			drop(i, 1)
 			return
 		case !after.Paused && !after.URLChanged && after.Verdict == before.Verdict && isBeforeWindow(i+1):
-			// The verdict is the same before and after the pause, so its start and its end can both go. The pause then looks like
-			// watched time, so it must be too old to matter for the target's bad time.
+			// The verdict is the same before and after the pause, so its start and its end can both
+			// go. The pause then looks like watched time, so it must be too old to matter for the
+			// target's bad time.
 			drop(i, 2)
 			return
 		}
@@ -123,9 +129,10 @@ func (p *Past) dropTransitions(gaps []Gap, window time.Duration) {
 	drop(0, 1)
 }
 
-// dropExplanations removes the votes and the message from old transitions, to save space. Three groups of transitions keep them: the
-// latest ExplainedTransitions, the latest ExplainedTransitions among those that do not involve a pause, and all changes of the URL. The
-// message of such a change names the previous URL.
+// dropExplanations removes the votes and the message from old transitions, to save space. Three
+// groups of transitions keep them: the latest ExplainedTransitions, the latest ExplainedTransitions
+// among those that do not involve a pause, and all changes of the URL. The message of such a change
+// names the previous URL.
 func dropExplanations(transitions []check.Transition) {
 	unrelated := 0
 	for i, transition := range slices.Backward(transitions) {

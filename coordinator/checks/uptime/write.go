@@ -9,10 +9,12 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// Append ends the current state, and begins the next one. If next.Time is before the last transition, the time of that transition
-// replaces it. window is the result of Window for the target's check.
+// Append ends the current state, and begins the next one. If next.Time is before the last
+// transition, the time of that transition replaces it. window is the result of Window for the
+// target's check.
 //
-// If the list of outages is full, Append drops the oldest one. It returns that outage for the reports, in one part for each month.
+// If the list of outages is full, Append drops the oldest one. It returns that outage for the
+// reports, in one part for each month.
 func (p *Past) Append(cal Calendar, next check.Transition, window time.Duration) (dropped []check.Outage) {
 	p.push(cal, next)
 	if oldest, wasFull := p.dropOutage(); wasFull {
@@ -25,8 +27,9 @@ func (p *Past) Append(cal Calendar, next check.Transition, window time.Duration)
 	return dropped
 }
 
-// ChangeURL is like Append, for the first state of a target that has replaced the one with previousURL. The months begin again, because
-// reports count the previous target like any other that was removed.
+// ChangeURL is like Append, for the first state of a target that has replaced the one with
+// previousURL. The months begin again, because reports count the previous target like any other
+// that was removed.
 func (p *Past) ChangeURL(cal Calendar, previousURL string, first check.Transition, window time.Duration) {
 	p.earlier = nil
 	p.months, p.monthsSince = nil, first.Time
@@ -40,7 +43,8 @@ func (p *Past) ChangeURL(cal Calendar, previousURL string, first check.Transitio
 	}
 }
 
-// Annotate replaces those fields of the last transition that no counter depends on. The Past must not be empty.
+// Annotate replaces those fields of the last transition that no counter depends on. The Past must
+// not be empty.
 func (p *Past) Annotate(votes []check.NodeVote, notifyTime time.Time) {
 	p.transitions = slices.Clone(p.transitions)
 	current := &p.transitions[len(p.transitions)-1]
@@ -48,7 +52,8 @@ func (p *Past) Annotate(votes []check.NodeVote, notifyTime time.Time) {
 	current.NotifyTime = notifyTime
 }
 
-// Shift follows a step of the wall clock. All times move by step, so no duration changes. cal is the Calendar after the step.
+// Shift follows a step of the wall clock. All times move by step, so no duration changes. cal is
+// the Calendar after the step.
 func (p *Past) Shift(cal Calendar, step time.Duration) {
 	if step != 0 {
 		p.move(check.MoveBy(step))
@@ -56,13 +61,16 @@ func (p *Past) Shift(cal Calendar, step time.Duration) {
 	p.alignMonths(cal)
 }
 
-// Undo removes the last transition, as if it had never been made. Call it at most once after each Append.
+// Undo removes the last transition, as if it had never been made. Call it at most once after each
+// Append.
 func (p *Past) Undo(cal Calendar) { p.truncate(cal, len(p.transitions)-1) }
 
-// TakeBack removes the time between from and to, in which a job was wrongly Late. The state before it lasts longer instead. The time of a
-// previous URL stays, because reports have counted it. So does the time before a dropped transition.
+// TakeBack removes the time between from and to, in which a job was wrongly Late. The state before
+// it lasts longer instead. The time of a previous URL stays, because reports have counted it. So
+// does the time before a dropped transition.
 func (p *Past) TakeBack(cal Calendar, from, to, now time.Time) {
-	// The transition comes a moment after its deadline, and both ends of a short outage may have the same time.
+	// The transition comes a moment after its deadline, and both ends of a short outage may have
+	// the same time.
 	isWrong := func(state check.Transition) bool {
 		return state.Reason == check.ReasonLate && !state.Time.Before(from) && !state.Time.After(to)
 	}
@@ -99,9 +107,10 @@ func sameState(a, b check.Transition) bool {
 	return a.Verdict == b.Verdict && a.Reason == b.Reason && a.Paused == b.Paused
 }
 
-// Rewind corrects a Past whose last transition is in the future. Such times would delay alerts. They come from a clock that was ahead
-// by an unknown amount, for example before a restore. Rewind moves all future times back by the same amount, so that the last
-// transition is now. The other times stay, and no time moves back past a transition that stays.
+// Rewind corrects a Past whose last transition is in the future. Such times would delay alerts.
+// They come from a clock that was ahead by an unknown amount, for example before a restore. Rewind
+// moves all future times back by the same amount, so that the last transition is now. The other
+// times stay, and no time moves back past a transition that stays.
 func (p *Past) Rewind(cal Calendar, now time.Time) {
 	ahead := p.Current().Time.Sub(now)
 	first := slices.IndexFunc(p.transitions, func(state check.Transition) bool { return state.Time.After(now) })
@@ -147,8 +156,10 @@ func (p *Past) push(cal Calendar, next check.Transition) {
 	p.transitions = slices.Concat(p.transitions, []check.Transition{next})
 }
 
-// truncate is the reverse of push. It removes transitions from the end until count are left, which must be at least finalTransitions.
-// Every correction truncates the Past to its first wrong transition, and pushes the right ones. So all summaries change together.
+// truncate is the reverse of push. It removes transitions from the end until count are left, which
+// must be at least finalTransitions.
+// Every correction truncates the Past to its first wrong transition, and pushes the right ones. So
+// all summaries change together.
 func (p *Past) truncate(cal Calendar, count int) {
 	for len(p.transitions) > count {
 		end := p.Current().Time
@@ -159,7 +170,8 @@ func (p *Past) truncate(cal Calendar, count int) {
 	}
 }
 
-// finalTransitions returns how many of the oldest transitions can't be corrected, because a state before them may have been dropped.
+// finalTransitions returns how many of the oldest transitions can't be corrected, because a state
+// before them may have been dropped.
 func (p *Past) finalTransitions() int {
 	return min(len(p.transitions), len(p.transitions)+1-len(p.knownTransitions()))
 }

@@ -16,7 +16,8 @@ import (
 // ledger applies random operations to a Past, and keeps what the Past hands over.
 type ledger struct {
 	*world
-	// droppedDown is the downtime of the dropped outages. previousURLs is what the months had at the changes of the URL.
+	// droppedDown is the downtime of the dropped outages. previousURLs is what the months had at
+	// the changes of the URL.
 	droppedDown  time.Duration
 	previousURLs check.DaySummary
 }
@@ -138,7 +139,8 @@ func (l *ledger) wantAgreement(t *rapid.T) {
 	}
 }
 
-// wantCountersLikeTransitions compares each day and each month with check.TargetRecord.Count, which reads only the transitions.
+// wantCountersLikeTransitions compares each day and each month with check.TargetRecord.Count, which
+// reads only the transitions.
 func (l *ledger) wantCountersLikeTransitions(t *rapid.T) {
 	states := check.TargetRecord{Transitions: l.transitions}
 	count := func(from, to time.Time) check.DaySummary {

@@ -27,7 +27,8 @@ func absenceOf(c *check.Check) absence {
 	return a
 }
 
-// pausedUntil returns the end of the target's pause, or zero. A target is paused with its check, and while it is absent from its source.
+// pausedUntil returns the end of the target's pause, or zero. A target is paused with its check,
+// and while it is absent from its source.
 func (t *targetState) pausedUntil() time.Time {
 	if t.check.absence.urls[t.url] {
 		return spec.Later(t.check.pausedUntil, t.check.absence.until)

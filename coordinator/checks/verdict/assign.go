@@ -17,8 +17,8 @@ func (c *checkState) size() int {
 	return min(int(c.Spec.From.Nodes), len(c.pool.Nodes))
 }
 
-// Reassign gives each target the nodes that package voters chooses. Call it after a series of changes to nodes and checks, and before any
-// other method.
+// Reassign gives each target the nodes that package voters chooses. Call it after a series of
+// changes to nodes and checks, and before any other method.
 func (t *Table) Reassign(now time.Time) {
 	moved := t.fleet.Refresh(len(t.checks), now)
 	for _, candidate := range moved {
@@ -41,7 +41,8 @@ func (t *Table) Reassign(now time.Time) {
 		}
 	}
 	t.fleet.Settle()
-	// Evaluate new and edited checks now. The API's response to the write must already show a pause, or a lack of nodes.
+	// Evaluate new and edited checks now. The API's response to the write must already show a
+	// pause, or a lack of nodes.
 	for _, check := range t.unsettled {
 		for _, target := range check.targets {
 			t.evaluate(target, now)
@@ -50,7 +51,8 @@ func (t *Table) Reassign(now time.Time) {
 	clear(t.unsettled)
 }
 
-// Await lets nodes that are about to reconnect keep their targets; see voters.Fleet.Await. Call it before each Tick.
+// Await lets nodes that are about to reconnect keep their targets; see voters.Fleet.Await. Call it
+// before each Tick.
 func (t *Table) Await(returning func(node string) bool, now time.Time) { t.fleet.Await(returning, now) }
 
 func (t *Table) reassign(target *targetState, now time.Time) {
@@ -109,7 +111,8 @@ func (t *Table) setNodes(target *targetState, nodes []*voters.Candidate, now tim
 type AssignedTarget struct {
 	Handle uint64
 	URL    string
-	// Urgent is true if the node should probe the target soon. Too few other nodes pass so far, so the target could still turn out to be Down.
+	// Urgent is true if the node should probe the target soon. Too few other nodes pass so far, so
+	// the target could still turn out to be Down.
 	Urgent bool
 }
 
@@ -124,7 +127,8 @@ func (t *Table) AssignedChecks(name string) map[string]spec.ObjectName {
 	return names
 }
 
-// Assignment returns a check and those of its targets that a node probes. The check is nil if it does not exist.
+// Assignment returns a check and those of its targets that a node probes. The check is nil if it
+// does not exist.
 func (t *Table) Assignment(node string, name spec.ObjectName) (_ *check.Check, targets []AssignedTarget) {
 	check := t.checks[name]
 	if check == nil {
@@ -140,9 +144,11 @@ func (t *Table) Assignment(node string, name spec.ObjectName) (_ *check.Check, t
 	return check.Check, targets
 }
 
-// TrialNodes returns the nodes that probe each target of a valid check, by URL. For a check that is not stored, it
-// returns the nodes that would be chosen. If the parameter all is true, it returns every node that may probe the check.
-// With eachNode, it returns all selected nodes, also those with an Obstacle. whyNone is the explanation for an empty result.
+// TrialNodes returns the nodes that probe each target of a valid check, by URL. For a check that is
+// not stored, it returns the nodes that would be chosen. If the parameter all is true, it returns
+// every node that may probe the check.
+// With eachNode, it returns all selected nodes, also those with an Obstacle. whyNone is the
+// explanation for an empty result.
 func (t *Table) TrialNodes(check *check.Check, all bool) (nodes map[string][]string, whyNone string) {
 	nodes = map[string][]string{}
 	trial := &checkState{Check: check, pool: t.fleet.NewPool(check)}

@@ -4,14 +4,16 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// Changes lists what has changed in a Table, so that the caller can inform agents and watchers, and store the records.
+// Changes lists what has changed in a Table, so that the caller can inform agents and watchers, and
+// store the records.
 type Changes struct {
-	// Assignments has, for each node, the checks whose Table.Assignment has changed. The inner map goes from the UID to the name.
+	// Assignments has, for each node, the checks whose Table.Assignment has changed. The inner map
+	// goes from the UID to the name.
 	Assignments map[string]map[string]spec.ObjectName
 	// Triggers has, for each node, the handles of the targets that it should probe now.
 	Triggers map[string][]uint64
-	// Targets has the targets that were added or removed, or whose verdict, reason or votes changed. The value is true if the
-	// result of Table.Record has changed too.
+	// Targets has the targets that were added or removed, or whose verdict, reason or votes
+	// changed. The value is true if the result of Table.Record has changed too.
 	Targets map[TargetID]bool
 }
 

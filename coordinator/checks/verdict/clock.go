@@ -9,14 +9,16 @@ import (
 	"github.com/musterhq/muster/internal/model/check"
 )
 
-// A Table works in the leader's wall time, and moves its whole past when that clock steps. What it exchanges with the store is in steady
-// time, which never steps: the records, the gaps, and the frames of latencies. Package clock explains both scales.
+// A Table works in the leader's wall time, and moves its whole past when that clock steps. What it
+// exchanges with the store is in steady time, which never steps: the records, the gaps, and the
+// frames of latencies. Package clock explains both scales.
 
 // ClockOffset returns the wall time minus the steady time.
 func (t *Table) ClockOffset() time.Duration { return t.calendar.Offset }
 
-// SetClock tells the Table that the wall clock is now ahead of the steady time by offset. All remembered times move by the change of the
-// offset, so no duration changes. The end of a pause stays, because a user has stated it. recent is for the schedules of push checks.
+// SetClock tells the Table that the wall clock is now ahead of the steady time by offset. All
+// remembered times move by the change of the offset, so no duration changes. The end of a pause
+// stays, because a user has stated it. recent is for the schedules of push checks.
 func (t *Table) SetClock(offset time.Duration, recent push.ClockStep) {
 	step := offset - t.calendar.Offset
 	move := check.MoveBy(step)
@@ -84,7 +86,8 @@ func (r *recentAttempts) followStep(step time.Duration) {
 	}
 }
 
-// movedJob returns a job's record with all its times later by step, or nil for nil. It does not modify its argument.
+// movedJob returns a job's record with all its times later by step, or nil for nil. It does not
+// modify its argument.
 func movedJob(job *check.PingRecord, step time.Duration) *check.PingRecord {
 	if job == nil || step == 0 {
 		return job

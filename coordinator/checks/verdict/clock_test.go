@@ -71,7 +71,8 @@ func (w *timeWalker) walk(field string, v reflect.Value) {
 	}
 }
 
-// wantAllTimesMoved sets all times in a value, and fails for each that the function does not move by an hour.
+// wantAllTimesMoved sets all times in a value, and fails for each that the function does not move
+// by an hour.
 func wantAllTimesMoved(t *testing.T, value any, fills bool, moveByAnHour func()) {
 	t.Helper()
 	before := time.Unix(1e9, 0)

@@ -24,7 +24,8 @@ type conclusion struct {
 	message string
 }
 
-// decide applies the table in docs/reference/verdicts.md. The first row that matches gives the verdict.
+// decide applies the table in docs/reference/verdicts.md. The first row that matches gives the
+// verdict.
 func (t *Table) decide(target *targetState, now time.Time) conclusion {
 	unchanged := conclusion{target.current().Verdict, target.reason, target.message}
 	target.updateRetryWait(now)
@@ -40,8 +41,9 @@ func (t *Table) decide(target *targetState, now time.Time) conclusion {
 		target.outvoted.total = 0
 	}
 
-	// Row 1: the target fails, but all targets of the check that it depends on are Down, so the target is not blamed. The same applies if the
-	// attempts have become errored (the nodes could not run them), because a broken uplink often cuts off the name servers too.
+	// Row 1: the target fails, but all targets of the check that it depends on are Down, so the
+	// target is not blamed. The same applies if the attempts have become errored (the nodes could
+	// not run them), because a broken uplink often cuts off the name servers too.
 	becameErrored := passing == 0 && target.has((*voteState).errored) && !Unjudged(target.current())
 	hasProblem := failuresSuffice || becameErrored
 	if hasProblem && dependency != nil && dependency.down(target.node) {
@@ -50,8 +52,8 @@ func (t *Table) decide(target *targetState, now time.Time) conclusion {
 		return conclusion{check.Unknown, check.ReasonDependency, "the check " + dependency.Name + " is Down"}
 	}
 
-	// Row 2: enough nodes fail to make the target Down. If the check depends on another check, a new outage first
-	// waits until that check has been probed again.
+	// Row 2: enough nodes fail to make the target Down. If the check depends on another check, a
+	// new outage first waits until that check has been probed again.
 	if failuresSuffice {
 		if t.awaitDependency(target, dependency, now) {
 			return unchanged
@@ -61,7 +63,8 @@ func (t *Table) decide(target *targetState, now time.Time) conclusion {
 		return target.commonest(check.Down, (*voteState).fails)
 	}
 
-	// Row 3: too few nodes fail so far, but the nodes without a vote could make the target Down. Wait for their votes, but for at most Grace.
+	// Row 3: too few nodes fail so far, but the nodes without a vote could make the target Down.
+	// Wait for their votes, but for at most Grace.
 	if t.awaitMissingVotes(target, now) {
 		return unchanged
 	}
@@ -80,8 +83,8 @@ func (t *Table) decide(target *targetState, now time.Time) conclusion {
 		return t.unknown(target, now)
 	}
 
-	// Row 6: the target is Warning in two cases. Either some nodes have failed for partialAfter while others
-	// passed, or most passing votes have a warning.
+	// Row 6: the target is Warning in two cases. Either some nodes have failed for partialAfter
+	// while others passed, or most passing votes have a warning.
 	longOutvoted := target.outvoted.total >= partialAfter || target.reason == check.ReasonPartial
 	if failing != nil && longOutvoted {
 		target.undecided.total = 0
@@ -91,8 +94,9 @@ func (t *Table) decide(target *targetState, now time.Time) conclusion {
 		return target.commonest(check.Warning, (*voteState).warns)
 	}
 
-	// Row 7: the target is Warning or Unconfirmed, but the vote that caused this is missing, for example after a takeover. Keep the verdict
-	// while that vote may still arrive, but for at most Grace.
+	// Row 7: the target is Warning or Unconfirmed, but the vote that caused this is missing, for
+	// example after a takeover. Keep the verdict while that vote may still arrive, but for at most
+	// Grace.
 	doubted := unchanged.verdict == check.Warning || unchanged.reason == check.ReasonUnconfirmed
 	if doubted && target.expectsVote(now) {
 		target.firstVote.update(true, now)
@@ -105,11 +109,11 @@ func (t *Table) decide(target *targetState, now time.Time) conclusion {
 	return conclusion{verdict: check.Up}
 }
 
-// awaitMissingVotes starts, continues or ends the wait for missing votes that could make the target Down. It reports whether
-// the target keeps its old verdict for now.
+// awaitMissingVotes starts, continues or ends the wait for missing votes that could make the target
+// Down. It reports whether the target keeps its old verdict for now.
 func (t *Table) awaitMissingVotes(target *targetState, now time.Time) bool {
-	// Too few votes fail now to make the target Down. Forget that the dependency has passed, so that it is probed again
-	// before a later outage (see awaitDependency).
+	// Too few votes fail now to make the target Down. Forget that the dependency has passed, so
+	// that it is probed again before a later outage (see awaitDependency).
 	target.dependencyPassed = time.Time{}
 	passing, failing := target.count((*voteState).passes), target.count((*voteState).fails)
 	missing := target.size() - passing - failing
@@ -117,12 +121,14 @@ func (t *Table) awaitMissingVotes(target *targetState, now time.Time) bool {
 		target.endWait()
 		return false
 	}
-	// A target that is already Unknown gains nothing from a wait, and its message should be current.
+	// A target that is already Unknown gains nothing from a wait, and its message should be
+	// current.
 	staysUnjudged := passing == 0 && Unjudged(target.current())
 	return t.wait(target, now) && !staysUnjudged
 }
 
-// expectsVote reports whether a node is new to the target or has just reconnected, and has not voted yet.
+// expectsVote reports whether a node is new to the target or has just reconnected, and has not
+// voted yet.
 func (t *targetState) expectsVote(now time.Time) bool {
 	return t.has(func(vote *voteState) bool {
 		isNew := vote.reported == check.VoteMissing && now.Sub(vote.assigned) < Grace
@@ -130,15 +136,15 @@ func (t *targetState) expectsVote(now time.Time) bool {
 	})
 }
 
-// wait reports whether the target may keep its old verdict and wait for more evidence. At the start of a wait, it
-// asks the nodes without a vote to probe now.
+// wait reports whether the target may keep its old verdict and wait for more evidence. At the start
+// of a wait, it asks the nodes without a vote to probe now.
 func (t *Table) wait(target *targetState, now time.Time) bool {
 	if target.waiting.IsZero() {
 		target.waiting = now
 		t.trigger(target, func(vote *voteState) bool { return vote.effective == check.VoteMissing })
 	}
-	// The votes of a flapping target could start one wait after another, and so keep the target Up forever. So the total time
-	// of these waits is also limited to Grace.
+	// The votes of a flapping target could start one wait after another, and so keep the target Up
+	// forever. So the total time of these waits is also limited to Grace.
 	waitedOften := target.undecided.running && target.undecided.total >= Grace && uptime.IsUp(target.current().Verdict)
 	return now.Sub(target.waiting) < Grace && !waitedOften
 }
@@ -146,8 +152,9 @@ func (t *Table) wait(target *targetState, now time.Time) bool {
 // endWait ends the wait for evidence, so that the next wait gets the full Grace.
 func (t *targetState) endWait() { t.waiting, t.dependencyPassed = time.Time{}, time.Time{} }
 
-// dependencyOf returns the check that dependsOn names. It returns nil if that check does not exist, or has no target that concerns the
-// node. So if both checks have eachNode, a pair depends only on the pairs of its own node.
+// dependencyOf returns the check that dependsOn names. It returns nil if that check does not exist,
+// or has no target that concerns the node. So if both checks have eachNode, a pair depends only on
+// the pairs of its own node.
 func (t *Table) dependencyOf(check *checkState, node string) *checkState {
 	dependency := t.checks[spec.ObjectName{Namespace: check.Namespace, Name: check.Spec.DependsOn}]
 	if dependency == nil || len(dependency.targetsFor(node)) == 0 {
@@ -156,9 +163,10 @@ func (t *Table) dependencyOf(check *checkState, node string) *checkState {
 	return dependency
 }
 
-// awaitDependency reports whether a target with enough failing votes must still wait before it is Down. If its check depends on another
-// check, three things must happen in this order: the target fails, the dependency passes, and the target fails again. Otherwise a short
-// outage of the dependency, such as the uplink, would be recorded as an outage of the target.
+// awaitDependency reports whether a target with enough failing votes must still wait before it is
+// Down. If its check depends on another check, three things must happen in this order: the target
+// fails, the dependency passes, and the target fails again. Otherwise a short outage of the
+// dependency, such as the uplink, would be recorded as an outage of the target.
 func (t *Table) awaitDependency(target *targetState, dependency *checkState, now time.Time) bool {
 	if dependency == nil || target.current().Verdict == check.Down {
 		return false
@@ -174,8 +182,9 @@ func (t *Table) awaitDependency(target *targetState, dependency *checkState, now
 	return !target.suffices(failedAgain)
 }
 
-// probeDependency asks the dependency's nodes to probe now, at most once a second. When a target of the dependency has passed after this
-// target's last failure, it asks this target's failing nodes to probe again.
+// probeDependency asks the dependency's nodes to probe now, at most once a second. When a target of
+// the dependency has passed after this target's last failure, it asks this target's failing nodes
+// to probe again.
 func (t *Table) probeDependency(target *targetState, dependency *checkState, now time.Time) {
 	failed := target.lastFailure()
 	lacksPass := func(vote *voteState) bool {
@@ -208,7 +217,8 @@ func (t *targetState) lastFailure() (last time.Time) {
 	return last
 }
 
-// down reports whether each target that concerns a node is Down, or is Unknown because the check's own dependency is down.
+// down reports whether each target that concerns a node is Down, or is Unknown because the check's
+// own dependency is down.
 func (c *checkState) down(node string) bool {
 	return !slices.ContainsFunc(c.targetsFor(node), func(target *targetState) bool {
 		return target.current().Verdict != check.Down && target.reason != check.ReasonDependency
@@ -231,7 +241,8 @@ func (t *targetState) commonest(verdict check.Verdict, selected func(*voteState)
 	return best
 }
 
-// unknown returns the verdict Unknown with its reason and message. It is used when the votes are not enough for any other verdict.
+// unknown returns the verdict Unknown with its reason and message. It is used when the votes are
+// not enough for any other verdict.
 func (t *Table) unknown(target *targetState, now time.Time) conclusion {
 	explain := func(vote *voteState) string { return vote.node.Name + ": " + vote.missing(target.check, now) }
 	switch errored := target.find((*voteState).errored); {

@@ -15,7 +15,8 @@ func withTargets(urls ...string) func(*check.Check) {
 	return func(c *check.Check) { c.Spec.Targets = urls }
 }
 
-// afterAnOutage returns a world in which the targets of the check "web" have been Down for a while, and are Up.
+// afterAnOutage returns a world in which the targets of the check "web" have been Down for a while,
+// and are Up.
 func afterAnOutage(t *testing.T, urls ...string) *world {
 	w := newWorld(t, "a", "b", "c")
 	w.apply("web", 0, withTargets(urls...))

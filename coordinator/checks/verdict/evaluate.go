@@ -7,7 +7,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// Observe applies a node's report and returns its target. It reports false and does nothing if the node does not probe that target.
+// Observe applies a node's report and returns its target. It reports false and does nothing if the
+// node does not probe that target.
 func (t *Table) Observe(node string, report check.VoteReport, now time.Time) (TargetID, bool) {
 	target := t.handles[report.Handle]
 	if target == nil || target.voteOf(node) == nil {
@@ -21,17 +22,20 @@ func (t *Table) Observe(node string, report check.VoteReport, now time.Time) (Ta
 		report.Since = spec.Later(report.Since, vote.earliestSince(report.Vote, probe, now))
 	}
 	vote.apply(report, len(target.votes))
-	// The target's first attempt gives it a slot (a position in the latency history), which changes its record. Store the record now, unless
-	// it has no transition yet. In that case, the slot is stored with the first transition.
+	// The target's first attempt gives it a slot (a position in the latency history), which changes
+	// its record. Store the record now, unless it has no transition yet. In that case, the slot is
+	// stored with the first transition.
 	if vote.measures(report) && t.Series.Add(&target.position, report.Attempt, now) && !target.past.IsEmpty() {
 		t.publishRecord(target)
 	}
-	// A node with errored attempts gets another node as a substitute, so the nodes must be chosen again.
+	// A node with errored attempts gets another node as a substitute, so the nodes must be chosen
+	// again.
 	if vote.errored() != wasErrored && !target.isPair() {
 		target.unsettled = true
 		t.unsettled[target.check.Key()] = target.check
 	}
-	// The vote has begun or ceased to fail. Ask the nodes that disagree to probe now, so that the verdict follows quickly.
+	// The vote has begun or ceased to fail. Ask the nodes that disagree to probe now, so that the
+	// verdict follows quickly.
 	if vote.reportsFailure() != wasFailing && vote.spendTrigger(probe.Period, now) {
 		t.trigger(target, func(other *voteState) bool { return other.reportsFailure() != vote.reportsFailure() })
 	}
@@ -40,7 +44,8 @@ func (t *Table) Observe(node string, report check.VoteReport, now time.Time) (Ta
 	if target.isPair() && hasChanged {
 		target.check.noteChange(node, vote.reported, now)
 	}
-	// Fast path: most reports only repeat the node's vote for a target that is steadily Up (idle). They need no evaluation.
+	// Fast path: most reports only repeat the node's vote for a target that is steadily Up (idle).
+	// They need no evaluation.
 	onlyRenewed := vote.reported == vote.effective && vote.missing(target.check, target.check.idleUntil) == ""
 	if !onlyRenewed || t.active[target] || target.check.due(t.ticked, now) {
 		t.evaluate(target, now)
@@ -48,8 +53,9 @@ func (t *Table) Observe(node string, report check.VoteReport, now time.Time) (Ta
 	return target.id(), true
 }
 
-// Tick applies the passage of time. It replaces unready nodes, ends the waits for missing votes, and decides which nodes are suspect (seem
-// to have a broken network). Call it about once per second.
+// Tick applies the passage of time. It replaces unready nodes, ends the waits for missing votes,
+// and decides which nodes are suspect (seem to have a broken network). Call it about once per
+// second.
 func (t *Table) Tick(now time.Time) {
 	t.tickPairs()
 	t.Reassign(now)

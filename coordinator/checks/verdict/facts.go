@@ -13,40 +13,48 @@ import (
 // Facts is what the alert rules know about a target. Its slices must not be modified.
 type Facts struct {
 	ID TargetID
-	// Check has the pause of this target, which may be longer than that of the check's other targets.
+	// Check has the pause of this target, which may be longer than that of the check's other
+	// targets.
 	Check *check.Check
 	// State is the last transition, with the current reason and message.
 	State check.Transition
 	// Timeline has the target's past since it got its current URL. It has at least one transition.
 	uptime.Timeline
-	// Confirmed is the latest time at which the target is known to have been in its state. For a state that rests on failing votes or
-	// on warnings, that is the start of the latest such attempt. It is zero for other states, which need no attempt as evidence.
+	// Confirmed is the latest time at which the target is known to have been in its state. For a
+	// state that rests on failing votes or on warnings, that is the start of the latest such
+	// attempt. It is zero for other states, which need no attempt as evidence.
 	Confirmed time.Time
-	// ExpiringCertificate is when the target's certificate expires, if most passing nodes see that within the check's
-	// certificateWarningDays. Otherwise it is zero. It is also set if another reason hides that warning.
+	// ExpiringCertificate is when the target's certificate expires, if most passing nodes see that
+	// within the check's certificateWarningDays. Otherwise it is zero. It is also set if another
+	// reason hides that warning.
 	ExpiringCertificate time.Time
-	// Rewound is when the record's times were corrected because a clock had been ahead, or zero. After such a correction, it is unknown how
-	// long the target has really been in its state.
+	// Rewound is when the record's times were corrected because a clock had been ahead, or zero.
+	// After such a correction, it is unknown how long the target has really been in its state.
 	Rewound time.Time
 	// Undecided is how long some nodes have been failing without making the target Down or Warning.
 	Undecided time.Duration
-	// Nodes is the number of nodes that probe the target. Passing, Warning and Failing are the numbers of their valid votes with each result.
-	// A vote with a warning also counts in Passing. A push check has no nodes, and its job counts as one vote.
+	// Nodes is the number of nodes that probe the target. Passing, Warning and Failing are the
+	// numbers of their valid votes with each result.
+	// A vote with a warning also counts in Passing. A push check has no nodes, and its job counts
+	// as one vote.
 	Nodes, Passing, Warning, Failing int
-	// AttemptFailed is true if the latest attempt of some node has failed. That node's vote may still pass, because the failure threshold is
-	// not reached yet. Nodes that are not Ready or are suspect (seem to have a broken network) are ignored.
+	// AttemptFailed is true if the latest attempt of some node has failed. That node's vote may
+	// still pass, because the failure threshold is not reached yet. Nodes that are not Ready or are
+	// suspect (seem to have a broken network) are ignored.
 	AttemptFailed bool
 	// Errored is true if some node could not run its latest attempt (the outcome Errored).
 	Errored bool
-	// LastHop is the router after which the traced paths of the failing nodes end, or "". See CheckTarget.LastHop.
+	// LastHop is the router after which the traced paths of the failing nodes end, or "". See
+	// CheckTarget.LastHop.
 	LastHop string
 	// Unready has the target's nodes that are not Ready.
 	Unready []string
-	// NodeAway is set only if the ID has a node. It is the last time at which the cluster knew that this node was not Ready, or zero.
+	// NodeAway is set only if the ID has a node. It is the last time at which the cluster knew that
+	// this node was not Ready, or zero.
 	NodeAway time.Time
-	// Dependencies is set only if the target's reason is Dependency. It is the chain of failing checks: first the check
-	// that this target depends on, then the dependency of that check, and so on. It is empty if the dependency has
-	// recovered and this target waits for new evidence.
+	// Dependencies is set only if the target's reason is Dependency. It is the chain of failing
+	// checks: first the check that this target depends on, then the dependency of that check, and
+	// so on. It is empty if the dependency has recovered and this target waits for new evidence.
 	Dependencies []*check.Check
 }
 
@@ -72,7 +80,8 @@ func (t *Table) Facts(id TargetID) *Facts {
 	return nil
 }
 
-// AwaitsOnly reports whether a target has nodes, all of them are in the given set, and none has a result. An error counts as a result.
+// AwaitsOnly reports whether a target has nodes, all of them are in the given set, and none has a
+// result. An error counts as a result.
 func (t *Table) AwaitsOnly(id TargetID, nodes map[string]bool) bool {
 	target := t.target(id)
 	if target == nil || len(target.votes) == 0 {
@@ -129,7 +138,8 @@ func (t *targetState) confirmed() (latest time.Time) {
 	return latest
 }
 
-// Confirm asks the nodes whose votes fail or have a warning to probe a target now. It ignores an unknown target.
+// Confirm asks the nodes whose votes fail or have a warning to probe a target now. It ignores an
+// unknown target.
 func (t *Table) Confirm(id TargetID) {
 	if target := t.target(id); target != nil {
 		t.trigger(target, (*voteState).showsTrouble)

@@ -110,7 +110,8 @@ func readEverything(t *rapid.T, table *Table, now time.Time) {
 	}
 }
 
-// liarWorld returns a world with a target that has been Up for a while, and a function with which the outpost n1 reports on it.
+// liarWorld returns a world with a target that has been Up for a while, and a function with which
+// the outpost n1 reports on it.
 func liarWorld(t *testing.T, zones ...string) (w *world, lie func(outcome spec.Outcome, since time.Time)) {
 	w = newWorld(t, zones...)
 	w.agents["n1"].Outpost = true

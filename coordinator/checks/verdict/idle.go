@@ -7,8 +7,9 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// updateActive is the last step of an evaluation. A target is idle if all its votes pass, and it was already Up at the last Tick. All other
-// targets are active. Tick skips idle targets, because another evaluation would change nothing until one of these events:
+// updateActive is the last step of an evaluation. A target is idle if all its votes pass, and it
+// was already Up at the last Tick. All other targets are active. Tick skips idle targets, because
+// another evaluation would change nothing until one of these events:
 //
 //   - A report changes a vote, or the check is edited. Both evaluate the target at once.
 //   - The target gets other nodes (setNodes).
@@ -36,7 +37,8 @@ func (t *Table) updateActive(target *targetState) {
 	}
 }
 
-// setActive marks a target as active (evaluated at each Tick) or idle (skipped). It also updates idleVotes in each of the target's nodes.
+// setActive marks a target as active (evaluated at each Tick) or idle (skipped). It also updates
+// idleVotes in each of the target's nodes.
 // Make a target active before you change its nodes, or those counters become wrong.
 func (t *Table) setActive(target *targetState, active bool) {
 	if t.active[target] == active {
@@ -63,8 +65,8 @@ func (n *nodeState) expireChecks() {
 	}
 }
 
-// due reports whether the idle targets of a check need an evaluation because time has passed. For a healthy check, that happens about once
-// per period.
+// due reports whether the idle targets of a check need an evaluation because time has passed. For a
+// healthy check, that happens about once per period.
 func (c *checkState) due(ticked, now time.Time) bool {
 	clockSetBack := now.Before(ticked)
 	pauseEnded := ticked.Before(c.pausedUntil) && !now.Before(c.pausedUntil)
@@ -72,7 +74,8 @@ func (c *checkState) due(ticked, now time.Time) bool {
 	return now.After(c.idleUntil) || pauseEnded || absenceEnded || clockSetBack
 }
 
-// activateDue makes the current Tick evaluate the idle targets of each check for which checkState.due is true.
+// activateDue makes the current Tick evaluate the idle targets of each check for which
+// checkState.due is true.
 func (t *Table) activateDue(now time.Time) {
 	for _, check := range t.checks {
 		if check.due(t.ticked, now) {

@@ -46,8 +46,9 @@ func outputs(t *Table, now time.Time) map[string]any {
 	return all
 }
 
-// twins gives the same random inputs to a table that skips idle targets, and to a reference that never does. The checks have no
-// dependencies, because their waits depend on the order of evaluations, which is random.
+// twins gives the same random inputs to a table that skips idle targets, and to a reference that
+// never does. The checks have no dependencies, because their waits depend on the order of
+// evaluations, which is random.
 type twins struct {
 	*rand.Rand
 	table, reference *Table

@@ -10,11 +10,13 @@ import (
 	"github.com/musterhq/muster/internal/model/check"
 )
 
-// A check with from.eachNode has one target for each URL and selected node. Such a target is called a pair, and only its own node votes
-// on it. A pair exists as long as its node exists and is selected, even if the node is lost or can't probe it.
+// A check with from.eachNode has one target for each URL and selected node. Such a target is called
+// a pair, and only its own node votes on it. A pair exists as long as its node exists and is
+// selected, even if the node is lost or can't probe it.
 //
-// Such a check may select no node, or the limit of targets may leave nodes out. Each URL then also has a target without a node, which is
-// called a placeholder. It is Unknown and names the cause, so users see the problem and get an alert.
+// Such a check may select no node, or the limit of targets may leave nodes out. Each URL then also
+// has a target without a node, which is called a placeholder. It is Unknown and names the cause, so
+// users see the problem and get an alert.
 
 // noNode is the node of each target that is not a pair.
 const noNode = ""
@@ -34,7 +36,8 @@ func (c *checkState) target(id TargetID) *targetState {
 	return nil
 }
 
-// targetsOn returns the targets that have the given node in their ID. The result must not be modified.
+// targetsOn returns the targets that have the given node in their ID. The result must not be
+// modified.
 func (c *checkState) targetsOn(node string) []*targetState {
 	first, _ := slices.BinarySearchFunc(c.targets, TargetID{Node: node}, compareTargets)
 	if first == len(c.targets) || c.targets[first].node != node {
@@ -43,8 +46,8 @@ func (c *checkState) targetsOn(node string) []*targetState {
 	return c.targets[first : first+len(c.Spec.Targets)]
 }
 
-// targetsFor returns the targets that concern a node. With eachNode, these are the node's pairs. For other checks, and for noNode, these
-// are all targets.
+// targetsFor returns the targets that concern a node. With eachNode, these are the node's pairs.
+// For other checks, and for noNode, these are all targets.
 func (c *checkState) targetsFor(node string) []*targetState {
 	if c.Spec.From.EachNode && node != noNode {
 		return c.targetsOn(node)
@@ -64,8 +67,9 @@ func (t *Table) registerEachNode(c *checkState) {
 	}
 }
 
-// nodesToKeep returns the sorted nodes for which SetCheck gives a check its targets. With eachNode, these are only the nodes that already
-// have a target or a stored record. Reassign adds the others. So after a takeover, no new pair takes the room of a stored one.
+// nodesToKeep returns the sorted nodes for which SetCheck gives a check its targets. With eachNode,
+// these are only the nodes that already have a target or a stored record. Reassign adds the others.
+// So after a takeover, no new pair takes the room of a stored one.
 func (t *Table) nodesToKeep(c *checkState, update *check.Check, stored func(TargetID) *check.TargetRecord) []string {
 	if !update.Spec.From.EachNode {
 		return []string{noNode}
@@ -80,8 +84,9 @@ func (t *Table) nodesToKeep(c *checkState, update *check.Check, stored func(Targ
 	return slices.DeleteFunc(slices.Insert(t.fleet.Selected(update), 0, noNode), isNew)
 }
 
-// admitNodes returns the sorted nodes for which a check with eachNode must have targets, with noNode if it needs placeholders. leftOut is
-// the number of selected nodes for which the cluster has no room. A node that has its pairs keeps them.
+// admitNodes returns the sorted nodes for which a check with eachNode must have targets, with
+// noNode if it needs placeholders. leftOut is the number of selected nodes for which the cluster
+// has no room. A node that has its pairs keeps them.
 func (t *Table) admitNodes(c *checkState) (nodes []string, leftOut int) {
 	selected := t.fleet.Selected(c.Check)
 	room := (t.maxTargets - t.Len() + len(c.targets)) / len(c.Spec.Targets)
@@ -107,7 +112,8 @@ func (t *Table) admitNodes(c *checkState) (nodes []string, leftOut int) {
 	return nodes, leftOut
 }
 
-// reassignPairs adds and removes the targets of a check with eachNode, and gives each pair to its node.
+// reassignPairs adds and removes the targets of a check with eachNode, and gives each pair to its
+// node.
 func (t *Table) reassignPairs(c *checkState, now time.Time) {
 	nodes, leftOut := t.admitNodes(c)
 	c.leftOut = leftOut
@@ -142,7 +148,8 @@ func (t *Table) reassignPairs(c *checkState, now time.Time) {
 // tickPairs does the periodic work for the checks with eachNode.
 func (t *Table) tickPairs() {
 	for _, c := range t.eachNodeChecks {
-		// The placeholders are included in Len, and take as much room as the pairs of one more node.
+		// The placeholders are included in Len, and take as much room as the pairs of one more
+		// node.
 		if c.leftOut > 0 && t.Len() <= t.maxTargets {
 			t.unsettled[c.Key()] = c
 		}
@@ -150,7 +157,8 @@ func (t *Table) tickPairs() {
 	}
 }
 
-// Obstacle returns why a node can't probe a valid check. It returns "" if the node can, or does not exist.
+// Obstacle returns why a node can't probe a valid check. It returns "" if the node can, or does not
+// exist.
 func (t *Table) Obstacle(c *check.Check, name string) string {
 	if node := t.nodes[name]; node != nil {
 		return voters.RequirementsOf(c).Obstacle(node.Candidate)
@@ -169,8 +177,8 @@ func (t *Table) whyNoVoter(target *targetState) string {
 	return voters.WhyNone(target.check.Check, target.check.pool)
 }
 
-// LenWith returns the number of targets that the cluster would have after the creation or the update of a check. It also reports whether
-// the check would need more targets than it needs now.
+// LenWith returns the number of targets that the cluster would have after the creation or the
+// update of a check. It also reports whether the check would need more targets than it needs now.
 func (t *Table) LenWith(update *check.Check) (total int, grows bool) {
 	needed := func(c *check.Check) int {
 		if c.Spec.From.EachNode {

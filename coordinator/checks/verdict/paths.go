@@ -12,7 +12,8 @@ import (
 type TraceRequest struct {
 	Node, Address string
 	Check         *check.Check
-	// Target has the target's URL, and the handle (request ID) that must be passed to Table.ObservePath with the response.
+	// Target has the target's URL, and the handle (request ID) that must be passed to
+	// Table.ObservePath with the response.
 	Target AssignedTarget
 }
 
@@ -23,12 +24,14 @@ func (t *Table) TakeTraceRequests() []TraceRequest {
 	return taken
 }
 
-// ObservePath applies a node's response to a TraceRequest. The votes show the path after the next Tick.
+// ObservePath applies a node's response to a TraceRequest. The votes show the path after the next
+// Tick.
 func (t *Table) ObservePath(node string, handle uint64, path check.Path) {
 	t.traces.Observe(node, handle, path)
 }
 
-// updatePaths passes a target's votes to package paths. It queues the requests for traces, and publishes the new paths.
+// updatePaths passes a target's votes to package paths. It queues the requests for traces, and
+// publishes the new paths.
 func (t *Table) updatePaths(target *targetState, now time.Time) {
 	votes := t.pathVotes[:0]
 	for _, vote := range target.votes {
@@ -50,7 +53,8 @@ func (t *Table) updatePaths(target *targetState, now time.Time) {
 		}
 		t.publish(target)
 		if stored, index := target.storedVote(vote.node); index >= 0 && votes[i].Replaces(stored[index]) {
-			// Store the whole vote with the path, because the vote may have begun to fail after the transition.
+			// Store the whole vote with the path, because the vote may have begun to fail after the
+			// transition.
 			stored = slices.Clone(stored)
 			stored[index] = target.nodeVote(vote, now)
 			target.past.Annotate(stored, target.current().NotifyTime)
@@ -59,8 +63,9 @@ func (t *Table) updatePaths(target *targetState, now time.Time) {
 	}
 }
 
-// storedVote returns the votes of the current transition, and the index of a node's vote in them. The index is -1 if the node has no vote
-// there. It is also -1 while the target is Up, because the callers store or read traced paths, and an Up target stores none.
+// storedVote returns the votes of the current transition, and the index of a node's vote in them.
+// The index is -1 if the node has no vote there. It is also -1 while the target is Up, because the
+// callers store or read traced paths, and an Up target stores none.
 func (t *targetState) storedVote(node *nodeState) ([]check.NodeVote, int) {
 	state := t.current()
 	return state.Votes, slices.IndexFunc(state.Votes, func(vote check.NodeVote) bool {
@@ -68,16 +73,17 @@ func (t *targetState) storedVote(node *nodeState) ([]check.NodeVote, int) {
 	})
 }
 
-// restorePath gives a new vote the traced network path that is stored for its node in the target's last transition. So a new leader still
-// shows the paths that the previous leader has collected.
+// restorePath gives a new vote the traced network path that is stored for its node in the target's
+// last transition. So a new leader still shows the paths that the previous leader has collected.
 func (t *targetState) restorePath(vote *voteState) {
 	if votes, i := t.storedVote(vote.node); i >= 0 && votes[i].Path != nil {
 		vote.evidence = paths.Restore(votes[i].Path)
 	}
 }
 
-// lastHop returns the router after which the traced paths of the failing nodes end (check.TargetStatus.LastHop). The paths of missing votes
-// are included. Otherwise the result would change after a change of the leader, when all votes are missing for a moment.
+// lastHop returns the router after which the traced paths of the failing nodes end
+// (check.TargetStatus.LastHop). The paths of missing votes are included. Otherwise the result would
+// change after a change of the leader, when all votes are missing for a moment.
 func (t *targetState) lastHop() string {
 	var shown []*check.Path
 	for _, vote := range t.votes {

@@ -15,13 +15,15 @@ import (
 	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
-// pathFixture has one check, whose targets are addresses. The nodes n1 to n3 report each of them every second, without thresholds.
+// pathFixture has one check, whose targets are addresses. The nodes n1 to n3 report each of them
+// every second, without thresholds.
 type pathFixture struct {
 	*Table
 	t     *testing.T
 	now   time.Time
 	check *check.Check
-	// failing has the nodes that fail with the attempt in failure. "n1@10.80.6.2" fails only at that target.
+	// failing has the nodes that fail with the attempt in failure. "n1@10.80.6.2" fails only at
+	// that target.
 	failing string
 	failure check.Attempt
 	reports map[string]check.VoteReport
@@ -97,7 +99,8 @@ func (f *pathFixture) fails(node, address string) bool {
 	return slices.ContainsFunc(strings.Fields(f.failing), func(word string) bool { return word == node || word == node+"@"+address })
 }
 
-// pathOver returns a path with the given hops. If the last one is silent, all later hops are silent too.
+// pathOver returns a path with the given hops. If the last one is silent, all later hops are silent
+// too.
 func pathOver(address string, hops ...string) check.Path {
 	if hops[len(hops)-1] == "" {
 		hops = append(hops, make([]string, check.MaxPathHops-len(hops))...)
@@ -203,7 +206,8 @@ func TestOneFailingNodeIsComparedWithOnePassingNode(t *testing.T) {
 	f.run(time.Second, "n1 n2 n3")
 	f.want(f.storedVotes(), "ends")
 
-	// The complete path is older than the failure, so it goes. Its node traces again as soon as it may.
+	// The complete path is older than the failure, so it goes. Its node traces again as soon as it
+	// may.
 	f.respond()
 	f.run(time.Minute, f.failing)
 	f.respond()

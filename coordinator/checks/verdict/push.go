@@ -10,11 +10,12 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// maxLatency is about the longest duration that the latency history (package series) can store. If a job's run takes
-// longer, it is not added to that history.
+// maxLatency is about the longest duration that the latency history (package series) can store. If
+// a job's run takes longer, it is not added to that history.
 const maxLatency = time.Minute
 
-// pushTarget is the additional state of a push check's target. Such a target has no nodes. Package push has its rules.
+// pushTarget is the additional state of a push check's target. Such a target has no nodes. Package
+// push has its rules.
 type pushTarget struct {
 	job *push.Job
 	// token is check.HashToken of the check's token. It is empty if the check has no valid token.
@@ -27,7 +28,8 @@ type pushTarget struct {
 // PushChecks returns the number of push checks.
 func (t *Table) PushChecks() int { return t.pushChecks }
 
-// addPush registers the target of a new or edited check, if that is a push check. previous is the state before the edit, or nil.
+// addPush registers the target of a new or edited check, if that is a push check. previous is the
+// state before the edit, or nil.
 func (t *Table) addPush(target *targetState, previous *pushTarget, now time.Time) {
 	probe := &target.check.Spec.Probe
 	stored := target.storedJob
@@ -72,14 +74,15 @@ func (t *Table) setTokenUsers(token string, targets []*targetState) {
 		return cmp.Or(a.past.CreateTime().Compare(b.past.CreateTime()), a.check.Key().Compare(b.check.Key()))
 	})
 	t.tokenUsers[token] = targets
-	// If several checks have the same token, only the oldest gets the pings. That may have just changed from the second target in the list to
-	// the first, so make the next Tick evaluate both.
+	// If several checks have the same token, only the oldest gets the pings. That may have just
+	// changed from the second target in the list to the first, so make the next Tick evaluate both.
 	for _, target := range targets[:min(2, len(targets))] {
 		target.check.idleUntil = time.Time{}
 	}
 }
 
-// PushTarget returns the target that gets the pings for a token. The argument is the result of check.HashToken.
+// PushTarget returns the target that gets the pings for a token. The argument is the result of
+// check.HashToken.
 func (t *Table) PushTarget(token string) (id TargetID, found bool) {
 	if targets := t.tokenUsers[token]; targets != nil {
 		return targets[0].id(), true
@@ -87,8 +90,9 @@ func (t *Table) PushTarget(token string) (id TargetID, found bool) {
 	return id, false
 }
 
-// NotePingGap tells all push checks about an interval in which pings may have been lost. A new leader must call it for the time in which
-// the cluster had no leader, and must do so before it adds the checks.
+// NotePingGap tells all push checks about an interval in which pings may have been lost. A new
+// leader must call it for the time in which the cluster had no leader, and must do so before it
+// adds the checks.
 func (t *Table) NotePingGap(gap push.Gap) {
 	t.lastPingGap = gap
 	for _, targets := range t.tokenUsers {
@@ -97,14 +101,17 @@ func (t *Table) NotePingGap(gap push.Gap) {
 	}
 }
 
-// ObservePing applies a ping to a target that PushTarget has returned. If the ping ends a run, it returns that run as an attempt.
+// ObservePing applies a ping to a target that PushTarget has returned. If the ping ends a run, it
+// returns that run as an attempt.
 // It returns nil for a start, and for a ping that is older than the end of the last run.
 //
-// The ping may have waited in a queue. So the verdict changes at the time of the ping, and the wait costs the job no uptime.
+// The ping may have waited in a queue. So the verdict changes at the time of the ping, and the wait
+// costs the job no uptime.
 func (t *Table) ObservePing(id TargetID, ping push.Ping, now time.Time) *check.Attempt {
 	target := t.target(id)
 	job := target.push.job
-	// Since the last Tick, the clock may have been set back, a deadline may have passed, or a pause may have ended.
+	// Since the last Tick, the clock may have been set back, a deadline may have passed, or a pause
+	// may have ended.
 	job.Rewind(now)
 	t.judgeJobAt(target, ping.Time, now)
 	ping.Paused = target.past.PausedAt(ping.Time)
@@ -132,14 +139,16 @@ func (t *Table) ObservePing(id TargetID, ping push.Ping, now time.Time) *check.A
 	return receipt.Attempt
 }
 
-// NoteRefusedPing tells a target that PushTarget has returned about a ping that did not count. It changes only the target's message.
+// NoteRefusedPing tells a target that PushTarget has returned about a ping that did not count. It
+// changes only the target's message.
 func (t *Table) NoteRefusedPing(id TargetID, reason string, arrived, now time.Time) {
 	target := t.target(id)
 	target.push.job.NoteRefusal(reason, arrived)
 	t.evaluate(target, now)
 }
 
-// judgeJobAt brings the verdict of a push check up to a time in the past. It does not go back behind the last transition.
+// judgeJobAt brings the verdict of a push check up to a time in the past. It does not go back
+// behind the last transition.
 func (t *Table) judgeJobAt(target *targetState, when, now time.Time) {
 	when = spec.Earlier(spec.Later(when, target.current().Time), now)
 	t.applyConclusion(target, t.decideJob(target, when), when)
@@ -151,7 +160,8 @@ func (t *Table) decidePush(target *targetState, now time.Time) conclusion {
 	return t.decideJob(target, now)
 }
 
-// decideJob returns the verdict of a push check. It also updates the stored record of the job when that is needed.
+// decideJob returns the verdict of a push check. It also updates the stored record of the job when
+// that is needed.
 func (t *Table) decideJob(target *targetState, now time.Time) conclusion {
 	result := t.concludePush(target, now)
 	stored := target.storedJob
@@ -162,8 +172,9 @@ func (t *Table) decideJob(target *targetState, now time.Time) conclusion {
 	return result
 }
 
-// concludePush returns the verdict of a push check, by the table in docs/reference/push.md. The first two rows of that table, about the
-// token and the dependency, are decided here. The job's state decides the other rows.
+// concludePush returns the verdict of a push check, by the table in docs/reference/push.md. The
+// first two rows of that table, about the token and the dependency, are decided here. The job's
+// state decides the other rows.
 func (t *Table) concludePush(target *targetState, now time.Time) conclusion {
 	job := target.push.job
 	switch users := t.tokenUsers[target.push.token]; {
@@ -172,7 +183,8 @@ func (t *Table) concludePush(target *targetState, now time.Time) conclusion {
 	case users[0] != target:
 		return conclusion{check.Unknown, check.ReasonErrored, "the older check " + users[0].check.Key().String() + " has the same token"}
 	case target.reason == check.ReasonErrored:
-		// The token has just been repaired. No ping could arrive before, so the deadline counts from now.
+		// The token has just been repaired. No ping could arrive before, so the deadline counts
+		// from now.
 		job.CountFrom(now)
 	}
 	if paused := now.Before(target.pausedUntil()); !paused {

@@ -14,7 +14,8 @@ import (
 // CheckNames returns the names of all checks, in any order.
 func (t *Table) CheckNames() []spec.ObjectName { return slices.Collect(maps.Keys(t.checks)) }
 
-// IDs returns the targets of the checks whose names match, sorted by namespace, check, node and URL.
+// IDs returns the targets of the checks whose names match, sorted by namespace, check, node and
+// URL.
 func (t *Table) IDs(match func(spec.ObjectName) bool) (ids []TargetID) {
 	names := slices.DeleteFunc(t.CheckNames(), func(name spec.ObjectName) bool { return !match(name) })
 	slices.SortFunc(names, spec.ObjectName.Compare)
@@ -26,7 +27,8 @@ func (t *Table) IDs(match func(spec.ObjectName) bool) (ids []TargetID) {
 	return ids
 }
 
-// Find returns id if a target has exactly that ID. Otherwise it returns the targets that id selects; see TargetID.Selects.
+// Find returns id if a target has exactly that ID. Otherwise it returns the targets that id
+// selects; see TargetID.Selects.
 func (t *Table) Find(id TargetID) (ids []TargetID) {
 	if t.target(id) != nil {
 		return []TargetID{id}
@@ -62,7 +64,8 @@ func (t *Table) target(id TargetID) *targetState {
 	return nil
 }
 
-// Target returns the current state of a target, or nil if it does not exist. The attempts in it must not be modified.
+// Target returns the current state of a target, or nil if it does not exist. The attempts in it
+// must not be modified.
 func (t *Table) Target(id TargetID, now time.Time) *check.TargetStatus {
 	target := t.target(id)
 	if target == nil {
@@ -90,7 +93,8 @@ func (t *Table) Target(id TargetID, now time.Time) *check.TargetStatus {
 	return result
 }
 
-// failureRatio returns the mean share of failures of the nodes that find the target flaky. It is 0 while the target is Up.
+// failureRatio returns the mean share of failures of the nodes that find the target flaky. It is 0
+// while the target is Up.
 func (t *targetState) failureRatio() (mean float64) {
 	for _, vote := range t.votes {
 		if vote.flaky() && t.current().Verdict != check.Up {
@@ -123,7 +127,8 @@ func (t *Table) Targets(name spec.ObjectName, now time.Time) (targets []*check.T
 	return targets
 }
 
-// Record returns what must be stored about a target, in steady time, or nil if it does not exist. Its slices must not be modified.
+// Record returns what must be stored about a target, in steady time, or nil if it does not exist.
+// Its slices must not be modified.
 func (t *Table) Record(id TargetID) *check.TargetRecord {
 	target := t.target(id)
 	if target == nil {
@@ -162,8 +167,8 @@ func (t *Table) Outages(id TargetID, now time.Time) (outages []check.Outage, sin
 	return target.past.Outages(t.calendar, now)
 }
 
-// Points returns a target's latency history; see series.Recorder.Points. The result kept is false if no history is kept for the target,
-// because the limit of targets is reached.
+// Points returns a target's latency history; see series.Recorder.Points. The result kept is false
+// if no history is kept for the target, because the limit of targets is reached.
 func (t *Table) Points(id TargetID, from, now time.Time, step time.Duration) (points []check.Point, kept bool) {
 	target := t.target(id)
 	if target == nil {
@@ -172,8 +177,8 @@ func (t *Table) Points(id TargetID, from, now time.Time, step time.Duration) (po
 	return t.Series.Points(&target.position, from, now, step), !t.Series.Lacks(&target.position)
 }
 
-// SetNotified records when the first notification about a target's current verdict was delivered. It does nothing if
-// the given verdict is not the current one.
+// SetNotified records when the first notification about a target's current verdict was delivered.
+// It does nothing if the given verdict is not the current one.
 func (t *Table) SetNotified(id TargetID, verdict check.Verdict, now time.Time) {
 	target := t.target(id)
 	if target == nil || target.past.IsEmpty() {
@@ -185,10 +190,11 @@ func (t *Table) SetNotified(id TargetID, verdict check.Verdict, now time.Time) {
 	}
 }
 
-// Results returns the last attempts of a check's current nodes, oldest first. Find says which targets the ID selects.
+// Results returns the last attempts of a check's current nodes, oldest first. Find says which
+// targets the ID selects.
 func (t *Table) Results(id TargetID, limit int) (results []check.Result) {
-	// oldest is the time of the oldest result that the function trim has kept, in Unix nanoseconds. Earlier attempts are skipped,
-	// because enough newer ones have been found.
+	// oldest is the time of the oldest result that the function trim has kept, in Unix nanoseconds.
+	// Earlier attempts are skipped, because enough newer ones have been found.
 	var oldest int64
 	trim := func() {
 		slices.SortStableFunc(results, func(a, b check.Result) int { return a.Attempt.Time.Compare(b.Attempt.Time) })
@@ -302,9 +308,10 @@ func (t *Table) Verdicts() map[string]int32 {
 // Len returns the number of targets.
 func (t *Table) Len() int { return len(t.handles) }
 
-// Serving returns the IPv4 addresses among a check's targets. The value is true if the address may get traffic. For that, each target at
-// the address must be Up or Warning. An Unknown target counts with its previous verdict. A check with eachNode has no addresses,
-// because its verdicts are about nodes.
+// Serving returns the IPv4 addresses among a check's targets. The value is true if the address may
+// get traffic. For that, each target at the address must be Up or Warning. An Unknown target counts
+// with its previous verdict. A check with eachNode has no addresses, because its verdicts are about
+// nodes.
 func (t *Table) Serving(name spec.ObjectName) map[netip.Addr]bool {
 	serving := map[netip.Addr]bool{}
 	if t.eachNodeChecks[name] != nil {

@@ -9,7 +9,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// Totals returns the totals of a check's current targets in a month. Table.Archive has those of its removed targets.
+// Totals returns the totals of a check's current targets in a month. Table.Archive has those of its
+// removed targets.
 func (t *Table) Totals(name spec.ObjectName, month check.Month, now time.Time) report.Totals {
 	sum := report.Totals{Month: month}
 	targets := t.targetsOf(name)
@@ -29,9 +30,10 @@ func (t *Table) snapshot(id TargetID, past uptime.Past, targets int, end time.Ti
 	return report.Target{ID: report.TargetID(id), Past: past, Calendar: t.calendar, End: end, Targets: targets}
 }
 
-// AdoptRecord is for a new leader, after it has added all checks. If a stored record belongs to no target, the previous leader has stopped
-// before it deleted that record. AdoptRecord then treats it as that of a target that was removed at the time end. The parameter targets
-// is the number of stored records of the same check.
+// AdoptRecord is for a new leader, after it has added all checks. If a stored record belongs to no
+// target, the previous leader has stopped before it deleted that record. AdoptRecord then treats it
+// as that of a target that was removed at the time end. The parameter targets is the number of
+// stored records of the same check.
 func (t *Table) AdoptRecord(id TargetID, stored *check.TargetRecord, targets int, end time.Time) {
 	if target := t.target(id); target != nil && target.check.UID == stored.CheckUID {
 		return

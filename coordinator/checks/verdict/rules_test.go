@@ -18,8 +18,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// cast makes the nodes n1, n2 and so on vote on a target now. Each has one letter: Pass, Warn, Fail, Timeout (which fails too),
-// Errored, or "-" for no report.
+// cast makes the nodes n1, n2 and so on vote on a target now. Each has one letter: Pass, Warn,
+// Fail, Timeout (which fails too), Errored, or "-" for no report.
 func (w *world) cast(id TargetID, letters string) {
 	attempts := map[rune]check.Attempt{
 		'P': {Outcome: spec.OutcomeSuccess},
@@ -43,7 +43,8 @@ func (w *world) skip(d time.Duration) {
 	w.table.Tick(w.now)
 }
 
-// documented returns what the table in docs/reference/verdicts.md gives for votes that have held for some minutes.
+// documented returns what the table in docs/reference/verdicts.md gives for votes that have held
+// for some minutes.
 func documented(letters string, quorum int) (check.Verdict, check.Reason) {
 	failing, warning := strings.Count(letters, "F"), strings.Count(letters, "W")
 	passing := strings.Count(letters, "P") + warning

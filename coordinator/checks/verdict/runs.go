@@ -6,7 +6,8 @@ import (
 	"github.com/musterhq/muster/coordinator/checks/push"
 )
 
-// FailedJobs returns the targets of push checks that have pending failures, whatever their verdict is now.
+// FailedJobs returns the targets of push checks that have pending failures, whatever their verdict
+// is now.
 func (t *Table) FailedJobs() iter.Seq[*Facts] {
 	return func(yield func(*Facts) bool) {
 		for _, targets := range t.tokenUsers {
@@ -18,8 +19,8 @@ func (t *Table) FailedJobs() iter.Seq[*Facts] {
 	}
 }
 
-// Failures returns the failed and overdue runs of a push check that its alert counts, or that wait for an alert. It returns the zero
-// value for any other target.
+// Failures returns the failed and overdue runs of a push check that its alert counts, or that wait
+// for an alert. It returns the zero value for any other target.
 func (t *Table) Failures(id TargetID) push.Failures {
 	if target := t.target(id); target != nil && target.push != nil {
 		return target.push.job.PendingFailures()
@@ -27,8 +28,8 @@ func (t *Table) Failures(id TargetID) push.Failures {
 	return push.Failures{}
 }
 
-// CloseFailures clears the pending failures of a push check, because the alert that counted them has ended. The change is stored at
-// once, or the next leader would begin that alert again.
+// CloseFailures clears the pending failures of a push check, because the alert that counted them
+// has ended. The change is stored at once, or the next leader would begin that alert again.
 func (t *Table) CloseFailures(id TargetID) {
 	target := t.target(id)
 	target.push.job.ClearFailures()
@@ -36,7 +37,8 @@ func (t *Table) CloseFailures(id TargetID) {
 	t.storeJob(target)
 }
 
-// TakeAlertEnd reports whether CloseFailures was called for a push check since the last call of TakeAlertEnd.
+// TakeAlertEnd reports whether CloseFailures was called for a push check since the last call of
+// TakeAlertEnd.
 func (t *Table) TakeAlertEnd(id TargetID) bool {
 	job := t.target(id).push
 	hasEnded := job.alertHasEnded
@@ -44,8 +46,8 @@ func (t *Table) TakeAlertEnd(id TargetID) bool {
 	return hasEnded
 }
 
-// IgnoreFailures clears the pending failures of a push check, because they need no alert. That can happen with each ping, so the change
-// is stored only within the job's budget of writes.
+// IgnoreFailures clears the pending failures of a push check, because they need no alert. That can
+// happen with each ping, so the change is stored only within the job's budget of writes.
 func (t *Table) IgnoreFailures(id TargetID) {
 	target := t.target(id)
 	target.push.job.ClearFailures()

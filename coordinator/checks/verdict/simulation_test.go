@@ -17,18 +17,21 @@ import (
 
 const (
 	simulatedTargets = 12
-	// downWithin is the time that docs/reference/verdicts.md promises for a silent target with default settings: one period, and two series of
-	// three timeouts. The simulation adds a second for each message.
+	// downWithin is the time that docs/reference/verdicts.md promises for a silent target with
+	// default settings: one period, and two series of three timeouts. The simulation adds a second
+	// for each message.
 	downWithin = 30*time.Second + 2*3*5*time.Second + 5*time.Second
 	// voteLifetime is how long a failed attempt can count: two periods and the timeout.
 	voteLifetime = 65 * time.Second
 )
 
-// simulation injects random faults into a world, and checks the properties of the verdicts after each second.
+// simulation injects random faults into a world, and checks the properties of the verdicts after
+// each second.
 type simulation struct {
 	*world
 	random *rand.Rand
-	// dead has the start of each real outage, by URL. broken has the routes (node and URL) and probers (node alone) that fail.
+	// dead has the start of each real outage, by URL. broken has the routes (node and URL) and
+	// probers (node alone) that fail.
 	dead   map[string]time.Time
 	broken map[[2]string]spec.Outcome
 	// failed has the last time at which each node really failed at each target.
@@ -160,7 +163,8 @@ func (s *simulation) checkAssignments() {
 	}
 }
 
-// checkCounters counts the history of each target second by second, and compares that with the daily counters and the uptime.
+// checkCounters counts the history of each target second by second, and compares that with the
+// daily counters and the uptime.
 func (s *simulation) checkCounters() {
 	for i := range simulatedTargets {
 		history := s.table.History(idOf("web", i), s.now)

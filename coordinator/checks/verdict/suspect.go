@@ -9,33 +9,42 @@ import (
 )
 
 const (
-	// suspectHosts is the number of different hosts at which a node must fail, while most other nodes reach them, before the node is suspect.
-	// The votes of a suspect node don't count, because its own network seems broken. With fewer hosts, the cause may be a single bad route.
+	// suspectHosts is the number of different hosts at which a node must fail, while most other
+	// nodes reach them, before the node is suspect.
+	// The votes of a suspect node don't count, because its own network seems broken. With fewer
+	// hosts, the cause may be a single bad route.
 	suspectHosts = 5
-	// clearAfter is how long a suspect must agree with the other nodes before its votes count again.
+	// clearAfter is how long a suspect must agree with the other nodes before its votes count
+	// again.
 	clearAfter = Grace
-	// cancelWithin is the maximum age of an outage that cancelOutages removes. It does so when a node whose vote caused the
-	// outage turns out to have a broken network.
+	// cancelWithin is the maximum age of an outage that cancelOutages removes. It does so when a
+	// node whose vote caused the outage turns out to have a broken network.
 	cancelWithin = time.Minute
 )
 
 // suspicion is the evidence that a node's own network is broken.
 type suspicion struct {
-	// lastDoubt is the last time at which the node failed at a quarter or more of the targets that most nodes reach.
+	// lastDoubt is the last time at which the node failed at a quarter or more of the targets that
+	// most nodes reach.
 	lastDoubt time.Time
 	// cleared is true if the node was suspect earlier, and this Table has ended that suspicion.
 	cleared bool
-	// agreed and outvoted count only targets that most nodes reach, because other targets prove nothing about this node. agreed is the number
-	// of those targets that this node reaches too. outvoted is the number at which it fails.
+	// agreed and outvoted count only targets that most nodes reach, because other targets prove
+	// nothing about this node. agreed is the number of those targets that this node reaches too.
+	// outvoted is the number at which it fails.
 	agreed, outvoted int
 	outvotedHosts    []string // at most suspectHosts
-	// idleVotes counts the node's votes for idle targets, which are those that all their nodes reach. These votes belong in the count agreed.
-	// They need their own counter, because Tick skips idle targets and does not call tally for them.
+	// idleVotes counts the node's votes for idle targets, which are those that all their nodes
+	// reach. These votes belong in the count agreed.
+	// They need their own counter, because Tick skips idle targets and does not call tally for
+	// them.
 	idleVotes int
 }
 
-// tally counts, for each node of the target, whether it agrees with a passing majority. It uses the votes as the nodes have reported them.
-// The effective vote of a suspect node is always missing, and could never show that the node has recovered.
+// tally counts, for each node of the target, whether it agrees with a passing majority. It uses the
+// votes as the nodes have reported them.
+// The effective vote of a suspect node is always missing, and could never show that the node has
+// recovered.
 //
 // A pair has no other node to compare with, so it counts neither for nor against its node.
 func (t *targetState) tally() {
@@ -60,8 +69,9 @@ func (t *targetState) tally() {
 	}
 }
 
-// contradictedBy reports whether another node has passed at the same time as this vote's node has failed. The times must overlap. Two
-// healthy nodes also disagree for a moment when an outage begins or ends, or when one of them has just reconnected.
+// contradictedBy reports whether another node has passed at the same time as this vote's node has
+// failed. The times must overlap. Two healthy nodes also disagree for a moment when an outage
+// begins or ends, or when one of them has just reconnected.
 func (v *voteState) contradictedBy(other *voteState) bool {
 	if !other.passes() || v.cause == nil {
 		return false
@@ -69,8 +79,9 @@ func (v *voteState) contradictedBy(other *voteState) bool {
 	return !other.cause.Time.Before(v.since) && !v.cause.Time.Before(spec.Later(other.since, other.node.Connected))
 }
 
-// judgeNodes decides which nodes are suspect (seem to have a broken network), and resets their counters. It cancels the outages that new
-// suspects have caused only after all nodes are judged, so the order of the nodes has no effect.
+// judgeNodes decides which nodes are suspect (seem to have a broken network), and resets their
+// counters. It cancels the outages that new suspects have caused only after all nodes are judged,
+// so the order of the nodes has no effect.
 func (t *Table) judgeNodes(now time.Time) {
 	var newSuspects []*nodeState
 	for _, node := range t.nodes {
@@ -95,8 +106,8 @@ func (t *Table) judgeNodes(now time.Time) {
 	}
 }
 
-// cancelOutages is called when a node has become suspect, so that its votes no longer count. It undoes each recent outage that has too few
-// failing votes without the suspect nodes.
+// cancelOutages is called when a node has become suspect, so that its votes no longer count. It
+// undoes each recent outage that has too few failing votes without the suspect nodes.
 func (t *Table) cancelOutages(node *nodeState, now time.Time) {
 	for c := range node.checks {
 		// The votes of pairs still count.
@@ -115,7 +126,8 @@ func (t *Table) cancelOutages(node *nodeState, now time.Time) {
 	}
 }
 
-// Suspects returns the nodes whose votes don't count because their own network seems broken. The value is when the node became suspect.
+// Suspects returns the nodes whose votes don't count because their own network seems broken. The
+// value is when the node became suspect.
 func (t *Table) Suspects() map[string]time.Time {
 	suspects := map[string]time.Time{}
 	for name, node := range t.nodes {
@@ -126,8 +138,8 @@ func (t *Table) Suspects() map[string]time.Time {
 	return suspects
 }
 
-// Agreement returns for how long a suspect node has agreed with the other nodes again, in steps of 10 s and up to 50 s. It returns 0 for
-// any other node.
+// Agreement returns for how long a suspect node has agreed with the other nodes again, in steps of
+// 10 s and up to 50 s. It returns 0 for any other node.
 func (t *Table) Agreement(name string, now time.Time) time.Duration {
 	if node := t.nodes[name]; node != nil && node.Suspect() {
 		return progress(now.Sub(node.lastDoubt))
@@ -135,9 +147,10 @@ func (t *Table) Agreement(name string, now time.Time) time.Duration {
 	return 0
 }
 
-// InheritSuspect marks a node as suspect (its votes don't count) because an earlier leader did so. This leader might never reach that
-// result itself, because a node needs more evidence to become suspect than to stay suspect. InheritSuspect ignores an unknown node, and a
-// node whose suspicion this Table has already ended.
+// InheritSuspect marks a node as suspect (its votes don't count) because an earlier leader did so.
+// This leader might never reach that result itself, because a node needs more evidence to become
+// suspect than to stay suspect. InheritSuspect ignores an unknown node, and a node whose suspicion
+// this Table has already ended.
 //
 // The parameter agreed is the last result of Agreement under the earlier leader.
 func (t *Table) InheritSuspect(name string, agreed time.Duration, now time.Time) {

@@ -15,13 +15,14 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// Table is the state of all checks. It is not safe for concurrent use. The times that its methods get must never decrease,
-// except after SetClock.
+// Table is the state of all checks. It is not safe for concurrent use. The times that its methods
+// get must never decrease, except after SetClock.
 type Table struct {
-	// Series records the latencies of the attempts. New sets it to a Recorder that keeps nothing. To keep
-	// latencies, replace it before the first SetCheck.
+	// Series records the latencies of the attempts. New sets it to a Recorder that keeps nothing.
+	// To keep latencies, replace it before the first SetCheck.
 	Series *series.Recorder
-	// Archive gets the removed targets, and the outages that a target's past drops. The caller loads, settles and stores it.
+	// Archive gets the removed targets, and the outages that a target's past drops. The caller
+	// loads, settles and stores it.
 	Archive *report.Archive
 
 	nodes    map[string]*nodeState
@@ -31,14 +32,17 @@ type Table struct {
 	calendar uptime.Calendar
 	changes  Changes
 
-	// eachNodeChecks has the checks with from.eachNode. They get no further pairs while the Table has maxTargets targets.
+	// eachNodeChecks has the checks with from.eachNode. They get no further pairs while the Table
+	// has maxTargets targets.
 	eachNodeChecks map[spec.ObjectName]*checkState
 	maxTargets     int
 
-	// tokenUsers has the targets of push checks by the hash of their token, oldest first. Only the oldest gets the pings.
+	// tokenUsers has the targets of push checks by the hash of their token, oldest first. Only the
+	// oldest gets the pings.
 	tokenUsers map[string][]*targetState
 	pushChecks int
-	// lastPingGap is the latest argument of NotePingGap. It also applies to the checks and the queued pings that arrive after that call.
+	// lastPingGap is the latest argument of NotePingGap. It also applies to the checks and the
+	// queued pings that arrive after that call.
 	lastPingGap push.Gap
 
 	traces        paths.Tracker
@@ -46,11 +50,13 @@ type Table struct {
 	// pathVotes is a buffer for updatePaths, so that an evaluation allocates nothing.
 	pathVotes []paths.Vote
 
-	// active has the targets that each Tick evaluates. The other targets are idle: they are steadily Up. See updateActive.
+	// active has the targets that each Tick evaluates. The other targets are idle: they are
+	// steadily Up. See updateActive.
 	active map[*targetState]bool
 	// recentStep is from the last call of SetClock.
 	recentStep push.ClockStep
-	// ticked is the time of the last Tick. It has no monotonic reading, because it is compared with pauses and stored times.
+	// ticked is the time of the last Tick. It has no monotonic reading, because it is compared with
+	// pauses and stored times.
 	ticked time.Time
 
 	lastHandle uint64
@@ -74,14 +80,17 @@ type checkState struct {
 	poolKey     string
 	// pool is nil for a check with eachNode.
 	pool *voters.Pool
-	// leftOut and sweeps are only for a check with eachNode. leftOut is the number of selected nodes for whose pairs there is no room.
+	// leftOut and sweeps are only for a check with eachNode. leftOut is the number of selected
+	// nodes for whose pairs there is no room.
 	leftOut int
 	sweeps  map[check.Vote]*sweep
-	// idleUntil is when the check's idle (steadily Up) targets need their next evaluation. None of their votes expires before that time.
+	// idleUntil is when the check's idle (steadily Up) targets need their next evaluation. None of
+	// their votes expires before that time.
 	idleUntil time.Time
 }
 
-// New returns an empty Table. gaps are the intervals in which no coordinator ran, oldest first and in steady time.
+// New returns an empty Table. gaps are the intervals in which no coordinator ran, oldest first and
+// in steady time.
 func New(gaps []uptime.Gap) *Table {
 	return &Table{
 		nodes: map[string]*nodeState{}, checks: map[spec.ObjectName]*checkState{}, handles: map[uint64]*targetState{},
@@ -119,11 +128,13 @@ func (t *Table) RemoveNode(name string) {
 	}
 }
 
-// SetCheck adds or updates a valid check. New targets get their nodes from the next Reassign. If the update replaces a URL by
-// another, the new target keeps the history of the old one; see check.Successors.
+// SetCheck adds or updates a valid check. New targets get their nodes from the next Reassign. If
+// the update replaces a URL by another, the new target keeps the history of the old one; see
+// check.Successors.
 //
-// secrets is a text that changes whenever a Secret of the check changes. For a push check, it is check.HashToken of the token. The function
-// stored returns the stored record of a target that is new to the Table, in steady time, or nil.
+// secrets is a text that changes whenever a Secret of the check changes. For a push check, it is
+// check.HashToken of the token. The function stored returns the stored record of a target that is
+// new to the Table, in steady time, or nil.
 func (t *Table) SetCheck(update *check.Check, secrets string, stored func(TargetID) *check.TargetRecord, now time.Time) {
 	check := t.checks[update.Key()]
 	if check == nil || check.UID != update.UID {
@@ -218,8 +229,8 @@ func (t *Table) renewHandle(target *targetState) {
 	t.handles[target.handle] = target
 }
 
-// remove deletes a target with its history, except for its monthly totals. The caller takes it out of checkState.targets, which has had
-// the given number of targets.
+// remove deletes a target with its history, except for its monthly totals. The caller takes it out
+// of checkState.targets, which has had the given number of targets.
 func (t *Table) remove(target *targetState, targets int, now time.Time) {
 	t.drop(target)
 	t.Series.Release(&target.position)
@@ -233,8 +244,9 @@ func (t *Table) drop(target *targetState) {
 	t.setNodes(target, nil, time.Time{})
 	delete(t.handles, target.handle)
 	delete(t.active, target)
-	// A target without enough votes keeps its old verdict for a limited time. Restart that time only if the old nodes have voted. Otherwise a
-	// series of quick edits would keep the old verdict forever.
+	// A target without enough votes keeps its old verdict for a limited time. Restart that time
+	// only if the old nodes have voted. Otherwise a series of quick edits would keep the old
+	// verdict forever.
 	if hadResult {
 		target.endWait()
 	}

@@ -23,7 +23,8 @@ type TargetID struct {
 // Name returns the target's name for people; see check.TargetName.
 func (id TargetID) Name() string { return check.TargetName(id.URL, id.Node) }
 
-// Selects reports whether the other target has the same check, and also the same URL and node unless these are empty in id.
+// Selects reports whether the other target has the same check, and also the same URL and node
+// unless these are empty in id.
 func (id TargetID) Selects(other TargetID) bool {
 	urlMatches := id.URL == "" || id.URL == other.URL
 	nodeMatches := id.Node == noNode || id.Node == other.Node
@@ -44,37 +45,45 @@ type targetState struct {
 	// unsettled means that the target's nodes must be chosen again.
 	unsettled bool
 
-	// These four fields are what Table.Record returns for the store. storedJob is nil unless the check is a push check.
+	// These four fields are what Table.Record returns for the store. storedJob is nil unless the
+	// check is a push check.
 	past        uptime.Past
 	position    series.Position
 	storedWaits check.VerdictWaits
 	storedJob   *check.PingRecord
 
-	// reason and message explain the current verdict. They may be newer than those of the last transition.
+	// reason and message explain the current verdict. They may be newer than those of the last
+	// transition.
 	reason  check.Reason
 	message string
-	// decided is when the coordinator made the last change of the verdict. The transition's own time may be earlier, because an outage is
-	// dated back to its first failed attempt. It is zero if the last transition must not be undone.
+	// decided is when the coordinator made the last change of the verdict. The transition's own
+	// time may be earlier, because an outage is dated back to its first failed attempt. It is zero
+	// if the last transition must not be undone.
 	decided time.Time
 	// rewound is when uptime.Past.Rewind last corrected the past, or zero.
 	rewound time.Time
-	// waiting is when the target began to keep its old verdict while it waits for more evidence. It is zero outside of such a wait.
+	// waiting is when the target began to keep its old verdict while it waits for more evidence. It
+	// is zero outside of such a wait.
 	waiting time.Time
-	// dependencyPassed is when the check that this target depends on was seen to pass, during the current wait for
-	// evidence. It is zero if that has not happened.
+	// dependencyPassed is when the check that this target depends on was seen to pass, during the
+	// current wait for evidence. It is zero if that has not happened.
 	dependencyPassed time.Time
-	// triggered is when the target's nodes were last asked to probe at once, because a target that depends on it was failing.
+	// triggered is when the target's nodes were last asked to probe at once, because a target that
+	// depends on it was failing.
 	triggered time.Time
-	// undecided measures how long votes have failed without leading to a verdict. outvoted measures how long one vote has failed while
-	// another has passed.
+	// undecided measures how long votes have failed without leading to a verdict. outvoted measures
+	// how long one vote has failed while another has passed.
 	undecided, outvoted stopwatch
-	// firstVote measures how long the verdict Warning or Unconfirmed has been kept because a node has not voted yet.
+	// firstVote measures how long the verdict Warning or Unconfirmed has been kept because a node
+	// has not voted yet.
 	firstVote stopwatch
-	// retryWait measures how long the verdict has waited for new attempts after an unsound node has reconnected; see updateRetryWait.
+	// retryWait measures how long the verdict has waited for new attempts after an unsound node has
+	// reconnected; see updateRetryWait.
 	retryWait stopwatch
 }
 
-// newTarget returns a target that continues a stored record, which is in steady time and may be nil.
+// newTarget returns a target that continues a stored record, which is in steady time and may be
+// nil.
 func (t *Table) newTarget(c *checkState, id TargetID, stored *check.TargetRecord, now time.Time) *targetState {
 	parsed, _ := check.ParseTarget(id.URL) // the check is valid
 	target := &targetState{check: c, url: id.URL, node: id.Node, host: parsed.Host, hash: voters.Hash(c.Key().String() + " " + id.URL)}
@@ -115,8 +124,8 @@ func (t *targetState) find(selected func(*voteState) bool) *voteState {
 
 func (t *targetState) has(selected func(*voteState) bool) bool { return t.find(selected) != nil }
 
-// unsound reports whether a node's attempts say nothing about the target. That is the case if the node can't run them (they are errored),
-// or if its own network seems broken (it is suspect).
+// unsound reports whether a node's attempts say nothing about the target. That is the case if the
+// node can't run them (they are errored), or if its own network seems broken (it is suspect).
 func (t *targetState) unsound(node *voters.Candidate) bool {
 	vote := t.voteOf(node.Name)
 	errored := vote != nil && vote.errored()
@@ -144,13 +153,14 @@ func (t *targetState) nodeVote(v *voteState, now time.Time) check.NodeVote {
 // current returns the last transition.
 func (t *targetState) current() check.Transition { return t.past.Current() }
 
-// MayBeDown reports whether an Unknown target with this reason has failing votes or a failing dependency.
+// MayBeDown reports whether an Unknown target with this reason has failing votes or a failing
+// dependency.
 func MayBeDown(reason check.Reason) bool {
 	return reason == check.ReasonUnconfirmed || reason == check.ReasonDependency
 }
 
-// Unjudged reports whether a target is Unknown because muster can't observe it. That excludes a target that may be Down, and a push check
-// that still waits for its first ping.
+// Unjudged reports whether a target is Unknown because muster can't observe it. That excludes a
+// target that may be Down, and a push check that still waits for its first ping.
 func Unjudged(state check.Transition) bool {
 	return state.Verdict == check.Unknown && !MayBeDown(state.Reason) && state.Reason != check.ReasonNoPing
 }

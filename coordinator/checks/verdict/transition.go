@@ -10,7 +10,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// applyConclusion gives a target its new reason and message. It records a transition if the verdict or the pause has changed.
+// applyConclusion gives a target its new reason and message. It records a transition if the verdict
+// or the pause has changed.
 func (t *Table) applyConclusion(target *targetState, next conclusion, now time.Time) {
 	if next.reason != target.reason {
 		t.publish(target)
@@ -18,8 +19,9 @@ func (t *Table) applyConclusion(target *targetState, next conclusion, now time.T
 	target.reason, target.message = next.reason, next.message
 	paused := now.Before(target.pausedUntil())
 	was := target.current()
-	// Usually no transition is recorded if only the reason changes. There are three exceptions, because alerts depend on them: the reasons
-	// of push checks, the reasons that mean that the target may be Down, and a warning that needs another remedy.
+	// Usually no transition is recorded if only the reason changes. There are three exceptions,
+	// because alerts depend on them: the reasons of push checks, the reasons that mean that the
+	// target may be Down, and a warning that needs another remedy.
 	otherRemedy := next.verdict == check.Warning && CauseOf(next.reason) != CauseOf(was.Reason)
 	reasonMatters := MayBeDown(next.reason) || MayBeDown(was.Reason) || target.push != nil || otherRemedy
 	newReason := next.reason != was.Reason && reasonMatters
@@ -35,7 +37,8 @@ func (t *Table) transition(target *targetState, verdict check.Verdict, paused bo
 	if verdict == check.Down && uptime.IsUp(was.Verdict) && paused == was.Paused {
 		next.Time = target.outageStart(now)
 	}
-	// A transition to Up keeps its votes only if it is a recovery. Most targets are Up from the start, so this saves much memory.
+	// A transition to Up keeps its votes only if it is a recovery. Most targets are Up from the
+	// start, so this saves much memory.
 	changesVerdict := !target.past.IsEmpty() && was.Verdict != verdict
 	if verdict != check.Up || changesVerdict {
 		next.Votes = target.nodeVotes(now)
@@ -45,14 +48,15 @@ func (t *Table) transition(target *targetState, verdict check.Verdict, paused bo
 	if verdict != was.Verdict {
 		target.decided = now
 	} else {
-		// Only the pause or the reason has changed. Clear target.decided, because cancelOutages would otherwise take this
-		// transition for the start of an outage and undo it.
+		// Only the pause or the reason has changed. Clear target.decided, because cancelOutages
+		// would otherwise take this transition for the start of an outage and undo it.
 		target.decided = time.Time{}
 	}
 	t.publishRecord(target)
 }
 
-// inheritHistory gives a new target the record of the one that it replaces. The verdict starts again as Unknown.
+// inheritHistory gives a new target the record of the one that it replaces. The verdict starts
+// again as Unknown.
 func (t *Table) inheritHistory(target, previous *targetState, now time.Time) {
 	target.past = previous.past
 	target.position = previous.position
@@ -77,9 +81,10 @@ func (t *Table) undoTransition(target *targetState) {
 	t.publishRecord(target)
 }
 
-// outageStart returns when a new outage began. Usually one more node has just begun to fail, so that enough nodes fail to make the target
-// Down. The outage then began with that node's first failed attempt. If no vote has changed, the cause is an edit of the check or a change
-// of the nodes. The outage then begins now.
+// outageStart returns when a new outage began. Usually one more node has just begun to fail, so
+// that enough nodes fail to make the target Down. The outage then began with that node's first
+// failed attempt. If no vote has changed, the cause is an edit of the check or a change of the
+// nodes. The outage then begins now.
 func (t *targetState) outageStart(now time.Time) time.Time {
 	recent := now
 	if t.check.Spec.DependsOn != "" { // the verdict may have waited for the dependency

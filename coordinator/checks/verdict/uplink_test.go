@@ -49,8 +49,8 @@ func TestFailuresFromBeforeTheReturnOfASuspectZoneMakeNoTargetDown(t *testing.T)
 	})
 }
 
-// newWorldWithErroredZone returns a world in which all attempts of n4, the only node of zone b, are errored. The attempts of zone a have
-// the outcome that the result points to.
+// newWorldWithErroredZone returns a world in which all attempts of n4, the only node of zone b, are
+// errored. The attempts of zone a have the outcome that the result points to.
 func newWorldWithErroredZone(t *testing.T) (*world, *spec.Outcome) {
 	w := newWorld(t, "a", "a", "a", "b")
 	inZoneA := spec.OutcomeSuccess

@@ -13,7 +13,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// healthy returns a world with three nodes without zones, in which the check "web" has been Up for a while.
+// healthy returns a world with three nodes without zones, in which the check "web" has been Up for
+// a while.
 func healthy(t *testing.T, targets int) *world {
 	w := newWorld(t, "", "", "")
 	w.apply("web", targets)

@@ -8,24 +8,26 @@ import (
 )
 
 const (
-	// ReconnectTime is how long a new leader waits for the nodes' votes, even if earlier leaders have already waited for long enough.
+	// ReconnectTime is how long a new leader waits for the nodes' votes, even if earlier leaders
+	// have already waited for long enough.
 	ReconnectTime = 10 * time.Second
-	// waitStep is the unit in which the progress of a wait is stored. Most waits are shorter, and so cause no write. A change of the
-	// leader loses less than one step.
+	// waitStep is the unit in which the progress of a wait is stored. Most waits are shorter, and
+	// so cause no write. A change of the leader loses less than one step.
 	waitStep = 10 * time.Second
-	// forgetAfter is how long the condition of a stopwatch must be absent before its total is forgotten. It is as long as the breaks of
-	// a flapping target can be. Otherwise short spells would never change a verdict that needs a wait, and would add no bad time.
+	// forgetAfter is how long the condition of a stopwatch must be absent before its total is
+	// forgotten. It is as long as the breaks of a flapping target can be. Otherwise short spells
+	// would never change a verdict that needs a wait, and would add no bad time.
 	forgetAfter = uptime.MinWindow / 2
 )
 
-// progress returns what is stored of a wait that has lasted for the given time. Each such wait ends after Grace. The result leaves
-// ReconnectTime of that to the next leader.
+// progress returns what is stored of a wait that has lasted for the given time. Each such wait ends
+// after Grace. The result leaves ReconnectTime of that to the next leader.
 func progress(waited time.Duration) time.Duration {
 	return min(waited.Truncate(waitStep), Grace-ReconnectTime)
 }
 
-// storeWaits copies the progress of the target's waits to its record. Otherwise each new leader would start them again, and frequent
-// changes of the leader would keep an old verdict forever.
+// storeWaits copies the progress of the target's waits to its record. Otherwise each new leader
+// would start them again, and frequent changes of the leader would keep an old verdict forever.
 func (t *Table) storeWaits(target *targetState, now time.Time) {
 	waits := check.VerdictWaits{
 		Undecided: progress(target.undecided.totalAt(now)),
@@ -38,7 +40,8 @@ func (t *Table) storeWaits(target *targetState, now time.Time) {
 	if waits == target.storedWaits {
 		return
 	}
-	// In a large cluster, the nodes reconnect to a new leader in batches. Nearly all targets then wait, which is not worth a write.
+	// In a large cluster, the nodes reconnect to a new leader in batches. Nearly all targets then
+	// wait, which is not worth a write.
 	if target.has(func(vote *voteState) bool { return vote.node.Returning }) {
 		return
 	}
@@ -57,8 +60,8 @@ func (t *targetState) resumeWaits(now time.Time) {
 	t.firstVote = stopwatch{total: stored.FirstVote, lastRun: now}
 }
 
-// stopwatch adds up the time in which a condition is true. A short break does not reset it, so a flapping target can't restart a wait. It
-// is reset after a break of forgetAfter.
+// stopwatch adds up the time in which a condition is true. A short break does not reset it, so a
+// flapping target can't restart a wait. It is reset after a break of forgetAfter.
 type stopwatch struct {
 	total   time.Duration
 	running bool

@@ -9,12 +9,14 @@ import (
 
 // WarningCause groups those reasons of the verdict Warning that need the same remedy.
 //
-// A target has only one reason at a time. If several causes apply, its reason is that of the lowest value, and hides the others.
+// A target has only one reason at a time. If several causes apply, its reason is that of the lowest
+// value, and hides the others.
 type WarningCause int
 
 // The causes of warnings.
 const (
-	// CauseFailures has the reasons Partial, Flaky and Address, and those that this build does not know.
+	// CauseFailures has the reasons Partial, Flaky and Address, and those that this build does not
+	// know.
 	CauseFailures WarningCause = iota
 	CauseCertificate
 	CauseLatency

@@ -14,8 +14,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// world runs a Table with simulated agents and targets, in steps of one second. The agents apply the thresholds, retry after 2 s
-// and obey triggers, like the real ones.
+// world runs a Table with simulated agents and targets, in steps of one second. The agents apply
+// the thresholds, retry after 2 s and obey triggers, like the real ones.
 type world struct {
 	// denied gives errored attempts the reason CheckDenied.
 	denied bool
@@ -52,7 +52,8 @@ type probe struct {
 	streakStart time.Time
 }
 
-// newWorld returns a world with one node for each zone name, called n1, n2 and so on. It begins ten minutes before midnight.
+// newWorld returns a world with one node for each zone name, called n1, n2 and so on. It begins ten
+// minutes before midnight.
 func newWorld(t testing.TB, zones ...string) *world {
 	w := &world{
 		t: t, now: time.Date(2026, 3, 1, 23, 50, 0, 0, time.UTC), table: New(nil), agents: map[string]*agent{}, checks: map[string]*check.Check{},
@@ -122,7 +123,8 @@ func (w *world) setCheck(c *check.Check) {
 	w.table.SetCheck(c, "", func(id TargetID) *check.TargetRecord { return w.stored[id] }, w.now)
 }
 
-// restart replaces the coordinator after a downtime. The agents keep probing, and reconnect one per second.
+// restart replaces the coordinator after a downtime. The agents keep probing, and reconnect one per
+// second.
 func (w *world) restart(downtime time.Duration) {
 	if downtime >= Grace {
 		w.gaps = append(w.gaps, uptime.Gap{From: w.now, To: w.now.Add(downtime)})
@@ -158,7 +160,8 @@ func (w *world) restart(downtime time.Duration) {
 	}
 }
 
-// cutOff makes the links of nodes fail for a while. The nodes keep probing, and resend their votes when they have reconnected.
+// cutOff makes the links of nodes fail for a while. The nodes keep probing, and resend their votes
+// when they have reconnected.
 func (w *world) cutOff(d time.Duration, nodes ...string) {
 	w.failFrom(nodes...)
 	for _, name := range nodes {
@@ -333,7 +336,8 @@ func (w *world) wantVerdicts(check string, want string) {
 	}
 }
 
-// wantMonthsLikeDays fails unless a record's months and days count the same times. After an edit of the URL, the months count less.
+// wantMonthsLikeDays fails unless a record's months and days count the same times. After an edit of
+// the URL, the months count less.
 func (w *world) wantMonthsLikeDays(id TargetID) {
 	w.t.Helper()
 	record := w.table.Record(id)

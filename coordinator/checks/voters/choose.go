@@ -8,17 +8,19 @@ import (
 // HasMoved reports whether a node of the pool has moved in this round.
 func (p *Pool) HasMoved() bool { return len(p.moved) > 0 }
 
-// Choose returns the nodes that probe a target, by rendezvous hashing. It takes the best node of each zone first, and then the best of the
-// rest. Unavailable nodes only fill places that would otherwise stay empty.
+// Choose returns the nodes that probe a target, by rendezvous hashing. It takes the best node of
+// each zone first, and then the best of the rest. Unavailable nodes only fill places that would
+// otherwise stay empty.
 //
-// The parameter size is the wanted number of nodes. A node is unsound if its results say nothing about the target. Such a node is kept, so
-// that its recovery is noticed, and one more node is chosen as its substitute. The result has at most 2*size nodes.
+// The parameter size is the wanted number of nodes. A node is unsound if its results say nothing
+// about the target. Such a node is kept, so that its recovery is noticed, and one more node is
+// chosen as its substitute. The result has at most 2*size nodes.
 func (p *Pool) Choose(targetHash uint64, size int, unsound func(*Candidate) bool) []*Candidate {
 	return choose(targetHash, p.Nodes, size, unsound)
 }
 
-// Revise is like Choose, for a target that has all its nodes from the last round. None of them may have moved. It compares them only with
-// the nodes that have moved, which is much faster.
+// Revise is like Choose, for a target that has all its nodes from the last round. None of them may
+// have moved. It compares them only with the nodes that have moved, which is much faster.
 func (p *Pool) Revise(targetHash uint64, current []*Candidate, size int, unsound func(*Candidate) bool) []*Candidate {
 	chosen := choose(targetHash, slices.Concat(p.moved, current), size, unsound)
 	// An unsound node needs a substitute, and the best one may be any node of the pool.
@@ -44,16 +46,16 @@ func choose(targetHash uint64, candidates []*Candidate, size int, unsound func(*
 		case !unsound(best):
 			sound++
 		case best.Outpost:
-			// An outpost can't probe the target. The target may be in a private network, where other outposts
-			// would fail too. So prefer a node of the cluster as the substitute.
+			// An outpost can't probe the target. The target may be in a private network, where
+			// other outposts would fail too. So prefer a node of the cluster as the substitute.
 			avoidOutposts = true
 		}
 	}
 	return chosen
 }
 
-// A node's rank for a target is a number of 64 bits. Its highest bits are these preferences, with the most important one first. The other
-// bits are a hash of the node and the target.
+// A node's rank for a target is a number of 64 bits. Its highest bits are these preferences, with
+// the most important one first. The other bits are a hash of the node and the target.
 const (
 	rankAvailable = 1 << (63 - iota)
 	rankNoOutpost
@@ -94,8 +96,8 @@ func Hash(text string) uint64 {
 	return mix(h.Sum64())
 }
 
-// mix is the finalizer of splitmix64, which spreads the bits of a hash. With FNV alone, nodes with similar
-// names get very unequal numbers of targets.
+// mix is the finalizer of splitmix64, which spreads the bits of a hash. With FNV alone, nodes with
+// similar names get very unequal numbers of targets.
 func mix(x uint64) uint64 {
 	x = (x ^ x>>30) * 0xbf58476d1ce4e5b9
 	x = (x ^ x>>27) * 0x94d049bb133111eb

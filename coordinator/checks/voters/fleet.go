@@ -1,13 +1,16 @@
-// Package voters chooses the nodes that probe the targets of checks, and so vote on them. It has no clock, I/O or goroutines.
+// Package voters chooses the nodes that probe the targets of checks, and so vote on them. It has no
+// clock, I/O or goroutines.
 //
 //  1. A [Fleet] has all nodes, and knows which of them are available (fleet.go).
 //  2. A [Pool] has the nodes that may probe a check (pool.go).
-//  3. [Pool.Choose] takes the best of those for one target, from as many zones as possible (choose.go).
+//  3. [Pool.Choose] takes the best of those for one target, from as many zones as possible
+//     (choose.go).
 //
 // A check with eachNode needs no choice. It gets all nodes of [Fleet.Selected].
 //
-// The result depends only on the current nodes and checks, so it is not stored. A node has moved if its rank or its eligibility has
-// changed. The caller works in rounds: it calls [Fleet.Refresh], chooses again where nodes have moved, and calls [Fleet.Settle].
+// The result depends only on the current nodes and checks, so it is not stored. A node has moved if
+// its rank or its eligibility has changed. The caller works in rounds: it calls [Fleet.Refresh],
+// chooses again where nodes have moved, and calls [Fleet.Settle].
 package voters
 
 import (
@@ -20,7 +23,8 @@ import (
 )
 
 const (
-	// ReplaceAfter is how long a node may be unready before its targets are assigned to other nodes.
+	// ReplaceAfter is how long a node may be unready before its targets are assigned to other
+	// nodes.
 	ReplaceAfter = 5 * time.Second
 	// ZoneLabel is the label that names a node's zone.
 	ZoneLabel = "topology.kubernetes.io/zone"
@@ -36,19 +40,21 @@ type Node struct {
 	Outpost bool
 	// Trace means that the node traces paths on request.
 	Trace bool
-	// Ready is true if the node is connected and healthy. The votes of a node that is not Ready count as missing.
+	// Ready is true if the node is connected and healthy. The votes of a node that is not Ready
+	// count as missing.
 	Ready bool
 	// Lost means that the node is known to be dead, so it is replaced without a wait.
 	Lost bool
-	// Connected is when the node's stream opened. A failed attempt from before that time does not count, because the node's own link may
-	// have been down.
+	// Connected is when the node's stream opened. A failed attempt from before that time does not
+	// count, because the node's own link may have been down.
 	Connected time.Time
-	// UnreadySince is when the node stopped being Ready according to its stored status, which may be from an earlier leader. It may be
-	// zero.
+	// UnreadySince is when the node stopped being Ready according to its stored status, which may
+	// be from an earlier leader. It may be zero.
 	UnreadySince time.Time
 }
 
-// isAway reports whether the cluster knows that the node is not Ready. That is not so if only its stream of votes is closed.
+// isAway reports whether the cluster knows that the node is not Ready. That is not so if only its
+// stream of votes is closed.
 func (n *Node) isAway() bool {
 	hasBadStatus := n.Lost || !n.UnreadySince.IsZero()
 	return hasBadStatus && !n.Ready
@@ -64,7 +70,8 @@ type Candidate struct {
 	SuspectSince time.Time
 	// Available is true until the node is lost, or has been unready for ReplaceAfter.
 	Available bool
-	// Returning is true while the node waits for its turn to connect to a new leader; see Fleet.Await.
+	// Returning is true while the node waits for its turn to connect to a new leader; see
+	// Fleet.Await.
 	Returning bool
 	// Moved means that the node's rank or eligibility has changed since the last Fleet.Settle.
 	Moved bool
@@ -87,7 +94,8 @@ type Fleet struct {
 // NewFleet returns a Fleet without nodes.
 func NewFleet() *Fleet { return &Fleet{nodes: map[string]*Candidate{}, pools: map[string]*Pool{}} }
 
-// Set adds or updates a node. A name has the same Candidate until Remove. A new node that is not Ready has ReplaceAfter to connect.
+// Set adds or updates a node. A name has the same Candidate until Remove. A new node that is not
+// Ready has ReplaceAfter to connect.
 func (f *Fleet) Set(update Node, now time.Time) *Candidate {
 	node := f.nodes[update.Name]
 	if node == nil {
@@ -127,8 +135,9 @@ func (f *Fleet) move(node *Candidate) {
 	}
 }
 
-// Await keeps the targets of nodes that are about to reconnect from being assigned to other nodes. After a change
-// of the leader, nodes reconnect in batches. Without Await, the first batch would get the targets of the whole fleet.
+// Await keeps the targets of nodes that are about to reconnect from being assigned to other nodes.
+// After a change of the leader, nodes reconnect in batches. Without Await, the first batch would
+// get the targets of the whole fleet.
 func (f *Fleet) Await(returning func(node string) bool, now time.Time) {
 	for name, node := range f.nodes {
 		node.Returning = !node.Ready && !node.Outpost && node.Available && returning(name)
@@ -138,8 +147,8 @@ func (f *Fleet) Await(returning func(node string) bool, now time.Time) {
 	}
 }
 
-// Refresh begins a round. It decides which nodes are available now, and returns those that have moved, including removed ones. The Fleet
-// forgets its pools if it has more than maxPools.
+// Refresh begins a round. It decides which nodes are available now, and returns those that have
+// moved, including removed ones. The Fleet forgets its pools if it has more than maxPools.
 func (f *Fleet) Refresh(maxPools int, now time.Time) (moved []*Candidate) {
 	for _, node := range f.nodes {
 		mayReturn := !node.Lost && now.Sub(node.unready) < ReplaceAfter
@@ -171,7 +180,8 @@ func (f *Fleet) Settle() {
 	f.moved = slices.Delete(f.moved, 0, len(f.moved))
 }
 
-// MoveTimes follows a step of the clock. inUse has the pools that the caller still holds. The Fleet forgets its own.
+// MoveTimes follows a step of the clock. inUse has the pools that the caller still holds. The Fleet
+// forgets its own.
 func (f *Fleet) MoveTimes(move check.Move, inUse map[*Pool]bool) {
 	for _, node := range f.nodes {
 		move.Each(&node.Connected, &node.UnreadySince, &node.unready, &node.Away, &node.SuspectSince)

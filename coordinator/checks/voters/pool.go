@@ -9,12 +9,14 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// Pool is the set of nodes that may probe a check, including lost nodes. Checks with the same requirements share a pool.
+// Pool is the set of nodes that may probe a check, including lost nodes. Checks with the same
+// requirements share a pool.
 type Pool struct {
 	Nodes []*Candidate
 	// moved has those nodes of the pool that have moved in this round.
 	moved []*Candidate
-	// Lost has an entry for each zone with an unavailable node. The value is the latest time at which such a node stopped being Ready.
+	// Lost has an entry for each zone with an unavailable node. The value is the latest time at
+	// which such a node stopped being Ready.
 	Lost map[string]time.Time
 	// lacksUpgrade means that the cluster has an agent that is too old for the check.
 	lacksUpgrade bool
@@ -22,12 +24,14 @@ type Pool struct {
 	lacksTrust bool
 }
 
-// PoolKey returns a key that contains everything that NewPool reads from a check. Checks with the same key share a pool.
+// PoolKey returns a key that contains everything that NewPool reads from a check. Checks with the
+// same key share a pool.
 func PoolKey(check *check.Check) string {
 	return fmt.Sprintf("%s %d %t %q", check.Handler(), check.NeededVersion(), allowsOutposts(check), check.Spec.From.NodeSelector)
 }
 
-// Pool returns the shared pool of a check. key is the check's PoolKey. The result is valid until a node moves.
+// Pool returns the shared pool of a check. key is the check's PoolKey. The result is valid until a
+// node moves.
 func (f *Fleet) Pool(key string, c *check.Check) *Pool {
 	if f.pools[key] == nil {
 		f.pools[key] = f.NewPool(c)

@@ -8,7 +8,8 @@ import (
 	"github.com/musterhq/muster/coordinator/clock"
 )
 
-// Machine has a wall clock and a boot clock. Both advance with Go's clock, which testing/synctest controls.
+// Machine has a wall clock and a boot clock. Both advance with Go's clock, which testing/synctest
+// controls.
 type Machine struct {
 	booted         time.Time
 	ahead, skipped atomic.Int64
@@ -24,7 +25,8 @@ func Boot(ahead time.Duration) *Machine {
 // Step sets the wall clock ahead, or back if d is negative.
 func (m *Machine) Step(d time.Duration) { m.ahead.Add(int64(d)) }
 
-// Suspend advances both clocks at once, as a suspend of the machine does. No timer fires for that time.
+// Suspend advances both clocks at once, as a suspend of the machine does. No timer fires for that
+// time.
 func (m *Machine) Suspend(d time.Duration) { m.skipped.Add(int64(d)) }
 
 // Source returns the clocks.

@@ -364,7 +364,8 @@ func TestRunEndsWithTheErrorOfATermOrOfTheStore(t *testing.T) {
 	})
 }
 
-// hangingStore has a List that ignores its context, as the embedded etcd 3.7.5 does while its disk hangs.
+// hangingStore has a List that ignores its context, as the embedded etcd 3.7.5 does while its disk
+// hangs.
 type hangingStore struct {
 	store.Store
 	thawed chan struct{}

@@ -15,20 +15,23 @@ import (
 )
 
 const (
-	// verifyInterval is how often the leader asks the store to confirm that it still owns the leader key. One confirmation is valid for
-	// fence.Certainty, so three requests in a row may fail before it expires.
+	// verifyInterval is how often the leader asks the store to confirm that it still owns the
+	// leader key. One confirmation is valid for fence.Certainty, so three requests in a row may
+	// fail before it expires.
 	verifyInterval = fence.Certainty / 4
-	// maxDoubt is how long a leader stays in office after the store's last confirmation has expired, provided that its etcd member
-	// still leads Raft. Such a leader is probably only overloaded. If it stepped down, it would win the next election too, and all
-	// agents would have to reconnect for nothing.
+	// maxDoubt is how long a leader stays in office after the store's last confirmation has
+	// expired, provided that its etcd member still leads Raft. Such a leader is probably only
+	// overloaded. If it stepped down, it would win the next election too, and all agents would have
+	// to reconnect for nothing.
 	maxDoubt = 5 * time.Second
 )
 
 var (
 	errReplaced  = errors.New("the key of the leader has changed")
 	errUncertain = fmt.Errorf("the store has not confirmed it for %v", fence.Certainty)
-	// absentKey is a key that is never stored. The method verify deletes it to confirm the leadership. That deletion changes nothing, but etcd
-	// still treats it as a write, which needs a quorum.
+	// absentKey is a key that is never stored. The method verify deletes it to confirm the
+	// leadership. That deletion changes nothing, but etcd still treats it as a write, which needs a
+	// quorum.
 	absentKey = store.Key{Family: store.Leader, Name: "none"}
 )
 
@@ -36,9 +39,11 @@ var (
 type Term struct {
 	// ID is the coordinator's name, a slash and a random text.
 	ID string
-	// Revision is the store revision at which this leader wrote the leader key. All writes of earlier terms have lower revisions.
+	// Revision is the store revision at which this leader wrote the leader key. All writes of
+	// earlier terms have lower revisions.
 	Revision int64
-	// Wait is how long earlier leaders may still renew the leases of nodes after the start of this term.
+	// Wait is how long earlier leaders may still renew the leases of nodes after the start of this
+	// term.
 	Wait time.Duration
 
 	elector *Elector
@@ -54,12 +59,13 @@ func (t *Term) End(cause error) { t.end(cause) }
 
 func (t *Term) left() time.Duration { return time.Duration(t.until.Load()) - t.elector.cfg.Now() }
 
-// Certain reports whether this coordinator is sure that it is still the leader, so that it may renew a node's
-// lease now. It never waits for the store.
+// Certain reports whether this coordinator is sure that it is still the leader, so that it may
+// renew a node's lease now. It never waits for the store.
 func (t *Term) Certain() bool { return t.ctx.Err() == nil && (t.left() > 0 || t.elector.alone()) }
 
-// Confirm makes the cache safe for a linearizable read. It returns nil once a quorum has confirmed the term, and the cache has all
-// writes that were complete before the call. If another coordinator has taken over, it ends the term and returns ErrNotLeader.
+// Confirm makes the cache safe for a linearizable read. It returns nil once a quorum has confirmed
+// the term, and the cache has all writes that were complete before the call. If another coordinator
+// has taken over, it ends the term and returns ErrNotLeader.
 func (t *Term) Confirm(ctx context.Context) error {
 	if t.elector.alone() {
 		return nil
@@ -91,8 +97,8 @@ func (t *Term) read(ctx context.Context) (int64, error) {
 	return revision, err
 }
 
-// keepVerifying verifies the key once in each interval, and returns when the term must end. Each verification has its own goroutine, so one
-// that hangs does not delay the next.
+// keepVerifying verifies the key once in each interval, and returns when the term must end. Each
+// verification has its own goroutine, so one that hangs does not delay the next.
 func (t *Term) keepVerifying(requests *sync.WaitGroup) error {
 	var pause time.Duration
 	for {
@@ -118,9 +124,10 @@ func (t *Term) keepVerifying(requests *sync.WaitGroup) error {
 	}
 }
 
-// verify asks a quorum to confirm that this term still owns the leader key. On success, it extends the time in which Certain
-// is true. For an external etcd it uses a transaction, because some versions of etcd renew leases and answer linearizable
-// reads without a quorum (docs/design/decisions/0015).
+// verify asks a quorum to confirm that this term still owns the leader key. On success, it extends
+// the time in which Certain is true. For an external etcd it uses a transaction, because some
+// versions of etcd renew leases and answer linearizable reads without a quorum
+// (docs/design/decisions/0015).
 func (t *Term) verify() {
 	until := int64(t.elector.cfg.Now() + fence.Certainty)
 	ctx, cancel := context.WithTimeout(t.ctx, fence.Certainty)
@@ -128,8 +135,10 @@ func (t *Term) verify() {
 	var err error
 	switch {
 	case t.elector.alone():
-		// A member that has always been alone is its own quorum. It still extends the time, so that it stays certain when a second one joins.
-		// That is safe, because until was computed before this test, and any other leader begins its wait after it.
+		// A member that has always been alone is its own quorum. It still extends the time, so that
+		// it stays certain when a second one joins.
+		// That is safe, because until was computed before this test, and any other leader begins
+		// its wait after it.
 	case t.lease == 0:
 		_, err = t.read(ctx)
 	default:
@@ -141,7 +150,8 @@ func (t *Term) verify() {
 	if err != nil {
 		return
 	}
-	// Calls of verify overlap, so a later call may have finished first. Never replace t.until with an earlier time.
+	// Calls of verify overlap, so a later call may have finished first. Never replace t.until with
+	// an earlier time.
 	for {
 		was := t.until.Load()
 		if until <= was || t.until.CompareAndSwap(was, until) {
@@ -169,8 +179,8 @@ func (t *Term) guard(txn store.Txn) store.Txn {
 	return txn
 }
 
-// Store returns the store for the writes of this term. Once another term has begun, they fail with ErrNotLeader. That includes
-// writes that were already sent.
+// Store returns the store for the writes of this term. Once another term has begun, they fail with
+// ErrNotLeader. That includes writes that were already sent.
 func (t *Term) Store() store.Store { return termStore{t.elector.store, t} }
 
 type termStore struct {
@@ -198,8 +208,8 @@ func (s termStore) CommitEach(ctx context.Context, txns []store.Txn) (int64, []e
 	return revision, errs, err
 }
 
-// deposed is called after a conflict. It reports whether the cause may be that this term has lost the key. It must read the key, because
-// etcd does not say which condition has failed.
+// deposed is called after a conflict. It reports whether the cause may be that this term has lost
+// the key. It must read the key, because etcd does not say which condition has failed.
 func (s termStore) deposed(ctx context.Context) bool {
 	if s.term.elector.alone() && s.term.ctx.Err() == nil {
 		return false

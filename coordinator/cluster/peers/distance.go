@@ -6,8 +6,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// measureInterval is the shortest time between two measurements of the round trip to a follower. One stall delays several heartbeats, and
-// must count only once.
+// measureInterval is the shortest time between two measurements of the round trip to a follower.
+// One stall delays several heartbeats, and must count only once.
 const measureInterval = time.Second
 
 // distance has the recent round trips of the heartbeats to one follower.
@@ -24,7 +24,8 @@ func (d *distance) measure(sent time.Time) {
 	}
 }
 
-// DistanceWarnings describes the coordinators that are further from the leader than muster supports.
+// DistanceWarnings describes the coordinators that are further from the leader than muster
+// supports.
 func (f *Followers) DistanceWarnings() (warnings []string) {
 	for _, s := range f.statuses() {
 		warning := spec.DistanceWarning("coordinator "+s.Name, "the leader", s.distance.roundTrips.Confirmed(), spec.MaxCoordinatorRoundTrip)

@@ -26,27 +26,31 @@ import (
 const (
 	// heartbeatInterval is the time between two heartbeats to a follower.
 	heartbeatInterval = 250 * time.Millisecond
-	// loneInterval replaces heartbeatInterval while the leader has no followers. It then only records that the cluster has a leader.
+	// loneInterval replaces heartbeatInterval while the leader has no followers. It then only
+	// records that the cluster has a leader.
 	loneInterval = maxSilence / 2
-	// maxAnswerGap is the longest time between two responses of a follower, unless it or the leader is overloaded.
+	// maxAnswerGap is the longest time between two responses of a follower, unless it or the leader
+	// is overloaded.
 	maxAnswerGap = 3 * heartbeatInterval
 	// handOverTimeout limits a hand-over.
 	handOverTimeout = time.Second
-	// maxClockOffset is the largest difference between the clocks of a follower and the leader that causes no warning. The follower's time
-	// comes from a heartbeat response, which may take up to maxSilence to arrive. So the limit must be larger than that.
+	// maxClockOffset is the largest difference between the clocks of a follower and the leader that
+	// causes no warning. The follower's time comes from a heartbeat response, which may take up to
+	// maxSilence to arrive. So the limit must be larger than that.
 	maxClockOffset = 2 * maxSilence
 	// maxLag is the number of revisions that a coordinator may lack and still count as in sync.
 	maxLag = 1000
-	// handOverBurst is the number of times that a coordinator may pass on the leadership by its own decision in quick succession. After that,
-	// it may do so once per handOverPause. Without a limit, the leadership could circle among coordinators that are equally bad. The burst
-	// allows a retry, because a hand-over can fail, or an election can undo it.
+	// handOverBurst is the number of times that a coordinator may pass on the leadership by its own
+	// decision in quick succession. After that, it may do so once per handOverPause. Without a
+	// limit, the leadership could circle among coordinators that are equally bad. The burst allows
+	// a retry, because a hand-over can fail, or an election can undo it.
 	handOverPause, handOverBurst = 30 * time.Second, 3
 )
 
 var errLaterTerm = errors.New("another coordinator has begun a later term")
 
-// Followers is the leader's view of the other coordinators during one term. It serves the calls that need the leader, and is safe for
-// concurrent use.
+// Followers is the leader's view of the other coordinators during one term. It serves the calls
+// that need the leader, and is safe for concurrent use.
 type Followers struct {
 	*Peers
 	musterv1.UnsafeCoordinatorServiceServer
@@ -67,7 +71,8 @@ type answer struct {
 	*peerv1.HeartbeatResponse
 	at  time.Time
 	lag int64
-	// advanced is the last time at which the follower's copy of the store was up to date, or had made progress.
+	// advanced is the last time at which the follower's copy of the store was up to date, or had
+	// made progress.
 	advanced time.Time
 	// slow is when a response last came after a pause of more than maxAnswerGap.
 	slow     time.Time
@@ -76,14 +81,16 @@ type answer struct {
 
 // TermDeps has the functions that Followers needs from components that run only on the leader.
 type TermDeps struct {
-	// Admit checks the token of a joining coordinator, and returns its credentials. It calls the callback before it uses up the token,
-	// and fails if the callback does.
+	// Admit checks the token of a joining coordinator, and returns its credentials. It calls the
+	// callback before it uses up the token, and fails if the callback does.
 	Admit func(ctx context.Context, req *peerv1.JoinRequest, check func() error) (*peerv1.JoinResponse, error)
 	// Reach tests the address of a joining coordinator, as ReachJoining does.
 	Reach func(ctx context.Context, address string) error
-	// Nodes returns the number of nodes that renew their leases on time, and reports whether more are arriving.
+	// Nodes returns the number of nodes that renew their leases on time, and reports whether more
+	// are arriving.
 	Nodes func() (onTime int, arriving bool)
-	// HandingOver is called before each attempt to hand over, while the term can still write. It may be nil.
+	// HandingOver is called before each attempt to hand over, while the term can still write. It
+	// may be nil.
 	HandingOver func(context.Context)
 	// SteadyTime returns the steady time of the term's clock.
 	SteadyTime func() time.Time
@@ -95,8 +102,9 @@ func (p *Peers) Followers(t *election.Term, deps TermDeps) *Followers {
 	return &Followers{Peers: p, term: t, termDeps: deps, began: time.Now(), answers: map[string]answer{}}
 }
 
-// LastLeader returns when the cluster last had a leader, or zero if that is unknown. If this coordinator has had no contact for some
-// time, it asks the others, which takes up to 250 ms. Deps.Memory then gets their answers too. Call it before Followers.Run.
+// LastLeader returns when the cluster last had a leader, or zero if that is unknown. If this
+// coordinator has had no contact for some time, it asks the others, which takes up to 250 ms.
+// Deps.Memory then gets their answers too. Call it before Followers.Run.
 func (p *Peers) LastLeader(ctx context.Context) time.Time {
 	last, _ := p.Contact()
 	// The contact also looks recent after a suspend or a freeze. Only the Memory knows better.
@@ -121,16 +129,19 @@ func (p *Peers) LastLeader(ctx context.Context) time.Time {
 	return last
 }
 
-// Yield is called when this coordinator's etcd member has won a Raft election. If the previous leader is still active, Yield gives Raft's
-// leadership back to it, and reports whether it did. In a large fleet, a leader that is busy for a moment can cause such an election.
-// Changing the leader would then cost a full sync of every node, and make the next leader even busier.
+// Yield is called when this coordinator's etcd member has won a Raft election. If the previous
+// leader is still active, Yield gives Raft's leadership back to it, and reports whether it did. In
+// a large fleet, a leader that is busy for a moment can cause such an election.
+// Changing the leader would then cost a full sync of every node, and make the next leader even
+// busier.
 func (p *Peers) Yield(ctx context.Context) bool {
 	nodes := p.deps.Cache.View().Len(store.NodeLeases)
 	if nodes < locator.LargeFleet {
 		return false
 	}
-	// Ask the other coordinators whether one of them is still the leader. If the leader is dead, this wait does not delay the takeover,
-	// because agents wait longer than this timeout for a silent leader anyway.
+	// Ask the other coordinators whether one of them is still the leader. If the leader is dead,
+	// this wait does not delay the takeover, because agents wait longer than this timeout for a
+	// silent leader anyway.
 	question, cancel := context.WithTimeout(ctx, time.Duration(nodes)*locator.SpreadPerNode/2)
 	defer cancel()
 	var leader atomic.Uint64
@@ -179,8 +190,9 @@ func (p *Peers) ask(ctx context.Context, asking *sync.WaitGroup, req *peerv1.Hea
 	}
 }
 
-// Run sends heartbeats to the other coordinators until ctx ends, so that they know the leader. It gives a vote to new coordinators
-// (learners) that are in sync, and hands over if another coordinator would be a better leader.
+// Run sends heartbeats to the other coordinators until ctx ends, so that they know the leader. It
+// gives a vote to new coordinators (learners) that are in sync, and hands over if another
+// coordinator would be a better leader.
 func (f *Followers) Run(ctx context.Context) error {
 	self := &Leader{Self: true, Address: f.cfg.Address, term: f.term.ID, revision: f.term.Revision}
 	f.handingOver.Store(false)
@@ -191,12 +203,13 @@ func (f *Followers) Run(ctx context.Context) error {
 	var working sync.WaitGroup
 	defer working.Wait()
 	defer f.forget(self)
-	// End the term when a later leader sends a heartbeat. If this coordinator's disk hangs, it can't learn that from the store.
+	// End the term when a later leader sends a heartbeat. If this coordinator's disk hangs, it
+	// can't learn that from the store.
 	defer context.AfterFunc(self.Context, func() { f.term.End(errLaterTerm) })()
 	working.Go(func() { f.supervise(ctx) })
 	for ctx.Err() == nil {
-		// If the store has not confirmed the leadership recently, this leader may be cut off. It then sends no heartbeats, so
-		// that followers stop passing calls to it.
+		// If the store has not confirmed the leadership recently, this leader may be cut off. It
+		// then sends no heartbeats, so that followers stop passing calls to it.
 		if f.term.Certain() {
 			req := &peerv1.HeartbeatRequest{
 				Term: self.term, Revision: self.revision, Address: self.Address, SteadyTime: timestamppb.New(f.termDeps.SteadyTime()),
@@ -213,7 +226,8 @@ func (f *Followers) Run(ctx context.Context) error {
 	return nil
 }
 
-// awaitNextHeartbeat blocks until the next heartbeat is due, or until ctx ends. For the first follower, it is due at once.
+// awaitNextHeartbeat blocks until the next heartbeat is due, or until ctx ends. For the first
+// follower, it is due at once.
 func (f *Followers) awaitNextHeartbeat(ctx context.Context) {
 	if f.hasOthers(f.deps.Cache.View()) {
 		wake.Sleep(ctx, heartbeatInterval)
@@ -247,8 +261,9 @@ type status struct {
 	self, votes, reachable bool
 }
 
-// ready reports whether the coordinator has a current copy of the store. A coordinator still answers heartbeats if its disk hangs, or if it
-// has lost its external etcd. In a quiet cluster, its lag then stays small for hours. So its revision must also advance.
+// ready reports whether the coordinator has a current copy of the store. A coordinator still
+// answers heartbeats if its disk hangs, or if it has lost its external etcd. In a quiet cluster,
+// its lag then stays small for hours. So its revision must also advance.
 func (s status) ready() bool {
 	if s.self {
 		return true
@@ -271,7 +286,8 @@ func (f *Followers) statuses() (all []status) {
 	return all
 }
 
-// count returns the number of coordinators that have a vote. The result spare is how many more of them may fail before the cluster stops.
+// count returns the number of coordinators that have a vote. The result spare is how many more of
+// them may fail before the cluster stops.
 // spare is negative if the cluster has no quorum.
 func (f *Followers) count(all []status) (voters, spare int) {
 	for _, s := range all {
@@ -288,7 +304,8 @@ func (f *Followers) count(all []status) (voters, spare int) {
 	return voters, spare - (voters/2 + 1)
 }
 
-// settled is like statuses, but a new leader first waits up to 1 s for the responses to its first heartbeats.
+// settled is like statuses, but a new leader first waits up to 1 s for the responses to its first
+// heartbeats.
 // Without them, all followers would look dead.
 func (f *Followers) settled() []status {
 	for {
@@ -307,7 +324,8 @@ func (f *Followers) List() *musterv1.ListCoordinatorsResponse {
 	voters, spare := f.count(all)
 	resp := &musterv1.ListCoordinatorsResponse{FailuresTolerated: int32(max(0, spare))}
 	for _, s := range all {
-		// Stopping a coordinator that is already unreachable changes nothing, as long as the others still have a quorum.
+		// Stopping a coordinator that is already unreachable changes nothing, as long as the others
+		// still have a quorum.
 		alreadyAway := !s.reachable && spare == 0
 		c := &musterv1.Coordinator{
 			Name: s.Name, Role: musterv1.CoordinatorRole_COORDINATOR_ROLE_FOLLOWER, Address: s.Address, Version: s.Version,
@@ -391,7 +409,8 @@ func (f *Followers) Reachable() (addresses []string) {
 	return addresses
 }
 
-// Capabilities returns the capability of each coordinator, by name. It lacks those that have not answered this leader yet.
+// Capabilities returns the capability of each coordinator, by name. It lacks those that have not
+// answered this leader yet.
 func (f *Followers) Capabilities() map[string]spec.Capability {
 	all := map[string]spec.Capability{}
 	for _, s := range f.statuses() {
@@ -404,7 +423,8 @@ func (f *Followers) Capabilities() map[string]spec.Capability {
 	return all
 }
 
-// supervise promotes learners and hands over, until ctx ends. It sleeps while there is no other coordinator.
+// supervise promotes learners and hands over, until ctx ends. It sleeps while there is no other
+// coordinator.
 func (f *Followers) supervise(ctx context.Context) {
 	before := ""
 	for {
@@ -414,8 +434,9 @@ func (f *Followers) supervise(ctx context.Context) {
 		all := f.statuses()
 		f.promote(ctx, all)
 		why := f.weakness(all)
-		// Hand over only if the same reason is seen twice in a row. Reconnecting agents briefly ask all coordinators for the leader. For a
-		// moment, it can then seem that more agents reach another coordinator.
+		// Hand over only if the same reason is seen twice in a row. Reconnecting agents briefly ask
+		// all coordinators for the leader. For a moment, it can then seem that more agents reach
+		// another coordinator.
 		if why != "" && why == before && f.handOvers.Allow() {
 			f.HandOver(ctx, why)
 		}
@@ -429,9 +450,10 @@ func (f *Followers) weakness(all []status) string {
 	if raft := f.deps.Raft; ok && raft != nil && raft.DiskFull() {
 		return "its disk is full"
 	}
-	// Agents that can't reach this leader wait at the other coordinators. But they also do so if this leader is only overloaded. A
-	// hand-over would not help then, because the successor would have even more work. So don't hand over if the responses to heartbeats
-	// are slow, which is the sign of overload.
+	// Agents that can't reach this leader wait at the other coordinators. But they also do so if
+	// this leader is only overloaded. A hand-over would not help then, because the successor would
+	// have even more work. So don't hand over if the responses to heartbeats are slow, which is the
+	// sign of overload.
 	overloaded := time.Since(best.at) > maxAnswerGap || time.Since(best.slow) < maxSilence
 	if best.GetWaitingNodes() > 0 && !overloaded {
 		if onTime, arriving := f.termDeps.Nodes(); !arriving && int(best.GetWaitingNodes()) > onTime {
@@ -441,7 +463,8 @@ func (f *Followers) weakness(all []status) string {
 	return ""
 }
 
-// successor returns the best coordinator to hand over to. It prefers the one at which the most agents wait for a leader.
+// successor returns the best coordinator to hand over to. It prefers the one at which the most
+// agents wait for a leader.
 func successor(all []status) (status, bool) {
 	fit := slices.DeleteFunc(slices.Clone(all), func(s status) bool { return s.self || !s.votes || !s.ready() || s.GetDiskFull() })
 	if len(fit) == 0 {
@@ -452,8 +475,8 @@ func successor(all []status) (status, bool) {
 	}), true
 }
 
-// HandOver ends the term so that another coordinator takes over, and reports whether one will. It takes at most 1 s, after the call of
-// TermDeps.HandingOver.
+// HandOver ends the term so that another coordinator takes over, and reports whether one will. It
+// takes at most 1 s, after the call of TermDeps.HandingOver.
 func (f *Followers) HandOver(ctx context.Context, why string) bool {
 	next, ok := successor(f.statuses())
 	if !ok {

@@ -19,7 +19,8 @@ import (
 )
 
 const (
-	// maxMembers limits the coordinators of a cluster. Each one makes writes slower, and etcd advises at most seven members.
+	// maxMembers limits the coordinators of a cluster. Each one makes writes slower, and etcd
+	// advises at most seven members.
 	maxMembers = 7
 	// changeTimeout limits a change of Raft's membership.
 	changeTimeout = 5 * time.Second
@@ -28,7 +29,8 @@ const (
 var (
 	// ErrQuorumRisk means that the removal of a coordinator would stop or endanger the cluster.
 	ErrQuorumRisk = errors.New("its removal endangers the quorum")
-	// ErrBusy means that a coordinator can't join now, because two others have joined and have no vote yet. It may try again later.
+	// ErrBusy means that a coordinator can't join now, because two others have joined and have no
+	// vote yet. It may try again later.
 	ErrBusy = errors.New("two other coordinators have no vote yet")
 )
 
@@ -45,7 +47,8 @@ func (f *Followers) Join(ctx context.Context, req *peerv1.JoinRequest) (*peerv1.
 		}
 	}()
 	resp, err := f.termDeps.Admit(ctx, req, func() (err error) {
-		// Admit has checked the token. A caller without a valid one must not cause connections, or delay other changes.
+		// Admit has checked the token. A caller without a valid one must not cause connections, or
+		// delay other changes.
 		if !locked {
 			unreachable = f.reach(ctx, req)
 			f.changing.Lock()
@@ -92,8 +95,9 @@ func (f *Followers) Join(ctx context.Context, req *peerv1.JoinRequest) (*peerv1.
 	return resp, nil
 }
 
-// newMember checks a join request against the list of coordinators, and returns the entry for the joining coordinator. A coordinator that
-// has joined but never started may repeat its request, and keeps its ID.
+// newMember checks a join request against the list of coordinators, and returns the entry for the
+// joining coordinator. A coordinator that has joined but never started may repeat its request, and
+// keeps its ID.
 func (f *Followers) newMember(req *peerv1.JoinRequest) (Member, error) {
 	m := Member{ID: req.GetDirectory(), Directory: req.GetDirectory(), Name: req.GetName(), Address: req.GetAddress()}
 	if f.deps.Raft != nil {
@@ -147,7 +151,8 @@ func checkAddress(joining, leader string) error {
 	return nil
 }
 
-// promote gives votes to learners that are in sync, so that the number of voters becomes or stays odd.
+// promote gives votes to learners that are in sync, so that the number of voters becomes or stays
+// odd.
 func (f *Followers) promote(ctx context.Context, all []status) {
 	voters, _ := f.count(all)
 	learners := slices.DeleteFunc(slices.Clone(all), func(s status) bool { return s.votes || !s.ready() })

@@ -1,8 +1,9 @@
-// Package peers keeps the coordinators of a cluster in touch with each other. Package election decides who leads, and etcd replicates
-// the store.
+// Package peers keeps the coordinators of a cluster in touch with each other. Package election
+// decides who leads, and etcd replicates the store.
 //
-// The store lists the coordinators (roster.go). The leader sends each of the others a heartbeat (lead.go). From it, a follower learns
-// where to pass calls on (this file), and the leader learns who could take over. members.go adds, promotes and removes coordinators.
+// The store lists the coordinators (roster.go). The leader sends each of the others a heartbeat
+// (lead.go). From it, a follower learns where to pass calls on (this file), and the leader learns
+// who could take over. members.go adds, promotes and removes coordinators.
 package peers
 
 import (
@@ -45,36 +46,40 @@ const (
 	maxSilence = 2 * time.Second
 	// electionTime is how long a coordinator expects a new leader, after it has lost the old one.
 	electionTime = 2 * time.Second
-	// lastAnswers is how long a follower still waits for responses to the calls that it has passed on to
-	// a leader, after that leader is replaced.
+	// lastAnswers is how long a follower still waits for responses to the calls that it has passed
+	// on to a leader, after that leader is replaced.
 	lastAnswers = 200 * time.Millisecond
-	// waitPerNode makes GetLeader block longer in a large fleet. Each node that waits in GetLeader adds this much to the timeout. So all nodes
-	// together repeat the call at most 200 times a second.
+	// waitPerNode makes GetLeader block longer in a large fleet. Each node that waits in GetLeader
+	// adds this much to the timeout. So all nodes together repeat the call at most 200 times a
+	// second.
 	waitPerNode = 5 * time.Millisecond
 	// window is the size of the flow control window between coordinators, in bytes.
 	window = 1 << 20
 )
 
-// ErrNoQuorum means that this coordinator did nothing, because the cluster has no leader that it can reach.
+// ErrNoQuorum means that this coordinator did nothing, because the cluster has no leader that it
+// can reach.
 var ErrNoQuorum = errors.New("no quorum")
 
 // Config describes this coordinator.
 type Config struct {
 	// Certificate has this coordinator's certificate. It may be nil.
 	Certificate *identity.Holder
-	// ID is the coordinator's ID in the roster, which is the stored list of coordinators. See RaftID.
+	// ID is the coordinator's ID in the roster, which is the stored list of coordinators. See
+	// RaftID.
 	ID   string
 	Name string
 	// Address is HOST:PORT of its API.
 	Address string
-	// Known has the addresses of all coordinators, as this coordinator knew them in its last run. They are used until the
-	// current list has been read from the store.
+	// Known has the addresses of all coordinators, as this coordinator knew them in its last run.
+	// They are used until the current list has been read from the store.
 	Known []string
 	// TLS returns a configuration that has its certificate, and verifies the other coordinators.
 	TLS func() *tls.Config
 }
 
-// Raft is this coordinator's member of the embedded etcd. The methods are documented on etcd.Member.
+// Raft is this coordinator's member of the embedded etcd. The methods are documented on
+// etcd.Member.
 type Raft interface {
 	election.Raft
 	Votes(id uint64) bool
@@ -100,7 +105,8 @@ type Deps struct {
 	Log   *slog.Logger
 }
 
-// Leader is what a coordinator knows about the leader. Each new period of leadership (term) gets a new Leader value.
+// Leader is what a coordinator knows about the leader. Each new period of leadership (term) gets a
+// new Leader value.
 type Leader struct {
 	// Self is true on the leader.
 	Self bool
@@ -115,12 +121,14 @@ type Leader struct {
 	expiry   *time.Timer // nil on the leader
 }
 
-// Peers is one coordinator's knowledge of the others. It serves the calls that need no leader, and is safe for concurrent use.
+// Peers is one coordinator's knowledge of the others. It serves the calls that need no leader, and
+// is safe for concurrent use.
 type Peers struct {
 	cfg       Config
 	deps      Deps
 	handOvers *rate.Limiter
-	// handingOver is true from the start of a hand-over until it fails, or until this coordinator leads again.
+	// handingOver is true from the start of a hand-over until it fails, or until this coordinator
+	// leads again.
 	handingOver atomic.Bool
 	stopped     chan struct{}
 	// decoded caches the result of the method roster.
@@ -128,8 +136,9 @@ type Peers struct {
 
 	mu     sync.Mutex
 	leader *Leader
-	// contact is the last time at which this coordinator was the leader or got a heartbeat, or zero. lost is when this coordinator last got or
-	// lost a leader. Before that, it is when this coordinator started.
+	// contact is the last time at which this coordinator was the leader or got a heartbeat, or
+	// zero. lost is when this coordinator last got or lost a leader. Before that, it is when this
+	// coordinator started.
 	contact, lost time.Time
 	changesSeen   int
 	addresses     []string
@@ -153,11 +162,13 @@ func New(cfg Config, deps Deps) *Peers {
 	return p
 }
 
-// Run watches the stored list of coordinators until ctx is canceled. It returns store.ErrRemoved if this coordinator was removed.
+// Run watches the stored list of coordinators until ctx is canceled. It returns store.ErrRemoved if
+// this coordinator was removed.
 func (p *Peers) Run(ctx context.Context) error {
 	defer close(p.stopped)
 	defer p.setAddresses(nil, false)
-	// Stop the timer. Otherwise it would warn of a silent leader after the coordinator has restarted inside the same process.
+	// Stop the timer. Otherwise it would warn of a silent leader after the coordinator has
+	// restarted inside the same process.
 	defer func() {
 		p.mu.Lock()
 		defer p.mu.Unlock()
@@ -193,8 +204,8 @@ func (p *Peers) Run(ctx context.Context) error {
 	}
 }
 
-// setAddresses closes the connections to coordinators that are not in the list. If publish is true, it also stores the list and wakes the
-// callers of GetLeader.
+// setAddresses closes the connections to coordinators that are not in the list. If publish is true,
+// it also stores the list and wakes the callers of GetLeader.
 func (p *Peers) setAddresses(addresses []string, publish bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -215,7 +226,8 @@ func (p *Peers) notifyLocked() {
 	p.changed = make(chan struct{})
 }
 
-// State returns what GetLeader answers now, and a channel that is closed when that changes. Do not modify the result.
+// State returns what GetLeader answers now, and a channel that is closed when that changes. Do not
+// modify the result.
 func (p *Peers) State() (*musterv1.GetLeaderResponse, <-chan struct{}) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -230,16 +242,16 @@ func (p *Peers) Addresses() []string {
 	return p.addresses
 }
 
-// Contact returns when this coordinator last led or heard from a leader, and how many terms it has seen. The time is zero before
-// the first contact.
+// Contact returns when this coordinator last led or heard from a leader, and how many terms it has
+// seen. The time is zero before the first contact.
 func (p *Peers) Contact() (last time.Time, terms int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.contact, p.changesSeen
 }
 
-// Leader returns the current leader. For a short time after the loss of a leader, it returns nil and no error, because an election may be
-// under way. After that time it returns ErrNoQuorum.
+// Leader returns the current leader. For a short time after the loss of a leader, it returns nil
+// and no error, because an election may be under way. After that time it returns ErrNoQuorum.
 func (p *Peers) Leader() (*Leader, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -290,7 +302,8 @@ func (p *Peers) forget(l *Leader) {
 	}
 }
 
-// RegisterServices adds the methods that every coordinator serves itself. Followers has the other methods.
+// RegisterServices adds the methods that every coordinator serves itself. Followers has the other
+// methods.
 func (p *Peers) RegisterServices(s grpc.ServiceRegistrar) {
 	for _, desc := range []grpc.ServiceDesc{peerv1.PeerService_ServiceDesc, musterv1.CoordinatorService_ServiceDesc} {
 		desc.Methods = slices.DeleteFunc(slices.Clone(desc.Methods), func(m grpc.MethodDesc) bool {
@@ -305,7 +318,8 @@ func (p *Peers) Heartbeat(_ context.Context, req *peerv1.HeartbeatRequest) (*pee
 	resp := &peerv1.HeartbeatResponse{
 		Id: p.cfg.ID, Revision: p.deps.Cache.View().Revision(), DiskFull: p.deps.Raft != nil && p.deps.Raft.DiskFull(),
 		Time: timestamppb.Now(), CertificateExpiry: p.certificateExpiry(), Capability: int32(spec.OwnCapability),
-		// A leader of version 0.1.0 stores the verdict Partitioned only if all followers set this field.
+		// A leader of version 0.1.0 stores the verdict Partitioned only if all followers set this
+		// field.
 		ReadsPartitioned: true,
 	}
 	p.mu.Lock()
@@ -383,8 +397,9 @@ func (p *Peers) GetLeader(ctx context.Context, req *musterv1.GetLeaderRequest) (
 		if crowd < locator.LargeFleet {
 			break
 		}
-		// In a large fleet, the nodes must not all reconnect at once. So a follower does not respond before the timeout, and the leader responds
-		// after a random delay. A node still learns of the new leader, because it calls GetLeader on all coordinators.
+		// In a large fleet, the nodes must not all reconnect at once. So a follower does not
+		// respond before the timeout, and the leader responds after a random delay. A node still
+		// learns of the new leader, because it calls GetLeader on all coordinators.
 		if state.GetLeads() {
 			wake.Sleep(ctx, rand.N(time.Duration(crowd)*locator.SpreadPerNode))
 			break
@@ -442,8 +457,9 @@ func (p *Peers) Dial(address string) (*grpc.ClientConn, error) {
 			Backoff:           backoff.Config{BaseDelay: 50 * time.Millisecond, Multiplier: 2, MaxDelay: heartbeatInterval},
 			MinConnectTimeout: maxSilence,
 		}),
-		// gRPC also closes a connection if sent data is not acknowledged within this Timeout. After a network outage, a new connection then works
-		// sooner than TCP's retransmissions would repair the old one.
+		// gRPC also closes a connection if sent data is not acknowledged within this Timeout. After
+		// a network outage, a new connection then works sooner than TCP's retransmissions would
+		// repair the old one.
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 2 * maxSilence}),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(64<<20)),
 		grpc.WithStaticStreamWindowSize(window), grpc.WithStaticConnWindowSize(window))

@@ -22,7 +22,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// hear sends c1 a heartbeat of the term with the given revision, and returns its leader. The leader's address is that revision.
+// hear sends c1 a heartbeat of the term with the given revision, and returns its leader. The
+// leader's address is that revision.
 func (w *world) hear(revision int64) *Leader {
 	w.Heartbeat(w.t.Context(), &peerv1.HeartbeatRequest{Term: fmt.Sprint("t", revision), Revision: revision, Address: fmt.Sprint(revision)})
 	l, _ := w.Leader()
@@ -99,7 +100,8 @@ func TestAFollowerReportsItsCopyAndItsDisk(t *testing.T) {
 	})
 }
 
-// awaitChange calls GetLeader in the background, for a caller that knows the current state. The channel gets the term or the error.
+// awaitChange calls GetLeader in the background, for a caller that knows the current state. The
+// channel gets the term or the error.
 func (w *world) awaitChange(caller string) <-chan string {
 	uri, _ := url.Parse("muster://" + caller)
 	chain := []*x509.Certificate{{URIs: []*url.URL{uri}}}

@@ -13,16 +13,19 @@ import (
 	peerv1 "github.com/musterhq/muster/gen/muster/peer/v1"
 )
 
-// reachTimeout limits the test of a joining coordinator's address. TCP sends three SYNs in that time.
+// reachTimeout limits the test of a joining coordinator's address. TCP sends three SYNs in that
+// time.
 const reachTimeout = 4 * time.Second
 
-// ErrUnreachable means that the leader can't connect to a joining coordinator yet. That coordinator may try again.
+// ErrUnreachable means that the leader can't connect to a joining coordinator yet. That coordinator
+// may try again.
 var ErrUnreachable = errors.New("not reachable yet")
 
 // ReachJoining fails unless a joining coordinator listens at HOST:PORT. It takes at most 4 s.
 //
-// Such a coordinator has no certificate yet, and closes each connection at once. A server that waits for a request is another one, for
-// example a machine with the same private address in the leader's own network.
+// Such a coordinator has no certificate yet, and closes each connection at once. A server that
+// waits for a request is another one, for example a machine with the same private address in the
+// leader's own network.
 func ReachJoining(ctx context.Context, address string) error {
 	deadline := time.Now().Add(reachTimeout)
 	conn, err := (&net.Dialer{Deadline: deadline}).DialContext(ctx, "tcp", address)
@@ -39,7 +42,8 @@ func ReachJoining(ctx context.Context, address string) error {
 	return nil
 }
 
-// reach fails if the leader can't connect to a joining coordinator. Such a member would never get a vote.
+// reach fails if the leader can't connect to a joining coordinator. Such a member would never get a
+// vote.
 func (f *Followers) reach(ctx context.Context, req *peerv1.JoinRequest) error {
 	if err := checkAddress(req.GetAddress(), f.cfg.Address); err != nil {
 		return err
@@ -48,7 +52,8 @@ func (f *Followers) reach(ctx context.Context, req *peerv1.JoinRequest) error {
 	if err == nil {
 		return nil
 	}
-	// A new host name may not resolve yet, and the network of a new pod may not be ready. In other cases, a person must act.
+	// A new host name may not resolve yet, and the network of a new pod may not be ready. In other
+	// cases, a person must act.
 	kind := ErrRefused
 	if _, notIP := netip.ParseAddrPort(req.GetAddress()); notIP != nil || req.GetReplace() {
 		kind = ErrUnreachable
@@ -59,7 +64,8 @@ func (f *Followers) reach(ctx context.Context, req *peerv1.JoinRequest) error {
 	if source != host {
 		remedy = "pass --advertise " + source + " if that is this machine, or " + remedy
 	}
-	// The cause is not wrapped, because the API would report a timeout of the dial as a timeout of the whole call.
+	// The cause is not wrapped, because the API would report a timeout of the dial as a timeout of
+	// the whole call.
 	return fmt.Errorf("%w: the leader can't connect to %s (%s), and the request came from %s: %s",
 		kind, req.GetAddress(), err.Error(), source, remedy)
 }

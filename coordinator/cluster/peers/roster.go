@@ -23,8 +23,8 @@ var RosterKey = store.Key{Family: store.Config, Name: "coordinators"}
 
 // Roster lists the coordinators of the cluster.
 type Roster struct {
-	// Members is sorted by name. With the embedded etcd, a coordinator is added here before it joins Raft, and is removed here after it has
-	// left Raft.
+	// Members is sorted by name. With the embedded etcd, a coordinator is added here before it
+	// joins Raft, and is removed here after it has left Raft.
 	Members []Member `json:"Members"`
 	// Removed has the IDs of removed coordinators.
 	Removed []string `json:"Removed"`
@@ -32,27 +32,34 @@ type Roster struct {
 	revision int64
 }
 
-// Member is one coordinator. The leader creates the entry at a join, and the coordinator completes it at each start.
+// Member is one coordinator. The leader creates the entry at a join, and the coordinator completes
+// it at each start.
 type Member struct {
-	// ID identifies the coordinator. With the embedded etcd, it is the result of RaftID. With an external etcd, it equals Directory.
+	// ID identifies the coordinator. With the embedded etcd, it is the result of RaftID. With an
+	// external etcd, it equals Directory.
 	ID string `json:"ID"`
 	// Directory is the ID of the coordinator's data directory.
 	Directory string `json:"Directory"`
 	Name      string `json:"Name"`
-	// Address is the HOST:PORT of the coordinator's API. Gossip is the HOST:PORT of its gossip listener.
+	// Address is the HOST:PORT of the coordinator's API. Gossip is the HOST:PORT of its gossip
+	// listener.
 	Address string `json:"Address"`
 	Gossip  string `json:"Gossip"`
-	// Version is the coordinator's version. It is empty until the coordinator has started for the first time.
+	// Version is the coordinator's version. It is empty until the coordinator has started for the
+	// first time.
 	Version string `json:"Version"`
-	// RotationStep is the step of the CA rotation (trust.Authority.Step) with which the coordinator has started.
+	// RotationStep is the step of the CA rotation (trust.Authority.Step) with which the coordinator
+	// has started.
 	RotationStep int `json:"RotationStep,omitempty"`
 }
 
-// RaftID converts the ID of a member of the embedded etcd to the ID of the coordinator that runs this member.
+// RaftID converts the ID of a member of the embedded etcd to the ID of the coordinator that runs
+// this member.
 func RaftID(id uint64) string { return strconv.FormatUint(id, 16) }
 
 func (m Member) raftID() uint64 {
-	// Parsing can't fail, because raftID is called only with the embedded etcd, where m.ID comes from RaftID.
+	// Parsing can't fail, because raftID is called only with the embedded etcd, where m.ID comes
+	// from RaftID.
 	id, _ := strconv.ParseUint(m.ID, 16, 64)
 	return id
 }
@@ -127,8 +134,8 @@ func (r *Roster) remove(id string) {
 	r.Removed = append(r.Removed[max(0, len(r.Removed)+1-maxRemoved):], id)
 }
 
-// updateRoster calls change with the current roster, stores the result, and waits until the cache has it. After a conflict, it starts
-// again.
+// updateRoster calls change with the current roster, stores the result, and waits until the cache
+// has it. After a conflict, it starts again.
 func (p *Peers) updateRoster(ctx context.Context, s store.Store, change func(*Roster) error) error {
 	for {
 		view := p.deps.Cache.View()
@@ -154,7 +161,8 @@ func (p *Peers) updateRoster(ctx context.Context, s store.Store, change func(*Ro
 // ErrRefused means that a coordinator can't be part of the cluster with its current flags.
 var ErrRefused = errors.New("refused")
 
-// Register enters this coordinator in the roster, or updates its entry. It needs a quorum, and a cache that is ready.
+// Register enters this coordinator in the roster, or updates its entry. It needs a quorum, and a
+// cache that is ready.
 func (p *Peers) Register(ctx context.Context, s store.Store, self Member) error {
 	if raft := p.deps.Raft; raft != nil && !raft.Alone() {
 		if err := raft.Advertise(ctx, self.Address); err != nil {
@@ -163,14 +171,16 @@ func (p *Peers) Register(ctx context.Context, s store.Store, self Member) error 
 	}
 	return p.updateRoster(ctx, s, func(r *Roster) error {
 		if slices.Contains(r.Removed, self.ID) {
-			// This coordinator was removed from the cluster. Do not add it again. Peers.Run reports the removal.
+			// This coordinator was removed from the cluster. Do not add it again. Peers.Run reports
+			// the removal.
 			return nil
 		}
 		if other, taken := r.find(func(m Member) bool { return m.Name == self.Name && m.ID != self.ID }); taken {
 			if was, ok := r.find(func(m Member) bool { return m.ID == self.ID }); ok {
 				return fmt.Errorf("%w: --name %s belongs to another coordinator: this data directory has --name %s", ErrRefused, self.Name, was.Name)
 			}
-			// With an external etcd, a coordinator with a new data directory may take the name of an old one that can't be running.
+			// With an external etcd, a coordinator with a new data directory may take the name of
+			// an old one that can't be running.
 			// That is certain if both have the same address, or if the cluster has no leader.
 			otherMayRun := other.Address != self.Address && p.deps.Cache.View().Lookup(election.Key) != nil
 			if p.deps.Raft != nil || otherMayRun {

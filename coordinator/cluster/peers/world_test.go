@@ -93,7 +93,8 @@ func (r *fakeRaft) history() string {
 	return strings.Join(r.changes, ", ")
 }
 
-// world is the coordinator c1 with a store in memory. The other coordinators only answer heartbeats.
+// world is the coordinator c1 with a store in memory. The other coordinators only answer
+// heartbeats.
 type world struct {
 	*Peers
 	t     *testing.T
@@ -115,8 +116,9 @@ func member(n int) Member {
 	return Member{ID: fmt.Sprint(n), Directory: fmt.Sprint(n), Name: fmt.Sprint("c", n), Address: fmt.Sprintf("host%d:1", n), Version: "1"}
 }
 
-// inCluster runs a test in fake time. others has a word for each of c2, c3 and so on, after "external:" for an external etcd. A word is
-// "ok", or combines "learner" with the states that respond knows.
+// inCluster runs a test in fake time. others has a word for each of c2, c3 and so on, after
+// "external:" for an external etcd. A word is "ok", or combines "learner" with the states that
+// respond knows.
 func inCluster(t *testing.T, others string, test func(w *world)) {
 	t.Run(others, func(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {

@@ -1,8 +1,9 @@
-// Package renewals passes the lease renewals of agents on to the leader, in batches. One call for many renewals costs the leader much less
-// than one message on each agent's connection.
+// Package renewals passes the lease renewals of agents on to the leader, in batches. One call for
+// many renewals costs the leader much less than one message on each agent's connection.
 //
-// A Forwarder is only a part of the network. It acknowledges nothing itself, and may lose or repeat a batch. The leader's rules are in
-// package dispatch, and docs/design/decisions/0082 has the reasons.
+// A Forwarder is only a part of the network. It acknowledges nothing itself, and may lose or repeat
+// a batch. The leader's rules are in package dispatch, and docs/design/decisions/0082 has the
+// reasons.
 package renewals
 
 import (
@@ -27,21 +28,26 @@ import (
 )
 
 const (
-	// batchInterval is the time between two batches. A longer time would save the leader little, and would delay the detection of a lost
-	// node.
+	// batchInterval is the time between two batches. A longer time would save the leader little,
+	// and would delay the detection of a lost node.
 	batchInterval = 100 * time.Millisecond
-	// batchPhase is the point in each batchInterval of the wall clock at which a batch leaves. Agents renew at multiples of 50 ms, so
-	// a group has just arrived then. All followers use the same point, so that the leader wakes up once.
+	// batchPhase is the point in each batchInterval of the wall clock at which a batch leaves.
+	// Agents renew at multiples of 50 ms, so a group has just arrived then. All followers use the
+	// same point, so that the leader wakes up once.
 	batchPhase = 20 * time.Millisecond
-	// maxHold is how long a batch waits for a leader that it can reach. It ends before the agents send their next renewals.
+	// maxHold is how long a batch waits for a leader that it can reach. It ends before the agents
+	// send their next renewals.
 	maxHold = 800 * time.Millisecond
 	// retryPause is how often a waiting batch looks for a leader.
 	retryPause = 20 * time.Millisecond
-	// callTimeout limits the wait for the leader's response. A late acknowledgement still extends a lease, so the limit is generous.
+	// callTimeout limits the wait for the leader's response. A late acknowledgement still extends a
+	// lease, so the limit is generous.
 	callTimeout = 3 * time.Second
-	// maxRenewalBytes limits a renewal together with the Hello of its stream. Agents keep their renewals below 4 KiB.
+	// maxRenewalBytes limits a renewal together with the Hello of its stream. Agents keep their
+	// renewals below 4 KiB.
 	maxRenewalBytes = 8 << 10
-	// maxBatchBytes is the size at which further renewals go into another batch. The leader accepts 4 MiB.
+	// maxBatchBytes is the size at which further renewals go into another batch. The leader accepts
+	// 4 MiB.
 	maxBatchBytes = 1 << 20
 )
 
@@ -53,14 +59,15 @@ type Peers interface {
 	Conn(address string) (*grpc.ClientConn, error)
 }
 
-// Forwarder serves muster.agent.v1.FollowerService. It also works on the leader, because a follower may become the leader while its
-// agents have no other way to renew. It is safe for concurrent use.
+// Forwarder serves muster.agent.v1.FollowerService. It also works on the leader, because a follower
+// may become the leader while its agents have no other way to renew. It is safe for concurrent use.
 type Forwarder struct {
 	agentv1.UnimplementedFollowerServiceServer
 
 	peers        Peers
 	checkRevoked func(identity.Principal) error
-	// added is notified when the first batch begins to wait. stopped is closed when Run has returned.
+	// added is notified when the first batch begins to wait. stopped is closed when Run has
+	// returned.
 	added, stopped chan struct{}
 	acknowledged   atomic.Uint64
 
@@ -72,7 +79,8 @@ type Forwarder struct {
 type batch struct {
 	renewals []*agentv1.ForwardedRenewal
 	bytes    int
-	// responses has one element for each renewal, or is nil if no leader has answered. It is valid once done is closed.
+	// responses has one element for each renewal, or is nil if no leader has answered. It is valid
+	// once done is closed.
 	responses []*agentv1.ForwardRenewalsResponse
 	done      chan struct{}
 }
@@ -85,7 +93,8 @@ func New(p Peers, checkRevoked func(identity.Principal) error) *Forwarder {
 // Acknowledged returns how many renewals the leader has acknowledged through this Forwarder.
 func (f *Forwarder) Acknowledged() uint64 { return f.acknowledged.Load() }
 
-// Run sends the batches until ctx ends. It does not wake up while no agent renews through this coordinator.
+// Run sends the batches until ctx ends. It does not wake up while no agent renews through this
+// coordinator.
 func (f *Forwarder) Run(ctx context.Context) error {
 	defer close(f.stopped)
 	var sending sync.WaitGroup
@@ -105,7 +114,8 @@ func (f *Forwarder) Run(ctx context.Context) error {
 	}
 }
 
-// ForwardRenewals implements FollowerService. A stream has one renewal under way at a time, which limits what one node can queue here.
+// ForwardRenewals implements FollowerService. A stream has one renewal under way at a time, which
+// limits what one node can queue here.
 func (f *Forwarder) ForwardRenewals(stream agentv1.FollowerService_ForwardRenewalsServer) error {
 	caller := trust.Principal(stream.Context())
 	var hello *agentv1.Hello
@@ -146,7 +156,8 @@ func (f *Forwarder) ForwardRenewals(stream agentv1.FollowerService_ForwardRenewa
 	}
 }
 
-// forward waits for the leader's response to a renewal. If no leader answers, the response has no TTL.
+// forward waits for the leader's response to a renewal. If no leader answers, the response has no
+// TTL.
 func (f *Forwarder) forward(renewal *agentv1.ForwardedRenewal, size int) (*agentv1.ForwardRenewalsResponse, error) {
 	b, index := f.add(renewal, size)
 	select {
@@ -182,7 +193,8 @@ func (f *Forwarder) add(renewal *agentv1.ForwardedRenewal, size int) (b *batch, 
 	return b, len(b.renewals) - 1
 }
 
-// send passes a batch on to the leader. An election may be under way, so it tries again until maxHold has passed.
+// send passes a batch on to the leader. An election may be under way, so it tries again until
+// maxHold has passed.
 func (f *Forwarder) send(ctx context.Context, b *batch) {
 	defer close(b.done)
 	began := time.Now()
@@ -198,7 +210,8 @@ func (f *Forwarder) send(ctx context.Context, b *batch) {
 	}
 }
 
-// callLeader makes one call to the current leader. The call ends early if that leader is replaced, or falls silent.
+// callLeader makes one call to the current leader. The call ends early if that leader is replaced,
+// or falls silent.
 func (f *Forwarder) callLeader(ctx context.Context, renewals []*agentv1.ForwardedRenewal) ([]*agentv1.ForwardRenewalsResponse, error) {
 	leader, _ := f.peers.Leader() // an error only says why there is none
 	if leader == nil {

@@ -19,13 +19,14 @@ import (
 // is decoded into a frame is sent on unchanged.
 type frame = emptypb.Empty
 
-// forward passes a call on to the leader. It ends the call if the leader changes or stops responding.
+// forward passes a call on to the leader. It ends the call if the leader changes or stops
+// responding.
 func forward(caller context.Context, leader *peers.Leader, c call) error {
 	ctx, cancel := until(caller, leader.Context)
 	defer cancel()
 	err := c.forward(trust.OnBehalf(ctx), leader.Address)
-	// Errors that the leader itself returns carry a reason (see reason.Of). An Unavailable error without a reason
-	// therefore means that the connection has failed.
+	// Errors that the leader itself returns carry a reason (see reason.Of). An Unavailable error
+	// without a reason therefore means that the connection has failed.
 	disconnected := status.Code(err) == codes.Unavailable && reason.Of(err) == ""
 	leaderGone := status.Code(err) == codes.Canceled && caller.Err() == nil
 	lost := disconnected || leaderGone
@@ -45,7 +46,8 @@ func (r *Router) forwardUnary(ctx context.Context, leader, method string, req an
 	if err != nil {
 		return nil, err
 	}
-	// Use a stream instead of Invoke. If opening it fails, the request has certainly not been sent, and may be routed again.
+	// Use a stream instead of Invoke. If opening it fails, the request has certainly not been sent,
+	// and may be routed again.
 	to, err := conn.NewStream(ctx, &grpc.StreamDesc{}, method)
 	if err != nil {
 		return nil, errNotBegun
@@ -55,8 +57,9 @@ func (r *Router) forwardUnary(ctx context.Context, leader, method string, req an
 	return resp, to.RecvMsg(resp)
 }
 
-// forwardStream passes a streaming call on to the leader, over a new connection. A connection allows only a limited number of streams, so
-// long watches on a shared connection could block other callers.
+// forwardStream passes a streaming call on to the leader, over a new connection. A connection
+// allows only a limited number of streams, so long watches on a shared connection could block other
+// callers.
 func (r *Router) forwardStream(ctx context.Context, leader, method string, shape *grpc.StreamDesc, from grpc.ServerStream) error {
 	conn, err := r.peers.Dial(leader)
 	if err != nil {

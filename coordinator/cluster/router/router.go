@@ -1,9 +1,10 @@
-// Package router decides where a gRPC call runs. The gRPC server lives as long as the process, but most services live for one term, which
-// is one period in which this coordinator is the leader.
+// Package router decides where a gRPC call runs. The gRPC server lives as long as the process, but
+// most services live for one term, which is one period in which this coordinator is the leader.
 //
-// On the leader, a call runs in the services of the current term, and ends with that term. A follower passes the call on to the
-// leader, with the caller's identity (forward.go). While a leader is being elected, the call waits. Only the streams of a node's
-// session are never passed on: the agent looks for the leader itself.
+// On the leader, a call runs in the services of the current term, and ends with that term. A
+// follower passes the call on to the leader, with the caller's identity (forward.go). While a
+// leader is being elected, the call waits. Only the streams of a node's session are never passed
+// on: the agent looks for the leader itself.
 package router
 
 import (
@@ -32,8 +33,9 @@ import (
 const (
 	// retryPause is how often a waiting call looks for a leader.
 	retryPause = 20 * time.Millisecond
-	// maxBuildPause is added to retryPause while this coordinator has won the election but is still starting its services. All agents may
-	// be waiting then, and frequent polling would slow the start.
+	// maxBuildPause is added to retryPause while this coordinator has won the election but is still
+	// starting its services. All agents may be waiting then, and frequent polling would slow the
+	// start.
 	maxBuildPause = 250 * time.Millisecond
 	// maxWait limits how long a call waits for a leader that is known, but can't be reached.
 	maxWait = 5 * time.Second
@@ -42,7 +44,8 @@ const (
 // agentService is the prefix of the methods for a node's session.
 const agentService = "/muster.agent.v1.AgentService/"
 
-// leaseMethods keep the leases of nodes valid. They need no index, so a new leader serves them first.
+// leaseMethods keep the leases of nodes valid. They need no index, so a new leader serves them
+// first.
 var leaseMethods = []string{agentService + "ResumeLease", "/muster.agent.v1.LeaseService/RenewLeases"}
 
 // Services is a set of gRPC methods by their full names. It is a grpc.ServiceRegistrar.
@@ -88,16 +91,18 @@ type term struct {
 	indexed  <-chan struct{}
 }
 
-// New returns a Router. The parameter own contains the methods that every coordinator serves itself, without passing them on to the leader.
+// New returns a Router. The parameter own contains the methods that every coordinator serves
+// itself, without passing them on to the leader.
 func New(p Peers, own Services) *Router {
 	r := &Router{peers: p, own: own}
 	r.begun.Store(new(make(chan struct{})))
 	return r
 }
 
-// Serve routes calls to the given services while this coordinator is the leader, which is until ctx ends. Before a user's call runs,
-// the callback confirm must succeed, so that a replaced leader does not answer with old data. Until the channel indexed is closed,
-// only leases are renewed, and all other calls wait.
+// Serve routes calls to the given services while this coordinator is the leader, which is until ctx
+// ends. Before a user's call runs, the callback confirm must succeed, so that a replaced leader
+// does not answer with old data. Until the channel indexed is closed, only leases are renewed, and
+// all other calls wait.
 func (r *Router) Serve(ctx context.Context, services Services, confirm func(context.Context) error, indexed <-chan struct{}) {
 	r.term.Store(&term{ctx, services, confirm, indexed})
 	close(*r.begun.Swap(new(make(chan struct{}))))
@@ -105,8 +110,8 @@ func (r *Router) Serve(ctx context.Context, services Services, confirm func(cont
 	r.term.Store(nil)
 }
 
-// Register adds all of muster's services to a server. The server must have a unary interceptor. Its interceptors run before a call
-// is routed.
+// Register adds all of muster's services to a server. The server must have a unary interceptor. Its
+// interceptors run before a call is routed.
 func (r *Router) Register(s grpc.ServiceRegistrar) {
 	protoregistry.GlobalFiles.RangeFiles(func(f protoreflect.FileDescriptor) bool {
 		for i := range f.Services().Len() {
@@ -166,8 +171,10 @@ func (r *Router) unary(name string, request protoreflect.MessageType) grpc.Metho
 	}
 }
 
-// call runs a unary method. A handler may change its request, and the audit log reads the request afterwards. So the handler gets a copy.
-// The methods of leases need none, and copying their batches would double the garbage of a leader at rest.
+// call runs a unary method. A handler may change its request, and the audit log reads the request
+// afterwards. So the handler gets a copy.
+// The methods of leases need none, and copying their batches would double the garbage of a leader
+// at rest.
 func (h handler) call(ctx context.Context, method string, req proto.Message) (any, error) {
 	if !slices.Contains(leaseMethods, method) {
 		req = proto.Clone(req)

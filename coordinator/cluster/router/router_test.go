@@ -128,7 +128,8 @@ func hang(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// handler serves any method. It calls work, and responds with the coordinator's name and the caller.
+// handler serves any method. It calls work, and responds with the coordinator's name and the
+// caller.
 func (c *coordinator) handler(work func(context.Context) error) handler {
 	respond := func(ctx context.Context) (any, error) {
 		c.calls.Add(1)

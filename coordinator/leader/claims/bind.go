@@ -6,8 +6,9 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// Exclusive returns the UIDs of the claims for which the leader must bind pods one at a time. The first pod's binding decides where the
-// data of such a claim is, or which pods may use it. A second pod must therefore wait until that binding is stored.
+// Exclusive returns the UIDs of the claims for which the leader must bind pods one at a time. The
+// first pod's binding decides where the data of such a claim is, or which pods may use it. A second
+// pod must therefore wait until that binding is stored.
 func (s *Set) Exclusive() (uids []string) {
 	for _, c := range s.All {
 		if c.Volume == nil || c.onePod() || c.sharedByOneNode() {
@@ -25,7 +26,8 @@ func (s *Set) FillBinding(b *spec.Binding, pod *spec.Pod, node *spec.NodeInfo) {
 	b.Class = pod.FailoverClassWith(local)
 	b.SharedClaims = s.Shared && !local
 	if b.Class == spec.Fast && slices.ContainsFunc(s.All, (*Claim).sharedByOneNode) {
-		// Only one node may use the claim at a time. A "fast" pod may briefly run on two nodes, so use the class that forbids this.
+		// Only one node may use the claim at a time. A "fast" pod may briefly run on two nodes, so
+		// use the class that forbids this.
 		b.Class = spec.Fenced
 	}
 	for _, c := range s.All {
@@ -43,8 +45,8 @@ func (c *Claim) NewVolume(node string, info *spec.NodeInfo) *spec.PersistentVolu
 	switch {
 	case c.Spec.Shared():
 		return &spec.PersistentVolume{SharedID: info.Shared.ID}
-		// The claim is from a snapshot, and its data already exists. Leave DataDirID empty, so that no agent may create an empty
-		// directory in its place.
+		// The claim is from a snapshot, and its data already exists. Leave DataDirID empty, so that
+		// no agent may create an empty directory in its place.
 	case c.Restored:
 		return &spec.PersistentVolume{Node: node}
 	}

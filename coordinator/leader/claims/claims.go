@@ -1,7 +1,9 @@
-// Package claims has the rules for volume claims. It does no I/O: package leader collects the facts, and writes the results.
+// Package claims has the rules for volume claims. It does no I/O: package leader collects the
+// facts, and writes the results.
 //
-// claims.go decides on which nodes a pod's claims let it run, or why the pod must wait. bind.go decides what the pod's binding
-// records about its claims. release.go decides which node deletes the data of a deleted claim.
+// claims.go decides on which nodes a pod's claims let it run, or why the pod must wait. bind.go
+// decides what the pod's binding records about its claims. release.go decides which node deletes
+// the data of a deleted claim.
 package claims
 
 import (
@@ -21,21 +23,25 @@ type Claim struct {
 	Volume *spec.PersistentVolume
 	// Lost is true if the node of Volume no longer has the data.
 	Lost bool
-	// Rivals has the other bound pods that can still use the claim. It is empty if many nodes may use the claim.
+	// Rivals has the other bound pods that can still use the claim. It is empty if many nodes may
+	// use the claim.
 	Rivals []Rival
-	// Users has all other bound pods that refer to the claim, including finished ones. They delay the claim's deletion. The
-	// caller may leave the field empty while the claim is not being deleted.
+	// Users has all other bound pods that refer to the claim, including finished ones. They delay
+	// the claim's deletion. The caller may leave the field empty while the claim is not being
+	// deleted.
 	Users []Rival
 	// NodeLost is true if the node that has the claim's data (see DataNode) is Lost.
 	// NodeCordoned is true if that node is cordoned.
 	NodeLost, NodeCordoned bool
-	// Earlier is the data that a node still has of an earlier claim with the same name, or zero. The store has no record of that
-	// claim, for example because it was created after the snapshot that was restored.
+	// Earlier is the data that a node still has of an earlier claim with the same name, or zero.
+	// The store has no record of that claim, for example because it was created after the snapshot
+	// that was restored.
 	Earlier struct{ Node, UID string }
 
 	// The remaining fields matter only without a Volume.
 
-	// Restored is true if the claim may come from a snapshot. A pod may have used it after the snapshot was taken.
+	// Restored is true if the claim may come from a snapshot. A pod may have used it after the
+	// snapshot was taken.
 	Restored bool
 	// FoundOn is a node that reports the claim's data, or "".
 	FoundOn string
@@ -49,8 +55,8 @@ func (c *Claim) DataNode() string {
 	return c.FoundOn
 }
 
-// Warning returns a message if the claim has got a new volume, although a node still has the data of an earlier claim with the
-// same name. Otherwise it returns "".
+// Warning returns a message if the claim has got a new volume, although a node still has the data
+// of an earlier claim with the same name. Otherwise it returns "".
 func (c *Claim) Warning() string {
 	if c.Volume == nil || c.Earlier.Node == "" {
 		return ""
@@ -62,8 +68,8 @@ func (c *Claim) Warning() string {
 // Rival is a pod that uses a claim.
 type Rival struct {
 	Name, Node string
-	// Withheld is set if the pod was bound to a previous agent of its node, and is kept from the current one. It explains why the
-	// pod waits. See fleet.Pod.Withheld.
+	// Withheld is set if the pod was bound to a previous agent of its node, and is kept from the
+	// current one. It explains why the pod waits. See fleet.Pod.Withheld.
 	Withheld string
 	// Stuck is true if the pod can't stop without a user's command.
 	Stuck bool
@@ -72,7 +78,8 @@ type Rival struct {
 // Node is a node that may store the data of claims.
 type Node struct {
 	Name string
-	// Info is nil until an agent registers the node. Input.Nodes and similar sequences never contain such a node.
+	// Info is nil until an agent registers the node. Input.Nodes and similar sequences never
+	// contain such a node.
 	Info  *spec.NodeInfo
 	Ready bool
 	// Restored is true if Info comes from a snapshot.
@@ -95,18 +102,20 @@ type Set struct {
 	All []*Claim
 	// Node is the only node that can provide the claims, or "".
 	Node string
-	// Shared is true if a claim needs a shared directory. SharedID identifies that directory, if there is one.
+	// Shared is true if a claim needs a shared directory. SharedID identifies that directory, if
+	// there is one.
 	Shared   bool
 	SharedID string
 	// NewVolumes counts the local claims without a Volume.
 	NewVolumes int
 	// Missing explains that the pod can't be bound because one of its claims does not exist.
-	// Blocked explains any other reason why a claim keeps the pod from being bound. Both may be empty.
+	// Blocked explains any other reason why a claim keeps the pod from being bound. Both may be
+	// empty.
 	Missing, Blocked string
 	// Remedy is the end of the message for a pod that does not fit on Node. It may be empty.
 	Remedy string
-	// InDoubt is true if a new claim may have data on a node that has not connected since a restore. The pod then waits, unless a
-	// user accepts the risk of starting without that data.
+	// InDoubt is true if a new claim may have data on a node that has not connected since a
+	// restore. The pod then waits, unless a user accepts the risk of starting without that data.
 	InDoubt bool
 }
 
@@ -157,7 +166,8 @@ func (s *Set) add(c *Claim, in Input) (why string) {
 	return why
 }
 
-// addShared returns the node on which other pods use a shared claim, and why the pod must wait. Both may be empty.
+// addShared returns the node on which other pods use a shared claim, and why the pod must wait.
+// Both may be empty.
 func (s *Set) addShared(c *Claim) (node, why string) {
 	s.Shared = true
 	if c.Volume != nil {
@@ -167,8 +177,9 @@ func (s *Set) addShared(c *Claim) (node, why string) {
 		s.SharedID = c.Volume.SharedID
 	}
 	for _, rival := range c.Rivals {
-		// If Withheld is set, the other pod was bound to a previous agent of its node. The node's name may now belong to another machine. So the
-		// new pod must wait, and must not follow the other pod to that node.
+		// If Withheld is set, the other pod was bound to a previous agent of its node. The node's
+		// name may now belong to another machine. So the new pod must wait, and must not follow the
+		// other pod to that node.
 		if rival.Withheld != "" {
 			why = "is in use by pod " + rival.Name + ": " + rival.Withheld
 		} else if !c.onePod() {
@@ -178,7 +189,8 @@ func (s *Set) addShared(c *Claim) (node, why string) {
 	return node, why
 }
 
-// addLocal returns the node that has a local claim's data, and why the pod must wait. Both may be empty.
+// addLocal returns the node that has a local claim's data, and why the pod must wait. Both may be
+// empty.
 func (s *Set) addLocal(c *Claim, in Input) (node, why string) {
 	node = c.DataNode()
 	if c.NodeLost {
@@ -249,8 +261,9 @@ func firstNode(nodes iter.Seq[Node], matches func(Node) bool) string {
 	return ""
 }
 
-// commonSharedID returns the ID of the shared directory that most nodes report, or "". New claims are created there. If a few
-// nodes report another ID, the shared file system is probably not mounted on them.
+// commonSharedID returns the ID of the shared directory that most nodes report, or "". New claims
+// are created there. If a few nodes report another ID, the shared file system is probably not
+// mounted on them.
 func commonSharedID(nodes iter.Seq[Node]) (common string) {
 	counts := map[string]int{}
 	for n := range nodes {

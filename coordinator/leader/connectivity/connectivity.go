@@ -1,15 +1,20 @@
-// Package connectivity decides what the leader knows about the network between healthy nodes. It does no I/O. The leader passes in
-// the Facts about each node, carries out the tests that a Tracker asks for, and returns their results.
+// Package connectivity decides what the leader knows about the network between healthy nodes. It
+// does no I/O. The leader passes in the Facts about each node, carries out the tests that a Tracker
+// asks for, and returns their results.
 //
 // The package answers three questions:
 //   - Which nodes are witnesses for a silent node (witnesses.go)?
-//   - Which paths to a node do not work? A Round tests them (paths.go), and the result is the condition NetworkBlocked.
-//   - Whose pods can the other nodes not reach? Gossip, a Round or the node's own test raises the suspicion, and a Survey finds the
-//     groups (survey.go). The result is the verdict Partitioned (partition.go).
+//   - Which paths to a node do not work? A Round tests them (paths.go), and the result is the
+//     condition NetworkBlocked.
+//   - Whose pods can the other nodes not reach? Gossip, a Round or the node's own test raises the
+//     suspicion, and a Survey finds the groups (survey.go). The result is the verdict Partitioned
+//     (partition.go).
 //
-// A cluster may have sites that never reach each other. A Tracker therefore records which nodes have reached each other (mesh.go).
+// A cluster may have sites that never reach each other. A Tracker therefore records which nodes
+// have reached each other (mesh.go).
 //
-// The work for one node never depends on the size of the fleet. Package failover combines the results with the leases.
+// The work for one node never depends on the size of the fleet. Package failover combines the
+// results with the leases.
 package connectivity
 
 import (
@@ -26,23 +31,27 @@ type Facts struct {
 	Local bool
 	// Renewing is true if the node renews its lease on time.
 	Renewing bool
-	// Session is the number of the session in which the node renews its lease. It is 0 if Renewing is false. It is also 0 after a leader
-	// change, while the node renews its lease but has not opened a new session yet.
+	// Session is the number of the session in which the node renews its lease. It is 0 if Renewing
+	// is false. It is also 0 after a leader change, while the node renews its lease but has not
+	// opened a new session yet.
 	Session int64
 	// Lost is true if the leader has declared the node Lost.
 	Lost bool
 	// Member is the node's state in the gossip: "alive", "dead", "left", or empty if unknown.
 	Member string
-	// HasGossipPort is false for the nodes of a load test that simulates no gossip. They can't test paths.
+	// HasGossipPort is false for the nodes of a load test that simulates no gossip. They can't test
+	// paths.
 	HasGossipPort bool
-	// PodsTestable is false if the node waits for its pod CIDR, or if ForwardingFails. A Round then leaves out the pod network.
+	// PodsTestable is false if the node waits for its pod CIDR, or if ForwardingFails. A Round then
+	// leaves out the pod network.
 	PodsTestable bool
 	// PodNetwork is true if the node is part of the pod network, and has its pod CIDR.
 	PodNetwork bool
-	// TestsPods is true if the node tests the pod network with TCP. An agent of version 0.1.0 uses ICMP, which a firewall may drop alone.
+	// TestsPods is true if the node tests the pod network with TCP. An agent of version 0.1.0 uses
+	// ICMP, which a firewall may drop alone.
 	TestsPods bool
-	// Unavailable is true unless the node's own test of its pod network passes. ForwardingFails is true if that test shows that
-	// the node drops the packets of pods.
+	// Unavailable is true unless the node's own test of its pod network passes. ForwardingFails is
+	// true if that test shows that the node drops the packets of pods.
 	Unavailable, ForwardingFails bool
 }
 
@@ -63,7 +72,8 @@ type Node struct {
 	surveyedIn *mesh
 	// wasReached is true if another node has ever reached this one.
 	wasReached bool
-	// pool is the list of possible witnesses that contains this node. A witness tests a silent node for the leader.
+	// pool is the list of possible witnesses that contains this node. A witness tests a silent node
+	// for the leader.
 	// pool is nil if this node cannot be a witness.
 	// zone is the zone under which the pool lists the node.
 	pool *pool
@@ -73,17 +83,20 @@ type Node struct {
 	partition partition
 }
 
-// Tracker follows the connectivity of all nodes while one coordinator is the leader. Points in time are durations on the leader's monotonic
-// clock. A Tracker is not safe for concurrent use.
+// Tracker follows the connectivity of all nodes while one coordinator is the leader. Points in time
+// are durations on the leader's monotonic clock. A Tracker is not safe for concurrent use.
 type Tracker struct {
 	random *rand.Rand
 	nodes  map[string]*Node
-	// storedMeshes contains the meshes (sets of nodes that have reached each other) that an earlier leader has stored, by ID.
+	// storedMeshes contains the meshes (sets of nodes that have reached each other) that an earlier
+	// leader has stored, by ID.
 	storedMeshes map[string]*mesh
-	// largest is the mesh with the most members. loners has the nodes that are alone in their meshes.
+	// largest is the mesh with the most members. loners has the nodes that are alone in their
+	// meshes.
 	largest *mesh
 	loners  set[*Node]
-	// live has the nodes that are not Lost, and liveLocal those of them that run on the leader's machine.
+	// live has the nodes that are not Lost, and liveLocal those of them that run on the leader's
+	// machine.
 	live, liveLocal set[*Node]
 	// liveWithPods has the live nodes that are part of the pod network.
 	liveWithPods set[*Node]
@@ -94,13 +107,16 @@ type Tracker struct {
 	// dueRounds contains the nodes that wait for a test of their paths (a Round), oldest first.
 	dueRounds []*Node
 
-	// troubled contains the meshes in which some nodes may be unreachable. Each of these meshes needs a Survey.
+	// troubled contains the meshes in which some nodes may be unreachable. Each of these meshes
+	// needs a Survey.
 	troubled  set[*mesh]
 	surveying bool
 	// nextSurvey is when the next Survey may begin.
-	// earliestSurvey is the time to which hastenSurvey moves nextSurvey forward if gossip reports a change.
+	// earliestSurvey is the time to which hastenSurvey moves nextSurvey forward if gossip reports a
+	// change.
 	nextSurvey, earliestSurvey time.Duration
-	// splits contains the meshes whose nodes have split into groups that can't reach each other, without a majority.
+	// splits contains the meshes whose nodes have split into groups that can't reach each other,
+	// without a majority.
 	splits set[*mesh]
 }
 
@@ -109,7 +125,8 @@ func NewTracker(random *rand.Rand) *Tracker {
 	return &Tracker{random: random, nodes: map[string]*Node{}, storedMeshes: map[string]*mesh{}, largest: &mesh{}}
 }
 
-// Node returns the state of the named node. If the Tracker does not know the node yet, it starts from the stored status, which may be nil.
+// Node returns the state of the named node. If the Tracker does not know the node yet, it starts
+// from the stored status, which may be nil.
 // The parameters now and wall are the current time on the monotonic clock and on the wall clock.
 func (t *Tracker) Node(name string, stored *spec.NodeStatus, now time.Duration, wall time.Time) *Node {
 	n := t.nodes[name]
@@ -153,7 +170,8 @@ func (t *Tracker) Observe(n *Node, now, lastRenewal time.Duration, facts Facts) 
 	if !facts.Renewing {
 		return
 	}
-	// Other nodes come and go. That may change which mesh is the largest, and whether the leader's node is a witness.
+	// Other nodes come and go. That may change which mesh is the largest, and whether the leader's
+	// node is a witness.
 	t.considerAsLargest(n.mesh)
 	if facts.Local {
 		t.testers.put(n, t.mayTest(n))
@@ -190,9 +208,11 @@ func (t *Tracker) changeFacts(n *Node, now time.Duration, facts Facts) {
 	}
 }
 
-// standsAside reports whether a node is no witness of healthy nodes, because it runs on the leader's machine. Every side of a cut may
-// reach that machine, so its node would hide the cut. With up to three machines, it counts like any other: a cut that it hides
-// then lies between just two nodes, and neither of them is to blame. The same holds if only three nodes can test the pod network.
+// standsAside reports whether a node is no witness of healthy nodes, because it runs on the
+// leader's machine. Every side of a cut may reach that machine, so its node would hide the cut.
+// With up to three machines, it counts like any other: a cut that it hides then lies between just
+// two nodes, and neither of them is to blame. The same holds if only three nodes can test the pod
+// network.
 func (t *Tracker) standsAside(n *Node) bool {
 	isOneOfThreeWithPods := n.facts.PodNetwork && t.liveWithPods.len() == 3
 	isOneOfFew := t.live.len() <= 3 || isOneOfThreeWithPods
@@ -215,14 +235,18 @@ func (t *Tracker) list(n *Node) {
 	t.listInMesh(n)
 }
 
-// Evidence says which results of a poll must not be taken as a sign that the node is lost. The zero value accepts all results.
-// That is also the value for a node whose paths have not been tested yet, so that its failover does not wait for a test.
+// Evidence says which results of a poll must not be taken as a sign that the node is lost. The zero
+// value accepts all results.
+// That is also the value for a node whose paths have not been tested yet, so that its failover does
+// not wait for a test.
 type Evidence struct {
 	// RefusalIsVoid is true if the leader's connections to the node's guard were already refused or
-	// blocked while the node was healthy. A refused connection then does not show that muster has stopped on the node.
+	// blocked while the node was healthy. A refused connection then does not show that muster has
+	// stopped on the node.
 	RefusalIsVoid bool
-	// SilenceIsVoid is true if the paths that the leader and the witnesses use were already blocked while the node was healthy. A
-	// poll without a response then does not show that the machine is down.
+	// SilenceIsVoid is true if the paths that the leader and the witnesses use were already blocked
+	// while the node was healthy. A poll without a response then does not show that the machine is
+	// down.
 	SilenceIsVoid bool
 }
 
@@ -235,9 +259,10 @@ func (n *Node) Evidence() Evidence {
 	blockedForNodes := blocked(spec.PathGuard, spec.FromNodes) &&
 		blocked(spec.PathGossipUDP, spec.FromNodes) &&
 		blocked(spec.PathGossipTCP, spec.FromNodes)
-		// If all paths from other nodes are blocked, failed tests by these nodes normally prove nothing. A Partitioned node is an exception. Its
-		// pods have already lost their traffic. If it also stops renewing its lease, no sign of life is left,
-		// so its silence may be taken as a sign that it is lost.
+		// If all paths from other nodes are blocked, failed tests by these nodes normally prove
+		// nothing. A Partitioned node is an exception. Its pods have already lost their traffic. If
+		// it also stops renewing its lease, no sign of life is left, so its silence may be taken as
+		// a sign that it is lost.
 	witnessesAreBlind := blockedForNodes && n.partition.state != partitioned
 	return Evidence{
 		RefusalIsVoid: n.tests.guardRefused || blockedForLeader,

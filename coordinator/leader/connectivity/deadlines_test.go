@@ -31,7 +31,8 @@ type timeline struct {
 	lasted, left time.Duration
 	// cutFor is the sum of the cuts that may still count. sinceCut is the time since the last one.
 	cutFor, sinceCut time.Duration
-	// isConfirmed is true if this leader has seen a cut, and the node has been neither reached nor away since.
+	// isConfirmed is true if this leader has seen a cut, and the node has been neither reached nor
+	// away since.
 	isConfirmed bool
 	// verdictAge is 0 unless the node is Partitioned.
 	verdictAge time.Duration
@@ -102,7 +103,8 @@ func (l *timeline) judge(n *Node) string {
 	return ""
 }
 
-// takeOver replaces the Tracker with one that knows only the stored status. The timelines belong to the first nodes.
+// takeOver replaces the Tracker with one that knows only the stored status. The timelines belong to
+// the first nodes.
 func (f *fleet) takeOver(lines []*timeline) {
 	f.Tracker = NewTracker(f.random)
 	wall := time.Unix(0, 0).Add(f.now)
@@ -152,7 +154,8 @@ func TestEachVerdictKeepsItsOwnDeadlinesInEveryHistory(t *testing.T) {
 }
 
 func TestEachSplitOfEachSiteIsNamedAfterItsOwnWait(t *testing.T) {
-	// The sites have the nodes 0 to 3 and 4 to 7. They take turns at random, so a survey of one may be late.
+	// The sites have the nodes 0 to 3 and 4 to 7. They take turns at random, so a survey of one may
+	// be late.
 	const lag = 20 * time.Second
 	f := newFleet(4, 1, nil)
 	for i := 4; i < 8; i++ {

@@ -6,8 +6,9 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// mesh is a set of nodes between which paths have worked, directly or through other nodes. Most clusters have one. Two sites that have
-// never reached each other are two meshes, so neither is cut off from the other. Meshes only grow.
+// mesh is a set of nodes between which paths have worked, directly or through other nodes. Most
+// clusters have one. Two sites that have never reached each other are two meshes, so neither is cut
+// off from the other. Meshes only grow.
 type mesh struct {
 	// id is the name of one of the first members.
 	id      string
@@ -19,16 +20,17 @@ type mesh struct {
 	split    split
 }
 
-// participates reports whether surveys include this node. Outside the pod network, a firewall may drop all tests although the pods get
-// their traffic. So a node there is included only after the test of that path has worked once.
+// participates reports whether surveys include this node. Outside the pod network, a firewall may
+// drop all tests although the pods get their traffic. So a node there is included only after the
+// test of that path has worked once.
 func (n *Node) participates() bool {
 	podsReached := n.tests.record != nil && n.tests.record.PodsReached
 	isTestable := n.facts.PodNetwork || podsReached
 	return isTestable && !n.facts.Lost
 }
 
-// listInMesh decides which mesh surveys a node. A single node that has never reached another one is not a site, so the largest mesh
-// surveys it.
+// listInMesh decides which mesh surveys a node. A single node that has never reached another one is
+// not a site, so the largest mesh surveys it.
 func (t *Tracker) listInMesh(n *Node) {
 	m := n.mesh
 	isAlone := m.members.len() == 1
@@ -45,7 +47,8 @@ func (t *Tracker) listInMesh(n *Node) {
 	m.participants.put(n, n.participates())
 }
 
-// resized updates the lists after a mesh has gained or lost a member. Another member may have ceased or begun to be alone.
+// resized updates the lists after a mesh has gained or lost a member. Another member may have
+// ceased or begun to be alone.
 func (t *Tracker) resized(m *mesh) {
 	t.considerAsLargest(m)
 	if m.members.len() <= 2 {
@@ -78,13 +81,15 @@ func (t *Tracker) loadMesh(n *Node, stored *spec.NodePaths) {
 	n.mesh.members.add(n)
 }
 
-// link records that the node witness has reached the node n in a test, and whether it has also reached the pods of n.
+// link records that the node witness has reached the node n in a test, and whether it has also
+// reached the pods of n.
 func (t *Tracker) link(witness, n *Node, podsReached bool) {
 	if witness.removed {
 		return
 	}
-	// Every site reaches the leader's machine, even if the sites cannot reach each other. A node on that machine must therefore not merge the
-	// sites into one mesh. It stays in the first mesh that it joins.
+	// Every site reaches the leader's machine, even if the sites cannot reach each other. A node on
+	// that machine must therefore not merge the sites into one mesh. It stays in the first mesh
+	// that it joins.
 	mayJoinSites := func(n *Node) bool { return n.facts.Local && n.mesh.members.len() > 1 }
 	if witness.mesh != n.mesh {
 		if mayJoinSites(witness) || mayJoinSites(n) {
@@ -100,8 +105,8 @@ func (t *Tracker) link(witness, n *Node, podsReached bool) {
 	t.list(n)
 }
 
-// merge combines two meshes, which may be passed in either order. It moves the members of the smaller mesh, because each moved
-// node needs a write to the store.
+// merge combines two meshes, which may be passed in either order. It moves the members of the
+// smaller mesh, because each moved node needs a write to the store.
 func (t *Tracker) merge(larger, smaller *mesh) {
 	if larger.members.len() < smaller.members.len() {
 		larger, smaller = smaller, larger

@@ -5,7 +5,8 @@ import (
 	"math/rand/v2"
 )
 
-// set is a set from which random items can be drawn. Each operation takes constant time per item. The zero value is empty.
+// set is a set from which random items can be drawn. Each operation takes constant time per item.
+// The zero value is empty.
 type set[T comparable] struct {
 	items []T
 	index map[T]int
@@ -55,7 +56,8 @@ func (s *set[T]) swap(i, j int) {
 	s.index[s.items[j]] = j
 }
 
-// draw yields up to limit different items in random order. The caller must not use the set until the loop has ended.
+// draw yields up to limit different items in random order. The caller must not use the set until
+// the loop has ended.
 func (s *set[T]) draw(random *rand.Rand, limit int) iter.Seq[T] {
 	return func(yield func(T) bool) {
 		for i := range min(limit, len(s.items)) {

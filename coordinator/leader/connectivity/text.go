@@ -22,7 +22,8 @@ type Ports struct {
 	PodNetwork spec.PodNetworkMode
 }
 
-// finding is one part of the message about blocked paths. It has the paths that fail in the same way for the same testers.
+// finding is one part of the message about blocked paths. It has the paths that fail in the same
+// way for the same testers.
 type finding struct {
 	outcome  spec.NodePathOutcome
 	testers  string
@@ -83,7 +84,8 @@ func describePath(blocked *spec.BlockedNodePath, ports Ports) (subject, rule str
 		return "the pod network", podNetworkRule(ports.PodNetwork)
 	}
 	subject = "UDP port " + ports.Gossip + " (gossip)"
-	// The UDP answers go to the coordinator's own port, so that port may be the blocked one. Name both.
+	// The UDP answers go to the coordinator's own port, so that port may be the blocked one. Name
+	// both.
 	if blocked.Direction == spec.FromCoordinator {
 		return subject, fmt.Sprintf("UDP to port %s of the coordinators and port %s of the nodes", ports.CoordinatorGossip, ports.Gossip)
 	}

@@ -7,14 +7,17 @@ import (
 )
 
 const (
-	// candidatesPerWitness is how many random nodes are considered for each witness (a node that tests a silent node). The candidates with the
-	// most recent lease renewals are chosen, because the others may have lost power together with the silent node.
+	// candidatesPerWitness is how many random nodes are considered for each witness (a node that
+	// tests a silent node). The candidates with the most recent lease renewals are chosen, because
+	// the others may have lost power together with the silent node.
 	candidatesPerWitness = 3
-	// spareDraws is how many unsuitable nodes may be drawn from a zone before the search gives up there.
+	// spareDraws is how many unsuitable nodes may be drawn from a zone before the search gives up
+	// there.
 	spareDraws = 16
 )
 
-// pool lists possible witnesses by zone. A witness is a node that tests a silent node for the leader.
+// pool lists possible witnesses by zone. A witness is a node that tests a silent node for the
+// leader.
 type pool struct {
 	byZone map[string]*set[*Node]
 	zones  set[string]
@@ -23,12 +26,13 @@ type pool struct {
 // witnessPools has all possible witnesses for polls. A node is in at most one pool.
 type witnessPools struct {
 	renewing, localRenewing pool
-	// gossiping contains the nodes that do not renew their leases, but are alive in the gossip. After a leader
-	// change, they may not have found the new leader yet.
+	// gossiping contains the nodes that do not renew their leases, but are alive in the gossip.
+	// After a leader change, they may not have found the new leader yet.
 	// localGossiping contains such nodes if they run on the leader's machine.
 	gossiping, localGossiping pool
-	// cutOff contains the nodes that renew their leases, but that most other nodes can't reach. They are poor witnesses, because they may fail
-	// to reach a healthy node. They are still used as a last resort, because failover would pause without any witness.
+	// cutOff contains the nodes that renew their leases, but that most other nodes can't reach.
+	// They are poor witnesses, because they may fail to reach a healthy node. They are still used
+	// as a last resort, because failover would pause without any witness.
 	cutOff pool
 }
 
@@ -92,14 +96,17 @@ func (p *pool) remove(n *Node) {
 // Witness is a node that polls a silent node for the leader.
 type Witness struct {
 	Name, Zone string
-	// InSession is true if the witness can be asked over its session. Otherwise it must be asked by gossip.
+	// InSession is true if the witness can be asked over its session. Otherwise it must be asked by
+	// gossip.
 	InSession bool
 }
 
-// Witnesses chooses up to want nodes to poll the target. It keeps the named witnesses of the previous poll while they are suitable, and
-// draws the others at random. It prefers nodes that renew their leases, and among those, nodes in other zones.
+// Witnesses chooses up to want nodes to poll the target. It keeps the named witnesses of the
+// previous poll while they are suitable, and draws the others at random. It prefers nodes that
+// renew their leases, and among those, nodes in other zones.
 //
-// A node on the leader's machine shares the leader's network faults, so it is chosen only if the target is on that machine too.
+// A node on the leader's machine shares the leader's network faults, so it is chosen only if the
+// target is on that machine too.
 func (t *Tracker) Witnesses(target *Node, want int, keep []string) []Witness {
 	c := choice{random: t.random, target: target, want: want}
 	w := &t.witnesses
@@ -132,9 +139,10 @@ func (c *choice) complete() bool { return len(c.chosen) >= c.want }
 
 func (c *choice) suits(n *Node) bool {
 	sharesLeadersFaults := n.facts.Local && !c.target.facts.Local
-	// A node from another mesh (a separate set of connected nodes) has never reached the target, so its failed test would mean nothing. Such a
-	// node is still suitable once the target is Lost. The tests then only confirm that many nodes were lost together. If a whole site has
-	// died, only nodes of other sites can confirm that.
+	// A node from another mesh (a separate set of connected nodes) has never reached the target, so
+	// its failed test would mean nothing. Such a node is still suitable once the target is Lost.
+	// The tests then only confirm that many nodes were lost together. If a whole site has died,
+	// only nodes of other sites can confirm that.
 	otherMesh := n.wasReached && c.target.wasReached && n.mesh != c.target.mesh
 	neverConnected := otherMesh && !c.target.facts.Local && !c.target.facts.Lost
 	return n != c.target && n.pool != nil && !sharesLeadersFaults && !neverConnected && !slices.Contains(c.chosen, n)
@@ -149,8 +157,8 @@ func (c *choice) drawFromPools(pools ...*pool) {
 	}
 }
 
-// drawFromOtherZones chooses witnesses outside the target's zone. It first takes one from each zone, because the verdict Lost
-// comes sooner if witnesses in two zones get no response.
+// drawFromOtherZones chooses witnesses outside the target's zone. It first takes one from each
+// zone, because the verdict Lost comes sooner if witnesses in two zones get no response.
 func (c *choice) drawFromOtherZones(p *pool) {
 	for _, limit := range []int{1, c.want} {
 		for zone := range p.zones.draw(c.random, c.want+1) {

@@ -1,12 +1,14 @@
 // Package departure decides when the connections to a pod's old instance must end.
 //
-// A departure begins when a pod leaves a Lost or Partitioned node, because it moves, fails or is removed. No other event begins one,
-// so the connections of all other pods are safe. The state only advances:
+// A departure begins when a pod leaves a Lost or Partitioned node, because it moves, fails or is
+// removed. No other event begins one, so the connections of all other pods are safe. The state only
+// advances:
 //
 //	Serving ──► Dead ──► Reusable
 //	   └────────────────────▲
 //
-// The package does no I/O. The leader stores the records, and agent/network/disconnect acts on them.
+// The package does no I/O. The leader stores the records, and agent/network/disconnect acts on
+// them.
 package departure
 
 import (
@@ -20,7 +22,8 @@ import (
 )
 
 const (
-	// Retention is how long a record stays Dead or Reusable before it is deleted. An agent that returns in this time still acts on it.
+	// Retention is how long a record stays Dead or Reusable before it is deleted. An agent that
+	// returns in this time still acts on it.
 	Retention = time.Hour
 	// pageSize is the number of addresses after which a page ends. Such a page has about 200 KB.
 	pageSize = 10000
@@ -30,7 +33,8 @@ const (
 type State string
 
 const (
-	// Serving means that the old instance may still serve, and that no replacement is ready. Its connections stay.
+	// Serving means that the old instance may still serve, and that no replacement is ready. Its
+	// connections stay.
 	Serving State = "Serving"
 	// Dead means that all connections to the addresses must end.
 	Dead State = "Dead"
@@ -43,7 +47,8 @@ type Record struct {
 	State State           `json:"state"`
 	Pod   spec.ObjectName `json:"pod"`
 	Node  string          `json:"node"`
-	// Owner is the UID of the pod's workload if its other pods can replace the pod. Otherwise it is empty.
+	// Owner is the UID of the pod's workload if its other pods can replace the pod. Otherwise it is
+	// empty.
 	Owner string `json:"owner,omitempty"`
 	// Addresses has the TCP addresses of the old instance. The port 0 stands for all ports.
 	Addresses []netip.AddrPort `json:"addresses"`
@@ -53,7 +58,8 @@ type Record struct {
 
 // Facts is what the leader knows about a departure at one moment.
 type Facts struct {
-	// Reusable is true if another pod has one of the addresses, or can get one because their node is Ready.
+	// Reusable is true if another pod has one of the addresses, or can get one because their node
+	// is Ready.
 	Reusable bool
 	// Frozen is true while failover is frozen.
 	Frozen bool
@@ -76,17 +82,19 @@ func (s State) Next(f Facts) State {
 	return Serving
 }
 
-// Addresses returns the sorted TCP addresses at which clients reach a pod. services has the Services that select it. Set silent if the
-// pod's whole machine does not answer.
+// Addresses returns the sorted TCP addresses at which clients reach a pod. services has the
+// Services that select it. Set silent if the pod's whole machine does not answer.
 //
-// The result is empty for a pod without an address. It is also empty on loopback, where an address has another meaning on each machine.
+// The result is empty for a pod without an address. It is also empty on loopback, where an address
+// has another meaning on each machine.
 func Addresses(pod *spec.PodSpec, status *spec.PodStatus, services []*spec.Service, silent bool) (all []netip.AddrPort) {
 	own, _ := netip.ParseAddr(status.PodIP)
 	node, _ := netip.ParseAddr(status.HostIP)
 	if !own.Is4() || !node.Is4() || own.IsLoopback() {
 		return nil
 	}
-	// The node's address also belongs to other programs, so only the known ports of the pod count there.
+	// The node's address also belongs to other programs, so only the known ports of the pod count
+	// there.
 	addPort := func(protocol string, port int32) {
 		if protocol == "TCP" && port != 0 {
 			all = append(all, netip.AddrPortFrom(node, uint16(port)))
@@ -120,7 +128,8 @@ func Addresses(pod *spec.PodSpec, status *spec.PodStatus, services []*spec.Servi
 // Log has the records on which agents act, in the order of their revisions. It is never modified.
 type Log []*Record
 
-// NewLog returns the log of those records that are Dead or Reusable. It takes ownership of the slice.
+// NewLog returns the log of those records that are Dead or Reusable. It takes ownership of the
+// slice.
 func NewLog(records []*Record) Log {
 	records = slices.DeleteFunc(records, func(r *Record) bool { return r.State != Dead && r.State != Reusable })
 	slices.SortFunc(records, func(a, b *Record) int { return cmp.Compare(a.Revision, b.Revision) })
@@ -135,7 +144,8 @@ func (l Log) Revision() int64 {
 	return l[len(l)-1].Revision
 }
 
-// After returns one page of the addresses whose records have changed after a revision. A page never divides a revision.
+// After returns one page of the addresses whose records have changed after a revision. A page never
+// divides a revision.
 func (l Log) After(revision int64) spec.DeadEndpoints {
 	page := spec.DeadEndpoints{Revision: revision}
 	first := sort.Search(len(l), func(i int) bool { return l[i].Revision > revision })

@@ -11,12 +11,15 @@ import (
 type Departure uint8
 
 const (
-	// Stays means that the pod waits until its node returns, or until a user accepts the risk of a move.
+	// Stays means that the pod waits until its node returns, or until a user accepts the risk of a
+	// move.
 	Stays Departure = iota
-	// AfterFence means that the pod leaves once its old instance is certainly dead. The leader seals the node's lease (refuses further
-	// renewals), and waits until it has expired. The lease must still be sealed when the pod moves.
+	// AfterFence means that the pod leaves once its old instance is certainly dead. The leader
+	// seals the node's lease (refuses further renewals), and waits until it has expired. The lease
+	// must still be sealed when the pod moves.
 	AfterFence
-	// Overlapping means that the pod leaves now. Its processes may still run, so the store must keep a record of its old binding.
+	// Overlapping means that the pod leaves now. Its processes may still run, so the store must
+	// keep a record of its old binding.
 	Overlapping
 	// Released means that the pod leaves now, because a user has declared its old instance dead.
 	Released
@@ -24,7 +27,8 @@ const (
 
 // Stranded describes a pod that is bound to a lost node and has not finished.
 type Stranded struct {
-	// Class is the failover class with which the pod was bound. It decides whether the pod is killed when the node's lease expires.
+	// Class is the failover class with which the pod was bound. It decides whether the pod is
+	// killed when the node's lease expires.
 	Class spec.FailoverClass
 	// WantsToStay is true if the pod may move only with a user's consent.
 	// Deleting is true if the pod is being deleted.
@@ -33,8 +37,8 @@ type Stranded struct {
 	RiskAccepted bool
 }
 
-// Departure returns when the pod may leave. A pod that was bound with the class "fenced" never leaves before its node's lease
-// has expired, even if a user accepts the risk.
+// Departure returns when the pod may leave. A pod that was bound with the class "fenced" never
+// leaves before its node's lease has expired, even if a user accepts the risk.
 func (p Stranded) Departure() Departure {
 	deletedFast := p.Class == spec.Fast && p.Deleting
 	switch {
@@ -48,13 +52,15 @@ func (p Stranded) Departure() Departure {
 	return Stays
 }
 
-// StuckReason explains why a pod cannot start on its node and must leave it. The result describes the node, for example "can't
-// start pods". It is "" if the pod does not need to leave. current is the status under the pod's binding, or nil if there is none yet.
+// StuckReason explains why a pod cannot start on its node and must leave it. The result describes
+// the node, for example "can't start pods". It is "" if the pod does not need to leave. current is
+// the status under the pod's binding, or nil if there is none yet.
 func StuckReason(node *spec.NodeInfo, p *spec.Pod, current *spec.ReportedStatus) string {
 	switch {
 	case p.Deleting() || current == nil || current.Status.Phase.Final():
 		return ""
-	// Keep a pod with local data on its node. Even if the pod has not started, an earlier pod may have left data for it there.
+	// Keep a pod with local data on its node. Even if the pod has not started, an earlier pod may
+	// have left data for it there.
 	case len(p.LocalData()) > 0:
 		return ""
 	case node.CannotStart != "" && !current.Status.Started():

@@ -8,7 +8,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// busyFleet simulates a coordinator that may lack the CPU time to serve its agents. Nothing gossips.
+// busyFleet simulates a coordinator that may lack the CPU time to serve its agents. Nothing
+// gossips.
 type busyFleet struct {
 	*fleet
 	t    *testing.T
@@ -41,7 +42,8 @@ func (f *busyFleet) upTo(limit time.Duration) time.Duration {
 	return time.Duration(f.rand.Int64N(int64(limit)))
 }
 
-// step lets d pass, of which the coordinator is late for lag. serve updates each healthy node. None of them may become Lost.
+// step lets d pass, of which the coordinator is late for lag. serve updates each healthy node. None
+// of them may become Lost.
 func (f *busyFleet) step(d, lag time.Duration, serve func(s *Signals)) {
 	f.now += d
 	for i := range f.nodes {
@@ -87,7 +89,8 @@ func (f *busyFleet) takeOver() {
 	f.termStart = f.now
 }
 
-// starve lets the coordinator run for less than half of the time. It reads only some renewals, sessions break, and terms end.
+// starve lets the coordinator run for less than half of the time. It reads only some renewals,
+// sessions break, and terms end.
 func (f *busyFleet) starve(d time.Duration) {
 	stall := 400*ms + f.upTo([]time.Duration{sec, 20 * sec}[f.rand.IntN(2)])
 	served, broken := f.rand.Float64(), f.rand.Float64()/20
@@ -176,7 +179,8 @@ func TestStarvedCoordinatorCountsTheAgentGraceFromTheGuardsFirstReport(t *testin
 	}
 }
 
-// Each agent resumes its session within 5 s of a takeover. Later, it stops renewing for up to 8 s during its full sync.
+// Each agent resumes its session within 5 s of a takeover. Later, it stops renewing for up to 8 s
+// during its full sync.
 func TestNodesStayReadyUntilAllHaveSynced(t *testing.T) {
 	forBusyFleets(t, func(f *busyFleet) {
 		type schedule struct{ resume, sync, synced time.Duration }

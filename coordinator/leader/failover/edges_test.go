@@ -126,7 +126,8 @@ func TestRestartedCoordinatorEvacuatesCutOffNodeAfterLeaseExpiry(t *testing.T) {
 	}
 }
 
-// The failed node in this test still has an open session. After a power failure or a hang, that is normal until the session times out.
+// The failed node in this test still has an open session. After a power failure or a hang, that is
+// normal until the session times out.
 func TestEndOfIsolationDoesNotMakeAFailedNodeReady(t *testing.T) {
 	for guard, want := range map[GuardResult]spec.Verdict{GuardSilent: spec.VerdictLost, GuardAgentDown: spec.VerdictAgentDown} {
 		f := newFleet(3, 1)

@@ -20,7 +20,8 @@ const (
 	grace = 10 * sec
 )
 
-// fleet simulates the nodes and the store for a Tracker. After each Decide, it copies Plan.Status to the Stored fields of the nodes.
+// fleet simulates the nodes and the store for a Tracker. After each Decide, it copies Plan.Status
+// to the Stored fields of the nodes.
 type fleet struct {
 	Tracker
 	now          time.Duration
@@ -33,7 +34,8 @@ type fleet struct {
 	writes       int
 }
 
-// newFleet returns n Ready nodes with one pod each, on separate machines and spread over the given number of zones.
+// newFleet returns n Ready nodes with one pod each, on separate machines and spread over the given
+// number of zones.
 func newFleet(n, domains int) *fleet {
 	f := &fleet{now: 1000*sec - 2*reconnectWait, silent: map[string]bool{}, free: 100}
 	for i := range n {
@@ -90,8 +92,9 @@ func (f *fleet) runFor(d time.Duration) Plan {
 	return f.plan
 }
 
-// cut disconnects a node. g is the result that the coordinator gets when it contacts the node's guard. Each further argument adds
-// a witness in the named zone. These witnesses cannot reach the node.
+// cut disconnects a node. g is the result that the coordinator gets when it contacts the node's
+// guard. Each further argument adds a witness in the named zone. These witnesses cannot reach the
+// node.
 func (f *fleet) cut(name string, g GuardResult, witnesses ...string) {
 	s := f.node(name)
 	f.silent[name] = true
@@ -746,8 +749,9 @@ func TestMassLossFreezesOrSlowsFailover(t *testing.T) {
 }
 
 func TestHalfOfTheOtherDomainsConfirmALoss(t *testing.T) {
-	// There are three zones of three nodes. zone0 and zone1 each lose two nodes. For each lost node, the other zones then have
-	// four possible witnesses: three in zone2, and one in the other damaged zone.
+	// There are three zones of three nodes. zone0 and zone1 each lose two nodes. For each lost
+	// node, the other zones then have four possible witnesses: three in zone2, and one in the other
+	// damaged zone.
 	for _, c := range []struct {
 		witnesses []string
 		frozen    bool
@@ -772,7 +776,8 @@ func TestHalfOfTheOtherDomainsConfirmALoss(t *testing.T) {
 }
 
 func TestFewerThanHalfDoNotConfirmALoss(t *testing.T) {
-	// Five of 12 nodes are lost. Failover freezes unless at least four of the other seven confirm the loss as witnesses.
+	// Five of 12 nodes are lost. Failover freezes unless at least four of the other seven confirm
+	// the loss as witnesses.
 	for confirm, frozen := range map[int]bool{3: true, 4: false} {
 		f := newFleet(12, 3)
 		f.runFor(sec)
@@ -799,7 +804,8 @@ func TestFewerThanHalfDoNotConfirmALoss(t *testing.T) {
 
 func TestSampleOfWitnessesConfirmsLossInLargeFleet(t *testing.T) {
 	for _, domains := range []int{1, 3} {
-		// A majority of the 15 witnesses must confirm that the nodes are lost. Otherwise failover is frozen.
+		// A majority of the 15 witnesses must confirm that the nodes are lost. Otherwise failover
+		// is frozen.
 		for confirm, frozen := range map[int]bool{7: true, 8: false} {
 			f := newFleet(300, domains)
 			f.runFor(sec)
@@ -814,8 +820,8 @@ func TestSampleOfWitnessesConfirmsLossInLargeFleet(t *testing.T) {
 	}
 }
 
-// freeze returns a simulated cluster in which failover is frozen. Four of its nine nodes are silent, and too few witnesses
-// confirm that they are down.
+// freeze returns a simulated cluster in which failover is frozen. Four of its nine nodes are
+// silent, and too few witnesses confirm that they are down.
 func freeze(t *testing.T) *fleet {
 	t.Helper()
 	f := newFleet(9, 1)
@@ -974,7 +980,8 @@ func TestWitnessReportsExpire(t *testing.T) {
 	}
 }
 
-// The coordinator loses contact with 110 of the 300 nodes. Every 10 s, it asks 15 random witnesses about each of these 110 nodes.
+// The coordinator loses contact with 110 of the 300 nodes. Every 10 s, it asks 15 random witnesses
+// about each of these 110 nodes.
 func TestFreezeFollowsSampledWitnesses(t *testing.T) {
 	rounds := 300 // 50 minutes
 	if testing.Short() {
@@ -1082,7 +1089,8 @@ func TestTimingDoesNotGuessWhenANodeWasLostBeforeTheLeaderStarted(t *testing.T) 
 	}
 }
 
-// The new leader is on n1's machine. n2 has died with the old leader, and n3's agent has not found the new one yet.
+// The new leader is on n1's machine. n2 has died with the old leader, and n3's agent has not found
+// the new one yet.
 func TestAnotherCoordinatorShowsThatTheLeaderIsNotIsolated(t *testing.T) {
 	for coordinators, wantFrozen := range []bool{true, false} {
 		f := newFleet(3, 1)
@@ -1097,7 +1105,8 @@ func TestAnotherCoordinatorShowsThatTheLeaderIsNotIsolated(t *testing.T) {
 	}
 }
 
-// This test disconnects and reconnects nodes at random, with random answers from guards and witnesses. It checks that:
+// This test disconnects and reconnects nodes at random, with random answers from guards and
+// witnesses. It checks that:
 //   - Pods stay on a node that renews its lease on time.
 //   - Pods stay on a node whose agent has been down for less than Input.AgentGrace.
 //   - No pod moves while failover is frozen.
@@ -1160,7 +1169,8 @@ func TestOnlyLostNodesAreEvacuated(t *testing.T) {
 	})
 }
 
-// If neither the leader nor any witness can reach a machine, failover of its pods is allowed within 2.5 s.
+// If neither the leader nor any witness can reach a machine, failover of its pods is allowed within
+// 2.5 s.
 func TestDeadMachineIsEvacuatedQuickly(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		n := rapid.IntRange(2, 9).Draw(t, "nodes")

@@ -8,10 +8,12 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// decideFreeze either freezes (pauses) failover, or lets the pods of the lost nodes move, by copying these nodes to p.Evacuate. Freezing
-// protects against faults on the coordinator's side. If many nodes have really failed, their pods still move, at a limited rate.
+// decideFreeze either freezes (pauses) failover, or lets the pods of the lost nodes move, by
+// copying these nodes to p.Evacuate. Freezing protects against faults on the coordinator's side. If
+// many nodes have really failed, their pods still move, at a limited rate.
 //
-// A freeze has no timeout, and continues under a new leader. It ends when its cause ends, or when a user resumes failover.
+// A freeze has no timeout, and continues under a new leader. It ends when its cause ends, or when a
+// user resumes failover.
 // docs/reference/failover.md describes the rule under "When failover freezes".
 func (t *Tracker) decideFreeze(p *Plan, in *Input, lost map[string]string) {
 	c := t.countNodes(in)
@@ -36,7 +38,8 @@ func (t *Tracker) decideFreeze(p *Plan, in *Input, lost map[string]string) {
 		return
 	}
 	t.lostAtFreeze = nil
-	// Limit the rate of moves if many nodes are lost. massLoss counts only recently lost nodes, so also check the total.
+	// Limit the rate of moves if many nodes are lost. massLoss counts only recently lost nodes, so
+	// also check the total.
 	if c.massLoss() || isMassLoss(len(lost), c.readyNow+len(lost)) {
 		p.MovesPerSecond = max(1, in.SpareCapacity()/5)
 	}
@@ -45,14 +48,16 @@ func (t *Tracker) decideFreeze(p *Plan, in *Input, lost map[string]string) {
 
 // nodeCounts contains the figures on which decideFreeze bases its decision.
 type nodeCounts struct {
-	// recentlyLost contains the nodes that were lost within lossWindow or caused the current freeze. Their pods may have moved already.
+	// recentlyLost contains the nodes that were lost within lossWindow or caused the current
+	// freeze. Their pods may have moved already.
 	recentlyLost map[string]bool
 	// readyBefore is the number of Ready nodes before these losses.
 	readyBefore int
 	readyNow    int
 	// podsOnLost is true if a recently lost node still has pods.
 	podsOnLost bool
-	// podsOnUnreachable is true if a node on another machine has pods and has been Unreachable for NotReadyAfter.
+	// podsOnUnreachable is true if a node on another machine has pods and has been Unreachable for
+	// NotReadyAfter.
 	podsOnUnreachable bool
 }
 
@@ -68,8 +73,8 @@ func (t *Tracker) countNodes(in *Input) nodeCounts {
 			c.podsOnUnreachable = true
 		}
 		isLost := n.verdict == spec.VerdictLost
-		// This node's verdict is from an earlier leader, or from before a network outage. Count the node as lost only if it is
-		// one of the nodes that caused the current freeze.
+		// This node's verdict is from an earlier leader, or from before a network outage. Count the
+		// node as lost only if it is one of the nodes that caused the current freeze.
 		if n.staleVerdict {
 			isLost = t.lostAtFreeze[s.Node]
 		}
@@ -94,7 +99,8 @@ func (c *nodeCounts) massLoss() bool {
 	return c.podsOnLost && isMassLoss(len(c.recentlyLost), c.readyBefore)
 }
 
-// confirmLosses reports whether all recent losses are confirmed. It makes the plan ask more witnesses about the unconfirmed ones.
+// confirmLosses reports whether all recent losses are confirmed. It makes the plan ask more
+// witnesses about the unconfirmed ones.
 func (t *Tracker) confirmLosses(p *Plan, in *Input, c *nodeCounts) bool {
 	ready, remote := countWitnesses(in, func(s *Signals) bool { return !s.CutOffFromNodes })
 	if len(remote) == 0 {
@@ -114,8 +120,9 @@ func (t *Tracker) confirmLosses(p *Plan, in *Input, c *nodeCounts) bool {
 	return all
 }
 
-// countWitnesses counts, by zone, the Ready nodes that may be asked to test a lost node. The result remote omits the nodes on the
-// coordinator's machine. They share the coordinator's network faults, so they cannot confirm the loss of another machine.
+// countWitnesses counts, by zone, the Ready nodes that may be asked to test a lost node. The result
+// remote omits the nodes on the coordinator's machine. They share the coordinator's network faults,
+// so they cannot confirm the loss of another machine.
 func countWitnesses(in *Input, mayWitness func(*Signals) bool) (ready, remote map[string]int) {
 	ready, remote = map[string]int{}, map[string]int{}
 	for i := range in.Nodes {
@@ -134,11 +141,13 @@ func countWitnesses(in *Input, mayWitness func(*Signals) bool) (ready, remote ma
 // isMassLoss reports whether at least three nodes are lost, and more than a third of the total.
 func isMassLoss(lost, total int) bool { return lost > 2 && 3*lost > total }
 
-// isIsolated reports whether the coordinator reaches fewer than half of the other machines. Its own network may then have failed.
+// isIsolated reports whether the coordinator reaches fewer than half of the other machines. Its own
+// network may then have failed.
 func isIsolated(in *Input) bool { return 2*in.reachable < in.machines }
 
-// Resume unfreezes failover at a user's request, and reports whether it was frozen. Failover then cannot freeze for the duration
-// lossWindow. Only nodes that are lost after that period can cause a new freeze.
+// Resume unfreezes failover at a user's request, and reports whether it was frozen. Failover then
+// cannot freeze for the duration lossWindow. Only nodes that are lost after that period can cause a
+// new freeze.
 func (t *Tracker) Resume(now time.Duration) bool {
 	if t.freezeReason == "" {
 		return false
@@ -151,15 +160,17 @@ func (t *Tracker) Resume(now time.Duration) bool {
 	return true
 }
 
-// countsAsRecent reports whether a lost node counts toward freezing failover. Nodes that caused the current freeze always count.
-// Other nodes count if they were lost in the last lossWindow. Losses before or shortly after a call to Resume do not count.
+// countsAsRecent reports whether a lost node counts toward freezing failover. Nodes that caused the
+// current freeze always count.
+// Other nodes count if they were lost in the last lossWindow. Losses before or shortly after a call
+// to Resume do not count.
 func (t *Tracker) countsAsRecent(name string, n *node, now time.Duration) bool {
 	lostInWindow := n.since >= now-lossWindow && n.since > t.resumedUntil
 	return lostInWindow || t.lostAtFreeze[name]
 }
 
-// confirmed is like confirmedNow, but remembers a true result until a witness reaches the node. Otherwise, a node's loss
-// could become unconfirmed only because different witnesses were asked.
+// confirmed is like confirmedNow, but remembers a true result until a witness reaches the node.
+// Otherwise, a node's loss could become unconfirmed only because different witnesses were asked.
 func (s *Signals) confirmed(readyByZone map[string]int) bool {
 	n := s.state
 	current := s.confirmedNow(readyByZone)
@@ -167,13 +178,15 @@ func (s *Signals) confirmed(readyByZone map[string]int) bool {
 	return n.confirmed || current
 }
 
-// confirmedNow reports whether there is evidence that the node has failed, rather than the coordinator's network. Either of these is
-// enough:
-//   - The node's guard answers, or its port refuses the connection. Both show that the network works.
+// confirmedNow reports whether there is evidence that the node has failed, rather than the
+// coordinator's network. Either of these is enough:
+//   - The node's guard answers, or its port refuses the connection. Both show that the network
+//     works.
 //   - At least half of the possible witnesses cannot reach the node.
 //
-// The possible witnesses are the Ready nodes in other zones (Signals.Domain), or all Ready nodes if no other zone has one. If there
-// are more than maxWitnesses, half of the answers are enough, but at least half of maxWitnesses must confirm.
+// The possible witnesses are the Ready nodes in other zones (Signals.Domain), or all Ready nodes if
+// no other zone has one. If there are more than maxWitnesses, half of the answers are enough, but
+// at least half of maxWitnesses must confirm.
 func (s *Signals) confirmedNow(readyByZone map[string]int) bool {
 	if s.Guard == GuardRefused || s.Guard.answered() {
 		return true

@@ -16,17 +16,19 @@ type Move struct {
 	UID      string
 	From, To string
 	Epoch    int64
-	// Wall is the wall-clock time at which the move began. For a lost node, that is when the node was last seen.
+	// Wall is the wall-clock time at which the move began. For a lost node, that is when the node
+	// was last seen.
 	Wall time.Time
-	// LastSeen is when the old node was last seen. This time and the following ones are on the leader's monotonic clock. Each is
-	// zero if it is unknown or not reached yet.
+	// LastSeen is when the old node was last seen. This time and the following ones are on the
+	// leader's monotonic clock. Each is zero if it is unknown or not reached yet.
 	LastSeen time.Duration
 	// Suspected is when the old node stopped being Ready.
 	Suspected time.Duration
-	// Judged is when the old node was declared Lost. If the pod was moved by asking its agent to stop it, Judged equals Fenced.
+	// Judged is when the old node was declared Lost. If the pod was moved by asking its agent to
+	// stop it, Judged equals Fenced.
 	Judged time.Duration
-	// Fenced is when the old instance was certainly dead. Pods of the class "fast" move without waiting, so their Fenced and
-	// Judged times are equal.
+	// Fenced is when the old instance was certainly dead. Pods of the class "fast" move without
+	// waiting, so their Fenced and Judged times are equal.
 	Fenced time.Duration
 	// Bound is when the new binding was written.
 	Bound time.Duration
@@ -38,7 +40,8 @@ type Move struct {
 	Ready time.Duration
 }
 
-// Record returns the move in its stored form. A phase with an unknown start or end has the duration -1.
+// Record returns the move in its stored form. A phase with an unknown start or end has the duration
+// -1.
 func (m *Move) Record() *spec.Failover {
 	phase := func(from, to time.Duration) time.Duration {
 		if to == 0 || from == 0 {
@@ -61,14 +64,17 @@ type Span struct {
 	// Phase is detect, confirm, fence, place, deliver, start or ready.
 	Phase      string
 	Start, End time.Time
-	// Reached is true if the phase was completed. It is false if the move was abandoned during this phase.
+	// Reached is true if the phase was completed. It is false if the move was abandoned during this
+	// phase.
 	Reached bool
 }
 
-// Spans returns the phases of the move in order. If the pod never became ready, its unfinished phase ends at the current time.
+// Spans returns the phases of the move in order. If the pod never became ready, its unfinished
+// phase ends at the current time.
 // Other phases are omitted if their start or end is unknown.
 //
-// Both arguments are the current time: the first on the leader's monotonic clock, the second on the wall clock.
+// Both arguments are the current time: the first on the leader's monotonic clock, the second on the
+// wall clock.
 func (m *Move) Spans(now time.Duration, wall time.Time) []Span {
 	at := func(moment time.Duration) time.Time { return wall.Add(moment - now) }
 	moments := [...]time.Duration{m.LastSeen, m.Suspected, m.Judged, m.Fenced, m.Bound, m.Delivered, m.Running, m.Ready}
@@ -92,8 +98,8 @@ func (m *Move) Spans(now time.Duration, wall time.Time) []Span {
 	return spans
 }
 
-// Observe updates m.Running and m.Ready from the pod's status, and reports whether either has changed. It ignores a status with a
-// different UID or epoch.
+// Observe updates m.Running and m.Ready from the pod's status, and reports whether either has
+// changed. It ignores a status with a different UID or epoch.
 func (m *Move) Observe(now time.Duration, reported *spec.ReportedStatus) bool {
 	if reported == nil || reported.Epoch != m.Epoch || reported.UID != m.UID {
 		return false

@@ -15,8 +15,8 @@ import (
 // The lease TTL and the safety margin of the simulated nodes.
 const lease, margin = 10 * sec, 2 * sec
 
-// network simulates the network between the coordinator and the nodes, and computes the resulting Signals. The nodes can always
-// reach each other.
+// network simulates the network between the coordinator and the nodes, and computes the resulting
+// Signals. The nodes can always reach each other.
 type network struct {
 	*fleet
 	// random returns a duration between 0 and limit, in steps of 100 ms.
@@ -128,7 +128,8 @@ func (w *network) step(d time.Duration) {
 	w.tick(d)
 }
 
-// updateGossip simulates gossip. A member is alive if the coordinator can reach it directly or through another member.
+// updateGossip simulates gossip. A member is alive if the coordinator can reach it directly or
+// through another member.
 func (w *network) updateGossip(i int, now time.Duration) {
 	p, s := &w.paths[i], &w.nodes[i]
 	alive := p.udp || !p.dead && slices.ContainsFunc(w.paths, func(o path) bool { return o.udp && !o.dead })
@@ -189,8 +190,8 @@ func (w *network) pollNode(i int, now time.Duration) {
 	}
 }
 
-// outage simulates a random outage. It suspends or restarts the coordinator, or cuts it off from some nodes for a while. It calls
-// check after each step.
+// outage simulates a random outage. It suspends or restarts the coordinator, or cuts it off from
+// some nodes for a while. It calls check after each step.
 func (w *network) outage(t *rapid.T, check func()) {
 	tcp, udp, guard := false, false, false
 	switch rapid.SampledFrom([]string{"all", "all", "gossip", "tcp", "sessions", "suspended", "restarted"}).Draw(t, "kind of outage") {
@@ -223,8 +224,8 @@ func (w *network) outage(t *rapid.T, check func()) {
 		}
 		restore[i]()
 	}
-	// At random times, a node also loses all connectivity for up to 5 s. blips has the end time for each such node, and 0 for
-	// the others.
+	// At random times, a node also loses all connectivity for up to 5 s. blips has the end time for
+	// each such node, and 0 for the others.
 	blips := make([]time.Duration, len(w.paths))
 	for range rapid.IntRange(1, 600).Draw(t, "length") {
 		if i := int(w.random(100*sec) / (100 * ms)); i < len(blips) && blips[i] == 0 {
@@ -254,7 +255,8 @@ func (w *network) outage(t *rapid.T, check func()) {
 	}
 }
 
-// Failures of the coordinator's own network must never evacuate a healthy node or mark it as flapping.
+// Failures of the coordinator's own network must never evacuate a healthy node or mark it as
+// flapping.
 func TestNoOutageOfTheCoordinatorsNetworkMovesAPod(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		n := rapid.IntRange(1, 12).Draw(t, "nodes")
@@ -289,8 +291,9 @@ func TestNoOutageOfTheCoordinatorsNetworkMovesAPod(t *testing.T) {
 	})
 }
 
-// A coordinator that may be isolated does not declare a node lost just because it is silent. It needs evidence from the node's
-// machine, such as a refused connection, or from a witness on another machine.
+// A coordinator that may be isolated does not declare a node lost just because it is silent. It
+// needs evidence from the node's machine, such as a refused connection, or from a witness on
+// another machine.
 func TestIsolatedCoordinatorMovesNothing(t *testing.T) {
 	for _, c := range []struct {
 		name  string
@@ -427,7 +430,8 @@ func TestADeadNodeIsFoundAsFastAfterAnOutageAsBefore(t *testing.T) {
 	}
 }
 
-// A node can look lost because of the outage itself, for example when it shares a machine with a coordinator whose address has changed.
+// A node can look lost because of the outage itself, for example when it shares a machine with a
+// coordinator whose address has changed.
 func TestANodeThatWasLostDuringAnOutageGetsTimeToReconnect(t *testing.T) {
 	for _, returns := range []bool{true, false} {
 		f := newFleet(3, 1)

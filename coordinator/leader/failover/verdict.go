@@ -7,11 +7,13 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// Silent reports whether a node has stopped responding without closing its session. This suggests a power or network failure,
-// because an agent that merely restarts would close its session. It is false if a poll has reached the node's guard or agent.
+// Silent reports whether a node has stopped responding without closing its session. This suggests a
+// power or network failure, because an agent that merely restarts would close its session. It is
+// false if a poll has reached the node's guard or agent.
 func Silent(s *spec.NodeStatus) bool { return s.UnreachableReason == spec.RenewalsLate }
 
-// These causes appear in several verdicts. Alerts quote a cause, so each says what has happened to the machine, and not how muster knows.
+// These causes appear in several verdicts. Alerts quote a cause, so each says what has happened to
+// the machine, and not how muster knows.
 const (
 	causeAgentDown   = "its agent is down, but the machine is up"
 	causeNothingLeft = "the machine is up, but no agent or pod is running on it"
@@ -24,39 +26,44 @@ type node struct {
 	since   time.Duration
 	// wall is the wall-clock time at which the verdict last changed.
 	wall time.Time
-	// lastSeen is the monotonic time of the last lease renewal. A short lag of the coordinator is added to lastSeen,
-	// so that it does not count against the node.
+	// lastSeen is the monotonic time of the last lease renewal. A short lag of the coordinator is
+	// added to lastSeen, so that it does not count against the node.
 	lastSeen time.Duration
-	// renewed is like lastSeen, but is never adjusted. It is zero if this leader has seen no renewal.
+	// renewed is like lastSeen, but is never adjusted. It is zero if this leader has seen no
+	// renewal.
 	renewed  time.Duration
 	cause    string
 	reason   spec.UnreachableReason // set by judgeAbsent, and cleared by setVerdict for other verdicts
 	notReady bool
 	member   string
-	// partition and paths are copies from Signals. For a Partitioned node, the field verdict stays Ready, and only the method
-	// status returns Partitioned. Such a node still reaches the leader, so it must count as Ready in each decision about other
-	// nodes.
+	// partition and paths are copies from Signals. For a Partitioned node, the field verdict stays
+	// Ready, and only the method status returns Partitioned. Such a node still reaches the leader,
+	// so it must count as Ready in each decision about other nodes.
 	partition string
 	paths     *spec.NodePaths
 	// partitionTime is the wall-clock time at which partition was set, or zero.
 	partitionTime time.Time
-	// staleVerdict is true if the verdict is from a previous leader, or from before the coordinator's network recovered. Pods are
-	// never moved because of such a verdict.
+	// staleVerdict is true if the verdict is from a previous leader, or from before the
+	// coordinator's network recovered. Pods are never moved because of such a verdict.
 	staleVerdict bool
-	// lostInOutage is true if the node has been Lost since the coordinator's network was down. The verdict may be an effect of that
-	// outage, so the node gets as much time to reconnect as the others.
+	// lostInOutage is true if the node has been Lost since the coordinator's network was down. The
+	// verdict may be an effect of that outage, so the node gets as much time to reconnect as the
+	// others.
 	lostInOutage bool
-	// graceExpired is true if the node is Lost because its agent was down for longer than Input.AgentGrace.
+	// graceExpired is true if the node is Lost because its agent was down for longer than
+	// Input.AgentGrace.
 	graceExpired bool
-	// lastSeenRunning is the last monotonic time at which a poll found the agent running but not renewing its lease. While the coordinator is
-	// starved of CPU time, it also advances this time, unless the agent is known to be down.
+	// lastSeenRunning is the last monotonic time at which a poll found the agent running but not
+	// renewing its lease. While the coordinator is starved of CPU time, it also advances this time,
+	// unless the agent is known to be down.
 	lastSeenRunning time.Duration
 	// lastSeenDown is the last monotonic time at which a poll found the agent down.
 	lastSeenDown time.Duration
 	waitStart    time.Duration // when the tracker began to wait for the node to reconnect
 	// reconnected is true if the node has renewed its lease since waitStart.
 	reconnected bool
-	// settled is true if the node was present and had completed its full sync at the last call of Decide.
+	// settled is true if the node was present and had completed its full sync at the last call of
+	// Decide.
 	settled bool
 	// unreachableSince is the monotonic time at which the node stopped being Ready.
 	unreachableSince time.Duration
@@ -68,18 +75,20 @@ type node struct {
 	confirmed        bool          // true once the node's loss is confirmed; see Signals.confirmed
 }
 
-// wasReady reports whether the node has been Ready under this leader, or is assumed to have been Ready shortly before.
+// wasReady reports whether the node has been Ready under this leader, or is assumed to have been
+// Ready shortly before.
 func (n *node) wasReady() bool { return n.lastReady >= 0 }
 
-// present reports whether the node has a session and renews on time, apart from the coordinator's own lag. For a node that is not Ready,
-// only a real lease renewal counts. n.lastSeen is no proof of one, because awaitReconnect also sets that field.
+// present reports whether the node has a session and renews on time, apart from the coordinator's
+// own lag. For a node that is not Ready, only a real lease renewal counts. n.lastSeen is no proof
+// of one, because awaitReconnect also sets that field.
 func (n *node) present(s *Signals, in *Input) bool {
 	onTimeWithoutLag := s.Connected && n.verdict == spec.VerdictReady && in.Now-n.lastSeen <= s.maxRenewalAge()
 	return s.OnTime(in.Now) || onTimeWithoutLag
 }
 
-// judge returns the node's verdict and its cause. It handles nodes that renew on time or are still expected to reconnect. For all
-// other nodes, it calls judgeAbsent.
+// judge returns the node's verdict and its cause. It handles nodes that renew on time or are still
+// expected to reconnect. For all other nodes, it calls judgeAbsent.
 func (n *node) judge(s *Signals, in *Input) (spec.Verdict, string) {
 	mayRun := s.Guard == GuardUnknown || s.Guard == GuardAgentRuns
 	mayReconnect := mayRun && n.awaited(in)
@@ -106,9 +115,9 @@ func (n *node) judge(s *Signals, in *Input) (spec.Verdict, string) {
 	return verdict, cause
 }
 
-// judgeAbsent returns the verdict for a node that does not renew its lease. The verdict is based on the node's guard, the
-// witnesses and the lease. The result known is false if judgeAbsent has no new information and just repeats an earlier Lost or
-// AgentDown verdict.
+// judgeAbsent returns the verdict for a node that does not renew its lease. The verdict is based on
+// the node's guard, the witnesses and the lease. The result known is false if judgeAbsent has no
+// new information and just repeats an earlier Lost or AgentDown verdict.
 func (n *node) judgeAbsent(s *Signals, in *Input) (v spec.Verdict, cause string, known bool) {
 	reason := spec.SessionDown
 	why := "its agent is not connected"
@@ -134,10 +143,12 @@ func (n *node) judgeAbsent(s *Signals, in *Input) (v spec.Verdict, cause string,
 	allSilent := s.Responded > 0 && silent >= s.Responded
 	witnessed := len(domains) >= 2 || allSilent
 	delayed := n.mayBeDelayed(s, in)
-	// If the node is on the coordinator's machine, the same overload may keep its guard from answering.
+	// If the node is on the coordinator's machine, the same overload may keep its guard from
+	// answering.
 	sharesOverload := delayed && s.Local
-	// The guard is a small process that outlives the agent. If the machine was still running when the agent exited, a guard that does not
-	// respond is probably behind a firewall. The machine is probably not lost.
+	// The guard is a small process that outlives the agent. If the machine was still running when
+	// the agent exited, a guard that does not respond is probably behind a firewall. The machine is
+	// probably not lost.
 	silentAfterExit := s.AgentExited && s.Guard == GuardSilent && !cutOff && n.verdict != spec.VerdictLost
 	hasGrace := s.RestartGrace > 0 || in.Now-n.lastSeen < in.AgentGrace
 	awaitsAgent := s.AgentExited || n.verdict == spec.VerdictAgentDown
@@ -151,11 +162,13 @@ func (n *node) judgeAbsent(s *Signals, in *Input) (v spec.Verdict, cause string,
 	case s.Guard == GuardRefused:
 		return spec.VerdictLost, "the machine is up, but muster is not running on it", true
 	case s.OtherBoot && awaitsAgent && !cutOff:
-		// The new owner of a dead machine's address resets its session, which looks like an exit of the agent. No pod is left to wait for.
+		// The new owner of a dead machine's address resets its session, which looks like an exit of
+		// the agent. No pod is left to wait for.
 		return spec.VerdictLost, "the machine has rebooted, or another one has its address", true
 	case silentAfterExit && hasGrace && n.lastSeenDown > n.lastSeen:
-		// The node's guard process does not respond now, but it has responded since the agent exited. So no firewall blocks it, and the machine
-		// may really be off. The verdict Unreachable leaves the pods on the node, but takes them out of their Services.
+		// The node's guard process does not respond now, but it has responded since the agent
+		// exited. So no firewall blocks it, and the machine may really be off. The verdict
+		// Unreachable leaves the pods on the node, but takes them out of their Services.
 		n.reason = reason
 		return spec.VerdictUnreachable, "its agent is down, and the machine no longer answers", true
 	case silentAfterExit && hasGrace:
@@ -164,7 +177,8 @@ func (n *node) judgeAbsent(s *Signals, in *Input) (v spec.Verdict, cause string,
 		return spec.VerdictLost, n.describeSilence(s.Node, silent, in.Wall), true
 	case s.LeaseExpired && !delayed && s.Guard != GuardUnknown && in.Now-in.impairedAt >= in.LeaseTTL+reconnectWait:
 		if starting && (n.verdict != spec.VerdictLost || n.graceExpired) {
-			// The lease has expired while the agent was down. The agent is starting again, so do not declare the node Lost.
+			// The lease has expired while the agent was down. The agent is starting again, so do
+			// not declare the node Lost.
 			return spec.VerdictAgentDown, causeStarting, true
 		}
 		return spec.VerdictLost, why + ", and its lease has expired", true
@@ -185,8 +199,9 @@ func (n *node) judgeAbsent(s *Signals, in *Input) (v spec.Verdict, cause string,
 	return spec.VerdictUnreachable, why, true
 }
 
-// describeSilence returns the cause for a node that answers neither the coordinator nor the given number of witnesses. A node gets that
-// verdict within seconds, so the verdict's time is exact enough. A new leader knows that time too.
+// describeSilence returns the cause for a node that answers neither the coordinator nor the given
+// number of witnesses. A node gets that verdict within seconds, so the verdict's time is exact
+// enough. A new leader knows that time too.
 func (n *node) describeSilence(name string, witnesses int, now time.Time) string {
 	since := now
 	if n.verdict == spec.VerdictLost {
@@ -199,9 +214,10 @@ func (n *node) describeSilence(name string, witnesses int, now time.Time) string
 	return cause
 }
 
-// needsWrite reports whether the stored status is out of date. That may also be the result of an earlier write that has
-// failed. To save writes, a change of only the cause is usually not stored. It is stored only if the node renews its lease,
-// or if the UnreachableReason changes to or from CutOff.
+// needsWrite reports whether the stored status is out of date. That may also be the result of an
+// earlier write that has failed. To save writes, a change of only the cause is usually not stored.
+// It is stored only if the node renews its lease, or if the UnreachableReason changes to or from
+// CutOff.
 func needsWrite(status *spec.NodeStatus, s *Signals) bool {
 	newCause := status.Verdict.Renews() && s.StoredCause != status.Cause
 	newReason := (s.StoredReason == spec.CutOff) != (status.UnreachableReason == spec.CutOff)
@@ -209,7 +225,8 @@ func needsWrite(status *spec.NodeStatus, s *Signals) bool {
 	return s.Stored != status.Verdict || s.StoredNotReady != status.PodsNotReady || newCause || newReason || newConnectivity
 }
 
-// setVerdict records a verdict and reports whether it has changed. It also counts how often the node was lost, to detect flapping.
+// setVerdict records a verdict and reports whether it has changed. It also counts how often the
+// node was lost, to detect flapping.
 func (n *node) setVerdict(v spec.Verdict, cause string, s *Signals, in *Input) bool {
 	if v == spec.VerdictReady {
 		n.lastReady = in.Now

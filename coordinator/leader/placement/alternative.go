@@ -2,8 +2,9 @@ package placement
 
 import "slices"
 
-// CanMove reports for each pod whether it would start on another node if it moved now. Each pod must still be in Node.Bound of the node
-// that its ExcludeNode names, together with another replica. The pods are judged independently.
+// CanMove reports for each pod whether it would start on another node if it moved now. Each pod
+// must still be in Node.Bound of the node that its ExcludeNode names, together with another
+// replica. The pods are judged independently.
 func CanMove(nodes []Node, pods []Pod) []bool {
 	f := newScheduler(nodes, pods)
 	results := make([]bool, len(pods))
@@ -21,7 +22,8 @@ func (f *scheduler) destination(p *Pod) (best *node) {
 		return nil
 	}
 	s := f.search(p)
-	// The pod leaves its topology domain. Required affinity needs no such correction, because another replica stays on the node.
+	// The pod leaves its topology domain. Required affinity needs no such correction, because
+	// another replica stays on the node.
 	s.addToSpread(from, -1)
 	defer s.addToSpread(from, 1)
 	s.updateSpreadMinima()

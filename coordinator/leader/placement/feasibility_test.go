@@ -33,7 +33,8 @@ func TestFeasibilityIsExactWithoutInterPodRules(t *testing.T) {
 			}
 		}
 	}
-	// With -short, a run has only 20 cases, and it may be that no pod fits in any of them. So repeat the run until one has fitted.
+	// With -short, a run has only 20 cases, and it may be that no pod fits in any of them. So
+	// repeat the run until one has fitted.
 	for range 20 {
 		rapid.Check(t, property)
 		if fitted > 0 {

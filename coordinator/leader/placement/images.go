@@ -8,11 +8,12 @@ import (
 )
 
 const (
-	// pullPenalty expresses the cost of an image pull as a number of pods. A node that lacks a pod's images is ranked as if it
-	// already ran this many more copies of the pod.
+	// pullPenalty expresses the cost of an image pull as a number of pods. A node that lacks a
+	// pod's images is ranked as if it already ran this many more copies of the pod.
 	pullPenalty = 3
-	// maxPreranked is the limit for rare images. A pod's images are rare if at most this many nodes have all of them. To save time, the
-	// scheduler then ranks these few nodes before it searches the other nodes.
+	// maxPreranked is the limit for rare images. A pod's images are rare if at most this many nodes
+	// have all of them. To save time, the scheduler then ranks these few nodes before it searches
+	// the other nodes.
 	maxPreranked = 256
 )
 
@@ -36,7 +37,8 @@ func (p *Pod) setImages(s *spec.PodSpec) {
 	p.LocalImages = slices.Compact(p.LocalImages)
 }
 
-// noSpaceFor checks whether the node recently ran out of disk space while pulling one of the pod's images. It returns that image, or "".
+// noSpaceFor checks whether the node recently ran out of disk space while pulling one of the pod's
+// images. It returns that image, or "".
 func (n *node) noSpaceFor(p *Pod) string {
 	for _, image := range n.NoSpaceFor {
 		if slices.Contains(p.Images, image) {
@@ -46,15 +48,18 @@ func (n *node) noSpaceFor(p *Pod) string {
 	return ""
 }
 
-// imageIndex maps each image to the nodes that store it. It covers only the images of the pods that are being placed.
+// imageIndex maps each image to the nodes that store it. It covers only the images of the pods that
+// are being placed.
 type imageIndex struct {
-	// nodes maps each image to the sorted indexes of the nodes that store it. It also caches the nodes that store a whole set of
-	// images. The key of such an entry is the image names, joined with spaces.
+	// nodes maps each image to the sorted indexes of the nodes that store it. It also caches the
+	// nodes that store a whole set of images. The key of such an entry is the image names, joined
+	// with spaces.
 	nodes map[string][]int32
 	// imported has the images that some node reports as imported.
 	imported map[string]bool
-	// importers maps each image to the sorted indexes of the nodes that have imported it. An old agent does not report where an image
-	// came from. Its copy counts as imported here, or else all pods would go to the first node that is upgraded.
+	// importers maps each image to the sorted indexes of the nodes that have imported it. An old
+	// agent does not report where an image came from. Its copy counts as imported here, or else all
+	// pods would go to the first node that is upgraded.
 	importers map[string][]int32
 	// lowOnSpace marks the nodes where a pull recently failed on a full disk.
 	lowOnSpace []bool
@@ -93,7 +98,8 @@ func newImageIndex(nodes []*node, pods []Pod) imageIndex {
 	return x
 }
 
-// holders returns the sorted indexes of the nodes that store all of the images. The caller must not modify the result.
+// holders returns the sorted indexes of the nodes that store all of the images. The caller must not
+// modify the result.
 func (x *imageIndex) holders(images []string) []int32 {
 	key := strings.Join(images, " ")
 	all, cached := x.nodes[key]
@@ -107,8 +113,9 @@ func (x *imageIndex) holders(images []string) []int32 {
 	return all
 }
 
-// imports has one entry for each image of a pod that some node has imported: the sorted indexes of these nodes. No registry may have
-// such an image, or a registry may have a stranger's image under that name.
+// imports has one entry for each image of a pod that some node has imported: the sorted indexes of
+// these nodes. No registry may have such an image, or a registry may have a stranger's image under
+// that name.
 type imports [][]int32
 
 func (x *imageIndex) importsOf(p *Pod) (all imports) {
@@ -130,10 +137,12 @@ func (all imports) missingOn(node int32) (missing int32) {
 	return missing
 }
 
-// awaitedImporter returns a node for which the pod should wait instead of going to the node best, or nil.
+// awaitedImporter returns a node for which the pod should wait instead of going to the node best,
+// or nil.
 //
-// In a rollout, a terminating pod can fill the node with the imported image. Elsewhere, its successor might never start. A pod that
-// moves does not wait, because a failover must not depend on another pod's grace period.
+// In a rollout, a terminating pod can fill the node with the imported image. Elsewhere, its
+// successor might never start. A pod that moves does not wait, because a failover must not depend
+// on another pod's grace period.
 func (f *scheduler) awaitedImporter(s *search, p *Pod, best *node) *node {
 	missing := s.imports.missingOn(best.index)
 	if missing == 0 || p.Moving {
@@ -152,12 +161,14 @@ func contains(sorted []int32, node int32) bool {
 	return found
 }
 
-// imagePenalty makes the scheduler prefer nodes that already have all of a pod's images. The order among the other nodes does not change.
+// imagePenalty makes the scheduler prefer nodes that already have all of a pod's images. The order
+// among the other nodes does not change.
 type imagePenalty struct {
 	holders           []int32
 	lowOnSpace        []bool
 	neverPull, moving bool
-	// load is the extra load that the scheduler assumes for a node that must pull an image. It equals pullPenalty copies of the pod.
+	// load is the extra load that the scheduler assumes for a node that must pull an image. It
+	// equals pullPenalty copies of the pod.
 	load int64
 }
 
@@ -194,10 +205,12 @@ func (f *scheduler) preferImages(s *search, p *Pod) {
 	}
 }
 
-// nextUnvisited returns the best rank that a node in s.unvisited can have, or false if no node is left.
+// nextUnvisited returns the best rank that a node in s.unvisited can have, or false if no node is
+// left.
 //
-// For rare images (see maxPreranked), preferImages has already put the nodes that have the images into s.visited. nextUnvisited then
-// considers only the nodes that lack an image, and adds the cost of the image pull to the rank.
+// For rare images (see maxPreranked), preferImages has already put the nodes that have the images
+// into s.visited. nextUnvisited then considers only the nodes that lack an image, and adds the cost
+// of the image pull to the rank.
 func (s *search) nextUnvisited() (rank, bool) {
 	for ; len(s.unvisited) > 0; s.unvisited = s.unvisited[1:] {
 		r := s.unvisited[0]

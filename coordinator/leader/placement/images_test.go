@@ -11,7 +11,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// nodeWithImages returns a Ready node that stores the given images and runs the given number of pods. All pods have the given owner.
+// nodeWithImages returns a Ready node that stores the given images and runs the given number of
+// pods. All pods have the given owner.
 func nodeWithImages(name string, pods int, owner string, images ...string) Node {
 	n := ready(name)
 	n.Images = []spec.NodeImage{{Names: images}}
@@ -192,7 +193,8 @@ func TestStandbyImagesOfANodeAreLimited(t *testing.T) {
 	}
 }
 
-// BenchmarkImages uses 5,000 nodes and 150,000 pods. The pods form 15,000 groups, and each group has a different image.
+// BenchmarkImages uses 5,000 nodes and 150,000 pods. The pods form 15,000 groups, and each group
+// has a different image.
 func BenchmarkImages(b *testing.B) {
 	nodes, groups := make([]Node, 5000), make([]Group, 15_000)
 	for i := range nodes {

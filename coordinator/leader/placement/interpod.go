@@ -6,12 +6,14 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// This file implements the inter-pod rules: pod affinity, pod anti-affinity and topology spread. They count pods per domain,
-// which is a set of nodes with the same value of a label. Counters are created on first use and then updated incrementally.
+// This file implements the inter-pod rules: pod affinity, pod anti-affinity and topology spread.
+// They count pods per domain, which is a set of nodes with the same value of a label. Counters are
+// created on first use and then updated incrementally.
 
 // topology divides the nodes into domains by the value of one label.
 type topology struct {
-	// domains maps each node index to the node's topology domain, or to -1 if the node lacks the topologyKey label.
+	// domains maps each node index to the node's topology domain, or to -1 if the node lacks the
+	// topologyKey label.
 	domains []int32
 	// size is the number of topology domains.
 	size int
@@ -23,7 +25,8 @@ type topology struct {
 type counter struct {
 	matches  func(namespace string, labels map[string]string) bool
 	topology *topology
-	// eligible selects the nodes whose pods are counted. It is indexed by node. A nil slice selects all nodes.
+	// eligible selects the nodes whose pods are counted. It is indexed by node. A nil slice selects
+	// all nodes.
 	eligible []bool
 	// skipTerminating excludes pods that are being deleted.
 	skipTerminating bool
@@ -41,21 +44,22 @@ func (c *counter) add(node int32) {
 	c.total++
 }
 
-// term is an affinity or anti-affinity term of pods that are already placed. It affects the placement of each new pod that it
-// matches. Equal terms of different pods are stored only once.
+// term is an affinity or anti-affinity term of pods that are already placed. It affects the
+// placement of each new pod that it matches. Equal terms of different pods are stored only once.
 type term struct {
 	matches  func(namespace string, labels map[string]string) bool
 	topology *topology
-	// forbidden counts the placed pods that have this term as a required anti-affinity. It is indexed by topology domain, and is
-	// nil if there are no such pods.
+	// forbidden counts the placed pods that have this term as a required anti-affinity. It is
+	// indexed by topology domain, and is nil if there are no such pods.
 	forbidden []int32
-	// weights has this term's total weight in each topology domain. Each placed pod that lists the term as preferred adds to it.
+	// weights has this term's total weight in each topology domain. Each placed pod that lists the
+	// term as preferred adds to it.
 	// Anti-affinity weights are negative. The slice is nil if there are no such pods.
 	weights []int64
 }
 
-// contribution is the effect of one affinity or anti-affinity term of a placed pod. It forbids the pod's topology domain for
-// matching pods, or changes that domain's score.
+// contribution is the effect of one affinity or anti-affinity term of a placed pod. It forbids the
+// pod's topology domain for matching pods, or changes that domain's score.
 type contribution struct {
 	term     *term
 	required bool
@@ -73,7 +77,8 @@ func (c *contribution) add(node int32) {
 	}
 }
 
-// podSet groups the placed pods with the same namespace and labels, so that a selector is evaluated once for all of them.
+// podSet groups the placed pods with the same namespace and labels, so that a selector is evaluated
+// once for all of them.
 type podSet struct {
 	namespace string
 	labels    map[string]string
@@ -97,12 +102,13 @@ type interPodState struct {
 	podSets       map[string]*podSet
 }
 
-// interPodRules contains the inter-pod rules that apply to the pod being placed. Pods with the same placement requirements share
-// one interPodRules value.
+// interPodRules contains the inter-pod rules that apply to the pod being placed. Pods with the same
+// placement requirements share one interPodRules value.
 type interPodRules struct {
 	// antiAffinity has one counter for each required anti-affinity term.
 	antiAffinity []*counter
-	// matchingTerms lists the affinity and anti-affinity terms that select this pod. They belong to pods that are already placed.
+	// matchingTerms lists the affinity and anti-affinity terms that select this pod. They belong to
+	// pods that are already placed.
 	matchingTerms []*term
 	// affinity has one counter for each required affinity term.
 	affinity []*counter
@@ -114,14 +120,18 @@ type interPodRules struct {
 	soft          []*spread
 	preferred     []preferredTerm
 	weightedTerms []*term // the preferred affinity and anti-affinity terms of placed pods that match this pod
-	// contributions describes how the pod's own affinity terms affect later pods, once it is placed.
+	// contributions describes how the pod's own affinity terms affect later pods, once it is
+	// placed.
 	contributions []contribution
-	// counted lists the pod counters whose selectors match this pod. Placing the pod increments them.
+	// counted lists the pod counters whose selectors match this pod. Placing the pod increments
+	// them.
 	counted []*counter
 	podSet  *podSet
-	// terms is the index in scheduler.termList at which the next call of syncInterPodRules continues.
+	// terms is the index in scheduler.termList at which the next call of syncInterPodRules
+	// continues.
 	terms int
-	// counters is the index in scheduler.counters at which the next call of syncInterPodRules continues.
+	// counters is the index in scheduler.counters at which the next call of syncInterPodRules
+	// continues.
 	counters int
 }
 
@@ -135,7 +145,8 @@ type preferredTerm struct {
 type spread struct {
 	*counter
 	maxSkew int32
-	// domains marks the topology domains with at least one node that this constraint takes into account.
+	// domains marks the topology domains with at least one node that this constraint takes into
+	// account.
 	domains []bool
 	// size is the number of true elements in domains.
 	size       int32
@@ -208,7 +219,8 @@ func (f *scheduler) topology(label string) *topology {
 	return t
 }
 
-// contributionsOf returns how a pod's affinity and anti-affinity terms affect the pods that are placed after it. Results are cached.
+// contributionsOf returns how a pod's affinity and anti-affinity terms affect the pods that are
+// placed after it. Results are cached.
 func (f *scheduler) contributionsOf(namespace string, a *spec.Affinity) []contribution {
 	if !hasInterPodTerms(a) {
 		return nil
@@ -234,8 +246,8 @@ func (f *scheduler) contributionsOf(namespace string, a *spec.Affinity) []contri
 	return out
 }
 
-// contributionOf returns the effect of t, an affinity term of a pod on a node, on the placement of other pods. Pass a weight of 0
-// for a required anti-affinity term.
+// contributionOf returns the effect of t, an affinity term of a pod on a node, on the placement of
+// other pods. Pass a weight of 0 for a required anti-affinity term.
 func (f *scheduler) contributionOf(namespace string, t *spec.PodTerm, weight int64) contribution {
 	f.writer.b = f.writer.b[:0]
 	f.writer.text(namespace)
@@ -262,7 +274,8 @@ func matcher(ownNamespace string, t *spec.PodTerm) func(string, map[string]strin
 	}
 }
 
-// count initializes the counter c from the pods placed so far. It also registers c, so that later placements update it.
+// count initializes the counter c from the pods placed so far. It also registers c, so that later
+// placements update it.
 func (f *scheduler) count(c *counter) *counter {
 	c.pods = make([]int32, c.topology.size)
 	for _, podSet := range f.podSets {
@@ -279,8 +292,8 @@ func (f *scheduler) count(c *counter) *counter {
 	return c
 }
 
-// initInterPodRules prepares s to check the pod's affinity, anti-affinity and topology spread rules. It creates counters for the
-// pods that these rules select.
+// initInterPodRules prepares s to check the pod's affinity, anti-affinity and topology spread
+// rules. It creates counters for the pods that these rules select.
 func (f *scheduler) initInterPodRules(s *search, p *Pod) {
 	if !f.interPod {
 		return
@@ -363,8 +376,10 @@ func (f *scheduler) spread(p *Pod, c *spec.SpreadConstraint) *spread {
 	return out
 }
 
-// eligibleForSpread reports whether a topology spread constraint of p takes the node into account. Only Ready nodes are eligible.
-// Otherwise a lost zone would count as a zone with too few pods, and maxSkew would block failover to the other zones.
+// eligibleForSpread reports whether a topology spread constraint of p takes the node into account.
+// Only Ready nodes are eligible.
+// Otherwise a lost zone would count as a zone with too few pods, and maxSkew would block failover
+// to the other zones.
 func (n *node) eligibleForSpread(p *Pod, c *spec.SpreadConstraint) bool {
 	if !n.Ready || n.NoPods {
 		return false
@@ -379,8 +394,8 @@ func (n *node) eligibleForSpread(p *Pod, c *spec.SpreadConstraint) bool {
 	return acceptsCordon && n.untolerated(p) == nil
 }
 
-// syncInterPodRules updates s with the affinity terms that match p, and with the counters that must count p. It skips the terms
-// and counters that an earlier call has checked for s.
+// syncInterPodRules updates s with the affinity terms that match p, and with the counters that must
+// count p. It skips the terms and counters that an earlier call has checked for s.
 func (f *scheduler) syncInterPodRules(s *search, p *Pod) {
 	for ; s.terms < len(f.termList); s.terms++ {
 		if t := f.termList[s.terms]; t.matches(p.Name.Namespace, p.Labels) {
@@ -400,7 +415,8 @@ func (f *scheduler) syncInterPodRules(s *search, p *Pod) {
 	}
 }
 
-// countPlaced adds a newly placed pod to the counters for pod affinity, anti-affinity and topology spread.
+// countPlaced adds a newly placed pod to the counters for pod affinity, anti-affinity and topology
+// spread.
 func (f *scheduler) countPlaced(s *search, n *node) {
 	if !f.interPod {
 		return
@@ -414,8 +430,8 @@ func (f *scheduler) countPlaced(s *search, n *node) {
 	}
 }
 
-// filterInterPod checks a node against the inter-pod rules. It returns the reason for rejecting the node, if any. Call
-// updateSpreadMinima first.
+// filterInterPod checks a node against the inter-pod rules. It returns the reason for rejecting the
+// node, if any. Call updateSpreadMinima first.
 func (s *interPodRules) filterInterPod(node int32) reason {
 	for _, c := range s.antiAffinity {
 		if d := c.topology.domains[node]; d != none && c.pods[d] > 0 {
@@ -442,8 +458,8 @@ func (s *interPodRules) filterInterPod(node int32) reason {
 	return fits
 }
 
-// satisfiesAffinity reports whether a node satisfies the required pod affinity. As in Kubernetes, a pod that matches its own
-// terms may go to any domain if no matching pod exists yet.
+// satisfiesAffinity reports whether a node satisfies the required pod affinity. As in Kubernetes, a
+// pod that matches its own terms may go to any domain if no matching pod exists yet.
 func (s *interPodRules) satisfiesAffinity(node int32) bool {
 	some, all := false, true
 	for _, c := range s.affinity {
@@ -458,7 +474,8 @@ func (s *interPodRules) satisfiesAffinity(node int32) bool {
 	return all || isFirstMatch
 }
 
-// updateSpreadMinima recomputes, for each DoNotSchedule constraint, the lowest number of pods in any domain.
+// updateSpreadMinima recomputes, for each DoNotSchedule constraint, the lowest number of pods in
+// any domain.
 func (s *interPodRules) updateSpreadMinima() {
 	for _, c := range s.hard {
 		c.minPods = -1

@@ -383,8 +383,8 @@ type placedPod struct {
 	leaving   bool
 }
 
-// violatedRule is a naive reference implementation of the scheduling rules in the Kubernetes documentation. It returns the rule
-// that keeps pod p off node n, or "" if the pod fits.
+// violatedRule is a naive reference implementation of the scheduling rules in the Kubernetes
+// documentation. It returns the rule that keeps pod p off node n, or "" if the pod fits.
 func violatedRule(nodes []Node, there []placedPod, p *Pod, n *Node) string {
 	taints := n.Taints
 	if n.Cordoned {
@@ -693,7 +693,8 @@ func TestInterPodRulesMatchReference(t *testing.T) {
 	})
 }
 
-// bound adds the placed pods to their nodes. It returns the updated nodes and the pods that were not placed.
+// bound adds the placed pods to their nodes. It returns the updated nodes and the pods that were
+// not placed.
 func bound(nodes []Node, pods []Pod, results []Result) (after []Node, left []Pod) {
 	at := map[string][]Bound{}
 	for i, r := range results {
@@ -745,7 +746,8 @@ func TestRepeatedPlacementConverges(t *testing.T) {
 	})
 }
 
-// benchNodes returns 5,000 nodes in five zones. Each node runs 30 pods. The pods belong to 300 Deployments in total.
+// benchNodes returns 5,000 nodes in five zones. Each node runs 30 pods. The pods belong to 300
+// Deployments in total.
 func benchNodes() []Node {
 	nodes := make([]Node, 5000)
 	for i := range nodes {

@@ -8,8 +8,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// node is a Node together with its remaining capacity. The capacity never grows during a Round. For better CPU cache locality,
-// the fields used by scheduler.scan come first.
+// node is a Node together with its remaining capacity. The capacity never grows during a Round. For
+// better CPU cache locality, the fields used by scheduler.scan come first.
 type node struct {
 	load       int64
 	free       spec.ResourceList
@@ -45,8 +45,8 @@ func (n *node) updateLoad() {
 	n.load = n.share(n.Allocatable.MilliCPU-n.free.MilliCPU, n.Allocatable.MemoryBytes-n.free.MemoryBytes)
 }
 
-// share returns the size of a request relative to the node, in thousandths. It computes this for CPU and for memory, and returns
-// the larger value.
+// share returns the size of a request relative to the node, in thousandths. It computes this for
+// CPU and for memory, and returns the larger value.
 func (n *node) share(milliCPU, memoryBytes int64) int64 {
 	of := func(part, all int64) int64 {
 		if all <= 0 {
@@ -57,7 +57,8 @@ func (n *node) share(milliCPU, memoryBytes int64) int64 {
 	return max(of(milliCPU, n.Allocatable.MilliCPU), of(memoryBytes, n.Allocatable.MemoryBytes))
 }
 
-// filterStatic applies the filters that do not depend on other pods. It returns the first reason for rejecting the node, if any.
+// filterStatic applies the filters that do not depend on other pods. It returns the first reason
+// for rejecting the node, if any.
 func (n *node) filterStatic(p *Pod) reason {
 	switch {
 	case p.NodeName != "" && p.NodeName != n.Name:
@@ -112,8 +113,9 @@ func (n *node) hostRefusal(p *Pod) string {
 	return n.HostPolicy.Refusal(p.RunAs, n.Lacks&RunImages == 0)
 }
 
-// filterResources checks ExcludeNode, the pod limit, host ports, CPU and memory. It checks CPU or memory only if the pod requests that
-// resource. For example, a pod without a CPU request fits on a node whose CPU is overcommitted.
+// filterResources checks ExcludeNode, the pod limit, host ports, CPU and memory. It checks CPU or
+// memory only if the pod requests that resource. For example, a pod without a CPU request fits on a
+// node whose CPU is overcommitted.
 func (n *node) filterResources(p *Pod) reason {
 	switch {
 	case p.ExcludeNode != "" && p.ExcludeNode == n.Name:
@@ -144,7 +146,8 @@ func (p *Pod) accepts(n *node) bool {
 	return p.Affinity == nil || p.Affinity.Node.Required == nil || p.Affinity.Node.Required.Matches(n.Name, n.Labels)
 }
 
-// forbidsHostPath reports whether a path is outside the node's allowed directories. It compares names only. The agent checks symlinks.
+// forbidsHostPath reports whether a path is outside the node's allowed directories. It compares
+// names only. The agent checks symlinks.
 func (n *node) forbidsHostPath(mounted string) bool {
 	return !slices.ContainsFunc(n.HostPaths, func(dir string) bool {
 		return mounted == dir || dir == "/" || strings.HasPrefix(mounted, dir+"/")
@@ -160,7 +163,8 @@ func tolerates(all []spec.Toleration, taint *spec.Taint) bool {
 	return false
 }
 
-// untolerated returns the first NoSchedule or NoExecute taint that the pod does not tolerate, or nil.
+// untolerated returns the first NoSchedule or NoExecute taint that the pod does not tolerate, or
+// nil.
 func (n *node) untolerated(p *Pod) *spec.Taint {
 	for i := range n.Taints {
 		if t := &n.Taints[i]; t.Effect != spec.PreferNoSchedule && !tolerates(p.Tolerations, t) {

@@ -331,7 +331,8 @@ func placeNaively(nodes []Node, pods []Pod) []Result {
 	return results
 }
 
-// draw generates a few random nodes and pods. Some of the pods have identical placement requirements.
+// draw generates a few random nodes and pods. Some of the pods have identical placement
+// requirements.
 func draw(t *rapid.T) ([]Node, []Pod) {
 	amounts := func(most int64) spec.ResourceList {
 		return spec.ResourceList{MilliCPU: rapid.Int64Range(0, most).Draw(t, "cpu"), MemoryBytes: rapid.Int64Range(0, most).Draw(t, "memory")}
@@ -418,7 +419,8 @@ func TestPlacementNeverOvercommitsAndDoesNotDependOnTheOrderOfNodes(t *testing.T
 				used.MilliCPU += b.Requests.MilliCPU
 				used.MemoryBytes += b.Requests.MemoryBytes
 			}
-			// A node may already be overcommitted, so check only the resources that the pod requests.
+			// A node may already be overcommitted, so check only the resources that the pod
+			// requests.
 			if len(n.Bound) > n.MaxPods || p.Requests.MilliCPU > 0 && used.MilliCPU > n.Allocatable.MilliCPU ||
 				p.Requests.MemoryBytes > 0 && used.MemoryBytes > n.Allocatable.MemoryBytes {
 				t.Fatalf("node %+v has %d pods with %+v", n, len(n.Bound), used)

@@ -2,15 +2,17 @@ package placement
 
 import "cmp"
 
-// rank is the sort key for choosing a pod's node: score first, then usage, then node name. Lower is better. Placing more pods
-// never improves a node's rank, unless the pod has preferences about other pods.
+// rank is the sort key for choosing a pod's node: score first, then usage, then node name. Lower is
+// better. Placing more pods never improves a node's rank, unless the pod has preferences about
+// other pods.
 type rank struct {
 	score
 	usage
 	index int32
 }
 
-// score measures how well a node matches a pod's preferences. A lower score is better. See score.compare for the priority of the fields.
+// score measures how well a node matches a pod's preferences. A lower score is better. See
+// score.compare for the priority of the fields.
 type score struct {
 	unusable    bool // true if the node lacks an image that the pod must never pull
 	pulls       bool // true if the pod moves from another node, and this node must first pull an image
@@ -21,8 +23,9 @@ type score struct {
 	skew        int64 // for ScheduleAnyway spread constraints: number of matching pods in the node's topology domains
 }
 
-// usage describes how busy a node is, and breaks ties between nodes with equal scores. The node with the fewest replicas
-// wins (see replicas.go). After that, the lowest load wins, and then the fewest pods in total.
+// usage describes how busy a node is, and breaks ties between nodes with equal scores. The node
+// with the fewest replicas wins (see replicas.go). After that, the lowest load wins, and then the
+// fewest pods in total.
 type usage struct {
 	load                               int64
 	sameTemplate, otherTemplates, pods int32
@@ -47,7 +50,8 @@ func (s *search) nodeScore(node int32, last bool) score {
 	return w
 }
 
-// usageOf returns how heavily a node is used. It adds a penalty if the node lacks one of the pod's images.
+// usageOf returns how heavily a node is used. It adds a penalty if the node lacks one of the pod's
+// images.
 func (s *search) usageOf(n *node) usage {
 	u := usage{load: n.load, pods: n.pods}
 	u.sameTemplate, u.otherTemplates = s.countReplicas(n)

@@ -12,7 +12,8 @@ import (
 // reason identifies the filter that rejects a node.
 type reason int
 
-// These are the reasons for rejecting a node, in the order in which the filters run. Long-term reasons come before temporary reasons.
+// These are the reasons for rejecting a node, in the order in which the filters run. Long-term
+// reasons come before temporary reasons.
 const (
 	fits reason = iota
 	notNamed
@@ -90,7 +91,8 @@ var texts = [reasons]string{
 	skewed:               "beyond maxSkew of topologySpreadConstraints",
 }
 
-// missing lists the reasons for rejecting a node that lacks a feature. The index is the feature's bit position in a Need value.
+// missing lists the reasons for rejecting a node that lacks a feature. The index is the feature's
+// bit position in a Need value.
 var missing = [...]reason{noImages, noMounts, notRoot, noPrivilege, noPrivilege, noCommand, noNodeUsers, noOwnUsers, noPodNetwork}
 
 // These constants limit the length of the message that explains why a pod does not fit.
@@ -106,7 +108,8 @@ func (r reason) nodeSpecific() bool {
 	return slices.Contains([]reason{tainted, cannotStart, noImages, noImageSpace, hostRefused, portReserved, noRight, noHostPath}, r)
 }
 
-// text describes the reason in a few words. The node n is required only if r.nodeSpecific returns true, and may otherwise be nil.
+// text describes the reason in a few words. The node n is required only if r.nodeSpecific returns
+// true, and may otherwise be nil.
 func (r reason) text(n *node, p *Pod) string {
 	switch {
 	case r == notNamed:
@@ -140,7 +143,8 @@ func (r reason) text(n *node, p *Pod) string {
 // tally counts rejected nodes by reason.
 type tally struct {
 	counts [reasons]int
-	// byText is used instead of counts if the reason's message differs between nodes, as for an untolerated taint.
+	// byText is used instead of counts if the reason's message differs between nodes, as for an
+	// untolerated taint.
 	byText map[reasonText]int
 }
 
@@ -160,7 +164,8 @@ func (t *tally) add(r reason, n *node, p *Pod) {
 	t.byText[reasonText{r, r.text(n, p)}]++
 }
 
-// explain returns a message that lists why the nodes were rejected for p, with the most frequent reasons first.
+// explain returns a message that lists why the nodes were rejected for p, with the most frequent
+// reasons first.
 func (t *tally) explain(nodes int, p *Pod) string {
 	if nodes == 0 {
 		return "0/0 nodes fit: there are no nodes"
@@ -171,8 +176,9 @@ func (t *tally) explain(nodes int, p *Pod) string {
 	}
 	var parts []part
 	for r, n := range t.counts {
-		// If spec.nodeName names an existing node, all other nodes are rejected with the reason notNamed. Leave them out of the message, because
-		// the user only needs to know why the named node does not fit.
+		// If spec.nodeName names an existing node, all other nodes are rejected with the reason
+		// notNamed. Leave them out of the message, because the user only needs to know why the
+		// named node does not fit.
 		if reason(r) == notNamed && n == nodes-1 {
 			nodes = 1
 		} else if n > 0 {

@@ -4,8 +4,10 @@ import "github.com/musterhq/muster/internal/model/spec"
 
 // This file decides which pods count when the scheduler keeps a workload's replicas apart.
 //
-// A Deployment's rollout ends with the pods of one template, whether it completes or is undone. So each template is spread by itself.
-// The pods of other templates only break a tie. They still serve, and a rollout can pause or get stuck.
+// A Deployment's rollout ends with the pods of one template, whether it completes or is undone. So
+// each template is spread by itself.
+// The pods of other templates only break a tie. They still serve, and a rollout can pause or get
+// stuck.
 // A StatefulSet's replicas all remain, because a rollout replaces each of them under its name.
 
 // templateOf returns Pod.Template for a pod that has an owner.
@@ -22,7 +24,8 @@ type replicas struct {
 	template    string
 }
 
-// addReplica counts a pod that will remain on the node. owner is the index of the pod's workload (see scheduler.owner), or -1.
+// addReplica counts a pod that will remain on the node. owner is the index of the pod's workload
+// (see scheduler.owner), or -1.
 func (n *node) addReplica(owner int32, template string) {
 	if owner == none {
 		return

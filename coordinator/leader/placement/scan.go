@@ -5,8 +5,8 @@ import (
 	"slices"
 )
 
-// This file finds the best node by a linear scan. A scan is needed if placing one pod can make a node a better choice for the
-// next pod, as with pod affinity.
+// This file finds the best node by a linear scan. A scan is needed if placing one pod can make a
+// node a better choice for the next pod, as with pod affinity.
 
 // scanState caches data for scheduler.scan. It is reused for pods that have the same requirements.
 type scanState struct {
@@ -22,7 +22,8 @@ type order struct {
 	nodes   []int32
 	// usages contains the sort key of each node, by node index.
 	usages []usage
-	// logged is the length that scheduler.log had when the nodes were last sorted. scheduler.log has one entry for each placed pod.
+	// logged is the length that scheduler.log had when the nodes were last sorted. scheduler.log
+	// has one entry for each placed pod.
 	logged int
 }
 
@@ -30,7 +31,8 @@ func (o *order) compare(a, b int32) int {
 	return cmp.Or(o.usages[a].compare(&o.usages[b]), cmp.Compare(a, b))
 }
 
-// update keeps o.nodes sorted by usage. It moves each node that has received pods since the last call.
+// update keeps o.nodes sorted by usage. It moves each node that has received pods since the last
+// call.
 func (o *order) update(f *scheduler) {
 	for ; o.logged < len(f.log); o.logged++ {
 		i := f.log[o.logged]
@@ -38,7 +40,8 @@ func (o *order) update(f *scheduler) {
 		if !found {
 			continue // filterStatic rejected the node
 		}
-		// Placing a pod only increases a node's usage, so the node can only move toward the end of o.nodes.
+		// Placing a pod only increases a node's usage, so the node can only move toward the end of
+		// o.nodes.
 		o.usages[i] = o.usageOf(f.nodes[i])
 		behind, _ := slices.BinarySearchFunc(o.nodes[from+1:], i, o.compare)
 		copy(o.nodes[from:], o.nodes[from+1:from+1+behind])
@@ -46,13 +49,15 @@ func (o *order) update(f *scheduler) {
 	}
 }
 
-// scans reports whether the pod's rules require a linear scan of the nodes instead of the priority queue.
+// scans reports whether the pod's rules require a linear scan of the nodes instead of the priority
+// queue.
 func (s *search) scans() bool {
 	return len(s.affinity)+len(s.hard)+len(s.soft)+len(s.preferred)+len(s.weightedTerms) > 0
 }
 
-// scan returns the index of the best node, or -1 if no node fits. It visits the least used nodes first. If two nodes have the
-// same score, the first one wins. The scan stops early at a node with the best possible score (see scoreBound).
+// scan returns the index of the best node, or -1 if no node fits. It visits the least used nodes
+// first. If two nodes have the same score, the first one wins. The scan stops early at a node with
+// the best possible score (see scoreBound).
 func (f *scheduler) scan(s *search, p *Pod) int {
 	f.updateOrder(s, p)
 	s.updateSpreadMinima()
@@ -89,7 +94,8 @@ func (f *scheduler) updateOrder(s *search, p *Pod) {
 		slices.SortFunc(f.all.nodes, f.all.compare)
 	}
 	f.all.update(f)
-	// Start from the sorted list of all nodes. Nodes that already run pods of the same owner move to the end of the list.
+	// Start from the sorted list of all nodes. Nodes that already run pods of the same owner move
+	// to the end of the list.
 	o := &order{usageOf: s.usageOf, nodes: make([]int32, 0, len(f.nodes)), usages: make([]usage, len(f.nodes)), logged: len(f.log)}
 	var behind []int32
 	for _, i := range f.all.nodes {
@@ -115,12 +121,14 @@ func (f *scheduler) updateOrder(s *search, p *Pod) {
 	s.order = o
 }
 
-// noDomainSkew is added to score.skew for a node that lacks the topology label of a spread constraint. The value is larger than any pod
-// count, so such a node ranks behind the nodes that have the label.
+// noDomainSkew is added to score.skew for a node that lacks the topology label of a spread
+// constraint. The value is larger than any pod count, so such a node ranks behind the nodes that
+// have the label.
 const noDomainSkew = 1 << 40
 
-// scoreBound returns a score that no node can beat. For each of the pod's preferences, it assumes that the node is in the best topology
-// domain, such as the best zone. It is possible that no real node reaches this score.
+// scoreBound returns a score that no node can beat. For each of the pod's preferences, it assumes
+// that the node is in the best topology domain, such as the best zone. It is possible that no real
+// node reaches this score.
 func (s *search) scoreBound() score {
 	w := s.bestNodeScore
 	for i := range s.preferred {
@@ -150,8 +158,9 @@ func (s *search) scoreBound() score {
 	return w
 }
 
-// maxWeight returns the highest affinity weight that any node can have. The parameter best is the highest weight of any topology domain,
-// such as a zone. A node without the topology label has the weight 0. If such a node exists, the result is therefore at least 0.
+// maxWeight returns the highest affinity weight that any node can have. The parameter best is the
+// highest weight of any topology domain, such as a zone. A node without the topology label has the
+// weight 0. If such a node exists, the result is therefore at least 0.
 func (t *topology) maxWeight(best int64) int64 {
 	if t.incomplete {
 		return max(best, 0)

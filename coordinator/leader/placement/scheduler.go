@@ -31,11 +31,13 @@ type scheduler struct {
 	interPodState
 }
 
-// ranking is a snapshot of the schedulable nodes, sorted with the best node first. One ranking can be used for pods of different
-// Deployments. The order therefore ignores how many replicas of a Deployment each node runs.
+// ranking is a snapshot of the schedulable nodes, sorted with the best node first. One ranking can
+// be used for pods of different Deployments. The order therefore ignores how many replicas of a
+// Deployment each node runs.
 type ranking struct {
 	ranks []rank
-	// at is the number of pods that had been placed when the nodes were ranked, or -1 before the first ranking.
+	// at is the number of pods that had been placed when the nodes were ranked, or -1 before the
+	// first ranking.
 	at int
 	// preferences is indexed by node. It is nil if no preferences apply.
 	preferences     []preference
@@ -45,10 +47,12 @@ type ranking struct {
 // rankingTTL is how many pods may be placed before a cached ranking of the nodes must be rebuilt.
 const rankingTTL = 64
 
-// search is a priority queue of nodes. All pods with the same placement requirements share one search (see keyWriter.shape).
+// search is a priority queue of nodes. All pods with the same placement requirements share one
+// search (see keyWriter.shape).
 //
-// Placing a pod can only make a node's rank worse. The queue therefore recomputes a rank only when its node reaches the front. If the rank
-// is unchanged, that node is the best one. If a pod does not fit on a node, the node is removed from the queue permanently.
+// Placing a pod can only make a node's rank worse. The queue therefore recomputes a rank only when
+// its node reaches the front. If the rank is unchanged, that node is the best one. If a pod does
+// not fit on a node, the node is removed from the queue permanently.
 type search struct {
 	owner        int32
 	template     string
@@ -108,7 +112,8 @@ func newScheduler(nodes []Node, pods []Pod) *scheduler {
 	return f
 }
 
-// owner returns the index of the owner with the given UID, or -1 if it owns none of the pods being placed.
+// owner returns the index of the owner with the given UID, or -1 if it owns none of the pods being
+// placed.
 func (f *scheduler) owner(uid string) int32 {
 	if uid == "" {
 		return none
@@ -119,8 +124,8 @@ func (f *scheduler) owner(uid string) int32 {
 	return none
 }
 
-// rankingFor returns the initial ranking of the nodes for p. Pods share one ranking if they have the same tolerations and the
-// same preferred node affinity.
+// rankingFor returns the initial ranking of the nodes for p. Pods share one ranking if they have
+// the same tolerations and the same preferred node affinity.
 func (f *scheduler) rankingFor(p *Pod) *ranking {
 	f.writer.preferences(p)
 	st := f.rankings[string(f.writer.b)]
@@ -154,8 +159,8 @@ func (f *scheduler) refresh(st *ranking) {
 	slices.SortFunc(st.ranks, func(a, b rank) int { return compare(&a, &b) })
 }
 
-// search returns the priority queue of candidate nodes for a pod, and creates it on first use. Pods with the same placement
-// requirements share a queue.
+// search returns the priority queue of candidate nodes for a pod, and creates it on first use. Pods
+// with the same placement requirements share a queue.
 func (f *scheduler) search(p *Pod) *search {
 	f.writer.shape(p, f.interPod)
 	s := f.shapes[string(f.writer.b)]
@@ -173,8 +178,9 @@ func (f *scheduler) search(p *Pod) *search {
 
 // filter returns the reason why a pod does not fit on a node, if any.
 //
-// findInQueue drops a rejected node from the search permanently, unless the reason is Pod.ExcludeNode. If you add a rule under which
-// a rejected node can fit later, make search.scans return true for the pods with that rule.
+// findInQueue drops a rejected node from the search permanently, unless the reason is
+// Pod.ExcludeNode. If you add a rule under which a rejected node can fit later, make search.scans
+// return true for the pods with that rule.
 func (f *scheduler) filter(s *search, p *Pod, n *node) reason {
 	if why := n.filterStatic(p); why != fits {
 		return why
@@ -197,7 +203,8 @@ func (f *scheduler) place(p *Pod) Result {
 	}
 	n := f.nodes[best]
 	if !s.scans() {
-		// findInQueue has removed the node from the queue. It returns with the rank that it has after this call.
+		// findInQueue has removed the node from the queue. It returns with the rank that it has
+		// after this call.
 		defer func() { s.push(f.rank(s, n)) }()
 	}
 	if importer := f.awaitedImporter(s, p, n); importer != nil {
@@ -212,9 +219,11 @@ func (f *scheduler) place(p *Pod) Result {
 	return Result{Pod: p.Name, Node: n.Name}
 }
 
-// findInQueue removes the best node from the priority queue s and returns its index. It returns -1 if no node fits.
+// findInQueue removes the best node from the priority queue s and returns its index. It returns -1
+// if no node fits.
 func (f *scheduler) findInQueue(s *search, p *Pod) int {
-	// skipped collects the nodes that are rejected only because of p.ExcludeNode. They return to the queue for other pods.
+	// skipped collects the nodes that are rejected only because of p.ExcludeNode. They return to
+	// the queue for other pods.
 	var skipped []rank
 	best := none
 	for best == none {
@@ -241,7 +250,8 @@ func (f *scheduler) findInQueue(s *search, p *Pod) int {
 	return best
 }
 
-// explain summarizes why a pod does not fit on any node. The text is cached in s until another pod is placed.
+// explain summarizes why a pod does not fit on any node. The text is cached in s until another pod
+// is placed.
 func (f *scheduler) explain(s *search, p *Pod) string {
 	if s.explainedAt != f.placed {
 		s.explanations = map[string]string{}
@@ -259,7 +269,8 @@ func (f *scheduler) explain(s *search, p *Pod) string {
 	return why
 }
 
-// pop removes the best node from the queue and returns its rank. It returns false if the queue is empty.
+// pop removes the best node from the queue and returns its rank. It returns false if the queue is
+// empty.
 func (s *search) pop() (rank, bool) {
 	if first, ok := s.nextUnvisited(); ok && (len(s.visited) == 0 || compare(&first, &s.visited[0]) < 0) {
 		s.unvisited = s.unvisited[1:]
@@ -287,7 +298,8 @@ func (s *search) pop() (rank, bool) {
 	}
 }
 
-// push adds r to the heap s.visited. It does not use container/heap, because that package would allocate memory for each element.
+// push adds r to the heap s.visited. It does not use container/heap, because that package would
+// allocate memory for each element.
 func (s *search) push(r rank) {
 	s.visited = append(s.visited, r)
 	for i := len(s.visited) - 1; i > 0; {

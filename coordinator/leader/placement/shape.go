@@ -156,8 +156,9 @@ func (w *keyWriter) spread(all []spec.SpreadConstraint) {
 	}
 }
 
-// shape builds a key from all fields that affect a pod's placement, except ExcludeNode. Pods with the same key share a priority
-// queue of nodes. The key includes the namespace and labels only if interPod is true.
+// shape builds a key from all fields that affect a pod's placement, except ExcludeNode. Pods with
+// the same key share a priority queue of nodes. The key includes the namespace and labels only if
+// interPod is true.
 func (w *keyWriter) shape(p *Pod, interPod bool) {
 	w.b = w.b[:0]
 	w.text(p.Owner)
@@ -207,8 +208,8 @@ func (w *keyWriter) shape(p *Pod, interPod bool) {
 	}
 }
 
-// preferences builds a cache key from the pod's tolerations and its preferred node affinity. Pods with the same key share their
-// initial ranking of the nodes.
+// preferences builds a cache key from the pod's tolerations and its preferred node affinity. Pods
+// with the same key share their initial ranking of the nodes.
 func (w *keyWriter) preferences(p *Pod) {
 	w.b = w.b[:0]
 	if len(p.Tolerations) == 0 && (p.Affinity == nil || len(p.Affinity.Node.Preferred) == 0) {

@@ -7,25 +7,28 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// Group is a set of running pods with the same images and placement rules, such as the replicas of one template.
+// Group is a set of running pods with the same images and placement rules, such as the replicas of
+// one template.
 type Group struct {
 	// Pod is an example of the pods in the group. It must have at least one image.
 	Pod Pod
 	// Nodes lists the nodes on which these pods run.
 	Nodes []string
-	// Standby is the node that was previously chosen to pull the images of these pods in advance, or "".
+	// Standby is the node that was previously chosen to pull the images of these pods in advance,
+	// or "".
 	Standby string
 }
 
-// Standbys chooses a standby node for each group of pods. That node should pull the group's images ahead of a failover. The
-// result for a group is "" if no node is suitable.
+// Standbys chooses a standby node for each group of pods. That node should pull the group's images
+// ahead of a failover. The result for a group is "" if no node is suitable.
 //
-// A node is suitable if it supports images, could run Group.Pod, and does not run a pod of the group yet. Inter-pod rules are
-// ignored, because their effect depends on which node is lost. Each node gets at most spec.MaxStandbyImages images.
+// A node is suitable if it supports images, could run Group.Pod, and does not run a pod of the
+// group yet. Inter-pod rules are ignored, because their effect depends on which node is lost. Each
+// node gets at most spec.MaxStandbyImages images.
 //
 // Nodes that have imported the images come first, as in placement.
-// If several nodes match the pod's preferences equally well, a node that already has the images is chosen. If there is still a
-// tie, the previous standby node is chosen.
+// If several nodes match the pod's preferences equally well, a node that already has the images is
+// chosen. If there is still a tie, the previous standby node is chosen.
 func Standbys(nodes []Node, groups []Group) []string {
 	pods := make([]Pod, len(groups))
 	for i := range groups {
@@ -91,11 +94,13 @@ func (s *standbys) choose(g *Group) (best *node) {
 	return best
 }
 
-// candidates yields the nodes that could be the group's standby node, which pulls the group's images ahead of a failover. The first pass
-// yields the nodes that already have the images (the parameter holders). The second pass yields all nodes.
+// candidates yields the nodes that could be the group's standby node, which pulls the group's
+// images ahead of a failover. The first pass yields the nodes that already have the images (the
+// parameter holders). The second pass yields all nodes.
 //
-// Each pass begins with the previous standby node, if that node belongs to the pass. It then continues at a position that is a hash of the
-// image names. So groups with the same images share a standby node, and different images are spread over the cluster.
+// Each pass begins with the previous standby node, if that node belongs to the pass. It then
+// continues at a position that is a hash of the image names. So groups with the same images share a
+// standby node, and different images are spread over the cluster.
 func (s *standbys) candidates(g *Group, holders []int32) iter.Seq[*node] {
 	return func(yield func(*node) bool) {
 		previous := s.byName[g.Standby]

@@ -10,7 +10,8 @@ import (
 // maxToleration caps tolerationSeconds, so that the conversion to a time.Duration cannot overflow.
 const maxToleration = 100 * 365 * 24 * time.Hour
 
-// Tolerance finds the NoExecute taint that is tolerated for the shortest time. It returns the taint and how long it is tolerated.
+// Tolerance finds the NoExecute taint that is tolerated for the shortest time. It returns the taint
+// and how long it is tolerated.
 // As in Kubernetes, only the first toleration that matches a taint applies.
 func Tolerance(tolerations []spec.Toleration, taints []spec.Taint) (taint spec.Taint, left time.Duration, forever bool) {
 	left, forever = maxToleration, true

@@ -10,10 +10,12 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// decideCronJob creates a Job when one is due, and deletes old ones. Of several missed runs, it starts only the latest, as in Kubernetes.
+// decideCronJob creates a Job when one is due, and deletes old ones. Of several missed runs, it
+// starts only the latest, as in Kubernetes.
 //
 // A leader change must neither lose a run nor start it twice. Three rules ensure that:
-//   - A Job's name is derived from its scheduled time, so two leaders can't create two Jobs for one run.
+//   - A Job's name is derived from its scheduled time, so two leaders can't create two Jobs for one
+//     run.
 //   - A scheduled time counts as done only when its Job exists.
 //   - A Job is not removed until the CronJob's status has recorded its time (see Unrecorded).
 func decideCronJob(j *spec.CronJob, in Input) Decision {
@@ -40,9 +42,11 @@ type cronJob struct {
 	*spec.CronJob
 	controller
 	status spec.CronJobStatus
-	// blockers has the unfinished Jobs that keep the next run from starting. It is empty if the concurrency policy is Allow.
+	// blockers has the unfinished Jobs that keep the next run from starting. It is empty if the
+	// concurrency policy is Allow.
 	blockers []*spec.Job
-	// due has the scheduled times that have passed, and whose runs are neither started nor skipped. It is sorted, oldest first.
+	// due has the scheduled times that have passed, and whose runs are neither started nor skipped.
+	// It is sorted, oldest first.
 	due []time.Time
 }
 
@@ -64,8 +68,9 @@ func (c *cronJob) survey() {
 			st.LastSuccessfulTime = job.Status.CompletionTime
 		}
 		end := job.Status.Finished()
-		// MissedSince is the time since which runs have been due without a pod starting. Clear it if a Job that was created since then has a
-		// result. Looking for a running pod is not enough, because a short pod may finish before the leader sees it run.
+		// MissedSince is the time since which runs have been due without a pod starting. Clear it
+		// if a Job that was created since then has a result. Looking for a running pod is not
+		// enough, because a short pod may finish before the leader sees it run.
 		hasResult := end != nil || job.Status.Succeeded+job.Status.Failed > 0
 		if hasResult && !job.CreateTime.Before(st.MissedSince) {
 			st.MissedSince = time.Time{}
@@ -85,8 +90,9 @@ func (c *cronJob) survey() {
 	slices.Sort(st.Active)
 }
 
-// scheduledTime returns the time for which a Job was scheduled, according to its annotation, or zero. Users can edit the annotation, so a
-// time after the Job's creation is treated as invalid and gives zero.
+// scheduledTime returns the time for which a Job was scheduled, according to its annotation, or
+// zero. Users can edit the annotation, so a time after the Job's creation is treated as invalid and
+// gives zero.
 func scheduledTime(job *spec.Job) time.Time {
 	at, _ := time.Parse(time.RFC3339, job.Annotations[spec.AnnotationScheduledTime])
 	if at.After(job.CreateTime) {
@@ -95,8 +101,9 @@ func scheduledTime(job *spec.Job) time.Time {
 	return at.UTC()
 }
 
-// Unrecorded reports whether the parameter owned is a Job whose scheduled time is not yet in the status of its CronJob, the parameter
-// owner. Such a Job is the only record of its run. If the Job were removed now, the CronJob would start the same run again.
+// Unrecorded reports whether the parameter owned is a Job whose scheduled time is not yet in the
+// status of its CronJob, the parameter owner. Such a Job is the only record of its run. If the Job
+// were removed now, the CronJob would start the same run again.
 func Unrecorded(owner, owned spec.Workload) bool {
 	cronJob, isCronJob := owner.(*spec.CronJob)
 	job, isJob := owned.(*spec.Job)
@@ -105,14 +112,14 @@ func Unrecorded(owner, owned spec.Workload) bool {
 
 func runName(at time.Time) string { return "the run of " + at.UTC().Format(time.RFC3339) }
 
-// followSchedule notices a change of the schedule or the time zone. It then skips all earlier times, so that the new schedule
-// does not start runs for the past.
+// followSchedule notices a change of the schedule or the time zone. It then skips all earlier
+// times, so that the new schedule does not start runs for the past.
 func (c *cronJob) followSchedule() {
 	st := &c.status
 	st.ObservedSchedule = c.Spec.Schedule + " in " + cmp.Or(c.Spec.TimeZone, "UTC")
 	changed := st.ObservedSchedule != c.Status.ObservedSchedule
-	// The status has no schedule yet, so there is nothing to compare. Assume a change if the CronJob was edited before its first
-	// run.
+	// The status has no schedule yet, so there is nothing to compare. Assume a change if the
+	// CronJob was edited before its first run.
 	if c.Status.ObservedSchedule == "" {
 		changed = c.Generation > 1 && st.LastScheduleTime.IsZero()
 	}
@@ -122,8 +129,9 @@ func (c *cronJob) followSchedule() {
 	}
 }
 
-// findDue finds the runs whose scheduled time has passed. It puts at most the latest one into c.due, and skips the others. It also updates
-// MissedSince in the status, which the alert about missed runs uses.
+// findDue finds the runs whose scheduled time has passed. It puts at most the latest one into
+// c.due, and skips the others. It also updates MissedSince in the status, which the alert about
+// missed runs uses.
 func (c *cronJob) findDue() {
 	st := &c.status
 	after := slices.MaxFunc([]time.Time{c.CreateTime, st.LastScheduleTime, st.SkippedUntil}, time.Time.Compare)
@@ -142,8 +150,9 @@ func (c *cronJob) findDue() {
 	}
 	first := c.due[0]
 	latest := c.due[len(c.due)-1]
-	// The variable first becomes MissedSince below, unless that field is already set. If the CronJob was already waiting, use the current
-	// time. Either an earlier decision has set MissedSince, or the wait was intended (a suspension) and must not count as missed time.
+	// The variable first becomes MissedSince below, unless that field is already set. If the
+	// CronJob was already waiting, use the current time. Either an earlier decision has set
+	// MissedSince, or the wait was intended (a suspension) and must not count as missed time.
 	if c.Status.Waiting != "" {
 		first = c.Now
 	}
@@ -161,8 +170,8 @@ func (c *cronJob) findDue() {
 	}
 }
 
-// skipBefore skips the due runs that were scheduled before end. It records this in the status, so that no later edit of the
-// CronJob makes them due again.
+// skipBefore skips the due runs that were scheduled before end. It records this in the status, so
+// that no later edit of the CronJob makes them due again.
 func (c *cronJob) skipBefore(end time.Time, eventType, cause string) {
 	n, _ := slices.BinarySearchFunc(c.due, end, time.Time.Compare)
 	if n == 0 {
@@ -201,9 +210,10 @@ func (c *cronJob) advance() {
 			c.waitForJob(job)
 		}
 	case len(c.due) > 0 && st.SkippedUntil.After(c.Status.SkippedUntil):
-		// This decision has skipped some runs. Store that in the status first, and create the Job only in the next decision. Otherwise the
-		// leader could change after creating the Job and before storing the status. The next leader would only look at runs after that
-		// Job, and would never report the skipped runs.
+		// This decision has skipped some runs. Store that in the status first, and create the Job
+		// only in the next decision. Otherwise the leader could change after creating the Job and
+		// before storing the status. The next leader would only look at runs after that Job, and
+		// would never report the skipped runs.
 	case len(c.due) > 0:
 		c.start(c.due[0])
 	case len(st.Active) == 0 && !st.MissedSince.IsZero():
@@ -211,8 +221,8 @@ func (c *cronJob) advance() {
 	}
 }
 
-// waitForJob records that the next run waits for an unfinished Job. The message names the due run, so that each run gets its own
-// event. With the policy Replace, waitForJob also deletes the Job.
+// waitForJob records that the next run waits for an unfinished Job. The message names the due run,
+// so that each run gets its own event. With the policy Replace, waitForJob also deletes the Job.
 func (c *cronJob) waitForJob(job *spec.Job) {
 	run := "the next run"
 	command := "delete job " + job.Name
@@ -234,8 +244,8 @@ func (c *cronJob) waitForJob(job *spec.Job) {
 	}
 }
 
-// missedFor reports whether the CronJob has missed a run (MissedSince is set), and the given Job is at least slowPod old. A Job
-// of that age has had enough time to start a pod.
+// missedFor reports whether the CronJob has missed a run (MissedSince is set), and the given Job is
+// at least slowPod old. A Job of that age has had enough time to start a pod.
 func (c *cronJob) missedFor(job *spec.Job) bool {
 	return !c.status.MissedSince.IsZero() && c.reached(job.CreateTime.Add(slowPod))
 }

@@ -10,7 +10,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// cronDay follows a CronJob that is created at midnight, and is due at each full hour. Its Jobs stay until the test removes them.
+// cronDay follows a CronJob that is created at midnight, and is due at each full hour. Its Jobs
+// stay until the test removes them.
 type cronDay struct {
 	*testing.T
 	*spec.CronJob
@@ -29,7 +30,8 @@ func onCronDay(t *testing.T, name string, test func(*cronDay)) {
 	})
 }
 
-// mustStart decides at a time of the day. It compares the times of the new Jobs, and looks for texts in the new events.
+// mustStart decides at a time of the day. It compares the times of the new Jobs, and looks for
+// texts in the new events.
 func (d *cronDay) mustStart(clock, want string, events ...string) {
 	d.Helper()
 	d.in.Now, _ = time.Parse(time.DateTime, "2026-07-01 "+clock+":00")

@@ -9,8 +9,9 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// decideDaemonSet keeps one pod on each node that the template selects. During a rolling update, a node that is not ready uses up
-// maxUnavailable or maxSurge only if it has failed after the template changed. In Kubernetes, every node that is not ready does so.
+// decideDaemonSet keeps one pod on each node that the template selects. During a rolling update, a
+// node that is not ready uses up maxUnavailable or maxSurge only if it has failed after the
+// template changed. In Kubernetes, every node that is not ready does so.
 func decideDaemonSet(d *spec.DaemonSet, in Input) Decision {
 	c := &daemonSet{DaemonSet: d, controller: newController(spec.KindDaemonSet, d, d.Spec.MinReady, in)}
 	if d.Deleting() {
@@ -65,8 +66,8 @@ type daemonSet struct {
 	*spec.DaemonSet
 	controller
 	status spec.DaemonSetStatus
-	// failed has the nodes that have stopped being ready during the current update. The new template may have caused their
-	// failure.
+	// failed has the nodes that have stopped being ready during the current update. The new
+	// template may have caused their failure.
 	failed []string
 }
 
@@ -75,9 +76,10 @@ func (c *daemonSet) newRevision() bool { return c.Status.Revision != c.status.Re
 
 // wasDownBefore reports whether a node that is not ready has failed before the current update.
 func (c *daemonSet) wasDownBefore(n daemonNode) bool {
-	// Normally the first status of an update records which nodes were already down. A leader change can lose that write, so that the new
-	// template is stored (out.Record is nil) but the status is still the old one. If the node already has the new pod in that case, the pod
-	// may have caused the failure. Such a node is not treated as down before the update.
+	// Normally the first status of an update records which nodes were already down. A leader change
+	// can lose that write, so that the new template is stored (out.Record is nil) but the status is
+	// still the old one. If the node already has the new pod in that case, the pod may have caused
+	// the failure. Such a node is not treated as down before the update.
 	inDoubt := c.out.Record == nil && n.fresh != nil
 	downAtStart := c.newRevision() && !inDoubt
 	return downAtStart || slices.Contains(c.Status.SkippedNodes, n.Name)
@@ -87,23 +89,26 @@ func forgetNode(node string) string {
 	return fmt.Sprintf(`start the node again, or run "muster delete node %s" if it is gone for good and its other pods have left`, node)
 }
 
-// daemonNode is a node that should run a pod of the DaemonSet, together with the DaemonSet's pods on that node.
+// daemonNode is a node that should run a pod of the DaemonSet, together with the DaemonSet's pods
+// on that node.
 type daemonNode struct {
 	*Node
-	// fresh is the pod with the current template, or nil. stale is the pod with an older template, or nil. Both
-	// fields ignore the pods that are being deleted.
+	// fresh is the pod with the current template, or nil. stale is the pod with an older template,
+	// or nil. Both fields ignore the pods that are being deleted.
 	fresh, stale *Pod
 	// pods has all pods of the node, including those that are being deleted.
 	pods []Pod
 }
 
-// ShouldRun reports whether a node should have a pod of the DaemonSet. Only the node's name, labels and taints matter.
+// ShouldRun reports whether a node should have a pod of the DaemonSet. Only the node's name, labels
+// and taints matter.
 func ShouldRun(d *spec.DaemonSet, n *Node) bool {
 	start, _ := selects(&d.Spec.Template.Spec, n)
 	return start
 }
 
-// selects reports whether a node may get a new pod (start), and whether the node may keep an existing pod (stay).
+// selects reports whether a node may get a new pod (start), and whether the node may keep an
+// existing pod (stay).
 func selects(s *spec.PodSpec, n *Node) (start, stay bool) {
 	affinity := s.Affinity.Node.Required
 	otherName := s.NodeName != "" && s.NodeName != n.Name
@@ -123,7 +128,8 @@ func selects(s *spec.PodSpec, n *Node) (start, stay bool) {
 	return start, stay
 }
 
-// collectLive deletes the finished pods, and returns the others that are not being deleted, oldest first.
+// collectLive deletes the finished pods, and returns the others that are not being deleted, oldest
+// first.
 func (c *daemonSet) collectLive(pods []Pod) (live []Pod) {
 	for _, p := range pods {
 		switch {
@@ -139,7 +145,8 @@ func (c *daemonSet) collectLive(pods []Pod) (live []Pod) {
 	return live
 }
 
-// survey handles a node that should run a pod. It adds the node to the counters in the status, and deletes the node's surplus pods.
+// survey handles a node that should run a pod. It adds the node to the counters in the status, and
+// deletes the node's surplus pods.
 func (c *daemonSet) survey(node *Node, pods []Pod) daemonNode {
 	n := daemonNode{Node: node, pods: pods}
 	live := c.collectLive(pods)
@@ -166,7 +173,8 @@ func (c *daemonSet) survey(node *Node, pods []Pod) daemonNode {
 	return n
 }
 
-// update creates the missing pods and replaces the pods that have an old template, within maxUnavailable or maxSurge.
+// update creates the missing pods and replaces the pods that have an old template, within
+// maxUnavailable or maxSurge.
 func (c *daemonSet) update(nodes []daemonNode) {
 	strategy := &c.Spec.UpdateStrategy
 	room := 0
@@ -180,12 +188,13 @@ func (c *daemonSet) update(nodes []daemonNode) {
 	// An update starts only after the status has recorded which nodes were down before it.
 	halted := room <= 0 || c.newRevision()
 	works := func(p *Pod) bool { return p != nil && c.available(*p) }
-	// After a node returns from a crash, its pod briefly shows the status from before the crash. So a node counts as updated only
-	// if the node itself has also been Ready for minReadySeconds.
+	// After a node returns from a crash, its pod briefly shows the status from before the crash. So
+	// a node counts as updated only if the node itself has also been Ready for minReadySeconds.
 	updated := func(n daemonNode) bool { return works(n.fresh) && c.reached(n.Since.Add(c.minReady)) }
-	// Replacing an old pod that is not ready does not reduce availability, so maxUnavailable and maxSurge (the variable room) don't limit
-	// it. But the new template might crash every node that runs it. The variable trials therefore limits how many nodes get the new
-	// template, until one node has run it without crashing.
+	// Replacing an old pod that is not ready does not reduce availability, so maxUnavailable and
+	// maxSurge (the variable room) don't limit it. But the new template might crash every node that
+	// runs it. The variable trials therefore limits how many nodes get the new template, until one
+	// node has run it without crashing.
 	trials := room
 	survived := false
 	unavailable := func(n daemonNode) bool { return !updated(n) && !works(n.stale) }

@@ -10,7 +10,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// daemonWorld simulates a DaemonSet on the nodes a, b and c. A pod whose command is "broken" never becomes ready.
+// daemonWorld simulates a DaemonSet on the nodes a, b and c. A pod whose command is "broken" never
+// becomes ready.
 type daemonWorld struct {
 	t     *testing.T
 	d     *spec.DaemonSet

@@ -16,7 +16,8 @@ func mustWaitFor(t *testing.T, waiting, want string) {
 	}
 }
 
-// startDaemonUpdate returns a DaemonSet whose last pod is new, runs on node a, and waits for minReadySeconds.
+// startDaemonUpdate returns a DaemonSet whose last pod is new, runs on node a, and waits for
+// minReadySeconds.
 func startDaemonUpdate(t *testing.T, surge int32) *daemonWorld {
 	w := newDaemonWorld(t, spec.DaemonSetUpdateStrategy{MaxSurge: number(surge), MaxUnavailable: number(1 - surge)})
 	w.d.Spec.MinReady = time.Minute

@@ -5,7 +5,8 @@ import (
 	"slices"
 )
 
-// readiness is how far a pod is on its way into service. A Deployment deletes the pods with the lowest value first.
+// readiness is how far a pod is on its way into service. A Deployment deletes the pods with the
+// lowest value first.
 type readiness int
 
 const (
@@ -27,9 +28,11 @@ func (r *rollout) readinessOf(p Pod) readiness {
 	return podUnbound
 }
 
-// nodeReplicas counts a Deployment's pods on one node. The node with the most replicas is found by comparing the fields in their order.
+// nodeReplicas counts a Deployment's pods on one node. The node with the most replicas is found by
+// comparing the fields in their order.
 type nodeReplicas struct {
-	// current counts the pods with the current template. They outlast the rollout, so their own spread matters most.
+	// current counts the pods with the current template. They outlast the rollout, so their own
+	// spread matters most.
 	current int
 	// ready comes before all, because the new pods of a stuck rollout serve no client.
 	ready, all int
@@ -54,8 +57,9 @@ func (a deletionCandidate) compare(b deletionCandidate) int {
 	)
 }
 
-// inDeletionOrder returns the pods that are not yet chosen for deletion: the least ready first, then those on the node with the most
-// replicas, then the newest. Each position assumes that the pods before it are deleted. pods must be one of the lists from partition.
+// inDeletionOrder returns the pods that are not yet chosen for deletion: the least ready first,
+// then those on the node with the most replicas, then the newest. Each position assumes that the
+// pods before it are deleted. pods must be one of the lists from partition.
 func (r *rollout) inDeletionOrder(pods []Pod) []Pod {
 	var candidates []deletionCandidate
 	for i, p := range pods {
@@ -85,7 +89,8 @@ func (r *rollout) inDeletionOrder(pods []Pod) []Pod {
 			add(p, 1)
 		}
 	}
-	// The order within one node does not depend on the counts. The first sort finds that order, and the second one merges the nodes.
+	// The order within one node does not depend on the counts. The first sort finds that order, and
+	// the second one merges the nodes.
 	slices.SortFunc(candidates, deletionCandidate.compare)
 	for i, c := range candidates {
 		candidates[i].replicas = byNode[c.Node]

@@ -6,8 +6,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// decideDeployment keeps the number of replicas and rolls out a new template. There are no ReplicaSets: each pod has a label with the
-// hash of its template.
+// decideDeployment keeps the number of replicas and rolls out a new template. There are no
+// ReplicaSets: each pod has a label with the hash of its template.
 func decideDeployment(d *spec.Deployment, in Input) Decision {
 	r := &rollout{Deployment: d, controller: newController(spec.KindDeployment, d, d.Spec.MinReady, in)}
 	surge, unavailable := d.Spec.Bounds()
@@ -32,7 +32,8 @@ func decideDeployment(d *spec.Deployment, in Input) Decision {
 	default:
 		r.rollingUpdate()
 	}
-	// This decision may have deleted a held pod. Another new pod must then take its place, before that one fails over.
+	// This decision may have deleted a held pod. Another new pod must then take its place, before
+	// that one fails over.
 	r.out.Hold = nil
 	r.holdNewPods()
 	r.waitForPods(r.live)
@@ -45,7 +46,8 @@ type rollout struct {
 	*spec.Deployment
 	controller
 	surge, unavailable int
-	// live contains the pods that are not terminating. It omits finished pods once they are due for replacement.
+	// live contains the pods that are not terminating. It omits finished pods once they are due for
+	// replacement.
 	live []Pod
 }
 
@@ -65,14 +67,16 @@ func (r *rollout) collectLive() {
 	}
 }
 
-// holdNewPods keeps new pods from failing over if they may have crashed their node (see hold). A pod is new if its template differs from
-// the template of the oldest pod. So the rule also covers a rollout that was paused or undone.
+// holdNewPods keeps new pods from failing over if they may have crashed their node (see hold). A
+// pod is new if its template differs from the template of the oldest pod. So the rule also covers a
+// rollout that was paused or undone.
 func (r *rollout) holdNewPods() {
 	if len(r.live) == 0 {
 		return
 	}
-	// spare is the number of pods that may be down without violating the update strategy. It is maxUnavailable plus maxSurge. A surge pod may
-	// be down only while an old pod still runs in its place, so the number of old pods limits the second part.
+	// spare is the number of pods that may be down without violating the update strategy. It is
+	// maxUnavailable plus maxSurge. A surge pod may be down only while an old pod still runs in its
+	// place, so the number of old pods limits the second part.
 	spare := r.unavailable + min(r.surge, len(r.live)-count(r.live, r.isCurrent))
 	oldest := slices.MinFunc(r.live, func(a, b Pod) int { return a.CreateTime.Compare(b.CreateTime) })
 	for _, p := range r.live {
@@ -82,12 +86,14 @@ func (r *rollout) holdNewPods() {
 	}
 }
 
-// remaining counts the pods in r.live that match the filter and have not been chosen for deletion. A nil filter matches all pods.
+// remaining counts the pods in r.live that match the filter and have not been chosen for deletion.
+// A nil filter matches all pods.
 func (r *rollout) remaining(which func(Pod) bool) int {
 	return count(r.live, func(p Pod) bool { return !r.gone[p.Pod] && (which == nil || which(p)) })
 }
 
-// partition splits the live pods into two lists: pods with the current template and pods with an old template.
+// partition splits the live pods into two lists: pods with the current template and pods with an
+// old template.
 func (r *rollout) partition() (fresh, stale []Pod) {
 	fresh = make([]Pod, 0, len(r.live))
 	for _, p := range r.live {
@@ -100,7 +106,8 @@ func (r *rollout) partition() (fresh, stale []Pod) {
 	return fresh, stale
 }
 
-// deleteSurplus deletes the pods that exceed the desired replica count. It returns the remaining pods.
+// deleteSurplus deletes the pods that exceed the desired replica count. It returns the remaining
+// pods.
 func (r *rollout) deleteSurplus(fresh []Pod) []Pod {
 	surplus := len(fresh) - r.want()
 	if surplus <= 0 {
@@ -117,8 +124,9 @@ func (r *rollout) deleteSurplus(fresh []Pod) []Pod {
 func (r *rollout) rollingUpdate() {
 	fresh, stale := r.partition()
 	fresh = r.deleteSurplus(fresh)
-	// As in Kubernetes, keep (old pods + available new pods) >= minAvailable. Old pods count even if they are unavailable,
-	// because they might recover. Unavailable old pods are deleted before available ones.
+	// As in Kubernetes, keep (old pods + available new pods) >= minAvailable. Old pods count even
+	// if they are unavailable, because they might recover. Unavailable old pods are deleted before
+	// available ones.
 	minAvailable := r.want() - r.unavailable
 	maxPods := r.want() + r.surge
 	available := r.remaining(r.available)
@@ -135,14 +143,16 @@ func (r *rollout) rollingUpdate() {
 			r.delete(p)
 		}
 	}
-	// The pod count exceeds maxPods only if the Deployment was scaled down during a rollout. Delete unavailable pods to meet the limit.
+	// The pod count exceeds maxPods only if the Deployment was scaled down during a rollout. Delete
+	// unavailable pods to meet the limit.
 	r.shrink(maxPods, func(p Pod) bool { return !r.available(p) })
 	for range min(r.want()-r.remaining(r.isCurrent), maxPods-r.remaining(nil)) {
 		r.createPod(r.hash, &r.Spec.Template)
 	}
 }
 
-// shrink deletes pods until at most maxPods remain, those with an old template first. It skips pods for which the callback returns false.
+// shrink deletes pods until at most maxPods remain, those with an old template first. It skips pods
+// for which the callback returns false.
 func (r *rollout) shrink(maxPods int, which func(Pod) bool) {
 	over := r.remaining(nil) - maxPods
 	if over <= 0 {
@@ -175,8 +185,8 @@ func (r *rollout) recreate() {
 	}
 }
 
-// scalePaused maintains the replica count of a paused Deployment without advancing the rollout. It creates missing pods from the
-// newest template in the rollout history.
+// scalePaused maintains the replica count of a paused Deployment without advancing the rollout. It
+// creates missing pods from the newest template in the rollout history.
 func (r *rollout) scalePaused() {
 	shrink := func(maxPods int) {
 		r.shrink(maxPods, func(p Pod) bool { return !r.available(p) })

@@ -27,8 +27,8 @@ func deployment(replicas int32, command string) *spec.Deployment {
 	return d
 }
 
-// world simulates a Deployment by applying decisions to a list of pods. A deleted pod stays in the list, marked as terminating,
-// until the test removes it.
+// world simulates a Deployment by applying decisions to a list of pods. A deleted pod stays in the
+// list, marked as terminating, until the test removes it.
 type world struct {
 	d       *spec.Deployment
 	pods    []Pod
@@ -36,7 +36,8 @@ type world struct {
 	next    int
 }
 
-// outcome is the Decision for a Deployment, with concrete types. Status is also set if it is unchanged.
+// outcome is the Decision for a Deployment, with concrete types. Status is also set if it is
+// unchanged.
 type outcome struct {
 	Decision
 	Create []*spec.Pod
@@ -298,8 +299,8 @@ func TestARolloutIsOverOnlyWhenTheOldPodsHaveGone(t *testing.T) {
 	w.allReady()
 	w.d.Spec.Template.Spec.Containers = []spec.Container{{Name: "c", Command: []string{"b"}}}
 	w.step()
-	// The status now shows one updated pod (the new one) and one ready pod (the old one). That looks like a complete rollout, but
-	// the old pod must be gone first.
+	// The status now shows one updated pod (the new one) and one ready pod (the old one). That
+	// looks like a complete rollout, but the old pod must be gone first.
 	if c := condition(w.step().Status, "Progressing"); c.Reason != "ReplicaSetUpdated" {
 		t.Errorf("progressing %+v, want ReplicaSetUpdated", c)
 	}

@@ -11,7 +11,8 @@ import (
 const (
 	available   = "Available"
 	progressing = "Progressing"
-	// restartsDeferred is a condition type that Kubernetes does not have. The condition is true while the restart limiter defers restarts.
+	// restartsDeferred is a condition type that Kubernetes does not have. The condition is true
+	// while the restart limiter defers restarts.
 	restartsDeferred = "RestartsDeferred"
 
 	reasonUpdated  = "ReplicaSetUpdated"
@@ -80,8 +81,8 @@ func conditionOf(s *spec.DeploymentStatus, kind string) spec.Condition {
 	return spec.Condition{}
 }
 
-// progress returns the Progressing condition and updates st.ProgressTime. As in Kubernetes, a complete rollout stays complete
-// until the template changes, even if pods fail later.
+// progress returns the Progressing condition and updates st.ProgressTime. As in Kubernetes, a
+// complete rollout stays complete until the template changes, even if pods fail later.
 func (r *rollout) progress(st *spec.DeploymentStatus) spec.Condition {
 	old := &r.Status
 	was := conditionOf(old, progressing)

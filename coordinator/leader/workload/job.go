@@ -15,32 +15,37 @@ import (
 )
 
 const (
-	// The delay after a failed pod doubles from minBackoff to maxBackoff, as in Kubernetes' documentation.
+	// The delay after a failed pod doubles from minBackoff to maxBackoff, as in Kubernetes'
+	// documentation.
 	minBackoff, maxBackoff = 10 * time.Second, 6 * time.Minute
-	// minTTL keeps a finished Job long enough for a client that starts to watch it after creating it, as Helm does.
+	// minTTL keeps a finished Job long enough for a client that starts to watch it after creating
+	// it, as Helm does.
 	minTTL = 5 * time.Second
-	// maxFinishedPods limits how many succeeded pods a Job keeps. The same limit applies separately to its failed pods.
+	// maxFinishedPods limits how many succeeded pods a Job keeps. The same limit applies separately
+	// to its failed pods.
 	maxFinishedPods = 1000
 )
 
-// These constants are for the warning that a Job may repeat work, because the result of a pod is unknown. ReasonResultUnknown is the reason
-// of that event. MayRunAgain is the end of its message.
+// These constants are for the warning that a Job may repeat work, because the result of a pod is
+// unknown. ReasonResultUnknown is the reason of that event. MayRunAgain is the end of its message.
 const (
 	ReasonResultUnknown = "ResultUnknown"
 	MayRunAgain         = ". Its work may have succeeded, and a retry would repeat it"
 )
 
-// decideJob runs pods until enough have succeeded. It counts and replaces a pod only after that pod has stopped.
+// decideJob runs pods until enough have succeeded. It counts and replaces a pod only after that pod
+// has stopped.
 //
-// Each pod has a number, and the status lists the numbers of the pods that have no result yet. A single write of the status
-// removes a pod's number and counts its result, so no result counts twice. No result is lost either, because the leader removes a
-// deleted pod only after that write.
+// Each pod has a number, and the status lists the numbers of the pods that have no result yet. A
+// single write of the status removes a pod's number and counts its result, so no result counts
+// twice. No result is lost either, because the leader removes a deleted pod only after that write.
 func decideJob(j *spec.Job, in Input) Decision {
 	c := &job{Job: j, controller: newController(spec.KindJob, j, 0, in), status: j.Status}
 	st := &c.status
 	st.ObservedGeneration = j.Generation
 	st.Conditions = slices.Clone(st.Conditions)
-	// Record this wait first, because only the first call of waitFor in a decision is shown to the user.
+	// Record this wait first, because only the first call of waitFor in a decision is shown to the
+	// user.
 	if c.Restoring && st.Finished() == nil {
 		c.waitFor(spec.EventWarning, ReasonResultUnknown, fmt.Sprintf("the cluster was restored, and work that has succeeded since the "+
 			`snapshot may run again: "muster delete job %s -n %s" prevents that`, c.Name, c.Namespace))
@@ -72,12 +77,14 @@ type job struct {
 	*spec.Job
 	controller
 	status spec.JobStatus
-	// active has the pods that should keep running. stopping has the pods that are being deleted and may still run.
+	// active has the pods that should keep running. stopping has the pods that are being deleted
+	// and may still run.
 	active, stopping []Pod
-	// done has one entry for each index of an indexed Job. An entry is true if a pod with that index has succeeded.
+	// done has one entry for each index of an indexed Job. An entry is true if a pod with that
+	// index has succeeded.
 	done []bool
-	// interruption is set if this decision has counted a deleted pod as failed. It describes that pod, in the same form as the
-	// result of lastFailure.
+	// interruption is set if this decision has counted a deleted pod as failed. It describes that
+	// pod, in the same form as the result of lastFailure.
 	interruption string
 }
 
@@ -96,8 +103,9 @@ func (c *job) explainPause() {
 	}
 }
 
-// countResults adds the new results to the status, and fills c.active, c.stopping and c.done. Afterwards, UncountedPods and
-// DismissedPods in the status list only pods that are stopping. The method scale later adds the active pods.
+// countResults adds the new results to the status, and fills c.active, c.stopping and c.done.
+// Afterwards, UncountedPods and DismissedPods in the status list only pods that are stopping. The
+// method scale later adds the active pods.
 func (c *job) countResults() {
 	st := &c.status
 	st.UncountedPods, st.DismissedPods = nil, nil
@@ -120,7 +128,8 @@ func (c *job) countResults() {
 				c.delete(p)
 			}
 		}
-		// The pod is in neither list of the status, so an earlier decision has already counted its result.
+		// The pod is in neither list of the status, so an earlier decision has already counted its
+		// result.
 		if unwanted && !dismissed {
 			continue
 		}
@@ -168,8 +177,8 @@ func (c *job) countResults() {
 	}
 }
 
-// countRemoved finds the pods with the given numbers that were removed before they reported a result. It records a warning for
-// each, and returns their count.
+// countRemoved finds the pods with the given numbers that were removed before they reported a
+// result. It records a warning for each, and returns their count.
 func (c *job) countRemoved(numbers []int64, exists map[int64]bool) (removed int32) {
 	for _, n := range numbers {
 		if !exists[n] {
@@ -181,7 +190,8 @@ func (c *job) countRemoved(numbers []int64, exists map[int64]bool) (removed int3
 	return removed
 }
 
-// advance sets the conditions, and creates or deletes pods. A Job ends only after all its pods have stopped.
+// advance sets the conditions, and creates or deletes pods. A Job ends only after all its pods have
+// stopped.
 func (c *job) advance() {
 	st := &c.status
 	c.followSuspension()
@@ -192,7 +202,8 @@ func (c *job) advance() {
 	if failure != nil {
 		st.Failed += int32(len(c.active))
 		c.scale(0)
-		// The Job has failed. As in Kubernetes, ignore the results of the pods that are still stopping, even if they succeed.
+		// The Job has failed. As in Kubernetes, ignore the results of the pods that are still
+		// stopping, even if they succeed.
 		st.DismissedPods = nil
 	} else {
 		c.scale(c.wanted())
@@ -210,7 +221,8 @@ func (c *job) advance() {
 	}
 }
 
-// followSuspension sets the condition Suspended and the start time. A resumed Job gets a new start time.
+// followSuspension sets the condition Suspended and the start time. A resumed Job gets a new start
+// time.
 func (c *job) followSuspension() {
 	st := &c.status
 	if c.Spec.Suspend {
@@ -237,7 +249,8 @@ func (c *job) complete() bool {
 	return c.remaining() == 0
 }
 
-// enforceLimits sets the condition FailureTarget if the Job has failed too often, or has run too long.
+// enforceLimits sets the condition FailureTarget if the Job has failed too often, or has run too
+// long.
 func (c *job) enforceLimits() {
 	if c.exceedsBackoffLimit() {
 		detail := c.interruption
@@ -254,8 +267,8 @@ func (c *job) enforceLimits() {
 	}
 }
 
-// lastFailure describes the newest failed pod, or returns "" if there is none. The text is appended to the Job's condition, so
-// that the cause is still known after the pod is deleted.
+// lastFailure describes the newest failed pod, or returns "" if there is none. The text is appended
+// to the Job's condition, so that the cause is still known after the pod is deleted.
 func (c *job) lastFailure() (text string) {
 	newest := int64(-1)
 	for _, p := range c.Pods {
@@ -277,15 +290,16 @@ func (c *job) wanted() int {
 	case c.Spec.Completions != nil:
 		return min(c.remaining(), int(*c.Spec.Parallelism))
 	case c.status.Succeeded > 0:
-		// Without spec.completions, the first success means that the work queue is empty. Let the other pods finish, and start no
-		// more.
+		// Without spec.completions, the first success means that the work queue is empty. Let the
+		// other pods finish, and start no more.
 		return len(c.active)
 	}
 	return int(*c.Spec.Parallelism)
 }
 
-// exceedsBackoffLimit reports whether the Job has failed too often. As in Kubernetes, that is the case if the number of failed pods is
-// above backoffLimit, or if the number of container restarts has reached backoffLimit.
+// exceedsBackoffLimit reports whether the Job has failed too often. As in Kubernetes, that is the
+// case if the number of failed pods is above backoffLimit, or if the number of container restarts
+// has reached backoffLimit.
 func (c *job) exceedsBackoffLimit() bool {
 	restarts := int32(0)
 	limit := *c.Spec.BackoffLimit
@@ -296,9 +310,9 @@ func (c *job) exceedsBackoffLimit() bool {
 	return c.status.Failures > limit || tooManyRestarts
 }
 
-// scale creates or stops pods to reach the wanted number, and updates the pod counts in the status. It only lists a surplus pod
-// in DismissedPods, and the next decision deletes the pod. By then, the stored status shows that the Job stops the pod on
-// purpose. So the pod is not counted as failed.
+// scale creates or stops pods to reach the wanted number, and updates the pod counts in the status.
+// It only lists a surplus pod in DismissedPods, and the next decision deletes the pod. By then, the
+// stored status shows that the Job stops the pod on purpose. So the pod is not counted as failed.
 func (c *job) scale(want int) {
 	st := &c.status
 	slices.SortFunc(c.active, byPodNumber)
@@ -347,7 +361,8 @@ func (c *job) createPods(n int) {
 	}
 }
 
-// numberedPod builds the pod with the number n. Its name is derived from that number, so a repeated write creates no second pod.
+// numberedPod builds the pod with the number n. Its name is derived from that number, so a repeated
+// write creates no second pod.
 // index is the completion index, or -1 if the Job is not indexed.
 func (c *job) numberedPod(n int64, index int) *spec.Pod {
 	suffix := "-" + spec.NameSuffix(uint64(crc32.ChecksumIEEE([]byte(c.UID)))+uint64(n))

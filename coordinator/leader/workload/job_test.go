@@ -169,7 +169,8 @@ func TestIndexesHaveKubernetesForm(t *testing.T) {
 	}
 }
 
-// runCron decides at the given minutes after midnight UTC, and returns the changes. No Job ever finishes.
+// runCron decides at the given minutes after midnight UTC, and returns the changes. No Job ever
+// finishes.
 func runCron(s spec.CronJobSpec, keepStatus bool, minutes ...float64) string {
 	start := time.Date(2026, 7, 1, 0, 0, 0, 0, time.UTC)
 	j := &spec.CronJob{Meta: spec.Meta{Name: "tick", CreateTime: start}, Spec: s}

@@ -17,7 +17,8 @@ var jobStops = map[string]func(*jobWorld){
 	"deadline":    func(w *jobWorld) { w.now = w.now.Add(time.Hour) },
 }
 
-// stoppingJob returns a Job without retries whose pod is in its grace period. The Job's spec asks for one pod again.
+// stoppingJob returns a Job without retries whose pod is in its grace period. The Job's spec asks
+// for one pod again.
 func stoppingJob(t *testing.T, stop string, indexed bool) *jobWorld {
 	t.Helper()
 	w := newJobWorld(spec.JobSpec{BackoffLimit: new(int32(0)), ActiveDeadline: new(time.Hour), Indexed: indexed})

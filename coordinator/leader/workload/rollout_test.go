@@ -15,7 +15,8 @@ import (
 func number(n int32) *spec.IntOrPercent  { return &spec.IntOrPercent{Value: n} }
 func percent(n int32) *spec.IntOrPercent { return &spec.IntOrPercent{Value: n, Percent: true} }
 
-// startRollout returns a simulated Deployment at the start of a rollout. Its pods are ready, and its template has just changed.
+// startRollout returns a simulated Deployment at the start of a rollout. Its pods are ready, and
+// its template has just changed.
 func startRollout(replicas int32, s spec.Strategy) *world {
 	w := &world{d: deployment(replicas, "a")}
 	w.d.Spec.Strategy = s
@@ -295,7 +296,8 @@ func TestStalledRolloutIsReported(t *testing.T) {
 	}
 }
 
-// This test uses random strategies and pod state changes, and edits the template and the replica count during the rollout.
+// This test uses random strategies and pod state changes, and edits the template and the replica
+// count during the rollout.
 func TestAnyRolloutStaysWithinItsBounds(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		bound := func(name string) *spec.IntOrPercent {
@@ -363,7 +365,8 @@ func TestAnyRolloutStaysWithinItsBounds(t *testing.T) {
 	})
 }
 
-// checkOrder checks the order in which old pods are deleted. All unready pods must be deleted before any ready pod.
+// checkOrder checks the order in which old pods are deleted. All unready pods must be deleted
+// before any ready pod.
 func checkOrder(t *rapid.T, w *world, before []Pod, out outcome) {
 	hash := spec.TemplateHash(&w.d.Spec.Template)
 	gone := map[string]bool{}

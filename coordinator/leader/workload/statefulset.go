@@ -10,7 +10,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// decideStatefulSet keeps one pod for each ordinal. It replaces a deleted pod only after that pod is gone.
+// decideStatefulSet keeps one pod for each ordinal. It replaces a deleted pod only after that pod
+// is gone.
 func decideStatefulSet(s *spec.StatefulSet, in Input) Decision {
 	c := &statefulSet{StatefulSet: s, controller: newController(spec.KindStatefulSet, s, s.Spec.MinReady, in)}
 	c.replicas = make([]*Pod, s.Spec.Replicas)
@@ -54,12 +55,13 @@ func decideStatefulSet(s *spec.StatefulSet, in Input) Decision {
 type statefulSet struct {
 	*spec.StatefulSet
 	controller
-	// replicas has the pod of each desired ordinal, or nil. The first entry is for Spec.OrdinalsStart.
+	// replicas has the pod of each desired ordinal, or nil. The first entry is for
+	// Spec.OrdinalsStart.
 	replicas []*Pod
 	// surplus has the other pods, highest ordinal first.
 	surplus []*Pod
-	// current is the revision of the last complete rollout. The pods below spec.updateStrategy.rollingUpdate.partition
-	// are created from the template of this revision.
+	// current is the revision of the last complete rollout. The pods below
+	// spec.updateStrategy.rollingUpdate.partition are created from the template of this revision.
 	current *spec.ControllerRevision
 }
 
@@ -81,7 +83,8 @@ func (c *statefulSet) outdated(i int) bool {
 	return p != nil && !p.Deleting() && !c.isCurrent(*p) && strategy.Type == spec.RollingUpdate && i >= int(strategy.Partition)
 }
 
-// scaleUp creates the missing pods and deletes the finished ones. It returns false if an ordered StatefulSet must wait for a pod.
+// scaleUp creates the missing pods and deletes the finished ones. It returns false if an ordered
+// StatefulSet must wait for a pod.
 func (c *statefulSet) scaleUp() bool {
 	for i, p := range c.replicas {
 		switch {
@@ -91,8 +94,8 @@ func (c *statefulSet) scaleUp() bool {
 		case c.finished(*p), c.ordered() && c.stuck(i):
 			c.delete(*p)
 		case p.Node == "":
-			// The pod has no node yet. Create its PersistentVolumeClaims again if they are missing, because a user may have
-			// deleted a claim whose data was on a lost node.
+			// The pod has no node yet. Create its PersistentVolumeClaims again if they are missing,
+			// because a user may have deleted a claim whose data was on a lost node.
 			c.createClaims(p.Name)
 		}
 		if c.ordered() && !c.healthy(p) {
@@ -107,10 +110,12 @@ func (c *statefulSet) updateFails() bool {
 	return slices.ContainsFunc(c.Pods, func(p Pod) bool { return c.isCurrent(p) && !c.healthy(&p) })
 }
 
-// stuck reports whether the pod at index i must be deleted so that an ordered rollout can continue. Such a pod has an old template and is
-// not ready, so the rollout would wait for it forever. One of these conditions must also be true:
+// stuck reports whether the pod at index i must be deleted so that an ordered rollout can continue.
+// Such a pod has an old template and is not ready, so the rollout would wait for it forever. One of
+// these conditions must also be true:
 //   - Its template is from a rollout that was abandoned.
-//   - No old pod is ready, and no pod with the new template fails. So the new template may fix the old pods.
+//   - No old pod is ready, and no pod with the new template fails. So the new template may fix the
+//     old pods.
 //
 // In Kubernetes, a user must delete such a pod.
 func (c *statefulSet) stuck(i int) bool {
@@ -125,9 +130,9 @@ func (c *statefulSet) stuck(i int) bool {
 	return !c.updateFails() && !slices.ContainsFunc(c.Pods, oldAndReady)
 }
 
-// scaleDown deletes the surplus pods, highest ordinal first. An ordered StatefulSet deletes one pod at a time, and
-// scaleDown returns false until no surplus pod is left. As in Kubernetes, it does not delete an unavailable pod while a
-// surplus pod with a lower ordinal is unavailable too.
+// scaleDown deletes the surplus pods, highest ordinal first. An ordered StatefulSet deletes one pod
+// at a time, and scaleDown returns false until no surplus pod is left. As in Kubernetes, it does
+// not delete an unavailable pod while a surplus pod with a lower ordinal is unavailable too.
 func (c *statefulSet) scaleDown() bool {
 	for i, p := range c.surplus {
 		unhealthy := func(p *Pod) bool { return !c.healthy(p) }
@@ -158,8 +163,8 @@ func (c *statefulSet) updating() bool {
 	return false
 }
 
-// holdNewPods keeps new pods from failing over during an update if they may have crashed their node (see hold). A pod is new if its
-// template differs from the template of the last complete rollout.
+// holdNewPods keeps new pods from failing over during an update if they may have crashed their node
+// (see hold). A pod is new if its template differs from the template of the last complete rollout.
 func (c *statefulSet) holdNewPods() {
 	if !c.updating() {
 		return
@@ -171,8 +176,9 @@ func (c *statefulSet) holdNewPods() {
 	}
 }
 
-// waitForUser records that the update waits for the user. This happens if the next pod to update is below the partition, or if the update
-// strategy is OnDelete. The next pod is the old pod with the highest ordinal.
+// waitForUser records that the update waits for the user. This happens if the next pod to update is
+// below the partition, or if the update strategy is OnDelete. The next pod is the old pod with the
+// highest ordinal.
 func (c *statefulSet) waitForUser() {
 	for i, p := range slices.Backward(c.replicas) {
 		switch {
@@ -201,8 +207,9 @@ func (c *statefulSet) rollingUpdate() {
 		switch {
 		case !c.outdated(i):
 		case !p.Ready:
-			// The pod is already unavailable, so maxUnavailable does not limit its replacement. But keep the pod if a pod with the new template is
-			// unhealthy too, and this pod's template has completed a rollout before. The pod may then still recover.
+			// The pod is already unavailable, so maxUnavailable does not limit its replacement. But
+			// keep the pod if a pod with the new template is unhealthy too, and this pod's template
+			// has completed a rollout before. The pod may then still recover.
 			if !fails || p.TemplateHash() != c.current.Hash {
 				c.delete(*p)
 			}
@@ -231,7 +238,8 @@ func (c *statefulSet) createPod(i int) {
 	c.out.Create = append(c.out.Create, p)
 }
 
-// createClaims creates the missing claims of a pod. They have no owner, so they outlive the StatefulSet.
+// createClaims creates the missing claims of a pod. They have no owner, so they outlive the
+// StatefulSet.
 func (c *statefulSet) createClaims(pod string) {
 	for _, t := range c.Spec.VolumeClaimTemplates {
 		labels := map[string]string{}
@@ -244,7 +252,8 @@ func (c *statefulSet) createClaims(pod string) {
 	}
 }
 
-// status computes the status. A rollout is complete when exactly the desired pods exist, and all are updated and ready.
+// status computes the status. A rollout is complete when exactly the desired pods exist, and all
+// are updated and ready.
 func (c *statefulSet) status() spec.StatefulSetStatus {
 	live := func(which func(Pod) bool) int32 {
 		return int32(count(c.Pods, func(p Pod) bool { return !p.Deleting() && which(p) }))

@@ -1,14 +1,18 @@
-// Package workload has the controllers of all workloads, one file per kind. Decide returns the objects to create, the pods to delete, the
-// changes to the rollout history, and the new status. It does no I/O, and package leader writes the result.
+// Package workload has the controllers of all workloads, one file per kind. Decide returns the
+// objects to create, the pods to delete, the changes to the rollout history, and the new status. It
+// does no I/O, and package leader writes the result.
 //
 // # Revisions
 //
-// Each template of a Deployment is a record of its own, deployrevisions/NS/NAME@HASH. The leader stores it before it creates the
-// template's first pod. The record also keeps the pods running if another version of muster hashes the template differently. The history
-// is not part of the Deployment or its status, because every change of the status would then send eleven templates to every watcher.
+// Each template of a Deployment is a record of its own, deployrevisions/NS/NAME@HASH. The leader
+// stores it before it creates the template's first pod. The record also keeps the pods running if
+// another version of muster hashes the template differently. The history is not part of the
+// Deployment or its status, because every change of the status would then send eleven templates to
+// every watcher.
 // Rollouts use Kubernetes' arithmetic, but no ReplicaSets.
 //
-// "muster apply" keeps the time of the last "muster rollout restart" in the template, so applying a manifest again restarts nothing.
+// "muster apply" keeps the time of the last "muster rollout restart" in the template, so applying a
+// manifest again restarts nothing.
 package workload
 
 import (
@@ -23,11 +27,12 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// minLife is how old a succeeded or failed pod must be before it is replaced. It prevents a tight loop if pods fail immediately.
+// minLife is how old a succeeded or failed pod must be before it is replaced. It prevents a tight
+// loop if pods fail immediately.
 const minLife = 10 * time.Second
 
-// minEvictedLife replaces minLife for a pod that its node has evicted, because the replacement may fill a disk again. The value is
-// the kubelet's evictionPressureTransitionPeriod.
+// minEvictedLife replaces minLife for a pod that its node has evicted, because the replacement may
+// fill a disk again. The value is the kubelet's evictionPressureTransitionPeriod.
 const minEvictedLife = 5 * time.Minute
 
 // Pod is a workload's pod with its current state.
@@ -37,22 +42,24 @@ type Pod struct {
 	Ready bool
 	// Node is the node that the pod is bound to, or "".
 	Node string
-	// Stuck is a message for the user. It is set if the pod's node is not Ready and muster can neither move nor remove the pod by itself. The
-	// message names the pod, the node and the command that resolves the situation.
+	// Stuck is a message for the user. It is set if the pod's node is not Ready and muster can
+	// neither move nor remove the pod by itself. The message names the pod, the node and the
+	// command that resolves the situation.
 	Stuck string
 	// ReadySince is the time at which the pod became ready, according to the clock of its node.
 	ReadySince time.Time
 	Phase      spec.Phase
 	// Evicted is true if the pod's node has evicted it.
 	Evicted bool
-	// MayHaveKilledNode is true if the pod's node exists and is not Ready. It is false if the pod had already been ready on that
-	// node for a long time before the failure.
+	// MayHaveKilledNode is true if the pod's node exists and is not Ready. It is false if the pod
+	// had already been ready on that node for a long time before the failure.
 	MayHaveKilledNode bool
 	// LostWith is the pod's node if the pod has failed because that node was lost.
 	LostWith string
 	// Restarts is the total number of restarts of the pod's containers.
 	Restarts int32
-	// Failure describes the pod's latest failure, such as "container main exited with 3". It may be empty.
+	// Failure describes the pod's latest failure, such as "container main exited with 3". It may be
+	// empty.
 	Failure string
 }
 
@@ -72,22 +79,28 @@ type Decision struct {
 	// Create contains the new objects, such as pods. The caller sets their UID and creation time.
 	Create []spec.Object
 	Delete []*spec.Pod
-	// Hold has the pods that must not fail over until the next decision, because they may have killed their node.
+	// Hold has the pods that must not fail over until the next decision, because they may have
+	// killed their node.
 	Hold []*spec.Pod
-	// DeleteWorkloads has the workloads to mark as deleted. It may include the workload that this decision is for.
+	// DeleteWorkloads has the workloads to mark as deleted. It may include the workload that this
+	// decision is for.
 	DeleteWorkloads []spec.Workload
-	// Remove tells the caller to remove the workload from the store. It is set when a deleted workload has no pods left.
+	// Remove tells the caller to remove the workload from the store. It is set when a deleted
+	// workload has no pods left.
 	Remove bool
-	// Record is a revision to store, or nil. The caller must store it before making any other change.
+	// Record is a revision to store, or nil. The caller must store it before making any other
+	// change.
 	Record *spec.ControllerRevision
 	// Forget lists the revisions that exceed revisionHistoryLimit. The caller deletes them.
 	Forget []*spec.ControllerRevision
-	// Status is a pointer to the new status, such as a *spec.DeploymentStatus. It is nil if the status is unchanged.
+	// Status is a pointer to the new status, such as a *spec.DeploymentStatus. It is nil if the
+	// status is unchanged.
 	Status any
-	// Events lists the events to record after the decision is stored. Each event has a type, a reason and a message. An event is about the
-	// workload, unless its field Involved names a pod.
+	// Events lists the events to record after the decision is stored. Each event has a type, a
+	// reason and a message. An event is about the workload, unless its field Involved names a pod.
 	Events []spec.Event
-	// Recheck is the time at which Decide must be called again, even if the input is unchanged. It is zero if no such call is needed.
+	// Recheck is the time at which Decide must be called again, even if the input is unchanged. It
+	// is zero if no such call is needed.
 	Recheck time.Time
 }
 
@@ -97,20 +110,23 @@ type Input struct {
 	Pods []Pod
 	// History contains the stored revisions in any order.
 	History []*spec.ControllerRevision
-	// RestartsDeferred explains why the restart limiter defers restarts. It is empty if no restarts are deferred.
+	// RestartsDeferred explains why the restart limiter defers restarts. It is empty if no restarts
+	// are deferred.
 	RestartsDeferred string
-	// DeferralUnknown is true if the state of the restart limiter is not known yet. Decide then keeps the existing RestartsDeferred
-	// condition.
+	// DeferralUnknown is true if the state of the restart limiter is not known yet. Decide then
+	// keeps the existing RestartsDeferred condition.
 	DeferralUnknown bool
-	// Restoring is true during the waiting time after the store was restored from a snapshot. Pods that must never run
-	// twice (fenced pods) don't start in that time.
+	// Restoring is true during the waiting time after the store was restored from a snapshot. Pods
+	// that must never run twice (fenced pods) don't start in that time.
 	Restoring bool
-	// Unreported is true during that time if one of the pods has not been reported since the restore. The caller then creates and deletes
-	// nothing for the workload.
+	// Unreported is true during that time if one of the pods has not been reported since the
+	// restore. The caller then creates and deletes nothing for the workload.
 	Unreported bool
-	// Owned has the workloads that this workload has created, such as the Jobs of a CronJob. They include their status, and are not sorted.
+	// Owned has the workloads that this workload has created, such as the Jobs of a CronJob. They
+	// include their status, and are not sorted.
 	Owned []spec.Workload
-	// JobRuns is true if a Job in Owned has a running pod, and the node of that pod still renews its lease.
+	// JobRuns is true if a Job in Owned has a running pod, and the node of that pod still renews
+	// its lease.
 	JobRuns bool
 	// RestoreTime is when the store was last restored from a snapshot, or zero.
 	RestoreTime time.Time
@@ -149,11 +165,13 @@ type controller struct {
 	minReady time.Duration
 	// hash identifies the current template.
 	hash string
-	// newest is the latest revision, or nil. While the workload is paused, new pods use this revision's template.
+	// newest is the latest revision, or nil. While the workload is paused, new pods use this
+	// revision's template.
 	newest *spec.ControllerRevision
 	// gone contains the pods that are already in out.Delete.
 	gone map[*spec.Pod]bool
-	// obstacle is the first reason that this decision has found for the workload to wait. See waitFor.
+	// obstacle is the first reason that this decision has found for the workload to wait. See
+	// waitFor.
 	obstacle spec.Event
 	out      Decision
 }
@@ -183,15 +201,17 @@ func (c *controller) record(eventType, reason, message string) {
 	c.out.Events = append(c.out.Events, spec.Event{Type: eventType, Reason: reason, Message: message})
 }
 
-// waitFor records why the workload can't advance. Only the first call in a decision has an effect. The message must name the
-// command that ends the wait. It must also stay the same while the wait lasts, because each new message causes an event.
+// waitFor records why the workload can't advance. Only the first call in a decision has an effect.
+// The message must name the command that ends the wait. It must also stay the same while the wait
+// lasts, because each new message causes an event.
 func (c *controller) waitFor(eventType, reason, message string) {
 	if c.obstacle.Message == "" {
 		c.obstacle = spec.Event{Type: eventType, Reason: reason, Message: message}
 	}
 }
 
-// updateWaiting sets the field Waiting of a status, and records an event for a new wait. Call it at the end of a decision.
+// updateWaiting sets the field Waiting of a status, and records an event for a new wait. Call it at
+// the end of a decision.
 func (c *controller) updateWaiting(waiting *string) {
 	if c.Unreported && len(c.out.Create)+len(c.out.Delete) > 0 {
 		c.obstacle = spec.Event{
@@ -209,9 +229,9 @@ func (c *controller) updateWaiting(waiting *string) {
 // isCurrent reports whether a pod was created from the current template.
 func (c *controller) isCurrent(p Pod) bool { return p.TemplateHash() == c.hash }
 
-// available reports whether a pod has been ready for at least minReadySeconds. If a ready pod must still wait, the
-// method schedules another check through Decision.Recheck. A pod in Decision.Hold is on a failed node, so it is
-// unavailable even if it last reported itself as ready.
+// available reports whether a pod has been ready for at least minReadySeconds. If a ready pod must
+// still wait, the method schedules another check through Decision.Recheck. A pod in Decision.Hold
+// is on a failed node, so it is unavailable even if it last reported itself as ready.
 func (c *controller) available(p Pod) bool {
 	return p.Ready && !slices.Contains(c.out.Hold, p.Pod) && (c.minReady == 0 || c.reached(p.ReadySince.Add(c.minReady)))
 }
@@ -222,7 +242,8 @@ func (c *controller) recheck(at time.Time) {
 	}
 }
 
-// finished reports whether a pod has terminated and should be replaced. A pod that is younger than minLife is not replaced yet.
+// finished reports whether a pod has terminated and should be replaced. A pod that is younger than
+// minLife is not replaced yet.
 // Otherwise, a pod that fails immediately would be recreated in a tight loop.
 func (c *controller) finished(p Pod) bool {
 	if !p.Phase.Final() {
@@ -256,8 +277,8 @@ func (c *controller) reached(at time.Time) bool {
 	return !at.After(c.Now)
 }
 
-// updateHistory gives the current template the highest revision number, and prunes unused revisions beyond the history limit. A
-// paused workload records no new revision.
+// updateHistory gives the current template the highest revision number, and prunes unused revisions
+// beyond the history limit. A paused workload records no new revision.
 func (c *controller) updateHistory(limit int32, paused bool) {
 	history := slices.Clone(c.History)
 	slices.SortFunc(history, func(a, b *spec.ControllerRevision) int {
@@ -268,7 +289,8 @@ func (c *controller) updateHistory(limit int32, paused bool) {
 	}
 	at := slices.IndexFunc(history, func(h *spec.ControllerRevision) bool { return h.Hash == c.hash })
 	if at < 0 {
-		// Another version of muster may have computed a different hash for the same template. Reuse that hash to avoid a rollout.
+		// Another version of muster may have computed a different hash for the same template. Reuse
+		// that hash to avoid a rollout.
 		at = slices.IndexFunc(history, func(h *spec.ControllerRevision) bool { return spec.TemplateHash(&h.Template) == c.hash })
 		if at >= 0 {
 			c.hash = history[at].Hash
@@ -314,8 +336,8 @@ func (c *controller) updateHistory(limit int32, paused bool) {
 	}
 }
 
-// labelNumber returns the value of a pod's label as a number. The label must be in spec.OwnerLabels. Users can't change those
-// labels, so the value is always a valid number.
+// labelNumber returns the value of a pod's label as a number. The label must be in
+// spec.OwnerLabels. Users can't change those labels, so the value is always a valid number.
 func labelNumber(p Pod, label string) int64 {
 	n, _ := strconv.ParseInt(p.Labels[label], 10, 64)
 	return n
@@ -351,7 +373,8 @@ func (c *controller) ownerRef() *spec.OwnerRef {
 // maxName is the length limit of a hostname and of a label's value.
 const maxName = 63
 
-// joinName appends tail to a workload's name. It shortens the name first if the result would be longer than maxName.
+// joinName appends tail to a workload's name. It shortens the name first if the result would be
+// longer than maxName.
 func joinName(name, tail string) string {
 	if room := maxName - len(tail); len(name) > room {
 		name = strings.TrimRight(name[:room], "-.")

@@ -1,21 +1,26 @@
-// Package endpoints computes the endpoints of each Service. These are the pods that match its selector, have an IP address, and
-// have not succeeded or failed. A Service without a selector uses the Endpoints object that a user has stored, or the targets of the
-// check that its annotation names.
+// Package endpoints computes the endpoints of each Service. These are the pods that match its
+// selector, have an IP address, and have not succeeded or failed. A Service without a selector uses
+// the Endpoints object that a user has stored, or the targets of the check that its annotation
+// names.
 //
 // Normally only ready pods get traffic. There are three exceptions:
-//   - If a Service with a cluster IP has no ready pod, it uses its terminating pods that still pass their readiness probes.
-//   - If it has no such pod either, it keeps using the pods on unreachable nodes. The fault may be in the coordinator's own
-//     network.
-//   - A pod on a Partitioned node gets traffic as long as no pod on another node can serve it. It always gets that of its own node.
+//   - If a Service with a cluster IP has no ready pod, it uses its terminating pods that still pass
+//     their readiness probes.
+//   - If it has no such pod either, it keeps using the pods on unreachable nodes. The fault may be
+//     in the coordinator's own network.
+//   - A pod on a Partitioned node gets traffic as long as no pod on another node can serve it. It
+//     always gets that of its own node.
 //
 // # Endpoints are derived, not stored
 //
-// Table computes the endpoints in memory, from Services, pods and node verdicts, and updates them incrementally. A pod therefore
-// leaves its Services as soon as the coordinator knows that it is unready, is deleted or has lost its node. Kubernetes stores an
-// object for each Service instead, so every change of readiness costs another write, watch event and read.
+// Table computes the endpoints in memory, from Services, pods and node verdicts, and updates them
+// incrementally. A pod therefore leaves its Services as soon as the coordinator knows that it is
+// unready, is deleted or has lost its node. Kubernetes stores an object for each Service instead,
+// so every change of readiness costs another write, watch event and read.
 //
-// This has two costs. Derived endpoints have no stored revision, so a resumed watch receives the full state again. And every
-// agent receives all endpoints of a changed Service, which is 40 KB for 1,000 pods.
+// This has two costs. Derived endpoints have no stored revision, so a resumed watch receives the
+// full state again. And every agent receives all endpoints of a changed Service, which is 40 KB for
+// 1,000 pods.
 package endpoints
 
 import (
@@ -42,8 +47,9 @@ type member struct {
 	endpoint backend // the ports are unset, because they depend on the Service
 	node     string
 	revision int64
-	// partitioned is true if the pod's node is Partitioned: the node reaches the coordinator, but other nodes can't reach the node. If the
-	// node's agent then disconnects, the field stays true until the node is declared Lost.
+	// partitioned is true if the pod's node is Partitioned: the node reaches the coordinator, but
+	// other nodes can't reach the node. If the node's agent then disconnects, the field stays true
+	// until the node is declared Lost.
 	partitioned bool
 }
 
@@ -52,17 +58,21 @@ type backend struct {
 	fallback
 }
 
-// fallback describes a pod that reports itself as ready, but is not a normal ready endpoint. Its fields give the reason.
+// fallback describes a pod that reports itself as ready, but is not a normal ready endpoint. Its
+// fields give the reason.
 type fallback struct {
-	// terminating is true if the pod would be a ready endpoint, except that it is being deleted or must leave its node.
+	// terminating is true if the pod would be a ready endpoint, except that it is being deleted or
+	// must leave its node.
 	terminating bool
 	// unreachable is true if the pod's node does not respond.
 	unreachable bool
-	// lastResort is true if the pod still gets traffic when its Service has no ready pods. It is never set for a terminating pod. It is set if
-	// the pod's node is Unreachable. It is also set if the node's failover is frozen (paused, because the coordinator itself may be at fault).
+	// lastResort is true if the pod still gets traffic when its Service has no ready pods. It is
+	// never set for a terminating pod. It is set if the pod's node is Unreachable. It is also set
+	// if the node's failover is frozen (paused, because the coordinator itself may be at fault).
 	lastResort bool
-	// isolated is true if other nodes can't reach the pod's node, so the Service's clients may be unable to reach the pod. Such a pod gets
-	// traffic from other nodes only if no other pod of the Service can serve the traffic.
+	// isolated is true if other nodes can't reach the pod's node, so the Service's clients may be
+	// unable to reach the pod. Such a pod gets traffic from other nodes only if no other pod of the
+	// Service can serve the traffic.
 	isolated bool
 }
 
@@ -77,14 +87,16 @@ type entry struct {
 	indexLabel label              // the key of this entry in Table.selecting
 	members    map[string]backend // by the pod's name
 	revision   int64              // store revision of the last change to the Service or its endpoints
-	// isolatedRoutes has the results of Table.IsolatedRoute by node. It is valid while route is set.
+	// isolatedRoutes has the results of Table.IsolatedRoute by node. It is valid while route is
+	// set.
 	isolatedRoutes map[string]*spec.ServiceRoute
 }
 
 // Table contains the endpoints of all Services. It is safe for concurrent use.
 type Table struct {
-	// Serving returns the addresses of a check's targets, and whether each address may get traffic. A check is an object that probes servers
-	// which muster does not run. Set Serving before calling Run.
+	// Serving returns the addresses of a check's targets, and whether each address may get traffic.
+	// A check is an object that probes servers which muster does not run. Set Serving before
+	// calling Run.
 	Serving func(check spec.ObjectName) map[netip.Addr]bool
 
 	cache *store.Cache
@@ -98,7 +110,8 @@ type Table struct {
 	byNode map[string]map[spec.ObjectName]bool
 	// labelled is an index of pods by label. A pod is listed under each of its labels.
 	labelled map[label]map[string]*member
-	// selecting is an index of Services by label. A Service is listed under only one label of its selector.
+	// selecting is an index of Services by label. A Service is listed under only one label of its
+	// selector.
 	selecting map[label]map[string]*entry
 	revision  int64
 	watches   map[*Watch]bool
@@ -115,7 +128,8 @@ func (t *Table) Run(ctx context.Context) error {
 	return nil
 }
 
-// fill rebuilds the table from v. It reports all Services to the watches as changed, including Services that no longer exist.
+// fill rebuilds the table from v. It reports all Services to the watches as changed, including
+// Services that no longer exist.
 func (t *Table) fill(v *store.View) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -150,7 +164,8 @@ func (t *Table) namesLocked() map[spec.ObjectName]bool {
 	return names
 }
 
-// Wait blocks until the table has been built for the first time. Until then, the table is empty. Wait fails only if ctx is canceled.
+// Wait blocks until the table has been built for the first time. Until then, the table is empty.
+// Wait fails only if ctx is canceled.
 func (t *Table) Wait(ctx context.Context) error {
 	if !wake.Wait(ctx, t.filled) {
 		return ctx.Err()
@@ -182,8 +197,8 @@ func (t *Table) apply(v *store.View, changes store.Changes) {
 	t.notifyLocked(dirty)
 }
 
-// lookup reads a pod from v. It returns nil if the pod does not exist or is not bound. member.endpoint is empty if the pod has no
-// IP address or has finished.
+// lookup reads a pod from v. It returns nil if the pod does not exist or is not bound.
+// member.endpoint is empty if the pod has no IP address or has finished.
 func lookup(v *store.View, name spec.ObjectName) *member {
 	p, ok := fleet.LookupPod(v, name)
 	if !ok || p.Binding == nil {
@@ -212,7 +227,8 @@ func lookup(v *store.View, name spec.ObjectName) *member {
 	return m
 }
 
-// syncPodLocked updates the table with a pod's state in v. It adds the Services whose endpoints have changed to the set dirty.
+// syncPodLocked updates the table with a pod's state in v. It adds the Services whose endpoints
+// have changed to the set dirty.
 func (t *Table) syncPodLocked(v *store.View, name spec.ObjectName, dirty map[spec.ObjectName]bool) {
 	if len(t.services[name.Namespace]) == 0 {
 		return
@@ -292,8 +308,8 @@ func (e *entry) updatePod(pod string, m *member, revision int64) bool {
 	return true
 }
 
-// syncServicesLocked updates the table with the state of the named Services in v. When a namespace gets its first Service, it
-// also loads the pods of that namespace.
+// syncServicesLocked updates the table with the state of the named Services in v. When a namespace
+// gets its first Service, it also loads the pods of that namespace.
 func (t *Table) syncServicesLocked(v *store.View, names iter.Seq[spec.ObjectName], dirty map[spec.ObjectName]bool) {
 	first := map[string]bool{}
 	for name := range names {
@@ -312,7 +328,8 @@ func (t *Table) syncServicesLocked(v *store.View, names iter.Seq[spec.ObjectName
 	}
 }
 
-// syncServiceLocked recomputes the endpoints of one Service. It removes them if v has neither a Service nor Endpoints of that name.
+// syncServiceLocked recomputes the endpoints of one Service. It removes them if v has neither a
+// Service nor Endpoints of that name.
 func (t *Table) syncServiceLocked(v *store.View, name spec.ObjectName, dirty map[spec.ObjectName]bool) {
 	s, revision, _ := store.Get[*spec.Service](v, store.Key{Family: store.Services, Namespace: name.Namespace, Name: name.Name})
 	manual, changed, _ := store.Get[*spec.Endpoints](v, store.Key{Family: store.Endpoints, Namespace: name.Namespace, Name: name.Name})
@@ -341,7 +358,8 @@ func (t *Table) syncServiceLocked(v *store.View, name spec.ObjectName, dirty map
 		return
 	}
 	uses := func(l label) int { return len(t.labelled[l]) + len(t.selecting[l]) }
-	// Index the Service by the least common label of its selector, so that fewer pods need to be checked.
+	// Index the Service by the least common label of its selector, so that fewer pods need to be
+	// checked.
 	for key, value := range s.Spec.Selector {
 		if l := (label{name.Namespace, key, value}); e.indexLabel == (label{}) || uses(l) < uses(e.indexLabel) {
 			e.indexLabel = l
@@ -355,11 +373,13 @@ func (t *Table) syncServiceLocked(v *store.View, name spec.ObjectName, dirty map
 	}
 }
 
-// checkLabel returns the key in Table.selecting for the Services whose endpoints are the targets of the given check. The result can't
-// collide with the label of a pod, because label.key is empty in the result.
+// checkLabel returns the key in Table.selecting for the Services whose endpoints are the targets of
+// the given check. The result can't collide with the label of a pod, because label.key is empty in
+// the result.
 func checkLabel(namespace, check string) label { return label{namespace: namespace, value: check} }
 
-// checkEndpoints returns the endpoints of a Service whose annotation names a check. The endpoints are the addresses that the check probes.
+// checkEndpoints returns the endpoints of a Service whose annotation names a check. The endpoints
+// are the addresses that the check probes.
 func (t *Table) checkEndpoints(s *spec.Service) *spec.Endpoints {
 	out := &spec.Endpoints{Meta: s.Meta}
 	var ports []spec.EndpointPort
@@ -375,7 +395,8 @@ func (t *Table) checkEndpoints(s *spec.Service) *spec.Endpoints {
 	return out
 }
 
-// ChecksChanged recomputes the endpoints of the Services whose annotation names one of the given checks.
+// ChecksChanged recomputes the endpoints of the Services whose annotation names one of the given
+// checks.
 func (t *Table) ChecksChanged(checks map[spec.ObjectName]bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -391,14 +412,16 @@ func (t *Table) ChecksChanged(checks map[spec.ObjectName]bool) {
 	t.notifyLocked(dirty)
 }
 
-// endpoint returns the pod's endpoint in a Service, or false if the pod has no address or is not selected.
+// endpoint returns the pod's endpoint in a Service, or false if the pod has no address or is not
+// selected.
 func endpoint(s *spec.Service, m *member) (backend, bool) {
 	if m == nil || m.endpoint.IP == "" || !(spec.Selector{Labels: s.Spec.Selector}).Matches(m.labels) {
 		return backend{}, false
 	}
 	e := m.endpoint
-	// Kubernetes gives an endpoint a host name only if the pod sets spec.hostname, and its spec.subdomain is the Service's name. muster also
-	// gives a host name to the endpoints of other pods, and marks that name as an alias. A pod with a different subdomain gets none.
+	// Kubernetes gives an endpoint a host name only if the pod sets spec.hostname, and its
+	// spec.subdomain is the Service's name. muster also gives a host name to the endpoints of other
+	// pods, and marks that name as an alias. A pod with a different subdomain gets none.
 	e.HostnameIsAlias = m.spec.Hostname == "" || m.spec.Subdomain != s.Name
 	if m.spec.Subdomain != "" && m.spec.Subdomain != s.Name {
 		e.Hostname = ""
@@ -424,7 +447,8 @@ func onlyLocalTraffic(s *spec.ServiceSpec) bool {
 // drains reports whether a pod is terminating, and may still get the Service's traffic.
 func (e *entry) drains(b backend) bool { return b.terminating && e.service.Spec.NeedsAddress() }
 
-// hasReachableBackend reports whether the Service has a pod that can serve traffic and that other nodes can reach (see fallback.isolated).
+// hasReachableBackend reports whether the Service has a pod that can serve traffic and that other
+// nodes can reach (see fallback.isolated).
 func (e *entry) hasReachableBackend() bool {
 	for _, b := range e.members {
 		serves := b.Ready || e.drains(b)
@@ -435,8 +459,8 @@ func (e *entry) hasReachableBackend() bool {
 	return false
 }
 
-// endpoints returns the Service's Endpoints object. ok is false if the Service has no selector and the user has not created
-// Endpoints for it.
+// endpoints returns the Service's Endpoints object. ok is false if the Service has no selector and
+// the user has not created Endpoints for it.
 func (e *entry) endpoints() (out spec.Endpoints, ok bool) {
 	switch {
 	case e.manual != nil:
@@ -458,8 +482,8 @@ func (e *entry) endpoints() (out spec.Endpoints, ok bool) {
 	return out, true
 }
 
-// Route returns what nodes need to forward traffic to a Service, or nil if the Service does not exist. The result is shared and
-// must not be modified.
+// Route returns what nodes need to forward traffic to a Service, or nil if the Service does not
+// exist. The result is shared and must not be modified.
 func (t *Table) Route(name spec.ObjectName) *spec.ServiceRoute {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -467,7 +491,8 @@ func (t *Table) Route(name spec.ObjectName) *spec.ServiceRoute {
 	return route
 }
 
-// IsolatedRoute returns what a Partitioned node with a ready pod of the Service uses instead of Route. It returns nil for all other nodes.
+// IsolatedRoute returns what a Partitioned node with a ready pod of the Service uses instead of
+// Route. It returns nil for all other nodes.
 // The result is shared and must not be modified.
 func (t *Table) IsolatedRoute(name spec.ObjectName, node string) *spec.ServiceRoute {
 	t.mu.Lock()
@@ -495,8 +520,9 @@ func (t *Table) routesLocked(name spec.ObjectName) (common *spec.ServiceRoute, i
 
 // newIsolatedRoute derives the route for a Partitioned node from e.route.
 //
-// The node's clients may reach no other node, so its own ready pods replace the other endpoints. The others stay if no own pod serves all
-// ports. They also stay in a headless Service, whose clients choose for themselves and need the names of all pods.
+// The node's clients may reach no other node, so its own ready pods replace the other endpoints.
+// The others stay if no own pod serves all ports. They also stay in a headless Service, whose
+// clients choose for themselves and need the names of all pods.
 func (e *entry) newIsolatedRoute(node string) *spec.ServiceRoute {
 	r := *e.route
 	r.Endpoints = nil
@@ -554,7 +580,8 @@ func (e *entry) newRoute() *spec.ServiceRoute {
 	return r
 }
 
-// HasSubstitute reports whether another ready pod can take over the given pod's traffic, in at least one of its Services.
+// HasSubstitute reports whether another ready pod can take over the given pod's traffic, in at
+// least one of its Services.
 func (t *Table) HasSubstitute(pod spec.ObjectName) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -569,8 +596,9 @@ func (t *Table) HasSubstitute(pod spec.ObjectName) bool {
 	return false
 }
 
-// targetPort returns the pod port to which a Service port forwards. It takes the number from the first endpoint that serves the
-// Service port. If there is no such endpoint, it returns p.Target.Number if set, or else p.Port.
+// targetPort returns the pod port to which a Service port forwards. It takes the number from the
+// first endpoint that serves the Service port. If there is no such endpoint, it returns
+// p.Target.Number if set, or else p.Port.
 func targetPort(p *spec.ServicePort, endpoints []spec.Endpoint) int32 {
 	for i := range endpoints {
 		if port, ok := endpoints[i].TargetPort(spec.RoutePort{Name: p.Name, Protocol: p.Protocol}); ok {
@@ -591,7 +619,8 @@ func (t *Table) Get(name spec.ObjectName) (spec.Endpoints, bool) {
 	return e.endpoints()
 }
 
-// List returns the matching Endpoints, sorted by namespace and name. It also returns the store revision that the table has reached.
+// List returns the matching Endpoints, sorted by namespace and name. It also returns the store
+// revision that the table has reached.
 func (t *Table) List(match func(*spec.Meta) bool) (all []spec.Endpoints, revision int64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -612,7 +641,8 @@ type Watch struct {
 	dirty map[spec.ObjectName]bool // guarded by t.mu
 }
 
-// Watch starts a watch. The first call of Take returns all existing Services. The caller must close the watch.
+// Watch starts a watch. The first call of Take returns all existing Services. The caller must close
+// the watch.
 func (t *Table) Watch() *Watch {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -631,8 +661,8 @@ func (w *Watch) Close() {
 // C returns a channel that is notified when Take has new results.
 func (w *Watch) C() <-chan struct{} { return w.c }
 
-// Take returns the sorted names of the Services that may have changed since the last call. It also returns the store revision
-// that the Table has reached.
+// Take returns the sorted names of the Services that may have changed since the last call. It also
+// returns the store revision that the Table has reached.
 func (w *Watch) Take() ([]spec.ObjectName, int64) {
 	w.t.mu.Lock()
 	dirty := w.dirty

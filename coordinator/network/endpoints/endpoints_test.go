@@ -241,7 +241,8 @@ func TestIncrementalTableMatchesReference(t *testing.T) {
 	})
 }
 
-// naive computes endpoints from scratch: all selected pods that are bound, have an address and have not finished.
+// naive computes endpoints from scratch: all selected pods that are bound, have an address and have
+// not finished.
 func naive(v *store.View, service string) string {
 	s, _, ok := store.Get[*spec.Service](v, serviceKey(service))
 	if !ok {
@@ -265,8 +266,8 @@ func naive(v *store.View, service string) string {
 	return strings.Join(all, ", ")
 }
 
-// checkRoutes waits until the table has reached the given revision. It then checks the addresses to which nodes would route the
-// Service "web".
+// checkRoutes waits until the table has reached the given revision. It then checks the addresses to
+// which nodes would route the Service "web".
 func (w *world) checkRoutes(revision int64, want ...string) {
 	w.t.Helper()
 	for at := int64(0); at < revision; <-time.After(time.Millisecond) {

@@ -8,7 +8,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// newPartitionWorld returns the Service "web" with the ready pods "1" and "2", each on the node of its name. It also returns their epochs.
+// newPartitionWorld returns the Service "web" with the ready pods "1" and "2", each on the node of
+// its name. It also returns their epochs.
 func newPartitionWorld(t *testing.T, s spec.ServiceSpec) (*world, map[string]int64) {
 	w := newWorld(t)
 	t.Cleanup(w.stop)
@@ -88,7 +89,8 @@ func TestPodOnAPartitionedNodeStaysInAServiceWithOnlyLocalTraffic(t *testing.T) 
 	}
 }
 
-// checkIsolatedRoute compares the endpoints of the node's own route. Without addresses, the node must use the common route.
+// checkIsolatedRoute compares the endpoints of the node's own route. Without addresses, the node
+// must use the common route.
 func (w *world) checkIsolatedRoute(node string, want ...string) {
 	w.t.Helper()
 	var got []string

@@ -20,11 +20,14 @@ import (
 )
 
 const (
-	// pause is the time between two attempts. It is also long enough for a connected agent to apply a new State.
+	// pause is the time between two attempts. It is also long enough for a connected agent to apply
+	// a new State.
 	pause = time.Second
-	// pausePerTest lengthens the pause after a failed round. A change may wait for days, and must cost little in a large fleet.
+	// pausePerTest lengthens the pause after a failed round. A change may wait for days, and must
+	// cost little in a large fleet.
 	pausePerTest = 20 * time.Millisecond
-	// maxTunnelStandby limits how long the tunnel stays for a disconnected node, after a change to direct routes.
+	// maxTunnelStandby limits how long the tunnel stays for a disconnected node, after a change to
+	// direct routes.
 	maxTunnelStandby = time.Minute
 	// parallelTests limits the tests that run at once.
 	parallelTests = 32
@@ -34,7 +37,8 @@ const (
 	testTimeout = 6 * time.Second
 )
 
-// Run returns when the settings are in effect, or when ctx ends. It always returns nil, because a change must never stop a coordinator.
+// Run returns when the settings are in effect, or when ctx ends. It always returns nil, because a
+// change must never stop a coordinator.
 func (c *Controller) Run(ctx context.Context) error {
 	was := c.State().Mode
 	// Store Restricted first, because the change of the mode may wait for long.
@@ -99,8 +103,8 @@ func (c *Controller) changeToVXLAN(ctx context.Context) {
 	}
 }
 
-// changeToDirect needs no test, because it is the way out of a broken tunnel. A node sends through the tunnel until it hears of the
-// change, so the others keep their tunnels for a while.
+// changeToDirect needs no test, because it is the way out of a broken tunnel. A node sends through
+// the tunnel until it hears of the change, so the others keep their tunnels for a while.
 func (c *Controller) changeToDirect(ctx context.Context) {
 	if !c.retry(ctx, func() error { return c.save(ctx, spec.PodNetworkDirect) }) {
 		return
@@ -123,7 +127,8 @@ func (c *Controller) setMode(mode spec.PodNetworkMode, standby bool) {
 	})
 }
 
-// verifyTunnel returns nil if the cluster can change to VXLAN now. All tests must pass in one round, so no result is old.
+// verifyTunnel returns nil if the cluster can change to VXLAN now. All tests must pass in one
+// round, so no result is old.
 func (c *Controller) verifyTunnel(ctx context.Context) error {
 	before := c.servers()
 	if err := before.CheckReady(); err != nil {
@@ -160,7 +165,8 @@ func (c *Controller) runTests(ctx context.Context, tests []podnet.Test) []podnet
 		started++
 		g.Go(func() error {
 			err := c.runTest(ctx, test)
-			// Among thousands of tests, some fail because of lost packets. So only a second failure counts.
+			// Among thousands of tests, some fail because of lost packets. So only a second failure
+			// counts.
 			if err != nil {
 				err = c.runTest(ctx, test)
 			}

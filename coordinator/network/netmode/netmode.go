@@ -1,7 +1,9 @@
-// Package netmode puts the settings pod-network and pod-access-from into effect. The settings say what the user wants, and the
-// [Record] says what is in effect. A change of a setting begins a new term, and so each [Controller] has one fixed goal.
+// Package netmode puts the settings pod-network and pod-access-from into effect. The settings say
+// what the user wants, and the [Record] says what is in effect. A change of a setting begins a new
+// term, and so each [Controller] has one fixed goal.
 //
-// Each change of the mode passes through standby, in which the nodes have a tunnel but use direct routes (change.go):
+// Each change of the mode passes through standby, in which the nodes have a tunnel but use direct
+// routes (change.go):
 //
 //	direct ── all servers can do it ──► standby ── one round of tests passes ──► vxlan
 //	direct ◄── all nodes have heard ─── standby ◄────────── at once ──────────── vxlan
@@ -29,7 +31,8 @@ import (
 const (
 	// maxAccessFrom limits the networks of pod-access-from, because each node gets them all.
 	maxAccessFrom = 256
-	// resolveInterval is how often the addresses of the coordinators' host names are read from the DNS cache.
+	// resolveInterval is how often the addresses of the coordinators' host names are read from the
+	// DNS cache.
 	resolveInterval = 5 * time.Second
 )
 
@@ -65,13 +68,15 @@ type Deps struct {
 	Cache *store.Cache
 	// Coordinators describes all coordinators.
 	Coordinators func() []podnet.Coordinator
-	// Addresses returns HOST:PORT of all coordinators, and a channel that is closed when they may have changed.
+	// Addresses returns HOST:PORT of all coordinators, and a channel that is closed when they may
+	// have changed.
 	Addresses func() ([]string, <-chan struct{})
 	// Resolve returns the IP addresses of a coordinator's host name. It must not block.
 	Resolve func(host string) []string
 	// Connected reports whether a node has a session.
 	Connected func(node string) bool
-	// TestTunnel asks a node to test the tunnel to the node with a pod CIDR. The error is a text for users.
+	// TestTunnel asks a node to test the tunnel to the node with a pod CIDR. The error is a text
+	// for users.
 	TestTunnel func(ctx context.Context, node string, pods netip.Prefix) error
 	// Changed is called when the result of Controller.State has changed.
 	Changed func()
@@ -87,7 +92,8 @@ type State struct {
 	AccessFrom []netip.Prefix
 }
 
-// Admits reports whether an agent or a coordinator with this capability may join the cluster. It does not apply to outposts.
+// Admits reports whether an agent or a coordinator with this capability may join the cluster. It
+// does not apply to outposts.
 func (s *State) Admits(c spec.Capability) bool {
 	return s.Mode != spec.PodNetworkVXLAN || c >= spec.CapabilityTunnel
 }
@@ -121,7 +127,8 @@ func New(cfg Config, deps Deps) (*Controller, error) {
 	return c, nil
 }
 
-// State returns the current state. It returns the same pointer until the state changes. Do not modify the result.
+// State returns the current state. It returns the same pointer until the state changes. Do not
+// modify the result.
 func (c *Controller) State() *State {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -137,7 +144,8 @@ func (c *Controller) update(change func(*State)) {
 	c.deps.Changed()
 }
 
-// FollowCoordinators keeps the coordinators' addresses in the State current, until ctx ends. It always returns nil.
+// FollowCoordinators keeps the coordinators' addresses in the State current, until ctx ends. It
+// always returns nil.
 func (c *Controller) FollowCoordinators(ctx context.Context) error {
 	for {
 		addresses, changed := c.deps.Addresses()

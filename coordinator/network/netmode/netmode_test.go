@@ -84,7 +84,8 @@ func (w *world) lead(cfg Config) {
 	}
 }
 
-// expect lets 40 s pass. The state and the warnings must then contain each text, and the store must agree with the state.
+// expect lets 40 s pass. The state and the warnings must then contain each text, and the store must
+// agree with the state.
 func (w *world) expect(texts ...string) {
 	w.t.Helper()
 	time.Sleep(40 * time.Second)

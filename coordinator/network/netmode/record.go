@@ -12,10 +12,12 @@ import (
 // key is the key of the Record.
 var key = store.Key{Family: store.Config, Name: "podnetwork"}
 
-// Record is the state that is in effect. It is stored as JSON, apart from the encrypted settings. So a restore without their key keeps it.
+// Record is the state that is in effect. It is stored as JSON, apart from the encrypted settings.
+// So a restore without their key keeps it.
 type Record struct {
 	Mode spec.PodNetworkMode `json:"mode"`
-	// Restricted is false in a cluster of version 0.1.0 that has never had the setting pod-access-from.
+	// Restricted is false in a cluster of version 0.1.0 that has never had the setting
+	// pod-access-from.
 	Restricted bool `json:"restricted"`
 }
 
@@ -24,14 +26,15 @@ func (r Record) encode() *spec.Blob {
 	return &spec.Blob{Data: data}
 }
 
-// Create returns the write of a new cluster's Record. An empty mode selects VXLAN. The write must be in the transaction that creates
-// the cluster, because a store without the Record counts as one of version 0.1.0.
+// Create returns the write of a new cluster's Record. An empty mode selects VXLAN. The write must
+// be in the transaction that creates the cluster, because a store without the Record counts as one
+// of version 0.1.0.
 func Create(mode spec.PodNetworkMode) store.Write {
 	return store.Write{Key: key, Value: Record{Mode: cmp.Or(mode, spec.PodNetworkVXLAN), Restricted: true}.encode()}
 }
 
-// Read returns the Record and its revision. A store without one has direct routes, and is open. The error wraps store.ErrDamaged or
-// store.ErrTooNew.
+// Read returns the Record and its revision. A store without one has direct routes, and is open. The
+// error wraps store.ErrDamaged or store.ErrTooNew.
 func Read(v *store.View) (r Record, revision int64, err error) {
 	blob, revision, ok := store.Get[*spec.Blob](v, key)
 	if !ok {
@@ -46,7 +49,8 @@ func Read(v *store.View) (r Record, revision int64, err error) {
 	return r, revision, nil
 }
 
-// Mode returns the mode that is in effect. It is for the leader, whose term does not begin if Read fails.
+// Mode returns the mode that is in effect. It is for the leader, whose term does not begin if Read
+// fails.
 func Mode(v *store.View) spec.PodNetworkMode {
 	r, _, _ := Read(v)
 	return r.Mode

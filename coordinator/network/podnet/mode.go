@@ -12,7 +12,8 @@ import (
 )
 
 const (
-	// maxTests limits the tests of a round, but each node runs at least one. It is enough for all pairs of 64 nodes.
+	// maxTests limits the tests of a round, but each node runs at least one. It is enough for all
+	// pairs of 64 nodes.
 	maxTests = 2048
 )
 
@@ -71,8 +72,8 @@ func (s Servers) Disconnected() (names []string) {
 	return names
 }
 
-// CheckReady returns why the servers can't change to VXLAN now, or nil. The change also waits for a Lost node. Its pods may still run,
-// and would lose their network.
+// CheckReady returns why the servers can't change to VXLAN now, or nil. The change also waits for a
+// Lost node. Its pods may still run, and would lose their network.
 func (s Servers) CheckReady() error {
 	if older := s.older(); len(older) > 0 {
 		return fmt.Errorf("an older version of muster runs on %s: upgrade or delete these servers", excerpt.List(older))
@@ -93,8 +94,10 @@ func (s Servers) CheckReady() error {
 // Test is a test of the tunnel from one node to another and back.
 type Test struct{ From, To Agent }
 
-// Tests returns the tests that must pass before a change to VXLAN. The nodes form a ring, and each one tests some of its successors.
-// That covers all pairs in a small cluster. In a large one, it still finds each node and each group that is cut off from the rest.
+// Tests returns the tests that must pass before a change to VXLAN. The nodes form a ring, and each
+// one tests some of its successors.
+// That covers all pairs in a small cluster. In a large one, it still finds each node and each group
+// that is cut off from the rest.
 // A lone node tests itself, because its kernel may lack VXLAN.
 func (s Servers) Tests() (tests []Test) {
 	ring := s.members()
@@ -117,7 +120,8 @@ type Result struct {
 	Err error
 }
 
-// CheckResults returns nil if all tests have passed. Otherwise the error names the nodes that take part in the most failed tests.
+// CheckResults returns nil if all tests have passed. Otherwise the error names the nodes that take
+// part in the most failed tests.
 func CheckResults(results []Result) error {
 	failed := slices.DeleteFunc(slices.Clone(results), func(r Result) bool { return r.Err == nil })
 	if len(failed) == 0 {
@@ -140,7 +144,8 @@ func CheckResults(results []Result) error {
 type Status struct {
 	// Mode is the mode that is in effect.
 	Mode spec.PodNetworkMode
-	// Problems are warnings about faults. Exposures are warnings about a network that works, but that strangers may reach or read.
+	// Problems are warnings about faults. Exposures are warnings about a network that works, but
+	// that strangers may reach or read.
 	Problems, Exposures []string
 }
 
@@ -174,7 +179,8 @@ func (s Servers) Status(mode spec.PodNetworkMode, restricted bool) Status {
 	return status
 }
 
-// HostPrefix returns the /32 of an IPv4 address. It returns false for a loopback address, and for any other text.
+// HostPrefix returns the /32 of an IPv4 address. It returns false for a loopback address, and for
+// any other text.
 func HostPrefix(address string) (netip.Prefix, bool) {
 	ip, _ := netip.ParseAddr(address)
 	return netip.PrefixFrom(ip, ip.BitLen()), ip.Is4() && !ip.IsLoopback()

@@ -10,7 +10,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// readyServers returns a coordinator and the nodes n0, n1 and so on. All of them can change to VXLAN.
+// readyServers returns a coordinator and the nodes n0, n1 and so on. All of them can change to
+// VXLAN.
 func readyServers(nodes int) Servers {
 	s := Servers{Coordinators: []Coordinator{{Name: "c0", Answered: true, Capability: spec.OwnCapability}}}
 	for i := range nodes {

@@ -1,5 +1,6 @@
-// Package podnet allocates pod CIDRs. Each node gets a /24 from the cluster's pool and keeps it until the node is deleted. The
-// package is deterministic and does no I/O: the leader stores the allocations, and the agents configure the network.
+// Package podnet allocates pod CIDRs. Each node gets a /24 from the cluster's pool and keeps it
+// until the node is deleted. The package is deterministic and does no I/O: the leader stores the
+// allocations, and the agents configure the network.
 // mode.go decides when the pod network may change to VXLAN. Package netmode applies that.
 package podnet
 
@@ -47,7 +48,8 @@ type Node struct {
 	Name string
 	// Address is the node's IP address, if known. A CIDR that contains it is never allocated.
 	Address netip.Addr
-	// CIDR is the node's current pod CIDR, if any. It may be outside the pool, if --pod-cidr has changed.
+	// CIDR is the node's current pod CIDR, if any. It may be outside the pool, if --pod-cidr has
+	// changed.
 	CIDR netip.Prefix
 	// NeedsCIDR is true if the node is part of the pod network.
 	NeedsCIDR bool
@@ -59,8 +61,8 @@ type Allocation struct {
 	CIDR netip.Prefix
 }
 
-// Decide allocates a CIDR to each node that needs one. It visits the nodes in name order and takes the lowest free CIDR. If the
-// pool runs out, the second result is a message for the user.
+// Decide allocates a CIDR to each node that needs one. It visits the nodes in name order and takes
+// the lowest free CIDR. If the pool runs out, the second result is a message for the user.
 func Decide(pool netip.Prefix, nodes []Node) (allocated []Allocation, shortage string) {
 	var wanting []string
 	var large []netip.Prefix         // used ranges larger than a /24
@@ -103,7 +105,8 @@ func Decide(pool netip.Prefix, nodes []Node) (allocated []Allocation, shortage s
 	return allocated, shortage
 }
 
-// next returns the /24 after p. The address cannot overflow, because a valid pool never includes the highest IPv4 addresses.
+// next returns the /24 after p. The address cannot overflow, because a valid pool never includes
+// the highest IPv4 addresses.
 func next(p netip.Prefix) netip.Prefix {
 	b := p.Addr().As4()
 	for i := 2; i >= 0; i-- {

@@ -97,7 +97,8 @@ func TestInvalidPoolsAreRejected(t *testing.T) {
 	}
 }
 
-// TestNoTwoNodesEverOverlap randomly adds, removes and changes nodes. It also changes the address range from which they get pod CIDRs.
+// TestNoTwoNodesEverOverlap randomly adds, removes and changes nodes. It also changes the address
+// range from which they get pod CIDRs.
 func TestNoTwoNodesEverOverlap(t *testing.T) {
 	pools := []netip.Prefix{cidr("10.77.0.0/21"), cidr("10.77.4.0/22"), cidr("10.77.0.0/24"), cidr("10.0.0.0/8")}
 	rapid.Check(t, func(t *rapid.T) {

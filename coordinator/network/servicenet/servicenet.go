@@ -1,7 +1,9 @@
-// Package servicenet allocates the cluster IPs and node ports of Services. The stored Services are the only record of which
-// values are in use, so there is no separate table to repair after a restart or a restore.
+// Package servicenet allocates the cluster IPs and node ports of Services. The stored Services are
+// the only record of which values are in use, so there is no separate table to repair after a
+// restart or a restore.
 //
-// While a Service is being written, its values are reserved in memory. This is sufficient because only one coordinator writes at a time.
+// While a Service is being written, its values are reserved in memory. This is sufficient because
+// only one coordinator writes at a time.
 package servicenet
 
 import (
@@ -23,8 +25,9 @@ const Default = "10.96.0.0/16"
 
 // ChooseCIDR returns the default for --service-cidr, which is normally Default.
 //
-// A cluster that listens on loopback gets one of 1,023 networks of size /19 in 127.128.0.0/9, chosen by its ID. Two clusters on one
-// machine therefore rarely get the same network. These are loopback addresses, so they cannot conflict with real hosts.
+// A cluster that listens on loopback gets one of 1,023 networks of size /19 in 127.128.0.0/9,
+// chosen by its ID. Two clusters on one machine therefore rarely get the same network. These are
+// loopback addresses, so they cannot conflict with real hosts.
 func ChooseCIDR(clusterID string, loopback bool, v *store.View) netip.Prefix {
 	n := crc32.ChecksumIEEE([]byte(clusterID)) % 1023
 	own := netip.PrefixFrom(netip.AddrFrom4([4]byte{127, byte(128 + n/8), byte(n % 8 * 32), 0}), 19)
@@ -46,7 +49,8 @@ func Check(cidr, pods netip.Prefix) error {
 	return nil
 }
 
-// CheckStored returns an error if the cluster IP of a stored Service is outside cidr, or if a node's pod CIDR overlaps cidr.
+// CheckStored returns an error if the cluster IP of a stored Service is outside cidr, or if a
+// node's pod CIDR overlaps cidr.
 func CheckStored(cidr netip.Prefix, v *store.View) error {
 	for rec := range v.All(store.Services) {
 		if s := rec.Value.(*spec.Service); s.Spec.Address().IsValid() && !cidr.Contains(s.Spec.Address()) {
@@ -62,7 +66,8 @@ func CheckStored(cidr netip.Prefix, v *store.View) error {
 	return nil
 }
 
-// claim is a cluster IP or a node port. As in Kubernetes, a node port belongs to one Service for all protocols.
+// claim is a cluster IP or a node port. As in Kubernetes, a node port belongs to one Service for
+// all protocols.
 type claim struct {
 	ip   netip.Addr
 	port int32
@@ -83,8 +88,9 @@ type Allocator struct {
 
 	mu   sync.Mutex
 	view *store.View
-	// owners lists the Services that use each cluster IP or node port. A Service can appear several times: once for each use in
-	// its stored spec, and once for each pending reservation (see Reserve).
+	// owners lists the Services that use each cluster IP or node port. A Service can appear several
+	// times: once for each use in its stored spec, and once for each pending reservation (see
+	// Reserve).
 	owners map[claim][]spec.ObjectName
 }
 
@@ -94,10 +100,12 @@ func New(cidr netip.Prefix, cache *store.Cache) *Allocator {
 	return &Allocator{cidr: cidr, cache: cache, view: &store.View{}, owners: map[claim][]spec.ObjectName{}}
 }
 
-// Reserve fills in the missing cluster IP and node ports of the Service s, which must be valid. It then reserves the Service's
-// cluster IP and all its node ports. It returns a field error if one of them is unavailable.
+// Reserve fills in the missing cluster IP and node ports of the Service s, which must be valid. It
+// then reserves the Service's cluster IP and all its node ports. It returns a field error if one of
+// them is unavailable.
 //
-// Call the returned function exactly once, after the cache contains s or the write has certainly failed.
+// Call the returned function exactly once, after the cache contains s or the write has certainly
+// failed.
 func (a *Allocator) Reserve(s *spec.Service) (release func(), refused *validation.FieldError) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -183,8 +191,9 @@ func (a *Allocator) nodePortsLocked(s *spec.Service) *validation.FieldError {
 		if !a.availableLocked(c, s) {
 			return refuse(path, c.port, "already allocated to service %s", a.owners[c][0])
 		}
-		// Refuse a port that a node has reserved, unless the Service already owns the port. Without this exception, an update of the Service
-		// could fail because of a port that the update does not change.
+		// Refuse a port that a node has reserved, unless the Service already owns the port. Without
+		// this exception, an update of the Service could fail because of a port that the update
+		// does not change.
 		if why := a.conflict(p.Protocol, c.port); why != "" && len(a.owners[c]) == 0 {
 			return refuse(path, c.port, "%s", why)
 		}
@@ -202,7 +211,8 @@ func (a *Allocator) nodePortsLocked(s *spec.Service) *validation.FieldError {
 	return nil
 }
 
-// conflict returns a message that names a node which has reserved the port, and the reason. It returns "" if no node has reserved the port.
+// conflict returns a message that names a node which has reserved the port, and the reason. It
+// returns "" if no node has reserved the port.
 func (a *Allocator) conflict(protocol string, port int32) string {
 	for rec := range a.cache.View().All(store.NodeInfo) {
 		if why := rec.Value.(*spec.NodeInfo).ReservedPorts.Conflict(spec.HostPort{Protocol: protocol, Number: port}); why != "" {
@@ -212,11 +222,11 @@ func (a *Allocator) conflict(protocol string, port int32) string {
 	return ""
 }
 
-// search looks for a free cluster IP or node port in a range of the given size. It passes offsets in that range to the callback
-// until one is accepted. It returns false if none is accepted.
+// search looks for a free cluster IP or node port in a range of the given size. It passes offsets
+// in that range to the callback until one is accepted. It returns false if none is accepted.
 //
-// The search starts at a hash of the Service's name, so a dry run gets the same result as the real request. The lowest offsets
-// are tried last, because manifests often request those IPs and ports.
+// The search starts at a hash of the Service's name, so a dry run gets the same result as the real
+// request. The lowest offsets are tried last, because manifests often request those IPs and ports.
 func search(s *spec.Service, size uint32, accept func(uint32) bool) bool {
 	low := min(size/16, 256)
 	start := crc32.ChecksumIEEE([]byte(s.Key().String())) % size

@@ -12,7 +12,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// container simulates the actual state of a pod, including whether its agent has received permission to restart it.
+// container simulates the actual state of a pod, including whether its agent has received
+// permission to restart it.
 type container struct {
 	Pod
 	failing   bool
@@ -92,7 +93,8 @@ func (f *fleet) connect(node string) {
 	}
 }
 
-// decide runs the restart limiter. It then tells the agents of any change in which pods they may restart.
+// decide runs the restart limiter. It then tells the agents of any change in which pods they may
+// restart.
 func (f *fleet) decide() {
 	f.last = f.limiter.Decide(f.now)
 	f.sendPermits()
@@ -127,8 +129,9 @@ func (f *fleet) sendReports(node string) {
 	}
 	var reports []spec.RestartReport
 	for _, c := range f.pods {
-		// Send only reports that have changed. The field Ago grows all the time, so it would make every report look changed. For the
-		// comparison, Ago therefore contains the fixed time of the restart.
+		// Send only reports that have changed. The field Ago grows all the time, so it would make
+		// every report look changed. For the comparison, Ago therefore contains the fixed time of
+		// the restart.
 		w := spec.RestartReport{UID: c.UID, Epoch: c.Epoch, Version: c.version, Allowed: c.allowed, Deferred: c.failing && !c.allowed,
 			Restarted: c.restarted, Ago: c.at, Live: c.live}
 		if old, ok := l.spoken[c.Key]; c.Node == node && (!ok || old != w) {
@@ -154,8 +157,8 @@ func (f *fleet) act(c *container) {
 	f.sendReports(c.Node)
 }
 
-// deliver delivers the oldest waiting message in one direction. Pass down=true for the direction from the coordinator to the
-// agent. It returns false if no message is waiting.
+// deliver delivers the oldest waiting message in one direction. Pass down=true for the direction
+// from the coordinator to the agent. It returns false if no message is waiting.
 func (f *fleet) deliver(node string, down bool) bool {
 	l := f.links[node]
 	switch {
@@ -217,7 +220,8 @@ func (f *fleet) randomStep(t *rapid.T) {
 	case 1, 2:
 		f.connect(node)
 	case 3:
-		// Simulate an agent restart. The agent remembers past pod restarts, but forgets which pods it is allowed to restart.
+		// Simulate an agent restart. The agent remembers past pod restarts, but forgets which pods
+		// it is allowed to restart.
 		f.cut(node)
 		for _, c := range f.pods {
 			if c.Node == node {
@@ -273,7 +277,8 @@ func TestNeverMoreThanTheShareIsRestartedWithinAWindow(t *testing.T) {
 			}
 		}
 	}
-	// Few cases reach the bound, and with -short a run has only 20 cases. So repeat the run until one has reached it.
+	// Few cases reach the bound, and with -short a run has only 20 cases. So repeat the run until
+	// one has reached it.
 	for range 20 {
 		rapid.Check(t, property)
 		if most > 0 {

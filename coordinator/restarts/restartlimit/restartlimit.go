@@ -9,11 +9,12 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// revokeTimeout is how long the Limiter waits for an agent to confirm that a restart permit is revoked. After that time, the Limiter
-// tries to revoke another pod's permit.
+// revokeTimeout is how long the Limiter waits for an agent to confirm that a restart permit is
+// revoked. After that time, the Limiter tries to revoke another pod's permit.
 const revokeTimeout = time.Second
 
-// Key identifies one placement of a pod on a node. A pod that moves keeps its UID and gets a higher Epoch.
+// Key identifies one placement of a pod on a node. A pod that moves keeps its UID and gets a higher
+// Epoch.
 type Key struct {
 	UID   string
 	Epoch int64
@@ -23,8 +24,8 @@ type Key struct {
 type Pod struct {
 	Key
 	Node string
-	// Fresh is true if the pod was bound after this coordinator started. In that case, no earlier coordinator can have allowed
-	// the pod to restart.
+	// Fresh is true if the pod was bound after this coordinator started. In that case, no earlier
+	// coordinator can have allowed the pod to restart.
 	Fresh bool
 }
 
@@ -36,26 +37,29 @@ type Decision struct {
 	Pods int
 	// Max is the number of pods that may be restarted within one time window.
 	Max int
-	// Failing counts the pods that wait for a restart, were restarted recently, or have not passed liveness since their restart.
+	// Failing counts the pods that wait for a restart, were restarted recently, or have not passed
+	// liveness since their restart.
 	Failing int
 	// Deferred counts the pods that fail their liveness probe but may not restart yet.
 	Deferred int
-	// Unknown is the number of pods whose agents have not reported yet. A new Limiter waits at most ReleaseAfter for these
-	// reports. After that, Unknown is always 0.
+	// Unknown is the number of pods whose agents have not reported yet. A new Limiter waits at most
+	// ReleaseAfter for these reports. After that, Unknown is always 0.
 	Unknown int
-	// Recheck is when Decide must be called again even without new input, on the monotonic clock. It is 0 if no such call is needed.
+	// Recheck is when Decide must be called again even without new input, on the monotonic clock.
+	// It is 0 if no such call is needed.
 	Recheck time.Duration
 }
 
 // pod is the limiter's state for one pod on one node.
 type pod struct {
 	Pod
-	// known is true if the pod's agent has reported, or if the pod is so new that no earlier coordinator knew it.
+	// known is true if the pod's agent has reported, or if the pod is so new that no earlier
+	// coordinator knew it.
 	known bool
 	// allowed is true if the limiter permits the pod to restart.
 	allowed bool
-	// maybeAllowed is true if the agent may still believe that it can restart the pod. After the limiter revokes the permit, this
-	// field stays true until the agent confirms the change.
+	// maybeAllowed is true if the agent may still believe that it can restart the pod. After the
+	// limiter revokes the permit, this field stays true until the agent confirms the change.
 	maybeAllowed bool
 	// version increases each time the pod's permission to restart is granted or revoked.
 	version       uint64
@@ -70,14 +74,16 @@ type pod struct {
 	live bool
 }
 
-// Limiter limits the restarts of one Deployment. It is not safe for concurrent use. All times are readings of one monotonic clock.
+// Limiter limits the restarts of one Deployment. It is not safe for concurrent use. All times are
+// readings of one monotonic clock.
 //
 // A Limiter has two states:
 //
-//   - Normal, while limiting is false. Up to Decision.Max pods have a permit, and release is nil. The state changes to limiting when
-//     more than Max pods are failing and at least one of them is deferred.
-//   - Limiting, while limiting is true. No pod has a permit, except the one that release names. The state changes back when at most
-//     Max pods are failing and none is deferred.
+//   - Normal, while limiting is false. Up to Decision.Max pods have a permit, and release is nil.
+//     The state changes to limiting when more than Max pods are failing and at least one of them is
+//     deferred.
+//   - Limiting, while limiting is true. No pod has a permit, except the one that release names. The
+//     state changes back when at most Max pods are failing and none is deferred.
 type Limiter struct {
 	settings spec.RestartLimit
 	replicas int
@@ -86,7 +92,8 @@ type Limiter struct {
 	pods     map[Key]*pod
 
 	limiting bool
-	// The following fields have a meaning only while limiting is true. since is when that state began.
+	// The following fields have a meaning only while limiting is true. since is when that state
+	// began.
 	since time.Duration
 	// resumed is true if a user has asked to run the deferred restarts.
 	resumed bool
@@ -98,8 +105,9 @@ type Limiter struct {
 	releasedAt time.Duration
 }
 
-// New returns a Limiter without pods. Each decision to allow or forbid a restart gets a new version number, counting up from the
-// given version. Pass a version that is higher than any that an earlier Limiter has used.
+// New returns a Limiter without pods. Each decision to allow or forbid a restart gets a new version
+// number, counting up from the given version. Pass a version that is higher than any that an
+// earlier Limiter has used.
 func New(now time.Duration, version uint64) *Limiter {
 	return &Limiter{start: now, version: version, pods: map[Key]*pod{}}
 }
@@ -118,7 +126,8 @@ func (g *Limiter) Set(settings spec.RestartLimit, replicas int, pods []Pod) {
 	maps.DeleteFunc(g.pods, func(k Key, _ *pod) bool { return !present[k] })
 }
 
-// Observe records an agent's report about a pod. Reports about unknown pods are ignored, and stale reports are harmless.
+// Observe records an agent's report about a pod. Reports about unknown pods are ignored, and stale
+// reports are harmless.
 func (g *Limiter) Observe(now time.Duration, w *spec.RestartReport) {
 	p := g.pods[Key{w.UID, w.Epoch}]
 	if p == nil {
@@ -126,7 +135,8 @@ func (g *Limiter) Observe(now time.Duration, w *spec.RestartReport) {
 	}
 	switch {
 	case w.Allowed:
-		// The agent has a permit. Record that even if this Limiter has granted none, because an earlier coordinator may have granted it.
+		// The agent has a permit. Record that even if this Limiter has granted none, because an
+		// earlier coordinator may have granted it.
 		p.maybeAllowed = true
 	case w.Version == p.version && !p.allowed:
 		p.maybeAllowed = false
@@ -136,7 +146,8 @@ func (g *Limiter) Observe(now time.Duration, w *spec.RestartReport) {
 		p.deferredSince = now
 	}
 	p.deferred = w.Deferred
-	// If the report shows no restart, keep p.restarted as it is, because the report may be out of date.
+	// If the report shows no restart, keep p.restarted as it is, because the report may be out of
+	// date.
 	if w.Restarted {
 		p.live = w.Live
 		if at := now - max(0, w.Ago); !p.restarted || at > p.restartedAt {
@@ -145,8 +156,8 @@ func (g *Limiter) Observe(now time.Duration, w *spec.RestartReport) {
 	}
 }
 
-// Resume lets the deferred restarts proceed one at a time, no matter how many pods are failing. It returns false if the Limiter
-// is not deferring restarts.
+// Resume lets the deferred restarts proceed one at a time, no matter how many pods are failing. It
+// returns false if the Limiter is not deferring restarts.
 func (g *Limiter) Resume() bool {
 	if !g.limiting {
 		return false
@@ -169,8 +180,9 @@ func (g *Limiter) size() int {
 	return min(max(len(g.pods), int(g.settings.Min)), g.replicas)
 }
 
-// restarting reports whether the pod still uses up part of the restart limit because of its last restart. This lasts until the pod has
-// passed its liveness probe and settings.Window has passed since the restart.
+// restarting reports whether the pod still uses up part of the restart limit because of its last
+// restart. This lasts until the pod has passed its liveness probe and settings.Window has passed
+// since the restart.
 func (g *Limiter) restarting(now time.Duration, p *pod) bool {
 	return p.restarted && (!p.live || now < p.restartedAt+g.settings.Window)
 }
@@ -194,7 +206,8 @@ func (g *Limiter) count(which func(*pod) bool) (n int) {
 	return n
 }
 
-// ordered filters and sorts the pods with the given functions. Ties are broken by UID, then by epoch.
+// ordered filters and sorts the pods with the given functions. Ties are broken by UID, then by
+// epoch.
 func (g *Limiter) ordered(which func(*pod) bool, order func(a, b *pod) int) (out []*pod) {
 	for _, p := range g.pods {
 		if which(p) {
@@ -220,13 +233,14 @@ func (g *Limiter) set(now time.Duration, p *pod, allowed bool) {
 	}
 }
 
-// byName treats all pods as equal. This sorts them by key, because Limiter.ordered uses the key to break ties.
+// byName treats all pods as equal. This sorts them by key, because Limiter.ordered uses the key to
+// break ties.
 func byName(*pod, *pod) int { return 0 }
 
 func longestDeferred(a, b *pod) int { return cmp.Compare(a.deferredSince, b.deferredSince) }
 
-// Decide chooses which pods may restart after a liveness failure, and returns the limiter's state. Calling it again with the same
-// time changes nothing.
+// Decide chooses which pods may restart after a liveness failure, and returns the limiter's state.
+// Calling it again with the same time changes nothing.
 func (g *Limiter) Decide(now time.Duration) Decision {
 	d := Decision{Pods: g.size(), Recheck: 0}
 	d.Max = d.Pods * g.settings.Share / 100
@@ -267,8 +281,9 @@ func (d *Decision) recheck(now, at time.Duration) {
 	}
 }
 
-// limit is called while too many pods are failing. It allows at most one deferred pod, g.release, to restart. It forbids liveness
-// restarts of all other pods. The package comment explains when the next pod may restart.
+// limit is called while too many pods are failing. It allows at most one deferred pod, g.release,
+// to restart. It forbids liveness restarts of all other pods. The package comment explains when the
+// next pod may restart.
 func (g *Limiter) limit(now time.Duration, d *Decision) {
 	if g.release != nil && g.releaseDone(now, d) {
 		g.release = nil
@@ -279,8 +294,8 @@ func (g *Limiter) limit(now time.Duration, d *Decision) {
 	overdue := g.since + g.settings.ReleaseAfter
 	forced := g.resumed || now >= overdue
 	d.recheck(now, overdue)
-	// When the number of failing pods drops to the limit or below, keep deferring restarts for settings.Window. The pods that
-	// still fail may also recover without a restart.
+	// When the number of failing pods drops to the limit or below, keep deferring restarts for
+	// settings.Window. The pods that still fail may also recover without a restart.
 	if below := d.Failing <= d.Max; below != g.belowLimit {
 		g.belowLimit, g.belowLimitSince = below, now
 	}
@@ -300,7 +315,8 @@ func (g *Limiter) limit(now time.Duration, d *Decision) {
 	}
 	next := waiting[0]
 	if !forced && g.count(func(p *pod) bool { return p != next && g.counted(now, p) }) >= d.Max {
-		// The other pods already use up the limit. Wait, for example until an agent confirms that it has given up a permit.
+		// The other pods already use up the limit. Wait, for example until an agent confirms that
+		// it has given up a permit.
 		return
 	}
 	g.set(now, next, true)
@@ -309,7 +325,8 @@ func (g *Limiter) limit(now time.Duration, d *Decision) {
 	d.recheck(now, now+g.settings.Window)
 }
 
-// releaseDone reports whether the next deferred restart may begin. It checks g.release, the pod that was last allowed to restart.
+// releaseDone reports whether the next deferred restart may begin. It checks g.release, the pod
+// that was last allowed to restart.
 // The wait ends when that pod recovers or is removed, or after settings.Window.
 //
 // Once that pod has restarted, releaseDone also revokes its permission to restart.
@@ -326,12 +343,13 @@ func (g *Limiter) releaseDone(now time.Duration, d *Decision) bool {
 	return p.live
 }
 
-// allow gives pods permission to restart, up to the limit d.Max. Pods with a deferred restart get a permit first. Healthy pods
-// get the remaining permits in advance, spread over the nodes. If a deferred restart cannot get a permit, allow revokes unused
-// permits.
+// allow gives pods permission to restart, up to the limit d.Max. Pods with a deferred restart get a
+// permit first. Healthy pods get the remaining permits in advance, spread over the nodes. If a
+// deferred restart cannot get a permit, allow revokes unused permits.
 func (g *Limiter) allow(now time.Duration, d *Decision) {
 	counted := g.count(func(p *pod) bool { return g.counted(now, p) })
-	// If the limit allows it, let pods keep the restart permits that an earlier coordinator has granted.
+	// If the limit allows it, let pods keep the restart permits that an earlier coordinator has
+	// granted.
 	if counted <= d.Max {
 		for _, p := range g.ordered(func(p *pod) bool { return p.maybeAllowed && p.version == 0 }, byName) {
 			g.set(now, p, true)
@@ -387,7 +405,8 @@ func (g *Limiter) allow(now time.Duration, d *Decision) {
 			counted++
 		}
 	}
-	// Allow recently restarted pods to restart again. They already count against the limit, so the count does not increase.
+	// Allow recently restarted pods to restart again. They already count against the limit, so the
+	// count does not increase.
 	if wanting == 0 && counted <= d.Max {
 		for _, p := range g.ordered(func(p *pod) bool { return g.restarting(now, p) }, byName) {
 			g.set(now, p, true)

@@ -9,11 +9,13 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// maxPodChanges limits the number of verdict changes in a pod's stored record. The latest change of each probe is kept even above this
-// limit. Even for the pod with the most probes, the record then has fewer than 1,000 changes and stays below store.MaxValueBytes.
+// maxPodChanges limits the number of verdict changes in a pod's stored record. The latest change of
+// each probe is kept even above this limit. Even for the pod with the most probes, the record then
+// has fewer than 1,000 changes and stays below store.MaxValueBytes.
 const maxPodChanges = 800
 
-// Unstored contains the changes of a pod's probe verdicts that may not be in the store yet. An Unstored value is never modified.
+// Unstored contains the changes of a pod's probe verdicts that may not be in the store yet. An
+// Unstored value is never modified.
 type Unstored struct {
 	UID string
 	Pod spec.ObjectName
@@ -22,7 +24,8 @@ type Unstored struct {
 	changes []spec.VerdictChange
 }
 
-// Write returns a store write that adds the changes to the pod's record in v. Applying the same changes twice does no harm.
+// Write returns a store write that adds the changes to the pod's record in v. Applying the same
+// changes twice does no harm.
 func (u *Unstored) Write(v *store.View) store.Write {
 	record := &spec.ProbeRecord{UID: u.UID, Changes: merge(stored(v, u.Pod, u.UID), u.changes...)}
 	return store.Write{Key: store.ProbesKey(u.Pod), Value: record}
@@ -57,8 +60,9 @@ func (t *Table) AllUnstored() []*Unstored {
 	return slices.Collect(maps.Values(t.unstored))
 }
 
-// Release forgets the changes in u. It does nothing if more changes of the pod have arrived since u was returned. Call it when the
-// store's cache has the changes, or when the pod is deleted. u may be nil.
+// Release forgets the changes in u. It does nothing if more changes of the pod have arrived since u
+// was returned. Call it when the store's cache has the changes, or when the pod is deleted. u may
+// be nil.
 func (t *Table) Release(u *Unstored) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -67,8 +71,8 @@ func (t *Table) Release(u *Unstored) {
 	}
 }
 
-// ShareCauses saves memory. A probe's cause is the attempt that led to its verdict. If the stored record r contains the same attempt, the
-// table drops its own copy and points to the copy in r.
+// ShareCauses saves memory. A probe's cause is the attempt that led to its verdict. If the stored
+// record r contains the same attempt, the table drops its own copy and points to the copy in r.
 func (t *Table) ShareCauses(r *spec.ProbeRecord) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -79,10 +83,11 @@ func (t *Table) ShareCauses(r *spec.ProbeRecord) {
 	}
 }
 
-// Changes returns the stored and unstored changes of a pod's verdicts, oldest first. The caller must not modify them.
+// Changes returns the stored and unstored changes of a pod's verdicts, oldest first. The caller
+// must not modify them.
 func (t *Table) Changes(cache *store.Cache, p *spec.Pod) []spec.VerdictChange {
-	// Read the unstored changes before the cache. In the other order, a change could be stored and released between the two reads, and be
-	// missing from both.
+	// Read the unstored changes before the cache. In the other order, a change could be stored and
+	// released between the two reads, and be missing from both.
 	u := t.Unstored(p.UID)
 	changes := stored(cache.View(), p.Key(), p.UID)
 	if u == nil {
@@ -91,7 +96,8 @@ func (t *Table) Changes(cache *store.Cache, p *spec.Pod) []spec.VerdictChange {
 	return merge(changes, u.changes...)
 }
 
-// stored returns the changes in a pod's record. It ignores the record of an earlier pod with the same name.
+// stored returns the changes in a pod's record. It ignores the record of an earlier pod with the
+// same name.
 func stored(v *store.View, pod spec.ObjectName, uid string) []spec.VerdictChange {
 	if r, _, ok := store.Get[*spec.ProbeRecord](v, store.ProbesKey(pod)); ok && r.UID == uid {
 		return r.Changes
@@ -99,8 +105,9 @@ func stored(v *store.View, pod spec.ObjectName, uid string) []spec.VerdictChange
 	return nil
 }
 
-// merge returns a new list with the old and the added changes. If an added change is already in the list, it replaces the old entry,
-// because its field Cause may have changed. merge keeps the last spec.MaxVerdictChanges changes of each probe.
+// merge returns a new list with the old and the added changes. If an added change is already in the
+// list, it replaces the old entry, because its field Cause may have changed. merge keeps the last
+// spec.MaxVerdictChanges changes of each probe.
 //
 // The list stays in the order of arrival, because the clock of a node may be wrong or jump back.
 func merge(old []spec.VerdictChange, added ...spec.VerdictChange) []spec.VerdictChange {
@@ -138,8 +145,9 @@ func sameAttempt(a, b *spec.Attempt) bool {
 	return a.Start.Equal(b.Start)
 }
 
-// Declared returns the state of each probe in a pod's spec. It takes each verdict from the probe's last change in the given epoch. An epoch
-// identifies one placement of the pod on a node. A probe without a change in that epoch has the verdict unknown.
+// Declared returns the state of each probe in a pod's spec. It takes each verdict from the probe's
+// last change in the given epoch. An epoch identifies one placement of the pod on a node. A probe
+// without a change in that epoch has the verdict unknown.
 func Declared(p *spec.Pod, epoch int64, changes []spec.VerdictChange) []spec.ProbeState {
 	var out []spec.ProbeState
 	for _, c := range p.Spec.AllContainers() {

@@ -14,7 +14,8 @@ import (
 	"github.com/musterhq/muster/internal/model/wire"
 )
 
-// A write may fail, succeed, or succeed without an answer. Its changes are then written again, together with newer ones.
+// A write may fail, succeed, or succeed without an answer. Its changes are then written again,
+// together with newer ones.
 func TestRepeatedWritesStoreTheLastChangesOfEachProbeOnce(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var record, unstored []spec.VerdictChange

@@ -6,8 +6,9 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// idleGrace is extra time to wait for a probe's results before assuming that the probe has stopped running. Results can arrive
-// late, because agents send them only once per second, or less often under load.
+// idleGrace is extra time to wait for a probe's results before assuming that the probe has stopped
+// running. Results can arrive late, because agents send them only once per second, or less often
+// under load.
 const idleGrace = 5 * time.Second
 
 // Cost is the average resource use of a probe over its recent attempts.
@@ -26,7 +27,8 @@ func (c Cost) PerMinute() time.Duration {
 	return time.Duration(c.AttemptsPerMinute * float64(c.CPU))
 }
 
-// Cost returns the current cost of a probe. If the probe is unknown or has no attempts, AttemptsPerMinute and CPU are negative.
+// Cost returns the current cost of a probe. If the probe is unknown or has no attempts,
+// AttemptsPerMinute and CPU are negative.
 func (t *Table) Cost(id spec.ProbeID, now time.Time) Cost {
 	recent := t.Recent(id)
 	t.mu.Lock()
@@ -38,9 +40,9 @@ func (t *Table) Cost(id spec.ProbeID, now time.Time) Cost {
 	return costOf(recent, e.details.Value().period, now.Sub(t.created)-e.received)
 }
 
-// costOf computes the cost of a probe from its attempts, which must be sorted oldest first. The argument quiet is the time since the
-// latest attempt arrived. If quiet exceeds 2 × max(period, longest attempt) + idleGrace, the probe counts as stopped and
-// AttemptsPerMinute is 0.
+// costOf computes the cost of a probe from its attempts, which must be sorted oldest first. The
+// argument quiet is the time since the latest attempt arrived. If quiet exceeds 2 × max(period,
+// longest attempt) + idleGrace, the probe counts as stopped and AttemptsPerMinute is 0.
 func costOf(attempts []spec.Attempt, period, quiet time.Duration) Cost {
 	c := Cost{AttemptsPerMinute: -1, CPU: -1}
 	measured := 0

@@ -1,8 +1,9 @@
-// Package probes keeps the verdict and the recent attempts of every probe in the cluster. Package dispatch writes the agents'
-// results to a Table, and the API lists and watches it.
+// Package probes keeps the verdict and the recent attempts of every probe in the cluster. Package
+// dispatch writes the agents' results to a Table, and the API lists and watches it.
 //
-// Attempts are only in memory. Each change of a verdict also goes to the pod's record in the store (changes.go). A new coordinator
-// fills its Table from these records, so it can answer before any agent has connected.
+// Attempts are only in memory. Each change of a verdict also goes to the pod's record in the store
+// (changes.go). A new coordinator fills its Table from these records, so it can answer before any
+// agent has connected.
 package probes
 
 import (
@@ -27,8 +28,8 @@ const (
 	RingSize = 8
 	// maxText limits each text that is kept from an agent, in bytes. The rest is cut off.
 	maxText = 2 << 10
-	// minGarbage avoids frequent cleanups of a small table. Removed pods stay in Table.order until their number
-	// exceeds the number of existing pods plus minGarbage.
+	// minGarbage avoids frequent cleanups of a small table. Removed pods stay in Table.order until
+	// their number exceeds the number of existing pods plus minGarbage.
 	minGarbage = 1000
 )
 
@@ -52,7 +53,8 @@ type Row struct {
 // Filter selects probes. Empty fields match everything.
 type Filter struct {
 	Namespace, Pod, Node string
-	// Match is an optional extra condition. It runs under the table's lock, so it must not block or call the table.
+	// Match is an optional extra condition. It runs under the table's lock, so it must not block or
+	// call the table.
 	Match func(*Row) bool
 }
 
@@ -97,14 +99,17 @@ type pod struct {
 	stale bool
 	// gone is true once the pod was removed from the table.
 	gone bool
-	// probes is sorted by container and kind. The slice is never reallocated, because Handle values point to its elements.
+	// probes is sorted by container and kind. The slice is never reallocated, because Handle values
+	// point to its elements.
 	probes []entry
 }
 
-// entry is the state of one probe. With hundreds of thousands of probes, CPU cache misses are the main cost of recording a
-// result. To reduce the misses, all fields needed for recording are at the start of this struct.
+// entry is the state of one probe. With hundreds of thousands of probes, CPU cache misses are the
+// main cost of recording a result. To reduce the misses, all fields needed for recording are at the
+// start of this struct.
 type entry struct {
-	// epoch is a copy of pod.epoch, which increases when the pod moves. It is noEpoch after the pod was removed.
+	// epoch is a copy of pod.epoch, which increases when the pod moves. It is noEpoch after the pod
+	// was removed.
 	epoch int64
 	// received is the time at which the latest attempt arrived, relative to Table.created.
 	received time.Duration
@@ -113,8 +118,8 @@ type entry struct {
 	run     int32
 	kind    spec.ProbeKind
 	verdict spec.Result
-	// texts contains the output and container instance of each attempt in the ring buffer. It is allocated on first use, because
-	// agents send these strings only when a verdict changes.
+	// texts contains the output and container instance of each attempt in the ring buffer. It is
+	// allocated on first use, because agents send these strings only when a verdict changes.
 	texts   *[RingSize]text
 	ring    [RingSize]sample
 	pod     *pod
@@ -148,8 +153,8 @@ func (e *entry) row() Row {
 	}
 }
 
-// sample is a compact form of an attempt, without strings. Durations are in µs. The fields cpu and lag store the real value plus
-// 1, so that 0 can mean unknown.
+// sample is a compact form of an attempt, without strings. Durations are in µs. The fields cpu and
+// lag store the real value plus 1, so that 0 can mean unknown.
 type sample struct {
 	start              int64 // ns since 1970
 	duration, cpu, lag uint32
@@ -221,8 +226,8 @@ func (e *entry) newest() *sample {
 	return &e.ring[(e.n-1)%RingSize]
 }
 
-// rowWithLast returns the probe's state including its last attempt. A coordinator that has just started has no attempts. It then uses the
-// stored attempt that caused the verdict.
+// rowWithLast returns the probe's state including its last attempt. A coordinator that has just
+// started has no attempts. It then uses the stored attempt that caused the verdict.
 func (e *entry) rowWithLast() Row {
 	r := e.row()
 	r.Last = e.cause
@@ -233,14 +238,16 @@ func (e *entry) rowWithLast() Row {
 	return r
 }
 
-// Handle is a direct reference to one probe. It saves a table lookup for each result. A Handle becomes invalid when the pod is removed or
-// gets a new epoch (is bound to a node again). The zero Handle does not refer to any probe.
+// Handle is a direct reference to one probe. It saves a table lookup for each result. A Handle
+// becomes invalid when the pod is removed or gets a new epoch (is bound to a node again). The zero
+// Handle does not refer to any probe.
 type Handle struct {
 	e     *entry
 	epoch int64
 }
 
-// live returns the probe's state. It returns nil if the pod was removed, or was bound to a node again since the Handle was created.
+// live returns the probe's state. It returns nil if the pod was removed, or was bound to a node
+// again since the Handle was created.
 func (h Handle) live() *entry {
 	if h.e == nil || h.e.epoch != h.epoch {
 		return nil
@@ -248,15 +255,18 @@ func (h Handle) live() *entry {
 	return h.e
 }
 
-// Table contains the state of all probes. It is safe for concurrent use, and slow subscribers never block it.
+// Table contains the state of all probes. It is safe for concurrent use, and slow subscribers never
+// block it.
 type Table struct {
 	created time.Time
 
 	mu   sync.Mutex
 	pods map[string]*pod // by uid
-	// reporting has the nodes whose verdicts are up to date. The verdicts of all other nodes are stale.
+	// reporting has the nodes whose verdicts are up to date. The verdicts of all other nodes are
+	// stale.
 	reporting map[string]bool
-	// unstored has the changes that the store may not have yet, by pod UID. An entry stays even if its pod is removed from the table.
+	// unstored has the changes that the store may not have yet, by pod UID. An entry stays even if
+	// its pod is removed from the table.
 	unstored map[string]*Unstored
 	subs     map[*Subscription]struct{}
 	// order lists the pods, sorted by namespace, name and UID.
@@ -279,8 +289,9 @@ func New() *Table {
 	}
 }
 
-// SetStale sets whether the probe verdicts from a node are stale (may be out of date), and notifies subscribers of a change. uids lists the
-// node's pods. The verdicts of a node are stale until the first call of SetStale for that node.
+// SetStale sets whether the probe verdicts from a node are stale (may be out of date), and notifies
+// subscribers of a change. uids lists the node's pods. The verdicts of a node are stale until the
+// first call of SetStale for that node.
 func (t *Table) SetStale(node string, stale bool, uids []string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -293,7 +304,8 @@ func (t *Table) SetStale(node string, stale bool, uids []string) {
 	}
 }
 
-// updateStaleLocked marks a pod as stale or not, depending on its node, and notifies subscribers of a change. p may be nil.
+// updateStaleLocked marks a pod as stale or not, depending on its node, and notifies subscribers of
+// a change. p may be nil.
 func (t *Table) updateStaleLocked(p *pod) {
 	if p == nil {
 		return
@@ -318,9 +330,10 @@ func (t *Table) find(id spec.ProbeID) *entry {
 	return nil
 }
 
-// Declare sets the probes of a pod that is bound to the given node. The epoch increases each time the pod is bound, and calls with an
-// older epoch are ignored. The probes keep their state if nothing has changed since the previous call. Otherwise their state is
-// reset. Declare sorts the caller's slice in place.
+// Declare sets the probes of a pod that is bound to the given node. The epoch increases each time
+// the pod is bound, and calls with an older epoch are ignored. The probes keep their state if
+// nothing has changed since the previous call. Otherwise their state is reset. Declare sorts the
+// caller's slice in place.
 func (t *Table) Declare(uid string, name spec.ObjectName, node string, epoch int64, probes []spec.ProbeState) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -342,7 +355,8 @@ func (t *Table) Declare(uid string, name spec.ObjectName, node string, epoch int
 		t.unsorted = append(t.unsorted, p)
 	}
 	if !fresh && p.epoch == epoch && p.node == node {
-		// The last call of SetStale for this node may not have listed this pod, so update the pod now.
+		// The last call of SetStale for this node may not have listed this pod, so update the pod
+		// now.
 		t.updateStaleLocked(p)
 		return
 	}
@@ -399,7 +413,8 @@ func (t *Table) forget(p *pod) {
 	}
 }
 
-// Forget removes a pod's probes. It does nothing if the pod has been bound to a node again since the given epoch, and so has a higher one.
+// Forget removes a pod's probes. It does nothing if the pod has been bound to a node again since
+// the given epoch, and so has a higher one.
 func (t *Table) Forget(uid string, epoch int64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -408,8 +423,8 @@ func (t *Table) Forget(uid string, epoch int64) {
 	}
 }
 
-// Keep removes each pod for which stays(uid) returns false. A pod's epoch is the store revision at which it was bound to its node. Pods
-// with a higher epoch than the given one are always kept.
+// Keep removes each pod for which stays(uid) returns false. A pod's epoch is the store revision at
+// which it was bound to its node. Pods with a higher epoch than the given one are always kept.
 func (t *Table) Keep(stays func(uid string) bool, epoch int64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -420,15 +435,16 @@ func (t *Table) Keep(stays func(uid string) bool, epoch int64) {
 	}
 }
 
-// Handle returns a direct reference to a probe. Updates through the reference are ignored once the pod's epoch differs from
-// k.Epoch, for example after the pod has moved.
+// Handle returns a direct reference to a probe. Updates through the reference are ignored once the
+// pod's epoch differs from k.Epoch, for example after the pod has moved.
 func (t *Table) Handle(k Key) Handle {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return Handle{t.find(k.ProbeID), k.Epoch}
 }
 
-// HandleOn is like Handle, but returns the zero Handle unless the probe's pod is bound to the node. Use it for an agent's Key.
+// HandleOn is like Handle, but returns the zero Handle unless the probe's pod is bound to the node.
+// Use it for an agent's Key.
 func (t *Table) HandleOn(node string, k Key) Handle {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -438,8 +454,8 @@ func (t *Table) HandleOn(node string, k Key) Handle {
 	return Handle{}
 }
 
-// Observe records probe attempts. The attempts of each probe must be in chronological order. Observe does not change verdicts. It
-// copies each attempt, so the iterator may reuse the value.
+// Observe records probe attempts. The attempts of each probe must be in chronological order.
+// Observe does not change verdicts. It copies each attempt, so the iterator may reuse the value.
 func (t *Table) Observe(attempts iter.Seq2[Handle, *spec.Attempt]) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -454,8 +470,8 @@ func (t *Table) Observe(attempts iter.Seq2[Handle, *spec.Attempt]) {
 			continue // SetVerdict has already stored this attempt, including its output
 		}
 		if a.Result != spec.ResultUnknown {
-			// e.run counts the consecutive attempts with the same result. Compare the result with that of the previous attempt, or
-			// with the verdict if there is no previous attempt.
+			// e.run counts the consecutive attempts with the same result. Compare the result with
+			// that of the previous attempt, or with the verdict if there is no previous attempt.
 			continuesRun := a.Result == e.verdict
 			if last != nil {
 				continuesRun = last.result == uint8(a.Result)
@@ -473,8 +489,9 @@ func (t *Table) Observe(attempts iter.Seq2[Handle, *spec.Attempt]) {
 	}
 }
 
-// SetVerdict records the probe state that an agent reports, and notifies subscribers if the state has changed. If the verdict is new, or
-// the attempt that caused it, SetVerdict also queues the change for the store (see [Unstored]).
+// SetVerdict records the probe state that an agent reports, and notifies subscribers if the state
+// has changed. If the verdict is new, or the attempt that caused it, SetVerdict also queues the
+// change for the store (see [Unstored]).
 func (t *Table) SetVerdict(h Handle, s *spec.ProbeState) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -482,7 +499,8 @@ func (t *Table) SetVerdict(h Handle, s *spec.ProbeState) {
 	if e == nil {
 		return
 	}
-	// A restarted agent does not know when or why a verdict was reached. If the verdict is the same, keep the table's time and cause.
+	// A restarted agent does not know when or why a verdict was reached. If the verdict is the
+	// same, keep the table's time and cause.
 	agentForgot := s.Reason == spec.ReasonAgentRestarted && s.Cause == nil
 	if agentForgot && s.Verdict == e.verdict && !e.since.IsZero() {
 		return
@@ -513,7 +531,8 @@ func (t *Table) SetVerdict(h Handle, s *spec.ProbeState) {
 	}
 }
 
-// Digests returns a hash of each probe's state (see wire.VerdictDigest), or 0 for an invalid handle.
+// Digests returns a hash of each probe's state (see wire.VerdictDigest), or 0 for an invalid
+// handle.
 func (t *Table) Digests(probes []Handle) []uint64 {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -526,7 +545,8 @@ func (t *Table) Digests(probes []Handle) []uint64 {
 	return digests
 }
 
-// NamedDigests returns the sorted hashes of all probes of the given pods (see wire.NamedVerdictDigest). It skips unknown pods.
+// NamedDigests returns the sorted hashes of all probes of the given pods (see
+// wire.NamedVerdictDigest). It skips unknown pods.
 func (t *Table) NamedDigests(uids []string) []uint64 {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -545,8 +565,9 @@ func (t *Table) NamedDigests(uids []string) []uint64 {
 	return digests
 }
 
-// SetRunLength sets the number of consecutive attempts with the same result. Call it instead of SetVerdict if the agent has confirmed that
-// the probe's hash (see Digests) matches its own state. All other fields are then already up to date.
+// SetRunLength sets the number of consecutive attempts with the same result. Call it instead of
+// SetVerdict if the agent has confirmed that the probe's hash (see Digests) matches its own state.
+// All other fields are then already up to date.
 func (t *Table) SetRunLength(h Handle, n int32) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -569,11 +590,13 @@ func (t *Table) Count(r spec.Result) int {
 	return t.verdicts[r]
 }
 
-// List returns one Row for each probe that matches f, sorted by namespace, pod name, pod UID, container and probe kind.
+// List returns one Row for each probe that matches f, sorted by namespace, pod name, pod UID,
+// container and probe kind.
 func (t *Table) List(f Filter) []Row { return t.Page(f, nil, -1) }
 
-// Page returns up to n matching rows, in the same order as List. If n is negative, there is no limit. The callback onEarlierPage
-// reports whether a row belongs to an earlier page. Pass nil for the first page.
+// Page returns up to n matching rows, in the same order as List. If n is negative, there is no
+// limit. The callback onEarlierPage reports whether a row belongs to an earlier page. Pass nil for
+// the first page.
 func (t *Table) Page(f Filter, onEarlierPage func(*Row) bool, n int) []Row {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -601,7 +624,8 @@ func (t *Table) Page(f Filter, onEarlierPage func(*Row) bool, n int) []Row {
 	return rows
 }
 
-// orderLocked returns all pods in sorted order, after merging in new pods and dropping removed ones.
+// orderLocked returns all pods in sorted order, after merging in new pods and dropping removed
+// ones.
 func (t *Table) orderLocked() []*pod {
 	if len(t.unsorted)+t.garbage == 0 {
 		return t.order
@@ -657,8 +681,8 @@ func (t *Table) Recent(id spec.ProbeID) []spec.Attempt {
 	return out
 }
 
-// Subscription delivers changes of probe states to one watcher. It queues at most one change per probe, by merging repeated
-// changes. A slow watcher therefore never has to be disconnected.
+// Subscription delivers changes of probe states to one watcher. It queues at most one change per
+// probe, by merging repeated changes. A slow watcher therefore never has to be disconnected.
 type Subscription struct {
 	t      *Table
 	c      chan struct{}
@@ -675,8 +699,8 @@ type Subscription struct {
 	skipped int
 }
 
-// Subscribe watches the probes that match the filter. The subscription first delivers the current state of each probe, in sorted
-// order. The caller must close the subscription.
+// Subscribe watches the probes that match the filter. The subscription first delivers the current
+// state of each probe, in sorted order. The caller must close the subscription.
 func (t *Table) Subscribe(f Filter) *Subscription {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -722,7 +746,8 @@ func (s *Subscription) Take(n int) (changes []Change) {
 			changes = append(changes, Change{Deleted, e.rowWithLast()})
 		}
 	}
-	// The queue is empty. Free its memory, because a map never shrinks, and the initial list may have put every probe into it.
+	// The queue is empty. Free its memory, because a map never shrinks, and the initial list may
+	// have put every probe into it.
 	if len(s.order) == 0 && len(changes) > 0 {
 		s.order = nil
 		s.changed = map[*entry]bool{}
@@ -744,8 +769,8 @@ func (s *Subscription) Close() {
 	delete(s.t.subs, s)
 }
 
-// drop takes a removed probe out of the watcher's queue, so that removed probes do not pile up while a watcher is stalled. Call it
-// only for a probe that the watcher has never received.
+// drop takes a removed probe out of the watcher's queue, so that removed probes do not pile up
+// while a watcher is stalled. Call it only for a probe that the watcher has never received.
 func (s *Subscription) drop(e *entry) {
 	if !s.changed[e] {
 		return

@@ -1,10 +1,13 @@
-// Package usage keeps the latest CPU and memory usage of each node and its containers. Package dispatch adds the agents' reports,
-// and the API reads them. Reports are kept only in memory. A report expires after MaxAge, or when the agent's session closes.
+// Package usage keeps the latest CPU and memory usage of each node and its containers. Package
+// dispatch adds the agents' reports, and the API reads them. Reports are kept only in memory. A
+// report expires after MaxAge, or when the agent's session closes.
 //
-// Each agent measures its containers every 15 s and pushes one message, which has about 250 bytes for 30 containers. The reports of
-// 5,000 nodes cost the coordinator 1.2% of a core. Asking the agents on demand would save little: CPU usage needs two measurements, so
-// they would measure all the time anyway. One "muster top" would also send 5,000 requests and wait for the slowest node. The reports
-// are not part of lease renewals, because those must stay small, and their handler must touch only the lease.
+// Each agent measures its containers every 15 s and pushes one message, which has about 250 bytes
+// for 30 containers. The reports of 5,000 nodes cost the coordinator 1.2% of a core. Asking the
+// agents on demand would save little: CPU usage needs two measurements, so they would measure all
+// the time anyway. One "muster top" would also send 5,000 requests and wait for the slowest node.
+// The reports are not part of lease renewals, because those must stay small, and their handler must
+// touch only the lease.
 package usage
 
 import (
@@ -21,7 +24,8 @@ const MaxAge = 45 * time.Second
 
 // Container is the resource usage of one container.
 type Container struct {
-	// UID identifies the pod. Epoch identifies one placement of that pod on a node, and increases when the pod moves.
+	// UID identifies the pod. Epoch identifies one placement of that pod on a node, and increases
+	// when the pod moves.
 	UID   string
 	Epoch int64
 	Name  string
@@ -80,7 +84,8 @@ func (t *Table) Node(node string, now time.Time) *Report {
 	return nil
 }
 
-// Container returns the usage of a container. It returns spec.UnknownUsage if r is nil or does not include the container.
+// Container returns the usage of a container. It returns spec.UnknownUsage if r is nil or does not
+// include the container.
 func (r *Report) Container(uid string, epoch int64, name string) spec.Usage {
 	if r == nil {
 		return spec.UnknownUsage

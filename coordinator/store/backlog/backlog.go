@@ -1,5 +1,6 @@
-// Package backlog copies state from memory to the store, in the background. It keeps only the keys that have changed, and reads each
-// value just before its write. So a slow or failing store gets the latest state, and never delays the owner of that state.
+// Package backlog copies state from memory to the store, in the background. It keeps only the keys
+// that have changed, and reads each value just before its write. So a slow or failing store gets
+// the latest state, and never delays the owner of that state.
 package backlog
 
 import (
@@ -18,25 +19,30 @@ import (
 )
 
 const (
-	// batchPause is the pause after each batch. It leaves the store free for the writes of a failover.
+	// batchPause is the pause after each batch. It leaves the store free for the writes of a
+	// failover.
 	batchPause = 50 * time.Millisecond
-	// retryPause is how long Run waits after a failed write. It is also how often Run checks the keys that
-	// must pause between two writes (see Owner.Record).
+	// retryPause is how long Run waits after a failed write. It is also how often Run checks the
+	// keys that must pause between two writes (see Owner.Record).
 	retryPause = 250 * time.Millisecond
-	// maxBatchBytes is the size above which no further value is added to a batch. The last value can take the batch above this size. The
-	// constant is therefore lower than the store's limit by the size of the largest possible value.
+	// maxBatchBytes is the size above which no further value is added to a batch. The last value
+	// can take the batch above this size. The constant is therefore lower than the store's limit by
+	// the size of the largest possible value.
 	maxBatchBytes = store.MaxRoundBytes - store.MaxValueBytes
 )
 
 // Owner is the component whose state a Writer stores.
 type Owner[K comparable] struct {
-	// Mutex guards the owner's state, and also the Writer's set of changed keys. So a batch never contains a half-finished change.
+	// Mutex guards the owner's state, and also the Writer's set of changed keys. So a batch never
+	// contains a half-finished change.
 	Mutex *sync.Mutex
-	// Record returns the write for a key, or nil if no write is needed. The result rest is a minimum pause: after this write, only Flush
-	// writes the key again within that duration. Record is called with Mutex held.
+	// Record returns the write for a key, or nil if no write is needed. The result rest is a
+	// minimum pause: after this write, only Flush writes the key again within that duration. Record
+	// is called with Mutex held.
 	Record func(K) (write *store.Write, rest time.Duration)
-	// Companion may be nil. It is called with Mutex held, whenever a key joins a batch. It may change the record of a second key and
-	// return that key. The store then gets both records or neither, even if a commit fails.
+	// Companion may be nil. It is called with Mutex held, whenever a key joins a batch. It may
+	// change the record of a second key and return that key. The store then gets both records or
+	// neither, even if a commit fails.
 	Companion func(K) (companion K, ok bool)
 	// Commit stores a batch. Its calls never overlap.
 	Commit func(context.Context, store.Txn) (revision int64, err error)
@@ -98,7 +104,8 @@ func (w *Writer[K]) MarkLocked(key K) {
 	wake.Notify(w.woken)
 }
 
-// EndRestLocked allows the next write of a key without the pause that Owner.Record has asked for. The caller holds Owner.Mutex.
+// EndRestLocked allows the next write of a key without the pause that Owner.Record has asked for.
+// The caller holds Owner.Mutex.
 func (w *Writer[K]) EndRestLocked(key K) { delete(w.resting, key) }
 
 // awakeLocked reports whether a key's pause between two writes is over.
@@ -137,12 +144,14 @@ func (w *Writer[K]) Run(ctx context.Context) {
 	w.Flush(ctx)
 }
 
-// Flush writes all keys that are marked as changed, without waiting for the pause between two writes of a key. It stops at the first error
-// or when ctx ends. Run then retries the remaining keys.
+// Flush writes all keys that are marked as changed, without waiting for the pause between two
+// writes of a key. It stops at the first error or when ctx ends. Run then retries the remaining
+// keys.
 func (w *Writer[K]) Flush(ctx context.Context) { _ = w.flush(ctx, func(K) bool { return true }) }
 
-// FlushSome is like Flush, but writes only the keys that the callback selects, and leaves the keys that must pause to Run. If FlushSome
-// returns nil, the store has all changes that were marked for the other selected keys before the call.
+// FlushSome is like Flush, but writes only the keys that the callback selects, and leaves the keys
+// that must pause to Run. If FlushSome returns nil, the store has all changes that were marked for
+// the other selected keys before the call.
 func (w *Writer[K]) FlushSome(ctx context.Context, selected func(K) bool) error {
 	return w.flush(ctx, func(key K) bool { return selected(key) && w.awakeLocked(key) })
 }
@@ -155,8 +164,8 @@ func (w *Writer[K]) flush(ctx context.Context, selected func(K) bool) error {
 	}
 }
 
-// writeBatch makes at most one commit. It calls selected with Owner.Mutex held. The result full is true if the batch has reached its size
-// limit, so that more keys may be waiting.
+// writeBatch makes at most one commit. It calls selected with Owner.Mutex held. The result full is
+// true if the batch has reached its size limit, so that more keys may be waiting.
 func (w *Writer[K]) writeBatch(ctx context.Context, selected func(K) bool) (full bool, err error) {
 	select {
 	case w.writing <- struct{}{}:
@@ -165,8 +174,8 @@ func (w *Writer[K]) writeBatch(ctx context.Context, selected func(K) bool) (full
 		return false, ctx.Err()
 	}
 	defer func() { <-w.writing }()
-	// A later batch may have the same companion without the keys that belong to it. So a failed batch with a companion is repeated
-	// unchanged, before any other.
+	// A later batch may have the same companion without the keys that belong to it. So a failed
+	// batch with a companion is repeated unchanged, before any other.
 	if w.unfinished != nil {
 		if err := w.commit(ctx, w.unfinished); err != nil {
 			return false, err
@@ -198,8 +207,8 @@ func (w *Writer[K]) commit(ctx context.Context, b *batch[K]) error {
 	return err
 }
 
-// takeBatch returns the writes for the next commit, and removes their keys from w.marked. If one of these keys changes during the
-// commit, it is marked again and gets another write.
+// takeBatch returns the writes for the next commit, and removes their keys from w.marked. If one of
+// these keys changes during the commit, it is marked again and gets another write.
 func (w *Writer[K]) takeBatch(selected func(K) bool) *batch[K] {
 	w.owner.Mutex.Lock()
 	defer w.owner.Mutex.Unlock()

@@ -11,14 +11,17 @@ import (
 )
 
 const (
-	// compactInterval is the time between two compactions, and the least age of the revisions that they drop.
+	// compactInterval is the time between two compactions, and the least age of the revisions that
+	// they drop.
 	compactInterval = 5 * time.Minute
-	// minCompactRevisions is the number of new revisions from which a small store is compacted. A compaction writes more to the disk than
-	// a small record does. With this value, a store that only gets latencies is compacted every four hours.
+	// minCompactRevisions is the number of new revisions from which a small store is compacted. A
+	// compaction writes more to the disk than a small record does. With this value, a store that
+	// only gets latencies is compacted every four hours.
 	minCompactRevisions = 50
 )
 
-// startCompacting runs compactRegularly until etcd stops. etcd waits for its end before it closes the database.
+// startCompacting runs compactRegularly until etcd stops. etcd waits for its end before it closes
+// the database.
 func (s *Store) startCompacting() {
 	server := s.server.Server
 	ctx, cancel := context.WithCancel(context.Background())
@@ -42,7 +45,8 @@ func (s *Store) compactRegularly(ctx context.Context) {
 	}
 }
 
-// compactIfWorthwhile drops the history before a revision. It does nothing on a follower, or if the store is small and has hardly changed.
+// compactIfWorthwhile drops the history before a revision. It does nothing on a follower, or if the
+// store is small and has hardly changed.
 func (s *Store) compactIfWorthwhile(ctx context.Context, revision int64) error {
 	revisions := revision - s.server.Server.KV().FirstRev()
 	// In a large store, one revision may have deleted many large records.

@@ -28,9 +28,11 @@ import (
 
 // ClientConfig configures the connection to an external etcd cluster.
 type ClientConfig struct {
-	// Endpoints lists URLs of the form http://HOST:PORT or https://HOST:PORT. All must use the same scheme.
+	// Endpoints lists URLs of the form http://HOST:PORT or https://HOST:PORT. All must use the same
+	// scheme.
 	Endpoints []string
-	// CA is the path of a PEM file with the certificates that verify https servers. The default is the system roots.
+	// CA is the path of a PEM file with the certificates that verify https servers. The default is
+	// the system roots.
 	CA string
 	// Cert is the path of the client's PEM certificate for https.
 	Cert string
@@ -61,7 +63,8 @@ func (c *ClientConfig) client() (clientv3.Config, error) {
 	out := clientv3.Config{
 		Endpoints: c.Endpoints, DialTimeout: tryTimeout, Username: c.User,
 		DialKeepAliveTime: 5 * time.Second, DialKeepAliveTimeout: 3 * time.Second, PermitWithoutStream: true,
-		// Reconnect quickly. With gRPC's default backoff, muster could have no leader for up to 2 min after a long etcd outage has ended.
+		// Reconnect quickly. With gRPC's default backoff, muster could have no leader for up to 2
+		// min after a long etcd outage has ended.
 		DialOptions: []grpc.DialOption{grpc.WithConnectParams(grpc.ConnectParams{
 			Backoff: backoff.Config{BaseDelay: retryPause / 10, Multiplier: 2, MaxDelay: retryPause}, MinConnectTimeout: tryTimeout,
 		})},
@@ -108,8 +111,8 @@ func (c *ClientConfig) client() (clientv3.Config, error) {
 		}
 	}
 	if c.Cert != "" {
-		// Load the files now to report errors early. Each handshake loads them again, so that a renewed certificate needs no
-		// restart.
+		// Load the files now to report errors early. Each handshake loads them again, so that a
+		// renewed certificate needs no restart.
 		if _, err := tls.LoadX509KeyPair(c.Cert, c.Key); err != nil {
 			return out, fmt.Errorf("--etcd-cert %s, --etcd-key %s: %w", c.Cert, c.Key, err)
 		}
@@ -127,8 +130,9 @@ func isEndpoint(u *url.URL) bool {
 	return knownScheme && u.Hostname() != "" && u.Port() != "" && strings.Trim(u.Path, "/") == ""
 }
 
-// Connect returns a store on an external etcd cluster. It retries until the cluster responds, because etcd may start later than
-// the coordinator. Authentication errors are returned immediately.
+// Connect returns a store on an external etcd cluster. It retries until the cluster responds,
+// because etcd may start later than the coordinator. Authentication errors are returned
+// immediately.
 func Connect(ctx context.Context, cfg ClientConfig) (*Store, error) {
 	cc, err := cfg.client()
 	if err != nil {
@@ -179,8 +183,8 @@ func (s *Store) version(ctx context.Context, endpoint string) (string, error) {
 	return r.Version, nil
 }
 
-// tryConnect connects and performs one read. The etcd client reports most failures as timeouts, so tryConnect then dials the
-// endpoints itself to find the cause.
+// tryConnect connects and performs one read. The etcd client reports most failures as timeouts, so
+// tryConnect then dials the endpoints itself to find the cause.
 func tryConnect(ctx context.Context, cc clientv3.Config) (*clientv3.Client, error) {
 	ctx, cancel := context.WithTimeout(ctx, tryTimeout)
 	defer cancel()
@@ -221,7 +225,8 @@ func dial(ctx context.Context, endpoint string, cfg *tls.Config) error {
 	return c.Close()
 }
 
-// isAuthError reports whether err is an authentication or permission error, which a retry cannot fix.
+// isAuthError reports whether err is an authentication or permission error, which a retry cannot
+// fix.
 func isAuthError(err error) bool {
 	if errors.Is(err, rpctypes.ErrAuthFailed) || errors.Is(err, rpctypes.ErrAuthNotEnabled) || errors.Is(err, rpctypes.ErrPermissionDenied) ||
 		errors.Is(err, rpctypes.ErrUserEmpty) || errors.Is(err, rpctypes.ErrGRPCAuthFailed) || errors.Is(err, rpctypes.ErrGRPCUserEmpty) ||

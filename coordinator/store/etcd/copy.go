@@ -7,7 +7,8 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 )
 
-// copyPage is the number of records per request in Copy. It is small because each record can be 1 MiB.
+// copyPage is the number of records per request in Copy. It is small because each record can be 1
+// MiB.
 const copyPage = 64
 
 // Raw is an encoded record as stored in etcd.
@@ -19,8 +20,9 @@ type Raw struct {
 	Revision, Created, Version int64
 }
 
-// Copy reads all records at one revision. It passes that revision to the first callback. It then passes every record to the
-// second callback, in key order. It fails with store.ErrCompacted if the revision is compacted before the copy is complete.
+// Copy reads all records at one revision. It passes that revision to the first callback. It then
+// passes every record to the second callback, in key order. It fails with store.ErrCompacted if the
+// revision is compacted before the copy is complete.
 func (s *Store) Copy(ctx context.Context, begin func(revision int64) error, each func(Raw) error) error {
 	first := true
 	_, err := s.read(ctx, []string{root}, copyPage, func(revision int64, kvs []*mvccpb.KeyValue) error {

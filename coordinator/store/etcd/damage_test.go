@@ -46,7 +46,8 @@ func TestDamagedFilesAreReported(t *testing.T) {
 	for name, damage := range map[string]func(db, log []byte){
 		"the beginning of the database": func(db, _ []byte) { clear(db[:2*page]) },
 		"all other pages":               func(db, _ []byte) { clear(db[2*page:]) },
-		// bbolt leaves old copies of a record in free pages, and any copy can be the last in the file. So this damages all of them.
+		// bbolt leaves old copies of a record in free pages, and any copy can be the last in the
+		// file. So this damages all of them.
 		"a record": func(db, _ []byte) {
 			const key = root + "config/a"
 			withLength := func(length byte) []byte { return append([]byte{length}, key...) }

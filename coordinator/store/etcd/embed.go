@@ -34,25 +34,27 @@ import (
 // startTimeout limits how long the embedded etcd may take to become ready.
 const startTimeout = 60 * time.Second
 
-// These constants limit the Raft entries in memory. An entry contains one whole write. etcd's defaults, 10,000 and 5,000, keep
-// gigabytes of old objects.
+// These constants limit the Raft entries in memory. An entry contains one whole write. etcd's
+// defaults, 10,000 and 5,000, keep gigabytes of old objects.
 const (
-	// snapshotEntries is the number of Raft entries between two snapshots. When etcd starts, it loads all entries since the last snapshot.
+	// snapshotEntries is the number of Raft entries between two snapshots. When etcd starts, it
+	// loads all entries since the last snapshot.
 	snapshotEntries = 100
-	// catchUpEntries is the number of entries that stay in memory after a snapshot. A member that is further behind gets the whole
-	// database.
+	// catchUpEntries is the number of entries that stay in memory after a snapshot. A member that
+	// is further behind gets the whole database.
 	catchUpEntries = 100
 )
 
-// tickMs is the interval between the heartbeats of Raft's leader, in milliseconds. electionMs is the election timeout: a member starts an
-// election after one to two such timeouts without a heartbeat. With etcd's defaults (100 and 1,000 ms), the election alone would use up the
-// time that is allowed for replacing a failed leader. With 10 and 100 ms, one slow fsync causes an election.
+// tickMs is the interval between the heartbeats of Raft's leader, in milliseconds. electionMs is
+// the election timeout: a member starts an election after one to two such timeouts without a
+// heartbeat. With etcd's defaults (100 and 1,000 ms), the election alone would use up the time that
+// is allowed for replacing a failed leader. With 10 and 100 ms, one slow fsync causes an election.
 const tickMs, electionMs = 30, 300
 
 // These constants control fillLog, which repairs a Raft log that is behind the database.
 const (
-	// fillPause is how long fillLog waits before each check whether the Raft log needs a repair. A healthy etcd starts in at most
-	// 0.3 s, so it is ready before the first check.
+	// fillPause is how long fillLog waits before each check whether the Raft log needs a repair. A
+	// healthy etcd starts in at most 0.3 s, so it is ready before the first check.
 	fillPause = 500 * time.Millisecond
 	// fillBatch is the maximum number of Raft entries to append at a time.
 	fillBatch = 1000
@@ -60,15 +62,19 @@ const (
 
 // Config configures the embedded etcd.
 type Config struct {
-	// Dir is etcd's data directory. The caller must ensure exclusive access, because a second etcd would block silently on the file lock.
+	// Dir is etcd's data directory. The caller must ensure exclusive access, because a second etcd
+	// would block silently on the file lock.
 	Dir string
-	// QuotaBytes is the size at which the store refuses users' objects. The default is 2 GiB and the minimum is 16 MiB.
+	// QuotaBytes is the size at which the store refuses users' objects. The default is 2 GiB and
+	// the minimum is 16 MiB.
 	QuotaBytes int64
 	// UnsafeNoSync disables fsync. Use it only in tests.
 	UnsafeNoSync bool
-	// If ListFirst is true, all records are loaded while etcd starts. This speeds up the first call of List for the whole store.
+	// If ListFirst is true, all records are loaded while etcd starts. This speeds up the first call
+	// of List for the whole store.
 	ListFirst bool
-	// Peers lets this etcd member connect to other members. If it is nil, the store can't grow into a cluster.
+	// Peers lets this etcd member connect to other members. If it is nil, the store can't grow into
+	// a cluster.
 	Peers *Peers
 	Codec Codec
 	Log   *slog.Logger
@@ -76,16 +82,20 @@ type Config struct {
 	snapshotEntries uint64 // overrides the constant snapshotEntries, unless it is 0
 }
 
-// Peers configures the outgoing connections to other etcd members. Member.Handler serves the incoming connections.
+// Peers configures the outgoing connections to other etcd members. Member.Handler serves the
+// incoming connections.
 type Peers struct {
-	// Identity is the path of a PEM file with this member's key and certificate. That file is read again for each connection. CA is the path
-	// of a PEM file with the trusted certificates. That file is read only once.
+	// Identity is the path of a PEM file with this member's key and certificate. That file is read
+	// again for each connection. CA is the path of a PEM file with the trusted certificates. That
+	// file is read only once.
 	Identity, CA string
 	// ServerName must be in the certificates of the other members.
 	ServerName string
-	// Several is true if the cluster had other members when this member last ran, or if this member is joining a cluster.
+	// Several is true if the cluster had other members when this member last ran, or if this member
+	// is joining a cluster.
 	Several bool
-	// Join lists the addresses of all members. It is set only for a new member of an existing cluster. Address is the address of this member.
+	// Join lists the addresses of all members. It is set only for a new member of an existing
+	// cluster. Address is the address of this member.
 	Join    []string
 	Address string
 }
@@ -95,7 +105,8 @@ const minQuota = 16 << 20
 // DefaultQuota is the default of Config.QuotaBytes.
 const DefaultQuota = 2 << 30
 
-// Size returns the size in bytes of the database file in an etcd data directory, or 0 if there is none.
+// Size returns the size in bytes of the database file in an etcd data directory, or 0 if there is
+// none.
 func Size(dir string) int64 {
 	fi, err := os.Stat(databaseFile(dir))
 	if err != nil {
@@ -106,17 +117,19 @@ func Size(dir string) int64 {
 
 func databaseFile(dir string) string { return filepath.Join(dir, "member", "snap", "db") }
 
-// HasLog reports whether an etcd data directory has a write-ahead log. Without it, Open creates a new member.
+// HasLog reports whether an etcd data directory has a write-ahead log. Without it, Open creates a
+// new member.
 func HasLog(dir string) bool { return wal.Exist(filepath.Join(dir, "member", "wal")) }
 
 // configure makes etcd connect to other members.
 func (p *Peers) configure(ec *embed.Config) {
 	ec.PeerTLSInfo = transport.TLSInfo{CertFile: p.Identity, KeyFile: p.Identity, TrustedCAFile: p.CA, ServerName: p.ServerName}
-	// Disable etcd's safety check for membership changes, because it refuses every change for 5 s after a member has connected. Package peers
-	// checks instead that a change keeps the quorum.
+	// Disable etcd's safety check for membership changes, because it refuses every change for 5 s
+	// after a member has connected. Package peers checks instead that a change keeps the quorum.
 	ec.StrictReconfigCheck = false
 	ec.MaxLearners = store.MaxLearners
-	// Each Raft message contains this URL. A member that does not know the sender yet sends its reply there.
+	// Each Raft message contains this URL. A member that does not know the sender yet sends its
+	// reply there.
 	if p.Address != "" {
 		ec.AdvertisePeerUrls = []url.URL{{Scheme: "https", Host: p.Address}}
 		ec.InitialCluster = ec.InitialClusterFromName(ec.Name)
@@ -134,9 +147,10 @@ func (p *Peers) configure(ec *embed.Config) {
 	ec.InitialCluster = strings.Join(members, ",")
 }
 
-// Open starts an embedded etcd without network listeners and returns a store on it. Closing the store stops etcd. If etcd is the only
-// member of its cluster, the store is ready when Open returns. In a cluster of several members, the store is ready only when a quorum
-// exists. In that case, the caller must call ReclaimIfFull when the store is ready.
+// Open starts an embedded etcd without network listeners and returns a store on it. Closing the
+// store stops etcd. If etcd is the only member of its cluster, the store is ready when Open
+// returns. In a cluster of several members, the store is ready only when a quorum exists. In that
+// case, the caller must call ReclaimIfFull when the store is ready.
 func Open(ctx context.Context, cfg Config) (_ *Store, err error) {
 	cfg.QuotaBytes = cmp.Or(cfg.QuotaBytes, DefaultQuota)
 	if cfg.QuotaBytes < minQuota {
@@ -146,12 +160,15 @@ func Open(ctx context.Context, cfg Config) (_ *Store, err error) {
 	ec.Name = "member"
 	ec.Dir = cfg.Dir
 	ec.ListenPeerUrls, ec.ListenClientUrls = nil, nil
-	// etcd requires an advertised URL as its identity, but nothing listens on it. Peers.configure replaces it.
+	// etcd requires an advertised URL as its identity, but nothing listens on it. Peers.configure
+	// replaces it.
 	self := []url.URL{{Scheme: "http", Host: "127.0.0.1:2380"}}
 	ec.AdvertisePeerUrls, ec.AdvertiseClientUrls = self, self
 	ec.InitialCluster = ec.InitialClusterFromName(ec.Name)
-	// Use a random token, so that each new store gets its own cluster and member IDs. With etcd's default token, all stores get the same IDs.
-	// A store that was restored from a snapshot would then accept Raft messages from the members of the old cluster.
+	// Use a random token, so that each new store gets its own cluster and member IDs. With etcd's
+	// default token, all stores get the same IDs.
+	// A store that was restored from a snapshot would then accept Raft messages from the members of
+	// the old cluster.
 	ec.InitialClusterToken = rand.Text()
 	ec.QuotaBackendBytes = -1 // disables etcd's quota; Store.checkQuota enforces the limit instead
 	ec.MaxWalFiles = 0        // etcd keeps all WAL files; reserve.renewWAL deletes the old ones instead
@@ -184,8 +201,9 @@ func Open(ctx context.Context, cfg Config) (_ *Store, err error) {
 		}
 	}()
 	space := &reserve{dir: cfg.Dir, log: cfg.Log}
-	// After its start, etcd prepares its next WAL segment in the file 0.tmp, so allocate space for that file. On a full disk this can fail,
-	// while 1.tmp may still have space from the last run. Then rename 1.tmp to 0.tmp. In a new store, both calls fail, which is harmless.
+	// After its start, etcd prepares its next WAL segment in the file 0.tmp, so allocate space for
+	// that file. On a full disk this can fail, while 1.tmp may still have space from the last run.
+	// Then rename 1.tmp to 0.tmp. In a new store, both calls fail, which is harmless.
 	if datadir.Allocate(space.walFile("0.tmp"), segmentBytes, datadir.ReserveBytes) != nil {
 		_ = os.Rename(space.walFile("1.tmp"), space.walFile("0.tmp"))
 	}
@@ -214,15 +232,17 @@ func Open(ctx context.Context, cfg Config) (_ *Store, err error) {
 	}
 	// Look up the backend at each call, because a snapshot from another member replaces it.
 	space.databaseBytes = func() int64 { return e.Server.Backend().Size() }
-	// If no space can be allocated, the disk is still full, and the last run may have used up most of the reserved space. Set space.written so
-	// high that writes of users' objects are refused. The remaining space is then left for deletions.
+	// If no space can be allocated, the disk is still full, and the last run may have used up most
+	// of the reserved space. Set space.written so high that writes of users' objects are refused.
+	// The remaining space is then left for deletions.
 	if space.renewWAL(datadir.ReserveBytes) != nil {
 		space.written = userBytes + 1
 	}
 	space.renew()
-	// When a member learns that it was removed from the cluster, etcd stops by itself and closes its database. A read in this process would
-	// then crash (seen with etcd 3.7.5). But etcd first waits for the goroutines that were started with GoAttach. The goroutine below
-	// therefore keeps the database open until Store.Close is called.
+	// When a member learns that it was removed from the cluster, etcd stops by itself and closes
+	// its database. A read in this process would then crash (seen with etcd 3.7.5). But etcd first
+	// waits for the goroutines that were started with GoAttach. The goroutine below therefore keeps
+	// the database open until Store.Close is called.
 	s.unused = make(chan struct{})
 	e.Server.GoAttach(func() { <-s.unused })
 	select {
@@ -255,9 +275,10 @@ func awaitReady(ctx context.Context, e *embed.Etcd, preloaded *preload, log *slo
 	}
 }
 
-// fillLog repairs a Raft log that is behind the database. This happens if a disk loses confirmed writes. New log entries then get
-// indexes that the database has already applied. etcd skips such entries and never answers their requests, so start-up would take
-// minutes. To avoid this, fillLog appends no-op entries until the log has caught up.
+// fillLog repairs a Raft log that is behind the database. This happens if a disk loses confirmed
+// writes. New log entries then get indexes that the database has already applied. etcd skips such
+// entries and never answers their requests, so start-up would take minutes. To avoid this, fillLog
+// appends no-op entries until the log has caught up.
 func fillLog(ctx context.Context, s *etcdserver.EtcdServer, applied uint64, log *slog.Logger) {
 	warned := false
 	for {
@@ -273,8 +294,8 @@ func fillLog(ctx context.Context, s *etcdserver.EtcdServer, applied uint64, log 
 			log.Warn("the disk has lost the end of the store's write-ahead log: starting from the database", "entries", applied-end)
 		}
 		var proposing sync.WaitGroup
-		// Append enough additional entries to cause a snapshot. A new member then gets the database, and does not replay this incomplete
-		// log.
+		// Append enough additional entries to cause a snapshot. A new member then gets the
+		// database, and does not replay this incomplete log.
 		for range min(applied-end+snapshotEntries, fillBatch) {
 			proposing.Go(func() {
 				ctx, cancel := context.WithTimeout(ctx, fillPause)
@@ -292,7 +313,8 @@ type zapToSlog struct {
 	handler slog.Handler
 	min     zapcore.Level
 	fields  []zapcore.Field
-	// stopping is true during shutdown. Warnings are then suppressed, because they only report canceled requests.
+	// stopping is true during shutdown. Warnings are then suppressed, because they only report
+	// canceled requests.
 	stopping *atomic.Bool
 }
 
@@ -310,7 +332,8 @@ var noise = []string{
 	"failed to parse cluster version",
 }
 
-// isNoise reports whether a message of etcd's log is in noise. It reads the text, because the entries have no codes.
+// isNoise reports whether a message of etcd's log is in noise. It reads the text, because the
+// entries have no codes.
 func isNoise(message string) bool {
 	return slices.ContainsFunc(noise, func(n string) bool { return strings.Contains(message, n) })
 }

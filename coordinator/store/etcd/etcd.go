@@ -1,18 +1,21 @@
-// Package etcd implements store.Store on etcd. Open runs an embedded etcd, which can grow into a cluster (member.go). Connect uses an
-// external cluster. All keys are under /muster/v1/, and a Codec encodes the values. Copy and Fill read and write raw records for snapshots.
+// Package etcd implements store.Store on etcd. Open runs an embedded etcd, which can grow into a
+// cluster (member.go). Connect uses an external cluster. All keys are under /muster/v1/, and a
+// Codec encodes the values. Copy and Fill read and write raw records for snapshots.
 // quota.go and reserve.go keep room for the most important writes. compact.go drops old revisions.
 //
 // # Damaged records
 //
-// A damaged ConfigMap, Secret or event appears without its data and is marked as unreadable. The next apply or delete replaces it. Stopping
-// for such a record would let one ConfigMap disable failover for the whole cluster.
+// A damaged ConfigMap, Secret or event appears without its data and is marked as unreadable. The
+// next apply or delete replaces it. Stopping for such a record would let one ConfigMap disable
+// failover for the whole cluster.
 //
-// Any other damaged record gives store.ErrDamaged, and the coordinator exits with a message that names the record. Skipping the
-// record would be unsafe. Without the record that binds a pod to its node, a single-instance pod could start twice. Without the
-// record of a Deployment, its pods would be deleted.
+// Any other damaged record gives store.ErrDamaged, and the coordinator exits with a message that
+// names the record. Skipping the record would be unsafe. Without the record that binds a pod to its
+// node, a single-instance pod could start twice. Without the record of a Deployment, its pods would
+// be deleted.
 //
-// etcd does not report damaged pages as errors, so Open checks the database before etcd opens it (preload.go). If the end of etcd's log is
-// missing, Open fills the gap with empty entries.
+// etcd does not report damaged pages as errors, so Open checks the database before etcd opens it
+// (preload.go). If the end of etcd's log is missing, Open fills the gap with empty entries.
 package etcd
 
 import (
@@ -50,14 +53,16 @@ const (
 	requestTimeout = 10 * time.Second
 	// reclaimTimeout limits ReclaimIfFull.
 	reclaimTimeout = 2 * time.Minute
-	// firstPage is the number of records in the first read request for a family of keys, such as pods.
+	// firstPage is the number of records in the first read request for a family of keys, such as
+	// pods.
 	// It is small, because each record can be 1 MiB.
 	firstPage = 16
-	// pageBytes is the desired size of each response after the first one. etcd can limit only the number of records in a response, so
-	// Store.read estimates that number from the previous response.
+	// pageBytes is the desired size of each response after the first one. etcd can limit only the
+	// number of records in a response, so Store.read estimates that number from the previous
+	// response.
 	pageBytes = 8 << 20
-	// listPage is the most records per request when List reads from an external etcd. It is large, because etcd counts all
-	// remaining keys on every request.
+	// listPage is the most records per request when List reads from an external etcd. It is large,
+	// because etcd counts all remaining keys on every request.
 	listPage = 20_000
 	// embeddedPage is the most records per request when List reads from the embedded etcd.
 	embeddedPage = 100_000
@@ -132,14 +137,15 @@ func (s *Store) Close() error {
 		// leadership. The caller is responsible for that handover.
 		s.server.Server.HardStop()
 		s.server.Close()
-		// While stopping, etcd has deleted the file that it had prepared for its next WAL segment. Allocate that space again for the next
-		// start, even if no free space remains on the disk.
+		// While stopping, etcd has deleted the file that it had prepared for its next WAL segment.
+		// Allocate that space again for the next start, even if no free space remains on the disk.
 		_ = s.reserve.renewWAL(0)
 	}
 	return err
 }
 
-// requestContext returns a context that is canceled after requestTimeout or when the store is closed.
+// requestContext returns a context that is canceled after requestTimeout or when the store is
+// closed.
 func (s *Store) requestContext(ctx context.Context) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	stop := context.AfterFunc(s.closed, cancel)
@@ -151,7 +157,8 @@ func (s *Store) requestContext(ctx context.Context) (context.Context, context.Ca
 
 func path(k store.Key) string { return root + k.String() }
 
-// parse converts an etcd key to a store.Key. It is the inverse of the function path, and returns false for keys in any other format.
+// parse converts an etcd key to a store.Key. It is the inverse of the function path, and returns
+// false for keys in any other format.
 func parse(p string) (store.Key, bool) {
 	rest, ok := strings.CutPrefix(p, root)
 	if !ok {
@@ -167,7 +174,8 @@ func parse(p string) (store.Key, bool) {
 	return store.Key{}, false
 }
 
-// mapError converts an etcd error to a store error. Pass write=true if the request may have modified data.
+// mapError converts an etcd error to a store error. Pass write=true if the request may have
+// modified data.
 func (s *Store) mapError(ctx context.Context, err error, write bool) error {
 	switch {
 	case s.closed.Err() != nil:
@@ -188,8 +196,8 @@ func (s *Store) mapError(ctx context.Context, err error, write bool) error {
 	return err
 }
 
-// ambiguous reports whether the outcome of a write that failed with err is unknown. Such a write may have been applied already,
-// or may be applied later.
+// ambiguous reports whether the outcome of a write that failed with err is unknown. Such a write
+// may have been applied already, or may be applied later.
 func ambiguous(err error) bool {
 	if errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {
 		return true
@@ -220,8 +228,9 @@ func decode(codec Codec, k store.Key, data []byte, mod, created int64) (store.Re
 	return store.Record{Key: k, Value: v, Revision: mod, Created: created}, nil
 }
 
-// placeholder returns a substitute for a record that cannot be decoded. It does so only for ConfigMaps, Secrets and events, which
-// do not affect where pods run and can be recreated. For other kinds a substitute would be unsafe, so it returns nil.
+// placeholder returns a substitute for a record that cannot be decoded. It does so only for
+// ConfigMaps, Secrets and events, which do not affect where pods run and can be recreated. For
+// other kinds a substitute would be unsafe, so it returns nil.
 func placeholder(k store.Key, why string) store.Value {
 	meta := spec.Meta{Namespace: k.Namespace, Name: k.Name}
 	switch k.Family {
@@ -305,7 +314,8 @@ func (s *Store) List(ctx context.Context, families ...store.Family) ([]store.Rec
 	return slices.DeleteFunc(slices.Concat(chunks...), func(r store.Record) bool { return r.Revision == 0 }), revision, nil
 }
 
-// decodeAll decodes each kvs[i] into out[i]. It leaves out[i] unchanged if the key has an unknown format.
+// decodeAll decodes each kvs[i] into out[i]. It leaves out[i] unchanged if the key has an unknown
+// format.
 func (s *Store) decodeAll(out []store.Record, kvs []*mvccpb.KeyValue) (err error) {
 	for i, kv := range kvs {
 		if k, ok := parse(string(kv.Key)); ok && err == nil {
@@ -315,8 +325,9 @@ func (s *Store) decodeAll(out []store.Record, kvs []*mvccpb.KeyValue) (err error
 	return err
 }
 
-// read lists the keys under the prefixes, and passes them to the callback in pages of at most size records. It reads all pages
-// at the same revision, and returns that revision. Within a family, the pages grow until they reach pageBytes.
+// read lists the keys under the prefixes, and passes them to the callback in pages of at most size
+// records. It reads all pages at the same revision, and returns that revision. Within a family, the
+// pages grow until they reach pageBytes.
 func (s *Store) read(ctx context.Context, prefixes []string, size int, page func(int64, []*mvccpb.KeyValue) error) (int64, error) {
 	var revision int64 // 0 reads the current revision
 	for _, prefix := range prefixes {
@@ -434,7 +445,8 @@ func (s *Store) CommitEach(ctx context.Context, ts []store.Txn) (int64, []error,
 	return resp.Header.Revision, errs, nil
 }
 
-// write sends one request to etcd, if the quota and the disk have room for it. conds and ops are the encoded form of the transactions ts.
+// write sends one request to etcd, if the quota and the disk have room for it. conds and ops are
+// the encoded form of the transactions ts.
 // The parameter bytes is the total size of their values.
 func (s *Store) write(
 	ctx context.Context, conds []clientv3.Cmp, ops []clientv3.Op, bytes int, ts ...store.Txn,
@@ -461,7 +473,8 @@ func (s *Store) write(
 	return resp, nil
 }
 
-// admit returns store.ErrFull if the quota or the disk has no room for a write. ctx must have a deadline.
+// admit returns store.ErrFull if the quota or the disk has no room for a write. ctx must have a
+// deadline.
 func (s *Store) admit(ctx context.Context, p priority, bytes int) error {
 	if err := s.checkQuota(ctx, p); err != nil {
 		return err
@@ -539,11 +552,13 @@ func (s *Store) follow(ctx context.Context, w *store.Feed, after int64) error {
 	return errors.New("the watch ended")
 }
 
-// markKey is the key of an empty record that is never read. Progress and refreshSize write it for the side effects of a write.
+// markKey is the key of an empty record that is never read. Progress and refreshSize write it for
+// the side effects of a write.
 var markKey = store.Key{Family: store.Config, Name: "watch-mark"}
 
-// Progress implements store.Store. Old etcd versions can send a progress notification ahead of earlier events. With those
-// versions, Progress does not request a notification, but writes a dummy key. Watches always receive writes in order.
+// Progress implements store.Store. Old etcd versions can send a progress notification ahead of
+// earlier events. With those versions, Progress does not request a notification, but writes a dummy
+// key. Watches always receive writes in order.
 func (s *Store) Progress(ctx context.Context) error {
 	bctx, cancel := s.requestContext(ctx)
 	defer cancel()
@@ -563,23 +578,25 @@ func (s *Store) Progress(ctx context.Context) error {
 		}
 		s.inOrder.Store(all)
 	}
-	// The etcd client selects the watch stream by its metadata, so use the same metadata as Store.follow.
+	// The etcd client selects the watch stream by its metadata, so use the same metadata as
+	// Store.follow.
 	if err := s.client.RequestProgress(clientv3.WithRequireLeader(bctx)); err != nil {
 		return fmt.Errorf("ask for the progress of watches: %w", s.mapError(ctx, err, false))
 	}
 	return nil
 }
 
-// fix describes which etcd versions contain a certain bug fix. It maps each minor version of etcd 3 to the first patch release
-// with the fix. Minor versions that are newer than all listed versions always contain the fix.
+// fix describes which etcd versions contain a certain bug fix. It maps each minor version of etcd 3
+// to the first patch release with the fix. Minor versions that are newer than all listed versions
+// always contain the fix.
 type fix map[int]int
 
 var (
-	// progressInOrder lists the etcd versions that fix issue 15220. They answer a watch progress request only after sending all
-	// earlier events. Kubernetes also relies on this.
+	// progressInOrder lists the etcd versions that fix issue 15220. They answer a watch progress
+	// request only after sending all earlier events. Kubernetes also relies on this.
 	progressInOrder = fix{4: 31, 5: 13}
-	// freshReads lists the etcd versions that fix issue 20418. In these versions, a linearizable read never returns stale data,
-	// even from a member that was paused or has lost its leadership.
+	// freshReads lists the etcd versions that fix issue 20418. In these versions, a linearizable
+	// read never returns stale data, even from a member that was paused or has lost its leadership.
 	freshReads = fix{4: 42, 5: 28, 6: 9}
 )
 
@@ -630,8 +647,9 @@ func (s *Store) Revoke(ctx context.Context, id store.LeaseID) error {
 	return nil
 }
 
-// alarms returns etcd's active alarms. For the embedded etcd, it reads them from the local member and avoids the call AlarmList. That call
-// adds an entry to Raft's log, so it makes every member sync its disk.
+// alarms returns etcd's active alarms. For the embedded etcd, it reads them from the local member
+// and avoids the call AlarmList. That call adds an entry to Raft's log, so it makes every member
+// sync its disk.
 func (s *Store) alarms(ctx context.Context) ([]*etcdserverpb.AlarmMember, error) {
 	if s.server != nil {
 		return s.server.Server.Alarms(), s.closed.Err()

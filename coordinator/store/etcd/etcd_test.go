@@ -78,7 +78,8 @@ func TestEmbeddedEtcdConforms(t *testing.T) {
 	})
 }
 
-// ignoresCancel is a client that returns a response even if the context is canceled. The real etcd occasionally does this.
+// ignoresCancel is a client that returns a response even if the context is canceled. The real etcd
+// occasionally does this.
 type ignoresCancel struct{ clientv3.KV }
 
 func (d ignoresCancel) Get(ctx context.Context, key string, opts ...clientv3.OpOption) (*clientv3.GetResponse, error) {
@@ -252,8 +253,9 @@ func (kv *interruptedKV) Get(ctx context.Context, key string, opts ...clientv3.O
 	return kv.KV.Get(ctx, key, opts...)
 }
 
-// etcd 3.7.5 fails the waiting linearizable reads with "leader changed" when Raft's leader changes. Its network client repeats them,
-// but the in-process client of package v3client does not. A joining coordinator got "internal error" this way, and exited.
+// etcd 3.7.5 fails the waiting linearizable reads with "leader changed" when Raft's leader changes.
+// Its network client repeats them, but the in-process client of package v3client does not. A
+// joining coordinator got "internal error" this way, and exited.
 func TestAnElectionDoesNotFailARead(t *testing.T) {
 	t.Parallel()
 	s := open(t, t.TempDir(), 0)
@@ -479,7 +481,8 @@ func TestFixesAreKnownByVersion(t *testing.T) {
 	}
 }
 
-// follow starts a cache of the store, and waits until the cache is ready. The cache runs until ctx is canceled.
+// follow starts a cache of the store, and waits until the cache is ready. The cache runs until ctx
+// is canceled.
 func follow(ctx context.Context, t *testing.T, s *Store) *store.Cache {
 	t.Helper()
 	cache := store.NewCache(s, slog.New(slog.DiscardHandler))
@@ -494,7 +497,8 @@ func follow(ctx context.Context, t *testing.T, s *Store) *store.Cache {
 	return cache
 }
 
-// waitForForeignWrite writes a key that does not belong to muster. It then waits until the cache reaches the revision of that write.
+// waitForForeignWrite writes a key that does not belong to muster. It then waits until the cache
+// reaches the revision of that write.
 func waitForForeignWrite(ctx context.Context, t *testing.T, s *Store, cache *store.Cache) {
 	t.Helper()
 	if _, err := s.client.Put(ctx, "/other", "x"); err != nil {

@@ -14,13 +14,14 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// Fill creates an etcd data directory that contains the given records with their original revisions. The newest record must have
-// exactly the given revision. All earlier history is marked as compacted. The directory must not exist yet. If Fill fails, the
-// directory is unusable.
+// Fill creates an etcd data directory that contains the given records with their original
+// revisions. The newest record must have exactly the given revision. All earlier history is marked
+// as compacted. The directory must not exist yet. If Fill fails, the directory is unusable.
 func Fill(ctx context.Context, dir string, revision int64, log *slog.Logger, records func(put func(Raw) error) error) error {
-	// Let etcd initialize an empty database, and then write the records directly into the file. These records are not in
-	// Raft's log, so a new member could not get them by replaying the log. snapshotEntries: 1 makes the log begin with a
-	// snapshot. A new member then receives the whole database.
+	// Let etcd initialize an empty database, and then write the records directly into the file.
+	// These records are not in Raft's log, so a new member could not get them by replaying the log.
+	// snapshotEntries: 1 makes the log begin with a snapshot. A new member then receives the whole
+	// database.
 	open := func() (*Store, error) { return Open(ctx, Config{Dir: dir, Log: log, snapshotEntries: 1}) }
 	s, err := open()
 	if err != nil {

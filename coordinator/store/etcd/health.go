@@ -16,8 +16,8 @@ import (
 // probeTimeout is how long Writable waits for the store.
 const probeTimeout = 2 * time.Second
 
-// Writable implements store.Store. Concurrent callers share one call of probe. Otherwise, each caller
-// would block another thread while the disk hangs.
+// Writable implements store.Store. Concurrent callers share one call of probe. Otherwise, each
+// caller would block another thread while the disk hangs.
 func (s *Store) Writable(ctx context.Context) (err error) {
 	select {
 	case result := <-s.probes.DoChan("", func() (any, error) { return nil, s.probe() }):
@@ -33,8 +33,8 @@ func (s *Store) Writable(ctx context.Context) (err error) {
 	return err
 }
 
-// probe tests the things that a write needs: no alarm, a working disk, and enough room. In a healthy and idle embedded store, it writes
-// nothing.
+// probe tests the things that a write needs: no alarm, a working disk, and enough room. In a
+// healthy and idle embedded store, it writes nothing.
 func (s *Store) probe() error {
 	ctx, cancel := s.requestContext(s.closed)
 	defer cancel()
@@ -53,12 +53,14 @@ func (s *Store) probe() error {
 	if s.server != nil {
 		// Rev blocks while a commit of the database is running, so it detects a hanging disk.
 		s.server.Server.KV().Rev()
-		// Test the file system by removing a file that does not exist. Linux blocks this call on a frozen file system, and returns an error on a
-		// read-only file system. It does so before it looks for the file, so ErrNotExist means that the test has passed.
+		// Test the file system by removing a file that does not exist. Linux blocks this call on a
+		// frozen file system, and returns an error on a read-only file system. It does so before it
+		// looks for the file, so ErrNotExist means that the test has passed.
 		if err := os.Remove(s.reserve.walFile("absent")); !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
-		// An ext4 file system that has stopped after an error passes that test, but refuses to open a file for writing.
+		// An ext4 file system that has stopped after an error passes that test, but refuses to open
+		// a file for writing.
 		file, err := os.OpenFile(databaseFile(s.reserve.dir), os.O_WRONLY, 0)
 		if err != nil {
 			return err

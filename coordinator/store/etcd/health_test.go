@@ -16,8 +16,9 @@ import (
 	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
-// After an error, ext4 with errors=remount-ro refuses to open a file for writing. But it keeps the flag rw, and the removal of an absent
-// file fails with ENOENT (seen with Linux 7.3 and /sys/fs/ext4/DEVICE/trigger_fs_error). A read-only mount of one file looks the same.
+// After an error, ext4 with errors=remount-ro refuses to open a file for writing. But it keeps the
+// flag rw, and the removal of an absent file fails with ENOENT (seen with Linux 7.3 and
+// /sys/fs/ext4/DEVICE/trigger_fs_error). A read-only mount of one file looks the same.
 func TestWritableReportsAFileSystemThatHasStoppedAfterAnError(t *testing.T) {
 	t.Parallel()
 	s := open(t, t.TempDir(), 0)

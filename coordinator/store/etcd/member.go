@@ -20,15 +20,18 @@ import (
 
 const peerScheme = "https://"
 
-// maintainInterval is how often Maintain tests the disk. maxStall is how long a test may take before Raft's leader hands its leadership to
-// another member. Their sum is small enough that another coordinator can take over within 3 s after the disk begins to hang.
+// maintainInterval is how often Maintain tests the disk. maxStall is how long a test may take
+// before Raft's leader hands its leadership to another member. Their sum is small enough that
+// another coordinator can take over within 3 s after the disk begins to hang.
 const maintainInterval, maxStall = 250 * time.Millisecond, time.Second
 
-// loneMaintainInterval replaces maintainInterval while the member is alone. It has no one to hand over to.
+// loneMaintainInterval replaces maintainInterval while the member is alone. It has no one to hand
+// over to.
 const loneMaintainInterval = 2 * time.Second
 
-// Member is the embedded etcd as a member of a Raft cluster. Addresses have the form HOST:PORT. The methods that change the membership need
-// a quorum. They don't check whether the cluster still has a quorum after the change. The caller must check that.
+// Member is the embedded etcd as a member of a Raft cluster. Addresses have the form HOST:PORT. The
+// methods that change the membership need a quorum. They don't check whether the cluster still has
+// a quorum after the change. The caller must check that.
 type Member struct {
 	server  *etcdserver.EtcdServer
 	reserve *reserve
@@ -72,7 +75,8 @@ func (m *Member) Addresses() (all []string) {
 // DiskFull reports whether the disk is full, so that the member is using up its reserved space.
 func (m *Member) DiskFull() bool { return m.reserve.short.Load() }
 
-// Removed is closed when etcd begins to stop by itself. It does that when it learns that the member was removed.
+// Removed is closed when etcd begins to stop by itself. It does that when it learns that the member
+// was removed.
 func (m *Member) Removed() <-chan struct{} { return m.server.StoppingNotify() }
 
 // Handler serves the other members. It trusts every request, so the caller must authenticate them.
@@ -84,7 +88,8 @@ func raftMember(id uint64, address string, learner bool) membership.Member {
 	}
 }
 
-// Advertise publishes the address at which the other members can reach this member. It does nothing if the address is unchanged.
+// Advertise publishes the address at which the other members can reach this member. It does nothing
+// if the address is unchanged.
 func (m *Member) Advertise(ctx context.Context, address string) error {
 	self := m.server.Cluster().Member(m.server.MemberID())
 	if self == nil || slices.Equal(self.PeerURLs, []string{peerScheme + address}) {
@@ -94,7 +99,8 @@ func (m *Member) Advertise(ctx context.Context, address string) error {
 	return err
 }
 
-// AddLearner adds a member without a vote. If a member with this ID already exists, AddLearner updates its address instead.
+// AddLearner adds a member without a vote. If a member with this ID already exists, AddLearner
+// updates its address instead.
 func (m *Member) AddLearner(ctx context.Context, id uint64, address string) error {
 	change := m.server.AddMember
 	if m.server.Cluster().Member(types.ID(id)) != nil {
@@ -123,12 +129,13 @@ func (m *Member) HandOver(ctx context.Context, id uint64) error {
 	return m.server.MoveLeader(ctx, m.ID(), id)
 }
 
-// Maintain does three jobs until ctx is canceled. On a Raft follower, it refills the disk space that is reserved for etcd
-// (on the leader, Commit does that). It detects when a full store has room again. On Raft's leader, it hands the
-// leadership to another member if the disk hangs.
+// Maintain does three jobs until ctx is canceled. On a Raft follower, it refills the disk space
+// that is reserved for etcd (on the leader, Commit does that). It detects when a full store has
+// room again. On Raft's leader, it hands the leadership to another member if the disk hangs.
 //
-// Raft itself notices a hanging disk only when it writes to its log, and that write may never start. The reason is that a hanging commit of
-// the database blocks all reads, and most writes wait for a read (seen with etcd 3.7.5).
+// Raft itself notices a hanging disk only when it writes to its log, and that write may never
+// start. The reason is that a hanging commit of the database blocks all reads, and most writes wait
+// for a read (seen with etcd 3.7.5).
 func (m *Member) Maintain(ctx context.Context) error {
 	var refreshing sync.WaitGroup
 	defer refreshing.Wait()
@@ -160,7 +167,8 @@ func (m *Member) Maintain(ctx context.Context) error {
 	}
 }
 
-// handOverUntil waits for maxStall, and then tries to give Raft's leadership to another member. It repeats this until ctx ends.
+// handOverUntil waits for maxStall, and then tries to give Raft's leadership to another member. It
+// repeats this until ctx ends.
 func (m *Member) handOverUntil(ctx context.Context) {
 	for {
 		if !wake.Sleep(ctx, maxStall) {
@@ -171,8 +179,9 @@ func (m *Member) handOverUntil(ctx context.Context) {
 	}
 }
 
-// Local returns a store whose Get reads this member's copy, which needs no quorum. The copy may be out of date. Local
-// first waits until a new member has received its first records. For an external etcd, it returns s.
+// Local returns a store whose Get reads this member's copy, which needs no quorum. The copy may be
+// out of date. Local first waits until a new member has received its first records. For an external
+// etcd, it returns s.
 func (s *Store) Local(ctx context.Context) (store.Store, error) {
 	m := s.Member()
 	if m == nil {

@@ -8,8 +8,8 @@ import (
 	"github.com/musterhq/muster/coordinator/store"
 )
 
-// etcd 3.7.5 derives both IDs from the first member's URL and the cluster's token (api/membership/member.go). It accepts Raft
-// messages from any sender with its cluster's ID.
+// etcd 3.7.5 derives both IDs from the first member's URL and the cluster's token
+// (api/membership/member.go). It accepts Raft messages from any sender with its cluster's ID.
 func TestEveryNewStoreHasItsOwnIDs(t *testing.T) {
 	t.Parallel()
 	a, b := open(t, t.TempDir(), 0).Member().server, open(t, t.TempDir(), 0).Member().server
@@ -48,8 +48,8 @@ func TestMemberThatStopsByItselfCanBeReadUntilItIsClosed(t *testing.T) {
 	}
 }
 
-// etcd 3.7.5 proposes every request about alarms to Raft, also one that only lists them (etcdserver/v3_server.go, Alarm). The page
-// asks for the cluster's status every second.
+// etcd 3.7.5 proposes every request about alarms to Raft, also one that only lists them
+// (etcdserver/v3_server.go, Alarm). The page asks for the cluster's status every second.
 func TestWritableAddsNothingToTheLog(t *testing.T) {
 	t.Parallel()
 	s := open(t, t.TempDir(), 0)

@@ -34,7 +34,8 @@ func putBlob(t *testing.T, s *Store, name string, size int) int64 {
 	return revision
 }
 
-// etcd 3.7 keeps 5,000 Raft entries in memory by default, and loads up to 10,000 at a start (etcdserver/server.go).
+// etcd 3.7 keeps 5,000 Raft entries in memory by default, and loads up to 10,000 at a start
+// (etcdserver/server.go).
 func TestOldVersionsAreNotKeptInMemory(t *testing.T) {
 	testenv.Slow(t, "moves too many bytes for the race detector")
 	const writes, size, limitMiB = 640, 128 << 10, 40 // 80 MiB are written

@@ -23,9 +23,9 @@ import (
 	"github.com/musterhq/muster/coordinator/store"
 )
 
-// preload contains records that were read directly from etcd's database file. etcd uses only one CPU while it starts, so the
-// records are decoded in parallel during that time. For a large store, this is faster than listing the records through etcd
-// afterwards.
+// preload contains records that were read directly from etcd's database file. etcd uses only one
+// CPU while it starts, so the records are decoded in parallel during that time. For a large store,
+// this is faster than listing the records through etcd afterwards.
 type preload struct {
 	codec Codec
 	// revision is the latest revision in the database file.
@@ -55,13 +55,16 @@ var (
 	errPreloadUnusable = errors.New("the preloaded records are missing or out of date")
 )
 
-// revisionBytes is the length of an encoded revision in etcd's database. The revision of a deletion (a tombstone) has one more byte.
+// revisionBytes is the length of an encoded revision in etcd's database. The revision of a deletion
+// (a tombstone) has one more byte.
 const revisionBytes = 17
 
-// readFile copies the latest value of each key from etcd's database file, and starts to decode the values in the background. etcd
-// must not have the file open. readFile walks the whole database, so it reports corruption as ErrDamaged before etcd starts.
+// readFile copies the latest value of each key from etcd's database file, and starts to decode the
+// values in the background. etcd must not have the file open. readFile walks the whole database, so
+// it reports corruption as ErrDamaged before etcd starts.
 func readFile(path string, codec Codec) (_ *preload, err error) {
-	// A corrupt database can point outside the memory-mapped file. Turn the resulting fault into a panic, which is recovered below.
+	// A corrupt database can point outside the memory-mapped file. Turn the resulting fault into a
+	// panic, which is recovered below.
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() {
 		if p := recover(); p != nil { // bbolt reports corruption by panicking
@@ -82,13 +85,15 @@ func readFile(path string, codec Codec) (_ *preload, err error) {
 		if keys == nil && (meta == nil || meta.Get(schema.MetaConsistentIndexKeyName) == nil) {
 			return errNew
 		}
-		// Report a missing bucket as damage. Otherwise etcd would create the bucket again, and start with an empty store.
+		// Report a missing bucket as damage. Otherwise etcd would create the bucket again, and
+		// start with an empty store.
 		if keys == nil || meta == nil {
 			return fmt.Errorf("%w: it lacks its records", store.ErrDamaged)
 		}
 		for _, name := range [][]byte{schema.FinishedCompactKeyName, schema.ScheduledCompactKeyName} {
 			if at := meta.Get(name); at != nil {
-				// A compaction may have removed the write with the latest revision, so also consider the revision of the compaction.
+				// A compaction may have removed the write with the latest revision, so also
+				// consider the revision of the compaction.
 				f.revision = max(f.revision, mvcc.BytesToRev(at).Main)
 			}
 		}
@@ -113,7 +118,8 @@ func readFile(path string, codec Codec) (_ *preload, err error) {
 				return nil
 			})
 		})
-		// Copy the values, because they still point into the memory-mapped file, which will be closed.
+		// Copy the values, because they still point into the memory-mapped file, which will be
+		// closed.
 		for i := range f.entries {
 			f.entries[i].value = bytes.Clone(f.entries[i].value)
 		}
@@ -130,8 +136,9 @@ func readFile(path string, codec Codec) (_ *preload, err error) {
 	return f, nil
 }
 
-// inOrder reports whether two consecutive keys of a bucket are sorted. If the keys are on different pages of the file, it also checks that
-// a lookup finds both keys. That check detects a corrupt inner page of the B+ tree.
+// inOrder reports whether two consecutive keys of a bucket are sorted. If the keys are on different
+// pages of the file, it also checks that a lookup finds both keys. That check detects a corrupt
+// inner page of the B+ tree.
 func inOrder(b *bolt.Bucket, previous, key []byte) bool {
 	if bytes.Compare(previous, key) >= 0 {
 		return false
@@ -142,10 +149,12 @@ func inOrder(b *bolt.Bucket, previous, key []byte) bool {
 	return findable(b, previous) && findable(b, key)
 }
 
-// pageOf returns the number of the memory page that contains key, which points into the memory-mapped database file.
+// pageOf returns the number of the memory page that contains key, which points into the
+// memory-mapped database file.
 func pageOf(key []byte) uintptr { return uintptr(unsafe.Pointer(unsafe.SliceData(key))) / 4096 }
 
-// findable reports whether b.Get finds the key. Get can miss an existing key if an inner page of the B+ tree is corrupt.
+// findable reports whether b.Get finds the key. Get can miss an existing key if an inner page of
+// the B+ tree is corrupt.
 func findable(b *bolt.Bucket, key []byte) bool { return key == nil || b.Get(key) != nil }
 
 // entryOf parses a database entry without copying its value.
@@ -229,9 +238,9 @@ func (f *preload) stop() {
 	_ = f.reading.Wait() // the result is discarded
 }
 
-// listPreloaded returns all records. It takes the records that were read at start-up, and applies the later writes to them. Only
-// the first call can succeed, and a concurrent write makes it fail. After a failure, the caller lists the records through etcd's
-// API.
+// listPreloaded returns all records. It takes the records that were read at start-up, and applies
+// the later writes to them. Only the first call can succeed, and a concurrent write makes it fail.
+// After a failure, the caller lists the records through etcd's API.
 func (s *Store) listPreloaded(ctx context.Context) ([]store.Record, int64, error) {
 	s.mu.Lock()
 	f := s.preload
@@ -256,8 +265,8 @@ func (s *Store) listPreloaded(ctx context.Context) ([]store.Record, int64, error
 	begun, _ := mvcc.UnsafeReadScheduledCompact(tx)
 	done, _ := mvcc.UnsafeReadFinishedCompact(tx)
 	if max(begun, done) > f.revision {
-		// etcd has compacted revisions that are newer than the preloaded records. The code below could miss keys that were
-		// deleted in those revisions.
+		// etcd has compacted revisions that are newer than the preloaded records. The code below
+		// could miss keys that were deleted in those revisions.
 		return nil, 0, errPreloadUnusable
 	}
 	revisions, entries := tx.UnsafeRange(schema.Key, revisionKey(f.revision+1), revisionKey(math.MaxInt64), 0)

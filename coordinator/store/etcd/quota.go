@@ -18,32 +18,39 @@ import (
 // sizeTimeout limits how long a write waits for the size of an external etcd.
 const sizeTimeout = 500 * time.Millisecond
 
-// fullMargin is how many bytes a full store must shrink before it accepts users' objects again. The measured size includes the old
-// pages of the last two commits. After large writes, the size therefore falls by megabytes although nothing was deleted. The margin
-// keeps the store from treating that drop as free space.
+// fullMargin is how many bytes a full store must shrink before it accepts users' objects again. The
+// measured size includes the old pages of the last two commits. After large writes, the size
+// therefore falls by megabytes although nothing was deleted. The margin keeps the store from
+// treating that drop as free space.
 const fullMargin = 32 << 20
 
 const (
-	// commitInterval is the period of the timer on which etcd commits its database. It is etcd's default.
+	// commitInterval is the period of the timer on which etcd commits its database. It is etcd's
+	// default.
 	commitInterval = 100 * time.Millisecond
-	// reclaimCommits limits the commits for which reclaim waits. Three are enough, unless a read keeps the old pages in use.
+	// reclaimCommits limits the commits for which reclaim waits. Three are enough, unless a read
+	// keeps the old pages in use.
 	reclaimCommits = 10
 	// refreshInterval is the time between two calls of refreshSize in a full store.
 	refreshInterval = 2 * time.Second
 )
 
-// priority is the importance of a write. When the quota or the disk space runs out, writes with the lowest priority are refused first.
+// priority is the importance of a write. When the quota or the disk space runs out, writes with the
+// lowest priority are refused first.
 type priority int64
 
 const (
-	// latencies is the priority of the latency history of checks. These writes are refused when the store has used four fifths of its quota.
+	// latencies is the priority of the latency history of checks. These writes are refused when the
+	// store has used four fifths of its quota.
 	latencies priority = iota - 1
 	// userObjects is the priority of events and of the objects that users create.
 	userObjects
-	// ownObjects is the priority of nodes and of the objects that workloads create, such as the pods of a Deployment.
+	// ownObjects is the priority of nodes and of the objects that workloads create, such as the
+	// pods of a Deployment.
 	ownObjects
-	// clusterState is the priority of all other records, such as bindings of pods to nodes, statuses, verdicts and alerts. It also applies to
-	// a write that marks an object as being deleted.
+	// clusterState is the priority of all other records, such as bindings of pods to nodes,
+	// statuses, verdicts and alerts. It also applies to a write that marks an object as being
+	// deleted.
 	clusterState
 	// leadership is the priority of leader elections and node leases. If these writes fail,
 	// single-instance pods stop, and no user can delete anything.
@@ -75,9 +82,10 @@ func priorityOf(txns []store.Txn) priority {
 	return lowest
 }
 
-// checkQuota returns store.ErrFull if the store is too large for a write of the given priority. Users' objects may fill the quota, and each
-// higher priority may use another eighth of the quota. etcd's own quota is not enough, because it has no priorities. It refuses every put,
-// so the coordinators could not even elect a leader on a full store.
+// checkQuota returns store.ErrFull if the store is too large for a write of the given priority.
+// Users' objects may fill the quota, and each higher priority may use another eighth of the quota.
+// etcd's own quota is not enough, because it has no priorities. It refuses every put, so the
+// coordinators could not even elect a leader on a full store.
 func (s *Store) checkQuota(ctx context.Context, p priority) error {
 	var used, quota int64
 	if s.server != nil && p < leadership {
@@ -88,14 +96,16 @@ func (s *Store) checkQuota(ctx context.Context, p priority) error {
 		// If the request fails, the write is allowed. etcd's own quota still applies.
 		status, _ := etcdserverpb.NewMaintenanceClient(conn).Status(ctx, &etcdserverpb.StatusRequest{})
 		used, quota = status.GetDbSizeInUse(), status.GetDbSizeQuota()/5*4
-		// Also check the size of the whole file, because etcd's own quota applies to that size. The file can grow although it has free
-		// pages, if they are too scattered for a large value. Latencies and users' objects are refused when the file reaches 85% of
-		// etcd's quota, and ownObjects when it reaches 95%.
+		// Also check the size of the whole file, because etcd's own quota applies to that size. The
+		// file can grow although it has free pages, if they are too scattered for a large value.
+		// Latencies and users' objects are refused when the file reaches 85% of etcd's quota, and
+		// ownObjects when it reaches 95%.
 		if size := status.GetDbSize(); quota > 0 && size >= quota+quota/16+quota/8*int64(max(p, userObjects)) {
 			return fmt.Errorf("%w: etcd's file has %d MiB, which is near its quota", store.ErrFull, size>>20)
 		}
 	}
-	// Allow the write if the quota is unknown, or does not apply to this priority. An external etcd reports its quota only since version 3.6.
+	// Allow the write if the quota is unknown, or does not apply to this priority. An external etcd
+	// reports its quota only since version 3.6.
 	if quota <= 0 {
 		return nil
 	}
@@ -115,13 +125,14 @@ func (s *Store) checkQuota(ctx context.Context, p priority) error {
 	return fmt.Errorf("%w: it has reached its quota of %d MiB", store.ErrFull, quota>>20)
 }
 
-// UsedBytes returns how much of its quota an embedded store uses. Free space inside the database file is not counted, because etcd
-// reuses it.
+// UsedBytes returns how much of its quota an embedded store uses. Free space inside the database
+// file is not counted, because etcd reuses it.
 func (s *Store) UsedBytes() int64 { return s.server.Server.Backend().SizeInUse() }
 
 func (s *Store) almostFull() bool { return s.UsedBytes() >= s.quota/4*3 }
 
-// ReclaimIfFull frees the space of deleted records in an embedded store that is almost full. Otherwise that takes up to 10 minutes.
+// ReclaimIfFull frees the space of deleted records in an embedded store that is almost full.
+// Otherwise that takes up to 10 minutes.
 func (s *Store) ReclaimIfFull(ctx context.Context) {
 	if s.server == nil {
 		return
@@ -133,7 +144,8 @@ func (s *Store) ReclaimIfFull(ctx context.Context) {
 	}
 }
 
-// reclaim compacts the history. It does not defragment the database, because that can block the store for longer than a node lease lasts.
+// reclaim compacts the history. It does not defragment the database, because that can block the
+// store for longer than a node lease lasts.
 func (s *Store) reclaim(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, reclaimTimeout)
 	defer cancel()
@@ -160,18 +172,22 @@ func (s *Store) refreshWhileFull(ctx context.Context) {
 			return
 		}
 		if s.checkQuota(ctx, userObjects) != nil {
-			// The write fails without a quorum or on a full disk. Other parts report both, and the next round tries again.
+			// The write fails without a quorum or on a full disk. Other parts report both, and the
+			// next round tries again.
 			_ = s.refreshSize(ctx)
 		}
 	}
 }
 
-// refreshSize writes an empty record, even above the quota, so that etcd soon updates the result of UsedBytes.
+// refreshSize writes an empty record, even above the quota, so that etcd soon updates the result of
+// UsedBytes.
 //
-// etcd 3.7.5 measures its database only at a commit, and its timer commits only after a write (storage/backend/backend.go). A page counts
-// as free two commits after its release. A full store refuses most writes, so it could otherwise stay full after all records are deleted.
+// etcd 3.7.5 measures its database only at a commit, and its timer commits only after a write
+// (storage/backend/backend.go). A page counts as free two commits after its release. A full store
+// refuses most writes, so it could otherwise stay full after all records are deleted.
 //
-// Do not force a commit instead. On a follower that receives a snapshot, Backend().ForceCommit() may panic, and KV().Commit() may deadlock.
+// Do not force a commit instead. On a follower that receives a snapshot, Backend().ForceCommit()
+// may panic, and KV().Commit() may deadlock.
 func (s *Store) refreshSize(ctx context.Context) error {
 	if err := s.reserve.admit(userObjects, writeOverhead); err != nil {
 		return err

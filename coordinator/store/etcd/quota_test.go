@@ -33,7 +33,8 @@ func samples() [][]store.Write {
 	}
 }
 
-// settleSize updates the result of UsedBytes without a wait for etcd's timer. That is safe only for a lone member.
+// settleSize updates the result of UsedBytes without a wait for etcd's timer. That is safe only for
+// a lone member.
 func settleSize(s *Store) {
 	for range 2 {
 		s.server.Server.Backend().ForceCommit()
@@ -80,8 +81,9 @@ func TestNoWritesTakeTheRoomOfAHigherPriority(t *testing.T) {
 	}
 }
 
-// The quota of etcd 3.7.5 limits the file, and not the size in use (storage/quota.go). bbolt needs adjacent pages for a value, so with
-// values of 400 KiB the file grows although up to a fifth of it is free.
+// The quota of etcd 3.7.5 limits the file, and not the size in use (storage/quota.go). bbolt needs
+// adjacent pages for a value, so with values of 400 KiB the file grows although up to a fifth of it
+// is free.
 func TestAnExternalEtcdWithALargeFileKeepsRoomForElections(t *testing.T) {
 	testenv.Slow(t, "moves too many bytes for the race detector")
 	t.Parallel()
@@ -140,9 +142,11 @@ func TestFramesOfLatenciesLeaveAFifthOfTheQuota(t *testing.T) {
 	}
 }
 
-// The size in use of etcd 3.7.5 includes the old copies of the pages that the last two commits have changed, because bbolt frees them
-// later. A page has up to four values. So after large writes, the size falls by megabytes although nothing was deleted.
-// On a busy machine it includes more commits, because etcd ends its own read in the background. So the test keeps a read open too.
+// The size in use of etcd 3.7.5 includes the old copies of the pages that the last two commits have
+// changed, because bbolt frees them later. A page has up to four values. So after large writes, the
+// size falls by megabytes although nothing was deleted.
+// On a busy machine it includes more commits, because etcd ends its own read in the background. So
+// the test keeps a read open too.
 func TestAFullStoreStaysFullUntilRecordsAreDeleted(t *testing.T) {
 	testenv.Slow(t, "moves too many bytes for the race detector")
 	s := open(t, t.TempDir(), 4*fullMargin) // the least quota that has the margin of a coordinator's store
@@ -179,7 +183,8 @@ func fillAndDelete(t *testing.T, s *Store) (revision int64) {
 	return resp.Header.Revision
 }
 
-// etcd 3.7.5 measures its database only at a commit, and commits only after a write (storage/backend/backend.go).
+// etcd 3.7.5 measures its database only at a commit, and commits only after a write
+// (storage/backend/backend.go).
 func TestAFullStoreHasRoomAfterEachCompactionAndThenWritesNothing(t *testing.T) {
 	testenv.Slow(t, "fills a store")
 	t.Parallel()

@@ -65,8 +65,9 @@ func keepFull(t *testing.T, dir string) (stop func()) {
 	return stop
 }
 
-// etcd 3.7.5 exits if it can't grow its database or allocate a WAL segment, and panics with "failed to save snapshot" if it can't
-// create a snapshot file (etcdserver/raft.go, etcdserver/server.go and storage/backend/batch_tx.go).
+// etcd 3.7.5 exits if it can't grow its database or allocate a WAL segment, and panics with "failed
+// to save snapshot" if it can't create a snapshot file (etcdserver/raft.go, etcdserver/server.go
+// and storage/backend/batch_tx.go).
 func TestStoreSurvivesAFullDisk(t *testing.T) {
 	testenv.Slow(t, "fills a disk")
 	dir := smallDisk(t)
@@ -115,7 +116,8 @@ func TestStoreSurvivesAFullDisk(t *testing.T) {
 		t.Fatal(err)
 	}
 	keepFull(t, filler)()
-	// etcd writes a test file at its start. In a coordinator, the data directory's reserve makes room for it.
+	// etcd writes a test file at its start. In a coordinator, the data directory's reserve makes
+	// room for it.
 	if err := os.Remove(filepath.Join(filler, "0")); err != nil {
 		t.Fatal(err)
 	}

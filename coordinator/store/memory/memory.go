@@ -1,4 +1,5 @@
-// Package memory implements store.Store in memory for tests. It does no I/O, so it also works with testing/synctest.
+// Package memory implements store.Store in memory for tests. It does no I/O, so it also works with
+// testing/synctest.
 package memory
 
 import (
@@ -46,7 +47,8 @@ func New() *Store {
 
 var _ store.Store = (*Store)(nil)
 
-// enter locks s.mu and returns nil. If ctx has ended or the store is closed, it returns an error and leaves s.mu unlocked.
+// enter locks s.mu and returns nil. If ctx has ended or the store is closed, it returns an error
+// and leaves s.mu unlocked.
 func (s *Store) enter(ctx context.Context) error {
 	if err := ctx.Err(); err != nil {
 		return err

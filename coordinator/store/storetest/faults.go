@@ -37,13 +37,15 @@ type Call struct {
 
 // Fault describes how one call misbehaves. The zero Fault has no effect.
 type Fault struct {
-	// Delay postpones the call. If its context is canceled during the delay, the call never reaches the store.
+	// Delay postpones the call. If its context is canceled during the delay, the call never reaches
+	// the store.
 	Delay time.Duration
 	// Refuse, if set, is returned without calling the store.
 	Refuse error
 	// If Unanswered is true, the call is executed, but the caller gets ErrUnknown.
 	Unanswered bool
-	// Late applies only if Unanswered is true. The caller gets its error first, and the call is executed after this delay.
+	// Late applies only if Unanswered is true. The caller gets its error first, and the call is
+	// executed after this delay.
 	Late time.Duration
 }
 
@@ -68,8 +70,8 @@ func NewFaults(s store.Store) *Faults {
 	return &Faults{inner: s, done: make(chan struct{}), decide: func(Call) Fault { return Fault{} }, breaker: make(chan struct{})}
 }
 
-// On sets the callback that chooses the fault for each call. A nil callback disables faults. The callback runs under a lock and
-// must not call the store.
+// On sets the callback that chooses the fault for each call. A nil callback disables faults. The
+// callback runs under a lock and must not call the store.
 func (f *Faults) On(decide func(Call) Fault) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -79,7 +81,8 @@ func (f *Faults) On(decide func(Call) Fault) {
 	f.decide = decide
 }
 
-// HoldWatches pauses all watches until ReleaseWatches. A batch that is already being sent may still arrive.
+// HoldWatches pauses all watches until ReleaseWatches. A batch that is already being sent may still
+// arrive.
 func (f *Faults) HoldWatches() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -107,7 +110,8 @@ func (f *Faults) BreakWatches(err error) {
 	f.breaker = make(chan struct{})
 }
 
-// inject calls f.decide to choose a fault for the store call c. It then runs the call with that fault.
+// inject calls f.decide to choose a fault for the store call c. It then runs the call with that
+// fault.
 func inject[T any](ctx context.Context, f *Faults, c Call, do func(context.Context) (T, error)) (T, error) {
 	var none T
 	f.mu.Lock()
@@ -279,8 +283,8 @@ func (w *faultyWatch) run(ctx context.Context) error {
 	}
 }
 
-// deliver sends the changes to the watcher. While watches are paused, it waits. The second result is true if the watch ended
-// before the changes were sent.
+// deliver sends the changes to the watcher. While watches are paused, it waits. The second result
+// is true if the watch ended before the changes were sent.
 func (w *faultyWatch) deliver(ctx context.Context, changes store.Changes) (err error, over bool) {
 	for {
 		w.faults.mu.Lock()

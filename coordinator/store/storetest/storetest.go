@@ -1,4 +1,5 @@
-// Package storetest contains the conformance suite for implementations of store.Store, and Faults, a wrapper that injects faults.
+// Package storetest contains the conformance suite for implementations of store.Store, and Faults,
+// a wrapper that injects faults.
 package storetest
 
 import (
@@ -75,7 +76,8 @@ var slow = map[string]bool{
 	"concurrent conditional increments are not lost": true,
 }
 
-// Run runs the conformance suite. newStore must return an empty store and close it when the test ends.
+// Run runs the conformance suite. newStore must return an empty store and close it when the test
+// ends.
 func Run(t *testing.T, newStore func(t *testing.T) Harness) {
 	for name, test := range tests {
 		t.Run(name, func(t *testing.T) {

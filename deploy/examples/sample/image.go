@@ -25,8 +25,8 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/tarball"
 )
 
-// imageHost and imagePath form the image name that the examples use. This registry does not exist, so nodes must import the image
-// or use a mirror.
+// imageHost and imagePath form the image name that the examples use. This registry does not exist,
+// so nodes must import the image or use a mirror.
 const imageHost, imagePath = "registry.example.com", "/sample:1"
 
 // ownImage returns an image whose only file is this program, as /bin/sample.
@@ -70,7 +70,8 @@ func saveImage(w io.Writer) error {
 	return tarball.Write(name.MustParseReference(imageHost+imagePath), image, w)
 }
 
-// serveImage runs a registry on a free loopback port, pushes an image of this program to it, and prints the registry's URL.
+// serveImage runs a registry on a free loopback port, pushes an image of this program to it, and
+// prints the registry's URL.
 func serveImage(ctx context.Context) error {
 	image, err := ownImage()
 	if err != nil {

@@ -1,4 +1,5 @@
-// Command sample is the program that muster's examples run. It does little, and can be made to fail.
+// Command sample is the program that muster's examples run. It does little, and can be made to
+// fail.
 //
 //	sample web        serve /, /healthz and /ready on $POD_IP:$PORT. $DELAY, such as 80ms, delays the last two.
 //	                  After a request for /fail, /healthz returns 500
@@ -90,7 +91,8 @@ func run(ctx context.Context, args []string) error {
 		"get URL")
 }
 
-// address returns the listen address. It uses the pod's IP, so that two pods on a node can use the same port.
+// address returns the listen address. It uses the pod's IP, so that two pods on a node can use the
+// same port.
 func address() string {
 	port := cmp.Or(os.Getenv("PORT"), "8080")
 	return net.JoinHostPort(os.Getenv("POD_IP"), port)

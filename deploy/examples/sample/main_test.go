@@ -9,7 +9,8 @@ import (
 	"time"
 )
 
-// start runs a subcommand until the test ends. It returns the listen address that it passed to the subcommand.
+// start runs a subcommand until the test ends. It returns the listen address that it passed to the
+// subcommand.
 func start(t *testing.T, verb string) string {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")

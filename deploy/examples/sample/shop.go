@@ -13,8 +13,9 @@ import (
 	"time"
 )
 
-// dialService connects to the named port of a Service in $NAMESPACE. It uses an SRV lookup, which normally returns the Service's
-// cluster IP and port. If the node does not support cluster IPs, the lookup returns the pods and their ports.
+// dialService connects to the named port of a Service in $NAMESPACE. It uses an SRV lookup, which
+// normally returns the Service's cluster IP and port. If the node does not support cluster IPs, the
+// lookup returns the pods and their ports.
 func dialService(ctx context.Context, service, port string) (net.Conn, error) {
 	_, targets, err := resolver().LookupSRV(ctx, port, "tcp", service+"."+os.Getenv("NAMESPACE")+".svc.cluster.local.")
 	if err != nil {
@@ -31,8 +32,8 @@ var shopClient = &http.Client{Timeout: 3 * time.Second, Transport: &http.Transpo
 	},
 }}
 
-// serveShop runs the HTTP server of one component of shop.yaml. The given function produces the response for "/". The readiness
-// endpoint is "/ready".
+// serveShop runs the HTTP server of one component of shop.yaml. The given function produces the
+// response for "/". The readiness endpoint is "/ready".
 func serveShop(ctx context.Context, page func(context.Context) (string, error)) error {
 	mux := http.NewServeMux()
 	mux.HandleFunc("/ready", func(http.ResponseWriter, *http.Request) {})
@@ -73,7 +74,8 @@ func cartPage(ctx context.Context) (string, error) {
 	return fmt.Sprintf("items in the cart: %d\n", items), err
 }
 
-// fakeRedis replaces redis-server, so that the shop example runs without pulling a Redis image. It supports only the command "INCR cart".
+// fakeRedis replaces redis-server, so that the shop example runs without pulling a Redis image. It
+// supports only the command "INCR cart".
 func fakeRedis(ctx context.Context) error {
 	var items atomic.Int64
 	return serveTCP(ctx, func(c net.Conn) {

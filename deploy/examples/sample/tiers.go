@@ -14,8 +14,8 @@ import (
 	"time"
 )
 
-// token returns the secret that the front end and the back end share. The file is read for each request, so the secret can be
-// rotated without a restart.
+// token returns the secret that the front end and the back end share. The file is read for each
+// request, so the secret can be rotated without a restart.
 func token() (string, error) {
 	text, err := os.ReadFile(os.Getenv("TOKEN_FILE"))
 	return strings.TrimSpace(string(text)), err
@@ -55,8 +55,8 @@ func back(ctx context.Context) error {
 	return serve(ctx, mux)
 }
 
-// front forwards every request to the back end. Its liveness endpoint (/healthz) does not depend on the back end, because
-// restarting the front end would not repair the back end.
+// front forwards every request to the back end. Its liveness endpoint (/healthz) does not depend on
+// the back end, because restarting the front end would not repair the back end.
 func front(ctx context.Context) error {
 	mux := http.NewServeMux()
 	mux.HandleFunc("/healthz", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, "ok") })
@@ -76,8 +76,8 @@ func front(ctx context.Context) error {
 	return serve(ctx, mux)
 }
 
-// ask sends a request to one of the addresses of $BACKEND. If that fails it tries the next address, because DNS may still list a
-// pod that has just stopped.
+// ask sends a request to one of the addresses of $BACKEND. If that fails it tries the next address,
+// because DNS may still list a pod that has just stopped.
 func ask(ctx context.Context, path string) (said string, err error) {
 	host, port, err := net.SplitHostPort(os.Getenv("BACKEND"))
 	if err != nil {
@@ -98,8 +98,9 @@ func ask(ctx context.Context, path string) (said string, err error) {
 	return "", err
 }
 
-// resolver returns a resolver that uses the DNS server in $MUSTER_DNS. If the variable is not set, it uses /etc/resolv.conf. The
-// variable is needed because a non-root agent can't listen on the standard port 53.
+// resolver returns a resolver that uses the DNS server in $MUSTER_DNS. If the variable is not set,
+// it uses /etc/resolv.conf. The variable is needed because a non-root agent can't listen on the
+// standard port 53.
 func resolver() *net.Resolver {
 	at := os.Getenv("MUSTER_DNS")
 	if at == "" {

@@ -29,7 +29,8 @@ type Alert struct {
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// The labels that a webhook gets. They identify the alert, and include "severity".
 	Labels map[string]string `protobuf:"bytes,2,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	// The texts, such as "summary" and "description". In an alert about several targets, "targets" has one line for each.
+	// The texts, such as "summary" and "description". In an alert about several targets, "targets"
+	// has one line for each.
 	Annotations map[string]string `protobuf:"bytes,3,rep,name=annotations,proto3" json:"annotations,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// When the problem began.
 	StartTime *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=start_time,json=startTime,proto3" json:"start_time,omitempty"`
@@ -39,9 +40,11 @@ type Alert struct {
 	Waiting []string `protobuf:"bytes,6,rep,name=waiting,proto3" json:"waiting,omitempty"`
 	// The path and query of the alert's subject in "muster ui", or empty.
 	Page string `protobuf:"bytes,7,opt,name=page,proto3" json:"page,omitempty"`
-	// Identifies the alert from its start to its end. A later alert with the same labels has another id.
+	// Identifies the alert from its start to its end. A later alert with the same labels has another
+	// id.
 	Id string `protobuf:"bytes,8,opt,name=id,proto3" json:"id,omitempty"`
-	// Up to 10 silences that match the alert or some of its targets, with its acknowledgement first. They have no labels and no status.
+	// Up to 10 silences that match the alert or some of its targets, with its acknowledgement first.
+	// They have no labels and no status.
 	Silences []*Silence `protobuf:"bytes,9,rep,name=silences,proto3" json:"silences,omitempty"`
 	// Whether the silences match the whole alert, so that its messages and reminders stop.
 	Silenced bool `protobuf:"varint,10,opt,name=silenced,proto3" json:"silenced,omitempty"`
@@ -231,7 +234,8 @@ func (x *AlertTarget) GetNode() string {
 	return ""
 }
 
-// Receiver is one destination of notifications. A URL with several mail addresses or chats has a receiver for each.
+// Receiver is one destination of notifications. A URL with several mail addresses or chats has a
+// receiver for each.
 type Receiver struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The name by which checks select it. Several receivers may have the same name.
@@ -352,7 +356,8 @@ func (x *Receiver) GetError() string {
 // ListAlertsRequest is the request of ListAlerts.
 type ListAlertsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The number of alerts per page: by default 500, at most 5000. A page also ends after about 2 MiB.
+	// The number of alerts per page: by default 500, at most 5000. A page also ends after about 2
+	// MiB.
 	PageSize int32 `protobuf:"varint,1,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
 	// The next_page_token of the previous page.
 	PageToken string `protobuf:"bytes,2,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
@@ -360,7 +365,8 @@ type ListAlertsRequest struct {
 	Check string `protobuf:"bytes,3,opt,name=check,proto3" json:"check,omitempty"`
 	// If set, selects the alerts about a target with this URL.
 	Target string `protobuf:"bytes,4,opt,name=target,proto3" json:"target,omitempty"`
-	// If set, selects the alerts about a target of this node. Only the targets of a check with each_node have a node.
+	// If set, selects the alerts about a target of this node. Only the targets of a check with
+	// each_node have a node.
 	Node          string `protobuf:"bytes,5,opt,name=node,proto3" json:"node,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -486,12 +492,14 @@ func (x *ListAlertsResponse) GetNextPageToken() string {
 	return ""
 }
 
-// AcknowledgeAlertsRequest is the request of AcknowledgeAlerts. It needs id or matchers, and an alert must fit all that is set.
+// AcknowledgeAlertsRequest is the request of AcknowledgeAlerts. It needs id or matchers, and an
+// alert must fit all that is set.
 type AcknowledgeAlertsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The id of a firing alert.
 	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	// Conditions on the labels of the alerts, as in a silence. If they match one target of an alert, the whole alert is acknowledged.
+	// Conditions on the labels of the alerts, as in a silence. If they match one target of an alert,
+	// the whole alert is acknowledged.
 	Matchers []*Matcher `protobuf:"bytes,2,rep,name=matchers,proto3" json:"matchers,omitempty"`
 	// A note for the others, as plain text of at most 1 KiB. It may be empty.
 	Reason        string `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`

@@ -29,17 +29,20 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// AlertService shows the firing alerts and their receivers. No response contains a secret from a receiver's URL.
+// AlertService shows the firing alerts and their receivers. No response contains a secret from a
+// receiver's URL.
 type AlertServiceClient interface {
 	// Lists the firing alerts of all namespaces, sorted by name.
 	ListAlerts(ctx context.Context, in *ListAlertsRequest, opts ...grpc.CallOption) (*ListAlertsResponse, error)
-	// Makes a silence for each selected firing alert, and tells its receivers who has taken it. It needs the role responder. It fails
-	// with NotFound (NOT_FOUND) if no such alert fires. An alert that is already acknowledged keeps its silence, and causes no message.
+	// Makes a silence for each selected firing alert, and tells its receivers who has taken it. It
+	// needs the role responder. It fails with NotFound (NOT_FOUND) if no such alert fires. An alert
+	// that is already acknowledged keeps its silence, and causes no message.
 	// NotificationsFailing can't be acknowledged.
 	AcknowledgeAlerts(ctx context.Context, in *AcknowledgeAlertsRequest, opts ...grpc.CallOption) (*AcknowledgeAlertsResponse, error)
 	// Lists the receivers, including the heartbeats.
 	ListReceivers(ctx context.Context, in *ListReceiversRequest, opts ...grpc.CallOption) (*ListReceiversResponse, error)
-	// Sends a test message from the leader to each receiver, and waits for their answers. It needs the role editor.
+	// Sends a test message from the leader to each receiver, and waits for their answers. It needs
+	// the role editor.
 	TestReceivers(ctx context.Context, in *TestReceiversRequest, opts ...grpc.CallOption) (*TestReceiversResponse, error)
 }
 
@@ -95,17 +98,20 @@ func (c *alertServiceClient) TestReceivers(ctx context.Context, in *TestReceiver
 // All implementations must embed UnimplementedAlertServiceServer
 // for forward compatibility.
 //
-// AlertService shows the firing alerts and their receivers. No response contains a secret from a receiver's URL.
+// AlertService shows the firing alerts and their receivers. No response contains a secret from a
+// receiver's URL.
 type AlertServiceServer interface {
 	// Lists the firing alerts of all namespaces, sorted by name.
 	ListAlerts(context.Context, *ListAlertsRequest) (*ListAlertsResponse, error)
-	// Makes a silence for each selected firing alert, and tells its receivers who has taken it. It needs the role responder. It fails
-	// with NotFound (NOT_FOUND) if no such alert fires. An alert that is already acknowledged keeps its silence, and causes no message.
+	// Makes a silence for each selected firing alert, and tells its receivers who has taken it. It
+	// needs the role responder. It fails with NotFound (NOT_FOUND) if no such alert fires. An alert
+	// that is already acknowledged keeps its silence, and causes no message.
 	// NotificationsFailing can't be acknowledged.
 	AcknowledgeAlerts(context.Context, *AcknowledgeAlertsRequest) (*AcknowledgeAlertsResponse, error)
 	// Lists the receivers, including the heartbeats.
 	ListReceivers(context.Context, *ListReceiversRequest) (*ListReceiversResponse, error)
-	// Sends a test message from the leader to each receiver, and waits for their answers. It needs the role editor.
+	// Sends a test message from the leader to each receiver, and waits for their answers. It needs
+	// the role editor.
 	TestReceivers(context.Context, *TestReceiversRequest) (*TestReceiversResponse, error)
 	mustEmbedUnimplementedAlertServiceServer()
 }

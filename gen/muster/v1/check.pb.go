@@ -346,7 +346,8 @@ const (
 	CheckReason_CHECK_REASON_STATUS CheckReason = 7
 	// The response is malformed or fails an assertion.
 	CheckReason_CHECK_REASON_CONTENT CheckReason = 8
-	// A plugin exited with 1 (a warning) or 2 (a failure), or the job of a push check reported a failure.
+	// A plugin exited with 1 (a warning) or 2 (a failure), or the job of a push check reported a
+	// failure.
 	CheckReason_CHECK_REASON_EXIT CheckReason = 9
 	// A warning: the attempt took longer than warn_after.
 	CheckReason_CHECK_REASON_SLOW CheckReason = 10
@@ -362,7 +363,8 @@ const (
 	CheckReason_CHECK_REASON_UNCONFIRMED CheckReason = 15
 	// An errored attempt: the node must not reach the address.
 	CheckReason_CHECK_REASON_DENIED CheckReason = 16
-	// Unknown: no node has a current vote, and at least one can't make its attempts, for example because a Secret is missing.
+	// Unknown: no node has a current vote, and at least one can't make its attempts, for example
+	// because a Secret is missing.
 	CheckReason_CHECK_REASON_ERRORED CheckReason = 17
 	// A warning: many recent attempts have failed; see CheckProbe.warn_failure_percent.
 	CheckReason_CHECK_REASON_FLAKY CheckReason = 18
@@ -374,7 +376,8 @@ const (
 	CheckReason_CHECK_REASON_NO_PING CheckReason = 21
 	// Unknown: a ping is missing, and may have been lost in a takeover or a restart of a coordinator.
 	CheckReason_CHECK_REASON_GAP CheckReason = 22
-	// The OAuth server is unreachable or too slow, or has responded with neither a token nor a refusal.
+	// The OAuth server is unreachable or too slow, or has responded with neither a token nor a
+	// refusal.
 	CheckReason_CHECK_REASON_LOGIN CheckReason = 23
 )
 
@@ -591,7 +594,8 @@ const (
 	PingSignal_PING_SIGNAL_LOG PingSignal = 4
 	// The caller may have lost pings of any check, from "age" ago until now. It needs no token.
 	PingSignal_PING_SIGNAL_GAP PingSignal = 5
-	// The caller has refused a ping, and "body" has the reason. No run begins or ends. The message about a missing ping names the reason.
+	// The caller has refused a ping, and "body" has the reason. No run begins or ends. The message
+	// about a missing ping names the reason.
 	PingSignal_PING_SIGNAL_REFUSED PingSignal = 6
 )
 
@@ -644,18 +648,20 @@ func (PingSignal) EnumDescriptor() ([]byte, []int) {
 	return file_muster_v1_check_proto_rawDescGZIP(), []int{8}
 }
 
-// Check probes services that muster does not run. Several nodes probe each target, and a quorum of them decides.
+// Check probes services that muster does not run. Several nodes probe each target, and a quorum of
+// them decides.
 type Check struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Standard object metadata. The annotation muster.dev/pause-until pauses alerts and uptime until a time in RFC 3339 format,
-	// and muster.dev/pause-reason may say why.
+	// Standard object metadata. The annotation muster.dev/pause-until pauses alerts and uptime until
+	// a time in RFC 3339 format, and muster.dev/pause-reason may say why.
 	// An update with allow_missing keeps a running pause.
 	Meta *ObjectMeta `protobuf:"bytes,1,opt,name=meta,proto3" json:"meta,omitempty"`
 	// What to probe, and from where.
 	Spec *CheckSpec `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
 	// Computed on every read and ignored in writes. Watches also report changes of the verdicts.
 	Status *CheckStatus `protobuf:"bytes,3,opt,name=status,proto3" json:"status,omitempty"`
-	// The responder who has created the check, or empty. The coordinator sets it, and ignores it in writes.
+	// The responder who has created the check, or empty. The coordinator sets it, and ignores it in
+	// writes.
 	Responder     string `protobuf:"bytes,4,opt,name=responder,proto3" json:"responder,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -722,23 +728,28 @@ func (x *Check) GetResponder() string {
 // CheckSpec is the desired state of a Check.
 type CheckSpec struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// 1 to 1,000 different URLs of at most 1,024 bytes. The scheme selects a CheckHandler, which must be the same for all.
+	// 1 to 1,000 different URLs of at most 1,024 bytes. The scheme selects a CheckHandler, which must
+	// be the same for all.
 	// A cluster has at most 100,000 targets.
 	Targets []string `protobuf:"bytes,1,rep,name=targets,proto3" json:"targets,omitempty"`
 	// How a node probes a target. A change discards the current votes.
 	Probe *CheckProbe `protobuf:"bytes,2,opt,name=probe,proto3" json:"probe,omitempty"`
 	// The nodes that probe a target.
 	From *CheckFrom `protobuf:"bytes,3,opt,name=from,proto3" json:"from,omitempty"`
-	// A check of the same namespace. While all its targets are Down, the failing targets of this check are Unknown.
+	// A check of the same namespace. While all its targets are Down, the failing targets of this
+	// check are Unknown.
 	DependsOn string `protobuf:"bytes,4,opt,name=depends_on,json=dependsOn,proto3" json:"depends_on,omitempty"`
 	// If true, the check sends no notifications.
 	NoAlert bool `protobuf:"varint,5,opt,name=no_alert,json=noAlert,proto3" json:"no_alert,omitempty"`
-	// How long a target must be Down or Warning before a notification, from 0 to 24h. The default is 60s, and 0 for a
-	// push check. With 0, each failed or overdue run of its job begins an alert, even if the next run succeeds at once.
+	// How long a target must be Down or Warning before a notification, from 0 to 24h. The default is
+	// 60s, and 0 for a push check. With 0, each failed or overdue run of its job begins an alert,
+	// even if the next run succeeds at once.
 	AlertAfter *durationpb.Duration `protobuf:"bytes,6,opt,name=alert_after,json=alertAfter,proto3" json:"alert_after,omitempty"`
-	// The names of up to 8 receivers that get the check's alerts. An empty list and an unknown name mean "default".
+	// The names of up to 8 receivers that get the check's alerts. An empty list and an unknown name
+	// mean "default".
 	Receivers []string `protobuf:"bytes,7,rep,name=receivers,proto3" json:"receivers,omitempty"`
-	// The uptime that is promised for a month, as a percentage above 0 and below 100, such as 99.9. 0 means none.
+	// The uptime that is promised for a month, as a percentage above 0 and below 100, such as 99.9. 0
+	// means none.
 	Objective     float64 `protobuf:"fixed64,8,opt,name=objective,proto3" json:"objective,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -830,21 +841,27 @@ func (x *CheckSpec) GetObjective() float64 {
 	return 0
 }
 
-// CheckProbe describes how a node probes a target. Only the settings of the targets' handler may be set.
+// CheckProbe describes how a node probes a target. Only the settings of the targets' handler may be
+// set.
 type CheckProbe struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The time between two attempts, in whole seconds from 1s to 24h. The default is 30s.
-	// For a push check without a schedule, it is the time between two pings, up to 366 days. The default is 24h.
+	// For a push check without a schedule, it is the time between two pings, up to 366 days. The
+	// default is 24h.
 	Period *durationpb.Duration `protobuf:"bytes,1,opt,name=period,proto3" json:"period,omitempty"`
-	// The limit of an attempt, in whole seconds. It is at most 60s and the period. The default is 5s, or a shorter period.
+	// The limit of an attempt, in whole seconds. It is at most 60s and the period. The default is 5s,
+	// or a shorter period.
 	Timeout *durationpb.Duration `protobuf:"bytes,2,opt,name=timeout,proto3" json:"timeout,omitempty"`
-	// The number of failures or warnings in a row that change a node's vote, from 1 to 100. The default is 3.
+	// The number of failures or warnings in a row that change a node's vote, from 1 to 100. The
+	// default is 3.
 	FailureThreshold int32 `protobuf:"varint,3,opt,name=failure_threshold,json=failureThreshold,proto3" json:"failure_threshold,omitempty"`
 	// The number of successes in a row that make a node's vote pass, from 1 to 100. The default is 1.
 	SuccessThreshold int32 `protobuf:"varint,4,opt,name=success_threshold,json=successThreshold,proto3" json:"success_threshold,omitempty"`
-	// A slower attempt passes with a warning. It must be below the timeout. Unset means no such warning.
+	// A slower attempt passes with a warning. It must be below the timeout. Unset means no such
+	// warning.
 	WarnAfter *durationpb.Duration `protobuf:"bytes,5,opt,name=warn_after,json=warnAfter,proto3" json:"warn_after,omitempty"`
-	// An attempt passes with a warning if a certificate expires within this many days. The default is 14, and 0 turns it off.
+	// An attempt passes with a warning if a certificate expires within this many days. The default is
+	// 14, and 0 turns it off.
 	CertificateWarningDays *int32 `protobuf:"varint,6,opt,name=certificate_warning_days,json=certificateWarningDays,proto3,oneof" json:"certificate_warning_days,omitempty"`
 	// Restricts the addresses of a name. By default both families are tried.
 	IpFamily IpFamily `protobuf:"varint,7,opt,name=ip_family,json=ipFamily,proto3,enum=muster.v1.IpFamily" json:"ip_family,omitempty"`
@@ -858,28 +875,34 @@ type CheckProbe struct {
 	Dns *DnsCheck `protobuf:"bytes,11,opt,name=dns,proto3" json:"dns,omitempty"`
 	// The settings for grpc:// and grpcs://.
 	Grpc *GrpcCheck `protobuf:"bytes,12,opt,name=grpc,proto3" json:"grpc,omitempty"`
-	// The monitoring plugin for exec://. Required for it. The command is a file name in the agent's --check-plugins, and
-	// $(TARGET) in an argument becomes the target's host. Exit code 0 passes, 1 warns, 2 fails, and others are errored.
+	// The monitoring plugin for exec://. Required for it. The command is a file name in the agent's
+	// --check-plugins, and $(TARGET) in an argument becomes the target's host. Exit code 0 passes, 1
+	// warns, 2 fails, and others are errored.
 	Exec *ExecAction `protobuf:"bytes,13,opt,name=exec,proto3" json:"exec,omitempty"`
 	// The settings for ws:// and wss://.
 	Websocket *WebSocketCheck `protobuf:"bytes,14,opt,name=websocket,proto3" json:"websocket,omitempty"`
 	// The settings for icmp://.
 	Icmp *IcmpCheck `protobuf:"bytes,15,opt,name=icmp,proto3" json:"icmp,omitempty"`
-	// A node warns if this share of its recent attempts has failed, from 1 to 50. The default is 10, and 0 turns it off.
+	// A node warns if this share of its recent attempts has failed, from 1 to 50. The default is 10,
+	// and 0 turns it off.
 	WarnFailurePercent *int32 `protobuf:"varint,16,opt,name=warn_failure_percent,json=warnFailurePercent,proto3,oneof" json:"warn_failure_percent,omitempty"`
 	// Which addresses of a name an attempt probes. The default is ANY.
 	Addresses CheckAddresses `protobuf:"varint,17,opt,name=addresses,proto3,enum=muster.v1.CheckAddresses" json:"addresses,omitempty"`
-	// Up to 3 name servers as IP or IP:PORT. They replace the node's name servers, search domains and hosts file.
+	// Up to 3 name servers as IP or IP:PORT. They replace the node's name servers, search domains and
+	// hosts file.
 	Nameservers []string `protobuf:"bytes,18,rep,name=nameservers,proto3" json:"nameservers,omitempty"`
 	// If true, a name without an address of ip_family is probed at its other addresses.
 	IpFamilyFallback bool `protobuf:"varint,19,opt,name=ip_family_fallback,json=ipFamilyFallback,proto3" json:"ip_family_fallback,omitempty"`
-	// The settings for push://. Required for it. Such a check has one target, no field "from", and here only a period.
+	// The settings for push://. Required for it. Such a check has one target, no field "from", and
+	// here only a period.
 	Push *PushCheck `protobuf:"bytes,20,opt,name=push,proto3" json:"push,omitempty"`
-	// Up to 32 variables, whose values have at most 64 KiB together. $(NAME) becomes the variable's value in headers, bodies, the "send" of
-	// a dialogue, the URL of a step, logins and database.password, and "$$(" becomes "$(" there. A plugin gets the variables as its
+	// Up to 32 variables, whose values have at most 64 KiB together. $(NAME) becomes the variable's
+	// value in headers, bodies, the "send" of a dialogue, the URL of a step, logins and
+	// database.password, and "$$(" becomes "$(" there. A plugin gets the variables as its
 	// environment. Not allowed for grpc://, dns://, icmp:// and push://.
 	Env []*CheckEnvVar `protobuf:"bytes,21,rep,name=env,proto3" json:"env,omitempty"`
-	// Up to 8 requests that an attempt at an http:// or https:// target sends before the target's own.
+	// Up to 8 requests that an attempt at an http:// or https:// target sends before the target's
+	// own.
 	HttpSteps []*HttpStep `protobuf:"bytes,22,rep,name=http_steps,json=httpSteps,proto3" json:"http_steps,omitempty"`
 	// The settings for postgres://, mysql:// and redis://.
 	Database      *DatabaseCheck `protobuf:"bytes,23,opt,name=database,proto3" json:"database,omitempty"`
@@ -1081,10 +1104,12 @@ func (x *CheckProbe) GetDatabase() *DatabaseCheck {
 // CheckEnvVar is a variable of a check. Either value or secret is set.
 type CheckEnvVar struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The variable's name: up to 63 letters, digits, "_", "-" or ".", without a digit at the start. Required, and unique. For a plugin, it
-	// must be PGPASSWORD, MYSQL_PWD or REDISCLI_AUTH, or begin with CHECK_.
+	// The variable's name: up to 63 letters, digits, "_", "-" or ".", without a digit at the start.
+	// Required, and unique. For a plugin, it must be PGPASSWORD, MYSQL_PWD or REDISCLI_AUTH, or begin
+	// with CHECK_.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// The variable's value, which viewers can read. At most 4 KiB. It may use the variables before it.
+	// The variable's value, which viewers can read. At most 4 KiB. It may use the variables before
+	// it.
 	Value string `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
 	// The source of a confidential value.
 	Secret        *SecretKeyRef `protobuf:"bytes,3,opt,name=secret,proto3" json:"secret,omitempty"`
@@ -1143,16 +1168,19 @@ func (x *CheckEnvVar) GetSecret() *SecretKeyRef {
 	return nil
 }
 
-// HttpStep is a request before the target's own. All requests of an attempt share their cookies and the timeout.
+// HttpStep is a request before the target's own. All requests of an attempt share their cookies and
+// the timeout.
 type HttpStep struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The step's name in messages, of up to 63 bytes. Required, and unique in the check.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// The URL, which may be relative to the target. Required. Its path and its query may use variables.
+	// The URL, which may be relative to the target. Required. Its path and its query may use
+	// variables.
 	Url string `protobuf:"bytes,2,opt,name=url,proto3" json:"url,omitempty"`
 	// The request, and the assertions about its response.
 	Http *HttpCheck `protobuf:"bytes,3,opt,name=http,proto3" json:"http,omitempty"`
-	// Up to 32 variables that the step's last response sets for the later requests. A missing or empty value fails the step.
+	// Up to 32 variables that the step's last response sets for the later requests. A missing or
+	// empty value fails the step.
 	Extract       []*Extraction `protobuf:"bytes,4,rep,name=extract,proto3" json:"extract,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1216,16 +1244,19 @@ func (x *HttpStep) GetExtract() []*Extraction {
 	return nil
 }
 
-// Extraction sets a variable from the response of a step. Exactly one of json, header and regexp is set.
+// Extraction sets a variable from the response of a step. Exactly one of json, header and regexp is
+// set.
 type Extraction struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The variable's name. It must not be in env, but a later step may set it again.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// A path in a JSON body, written like JsonAssertion.path. The value is the first that the path selects and that is not null.
+	// A path in a JSON body, written like JsonAssertion.path. The value is the first that the path
+	// selects and that is not null.
 	Json string `protobuf:"bytes,2,opt,name=json,proto3" json:"json,omitempty"`
 	// The name of a header. The value is its first line.
 	Header string `protobuf:"bytes,3,opt,name=header,proto3" json:"header,omitempty"`
-	// An RE2 pattern for the body. The value is its first group, or the whole match if it has no group.
+	// An RE2 pattern for the body. The value is its first group, or the whole match if it has no
+	// group.
 	Regexp        string `protobuf:"bytes,4,opt,name=regexp,proto3" json:"regexp,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1289,7 +1320,8 @@ func (x *Extraction) GetRegexp() string {
 	return ""
 }
 
-// BasicAuth is a login with a name and a password (RFC 7617). Both may use variables, and have up to 4 KiB without control characters.
+// BasicAuth is a login with a name and a password (RFC 7617). Both may use variables, and have up
+// to 4 KiB without control characters.
 // An attempt is errored if the server responds with 401.
 type BasicAuth struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1345,12 +1377,14 @@ func (x *BasicAuth) GetPassword() string {
 	return ""
 }
 
-// OAuth2 is a login with client credentials (RFC 6749, section 4.4). Its values may use variables, and have up to 4 KiB each. A node reuses
-// a token until it expires or gets the status 401. An attempt is errored if the token server refuses the request. It fails with the reason
-// LOGIN if it gets no token for another cause.
+// OAuth2 is a login with client credentials (RFC 6749, section 4.4). Its values may use variables,
+// and have up to 4 KiB each. A node reuses a token until it expires or gets the status 401. An
+// attempt is errored if the token server refuses the request. It fails with the reason LOGIN if it
+// gets no token for another cause.
 type OAuth2 struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The http:// or https:// URL of the token endpoint, in up to 1,024 bytes. Only its path and its query may use variables. Required.
+	// The http:// or https:// URL of the token endpoint, in up to 1,024 bytes. Only its path and its
+	// query may use variables. Required.
 	TokenUrl string `protobuf:"bytes,1,opt,name=token_url,json=tokenUrl,proto3" json:"token_url,omitempty"`
 	// The client's name. Required. With RAW_HEADER, it can't have a colon.
 	ClientId string `protobuf:"bytes,2,opt,name=client_id,json=clientId,proto3" json:"client_id,omitempty"`
@@ -1358,7 +1392,8 @@ type OAuth2 struct {
 	ClientSecret string `protobuf:"bytes,3,opt,name=client_secret,json=clientSecret,proto3" json:"client_secret,omitempty"`
 	// Up to 32 scopes to request.
 	Scopes []string `protobuf:"bytes,4,rep,name=scopes,proto3" json:"scopes,omitempty"`
-	// Up to 32 more parameters of the token request, such as "audience". They can't be grant_type, scope, client_id or client_secret.
+	// Up to 32 more parameters of the token request, such as "audience". They can't be grant_type,
+	// scope, client_id or client_secret.
 	EndpointParams map[string]string `protobuf:"bytes,5,rep,name=endpoint_params,json=endpointParams,proto3" json:"endpoint_params,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// How the token request carries the credentials. The default is HEADER.
 	AuthStyle     AuthStyle `protobuf:"varint,6,opt,name=auth_style,json=authStyle,proto3,enum=muster.v1.AuthStyle" json:"auth_style,omitempty"`
@@ -1438,14 +1473,18 @@ func (x *OAuth2) GetAuthStyle() AuthStyle {
 	return AuthStyle_AUTH_STYLE_UNSPECIFIED
 }
 
-// DatabaseCheck logs in to a database, and runs one query. The target's URL names the user and the database.
+// DatabaseCheck logs in to a database, and runs one query. The target's URL names the user and the
+// database.
 type DatabaseCheck struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The password, up to 4 KiB. It may use variables. With a password, results show no text from the server.
+	// The password, up to 4 KiB. It may use variables. With a password, results show no text from the
+	// server.
 	Password string `protobuf:"bytes,1,opt,name=password,proto3" json:"password,omitempty"`
-	// One SQL statement or one command of Redis that reads, up to 4 KiB. It has no variables. The default is "SELECT 1" or "GET muster".
+	// One SQL statement or one command of Redis that reads, up to 4 KiB. It has no variables. The
+	// default is "SELECT 1" or "GET muster".
 	Query string `protobuf:"bytes,2,opt,name=query,proto3" json:"query,omitempty"`
-	// The text that the first value of the result must have, up to 4 KiB. NULL equals no text. If it is unset, any result passes.
+	// The text that the first value of the result must have, up to 4 KiB. NULL equals no text. If it
+	// is unset, any result passes.
 	Equals *string `protobuf:"bytes,3,opt,name=equals,proto3,oneof" json:"equals,omitempty"`
 	// If true, the connection must use TLS with a verified certificate. If false, it has no TLS.
 	Tls           bool `protobuf:"varint,4,opt,name=tls,proto3" json:"tls,omitempty"`
@@ -1514,15 +1553,18 @@ func (x *DatabaseCheck) GetTls() bool {
 // PushCheck says when a job must send a ping.
 type PushCheck struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The five fields of a crontab, or a macro such as "@daily", as Debian's cron reads them, with "L" and "#". It replaces the period.
+	// The five fields of a crontab, or a macro such as "@daily", as Debian's cron reads them, with
+	// "L" and "#". It replaces the period.
 	Schedule string `protobuf:"bytes,1,opt,name=schedule,proto3" json:"schedule,omitempty"`
 	// The zone of the schedule, such as "Europe/Berlin". The default is "UTC".
 	TimeZone string `protobuf:"bytes,2,opt,name=time_zone,json=timeZone,proto3" json:"time_zone,omitempty"`
-	// How long after the due time a ping may arrive, in whole seconds from 1s to 7 days. The default is 1h.
+	// How long after the due time a ping may arrive, in whole seconds from 1s to 7 days. The default
+	// is 1h.
 	Grace *durationpb.Duration `protobuf:"bytes,3,opt,name=grace,proto3" json:"grace,omitempty"`
 	// A Secret whose key "token" has 22 to 64 characters of A-Za-z0-9_-. Required.
 	SecretName string `protobuf:"bytes,4,opt,name=secret_name,json=secretName,proto3" json:"secret_name,omitempty"`
-	// The HTTP methods that a ping may use: GET, HEAD, POST or PUT, each at most once. If it is empty, any method counts.
+	// The HTTP methods that a ping may use: GET, HEAD, POST or PUT, each at most once. If it is
+	// empty, any method counts.
 	Methods       []string `protobuf:"bytes,5,rep,name=methods,proto3" json:"methods,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1596,17 +1638,19 @@ func (x *PushCheck) GetMethods() []string {
 // CheckFrom selects the nodes that probe a target. Cordons and taints are ignored.
 type CheckFrom struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The number of nodes, from 1 to 9. The default is 3. A cluster with fewer matching nodes uses all of them.
+	// The number of nodes, from 1 to 9. The default is 3. A cluster with fewer matching nodes uses
+	// all of them.
 	Nodes int32 `protobuf:"varint,1,opt,name=nodes,proto3" json:"nodes,omitempty"`
-	// The number of failing votes that make a target Down, at most nodes. With fewer nodes, all must fail. By default
-	// it is a majority, which must span two zones if a second zone can vote.
+	// The number of failing votes that make a target Down, at most nodes. With fewer nodes, all must
+	// fail. By default it is a majority, which must span two zones if a second zone can vote.
 	Quorum int32 `protobuf:"varint,2,opt,name=quorum,proto3" json:"quorum,omitempty"`
 	// The labels that a node must have.
 	NodeSelector map[string]string `protobuf:"bytes,3,rep,name=node_selector,json=nodeSelector,proto3" json:"node_selector,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// Whether outposts may receive the check although it has a Secret, a login or an extracted value.
 	SecretsOnOutposts bool `protobuf:"varint,4,opt,name=secrets_on_outposts,json=secretsOnOutposts,proto3" json:"secrets_on_outposts,omitempty"`
-	// If true, every selected node probes each URL, and has its own verdict. Each such pair counts as a target. It excludes nodes and
-	// quorum. An outpost takes part only if node_selector is not empty and matches it.
+	// If true, every selected node probes each URL, and has its own verdict. Each such pair counts as
+	// a target. It excludes nodes and quorum. An outpost takes part only if node_selector is not
+	// empty and matches it.
 	EachNode      bool `protobuf:"varint,5,opt,name=each_node,json=eachNode,proto3" json:"each_node,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1680,16 +1724,18 @@ func (x *CheckFrom) GetEachNode() bool {
 // CheckTls configures the TLS handshakes of a check.
 type CheckTls struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// A Secret with ca.crt, which replaces the node's roots, or with the client certificate tls.crt and tls.key, or both.
+	// A Secret with ca.crt, which replaces the node's roots, or with the client certificate tls.crt
+	// and tls.key, or both.
 	SecretName string `protobuf:"bytes,1,opt,name=secret_name,json=secretName,proto3" json:"secret_name,omitempty"`
 	// The name to send and verify. The default is the target's host.
 	ServerName string `protobuf:"bytes,2,opt,name=server_name,json=serverName,proto3" json:"server_name,omitempty"`
 	// If true, any certificate is accepted.
 	InsecureSkipVerify bool `protobuf:"varint,3,opt,name=insecure_skip_verify,json=insecureSkipVerify,proto3" json:"insecure_skip_verify,omitempty"`
-	// Whether a server may need TLS 1.0, TLS 1.1 or an old cipher. If unset, such a server passes with a warning, but a check
-	// with a Secret does not use them.
+	// Whether a server may need TLS 1.0, TLS 1.1 or an old cipher. If unset, such a server passes
+	// with a warning, but a check with a Secret does not use them.
 	AllowLegacy *bool `protobuf:"varint,4,opt,name=allow_legacy,json=allowLegacy,proto3,oneof" json:"allow_legacy,omitempty"`
-	// If true, an attempt judges only the server's certificate, so a server may refuse the client afterwards.
+	// If true, an attempt judges only the server's certificate, so a server may refuse the client
+	// afterwards.
 	CertificateOnly bool `protobuf:"varint,5,opt,name=certificate_only,json=certificateOnly,proto3" json:"certificate_only,omitempty"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
@@ -1760,13 +1806,14 @@ func (x *CheckTls) GetCertificateOnly() bool {
 	return false
 }
 
-// HttpCheck configures an HTTP request and judges its response. Assertions see at most 1 MiB of the decoded body.
+// HttpCheck configures an HTTP request and judges its response. Assertions see at most 1 MiB of the
+// decoded body.
 type HttpCheck struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The default is GET.
 	Method string `protobuf:"bytes,1,opt,name=method,proto3" json:"method,omitempty"`
-	// The request's headers. A redirect to another host or port gets neither Host, nor the values of Secrets, nor the headers whose names
-	// look like credentials.
+	// The request's headers. A redirect to another host or port gets neither Host, nor the values of
+	// Secrets, nor the headers whose names look like credentials.
 	Headers []*CheckHeader `protobuf:"bytes,2,rep,name=headers,proto3" json:"headers,omitempty"`
 	// The request's body, at most 64 KiB.
 	Body string `protobuf:"bytes,3,opt,name=body,proto3" json:"body,omitempty"`
@@ -1780,7 +1827,8 @@ type HttpCheck struct {
 	FailIfBodyNotMatchesRegexp []string `protobuf:"bytes,7,rep,name=fail_if_body_not_matches_regexp,json=failIfBodyNotMatchesRegexp,proto3" json:"fail_if_body_not_matches_regexp,omitempty"`
 	// Values that a JSON body must have.
 	Json []*JsonAssertion `protobuf:"bytes,8,rep,name=json,proto3" json:"json,omitempty"`
-	// "1.1", which is the default, or "2". With "2", the last response must come over HTTP/2. That needs https://.
+	// "1.1", which is the default, or "2". With "2", the last response must come over HTTP/2. That
+	// needs https://.
 	Version string `protobuf:"bytes,9,opt,name=version,proto3" json:"version,omitempty"`
 	// Headers of the last response of which no value may match.
 	FailIfHeaderMatches []*HeaderMatch `protobuf:"bytes,10,rep,name=fail_if_header_matches,json=failIfHeaderMatches,proto3" json:"fail_if_header_matches,omitempty"`
@@ -2107,7 +2155,8 @@ func (x *SecretKeyRef) GetKey() string {
 	return ""
 }
 
-// JsonAssertion judges the values that a path selects in a JSON body. Each value must satisfy all fields that are set.
+// JsonAssertion judges the values that a path selects in a JSON body. Each value must satisfy all
+// fields that are set.
 type JsonAssertion struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// A path in kubectl's JSONPath, without braces, such as ".items[0].name".
@@ -2124,7 +2173,8 @@ type JsonAssertion struct {
 	Matches *string `protobuf:"bytes,6,opt,name=matches,proto3,oneof" json:"matches,omitempty"`
 	// An RE2 pattern that must not match the value's text.
 	NotMatches *string `protobuf:"bytes,7,opt,name=not_matches,json=notMatches,proto3,oneof" json:"not_matches,omitempty"`
-	// An exclusive upper bound, as a JSON number. With any bound, the value must be a number, or a string that contains only one.
+	// An exclusive upper bound, as a JSON number. With any bound, the value must be a number, or a
+	// string that contains only one.
 	LessThan *string `protobuf:"bytes,8,opt,name=less_than,json=lessThan,proto3,oneof" json:"less_than,omitempty"`
 	// An inclusive upper bound.
 	AtMost *string `protobuf:"bytes,9,opt,name=at_most,json=atMost,proto3,oneof" json:"at_most,omitempty"`
@@ -2510,7 +2560,8 @@ func (x *DnsCheck) GetAllowEmpty() bool {
 // IcmpCheck configures the echo requests of an attempt. The attempt fails only if all are lost.
 type IcmpCheck struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The number of requests, from 1 to 20. The default is 1. They are 100 ms apart, and must fit into the timeout.
+	// The number of requests, from 1 to 20. The default is 1. They are 100 ms apart, and must fit
+	// into the timeout.
 	Count         int32 `protobuf:"varint,1,opt,name=count,proto3" json:"count,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2604,7 +2655,8 @@ type WebSocketCheck struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// At most 32 headers of the upgrade request, such as Origin or Sec-WebSocket-Protocol.
 	Headers []*CheckHeader `protobuf:"bytes,1,rep,name=headers,proto3" json:"headers,omitempty"`
-	// At most 32 steps, in order. Together they read at most 64 KiB. Without steps, the upgrade alone passes.
+	// At most 32 steps, in order. Together they read at most 64 KiB. Without steps, the upgrade alone
+	// passes.
 	QueryResponse []*WebSocketStep `protobuf:"bytes,2,rep,name=query_response,json=queryResponse,proto3" json:"query_response,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2654,7 +2706,8 @@ func (x *WebSocketCheck) GetQueryResponse() []*WebSocketStep {
 	return nil
 }
 
-// WebSocketStep is one step of a dialogue. Its parts run in the order of the fields, and have at most 4 KiB each.
+// WebSocketStep is one step of a dialogue. Its parts run in the order of the fields, and have at
+// most 4 KiB each.
 type WebSocketStep struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Text and binary messages are read until one matches this RE2 pattern.
@@ -2736,7 +2789,8 @@ type CheckStatus struct {
 	Votes int32 `protobuf:"varint,11,opt,name=votes,proto3" json:"votes,omitempty"`
 	// The mean duration of the latest passing attempts. It is unset without one.
 	Duration *durationpb.Duration `protobuf:"bytes,12,opt,name=duration,proto3" json:"duration,omitempty"`
-	// The mean uptime of the targets in the last 30 days, from 0 to 1. It is unset if nothing was measured.
+	// The mean uptime of the targets in the last 30 days, from 0 to 1. It is unset if nothing was
+	// measured.
 	Uptime *float64 `protobuf:"fixed64,13,opt,name=uptime,proto3,oneof" json:"uptime,omitempty"`
 	// The earliest expiry of a certificate. It is unset if none was seen.
 	CertificateExpiry *timestamppb.Timestamp `protobuf:"bytes,14,opt,name=certificate_expiry,json=certificateExpiry,proto3" json:"certificate_expiry,omitempty"`
@@ -2746,11 +2800,13 @@ type CheckStatus struct {
 	PausedBy string `protobuf:"bytes,16,opt,name=paused_by,json=pausedBy,proto3" json:"paused_by,omitempty"`
 	// The paused_until of the targets.
 	PausedUntil *timestamppb.Timestamp `protobuf:"bytes,17,opt,name=paused_until,json=pausedUntil,proto3" json:"paused_until,omitempty"`
-	// The longest downtime of the targets. It is unset unless the request's filter has the field "since".
+	// The longest downtime of the targets. It is unset unless the request's filter has the field
+	// "since".
 	Downtime *durationpb.Duration `protobuf:"bytes,18,opt,name=downtime,proto3" json:"downtime,omitempty"`
 	// The node of the target in the field "target". It is empty unless the check has each_node.
 	Node string `protobuf:"bytes,19,opt,name=node,proto3" json:"node,omitempty"`
-	// The start of the time that uptime covers. It is later than 30 days ago, or the filter's "since", if the check is younger.
+	// The start of the time that uptime covers. It is later than 30 days ago, or the filter's
+	// "since", if the check is younger.
 	UptimeStart *timestamppb.Timestamp `protobuf:"bytes,20,opt,name=uptime_start,json=uptimeStart,proto3" json:"uptime_start,omitempty"`
 	// The measured time since uptime_start, as the mean of the targets that have an uptime.
 	Measured      *durationpb.Duration `protobuf:"bytes,21,opt,name=measured,proto3" json:"measured,omitempty"`
@@ -2950,17 +3006,20 @@ type CheckAttempt struct {
 	Message string `protobuf:"bytes,5,opt,name=message,proto3" json:"message,omitempty"`
 	// The IP address that was used, or empty.
 	Address string `protobuf:"bytes,6,opt,name=address,proto3" json:"address,omitempty"`
-	// The status of the last HTTP response, or 0. For gRPC, it is set only if the call has failed with a plain HTTP response.
+	// The status of the last HTTP response, or 0. For gRPC, it is set only if the call has failed
+	// with a plain HTTP response.
 	StatusCode int32 `protobuf:"varint,7,opt,name=status_code,json=statusCode,proto3" json:"status_code,omitempty"`
 	// The version of the last HTTP response, such as 1.1, or 0.
 	HttpVersion float32 `protobuf:"fixed32,8,opt,name=http_version,json=httpVersion,proto3" json:"http_version,omitempty"`
 	// Whether the last connection used TLS.
 	Tls bool `protobuf:"varint,9,opt,name=tls,proto3" json:"tls,omitempty"`
-	// The earliest expiry in the verified chains of all hops. Without verification, it is that of the server's own certificate.
+	// The earliest expiry in the verified chains of all hops. Without verification, it is that of the
+	// server's own certificate.
 	CertificateExpiry *timestamppb.Timestamp `protobuf:"bytes,10,opt,name=certificate_expiry,json=certificateExpiry,proto3" json:"certificate_expiry,omitempty"`
 	// The parts of the duration.
 	Phases *CheckPhases `protobuf:"bytes,11,opt,name=phases,proto3" json:"phases,omitempty"`
-	// The share of the node's recent attempts that failed, from 0 to 1. For ICMP, it is the share of lost requests.
+	// The share of the node's recent attempts that failed, from 0 to 1. For ICMP, it is the share of
+	// lost requests.
 	// It is 0 while a flaky target recovers.
 	FailureRatio float64 `protobuf:"fixed64,12,opt,name=failure_ratio,json=failureRatio,proto3" json:"failure_ratio,omitempty"`
 	// The number of ICMP echo requests of this attempt, or 0.
@@ -2969,14 +3028,17 @@ type CheckAttempt struct {
 	LostRequests int32 `protobuf:"varint,14,opt,name=lost_requests,json=lostRequests,proto3" json:"lost_requests,omitempty"`
 	// How far a FAILURE at a TCP address got. It is unset for other attempts.
 	FailedPhase CheckFailedPhase `protobuf:"varint,15,opt,name=failed_phase,json=failedPhase,proto3,enum=muster.v1.CheckFailedPhase" json:"failed_phase,omitempty"`
-	// Whether the attempt has followed an HTTP redirect. The address and the failed phase are then those of the last request.
+	// Whether the attempt has followed an HTTP redirect. The address and the failed phase are then
+	// those of the last request.
 	Redirected bool `protobuf:"varint,16,opt,name=redirected,proto3" json:"redirected,omitempty"`
-	// The URL of the last request after a redirect, or empty. It has at most 128 bytes and no query, and "*" replaces what looks like a
-	// token. If the check has a Secret, a login or an extracted value, it has no path except that of a step. It is then empty unless its
-	// host is the target's or is in a verified certificate.
+	// The URL of the last request after a redirect, or empty. It has at most 128 bytes and no query,
+	// and "*" replaces what looks like a token. If the check has a Secret, a login or an extracted
+	// value, it has no path except that of a step. It is then empty unless its host is the target's
+	// or is in a verified certificate.
 	LastUrl string `protobuf:"bytes,17,opt,name=last_url,json=lastUrl,proto3" json:"last_url,omitempty"`
-	// Whether only the status of another host has made the attempt pass, as that of a login page does. That host differs from the target's
-	// by more than "www.". It is false if an assertion of the check requires a body or a header.
+	// Whether only the status of another host has made the attempt pass, as that of a login page
+	// does. That host differs from the target's by more than "www.". It is false if an assertion of
+	// the check requires a body or a header.
 	PassedElsewhere bool `protobuf:"varint,18,opt,name=passed_elsewhere,json=passedElsewhere,proto3" json:"passed_elsewhere,omitempty"`
 	// The steps that the attempt has begun, in order. Only the attempts of RunCheck have them.
 	Steps         []*StepResult `protobuf:"bytes,19,rep,name=steps,proto3" json:"steps,omitempty"`
@@ -3211,7 +3273,8 @@ func (x *StepResult) GetStatusCode() int32 {
 	return 0
 }
 
-// CheckPhases are the parts of an attempt's duration, summed over redirects. The names are blackbox_exporter's.
+// CheckPhases are the parts of an attempt's duration, summed over redirects. The names are
+// blackbox_exporter's.
 type CheckPhases struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The lookup of the name.
@@ -3304,11 +3367,13 @@ type NodeVote struct {
 	Vote Vote `protobuf:"varint,3,opt,name=vote,proto3,enum=muster.v1.Vote" json:"vote,omitempty"`
 	// The time of the first attempt in the series that led to the vote.
 	Since *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=since,proto3" json:"since,omitempty"`
-	// The latest attempt that agrees with the vote. For MISSING, it is the latest attempt. It may be unset.
+	// The latest attempt that agrees with the vote. For MISSING, it is the latest attempt. It may be
+	// unset.
 	Cause *CheckAttempt `protobuf:"bytes,5,opt,name=cause,proto3" json:"cause,omitempty"`
 	// Why the vote is MISSING, as text for people.
 	Missing string `protobuf:"bytes,6,opt,name=missing,proto3" json:"missing,omitempty"`
-	// The node's path at the time of the failure. It may be unset, and may lead to another address of the same /24 or /48.
+	// The node's path at the time of the failure. It may be unset, and may lead to another address of
+	// the same /24 or /48.
 	Path          *Path `protobuf:"bytes,7,opt,name=path,proto3" json:"path,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3564,36 +3629,46 @@ type CheckTarget struct {
 	Flapping bool `protobuf:"varint,10,opt,name=flapping,proto3" json:"flapping,omitempty"`
 	// One entry for each node that probes the target.
 	Votes []*NodeVote `protobuf:"bytes,11,rep,name=votes,proto3" json:"votes,omitempty"`
-	// The newest attempt that agrees with the verdict. It may be unset. For a push check, it is the last ping that ended a run.
+	// The newest attempt that agrees with the verdict. It may be unset. For a push check, it is the
+	// last ping that ended a run.
 	Last *CheckAttempt `protobuf:"bytes,12,opt,name=last,proto3" json:"last,omitempty"`
-	// The share of the measured time of the last 30 days that was not Down, from 0 to 1. It is unset if nothing was measured.
+	// The share of the measured time of the last 30 days that was not Down, from 0 to 1. It is unset
+	// if nothing was measured.
 	Uptime *float64 `protobuf:"fixed64,13,opt,name=uptime,proto3,oneof" json:"uptime,omitempty"`
-	// The target's history, with only create_time, days, transitions_since, and the time, verdict and pause of its transitions.
+	// The target's history, with only create_time, days, transitions_since, and the time, verdict and
+	// pause of its transitions.
 	// It is unset unless the request has include_days.
 	History *TargetRecord `protobuf:"bytes,14,opt,name=history,proto3" json:"history,omitempty"`
 	// The time up to which the days of the field "history" are counted, by the coordinator's clock.
 	HistoryTime *timestamppb.Timestamp `protobuf:"bytes,15,opt,name=history_time,json=historyTime,proto3" json:"history_time,omitempty"`
-	// The mean failure_ratio of the nodes that find the target flaky. It is 0 without such nodes, and while the target is Up.
+	// The mean failure_ratio of the nodes that find the target flaky. It is 0 without such nodes, and
+	// while the target is Up.
 	FailureRatio float64 `protobuf:"fixed64,16,opt,name=failure_ratio,json=failureRatio,proto3" json:"failure_ratio,omitempty"`
 	// The name of the notice that pauses the check. It is empty if no notice does.
 	PausedBy string `protobuf:"bytes,17,opt,name=paused_by,json=pausedBy,proto3" json:"paused_by,omitempty"`
-	// When the pause ends, whether it is manual or from a notice. It is unset unless the check is paused.
+	// When the pause ends, whether it is manual or from a notice. It is unset unless the check is
+	// paused.
 	PausedUntil *timestamppb.Timestamp `protobuf:"bytes,18,opt,name=paused_until,json=pausedUntil,proto3" json:"paused_until,omitempty"`
-	// The time that the target was Down. It is unset unless the request's filter has the field "since".
+	// The time that the target was Down. It is unset unless the request's filter has the field
+	// "since".
 	Downtime *durationpb.Duration `protobuf:"bytes,19,opt,name=downtime,proto3" json:"downtime,omitempty"`
-	// The outcomes of the last 50 attempts of all nodes, oldest first. It is empty unless the request has include_days.
+	// The outcomes of the last 50 attempts of all nodes, oldest first. It is empty unless the request
+	// has include_days.
 	RecentOutcomes []ProbeOutcome `protobuf:"varint,20,rep,packed,name=recent_outcomes,json=recentOutcomes,proto3,enum=muster.v1.ProbeOutcome" json:"recent_outcomes,omitempty"`
 	// When the first of those attempts began.
 	RecentSince *timestamppb.Timestamp `protobuf:"bytes,21,opt,name=recent_since,json=recentSince,proto3" json:"recent_since,omitempty"`
-	// When a push check becomes Down without another ping. It is unset for other checks, and while there is no deadline.
+	// When a push check becomes Down without another ping. It is unset for other checks, and while
+	// there is no deadline.
 	PingDeadline *timestamppb.Timestamp `protobuf:"bytes,22,opt,name=ping_deadline,json=pingDeadline,proto3" json:"ping_deadline,omitempty"`
-	// The last router that answered, if it is the same for at least two failing nodes. It need not be at fault: the next one may
-	// only be silent.
+	// The last router that answered, if it is the same for at least two failing nodes. It need not be
+	// at fault: the next one may only be silent.
 	LastHop string `protobuf:"bytes,23,opt,name=last_hop,json=lastHop,proto3" json:"last_hop,omitempty"`
-	// The only node that probes this target, if the check has each_node. Such a check has one target for each URL and node. It has a
-	// target without a node while it selects none, or while the cluster's limit of targets leaves nodes out.
+	// The only node that probes this target, if the check has each_node. Such a check has one target
+	// for each URL and node. It has a target without a node while it selects none, or while the
+	// cluster's limit of targets leaves nodes out.
 	Node string `protobuf:"bytes,24,opt,name=node,proto3" json:"node,omitempty"`
-	// The start of the time that uptime covers. It is later than 30 days ago, or the filter's "since", if the target is younger.
+	// The start of the time that uptime covers. It is later than 30 days ago, or the filter's
+	// "since", if the target is younger.
 	UptimeStart *timestamppb.Timestamp `protobuf:"bytes,25,opt,name=uptime_start,json=uptimeStart,proto3" json:"uptime_start,omitempty"`
 	// The measured time since uptime_start.
 	Measured      *durationpb.Duration `protobuf:"bytes,26,opt,name=measured,proto3" json:"measured,omitempty"`
@@ -3816,7 +3891,8 @@ func (x *CheckTarget) GetMeasured() *durationpb.Duration {
 // CheckTransition is a change of a target's verdict, of its URL, or of whether it is paused.
 type CheckTransition struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// When the verdict began to hold. An outage begins with the first failed attempt of the vote that completed the quorum.
+	// When the verdict began to hold. An outage begins with the first failed attempt of the vote that
+	// completed the quorum.
 	Time *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=time,proto3" json:"time,omitempty"`
 	// The new verdict.
 	Verdict CheckVerdict `protobuf:"varint,2,opt,name=verdict,proto3,enum=muster.v1.CheckVerdict" json:"verdict,omitempty"`
@@ -3826,11 +3902,14 @@ type CheckTransition struct {
 	Message string `protobuf:"bytes,4,opt,name=message,proto3" json:"message,omitempty"`
 	// Whether the check was paused.
 	Paused bool `protobuf:"varint,5,opt,name=paused,proto3" json:"paused,omitempty"`
-	// The votes at that time. They are kept for the last five transitions, and the last five that a pause has not caused or covered.
+	// The votes at that time. They are kept for the last five transitions, and the last five that a
+	// pause has not caused or covered.
 	Votes []*NodeVote `protobuf:"bytes,6,rep,name=votes,proto3" json:"votes,omitempty"`
-	// When the alert about this transition was first delivered. It is unset if none was, and for the verdict Up.
+	// When the alert about this transition was first delivered. It is unset if none was, and for the
+	// verdict Up.
 	NotifyTime *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=notify_time,json=notifyTime,proto3" json:"notify_time,omitempty"`
-	// Whether an edit has replaced the target's URL at this time. Earlier transitions are those of the previous URL.
+	// Whether an edit has replaced the target's URL at this time. Earlier transitions are those of
+	// the previous URL.
 	UrlChanged    bool `protobuf:"varint,8,opt,name=url_changed,json=urlChanged,proto3" json:"url_changed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3986,7 +4065,8 @@ func (x *CheckDay) GetNotMeasured() *durationpb.Duration {
 	return nil
 }
 
-// CheckMonth has the counters of a target for one UTC month. In the rest of the month, the target was Up or Warning, or did not exist.
+// CheckMonth has the counters of a target for one UTC month. In the rest of the month, the target
+// was Up or Warning, or did not exist.
 type CheckMonth struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The month, counted from 1970-01.
@@ -4093,14 +4173,16 @@ type TargetRecord struct {
 	SlotTime *timestamppb.Timestamp `protobuf:"bytes,11,opt,name=slot_time,json=slotTime,proto3" json:"slot_time,omitempty"`
 	// It is set for a push check. It may lack the pings of the last 60s.
 	LastPing *PingRecord `protobuf:"bytes,12,opt,name=last_ping,json=lastPing,proto3" json:"last_ping,omitempty"`
-	// The watched time right before the oldest transition, in up to 41 parts, oldest first. It is set only while the target changes so
-	// often that its transitions don't cover the window of its bad time.
+	// The watched time right before the oldest transition, in up to 41 parts, oldest first. It is set
+	// only while the target changes so often that its transitions don't cover the window of its bad
+	// time.
 	Earlier []*WatchedTime `protobuf:"bytes,13,rep,name=earlier,proto3" json:"earlier,omitempty"`
 	// How long the verdict has waited for evidence, so that the next leader can continue.
 	Waits *VerdictWaits `protobuf:"bytes,14,opt,name=waits,proto3" json:"waits,omitempty"`
 	// The target's node. It is empty unless the check has each_node.
 	Node string `protobuf:"bytes,15,opt,name=node,proto3" json:"node,omitempty"`
-	// Up to 26 months, oldest first. Only the store has this field and the next two; ListCheckReports has the totals.
+	// Up to 26 months, oldest first. Only the store has this field and the next two; ListCheckReports
+	// has the totals.
 	Months []*CheckMonth `protobuf:"bytes,16,rep,name=months,proto3" json:"months,omitempty"`
 	// The start of the time that the months count. They end with the last transition.
 	MonthsSince *timestamppb.Timestamp `protobuf:"bytes,17,opt,name=months_since,json=monthsSince,proto3" json:"months_since,omitempty"`
@@ -4259,7 +4341,8 @@ func (x *TargetRecord) GetMonthsOffset() *durationpb.Duration {
 	return nil
 }
 
-// WatchedTime sums up consecutive states of a target. It leaves out pauses and the times in which no coordinator ran.
+// WatchedTime sums up consecutive states of a target. It leaves out pauses and the times in which
+// no coordinator ran.
 type WatchedTime struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The length of all the states.
@@ -4323,7 +4406,8 @@ func (x *WatchedTime) GetDown() *durationpb.Duration {
 	return nil
 }
 
-// VerdictWaits is the progress of the waits that keep a verdict unchanged. Each is a multiple of 10s, and at most 50s.
+// VerdictWaits is the progress of the waits that keep a verdict unchanged. Each is a multiple of
+// 10s, and at most 50s.
 type VerdictWaits struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The wait for missing votes that could make the target Down, or for its dependency.
@@ -4399,7 +4483,8 @@ func (x *VerdictWaits) GetFirstVote() *durationpb.Duration {
 // PingRecord is what a push check knows about its job.
 type PingRecord struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The time from which the next ping is due: the last end of a run, the check's creation, or the end of a gap or a pause.
+	// The time from which the next ping is due: the last end of a run, the check's creation, or the
+	// end of a gap or a pause.
 	Since *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=since,proto3" json:"since,omitempty"`
 	// The last ping that ended a run, with the time of its arrival. It is unset before the first one.
 	Attempt *CheckAttempt `protobuf:"bytes,2,opt,name=attempt,proto3" json:"attempt,omitempty"`
@@ -4417,7 +4502,8 @@ type PingRecord struct {
 	Failures []*RunFailure `protobuf:"bytes,8,rep,name=failures,proto3" json:"failures,omitempty"`
 	// The number of failed or overdue runs that the firing alert counts, or that wait for an alert.
 	PendingFailures int32 `protobuf:"varint,9,opt,name=pending_failures,json=pendingFailures,proto3" json:"pending_failures,omitempty"`
-	// A pause that begins after this time moves no deadline. It is unset unless a pause has moved one since the last end of a run.
+	// A pause that begins after this time moves no deadline. It is unset unless a pause has moved one
+	// since the last end of a run.
 	PauseLimit    *timestamppb.Timestamp `protobuf:"bytes,10,opt,name=pause_limit,json=pauseLimit,proto3" json:"pause_limit,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4696,8 +4782,10 @@ func (x *RunFailure) GetPending() bool {
 	return false
 }
 
-// Outage is a time in which a target was Down, and not paused. It lasts until the target is Up or Warning, or gets another URL.
-// Three outages that begin within ten minutes become one, which ends after ten minutes without another, or before one of that length.
+// Outage is a time in which a target was Down, and not paused. It lasts until the target is Up or
+// Warning, or gets another URL.
+// Three outages that begin within ten minutes become one, which ends after ten minutes without
+// another, or before one of that length.
 type Outage struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The check's namespace.
@@ -4710,9 +4798,11 @@ type Outage struct {
 	StartTime *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=start_time,json=startTime,proto3" json:"start_time,omitempty"`
 	// When it was last Down. It is unset while it is Down.
 	EndTime *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=end_time,json=endTime,proto3" json:"end_time,omitempty"`
-	// The time that uptime counts as Down. It leaves out what was not measured, and the good times of a flapping target.
+	// The time that uptime counts as Down. It leaves out what was not measured, and the good times of
+	// a flapping target.
 	Duration *durationpb.Duration `protobuf:"bytes,6,opt,name=duration,proto3" json:"duration,omitempty"`
-	// The reason at the start. For a flapping target, a Down that is longer than all before it together replaces it.
+	// The reason at the start. For a flapping target, a Down that is longer than all before it
+	// together replaces it.
 	Reason CheckReason `protobuf:"varint,7,opt,name=reason,proto3,enum=muster.v1.CheckReason" json:"reason,omitempty"`
 	// The reason as text for people, at most 160 bytes.
 	Message string `protobuf:"bytes,8,opt,name=message,proto3" json:"message,omitempty"`
@@ -4833,8 +4923,9 @@ func (x *Outage) GetNode() string {
 	return ""
 }
 
-// CheckReport sums up one check in one UTC month. Its times are whole seconds, and measured and excluded add up to the time from
-// start_time to end_time. With several targets, each duration is the mean of the targets.
+// CheckReport sums up one check in one UTC month. Its times are whole seconds, and measured and
+// excluded add up to the time from start_time to end_time. With several targets, each duration is
+// the mean of the targets.
 type CheckReport struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The check's namespace.
@@ -4845,31 +4936,37 @@ type CheckReport struct {
 	DisplayName string `protobuf:"bytes,3,opt,name=display_name,json=displayName,proto3" json:"display_name,omitempty"`
 	// Whether the check no longer exists.
 	Deleted bool `protobuf:"varint,4,opt,name=deleted,proto3" json:"deleted,omitempty"`
-	// The start of the time that the report covers: that of the month, or a later time from which the check has a history.
+	// The start of the time that the report covers: that of the month, or a later time from which the
+	// check has a history.
 	StartTime *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=start_time,json=startTime,proto3" json:"start_time,omitempty"`
 	// The end of that time: that of the month, the check's deletion, or now.
 	EndTime *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=end_time,json=endTime,proto3" json:"end_time,omitempty"`
 	// The number of targets. If it has changed in the month, this is the mean, rounded up.
 	Targets int32 `protobuf:"varint,7,opt,name=targets,proto3" json:"targets,omitempty"`
-	// The share of the measured time that was not Down, from 0 to 1. It is unset if nothing was measured.
+	// The share of the measured time that was not Down, from 0 to 1. It is unset if nothing was
+	// measured.
 	Uptime *float64 `protobuf:"fixed64,8,opt,name=uptime,proto3,oneof" json:"uptime,omitempty"`
 	// The time in which the verdict was Up, Warning or Down, and the check was not paused.
 	Measured *durationpb.Duration `protobuf:"bytes,9,opt,name=measured,proto3" json:"measured,omitempty"`
 	// The part of measured in which the verdict was Down. It is rounded up.
 	Downtime *durationpb.Duration `protobuf:"bytes,10,opt,name=downtime,proto3" json:"downtime,omitempty"`
-	// The time that counts for nothing: the check was paused or Unknown, no coordinator ran, or the check was deleted and came back.
+	// The time that counts for nothing: the check was paused or Unknown, no coordinator ran, or the
+	// check was deleted and came back.
 	Excluded *durationpb.Duration `protobuf:"bytes,11,opt,name=excluded,proto3" json:"excluded,omitempty"`
 	// The part of excluded in which a pause or a maintenance window applied.
 	Paused *durationpb.Duration `protobuf:"bytes,12,opt,name=paused,proto3" json:"paused,omitempty"`
 	// The last spec.objective that the check had in the month, as a percentage. 0 means none.
 	Objective float64 `protobuf:"fixed64,13,opt,name=objective,proto3" json:"objective,omitempty"`
-	// The downtime that the objective allows in the measured time, rounded down. It is unset without an objective or an uptime.
+	// The downtime that the objective allows in the measured time, rounded down. It is unset without
+	// an objective or an uptime.
 	ErrorBudget *durationpb.Duration `protobuf:"bytes,14,opt,name=error_budget,json=errorBudget,proto3" json:"error_budget,omitempty"`
-	// error_budget minus downtime. It is negative if the uptime is below the objective, and unset if error_budget is.
+	// error_budget minus downtime. It is negative if the uptime is below the objective, and unset if
+	// error_budget is.
 	ErrorBudgetLeft *durationpb.Duration `protobuf:"bytes,15,opt,name=error_budget_left,json=errorBudgetLeft,proto3" json:"error_budget_left,omitempty"`
 	// How often a target was Down in the month. This number is also right if the list is incomplete.
 	OutageCount int32 `protobuf:"varint,16,opt,name=outage_count,json=outageCount,proto3" json:"outage_count,omitempty"`
-	// Up to 100 outages, oldest first and cut at the borders of the month. They have no namespace, check and message.
+	// Up to 100 outages, oldest first and cut at the borders of the month. They have no namespace,
+	// check and message.
 	Outages []*Outage `protobuf:"bytes,17,rep,name=outages,proto3" json:"outages,omitempty"`
 	// Whether the list lacks outages. The other fields still count them.
 	OutagesIncomplete bool `protobuf:"varint,18,opt,name=outages_incomplete,json=outagesIncomplete,proto3" json:"outages_incomplete,omitempty"`
@@ -5033,8 +5130,9 @@ func (x *CheckReport) GetOutagesIncomplete() bool {
 	return false
 }
 
-// CheckPoint sums up the attempts of all nodes at a target in one interval. Errored attempts, and those of suspect nodes, are left
-// out. The stored numbers have an error of 3%, and those of a whole hour 6%.
+// CheckPoint sums up the attempts of all nodes at a target in one interval. Errored attempts, and
+// those of suspect nodes, are left out. The stored numbers have an error of 3%, and those of a
+// whole hour 6%.
 type CheckPoint struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// When the interval began.
@@ -5043,7 +5141,8 @@ type CheckPoint struct {
 	Step *durationpb.Duration `protobuf:"bytes,2,opt,name=step,proto3" json:"step,omitempty"`
 	// The number of attempts, at least 1.
 	Attempts int32 `protobuf:"varint,3,opt,name=attempts,proto3" json:"attempts,omitempty"`
-	// The share of the attempts that failed, from 0 to 1, with an error of 0.004. It is 0 only if none failed, and 1 only if all did.
+	// The share of the attempts that failed, from 0 to 1, with an error of 0.004. It is 0 only if
+	// none failed, and 1 only if all did.
 	FailedRatio float64 `protobuf:"fixed64,4,opt,name=failed_ratio,json=failedRatio,proto3" json:"failed_ratio,omitempty"`
 	// The mean duration of the passing attempts, from 25us to 67s. It is unset if all failed.
 	Mean *durationpb.Duration `protobuf:"bytes,5,opt,name=mean,proto3" json:"mean,omitempty"`
@@ -5207,7 +5306,8 @@ type CheckFilter struct {
 	LabelSelector string `protobuf:"bytes,2,opt,name=label_selector,json=labelSelector,proto3" json:"label_selector,omitempty"`
 	// The name of the check. An empty string matches all names.
 	Name string `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`
-	// If set, the status has the uptime and the downtime of this last time, at most 90 days. A watch refuses it.
+	// If set, the status has the uptime and the downtime of this last time, at most 90 days. A watch
+	// refuses it.
 	Since         *durationpb.Duration `protobuf:"bytes,4,opt,name=since,proto3" json:"since,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -5284,8 +5384,8 @@ type CheckTargetFilter struct {
 	Verdict CheckVerdict `protobuf:"varint,4,opt,name=verdict,proto3,enum=muster.v1.CheckVerdict" json:"verdict,omitempty"`
 	// A node that probes the target.
 	Node string `protobuf:"bytes,5,opt,name=node,proto3" json:"node,omitempty"`
-	// If set, a target has the uptime and the downtime of this last time, at most 90 days. For ListOutages it may be longer, and
-	// selects the outages that reach into that time.
+	// If set, a target has the uptime and the downtime of this last time, at most 90 days. For
+	// ListOutages it may be longer, and selects the outages that reach into that time.
 	Since         *durationpb.Duration `protobuf:"bytes,6,opt,name=since,proto3" json:"since,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -5368,7 +5468,8 @@ type ListCheckTargetsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// An unset filter selects all targets.
 	Filter *CheckTargetFilter `protobuf:"bytes,1,opt,name=filter,proto3" json:"filter,omitempty"`
-	// The number of targets per page: by default 500, at most 5000. A page also ends after about 2 MiB.
+	// The number of targets per page: by default 500, at most 5000. A page also ends after about 2
+	// MiB.
 	PageSize int32 `protobuf:"varint,2,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
 	// The next_page_token of the previous page.
 	PageToken string `protobuf:"bytes,3,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
@@ -5496,7 +5597,8 @@ type WatchCheckTargetsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// An unset filter selects all targets. A target that stops matching is sent as DELETED.
 	Filter *CheckTargetFilter `protobuf:"bytes,1,opt,name=filter,proto3" json:"filter,omitempty"`
-	// If true, each target has its daily counters in the field "history". Their changes alone cause no response.
+	// If true, each target has its daily counters in the field "history". Their changes alone cause
+	// no response.
 	IncludeDays   bool `protobuf:"varint,2,opt,name=include_days,json=includeDays,proto3" json:"include_days,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -5677,7 +5779,8 @@ func (x *GetCheckHistoryRequest) GetNode() string {
 // GetCheckHistoryResponse is the response of GetCheckHistory.
 type GetCheckHistoryResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The target's history. Its days include the time since the last transition, and the time without a coordinator.
+	// The target's history. Its days include the time since the last transition, and the time without
+	// a coordinator.
 	History       *TargetRecord `protobuf:"bytes,1,opt,name=history,proto3" json:"history,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -5731,8 +5834,8 @@ type GetCheckSeriesRequest struct {
 	Target string `protobuf:"bytes,3,opt,name=target,proto3" json:"target,omitempty"`
 	// How far the series goes back. The default is 24h.
 	Since *durationpb.Duration `protobuf:"bytes,4,opt,name=since,proto3" json:"since,omitempty"`
-	// The length of a point's interval. The default is 5m if "since" is at most 24h, and otherwise 1h. Points are never finer than
-	// the stored ones: 5m for the last 24 hours, and 1h before.
+	// The length of a point's interval. The default is 5m if "since" is at most 24h, and otherwise
+	// 1h. Points are never finer than the stored ones: 5m for the last 24 hours, and 1h before.
 	Step *durationpb.Duration `protobuf:"bytes,5,opt,name=step,proto3" json:"step,omitempty"`
 	// The target's node, if the check has each_node. It may be empty if the check has only one.
 	Node          string `protobuf:"bytes,6,opt,name=node,proto3" json:"node,omitempty"`
@@ -5872,7 +5975,8 @@ type ListOutagesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Selects the targets. An unset filter selects all.
 	Filter *CheckTargetFilter `protobuf:"bytes,1,opt,name=filter,proto3" json:"filter,omitempty"`
-	// The number of outages per page: by default 500, at most 5000. A page also ends after about 2 MiB.
+	// The number of outages per page: by default 500, at most 5000. A page also ends after about 2
+	// MiB.
 	PageSize int32 `protobuf:"varint,2,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
 	// The next_page_token of the previous page.
 	PageToken     string `protobuf:"bytes,3,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
@@ -5998,13 +6102,16 @@ func (x *ListOutagesResponse) GetWarnings() []string {
 // ListCheckReportsRequest is the request of ListCheckReports.
 type ListCheckReportsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The UTC month, such as "2026-11": the running one, which is the default, or one of the 25 before it.
+	// The UTC month, such as "2026-11": the running one, which is the default, or one of the 25
+	// before it.
 	Month string `protobuf:"bytes,1,opt,name=month,proto3" json:"month,omitempty"`
 	// The namespace. An empty string matches all namespaces.
 	Namespace string `protobuf:"bytes,2,opt,name=namespace,proto3" json:"namespace,omitempty"`
-	// A label selector in kubectl's syntax, at most 4 KiB. It sees a check's current labels, or the last ones of a deleted check.
+	// A label selector in kubectl's syntax, at most 4 KiB. It sees a check's current labels, or the
+	// last ones of a deleted check.
 	LabelSelector string `protobuf:"bytes,3,opt,name=label_selector,json=labelSelector,proto3" json:"label_selector,omitempty"`
-	// The number of reports per page: by default 500, at most 5000. A page also ends after about 2 MiB.
+	// The number of reports per page: by default 500, at most 5000. A page also ends after about 2
+	// MiB.
 	PageSize int32 `protobuf:"varint,4,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
 	// The next_page_token of the previous page.
 	PageToken     string `protobuf:"bytes,5,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
@@ -6088,7 +6195,8 @@ type ListCheckReportsResponse struct {
 	Month string `protobuf:"bytes,3,opt,name=month,proto3" json:"month,omitempty"`
 	// The running month, by the coordinator's clock.
 	RunningMonth string `protobuf:"bytes,4,opt,name=running_month,json=runningMonth,proto3" json:"running_month,omitempty"`
-	// Each page has a warning if deleted checks of this month may be missing, because too many checks were deleted.
+	// Each page has a warning if deleted checks of this month may be missing, because too many checks
+	// were deleted.
 	Warnings      []string `protobuf:"bytes,5,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -6168,8 +6276,8 @@ type ListCheckResultsRequest struct {
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	// If set, selects only this target.
 	Target string `protobuf:"bytes,3,opt,name=target,proto3" json:"target,omitempty"`
-	// The number of attempts: by default 50, at most 2000. The coordinator keeps 20 for each target and node, or 50 for a
-	// target with fewer than three nodes.
+	// The number of attempts: by default 50, at most 2000. The coordinator keeps 20 for each target
+	// and node, or 50 for a target with fewer than three nodes.
 	Limit int32 `protobuf:"varint,4,opt,name=limit,proto3" json:"limit,omitempty"`
 	// If set, selects only the targets of this node. The check must have each_node.
 	Node          string `protobuf:"bytes,5,opt,name=node,proto3" json:"node,omitempty"`
@@ -6416,9 +6524,11 @@ type RunCheckRequest struct {
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	// The namespace of the stored check, by default "default".
 	Namespace string `protobuf:"bytes,3,opt,name=namespace,proto3" json:"namespace,omitempty"`
-	// If true, every node that may probe the check makes an attempt. from.nodeSelector and secretsOnOutposts still apply.
+	// If true, every node that may probe the check makes an attempt. from.nodeSelector and
+	// secretsOnOutposts still apply.
 	AllNodes bool `protobuf:"varint,4,opt,name=all_nodes,json=allNodes,proto3" json:"all_nodes,omitempty"`
-	// If true, each node traces its path after its attempt. The check must then have at most 20 targets.
+	// If true, each node traces its path after its attempt. The check must then have at most 20
+	// targets.
 	Trace         bool `protobuf:"varint,5,opt,name=trace,proto3" json:"trace,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -6548,15 +6658,18 @@ type PingCheckRequest struct {
 	Body []byte `protobuf:"bytes,4,opt,name=body,proto3" json:"body,omitempty"`
 	// How long ago the ping arrived, if it has waited for a leader.
 	Age *durationpb.Duration `protobuf:"bytes,5,opt,name=age,proto3" json:"age,omitempty"`
-	// Pairs the start of a run with its end. An ID with more than 64 bytes, or with other characters than A-Za-z0-9_.:-, is replaced by
-	// its hash. It may be empty.
+	// Pairs the start of a run with its end. An ID with more than 64 bytes, or with other characters
+	// than A-Za-z0-9_.:-, is replaced by its hash. It may be empty.
 	RunId string `protobuf:"bytes,6,opt,name=run_id,json=runId,proto3" json:"run_id,omitempty"`
-	// The HTTP method of the ping. Unless it is empty, the call fails with InvalidArgument if the check does not allow it.
+	// The HTTP method of the ping. Unless it is empty, the call fails with InvalidArgument if the
+	// check does not allow it.
 	Method string `protobuf:"bytes,7,opt,name=method,proto3" json:"method,omitempty"`
-	// Whether the leader may already have this ping, from an earlier call or through another coordinator. A failure then counts only if
-	// no failure with the same ID and text arrived within 2 minutes of it.
+	// Whether the leader may already have this ping, from an earlier call or through another
+	// coordinator. A failure then counts only if no failure with the same ID and text arrived within
+	// 2 minutes of it.
 	MaybeRepeated bool `protobuf:"varint,8,opt,name=maybe_repeated,json=maybeRepeated,proto3" json:"maybe_repeated,omitempty"`
-	// It is set if the caller has dropped pings of this check right before this one. It is the age of the first of those.
+	// It is set if the caller has dropped pings of this check right before this one. It is the age of
+	// the first of those.
 	DroppedAge    *durationpb.Duration `protobuf:"bytes,9,opt,name=dropped_age,json=droppedAge,proto3" json:"dropped_age,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -57,28 +57,34 @@ type CheckServiceClient interface {
 	DeleteCheck(ctx context.Context, in *DeleteCheckRequest, opts ...grpc.CallOption) (*DeleteCheckResponse, error)
 	// Lists the current state of targets, sorted by namespace, check, node and target.
 	ListCheckTargets(ctx context.Context, in *ListCheckTargetsRequest, opts ...grpc.CallOption) (*ListCheckTargetsResponse, error)
-	// Sends every matching target, then SYNCED, and then each target whose verdict, reason or votes change. A slow client
-	// gets only the latest state of each target.
+	// Sends every matching target, then SYNCED, and then each target whose verdict, reason or votes
+	// change. A slow client gets only the latest state of each target.
 	WatchCheckTargets(ctx context.Context, in *WatchCheckTargetsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[WatchCheckTargetsResponse], error)
-	// Returns the stored transitions and daily counters of one target, or fails with NotFound (NOT_FOUND).
+	// Returns the stored transitions and daily counters of one target, or fails with NotFound
+	// (NOT_FOUND).
 	GetCheckHistory(ctx context.Context, in *GetCheckHistoryRequest, opts ...grpc.CallOption) (*GetCheckHistoryResponse, error)
 	// Returns the latency of one target in the last 30 days, or fails with NotFound (NOT_FOUND).
 	GetCheckSeries(ctx context.Context, in *GetCheckSeriesRequest, opts ...grpc.CallOption) (*GetCheckSeriesResponse, error)
-	// Lists the outages of targets, newest first. It fails with NotFound (NOT_FOUND) if the filter has the namespace and the name
-	// of a missing check.
+	// Lists the outages of targets, newest first. It fails with NotFound (NOT_FOUND) if the filter
+	// has the namespace and the name of a missing check.
 	ListOutages(ctx context.Context, in *ListOutagesRequest, opts ...grpc.CallOption) (*ListOutagesResponse, error)
-	// Lists the uptime and the outages of checks in one calendar month, sorted by namespace and name. It includes deleted checks, and
-	// leaves out those that did not exist in that month. A month that is in the future, or is no longer kept, is INVALID_ARGUMENT.
+	// Lists the uptime and the outages of checks in one calendar month, sorted by namespace and name.
+	// It includes deleted checks, and leaves out those that did not exist in that month. A month that
+	// is in the future, or is no longer kept, is INVALID_ARGUMENT.
 	ListCheckReports(ctx context.Context, in *ListCheckReportsRequest, opts ...grpc.CallOption) (*ListCheckReportsResponse, error)
-	// Returns the latest attempts of a check's nodes, merged by time. They are lost when the coordinator restarts.
+	// Returns the latest attempts of a check's nodes, merged by time. They are lost when the
+	// coordinator restarts.
 	ListCheckResults(ctx context.Context, in *ListCheckResultsRequest, opts ...grpc.CallOption) (*ListCheckResultsResponse, error)
 	// Sends each new attempt of a check's nodes.
 	WatchCheckResults(ctx context.Context, in *WatchCheckResultsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[WatchCheckResultsResponse], error)
-	// Makes one attempt at each target from each node that would probe it, and stores nothing. It needs the role responder. It fails
-	// with FailedPrecondition (CANNOT_PROBE) if no node may probe the check, or if that needs more than 1,000 attempts.
+	// Makes one attempt at each target from each node that would probe it, and stores nothing. It
+	// needs the role responder. It fails with FailedPrecondition (CANNOT_PROBE) if no node may probe
+	// the check, or if that needs more than 1,000 attempts.
 	RunCheck(ctx context.Context, in *RunCheckRequest, opts ...grpc.CallOption) (*RunCheckResponse, error)
-	// Passes on a ping of a push check, and responds after its write. It fails with NotFound (NOT_FOUND) for an unknown token.
-	// Repeat a call with maybe_repeated. It needs the certificate of a coordinator, or the role editor.
+	// Passes on a ping of a push check, and responds after its write. It fails with NotFound
+	// (NOT_FOUND) for an unknown token.
+	// Repeat a call with maybe_repeated. It needs the certificate of a coordinator, or the role
+	// editor.
 	PingCheck(ctx context.Context, in *PingCheckRequest, opts ...grpc.CallOption) (*PingCheckResponse, error)
 }
 
@@ -297,28 +303,34 @@ type CheckServiceServer interface {
 	DeleteCheck(context.Context, *DeleteCheckRequest) (*DeleteCheckResponse, error)
 	// Lists the current state of targets, sorted by namespace, check, node and target.
 	ListCheckTargets(context.Context, *ListCheckTargetsRequest) (*ListCheckTargetsResponse, error)
-	// Sends every matching target, then SYNCED, and then each target whose verdict, reason or votes change. A slow client
-	// gets only the latest state of each target.
+	// Sends every matching target, then SYNCED, and then each target whose verdict, reason or votes
+	// change. A slow client gets only the latest state of each target.
 	WatchCheckTargets(*WatchCheckTargetsRequest, grpc.ServerStreamingServer[WatchCheckTargetsResponse]) error
-	// Returns the stored transitions and daily counters of one target, or fails with NotFound (NOT_FOUND).
+	// Returns the stored transitions and daily counters of one target, or fails with NotFound
+	// (NOT_FOUND).
 	GetCheckHistory(context.Context, *GetCheckHistoryRequest) (*GetCheckHistoryResponse, error)
 	// Returns the latency of one target in the last 30 days, or fails with NotFound (NOT_FOUND).
 	GetCheckSeries(context.Context, *GetCheckSeriesRequest) (*GetCheckSeriesResponse, error)
-	// Lists the outages of targets, newest first. It fails with NotFound (NOT_FOUND) if the filter has the namespace and the name
-	// of a missing check.
+	// Lists the outages of targets, newest first. It fails with NotFound (NOT_FOUND) if the filter
+	// has the namespace and the name of a missing check.
 	ListOutages(context.Context, *ListOutagesRequest) (*ListOutagesResponse, error)
-	// Lists the uptime and the outages of checks in one calendar month, sorted by namespace and name. It includes deleted checks, and
-	// leaves out those that did not exist in that month. A month that is in the future, or is no longer kept, is INVALID_ARGUMENT.
+	// Lists the uptime and the outages of checks in one calendar month, sorted by namespace and name.
+	// It includes deleted checks, and leaves out those that did not exist in that month. A month that
+	// is in the future, or is no longer kept, is INVALID_ARGUMENT.
 	ListCheckReports(context.Context, *ListCheckReportsRequest) (*ListCheckReportsResponse, error)
-	// Returns the latest attempts of a check's nodes, merged by time. They are lost when the coordinator restarts.
+	// Returns the latest attempts of a check's nodes, merged by time. They are lost when the
+	// coordinator restarts.
 	ListCheckResults(context.Context, *ListCheckResultsRequest) (*ListCheckResultsResponse, error)
 	// Sends each new attempt of a check's nodes.
 	WatchCheckResults(*WatchCheckResultsRequest, grpc.ServerStreamingServer[WatchCheckResultsResponse]) error
-	// Makes one attempt at each target from each node that would probe it, and stores nothing. It needs the role responder. It fails
-	// with FailedPrecondition (CANNOT_PROBE) if no node may probe the check, or if that needs more than 1,000 attempts.
+	// Makes one attempt at each target from each node that would probe it, and stores nothing. It
+	// needs the role responder. It fails with FailedPrecondition (CANNOT_PROBE) if no node may probe
+	// the check, or if that needs more than 1,000 attempts.
 	RunCheck(context.Context, *RunCheckRequest) (*RunCheckResponse, error)
-	// Passes on a ping of a push check, and responds after its write. It fails with NotFound (NOT_FOUND) for an unknown token.
-	// Repeat a call with maybe_repeated. It needs the certificate of a coordinator, or the role editor.
+	// Passes on a ping of a push check, and responds after its write. It fails with NotFound
+	// (NOT_FOUND) for an unknown token.
+	// Repeat a call with maybe_repeated. It needs the certificate of a coordinator, or the role
+	// editor.
 	PingCheck(context.Context, *PingCheckRequest) (*PingCheckResponse, error)
 	mustEmbedUnimplementedCheckServiceServer()
 }

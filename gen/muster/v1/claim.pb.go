@@ -135,8 +135,8 @@ func (ClaimPhase) EnumDescriptor() ([]byte, []int) {
 	return file_muster_v1_claim_proto_rawDescGZIP(), []int{1}
 }
 
-// PersistentVolumeClaim requests a directory that outlives pods. A deletion sets meta.delete_time. The claim and its data are
-// removed when no pod on a node refers to the claim.
+// PersistentVolumeClaim requests a directory that outlives pods. A deletion sets meta.delete_time.
+// The claim and its data are removed when no pod on a node refers to the claim.
 type PersistentVolumeClaim struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Standard object metadata.
@@ -205,10 +205,11 @@ type PersistentVolumeClaimSpec struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// At least one mode.
 	AccessModes []AccessMode `protobuf:"varint,1,rep,packed,name=access_modes,json=accessModes,proto3,enum=muster.v1.AccessMode" json:"access_modes,omitempty"`
-	// The storage class. "local", the default, is a directory on the node of the first pod that uses the claim. "shared" is
-	// a directory that all nodes mount.
+	// The storage class. "local", the default, is a directory on the node of the first pod that uses
+	// the claim. "shared" is a directory that all nodes mount.
 	StorageClassName string `protobuf:"bytes,2,opt,name=storage_class_name,json=storageClassName,proto3" json:"storage_class_name,omitempty"`
-	// The size, from 1 byte to 1 PiB. A project quota enforces it if the file system has them. Otherwise a pod gets a warning.
+	// The size, from 1 byte to 1 PiB. A project quota enforces it if the file system has them.
+	// Otherwise a pod gets a warning.
 	StorageBytes  int64 `protobuf:"varint,3,opt,name=storage_bytes,json=storageBytes,proto3" json:"storage_bytes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -272,7 +273,8 @@ type PersistentVolumeClaimStatus struct {
 	Phase ClaimPhase `protobuf:"varint,1,opt,name=phase,proto3,enum=muster.v1.ClaimPhase" json:"phase,omitempty"`
 	// The node that has the data. It is empty until a pod uses the claim, and for a shared claim.
 	Node string `protobuf:"bytes,2,opt,name=node,proto3" json:"node,omitempty"`
-	// Names the node and the directory that have data of an earlier claim with the same name. It is empty if there are none.
+	// Names the node and the directory that have data of an earlier claim with the same name. It is
+	// empty if there are none.
 	Warning       string `protobuf:"bytes,3,opt,name=warning,proto3" json:"warning,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -334,7 +336,8 @@ type PersistentVolume struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The node that has the data. For a shared claim, the node that must delete the data, or empty.
 	Node string `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
-	// The NodeInfo.data_dir_id of the only agent that may create the directory. It is empty if no agent may.
+	// The NodeInfo.data_dir_id of the only agent that may create the directory. It is empty if no
+	// agent may.
 	DataDirId string `protobuf:"bytes,2,opt,name=data_dir_id,json=dataDirId,proto3" json:"data_dir_id,omitempty"`
 	// True if the claim was deleted, so the node must delete the directory.
 	Released bool `protobuf:"varint,3,opt,name=released,proto3" json:"released,omitempty"`

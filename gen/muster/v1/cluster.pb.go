@@ -88,14 +88,16 @@ const (
 	Role_ROLE_VIEWER Role = 2
 	// Reads and writes objects, including Secrets. It cannot delete nodes.
 	Role_ROLE_EDITOR Role = 3
-	// Has the editor's permissions. It can also manage tokens and certificates, delete nodes, import and remove images, save
-	// snapshots and call Resume.
+	// Has the editor's permissions. It can also manage tokens and certificates, delete nodes, import
+	// and remove images, save snapshots and call Resume.
 	Role_ROLE_ADMIN Role = 4
 	// The role of an agent that only probes the targets of checks. It may read only its own checks.
 	Role_ROLE_OUTPOST Role = 5
-	// The role of a token with which another coordinator joins. A coordinator has full control of the cluster.
+	// The role of a token with which another coordinator joins. A coordinator has full control of the
+	// cluster.
 	Role_ROLE_COORDINATOR Role = 6
-	// Has the viewer's permissions. It can also silence and acknowledge alerts, post Incidents, run stored checks, and create plain checks.
+	// Has the viewer's permissions. It can also silence and acknowledge alerts, post Incidents, run
+	// stored checks, and create plain checks.
 	Role_ROLE_RESPONDER Role = 7
 )
 
@@ -218,8 +220,8 @@ type GetStatusResponse struct {
 	Probes map[string]int32 `protobuf:"bytes,13,rep,name=probes,proto3" json:"probes,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
 	// The number of probe results that this coordinator has received since it started.
 	ProbeResults int64 `protobuf:"varint,14,opt,name=probe_results,json=probeResults,proto3" json:"probe_results,omitempty"`
-	// The number of pods in each state: Ready, NotReady, Starting, CrashLooping, Unreachable, Unschedulable, Terminating,
-	// Succeeded and Failed.
+	// The number of pods in each state: Ready, NotReady, Starting, CrashLooping, Unreachable,
+	// Unschedulable, Terminating, Succeeded and Failed.
 	PodStates map[string]int32 `protobuf:"bytes,15,rep,name=pod_states,json=podStates,proto3" json:"pod_states,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
 	// The number of targets of checks with each verdict: Up, Warning, Down and Unknown.
 	CheckTargets map[string]int32 `protobuf:"bytes,16,rep,name=check_targets,json=checkTargets,proto3" json:"check_targets,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
@@ -229,11 +231,13 @@ type GetStatusResponse struct {
 	FailuresTolerated int32 `protobuf:"varint,18,opt,name=failures_tolerated,json=failuresTolerated,proto3" json:"failures_tolerated,omitempty"`
 	// The receivers of notifications, including the heartbeats.
 	Receivers []*Receiver `protobuf:"bytes,19,rep,name=receivers,proto3" json:"receivers,omitempty"`
-	// The number of targets whose latency is not kept, because of the setting --check-history-targets.
+	// The number of targets whose latency is not kept, because of the setting
+	// --check-history-targets.
 	TargetsWithoutHistory int32 `protobuf:"varint,20,opt,name=targets_without_history,json=targetsWithoutHistory,proto3" json:"targets_without_history,omitempty"`
 	// Facts about the warnings, for programs.
 	WarningDetails []*WarningDetail `protobuf:"bytes,21,rep,name=warning_details,json=warningDetails,proto3" json:"warning_details,omitempty"`
-	// The mode that the pod network uses now: "vxlan" or "direct". It is empty if no node is part of the pod network.
+	// The mode that the pod network uses now: "vxlan" or "direct". It is empty if no node is part of
+	// the pod network.
 	PodNetwork    string `protobuf:"bytes,22,opt,name=pod_network,json=podNetwork,proto3" json:"pod_network,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -701,9 +705,9 @@ func (x *ListFailoversResponse) GetFailovers() []*Failover {
 // ResumeRequest selects what to resume. An empty request resumes failover for the whole cluster.
 type ResumeRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Set this to "deployment/NAME" to let that Deployment's deferred restarts proceed, one at a time. The call fails
-	// with NotFound (NOT_FOUND) if the Deployment does not exist. It fails with FailedPrecondition (NOT_DEFERRED) if no
-	// restarts are deferred.
+	// Set this to "deployment/NAME" to let that Deployment's deferred restarts proceed, one at a
+	// time. The call fails with NotFound (NOT_FOUND) if the Deployment does not exist. It fails with
+	// FailedPrecondition (NOT_DEFERRED) if no restarts are deferred.
 	Target string `protobuf:"bytes,1,opt,name=target,proto3" json:"target,omitempty"`
 	// The namespace of the Deployment. It is required if the field target is set.
 	Namespace     string `protobuf:"bytes,2,opt,name=namespace,proto3" json:"namespace,omitempty"`
@@ -912,8 +916,9 @@ type CreateTokenRequest struct {
 	Uses int32 `protobuf:"varint,3,opt,name=uses,proto3" json:"uses,omitempty"`
 	// The labels of an outpost that joins with the token. Only the role OUTPOST may have them.
 	Labels map[string]string `protobuf:"bytes,4,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	// The token is for outposts without a lasting disk. It may replace an Unreachable outpost that has joined with an ephemeral token
-	// and the same labels. Each name counts as one use, and the lifetime may be 10 years. Only the role OUTPOST may have this.
+	// The token is for outposts without a lasting disk. It may replace an Unreachable outpost that
+	// has joined with an ephemeral token and the same labels. Each name counts as one use, and the
+	// lifetime may be 10 years. Only the role OUTPOST may have this.
 	Ephemeral     bool `protobuf:"varint,5,opt,name=ephemeral,proto3" json:"ephemeral,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

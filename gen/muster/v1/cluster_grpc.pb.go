@@ -42,22 +42,26 @@ type ClusterServiceClient interface {
 	ListMembers(ctx context.Context, in *ListMembersRequest, opts ...grpc.CallOption) (*ListMembersResponse, error)
 	// Lists the last 1,000 failovers, oldest first.
 	ListFailovers(ctx context.Context, in *ListFailoversRequest, opts ...grpc.CallOption) (*ListFailoversResponse, error)
-	// Resumes failover after it was frozen, or lets the deferred restarts of a Deployment proceed. A request to resume
-	// failover fails with FailedPrecondition (NOT_FROZEN) if failover is not frozen.
+	// Resumes failover after it was frozen, or lets the deferred restarts of a Deployment proceed. A
+	// request to resume failover fails with FailedPrecondition (NOT_FROZEN) if failover is not
+	// frozen.
 	Resume(ctx context.Context, in *ResumeRequest, opts ...grpc.CallOption) (*ResumeResponse, error)
-	// Creates a token for a join or a login. Its secret cannot be retrieved later. The API and metrics do not accept such a token:
-	// see CredentialService.CreateApiToken.
+	// Creates a token for a join or a login. Its secret cannot be retrieved later. The API and
+	// metrics do not accept such a token: see CredentialService.CreateApiToken.
 	CreateToken(ctx context.Context, in *CreateTokenRequest, opts ...grpc.CallOption) (*CreateTokenResponse, error)
 	// Lists the valid tokens without their secrets, including the named ones.
 	ListTokens(ctx context.Context, in *ListTokensRequest, opts ...grpc.CallOption) (*ListTokensResponse, error)
-	// Revokes one token, which may be a named one. Fails with NotFound (NOT_FOUND) if it does not exist.
+	// Revokes one token, which may be a named one. Fails with NotFound (NOT_FOUND) if it does not
+	// exist.
 	RevokeToken(ctx context.Context, in *RevokeTokenRequest, opts ...grpc.CallOption) (*RevokeTokenResponse, error)
-	// Exchanges a token for a user's client certificate. The call itself needs no client certificate. It refuses a named token
-	// for the API with PermissionDenied (TOKEN_ROLE).
+	// Exchanges a token for a user's client certificate. The call itself needs no client certificate.
+	// It refuses a named token for the API with PermissionDenied (TOKEN_ROLE).
 	Login(ctx context.Context, in *LoginRequest, opts ...grpc.CallOption) (*LoginResponse, error)
-	// Streams a consistent snapshot of the store, including the cluster's keys, in the file format of "muster snapshot".
-	// If the transfer takes too long, it fails with OutOfRange (REVISION_COMPACTED) and may be retried. If two other
-	// snapshots are in progress, it fails with ResourceExhausted (TOO_MANY_REQUESTS).
+	// Streams a consistent snapshot of the store, including the cluster's keys, in the file format of
+	// "muster snapshot".
+	// If the transfer takes too long, it fails with OutOfRange (REVISION_COMPACTED) and may be
+	// retried. If two other snapshots are in progress, it fails with ResourceExhausted
+	// (TOO_MANY_REQUESTS).
 	SaveSnapshot(ctx context.Context, in *SaveSnapshotRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[SaveSnapshotResponse], error)
 }
 
@@ -180,22 +184,26 @@ type ClusterServiceServer interface {
 	ListMembers(context.Context, *ListMembersRequest) (*ListMembersResponse, error)
 	// Lists the last 1,000 failovers, oldest first.
 	ListFailovers(context.Context, *ListFailoversRequest) (*ListFailoversResponse, error)
-	// Resumes failover after it was frozen, or lets the deferred restarts of a Deployment proceed. A request to resume
-	// failover fails with FailedPrecondition (NOT_FROZEN) if failover is not frozen.
+	// Resumes failover after it was frozen, or lets the deferred restarts of a Deployment proceed. A
+	// request to resume failover fails with FailedPrecondition (NOT_FROZEN) if failover is not
+	// frozen.
 	Resume(context.Context, *ResumeRequest) (*ResumeResponse, error)
-	// Creates a token for a join or a login. Its secret cannot be retrieved later. The API and metrics do not accept such a token:
-	// see CredentialService.CreateApiToken.
+	// Creates a token for a join or a login. Its secret cannot be retrieved later. The API and
+	// metrics do not accept such a token: see CredentialService.CreateApiToken.
 	CreateToken(context.Context, *CreateTokenRequest) (*CreateTokenResponse, error)
 	// Lists the valid tokens without their secrets, including the named ones.
 	ListTokens(context.Context, *ListTokensRequest) (*ListTokensResponse, error)
-	// Revokes one token, which may be a named one. Fails with NotFound (NOT_FOUND) if it does not exist.
+	// Revokes one token, which may be a named one. Fails with NotFound (NOT_FOUND) if it does not
+	// exist.
 	RevokeToken(context.Context, *RevokeTokenRequest) (*RevokeTokenResponse, error)
-	// Exchanges a token for a user's client certificate. The call itself needs no client certificate. It refuses a named token
-	// for the API with PermissionDenied (TOKEN_ROLE).
+	// Exchanges a token for a user's client certificate. The call itself needs no client certificate.
+	// It refuses a named token for the API with PermissionDenied (TOKEN_ROLE).
 	Login(context.Context, *LoginRequest) (*LoginResponse, error)
-	// Streams a consistent snapshot of the store, including the cluster's keys, in the file format of "muster snapshot".
-	// If the transfer takes too long, it fails with OutOfRange (REVISION_COMPACTED) and may be retried. If two other
-	// snapshots are in progress, it fails with ResourceExhausted (TOO_MANY_REQUESTS).
+	// Streams a consistent snapshot of the store, including the cluster's keys, in the file format of
+	// "muster snapshot".
+	// If the transfer takes too long, it fails with OutOfRange (REVISION_COMPACTED) and may be
+	// retried. If two other snapshots are in progress, it fails with ResourceExhausted
+	// (TOO_MANY_REQUESTS).
 	SaveSnapshot(*SaveSnapshotRequest, grpc.ServerStreamingServer[SaveSnapshotResponse]) error
 	mustEmbedUnimplementedClusterServiceServer()
 }

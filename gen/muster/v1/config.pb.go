@@ -21,12 +21,14 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// ConfigMap contains values that pods read as environment variables or files. If it is deleted, pods keep its last values.
+// ConfigMap contains values that pods read as environment variables or files. If it is deleted,
+// pods keep its last values.
 type ConfigMap struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Standard object metadata.
 	Meta *ObjectMeta `protobuf:"bytes,1,opt,name=meta,proto3" json:"meta,omitempty"`
-	// Text values. The total size of all keys and values, including binary_data, is limited to 512 KiB.
+	// Text values. The total size of all keys and values, including binary_data, is limited to 512
+	// KiB.
 	Data map[string]string `protobuf:"bytes,2,rep,name=data,proto3" json:"data,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// Binary values. Their keys must not appear in data.
 	BinaryData map[string][]byte `protobuf:"bytes,3,rep,name=binary_data,json=binaryData,proto3" json:"binary_data,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
@@ -94,7 +96,8 @@ func (x *ConfigMap) GetImmutable() bool {
 	return false
 }
 
-// Secret has confidential values. They are encrypted in the store and sent only to nodes whose pods use them.
+// Secret has confidential values. They are encrypted in the store and sent only to nodes whose pods
+// use them.
 // Reading a Secret requires the editor role. Pods keep the last values of a deleted Secret.
 type Secret struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -102,7 +105,8 @@ type Secret struct {
 	Meta *ObjectMeta `protobuf:"bytes,1,opt,name=meta,proto3" json:"meta,omitempty"`
 	// The confidential values. The total size of all keys and values is limited to 512 KiB.
 	Data map[string][]byte `protobuf:"bytes,2,rep,name=data,proto3" json:"data,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	// The Kubernetes type of the Secret, by default "Opaque". The set of types is open. It can't be updated.
+	// The Kubernetes type of the Secret, by default "Opaque". The set of types is open. It can't be
+	// updated.
 	Type string `protobuf:"bytes,3,opt,name=type,proto3" json:"type,omitempty"`
 	// If true, neither the data nor this field can be updated.
 	Immutable     bool `protobuf:"varint,4,opt,name=immutable,proto3" json:"immutable,omitempty"`
@@ -173,7 +177,8 @@ type SealedSecret struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The Secret's metadata, not encrypted.
 	Meta *ObjectMeta `protobuf:"bytes,1,opt,name=meta,proto3" json:"meta,omitempty"`
-	// The Secret without its metadata, encrypted with AES-256-GCM: the nonce followed by the ciphertext.
+	// The Secret without its metadata, encrypted with AES-256-GCM: the nonce followed by the
+	// ciphertext.
 	// The record's path in the store is the additional authenticated data.
 	Sealed []byte `protobuf:"bytes,2,opt,name=sealed,proto3" json:"sealed,omitempty"`
 	// Identifies the encryption key.

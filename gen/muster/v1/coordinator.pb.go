@@ -82,8 +82,9 @@ func (CoordinatorRole) EnumDescriptor() ([]byte, []int) {
 // GetLeaderRequest is the request of GetLeader.
 type GetLeaderRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The previous response. If it is set, the call waits for a change. It returns after 1 s at the latest, or after 1 min in a
-	// cluster with one coordinator. Nodes wait longer if there are many of them.
+	// The previous response. If it is set, the call waits for a change. It returns after 1 s at the
+	// latest, or after 1 min in a cluster with one coordinator. Nodes wait longer if there are many
+	// of them.
 	Previous      *GetLeaderResponse `protobuf:"bytes,1,opt,name=previous,proto3" json:"previous,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -129,7 +130,8 @@ func (x *GetLeaderRequest) GetPrevious() *GetLeaderResponse {
 // GetLeaderResponse is the response of GetLeader.
 type GetLeaderResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Identifies the leader's term. It is empty if the called coordinator has no contact with a leader.
+	// Identifies the leader's term. It is empty if the called coordinator has no contact with a
+	// leader.
 	Term string `protobuf:"bytes,1,opt,name=term,proto3" json:"term,omitempty"`
 	// Whether the called coordinator is the leader.
 	Leads bool `protobuf:"varint,2,opt,name=leads,proto3" json:"leads,omitempty"`
@@ -488,7 +490,8 @@ type DeleteCoordinatorRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The coordinator's name.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// Allows the removal of a running coordinator that leaves two voters. The loss of either then stops the cluster.
+	// Allows the removal of a running coordinator that leaves two voters. The loss of either then
+	// stops the cluster.
 	Force         bool `protobuf:"varint,2,opt,name=force,proto3" json:"force,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

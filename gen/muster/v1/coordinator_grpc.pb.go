@@ -29,17 +29,20 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// CoordinatorService lists and removes the coordinators of a cluster. One of them leads, and the others pass all calls on to it.
+// CoordinatorService lists and removes the coordinators of a cluster. One of them leads, and the
+// others pass all calls on to it.
 type CoordinatorServiceClient interface {
-	// Returns what the called coordinator knows about the leader. It works without a quorum, and it accepts every
-	// certificate of the cluster.
+	// Returns what the called coordinator knows about the leader. It works without a quorum, and it
+	// accepts every certificate of the cluster.
 	GetLeader(ctx context.Context, in *GetLeaderRequest, opts ...grpc.CallOption) (*GetLeaderResponse, error)
-	// Returns the time on the called coordinator's clock. It needs neither a certificate nor a quorum.
+	// Returns the time on the called coordinator's clock. It needs neither a certificate nor a
+	// quorum.
 	GetTime(ctx context.Context, in *GetTimeRequest, opts ...grpc.CallOption) (*GetTimeResponse, error)
 	// Lists the coordinators as the leader sees them.
 	ListCoordinators(ctx context.Context, in *ListCoordinatorsRequest, opts ...grpc.CallOption) (*ListCoordinatorsResponse, error)
-	// Removes a coordinator, which then exits. It fails with NotFound (NOT_FOUND) if there is none of this name. It fails with
-	// FailedPrecondition (QUORUM_RISK) if the others would have no quorum, or if the removal needs the field "force".
+	// Removes a coordinator, which then exits. It fails with NotFound (NOT_FOUND) if there is none of
+	// this name. It fails with FailedPrecondition (QUORUM_RISK) if the others would have no quorum,
+	// or if the removal needs the field "force".
 	DeleteCoordinator(ctx context.Context, in *DeleteCoordinatorRequest, opts ...grpc.CallOption) (*DeleteCoordinatorResponse, error)
 }
 
@@ -95,17 +98,20 @@ func (c *coordinatorServiceClient) DeleteCoordinator(ctx context.Context, in *De
 // All implementations must embed UnimplementedCoordinatorServiceServer
 // for forward compatibility.
 //
-// CoordinatorService lists and removes the coordinators of a cluster. One of them leads, and the others pass all calls on to it.
+// CoordinatorService lists and removes the coordinators of a cluster. One of them leads, and the
+// others pass all calls on to it.
 type CoordinatorServiceServer interface {
-	// Returns what the called coordinator knows about the leader. It works without a quorum, and it accepts every
-	// certificate of the cluster.
+	// Returns what the called coordinator knows about the leader. It works without a quorum, and it
+	// accepts every certificate of the cluster.
 	GetLeader(context.Context, *GetLeaderRequest) (*GetLeaderResponse, error)
-	// Returns the time on the called coordinator's clock. It needs neither a certificate nor a quorum.
+	// Returns the time on the called coordinator's clock. It needs neither a certificate nor a
+	// quorum.
 	GetTime(context.Context, *GetTimeRequest) (*GetTimeResponse, error)
 	// Lists the coordinators as the leader sees them.
 	ListCoordinators(context.Context, *ListCoordinatorsRequest) (*ListCoordinatorsResponse, error)
-	// Removes a coordinator, which then exits. It fails with NotFound (NOT_FOUND) if there is none of this name. It fails with
-	// FailedPrecondition (QUORUM_RISK) if the others would have no quorum, or if the removal needs the field "force".
+	// Removes a coordinator, which then exits. It fails with NotFound (NOT_FOUND) if there is none of
+	// this name. It fails with FailedPrecondition (QUORUM_RISK) if the others would have no quorum,
+	// or if the removal needs the field "force".
 	DeleteCoordinator(context.Context, *DeleteCoordinatorRequest) (*DeleteCoordinatorResponse, error)
 	mustEmbedUnimplementedCoordinatorServiceServer()
 }

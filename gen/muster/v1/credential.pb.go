@@ -28,11 +28,13 @@ type User struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The common name in the certificates, or the name of the tokens.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// The highest role among the certificates and tokens that are not revoked. It is not set if all are revoked.
+	// The highest role among the certificates and tokens that are not revoked. It is not set if all
+	// are revoked.
 	Role Role `protobuf:"varint,2,opt,name=role,proto3,enum=muster.v1.Role" json:"role,omitempty"`
 	// When the last certificate or token expires.
 	ExpireTime *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=expire_time,json=expireTime,proto3" json:"expire_time,omitempty"`
-	// True if all of the user's valid certificates, or all of the valid tokens, are older than the newest CA.
+	// True if all of the user's valid certificates, or all of the valid tokens, are older than the
+	// newest CA.
 	OldCa bool `protobuf:"varint,4,opt,name=old_ca,json=oldCa,proto3" json:"old_ca,omitempty"`
 	// The number of the user's valid named tokens.
 	TokenCount    int32 `protobuf:"varint,5,opt,name=token_count,json=tokenCount,proto3" json:"token_count,omitempty"`
@@ -237,7 +239,8 @@ func (x *RevokeUserRequest) GetName() string {
 // RevokeUserResponse is the response of RevokeUser.
 type RevokeUserResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Whether the cluster knew the name. An unknown one is revoked too, because a restore forgets the newest certificates.
+	// Whether the cluster knew the name. An unknown one is revoked too, because a restore forgets the
+	// newest certificates.
 	Known         bool `protobuf:"varint,1,opt,name=known,proto3" json:"known,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -283,7 +286,8 @@ func (x *RevokeUserResponse) GetKnown() bool {
 // CreateApiTokenRequest is the request of CreateApiToken.
 type CreateApiTokenRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The user's name, which the log and acknowledgements show: 1 to 64 letters, digits and characters of -_.@+. Required.
+	// The user's name, which the log and acknowledgements show: 1 to 64 letters, digits and
+	// characters of -_.@+. Required.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// VIEWER, RESPONDER, EDITOR or ADMIN. Required.
 	Role Role `protobuf:"varint,2,opt,name=role,proto3,enum=muster.v1.Role" json:"role,omitempty"`
@@ -347,7 +351,8 @@ func (x *CreateApiTokenRequest) GetTtl() *durationpb.Duration {
 // CreateApiTokenResponse is the response of CreateApiToken.
 type CreateApiTokenResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The token, for the header "authorization: Bearer TOKEN". It is "muster_api_" and 40 lower-case letters and digits.
+	// The token, for the header "authorization: Bearer TOKEN". It is "muster_api_" and 40 lower-case
+	// letters and digits.
 	Token string `protobuf:"bytes,1,opt,name=token,proto3" json:"token,omitempty"`
 	// When the token expires.
 	ExpireTime    *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=expire_time,json=expireTime,proto3" json:"expire_time,omitempty"`
@@ -542,9 +547,11 @@ type GetRotationResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// True between StartRotation and FinishRotation.
 	Started bool `protobuf:"varint,1,opt,name=started,proto3" json:"started,omitempty"`
-	// The coordinators that have not applied the last of these calls yet, in the order in which they will.
+	// The coordinators that have not applied the last of these calls yet, in the order in which they
+	// will.
 	PendingCoordinators []string `protobuf:"bytes,2,rep,name=pending_coordinators,json=pendingCoordinators,proto3" json:"pending_coordinators,omitempty"`
-	// The nodes and outposts that have not used a certificate of the new CA yet, sorted by name. It is empty unless started is true.
+	// The nodes and outposts that have not used a certificate of the new CA yet, sorted by name. It
+	// is empty unless started is true.
 	PendingNodes  []string `protobuf:"bytes,3,rep,name=pending_nodes,json=pendingNodes,proto3" json:"pending_nodes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -678,7 +685,8 @@ func (*StartRotationResponse) Descriptor() ([]byte, []int) {
 // FinishRotationRequest is the request of FinishRotation.
 type FinishRotationRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Whether to finish although nodes or users have no new certificate or named token. Each such node then needs a new join token.
+	// Whether to finish although nodes or users have no new certificate or named token. Each such
+	// node then needs a new join token.
 	Force         bool `protobuf:"varint,1,opt,name=force,proto3" json:"force,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

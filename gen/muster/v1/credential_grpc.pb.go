@@ -32,28 +32,34 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// CredentialService manages the certificates and named tokens of users, and replaces the cluster's CA and gossip key. All methods but
-// GetCaller need the role ADMIN.
+// CredentialService manages the certificates and named tokens of users, and replaces the cluster's
+// CA and gossip key. All methods but GetCaller need the role ADMIN.
 type CredentialServiceClient interface {
-	// Lists the users who got a certificate from Login in the last year, were revoked in that time, or have a valid named token.
+	// Lists the users who got a certificate from Login in the last year, were revoked in that time,
+	// or have a valid named token.
 	ListUsers(ctx context.Context, in *ListUsersRequest, opts ...grpc.CallOption) (*ListUsersResponse, error)
-	// Revokes all certificates and named tokens that were issued for a name so far. The open streams of a certificate end with
-	// PermissionDenied (CERTIFICATE_REVOKED), and those of a token with Unauthenticated (TOKEN_REVOKED).
+	// Revokes all certificates and named tokens that were issued for a name so far. The open streams
+	// of a certificate end with PermissionDenied (CERTIFICATE_REVOKED), and those of a token with
+	// Unauthenticated (TOKEN_REVOKED).
 	RevokeUser(ctx context.Context, in *RevokeUserRequest, opts ...grpc.CallOption) (*RevokeUserResponse, error)
-	// Creates a named token for the API. Its secret cannot be retrieved later. The name's other tokens stay valid. It fails with
-	// ResourceExhausted (TOO_MANY_TOKENS) if the cluster has 1,000 valid named tokens.
+	// Creates a named token for the API. Its secret cannot be retrieved later. The name's other
+	// tokens stay valid. It fails with ResourceExhausted (TOO_MANY_TOKENS) if the cluster has 1,000
+	// valid named tokens.
 	CreateApiToken(ctx context.Context, in *CreateApiTokenRequest, opts ...grpc.CallOption) (*CreateApiTokenResponse, error)
 	// Returns the user who makes the call. Every user may call it.
 	GetCaller(ctx context.Context, in *GetCallerRequest, opts ...grpc.CallOption) (*GetCallerResponse, error)
 	// Returns the progress of a rotation.
 	GetRotation(ctx context.Context, in *GetRotationRequest, opts ...grpc.CallOption) (*GetRotationResponse, error)
-	// Creates a new CA and a new gossip key. The old ones stay valid until FinishRotation. The coordinators switch one after the
-	// other, and then the nodes. It does nothing if a rotation has started already. It fails with FailedPrecondition
-	// (ROTATION_BLOCKED) unless all coordinators are reachable and have the same version.
+	// Creates a new CA and a new gossip key. The old ones stay valid until FinishRotation. The
+	// coordinators switch one after the other, and then the nodes. It does nothing if a rotation has
+	// started already. It fails with FailedPrecondition (ROTATION_BLOCKED) unless all coordinators
+	// are reachable and have the same version.
 	StartRotation(ctx context.Context, in *StartRotationRequest, opts ...grpc.CallOption) (*StartRotationResponse, error)
-	// Ends the trust in the old CA and the old gossip key. It does nothing if no rotation has started. It fails with
-	// FailedPrecondition (ROTATION_BLOCKED) if the caller, a coordinator, a node or a user has no certificate of the new CA yet.
-	// It also fails if a user has only named tokens from before the rotation, because it revokes those.
+	// Ends the trust in the old CA and the old gossip key. It does nothing if no rotation has
+	// started. It fails with FailedPrecondition (ROTATION_BLOCKED) if the caller, a coordinator, a
+	// node or a user has no certificate of the new CA yet.
+	// It also fails if a user has only named tokens from before the rotation, because it revokes
+	// those.
 	FinishRotation(ctx context.Context, in *FinishRotationRequest, opts ...grpc.CallOption) (*FinishRotationResponse, error)
 }
 
@@ -139,28 +145,34 @@ func (c *credentialServiceClient) FinishRotation(ctx context.Context, in *Finish
 // All implementations must embed UnimplementedCredentialServiceServer
 // for forward compatibility.
 //
-// CredentialService manages the certificates and named tokens of users, and replaces the cluster's CA and gossip key. All methods but
-// GetCaller need the role ADMIN.
+// CredentialService manages the certificates and named tokens of users, and replaces the cluster's
+// CA and gossip key. All methods but GetCaller need the role ADMIN.
 type CredentialServiceServer interface {
-	// Lists the users who got a certificate from Login in the last year, were revoked in that time, or have a valid named token.
+	// Lists the users who got a certificate from Login in the last year, were revoked in that time,
+	// or have a valid named token.
 	ListUsers(context.Context, *ListUsersRequest) (*ListUsersResponse, error)
-	// Revokes all certificates and named tokens that were issued for a name so far. The open streams of a certificate end with
-	// PermissionDenied (CERTIFICATE_REVOKED), and those of a token with Unauthenticated (TOKEN_REVOKED).
+	// Revokes all certificates and named tokens that were issued for a name so far. The open streams
+	// of a certificate end with PermissionDenied (CERTIFICATE_REVOKED), and those of a token with
+	// Unauthenticated (TOKEN_REVOKED).
 	RevokeUser(context.Context, *RevokeUserRequest) (*RevokeUserResponse, error)
-	// Creates a named token for the API. Its secret cannot be retrieved later. The name's other tokens stay valid. It fails with
-	// ResourceExhausted (TOO_MANY_TOKENS) if the cluster has 1,000 valid named tokens.
+	// Creates a named token for the API. Its secret cannot be retrieved later. The name's other
+	// tokens stay valid. It fails with ResourceExhausted (TOO_MANY_TOKENS) if the cluster has 1,000
+	// valid named tokens.
 	CreateApiToken(context.Context, *CreateApiTokenRequest) (*CreateApiTokenResponse, error)
 	// Returns the user who makes the call. Every user may call it.
 	GetCaller(context.Context, *GetCallerRequest) (*GetCallerResponse, error)
 	// Returns the progress of a rotation.
 	GetRotation(context.Context, *GetRotationRequest) (*GetRotationResponse, error)
-	// Creates a new CA and a new gossip key. The old ones stay valid until FinishRotation. The coordinators switch one after the
-	// other, and then the nodes. It does nothing if a rotation has started already. It fails with FailedPrecondition
-	// (ROTATION_BLOCKED) unless all coordinators are reachable and have the same version.
+	// Creates a new CA and a new gossip key. The old ones stay valid until FinishRotation. The
+	// coordinators switch one after the other, and then the nodes. It does nothing if a rotation has
+	// started already. It fails with FailedPrecondition (ROTATION_BLOCKED) unless all coordinators
+	// are reachable and have the same version.
 	StartRotation(context.Context, *StartRotationRequest) (*StartRotationResponse, error)
-	// Ends the trust in the old CA and the old gossip key. It does nothing if no rotation has started. It fails with
-	// FailedPrecondition (ROTATION_BLOCKED) if the caller, a coordinator, a node or a user has no certificate of the new CA yet.
-	// It also fails if a user has only named tokens from before the rotation, because it revokes those.
+	// Ends the trust in the old CA and the old gossip key. It does nothing if no rotation has
+	// started. It fails with FailedPrecondition (ROTATION_BLOCKED) if the caller, a coordinator, a
+	// node or a user has no certificate of the new CA yet.
+	// It also fails if a user has only named tokens from before the rotation, because it revokes
+	// those.
 	FinishRotation(context.Context, *FinishRotationRequest) (*FinishRotationResponse, error)
 	mustEmbedUnimplementedCredentialServiceServer()
 }

@@ -75,8 +75,8 @@ func (DaemonSetUpdateStrategy_Type) EnumDescriptor() ([]byte, []int) {
 	return file_muster_v1_daemonset_proto_rawDescGZIP(), []int{2, 0}
 }
 
-// DaemonSet keeps one pod on each node that its template selects. A deletion sets meta.delete_time, and removes the DaemonSet
-// after its pods.
+// DaemonSet keeps one pod on each node that its template selects. A deletion sets meta.delete_time,
+// and removes the DaemonSet after its pods.
 type DaemonSet struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Standard object metadata.
@@ -145,7 +145,8 @@ type DaemonSetSpec struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Selects the pods. It must match the template's labels and is immutable.
 	Selector *LabelSelector `protobuf:"bytes,1,opt,name=selector,proto3" json:"selector,omitempty"`
-	// The template from which pods are created. Its node name, node selector, node affinity and tolerations select the nodes.
+	// The template from which pods are created. Its node name, node selector, node affinity and
+	// tolerations select the nodes.
 	Template *PodTemplate `protobuf:"bytes,2,opt,name=template,proto3" json:"template,omitempty"`
 	// How pods of an old template are replaced.
 	UpdateStrategy *DaemonSetUpdateStrategy `protobuf:"bytes,3,opt,name=update_strategy,json=updateStrategy,proto3" json:"update_strategy,omitempty"`
@@ -222,8 +223,8 @@ func (x *DaemonSetSpec) GetRevisionHistoryLimit() int32 {
 	return 0
 }
 
-// DaemonSetUpdateStrategy defines how the pods of an old template are replaced. In a rolling update, exactly one of the two
-// limits must be 0. Percentages are at most 100, and are rounded up.
+// DaemonSetUpdateStrategy defines how the pods of an old template are replaced. In a rolling
+// update, exactly one of the two limits must be 0. Percentages are at most 100, and are rounded up.
 type DaemonSetUpdateStrategy struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The strategy, by default TYPE_ROLLING_UPDATE.
@@ -306,9 +307,11 @@ type DaemonSetStatus struct {
 	NumberAvailable int32 `protobuf:"varint,7,opt,name=number_available,json=numberAvailable,proto3" json:"number_available,omitempty"`
 	// The number of the current template in the history.
 	Revision int64 `protobuf:"varint,8,opt,name=revision,proto3" json:"revision,omitempty"`
-	// What the DaemonSet waits for, and how to end that wait, as text for people. It is empty if nothing blocks it.
+	// What the DaemonSet waits for, and how to end that wait, as text for people. It is empty if
+	// nothing blocks it.
 	Waiting string `protobuf:"bytes,9,opt,name=waiting,proto3" json:"waiting,omitempty"`
-	// The nodes that have been down since before the update to this revision. They do not block the update.
+	// The nodes that have been down since before the update to this revision. They do not block the
+	// update.
 	SkippedNodes  []string `protobuf:"bytes,10,rep,name=skipped_nodes,json=skippedNodes,proto3" json:"skipped_nodes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -421,7 +424,8 @@ type ListDaemonSetRevisionsRequest struct {
 	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	// The name. Required.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	// The number of items per page: by default 500, at most 5,000. A page also ends after about 2 MiB.
+	// The number of items per page: by default 500, at most 5,000. A page also ends after about 2
+	// MiB.
 	PageSize int32 `protobuf:"varint,3,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
 	// The next_page_token of the previous page, or empty for the first page.
 	PageToken     string `protobuf:"bytes,4,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`

@@ -46,7 +46,8 @@ type DaemonSetServiceClient interface {
 	UpdateDaemonSet(ctx context.Context, in *UpdateDaemonSetRequest, opts ...grpc.CallOption) (*UpdateDaemonSetResponse, error)
 	// Deletes one DaemonSet immediately.
 	DeleteDaemonSet(ctx context.Context, in *DeleteDaemonSetRequest, opts ...grpc.CallOption) (*DeleteDaemonSetResponse, error)
-	// Lists the revisions of a DaemonSet, oldest first. Fails with NotFound (NOT_FOUND) if it does not exist.
+	// Lists the revisions of a DaemonSet, oldest first. Fails with NotFound (NOT_FOUND) if it does
+	// not exist.
 	ListDaemonSetRevisions(ctx context.Context, in *ListDaemonSetRevisionsRequest, opts ...grpc.CallOption) (*ListDaemonSetRevisionsResponse, error)
 }
 
@@ -155,7 +156,8 @@ type DaemonSetServiceServer interface {
 	UpdateDaemonSet(context.Context, *UpdateDaemonSetRequest) (*UpdateDaemonSetResponse, error)
 	// Deletes one DaemonSet immediately.
 	DeleteDaemonSet(context.Context, *DeleteDaemonSetRequest) (*DeleteDaemonSetResponse, error)
-	// Lists the revisions of a DaemonSet, oldest first. Fails with NotFound (NOT_FOUND) if it does not exist.
+	// Lists the revisions of a DaemonSet, oldest first. Fails with NotFound (NOT_FOUND) if it does
+	// not exist.
 	ListDaemonSetRevisions(context.Context, *ListDaemonSetRevisionsRequest) (*ListDaemonSetRevisionsResponse, error)
 	mustEmbedUnimplementedDaemonSetServiceServer()
 }

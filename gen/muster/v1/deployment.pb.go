@@ -155,8 +155,8 @@ type DeploymentSpec struct {
 	MinReady *durationpb.Duration `protobuf:"bytes,11,opt,name=min_ready,json=minReady,proto3" json:"min_ready,omitempty"`
 	// How many old templates are kept. 0 to 100; default 10.
 	RevisionHistoryLimit *int32 `protobuf:"varint,12,opt,name=revision_history_limit,json=revisionHistoryLimit,proto3,oneof" json:"revision_history_limit,omitempty"`
-	// How long a rollout may stall before the Progressing condition becomes False. It must exceed min_ready and defaults
-	// to 10 min.
+	// How long a rollout may stall before the Progressing condition becomes False. It must exceed
+	// min_ready and defaults to 10 min.
 	ProgressDeadline *durationpb.Duration `protobuf:"bytes,13,opt,name=progress_deadline,json=progressDeadline,proto3" json:"progress_deadline,omitempty"`
 	// If true, the rollout of a new template is suspended. The number of pods is still maintained.
 	Paused        bool `protobuf:"varint,14,opt,name=paused,proto3" json:"paused,omitempty"`
@@ -255,12 +255,13 @@ type DeploymentStrategy struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The strategy, by default TYPE_ROLLING_UPDATE.
 	Type DeploymentStrategy_Type `protobuf:"varint,1,opt,name=type,proto3,enum=muster.v1.DeploymentStrategy_Type" json:"type,omitempty"`
-	// How many extra pods a rolling update may create. A percentage is rounded up. The default is 25%. This field must
-	// not be set with TYPE_RECREATE.
+	// How many extra pods a rolling update may create. A percentage is rounded up. The default is
+	// 25%. This field must not be set with TYPE_RECREATE.
 	MaxSurge *IntOrPercent `protobuf:"bytes,2,opt,name=max_surge,json=maxSurge,proto3" json:"max_surge,omitempty"`
-	// How many of the desired pods may be unavailable during a rolling update. A percentage (at most 100) is rounded
-	// down. The default is 25%. This field and max_surge must not both be 0. If both result in 0 pods after rounding, one
-	// pod may be unavailable. This field must not be set with TYPE_RECREATE.
+	// How many of the desired pods may be unavailable during a rolling update. A percentage (at
+	// most 100) is rounded down. The default is 25%. This field and max_surge must not both be 0. If
+	// both result in 0 pods after rounding, one pod may be unavailable. This field must not be set
+	// with TYPE_RECREATE.
 	MaxUnavailable *IntOrPercent `protobuf:"bytes,3,opt,name=max_unavailable,json=maxUnavailable,proto3" json:"max_unavailable,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
@@ -481,14 +482,15 @@ type DeploymentStatus struct {
 	ReadyReplicas int32 `protobuf:"varint,4,opt,name=ready_replicas,json=readyReplicas,proto3" json:"ready_replicas,omitempty"`
 	// The number of pods that have been ready for at least min_ready.
 	AvailableReplicas int32 `protobuf:"varint,5,opt,name=available_replicas,json=availableReplicas,proto3" json:"available_replicas,omitempty"`
-	// The conditions "Available" and "Progressing". The condition "RestartsDeferred" is added when restarts are first
-	// deferred.
+	// The conditions "Available" and "Progressing". The condition "RestartsDeferred" is added when
+	// restarts are first deferred.
 	Conditions []*Condition `protobuf:"bytes,6,rep,name=conditions,proto3" json:"conditions,omitempty"`
 	// The number of the latest ControllerRevision, or 0 if there is none yet.
 	Revision int64 `protobuf:"varint,10,opt,name=revision,proto3" json:"revision,omitempty"`
 	// When the rollout last made progress.
 	ProgressTime *timestamppb.Timestamp `protobuf:"bytes,11,opt,name=progress_time,json=progressTime,proto3" json:"progress_time,omitempty"`
-	// What the Deployment waits for, and how to end that wait, as text for people. It is empty if nothing blocks it.
+	// What the Deployment waits for, and how to end that wait, as text for people. It is empty if
+	// nothing blocks it.
 	Waiting       string `protobuf:"bytes,12,opt,name=waiting,proto3" json:"waiting,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -587,20 +589,24 @@ func (x *DeploymentStatus) GetWaiting() string {
 	return ""
 }
 
-// ControllerRevision records a current or past template of a Deployment, StatefulSet or DaemonSet. The leader writes it.
+// ControllerRevision records a current or past template of a Deployment, StatefulSet or DaemonSet.
+// The leader writes it.
 type ControllerRevision struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Starts at 1 and increases with every change of the template. A rollback assigns a new number to the old template.
+	// Starts at 1 and increases with every change of the template. A rollback assigns a new number to
+	// the old template.
 	Revision int64 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
 	// The template.
 	Template *PodTemplate `protobuf:"bytes,2,opt,name=template,proto3" json:"template,omitempty"`
 	// When the template was first seen.
 	CreateTime *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=create_time,json=createTime,proto3" json:"create_time,omitempty"`
-	// A copy of the owner's kubernetes.io/change-cause annotation, truncated to 1 KiB. It may be empty.
+	// A copy of the owner's kubernetes.io/change-cause annotation, truncated to 1 KiB. It may be
+	// empty.
 	ChangeCause string `protobuf:"bytes,4,opt,name=change_cause,json=changeCause,proto3" json:"change_cause,omitempty"`
 	// The UID of the workload that owns the revision.
 	OwnerUid string `protobuf:"bytes,5,opt,name=owner_uid,json=ownerUid,proto3" json:"owner_uid,omitempty"`
-	// The hash of the template. The revision's pods have it in the label pod-template-hash or controller-revision-hash.
+	// The hash of the template. The revision's pods have it in the label pod-template-hash or
+	// controller-revision-hash.
 	TemplateHash  string `protobuf:"bytes,6,opt,name=template_hash,json=templateHash,proto3" json:"template_hash,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -848,7 +854,8 @@ type ListDeploymentsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Selects the Deployments.
 	Filter *DeploymentFilter `protobuf:"bytes,1,opt,name=filter,proto3" json:"filter,omitempty"`
-	// The number of items per page: by default 500, at most 5,000. A page also ends after about 2 MiB.
+	// The number of items per page: by default 500, at most 5,000. A page also ends after about 2
+	// MiB.
 	PageSize int32 `protobuf:"varint,2,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
 	// The next_page_token of the previous page, or empty for the first page.
 	PageToken     string `protobuf:"bytes,3,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
@@ -976,7 +983,8 @@ type WatchDeploymentsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Selects the Deployments.
 	Filter *DeploymentFilter `protobuf:"bytes,1,opt,name=filter,proto3" json:"filter,omitempty"`
-	// The watch sends the changes after this revision. If the revision is 0, the watch first sends the existing objects.
+	// The watch sends the changes after this revision. If the revision is 0, the watch first sends
+	// the existing objects.
 	Revision      int64 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1214,8 +1222,9 @@ type UpdateDeploymentRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The complete desired object. The update fails if meta.revision is set and out of date.
 	Deployment *Deployment `protobuf:"bytes,1,opt,name=deployment,proto3" json:"deployment,omitempty"`
-	// If true, a missing Deployment is created. In addition, an existing Deployment keeps two values if the request omits
-	// them: spec.replicas and the template's kubectl.kubernetes.io/restartedAt annotation.
+	// If true, a missing Deployment is created. In addition, an existing Deployment keeps two values
+	// if the request omits them: spec.replicas and the template's kubectl.kubernetes.io/restartedAt
+	// annotation.
 	AllowMissing bool `protobuf:"varint,2,opt,name=allow_missing,json=allowMissing,proto3" json:"allow_missing,omitempty"`
 	// If true, the request is validated but nothing is stored.
 	ValidateOnly  bool `protobuf:"varint,3,opt,name=validate_only,json=validateOnly,proto3" json:"validate_only,omitempty"`
@@ -1473,7 +1482,8 @@ type ListDeploymentRevisionsRequest struct {
 	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	// The name. Required.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	// The number of items per page: by default 500, at most 5,000. A page also ends after about 2 MiB.
+	// The number of items per page: by default 500, at most 5,000. A page also ends after about 2
+	// MiB.
 	PageSize int32 `protobuf:"varint,3,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
 	// The next_page_token of the previous page, or empty for the first page.
 	PageToken     string `protobuf:"bytes,4,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`

@@ -38,15 +38,18 @@ type DeploymentServiceClient interface {
 	GetDeployment(ctx context.Context, in *GetDeploymentRequest, opts ...grpc.CallOption) (*GetDeploymentResponse, error)
 	// Lists Deployments, sorted by namespace and name.
 	ListDeployments(ctx context.Context, in *ListDeploymentsRequest, opts ...grpc.CallOption) (*ListDeploymentsResponse, error)
-	// Sends every matching Deployment, followed by a SYNCED message. After that, it sends each change. See WatchPods for details.
+	// Sends every matching Deployment, followed by a SYNCED message. After that, it sends each
+	// change. See WatchPods for details.
 	WatchDeployments(ctx context.Context, in *WatchDeploymentsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[WatchDeploymentsResponse], error)
-	// Creates a Deployment. Fails with AlreadyExists (ALREADY_EXISTS), or with InvalidArgument and BadRequest details.
+	// Creates a Deployment. Fails with AlreadyExists (ALREADY_EXISTS), or with InvalidArgument and
+	// BadRequest details.
 	CreateDeployment(ctx context.Context, in *CreateDeploymentRequest, opts ...grpc.CallOption) (*CreateDeploymentResponse, error)
 	// Replaces labels, annotations and spec. The selector is immutable.
 	UpdateDeployment(ctx context.Context, in *UpdateDeploymentRequest, opts ...grpc.CallOption) (*UpdateDeploymentResponse, error)
 	// Marks a Deployment for deletion. The Deployment is removed after its pods have been removed.
 	DeleteDeployment(ctx context.Context, in *DeleteDeploymentRequest, opts ...grpc.CallOption) (*DeleteDeploymentResponse, error)
-	// Lists the revisions of a Deployment, oldest first. Fails with NotFound (NOT_FOUND) if it does not exist.
+	// Lists the revisions of a Deployment, oldest first. Fails with NotFound (NOT_FOUND) if it does
+	// not exist.
 	ListDeploymentRevisions(ctx context.Context, in *ListDeploymentRevisionsRequest, opts ...grpc.CallOption) (*ListDeploymentRevisionsResponse, error)
 }
 
@@ -147,15 +150,18 @@ type DeploymentServiceServer interface {
 	GetDeployment(context.Context, *GetDeploymentRequest) (*GetDeploymentResponse, error)
 	// Lists Deployments, sorted by namespace and name.
 	ListDeployments(context.Context, *ListDeploymentsRequest) (*ListDeploymentsResponse, error)
-	// Sends every matching Deployment, followed by a SYNCED message. After that, it sends each change. See WatchPods for details.
+	// Sends every matching Deployment, followed by a SYNCED message. After that, it sends each
+	// change. See WatchPods for details.
 	WatchDeployments(*WatchDeploymentsRequest, grpc.ServerStreamingServer[WatchDeploymentsResponse]) error
-	// Creates a Deployment. Fails with AlreadyExists (ALREADY_EXISTS), or with InvalidArgument and BadRequest details.
+	// Creates a Deployment. Fails with AlreadyExists (ALREADY_EXISTS), or with InvalidArgument and
+	// BadRequest details.
 	CreateDeployment(context.Context, *CreateDeploymentRequest) (*CreateDeploymentResponse, error)
 	// Replaces labels, annotations and spec. The selector is immutable.
 	UpdateDeployment(context.Context, *UpdateDeploymentRequest) (*UpdateDeploymentResponse, error)
 	// Marks a Deployment for deletion. The Deployment is removed after its pods have been removed.
 	DeleteDeployment(context.Context, *DeleteDeploymentRequest) (*DeleteDeploymentResponse, error)
-	// Lists the revisions of a Deployment, oldest first. Fails with NotFound (NOT_FOUND) if it does not exist.
+	// Lists the revisions of a Deployment, oldest first. Fails with NotFound (NOT_FOUND) if it does
+	// not exist.
 	ListDeploymentRevisions(context.Context, *ListDeploymentRevisionsRequest) (*ListDeploymentRevisionsResponse, error)
 	mustEmbedUnimplementedDeploymentServiceServer()
 }

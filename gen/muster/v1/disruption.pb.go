@@ -27,7 +27,8 @@ type UnhealthyPodEvictionPolicy int32
 const (
 	// Selects the default, IF_HEALTHY_BUDGET.
 	UnhealthyPodEvictionPolicy_UNHEALTHY_POD_EVICTION_POLICY_UNSPECIFIED UnhealthyPodEvictionPolicy = 0
-	// The pod may be evicted only while enough other pods are healthy. A pending or finished pod may always be evicted.
+	// The pod may be evicted only while enough other pods are healthy. A pending or finished pod may
+	// always be evicted.
 	UnhealthyPodEvictionPolicy_UNHEALTHY_POD_EVICTION_POLICY_IF_HEALTHY_BUDGET UnhealthyPodEvictionPolicy = 1
 	// The pod may always be evicted.
 	UnhealthyPodEvictionPolicy_UNHEALTHY_POD_EVICTION_POLICY_ALWAYS_ALLOW UnhealthyPodEvictionPolicy = 2
@@ -138,14 +139,17 @@ func (x *PodDisruptionBudget) GetStatus() *PodDisruptionBudgetStatus {
 	return nil
 }
 
-// PodDisruptionBudgetSpec defines a budget. Exactly one of min_available and max_unavailable must be set.
+// PodDisruptionBudgetSpec defines a budget. Exactly one of min_available and max_unavailable must
+// be set.
 type PodDisruptionBudgetSpec struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// How many pods must stay healthy. A percentage (at most 100) is relative to status.expected_pods and is rounded up.
+	// How many pods must stay healthy. A percentage (at most 100) is relative to status.expected_pods
+	// and is rounded up.
 	MinAvailable *IntOrPercent `protobuf:"bytes,1,opt,name=min_available,json=minAvailable,proto3" json:"min_available,omitempty"`
 	// How many of the expected pods may be unhealthy. A percentage (at most 100) is rounded up.
 	MaxUnavailable *IntOrPercent `protobuf:"bytes,2,opt,name=max_unavailable,json=maxUnavailable,proto3" json:"max_unavailable,omitempty"`
-	// Selects pods in the budget's namespace. An unset selector matches no pods, and an empty selector matches all.
+	// Selects pods in the budget's namespace. An unset selector matches no pods, and an empty
+	// selector matches all.
 	Selector *LabelSelector `protobuf:"bytes,3,opt,name=selector,proto3" json:"selector,omitempty"`
 	// The default is IF_HEALTHY_BUDGET.
 	UnhealthyPodEvictionPolicy UnhealthyPodEvictionPolicy `protobuf:"varint,4,opt,name=unhealthy_pod_eviction_policy,json=unhealthyPodEvictionPolicy,proto3,enum=muster.v1.UnhealthyPodEvictionPolicy" json:"unhealthy_pod_eviction_policy,omitempty"`
@@ -220,8 +224,9 @@ type PodDisruptionBudgetStatus struct {
 	DesiredHealthy int32 `protobuf:"varint,2,opt,name=desired_healthy,json=desiredHealthy,proto3" json:"desired_healthy,omitempty"`
 	// The number of healthy pods that may be evicted now.
 	DisruptionsAllowed int32 `protobuf:"varint,3,opt,name=disruptions_allowed,json=disruptionsAllowed,proto3" json:"disruptions_allowed,omitempty"`
-	// The number of pods that should exist. Each workload with selected pods adds its desired replicas, and each selected
-	// pod without an owner adds 1. If min_available is an absolute number, this field counts the existing pods instead.
+	// The number of pods that should exist. Each workload with selected pods adds its desired
+	// replicas, and each selected pod without an owner adds 1. If min_available is an absolute
+	// number, this field counts the existing pods instead.
 	ExpectedPods  int32 `protobuf:"varint,4,opt,name=expected_pods,json=expectedPods,proto3" json:"expected_pods,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -285,8 +290,8 @@ func (x *PodDisruptionBudgetStatus) GetExpectedPods() int32 {
 	return 0
 }
 
-// BudgetState is the stored state of one PodDisruptionBudget. It is rewritten whenever one of the budget's pods is
-// evicted. This makes concurrent evictions conflict in the store.
+// BudgetState is the stored state of one PodDisruptionBudget. It is rewritten whenever one of the
+// budget's pods is evicted. This makes concurrent evictions conflict in the store.
 type BudgetState struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The budget's UID.

@@ -131,11 +131,13 @@ func (EventSource) EnumDescriptor() ([]byte, []int) {
 // Event records something that happened to an object. It expires an hour after its last update.
 type Event struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The event's name and the namespace of the involved object. Node events use the namespace "default".
+	// The event's name and the namespace of the involved object. Node events use the namespace
+	// "default".
 	Meta *ObjectMeta `protobuf:"bytes,1,opt,name=meta,proto3" json:"meta,omitempty"`
 	// The severity.
 	Type EventType `protobuf:"varint,11,opt,name=type,proto3,enum=muster.v1.EventType" json:"type,omitempty"`
-	// A machine-readable reason, from an open set. If Kubernetes has an equivalent event, muster uses the same reason.
+	// A machine-readable reason, from an open set. If Kubernetes has an equivalent event, muster uses
+	// the same reason.
 	Reason string `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
 	// A human-readable description of at most 1 KiB.
 	Message string `protobuf:"bytes,4,opt,name=message,proto3" json:"message,omitempty"`
@@ -562,7 +564,8 @@ type WatchEventsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Selects the events.
 	Filter *EventFilter `protobuf:"bytes,1,opt,name=filter,proto3" json:"filter,omitempty"`
-	// The watch sends the changes after this revision. If the revision is 0, the watch first sends the existing objects.
+	// The watch sends the changes after this revision. If the revision is 0, the watch first sends
+	// the existing objects.
 	Revision      int64 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -34,7 +34,8 @@ type EventServiceClient interface {
 	GetEvent(ctx context.Context, in *GetEventRequest, opts ...grpc.CallOption) (*GetEventResponse, error)
 	// Lists events, sorted by the time of their last occurrence, oldest first.
 	ListEvents(ctx context.Context, in *ListEventsRequest, opts ...grpc.CallOption) (*ListEventsResponse, error)
-	// Sends every matching event, followed by a SYNCED message. After that, it sends each change. See WatchPods for details.
+	// Sends every matching event, followed by a SYNCED message. After that, it sends each change. See
+	// WatchPods for details.
 	WatchEvents(ctx context.Context, in *WatchEventsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[WatchEventsResponse], error)
 }
 
@@ -95,7 +96,8 @@ type EventServiceServer interface {
 	GetEvent(context.Context, *GetEventRequest) (*GetEventResponse, error)
 	// Lists events, sorted by the time of their last occurrence, oldest first.
 	ListEvents(context.Context, *ListEventsRequest) (*ListEventsResponse, error)
-	// Sends every matching event, followed by a SYNCED message. After that, it sends each change. See WatchPods for details.
+	// Sends every matching event, followed by a SYNCED message. After that, it sends each change. See
+	// WatchPods for details.
 	WatchEvents(*WatchEventsRequest, grpc.ServerStreamingServer[WatchEventsResponse]) error
 	mustEmbedUnimplementedEventServiceServer()
 }

@@ -162,8 +162,8 @@ func (x *ListImagesRequest) GetNode() string {
 // ListImagesResponse is the response of ListImages.
 type ListImagesResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The images, most recently used first. If the list exceeds 4 MiB, the call fails with FailedPrecondition
-	// (IMAGE_FAILED).
+	// The images, most recently used first. If the list exceeds 4 MiB, the call fails with
+	// FailedPrecondition (IMAGE_FAILED).
 	Images        []*Image `protobuf:"bytes,1,rep,name=images,proto3" json:"images,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -307,8 +307,9 @@ func (x *PullImageResponse) GetImage() *Image {
 	return nil
 }
 
-// ImportImagesRequest contains a chunk of a tar archive. The archive must come from "docker save" or use the OCI
-// layout. It may be compressed with gzip or zstd. The end of the stream marks the end of the archive.
+// ImportImagesRequest contains a chunk of a tar archive. The archive must come from "docker save"
+// or use the OCI layout. It may be compressed with gzip or zstd. The end of the stream marks the
+// end of the archive.
 type ImportImagesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The node's name. It is required in the first message and ignored in the others.

@@ -29,7 +29,8 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// ImageService manages the images stored on one node, through the node's agent. All calls can fail with these errors:
+// ImageService manages the images stored on one node, through the node's agent. All calls can fail
+// with these errors:
 //   - NotFound (NOT_FOUND): the node is unknown.
 //   - Unavailable (NODE_UNREACHABLE): the node's agent is not connected.
 //   - FailedPrecondition (UNSUPPORTED): the node does not support container images.
@@ -37,12 +38,15 @@ const (
 type ImageServiceClient interface {
 	// Lists a node's images. Needs the viewer role.
 	ListImages(ctx context.Context, in *ListImagesRequest, opts ...grpc.CallOption) (*ListImagesResponse, error)
-	// Pulls an image with the node's own credentials, and returns when the image is ready to run. Needs the editor role.
+	// Pulls an image with the node's own credentials, and returns when the image is ready to run.
+	// Needs the editor role.
 	PullImage(ctx context.Context, in *PullImageRequest, opts ...grpc.CallOption) (*PullImageResponse, error)
-	// Stores the images from an archive. Needs the admin role, because an import can replace the image of any pod.
+	// Stores the images from an archive. Needs the admin role, because an import can replace the
+	// image of any pod.
 	ImportImages(ctx context.Context, opts ...grpc.CallOption) (grpc.ClientStreamingClient[ImportImagesRequest, ImportImagesResponse], error)
-	// Removes a tag. Removing an image's last tag also removes the image. Given a digest or an ID, the call removes the
-	// image. Fails with NotFound (IMAGE_NOT_FOUND) or FailedPrecondition (IMAGE_IN_USE). Needs the admin role.
+	// Removes a tag. Removing an image's last tag also removes the image. Given a digest or an ID,
+	// the call removes the image. Fails with NotFound (IMAGE_NOT_FOUND) or FailedPrecondition
+	// (IMAGE_IN_USE). Needs the admin role.
 	RemoveImage(ctx context.Context, in *RemoveImageRequest, opts ...grpc.CallOption) (*RemoveImageResponse, error)
 }
 
@@ -101,7 +105,8 @@ func (c *imageServiceClient) RemoveImage(ctx context.Context, in *RemoveImageReq
 // All implementations must embed UnimplementedImageServiceServer
 // for forward compatibility.
 //
-// ImageService manages the images stored on one node, through the node's agent. All calls can fail with these errors:
+// ImageService manages the images stored on one node, through the node's agent. All calls can fail
+// with these errors:
 //   - NotFound (NOT_FOUND): the node is unknown.
 //   - Unavailable (NODE_UNREACHABLE): the node's agent is not connected.
 //   - FailedPrecondition (UNSUPPORTED): the node does not support container images.
@@ -109,12 +114,15 @@ func (c *imageServiceClient) RemoveImage(ctx context.Context, in *RemoveImageReq
 type ImageServiceServer interface {
 	// Lists a node's images. Needs the viewer role.
 	ListImages(context.Context, *ListImagesRequest) (*ListImagesResponse, error)
-	// Pulls an image with the node's own credentials, and returns when the image is ready to run. Needs the editor role.
+	// Pulls an image with the node's own credentials, and returns when the image is ready to run.
+	// Needs the editor role.
 	PullImage(context.Context, *PullImageRequest) (*PullImageResponse, error)
-	// Stores the images from an archive. Needs the admin role, because an import can replace the image of any pod.
+	// Stores the images from an archive. Needs the admin role, because an import can replace the
+	// image of any pod.
 	ImportImages(grpc.ClientStreamingServer[ImportImagesRequest, ImportImagesResponse]) error
-	// Removes a tag. Removing an image's last tag also removes the image. Given a digest or an ID, the call removes the
-	// image. Fails with NotFound (IMAGE_NOT_FOUND) or FailedPrecondition (IMAGE_IN_USE). Needs the admin role.
+	// Removes a tag. Removing an image's last tag also removes the image. Given a digest or an ID,
+	// the call removes the image. Fails with NotFound (IMAGE_NOT_FOUND) or FailedPrecondition
+	// (IMAGE_IN_USE). Needs the admin role.
 	RemoveImage(context.Context, *RemoveImageRequest) (*RemoveImageResponse, error)
 	mustEmbedUnimplementedImageServiceServer()
 }

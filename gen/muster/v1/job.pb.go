@@ -80,7 +80,8 @@ func (ConcurrencyPolicy) EnumDescriptor() ([]byte, []int) {
 	return file_muster_v1_job_proto_rawDescGZIP(), []int{0}
 }
 
-// Job runs pods until a number of them have succeeded. A deletion sets meta.delete_time, and removes the Job after its pods.
+// Job runs pods until a number of them have succeeded. A deletion sets meta.delete_time, and
+// removes the Job after its pods.
 type Job struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Standard object metadata. The name has at most 63 bytes.
@@ -147,14 +148,16 @@ func (x *Job) GetStatus() *JobStatus {
 // JobSpec is the desired state of a Job.
 type JobSpec struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The template from which pods are created. Its restart policy must be Never or OnFailure. Immutable.
+	// The template from which pods are created. Its restart policy must be Never or OnFailure.
+	// Immutable.
 	Template *PodTemplate `protobuf:"bytes,1,opt,name=template,proto3" json:"template,omitempty"`
 	// How many pods may run at the same time. 0 to 10,000; default 1.
 	Parallelism *int32 `protobuf:"varint,2,opt,name=parallelism,proto3,oneof" json:"parallelism,omitempty"`
-	// How many pods must succeed. It defaults to 1 if parallelism is unset too. Otherwise, unset means that no pod is created after
-	// the first success. Immutable.
+	// How many pods must succeed. It defaults to 1 if parallelism is unset too. Otherwise, unset
+	// means that no pod is created after the first success. Immutable.
 	Completions *int32 `protobuf:"varint,3,opt,name=completions,proto3,oneof" json:"completions,omitempty"`
-	// If true, each pod gets an index below completions, which must be at most 100,000. Each index must succeed once. Immutable.
+	// If true, each pod gets an index below completions, which must be at most 100,000. Each index
+	// must succeed once. Immutable.
 	Indexed bool `protobuf:"varint,4,opt,name=indexed,proto3" json:"indexed,omitempty"`
 	// The number of retries. At least 0; default 6.
 	BackoffLimit *int32 `protobuf:"varint,5,opt,name=backoff_limit,json=backoffLimit,proto3,oneof" json:"backoff_limit,omitempty"`
@@ -254,12 +257,14 @@ func (x *JobSpec) GetSuspend() bool {
 	return false
 }
 
-// JobStatus is the observed state of a Job. It counts each pod once, so a finished pod may be deleted.
+// JobStatus is the observed state of a Job. It counts each pod once, so a finished pod may be
+// deleted.
 type JobStatus struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The generation of the spec that this status describes.
 	ObservedGeneration int64 `protobuf:"varint,1,opt,name=observed_generation,json=observedGeneration,proto3" json:"observed_generation,omitempty"`
-	// The types are Suspended, Complete, FailureTarget and Failed. FailureTarget becomes Failed when all pods have stopped.
+	// The types are Suspended, Complete, FailureTarget and Failed. FailureTarget becomes Failed when
+	// all pods have stopped.
 	Conditions []*Condition `protobuf:"bytes,2,rep,name=conditions,proto3" json:"conditions,omitempty"`
 	// When the Job was last started or resumed.
 	StartTime *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=start_time,json=startTime,proto3" json:"start_time,omitempty"`
@@ -277,7 +282,8 @@ type JobStatus struct {
 	Failed int32 `protobuf:"varint,9,opt,name=failed,proto3" json:"failed,omitempty"`
 	// The indexes that have succeeded, such as "0-4,7".
 	CompletedIndexes string `protobuf:"bytes,10,opt,name=completed_indexes,json=completedIndexes,proto3" json:"completed_indexes,omitempty"`
-	// The number that counts against backoff_limit. Unlike in "failed", the pods that were lost with one node count once.
+	// The number that counts against backoff_limit. Unlike in "failed", the pods that were lost with
+	// one node count once.
 	Failures int32 `protobuf:"varint,11,opt,name=failures,proto3" json:"failures,omitempty"`
 	// The number of failures since the last success.
 	ConsecutiveFailures int32 `protobuf:"varint,12,opt,name=consecutive_failures,json=consecutiveFailures,proto3" json:"consecutive_failures,omitempty"`
@@ -287,9 +293,11 @@ type JobStatus struct {
 	NextPod int64 `protobuf:"varint,14,opt,name=next_pod,json=nextPod,proto3" json:"next_pod,omitempty"`
 	// The numbers of those pods that have no result yet.
 	UncountedPods []int64 `protobuf:"varint,15,rep,packed,name=uncounted_pods,json=uncountedPods,proto3" json:"uncounted_pods,omitempty"`
-	// What the Job waits for, and how to end that wait, as text for people. It is empty if nothing blocks it.
+	// What the Job waits for, and how to end that wait, as text for people. It is empty if nothing
+	// blocks it.
 	Waiting string `protobuf:"bytes,16,opt,name=waiting,proto3" json:"waiting,omitempty"`
-	// Replaces uncounted_pods for the pods that stop for a suspension or a lower parallelism. Only their success counts.
+	// Replaces uncounted_pods for the pods that stop for a suspension or a lower parallelism. Only
+	// their success counts.
 	DismissedPods []int64 `protobuf:"varint,17,rep,packed,name=dismissed_pods,json=dismissedPods,proto3" json:"dismissed_pods,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -444,7 +452,8 @@ func (x *JobStatus) GetDismissedPods() []int64 {
 	return nil
 }
 
-// CronJob creates Jobs on a schedule. A deletion sets meta.delete_time, and removes the CronJob after its Jobs.
+// CronJob creates Jobs on a schedule. A deletion sets meta.delete_time, and removes the CronJob
+// after its Jobs.
 type CronJob struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Standard object metadata. The name has at most 52 bytes.
@@ -690,13 +699,15 @@ type CronJobStatus struct {
 	LastScheduleTime *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=last_schedule_time,json=lastScheduleTime,proto3" json:"last_schedule_time,omitempty"`
 	// When a Job last completed.
 	LastSuccessfulTime *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=last_successful_time,json=lastSuccessfulTime,proto3" json:"last_successful_time,omitempty"`
-	// What the CronJob waits for, and how to end that wait, as text for people. It is empty if nothing blocks it.
+	// What the CronJob waits for, and how to end that wait, as text for people. It is empty if
+	// nothing blocks it.
 	Waiting string `protobuf:"bytes,4,opt,name=waiting,proto3" json:"waiting,omitempty"`
 	// The schedule and time zone that the leader has last seen.
 	ObservedSchedule string `protobuf:"bytes,5,opt,name=observed_schedule,json=observedSchedule,proto3" json:"observed_schedule,omitempty"`
 	// The time of the last skipped run or change of the schedule. Only later runs can start.
 	SkippedUntil *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=skipped_until,json=skippedUntil,proto3" json:"skipped_until,omitempty"`
-	// Since when runs are due without the start of a pod. It is unset during a suspension, and while a Job runs on a Ready node.
+	// Since when runs are due without the start of a pod. It is unset during a suspension, and while
+	// a Job runs on a Ready node.
 	MissedSince *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=missed_since,json=missedSince,proto3" json:"missed_since,omitempty"`
 	// Whether spec.suspend was true when the leader last looked at the CronJob.
 	Suspended     bool `protobuf:"varint,8,opt,name=suspended,proto3" json:"suspended,omitempty"`

@@ -83,8 +83,9 @@ func (ConditionStatus) EnumDescriptor() ([]byte, []int) {
 
 // ChangeType is the type of a watch event.
 //
-// A client can resume a watch from the revision of an event. It then receives all later changes, possibly with
-// duplicates. Events before SYNCED have revision 0, so resuming from them restarts the watch from the beginning.
+// A client can resume a watch from the revision of an event. It then receives all later changes,
+// possibly with duplicates. Events before SYNCED have revision 0, so resuming from them restarts
+// the watch from the beginning.
 // WatchEndpoints and WatchProbes cannot resume: they always start with all matching objects.
 type ChangeType int32
 
@@ -95,11 +96,11 @@ const (
 	ChangeType_CHANGE_TYPE_ADDED ChangeType = 1
 	// The object changed. A resumed watch may also report a new object with this type.
 	ChangeType_CHANGE_TYPE_MODIFIED ChangeType = 2
-	// The object was deleted or no longer matches the filter. The event contains its last known state. In a resumed
-	// watch, the event may contain only the namespace and name.
+	// The object was deleted or no longer matches the filter. The event contains its last known
+	// state. In a resumed watch, the event may contain only the namespace and name.
 	ChangeType_CHANGE_TYPE_DELETED ChangeType = 3
-	// The initial list is complete. This event is sent once and contains no object. A resumed watch does not send it,
-	// except for WatchEndpoints.
+	// The initial list is complete. This event is sent once and contains no object. A resumed watch
+	// does not send it, except for WatchEndpoints.
 	ChangeType_CHANGE_TYPE_SYNCED ChangeType = 4
 )
 
@@ -158,7 +159,8 @@ const (
 	WriteResult_WRITE_RESULT_CREATED WriteResult = 1
 	// The object was changed.
 	WriteResult_WRITE_RESULT_CONFIGURED WriteResult = 2
-	// Nothing was written, because the object was equal to the stored object after defaults were applied.
+	// Nothing was written, because the object was equal to the stored object after defaults were
+	// applied.
 	WriteResult_WRITE_RESULT_UNCHANGED WriteResult = 3
 )
 
@@ -217,9 +219,11 @@ const (
 	WarningReason_WARNING_REASON_NO_RECEIVER WarningReason = 2
 	// A receiver fails, or has missed alerts. Only GetStatus uses this reason.
 	WarningReason_WARNING_REASON_RECEIVER_FAILS WarningReason = 3
-	// All ready replicas of a workload share a node, although another node could take one. Only GetStatus uses this reason.
+	// All ready replicas of a workload share a node, although another node could take one. Only
+	// GetStatus uses this reason.
 	WarningReason_WARNING_REASON_REPLICAS_ON_ONE_NODE WarningReason = 4
-	// The pod network works, but machines outside the cluster may reach it or read its traffic. Only GetStatus uses this reason.
+	// The pod network works, but machines outside the cluster may reach it or read its traffic. Only
+	// GetStatus uses this reason.
 	WarningReason_WARNING_REASON_POD_NETWORK_EXPOSED WarningReason = 5
 )
 
@@ -334,14 +338,17 @@ func (LabelExpression_Operator) EnumDescriptor() ([]byte, []int) {
 // ObjectMeta is the metadata common to all objects.
 type ObjectMeta struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The object's namespace, a DNS-1123 label of at most 63 characters. An empty value means "default". Nodes have no namespace.
+	// The object's namespace, a DNS-1123 label of at most 63 characters. An empty value means
+	// "default". Nodes have no namespace.
 	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
-	// The object's name, a DNS-1123 subdomain of at most 253 characters. It is unique among the objects of the same kind
-	// in a namespace.
+	// The object's name, a DNS-1123 subdomain of at most 253 characters. It is unique among the
+	// objects of the same kind in a namespace.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	// A random UUID that the coordinator assigns at creation. In a write, it must be empty or match the stored UID.
+	// A random UUID that the coordinator assigns at creation. In a write, it must be empty or match
+	// the stored UID.
 	Uid string `protobuf:"bytes,3,opt,name=uid,proto3" json:"uid,omitempty"`
-	// Labels, as in Kubernetes. A key has at most 63 characters, plus an optional prefix. A value has at most 63 characters.
+	// Labels, as in Kubernetes. A key has at most 63 characters, plus an optional prefix. A value has
+	// at most 63 characters.
 	Labels map[string]string `protobuf:"bytes,4,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// Kubernetes annotations, limited to 256 KiB in total.
 	Annotations map[string]string `protobuf:"bytes,5,rep,name=annotations,proto3" json:"annotations,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
@@ -353,15 +360,17 @@ type ObjectMeta struct {
 	DeleteGrace *durationpb.Duration `protobuf:"bytes,8,opt,name=delete_grace,json=deleteGrace,proto3" json:"delete_grace,omitempty"`
 	// The workload that created the object. It is unset if a user created it.
 	Owner *OwnerReference `protobuf:"bytes,9,opt,name=owner,proto3" json:"owner,omitempty"`
-	// Starts at 1 and increases with every update that changes the object. Unlike in Kubernetes, changes to labels and
-	// annotations count too. Changes to the status do not count.
+	// Starts at 1 and increases with every update that changes the object. Unlike in Kubernetes,
+	// changes to labels and annotations count too. Changes to the status do not count.
 	Generation int64 `protobuf:"varint,10,opt,name=generation,proto3" json:"generation,omitempty"`
-	// The store revision of the last change to any part of the object. An update with a non-zero revision fails if the
-	// object's metadata or spec has changed since that revision.
+	// The store revision of the last change to any part of the object. An update with a non-zero
+	// revision fails if the object's metadata or spec has changed since that revision.
 	Revision int64 `protobuf:"varint,11,opt,name=revision,proto3" json:"revision,omitempty"`
-	// If a new object has no name, the coordinator appends five random characters to at most 58 bytes of this prefix.
+	// If a new object has no name, the coordinator appends five random characters to at most 58 bytes
+	// of this prefix.
 	GenerateName string `protobuf:"bytes,12,opt,name=generate_name,json=generateName,proto3" json:"generate_name,omitempty"`
-	// The quantities that the manifest wrote with another kind of suffix than the shortest form, such as "67108864" for "64Mi".
+	// The quantities that the manifest wrote with another kind of suffix than the shortest form, such
+	// as "67108864" for "64Mi".
 	// They affect only the object's Kubernetes form, and are limited to 256 KiB in total.
 	Quantities    []string `protobuf:"bytes,13,rep,name=quantities,proto3" json:"quantities,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -635,7 +644,8 @@ func (x *ObjectReference) GetFieldPath() string {
 	return ""
 }
 
-// LabelSelector is a set of requirements that must all be met. An empty selector matches everything.
+// LabelSelector is a set of requirements that must all be met. An empty selector matches
+// everything.
 type LabelSelector struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Labels that must have these values.
@@ -697,7 +707,8 @@ type LabelExpression struct {
 	Key string `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
 	// The comparison to perform.
 	Operator LabelExpression_Operator `protobuf:"varint,2,opt,name=operator,proto3,enum=muster.v1.LabelExpression_Operator" json:"operator,omitempty"`
-	// The values to compare with. IN and NOT_IN need at least one value. For the other operators, the list must be empty.
+	// The values to compare with. IN and NOT_IN need at least one value. For the other operators, the
+	// list must be empty.
 	Values        []string `protobuf:"bytes,3,rep,name=values,proto3" json:"values,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -761,7 +772,8 @@ type Condition struct {
 	Type string `protobuf:"bytes,1,opt,name=type,proto3" json:"type,omitempty"`
 	// Whether the condition holds.
 	Status ConditionStatus `protobuf:"varint,6,opt,name=status,proto3,enum=muster.v1.ConditionStatus" json:"status,omitempty"`
-	// An optional machine-readable reason for the status. As in Kubernetes, the set of reasons is open.
+	// An optional machine-readable reason for the status. As in Kubernetes, the set of reasons is
+	// open.
 	Reason string `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
 	// An optional human-readable explanation.
 	Message string `protobuf:"bytes,4,opt,name=message,proto3" json:"message,omitempty"`
@@ -843,7 +855,8 @@ type WarningDetail struct {
 	Index int32 `protobuf:"varint,1,opt,name=index,proto3" json:"index,omitempty"`
 	// The kind of problem, if it is one that has a name.
 	Reason WarningReason `protobuf:"varint,2,opt,name=reason,proto3,enum=muster.v1.WarningReason" json:"reason,omitempty"`
-	// The path of the field that the warning is about, such as spec.receivers. It is empty in GetStatus.
+	// The path of the field that the warning is about, such as spec.receivers. It is empty in
+	// GetStatus.
 	Field string `protobuf:"bytes,3,opt,name=field,proto3" json:"field,omitempty"`
 	// The object that the field refers to. It is set only with the reason MISSING_OBJECT.
 	MissingObject *ObjectReference `protobuf:"bytes,4,opt,name=missing_object,json=missingObject,proto3" json:"missing_object,omitempty"`
@@ -922,8 +935,8 @@ var file_muster_v1_meta_proto_extTypes = []protoimpl.ExtensionInfo{
 
 // Extension fields to descriptorpb.EnumValueOptions.
 var (
-	// The spelling of an enum value in manifests and in the output of the command line, such as "ClusterIP". The default is the value's
-	// name in lower case, without the prefix of its enum.
+	// The spelling of an enum value in manifests and in the output of the command line, such as
+	// "ClusterIP". The default is the value's name in lower case, without the prefix of its enum.
 	//
 	// optional string text = 50000;
 	E_Text = &file_muster_v1_meta_proto_extTypes[0]

@@ -204,7 +204,8 @@ const (
 	NodeVerdict_NODE_VERDICT_AGENT_DOWN NodeVerdict = 3
 	// The node is considered dead, and its pods fail over.
 	NodeVerdict_NODE_VERDICT_LOST NodeVerdict = 4
-	// The agent renews its lease, but the other nodes can't reach the node. Its pods leave their Services, and move 30s later.
+	// The agent renews its lease, but the other nodes can't reach the node. Its pods leave their
+	// Services, and move 30s later.
 	NodeVerdict_NODE_VERDICT_PARTITIONED NodeVerdict = 5
 )
 
@@ -564,9 +565,11 @@ const (
 	LeaseState_LEASE_STATE_UNSPECIFIED LeaseState = 0
 	// The lease can be renewed.
 	LeaseState_LEASE_STATE_OPEN LeaseState = 1
-	// The leader has requested that the lease be sealed. The coordinator in NodeLease.owner has not confirmed this yet.
+	// The leader has requested that the lease be sealed. The coordinator in NodeLease.owner has not
+	// confirmed this yet.
 	LeaseState_LEASE_STATE_SEALING LeaseState = 2
-	// The coordinator that granted the lease will not acknowledge any more renewals from this session.
+	// The coordinator that granted the lease will not acknowledge any more renewals from this
+	// session.
 	LeaseState_LEASE_STATE_SEALED LeaseState = 3
 )
 
@@ -618,9 +621,11 @@ type Node struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Standard object metadata. Nodes have no namespace.
 	Meta *ObjectMeta `protobuf:"bytes,1,opt,name=meta,proto3" json:"meta,omitempty"`
-	// If true, new pods are kept off the node, unless they tolerate the taint node.kubernetes.io/unschedulable.
+	// If true, new pods are kept off the node, unless they tolerate the taint
+	// node.kubernetes.io/unschedulable.
 	Unschedulable bool `protobuf:"varint,2,opt,name=unschedulable,proto3" json:"unschedulable,omitempty"`
-	// The information that the agent reports. It is unset until the agent first connects. Ignored in writes.
+	// The information that the agent reports. It is unset until the agent first connects. Ignored in
+	// writes.
 	Info *NodeInfo `protobuf:"bytes,3,opt,name=info,proto3" json:"info,omitempty"`
 	// The leader's assessment of the node's health. Ignored in writes.
 	Status *NodeStatus `protobuf:"bytes,4,opt,name=status,proto3" json:"status,omitempty"`
@@ -630,13 +635,15 @@ type Node struct {
 	SessionUp bool `protobuf:"varint,6,opt,name=session_up,json=sessionUp,proto3" json:"session_up,omitempty"`
 	// The number of pods bound to the node. Ignored in writes.
 	Pods int32 `protobuf:"varint,7,opt,name=pods,proto3" json:"pods,omitempty"`
-	// The node's pod subnet, such as 10.77.3.0/24. It is empty if none is allocated. Ignored in writes.
+	// The node's pod subnet, such as 10.77.3.0/24. It is empty if none is allocated. Ignored in
+	// writes.
 	PodCidr string `protobuf:"bytes,8,opt,name=pod_cidr,json=podCidr,proto3" json:"pod_cidr,omitempty"`
 	// Up to 64 taints. A taint keeps pods off the node unless they tolerate it.
 	Taints []*Taint `protobuf:"bytes,20,rep,name=taints,proto3" json:"taints,omitempty"`
-	// Until this time, neither the node nor a coordinator at its address raises an alert. SetDrainEnd sets it. So does the leader, to 30
-	// minutes from now, when a cordoned node without this time is empty. It stays after it has passed, and is removed when the node
-	// becomes schedulable. Ignored in writes.
+	// Until this time, neither the node nor a coordinator at its address raises an alert. SetDrainEnd
+	// sets it. So does the leader, to 30 minutes from now, when a cordoned node without this time is
+	// empty. It stays after it has passed, and is removed when the node becomes schedulable. Ignored
+	// in writes.
 	DrainEndTime  *timestamppb.Timestamp `protobuf:"bytes,21,opt,name=drain_end_time,json=drainEndTime,proto3" json:"drain_end_time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -753,7 +760,8 @@ type NodeInfo struct {
 	GossipAddress string `protobuf:"bytes,3,opt,name=gossip_address,json=gossipAddress,proto3" json:"gossip_address,omitempty"`
 	// The address at which the agent serves metrics and health checks, as HOST:PORT.
 	HttpAddress string `protobuf:"bytes,4,opt,name=http_address,json=httpAddress,proto3" json:"http_address,omitempty"`
-	// The agent's built-in labels, such as kubernetes.io/hostname, and the labels given with --labels.
+	// The agent's built-in labels, such as kubernetes.io/hostname, and the labels given with
+	// --labels.
 	Labels map[string]string `protobuf:"bytes,5,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// The resources available to pods: the capacity without the agent's --system-reserved.
 	Allocatable *ResourceList `protobuf:"bytes,6,opt,name=allocatable,proto3" json:"allocatable,omitempty"`
@@ -765,8 +773,9 @@ type NodeInfo struct {
 	Isolation Isolation `protobuf:"varint,36,opt,name=isolation,proto3,enum=muster.v1.Isolation" json:"isolation,omitempty"`
 	// What the node does with a container's image.
 	Images ImageMode `protobuf:"varint,37,opt,name=images,proto3,enum=muster.v1.ImageMode" json:"images,omitempty"`
-	// The first loopback /24 subnet from which the node's pods get their addresses, such as 127.77.1.0. A node with over
-	// 250 pods uses further subnets. It is empty if the node has no such subnet.
+	// The first loopback /24 subnet from which the node's pods get their addresses, such as
+	// 127.77.1.0. A node with over 250 pods uses further subnets. It is empty if the node has no such
+	// subnet.
 	PodNet string `protobuf:"bytes,11,opt,name=pod_net,json=podNet,proto3" json:"pod_net,omitempty"`
 	// The kernel's boot ID.
 	BootId string `protobuf:"bytes,12,opt,name=boot_id,json=bootId,proto3" json:"boot_id,omitempty"`
@@ -782,55 +791,68 @@ type NodeInfo struct {
 	Kernel string `protobuf:"bytes,17,opt,name=kernel,proto3" json:"kernel,omitempty"`
 	// Whether the node is part of the cluster's flat pod network.
 	Network NetworkMode `protobuf:"varint,38,opt,name=network,proto3,enum=muster.v1.NetworkMode" json:"network,omitempty"`
-	// Whether the node allows privileged pods. Such pods may use UID or GID 0, use host namespaces, have capabilities
-	// other than NET_BIND_SERVICE, and mount any host path. A container that runs from an image needs no privilege for
-	// UID 0, GID 0 or the default capabilities other than AUDIT_WRITE, MKNOD and NET_RAW.
+	// Whether the node allows privileged pods. Such pods may use UID or GID 0, use host namespaces,
+	// have capabilities other than NET_BIND_SERVICE, and mount any host path. A container that runs
+	// from an image needs no privilege for UID 0, GID 0 or the default capabilities other than
+	// AUDIT_WRITE, MKNOD and NET_RAW.
 	PrivilegedPods bool `protobuf:"varint,19,opt,name=privileged_pods,json=privilegedPods,proto3" json:"privileged_pods,omitempty"`
 	// Up to 256 files and directory trees that pods may mount if privileged_pods is false.
 	HostPathAllow []string `protobuf:"bytes,20,rep,name=host_path_allow,json=hostPathAllow,proto3" json:"host_path_allow,omitempty"`
-	// Why the node cannot start pods, for example because its disk is full. It is normally empty. Running pods are not affected.
+	// Why the node cannot start pods, for example because its disk is full. It is normally empty.
+	// Running pods are not affected.
 	CannotStart string `protobuf:"bytes,21,opt,name=cannot_start,json=cannotStart,proto3" json:"cannot_start,omitempty"`
-	// Why the node can't run images, and how to fix that. It is empty if there is no problem, or if the agent's --images
-	// flag turns images off.
+	// Why the node can't run images, and how to fix that. It is empty if there is no problem, or if
+	// the agent's --images flag turns images off.
 	NoImages string `protobuf:"bytes,22,opt,name=no_images,json=noImages,proto3" json:"no_images,omitempty"`
-	// The node's images, sorted by name. The list is limited to 128 images and 16 KiB of names. If it must be shortened,
-	// images that no pod needs are dropped first.
+	// The node's images, sorted by name. The list is limited to 128 images and 16 KiB of names. If it
+	// must be shortened, images that no pod needs are dropped first.
 	StoredImages []*NodeImage `protobuf:"bytes,23,rep,name=stored_images,json=storedImages,proto3" json:"stored_images,omitempty"`
 	// The full references of up to 16 images whose pull failed recently because the disk was full.
 	NoSpaceFor []string `protobuf:"bytes,24,rep,name=no_space_for,json=noSpaceFor,proto3" json:"no_space_for,omitempty"`
-	// Why the virtual addresses and node ports of Services do not work on the node. It is empty if they work.
+	// Why the virtual addresses and node ports of Services do not work on the node. It is empty if
+	// they work.
 	ServiceProxyUnavailable string `protobuf:"bytes,39,opt,name=service_proxy_unavailable,json=serviceProxyUnavailable,proto3" json:"service_proxy_unavailable,omitempty"`
-	// Why the pod network does not work on the node, and how to fix that. It is normally empty. Such a node gets only pods
-	// with hostNetwork.
+	// Why the pod network does not work on the node, and how to fix that. It is normally empty. Such
+	// a node gets only pods with hostNetwork.
 	NetworkUnavailable string `protobuf:"bytes,31,opt,name=network_unavailable,json=networkUnavailable,proto3" json:"network_unavailable,omitempty"`
-	// Whether the cause of network_unavailable is that the node does not forward the packets of pods. Version 0.1.0 does not set it.
+	// Whether the cause of network_unavailable is that the node does not forward the packets of pods.
+	// Version 0.1.0 does not set it.
 	ForwardingFails bool `protobuf:"varint,60,opt,name=forwarding_fails,json=forwardingFails,proto3" json:"forwarding_fails,omitempty"`
-	// Whether the only cause of network_unavailable is that pods get no answer from the node's DNS server.
+	// Whether the only cause of network_unavailable is that pods get no answer from the node's DNS
+	// server.
 	OnlyDnsFails bool `protobuf:"varint,61,opt,name=only_dns_fails,json=onlyDnsFails,proto3" json:"only_dns_fails,omitempty"`
-	// Whether the machine is shutting down. Such a node gets no pods. The value stays true until its next agent connects.
+	// Whether the machine is shutting down. Such a node gets no pods. The value stays true until its
+	// next agent connects.
 	ShuttingDown bool `protobuf:"varint,32,opt,name=shutting_down,json=shuttingDown,proto3" json:"shutting_down,omitempty"`
 	// The ports that are not available as host ports or node ports.
 	ReservedPorts *ReservedPorts `protobuf:"bytes,33,opt,name=reserved_ports,json=reservedPorts,proto3" json:"reserved_ports,omitempty"`
 	// The restrictions for containers that run a program of the node instead of an image.
 	HostPolicy *HostPolicy `protobuf:"bytes,34,opt,name=host_policy,json=hostPolicy,proto3" json:"host_policy,omitempty"`
-	// The handlers with which the node probes the targets of checks. It is empty if checks are turned off.
+	// The handlers with which the node probes the targets of checks. It is empty if checks are turned
+	// off.
 	CheckHandlers []CheckHandler `protobuf:"varint,45,rep,packed,name=check_handlers,json=checkHandlers,proto3,enum=muster.v1.CheckHandler" json:"check_handlers,omitempty"`
-	// Whether the node only probes the targets of checks. It has no pods, and never counts in a failover decision.
+	// Whether the node only probes the targets of checks. It has no pods, and never counts in a
+	// failover decision.
 	Outpost bool `protobuf:"varint,46,opt,name=outpost,proto3" json:"outpost,omitempty"`
-	// The capabilities that the agent lacks, and so can't give to containers. The names have no CAP_ prefix. An agent that is
-	// not root reports "ALL". The list has at most 64 names.
+	// The capabilities that the agent lacks, and so can't give to containers. The names have no CAP_
+	// prefix. An agent that is not root reports "ALL". The list has at most 64 names.
 	MissingCapabilities []string `protobuf:"bytes,47,rep,name=missing_capabilities,json=missingCapabilities,proto3" json:"missing_capabilities,omitempty"`
-	// Up to 1,000 claims whose data is on the node. The key is the UID. The value is NAMESPACE/NAME, or empty if that is unknown.
+	// Up to 1,000 claims whose data is on the node. The key is the UID. The value is NAMESPACE/NAME,
+	// or empty if that is unknown.
 	Volumes map[string]string `protobuf:"bytes,48,rep,name=volumes,proto3" json:"volumes,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	// How the node sees the directory of the storage class "shared". It is unset if the node has none.
+	// How the node sees the directory of the storage class "shared". It is unset if the node has
+	// none.
 	Shared *SharedStorage `protobuf:"bytes,49,opt,name=shared,proto3" json:"shared,omitempty"`
-	// The version of the settings that the handlers know. The node gets no check with a newer setting, which it would ignore.
+	// The version of the settings that the handlers know. The node gets no check with a newer
+	// setting, which it would ignore.
 	CheckVersion int32 `protobuf:"varint,50,opt,name=check_version,json=checkVersion,proto3" json:"check_version,omitempty"`
 	// Whether the node traces paths on request. It is false with --check-trace=false.
 	CheckTrace bool `protobuf:"varint,51,opt,name=check_trace,json=checkTrace,proto3" json:"check_trace,omitempty"`
-	// Whether the agent tests the paths to other nodes on request, and echoes their large datagrams. Only version 0.1.0 reads it.
+	// Whether the agent tests the paths to other nodes on request, and echoes their large datagrams.
+	// Only version 0.1.0 reads it.
 	TestsPaths bool `protobuf:"varint,52,opt,name=tests_paths,json=testsPaths,proto3" json:"tests_paths,omitempty"`
-	// What the agent's build can do. Each number includes the lower ones. It is 0 for version 0.1.0, and 1 adds the VXLAN tunnel.
+	// What the agent's build can do. Each number includes the lower ones. It is 0 for version 0.1.0,
+	// and 1 adds the VXLAN tunnel.
 	Capability    int32 `protobuf:"varint,54,opt,name=capability,proto3" json:"capability,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1151,7 +1173,8 @@ type SharedStorage struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Is the same on all nodes that see the same directory. It is empty if there is a problem.
 	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	// True if the kernel may send cached writes after their process was killed, as an NFS client does.
+	// True if the kernel may send cached writes after their process was killed, as an NFS client
+	// does.
 	LateWrites bool `protobuf:"varint,2,opt,name=late_writes,json=lateWrites,proto3" json:"late_writes,omitempty"`
 	// Why the node can't use the directory, or empty.
 	Problem string `protobuf:"bytes,3,opt,name=problem,proto3" json:"problem,omitempty"`
@@ -1219,7 +1242,8 @@ func (x *SharedStorage) GetDeleted() []string {
 	return nil
 }
 
-// ReservedPorts lists the ports that are in use on a node. Each list is sorted, and has the 256 lowest ports at most.
+// ReservedPorts lists the ports that are in use on a node. Each list is sorted, and has the 256
+// lowest ports at most.
 type ReservedPorts struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The ports of muster's servers on the machine. They are reserved for both TCP and UDP.
@@ -1288,7 +1312,8 @@ type HostPolicy struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Whether the node refuses containers without an image.
 	RequireImage bool `protobuf:"varint,1,opt,name=require_image,json=requireImage,proto3" json:"require_image,omitempty"`
-	// Up to 256 user IDs that a manifest may name for such a container. An empty list allows every ID.
+	// Up to 256 user IDs that a manifest may name for such a container. An empty list allows every
+	// ID.
 	Users []int64 `protobuf:"varint,2,rep,packed,name=users,proto3" json:"users,omitempty"`
 	// The same for group IDs.
 	Groups        []int64 `protobuf:"varint,3,rep,packed,name=groups,proto3" json:"groups,omitempty"`
@@ -1420,8 +1445,8 @@ type NodeStatus struct {
 	Since *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=since,proto3" json:"since,omitempty"`
 	// A brief explanation of the verdict, for people. The wording may change.
 	Cause string `protobuf:"bytes,3,opt,name=cause,proto3" json:"cause,omitempty"`
-	// Why the node is unreachable. It is set if the verdict is UNREACHABLE. To save writes, a change between SESSION_DOWN and RENEWALS_LATE
-	// is stored only together with another change.
+	// Why the node is unreachable. It is set if the verdict is UNREACHABLE. To save writes, a change
+	// between SESSION_DOWN and RENEWALS_LATE is stored only together with another change.
 	UnreachableReason UnreachableReason `protobuf:"varint,8,opt,name=unreachable_reason,json=unreachableReason,proto3,enum=muster.v1.UnreachableReason" json:"unreachable_reason,omitempty"`
 	// If true, the node's pods are shown as Ready=False with the reason NodeUnreachable.
 	PodsNotReady bool `protobuf:"varint,4,opt,name=pods_not_ready,json=podsNotReady,proto3" json:"pods_not_ready,omitempty"`
@@ -1429,10 +1454,11 @@ type NodeStatus struct {
 	Member MemberState `protobuf:"varint,7,opt,name=member,proto3,enum=muster.v1.MemberState" json:"member,omitempty"`
 	// Whether the node is one of the lost nodes that caused failover to be frozen.
 	Frozen bool `protobuf:"varint,6,opt,name=frozen,proto3" json:"frozen,omitempty"`
-	// What the tests of the node's network paths have found. It is unset until the first test, and for an outpost.
+	// What the tests of the node's network paths have found. It is unset until the first test, and
+	// for an outpost.
 	Paths *NodePaths `protobuf:"bytes,9,opt,name=paths,proto3" json:"paths,omitempty"`
-	// The evidence for the verdict PARTITIONED. It stays while the node has another verdict because its agent is away, and is
-	// empty once other nodes have reached its pods for 15 s.
+	// The evidence for the verdict PARTITIONED. It stays while the node has another verdict because
+	// its agent is away, and is empty once other nodes have reached its pods for 15 s.
 	Partition string `protobuf:"bytes,10,opt,name=partition,proto3" json:"partition,omitempty"`
 	// When the node got the verdict PARTITIONED. It is set together with "partition".
 	PartitionTime *timestamppb.Timestamp `protobuf:"bytes,11,opt,name=partition_time,json=partitionTime,proto3" json:"partition_time,omitempty"`
@@ -1616,15 +1642,19 @@ func (x *BlockedPath) GetWitnesses() []string {
 // NodePaths is what the tests of a node's paths have found. It is written only when it changes.
 type NodePaths struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Identifies the set of nodes between which paths have worked. It is empty if no other node has ever reached this one.
+	// Identifies the set of nodes between which paths have worked. It is empty if no other node has
+	// ever reached this one.
 	Mesh string `protobuf:"bytes,1,opt,name=mesh,proto3" json:"mesh,omitempty"`
 	// The paths that do not work. If there is one, the node has the condition NetworkBlocked.
 	Blocked []*BlockedPath `protobuf:"bytes,2,rep,name=blocked,proto3" json:"blocked,omitempty"`
-	// The condition's message, with the ports and the remedy. It is empty if no path is blocked. The wording may change.
+	// The condition's message, with the ports and the remedy. It is empty if no path is blocked. The
+	// wording may change.
 	Message string `protobuf:"bytes,3,opt,name=message,proto3" json:"message,omitempty"`
-	// Whether the path that the traffic of pods takes has ever worked. Without that, a node outside the pod network can't be PARTITIONED.
+	// Whether the path that the traffic of pods takes has ever worked. Without that, a node outside
+	// the pod network can't be PARTITIONED.
 	PodsReached bool `protobuf:"varint,4,opt,name=pods_reached,json=podsReached,proto3" json:"pods_reached,omitempty"`
-	// Whether other nodes still reach the own address of a PARTITIONED node. Its pods with hostNetwork then keep their traffic, and stay.
+	// Whether other nodes still reach the own address of a PARTITIONED node. Its pods with
+	// hostNetwork then keep their traffic, and stay.
 	HostReached   bool `protobuf:"varint,5,opt,name=host_reached,json=hostReached,proto3" json:"host_reached,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1922,7 +1952,8 @@ type WatchNodesRequest struct {
 	LabelSelector string `protobuf:"bytes,1,opt,name=label_selector,json=labelSelector,proto3" json:"label_selector,omitempty"`
 	// If set, the node's name must match.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	// The watch sends the changes after this revision. If the revision is 0, the watch first sends the existing objects.
+	// The watch sends the changes after this revision. If the revision is 0, the watch first sends
+	// the existing objects.
 	Revision      int64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2046,7 +2077,8 @@ func (x *WatchNodesResponse) GetRevision() int64 {
 // UpdateNodeRequest is the request of UpdateNode.
 type UpdateNodeRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The desired labels, annotations, unschedulable flag and taints. The update fails if meta.revision is set and out of date.
+	// The desired labels, annotations, unschedulable flag and taints. The update fails if
+	// meta.revision is set and out of date.
 	Node          *Node `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2149,7 +2181,8 @@ type SetDrainEndRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The name of the node or outpost. Required.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// How long the drain lasts from now, on the leader's clock. From 1s to 30 days; the default is 30 minutes.
+	// How long the drain lasts from now, on the leader's clock. From 1s to 30 days; the default is 30
+	// minutes.
 	Duration      *durationpb.Duration `protobuf:"bytes,2,opt,name=duration,proto3" json:"duration,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2245,14 +2278,15 @@ func (x *SetDrainEndResponse) GetDrainEndTime() *timestamppb.Timestamp {
 	return nil
 }
 
-// DeleteNodeRequest identifies the node to delete. Deletion revokes its certificate, so its agent needs a new token to rejoin.
+// DeleteNodeRequest identifies the node to delete. Deletion revokes its certificate, so its agent
+// needs a new token to rejoin.
 type DeleteNodeRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The name. Required.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// If true, the node is deleted even if it has a session, and the session is closed. If the node still has pods, the
-	// call only revokes the certificate, and fails with FailedPrecondition (NODE_IN_USE). Repeat the call after the pods
-	// have moved.
+	// If true, the node is deleted even if it has a session, and the session is closed. If the node
+	// still has pods, the call only revokes the certificate, and fails with FailedPrecondition
+	// (NODE_IN_USE). Repeat the call after the pods have moved.
 	Force         bool `protobuf:"varint,2,opt,name=force,proto3" json:"force,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2339,13 +2373,14 @@ func (*DeleteNodeResponse) Descriptor() ([]byte, []int) {
 	return file_muster_v1_node_proto_rawDescGZIP(), []int{20}
 }
 
-// NodeLease is the stored state of a node's lease. It is written when a session opens and during sealing, but not on renewals.
+// NodeLease is the stored state of a node's lease. It is written when a session opens and during
+// sealing, but not on renewals.
 type NodeLease struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Whether the lease is open, sealing or sealed.
 	State LeaseState `protobuf:"varint,1,opt,name=state,proto3,enum=muster.v1.LeaseState" json:"state,omitempty"`
-	// The ID of the coordinator process that grants the lease and acknowledges renewals. The ID changes when the
-	// coordinator restarts.
+	// The ID of the coordinator process that grants the lease and acknowledges renewals. The ID
+	// changes when the coordinator restarts.
 	Grantor string `protobuf:"bytes,2,opt,name=grantor,proto3" json:"grantor,omitempty"`
 	// The agent's session number.
 	Session int64 `protobuf:"varint,3,opt,name=session,proto3" json:"session,omitempty"`
@@ -2357,16 +2392,18 @@ type NodeLease struct {
 	Ttl *durationpb.Duration `protobuf:"bytes,6,opt,name=ttl,proto3" json:"ttl,omitempty"`
 	// Unused. It is always 0.
 	Certainty *durationpb.Duration `protobuf:"bytes,7,opt,name=certainty,proto3" json:"certainty,omitempty"`
-	// How long the leader must wait for the lease to expire. The wait starts when the leader sees that the lease is sealed.
+	// How long the leader must wait for the lease to expire. The wait starts when the leader sees
+	// that the lease is sealed.
 	Remaining *durationpb.Duration `protobuf:"bytes,8,opt,name=remaining,proto3" json:"remaining,omitempty"`
-	// If true, the coordinator rejects new sessions from the node until 5s after the lease expires, so that the node's
-	// pods have time to move. The leader sets this if it must seal the node's lease repeatedly within a short time.
+	// If true, the coordinator rejects new sessions from the node until 5s after the lease expires,
+	// so that the node's pods have time to move. The leader sets this if it must seal the node's
+	// lease repeatedly within a short time.
 	Quarantined bool `protobuf:"varint,9,opt,name=quarantined,proto3" json:"quarantined,omitempty"`
-	// An ID of the agent's data directory, or empty if unknown. The ID changes when the machine reboots or the directory
-	// is copied.
+	// An ID of the agent's data directory, or empty if unknown. The ID changes when the machine
+	// reboots or the directory is copied.
 	Directory string `protobuf:"bytes,10,opt,name=directory,proto3" json:"directory,omitempty"`
-	// Identifies the agent's data directory and machine. The value survives reboots, but changes if the directory or the
-	// machine is copied. It is empty if unknown.
+	// Identifies the agent's data directory and machine. The value survives reboots, but changes if
+	// the directory or the machine is copied. It is empty if unknown.
 	Machine       string `protobuf:"bytes,11,opt,name=machine,proto3" json:"machine,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -37,12 +37,14 @@ type NodeServiceClient interface {
 	GetNode(ctx context.Context, in *GetNodeRequest, opts ...grpc.CallOption) (*GetNodeResponse, error)
 	// Lists nodes, sorted by name.
 	ListNodes(ctx context.Context, in *ListNodesRequest, opts ...grpc.CallOption) (*ListNodesResponse, error)
-	// Sends every matching node, followed by a SYNCED message. After that, it sends each change. See WatchPods for details.
+	// Sends every matching node, followed by a SYNCED message. After that, it sends each change. See
+	// WatchPods for details.
 	WatchNodes(ctx context.Context, in *WatchNodesRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[WatchNodesResponse], error)
 	// Replaces a node's labels, annotations, taints and "unschedulable" flag.
 	UpdateNode(ctx context.Context, in *UpdateNodeRequest, opts ...grpc.CallOption) (*UpdateNodeResponse, error)
-	// Sets the drain_end_time of a cordoned node, and replaces an earlier one. It evicts no pod: "muster drain" calls it after the
-	// evictions. Fails with NotFound (NOT_FOUND), or with FailedPrecondition (NOT_CORDONED).
+	// Sets the drain_end_time of a cordoned node, and replaces an earlier one. It evicts no pod:
+	// "muster drain" calls it after the evictions. Fails with NotFound (NOT_FOUND), or with
+	// FailedPrecondition (NOT_CORDONED).
 	SetDrainEnd(ctx context.Context, in *SetDrainEndRequest, opts ...grpc.CallOption) (*SetDrainEndResponse, error)
 	// Deletes a node. Fails with FailedPrecondition (NODE_IN_USE) if the node has a session or pods.
 	DeleteNode(ctx context.Context, in *DeleteNodeRequest, opts ...grpc.CallOption) (*DeleteNodeResponse, error)
@@ -135,12 +137,14 @@ type NodeServiceServer interface {
 	GetNode(context.Context, *GetNodeRequest) (*GetNodeResponse, error)
 	// Lists nodes, sorted by name.
 	ListNodes(context.Context, *ListNodesRequest) (*ListNodesResponse, error)
-	// Sends every matching node, followed by a SYNCED message. After that, it sends each change. See WatchPods for details.
+	// Sends every matching node, followed by a SYNCED message. After that, it sends each change. See
+	// WatchPods for details.
 	WatchNodes(*WatchNodesRequest, grpc.ServerStreamingServer[WatchNodesResponse]) error
 	// Replaces a node's labels, annotations, taints and "unschedulable" flag.
 	UpdateNode(context.Context, *UpdateNodeRequest) (*UpdateNodeResponse, error)
-	// Sets the drain_end_time of a cordoned node, and replaces an earlier one. It evicts no pod: "muster drain" calls it after the
-	// evictions. Fails with NotFound (NOT_FOUND), or with FailedPrecondition (NOT_CORDONED).
+	// Sets the drain_end_time of a cordoned node, and replaces an earlier one. It evicts no pod:
+	// "muster drain" calls it after the evictions. Fails with NotFound (NOT_FOUND), or with
+	// FailedPrecondition (NOT_CORDONED).
 	SetDrainEnd(context.Context, *SetDrainEndRequest) (*SetDrainEndResponse, error)
 	// Deletes a node. Fails with FailedPrecondition (NODE_IN_USE) if the node has a session or pods.
 	DeleteNode(context.Context, *DeleteNodeRequest) (*DeleteNodeResponse, error)

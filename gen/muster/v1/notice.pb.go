@@ -76,14 +76,16 @@ func (NoticeType) EnumDescriptor() ([]byte, []int) {
 	return file_muster_v1_notice_proto_rawDescGZIP(), []int{0}
 }
 
-// Notice announces a maintenance or an incident for a set of checks. A namespace has at most 200 notices.
+// Notice announces a maintenance or an incident for a set of checks. A namespace has at most 200
+// notices.
 type Notice struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Standard object metadata.
 	Meta *ObjectMeta `protobuf:"bytes,1,opt,name=meta,proto3" json:"meta,omitempty"`
 	// The checks, the text and the time.
 	Spec *NoticeSpec `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
-	// Computed on every read and ignored in writes. A change of the status alone causes no response in a watch.
+	// Computed on every read and ignored in writes. A change of the status alone causes no response
+	// in a watch.
 	Status        *NoticeStatus `protobuf:"bytes,3,opt,name=status,proto3" json:"status,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -140,7 +142,8 @@ func (x *Notice) GetStatus() *NoticeStatus {
 	return nil
 }
 
-// NoticeSpec defines a notice. It has either a schedule with a duration, or one window from start_time to end_time.
+// NoticeSpec defines a notice. It has either a schedule with a duration, or one window from
+// start_time to end_time.
 type NoticeSpec struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The default is MAINTENANCE.
@@ -161,11 +164,13 @@ type NoticeSpec struct {
 	StartTime *timestamppb.Timestamp `protobuf:"bytes,8,opt,name=start_time,json=startTime,proto3" json:"start_time,omitempty"`
 	// When the only window closes. A MAINTENANCE without a schedule requires it.
 	EndTime *timestamppb.Timestamp `protobuf:"bytes,9,opt,name=end_time,json=endTime,proto3" json:"end_time,omitempty"`
-	// Selects checks in the notice's namespace by their names, up to 100. Exactly one of selector, checks and all_checks is set.
+	// Selects checks in the notice's namespace by their names, up to 100. Exactly one of selector,
+	// checks and all_checks is set.
 	Checks []string `protobuf:"bytes,10,rep,name=checks,proto3" json:"checks,omitempty"`
 	// Selects all checks in the notice's namespace.
 	AllChecks bool `protobuf:"varint,11,opt,name=all_checks,json=allChecks,proto3" json:"all_checks,omitempty"`
-	// Up to 50 later texts, which the coordinator sorts by their times. The newest one describes the present state.
+	// Up to 50 later texts, which the coordinator sorts by their times. The newest one describes the
+	// present state.
 	Updates       []*NoticeUpdate `protobuf:"bytes,12,rep,name=updates,proto3" json:"updates,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -288,8 +293,9 @@ func (x *NoticeSpec) GetUpdates() []*NoticeUpdate {
 // NoticeUpdate is a dated text that follows the message of a notice.
 type NoticeUpdate struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// When the text was posted. The default is the time of the write, by the coordinator's clock. If the stored notice has the same
-	// message, and the request does not repeat it with its time, the default is that time. So a repeated request changes nothing.
+	// When the text was posted. The default is the time of the write, by the coordinator's clock. If
+	// the stored notice has the same message, and the request does not repeat it with its time, the
+	// default is that time. So a repeated request changes nothing.
 	Time *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=time,proto3" json:"time,omitempty"`
 	// Plain text of at most 4 KiB. Required.
 	Message       string `protobuf:"bytes,2,opt,name=message,proto3" json:"message,omitempty"`

@@ -78,8 +78,8 @@ func (TaintEffect) EnumDescriptor() ([]byte, []int) {
 	return file_muster_v1_placement_proto_rawDescGZIP(), []int{0}
 }
 
-// NodePolicy defines how a topology spread constraint treats the nodes on which the pod cannot run. These nodes are
-// either included or excluded when the domains are compared.
+// NodePolicy defines how a topology spread constraint treats the nodes on which the pod cannot run.
+// These nodes are either included or excluded when the domains are compared.
 type NodePolicy int32
 
 const (
@@ -382,7 +382,8 @@ type Toleration struct {
 	Value string `protobuf:"bytes,3,opt,name=value,proto3" json:"value,omitempty"`
 	// The taint's effect. UNSPECIFIED matches all effects.
 	Effect TaintEffect `protobuf:"varint,4,opt,name=effect,proto3,enum=muster.v1.TaintEffect" json:"effect,omitempty"`
-	// How long a NO_EXECUTE taint is tolerated. Unset means forever, and 0 or less means immediate eviction.
+	// How long a NO_EXECUTE taint is tolerated. Unset means forever, and 0 or less means immediate
+	// eviction.
 	TolerationSeconds *int64 `protobuf:"varint,5,opt,name=toleration_seconds,json=tolerationSeconds,proto3,oneof" json:"toleration_seconds,omitempty"`
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
@@ -623,8 +624,8 @@ type NodeTerm struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Up to 64 requirements on the node's labels.
 	MatchExpressions []*NodeRequirement `protobuf:"bytes,1,rep,name=match_expressions,json=matchExpressions,proto3" json:"match_expressions,omitempty"`
-	// Up to 64 requirements on the node's fields. The only supported field is metadata.name. Each requirement must use IN
-	// or NOT_IN with exactly one value.
+	// Up to 64 requirements on the node's fields. The only supported field is metadata.name. Each
+	// requirement must use IN or NOT_IN with exactly one value.
 	MatchFields   []*NodeRequirement `protobuf:"bytes,2,rep,name=match_fields,json=matchFields,proto3" json:"match_fields,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -736,8 +737,8 @@ type NodeRequirement struct {
 	Key string `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
 	// The comparison to perform.
 	Operator NodeRequirement_Operator `protobuf:"varint,2,opt,name=operator,proto3,enum=muster.v1.NodeRequirement_Operator" json:"operator,omitempty"`
-	// The values to compare with. IN and NOT_IN need 1 to 1,000 values. GT and LT need exactly one value. For the other
-	// operators, the list must be empty.
+	// The values to compare with. IN and NOT_IN need 1 to 1,000 values. GT and LT need exactly one
+	// value. For the other operators, the list must be empty.
 	Values        []string `protobuf:"bytes,3,rep,name=values,proto3" json:"values,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -856,7 +857,8 @@ type PodTerm struct {
 	LabelSelector *LabelSelector `protobuf:"bytes,1,opt,name=label_selector,json=labelSelector,proto3" json:"label_selector,omitempty"`
 	// If true, pods in all namespaces are considered.
 	AllNamespaces bool `protobuf:"varint,2,opt,name=all_namespaces,json=allNamespaces,proto3" json:"all_namespaces,omitempty"`
-	// The namespaces in which to look for pods. The default is the namespace of the pod that is being placed.
+	// The namespaces in which to look for pods. The default is the namespace of the pod that is being
+	// placed.
 	Namespaces []string `protobuf:"bytes,3,rep,name=namespaces,proto3" json:"namespaces,omitempty"`
 	// A node label. Nodes with the same value form a topology domain. Required.
 	TopologyKey   string `protobuf:"bytes,4,opt,name=topology_key,json=topologyKey,proto3" json:"topology_key,omitempty"`
@@ -980,7 +982,8 @@ func (x *WeightedPodTerm) GetTerm() *PodTerm {
 // TopologySpreadConstraint spreads matching pods evenly across topology domains.
 type TopologySpreadConstraint struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// How many more matching pods a topology domain may have than the domain with the fewest. The minimum is 1.
+	// How many more matching pods a topology domain may have than the domain with the fewest. The
+	// minimum is 1.
 	MaxSkew int32 `protobuf:"varint,1,opt,name=max_skew,json=maxSkew,proto3" json:"max_skew,omitempty"`
 	// A node label. Nodes with the same value form a topology domain. Required.
 	TopologyKey string `protobuf:"bytes,2,opt,name=topology_key,json=topologyKey,proto3" json:"topology_key,omitempty"`
@@ -988,15 +991,18 @@ type TopologySpreadConstraint struct {
 	WhenUnsatisfiable TopologySpreadConstraint_WhenUnsatisfiable `protobuf:"varint,3,opt,name=when_unsatisfiable,json=whenUnsatisfiable,proto3,enum=muster.v1.TopologySpreadConstraint_WhenUnsatisfiable" json:"when_unsatisfiable,omitempty"`
 	// Selects the pods to count, within the pod's namespace. An unset selector matches no pods.
 	LabelSelector *LabelSelector `protobuf:"bytes,4,opt,name=label_selector,json=labelSelector,proto3" json:"label_selector,omitempty"`
-	// The expected number of domains. If fewer domains exist, max_skew is checked as if there were a domain with no pods.
+	// The expected number of domains. If fewer domains exist, max_skew is checked as if there were a
+	// domain with no pods.
 	// The minimum and the default are both 1. This field can be set only with DO_NOT_SCHEDULE.
 	MinDomains *int32 `protobuf:"varint,5,opt,name=min_domains,json=minDomains,proto3,oneof" json:"min_domains,omitempty"`
-	// Whether to include nodes that do not match the pod's node selector or node affinity. The default is HONOR, which
-	// excludes them.
+	// Whether to include nodes that do not match the pod's node selector or node affinity. The
+	// default is HONOR, which excludes them.
 	NodeAffinityPolicy NodePolicy `protobuf:"varint,6,opt,name=node_affinity_policy,json=nodeAffinityPolicy,proto3,enum=muster.v1.NodePolicy" json:"node_affinity_policy,omitempty"`
-	// Whether to include nodes with taints that the pod does not tolerate. The default is IGNORE, which includes them.
+	// Whether to include nodes with taints that the pod does not tolerate. The default is IGNORE,
+	// which includes them.
 	NodeTaintsPolicy NodePolicy `protobuf:"varint,7,opt,name=node_taints_policy,json=nodeTaintsPolicy,proto3,enum=muster.v1.NodePolicy" json:"node_taints_policy,omitempty"`
-	// Up to 64 label keys. An existing pod is counted only if it has the same values for these labels as the new pod.
+	// Up to 64 label keys. An existing pod is counted only if it has the same values for these labels
+	// as the new pod.
 	MatchLabelKeys []string `protobuf:"bytes,8,rep,name=match_label_keys,json=matchLabelKeys,proto3" json:"match_label_keys,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache

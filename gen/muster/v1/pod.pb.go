@@ -143,7 +143,8 @@ type DnsPolicy int32
 const (
 	// Selects the default, CLUSTER_FIRST.
 	DnsPolicy_DNS_POLICY_UNSPECIFIED DnsPolicy = 0
-	// Cluster DNS, which forwards other names to the node's servers. With host_network, it acts like DEFAULT.
+	// Cluster DNS, which forwards other names to the node's servers. With host_network, it acts like
+	// DEFAULT.
 	DnsPolicy_DNS_POLICY_CLUSTER_FIRST DnsPolicy = 1
 	// Cluster DNS, even with host_network.
 	DnsPolicy_DNS_POLICY_CLUSTER_FIRST_WITH_HOST_NET DnsPolicy = 2
@@ -255,7 +256,8 @@ func (SeccompProfile) EnumDescriptor() ([]byte, []int) {
 type PullPolicy int32
 
 const (
-	// Selects the default. It is ALWAYS if the image has the tag "latest" or has neither tag nor digest, and otherwise IF_NOT_PRESENT.
+	// Selects the default. It is ALWAYS if the image has the tag "latest" or has neither tag nor
+	// digest, and otherwise IF_NOT_PRESENT.
 	PullPolicy_PULL_POLICY_UNSPECIFIED PullPolicy = 0
 	// Check the registry before the container starts.
 	PullPolicy_PULL_POLICY_ALWAYS PullPolicy = 1
@@ -845,8 +847,8 @@ const (
 	Eviction_EVICTION_UNSPECIFIED Eviction = 0
 	// The pod is deleted, and its workload creates a replacement.
 	Eviction_EVICTION_DELETE Eviction = 1
-	// The pod does not belong to a workload, so it is stopped and bound to another node. It keeps its name and UID. If it
-	// has restartPolicy Never and has already started, it is only stopped.
+	// The pod does not belong to a workload, so it is stopped and bound to another node. It keeps its
+	// name and UID. If it has restartPolicy Never and has already started, it is only stopped.
 	Eviction_EVICTION_MOVE Eviction = 2
 	// No action was needed, because the pod is already leaving its node.
 	Eviction_EVICTION_UNDER_WAY Eviction = 3
@@ -1165,10 +1167,11 @@ type Pod struct {
 	Status *PodStatus `protobuf:"bytes,3,opt,name=status,proto3" json:"status,omitempty"`
 	// The node to which the pod is bound, or empty. Ignored in writes.
 	Node string `protobuf:"bytes,4,opt,name=node,proto3" json:"node,omitempty"`
-	// The store revision at which the pod was bound to its node, or 0 if it is not bound. Ignored in writes.
+	// The store revision at which the pod was bound to its node, or 0 if it is not bound. Ignored in
+	// writes.
 	Epoch int64 `protobuf:"varint,5,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	// The pod's failover class. If the pod is not bound, this is the class that its next binding will have. Ignored in
-	// writes. To set the class, use the annotation muster.dev/failover.
+	// The pod's failover class. If the pod is not bound, this is the class that its next binding will
+	// have. Ignored in writes. To set the class, use the annotation muster.dev/failover.
 	FailoverClass FailoverClass `protobuf:"varint,6,opt,name=failover_class,json=failoverClass,proto3,enum=muster.v1.FailoverClass" json:"failover_class,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1263,14 +1266,15 @@ type PodSpec struct {
 	ReadinessGates []string `protobuf:"bytes,6,rep,name=readiness_gates,json=readinessGates,proto3" json:"readiness_gates,omitempty"`
 	// The host name, a DNS-1123 label. It defaults to the pod's name.
 	Hostname string `protobuf:"bytes,7,opt,name=hostname,proto3" json:"hostname,omitempty"`
-	// An optional DNS-1123 label. The pod's full name is then HOSTNAME.SUBDOMAIN.NAMESPACE.svc.cluster.local. Other pods
-	// can resolve that name if a Service with the name SUBDOMAIN selects the pod.
+	// An optional DNS-1123 label. The pod's full name is then
+	// HOSTNAME.SUBDOMAIN.NAMESPACE.svc.cluster.local. Other pods can resolve that name if a Service
+	// with the name SUBDOMAIN selects the pod.
 	Subdomain string `protobuf:"bytes,60,opt,name=subdomain,proto3" json:"subdomain,omitempty"`
 	// Up to 1024 additional lines for the pod's /etc/hosts.
 	HostAliases []*HostAlias `protobuf:"bytes,61,rep,name=host_aliases,json=hostAliases,proto3" json:"host_aliases,omitempty"`
-	// Containers that run in order before the regular containers. An init container with restart_policy ALWAYS is a
-	// sidecar. A sidecar keeps running, and the next container waits only until the sidecar has started. A pod has at
-	// most 64 containers in total.
+	// Containers that run in order before the regular containers. An init container with
+	// restart_policy ALWAYS is a sidecar. A sidecar keeps running, and the next container waits only
+	// until the sidecar has started. A pod has at most 64 containers in total.
 	InitContainers []*Container `protobuf:"bytes,8,rep,name=init_containers,json=initContainers,proto3" json:"init_containers,omitempty"`
 	// Puts all containers into one PID namespace. Default false.
 	ShareProcessNamespace bool `protobuf:"varint,9,opt,name=share_process_namespace,json=shareProcessNamespace,proto3" json:"share_process_namespace,omitempty"`
@@ -1292,24 +1296,30 @@ type PodSpec struct {
 	Tolerations []*Toleration `protobuf:"bytes,21,rep,name=tolerations,proto3" json:"tolerations,omitempty"`
 	// Up to 16 constraints that spread matching pods across topology domains.
 	TopologySpreadConstraints []*TopologySpreadConstraint `protobuf:"bytes,22,rep,name=topology_spread_constraints,json=topologySpreadConstraints,proto3" json:"topology_spread_constraints,omitempty"`
-	// The names of up to 64 Secrets that contain registry credentials. The Secrets must be in the pod's namespace.
+	// The names of up to 64 Secrets that contain registry credentials. The Secrets must be in the
+	// pod's namespace.
 	ImagePullSecrets []string `protobuf:"bytes,23,rep,name=image_pull_secrets,json=imagePullSecrets,proto3" json:"image_pull_secrets,omitempty"`
-	// The ServiceAccount whose pull secrets apply if image_pull_secrets is empty. The default is "default". It need not exist.
+	// The ServiceAccount whose pull secrets apply if image_pull_secrets is empty. The default is
+	// "default". It need not exist.
 	ServiceAccountName string `protobuf:"bytes,50,opt,name=service_account_name,json=serviceAccountName,proto3" json:"service_account_name,omitempty"`
-	// If true, containers don't get the environment variables NAME_SERVICE_HOST and NAME_SERVICE_PORT for the Services in
-	// their namespace. The default is false.
+	// If true, containers don't get the environment variables NAME_SERVICE_HOST and NAME_SERVICE_PORT
+	// for the Services in their namespace. The default is false.
 	DisableServiceLinks bool `protobuf:"varint,24,opt,name=disable_service_links,json=disableServiceLinks,proto3" json:"disable_service_links,omitempty"`
-	// The host name inside the pod, a DNS subdomain of at most 64 characters. It overrides the field "hostname" but does
-	// not affect DNS records.
+	// The host name inside the pod, a DNS subdomain of at most 64 characters. It overrides the field
+	// "hostname" but does not affect DNS records.
 	HostnameOverride string `protobuf:"bytes,25,opt,name=hostname_override,json=hostnameOverride,proto3" json:"hostname_override,omitempty"`
-	// The only node on which the pod may run, or empty. The node must pass all other rules of placement too.
+	// The only node on which the pod may run, or empty. The node must pass all other rules of
+	// placement too.
 	NodeName string `protobuf:"bytes,30,opt,name=node_name,json=nodeName,proto3" json:"node_name,omitempty"`
-	// How long the pod may be active, counted from its first start_time. The pod is then stopped, and fails with the reason
-	// DeadlineExceeded. The range is 1s to 2147483647s, and unset means no limit. A Deployment's template can't have it.
+	// How long the pod may be active, counted from its first start_time. The pod is then stopped, and
+	// fails with the reason DeadlineExceeded. The range is 1s to 2147483647s, and unset means no
+	// limit. A Deployment's template can't have it.
 	ActiveDeadline *durationpb.Duration `protobuf:"bytes,31,opt,name=active_deadline,json=activeDeadline,proto3" json:"active_deadline,omitempty"`
-	// If true, the containers run in the node's user namespace. If false, they run in another one. If unset, the node decides.
+	// If true, the containers run in the node's user namespace. If false, they run in another one. If
+	// unset, the node decides.
 	HostUsers *bool `protobuf:"varint,32,opt,name=host_users,json=hostUsers,proto3,oneof" json:"host_users,omitempty"`
-	// If true and the pod has a subdomain, the host name inside the pod is the fully qualified name. That name may have 64 bytes.
+	// If true and the pod has a subdomain, the host name inside the pod is the fully qualified name.
+	// That name may have 64 bytes.
 	SetHostnameAsFqdn bool `protobuf:"varint,33,opt,name=set_hostname_as_fqdn,json=setHostnameAsFqdn,proto3" json:"set_hostname_as_fqdn,omitempty"`
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
@@ -1718,7 +1728,8 @@ func (x *DnsOption) GetValue() string {
 // PodSecurity is a pod's security context. Containers may override it.
 type PodSecurity struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// A user ID from 0 to 2147483647. It defaults to the image's user. For a host program, the node's default applies.
+	// A user ID from 0 to 2147483647. It defaults to the image's user. For a host program, the node's
+	// default applies.
 	RunAsUser *int64 `protobuf:"varint,1,opt,name=run_as_user,json=runAsUser,proto3,oneof" json:"run_as_user,omitempty"`
 	// A group ID from 0 to 2147483647. It defaults to the user's primary group.
 	RunAsGroup *int64 `protobuf:"varint,2,opt,name=run_as_group,json=runAsGroup,proto3,oneof" json:"run_as_group,omitempty"`
@@ -1726,7 +1737,8 @@ type PodSecurity struct {
 	RunAsNonRoot bool `protobuf:"varint,3,opt,name=run_as_non_root,json=runAsNonRoot,proto3" json:"run_as_non_root,omitempty"`
 	// Up to 64 supplemental groups for the pod's processes.
 	SupplementalGroups []int64 `protobuf:"varint,4,rep,packed,name=supplemental_groups,json=supplementalGroups,proto3" json:"supplemental_groups,omitempty"`
-	// An optional group ID. This group owns the emptyDir volumes, and is added to the pod's supplemental groups.
+	// An optional group ID. This group owns the emptyDir volumes, and is added to the pod's
+	// supplemental groups.
 	FsGroup *int64 `protobuf:"varint,5,opt,name=fs_group,json=fsGroup,proto3,oneof" json:"fs_group,omitempty"`
 	// The seccomp profile.
 	Seccomp SeccompProfile `protobuf:"varint,7,opt,name=seccomp,proto3,enum=muster.v1.SeccompProfile" json:"seccomp,omitempty"`
@@ -1827,7 +1839,8 @@ func (x *PodSecurity) GetFsGroupOnRootMismatch() bool {
 // Sysctl is a kernel parameter.
 type Sysctl struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// One of the names that the kubelet calls safe, such as "net.ipv4.tcp_syncookies". Slashes may replace the dots.
+	// One of the names that the kubelet calls safe, such as "net.ipv4.tcp_syncookies". Slashes may
+	// replace the dots.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// The value, at most 1024 bytes.
 	Value         string `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
@@ -1886,17 +1899,22 @@ type ContainerSecurity struct {
 	RunAsUser *int64 `protobuf:"varint,1,opt,name=run_as_user,json=runAsUser,proto3,oneof" json:"run_as_user,omitempty"`
 	// A group id, 0 to 2147483647. It defaults to the pod's setting.
 	RunAsGroup *int64 `protobuf:"varint,2,opt,name=run_as_group,json=runAsGroup,proto3,oneof" json:"run_as_group,omitempty"`
-	// If true, the container is not allowed to start as root (UID 0). It defaults to the pod's setting.
+	// If true, the container is not allowed to start as root (UID 0). It defaults to the pod's
+	// setting.
 	RunAsNonRoot *bool `protobuf:"varint,3,opt,name=run_as_non_root,json=runAsNonRoot,proto3,oneof" json:"run_as_non_root,omitempty"`
-	// Up to 82 capabilities to add. Each entry is either "ALL" or a capability name without the prefix CAP_.
+	// Up to 82 capabilities to add. Each entry is either "ALL" or a capability name without the
+	// prefix CAP_.
 	AddCapabilities []string `protobuf:"bytes,4,rep,name=add_capabilities,json=addCapabilities,proto3" json:"add_capabilities,omitempty"`
-	// Up to 82 capabilities to drop. Each entry is either "ALL" or a capability name without the prefix CAP_.
+	// Up to 82 capabilities to drop. Each entry is either "ALL" or a capability name without the
+	// prefix CAP_.
 	DropCapabilities []string `protobuf:"bytes,5,rep,name=drop_capabilities,json=dropCapabilities,proto3" json:"drop_capabilities,omitempty"`
-	// If true, the container's file system is read-only. Volumes stay writable, as does the directory that muster creates
-	// for the pod. If the container runs a host program instead of an image, /tmp also stays writable.
+	// If true, the container's file system is read-only. Volumes stay writable, as does the directory
+	// that muster creates for the pod. If the container runs a host program instead of an image, /tmp
+	// also stays writable.
 	ReadOnlyRootFilesystem bool `protobuf:"varint,6,opt,name=read_only_root_filesystem,json=readOnlyRootFilesystem,proto3" json:"read_only_root_filesystem,omitempty"`
-	// If false, set-user-ID programs cannot gain privileges. The default is true on a node that allows privileged
-	// pods, and false on other nodes. If it is set to true, the pod gets a node on which such programs work.
+	// If false, set-user-ID programs cannot gain privileges. The default is true on a node that
+	// allows privileged pods, and false on other nodes. If it is set to true, the pod gets a node on
+	// which such programs work.
 	AllowPrivilegeEscalation *bool `protobuf:"varint,7,opt,name=allow_privilege_escalation,json=allowPrivilegeEscalation,proto3,oneof" json:"allow_privilege_escalation,omitempty"`
 	// The seccomp profile. It defaults to the pod's setting.
 	Seccomp       SeccompProfile `protobuf:"varint,9,opt,name=seccomp,proto3,enum=muster.v1.SeccompProfile" json:"seccomp,omitempty"`
@@ -1997,12 +2015,14 @@ type Container struct {
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// An image reference. If it is empty, the command runs directly on the host.
 	Image string `protobuf:"bytes,2,opt,name=image,proto3" json:"image,omitempty"`
-	// The program and its first arguments. $(NAME) is replaced with the value of that variable in env.
+	// The program and its first arguments. $(NAME) is replaced with the value of that variable in
+	// env.
 	Command []string `protobuf:"bytes,3,rep,name=command,proto3" json:"command,omitempty"`
-	// Arguments that are appended to the command. $(NAME) is replaced with the value of that variable in env.
+	// Arguments that are appended to the command. $(NAME) is replaced with the value of that variable
+	// in env.
 	Args []string `protobuf:"bytes,4,rep,name=args,proto3" json:"args,omitempty"`
-	// The working directory, as an absolute path. The default is the image's working directory, or "/" if the image does
-	// not set it.
+	// The working directory, as an absolute path. The default is the image's working directory, or
+	// "/" if the image does not set it.
 	WorkingDir string `protobuf:"bytes,5,opt,name=working_dir,json=workingDir,proto3" json:"working_dir,omitempty"`
 	// At most 1,000 variables.
 	Env []*EnvVar `protobuf:"bytes,6,rep,name=env,proto3" json:"env,omitempty"`
@@ -2022,26 +2042,31 @@ type Container struct {
 	Startup *Probe `protobuf:"bytes,13,opt,name=startup,proto3" json:"startup,omitempty"`
 	// If set, overrides the pod's restart policy.
 	RestartPolicy RestartPolicy `protobuf:"varint,14,opt,name=restart_policy,json=restartPolicy,proto3,enum=muster.v1.RestartPolicy" json:"restart_policy,omitempty"`
-	// Up to 20 rules that take precedence over restart_policy. If there are any rules, restart_policy must be set.
+	// Up to 20 rules that take precedence over restart_policy. If there are any rules, restart_policy
+	// must be set.
 	RestartRules []*RestartRule `protobuf:"bytes,15,rep,name=restart_rules,json=restartRules,proto3" json:"restart_rules,omitempty"`
 	// The container's security context.
 	Security *ContainerSecurity `protobuf:"bytes,16,opt,name=security,proto3" json:"security,omitempty"`
-	// Up to 64 ConfigMaps and Secrets to import as environment variables. Entries in env take precedence.
+	// Up to 64 ConfigMaps and Secrets to import as environment variables. Entries in env take
+	// precedence.
 	EnvFrom []*EnvFrom `protobuf:"bytes,17,rep,name=env_from,json=envFrom,proto3" json:"env_from,omitempty"`
 	// The optional lifecycle hooks and stop signal.
 	Lifecycle *Lifecycle `protobuf:"bytes,20,opt,name=lifecycle,proto3" json:"lifecycle,omitempty"`
 	// When the node pulls the image.
 	ImagePullPolicy PullPolicy `protobuf:"varint,25,opt,name=image_pull_policy,json=imagePullPolicy,proto3,enum=muster.v1.PullPolicy" json:"image_pull_policy,omitempty"`
-	// The file in which the container may leave a termination message. Default "/dev/termination-log".
+	// The file in which the container may leave a termination message. Default
+	// "/dev/termination-log".
 	TerminationMessagePath string `protobuf:"bytes,22,opt,name=termination_message_path,json=terminationMessagePath,proto3" json:"termination_message_path,omitempty"`
 	// The source of the termination message.
 	TerminationMessagePolicy TerminationMessagePolicy `protobuf:"varint,26,opt,name=termination_message_policy,json=terminationMessagePolicy,proto3,enum=muster.v1.TerminationMessagePolicy" json:"termination_message_policy,omitempty"`
-	// The limit for the total size of the container's logs and writable layer. The pod is evicted if the limit is
-	// exceeded. 0 means no limit.
+	// The limit for the total size of the container's logs and writable layer. The pod is evicted if
+	// the limit is exceeded. 0 means no limit.
 	EphemeralStorageLimitBytes int64 `protobuf:"varint,24,opt,name=ephemeral_storage_limit_bytes,json=ephemeralStorageLimitBytes,proto3" json:"ephemeral_storage_limit_bytes,omitempty"`
-	// If true, the command's standard input stays open, and a read blocks. Otherwise a read gets the end of the file.
+	// If true, the command's standard input stays open, and a read blocks. Otherwise a read gets the
+	// end of the file.
 	Stdin bool `protobuf:"varint,30,opt,name=stdin,proto3" json:"stdin,omitempty"`
-	// If true, standard input closes after the first client has detached. No client can attach, so it stays open.
+	// If true, standard input closes after the first client has detached. No client can attach, so it
+	// stays open.
 	StdinOnce bool `protobuf:"varint,31,opt,name=stdin_once,json=stdinOnce,proto3" json:"stdin_once,omitempty"`
 	// If true, the command's standard streams are a terminal, whose output goes to the log.
 	Tty           bool `protobuf:"varint,32,opt,name=tty,proto3" json:"tty,omitempty"`
@@ -2403,13 +2428,13 @@ func (x *KeyReference) GetOptional() bool {
 // ResourceReference refers to a container's resource request or limit.
 type ResourceReference struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The container's name. It defaults to the container that declares the environment variable. In a volume, it is
-	// required.
+	// The container's name. It defaults to the container that declares the environment variable. In a
+	// volume, it is required.
 	Container string `protobuf:"bytes,1,opt,name=container,proto3" json:"container,omitempty"`
 	// The request or limit to read. Required.
 	Resource ContainerResource `protobuf:"varint,4,opt,name=resource,proto3,enum=muster.v1.ContainerResource" json:"resource,omitempty"`
-	// The divisor for the request or limit, in thousandths of a core or byte. The quotient is rounded up. The default is
-	// 1000, which gives the result in cores or bytes.
+	// The divisor for the request or limit, in thousandths of a core or byte. The quotient is rounded
+	// up. The default is 1000, which gives the result in cores or bytes.
 	DivisorMilli  int64 `protobuf:"varint,3,opt,name=divisor_milli,json=divisorMilli,proto3" json:"divisor_milli,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2469,14 +2494,15 @@ func (x *ResourceReference) GetDivisorMilli() int64 {
 // Lifecycle contains a container's lifecycle hooks and stop signal.
 type Lifecycle struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// A hook that runs after the container starts. Probes and the next container wait until the hook finishes. If the
-	// hook fails, the container is killed. The hook may run twice if the agent restarts.
+	// A hook that runs after the container starts. Probes and the next container wait until the hook
+	// finishes. If the hook fails, the container is killed. The hook may run twice if the agent
+	// restarts.
 	PostStart *Hook `protobuf:"bytes,1,opt,name=post_start,json=postStart,proto3" json:"post_start,omitempty"`
-	// Runs before the stop signal is sent, within the grace period. It does not run if the container exits by itself or
-	// the node's lease expires.
+	// Runs before the stop signal is sent, within the grace period. It does not run if the container
+	// exits by itself or the node's lease expires.
 	PreStop *Hook `protobuf:"bytes,2,opt,name=pre_stop,json=preStop,proto3" json:"pre_stop,omitempty"`
-	// The signal that stops the container, such as "SIGQUIT". The default is the image's stop signal, or "SIGTERM" if the
-	// image does not set it.
+	// The signal that stops the container, such as "SIGQUIT". The default is the image's stop signal,
+	// or "SIGTERM" if the image does not set it.
 	StopSignal    string `protobuf:"bytes,3,opt,name=stop_signal,json=stopSignal,proto3" json:"stop_signal,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2754,8 +2780,9 @@ type EnvVar struct {
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// The literal value, in which $(NAME) is expanded. It must be empty if another source is set.
 	Value string `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
-	// Takes the value from a field of the pod: metadata.{name,namespace,uid,labels['…'],annotations['…']},
-	// spec.{nodeName,serviceAccountName} or status.{podIP,podIPs,hostIP,hostIPs}.
+	// Takes the value from a field of the pod:
+	// metadata.{name,namespace,uid,labels['…'],annotations['…']}, spec.{nodeName,serviceAccountName}
+	// or status.{podIP,podIPs,hostIP,hostIPs}.
 	FieldPath string `protobuf:"bytes,3,opt,name=field_path,json=fieldPath,proto3" json:"field_path,omitempty"`
 	// Takes the value from a ConfigMap or Secret.
 	Key *KeyReference `protobuf:"bytes,4,opt,name=key,proto3" json:"key,omitempty"`
@@ -2839,8 +2866,8 @@ type ContainerPort struct {
 	Number int32 `protobuf:"varint,2,opt,name=number,proto3" json:"number,omitempty"`
 	// The transport protocol.
 	Protocol Protocol `protobuf:"varint,5,opt,name=protocol,proto3,enum=muster.v1.Protocol" json:"protocol,omitempty"`
-	// The node's port that is forwarded to this port, from 1 to 65535, or 0 for none. If the pod uses host_network, it
-	// defaults to the container's port number.
+	// The node's port that is forwarded to this port, from 1 to 65535, or 0 for none. If the pod uses
+	// host_network, it defaults to the container's port number.
 	HostPort      int32 `protobuf:"varint,4,opt,name=host_port,json=hostPort,proto3" json:"host_port,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2959,7 +2986,8 @@ func (x *ResourceList) GetMemoryBytes() int64 {
 	return 0
 }
 
-// Volume is storage that containers can mount. Exactly one of host_path, empty_dir, files and claim must be set.
+// Volume is storage that containers can mount. Exactly one of host_path, empty_dir, files and claim
+// must be set.
 type Volume struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// A DNS-1123 label, unique in the pod.
@@ -3105,11 +3133,12 @@ func (x *ClaimVolume) GetReadOnly() bool {
 	return false
 }
 
-// FilesVolume is a volume whose content comes from ConfigMaps, Secrets or the downward API. It is updated atomically
-// when a source changes.
+// FilesVolume is a volume whose content comes from ConfigMaps, Secrets or the downward API. It is
+// updated atomically when a source changes.
 type FilesVolume struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The origin of the files. Unless it is PROJECTED, the volume must have exactly one source, and that source must have the same kind.
+	// The origin of the files. Unless it is PROJECTED, the volume must have exactly one source, and
+	// that source must have the same kind.
 	Kind FilesKind `protobuf:"varint,4,opt,name=kind,proto3,enum=muster.v1.FilesKind" json:"kind,omitempty"`
 	// The files' mode, at most 0777. The value 0 selects the default, 0644.
 	DefaultMode int32 `protobuf:"varint,2,opt,name=default_mode,json=defaultMode,proto3" json:"default_mode,omitempty"`
@@ -3188,8 +3217,8 @@ type FileSource struct {
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	// If true, the ConfigMap or Secret may be missing. Keys listed in items may be missing too.
 	Optional bool `protobuf:"varint,3,opt,name=optional,proto3" json:"optional,omitempty"`
-	// Up to 1,000 files. If the list is empty, each key of the ConfigMap or Secret becomes a file of the same name. For
-	// the downward API, the files must be listed.
+	// Up to 1,000 files. If the list is empty, each key of the ConfigMap or Secret becomes a file of
+	// the same name. For the downward API, the files must be listed.
 	Items         []*FileItem `protobuf:"bytes,4,rep,name=items,proto3" json:"items,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3262,7 +3291,8 @@ type FileItem struct {
 	Path string `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
 	// The file mode, from 0 to 0777. It defaults to the volume's default_mode.
 	Mode *int32 `protobuf:"varint,3,opt,name=mode,proto3,oneof" json:"mode,omitempty"`
-	// For the downward API, a field of the pod: metadata.{name,namespace,uid,labels,annotations,labels['…'],annotations['…']}.
+	// For the downward API, a field of the pod:
+	// metadata.{name,namespace,uid,labels,annotations,labels['…'],annotations['…']}.
 	FieldPath string `protobuf:"bytes,4,opt,name=field_path,json=fieldPath,proto3" json:"field_path,omitempty"`
 	// For the downward API, a container's resource request or limit.
 	Resource      *ResourceReference `protobuf:"bytes,5,opt,name=resource,proto3" json:"resource,omitempty"`
@@ -3395,12 +3425,13 @@ type VolumeMount struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The volume's name.
 	Volume string `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
-	// The path in the container, which starts at "/" if it is relative. On nodes without mount namespaces, it must equal the
-	// volume's host_path.
+	// The path in the container, which starts at "/" if it is relative. On nodes without mount
+	// namespaces, it must equal the volume's host_path.
 	Path string `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
 	// If true, the volume is mounted read-only.
 	ReadOnly bool `protobuf:"varint,3,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
-	// Mounts only this relative path within the volume. By default, the whole volume is mounted. The path must not contain "..".
+	// Mounts only this relative path within the volume. By default, the whole volume is mounted. The
+	// path must not contain "..".
 	SubPath       string `protobuf:"bytes,4,opt,name=sub_path,json=subPath,proto3" json:"sub_path,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3608,10 +3639,11 @@ type ContainerStatus struct {
 	Restarts int32 `protobuf:"varint,6,opt,name=restarts,proto3" json:"restarts,omitempty"`
 	// The current state.
 	State *ContainerState `protobuf:"bytes,7,opt,name=state,proto3" json:"state,omitempty"`
-	// The final state of the previous instance. While the container waits to restart, this is the instance that has just
-	// exited.
+	// The final state of the previous instance. While the container waits to restart, this is the
+	// instance that has just exited.
 	Last *ContainerState `protobuf:"bytes,8,opt,name=last,proto3" json:"last,omitempty"`
-	// The image of the newest instance: "REPOSITORY@sha256:…", or "sha256:…" for an image without a registry digest.
+	// The image of the newest instance: "REPOSITORY@sha256:…", or "sha256:…" for an image without a
+	// registry digest.
 	ImageId       string `protobuf:"bytes,9,opt,name=image_id,json=imageId,proto3" json:"image_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4322,7 +4354,8 @@ type WatchPodsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Selects the pods.
 	Filter *PodFilter `protobuf:"bytes,1,opt,name=filter,proto3" json:"filter,omitempty"`
-	// The watch sends the changes after this revision. If the revision is 0, the watch first sends the existing objects.
+	// The watch sends the changes after this revision. If the revision is 0, the watch first sends
+	// the existing objects.
 	Revision      int64 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4441,7 +4474,8 @@ type CreatePodRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The pod.
 	Pod *Pod `protobuf:"bytes,1,opt,name=pod,proto3" json:"pod,omitempty"`
-	// If true, the server applies defaults, validates the pod and chooses a node, but does not store anything.
+	// If true, the server applies defaults, validates the pod and chooses a node, but does not store
+	// anything.
 	ValidateOnly  bool `protobuf:"varint,2,opt,name=validate_only,json=validateOnly,proto3" json:"validate_only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4494,10 +4528,11 @@ func (x *CreatePodRequest) GetValidateOnly() bool {
 // CreatePodResponse is the response of CreatePod.
 type CreatePodResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The stored pod. With validate_only, nothing is stored, and this is a preview that includes the node that would be chosen.
+	// The stored pod. With validate_only, nothing is stored, and this is a preview that includes the
+	// node that would be chosen.
 	Pod *Pod `protobuf:"bytes,1,opt,name=pod,proto3" json:"pod,omitempty"`
-	// Warnings, each starting with a field path. If the pod currently fits on no node, a final warning without a path
-	// explains why.
+	// Warnings, each starting with a field path. If the pod currently fits on no node, a final
+	// warning without a path explains why.
 	Warnings []string `protobuf:"bytes,2,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	// Facts about the warnings, for programs.
 	WarningDetails []*WarningDetail `protobuf:"bytes,3,rep,name=warning_details,json=warningDetails,proto3" json:"warning_details,omitempty"`
@@ -4704,8 +4739,9 @@ type DeletePodRequest struct {
 	Uid string `protobuf:"bytes,3,opt,name=uid,proto3" json:"uid,omitempty"`
 	// If set, overrides the pod's termination grace period. It must not be negative.
 	Grace *durationpb.Duration `protobuf:"bytes,4,opt,name=grace,proto3" json:"grace,omitempty"`
-	// If true and the pod is on a lost node, its binding is removed without waiting until the old instance is certainly
-	// dead. Two instances may then run at the same time. The request is recorded in the audit log.
+	// If true and the pod is on a lost node, its binding is removed without waiting until the old
+	// instance is certainly dead. Two instances may then run at the same time. The request is
+	// recorded in the audit log.
 	AllowSecondCopy bool `protobuf:"varint,5,opt,name=allow_second_copy,json=allowSecondCopy,proto3" json:"allow_second_copy,omitempty"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
@@ -4829,9 +4865,10 @@ type MovePodRequest struct {
 	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	// The name. Required.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	// If true, the call proceeds even if an old instance of the pod may still be running, and does not fail with
-	// SECOND_INSTANCE_RISK. For example, it moves a pod with the failover class "stay" off a lost node. If such a pod has
-	// restartPolicy Never, it is marked as Failed instead of being moved.
+	// If true, the call proceeds even if an old instance of the pod may still be running, and does
+	// not fail with SECOND_INSTANCE_RISK. For example, it moves a pod with the failover class "stay"
+	// off a lost node. If such a pod has restartPolicy Never, it is marked as Failed instead of being
+	// moved.
 	AcceptRisk    bool `protobuf:"varint,3,opt,name=accept_risk,json=acceptRisk,proto3" json:"accept_risk,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -5497,12 +5534,13 @@ type EvictPodRequest struct {
 	Uid string `protobuf:"bytes,3,opt,name=uid,proto3" json:"uid,omitempty"`
 	// If set, the call fails with Aborted (REVISION_CONFLICT) unless the pod is bound to this node.
 	Node string `protobuf:"bytes,4,opt,name=node,proto3" json:"node,omitempty"`
-	// If set, overrides the grace period when the eviction deletes the pod. It does not apply to a pod without an owner,
-	// because such a pod is moved instead.
+	// If set, overrides the grace period when the eviction deletes the pod. It does not apply to a
+	// pod without an owner, because such a pod is moved instead.
 	Grace *durationpb.Duration `protobuf:"bytes,5,opt,name=grace,proto3" json:"grace,omitempty"`
 	// If true, the call only reports the action that it would take.
 	ValidateOnly bool `protobuf:"varint,6,opt,name=validate_only,json=validateOnly,proto3" json:"validate_only,omitempty"`
-	// If true, the call also evicts a pod that has the failover class "stay" and a writable hostPath or an emptyDir.
+	// If true, the call also evicts a pod that has the failover class "stay" and a writable hostPath
+	// or an emptyDir.
 	// The data does not move.
 	Force         bool `protobuf:"varint,7,opt,name=force,proto3" json:"force,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -5895,7 +5933,8 @@ type isPortForwardPodResponse_Output interface {
 }
 
 type PortForwardPodResponse_Connected struct {
-	// Signals that the connection is established. Only the first message has this field. The value is always true.
+	// Signals that the connection is established. Only the first message has this field. The value
+	// is always true.
 	Connected bool `protobuf:"varint,1,opt,name=connected,proto3,oneof"`
 }
 
@@ -6025,7 +6064,8 @@ func (x *GetPodDiagnosisResponse) GetDiagnosis() *PodDiagnosis {
 	return nil
 }
 
-// PodDiagnosis is a diagnosis that explains how a pod reached its current state. "muster why" prints it.
+// PodDiagnosis is a diagnosis that explains how a pod reached its current state. "muster why"
+// prints it.
 type PodDiagnosis struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The pod.
@@ -6038,7 +6078,8 @@ type PodDiagnosis struct {
 	Summary string `protobuf:"bytes,4,opt,name=summary,proto3" json:"summary,omitempty"`
 	// The timeline of what happened to the pod. It has up to 64 entries, oldest first.
 	Steps []*DiagnosisStep `protobuf:"bytes,5,rep,name=steps,proto3" json:"steps,omitempty"`
-	// Notes for the user about the limits of the diagnosis, for example that the agent was unreachable.
+	// Notes for the user about the limits of the diagnosis, for example that the agent was
+	// unreachable.
 	Notes []string `protobuf:"bytes,6,rep,name=notes,proto3" json:"notes,omitempty"`
 	// Whether the diagnosis includes data from the pod's agent.
 	FromAgent bool `protobuf:"varint,7,opt,name=from_agent,json=fromAgent,proto3" json:"from_agent,omitempty"`
@@ -6146,8 +6187,8 @@ func (x *PodDiagnosis) GetSince() *timestamppb.Timestamp {
 // DiagnosisStep is an entry in the timeline of a diagnosis.
 type DiagnosisStep struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// When the step happened, or unset if unknown. If the step concerns a container or probe, the time comes from the
-	// node's clock.
+	// When the step happened, or unset if unknown. If the step concerns a container or probe, the
+	// time comes from the node's clock.
 	Time *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=time,proto3" json:"time,omitempty"`
 	// The category of the step.
 	Kind DiagnosisStepKind `protobuf:"varint,2,opt,name=kind,proto3,enum=muster.v1.DiagnosisStepKind" json:"kind,omitempty"`
@@ -6161,8 +6202,8 @@ type DiagnosisStep struct {
 	Terminated *ContainerTerminated `protobuf:"bytes,6,opt,name=terminated,proto3" json:"terminated,omitempty"`
 	// The phase of the failover. It is set if kind is PHASE.
 	Phase FailoverPhase `protobuf:"varint,9,opt,name=phase,proto3,enum=muster.v1.FailoverPhase" json:"phase,omitempty"`
-	// The meaning depends on the kind of step. For PHASE, it is the length of the phase. For BACKOFF, it is the restart
-	// delay. For KILL and for the deletion of the pod, it is the grace period.
+	// The meaning depends on the kind of step. For PHASE, it is the length of the phase. For BACKOFF,
+	// it is the restart delay. For KILL and for the deletion of the pod, it is the grace period.
 	Duration      *durationpb.Duration `protobuf:"bytes,8,opt,name=duration,proto3" json:"duration,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -43,45 +43,52 @@ type PodServiceClient interface {
 	GetPod(ctx context.Context, in *GetPodRequest, opts ...grpc.CallOption) (*GetPodResponse, error)
 	// Lists pods, sorted by namespace and name.
 	ListPods(ctx context.Context, in *ListPodsRequest, opts ...grpc.CallOption) (*ListPodsResponse, error)
-	// Sends every matching pod, then a SYNCED message, and then each change. Given a revision, it sends only the later changes.
+	// Sends every matching pod, then a SYNCED message, and then each change. Given a revision, it
+	// sends only the later changes.
 	//
-	// If those changes are no longer available, it fails with OutOfRange (REVISION_COMPACTED), and the client must list
-	// again. A client that falls behind gets ResourceExhausted (WATCH_TOO_SLOW) with the revision to resume from.
+	// If those changes are no longer available, it fails with OutOfRange (REVISION_COMPACTED), and
+	// the client must list again. A client that falls behind gets ResourceExhausted (WATCH_TOO_SLOW)
+	// with the revision to resume from.
 	WatchPods(ctx context.Context, in *WatchPodsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[WatchPodsResponse], error)
-	// Creates a pod. Fails with AlreadyExists (ALREADY_EXISTS), or with InvalidArgument and BadRequest details that list
-	// the invalid fields.
+	// Creates a pod. Fails with AlreadyExists (ALREADY_EXISTS), or with InvalidArgument and
+	// BadRequest details that list the invalid fields.
 	CreatePod(ctx context.Context, in *CreatePodRequest, opts ...grpc.CallOption) (*CreatePodResponse, error)
-	// Replaces a pod's labels and annotations. The spec is immutable, and a change fails with InvalidArgument. As an
-	// exception, an update may set or shorten active_deadline.
+	// Replaces a pod's labels and annotations. The spec is immutable, and a change fails with
+	// InvalidArgument. As an exception, an update may set or shorten active_deadline.
 	UpdatePod(ctx context.Context, in *UpdatePodRequest, opts ...grpc.CallOption) (*UpdatePodResponse, error)
-	// Marks a pod for deletion. The pod is removed once its agent has stopped it. A repeated call may shorten the grace period.
+	// Marks a pod for deletion. The pod is removed once its agent has stopped it. A repeated call may
+	// shorten the grace period.
 	DeletePod(ctx context.Context, in *DeletePodRequest, opts ...grpc.CallOption) (*DeletePodResponse, error)
-	// Stops a pod and then binds it to another node. Fails with FailedPrecondition and one of these reasons:
+	// Stops a pod and then binds it to another node. Fails with FailedPrecondition and one of these
+	// reasons:
 	//   - NOT_BOUND: the pod has no node.
 	//   - FINISHED: the pod has finished.
 	//   - RUNS_ONCE: the pod has restartPolicy Never and has already started.
 	//   - NO_OTHER_NODE: the pod has a node_name.
-	//   - SECOND_INSTANCE_RISK: the old instance may still be running on a lost node, and accept_risk is not set.
+	//   - SECOND_INSTANCE_RISK: the old instance may still be running on a lost node, and accept_risk
+	//     is not set.
 	MovePod(ctx context.Context, in *MovePodRequest, opts ...grpc.CallOption) (*MovePodResponse, error)
 	// Streams a container's log from the agent of its node.
 	ReadPodLogs(ctx context.Context, in *ReadPodLogsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ReadPodLogsResponse], error)
-	// Runs a command in a running container and streams its input and output. If the call ends before the command exits,
-	// the command and its descendants are killed. Needs the editor role.
+	// Runs a command in a running container and streams its input and output. If the call ends before
+	// the command exits, the command and its descendants are killed. Needs the editor role.
 	ExecPod(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[ExecPodRequest, ExecPodResponse], error)
-	// Removes a pod from its node if its disruption budgets allow it. A pod with an owner, such as a Deployment, is
-	// deleted. A pod without an owner is moved. Fails with FailedPrecondition and one of these reasons:
+	// Removes a pod from its node if its disruption budgets allow it. A pod with an owner, such as a
+	// Deployment, is deleted. A pod without an owner is moved. Fails with FailedPrecondition and one
+	// of these reasons:
 	//   - DISRUPTION_BUDGET: a budget forbids the eviction. The error message names it.
 	//   - LOCAL_DATA: the pod would leave its data behind, and the field "force" is false.
 	//   - NO_OTHER_NODE: the pod must move, but fits on no other node.
 	//   - FINISHED, NOT_BOUND: the pod must move, but has finished or has no node.
 	//   - SECOND_INSTANCE_RISK: the pod must move, but may still be running on a lost node.
 	EvictPod(ctx context.Context, in *EvictPodRequest, opts ...grpc.CallOption) (*EvictPodResponse, error)
-	// Forwards one TCP connection to a port of a pod. The agent connects from inside the pod's network. The call ends
-	// when both directions are closed. Fails with FailedPrecondition (CANNOT_CONNECT) if the connection is refused. Needs
-	// the editor role.
+	// Forwards one TCP connection to a port of a pod. The agent connects from inside the pod's
+	// network. The call ends when both directions are closed. Fails with FailedPrecondition
+	// (CANNOT_CONNECT) if the connection is refused. Needs the editor role.
 	PortForwardPod(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[PortForwardPodRequest, PortForwardPodResponse], error)
-	// Explains why a pod last restarted, became unready or moved. If the agent is unreachable, the diagnosis uses only
-	// the coordinator's data and includes a note about that. Fails with NotFound (NOT_FOUND) if the pod does not exist.
+	// Explains why a pod last restarted, became unready or moved. If the agent is unreachable, the
+	// diagnosis uses only the coordinator's data and includes a note about that. Fails with NotFound
+	// (NOT_FOUND) if the pod does not exist.
 	GetPodDiagnosis(ctx context.Context, in *GetPodDiagnosisRequest, opts ...grpc.CallOption) (*GetPodDiagnosisResponse, error)
 }
 
@@ -247,45 +254,52 @@ type PodServiceServer interface {
 	GetPod(context.Context, *GetPodRequest) (*GetPodResponse, error)
 	// Lists pods, sorted by namespace and name.
 	ListPods(context.Context, *ListPodsRequest) (*ListPodsResponse, error)
-	// Sends every matching pod, then a SYNCED message, and then each change. Given a revision, it sends only the later changes.
+	// Sends every matching pod, then a SYNCED message, and then each change. Given a revision, it
+	// sends only the later changes.
 	//
-	// If those changes are no longer available, it fails with OutOfRange (REVISION_COMPACTED), and the client must list
-	// again. A client that falls behind gets ResourceExhausted (WATCH_TOO_SLOW) with the revision to resume from.
+	// If those changes are no longer available, it fails with OutOfRange (REVISION_COMPACTED), and
+	// the client must list again. A client that falls behind gets ResourceExhausted (WATCH_TOO_SLOW)
+	// with the revision to resume from.
 	WatchPods(*WatchPodsRequest, grpc.ServerStreamingServer[WatchPodsResponse]) error
-	// Creates a pod. Fails with AlreadyExists (ALREADY_EXISTS), or with InvalidArgument and BadRequest details that list
-	// the invalid fields.
+	// Creates a pod. Fails with AlreadyExists (ALREADY_EXISTS), or with InvalidArgument and
+	// BadRequest details that list the invalid fields.
 	CreatePod(context.Context, *CreatePodRequest) (*CreatePodResponse, error)
-	// Replaces a pod's labels and annotations. The spec is immutable, and a change fails with InvalidArgument. As an
-	// exception, an update may set or shorten active_deadline.
+	// Replaces a pod's labels and annotations. The spec is immutable, and a change fails with
+	// InvalidArgument. As an exception, an update may set or shorten active_deadline.
 	UpdatePod(context.Context, *UpdatePodRequest) (*UpdatePodResponse, error)
-	// Marks a pod for deletion. The pod is removed once its agent has stopped it. A repeated call may shorten the grace period.
+	// Marks a pod for deletion. The pod is removed once its agent has stopped it. A repeated call may
+	// shorten the grace period.
 	DeletePod(context.Context, *DeletePodRequest) (*DeletePodResponse, error)
-	// Stops a pod and then binds it to another node. Fails with FailedPrecondition and one of these reasons:
+	// Stops a pod and then binds it to another node. Fails with FailedPrecondition and one of these
+	// reasons:
 	//   - NOT_BOUND: the pod has no node.
 	//   - FINISHED: the pod has finished.
 	//   - RUNS_ONCE: the pod has restartPolicy Never and has already started.
 	//   - NO_OTHER_NODE: the pod has a node_name.
-	//   - SECOND_INSTANCE_RISK: the old instance may still be running on a lost node, and accept_risk is not set.
+	//   - SECOND_INSTANCE_RISK: the old instance may still be running on a lost node, and accept_risk
+	//     is not set.
 	MovePod(context.Context, *MovePodRequest) (*MovePodResponse, error)
 	// Streams a container's log from the agent of its node.
 	ReadPodLogs(*ReadPodLogsRequest, grpc.ServerStreamingServer[ReadPodLogsResponse]) error
-	// Runs a command in a running container and streams its input and output. If the call ends before the command exits,
-	// the command and its descendants are killed. Needs the editor role.
+	// Runs a command in a running container and streams its input and output. If the call ends before
+	// the command exits, the command and its descendants are killed. Needs the editor role.
 	ExecPod(grpc.BidiStreamingServer[ExecPodRequest, ExecPodResponse]) error
-	// Removes a pod from its node if its disruption budgets allow it. A pod with an owner, such as a Deployment, is
-	// deleted. A pod without an owner is moved. Fails with FailedPrecondition and one of these reasons:
+	// Removes a pod from its node if its disruption budgets allow it. A pod with an owner, such as a
+	// Deployment, is deleted. A pod without an owner is moved. Fails with FailedPrecondition and one
+	// of these reasons:
 	//   - DISRUPTION_BUDGET: a budget forbids the eviction. The error message names it.
 	//   - LOCAL_DATA: the pod would leave its data behind, and the field "force" is false.
 	//   - NO_OTHER_NODE: the pod must move, but fits on no other node.
 	//   - FINISHED, NOT_BOUND: the pod must move, but has finished or has no node.
 	//   - SECOND_INSTANCE_RISK: the pod must move, but may still be running on a lost node.
 	EvictPod(context.Context, *EvictPodRequest) (*EvictPodResponse, error)
-	// Forwards one TCP connection to a port of a pod. The agent connects from inside the pod's network. The call ends
-	// when both directions are closed. Fails with FailedPrecondition (CANNOT_CONNECT) if the connection is refused. Needs
-	// the editor role.
+	// Forwards one TCP connection to a port of a pod. The agent connects from inside the pod's
+	// network. The call ends when both directions are closed. Fails with FailedPrecondition
+	// (CANNOT_CONNECT) if the connection is refused. Needs the editor role.
 	PortForwardPod(grpc.BidiStreamingServer[PortForwardPodRequest, PortForwardPodResponse]) error
-	// Explains why a pod last restarted, became unready or moved. If the agent is unreachable, the diagnosis uses only
-	// the coordinator's data and includes a note about that. Fails with NotFound (NOT_FOUND) if the pod does not exist.
+	// Explains why a pod last restarted, became unready or moved. If the agent is unreachable, the
+	// diagnosis uses only the coordinator's data and includes a note about that. Fails with NotFound
+	// (NOT_FOUND) if the pod does not exist.
 	GetPodDiagnosis(context.Context, *GetPodDiagnosisRequest) (*GetPodDiagnosisResponse, error)
 	mustEmbedUnimplementedPodServiceServer()
 }

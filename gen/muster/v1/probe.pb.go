@@ -304,8 +304,8 @@ func (ProbeOutcome) EnumDescriptor() ([]byte, []int) {
 	return file_muster_v1_probe_proto_rawDescGZIP(), []int{4}
 }
 
-// ProbeResult has two uses. For an attempt, it shows how the attempt counts toward the thresholds. For a probe, it is
-// the verdict after the thresholds are applied.
+// ProbeResult has two uses. For an attempt, it shows how the attempt counts toward the thresholds.
+// For a probe, it is the verdict after the thresholds are applied.
 type ProbeResult int32
 
 const (
@@ -431,12 +431,13 @@ const (
 	VerdictChange_REASON_UNSPECIFIED VerdictChange_Reason = 0
 	// The attempts reached the success or failure threshold.
 	VerdictChange_REASON_THRESHOLD VerdictChange_Reason = 1
-	// A container instance started. Liveness begins as success, readiness as failure, and startup as unknown.
+	// A container instance started. Liveness begins as success, readiness as failure, and startup
+	// as unknown.
 	VerdictChange_REASON_CONTAINER_STARTED VerdictChange_Reason = 2
 	// The container exited, which counts as a failure.
 	VerdictChange_REASON_CONTAINER_EXITED VerdictChange_Reason = 3
-	// The agent restarted. The verdict is unknown until the attempts reach a threshold again, or failure if the
-	// container has exited.
+	// The agent restarted. The verdict is unknown until the attempts reach a threshold again, or
+	// failure if the container has exited.
 	VerdictChange_REASON_AGENT_RESTARTED VerdictChange_Reason = 4
 )
 
@@ -497,18 +498,22 @@ type Probe struct {
 	//	*Probe_TcpSocket
 	//	*Probe_Grpc
 	Handler isProbe_Handler `protobuf_oneof:"handler"`
-	// The time from the container's start to the first attempt. It must not be negative and defaults to 0.
+	// The time from the container's start to the first attempt. It must not be negative and defaults
+	// to 0.
 	InitialDelay *durationpb.Duration `protobuf:"bytes,5,opt,name=initial_delay,json=initialDelay,proto3" json:"initial_delay,omitempty"`
-	// The time between the starts of consecutive attempts. The minimum is 100ms and the default is 10s.
+	// The time between the starts of consecutive attempts. The minimum is 100ms and the default is
+	// 10s.
 	Period *durationpb.Duration `protobuf:"bytes,6,opt,name=period,proto3" json:"period,omitempty"`
 	// The time limit of an attempt. The minimum is 1ms and the default is 1s.
 	Timeout *durationpb.Duration `protobuf:"bytes,7,opt,name=timeout,proto3" json:"timeout,omitempty"`
-	// The number of consecutive successes needed to pass. The minimum and default is 1. It must be 1 for liveness and startup.
+	// The number of consecutive successes needed to pass. The minimum and default is 1. It must be 1
+	// for liveness and startup.
 	SuccessThreshold int32 `protobuf:"varint,8,opt,name=success_threshold,json=successThreshold,proto3" json:"success_threshold,omitempty"`
-	// The number of consecutive failed attempts after which the probe fails. The minimum is 1 and the default is 3.
+	// The number of consecutive failed attempts after which the probe fails. The minimum is 1 and the
+	// default is 3.
 	FailureThreshold int32 `protobuf:"varint,9,opt,name=failure_threshold,json=failureThreshold,proto3" json:"failure_threshold,omitempty"`
-	// If set, overrides the pod's grace period when this probe kills the container. It must be positive. Readiness probes
-	// must not set it.
+	// If set, overrides the pod's grace period when this probe kills the container. It must be
+	// positive. Readiness probes must not set it.
 	TerminationGrace *durationpb.Duration `protobuf:"bytes,10,opt,name=termination_grace,json=terminationGrace,proto3" json:"termination_grace,omitempty"`
 	unknownFields    protoimpl.UnknownFields
 	sizeCache        protoimpl.SizeCache
@@ -1074,25 +1079,28 @@ type ProbeState struct {
 	Node string `protobuf:"bytes,5,opt,name=node,proto3" json:"node,omitempty"`
 	// The probe's verdict after applying its thresholds.
 	Verdict ProbeResult `protobuf:"varint,6,opt,name=verdict,proto3,enum=muster.v1.ProbeResult" json:"verdict,omitempty"`
-	// When the verdict was reached, by the agent's clock. It is unset until the container has started on this node.
+	// When the verdict was reached, by the agent's clock. It is unset until the container has started
+	// on this node.
 	Since *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=since,proto3" json:"since,omitempty"`
-	// The number of consecutive attempts with the same result. It is reset to 0 when a startup probe finishes or a
-	// liveness probe kills the container. It is not stored, so it is 0 from a coordinator's start until the agent reports.
+	// The number of consecutive attempts with the same result. It is reset to 0 when a startup probe
+	// finishes or a liveness probe kills the container. It is not stored, so it is 0 from a
+	// coordinator's start until the agent reports.
 	RunLength int32 `protobuf:"varint,8,opt,name=run_length,json=runLength,proto3" json:"run_length,omitempty"`
-	// The latest attempt that the coordinator knows. It is unset if there has been none. Agents send an attempt's output
-	// only with a change, so the output is usually empty: use the field "cause".
+	// The latest attempt that the coordinator knows. It is unset if there has been none. Agents send
+	// an attempt's output only with a change, so the output is usually empty: use the field "cause".
 	Last *ProbeAttempt `protobuf:"bytes,9,opt,name=last,proto3" json:"last,omitempty"`
 	// The probe's period.
 	Period *durationpb.Duration `protobuf:"bytes,10,opt,name=period,proto3" json:"period,omitempty"`
-	// Why the latest attempt could not be run. It is empty if the attempt ran. Like run_length, it is not stored.
+	// Why the latest attempt could not be run. It is empty if the attempt ran. Like run_length, it is
+	// not stored.
 	ErroredReason string `protobuf:"bytes,11,opt,name=errored_reason,json=erroredReason,proto3" json:"errored_reason,omitempty"`
-	// True if the verdict may be out of date, because the node is not connected or not Ready. The other fields then
-	// contain the last known state.
+	// True if the verdict may be out of date, because the node is not connected or not Ready. The
+	// other fields then contain the last known state.
 	Stale bool `protobuf:"varint,12,opt,name=stale,proto3" json:"stale,omitempty"`
 	// The attempt that caused the verdict, as in VerdictChange.cause.
 	Cause *ProbeAttempt `protobuf:"bytes,13,opt,name=cause,proto3" json:"cause,omitempty"`
-	// Up to 8 recent attempts, oldest first, if ListProbesRequest.include_recent is set. Most have no output. They are not
-	// stored, so the list is empty after a coordinator's start.
+	// Up to 8 recent attempts, oldest first, if ListProbesRequest.include_recent is set. Most have no
+	// output. They are not stored, so the list is empty after a coordinator's start.
 	Recent        []*ProbeAttempt `protobuf:"bytes,14,rep,name=recent,proto3" json:"recent,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1239,9 +1247,11 @@ type VerdictChange struct {
 	Verdict ProbeResult `protobuf:"varint,4,opt,name=verdict,proto3,enum=muster.v1.ProbeResult" json:"verdict,omitempty"`
 	// The event that set the verdict.
 	Reason VerdictChange_Reason `protobuf:"varint,5,opt,name=reason,proto3,enum=muster.v1.VerdictChange_Reason" json:"reason,omitempty"`
-	// The attempt that reached the threshold, with at most 256 bytes of its output and without container, kind and instance.
-	// If another event set the verdict, this is an attempt that confirmed it later: the first one, and then the one that
-	// reached the threshold. An errored attempt counts as a first one. The field is unset if there is no such attempt.
+	// The attempt that reached the threshold, with at most 256 bytes of its output and without
+	// container, kind and instance.
+	// If another event set the verdict, this is an attempt that confirmed it later: the first one,
+	// and then the one that reached the threshold. An errored attempt counts as a first one. The
+	// field is unset if there is no such attempt.
 	Cause *ProbeAttempt `protobuf:"bytes,6,opt,name=cause,proto3" json:"cause,omitempty"`
 	// The node that ran the probe.
 	Node string `protobuf:"bytes,7,opt,name=node,proto3" json:"node,omitempty"`
@@ -1360,7 +1370,8 @@ type ProbeAttempt struct {
 	Lag *durationpb.Duration `protobuf:"bytes,9,opt,name=lag,proto3" json:"lag,omitempty"`
 	// Up to 1 KiB of the attempt's output.
 	Output string `protobuf:"bytes,10,opt,name=output,proto3" json:"output,omitempty"`
-	// The HTTP status that failed an httpGet attempt, such as 503. It is 0 for all other attempts, and where output is left out.
+	// The HTTP status that failed an httpGet attempt, such as 503. It is 0 for all other attempts,
+	// and where output is left out.
 	HttpStatus    int32 `protobuf:"varint,11,opt,name=http_status,json=httpStatus,proto3" json:"http_status,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1880,7 +1891,8 @@ type ListVerdictChangesResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The changes, oldest first. There are at most 1,000.
 	Changes []*VerdictChange `protobuf:"bytes,1,rep,name=changes,proto3" json:"changes,omitempty"`
-	// The pod's current epoch, or 0 if it has no node. A change with another epoch happened before the pod's last move.
+	// The pod's current epoch, or 0 if it has no node. A change with another epoch happened before
+	// the pod's last move.
 	Epoch         int64 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2085,13 +2097,15 @@ func (x *WatchProbeResultsRequest) GetKind() ProbeKind {
 	return ProbeKind_PROBE_KIND_UNSPECIFIED
 }
 
-// WatchProbeResultsResponse contains the attempts since the previous response. The first response is empty. Every
-// attempt that finishes after the first response is either sent or counted in the field "dropped".
+// WatchProbeResultsResponse contains the attempts since the previous response. The first response
+// is empty. Every attempt that finishes after the first response is either sent or counted in the
+// field "dropped".
 type WatchProbeResultsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Up to 256 attempts, in order of completion.
 	Results []*ProbeAttempt `protobuf:"bytes,1,rep,name=results,proto3" json:"results,omitempty"`
-	// The number of attempts that were dropped just before this batch, because the client was too slow.
+	// The number of attempts that were dropped just before this batch, because the client was too
+	// slow.
 	Dropped uint64 `protobuf:"varint,2,opt,name=dropped,proto3" json:"dropped,omitempty"`
 	// Why the watch ended. It is set only in the last message.
 	Ended         string `protobuf:"bytes,3,opt,name=ended,proto3" json:"ended,omitempty"`

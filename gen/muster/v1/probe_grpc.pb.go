@@ -32,20 +32,23 @@ const (
 //
 // ProbeService reports the verdicts and attempts of probes.
 type ProbeServiceClient interface {
-	// Lists the state of every matching probe. Verdicts are stored, so the list is complete even if no agent is connected.
+	// Lists the state of every matching probe. Verdicts are stored, so the list is complete even if
+	// no agent is connected.
 	// Only pods have probes. For checks, use CheckService.ListCheckTargets.
 	ListProbes(ctx context.Context, in *ListProbesRequest, opts ...grpc.CallOption) (*ListProbesResponse, error)
-	// Sends every matching probe, then a SYNCED message, and then each probe whose verdict, since, cause, errored_reason,
-	// node or stale field changes. If the client falls behind, several changes of a probe may be merged.
+	// Sends every matching probe, then a SYNCED message, and then each probe whose verdict, since,
+	// cause, errored_reason, node or stale field changes. If the client falls behind, several changes
+	// of a probe may be merged.
 	WatchProbes(ctx context.Context, in *WatchProbesRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[WatchProbesResponse], error)
-	// Lists the last 10 changes of each of a pod's verdicts, including those on the pod's earlier nodes. The changes are
-	// stored until the pod is deleted, so this call needs no agent. Fails with NotFound if the pod does not exist.
+	// Lists the last 10 changes of each of a pod's verdicts, including those on the pod's earlier
+	// nodes. The changes are stored until the pod is deleted, so this call needs no agent. Fails with
+	// NotFound if the pod does not exist.
 	ListVerdictChanges(ctx context.Context, in *ListVerdictChangesRequest, opts ...grpc.CallOption) (*ListVerdictChangesResponse, error)
-	// Fetches a pod's recent probe attempts from its agent. Fails with Unavailable (NODE_UNREACHABLE) if the agent is not
-	// connected or does not respond within 5s.
+	// Fetches a pod's recent probe attempts from its agent. Fails with Unavailable (NODE_UNREACHABLE)
+	// if the agent is not connected or does not respond within 5s.
 	ListProbeResults(ctx context.Context, in *ListProbeResultsRequest, opts ...grpc.CallOption) (*ListProbeResultsResponse, error)
-	// Streams a pod's new probe attempts until the pod terminates or moves. Fails with Unavailable (NODE_UNREACHABLE) if
-	// the agent is not connected or disconnects.
+	// Streams a pod's new probe attempts until the pod terminates or moves. Fails with Unavailable
+	// (NODE_UNREACHABLE) if the agent is not connected or disconnects.
 	WatchProbeResults(ctx context.Context, in *WatchProbeResultsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[WatchProbeResultsResponse], error)
 }
 
@@ -131,20 +134,23 @@ type ProbeService_WatchProbeResultsClient = grpc.ServerStreamingClient[WatchProb
 //
 // ProbeService reports the verdicts and attempts of probes.
 type ProbeServiceServer interface {
-	// Lists the state of every matching probe. Verdicts are stored, so the list is complete even if no agent is connected.
+	// Lists the state of every matching probe. Verdicts are stored, so the list is complete even if
+	// no agent is connected.
 	// Only pods have probes. For checks, use CheckService.ListCheckTargets.
 	ListProbes(context.Context, *ListProbesRequest) (*ListProbesResponse, error)
-	// Sends every matching probe, then a SYNCED message, and then each probe whose verdict, since, cause, errored_reason,
-	// node or stale field changes. If the client falls behind, several changes of a probe may be merged.
+	// Sends every matching probe, then a SYNCED message, and then each probe whose verdict, since,
+	// cause, errored_reason, node or stale field changes. If the client falls behind, several changes
+	// of a probe may be merged.
 	WatchProbes(*WatchProbesRequest, grpc.ServerStreamingServer[WatchProbesResponse]) error
-	// Lists the last 10 changes of each of a pod's verdicts, including those on the pod's earlier nodes. The changes are
-	// stored until the pod is deleted, so this call needs no agent. Fails with NotFound if the pod does not exist.
+	// Lists the last 10 changes of each of a pod's verdicts, including those on the pod's earlier
+	// nodes. The changes are stored until the pod is deleted, so this call needs no agent. Fails with
+	// NotFound if the pod does not exist.
 	ListVerdictChanges(context.Context, *ListVerdictChangesRequest) (*ListVerdictChangesResponse, error)
-	// Fetches a pod's recent probe attempts from its agent. Fails with Unavailable (NODE_UNREACHABLE) if the agent is not
-	// connected or does not respond within 5s.
+	// Fetches a pod's recent probe attempts from its agent. Fails with Unavailable (NODE_UNREACHABLE)
+	// if the agent is not connected or does not respond within 5s.
 	ListProbeResults(context.Context, *ListProbeResultsRequest) (*ListProbeResultsResponse, error)
-	// Streams a pod's new probe attempts until the pod terminates or moves. Fails with Unavailable (NODE_UNREACHABLE) if
-	// the agent is not connected or disconnects.
+	// Streams a pod's new probe attempts until the pod terminates or moves. Fails with Unavailable
+	// (NODE_UNREACHABLE) if the agent is not connected or disconnects.
 	WatchProbeResults(*WatchProbeResultsRequest, grpc.ServerStreamingServer[WatchProbeResultsResponse]) error
 	mustEmbedUnimplementedProbeServiceServer()
 }

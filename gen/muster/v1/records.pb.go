@@ -169,7 +169,8 @@ func (FailoverCause) EnumDescriptor() ([]byte, []int) {
 	return file_muster_v1_records_proto_rawDescGZIP(), []int{1}
 }
 
-// Binding is the record that assigns a pod to a node. Its epoch is the store revision at which it was written.
+// Binding is the record that assigns a pod to a node. Its epoch is the store revision at which it
+// was written.
 type Binding struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The pod's UID.
@@ -182,7 +183,8 @@ type Binding struct {
 	Cause string `protobuf:"bytes,4,opt,name=cause,proto3" json:"cause,omitempty"`
 	// The ID of the agent's data directory (NodeInfo.data_dir_id) at the time when the pod was bound.
 	DataDirId string `protobuf:"bytes,5,opt,name=data_dir_id,json=dataDirId,proto3" json:"data_dir_id,omitempty"`
-	// The UID of the pod's owner, if a replacement for the pod gets a new name, as in a Deployment. Otherwise it is empty.
+	// The UID of the pod's owner, if a replacement for the pod gets a new name, as in a Deployment.
+	// Otherwise it is empty.
 	Owner string `protobuf:"bytes,6,opt,name=owner,proto3" json:"owner,omitempty"`
 	// True if the pod has claims, and all have the storage class "shared".
 	SharedClaims bool `protobuf:"varint,7,opt,name=shared_claims,json=sharedClaims,proto3" json:"shared_claims,omitempty"`
@@ -287,7 +289,8 @@ func (x *Binding) GetWritesShared() bool {
 	return false
 }
 
-// Stop is a stored request to stop a pod. The pod's agent confirms it by setting ReportedStatus.stopped.
+// Stop is a stored request to stop a pod. The pod's agent confirms it by setting
+// ReportedStatus.stopped.
 type Stop struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The binding's epoch.
@@ -349,7 +352,8 @@ type ReportedStatus struct {
 	Uid string `protobuf:"bytes,1,opt,name=uid,proto3" json:"uid,omitempty"`
 	// The binding's epoch.
 	Epoch int64 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	// True if the pod has no running process in this epoch and will not start one. It never reverts to false.
+	// True if the pod has no running process in this epoch and will not start one. It never reverts
+	// to false.
 	Stopped bool `protobuf:"varint,3,opt,name=stopped,proto3" json:"stopped,omitempty"`
 	// The pod's observed state.
 	Status        *PodStatus `protobuf:"bytes,4,opt,name=status,proto3" json:"status,omitempty"`
@@ -420,7 +424,8 @@ type ProbeRecord struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The pod's UID.
 	Uid string `protobuf:"bytes,1,opt,name=uid,proto3" json:"uid,omitempty"`
-	// The last 10 changes of each probe, oldest first. The last change of a probe has its latest verdict.
+	// The last 10 changes of each probe, oldest first. The last change of a probe has its latest
+	// verdict.
 	Changes       []*VerdictChange `protobuf:"bytes,2,rep,name=changes,proto3" json:"changes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -475,7 +480,8 @@ type Leadership struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Identifies the term: the coordinator's name, a slash and a random ID.
 	Owner string `protobuf:"bytes,1,opt,name=owner,proto3" json:"owner,omitempty"`
-	// Identifies the coordinator's data directory until its machine reboots. A copy of the directory has another value.
+	// Identifies the coordinator's data directory until its machine reboots. A copy of the directory
+	// has another value.
 	Home          string `protobuf:"bytes,2,opt,name=home,proto3" json:"home,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -525,7 +531,8 @@ func (x *Leadership) GetHome() string {
 	return ""
 }
 
-// NodeNetwork is the part of the pod network that is allocated to a node. The allocation lasts until the node is deleted.
+// NodeNetwork is the part of the pod network that is allocated to a node. The allocation lasts
+// until the node is deleted.
 type NodeNetwork struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The node's pod subnet, such as 10.77.3.0/24. It does not overlap with that of any other node.
@@ -753,15 +760,18 @@ func (x *Failover) GetPhases() *FailoverPhases {
 	return nil
 }
 
-// FailoverPhases contains the durations of the consecutive phases of a failover. A phase that was not reached is unset.
+// FailoverPhases contains the durations of the consecutive phases of a failover. A phase that was
+// not reached is unset.
 type FailoverPhases struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The time from the last contact with the old node until the coordinator first suspected a failure.
+	// The time from the last contact with the old node until the coordinator first suspected a
+	// failure.
 	Detect *durationpb.Duration `protobuf:"bytes,1,opt,name=detect,proto3" json:"detect,omitempty"`
-	// The time from the end of the detect phase until the leader reached its verdict about the pod's old node.
+	// The time from the end of the detect phase until the leader reached its verdict about the pod's
+	// old node.
 	Confirm *durationpb.Duration `protobuf:"bytes,2,opt,name=confirm,proto3" json:"confirm,omitempty"`
-	// The time from the end of the confirm phase until the old instance was certainly dead. It is 0 for the failover
-	// class "fast".
+	// The time from the end of the confirm phase until the old instance was certainly dead. It is 0
+	// for the failover class "fast".
 	Fence *durationpb.Duration `protobuf:"bytes,3,opt,name=fence,proto3" json:"fence,omitempty"`
 	// The time from the end of the fence phase until the new binding was written.
 	Place *durationpb.Duration `protobuf:"bytes,4,opt,name=place,proto3" json:"place,omitempty"`

@@ -250,8 +250,9 @@ type ServiceSpec struct {
 	Selector map[string]string `protobuf:"bytes,1,rep,name=selector,proto3" json:"selector,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// Up to 100 ports. At least one is required unless cluster_ip is "None" or type is EXTERNAL_NAME.
 	Ports []*ServicePort `protobuf:"bytes,2,rep,name=ports,proto3" json:"ports,omitempty"`
-	// The virtual IPv4 address, or "None" for a headless Service. If it is empty, a new Service is allocated an address
-	// and an existing Service keeps its address. It is immutable, unless the type changes to or from EXTERNAL_NAME.
+	// The virtual IPv4 address, or "None" for a headless Service. If it is empty, a new Service is
+	// allocated an address and an existing Service keeps its address. It is immutable, unless the
+	// type changes to or from EXTERNAL_NAME.
 	ClusterIp string `protobuf:"bytes,3,opt,name=cluster_ip,json=clusterIp,proto3" json:"cluster_ip,omitempty"`
 	// If true, unready and terminating pods count as ready endpoints.
 	PublishNotReadyAddresses bool `protobuf:"varint,4,opt,name=publish_not_ready_addresses,json=publishNotReadyAddresses,proto3" json:"publish_not_ready_addresses,omitempty"`
@@ -261,13 +262,13 @@ type ServiceSpec struct {
 	ExternalName string `protobuf:"bytes,6,opt,name=external_name,json=externalName,proto3" json:"external_name,omitempty"`
 	// Whether the connections of a client go to the same endpoint.
 	SessionAffinity SessionAffinity `protobuf:"varint,12,opt,name=session_affinity,json=sessionAffinity,proto3,enum=muster.v1.SessionAffinity" json:"session_affinity,omitempty"`
-	// How long an idle client stays assigned to the same endpoint, in seconds. It applies if session_affinity is
-	// CLIENT_IP. The range is 1 to 86400, and the default is 10800.
+	// How long an idle client stays assigned to the same endpoint, in seconds. It applies if
+	// session_affinity is CLIENT_IP. The range is 1 to 86400, and the default is 10800.
 	SessionAffinitySeconds int32 `protobuf:"varint,8,opt,name=session_affinity_seconds,json=sessionAffinitySeconds,proto3" json:"session_affinity_seconds,omitempty"`
 	// With LOCAL, the cluster IP forwards only to endpoints on the client's node.
 	InternalTrafficPolicy TrafficPolicy `protobuf:"varint,13,opt,name=internal_traffic_policy,json=internalTrafficPolicy,proto3,enum=muster.v1.TrafficPolicy" json:"internal_traffic_policy,omitempty"`
-	// With LOCAL, a node port forwards only to endpoints on the same node, and preserves the client's address. It may be set only if the
-	// Service has node ports.
+	// With LOCAL, a node port forwards only to endpoints on the same node, and preserves the client's
+	// address. It may be set only if the Service has node ports.
 	ExternalTrafficPolicy TrafficPolicy `protobuf:"varint,14,opt,name=external_traffic_policy,json=externalTrafficPolicy,proto3,enum=muster.v1.TrafficPolicy" json:"external_traffic_policy,omitempty"`
 	unknownFields         protoimpl.UnknownFields
 	sizeCache             protoimpl.SizeCache
@@ -376,7 +377,8 @@ func (x *ServiceSpec) GetExternalTrafficPolicy() TrafficPolicy {
 // ServicePort is a port of a Service.
 type ServicePort struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// A DNS-1123 label that is unique in the Service. It may be empty if the Service has only one port.
+	// A DNS-1123 label that is unique in the Service. It may be empty if the Service has only one
+	// port.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// The transport protocol.
 	Protocol Protocol `protobuf:"varint,6,opt,name=protocol,proto3,enum=muster.v1.Protocol" json:"protocol,omitempty"`
@@ -384,8 +386,8 @@ type ServicePort struct {
 	Port int32 `protobuf:"varint,3,opt,name=port,proto3" json:"port,omitempty"`
 	// The port on the pods, by number or name. The default is the value of the field "port".
 	TargetPort *PortReference `protobuf:"bytes,4,opt,name=target_port,json=targetPort,proto3" json:"target_port,omitempty"`
-	// The port that a NodePort or LoadBalancer Service opens on every node, from 30000 to 32767. If it is 0, the Service
-	// keeps its current node port, or gets a new port if it has none.
+	// The port that a NodePort or LoadBalancer Service opens on every node, from 30000 to 32767. If
+	// it is 0, the Service keeps its current node port, or gets a new port if it has none.
 	NodePort      int32 `protobuf:"varint,5,opt,name=node_port,json=nodePort,proto3" json:"node_port,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -526,8 +528,9 @@ type Endpoint struct {
 	Node string `protobuf:"bytes,5,opt,name=node,proto3" json:"node,omitempty"`
 	// The endpoint's DNS label within the Service's domain.
 	Hostname string `protobuf:"bytes,6,opt,name=hostname,proto3" json:"hostname,omitempty"`
-	// True if hostname is only an alias. SRV and PTR records then use the address with dashes as the label. It is false
-	// for a pod that sets "hostname" and has the Service's name as its "subdomain".
+	// True if hostname is only an alias. SRV and PTR records then use the address with dashes as the
+	// label. It is false for a pod that sets "hostname" and has the Service's name as its
+	// "subdomain".
 	HostnameIsAlias bool `protobuf:"varint,20,opt,name=hostname_is_alias,json=hostnameIsAlias,proto3" json:"hostname_is_alias,omitempty"`
 	// The Service's ports that this endpoint serves.
 	Ports         []*EndpointPort `protobuf:"bytes,7,rep,name=ports,proto3" json:"ports,omitempty"`
@@ -855,7 +858,8 @@ type ListServicesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Selects the Services.
 	Filter *ServiceFilter `protobuf:"bytes,1,opt,name=filter,proto3" json:"filter,omitempty"`
-	// The number of items per page: by default 500, at most 5,000. A page also ends after about 2 MiB.
+	// The number of items per page: by default 500, at most 5,000. A page also ends after about 2
+	// MiB.
 	PageSize int32 `protobuf:"varint,2,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
 	// The next_page_token of the previous page, or empty for the first page.
 	PageToken     string `protobuf:"bytes,3,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
@@ -983,7 +987,8 @@ type WatchServicesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Selects the Services.
 	Filter *ServiceFilter `protobuf:"bytes,1,opt,name=filter,proto3" json:"filter,omitempty"`
-	// The watch sends the changes after this revision. If the revision is 0, the watch first sends the existing objects.
+	// The watch sends the changes after this revision. If the revision is 0, the watch first sends
+	// the existing objects.
 	Revision      int64 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1823,8 +1828,8 @@ func (x *WatchEndpointsResponse) GetRevision() int64 {
 // UpdateEndpointsRequest is the request of UpdateEndpoints.
 type UpdateEndpointsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The desired endpoints: up to 1,000 addresses without pod references. The update fails if meta.revision is set and
-	// out of date.
+	// The desired endpoints: up to 1,000 addresses without pod references. The update fails if
+	// meta.revision is set and out of date.
 	Endpoints *Endpoints `protobuf:"bytes,1,opt,name=endpoints,proto3" json:"endpoints,omitempty"`
 	// If true, the object is created if it does not exist.
 	AllowMissing bool `protobuf:"varint,2,opt,name=allow_missing,json=allowMissing,proto3" json:"allow_missing,omitempty"`

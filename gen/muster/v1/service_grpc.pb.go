@@ -37,9 +37,11 @@ type ServiceServiceClient interface {
 	GetService(ctx context.Context, in *GetServiceRequest, opts ...grpc.CallOption) (*GetServiceResponse, error)
 	// Lists Services, sorted by namespace and name.
 	ListServices(ctx context.Context, in *ListServicesRequest, opts ...grpc.CallOption) (*ListServicesResponse, error)
-	// Sends every matching Service, followed by a SYNCED message. After that, it sends each change. See WatchPods for details.
+	// Sends every matching Service, followed by a SYNCED message. After that, it sends each change.
+	// See WatchPods for details.
 	WatchServices(ctx context.Context, in *WatchServicesRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[WatchServicesResponse], error)
-	// Creates a Service. Fails with AlreadyExists (ALREADY_EXISTS), or with InvalidArgument and BadRequest details.
+	// Creates a Service. Fails with AlreadyExists (ALREADY_EXISTS), or with InvalidArgument and
+	// BadRequest details.
 	CreateService(ctx context.Context, in *CreateServiceRequest, opts ...grpc.CallOption) (*CreateServiceResponse, error)
 	// Replaces labels, annotations and spec.
 	UpdateService(ctx context.Context, in *UpdateServiceRequest, opts ...grpc.CallOption) (*UpdateServiceResponse, error)
@@ -134,9 +136,11 @@ type ServiceServiceServer interface {
 	GetService(context.Context, *GetServiceRequest) (*GetServiceResponse, error)
 	// Lists Services, sorted by namespace and name.
 	ListServices(context.Context, *ListServicesRequest) (*ListServicesResponse, error)
-	// Sends every matching Service, followed by a SYNCED message. After that, it sends each change. See WatchPods for details.
+	// Sends every matching Service, followed by a SYNCED message. After that, it sends each change.
+	// See WatchPods for details.
 	WatchServices(*WatchServicesRequest, grpc.ServerStreamingServer[WatchServicesResponse]) error
-	// Creates a Service. Fails with AlreadyExists (ALREADY_EXISTS), or with InvalidArgument and BadRequest details.
+	// Creates a Service. Fails with AlreadyExists (ALREADY_EXISTS), or with InvalidArgument and
+	// BadRequest details.
 	CreateService(context.Context, *CreateServiceRequest) (*CreateServiceResponse, error)
 	// Replaces labels, annotations and spec.
 	UpdateService(context.Context, *UpdateServiceRequest) (*UpdateServiceResponse, error)
@@ -342,17 +346,19 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// EndpointsService shows the addresses behind Services. The addresses are computed from the pods that a Service
-// selects. If a Service has no selector, users write the addresses themselves.
+// EndpointsService shows the addresses behind Services. The addresses are computed from the pods
+// that a Service selects. If a Service has no selector, users write the addresses themselves.
 type EndpointsServiceClient interface {
 	// Returns the endpoints of one Service, or fails with NotFound (NOT_FOUND).
 	GetEndpoints(ctx context.Context, in *GetEndpointsRequest, opts ...grpc.CallOption) (*GetEndpointsResponse, error)
 	// Lists the endpoints of all Services, sorted by namespace and name.
 	ListEndpoints(ctx context.Context, in *ListEndpointsRequest, opts ...grpc.CallOption) (*ListEndpointsResponse, error)
-	// Sends the endpoints of every matching Service, then a SYNCED message, and then each change. Changes in quick
-	// succession may be merged. A watch that resumes from a revision also starts with all endpoints.
+	// Sends the endpoints of every matching Service, then a SYNCED message, and then each change.
+	// Changes in quick succession may be merged. A watch that resumes from a revision also starts
+	// with all endpoints.
 	WatchEndpoints(ctx context.Context, in *WatchEndpointsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[WatchEndpointsResponse], error)
-	// Writes the endpoints of a Service that has no selector. The endpoints may be written before the Service is created.
+	// Writes the endpoints of a Service that has no selector. The endpoints may be written before the
+	// Service is created.
 	// Invalid input fails with InvalidArgument and BadRequest details.
 	UpdateEndpoints(ctx context.Context, in *UpdateEndpointsRequest, opts ...grpc.CallOption) (*UpdateEndpointsResponse, error)
 	// Deletes endpoints that a user wrote, or fails with NotFound (NOT_FOUND).
@@ -430,17 +436,19 @@ func (c *endpointsServiceClient) DeleteEndpoints(ctx context.Context, in *Delete
 // All implementations must embed UnimplementedEndpointsServiceServer
 // for forward compatibility.
 //
-// EndpointsService shows the addresses behind Services. The addresses are computed from the pods that a Service
-// selects. If a Service has no selector, users write the addresses themselves.
+// EndpointsService shows the addresses behind Services. The addresses are computed from the pods
+// that a Service selects. If a Service has no selector, users write the addresses themselves.
 type EndpointsServiceServer interface {
 	// Returns the endpoints of one Service, or fails with NotFound (NOT_FOUND).
 	GetEndpoints(context.Context, *GetEndpointsRequest) (*GetEndpointsResponse, error)
 	// Lists the endpoints of all Services, sorted by namespace and name.
 	ListEndpoints(context.Context, *ListEndpointsRequest) (*ListEndpointsResponse, error)
-	// Sends the endpoints of every matching Service, then a SYNCED message, and then each change. Changes in quick
-	// succession may be merged. A watch that resumes from a revision also starts with all endpoints.
+	// Sends the endpoints of every matching Service, then a SYNCED message, and then each change.
+	// Changes in quick succession may be merged. A watch that resumes from a revision also starts
+	// with all endpoints.
 	WatchEndpoints(*WatchEndpointsRequest, grpc.ServerStreamingServer[WatchEndpointsResponse]) error
-	// Writes the endpoints of a Service that has no selector. The endpoints may be written before the Service is created.
+	// Writes the endpoints of a Service that has no selector. The endpoints may be written before the
+	// Service is created.
 	// Invalid input fails with InvalidArgument and BadRequest details.
 	UpdateEndpoints(context.Context, *UpdateEndpointsRequest) (*UpdateEndpointsResponse, error)
 	// Deletes endpoints that a user wrote, or fails with NotFound (NOT_FOUND).

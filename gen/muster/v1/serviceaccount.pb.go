@@ -26,8 +26,9 @@ type ServiceAccount struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Standard object metadata.
 	Meta *ObjectMeta `protobuf:"bytes,1,opt,name=meta,proto3" json:"meta,omitempty"`
-	// The names of up to 64 Secrets with registry credentials, in the account's namespace. They apply to the account's pods that have
-	// no image_pull_secrets of their own. A change also applies to existing pods.
+	// The names of up to 64 Secrets with registry credentials, in the account's namespace. They apply
+	// to the account's pods that have no image_pull_secrets of their own. A change also applies to
+	// existing pods.
 	ImagePullSecrets []string `protobuf:"bytes,2,rep,name=image_pull_secrets,json=imagePullSecrets,proto3" json:"image_pull_secrets,omitempty"`
 	unknownFields    protoimpl.UnknownFields
 	sizeCache        protoimpl.SizeCache

@@ -84,16 +84,18 @@ func (MatchType) EnumDescriptor() ([]byte, []int) {
 	return file_muster_v1_silence_proto_rawDescGZIP(), []int{0}
 }
 
-// Silence stops the messages and reminders of the alerts that it matches. It changes no verdict, uptime or public page. It has no
-// namespace, and the coordinator deletes it when it ends. A cluster has at most 1,000 silences, and as many acknowledgements. No silence
-// stops NoLeader or NotificationsFailing.
+// Silence stops the messages and reminders of the alerts that it matches. It changes no verdict,
+// uptime or public page. It has no namespace, and the coordinator deletes it when it ends. A
+// cluster has at most 1,000 silences, and as many acknowledgements. No silence stops NoLeader or
+// NotificationsFailing.
 type Silence struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Standard object metadata. Without a name, the coordinator generates one.
 	Meta *ObjectMeta `protobuf:"bytes,1,opt,name=meta,proto3" json:"meta,omitempty"`
 	// The alerts, the reason and the end.
 	Spec *SilenceSpec `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
-	// Computed on every read and ignored in writes. A change of the status alone causes no response in a watch.
+	// Computed on every read and ignored in writes. A change of the status alone causes no response
+	// in a watch.
 	Status        *SilenceStatus `protobuf:"bytes,3,opt,name=status,proto3" json:"status,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -153,18 +155,21 @@ func (x *Silence) GetStatus() *SilenceStatus {
 // SilenceSpec defines a silence. A write needs either duration or end_time.
 type SilenceSpec struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// 1 to 32 conditions, all of which the labels of an alert must meet. At least one must refuse a missing label, and may not accept all
-	// values of "alertname" or "severity". Each target of an alert is matched on its own, with all labels of its check.
+	// 1 to 32 conditions, all of which the labels of an alert must meet. At least one must refuse a
+	// missing label, and may not accept all values of "alertname" or "severity". Each target of an
+	// alert is matched on its own, with all labels of its check.
 	Matchers []*Matcher `protobuf:"bytes,1,rep,name=matchers,proto3" json:"matchers,omitempty"`
 	// Why the alerts are silenced, as plain text of at most 1 KiB. It may be empty.
 	Reason string `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`
-	// How long the silence lasts from now, by the coordinator's clock: 1s to 30 days. The coordinator replaces it with end_time.
+	// How long the silence lasts from now, by the coordinator's clock: 1s to 30 days. The coordinator
+	// replaces it with end_time.
 	Duration *durationpb.Duration `protobuf:"bytes,3,opt,name=duration,proto3" json:"duration,omitempty"`
 	// When the silence ends, at most 30 days from now.
 	EndTime *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=end_time,json=endTime,proto3" json:"end_time,omitempty"`
 	// The user who has last changed this spec. The coordinator sets it, and ignores it in writes.
 	CreatedBy string `protobuf:"bytes,5,opt,name=created_by,json=createdBy,proto3" json:"created_by,omitempty"`
-	// The alert that AcknowledgeAlerts has made the silence for. It is unset in other silences, and ignored in writes.
+	// The alert that AcknowledgeAlerts has made the silence for. It is unset in other silences, and
+	// ignored in writes.
 	Acknowledgement *Acknowledgement `protobuf:"bytes,6,opt,name=acknowledgement,proto3" json:"acknowledgement,omitempty"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
@@ -306,8 +311,9 @@ func (x *Matcher) GetValue() string {
 	return ""
 }
 
-// Acknowledgement binds a silence to one firing alert. The silence ends with that alert, after 24 hours, or when the
-// severity rises. It can be deleted, but not updated. Its matchers only describe the alert.
+// Acknowledgement binds a silence to one firing alert. The silence ends with that alert, after 24
+// hours, or when the severity rises. It can be deleted, but not updated. Its matchers only describe
+// the alert.
 type Acknowledgement struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The alert's id.

@@ -22,13 +22,15 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// PodManagementPolicy determines whether a StatefulSet waits for one pod before it creates or deletes the next.
+// PodManagementPolicy determines whether a StatefulSet waits for one pod before it creates or
+// deletes the next.
 type PodManagementPolicy int32
 
 const (
 	// Selects the default, ORDERED_READY.
 	PodManagementPolicy_POD_MANAGEMENT_POLICY_UNSPECIFIED PodManagementPolicy = 0
-	// A pod is created when all lower ordinals are available. Pods are deleted one at a time, from the highest ordinal.
+	// A pod is created when all lower ordinals are available. Pods are deleted one at a time, from
+	// the highest ordinal.
 	PodManagementPolicy_POD_MANAGEMENT_POLICY_ORDERED_READY PodManagementPolicy = 1
 	// Scaling does not wait.
 	PodManagementPolicy_POD_MANAGEMENT_POLICY_PARALLEL PodManagementPolicy = 2
@@ -128,8 +130,9 @@ func (StatefulSetUpdateStrategy_Type) EnumDescriptor() ([]byte, []int) {
 	return file_muster_v1_statefulset_proto_rawDescGZIP(), []int{3, 0}
 }
 
-// StatefulSet keeps numbered pods running. Each has a stable name and its own claims, and never runs twice. A deletion sets
-// meta.delete_time, and removes the StatefulSet after its pods. The claims stay.
+// StatefulSet keeps numbered pods running. Each has a stable name and its own claims, and never
+// runs twice. A deletion sets meta.delete_time, and removes the StatefulSet after its pods. The
+// claims stay.
 type StatefulSet struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Standard object metadata. The name is a DNS-1123 label that leaves room for "-ORDINAL".
@@ -196,15 +199,18 @@ func (x *StatefulSet) GetStatus() *StatefulSetStatus {
 // StatefulSetSpec is the desired state of a StatefulSet.
 type StatefulSetSpec struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The desired number of pods, from 0 to 10,000. The default is 1. An update with allow_missing keeps the number if it is unset.
+	// The desired number of pods, from 0 to 10,000. The default is 1. An update with allow_missing
+	// keeps the number if it is unset.
 	Replicas *int32 `protobuf:"varint,1,opt,name=replicas,proto3,oneof" json:"replicas,omitempty"`
 	// Selects the pods. It must match the template's labels and is immutable.
 	Selector *LabelSelector `protobuf:"bytes,2,opt,name=selector,proto3" json:"selector,omitempty"`
 	// The template from which pods are created.
 	Template *PodTemplate `protobuf:"bytes,3,opt,name=template,proto3" json:"template,omitempty"`
-	// Up to 64 claims for each pod and 10,000 in all, named TEMPLATE-POD. Each is a volume with the template's name. Immutable.
+	// Up to 64 claims for each pod and 10,000 in all, named TEMPLATE-POD. Each is a volume with the
+	// template's name. Immutable.
 	VolumeClaimTemplates []*ClaimTemplate `protobuf:"bytes,4,rep,name=volume_claim_templates,json=volumeClaimTemplates,proto3" json:"volume_claim_templates,omitempty"`
-	// The pods' subdomain. If a headless Service has this name, POD.SERVICE resolves to the pod. Optional and immutable.
+	// The pods' subdomain. If a headless Service has this name, POD.SERVICE resolves to the pod.
+	// Optional and immutable.
 	ServiceName string `protobuf:"bytes,5,opt,name=service_name,json=serviceName,proto3" json:"service_name,omitempty"`
 	// Immutable.
 	PodManagementPolicy PodManagementPolicy `protobuf:"varint,6,opt,name=pod_management_policy,json=podManagementPolicy,proto3,enum=muster.v1.PodManagementPolicy" json:"pod_management_policy,omitempty"`
@@ -400,8 +406,8 @@ type StatefulSetUpdateStrategy struct {
 	Type StatefulSetUpdateStrategy_Type `protobuf:"varint,1,opt,name=type,proto3,enum=muster.v1.StatefulSetUpdateStrategy_Type" json:"type,omitempty"`
 	// How many of the lowest ordinals keep the old template in a rolling update. At least 0.
 	Partition int32 `protobuf:"varint,2,opt,name=partition,proto3" json:"partition,omitempty"`
-	// How many pods may be unavailable during a rolling update. A percentage (at most 100) is rounded down, but not below 1. It must
-	// not be 0. Unset means 1.
+	// How many pods may be unavailable during a rolling update. A percentage (at most 100) is rounded
+	// down, but not below 1. It must not be 0. Unset means 1.
 	MaxUnavailable *IntOrPercent `protobuf:"bytes,3,opt,name=max_unavailable,json=maxUnavailable,proto3" json:"max_unavailable,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
@@ -479,9 +485,11 @@ type StatefulSetStatus struct {
 	UpdateRevision string `protobuf:"bytes,8,opt,name=update_revision,json=updateRevision,proto3" json:"update_revision,omitempty"`
 	// The number of update_revision in the history.
 	Revision int64 `protobuf:"varint,9,opt,name=revision,proto3" json:"revision,omitempty"`
-	// What the StatefulSet waits for, and how to end that wait, as text for people. It is empty if nothing blocks it.
+	// What the StatefulSet waits for, and how to end that wait, as text for people. It is empty if
+	// nothing blocks it.
 	Waiting string `protobuf:"bytes,10,opt,name=waiting,proto3" json:"waiting,omitempty"`
-	// The last node of each pod that keeps data in a hostPath, by the name of the pod. Its replacement returns there.
+	// The last node of each pod that keeps data in a hostPath, by the name of the pod. Its
+	// replacement returns there.
 	DataNodes     map[string]string `protobuf:"bytes,11,rep,name=data_nodes,json=dataNodes,proto3" json:"data_nodes,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -601,7 +609,8 @@ type ListStatefulSetRevisionsRequest struct {
 	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	// The name. Required.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	// The number of items per page: by default 500, at most 5,000. A page also ends after about 2 MiB.
+	// The number of items per page: by default 500, at most 5,000. A page also ends after about 2
+	// MiB.
 	PageSize int32 `protobuf:"varint,3,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
 	// The next_page_token of the previous page, or empty for the first page.
 	PageToken     string `protobuf:"bytes,4,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`

@@ -46,7 +46,8 @@ type StatefulSetServiceClient interface {
 	UpdateStatefulSet(ctx context.Context, in *UpdateStatefulSetRequest, opts ...grpc.CallOption) (*UpdateStatefulSetResponse, error)
 	// Deletes one StatefulSet immediately.
 	DeleteStatefulSet(ctx context.Context, in *DeleteStatefulSetRequest, opts ...grpc.CallOption) (*DeleteStatefulSetResponse, error)
-	// Lists the revisions of a StatefulSet, oldest first. Fails with NotFound (NOT_FOUND) if it does not exist.
+	// Lists the revisions of a StatefulSet, oldest first. Fails with NotFound (NOT_FOUND) if it does
+	// not exist.
 	ListStatefulSetRevisions(ctx context.Context, in *ListStatefulSetRevisionsRequest, opts ...grpc.CallOption) (*ListStatefulSetRevisionsResponse, error)
 }
 
@@ -155,7 +156,8 @@ type StatefulSetServiceServer interface {
 	UpdateStatefulSet(context.Context, *UpdateStatefulSetRequest) (*UpdateStatefulSetResponse, error)
 	// Deletes one StatefulSet immediately.
 	DeleteStatefulSet(context.Context, *DeleteStatefulSetRequest) (*DeleteStatefulSetResponse, error)
-	// Lists the revisions of a StatefulSet, oldest first. Fails with NotFound (NOT_FOUND) if it does not exist.
+	// Lists the revisions of a StatefulSet, oldest first. Fails with NotFound (NOT_FOUND) if it does
+	// not exist.
 	ListStatefulSetRevisions(context.Context, *ListStatefulSetRevisionsRequest) (*ListStatefulSetRevisionsResponse, error)
 	mustEmbedUnimplementedStatefulSetServiceServer()
 }

@@ -140,12 +140,13 @@ type PodUsage struct {
 	Pod *ObjectReference `protobuf:"bytes,1,opt,name=pod,proto3" json:"pod,omitempty"`
 	// The node to which the pod is bound, or empty.
 	Node string `protobuf:"bytes,2,opt,name=node,proto3" json:"node,omitempty"`
-	// The time of the measurement, by the coordinator's clock. It is unset if there is no measurement.
+	// The time of the measurement, by the coordinator's clock. It is unset if there is no
+	// measurement.
 	Time *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=time,proto3" json:"time,omitempty"`
 	// The interval over which CPU usage is averaged.
 	Window *durationpb.Duration `protobuf:"bytes,4,opt,name=window,proto3" json:"window,omitempty"`
-	// The total usage of the running containers. The CPU or memory value is unset if it is unknown for one of these
-	// containers, or if no container is running.
+	// The total usage of the running containers. The CPU or memory value is unset if it is unknown
+	// for one of these containers, or if no container is running.
 	Usage *Usage `protobuf:"bytes,5,opt,name=usage,proto3" json:"usage,omitempty"`
 	// The running containers, in the order of the spec.
 	Containers    []*ContainerUsage `protobuf:"bytes,6,rep,name=containers,proto3" json:"containers,omitempty"`
@@ -230,7 +231,8 @@ type NodeUsage struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The node's name.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// The time of the measurement, by the coordinator's clock. It is unset if there is no measurement.
+	// The time of the measurement, by the coordinator's clock. It is unset if there is no
+	// measurement.
 	Time *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=time,proto3" json:"time,omitempty"`
 	// The interval over which CPU usage is averaged.
 	Window *durationpb.Duration `protobuf:"bytes,3,opt,name=window,proto3" json:"window,omitempty"`
@@ -244,7 +246,8 @@ type NodeUsage struct {
 	Agent *Usage `protobuf:"bytes,7,opt,name=agent,proto3" json:"agent,omitempty"`
 	// The CPU usage of all pod supervisors. Their memory is not measured.
 	Supervisors *Usage `protobuf:"bytes,8,opt,name=supervisors,proto3" json:"supervisors,omitempty"`
-	// How late the node's probe attempts started since the previous measurement. It is unset if unknown.
+	// How late the node's probe attempts started since the previous measurement. It is unset if
+	// unknown.
 	Probes        *ProbeLateness `protobuf:"bytes,9,opt,name=probes,proto3" json:"probes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -348,13 +351,13 @@ type ProbeLateness struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The number of attempts that started.
 	Started int64 `protobuf:"varint,1,opt,name=started,proto3" json:"started,omitempty"`
-	// The number of attempts that started late. An attempt is late if its delay exceeds 500 ms and also exceeds a tenth
-	// of the probe's period.
+	// The number of attempts that started late. An attempt is late if its delay exceeds 500 ms and
+	// also exceeds a tenth of the probe's period.
 	Late int64 `protobuf:"varint,2,opt,name=late,proto3" json:"late,omitempty"`
 	// The longest delay between an attempt's scheduled time and its start.
 	Max *durationpb.Duration `protobuf:"bytes,3,opt,name=max,proto3" json:"max,omitempty"`
-	// True if the agent cannot keep up with the probe schedule. Probes then run less often, but skipped attempts never
-	// count as failures.
+	// True if the agent cannot keep up with the probe schedule. Probes then run less often, but
+	// skipped attempts never count as failures.
 	Overloaded    bool `protobuf:"varint,4,opt,name=overloaded,proto3" json:"overloaded,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -433,15 +436,16 @@ type ProbeUsage struct {
 	Node string `protobuf:"bytes,5,opt,name=node,proto3" json:"node,omitempty"`
 	// How often the probe runs. It is 0 while the probe is inactive, and unset if unknown.
 	AttemptsPerMinute *float64 `protobuf:"fixed64,6,opt,name=attempts_per_minute,json=attemptsPerMinute,proto3,oneof" json:"attempts_per_minute,omitempty"`
-	// The average CPU time of an attempt, including child processes. It is measured only for exec probes, and only if the
-	// attempt does not time out. The field is unset if no attempt was measured.
+	// The average CPU time of an attempt, including child processes. It is measured only for exec
+	// probes, and only if the attempt does not time out. The field is unset if no attempt was
+	// measured.
 	CpuPerAttempt *durationpb.Duration `protobuf:"bytes,7,opt,name=cpu_per_attempt,json=cpuPerAttempt,proto3" json:"cpu_per_attempt,omitempty"`
 	// The product of attempts_per_minute and cpu_per_attempt. It is unset if either is unset.
 	CpuPerMinute *durationpb.Duration `protobuf:"bytes,8,opt,name=cpu_per_minute,json=cpuPerMinute,proto3" json:"cpu_per_minute,omitempty"`
 	// The container's CPU limit in thousandths of a core, or 0 if it has no limit.
 	LimitMilliCpu int64 `protobuf:"varint,9,opt,name=limit_milli_cpu,json=limitMilliCpu,proto3" json:"limit_milli_cpu,omitempty"`
-	// The fraction of the CPU limit that the probe uses, where 1 means 100%. It is unset if the container has no limit or
-	// if cpu_per_minute is unset.
+	// The fraction of the CPU limit that the probe uses, where 1 means 100%. It is unset if the
+	// container has no limit or if cpu_per_minute is unset.
 	LimitShare    *float64 `protobuf:"fixed64,10,opt,name=limit_share,json=limitShare,proto3,oneof" json:"limit_share,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -28,8 +28,10 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// UsageService reports the current resource usage of pods, nodes and probes. Agents send measurements every 15 seconds.
-// Measurements are kept only in memory, and expire after 45 seconds or when the agent's session ends.
+// UsageService reports the current resource usage of pods, nodes and probes. Agents send
+// measurements every 15 seconds.
+// Measurements are kept only in memory, and expire after 45 seconds or when the agent's session
+// ends.
 type UsageServiceClient interface {
 	// Lists the usage of matching pods, except for pods that have finished.
 	ListPodUsages(ctx context.Context, in *ListPodUsagesRequest, opts ...grpc.CallOption) (*ListPodUsagesResponse, error)
@@ -81,8 +83,10 @@ func (c *usageServiceClient) ListProbeUsages(ctx context.Context, in *ListProbeU
 // All implementations must embed UnimplementedUsageServiceServer
 // for forward compatibility.
 //
-// UsageService reports the current resource usage of pods, nodes and probes. Agents send measurements every 15 seconds.
-// Measurements are kept only in memory, and expire after 45 seconds or when the agent's session ends.
+// UsageService reports the current resource usage of pods, nodes and probes. Agents send
+// measurements every 15 seconds.
+// Measurements are kept only in memory, and expire after 45 seconds or when the agent's session
+// ends.
 type UsageServiceServer interface {
 	// Lists the usage of matching pods, except for pods that have finished.
 	ListPodUsages(context.Context, *ListPodUsagesRequest) (*ListPodUsagesResponse, error)

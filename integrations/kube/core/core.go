@@ -1,5 +1,5 @@
-// Package core declares the fields of Kubernetes' Nodes, pods and Leases that muster reads. The types decode the API's JSON with
-// encoding/json, and have no I/O.
+// Package core declares the fields of Kubernetes' Nodes, pods and Leases that muster reads. The
+// types decode the API's JSON with encoding/json, and have no I/O.
 package core
 
 import "time"
@@ -8,9 +8,11 @@ import "time"
 type Metadata struct {
 	Namespace, Name, UID, ResourceVersion string
 	Labels, Annotations                   map[string]string
-	// DeletionTimestamp is zero unless the object is being deleted. Both times are whole seconds, by the API server's clock.
+	// DeletionTimestamp is zero unless the object is being deleted. Both times are whole seconds,
+	// by the API server's clock.
 	CreationTimestamp, DeletionTimestamp time.Time
-	// DeletionGracePeriodSeconds is 0 for an object that is being deleted, and only waits for its finalizers.
+	// DeletionGracePeriodSeconds is 0 for an object that is being deleted, and only waits for its
+	// finalizers.
 	DeletionGracePeriodSeconds int64
 	OwnerReferences            []OwnerReference
 	ManagedFields              []ManagedFields
@@ -25,7 +27,8 @@ type OwnerReference struct {
 // ManagedFields records which fields one client has written.
 type ManagedFields struct {
 	Manager string
-	// Time is when the client last changed one of its fields. It is whole seconds, by the API server's clock.
+	// Time is when the client last changed one of its fields. It is whole seconds, by the API
+	// server's clock.
 	Time     time.Time
 	FieldsV1 struct {
 		Spec struct {
@@ -51,7 +54,8 @@ type Node struct {
 // NodeAddress is an address of a Node. Its Type is a word such as "InternalIP".
 type NodeAddress struct{ Type, Address string }
 
-// Taint keeps pods off a Node. It has all fields of the API, because a patch must repeat the taints that it keeps.
+// Taint keeps pods off a Node. It has all fields of the API, because a patch must repeat the taints
+// that it keeps.
 type Taint struct {
 	Key       string    `json:"key"`
 	Value     string    `json:"value,omitempty"`
@@ -111,7 +115,8 @@ type NodeSelectorTerm struct {
 // Toleration lets a pod ignore some taints.
 type Toleration struct {
 	Key, Operator, Value, Effect string
-	// TolerationSeconds limits how long a running pod stays on a Node with a NoExecute taint. nil means forever.
+	// TolerationSeconds limits how long a running pod stays on a Node with a NoExecute taint. nil
+	// means forever.
 	TolerationSeconds *int64
 }
 

@@ -25,7 +25,8 @@ const (
 	// checkLabel marks the checks of the kubelets. Its value is Config.Name.
 	checkLabel     = "muster.dev/kubelets"
 	checkNamespace = "default"
-	// listInterval is the pause between two lists of the Nodes. A new Node is probed after at most this time.
+	// listInterval is the pause between two lists of the Nodes. A new Node is probed after at most
+	// this time.
 	listInterval = 10 * time.Second
 	// retryPause is the pause after a failure.
 	retryPause = time.Second
@@ -55,7 +56,8 @@ func (c *controller) keepChecks(ctx context.Context) {
 	}
 }
 
-// updateChecks lists the Nodes, and writes the checks for them. It also finds the taints that an earlier operator has left.
+// updateChecks lists the Nodes, and writes the checks for them. It also finds the taints that an
+// earlier operator has left.
 func (c *controller) updateChecks(ctx context.Context, timeout time.Duration) error {
 	nodes, err := kube.List[core.Node](ctx, c.Kube.WithTimeout(timeout), kube.Nodes, "", "")
 	if err != nil {
@@ -89,8 +91,8 @@ func (c *controller) updateChecks(ctx context.Context, timeout time.Duration) er
 	return err
 }
 
-// splitTargets returns the URLs of each check, by its name. It splits them by a hash, so that a new Node seldom moves other
-// targets. A moved target has no votes for a second or two.
+// splitTargets returns the URLs of each check, by its name. It splits them by a hash, so that a new
+// Node seldom moves other targets. A moved target has no votes for a second or two.
 func splitTargets(release string, urls []string) map[string][]string {
 	for count := uint32(1); ; count *= 2 {
 		checks := map[string][]string{}
@@ -115,8 +117,9 @@ func RemoveChecks(ctx context.Context, cfg Config) error {
 	return err
 }
 
-// writeChecks makes the stored checks equal to the wanted ones, and returns those that it has confirmed. That result is nil if the
-// stored checks are unknown. The parameter previous is an earlier result.
+// writeChecks makes the stored checks equal to the wanted ones, and returns those that it has
+// confirmed. That result is nil if the stored checks are unknown. The parameter previous is an
+// earlier result.
 func writeChecks(ctx context.Context, cfg Config, previous map[string]*musterv1.Check, wanted map[string][]string) (
 	written map[string]*musterv1.Check, errs error,
 ) {
@@ -159,12 +162,14 @@ func writeChecks(ctx context.Context, cfg Config, previous map[string]*musterv1.
 	return written, errs
 }
 
-// isSameVersion reports whether both checks exist, and nothing was changed between them. Each change raises the generation.
+// isSameVersion reports whether both checks exist, and nothing was changed between them. Each
+// change raises the generation.
 func isSameVersion(a, b *musterv1.Check) bool {
 	return a != nil && a.GetMeta().GetUid() == b.GetMeta().GetUid() && a.GetMeta().GetGeneration() == b.GetMeta().GetGeneration()
 }
 
-// newCheck returns a check that a kubelet passes without credentials. It uses HTTPS, because a kubelet logs each connection without TLS.
+// newCheck returns a check that a kubelet passes without credentials. It uses HTTPS, because a
+// kubelet logs each connection without TLS.
 func newCheck(release, name string, urls []string) *musterv1.Check {
 	return &musterv1.Check{
 		Meta: &musterv1.ObjectMeta{Namespace: checkNamespace, Name: name, Labels: map[string]string{checkLabel: release}},
@@ -253,10 +258,11 @@ func (c *controller) targetsLocked() plan.Targets {
 	return targets
 }
 
-// readTargets returns the targets for a decision about one Node. The result is nil if they are unknown, or if someone else has changed
-// the Node's check.
+// readTargets returns the targets for a decision about one Node. The result is nil if they are
+// unknown, or if someone else has changed the Node's check.
 //
-// The watch is not enough for that. It may lag, and it reports nothing if a failing vote only gets another cause.
+// The watch is not enough for that. It may lag, and it reports nothing if a failing vote only gets
+// another cause.
 func (c *controller) readTargets(ctx context.Context, node string) (plan.Targets, error) {
 	c.mu.Lock()
 	targets := c.targetsLocked()

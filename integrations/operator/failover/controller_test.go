@@ -13,7 +13,8 @@ import (
 	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
-// losses has the state of two machines in each second. Each has three losses, of which one is too short for a deletion.
+// losses has the state of two machines in each second. Each has three losses, of which one is too
+// short for a deletion.
 var losses = map[string]string{
 	"a": ".DDDDDDDDDDDDDDDDDDDD.....DDDDDDuuuuuDDDDDDDDDDDDDDDDDDDDDD............",
 	"b": "......DDDDDD.....DDDDDDDDDDDDDDDDDDDDuuuuuDDDDDDDDDDDDDDDDDDDDDDD......",
@@ -24,7 +25,8 @@ const none, newOperator, kubeFailure, brokenWatch = '.', 'O', 'K', 'W'
 
 var uninterrupted = strings.Repeat(string(none), len(losses["a"]))
 
-// reactionTime is enough for the running round to end, and for the next one to ask the outpost and to write.
+// reactionTime is enough for the running round to end, and for the next one to ask the outpost and
+// to write.
 const reactionTime = 4 * time.Second
 
 func TestEachLossOfEachNodeHasItsOwnStepsAndTimes(t *testing.T) {
@@ -46,7 +48,8 @@ func TestAnInterruptionOnlyDelaysTheSteps(t *testing.T) {
 	}
 }
 
-// playLosses calls play on fake time. Each of the two machines must get the given numbers of Events.
+// playLosses calls play on fake time. Each of the two machines must get the given numbers of
+// Events.
 func playLosses(t *testing.T, mode plan.Mode, interruptions string, events map[string]int) {
 	w := newWorld(t)
 	synctest.Test(t, func(t *testing.T) { w.play(t, mode, interruptions) })
@@ -61,7 +64,8 @@ func playLosses(t *testing.T, mode plan.Mode, interruptions string, events map[s
 	}
 }
 
-// play runs the controller during the losses, and checks the writes of the mode Replace after each second.
+// play runs the controller during the losses, and checks the writes of the mode Replace after each
+// second.
 func (w *world) play(t *testing.T, mode plan.Mode, interruptions string) {
 	cfg := Config{Mode: mode, Name: "m", Kube: w.kube, Muster: w.muster(t), Log: slog.New(slog.DiscardHandler)}
 	start := func() (stop func()) {

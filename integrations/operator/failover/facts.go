@@ -25,15 +25,17 @@ const (
 	leaseNamespace = "kube-node-lease"
 	// answerTime is how long an outpost may take to answer.
 	answerTime = time.Second
-	// askPause is the pause between two requests to an outpost that is not connected. It may be about to connect to a new leader.
+	// askPause is the pause between two requests to an outpost that is not connected. It may be
+	// about to connect to a new leader.
 	askPause = 250 * time.Millisecond
-	// silentAfter is how long an outpost must be away and disconnected before it counts as silent without a request. Each request
-	// adds a line to the audit log.
+	// silentAfter is how long an outpost must be away and disconnected before it counts as silent
+	// without a request. Each request adds a line to the audit log.
 	silentAfter = 12 * time.Second
 )
 
-// collect reads the facts. The parameter response is that of the Node's own outpost. The result is nil if the Node is gone, or can't be
-// read. After any other error, it has the facts that are known, because those may be enough to remove the taint.
+// collect reads the facts. The parameter response is that of the Node's own outpost. The result is
+// nil if the Node is gone, or can't be read. After any other error, it has the facts that are
+// known, because those may be enough to remove the taint.
 func (i *incident) collect(ctx context.Context, response plan.Response) (*plan.Facts, error) {
 	api := i.Kube.WithTimeout(i.failed.timeout())
 	nodes, err := kube.ListCached[core.Node](ctx, api, kube.Nodes, "metadata.name", i.name)
@@ -121,10 +123,11 @@ func (i *incident) readLease(ctx context.Context, api *kube.Client) (err error) 
 	return nil
 }
 
-// askOutpost sends a request to the Node's own outpost, and waits up to answerTime for the response.
+// askOutpost sends a request to the Node's own outpost, and waits up to answerTime for the
+// response.
 //
-// A slow coordinator or a slow operator would make any outpost look silent. So the outposts that vote get the same request, and one of
-// them must answer.
+// A slow coordinator or a slow operator would make any outpost look silent. So the outposts that
+// vote get the same request, and one of them must answer.
 func (i *incident) askOutpost(ctx context.Context, facts *plan.Facts) (plan.Response, error) {
 	ctx, cancel := context.WithTimeout(ctx, answerTime)
 	defer cancel()
@@ -153,8 +156,8 @@ func (i *incident) askOutpost(ctx context.Context, facts *plan.Facts) (plan.Resp
 	return plan.Silent, nil
 }
 
-// ask reports whether an outpost answers before ctx ends. The request is an attempt at the outpost's own loopback address. It ends at
-// once, whether the outpost denies that address or not.
+// ask reports whether an outpost answers before ctx ends. The request is an attempt at the
+// outpost's own loopback address. It ends at once, whether the outpost denies that address or not.
 func (c *controller) ask(ctx context.Context, outpost string) (answered bool, err error) {
 	req := &musterv1.RunCheckRequest{Check: &musterv1.Check{
 		Meta: &musterv1.ObjectMeta{Namespace: checkNamespace, Name: c.Name + "-outpost-answers"},
@@ -181,8 +184,8 @@ func (c *controller) ask(ctx context.Context, outpost string) (answered bool, er
 	}
 }
 
-// isFromOutpost reports whether an outpost has sent a result. For a silent one, the coordinator makes up an errored attempt
-// without a reason or a duration.
+// isFromOutpost reports whether an outpost has sent a result. For a silent one, the coordinator
+// makes up an errored attempt without a reason or a duration.
 func isFromOutpost(result *musterv1.CheckResult) bool {
 	attempt := result.GetAttempt()
 	isErrored := attempt.GetOutcome() == musterv1.ProbeOutcome_PROBE_OUTCOME_ERRORED

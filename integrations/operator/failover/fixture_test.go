@@ -91,7 +91,8 @@ type world struct {
 	changes chan *musterv1.WatchCheckTargetsResponse
 }
 
-// newWorld must be called outside of the bubble, because fake time stands still while a goroutine waits for the network.
+// newWorld must be called outside of the bubble, because fake time stands still while a goroutine
+// waits for the network.
 func newWorld(t *testing.T) *world {
 	w := &world{machines: map[string]*machine{}}
 	for _, name := range []string{"a", "b", "c", "d", "e", "f"} {

@@ -11,16 +11,19 @@ import (
 )
 
 const (
-	// minInterval is the time between the starts of two rounds. A change of the votes starts a round at once. The other rounds are
-	// for the Node and its Lease, because the operator has no right to watch those.
+	// minInterval is the time between the starts of two rounds. A change of the votes starts a
+	// round at once. The other rounds are for the Node and its Lease, because the operator has no
+	// right to watch those.
 	minInterval = time.Second
-	// After urgentTime, the interval is at least sharedInterval for each incident. That limits the load from Nodes that stay down.
+	// After urgentTime, the interval is at least sharedInterval for each incident. That limits the
+	// load from Nodes that stay down.
 	urgentTime, sharedInterval = time.Minute, 100 * time.Millisecond
 	// After recentTime, the interval is at least slowInterval.
 	recentTime, slowInterval = 10 * time.Minute, 5 * time.Second
 )
 
-// incident is the work for one Node, from the first failure until the Node is healthy or gone. Only its own goroutine uses it.
+// incident is the work for one Node, from the first failure until the Node is healthy or gone. Only
+// its own goroutine uses it.
 type incident struct {
 	*controller
 	name  string
@@ -33,7 +36,8 @@ type incident struct {
 	notes  notes
 	// wasReached is true if an outpost reached the machine in the last round.
 	wasReached bool
-	// reachedUntil is the start of the latest round that began with wasReached set. See plan.Facts.ReachedUntil.
+	// reachedUntil is the start of the latest round that began with wasReached set. See
+	// plan.Facts.ReachedUntil.
 	reachedUntil time.Time
 }
 
@@ -73,7 +77,8 @@ func (i *incident) run(ctx context.Context) {
 	}
 }
 
-// roundInterval returns the interval for an incident of some age, if the given number of incidents run.
+// roundInterval returns the interval for an incident of some age, if the given number of incidents
+// run.
 func roundInterval(age time.Duration, incidents int) time.Duration {
 	shared := time.Duration(incidents) * sharedInterval
 	switch {
@@ -85,7 +90,8 @@ func roundInterval(age time.Duration, incidents int) time.Duration {
 	return max(slowInterval, shared)
 }
 
-// round decides once, and makes the writes. isOver is true if the Node is gone, or neither fails nor has the taint.
+// round decides once, and makes the writes. isOver is true if the Node is gone, or neither fails
+// nor has the taint.
 func (i *incident) round(ctx context.Context) (isOver bool, err error) {
 	if i.wasReached {
 		i.reachedUntil = time.Now()

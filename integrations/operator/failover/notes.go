@@ -24,13 +24,16 @@ import (
 const (
 	// eventNamespace is where Kubernetes keeps the Events of objects that have no namespace.
 	eventNamespace = "default"
-	// maxSentence and maxVotes limit the two parts of an Event's message, in bytes. Kubernetes allows 1,024 in all.
+	// maxSentence and maxVotes limit the two parts of an Event's message, in bytes. Kubernetes
+	// allows 1,024 in all.
 	maxSentence, maxVotes = 600, 400
 	// eventLifetime limits the retries of an Event.
 	eventLifetime = 10 * time.Minute
-	// refusalDelay is how long a refusal must last before it is noted. The votes of a real loss arrive within that time.
+	// refusalDelay is how long a refusal must last before it is noted. The votes of a real loss
+	// arrive within that time.
 	refusalDelay = 900 * time.Millisecond
-	// maxSteps and maxStepBytes limit the lines of spec.AnnotationFailoverSteps, which must fit into an alert.
+	// maxSteps and maxStepBytes limit the lines of spec.AnnotationFailoverSteps, which must fit
+	// into an alert.
 	maxSteps, maxStepBytes = 6, 200
 	// stepsLifetime is how long the annotation stays on an outpost that is Ready.
 	stepsLifetime = time.Minute
@@ -40,7 +43,8 @@ const (
 type notes struct {
 	// said has the refusals and the reported writes that were already noted.
 	said map[string]bool
-	// refusal is the cause of the last round's refusal, and refusedSince is when that cause first appeared.
+	// refusal is the cause of the last round's refusal, and refusedSince is when that cause first
+	// appeared.
 	refusal      plan.Cause
 	refusedSince time.Time
 	// unsaved has the lines that are not yet in the outpost's annotation.
@@ -51,7 +55,8 @@ type notes struct {
 // Events with these reasons have the type Normal. All others have the type Warning.
 const undoneReason, waitingReason = "FailoverUndone", "FailoverWaiting"
 
-// stepTexts has the reason of each step's Event, and its words in the past and in a report. PODS stands for a text such as "2 pods".
+// stepTexts has the reason of each step's Event, and its words in the past and in a report. PODS
+// stands for a text such as "2 pods".
 var stepTexts = map[plan.Step]struct{ reason, did, would string }{
 	plan.AddTaint:    {"FailoverTainted", "tainted the Node", "would taint the Node"},
 	plan.SetNotReady: {"FailoverPodsNotReady", "took PODS out of traffic", "would take PODS out of traffic"},
@@ -69,10 +74,11 @@ func (i *incident) noteWrite(ctx context.Context, facts *plan.Facts, write plan.
 	}
 }
 
-// report explains the writes that the mode Report leaves out. Each plan repeats them, so it skips those that it has explained.
+// report explains the writes that the mode Report leaves out. Each plan repeats them, so it skips
+// those that it has explained.
 func (i *incident) report(ctx context.Context, facts *plan.Facts, decision plan.Plan) {
-	// A machine can return with a kubelet that still fails, so the incident goes on. The other modes would now remove the taint, and
-	// begin again at the next loss.
+	// A machine can return with a kubelet that still fails, so the incident goes on. The other
+	// modes would now remove the taint, and begin again at the next loss.
 	isAlive := slices.Contains([]plan.Cause{plan.MachineAnswers, plan.LeaseRenewed, plan.OutpostAnswers}, decision.Refusal.Cause)
 	if isAlive && i.notes.said[fmt.Sprint(plan.AddTaint)] {
 		clear(i.notes.said)
@@ -117,7 +123,8 @@ func (i *incident) noteRefusal(ctx context.Context, facts *plan.Facts, refusal p
 		return
 	}
 	if refusal.Cause == plan.LeaseFresh {
-		// This wait is part of most failovers, and is over long before the alert begins. So the annotation leaves it out.
+		// This wait is part of most failovers, and is over long before the alert begins. So the
+		// annotation leaves it out.
 		i.note(ctx, facts, waitingReason, "muster deletes no pod yet, because "+refusal.Reason)
 		return
 	}
@@ -153,7 +160,8 @@ func (i *incident) sendEvent(ctx context.Context, reason, message string) {
 	now := time.Now().UTC().Format(time.RFC3339)
 	event := object{
 		"apiVersion": "v1", "kind": "Event",
-		// With a fixed name, a retry can't create the Event twice. Events of the same second are listed by name.
+		// With a fixed name, a retry can't create the Event twice. Events of the same second are
+		// listed by name.
 		"metadata":       object{"name": fmt.Sprintf("muster.%x.%s", time.Now().UnixNano(), strings.ToLower(rand.Text()[:8]))},
 		"involvedObject": object{"apiVersion": "v1", "kind": "Node", "name": i.name, "uid": i.node.Metadata.UID},
 		"type":           kind, "reason": reason, "message": message, "source": object{"component": "muster"},
@@ -185,7 +193,8 @@ func (i *incident) queueStep(text string) {
 
 func lastSteps(lines []string) []string { return lines[max(0, len(lines)-maxSteps):] }
 
-// annotateOutpost adds the unsaved lines to the annotation of the Node's outpost. After a failure, the next round tries again.
+// annotateOutpost adds the unsaved lines to the annotation of the Node's outpost. After a failure,
+// the next round tries again.
 func (i *incident) annotateOutpost(ctx context.Context) {
 	if len(i.notes.unsaved) == 0 {
 		return
@@ -211,8 +220,8 @@ func stepsOf(outpost *musterv1.Node) []string {
 	return strings.FieldsFunc(outpost.GetMeta().GetAnnotations()[spec.AnnotationFailoverSteps], func(r rune) bool { return r == '\n' })
 }
 
-// ForgetSteps removes the steps of a past loss from an outpost that is Ready, so that its next alert does not show them. It reports
-// whether it has changed the outpost.
+// ForgetSteps removes the steps of a past loss from an outpost that is Ready, so that its next
+// alert does not show them. It reports whether it has changed the outpost.
 func ForgetSteps(outpost *musterv1.Node, now time.Time) bool {
 	steps := stepsOf(outpost)
 	if len(steps) == 0 || outpost.GetStatus().GetVerdict() != musterv1.NodeVerdict_NODE_VERDICT_READY {

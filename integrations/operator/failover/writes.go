@@ -16,7 +16,8 @@ import (
 )
 
 const (
-	// planLifetime is how long a plan may start requests. The Node may have returned since, so further pods wait for the next round.
+	// planLifetime is how long a plan may start requests. The Node may have returned since, so
+	// further pods wait for the next round.
 	planLifetime = 2 * time.Second
 	// maxPodRequests limits the concurrent requests for the pods of one Node.
 	maxPodRequests = 8
@@ -25,7 +26,8 @@ const (
 // object is a JSON object.
 type object = map[string]any
 
-// apply makes the writes of a plan, and notes those that have succeeded. Each write fails if its object has changed since it was read.
+// apply makes the writes of a plan, and notes those that have succeeded. Each write fails if its
+// object has changed since it was read.
 func (i *incident) apply(ctx context.Context, facts *plan.Facts, writes []plan.Write) (errs error) {
 	api := i.Kube.WithTimeout(i.failed.timeout())
 	expiry := time.Now().Add(planLifetime)
@@ -38,7 +40,8 @@ func (i *incident) apply(ctx context.Context, facts *plan.Facts, writes []plan.W
 			} else if !i.failed.persist() {
 				return errs
 			}
-			// If the taint keeps failing, the pods lose their traffic without it. One of them may be the webhook that makes it fail.
+			// If the taint keeps failing, the pods lose their traffic without it. One of them may
+			// be the webhook that makes it fail.
 			expiry = time.Now().Add(planLifetime)
 			continue
 		}
@@ -52,7 +55,8 @@ func (i *incident) apply(ctx context.Context, facts *plan.Facts, writes []plan.W
 	return errs
 }
 
-// writePods makes one step for several pods, and starts no request after the expiry. It returns the changed pods and the first error.
+// writePods makes one step for several pods, and starts no request after the expiry. It returns the
+// changed pods and the first error.
 func writePods(ctx context.Context, api *kube.Client, write plan.Write, expiry time.Time) (done []core.Pod, err error) {
 	var requests errgroup.Group
 	requests.SetLimit(maxPodRequests)

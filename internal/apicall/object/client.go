@@ -23,8 +23,9 @@ import (
 // callTimeout limits a unary call, regardless of --timeout.
 const callTimeout = 30 * time.Second
 
-// slowMethods lists the calls to which callTimeout does not apply. They wait for an image registry, an alert receiver or a probed target,
-// which may be slow. The server ends these calls if they stall.
+// slowMethods lists the calls to which callTimeout does not apply. They wait for an image registry,
+// an alert receiver or a probed target, which may be slow. The server ends these calls if they
+// stall.
 var slowMethods = []string{
 	musterv1.ImageService_PullImage_FullMethodName, musterv1.AlertService_TestReceivers_FullMethodName,
 	musterv1.CheckService_RunCheck_FullMethodName,
@@ -34,7 +35,8 @@ var slowMethods = []string{
 type Client struct {
 	*api.Client
 	Target clientconfig.Context
-	// Warnings collects the warnings in the responses to reads. They are printed when the command ends.
+	// Warnings collects the warnings in the responses to reads. They are printed when the command
+	// ends.
 	Warnings []string
 }
 
@@ -52,7 +54,8 @@ func Dial(target clientconfig.Context) (*Client, error) {
 	return &Client{Client: c, Target: target}, nil
 }
 
-// WithClient reads a client config, and calls f with a new client for it. It closes the client afterwards.
+// WithClient reads a client config, and calls f with a new client for it. It closes the client
+// afterwards.
 func WithClient(read func() (clientconfig.Context, error), f func(*Client) error) error {
 	target, err := read()
 	if err != nil {
@@ -66,8 +69,8 @@ func WithClient(read func() (clientconfig.Context, error), f func(*Client) error
 	return f(c)
 }
 
-// IsBelowEditor reports whether the client's certificate has the role viewer or responder. These roles can't read Secrets, and can't
-// write most kinds.
+// IsBelowEditor reports whether the client's certificate has the role viewer or responder. These
+// roles can't read Secrets, and can't write most kinds.
 func (c *Client) IsBelowEditor() bool {
 	block, _ := pem.Decode([]byte(c.Target.Certificate))
 	if block == nil {
@@ -84,8 +87,8 @@ func (c *Client) IsBelowEditor() bool {
 	return principal.Role == identity.RoleViewer || principal.Role == identity.RoleResponder
 }
 
-// ReceiveAll passes each message of the stream to the callback, until the stream ends or the callback fails. It returns nil if
-// the stream ends normally.
+// ReceiveAll passes each message of the stream to the callback, until the stream ends or the
+// callback fails. It returns nil if the stream ends normally.
 func ReceiveAll[M any](stream interface{ Recv() (M, error) }, handle func(M) error) error {
 	for {
 		m, err := stream.Recv()

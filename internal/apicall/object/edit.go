@@ -20,8 +20,8 @@ var ErrUnchanged = errors.New("nothing to change")
 // maxEdits is the maximum number of tries for an edit that keeps failing with a conflict.
 const maxEdits = 10
 
-// Edit reads an object, lets the callback modify it, and writes it back. After a revision conflict, it starts again. If the
-// callback returns an error, Edit returns that error without writing.
+// Edit reads an object, lets the callback modify it, and writes it back. After a revision conflict,
+// it starts again. If the callback returns an error, Edit returns that error without writing.
 func Edit[M kind.Message](ctx context.Context, c *Client, t Ref, change func(M) error) (kind.Response, error) {
 	for try := 1; ; try++ {
 		i, err := c.Find(ctx, t.Kind, t.Namespace, t.Name)
@@ -38,8 +38,8 @@ func Edit[M kind.Message](ctx context.Context, c *Client, t Ref, change func(M) 
 	}
 }
 
-// EditIfChanged is like Edit, but writes nothing if the callback leaves the object as it is. It reports whether the stored object has
-// changed.
+// EditIfChanged is like Edit, but writes nothing if the callback leaves the object as it is. It
+// reports whether the stored object has changed.
 func EditIfChanged[M kind.Message](ctx context.Context, c *Client, t Ref, change func(M) error) (changed bool, err error) {
 	r, err := Edit(ctx, c, t, func(m M) error {
 		before := proto.Clone(m)

@@ -11,8 +11,9 @@ import (
 	"github.com/musterhq/muster/internal/reason"
 )
 
-// WrapPodNotFound replaces a NotFound error with one that names the pod. NotFound can also mean that only a container is missing, so
-// WrapPodNotFound first looks up the pod. Unless the pod is missing, it returns err unchanged.
+// WrapPodNotFound replaces a NotFound error with one that names the pod. NotFound can also mean
+// that only a container is missing, so WrapPodNotFound first looks up the pod. Unless the pod is
+// missing, it returns err unchanged.
 func WrapPodNotFound(ctx context.Context, c *Client, namespace, name string, err error) error {
 	if reason.Of(err) == reason.NotFound {
 		if _, podErr := c.Get(ctx, kind.Pod, namespace, name); reason.Of(podErr) == reason.NotFound {
@@ -22,7 +23,8 @@ func WrapPodNotFound(ctx context.Context, c *Client, namespace, name string, err
 	return err
 }
 
-// NotFoundError is the error for a missing object. Its message suggests how to list the existing ones.
+// NotFoundError is the error for a missing object. Its message suggests how to list the existing
+// ones.
 type NotFoundError struct {
 	Kind            *kind.Kind
 	Namespace, Name string
@@ -39,7 +41,8 @@ func (e *NotFoundError) Error() string {
 // GRPCStatus gives the error the code NotFound, like the API error that it replaces.
 func (e *NotFoundError) GRPCStatus() *status.Status { return status.New(codes.NotFound, e.Error()) }
 
-// WrapNotFound replaces a NotFound error with one that names the object and suggests a command. Other errors are unchanged.
+// WrapNotFound replaces a NotFound error with one that names the object and suggests a command.
+// Other errors are unchanged.
 func (t Ref) WrapNotFound(err error) error {
 	if status.Code(err) == codes.NotFound {
 		return &NotFoundError{Kind: t.Kind, Namespace: t.Namespace, Name: t.Name}

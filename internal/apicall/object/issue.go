@@ -14,7 +14,8 @@ import (
 	"github.com/musterhq/muster/internal/model/wire"
 )
 
-// IssueContext returns a copy of c.Target, with a new key and a certificate for the given role. The client must be an admin.
+// IssueContext returns a copy of c.Target, with a new key and a certificate for the given role. The
+// client must be an admin.
 func (c *Client) IssueContext(ctx context.Context, role, user string) (clientconfig.Context, error) {
 	target := c.Target
 	n := wire.Enum[musterv1.Role](strings.ToLower(role))

@@ -12,13 +12,15 @@ import (
 	"github.com/musterhq/muster/internal/model/wire"
 )
 
-// This file converts API messages to their Kubernetes form, through internal/model/wire and internal/model/manifest.
+// This file converts API messages to their Kubernetes form, through internal/model/wire and
+// internal/model/manifest.
 
-// Unreadable replaces an API object that this client cannot convert exactly to its Kubernetes form. Its MarshalJSON method
-// encodes Approximation, and fails if that field is nil.
+// Unreadable replaces an API object that this client cannot convert exactly to its Kubernetes form.
+// Its MarshalJSON method encodes Approximation, and fails if that field is nil.
 type Unreadable struct {
 	err error
-	// Approximation is a version of the object in which unknown enum values are replaced with defaults. It may be nil.
+	// Approximation is a version of the object in which unknown enum values are replaced with
+	// defaults. It may be nil.
 	Approximation manifest.JSON
 }
 
@@ -42,7 +44,8 @@ func JSONValue(k *kind.Kind, pb proto.Message) any {
 	}
 	value, approximationErr := k.Encode(wire.WithoutUnknownEnums(pb))
 	if approximationErr != nil {
-		// One of the unknown values has no default. Show only the metadata, so that a list with this object can still be printed.
+		// One of the unknown values has no default. Show only the metadata, so that a list with
+		// this object can still be printed.
 		value, _ = k.Encode(onlyMeta(pb))
 	}
 	approximation, _ := value.(manifest.JSON)
@@ -82,8 +85,9 @@ func GenericJSON(v any) (any, error) {
 // UserFields returns an object as generic JSON without its server-set fields.
 func UserFields(value any) (any, error) {
 	if u, ok := value.(Unreadable); ok {
-		// This client can't decode the whole object. Return an error instead of u.Approximation, which has defaults in place of the unknown
-		// values. Callers compare or edit the result, and these defaults could hide a change.
+		// This client can't decode the whole object. Return an error instead of u.Approximation,
+		// which has defaults in place of the unknown values. Callers compare or edit the result,
+		// and these defaults could hide a change.
 		return nil, u.Explain()
 	}
 	object, err := GenericJSON(value)

@@ -20,7 +20,8 @@ type Manifest struct {
 	Source          string
 	Namespace, Name string
 	Value           kind.Message
-	// ServerFields has the values that the manifest gives for server-set fields, such as metadata.uid.
+	// ServerFields has the values that the manifest gives for server-set fields, such as
+	// metadata.uid.
 	ServerFields []manifest.ServerField
 	// Lenient is the value of --ignore-unsupported.
 	Lenient bool
@@ -29,8 +30,8 @@ type Manifest struct {
 // Ref returns TYPE/NAME, such as "pod/web".
 func (x Manifest) Ref() string { return x.Kind.Singular() + "/" + x.Name }
 
-// PodWithDefaults returns the object as a pod, after applying defaults and validating it. For a workload, the pod is built from
-// the template. For other kinds, it returns an empty pod.
+// PodWithDefaults returns the object as a pod, after applying defaults and validating it. For a
+// workload, the pod is built from the template. For other kinds, it returns an empty pod.
 func (x Manifest) PodWithDefaults() (*spec.Pod, error) {
 	if x.Kind != kind.Pod && !x.Kind.IsWorkload() {
 		return &spec.Pod{Spec: &spec.PodSpec{}}, nil
@@ -39,8 +40,9 @@ func (x Manifest) PodWithDefaults() (*spec.Pod, error) {
 	if err != nil {
 		return nil, err
 	}
-	// A cluster restricts the hosts that a probe may connect to, to protect its agents. AnyHost turns that rule off. The rule is not needed
-	// here, because the probes of this pod run only on the user's machine.
+	// A cluster restricts the hosts that a probe may connect to, to protect its agents. AnyHost
+	// turns that rule off. The rule is not needed here, because the probes of this pod run only on
+	// the user's machine.
 	_, wrong := validation.SplitWarnings(x.Kind.Admit(value, manifest.AnyHost))
 	for _, f := range wrong {
 		err = errors.Join(err, errors.New(excerpt.OneLine(f.String())))

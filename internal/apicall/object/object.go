@@ -1,4 +1,5 @@
-// Package object reads, edits and watches the objects of a cluster, whatever their kind. It has no flags and prints nothing.
+// Package object reads, edits and watches the objects of a cluster, whatever their kind. It has no
+// flags and prints nothing.
 package object
 
 import (

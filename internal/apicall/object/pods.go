@@ -37,8 +37,9 @@ func WorkloadPods(ctx context.Context, c *Client, w kind.Message) ([]*musterv1.P
 	return slices.DeleteFunc(pods, func(p *musterv1.Pod) bool { return !slices.Contains(owners, p.GetMeta().GetOwner().GetUid()) }), err
 }
 
-// WorkloadState describes in one line what a workload is waiting for. If a Job or a CronJob is not waiting, the line says what it is
-// doing. For any other workload that is not waiting, the result is "".
+// WorkloadState describes in one line what a workload is waiting for. If a Job or a CronJob is not
+// waiting, the line says what it is doing. For any other workload that is not waiting, the result
+// is "".
 func WorkloadState(m kind.Message) string {
 	if waiting := kind.Waiting(m); waiting != "" {
 		return excerpt.OneLine(waiting)

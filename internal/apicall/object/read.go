@@ -22,7 +22,8 @@ type Query struct {
 }
 
 func (q Query) request(k *kind.Kind) kind.Request {
-	// In a request for events, Name selects the object that the events are about. It is not the name of an event.
+	// In a request for events, Name selects the object that the events are about. It is not the
+	// name of an event.
 	if k == kind.Event {
 		q.Name = q.Involved.Name
 		if q.Involved.Kind != nil {
@@ -58,12 +59,14 @@ func (c *Client) Find(ctx context.Context, k *kind.Kind, namespace, name string)
 	return i, Ref{k, namespace, name}.WrapNotFound(err)
 }
 
-// List returns the matching objects in display order, and the revision after which a watch can start.
+// List returns the matching objects in display order, and the revision after which a watch can
+// start.
 func (c *Client) List(ctx context.Context, k *kind.Kind, q Query) ([]Item, int64, error) {
 	objects, revision, err := ListAll[proto.Message](ctx, c, k, q.request(k))
 	var items []Item
 	for _, m := range objects {
-		// Filter by name here, because the API can't do that for lists of events, nodes and members.
+		// Filter by name here, because the API can't do that for lists of events, nodes and
+		// members.
 		if q.Name == "" || k.ID(m).Name == q.Name {
 			items = append(items, NewItem(k, m))
 		}
@@ -74,7 +77,8 @@ func (c *Client) List(ctx context.Context, k *kind.Kind, q Query) ([]Item, int64
 // PageSize is the number of objects that one List request asks for.
 const PageSize = 1000
 
-// ListPages returns the objects of all pages of a List request, and the newest revision among the pages.
+// ListPages returns the objects of all pages of a List request, and the newest revision among the
+// pages.
 func ListPages[M proto.Message](ctx context.Context, c *Client, req proto.Message) (objects []M, revision int64, err error) {
 	for page, err := range api.Pages[M](ctx, c, req) {
 		if err != nil {
@@ -82,8 +86,9 @@ func ListPages[M proto.Message](ctx context.Context, c *Client, req proto.Messag
 		}
 		objects = append(objects, page.Objects...)
 		revision = max(revision, page.Revision)
-		// Write to c.Warnings only if there are warnings, because c.Warnings has no lock. Some commands list objects from several goroutines at
-		// the same time. The responses to those requests have no warnings, so this condition avoids a data race.
+		// Write to c.Warnings only if there are warnings, because c.Warnings has no lock. Some
+		// commands list objects from several goroutines at the same time. The responses to those
+		// requests have no warnings, so this condition avoids a data race.
 		if page.Warnings != nil {
 			c.Warnings = append(c.Warnings, page.Warnings...)
 		}
@@ -100,18 +105,20 @@ func ListAll[M proto.Message](ctx context.Context, c *Client, k *kind.Kind, req 
 // Change is one event of a watch.
 type Change struct {
 	Type api.EventType
-	// Item is the changed object. It is empty for a Synced event, which marks the end of the initial list.
+	// Item is the changed object. It is empty for a Synced event, which marks the end of the
+	// initial list.
 	Item Item
 }
 
 // reconnectTimeout is how long a watch retries while the coordinator is unreachable.
 const reconnectTimeout = time.Minute
 
-// Follow watches objects and calls the function handle for each change, and once for the end of the initial list. It stops when that
-// function returns true or an error, or when ctx is canceled.
+// Follow watches objects and calls the function handle for each change, and once for the end of the
+// initial list. It stops when that function returns true or an error, or when ctx is canceled.
 //
-// If the connection is lost, Follow reconnects, and fails only if that takes longer than reconnectTimeout. There is one exception: before
-// the initial list is complete, Follow reconnects only if the coordinator was not the leader. Any other cause makes it fail at once.
+// If the connection is lost, Follow reconnects, and fails only if that takes longer than
+// reconnectTimeout. There is one exception: before the initial list is complete, Follow reconnects
+// only if the coordinator was not the leader. Any other cause makes it fail at once.
 func Follow(ctx context.Context, conn grpc.ClientConnInterface, k *kind.Kind, q Query, handle func(Change) (done bool, err error)) error {
 	synced := false
 	lost := time.Time{}
@@ -143,7 +150,8 @@ func Follow(ctx context.Context, conn grpc.ClientConnInterface, k *kind.Kind, q 
 	return nil
 }
 
-// PingAddress returns the address at which the leader receives the pings of push checks. It returns "" if there is none.
+// PingAddress returns the address at which the leader receives the pings of push checks. It returns
+// "" if there is none.
 // The address is only a hint for the user, so a failed request also gives "".
 func (c *Client) PingAddress(ctx context.Context) string {
 	cluster, _ := c.Cluster.GetStatus(ctx, &musterv1.GetStatusRequest{})

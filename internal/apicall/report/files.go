@@ -63,16 +63,19 @@ func secondsCell(d *durationpb.Duration) string {
 	return fmt.Sprint(Seconds(d))
 }
 
-// formulaStart matches where a spreadsheet may begin a formula. In many countries, it splits cells at semicolons and not at commas.
+// formulaStart matches where a spreadsheet may begin a formula. In many countries, it splits cells
+// at semicolons and not at commas.
 // Source: https://owasp.org/www-community/attacks/CSV_Injection.
 var formulaStart = regexp.MustCompile(`(^|;)([\s\p{Z}"]*[-=+@－＝＋＠])`)
 
-// textCell returns a user's text as one line, with an apostrophe before anything that a spreadsheet would run as a formula.
+// textCell returns a user's text as one line, with an apostrophe before anything that a spreadsheet
+// would run as a formula.
 func textCell(text string) string {
 	return formulaStart.ReplaceAllString(excerpt.OneLine(text), "$1'$2")
 }
 
-// listJSON, checkJSON and outageJSON are the JSON form of a report. Durations are numbers, so that scripts can compute with them.
+// listJSON, checkJSON and outageJSON are the JSON form of a report. Durations are numbers, so that
+// scripts can compute with them.
 type listJSON struct {
 	Kind     string      `json:"kind"`
 	Month    string      `json:"month"`

@@ -1,5 +1,5 @@
-// Package report reads the report of a month from the API, and formats it for "muster report" and for the page. docs/guides/reports.md
-// describes the formats.
+// Package report reads the report of a month from the API, and formats it for "muster report" and
+// for the page. docs/guides/reports.md describes the formats.
 package report
 
 import (
@@ -34,7 +34,8 @@ type Report struct {
 	Warnings       []string
 }
 
-// Read reads all pages of a report. It returns ErrTooManyChecks if the report has more than maxChecks checks.
+// Read reads all pages of a report. It returns ErrTooManyChecks if the report has more than
+// maxChecks checks.
 func Read(ctx context.Context, checks musterv1.CheckServiceClient, q Query, maxChecks int) (*Report, error) {
 	req := &musterv1.ListCheckReportsRequest{Month: q.Month, Namespace: q.Namespace, LabelSelector: q.Selector}
 	r := &Report{}
@@ -63,8 +64,9 @@ func (r *Report) finish(lastPage *musterv1.ListCheckReportsResponse) error {
 	return errors.Join(monthErr, runningErr)
 }
 
-// Percent returns a check's uptime as a percentage without the sign, or "" if nothing was measured. It rounds down to three decimals, or
-// to as many as the objective has. So the text is below the objective exactly if the uptime is.
+// Percent returns a check's uptime as a percentage without the sign, or "" if nothing was measured.
+// It rounds down to three decimals, or to as many as the objective has. So the text is below the
+// objective exactly if the uptime is.
 func Percent(c *musterv1.CheckReport) string {
 	measured, down := Seconds(c.GetMeasured()), Seconds(c.GetDowntime())
 	if measured <= 0 {
@@ -88,7 +90,8 @@ func formatFloat(x float64) string { return strconv.FormatFloat(x, 'f', -1, 64) 
 // Seconds returns a duration of a report, which is always whole seconds.
 func Seconds(d *durationpb.Duration) int64 { return int64(d.AsDuration() / time.Second) }
 
-// Duration formats a duration to the second, such as "29d23h5s" or "-4m10s". The separator stands between the units.
+// Duration formats a duration to the second, such as "29d23h5s" or "-4m10s". The separator stands
+// between the units.
 func Duration(d *durationpb.Duration, separator string) string {
 	rest := d.AsDuration().Abs()
 	var parts []string

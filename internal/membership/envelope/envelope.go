@@ -1,12 +1,12 @@
-// Package envelope labels and encrypts messages in memberlist's format. muster sends a few messages without memberlist,
-// which does not export that code. The format follows net.go and security.go of memberlist 0.7.0. The tests of the
-// packages that use envelope check it against real members.
+// Package envelope labels and encrypts messages in memberlist's format. muster sends a few messages
+// without memberlist, which does not export that code. The format follows net.go and security.go of
+// memberlist 0.7.0. The tests of the packages that use envelope check it against real members.
 //
 //	datagram:  label header | version | nonce | AES-GCM of the message
 //	stream:    type | length (4 bytes) | version | nonce | AES-GCM of the message
 //
-// AES-GCM also authenticates the label, and the type and length of a message on a stream. On a stream, the side that
-// dials sends a label header first.
+// AES-GCM also authenticates the label, and the type and length of a message on a stream. On a
+// stream, the side that dials sends a label header first.
 package envelope
 
 import (
@@ -24,9 +24,11 @@ import (
 const (
 	// encryptedType is memberlist's type of an encrypted message on a stream.
 	encryptedType = 10
-	// version is memberlist's number for the encryption format. Version 1 is AES-GCM without padding.
+	// version is memberlist's number for the encryption format. Version 1 is AES-GCM without
+	// padding.
 	version = 1
-	// headerSize is the size in bytes of a message's header on a stream: 1 for the type, and 4 for the length.
+	// headerSize is the size in bytes of a message's header on a stream: 1 for the type, and 4 for
+	// the length.
 	headerSize = 5
 )
 
@@ -39,7 +41,8 @@ type Codec struct {
 	ciphers []cipher.AEAD
 }
 
-// New returns a Codec that encrypts with the primary key, and also decrypts with the others. It fails if a key has the wrong length.
+// New returns a Codec that encrypts with the primary key, and also decrypts with the others. It
+// fails if a key has the wrong length.
 func New(label string, primary []byte, others ...[]byte) (*Codec, error) {
 	c := &Codec{label: label}
 	for _, key := range append([][]byte{primary}, others...) {
@@ -59,7 +62,8 @@ func New(label string, primary []byte, others ...[]byte) (*Codec, error) {
 // encryptedSize returns the number of bytes that appendEncrypted adds for a message.
 func (c *Codec) encryptedSize(message []byte) int { return 1 + len(message) + c.ciphers[0].Overhead() }
 
-// appendEncrypted appends the version and the encrypted message to out. The header is only authenticated.
+// appendEncrypted appends the version and the encrypted message to out. The header is only
+// authenticated.
 func (c *Codec) appendEncrypted(out, header, message []byte) []byte {
 	out = slices.Grow(out, c.encryptedSize(message))
 	return c.ciphers[0].Seal(append(out, version), nil, message, slices.Concat(header, []byte(c.label)))
@@ -95,7 +99,8 @@ func (c *Codec) DecodeDatagram(datagram []byte) ([]byte, error) {
 // Write writes one message to a stream.
 func (c *Codec) Write(to io.Writer, message []byte) error { return c.write(to, nil, message) }
 
-// WriteFirst is like Write, for the first message of the side that dials. It sends the label header in the same packet.
+// WriteFirst is like Write, for the first message of the side that dials. It sends the label header
+// in the same packet.
 func (c *Codec) WriteFirst(to io.Writer, message []byte) error {
 	label, err := memberlist.AddLabelHeaderToPacket(nil, c.label) // a stream has the same header as a datagram
 	if err != nil {

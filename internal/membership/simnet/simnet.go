@@ -1,7 +1,8 @@
-// Package simnet is an in-memory network for tests that use testing/synctest. It simulates latency, partitions and crashes. An
-// [Endpoint] implements memberlist.Transport.
+// Package simnet is an in-memory network for tests that use testing/synctest. It simulates latency,
+// partitions and crashes. An [Endpoint] implements memberlist.Transport.
 //
-// Sending a datagram never blocks, and undeliverable datagrams are dropped. A partition immediately closes the streams that cross it.
+// Sending a datagram never blocks, and undeliverable datagrams are dropped. A partition immediately
+// closes the streams that cross it.
 package simnet
 
 import (
@@ -16,7 +17,8 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// queue is the number of incoming datagrams that can wait at an endpoint. The same limit applies to incoming connections.
+// queue is the number of incoming datagrams that can wait at an endpoint. The same limit applies to
+// incoming connections.
 const queue = 1024
 
 // Network connects endpoints. Create it with New inside the synctest bubble.
@@ -39,8 +41,8 @@ func New(delay time.Duration) *Network {
 	return &Network{delay: delay, endpoints: map[string]*Endpoint{}, streams: map[*stream]bool{}}
 }
 
-// Cut partitions the network. Two addresses cannot communicate if the callback returns true for them, in either order. Each call replaces
-// the previous partition. Cut(nil) removes the partition.
+// Cut partitions the network. Two addresses cannot communicate if the callback returns true for
+// them, in either order. Each call replaces the previous partition. Cut(nil) removes the partition.
 func (n *Network) Cut(between func(a, b string) bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -145,8 +147,8 @@ func (e *Endpoint) PacketCh() <-chan *memberlist.Packet { return e.packets }
 // StreamCh implements memberlist.Transport.
 func (e *Endpoint) StreamCh() <-chan net.Conn { return e.streams }
 
-// DialTimeout implements memberlist.Transport. It times out if a partition separates the two addresses. The connection is refused
-// if no endpoint listens at the target address.
+// DialTimeout implements memberlist.Transport. It times out if a partition separates the two
+// addresses. The connection is refused if no endpoint listens at the target address.
 func (e *Endpoint) DialTimeout(to string, timeout time.Duration) (net.Conn, error) {
 	conn, err := e.dial(to)
 	if errors.Is(err, errSevered) {

@@ -19,36 +19,41 @@ import (
 )
 
 const (
-	// joinBatch is the number of nodes that join in one exchange. A member that knows few others accepts only 256 KiB at a time.
+	// joinBatch is the number of nodes that join in one exchange. A member that knows few others
+	// accepts only 256 KiB at a time.
 	joinBatch = 500
 	// maxPacket is large enough for any UDP datagram.
 	maxPacket = 1 << 16
 	// pingTimeout is how long a real member waits for the response to a ping.
 	pingTimeout = 250 * time.Millisecond
-	// DeadCheckTime is how long a real member tries to reach a dead node when another member has asked it to check that node.
+	// DeadCheckTime is how long a real member tries to reach a dead node when another member has
+	// asked it to check that node.
 	DeadCheckTime = 550 * time.Millisecond
-	// suspicionDelay is how long real members need to suspect a node after its death. The next probe starts after about
-	// 500 ms, and fails after another 500 ms.
+	// suspicionDelay is how long real members need to suspect a node after its death. The next
+	// probe starts after about 500 ms, and fails after another 500 ms.
 	suspicionDelay = time.Second
-	// accusers is the number of simulated nodes that report each dead node as "suspect", which is memberlist's state before "dead". With this
-	// many reports, memberlist waits its shortest time before it declares the node dead.
+	// accusers is the number of simulated nodes that report each dead node as "suspect", which is
+	// memberlist's state before "dead". With this many reports, memberlist waits its shortest time
+	// before it declares the node dead.
 	accusers = 3
-	// deathInterval is the minimum time between the reports of two deaths. It keeps the rate at that of real gossip,
-	// which delivers at most about 750 suspicions per second to a member.
+	// deathInterval is the minimum time between the reports of two deaths. It keeps the rate at
+	// that of real gossip, which delivers at most about 750 suspicions per second to a member.
 	deathInterval = 4 * time.Millisecond
 )
 
 // Cluster has the settings with which the simulated nodes join the gossip of real members.
 type Cluster struct {
 	ID string
-	// Key is the gossip key, with 16, 24 or 32 bytes. The simulated nodes keep using it even if the cluster rotates its key.
+	// Key is the gossip key, with 16, 24 or 32 bytes. The simulated nodes keep using it even if the
+	// cluster rotates its key.
 	Key []byte
 	// Seed is HOST:PORT of a real member on this machine.
 	Seed string
 }
 
-// Join makes all simulated nodes members of the cluster. They appear in the member list of c.Seed shortly after Join returns. Join fails if
-// the key is invalid or the seed does not answer. Call it once.
+// Join makes all simulated nodes members of the cluster. They appear in the member list of c.Seed
+// shortly after Join returns. Join fails if the key is invalid or the seed does not answer. Call it
+// once.
 func (n *Nodes) Join(ctx context.Context, c Cluster) (err error) {
 	n.label = "muster/" + c.ID
 	n.wire, err = envelope.New(n.label, c.Key)
@@ -64,7 +69,8 @@ func (n *Nodes) Join(ctx context.Context, c Cluster) (err error) {
 	return nil
 }
 
-// initialState returns a node's entry in the member list. It has the metadata of a real agent, so that the list has its real size.
+// initialState returns a node's entry in the member list. It has the metadata of a real agent, so
+// that the list has its real size.
 func (n *Nodes) initialState(of *node) memberState {
 	const httpPort = 7703
 	meta, _ := json.Marshal(membership.Meta{ // it can't fail for strings
@@ -175,9 +181,11 @@ func (n *Nodes) handle(ctx context.Context, to *node, from netip.AddrPort, messa
 		if decode(body, &p) != nil {
 			return
 		}
-		// The sender asks this node to ping a third member. The forwarded ping names the original sender as its source. The target then responds
-		// directly to that sender, so this node needs no state and never sees the response. If the sender wants a nack (a report of no response),
-		// this node therefore always sends it. That is harmless, because the sender ignores a nack that follows a response.
+		// The sender asks this node to ping a third member. The forwarded ping names the original
+		// sender as its source. The target then responds directly to that sender, so this node
+		// needs no state and never sees the response. If the sender wants a nack (a report of no
+		// response), this node therefore always sends it. That is harmless, because the sender
+		// ignores a nack that follows a response.
 		forwarded := ping{SeqNo: p.SeqNo, Node: p.Node, SourceAddr: p.SourceAddr, SourcePort: p.SourcePort}
 		n.send(to, addrPort(p.Target, p.Port), encode(pingMsg, forwarded))
 		if p.Nack {
@@ -203,7 +211,8 @@ func (n *Nodes) handle(ctx context.Context, to *node, from netip.AddrPort, messa
 	}
 }
 
-// send sends one datagram, unless the node is dead. It ignores errors, because any datagram may be lost.
+// send sends one datagram, unless the node is dead. It ignores errors, because any datagram may be
+// lost.
 func (n *Nodes) send(from *node, to netip.AddrPort, message []byte) {
 	packet, err := n.wire.EncodeDatagram(message)
 	if err == nil && from.alive() {
@@ -264,8 +273,9 @@ func (n *Nodes) recordRealMember(m memberState) {
 	}
 }
 
-// refute answers a report that a living node is suspect or dead. It announces that the node is alive. The announcement has a higher
-// incarnation number (memberlist's version of a member's state) than the report, so it overrides the report.
+// refute answers a report that a living node is suspect or dead. It announces that the node is
+// alive. The announcement has a higher incarnation number (memberlist's version of a member's
+// state) than the report, so it overrides the report.
 func (n *Nodes) refute(accused *node, incarnation uint32) {
 	n.mu.Lock()
 	m := n.members[accused.name]
@@ -282,9 +292,10 @@ type death struct {
 	at   time.Time
 }
 
-// reportDeaths makes living nodes report each killed node as "suspect" (memberlist's state before "dead"), until ctx ends. The
-// real members then declare the killed node dead after their own timeout. Without these reports, the few real members would need
-// many minutes to probe the killed node among thousands.
+// reportDeaths makes living nodes report each killed node as "suspect" (memberlist's state before
+// "dead"), until ctx ends. The real members then declare the killed node dead after their own
+// timeout. Without these reports, the few real members would need many minutes to probe the killed
+// node among thousands.
 func (n *Nodes) reportDeaths(ctx context.Context) {
 	for {
 		select {
@@ -326,15 +337,16 @@ type witnessMessage struct {
 	Padding  string                   `json:"pad,omitempty"`
 }
 
-// witness answers a request for an echo, or a request to check another node. The check is simulated: it sends nothing
-// to the other node, but takes as long as a real check.
+// witness answers a request for an echo, or a request to check another node. The check is
+// simulated: it sends nothing to the other node, but takes as long as a real check.
 func (n *Nodes) witness(ctx context.Context, to *node, from netip.AddrPort, body []byte) {
 	var m witnessMessage
 	if json.Unmarshal(body, &m) != nil {
 		return
 	}
 	if m.EchoTo != "" {
-		// Shorten the padding. A response has longer fields than the request, and must still fit into a datagram.
+		// Shorten the padding. A response has longer fields than the request, and must still fit
+		// into a datagram.
 		padding := m.Padding[:len(m.Padding)*9/10]
 		n.send(to, from, encodeWitnessMessage(&witnessMessage{ID: m.ID, Response: &membership.Reachability{}, Padding: padding}))
 	}

@@ -1,12 +1,13 @@
-// Package simnode simulates thousands of nodes for load tests. For each node, it simulates the gossip member and the guard, which is the
-// small process that answers even if the agent is dead.
+// Package simnode simulates thousands of nodes for load tests. For each node, it simulates the
+// gossip member and the guard, which is the small process that answers even if the agent is dead.
 //
-// Each node has its own loopback address. All nodes share three sockets and one member list, so a node costs nothing
-// until a packet arrives for it. A living node answers the real members as a real node does. A dead node stays silent: it
-// sends no response, and it does not refuse connections.
+// Each node has its own loopback address. All nodes share three sockets and one member list, so a
+// node costs nothing until a packet arrives for it. A living node answers the real members as a
+// real node does. A dead node stays silent: it sends no response, and it does not refuse
+// connections.
 //
-// The nodes send nothing to each other. gossip.go simulates the effects of that traffic on the real members, and wire.go has
-// memberlist's wire format.
+// The nodes send nothing to each other. gossip.go simulates the effects of that traffic on the real
+// members, and wire.go has memberlist's wire format.
 package simnode
 
 import (
@@ -34,7 +35,8 @@ const (
 	MaxNodes = 1 << 16
 	// receiveBuffer is the requested size of the UDP socket's buffer, which all nodes share.
 	receiveBuffer = 4 << 20
-	// maxConnectionAge limits how long a connection stays open. It is longer than the timeouts of all callers.
+	// maxConnectionAge limits how long a connection stays open. It is longer than the timeouts of
+	// all callers.
 	maxConnectionAge = 10 * time.Second
 	// listenRetry is the delay after a failed read or accept.
 	listenRetry = 100 * time.Millisecond
@@ -76,8 +78,8 @@ type Nodes struct {
 	guards, streams net.Listener
 	packets         *ipv4.PacketConn
 
-	// label is the cluster's label in gossip messages, and wire encrypts these messages. Join sets both fields, and then
-	// closes the channel joined. Do not read them before that.
+	// label is the cluster's label in gossip messages, and wire encrypts these messages. Join sets
+	// both fields, and then closes the channel joined. Do not read them before that.
 	label  string
 	wire   *envelope.Codec
 	joined chan struct{}
@@ -87,14 +89,17 @@ type Nodes struct {
 	running sync.WaitGroup
 
 	mu sync.Mutex
-	// members is the member list that the nodes share, by name. It also has the real members that are alive.
+	// members is the member list that the nodes share, by name. It also has the real members that
+	// are alive.
 	members map[string]memberState
 	// realMembers has the gossip address of each real member that is alive, by name.
 	realMembers map[string]netip.AddrPort
 }
 
-// Listen binds free ports on the loopback interface for nodes with the given names. A node's index is its position in names.
-// Listen fails with more than MaxNodes names. Before Linux 5.7, it needs CAP_NET_RAW. The caller must call Run, which frees the ports.
+// Listen binds free ports on the loopback interface for nodes with the given names. A node's index
+// is its position in names.
+// Listen fails with more than MaxNodes names. Before Linux 5.7, it needs CAP_NET_RAW. The caller
+// must call Run, which frees the ports.
 func Listen(ctx context.Context, names []string) (*Nodes, error) {
 	if len(names) > MaxNodes {
 		return nil, fmt.Errorf("simulate %d nodes: the limit is %d", len(names), MaxNodes)
@@ -116,7 +121,8 @@ func Listen(ctx context.Context, names []string) (*Nodes, error) {
 	return n, nil
 }
 
-// onLoopback makes sockets that receive only from the loopback interface, although they are bound to all addresses.
+// onLoopback makes sockets that receive only from the loopback interface, although they are bound
+// to all addresses.
 var onLoopback = net.ListenConfig{Control: func(_, _ string, socket syscall.RawConn) error {
 	var bindErr error
 	err := socket.Control(func(fd uintptr) { bindErr = unix.BindToDevice(int(fd), "lo") })
@@ -163,8 +169,9 @@ func (n *Nodes) bindGossip(ctx context.Context) (err error) {
 // Ports returns the ports that Listen has bound.
 func (n *Nodes) Ports() Ports { return n.ports }
 
-// Run answers for the nodes until ctx ends, and then frees the ports. The guards answer at once. Gossip waits in the kernel's queues
-// until Join is called, as it does on a real node. Call Run once.
+// Run answers for the nodes until ctx ends, and then frees the ports. The guards answer at once.
+// Gossip waits in the kernel's queues until Join is called, as it does on a real node. Call Run
+// once.
 func (n *Nodes) Run(ctx context.Context) {
 	n.running.Go(func() { n.accept(ctx, n.guards, serveGuard) })
 	if wake.Wait(ctx, n.joined) {
@@ -192,8 +199,9 @@ func (n *Nodes) Kill(names []string) {
 // alive reports whether the node exists and has not been killed.
 func (n *node) alive() bool { return n != nil && !n.dead.Load() }
 
-// accept calls serve for each connection to a living node, until ctx ends. The kernel also accepts connections for a dead node. Such a
-// connection gets no data, and stays open until the peer closes it.
+// accept calls serve for each connection to a living node, until ctx ends. The kernel also accepts
+// connections for a dead node. Such a connection gets no data, and stays open until the peer closes
+// it.
 func (n *Nodes) accept(ctx context.Context, l net.Listener, serve func(*node, net.Conn)) {
 	for ctx.Err() == nil {
 		conn, err := l.Accept()

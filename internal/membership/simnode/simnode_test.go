@@ -69,7 +69,8 @@ func startCoordinator(t *testing.T, name string, seeds ...string) *membership.Me
 		t.Fatal(err)
 	}
 	background(t, func(ctx context.Context) { _ = m.Run(ctx) })
-	// memberlist 0.7 accepts a join before it has added itself to its list. Nodes that join so early don't learn of this member.
+	// memberlist 0.7 accepts a join before it has added itself to its list. Nodes that join so
+	// early don't learn of this member.
 	await(t, "the member is in its own list", func() bool { return m.State(name) == membership.Alive })
 	return m
 }
@@ -223,7 +224,8 @@ func TestProbeSucceedsOverTCPOrThroughAnotherNode(t *testing.T) {
 			})
 			nodes := startNodes(t, 2, list.LocalNode().Address())
 			cutOff.Store(nodes.Ports().GossipAddress(0))
-			// The node refutes the suspicion after a failed probe, which raises its incarnation. A busy machine can fail some probes.
+			// The node refutes the suspicion after a failed probe, which raises its incarnation. A
+			// busy machine can fail some probes.
 			await(t, "two probes in a row have succeeded", func() bool {
 				before := nodes.state(0).Incarnation
 				target := probes.Load() + 3

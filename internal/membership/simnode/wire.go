@@ -9,8 +9,8 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// This file has the part of memberlist's wire format that the nodes need. memberlist does not export it. The source is net.go of
-// version 0.7.0, and the tests check it against real members.
+// This file has the part of memberlist's wire format that the nodes need. memberlist does not
+// export it. The source is net.go of version 0.7.0, and the tests check it against real members.
 
 // The first byte of a message is its type.
 const (
@@ -28,7 +28,8 @@ const (
 )
 
 const (
-	// checksumHeader is the size in bytes of the header of a checksumMsg: 1 for the type, and 4 for the checksum.
+	// checksumHeader is the size in bytes of the header of a checksumMsg: 1 for the type, and 4 for
+	// the checksum.
 	checksumHeader = 5
 	// maxStreamMessage is memberlist's limit for a message over TCP, in bytes.
 	maxStreamMessage = 20 << 20
@@ -57,7 +58,8 @@ type accusation struct {
 	Node, From  string
 }
 
-// alive is memberlist's message that a member is alive. It overrides an accusation that has a lower Incarnation number.
+// alive is memberlist's message that a member is alive. It overrides an accusation that has a lower
+// Incarnation number.
 type alive struct {
 	Incarnation uint32
 	Node        string
@@ -101,7 +103,8 @@ func encode(kind byte, values ...any) []byte {
 	return message.Bytes()
 }
 
-// decode decodes a message without its type. It ignores unknown fields and trailing bytes, as memberlist does.
+// decode decodes a message without its type. It ignores unknown fields and trailing bytes, as
+// memberlist does.
 func decode(body []byte, v any) error { return codec.NewDecoderBytes(body, msgpack).Decode(v) }
 
 func encodeList(members []memberState) []byte {
@@ -129,7 +132,8 @@ func decodeList(body []byte) ([]memberState, error) {
 	return members, nil
 }
 
-// unpack returns the messages in a decrypted packet. None of them is empty. It drops a truncated message, and does not verify checksums.
+// unpack returns the messages in a decrypted packet. None of them is empty. It drops a truncated
+// message, and does not verify checksums.
 func unpack(packet []byte) [][]byte {
 	switch {
 	case len(packet) < 2:
@@ -139,7 +143,8 @@ func unpack(packet []byte) [][]byte {
 	case packet[0] != compoundMsg:
 		return [][]byte{packet}
 	}
-	// A compound message has the number of its parts, then their 16-bit lengths, and then the parts.
+	// A compound message has the number of its parts, then their 16-bit lengths, and then the
+	// parts.
 	count := int(packet[1])
 	start := 2 + 2*count
 	if start > len(packet) {

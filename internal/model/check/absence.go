@@ -8,8 +8,9 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// Absence pauses those targets of a check that their source no longer lists. "muster discover" stores it in the annotations
-// spec.AnnotationAbsentUntil and spec.AnnotationAbsentTargets. It is independent of the pauses of users and notices.
+// Absence pauses those targets of a check that their source no longer lists. "muster discover"
+// stores it in the annotations spec.AnnotationAbsentUntil and spec.AnnotationAbsentTargets. It is
+// independent of the pauses of users and notices.
 type Absence struct {
 	// Targets are URLs. The absence has no effect if there are none.
 	Targets []string
@@ -30,7 +31,8 @@ func ReadAbsence(annotations map[string]string, targets []string) Absence {
 	return Absence{Targets: slices.Clone(targets), Until: until}
 }
 
-// Write replaces the absence in the annotations of a check that has the given targets. The map must not be nil.
+// Write replaces the absence in the annotations of a check that has the given targets. The map must
+// not be nil.
 func (a Absence) Write(annotations map[string]string, targets []string) {
 	delete(annotations, spec.AnnotationAbsentUntil)
 	delete(annotations, spec.AnnotationAbsentTargets)
@@ -44,8 +46,9 @@ func (a Absence) Write(annotations map[string]string, targets []string) {
 	}
 }
 
-// WithAbsence returns a copy of the check as it applies to a target that is absent until the given time. The copy is paused at least
-// until then, and its pause does not recur. Use the copy only in memory, and never store it.
+// WithAbsence returns a copy of the check as it applies to a target that is absent until the given
+// time. The copy is paused at least until then, and its pause does not recur. Use the copy only in
+// memory, and never store it.
 func (c *Check) WithAbsence(until time.Time) *Check {
 	paused := c.WithPause(spec.Later(until, c.PausedUntil()), "")
 	delete(paused.Annotations, annotationRecurring)

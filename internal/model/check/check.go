@@ -10,7 +10,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// Check probes services that muster does not run. Several nodes probe each of its targets; see docs/reference/checks.md.
+// Check probes services that muster does not run. Several nodes probe each of its targets; see
+// docs/reference/checks.md.
 type Check struct {
 	spec.Meta
 	Spec Spec
@@ -29,19 +30,20 @@ const (
 // LabelGroup is the label by which muster's web page groups checks.
 const LabelGroup = "group"
 
-// Spec is the desired state of a Check. The API message CheckSpec documents the defaults and the valid ranges.
+// Spec is the desired state of a Check. The API message CheckSpec documents the defaults and the
+// valid ranges.
 type Spec struct {
 	// Targets are URLs; see ParseTarget. All have the same handler.
 	Targets []string
 	Probe   Probe
 	From    From
-	// DependsOn names another check in the same namespace. While all targets of that check are Down, the failing targets of this check get
-	// the verdict Unknown instead of Down.
+	// DependsOn names another check in the same namespace. While all targets of that check are
+	// Down, the failing targets of this check get the verdict Unknown instead of Down.
 	DependsOn string
 	// NoAlert turns off the check's notifications.
 	NoAlert bool
-	// AlertAfter is how long a target must be Down or Warning before a notification is sent. It is nil only until the function
-	// Default has run.
+	// AlertAfter is how long a target must be Down or Warning before a notification is sent. It is
+	// nil only until the function Default has run.
 	AlertAfter *time.Duration
 	// Receivers names the receivers of the check's alerts. Empty means "default".
 	Receivers []string
@@ -58,7 +60,8 @@ const (
 	IPv6 IPFamily = "IPv6"
 )
 
-// Addresses selects whether an attempt probes any one IP address of a host name, or all of them. The empty value means AnyAddress.
+// Addresses selects whether an attempt probes any one IP address of a host name, or all of them.
+// The empty value means AnyAddress.
 type Addresses string
 
 // The values of Addresses.
@@ -70,13 +73,16 @@ const (
 // From selects the nodes that probe a target.
 type From struct {
 	Nodes int32
-	// Quorum is the number of nodes that must report a failure to make a target Down. Zero selects the default: a majority of the nodes must
-	// report a failure. If nodes in more than one zone can vote, the failing nodes must also be in at least two zones.
+	// Quorum is the number of nodes that must report a failure to make a target Down. Zero selects
+	// the default: a majority of the nodes must report a failure. If nodes in more than one zone
+	// can vote, the failing nodes must also be in at least two zones.
 	Quorum       int32
 	NodeSelector map[string]string
-	// SecretsOnOutposts is true if outposts may receive this check although it carries a credential.
+	// SecretsOnOutposts is true if outposts may receive this check although it carries a
+	// credential.
 	SecretsOnOutposts bool
-	// EachNode is true if every selected node probes each target, and has its own verdict. Nodes and Quorum are 0 then.
+	// EachNode is true if every selected node probes each target, and has its own verdict. Nodes
+	// and Quorum are 0 then.
 	EachNode bool
 }
 
@@ -86,10 +92,12 @@ type TLS struct {
 	SecretName         string
 	ServerName         string
 	InsecureSkipVerify bool
-	// AllowLegacy is true if TLS 1.0, TLS 1.1 and old ciphers are allowed. If it is nil, the result depends on the check. A check that uses a
-	// Secret refuses these versions and ciphers. Any other check accepts them, and passes with a warning.
+	// AllowLegacy is true if TLS 1.0, TLS 1.1 and old ciphers are allowed. If it is nil, the result
+	// depends on the check. A check that uses a Secret refuses these versions and ciphers. Any
+	// other check accepts them, and passes with a warning.
 	AllowLegacy *bool
-	// CertificateOnly ends each attempt as soon as the server's certificate has been verified. The attempt sends no request.
+	// CertificateOnly ends each attempt as soon as the server's certificate has been verified. The
+	// attempt sends no request.
 	CertificateOnly bool
 }
 
@@ -171,7 +179,8 @@ func (p *Probe) Secrets() (names []string) {
 	return slices.Compact(names)
 }
 
-// maxRoutingLabels limits the labels that alerts and metrics take from a check, so that records and requests stay small.
+// maxRoutingLabels limits the labels that alerts and metrics take from a check, so that records and
+// requests stay small.
 const maxRoutingLabels = 16
 
 // notInRoutingLabel matches what Prometheus and Alertmanager refuse in the name of a label.
@@ -180,8 +189,9 @@ var notInRoutingLabel = regexp.MustCompile(`^[0-9]|\W`)
 // RoutingLabelName returns the name that a check's label has in alerts and metrics.
 func RoutingLabelName(key string) string { return notInRoutingLabel.ReplaceAllString(key, "_") }
 
-// RoutingLabels returns the check's labels in the form that alerts and metrics use, in a new map. Characters that Prometheus does not allow
-// in a name become underscores. If two keys then have the same name, the key that sorts last wins.
+// RoutingLabels returns the check's labels in the form that alerts and metrics use, in a new map.
+// Characters that Prometheus does not allow in a name become underscores. If two keys then have the
+// same name, the key that sorts last wins.
 func (c *Check) RoutingLabels() map[string]string {
 	labels := map[string]string{}
 	for _, key := range slices.Sorted(maps.Keys(c.Labels)) {
@@ -201,7 +211,8 @@ func (c *Check) WhyNoNode() string {
 	return message + "has " + c.DescribeHandler()
 }
 
-// DescribeHandler returns a text such as "the handler http". It adds what a node needs to have that handler.
+// DescribeHandler returns a text such as "the handler http". It adds what a node needs to have that
+// handler.
 func (c *Check) DescribeHandler() string {
 	text := "the handler " + string(c.Handler())
 	if requirement := protocolOf(c.Handler()).nodeRequirement; requirement != "" {
@@ -213,12 +224,13 @@ func (c *Check) DescribeHandler() string {
 // PausedUntil returns the time of AnnotationPauseUntil, or zero.
 func (c *Check) PausedUntil() time.Time { return c.AnnotatedTime(spec.AnnotationPauseUntil) }
 
-// annotationPausedBy is the annotation in which WithPause stores the name of the Notice (a maintenance) that pauses the check. The key
-// contains a space on purpose: validation rejects such a key, so users can't set it.
+// annotationPausedBy is the annotation in which WithPause stores the name of the Notice (a
+// maintenance) that pauses the check. The key contains a space on purpose: validation rejects such
+// a key, so users can't set it.
 const annotationPausedBy = "paused by"
 
-// WithPause returns a copy of the check that is paused until the given time. notice is the name of the Notice that causes the pause, or
-// empty. Use the copy only in memory, and never store it.
+// WithPause returns a copy of the check that is paused until the given time. notice is the name of
+// the Notice that causes the pause, or empty. Use the copy only in memory, and never store it.
 func (c *Check) WithPause(until time.Time, notice string) *Check {
 	paused := *c
 	paused.Annotations = map[string]string{annotationPausedBy: notice}
@@ -227,10 +239,12 @@ func (c *Check) WithPause(until time.Time, notice string) *Check {
 	return &paused
 }
 
-// annotationRecurring is the annotation with which WithRecurringPause marks a check. Like annotationPausedBy, users can't set it.
+// annotationRecurring is the annotation with which WithRecurringPause marks a check. Like
+// annotationPausedBy, users can't set it.
 const annotationRecurring = "pause recurs"
 
-// WithRecurringPause is like WithPause, for a check that is paused only by the windows of notices with a schedule.
+// WithRecurringPause is like WithPause, for a check that is paused only by the windows of notices
+// with a schedule.
 func (c *Check) WithRecurringPause(until time.Time, notice string) *Check {
 	paused := c.WithPause(until, notice)
 	paused.Annotations[annotationRecurring] = "true"
@@ -240,10 +254,12 @@ func (c *Check) WithRecurringPause(until time.Time, notice string) *Check {
 // PauseRecurs reports whether the check is a copy from WithRecurringPause.
 func (c *Check) PauseRecurs() bool { return c.Annotations[annotationRecurring] != "" }
 
-// PausedBy returns the name of the Notice (a maintenance) that pauses the check, or "". Only a copy from WithPause has this name.
+// PausedBy returns the name of the Notice (a maintenance) that pauses the check, or "". Only a copy
+// from WithPause has this name.
 func (c *Check) PausedBy() string { return c.Annotations[annotationPausedBy] }
 
-// Handler returns the protocol of the check's targets, such as "http". It returns "" if the check has no target.
+// Handler returns the protocol of the check's targets, such as "http". It returns "" if the check
+// has no target.
 func (c *Check) Handler() spec.CheckHandler {
 	for _, target := range c.Spec.Targets {
 		if target != "" {

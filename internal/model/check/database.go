@@ -28,26 +28,31 @@ var databaseProtocol = protocol{
 	validate:    validateDatabase,
 }
 
-// Database is the login and the query for a postgres://, mysql:// or redis:// target. The user and the database are in the target's URL.
+// Database is the login and the query for a postgres://, mysql:// or redis:// target. The user and
+// the database are in the target's URL.
 type Database struct {
-	// Password may use variables. Query can't. An empty Query means "SELECT 1", or "GET muster" for Redis.
+	// Password may use variables. Query can't. An empty Query means "SELECT 1", or "GET muster" for
+	// Redis.
 	Password, Query string
-	// Equals is the text that the first value of the result must have. If it is nil, any result passes.
+	// Equals is the text that the first value of the result must have. If it is nil, any result
+	// passes.
 	Equals *string
-	// TLS is true if the connection must use TLS with a verified certificate. Otherwise, the connection has no TLS.
+	// TLS is true if the connection must use TLS with a verified certificate. Otherwise, the
+	// connection has no TLS.
 	TLS bool
 }
 
 // requiresTLS reports whether d is set and has TLS.
 func (d *Database) requiresTLS() bool { return d != nil && d.TLS }
 
-// DatabaseName returns the database that the URL of a target names, or "". For Redis, the name is a number.
+// DatabaseName returns the database that the URL of a target names, or "". For Redis, the name is a
+// number.
 func DatabaseName(u *url.URL) string { return strings.TrimPrefix(u.Path, "/") }
 
 var redisDatabase = regexp.MustCompile(`^(0|[1-9]\d{0,8})?$`)
 
-// checkDatabaseURL returns an error if the user, the path or the query of a database's URL is invalid. u is the parsed form of text. The
-// error repeats no part of the URL.
+// checkDatabaseURL returns an error if the user, the path or the query of a database's URL is
+// invalid. u is the parsed form of text. The error repeats no part of the URL.
 func checkDatabaseURL(text string, u *url.URL) error {
 	_, hasPassword := u.User.Password()
 	user, name := u.User.Username(), DatabaseName(u)
@@ -59,7 +64,8 @@ func checkDatabaseURL(text string, u *url.URL) error {
 	case user == "" && u.Scheme != SchemeRedis:
 		return fmt.Errorf("must name a user, as in %s://USER@HOST/DATABASE", u.Scheme)
 	case strings.ContainsFunc(user+name, unicode.IsControl):
-		// A zero byte would end the name in the login message, and the rest would become another field.
+		// A zero byte would end the name in the login message, and the rest would become another
+		// field.
 		return errors.New("must not have control characters in its user or database")
 	case strings.Count(u.EscapedPath(), "/") > 1:
 		return errors.New("its path must be the name of one database")
@@ -87,7 +93,8 @@ func validateDatabaseText(at, text string) validation.List {
 	return errs
 }
 
-// validateDatabaseCheck validates how the settings of a check of databases fit its targets and its tlsConfig.
+// validateDatabaseCheck validates how the settings of a check of databases fit its targets and its
+// tlsConfig.
 func validateDatabaseCheck(s *Spec) validation.List {
 	p := &s.Probe
 	var errs validation.List
@@ -115,19 +122,22 @@ func validateDatabaseCheck(s *Spec) validation.List {
 }
 
 var (
-	// readingStatement matches the start of an SQL statement that reads. A read-only transaction alone still allows statements such as
-	// SHUTDOWN, SET GLOBAL and COPY TO PROGRAM.
+	// readingStatement matches the start of an SQL statement that reads. A read-only transaction
+	// alone still allows statements such as SHUTDOWN, SET GLOBAL and COPY TO PROGRAM.
 	readingStatement = regexp.MustCompile(`(?i)^[\s(]*(select|with|show|values|table)\b`)
-	// leadingComment matches a comment at the start of a statement. The group has the text of a comment that begins with /*.
+	// leadingComment matches a comment at the start of a statement. The group has the text of a
+	// comment that begins with /*.
 	leadingComment = regexp.MustCompile(`(?s)^[\s(]*(?:(?:--|#)[^\r\n]*\r?\n|/\*(.*?\*/))`)
-	// unclearComment matches the text of a comment that can hide the real start of a statement. MySQL runs the text after /*! and /*M!,
-	// and PostgreSQL lets a comment begin inside another.
+	// unclearComment matches the text of a comment that can hide the real start of a statement.
+	// MySQL runs the text after /*! and /*M!, and PostgreSQL lets a comment begin inside another.
 	unclearComment = regexp.MustCompile(`(?i)^m?!|/\*`)
-	// fileClause matches the words with which a SELECT of MySQL writes a file on the server, also in a read-only transaction.
+	// fileClause matches the words with which a SELECT of MySQL writes a file on the server, also
+	// in a read-only transaction.
 	fileClause = regexp.MustCompile(`(?i)outfile|dumpfile`)
 )
 
-// skipComments returns the query without the comments at its start. It stops at a comment that is unclear.
+// skipComments returns the query without the comments at its start. It stops at a comment that is
+// unclear.
 func skipComments(query string) string {
 	for {
 		match := leadingComment.FindStringSubmatch(query)
@@ -151,7 +161,8 @@ func checkQuery(scheme, query string) error {
 	return nil
 }
 
-// redisCommands are the commands that a check may send to Redis. They only read, and their time does not grow with the number of keys.
+// redisCommands are the commands that a check may send to Redis. They only read, and their time
+// does not grow with the number of keys.
 var redisCommands = []string{
 	"DBSIZE", "EXISTS", "GET", "HEXISTS", "HGET", "HLEN", "INFO", "LINDEX", "LLEN", "PING", "ROLE", "SCARD", "SISMEMBER", "STRLEN", "TTL",
 	"TYPE", "XLEN", "ZCARD", "ZSCORE",
@@ -160,8 +171,9 @@ var redisCommands = []string{
 // redisWord matches the first word of a command, and the spaces after it.
 var redisWord = regexp.MustCompile(`^("(?:\\.|[^"\\])*"|'[^']*'|[^\s"']+)(?:\s+|$)`)
 
-// RedisCommand splits a query into a command and its arguments. As in redis-cli, a word may have single quotes, or double quotes with
-// escapes such as \n and \x00. It returns an error unless the query is one line with a command that a check may send.
+// RedisCommand splits a query into a command and its arguments. As in redis-cli, a word may have
+// single quotes, or double quotes with escapes such as \n and \x00. It returns an error unless the
+// query is one line with a command that a check may send.
 func RedisCommand(query string) (words []string, err error) {
 	rest := strings.TrimSpace(query)
 	if strings.ContainsAny(rest, "\r\n") {

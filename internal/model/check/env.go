@@ -11,15 +11,16 @@ import (
 )
 
 const (
-	// maxEnvBytes limits the values of all variables in Env together, after their expansion. Without a limit, each variable could repeat
-	// the one before it many times, and a small manifest would fill the memory of a node.
+	// maxEnvBytes limits the values of all variables in Env together, after their expansion.
+	// Without a limit, each variable could repeat the one before it many times, and a small
+	// manifest would fill the memory of a node.
 	maxEnvBytes = 64 << 10
 	// maxVariableName limits the name of a variable, in bytes, so that it fits into a message.
 	maxVariableName = 63
 )
 
-// EnvValues returns the values of the variables in Env, by name. secrets has the values of Secrets by "NAME/KEY". The errors name a
-// variable, and never its value.
+// EnvValues returns the values of the variables in Env, by name. secrets has the values of Secrets
+// by "NAME/KEY". The errors name a variable, and never its value.
 func (p *Probe) EnvValues(secrets map[string][]byte) (map[string]string, error) {
 	if len(p.Env) == 0 {
 		return nil, nil
@@ -52,7 +53,8 @@ func (p *Probe) valueOf(variable EnvVar, earlier map[string]string, secrets map[
 	return string(value), nil
 }
 
-// validateEnv validates the variables themselves. Each protocol validates the texts that use them. The handler is "" if it is unknown.
+// validateEnv validates the variables themselves. Each protocol validates the texts that use them.
+// The handler is "" if it is unknown.
 func validateEnv(handler spec.CheckHandler, p *Probe) validation.List {
 	const at = "spec.env"
 	if len(p.Env) == 0 {
@@ -72,7 +74,8 @@ func validateEnv(handler spec.CheckHandler, p *Probe) validation.List {
 	if len(errs) > 0 {
 		return errs
 	}
-	// The values of Secrets are unknown here, so they count as empty. The agent applies the same limit to the real values.
+	// The values of Secrets are unknown here, so they count as empty. The agent applies the same
+	// limit to the real values.
 	empty := map[string][]byte{}
 	for _, ref := range p.SecretKeys() {
 		empty[ref.String()] = nil
@@ -96,7 +99,8 @@ func (p *Probe) validateEnvVar(at string, variable EnvVar, earlier []string) val
 
 var wholeVariableName = regexp.MustCompile(`^` + variableName + `$`)
 
-// checkVariableName returns "" if a text can refer to a variable with this name, and otherwise an error message.
+// checkVariableName returns "" if a text can refer to a variable with this name, and otherwise an
+// error message.
 func checkVariableName(name string) string {
 	if len(name) <= maxVariableName && wholeVariableName.MatchString(name) {
 		return ""
@@ -104,7 +108,8 @@ func checkVariableName(name string) string {
 	return fmt.Sprintf("must have up to %d letters, digits, '_', '-' or '.', and must not begin with a digit", maxVariableName)
 }
 
-// validateValueFrom validates the Secret of a header or a variable. ref may be nil. The parameter value is the field next to it.
+// validateValueFrom validates the Secret of a header or a variable. ref may be nil. The parameter
+// value is the field next to it.
 func validateValueFrom(at string, ref *SecretKeyRef, value string) validation.List {
 	if ref == nil {
 		return nil
@@ -118,8 +123,9 @@ func validateValueFrom(at string, ref *SecretKeyRef, value string) validation.Li
 	return errs
 }
 
-// CheckPluginVariable returns "" if a plugin may get a variable with this name, and otherwise an error message. Names such as LD_PRELOAD,
-// BASH_ENV and PERL5OPT would let an editor run any code. No list of those is complete, so the function lists the safe names.
+// CheckPluginVariable returns "" if a plugin may get a variable with this name, and otherwise an
+// error message. Names such as LD_PRELOAD, BASH_ENV and PERL5OPT would let an editor run any code.
+// No list of those is complete, so the function lists the safe names.
 func CheckPluginVariable(name string) string {
 	if strings.HasPrefix(name, "CHECK_") || slices.Contains([]string{"PGPASSWORD", "MYSQL_PWD", "REDISCLI_AUTH"}, name) {
 		return ""

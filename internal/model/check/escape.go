@@ -10,8 +10,8 @@ import (
 	"unicode/utf8"
 )
 
-// This file expands the variables in the parts of an HTTP request, and in dialogues. A value is data: it never changes the structure of the
-// text around it. No error repeats a value.
+// This file expands the variables in the parts of an HTTP request, and in dialogues. A value is
+// data: it never changes the structure of the text around it. No error repeats a value.
 
 // A text can use a long value many times, so these constants limit the result, in bytes.
 const (
@@ -21,9 +21,11 @@ const (
 )
 
 var (
-	// PlainValue matches the values that have no special character of XML, multipart or another common format. It allows base64.
+	// PlainValue matches the values that have no special character of XML, multipart or another
+	// common format. It allows base64.
 	PlainValue = regexp.MustCompile(`^[\pL\pN._~+/=@:-]*$`)
-	// oddInPath matches the characters that a path must not have without an escape (RFC 3986, section 3.3).
+	// oddInPath matches the characters that a path must not have without an escape (RFC 3986,
+	// section 3.3).
 	oddInPath = regexp.MustCompile(`[^\w.~!$&'()*+,;=:@/%\[\]-]`)
 )
 
@@ -42,7 +44,8 @@ func (p *Probe) ExpandHeader(header Header, values map[string]string) (string, e
 	})
 }
 
-// escapeHeader removes the final newline that a Secret from a file often has. A header has no escapes for other control characters.
+// escapeHeader removes the final newline that a Secret from a file often has. A header has no
+// escapes for other control characters.
 func escapeHeader(value string) (string, error) {
 	value = strings.TrimRight(value, "\r\n")
 	if !IsHeaderValue(value) {
@@ -58,8 +61,9 @@ func escapeCookie(value string) (string, error) {
 	return escapeHeader(value)
 }
 
-// ExpandBody returns a request's body with the values of its variables. contentType is the value of the header Content-Type, or "". It
-// selects the escapes. For a type other than JSON and forms, ExpandBody refuses a value that may need an escape.
+// ExpandBody returns a request's body with the values of its variables. contentType is the value of
+// the header Content-Type, or "". It selects the escapes. For a type other than JSON and forms,
+// ExpandBody refuses a value that may need an escape.
 func (p *Probe) ExpandBody(body, contentType string, values map[string]string) (string, error) {
 	switch BodyFormatOf(contentType) {
 	case JSONBody:
@@ -71,7 +75,8 @@ func (p *Probe) ExpandBody(body, contentType string, values map[string]string) (
 	}
 }
 
-// BodyFormat is the syntax of a request's body. It decides how a check escapes the variables in that body.
+// BodyFormat is the syntax of a request's body. It decides how a check escapes the variables in
+// that body.
 type BodyFormat int
 
 // The formats of a body.
@@ -81,7 +86,8 @@ const (
 	FormBody
 )
 
-// BodyFormatOf returns the format that a value of the header Content-Type names. An empty or unknown type gives OtherBody.
+// BodyFormatOf returns the format that a value of the header Content-Type names. An empty or
+// unknown type gives OtherBody.
 func BodyFormatOf(contentType string) BodyFormat {
 	mediaType, _, _ := strings.Cut(strings.ToLower(contentType), ";")
 	mediaType = strings.TrimSpace(mediaType)
@@ -94,7 +100,8 @@ func BodyFormatOf(contentType string) BodyFormat {
 	return OtherBody
 }
 
-// RequirePlain is the Escape for an OtherBody. It returns the value unchanged, or an error if PlainValue does not match it.
+// RequirePlain is the Escape for an OtherBody. It returns the value unchanged, or an error if
+// PlainValue does not match it.
 func RequirePlain(value string) (string, error) {
 	if !PlainValue.MatchString(value) {
 		return "", errors.New("has special characters, which muster escapes only with a Content-Type for JSON or " +
@@ -105,7 +112,8 @@ func RequirePlain(value string) (string, error) {
 
 func (p *Probe) expandJSON(body string, values map[string]string) (string, error) {
 	expanded, err := p.expandByPlace(body, values, maxExpandedText, byQuotes(escapeInJSONString, requireJSON))
-	// The escapes are right only in valid JSON. A lenient server would also read a text in single quotes, for example.
+	// The escapes are right only in valid JSON. A lenient server would also read a text in single
+	// quotes, for example.
 	if err == nil && len(p.Variables(body)) > 0 && !json.Valid([]byte(expanded)) {
 		return "", errors.New("must be valid JSON, because it has a variable and the Content-Type of JSON")
 	}
@@ -128,7 +136,8 @@ func escapeInJSONString(value string) (string, error) {
 	return strings.TrimSuffix(quoted.String()[1:], "\"\n"), nil
 }
 
-// requireJSON is the Escape for a reference outside of a JSON string. The value must be one JSON value, such as a number.
+// requireJSON is the Escape for a reference outside of a JSON string. The value must be one JSON
+// value, such as a number.
 func requireJSON(value string) (string, error) {
 	if !json.Valid([]byte(value)) {
 		return "", errors.New("is not a JSON value: put the reference in double quotes to send a string")
@@ -136,13 +145,15 @@ func requireJSON(value string) (string, error) {
 	return value, nil
 }
 
-// escapeInURL escapes every reserved character, so the result fits a segment of a path, a query and a form.
+// escapeInURL escapes every reserved character, so the result fits a segment of a path, a query and
+// a form.
 func escapeInURL(value string) (string, error) {
 	return strings.ReplaceAll(url.QueryEscape(value), "+", "%20"), nil
 }
 
-// ExpandURL returns a URL with the values of its variables. The URL may be relative. A value stays within one segment of the
-// path, or one part of the query. The scheme, the host and the port are the same for all values.
+// ExpandURL returns a URL with the values of its variables. The URL may be relative. A value stays
+// within one segment of the path, or one part of the query. The scheme, the host and the port are
+// the same for all values.
 func (p *Probe) ExpandURL(text string, values map[string]string) (*url.URL, error) {
 	if first := p.Segments(text); len(first) > 1 && first[0].Literal == "" {
 		return nil, errors.New(`must not begin with a variable, which can't choose the host or a whole path: begin with "/" or a scheme`)
@@ -178,13 +189,15 @@ func (p *Probe) parseExpanded(text string, values map[string]string) (*url.URL, 
 	if err != nil {
 		return nil, errors.New("must be a valid URL, with variables only in its path and its query")
 	}
-	// If a path has one character that needs an escape, net/url decodes and encodes the whole path. A value's %2F would become a slash.
+	// If a path has one character that needs an escape, net/url decodes and encodes the whole path.
+	// A value's %2F would become a slash.
 	u.RawPath = oddInPath.ReplaceAllStringFunc(u.RawPath, url.PathEscape)
 	return u, nil
 }
 
-// changesDirectory reports whether the values in the URL u have made a segment of its path empty, "." or "..". Servers remove such a
-// segment, and ".." also removes the segment before it. sample is the same URL with harmless values.
+// changesDirectory reports whether the values in the URL u have made a segment of its path empty,
+// "." or "..". Servers remove such a segment, and ".." also removes the segment before it. sample
+// is the same URL with harmless values.
 func changesDirectory(sample, u *url.URL) bool {
 	harmless := strings.Split(sample.EscapedPath(), "/")
 	segments := strings.Split(u.EscapedPath(), "/")
@@ -215,13 +228,15 @@ func sampleValues(names []string, value string) map[string]string {
 
 // ExpandSend returns the text that a step of a TCP or WebSocket dialogue sends.
 //
-// A dialogue has no Content-Type, so the text around a variable decides how its value is escaped. Between double quotes, the value gets
-// the backslashes of JSON, which Redis and IMAP also read. Elsewhere it stays as it is.
+// A dialogue has no Content-Type, so the text around a variable decides how its value is escaped.
+// Between double quotes, the value gets the backslashes of JSON, which Redis and IMAP also read.
+// Elsewhere it stays as it is.
 func (p *Probe) ExpandSend(text string, values map[string]string) (string, error) {
 	return p.expandByPlace(text, values, maxExpandedText, byQuotes(escapeInJSONString, requireOneLine))
 }
 
-// requireOneLine refuses a value that would end the line. The server would read the rest of the value as another command.
+// requireOneLine refuses a value that would end the line. The server would read the rest of the
+// value as another command.
 func requireOneLine(value string) (string, error) {
 	if !utf8.ValidString(value) {
 		return "", errNotUTF8
@@ -232,7 +247,8 @@ func requireOneLine(value string) (string, error) {
 	return value, nil
 }
 
-// byQuotes returns a function for expandByPlace. It selects inside for the references between double quotes, and outside for the others.
+// byQuotes returns a function for expandByPlace. It selects inside for the references between
+// double quotes, and outside for the others.
 func byQuotes(inside, outside Escape) func(literal string) Escape {
 	inQuotes := false
 	return func(literal string) Escape {

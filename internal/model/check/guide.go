@@ -11,19 +11,22 @@ import (
 	"github.com/musterhq/muster/internal/model/validation"
 )
 
-// These annotations of a check are for the person who gets its alerts. They have the names that Prometheus' alerting rules use.
+// These annotations of a check are for the person who gets its alerts. They have the names that
+// Prometheus' alerting rules use.
 const (
 	AnnotationDescription = "description"
 	AnnotationRunbookURL  = "runbook_url"
 )
 
-// The limits of a Guide, in bytes. With them, a guide fits into a message of every receiver, and leaves room for the cause.
+// The limits of a Guide, in bytes. With them, a guide fits into a message of every receiver, and
+// leaves room for the cause.
 const (
 	MaxDescription = 300
 	MaxRunbookURL  = 500
 )
 
-// Guide is what the owner of a check tells the person who gets its alerts. Both fields may be empty.
+// Guide is what the owner of a check tells the person who gets its alerts. Both fields may be
+// empty.
 type Guide struct {
 	// Description is one line of plain text.
 	Description string
@@ -31,7 +34,8 @@ type Guide struct {
 	RunbookURL string
 }
 
-// GuideOf returns the guide in a check's annotations. It shortens a long description, and leaves out a URL that CheckRunbookURL refuses.
+// GuideOf returns the guide in a check's annotations. It shortens a long description, and leaves
+// out a URL that CheckRunbookURL refuses.
 func GuideOf(annotations map[string]string) (g Guide) {
 	g.Description = excerpt.Truncate(description(annotations), MaxDescription)
 	if link := strings.TrimSpace(annotations[AnnotationRunbookURL]); link != "" && CheckRunbookURL(link) == "" {
@@ -64,7 +68,8 @@ func CheckRunbookURL(link string) string {
 	return ""
 }
 
-// validateGuide only warns. The two annotations are not in muster's own prefix, so other tools may have set them for their purposes.
+// validateGuide only warns. The two annotations are not in muster's own prefix, so other tools may
+// have set them for their purposes.
 func validateGuide(annotations map[string]string) (errs validation.List) {
 	if len(description(annotations)) > MaxDescription {
 		errs.Warn("metadata.annotations["+AnnotationDescription+"]", fmt.Sprintf("messages show only its first %d bytes", MaxDescription))

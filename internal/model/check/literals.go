@@ -10,7 +10,8 @@ import (
 	"github.com/musterhq/muster/internal/model/validation"
 )
 
-// This file warns about the texts that a check sends: a password that viewers can read, and a variable that would be sent as its name.
+// This file warns about the texts that a check sends: a password that viewers can read, and a
+// variable that would be sent as its name.
 // The warnings never repeat a text.
 
 // sentText is a field of a probe that can use variables.
@@ -21,7 +22,8 @@ type sentText struct {
 	isPassword bool
 }
 
-// sentTexts returns the probe's fields that can use variables, apart from names of users and scopes.
+// sentTexts returns the probe's fields that can use variables, apart from names of users and
+// scopes.
 func (p *Probe) sentTexts() (texts []sentText) {
 	for i, variable := range p.Env {
 		texts = append(texts, sentText{fmt.Sprintf("spec.env[%d].value", i), variable.Value, isPasswordField(variable.Name, variable.Value)})
@@ -79,17 +81,20 @@ func dialogueText(at string, index int, expect, send string) sentText {
 }
 
 var (
-	// passwordName matches the name of a field whose value is a credential. It is stricter than CredentialName, because a wrong warning
-	// teaches users to ignore warnings. Only the end of the name counts, so TOKEN_URL and "author" don't match.
+	// passwordName matches the name of a field whose value is a credential. It is stricter than
+	// CredentialName, because a wrong warning teaches users to ignore warnings. Only the end of the
+	// name counts, so TOKEN_URL and "author" don't match.
 	passwordName = regexp.MustCompile(`(?i)(passw(or)?d|passphrase|passcode|pwd|secret|token|credentials?|authorization|client_assertion|` +
 		`(api|access|secret|private|auth|app|subscription)[-_.]?key|sess(ion)?[-_]?id|(^|[-_.[])(pass|pw|auth|psk|jwt|session))[-_\d\]]*$`)
-	// harmlessValue matches a value that is a setting or a location, even if its field has the name of a credential.
+	// harmlessValue matches a value that is a setting or a location, even if its field has the name
+	// of a credential.
 	harmlessValue = regexp.MustCompile(`(?i)^(true|false|null|none|yes|no|on|off|[01]|tls|ssl|login|plain|cram-md5|/[a-z]+/[\w./-]*)$`)
-	// passwordPrompt matches the pattern of a dialogue's step that waits for a prompt such as "Password:".
+	// passwordPrompt matches the pattern of a dialogue's step that waits for a prompt such as
+	// "Password:".
 	passwordPrompt = regexp.MustCompile(`(?i)assword:`)
 
-	// namedValue matches a field of a query, a form, a cookie, JSON, XML or a header, and a flag. Its first group is the name. One of the
-	// other groups is the value.
+	// namedValue matches a field of a query, a form, a cookie, JSON, XML or a header, and a flag.
+	// Its first group is the name. One of the other groups is the value.
 	namedValue = regexp.MustCompile(`([\w.\[\]-]+)(?:\\?["']?\s*[:=]\s*\\?["']([^"'\\]*)|=([^\s&;"']*)|` +
 		`:[ \t]*([^\s,;"'{}\[\]]+)|>([^<>\s]+)</)`)
 	// passwordShapes match credentials that have no name. The last group of each is the credential.
@@ -109,10 +114,12 @@ var (
 		regexp.MustCompile(`^check_(?:mysql|pgsql|radius)\S* (?:.* )?-p ?(\S+)`),
 		regexp.MustCompile(`^check_(?:http|curl) (?:.* )?-[ab] ?[^\s:]+:(\S+)`),
 	}
-	// longFlag matches a flag whose value is the next argument. Its groups are the flag, and the first character of the value.
+	// longFlag matches a flag whose value is the next argument. Its groups are the flag, and the
+	// first character of the value.
 	longFlag = regexp.MustCompile(`( --[\w-]+) ([^-])`)
 
-	// upperCaseReference matches what users mean as a variable. Scripts and queries have "$(" too, but rarely with such a name.
+	// upperCaseReference matches what users mean as a variable. Scripts and queries have "$(" too,
+	// but rarely with such a name.
 	upperCaseReference = regexp.MustCompile(`\$\([A-Z][A-Z0-9_]*\)`)
 	// shellReference matches $NAME and ${NAME}. Its group is the name.
 	shellReference = regexp.MustCompile(`\$\{?(\w+)`)
@@ -122,7 +129,8 @@ func isPasswordField(name, value string) bool {
 	return passwordName.MatchString(name) && !harmlessValue.MatchString(value)
 }
 
-// passwords returns the parts of the text that look like credentials. They may be or contain references to variables.
+// passwords returns the parts of the text that look like credentials. They may be or contain
+// references to variables.
 func (t sentText) passwords() []string {
 	if t.isPassword && t.text != "" {
 		return []string{t.text}
@@ -143,8 +151,8 @@ func (t sentText) passwords() []string {
 	return slices.DeleteFunc(found, isNoPassword)
 }
 
-// literalPasswords returns the paths of the fields that have a literal credential. If a credential is a variable with a literal value,
-// the path is that of the variable.
+// literalPasswords returns the paths of the fields that have a literal credential. If a credential
+// is a variable with a literal value, the path is that of the variable.
 func (p *Probe) literalPasswords() (paths []string) {
 	for _, field := range p.sentTexts() {
 		for _, password := range field.passwords() {
@@ -157,13 +165,15 @@ func (p *Probe) literalPasswords() (paths []string) {
 	return paths
 }
 
-// literalSource returns the path of the field that spells out a password, or "" if there is none. The password is in the field at.
+// literalSource returns the path of the field that spells out a password, or "" if there is none.
+// The password is in the field at.
 func (p *Probe) literalSource(at, password string) string {
 	names := p.Variables(password)
 	if len(names) == 0 {
 		return at
 	}
-	// A password with several variables is often "$(USER):$(PASSWORD)", and then only the last one is secret.
+	// A password with several variables is often "$(USER):$(PASSWORD)", and then only the last one
+	// is secret.
 	i := slices.Index(p.envNames(), names[len(names)-1])
 	if i < 0 || p.Env[i].Value == "" || len(p.Variables(p.Env[i].Value)) > 0 {
 		return ""
@@ -171,9 +181,10 @@ func (p *Probe) literalSource(at, password string) string {
 	return fmt.Sprintf("spec.env[%d].value", i)
 }
 
-// CarriesCredential reports whether the probe's settings or requests have a credential that an outpost or an unknown host must not get.
-// That is so for a confidential probe, and for a probe with variables that has a literal password. Older checks can have a literal
-// password too, but they keep their nodes.
+// CarriesCredential reports whether the probe's settings or requests have a credential that an
+// outpost or an unknown host must not get.
+// That is so for a confidential probe, and for a probe with variables that has a literal password.
+// Older checks can have a literal password too, but they keep their nodes.
 func (p *Probe) CarriesCredential() bool {
 	if p.IsConfidential() {
 		return true
@@ -212,7 +223,8 @@ func warnAboutLiterals(s *Spec) validation.List {
 	return errs
 }
 
-// whyNotExpanded returns a warning if a text seems to refer to a variable, but is sent as it is. Otherwise it returns "".
+// whyNotExpanded returns a warning if a text seems to refer to a variable, but is sent as it is.
+// Otherwise it returns "".
 func (p *Probe) whyNotExpanded(text string) string {
 	if !p.Expands() && upperCaseReference.MatchString(text) {
 		return "$(NAME) is sent as it is, because the check has no spec.env"

@@ -15,7 +15,8 @@ import (
 // BasicAuth is a login with a name and a password (RFC 7617). Both may use variables.
 type BasicAuth struct{ Username, Password string }
 
-// OAuth2 is a login with client credentials (RFC 6749, section 4.4). The API message of the same name documents the fields.
+// OAuth2 is a login with client credentials (RFC 6749, section 4.4). The API message of the same
+// name documents the fields.
 type OAuth2 struct {
 	TokenURL, ClientID, ClientSecret string
 	Scopes                           []string
@@ -23,7 +24,8 @@ type OAuth2 struct {
 	AuthStyle                        AuthStyle
 }
 
-// AuthStyle says how a token request carries the client's credentials. The empty value means AuthHeader.
+// AuthStyle says how a token request carries the client's credentials. The empty value means
+// AuthHeader.
 type AuthStyle string
 
 // The values of AuthStyle.
@@ -36,7 +38,8 @@ const (
 // hasLogin reports whether the request has basic auth or OAuth.
 func (h *HTTP) hasLogin() bool { return h.BasicAuth != nil || h.OAuth2 != nil }
 
-// LoginText is the Escape for a password or a scope. RFC 7617 and RFC 6749 forbid control characters in them.
+// LoginText is the Escape for a password or a scope. RFC 7617 and RFC 6749 forbid control
+// characters in them.
 func LoginText(value string) (string, error) {
 	if strings.ContainsFunc(value, unicode.IsControl) {
 		return "", errors.New("must not contain control characters, such as a newline at its end")
@@ -44,7 +47,8 @@ func LoginText(value string) (string, error) {
 	return value, nil
 }
 
-// LoginName is the Escape for the name in a Basic header. The server takes the first colon as the end of the name.
+// LoginName is the Escape for the name in a Basic header. The server takes the first colon as the
+// end of the name.
 func LoginName(value string) (string, error) {
 	if strings.Contains(value, ":") {
 		return "", errors.New("must not contain a colon")
@@ -52,7 +56,8 @@ func LoginName(value string) (string, error) {
 	return LoginText(value)
 }
 
-// ClientIDEscape returns the Escape for ClientID. Only AuthRawHeader sends a colon without an escape.
+// ClientIDEscape returns the Escape for ClientID. Only AuthRawHeader sends a colon without an
+// escape.
 func (o *OAuth2) ClientIDEscape() Escape {
 	if o.AuthStyle == AuthRawHeader {
 		return LoginName
@@ -63,8 +68,8 @@ func (o *OAuth2) ClientIDEscape() Escape {
 // urlOrigin matches the scheme, the host and the port at the start of any text.
 var urlOrigin = regexp.MustCompile(`^(?:[^/?]*//)?[^/?]*`)
 
-// TokenServer expands and parses the URL of a token endpoint. Only its path and its query may use variables. The errors repeat neither the
-// URL nor a value.
+// TokenServer expands and parses the URL of a token endpoint. Only its path and its query may use
+// variables. The errors repeat neither the URL nor a value.
 func (p *Probe) TokenServer(tokenURL string, values map[string]string) (Target, error) {
 	origin := urlOrigin.FindString(tokenURL)
 	switch {
@@ -84,7 +89,8 @@ func (p *Probe) TokenServer(tokenURL string, values map[string]string) (Target, 
 	return ParseTarget(u.String())
 }
 
-// validateLogin validates the login of a request, if it has one. at is the request's path. known has the variables that it may use.
+// validateLogin validates the login of a request, if it has one. at is the request's path. known
+// has the variables that it may use.
 func validateLogin(at string, p *Probe, h *HTTP, known []string) validation.List {
 	var errs validation.List
 	if h.BasicAuth != nil && h.OAuth2 != nil {
@@ -105,7 +111,8 @@ func validateLogin(at string, p *Probe, h *HTTP, known []string) validation.List
 	return errs
 }
 
-// loginValidator validates the fields of a login. Its errors never repeat a value, because any field can have a credential.
+// loginValidator validates the fields of a login. Its errors never repeat a value, because any
+// field can have a credential.
 type loginValidator struct {
 	probe *Probe
 	// known has the names of the variables that the login may use.
@@ -157,7 +164,8 @@ func (v loginValidator) scope(at, scope string) validation.List {
 	return errs
 }
 
-// reservedParams has the parameters of a token request that muster sets, each with the advice for a user who sets it too.
+// reservedParams has the parameters of a token request that muster sets, each with the advice for a
+// user who sets it too.
 var reservedParams = map[string]string{
 	"grant_type":    "the grant is always client_credentials",
 	"scope":         "use scopes",
@@ -187,7 +195,8 @@ func (v loginValidator) endpointParams(at string, params map[string]string) vali
 	return errs
 }
 
-// text validates a field that may use variables. Its literal parts must obey the same rule as the values of its variables.
+// text validates a field that may use variables. Its literal parts must obey the same rule as the
+// values of its variables.
 func (v loginValidator) text(at, text string, rule Escape) validation.List {
 	errs := validateShortText(at, text)
 	if len(errs) > 0 {

@@ -42,7 +42,8 @@ func (m Month) End() time.Time { return (m + 1).Start() }
 // String returns a text such as "2026-11".
 func (m Month) String() string { return m.Start().Format(monthLayout) }
 
-// MonthSummary has the counters of a target for one month. The API's message CheckMonth explains the fields.
+// MonthSummary has the counters of a target for one month. The API's message CheckMonth explains
+// the fields.
 type MonthSummary struct {
 	Month                 Month
 	Outages               int32

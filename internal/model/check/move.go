@@ -25,7 +25,8 @@ func (move Move) Each(times ...*time.Time) {
 	}
 }
 
-// Attempt returns a copy of an attempt with its time moved, or nil for nil. The expiry of a certificate is a date, and stays.
+// Attempt returns a copy of an attempt with its time moved, or nil for nil. The expiry of a
+// certificate is a date, and stays.
 func (move Move) Attempt(attempt *Attempt) *Attempt {
 	if attempt == nil {
 		return nil
@@ -45,7 +46,8 @@ func (move Move) Path(path *Path) *Path {
 	return &moved
 }
 
-// Reports moves all times in the reports. It replaces their attempts and paths by copies, because others may share them.
+// Reports moves all times in the reports. It replaces their attempts and paths by copies, because
+// others may share them.
 func (move Move) Reports(reports []VoteReport) {
 	for i := range reports {
 		report := &reports[i]

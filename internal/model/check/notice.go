@@ -12,7 +12,8 @@ import (
 	"github.com/musterhq/muster/internal/model/validation"
 )
 
-// Notice announces a maintenance or an incident for a set of checks; see docs/guides/maintenance.md.
+// Notice announces a maintenance or an incident for a set of checks; see
+// docs/guides/maintenance.md.
 type Notice struct {
 	spec.Meta
 	Spec NoticeSpec
@@ -21,27 +22,30 @@ type Notice struct {
 // NoticeType determines the effect of a notice.
 type NoticeType string
 
-// The types of notices. NoticeMaintenance pauses the selected checks while the notice is active. NoticeIncident only shows a message.
+// The types of notices. NoticeMaintenance pauses the selected checks while the notice is active.
+// NoticeIncident only shows a message.
 const (
 	NoticeMaintenance NoticeType = "Maintenance"
 	NoticeIncident    NoticeType = "Incident"
 )
 
-// NoticeSpec is the desired state of a Notice. The API's message of the same name has the defaults and bounds.
+// NoticeSpec is the desired state of a Notice. The API's message of the same name has the defaults
+// and bounds.
 type NoticeSpec struct {
 	Type     NoticeType
 	Selector spec.Selector
 	Message  string
 	Public   bool
-	// Schedule and TimeZone have the same format as in a push check. At each scheduled time, the notice becomes
-	// active for Duration. Such a period is called a window.
+	// Schedule and TimeZone have the same format as in a push check. At each scheduled time, the
+	// notice becomes active for Duration. Such a period is called a window.
 	Schedule, TimeZone string
 	Duration           time.Duration
-	// StartTime and EndTime apply to a notice without a schedule, which is active once, between these times. A zero StartTime means the
-	// notice's creation. A zero EndTime means that the notice stays active.
+	// StartTime and EndTime apply to a notice without a schedule, which is active once, between
+	// these times. A zero StartTime means the notice's creation. A zero EndTime means that the
+	// notice stays active.
 	StartTime, EndTime time.Time
-	// Checks selects checks by their names, and AllChecks selects the whole namespace. A notice has exactly one of Selector, Checks and
-	// AllChecks.
+	// Checks selects checks by their names, and AllChecks selects the whole namespace. A notice has
+	// exactly one of Selector, Checks and AllChecks.
 	Checks    []string
 	AllChecks bool
 	// Updates are the texts that follow Message, oldest first.
@@ -55,7 +59,8 @@ type NoticeUpdate struct {
 	Message string
 }
 
-// NoticeStatus is the state of a notice at one time. StartTime and EndTime are those of its current window, or else of the next one.
+// NoticeStatus is the state of a notice at one time. StartTime and EndTime are those of its current
+// window, or else of the next one.
 // Checks is the number of selected checks. The status is computed on demand and never stored.
 type NoticeStatus struct {
 	Active             bool
@@ -66,15 +71,17 @@ type NoticeStatus struct {
 // MaxNotices limits the notices of a namespace.
 const MaxNotices = 200
 
-// The limits of one notice. maxNoticeText is in bytes, and applies to the message and to each update.
+// The limits of one notice. maxNoticeText is in bytes, and applies to the message and to each
+// update.
 const (
 	maxNoticeChecks  = 100
 	maxNoticeUpdates = 50
 	maxNoticeText    = 4 << 10
 )
 
-// maxJoinedWindows limits how many overlapping windows (periods in which a notice is active) Notice.Window merges into one. Without the
-// limit, Window would never return for a schedule whose windows always overlap.
+// maxJoinedWindows limits how many overlapping windows (periods in which a notice is active)
+// Notice.Window merges into one. Without the limit, Window would never return for a schedule whose
+// windows always overlap.
 const maxJoinedWindows = 1000
 
 // Selects reports whether the notice applies to a check.
@@ -90,10 +97,12 @@ func (n *Notice) Selects(c *Check) bool {
 	return n.Spec.Selector.Matches(c.Labels)
 }
 
-// DateUpdates returns the updates of a request, each with a time, and oldest first. stored has the notice's updates before the request.
+// DateUpdates returns the updates of a request, each with a time, and oldest first. stored has the
+// notice's updates before the request.
 //
-// A manifest repeats its undated updates in every apply. So an undated update takes the time of a stored update with the same message,
-// unless another update of the request already stands for that one. Otherwise it takes now, in whole seconds, as a manifest prints it.
+// A manifest repeats its undated updates in every apply. So an undated update takes the time of a
+// stored update with the same message, unless another update of the request already stands for that
+// one. Otherwise it takes now, in whole seconds, as a manifest prints it.
 func DateUpdates(requested, stored []NoticeUpdate, now time.Time) []NoticeUpdate {
 	unclaimed := slices.Clone(stored)
 	for _, u := range requested {
@@ -117,11 +126,13 @@ func DateUpdates(requested, stored []NoticeUpdate, now time.Time) []NoticeUpdate
 	return dated
 }
 
-// Window returns the window (a period in which the notice is active) that contains the given time, or else the next
-// window. It reports false if there is no window within five years. A window includes its start, but not its end.
+// Window returns the window (a period in which the notice is active) that contains the given time,
+// or else the next window. It reports false if there is no window within five years. A window
+// includes its start, but not its end.
 // The end is zero for an Incident without an end time.
 //
-// If later windows of a schedule overlap or touch the window, Window merges them into the result. It merges at most 1,000 windows.
+// If later windows of a schedule overlap or touch the window, Window merges them into the result.
+// It merges at most 1,000 windows.
 func (n *Notice) Window(at time.Time) (start, end time.Time, ok bool) {
 	s := &n.Spec
 	if s.Schedule == "" {
@@ -130,8 +141,9 @@ func (n *Notice) Window(at time.Time) (start, end time.Time, ok bool) {
 		}
 		return cmp.Or(s.StartTime, n.CreateTime), s.EndTime, true
 	}
-	// Search for the first window (active period) that began less than one Duration ago, because that window is still open. But a user can end
-	// a maintenance early by resuming the checks. Then skip the windows that began before the user did so.
+	// Search for the first window (active period) that began less than one Duration ago, because
+	// that window is still open. But a user can end a maintenance early by resuming the checks.
+	// Then skip the windows that began before the user did so.
 	after := at.Add(-s.Duration)
 	if resumed := n.AnnotatedTime(spec.AnnotationResumed); resumed.After(after) {
 		after = resumed
@@ -245,8 +257,8 @@ func validateNoticeSchedule(s *NoticeSpec) validation.List {
 	return errs
 }
 
-// neverCloses reports whether the schedule keeps the notice active without a gap. It tests 32 days, so that the test
-// includes every day of the month and every weekday.
+// neverCloses reports whether the schedule keeps the notice active without a gap. It tests 32 days,
+// so that the test includes every day of the month and every weekday.
 func (s *NoticeSpec) neverCloses() bool {
 	notice := Notice{Spec: *s}
 	first := time.Date(2030, 1, 31, 0, 0, 0, 0, time.UTC)

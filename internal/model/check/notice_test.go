@@ -22,7 +22,8 @@ func utc(text string) time.Time {
 	return t
 }
 
-// The reference watches the clock in steps of five minutes. A new leader calls Window at any of these times, and knows nothing else.
+// The reference watches the clock in steps of five minutes. A new leader calls Window at any of
+// these times, and knows nothing else.
 func TestWindowIsAFunctionOfTheTimeWhenTheClocksChange(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		change := scheduletest.DrawClockChange(t)

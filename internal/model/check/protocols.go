@@ -13,25 +13,29 @@ import (
 	"github.com/musterhq/muster/internal/model/validation"
 )
 
-// This file declares the protocols of checks. Each has a section with its schemes, settings, defaults, validation and Secret keys.
+// This file declares the protocols of checks. Each has a section with its schemes, settings,
+// defaults, validation and Secret keys.
 // docs/design/extending.md shows how to add one.
 
-// Probe contains the settings that a node needs to probe a target. When the settings change, the coordinator discards the nodes' existing
-// results (votes). At most one of the fields for a protocol, such as HTTP or TCP, is set.
+// Probe contains the settings that a node needs to probe a target. When the settings change, the
+// coordinator discards the nodes' existing results (votes). At most one of the fields for a
+// protocol, such as HTTP or TCP, is set.
 type Probe struct {
 	Period, Timeout                    time.Duration
 	FailureThreshold, SuccessThreshold int32
 	// WarnAfter is a limit for the duration of an attempt. A successful attempt that takes longer
 	// passes with a warning. Zero turns this warning off.
 	WarnAfter time.Duration
-	// CertificateWarningDays is a number of days. If a certificate expires within that time, the attempt passes with a warning. Zero turns
-	// this warning off. The field is nil only until the function Default has run.
+	// CertificateWarningDays is a number of days. If a certificate expires within that time, the
+	// attempt passes with a warning. Zero turns this warning off. The field is nil only until the
+	// function Default has run.
 	CertificateWarningDays *int32
-	// WarnFailurePercent is the percentage of failed attempts at which a target counts as flaky and gets a warning. nil means 10. Zero
-	// turns the warning off.
+	// WarnFailurePercent is the percentage of failed attempts at which a target counts as flaky and
+	// gets a warning. nil means 10. Zero turns the warning off.
 	WarnFailurePercent *int32
 	IPFamily           IPFamily
-	// IPFamilyFallback applies if a name has no address of IPFamily. If it is true, the attempt then uses an address of the other family.
+	// IPFamilyFallback applies if a name has no address of IPFamily. If it is true, the attempt
+	// then uses an address of the other family.
 	IPFamilyFallback bool
 	Addresses        Addresses
 	// Nameservers replaces the node's resolver unless it is empty. Each is IP or IP:PORT.
@@ -81,7 +85,8 @@ var httpProtocol = protocol{
 	secretKeys:  httpSecretKeys,
 }
 
-// validateHTTP parses URLs, and ParseTarget reads httpProtocol. Go does not allow such a cycle in a variable's declaration.
+// validateHTTP parses URLs, and ParseTarget reads httpProtocol. Go does not allow such a cycle in a
+// variable's declaration.
 func init() { httpProtocol.validate = validateHTTP }
 
 func httpSecretKeys(p *Probe) (refs []SecretKeyRef) {
@@ -91,7 +96,8 @@ func httpSecretKeys(p *Probe) (refs []SecretKeyRef) {
 	return refs
 }
 
-// HTTP configures the request to an http:// or https:// target, and the assertions about the response.
+// HTTP configures the request to an http:// or https:// target, and the assertions about the
+// response.
 type HTTP struct {
 	// Method is GET if empty.
 	Method      string
@@ -134,7 +140,8 @@ func (h *HTTP) NeedsBody() bool {
 // StatusHasBody reports whether a response with the status code can have a body.
 func StatusHasBody(code int32) bool { return code >= 200 && code != 204 && code != 304 }
 
-// JSONAssertion is a condition on the values that a path selects in a JSON body. The API message of the same name documents the fields.
+// JSONAssertion is a condition on the values that a path selects in a JSON body. The API message of
+// the same name documents the fields.
 type JSONAssertion struct {
 	// Path is in kubectl's JSONPath, without braces.
 	Path                                   string
@@ -195,7 +202,8 @@ func validateForbiddenText(at, text string) validation.List {
 	return append(validateShortText(at, text), warnAboutFinalNewline(at, text)...)
 }
 
-// validateRequest validates the request of a step or of the target, and its assertions. known has the variables that it may use.
+// validateRequest validates the request of a step or of the target, and its assertions. known has
+// the variables that it may use.
 func validateRequest(at string, p *Probe, h *HTTP, known []string) validation.List {
 	var errs validation.List
 	errs.OneOfIfSet(at+".method", h.Method, "DELETE", "GET", "HEAD", "OPTIONS", "PATCH", "POST", "PROPFIND", "PUT")
@@ -270,14 +278,15 @@ func validateRequiredPattern(at, pattern string) validation.List {
 	if pattern == "" {
 		errs.Add(at, validation.Required, nil, "")
 	} else if alwaysMatches(pattern) {
-		// Configurations that come from other tools use ".*" to accept any body, so this is not an error.
+		// Configurations that come from other tools use ".*" to accept any body, so this is not an
+		// error.
 		errs.Warn(at, "matches every text")
 	}
 	return errs
 }
 
-// validateHeaderMatch validates an assertion on a header. missingIsMatch is true if a response without the header gets the same result
-// as one whose header matches.
+// validateHeaderMatch validates an assertion on a header. missingIsMatch is true if a response
+// without the header gets the same result as one whose header matches.
 func validateHeaderMatch(at string, m HeaderMatch, missingIsMatch bool) validation.List {
 	var errs validation.List
 	if !responseHeaderName.MatchString(m.Header) {
@@ -373,7 +382,8 @@ var tcpProtocol = protocol{
 // TCP is a dialogue with a tcp:// or tls:// target.
 type TCP struct{ QueryResponse []QueryResponse }
 
-// QueryResponse is one step of a dialogue. Its parts run in the order of the fields, as in blackbox_exporter.
+// QueryResponse is one step of a dialogue. Its parts run in the order of the fields, as in
+// blackbox_exporter.
 type QueryResponse struct {
 	// Expect reads lines until one matches this regular expression.
 	Expect string
@@ -408,8 +418,8 @@ func (p *Probe) validateTCPStep(at string, step QueryResponse) validation.List {
 	return errs
 }
 
-// endsWithNewline matches a regular expression that ends in a newline and has no alternatives. Such an expression can never match, because
-// the handler removes the newline from each line.
+// endsWithNewline matches a regular expression that ends in a newline and has no alternatives. Such
+// an expression can never match, because the handler removes the newline from each line.
 var endsWithNewline = regexp.MustCompile(`^([^|\\]|\\.)*(\n|\\n)\$?$`)
 
 // DecodeHex decodes pairs of hexadecimal digits, and ignores spaces.
@@ -417,8 +427,8 @@ func DecodeHex(digits string) ([]byte, error) {
 	return hex.DecodeString(strings.Join(strings.Fields(digits), ""))
 }
 
-// validateHex validates a field with hexadecimal digits, such as sendHex. The parameter text is the value of the same step's field for
-// plain text, such as send. A step may set only one of the two.
+// validateHex validates a field with hexadecimal digits, such as sendHex. The parameter text is the
+// value of the same step's field for plain text, such as send. A step may set only one of the two.
 func validateHex(at, digits, text string) validation.List {
 	if errs := validateShortText(at, digits); digits == "" || len(errs) > 0 {
 		return errs
@@ -443,7 +453,8 @@ var grpcProtocol = protocol{
 	ignoresEnv:  true,
 }
 
-// GRPC names the service whose health a grpc:// or grpcs:// target must report. Empty means the whole server.
+// GRPC names the service whose health a grpc:// or grpcs:// target must report. Empty means the
+// whole server.
 type GRPC struct{ Service string }
 
 func validateGRPC(at string, p *Probe) validation.List {
@@ -468,24 +479,26 @@ type DNS struct {
 	QueryType string
 	// ValidRcodes is NOERROR if empty.
 	ValidRcodes []string
-	// FailIfNoneMatchesRegexp lists patterns. Each pattern must match at least one record of the answer. The records are written in zone
-	// file format.
+	// FailIfNoneMatchesRegexp lists patterns. Each pattern must match at least one record of the
+	// answer. The records are written in zone file format.
 	FailIfNoneMatchesRegexp []string
 	// FailIfMatchesRegexp lists patterns that must not match any record of the answer.
 	// FailIfNotMatchesRegexp lists patterns that must each match every record of the answer.
 	FailIfMatchesRegexp, FailIfNotMatchesRegexp []string
-	// AllowEmpty lets an answer with the code NOERROR pass, even if it has no record of the type QueryType.
+	// AllowEmpty lets an answer with the code NOERROR pass, even if it has no record of the type
+	// QueryType.
 	AllowEmpty bool
 }
 
-// DNSQueryTypes lists the valid values of DNS.QueryType. DNSRcodes lists the valid entries of DNS.ValidRcodes.
+// DNSQueryTypes lists the valid values of DNS.QueryType. DNSRcodes lists the valid entries of
+// DNS.ValidRcodes.
 var (
 	DNSQueryTypes = strings.Fields("A AAAA ANY CAA CNAME DNSKEY DS HTTPS MX NAPTR NS PTR SOA SRV SSHFP SVCB TLSA TXT")
 	DNSRcodes     = strings.Fields("NOERROR FORMERR SERVFAIL NXDOMAIN NOTIMP REFUSED")
 )
 
-// WithDefaults returns a copy of d in which QueryName is in ASCII, and in which QueryType and ValidRcodes
-// have their defaults if they were empty. d may be nil.
+// WithDefaults returns a copy of d in which QueryName is in ASCII, and in which QueryType and
+// ValidRcodes have their defaults if they were empty. d may be nil.
 func (d *DNS) WithDefaults() *DNS {
 	settings := *cmp.Or(d, &DNS{})
 	settings.QueryName = ASCIIHost(settings.QueryName)
@@ -525,7 +538,8 @@ var icmpProtocol = protocol{
 	ignoresEnv:      true,
 }
 
-// ICMP configures the attempts at an icmp:// target. Count is the number of echo requests in one attempt. Zero means 1.
+// ICMP configures the attempts at an icmp:// target. Count is the number of echo requests in one
+// attempt. Zero means 1.
 type ICMP struct{ Count int32 }
 
 // EchoInterval is the time between the echo requests of an attempt.

@@ -70,7 +70,8 @@ func TestWrongPushCheckIsRefusedWithItsField(t *testing.T) {
 	}
 }
 
-// The day fields are those of Debian's cron 3.0pl1-162. For a time that the clocks skip, that runs the job, and systemd 252 does not.
+// The day fields are those of Debian's cron 3.0pl1-162. For a time that the clocks skip, that runs
+// the job, and systemd 252 does not.
 func TestPingIsDueWhenEveryCronRunsTheJob(t *testing.T) {
 	for _, c := range []struct{ schedule, after, want string }{
 		{"0 0 */2 * 1", "2026-06-01T00:00:00+02:00", "06-15 00:00 CEST, 06-29 00:00 CEST, 07-13 00:00 CEST"},

@@ -9,7 +9,8 @@ import (
 // likeness is one way to recognize a target after its URL has changed.
 type likeness struct {
 	sameHost, samePort, samePath bool
-	// maySplit allows several new URLs for one old URL. The first in sorted order is then its successor.
+	// maySplit allows several new URLs for one old URL. The first in sorted order is then its
+	// successor.
 	maySplit bool
 }
 
@@ -42,11 +43,13 @@ func (l likeness) group(urls []string) map[[3]string][]string {
 	return groups
 }
 
-// Successors compares the targets of a check before and after an edit. For each removed URL, the result has the added URL that continues
-// its history, or "" if there is none. No URL is the successor of two. The order of the arguments' items does not matter.
+// Successors compares the targets of a check before and after an edit. For each removed URL, the
+// result has the added URL that continues its history, or "" if there is none. No URL is the
+// successor of two. The order of the arguments' items does not matter.
 //
-// A removed URL needs to be the only one that could have become its successor. So if an edit replaces two paths of a host by two other
-// paths, both histories end. That is better than to show the outages of one target for another.
+// A removed URL needs to be the only one that could have become its successor. So if an edit
+// replaces two paths of a host by two other paths, both histories end. That is better than to show
+// the outages of one target for another.
 func Successors(before, after []string) map[string]string {
 	removed := without(before, after)
 	if len(removed) == 0 {

@@ -18,11 +18,13 @@ const (
 	MaxSteps = 8
 	// MaxStepName limits Step.Name, in bytes.
 	MaxStepName = 63
-	// maxGroups limits the groups of Extraction.Regexp, because the memory of a search grows with their number.
+	// maxGroups limits the groups of Extraction.Regexp, because the memory of a search grows with
+	// their number.
 	maxGroups = 8
 )
 
-// SampleValue stands for the value of a variable that is not known yet. It is valid in every place of a request.
+// SampleValue stands for the value of a variable that is not known yet. It is valid in every place
+// of a request.
 const SampleValue = "1"
 
 // Step is a request that an attempt sends before the target's own.
@@ -35,17 +37,20 @@ type Step struct {
 	Extract []Extraction
 }
 
-// Extraction sets a variable from the response of a Step. Exactly one of JSON, Header and Regexp is set.
+// Extraction sets a variable from the response of a Step. Exactly one of JSON, Header and Regexp is
+// set.
 type Extraction struct {
 	Name string
 	// JSON is a path in a JSON body, like JSONAssertion.Path.
 	JSON   string
 	Header string
-	// Regexp is a pattern for the body. The value is its first group, or the whole match if it has no group.
+	// Regexp is a pattern for the body. The value is its first group, or the whole match if it has
+	// no group.
 	Regexp string
 }
 
-// requests returns the settings of the probe's HTTP requests: those of the steps, and then the target's own, if it has settings.
+// requests returns the settings of the probe's HTTP requests: those of the steps, and then the
+// target's own, if it has settings.
 func (p *Probe) requests() (requests []*HTTP) {
 	for i := range p.HTTPSteps {
 		requests = append(requests, &p.HTTPSteps[i].HTTP)
@@ -79,7 +84,8 @@ func IsStepName(name string) bool {
 	return name != "" && len(name) <= MaxStepName && !strings.ContainsFunc(name, isInvisible)
 }
 
-// Resolve returns where a request goes whose URL may be relative to the target t. The URL may be much longer than ParseTarget allows.
+// Resolve returns where a request goes whose URL may be relative to the target t. The URL may be
+// much longer than ParseTarget allows.
 func (t *Target) Resolve(reference *url.URL) (Target, error) {
 	u := t.URL.ResolveReference(reference)
 	to, err := ParseTarget((&url.URL{Scheme: u.Scheme, User: u.User, Host: u.Host}).String())
@@ -92,7 +98,8 @@ func (t *Target) Resolve(reference *url.URL) (Target, error) {
 	return to, nil
 }
 
-// validateHTTP validates the steps and the target's own request. A request can use the variables of spec.env and of the steps before it.
+// validateHTTP validates the steps and the target's own request. A request can use the variables of
+// spec.env and of the steps before it.
 func validateHTTP(at string, p *Probe) validation.List {
 	var errs validation.List
 	errs.AtMost(at+".steps", len(p.HTTPSteps), MaxSteps)
@@ -129,7 +136,8 @@ func validateStepName(at, name string, earlier []Step) validation.List {
 	return errs
 }
 
-// validateStepURL validates the URL of a step. Its errors do not repeat the URL, which may contain a password.
+// validateStepURL validates the URL of a step. Its errors do not repeat the URL, which may contain
+// a password.
 func (p *Probe) validateStepURL(at, text string, known []string) validation.List {
 	errs := validateLength(at, text, maxTargetBytes)
 	if text == "" {
@@ -191,7 +199,8 @@ func (s *Step) ExtractsFromBody() bool {
 	return slices.ContainsFunc(s.Extract, func(e Extraction) bool { return e.Header == "" })
 }
 
-// validateExtractions validates the field extract of a step. A later step may set a variable again, as a form with a new token needs.
+// validateExtractions validates the field extract of a step. A later step may set a variable again,
+// as a form with a new token needs.
 func (p *Probe) validateExtractions(stepAt string, step *Step) validation.List {
 	taken := p.envNames()
 	errs := validateItems(stepAt+".extract", step.Extract, func(at string, e Extraction) validation.List {
@@ -212,7 +221,8 @@ func (p *Probe) validateExtractions(stepAt string, step *Step) validation.List {
 	return errs
 }
 
-// validateSource validates where an extraction finds its value. Package jsonassert validates the meaning of a path.
+// validateSource validates where an extraction finds its value. Package jsonassert validates the
+// meaning of a path.
 func validateSource(at string, e Extraction) validation.List {
 	var errs validation.List
 	sources := slices.DeleteFunc([]string{e.JSON, e.Header, e.Regexp}, func(source string) bool { return source == "" })
@@ -240,7 +250,8 @@ func validateExtractingPattern(at, pattern string) validation.List {
 	return errs
 }
 
-// validateStepOrigins validates the schemes, hosts and ports of the steps. A relative URL takes them from the targets.
+// validateStepOrigins validates the schemes, hosts and ports of the steps. A relative URL takes
+// them from the targets.
 func validateStepOrigins(s *Spec) validation.List {
 	var errs validation.List
 	base := Target{URL: &url.URL{Scheme: "https", Host: "target"}}

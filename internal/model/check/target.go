@@ -17,25 +17,31 @@ import (
 	"github.com/musterhq/muster/internal/model/validation"
 )
 
-// protocol declares the URL schemes and the settings of one protocol that checks can use, such as HTTP. The values are in protocols.go.
+// protocol declares the URL schemes and the settings of one protocol that checks can use, such as
+// HTTP. The values are in protocols.go.
 type protocol struct {
-	// handler is the name of the protocol, such as "http". The manifest field with the protocol's settings has the same name.
+	// handler is the name of the protocol, such as "http". The manifest field with the protocol's
+	// settings has the same name.
 	handler spec.CheckHandler
 	schemes []scheme
 	// allowsPath is true if a target may have a path and a query.
 	allowsPath bool
-	// nodeRequirement describes, for error messages, what a node needs to probe with this protocol. It is empty if every node can do so.
+	// nodeRequirement describes, for error messages, what a node needs to probe with this protocol.
+	// It is empty if every node can do so.
 	nodeRequirement string
 
 	// needsSettings is true if a URL alone does not describe an attempt.
 	needsSettings bool
 	// ignoresEnv is true if the protocol has no use for variables.
 	ignoresEnv bool
-	// hasSettings reports whether a probe has the protocol's settings. The functions below are called only for such a probe.
+	// hasSettings reports whether a probe has the protocol's settings. The functions below are
+	// called only for such a probe.
 	hasSettings func(*Probe) bool
-	// validate returns the errors in the protocol's settings. The parameter at is the field path of the settings in a manifest.
+	// validate returns the errors in the protocol's settings. The parameter at is the field path of
+	// the settings in a manifest.
 	validate func(at string, p *Probe) validation.List
-	// secretKeys returns references to the Secret values that the settings use. Nodes receive only the referenced values.
+	// secretKeys returns references to the Secret values that the settings use. Nodes receive only
+	// the referenced values.
 	// secretKeys is nil if the protocol uses no Secrets.
 	secretKeys func(*Probe) []SecretKeyRef
 }
@@ -72,7 +78,8 @@ func HandlerOf(target string) spec.CheckHandler {
 	return ""
 }
 
-// Handlers returns the names of all protocols that an agent of this build can probe. Push is left out, because no node probes a push check.
+// Handlers returns the names of all protocols that an agent of this build can probe. Push is left
+// out, because no node probes a push check.
 func Handlers() (handlers []spec.CheckHandler) {
 	for _, p := range protocols {
 		if p.handler != HandlerPush {
@@ -97,8 +104,8 @@ func UsesTLS(h spec.CheckHandler) bool {
 	return h == HandlerDatabase || slices.ContainsFunc(protocolOf(h).schemes, func(s scheme) bool { return s.tls })
 }
 
-// SchemesWithoutSettings lists the URL schemes whose checks need no settings apart from the URL. The result is a text
-// for messages, such as "http://, https:// or icmp://".
+// SchemesWithoutSettings lists the URL schemes whose checks need no settings apart from the URL.
+// The result is a text for messages, such as "http://, https:// or icmp://".
 func SchemesWithoutSettings() string {
 	return listSchemes(slices.DeleteFunc(slices.Clone(protocols), func(p *protocol) bool { return p.needsSettings }))
 }
@@ -129,7 +136,8 @@ type Target struct {
 	Port int
 }
 
-// schemeAdvice has the schemes that users copy from the settings of their applications, with what a check needs in their place.
+// schemeAdvice has the schemes that users copy from the settings of their applications, with what a
+// check needs in their place.
 var schemeAdvice = map[string]string{
 	"postgresql": "write postgres://USER@HOST[:PORT]/DB, and put the password and TLS into the field database",
 	"mariadb":    "write mysql://USER@HOST[:PORT]/DB, and put the password and TLS into the field database",
@@ -137,7 +145,8 @@ var schemeAdvice = map[string]string{
 	"rediss":     "write redis://HOST[:PORT], and set database.tls: true",
 }
 
-// ParseTarget parses the URL of a target. Its errors do not repeat the URL, which may contain a password.
+// ParseTarget parses the URL of a target. Its errors do not repeat the URL, which may contain a
+// password.
 func ParseTarget(text string) (Target, error) {
 	if len(text) > maxTargetBytes {
 		return Target{}, fmt.Errorf("must have at most %d bytes", maxTargetBytes)
@@ -177,8 +186,8 @@ func ParseTarget(text string) (Target, error) {
 	return t, err
 }
 
-// ASCIIHost converts an international name to Punycode, as browsers do (UTS 46). A port may follow the name. Any other text is
-// returned unchanged.
+// ASCIIHost converts an international name to Punycode, as browsers do (UTS 46). A port may follow
+// the name. Any other text is returned unchanged.
 func ASCIIHost(host string) string {
 	name, _, _ := strings.Cut(host, ":")
 	if utf8.RuneCountInString(name) == len(name) {

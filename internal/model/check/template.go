@@ -9,8 +9,9 @@ import (
 	"github.com/musterhq/muster/internal/model/validation"
 )
 
-// ValidateTemplate validates a template, which is a check without targets. "muster discover" creates checks from it. The template needs no
-// name, and the caller need not apply the defaults first.
+// ValidateTemplate validates a template, which is a check without targets. "muster discover"
+// creates checks from it. The template needs no name, and the caller need not apply the defaults
+// first.
 func ValidateTemplate(check Check) []validation.FieldError {
 	if len(check.Spec.Targets) > 0 {
 		return []validation.FieldError{{Path: "spec.targets", Kind: validation.Forbidden, Message: "the source gives the targets"}}
@@ -26,8 +27,8 @@ func ValidateTemplate(check Check) []validation.FieldError {
 	return errs
 }
 
-// KeepOnly removes all settings that the given handler does not accept. A template can therefore have settings for several handlers, and
-// each check that is made from it keeps only its own.
+// KeepOnly removes all settings that the given handler does not accept. A template can therefore
+// have settings for several handlers, and each check that is made from it keeps only its own.
 func (p *Probe) KeepOnly(handler spec.CheckHandler) {
 	for field, value := range reflect.ValueOf(p).Elem().Fields() {
 		if other := spec.CheckHandler(strings.ToLower(field.Name)); other != handler && protocolOf(other).schemes != nil {
@@ -46,8 +47,9 @@ func (p *Probe) KeepOnly(handler spec.CheckHandler) {
 	}
 }
 
-// needsEnv reports whether Env can matter to a probe that has only the settings of the handler. A template's Secret for HTTP must not go to
-// the nodes of its other checks, or make those checks confidential.
+// needsEnv reports whether Env can matter to a probe that has only the settings of the handler. A
+// template's Secret for HTTP must not go to the nodes of its other checks, or make those checks
+// confidential.
 func (p *Probe) needsEnv(handler spec.CheckHandler) bool {
 	// A plugin gets all variables, and sentTexts lacks some fields of a login.
 	if handler == HandlerHTTP || handler == HandlerExec {

@@ -130,7 +130,8 @@ func validateNameserver(at, text string) validation.List {
 	return errs
 }
 
-// validateTargets validates the URLs of a check. It also returns the handler of the first valid target, or "".
+// validateTargets validates the URLs of a check. It also returns the handler of the first valid
+// target, or "".
 func validateTargets(urls []string, period time.Duration) (handler spec.CheckHandler, errs validation.List) {
 	if len(urls) == 0 {
 		errs.Add("spec.targets", validation.Required, nil, "")
@@ -161,7 +162,8 @@ func validateTargets(urls []string, period time.Duration) (handler spec.CheckHan
 	return handler, errs
 }
 
-// validateSettings validates the settings of the given handler, and rejects the settings of all other handlers.
+// validateSettings validates the settings of the given handler, and rejects the settings of all
+// other handlers.
 func validateSettings(handler spec.CheckHandler, p *Probe) validation.List {
 	var errs validation.List
 	for _, protocol := range protocols {
@@ -191,8 +193,8 @@ func validateSettings(handler spec.CheckHandler, p *Probe) validation.List {
 	return errs
 }
 
-// validateCertificateOnly validates a check whose attempts end with the TLS handshake. Each target must lead to a handshake. Settings
-// that would apply only after the handshake are rejected.
+// validateCertificateOnly validates a check whose attempts end with the TLS handshake. Each target
+// must lead to a handshake. Settings that would apply only after the handshake are rejected.
 func validateCertificateOnly(s *Spec) validation.List {
 	const at = "spec.tlsConfig.certificateOnly"
 	p := &s.Probe
@@ -221,12 +223,13 @@ func validateLength(at, text string, limit int) validation.List {
 }
 
 var (
-	// byteEscapes finds a common mistake in a regular expression: an escape such as \x89 that is meant as a byte. Go reads it as a Unicode
-	// character. byteEscapes matches only escapes that make no sense as characters: a control character, the bytes of a UTF-8 sequence, or
-	// a file signature that begins with \xff. It does not look beyond the first character class.
+	// byteEscapes finds a common mistake in a regular expression: an escape such as \x89 that is
+	// meant as a byte. Go reads it as a Unicode character. byteEscapes matches only escapes that
+	// make no sense as characters: a control character, the bytes of a UTF-8 sequence, or a file
+	// signature that begins with \xff. It does not look beyond the first character class.
 	byteEscapes = regexp.MustCompile(`(?i)^([^[\\]|\\.)*\\x([89]|[c-f].\\x[ab]|ff\\x)`)
-	// LooksAhead matches a regular expression that contains $, \b, \B or \z. Whether such an expression matches can depend on the character
-	// after the match.
+	// LooksAhead matches a regular expression that contains $, \b, \B or \z. Whether such an
+	// expression matches can depend on the character after the match.
 	LooksAhead = regexp.MustCompile(`\$|\\[bBz]`)
 )
 
@@ -250,8 +253,8 @@ func validatePattern(at, pattern string) validation.List {
 	return errs
 }
 
-// warnAboutFinalNewline warns about a text that must not occur, if it ends with a newline. A YAML block adds that newline unseen. The text
-// then never matches, and the check always passes.
+// warnAboutFinalNewline warns about a text that must not occur, if it ends with a newline. A YAML
+// block adds that newline unseen. The text then never matches, and the check always passes.
 func warnAboutFinalNewline(at, text string) validation.List {
 	var errs validation.List
 	if strings.HasSuffix(text, "\n") {
@@ -260,7 +263,8 @@ func warnAboutFinalNewline(at, text string) validation.List {
 	return errs
 }
 
-// neverMatches reports whether a pattern needs a character directly before the start of the text, or after its end.
+// neverMatches reports whether a pattern needs a character directly before the start of the text,
+// or after its end.
 func neverMatches(re *syntax.Regexp) bool {
 	for i := 1; i < len(re.Sub) && re.Op == syntax.OpConcat; i++ {
 		first, second := re.Sub[i-1], re.Sub[i]
@@ -273,7 +277,8 @@ func neverMatches(re *syntax.Regexp) bool {
 	return false
 }
 
-// needsCharacter reports whether re is a literal or a character class, or one or more repetitions of such an expression.
+// needsCharacter reports whether re is a literal or a character class, or one or more repetitions
+// of such an expression.
 func needsCharacter(re *syntax.Regexp) bool {
 	if re.Op == syntax.OpPlus {
 		return needsCharacter(re.Sub[0])
@@ -281,8 +286,8 @@ func needsCharacter(re *syntax.Regexp) bool {
 	return len(re.Rune) > 0
 }
 
-// alwaysMatches reports whether a pattern matches every text. That is the case if it matches the empty text, and does not depend on the
-// next character. It returns false for an invalid pattern.
+// alwaysMatches reports whether a pattern matches every text. That is the case if it matches the
+// empty text, and does not depend on the next character. It returns false for an invalid pattern.
 func alwaysMatches(pattern string) bool {
 	if len(pattern) > maxCheckText || LooksAhead.MatchString(pattern) {
 		return false
@@ -291,7 +296,8 @@ func alwaysMatches(pattern string) bool {
 	return matches
 }
 
-// validateItems validates the length and the items of a list. It does not examine the items beyond the limit.
+// validateItems validates the length and the items of a list. It does not examine the items beyond
+// the limit.
 func validateItems[T any](at string, items []T, validate func(at string, item T) validation.List) validation.List {
 	var errs validation.List
 	errs.AtMost(at, len(items), maxCheckItems)
@@ -323,8 +329,8 @@ func IsHeaderValue(s string) bool {
 
 var hostName = regexp.MustCompile(`^\w[\w-]{0,62}(\.\w[\w-]{0,62})*\.?$`)
 
-// checkHost returns "" if s is an IP address or a host name, and otherwise an error message. Unlike the names of objects, host
-// names may have upper case, underscores and a final dot.
+// checkHost returns "" if s is an IP address or a host name, and otherwise an error message. Unlike
+// the names of objects, host names may have upper case, underscores and a final dot.
 func checkHost(s string) string {
 	s = ASCIIHost(s)
 	ip, err := netip.ParseAddr(s)

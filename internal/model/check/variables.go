@@ -9,21 +9,24 @@ import (
 	"github.com/musterhq/muster/internal/model/validation"
 )
 
-// EnvVar is a variable of a check. Either Value or Secret is set. As in a container, Value may use the variables before it.
+// EnvVar is a variable of a check. Either Value or Secret is set. As in a container, Value may use
+// the variables before it.
 type EnvVar struct {
 	Name, Value string
 	Secret      *SecretKeyRef
 }
 
-// Expands reports whether the probe has variables. Only then "$(" has a meaning in its texts, so that older checks send what they sent.
+// Expands reports whether the probe has variables. Only then "$(" has a meaning in its texts, so
+// that older checks send what they sent.
 func (p *Probe) Expands() bool { return len(p.Env) > 0 || p.extracts() }
 
 func (p *Probe) extracts() bool {
 	return slices.ContainsFunc(p.HTTPSteps, func(step Step) bool { return len(step.Extract) > 0 })
 }
 
-// IsConfidential reports whether a server could repeat a value that viewers must not see. That is so if the probe uses a Secret, extracts a
-// value or logs in. The results of such a probe show no text from a server.
+// IsConfidential reports whether a server could repeat a value that viewers must not see. That is
+// so if the probe uses a Secret, extracts a value or logs in. The results of such a probe show no
+// text from a server.
 func (p *Probe) IsConfidential() bool {
 	logsIn := p.Database != nil && p.Database.Password != ""
 	logsIn = logsIn || slices.ContainsFunc(p.requests(), (*HTTP).hasLogin)
@@ -36,11 +39,13 @@ type Segment struct{ Literal, Variable string }
 // variableName is the syntax of a variable's name. It is that of Kubernetes before version 1.30.
 const variableName = `[-._a-zA-Z][-._a-zA-Z0-9]*`
 
-// reference matches dollar signs before an opening parenthesis. Its groups are the signs, and the name with its closing parenthesis.
+// reference matches dollar signs before an opening parenthesis. Its groups are the signs, and the
+// name with its closing parenthesis.
 var reference = regexp.MustCompile(`(\$+)\((` + variableName + `\))?`)
 
-// Segments splits a text of the probe at its references, which have the form $(NAME). Before "(", two dollar signs stand for one, so "$$("
-// is the literal "$(". All other dollar signs are literal. If the probe has no variables, the whole text is literal.
+// Segments splits a text of the probe at its references, which have the form $(NAME). Before "(",
+// two dollar signs stand for one, so "$$(" is the literal "$(". All other dollar signs are literal.
+// If the probe has no variables, the whole text is literal.
 func (p *Probe) Segments(text string) []Segment {
 	if !p.Expands() {
 		return []Segment{{Literal: text}}
@@ -74,21 +79,22 @@ func (p *Probe) Variables(text string) (names []string) {
 	return names
 }
 
-// An Escape returns a variable's value in the form that its place needs, or an error if the place can't have the value. The error must not
-// repeat the value.
+// An Escape returns a variable's value in the form that its place needs, or an error if the place
+// can't have the value. The error must not repeat the value.
 type Escape func(value string) (string, error)
 
 // Verbatim is the Escape for a place that can have any value.
 func Verbatim(value string) (string, error) { return value, nil }
 
-// Expand replaces each reference in a text of the probe with the escaped value of its variable. It never expands a value again. Its errors
-// name the variable, and never its value.
+// Expand replaces each reference in a text of the probe with the escaped value of its variable. It
+// never expands a value again. Its errors name the variable, and never its value.
 func (p *Probe) Expand(text string, values map[string]string, escape Escape) (string, error) {
 	return p.expandByPlace(text, values, maxExpandedText, func(string) Escape { return escape })
 }
 
-// expandByPlace is like Expand, for a text whose places need different escapes. It passes each literal part to escapeAfter, in order. That
-// function returns the Escape for the reference after the part. limit is the largest size of the result, in bytes.
+// expandByPlace is like Expand, for a text whose places need different escapes. It passes each
+// literal part to escapeAfter, in order. That function returns the Escape for the reference after
+// the part. limit is the largest size of the result, in bytes.
 func (p *Probe) expandByPlace(text string, values map[string]string, limit int, escapeAfter func(literal string) Escape) (string, error) {
 	var expanded strings.Builder
 	var escape Escape
@@ -114,7 +120,8 @@ func (p *Probe) expandByPlace(text string, values map[string]string, limit int, 
 	return expanded.String(), nil
 }
 
-// envNames returns the names of the variables in Env. It leaves out those beyond the limit, so that an invalid check is cheap to refuse.
+// envNames returns the names of the variables in Env. It leaves out those beyond the limit, so that
+// an invalid check is cheap to refuse.
 func (p *Probe) envNames() (names []string) {
 	for _, variable := range p.Env[:min(len(p.Env), maxCheckItems)] {
 		names = append(names, variable.Name)

@@ -14,7 +14,8 @@ import (
 // trickyText draws texts from the characters of references.
 var trickyText = rapid.StringMatching(`(\$|\$\(A\)|\$\(|\(|\)|A|B\.1| |ü){0,8}`)
 
-// spell returns the spelling of a literal text. Dollar signs before "(" or before a reference are doubled.
+// spell returns the spelling of a literal text. Dollar signs before "(" or before a reference are
+// doubled.
 func spell(literal string, beforeReference bool) string {
 	spelling := ""
 	isDoubled := beforeReference

@@ -9,7 +9,8 @@ import (
 	"github.com/musterhq/muster/internal/model/storedtest"
 )
 
-// eachSetting sets one field below v at a time, and calls do with the names of the fields that lead to it.
+// eachSetting sets one field below v at a time, and calls do with the names of the fields that lead
+// to it.
 func eachSetting(v reflect.Value, path []string, do func(path []string)) {
 	defer v.SetZero()
 	switch v.Kind() {
@@ -38,7 +39,8 @@ func eachSetting(v reflect.Value, path []string, do func(path []string)) {
 	do(path)
 }
 
-// An older agent would ignore a new setting. So raise Version and extend NeededVersion, before you add the setting to versions.txt.
+// An older agent would ignore a new setting. So raise Version and extend NeededVersion, before you
+// add the setting to versions.txt.
 func TestEachSettingNeedsItsStoredVersion(t *testing.T) {
 	var check Check
 	var lines []byte

@@ -13,7 +13,8 @@ type (
 	receiverProto = musterv1.Receiver
 )
 
-// Alert is the kind for alerts that are firing now. Alerts belong to no namespace, so that a list always shows all alerts.
+// Alert is the kind for alerts that are firing now. Alerts belong to no namespace, so that a list
+// always shows all alerts.
 var Alert = declareReadOnly(readOnly[*alertProto]{
 	Info:    Info{Name: "Alert", PluralName: "Alerts", Unlabeled: true},
 	service: "AlertService",

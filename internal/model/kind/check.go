@@ -63,7 +63,8 @@ var Check = declare(declaration[*check.Check, *checkProto]{
 	},
 })
 
-// countTargets returns the number of a check's targets. With eachNode, only the status has that number.
+// countTargets returns the number of a check's targets. With eachNode, only the status has that
+// number.
 func countTargets(c *checkProto) int {
 	if s := c.GetStatus(); c.GetSpec().GetFrom().GetEachNode() {
 		return int(s.GetUp() + s.GetWarning() + s.GetDown() + s.GetUnknown())
@@ -91,7 +92,8 @@ func checkReason(c *checkProto) string {
 	return text
 }
 
-// CheckTarget is the kind for the current state of one target, which is one URL of a check. With eachNode, it is one URL on one node.
+// CheckTarget is the kind for the current state of one target, which is one URL of a check. With
+// eachNode, it is one URL on one node.
 // Each object is named after its check.
 var CheckTarget = declareReadOnly(readOnly[*targetProto]{
 	Info:    Info{Name: "CheckTarget", PluralName: "CheckTargets", ShortNames: []string{"targets"}, Namespaced: true},
@@ -130,7 +132,8 @@ func uptimeCell(uptime *float64, measured, downtime *durationpb.Duration, failur
 	return text + display.Failing(failureRatio)
 }
 
-// Outage is the kind for a period in which a check's target (one of its URLs) was Down. Each outage is named after its check.
+// Outage is the kind for a period in which a check's target (one of its URLs) was Down. Each outage
+// is named after its check.
 var Outage = declareReadOnly(readOnly[*outageProto]{
 	Info:    Info{Name: "Outage", PluralName: "Outages", Namespaced: true},
 	service: "CheckService",
@@ -150,10 +153,11 @@ var Outage = declareReadOnly(readOnly[*outageProto]{
 	},
 })
 
-// ProtoJSON converts a protobuf message to the API's JSON form. The result consists of the generic values that
-// encoding/json decodes, such as maps, strings and float64.
+// ProtoJSON converts a protobuf message to the API's JSON form. The result consists of the generic
+// values that encoding/json decodes, such as maps, strings and float64.
 func ProtoJSON(m proto.Message) (value manifest.JSON) {
-	// Ignore the error. Marshal fails only for invalid values, and the coordinator does not send such values.
+	// Ignore the error. Marshal fails only for invalid values, and the coordinator does not send
+	// such values.
 	text, _ := protojson.Marshal(m)
 	_ = json.Unmarshal(text, &value)
 	return value

@@ -47,7 +47,8 @@ var PersistentVolumeClaim = declare(declaration[*spec.PersistentVolumeClaim, *cl
 	},
 })
 
-// accessModes returns the access modes of a claim, abbreviated as kubectl does. For example, ReadWriteOnce becomes "RWO".
+// accessModes returns the access modes of a claim, abbreviated as kubectl does. For example,
+// ReadWriteOnce becomes "RWO".
 func accessModes(c *claimProto) string {
 	var modes []string
 	for _, mode := range c.GetSpec().GetAccessModes() {

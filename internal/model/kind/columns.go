@@ -18,8 +18,8 @@ type column[M any] struct {
 	cell func(M) string
 }
 
-// The constants always and wide are readable names for the values of column.wide. A table shows a column
-// either always, or only with the flag "-o wide".
+// The constants always and wide are readable names for the values of column.wide. A table shows a
+// column either always, or only with the flag "-o wide".
 const always, wide = false, true
 
 func nameColumn[M Message]() column[M] {

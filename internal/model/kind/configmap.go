@@ -33,7 +33,8 @@ var ConfigMap = declare(declaration[*spec.ConfigMap, *musterv1.ConfigMap]{
 	},
 })
 
-// dropUnreadable removes spec.AnnotationUnreadable from an object that a user wrote, because only the coordinator may set that annotation.
+// dropUnreadable removes spec.AnnotationUnreadable from an object that a user wrote, because only
+// the coordinator may set that annotation.
 // The list of errors that it returns is always nil.
 func dropUnreadable[T spec.Object](o T) []validation.FieldError {
 	m := o.ObjectMeta()
@@ -42,7 +43,8 @@ func dropUnreadable[T spec.Object](o T) []validation.FieldError {
 	return nil
 }
 
-// checkOverwrite rejects an empty update of an object whose stored data is unreadable. Such an object looks empty to clients.
+// checkOverwrite rejects an empty update of an object whose stored data is unreadable. Such an
+// object looks empty to clients.
 // Without this check, a client could destroy the data by reading the object and writing it back.
 func checkOverwrite(unreadable string, values int) []validation.FieldError {
 	if values > 0 {

@@ -8,7 +8,8 @@ import (
 	"github.com/musterhq/muster/internal/model/wire"
 )
 
-// Coordinator is the kind for the servers that store the cluster's state. Each object shows what the leader knows about one such server.
+// Coordinator is the kind for the servers that store the cluster's state. Each object shows what
+// the leader knows about one such server.
 // The kind is read-only, but unlike the other read-only kinds it has a Delete method.
 var Coordinator = declareReadOnly(readOnly[*musterv1.Coordinator]{
 	Info:    Info{Name: "Coordinator", PluralName: "Coordinators", Unlabeled: true},
@@ -34,8 +35,8 @@ func yesNo(b bool) string {
 	return "no"
 }
 
-// coordinatorLag formats how far a coordinator is behind the leader. It returns "-" for an unreachable coordinator,
-// because the last known lag is then out of date.
+// coordinatorLag formats how far a coordinator is behind the leader. It returns "-" for an
+// unreachable coordinator, because the last known lag is then out of date.
 func coordinatorLag(c *musterv1.Coordinator) string {
 	if !c.GetReachable() {
 		return "-"

@@ -20,7 +20,8 @@ var DaemonSet = declare(declaration[*spec.DaemonSet, *musterv1.DaemonSet]{
 	toProto:   wire.DaemonSetToProto,
 	fromProto: wire.DaemonSetFromProto,
 	admit: func(o *spec.DaemonSet) []validation.FieldError {
-		// Drop any status that the client sent. The leader writes the status, and stores it in a separate record.
+		// Drop any status that the client sent. The leader writes the status, and stores it in a
+		// separate record.
 		o.Status = spec.DaemonSetStatus{}
 		return nil
 	},

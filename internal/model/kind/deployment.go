@@ -20,7 +20,8 @@ var Deployment = declare(declaration[*spec.Deployment, *musterv1.Deployment]{
 	toProto:   wire.DeploymentToProto,
 	fromProto: wire.DeploymentFromProto,
 	admit: func(d *spec.Deployment) []validation.FieldError {
-		// Drop any status that the client sent. The leader writes the status, and stores it in a separate record.
+		// Drop any status that the client sent. The leader writes the status, and stores it in a
+		// separate record.
 		d.Status = spec.DeploymentStatus{}
 		return nil
 	},

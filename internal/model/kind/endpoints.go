@@ -14,7 +14,8 @@ import (
 	"github.com/musterhq/muster/internal/model/wire"
 )
 
-// Endpoints lists the addresses behind a Service. Only user-written Endpoints are stored; the others are computed from pods.
+// Endpoints lists the addresses behind a Service. Only user-written Endpoints are stored; the
+// others are computed from pods.
 var Endpoints = declare(declaration[*spec.Endpoints, *musterv1.Endpoints]{
 	Info: Info{
 		Name: "Endpoints", PluralName: "Endpoints", ShortNames: []string{"ep", "endpoint"}, Namespaced: true,
@@ -38,8 +39,8 @@ var Endpoints = declare(declaration[*spec.Endpoints, *musterv1.Endpoints]{
 	},
 })
 
-// firstAddresses lists up to three addresses of either the ready or the unready endpoints. If there are more addresses, it
-// appends "+ N more".
+// firstAddresses lists up to three addresses of either the ready or the unready endpoints. If there
+// are more addresses, it appends "+ N more".
 func firstAddresses(e *musterv1.Endpoints, ready bool) string {
 	const shown = 3
 	var addresses []string

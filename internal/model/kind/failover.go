@@ -11,7 +11,8 @@ import (
 
 type failoverProto = musterv1.Failover
 
-// Failover records that a pod moved to another node, and how long each phase of the move took. Each record is named after its pod.
+// Failover records that a pod moved to another node, and how long each phase of the move took. Each
+// record is named after its pod.
 var Failover = declareReadOnly(readOnly[*failoverProto]{
 	Info:    Info{Name: "Failover", PluralName: "Failovers", ShortNames: []string{"fo"}, Namespaced: true, Unlabeled: true},
 	service: "ClusterService",

@@ -11,7 +11,8 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
-// Verb names one of the standard gRPC methods of a kind. For example, the verb List of the kind Pod is PodService.ListPods.
+// Verb names one of the standard gRPC methods of a kind. For example, the verb List of the kind Pod
+// is PodService.ListPods.
 type Verb string
 
 // The standard methods. A kind's service may lack some of them.
@@ -27,8 +28,8 @@ const (
 // Verbs lists the standard methods.
 var Verbs = []Verb{Get, List, Watch, Create, Update, Delete}
 
-// FullMethod returns the gRPC name of a standard method, such as "/muster.v1.PodService/GetPod". It returns "" if the kind does
-// not have that method.
+// FullMethod returns the gRPC name of a standard method, such as "/muster.v1.PodService/GetPod". It
+// returns "" if the kind does not have that method.
 func (k *Kind) FullMethod(v Verb) string {
 	m := k.method(v)
 	if m == nil {
@@ -37,7 +38,8 @@ func (k *Kind) FullMethod(v Verb) string {
 	return "/" + string(m.Parent().FullName()) + "/" + string(m.Name())
 }
 
-// ObjectField returns the name of the field that contains the object in requests and responses, such as "config_map".
+// ObjectField returns the name of the field that contains the object in requests and responses,
+// such as "config_map".
 func (k *Kind) ObjectField() string { return k.method(Get).Output().Fields().Get(0).TextName() }
 
 func (k *Kind) method(v Verb) protoreflect.MethodDescriptor {
@@ -50,8 +52,9 @@ func (k *Kind) method(v Verb) protoreflect.MethodDescriptor {
 
 // Call calls the kind's gRPC method for the given verb, such as GetPod. The verb must not be Watch.
 //
-// Call does not support read-only kinds, because a Response can't hold their objects. For such a kind, pass the result of RequestMessage to
-// client.List or client.Watch. These two functions work for every kind.
+// Call does not support read-only kinds, because a Response can't hold their objects. For such a
+// kind, pass the result of RequestMessage to client.List or client.Watch. These two functions work
+// for every kind.
 func (k *Kind) Call(ctx context.Context, conn grpc.ClientConnInterface, v Verb, req Request) (resp Response, err error) {
 	m := k.method(v)
 	if m == nil || k.ReadOnly {
@@ -63,7 +66,8 @@ func (k *Kind) Call(ctx context.Context, conn grpc.ClientConnInterface, v Verb, 
 	return resp, err
 }
 
-// RequestMessage returns the generated request message of a standard method. The kind must have that method.
+// RequestMessage returns the generated request message of a standard method. The kind must have
+// that method.
 func (k *Kind) RequestMessage(v Verb, req Request) proto.Message {
 	return pack(k.method(v).Input(), &req)
 }
@@ -71,17 +75,19 @@ func (k *Kind) RequestMessage(v Verb, req Request) proto.Message {
 // Handler implements a standard method other than Watch.
 type Handler func(context.Context, Request) (Response, error)
 
-// Handlers implement the standard methods of one kind, independently of the transport. Any of them may be nil.
+// Handlers implement the standard methods of one kind, independently of the transport. Any of them
+// may be nil.
 type Handlers struct {
 	Get, List, Create, Update, Delete Handler
 	Watch                             func(ctx context.Context, req Request, send func(Response) error) error
 }
 
-// ServiceDesc returns the kind's gRPC service description. The handlers in h implement the standard methods, such as Get and
-// List. gRPC interceptors receive the generated protobuf messages, not this package's Request and Response.
+// ServiceDesc returns the kind's gRPC service description. The handlers in h implement the standard
+// methods, such as Get and List. gRPC interceptors receive the generated protobuf messages, not
+// this package's Request and Response.
 //
-// All other methods come from the second argument, which is the generated service description. Pass the zero value if h
-// implements every method.
+// All other methods come from the second argument, which is the generated service description. Pass
+// the zero value if h implements every method.
 func (k *Kind) ServiceDesc(h Handlers, typed grpc.ServiceDesc) *grpc.ServiceDesc {
 	desc := &grpc.ServiceDesc{
 		ServiceName: string(k.service.FullName()), Metadata: k.service.ParentFile().Path(),

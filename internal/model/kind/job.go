@@ -22,7 +22,8 @@ var Job = declare(declaration[*spec.Job, *musterv1.Job]{
 	toProto:   wire.JobToProto,
 	fromProto: wire.JobFromProto,
 	admit: func(o *spec.Job) []validation.FieldError {
-		// Drop any status that the client sent. The leader writes the status, and stores it in a separate record.
+		// Drop any status that the client sent. The leader writes the status, and stores it in a
+		// separate record.
 		o.Status = spec.JobStatus{}
 		return nil
 	},
@@ -46,7 +47,8 @@ var CronJob = declare(declaration[*spec.CronJob, *musterv1.CronJob]{
 	toProto:   wire.CronJobToProto,
 	fromProto: wire.CronJobFromProto,
 	admit: func(o *spec.CronJob) []validation.FieldError {
-		// Drop any status that the client sent. The leader writes the status, and stores it in a separate record.
+		// Drop any status that the client sent. The leader writes the status, and stores it in a
+		// separate record.
 		o.Status = spec.CronJobStatus{}
 		return nil
 	},
@@ -62,7 +64,8 @@ var CronJob = declare(declaration[*spec.CronJob, *musterv1.CronJob]{
 	},
 })
 
-// JobCondition returns the Job's condition whose type equals the parameter name. It returns nil unless that condition has the status True.
+// JobCondition returns the Job's condition whose type equals the parameter name. It returns nil
+// unless that condition has the status True.
 func JobCondition(j *musterv1.Job, name string) *musterv1.Condition {
 	for _, c := range j.GetStatus().GetConditions() {
 		if c.GetType() == name && c.GetStatus() == musterv1.ConditionStatus_CONDITION_STATUS_TRUE {

@@ -34,7 +34,8 @@ func TestNamesAndFamiliesAreUnique(t *testing.T) {
 	}
 }
 
-// This test also fails if a kind has the same Family as one of muster's internal records, because Decode then returns the wrong type.
+// This test also fails if a kind has the same Family as one of muster's internal records, because
+// Decode then returns the wrong type.
 func TestEveryKindSurvivesTheStore(t *testing.T) {
 	codec := wire.Codec{Kinds: Records()}
 	for _, k := range All() {
@@ -56,8 +57,8 @@ func TestEveryKindSurvivesTheStore(t *testing.T) {
 	}
 }
 
-// The structs Request and Response must have every field of the protobuf messages of Get, List and the other standard methods. A
-// missing field would be dropped silently during conversion.
+// The structs Request and Response must have every field of the protobuf messages of Get, List and
+// the other standard methods. A missing field would be dropped silently during conversion.
 func TestStandardMethodsCarryEveryField(t *testing.T) {
 	since := &durationpb.Duration{Seconds: 1}
 	typedOnly := []string{"DeletePodRequest.grace", "DeletePodRequest.allow_second_copy", "DeleteNodeRequest.force"}

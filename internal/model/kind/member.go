@@ -6,7 +6,8 @@ import (
 	"github.com/musterhq/muster/internal/model/wire"
 )
 
-// Member is the kind for the members of the gossip protocol, with which agents and coordinators detect each other's failures.
+// Member is the kind for the members of the gossip protocol, with which agents and coordinators
+// detect each other's failures.
 var Member = declareReadOnly(readOnly[*musterv1.Member]{
 	Info:    Info{Name: "Member", PluralName: "Members", Unlabeled: true},
 	service: "ClusterService",

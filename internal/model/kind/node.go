@@ -12,8 +12,9 @@ import (
 	"github.com/musterhq/muster/internal/model/wire"
 )
 
-// Node is a machine with an agent. Its Go type, spec.Node, has only the fields that users set. Only admins may delete a node, because the
-// deletion revokes the node's certificate and lets another machine take the node's name.
+// Node is a machine with an agent. Its Go type, spec.Node, has only the fields that users set. Only
+// admins may delete a node, because the deletion revokes the node's certificate and lets another
+// machine take the node's name.
 var Node = declare(declaration[*spec.Node, *musterv1.Node]{
 	Info: Info{
 		Name: "Node", PluralName: "Nodes", ShortNames: []string{"no"},

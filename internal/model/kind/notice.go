@@ -45,7 +45,8 @@ var Notice = declare(declaration[*check.Notice, *noticeProto]{
 	},
 })
 
-// noticeNext returns how soon a notice starts or ends, such as "starts in 5m". It returns "<none>" if no such time is set.
+// noticeNext returns how soon a notice starts or ends, such as "starts in 5m". It returns "<none>"
+// if no such time is set.
 func noticeNext(n *noticeProto) string {
 	change, at := "starts in ", n.GetStatus().GetStartTime()
 	if n.GetStatus().GetActive() {

@@ -10,7 +10,8 @@ import (
 
 type probeProto = musterv1.ProbeState
 
-// Probe is the kind for the current state of one probe of a container. Each object is named after the container's pod.
+// Probe is the kind for the current state of one probe of a container. Each object is named after
+// the container's pod.
 var Probe = declareReadOnly(readOnly[*probeProto]{
 	Info:    Info{Name: "Probe", PluralName: "Probes", Namespaced: true},
 	service: "ProbeService",

@@ -14,11 +14,12 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 )
 
-// Request combines the request fields of Get, List, Watch, Create, Update and Delete for all kinds. Each struct tag
-// names the protobuf fields that correspond to the Go field. The .proto files explain these fields. A method ignores any
-// field that does not exist in its request message.
+// Request combines the request fields of Get, List, Watch, Create, Update and Delete for all kinds.
+// Each struct tag names the protobuf fields that correspond to the Go field. The .proto files
+// explain these fields. A method ignores any field that does not exist in its request message.
 type Request struct {
-	// Namespace and Name identify the object in Get and Delete. In List and Watch they are part of the filter.
+	// Namespace and Name identify the object in Get and Delete. In List and Watch they are part of
+	// the filter.
 	Namespace string `proto:"namespace"`
 	Name      string `proto:"name,pod"`
 	UID       string `proto:"uid"`
@@ -41,7 +42,8 @@ type Request struct {
 	ValidateOnly bool `proto:"validate_only"`
 }
 
-// Response combines the response fields of Get, List, Watch, Create, Update and Delete for all kinds.
+// Response combines the response fields of Get, List, Watch, Create, Update and Delete for all
+// kinds.
 type Response struct {
 	Object         Message
 	Result         musterv1.WriteResult      `proto:"result"`
@@ -64,11 +66,12 @@ func DetailOfWarning(details []*musterv1.WarningDetail, index int) *musterv1.War
 	return nil
 }
 
-// fieldIndexes caches the results of fieldIndex by field descriptor. Without the cache, a watch would repeat the search for every
-// message that it sends.
+// fieldIndexes caches the results of fieldIndex by field descriptor. Without the cache, a watch
+// would repeat the search for every message that it sends.
 var fieldIndexes sync.Map
 
-// structField returns the field of a *Request or *Response that corresponds to f, or the zero Value.
+// structField returns the field of a *Request or *Response that corresponds to f, or the zero
+// Value.
 func structField(r any, f protoreflect.FieldDescriptor) reflect.Value {
 	v := reflect.ValueOf(r).Elem()
 	index, ok := fieldIndexes.Load(f)
@@ -82,14 +85,16 @@ func structField(r any, f protoreflect.FieldDescriptor) reflect.Value {
 	return v.Field(index.(int))
 }
 
-// fieldIndex finds the protobuf field f in the struct type t, and returns its index or -1. Most fields are matched by name.
-// Fields that contain API objects are matched by type, because their names differ for each kind. Any message with a "meta" field
-// counts as an API object.
+// fieldIndex finds the protobuf field f in the struct type t, and returns its index or -1. Most
+// fields are matched by name.
+// Fields that contain API objects are matched by type, because their names differ for each kind.
+// Any message with a "meta" field counts as an API object.
 func fieldIndex(t reflect.Type, f protoreflect.FieldDescriptor) int {
 	return slices.IndexFunc(reflect.VisibleFields(t), func(field reflect.StructField) bool {
 		switch {
 		case f.Message() == nil || f.Message().Fields().ByName("meta") == nil:
-			// The name alone is ambiguous: the field "kind" is a string for events, and an enum for probes. So also compare the types.
+			// The name alone is ambiguous: the field "kind" is a string for events, and an enum for
+			// probes. So also compare the types.
 			isEnum := field.Type.Implements(reflect.TypeFor[protoreflect.Enum]())
 			return slices.Contains(strings.Split(field.Tag.Get("proto"), ","), f.TextName()) && isEnum == (f.Enum() != nil)
 		case f.IsList():
@@ -137,7 +142,8 @@ func protoValue(v any) protoreflect.Value {
 	return protoreflect.ValueOf(v)
 }
 
-// unpack copies the fields of the generated message m to r, which is a *Request or a *Response. It is the inverse of pack.
+// unpack copies the fields of the generated message m to r, which is a *Request or a *Response. It
+// is the inverse of pack.
 func unpack(m proto.Message, r any) {
 	for f, value := range m.ProtoReflect().Range {
 		switch v := structField(r, f); {

@@ -12,8 +12,8 @@ import (
 	"github.com/musterhq/muster/internal/model/wire"
 )
 
-// Secret is the kind that stores confidential values for pods. Users with the viewer role can't read Secrets. wire.Codec encrypts
-// them before they are stored.
+// Secret is the kind that stores confidential values for pods. Users with the viewer role can't
+// read Secrets. wire.Codec encrypts them before they are stored.
 var Secret = declare(declaration[*spec.Secret, *musterv1.Secret]{
 	Info: Info{
 		Name: "Secret", PluralName: "Secrets", Namespaced: true,

@@ -10,7 +10,8 @@ import (
 	"github.com/musterhq/muster/internal/model/wire"
 )
 
-// StatefulSet keeps numbered pods running. Each pod has a stable name and its own PersistentVolumeClaims.
+// StatefulSet keeps numbered pods running. Each pod has a stable name and its own
+// PersistentVolumeClaims.
 var StatefulSet = declare(declaration[*spec.StatefulSet, *musterv1.StatefulSet]{
 	Info: Info{
 		Name: spec.KindStatefulSet, PluralName: "StatefulSets", ShortNames: []string{"sts"}, Namespaced: true,
@@ -19,7 +20,8 @@ var StatefulSet = declare(declaration[*spec.StatefulSet, *musterv1.StatefulSet]{
 	toProto:   wire.StatefulSetToProto,
 	fromProto: wire.StatefulSetFromProto,
 	admit: func(s *spec.StatefulSet) []validation.FieldError {
-		// Drop any status that the client sent. The leader writes the status, and stores it in a separate record.
+		// Drop any status that the client sent. The leader writes the status, and stores it in a
+		// separate record.
 		s.Status = spec.StatefulSetStatus{}
 		return nil
 	},

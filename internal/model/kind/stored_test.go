@@ -27,8 +27,9 @@ func (prefixSealer) Open(path, _ string, sealed []byte) ([]byte, error) {
 	return bytes.TrimPrefix(sealed, []byte(path+"\x00")), nil
 }
 
-// Each line of records.jsonl has the bytes of a record, and the value that the build read from them. Version 0.1.0 wrote all lines but
-// those for later fields. Never change the bytes. If you rename a Go field that has no JSON name, rename it in the content too.
+// Each line of records.jsonl has the bytes of a record, and the value that the build read from
+// them. Version 0.1.0 wrote all lines but those for later fields. Never change the bytes. If you
+// rename a Go field that has no JSON name, rename it in the content too.
 // For a new field or family, add a line without bytes, and the test prints them.
 func TestStoredRecordsKeepTheirBytesAndContent(t *testing.T) {
 	var all []any

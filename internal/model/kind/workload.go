@@ -9,8 +9,8 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 )
 
-// Workload gives access to the protobuf fields that the specs of all workloads share. A workload is an object that creates pods
-// from a template, such as a Deployment or a Job.
+// Workload gives access to the protobuf fields that the specs of all workloads share. A workload is
+// an object that creates pods from a template, such as a Deployment or a Job.
 type Workload struct{ workloadSpec }
 
 type workloadSpec interface {
@@ -18,8 +18,8 @@ type workloadSpec interface {
 	GetTemplate() *musterv1.PodTemplate
 }
 
-// WorkloadOf returns the spec of a workload, such as a Deployment. For a CronJob, it returns the spec of the
-// CronJob's Jobs. It returns nil if m is not a workload.
+// WorkloadOf returns the spec of a workload, such as a Deployment. For a CronJob, it returns the
+// spec of the CronJob's Jobs. It returns nil if m is not a workload.
 func WorkloadOf(m proto.Message) *Workload {
 	if j, ok := m.(*musterv1.CronJob); ok {
 		return &Workload{j.GetSpec().GetJobTemplate().GetSpec()}
@@ -32,8 +32,8 @@ func WorkloadOf(m proto.Message) *Workload {
 	return nil
 }
 
-// Waiting returns why a workload, such as a Deployment, can't make progress. The text comes from the field
-// status.waiting, and is empty if nothing blocks the workload.
+// Waiting returns why a workload, such as a Deployment, can't make progress. The text comes from
+// the field status.waiting, and is empty if nothing blocks the workload.
 func Waiting(workload proto.Message) string {
 	m := workload.ProtoReflect()
 	status := m.Get(m.Descriptor().Fields().ByName("status")).Message()
@@ -46,10 +46,12 @@ func (k *Kind) IsWorkload() bool { return !k.ReadOnly && WorkloadOf(k.message) !
 // Scalable reports whether the objects of this kind have a number of replicas.
 func (k *Kind) Scalable() bool { return k.IsWorkload() && WorkloadOf(k.message).replicasField() != nil }
 
-// HasRollouts reports whether the objects of this kind replace their pods when the template changes.
+// HasRollouts reports whether the objects of this kind replace their pods when the template
+// changes.
 func (k *Kind) HasRollouts() bool { return k.IsWorkload() && k != Job && k != CronJob }
 
-// GetSelector returns the label selector for the workload's pods. It returns nil if the workload's kind has no selector.
+// GetSelector returns the label selector for the workload's pods. It returns nil if the workload's
+// kind has no selector.
 func (w *Workload) GetSelector() *musterv1.LabelSelector {
 	if s, ok := w.workloadSpec.(interface {
 		GetSelector() *musterv1.LabelSelector

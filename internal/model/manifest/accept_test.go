@@ -11,8 +11,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// kubernetesDefaults maps field names to their documented Kubernetes defaults, as JSON. Fields that default to the zero value are
-// omitted.
+// kubernetesDefaults maps field names to their documented Kubernetes defaults, as JSON. Fields that
+// default to the zero value are omitted.
 var kubernetesDefaults = map[string]string{
 	"os": `{"name":"linux"}`, "procMount": `"Default"`, "mountPropagation": `"None"`, "mode": `511`,
 	"recursiveReadOnly": `"Disabled"`, "fsGroupChangePolicy": `"Always"`, "supplementalGroupsPolicy": `"Merge"`, "hostIP": `"0.0.0.0"`,
@@ -21,11 +21,12 @@ var kubernetesDefaults = map[string]string{
 	"appArmorProfile": `{"type":"Unconfined"}`, // the default on a node without AppArmor
 }
 
-// withoutDefault lists the unsupported fields that have no default value, so muster rejects every value. Volume sources are not listed.
+// withoutDefault lists the unsupported fields that have no default value, so muster rejects every
+// value. Volume sources are not listed.
 var withoutDefault = strings.Fields("activeDeadlineSeconds backoffLimitPerIndex fileKeyRef localhostProfile maxFailedIndexes")
 
-// This test fails if Kubernetes adds a field and muster rejects the field's default value. Either accept that value, or add the
-// field to withoutDefault.
+// This test fails if Kubernetes adds a field and muster rejects the field's default value. Either
+// accept that value, or add the field to withoutDefault.
 func TestNoFieldIsRefusedWithItsDefault(t *testing.T) {
 	tested := 0
 	var visit func(typ reflect.Type, pattern string, table fieldTable)

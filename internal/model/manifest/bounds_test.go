@@ -41,7 +41,8 @@ func TestJSONAndYAMLDecodeAlike(t *testing.T) {
 	}
 }
 
-// countErrors counts the errors and warnings of all objects. It checks that the last error says how many more were omitted.
+// countErrors counts the errors and warnings of all objects. It checks that the last error says how
+// many more were omitted.
 func countErrors(t *testing.T, objects []Object) int {
 	t.Helper()
 	n := 0

@@ -11,8 +11,9 @@ import (
 	"github.com/musterhq/muster/internal/model/validation"
 )
 
-// CheckForm converts checks to and from manifests. docs/reference/checks.md describes the fields. A field has the same name as in
-// Kubernetes' probes if they have such a field. Other names come from Prometheus' blackbox_exporter.
+// CheckForm converts checks to and from manifests. docs/reference/checks.md describes the fields. A
+// field has the same name as in Kubernetes' probes if they have such a field. Other names come from
+// Prometheus' blackbox_exporter.
 var CheckForm = RegisterOwn("Check", mapCheck, withDefaults(check.Default, validateCheck))
 
 func mapCheck(m *Mapper, c *check.Check) {
@@ -148,8 +149,8 @@ func mapStep(m *Mapper, step *check.Step) {
 	})
 }
 
-// headerText is the type of a header's value, and of a pattern for it. The word null does not mean that such a field is absent, because it
-// is a real value of headers such as Origin.
+// headerText is the type of a header's value, and of a pattern for it. The word null does not mean
+// that such a field is absent, because it is a real value of headers such as Origin.
 type headerText string
 
 func mapHeaderMatch(m *Mapper, match *check.HeaderMatch) {
@@ -209,8 +210,9 @@ func mapComparisons(m *Mapper, a *check.JSONAssertion) {
 	m.operand("atLeast", &a.AtLeast)
 }
 
-// operand is the type of the expected value in a JSON assertion, such as the 3 in "equals: 3". A manifest may write this value without
-// quotes; see decoder.interpretOperand. In an operand, null is a real value, and does not mean that the field is absent.
+// operand is the type of the expected value in a JSON assertion, such as the 3 in "equals: 3". A
+// manifest may write this value without quotes; see decoder.interpretOperand. In an operand, null
+// is a real value, and does not mean that the field is absent.
 type operand any
 
 func (m *Mapper) operand(name string, text **string) {
@@ -245,7 +247,8 @@ func (m *Mapper) operandText(name string, value any) string {
 	return fmt.Sprint(value)
 }
 
-// refuseZero records an error for each named field that is 0. The Go value can't tell 0 from an absent field, so the default would apply.
+// refuseZero records an error for each named field that is 0. The Go value can't tell 0 from an
+// absent field, so the default would apply.
 // But a user who writes 0 wants something else, such as no timeout or no retries.
 func (m *Mapper) refuseZero(names ...string) {
 	for _, name := range names {
@@ -255,7 +258,8 @@ func (m *Mapper) refuseZero(names ...string) {
 	}
 }
 
-// negated maps a manifest field that defaults to true. The Go field stores the opposite value, so that its zero value is the default.
+// negated maps a manifest field that defaults to true. The Go field stores the opposite value, so
+// that its zero value is the default.
 func (m *Mapper) negated(name string, off *bool) {
 	var on bool
 	if m.Field(name, &on) {
@@ -281,8 +285,8 @@ func (m *Mapper) duration(name string, d *time.Duration) {
 
 func validateCheck(c *check.Check) []validation.FieldError {
 	errs := check.Validate(c)
-	// The search for misplaced variables would be slow with lists beyond their limits. Its errors come first, because they explain why a
-	// pattern or a URL with a variable is invalid.
+	// The search for misplaced variables would be slow with lists beyond their limits. Its errors
+	// come first, because they explain why a pattern or a URL with a variable is invalid.
 	if !slices.ContainsFunc(errs, func(e validation.FieldError) bool { return e.Kind == validation.TooMany }) {
 		errs = append(refuseUnexpanded(c), errs...)
 	}
@@ -306,7 +310,8 @@ func validateCheck(c *check.Check) []validation.FieldError {
 	return append(errs, validateJSONAssertions("spec.http", c.Spec.Probe.HTTP.WithDefaults().JSON)...)
 }
 
-// validateJSONAssertions validates the meaning of the JSON assertions of the request whose field path is at.
+// validateJSONAssertions validates the meaning of the JSON assertions of the request whose field
+// path is at.
 func validateJSONAssertions(at string, assertions []check.JSONAssertion) (errs []validation.FieldError) {
 	for i, a := range assertions {
 		_, invalid := jsonassert.Compile(fmt.Sprintf("%s.json[%d]", at, i), a)

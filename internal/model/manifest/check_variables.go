@@ -9,11 +9,13 @@ import (
 	"github.com/musterhq/muster/internal/model/validation"
 )
 
-// expandedFields has the names of the fields of a check in which variables expand. The rule also covers the fields inside them.
+// expandedFields has the names of the fields of a check in which variables expand. The rule also
+// covers the fields inside them.
 var expandedFields = []string{"env", "httpHeaders", "body", "send", "url", "basicAuth", "oauth2", "password"}
 
-// refuseUnexpanded rejects a variable of the check in any other field, such as a target, an assertion or a plugin's argument. The check
-// would use the variable's name in place of its value. The function reads the manifest, so it also covers fields that are added later.
+// refuseUnexpanded rejects a variable of the check in any other field, such as a target, an
+// assertion or a plugin's argument. The check would use the variable's name in place of its value.
+// The function reads the manifest, so it also covers fields that are added later.
 func refuseUnexpanded(c *check.Check) validation.List {
 	if !c.Spec.Probe.Expands() {
 		return nil

@@ -17,7 +17,8 @@ const (
 	secretEnv   = `env: [{name: CHECK_P, ` + fromSecret + `}], `
 )
 
-// problemsOfCheck returns the warnings and the errors of a check with these fields in its spec. No problem may repeat the password.
+// problemsOfCheck returns the warnings and the errors of a check with these fields in its spec. No
+// problem may repeat the password.
 func problemsOfCheck(t *testing.T, fields string) (warnings []string, errs string) {
 	t.Helper()
 	objects, err := Decode([]byte("{apiVersion: muster.dev/v1, kind: Check, metadata: {name: a}, spec: {"+fields+"}}"), "f", Options{})

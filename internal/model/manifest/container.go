@@ -39,7 +39,8 @@ func mapContainer(m *Mapper, c *spec.Container, isInit bool) {
 	mapContainerSecurity(m.Object("securityContext"), &c.Security)
 	mapRestartRules(m, c, isInit)
 
-	// muster stores the default values of these fields as empty strings, so add them to the output explicitly.
+	// muster stores the default values of these fields as empty strings, so add them to the output
+	// explicitly.
 	m.emit(JSON{"terminationMessagePath": spec.DefaultTerminationMessagePath, "terminationMessagePolicy": spec.TerminationMessageFile})
 	if c.Image != "" {
 		m.emit(JSON{"imagePullPolicy": c.PullPolicy()})
@@ -64,7 +65,8 @@ func mapContainerSecurity(m *Mapper, s *spec.ContainerSecurity) {
 	mapCapabilities(m.Object("capabilities"), "drop", &s.DropCapabilities)
 }
 
-// mapCapabilities maps a list of capability names. Like containerd and CRI-O, it also accepts lower case.
+// mapCapabilities maps a list of capability names. Like containerd and CRI-O, it also accepts lower
+// case.
 func mapCapabilities(m *Mapper, field string, names *[]string) {
 	if given := *names; m.Field(field, &given) {
 		for _, name := range given {
@@ -89,7 +91,8 @@ func mapRestartRules(m *Mapper, c *spec.Container, isInit bool) {
 		case m.encoding():
 			codes.emit(JSON{"operator": "NotIn", "values": nil})
 		case isInit && c.RestartPolicy == "":
-			// Skip the checks below. This is an init container without a restartPolicy, and validation rejects all of its rules anyway.
+			// Skip the checks below. This is an init container without a restartPolicy, and
+			// validation rejects all of its rules anyway.
 		case !m.has("exitCodes"):
 			codes.fail("", validation.Required, nil, "must be specified")
 		case operator != "In" && operator != "NotIn":
@@ -109,11 +112,12 @@ func mapResources(m *Mapper, r *spec.Resources) {
 	if _, given := requests[corev1.ResourceEphemeralStorage]; given {
 		m.decoder.warn(m.path+".requests[ephemeral-storage]", "ignored: placement does not count disk space")
 	}
-	// Check requests and limits of 0 here. Validation runs after decoding, and can't distinguish 0 from an unset value.
+	// Check requests and limits of 0 here. Validation runs after decoding, and can't distinguish 0
+	// from an unset value.
 	checkZero := func(name corev1.ResourceName, request *int64, limit int64) {
 		if q, given := requests[name]; given && q.IsZero() && limit > 0 {
-			// The manifest explicitly requests 0. Defaulting treats 0 as unset, and would replace it with the limit. So store
-			// 1, the smallest amount that defaulting keeps.
+			// The manifest explicitly requests 0. Defaulting treats 0 as unset, and would replace
+			// it with the limit. So store 1, the smallest amount that defaulting keeps.
 			*request = 1
 		}
 		if q, given := limits[name]; given && q.IsZero() && *request > 0 {
@@ -128,7 +132,8 @@ func (p *pass) resourceList(r spec.ResourceList) JSON {
 	return nonEmpty(JSON{"cpu": p.quantity(r.MilliCPU, resource.Milli), "memory": p.quantity(r.MemoryBytes, 0)})
 }
 
-// decodeResourceList decodes the named field and returns all of its quantities. It also stores the CPU and memory amounts in *out.
+// decodeResourceList decodes the named field and returns all of its quantities. It also stores the
+// CPU and memory amounts in *out.
 func decodeResourceList(m *Mapper, field string, out *spec.ResourceList) (given corev1.ResourceList) {
 	m.Field(field, &given)
 	for _, name := range slices.Sorted(maps.Keys(given)) {

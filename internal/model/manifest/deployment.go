@@ -11,7 +11,8 @@ func mapDeployment(m *Mapper, d *spec.Deployment) {
 	m.emit(JSON{"status": encodeDeploymentStatus(d)})
 }
 
-// mapWorkload maps the spec fields that Deployments and StatefulSets share: replicas, selector and template.
+// mapWorkload maps the spec fields that Deployments and StatefulSets share: replicas, selector and
+// template.
 func mapWorkload(m *Mapper, replicas *int32, selector *spec.Selector, template *spec.PodTemplate) {
 	if !m.Field("replicas", replicas) && !m.encoding() {
 		*replicas = 1
@@ -32,7 +33,8 @@ func mapDeploymentSpec(m *Mapper, s *spec.DeploymentSpec) {
 	m.seconds("minReadySeconds", &s.MinReady)
 	m.Field("revisionHistoryLimit", &s.RevisionHistoryLimit)
 	m.Field("paused", &s.Paused)
-	// Reject an explicit zero here. Validation can't do that, because defaulting replaces the zero before validation runs.
+	// Reject an explicit zero here. Validation can't do that, because defaulting replaces the zero
+	// before validation runs.
 	if m.seconds("progressDeadlineSeconds", &s.ProgressDeadline) && s.ProgressDeadline == 0 {
 		m.fail("progressDeadlineSeconds", validation.Invalid, 0, "must be greater than minReadySeconds")
 	}
@@ -42,7 +44,8 @@ func mapPodTemplate(m *Mapper, t *spec.PodTemplate) {
 	m.emit(JSON{"metadata": JSON{}})
 	m.Object("metadata").Field("labels", &t.Labels)
 	m.Object("metadata").Field("annotations", &t.Annotations)
-	// Ignore the template's name and namespace too. The workload, such as a Deployment, sets both for each of its pods.
+	// Ignore the template's name and namespace too. The workload, such as a Deployment, sets both
+	// for each of its pods.
 	m.Object("metadata").Ignore(ignoredMetadata + " name namespace")
 	mapPodSpec(m.Object("spec"), &t.Spec)
 }

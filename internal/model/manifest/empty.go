@@ -6,14 +6,15 @@ import (
 	"strings"
 )
 
-// This file removes two kinds of meaningless content that tools write into manifests: empty values, and the fields
-// that Kubernetes' API server adds to an object.
+// This file removes two kinds of meaningless content that tools write into manifests: empty values,
+// and the fields that Kubernetes' API server adds to an object.
 
-// dropEmpty removes the empty fields from the JSON value v. t is the Go type that describes v. After this, an empty field and an absent
-// field look the same to the mapping functions.
+// dropEmpty removes the empty fields from the JSON value v. t is the Go type that describes v.
+// After this, an empty field and an absent field look the same to the mapping functions.
 //
-// dropEmpty keeps an empty object, because "emptyDir: {}" and "selector: {}" have a meaning. It also keeps the items of a list, the values
-// in a map of strings, unknown fields, and values of the wrong type.
+// dropEmpty keeps an empty object, because "emptyDir: {}" and "selector: {}" have a meaning. It
+// also keeps the items of a list, the values in a map of strings, unknown fields, and values of the
+// wrong type.
 func dropEmpty(v any, t reflect.Type) {
 	if t.Kind() == reflect.Pointer {
 		t = t.Elem()
@@ -45,8 +46,9 @@ func dropEmpty(v any, t reflect.Type) {
 	}
 }
 
-// isEmptyValue reports whether the JSON value v is empty for a field of the type t. The value null is empty. "" is empty if the field
-// accepts strings, and [] is empty if the field accepts lists. No value is empty for the type operand.
+// isEmptyValue reports whether the JSON value v is empty for a field of the type t. The value null
+// is empty. "" is empty if the field accepts strings, and [] is empty if the field accepts lists.
+// No value is empty for the type operand.
 func isEmptyValue(v any, t reflect.Type) bool {
 	if t == reflect.TypeFor[operand]() || t == reflect.TypeFor[[]operand]() {
 		return false
@@ -63,8 +65,9 @@ func isEmptyValue(v any, t reflect.Type) bool {
 	return v == nil
 }
 
-// dropAdmitted removes the volume "kube-api-access-…" and its mounts from a pod, with a warning. Kubernetes adds this volume with an API
-// token to every pod, so exported manifests contain it. muster gives pods no such token.
+// dropAdmitted removes the volume "kube-api-access-…" and its mounts from a pod, with a warning.
+// Kubernetes adds this volume with an API token to every pod, so exported manifests contain it.
+// muster gives pods no such token.
 func (d *decoder) dropAdmitted(object JSON) {
 	pod, _ := object["spec"].(JSON)
 	volumes, _ := pod["volumes"].([]any)

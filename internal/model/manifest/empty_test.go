@@ -41,8 +41,9 @@ func emptyValues(t reflect.Type, support fieldSupport, key string) []string {
 	return append(all, `0`)
 }
 
-// Each field of each Kubernetes type gets each empty value, and the result must equal that of the same manifest without the field. Most of
-// these manifests are incomplete, so the test compares their errors, and also the values that the mappings read.
+// Each field of each Kubernetes type gets each empty value, and the result must equal that of the
+// same manifest without the field. Most of these manifests are incomplete, so the test compares
+// their errors, and also the values that the mappings read.
 func TestEmptyFieldEqualsAbsentField(t *testing.T) {
 	testenv.Slow(t, "decodes thousands of manifests")
 	t.Parallel()

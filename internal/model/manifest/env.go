@@ -10,8 +10,9 @@ import (
 	"github.com/musterhq/muster/internal/model/validation"
 )
 
-// mapEnv maps the environment variables of a container. If Options.IgnoreUnsupported is set, a variable with an unsupported
-// source is dropped. It is not set to an empty value, because programs may treat empty and unset variables differently.
+// mapEnv maps the environment variables of a container. If Options.IgnoreUnsupported is set, a
+// variable with an unsupported source is dropped. It is not set to an empty value, because programs
+// may treat empty and unset variables differently.
 func mapEnv(m *Mapper, env *[]spec.EnvVar) {
 	var kept []spec.EnvVar
 	List(m, "env", env, func(m *Mapper, e *spec.EnvVar) {
@@ -65,8 +66,8 @@ func mapEnvFrom(m *Mapper, e *spec.EnvFrom) {
 	})
 }
 
-// mapConfigRef encodes or decodes a reference to a ConfigMap or Secret. The manifest field is named "configMap"+suffix or
-// "secret"+suffix.
+// mapConfigRef encodes or decodes a reference to a ConfigMap or Secret. The manifest field is named
+// "configMap"+suffix or "secret"+suffix.
 func mapConfigRef(m *Mapper, suffix string, kind *string, mapping func(*Mapper)) {
 	for _, k := range []string{spec.KindConfigMap, spec.KindSecret} {
 		if ref := m.objectIf(strings.ToLower(k[:1])+k[1:]+suffix, *kind == k); ref != nil {
@@ -89,7 +90,8 @@ func mapFieldRef(m *Mapper, fieldPath *string) {
 	missing := *fieldPath == ""
 	if ref.Field("apiVersion", &version) && version != "v1" {
 		ref.fail("apiVersion", validation.NotSupported, version, `supported values: "v1"`)
-		// Clear the path, so that validation does not report a second error for it. Validation knows only the paths of v1.
+		// Clear the path, so that validation does not report a second error for it. Validation
+		// knows only the paths of v1.
 		*fieldPath = ""
 	}
 	if missing {

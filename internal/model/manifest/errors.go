@@ -30,10 +30,12 @@ func (d *decoder) warn(path, message string) {
 	d.record(validation.FieldError{Path: path, Message: message, Warning: true})
 }
 
-// full reports whether the decoder has already listed MaxErrors errors and warnings for the document.
+// full reports whether the decoder has already listed MaxErrors errors and warnings for the
+// document.
 func (d *decoder) full() bool { return d.counts.listed == MaxErrors }
 
-// record adds an error or warning to the object. Beyond the limit MaxErrors, errors and warnings are only counted.
+// record adds an error or warning to the object. Beyond the limit MaxErrors, errors and warnings
+// are only counted.
 func (d *decoder) record(f validation.FieldError) {
 	d.object.failed = d.object.failed || !f.Warning
 	tooManyWarnings := f.Warning && d.counts.warnings == MaxErrors/2
@@ -56,7 +58,8 @@ func (d *decoder) record(f validation.FieldError) {
 	d.object.Errors = append(d.object.Errors, f)
 }
 
-// reportOmitted appends a final message to Object.Errors if errors or warnings were omitted because of MaxErrors.
+// reportOmitted appends a final message to Object.Errors if errors or warnings were omitted because
+// of MaxErrors.
 func (d *decoder) reportOmitted() {
 	if d.counts.omitted == 0 {
 		return
@@ -77,8 +80,8 @@ func (d *decoder) notBuilt(path string) {
 	}
 }
 
-// addValidationErrors records the errors that validation found. It skips warnings. It also skips an error if its field was
-// already rejected during decoding.
+// addValidationErrors records the errors that validation found. It skips warnings. It also skips an
+// error if its field was already rejected during decoding.
 func (d *decoder) addValidationErrors(found []validation.FieldError) {
 	fromDecoding := d.object.Errors
 	for _, f := range found {

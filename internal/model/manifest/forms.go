@@ -20,11 +20,13 @@ import (
 // Form converts the objects of one kind to and from Kubernetes manifests.
 type Form struct {
 	APIVersion, Kind string
-	// Check applies the kind's defaults to an object, validates it, and returns the errors and warnings.
+	// Check applies the kind's defaults to an object, validates it, and returns the errors and
+	// warnings.
 	Check func(spec.Object, spec.Options) []validation.FieldError
 
-	// schema is a struct type with all fields that a manifest may contain. It is Kubernetes' own type for the kind. For a kind that Kubernetes
-	// lacks, RegisterOwn builds the type from the mapping function.
+	// schema is a struct type with all fields that a manifest may contain. It is Kubernetes' own
+	// type for the kind. For a kind that Kubernetes lacks, RegisterOwn builds the type from the
+	// mapping function.
 	schema reflect.Type
 	// fields returns the support level of each field. It computes the table on its first call.
 	fields   func() fieldTable
@@ -35,12 +37,14 @@ type Form struct {
 // forms has one entry for each supported kind of manifest. It changes only during initialization.
 var forms []*Form
 
-// Register makes Decode accept manifests of the Kubernetes type K. It must be called during initialization.
+// Register makes Decode accept manifests of the Kubernetes type K. It must be called during
+// initialization.
 //
-// The mapping function declares the supported fields. The metadata fields are added automatically. If a manifest sets any other
-// field of K, Decode reports that field as "not built yet".
+// The mapping function declares the supported fields. The metadata fields are added automatically.
+// If a manifest sets any other field of K, Decode reports that field as "not built yet".
 //
-// The check function becomes Form.Check. Decode calls it with a copy of each object, and the coordinator calls it for each write.
+// The check function becomes Form.Check. Decode calls it with a copy of each object, and the
+// coordinator calls it for each write.
 func Register[K, T any, P interface {
 	*T
 	spec.Object
@@ -62,8 +66,9 @@ func Register[K, T any, P interface {
 	return form
 }
 
-// RegisterOwn is like Register, but for one of muster's own kinds (apiVersion muster.dev/v1). Kubernetes has no Go type for such a kind. So
-// the mapping function defines which fields exist and what types they have.
+// RegisterOwn is like Register, but for one of muster's own kinds (apiVersion muster.dev/v1).
+// Kubernetes has no Go type for such a kind. So the mapping function defines which fields exist and
+// what types they have.
 func RegisterOwn[T any, P interface {
 	*T
 	spec.Object
@@ -74,21 +79,24 @@ func RegisterOwn[T any, P interface {
 	return form
 }
 
-// maxNamePrefix limits the part of a generated name that comes from metadata.generateName. With the random suffix of 5 characters, the name
-// then has at most 63 characters, which is the limit of a DNS label.
+// maxNamePrefix limits the part of a generated name that comes from metadata.generateName. With the
+// random suffix of 5 characters, the name then has at most 63 characters, which is the limit of a
+// DNS label.
 const maxNamePrefix = 58
 
 // NameSuffix returns a random suffix for a generated name.
 func NameSuffix() string { return spec.NameSuffix(rand.Uint64()) }
 
-// Encode converts an object of kind f.Kind to a manifest. The result shares slices and maps with the object.
+// Encode converts an object of kind f.Kind to a manifest. The result shares slices and maps with
+// the object.
 func (f *Form) Encode(o spec.Object) JSON {
 	m := &Mapper{pass: &pass{quantities: o.ObjectMeta().Quantities}, object: JSON{"apiVersion": f.APIVersion, "kind": f.Kind}}
 	f.mapping(m, o)
 	return m.object
 }
 
-// decode checks a manifest, given both as JSON text and as parsed fields. If it has no errors, decode sets d.object.Value.
+// decode checks a manifest, given both as JSON text and as parsed fields. If it has no errors,
+// decode sets d.object.Value.
 func (f *Form) decode(d *decoder, text []byte, fields JSON) {
 	typed := reflect.New(f.schema).Interface()
 	if !d.unmarshalStrict(text, fields, typed) {
@@ -99,7 +107,8 @@ func (f *Form) decode(d *decoder, text []byte, fields JSON) {
 		d.addValidationErrors(f.Check(value, AnyHost))
 	}
 	if !d.object.Failed() {
-		// f.Check has added defaults to the value above. The result must not contain defaults, so decode the object a second time.
+		// f.Check has added defaults to the value above. The result must not contain defaults, so
+		// decode the object a second time.
 		d.object.Value = f.read(fields, &pass{decoder: discardErrors()})
 	}
 }
@@ -154,8 +163,9 @@ var (
 	EndpointsForm = Register[corev1.Endpoints]("v1", mapEndpoints, func(*spec.Endpoints, spec.Options) []validation.FieldError { return nil })
 )
 
-// withOptions builds the Form.Check function for a kind that contains a pod spec. Unlike in withDefaults, setDefaults can return errors,
-// and validate gets the options that come from the coordinator's flags.
+// withOptions builds the Form.Check function for a kind that contains a pod spec. Unlike in
+// withDefaults, setDefaults can return errors, and validate gets the options that come from the
+// coordinator's flags.
 func withOptions[T any](
 	setDefaults func(T) []validation.FieldError, validate func(T, spec.Options) []validation.FieldError,
 ) func(T, spec.Options) []validation.FieldError {

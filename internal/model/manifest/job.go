@@ -16,7 +16,8 @@ func mapJob(m *Mapper, j *spec.Job) {
 
 func mapJobSpec(m *Mapper, s *spec.JobSpec) {
 	mapPodTemplate(m.Object("template"), &s.Template)
-	// Kubernetes generates a Job's selector. muster needs no selector, because each pod names the Job as its owner.
+	// Kubernetes generates a Job's selector. muster needs no selector, because each pod names the
+	// Job as its owner.
 	m.Ignore("selector")
 	m.Field("parallelism", &s.Parallelism)
 	m.Field("completions", &s.Completions)

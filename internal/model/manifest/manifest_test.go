@@ -54,7 +54,8 @@ func lines(problems []validation.FieldError) []string {
 	return out
 }
 
-// For each testdata/NAME.yaml, NAME.golden lists the expected errors and the objects that would be stored.
+// For each testdata/NAME.yaml, NAME.golden lists the expected errors and the objects that would be
+// stored.
 func TestErrorsMatchGoldenFiles(t *testing.T) {
 	files, err := filepath.Glob("testdata/*.yaml")
 	if err != nil || len(files) == 0 {
@@ -271,8 +272,9 @@ func TestAliasesAreExpanded(t *testing.T) {
 	}
 }
 
-// leaves calls f for every leaf field in the type t. f receives the field's path and a setter for that field. The setter takes a
-// value of type t. It also creates the field's parents, with one item in each list.
+// leaves calls f for every leaf field in the type t. f receives the field's path and a setter for
+// that field. The setter takes a value of type t. It also creates the field's parents, with one
+// item in each list.
 func leaves(t reflect.Type, path string, depth int, f func(path string, fill func(reflect.Value))) {
 	switch {
 	case t == reflect.TypeFor[resource.Quantity](), t == reflect.TypeFor[intstr.IntOrString](), t == reflect.TypeFor[metav1.Time](),
@@ -347,8 +349,8 @@ func fillLeaf(v reflect.Value) {
 	}
 }
 
-// The test sets each field of the Kubernetes types in turn. Either the decoded object must change, or an error must name the
-// field or one of its parents.
+// The test sets each field of the Kubernetes types in turn. Either the decoded object must change,
+// or an error must name the field or one of its parents.
 func TestNoFieldIsDroppedSilently(t *testing.T) {
 	testenv.Slow(t, "converts every field of every kind")
 	for _, c := range forms {
@@ -365,7 +367,8 @@ func TestNoFieldIsDroppedSilently(t *testing.T) {
 						fill(v.Elem())
 						e, ok := reflect.TypeAssert[*corev1.Endpoints](v) //nolint:staticcheck // deprecated, but manifests use it
 						if ok && len(e.Subsets) > 0 {
-							// Add an address, because decoding drops the ports of a subset that has no addresses.
+							// Add an address, because decoding drops the ports of a subset that has
+							// no addresses.
 							e.Subsets[0].Addresses = append(e.Subsets[0].Addresses, corev1.EndpointAddress{})
 						}
 						d := newDecoder(Options{IgnoreUnsupported: ignore}, &Object{})
@@ -379,8 +382,8 @@ func TestNoFieldIsDroppedSilently(t *testing.T) {
 							return
 						}
 					}
-					// The field must affect the result. Compare with an object that has the same parent structs, but a zero value
-					// in this field.
+					// The field must affect the result. Compare with an object that has the same
+					// parent structs, but a zero value in this field.
 					defaultsToTrue := strings.HasSuffix(path, "spec.hostUsers") || strings.HasSuffix(path, "spec.enableServiceLinks")
 					if reflect.DeepEqual(got, convertWithZeroLeaf(convert, fill, c.schema)) && !defaultsToTrue {
 						t.Errorf("%s is dropped silently", path)
@@ -397,7 +400,8 @@ func TestNoFieldIsDroppedSilently(t *testing.T) {
 	}
 }
 
-// convertWithZeroLeaf converts an object whose tested field is zero. It calls fill first, so that the field's parent structs exist.
+// convertWithZeroLeaf converts an object whose tested field is zero. It calls fill first, so that
+// the field's parent structs exist.
 func convertWithZeroLeaf(
 	convert func(func(reflect.Value)) (any, []validation.FieldError), fill func(reflect.Value), root reflect.Type,
 ) any {
@@ -485,8 +489,8 @@ func TestPodUpdateErrorsUseKubernetesPaths(t *testing.T) {
 	}
 }
 
-// withValidFileKinds replaces the Kind fields in file volumes with valid values. An empty Kind and a non-empty Kind get different
-// values, so that the test can still detect a change.
+// withValidFileKinds replaces the Kind fields in file volumes with valid values. An empty Kind and
+// a non-empty Kind get different values, so that the test can still detect a change.
 func withValidFileKinds(volumes []spec.Volume) []spec.Volume {
 	for _, v := range volumes {
 		if v.Files == nil {
@@ -528,7 +532,8 @@ func TestClosestNameSuggestsTheIntendedField(t *testing.T) {
 	}
 }
 
-// FuzzDecode checks that Decode never panics, never returns a value for a failed object, and never drops an object silently.
+// FuzzDecode checks that Decode never panics, never returns a value for a failed object, and never
+// drops an object silently.
 func FuzzDecode(f *testing.F) {
 	files, _ := filepath.Glob("testdata/*.yaml")
 	for _, file := range files {

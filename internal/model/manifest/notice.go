@@ -7,8 +7,8 @@ import (
 	"github.com/musterhq/muster/internal/model/validation"
 )
 
-// NoticeForm converts notices to and from manifests. A notice announces a maintenance or an incident for a set of
-// checks. See docs/guides/maintenance.md for its fields.
+// NoticeForm converts notices to and from manifests. A notice announces a maintenance or an
+// incident for a set of checks. See docs/guides/maintenance.md for its fields.
 var NoticeForm = RegisterOwn("Notice", mapNotice, withDefaults(check.DefaultNotice, check.ValidateNotice))
 
 func mapNotice(m *Mapper, n *check.Notice) {

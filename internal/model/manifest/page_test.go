@@ -10,7 +10,8 @@ import (
 	"testing"
 )
 
-// These constants name the document that lists the supported fields, and the line at which its generated part begins.
+// These constants name the document that lists the supported fields, and the line at which its
+// generated part begins.
 const (
 	page = "../../../docs/reference/kubernetes.md"
 	mark = "<!-- What follows is generated: UPDATE_GOLDEN=1 go test ./internal/model/manifest -->\n"
@@ -22,7 +23,8 @@ var known = []*Form{
 	ServiceForm, EndpointsForm, ConfigMapForm, SecretForm, BudgetForm, ServiceAccountForm,
 }
 
-// row is one row of a table in docs/reference/kubernetes.md. It groups the fields of one struct by their level of support.
+// row is one row of a table in docs/reference/kubernetes.md. It groups the fields of one struct by
+// their level of support.
 type row struct {
 	path                       string
 	supported, warned, refused []string
@@ -58,7 +60,8 @@ func rows(t reflect.Type, path, pattern string, table fieldTable) []row {
 	return all
 }
 
-// below returns the table rows for one field and its nested fields. In the result, paths are relative to that field.
+// below returns the table rows for one field and its nested fields. In the result, paths are
+// relative to that field.
 func below(all []row, path string) (out []row) {
 	for _, r := range all {
 		if rest, ok := strings.CutPrefix(r.path, path); ok && (rest == "" || rest[0] == '.') {
@@ -159,8 +162,9 @@ func TestDocsListEveryField(t *testing.T) {
 	}
 }
 
-// supportOf looks up whether muster supports the manifest field at path, which must have no subfields. If a parent field is
-// marked as supported or ignored, its subfields inherit that. Other unlisted fields are unsupported.
+// supportOf looks up whether muster supports the manifest field at path, which must have no
+// subfields. If a parent field is marked as supported or ignored, its subfields inherit that. Other
+// unlisted fields are unsupported.
 //
 // The second result is false if the table wrongly says that the field has subfields.
 func supportOf(path string, table fieldTable) (fieldSupport, bool) {

@@ -17,8 +17,8 @@ import (
 	"github.com/musterhq/muster/internal/model/validation"
 )
 
-// cutJSON splits off the first object of a stream of JSON objects. If the text is not such a stream, it returns the whole text as
-// one document.
+// cutJSON splits off the first object of a stream of JSON objects. If the text is not such a
+// stream, it returns the whole text as one document.
 func cutJSON(text []byte) (doc, rest []byte) {
 	body := withoutSeparator(text)
 	values := json.NewDecoder(bytes.NewReader(body))
@@ -43,8 +43,8 @@ func withoutSeparator(doc []byte) []byte {
 // listKind matches a line such as "kind: List" in the output of "get -o yaml" and "get -o json".
 var listKind = regexp.MustCompile(`(?m)^ {0,4}"?kind"?: *"?\w*List"?,?\s*$`)
 
-// maxSize returns the size limit of a document. A List may be as large as MaxFile, because it can contain all objects of a
-// cluster. MaxDocument then applies to each item of the List.
+// maxSize returns the size limit of a document. A List may be as large as MaxFile, because it can
+// contain all objects of a cluster. MaxDocument then applies to each item of the List.
 func maxSize(doc []byte) int {
 	if len(doc) > MaxDocument && listKind.Match(doc) {
 		return MaxFile
@@ -67,10 +67,11 @@ func invalidUTF8Offset(data []byte) int {
 	return -1
 }
 
-// parse returns a document both as normalized JSON text and as a parsed value. It tries JSON before YAML if the document starts
-// with a brace or bracket, because YAML rejects some JSON escapes.
+// parse returns a document both as normalized JSON text and as a parsed value. It tries JSON before
+// YAML if the document starts with a brace or bracket, because YAML rejects some JSON escapes.
 //
-// The objects of muster's own kinds keep their spelling in the value; see spelling.go. The text may lack their scalars.
+// The objects of muster's own kinds keep their spelling in the value; see spelling.go. The text may
+// lack their scalars.
 func parse(doc []byte) (j []byte, v any, bad []validation.FieldError) {
 	invalid := func(message string) []validation.FieldError {
 		return []validation.FieldError{{Kind: validation.Invalid, Message: message}}
@@ -136,7 +137,8 @@ func parseYAML(doc []byte) (j []byte, v any, err error) {
 	return j, v, err
 }
 
-// hasLoneSurrogate reports whether a string in doc contains an unpaired UTF-16 surrogate escape. doc must be valid JSON.
+// hasLoneSurrogate reports whether a string in doc contains an unpaired UTF-16 surrogate escape.
+// doc must be valid JSON.
 func hasLoneSurrogate(doc []byte) bool {
 	half := func(escape []byte) rune { // parses the \uXXXX at the start of escape
 		n, _ := strconv.ParseUint(string(escape[2:6]), 16, 16)
@@ -164,9 +166,9 @@ func hasLoneSurrogate(doc []byte) bool {
 	}
 }
 
-// checkYAML returns an error message if doc is invalid, has extra text after its value, or is too large with its aliases
-// expanded. It returns "" otherwise. These checks are needed because the conversion to JSON ignores extra text and does not limit
-// the expanded size.
+// checkYAML returns an error message if doc is invalid, has extra text after its value, or is too
+// large with its aliases expanded. It returns "" otherwise. These checks are needed because the
+// conversion to JSON ignores extra text and does not limit the expanded size.
 func checkYAML(doc []byte) string {
 	values := goyaml.NewDecoder(bytes.NewReader(doc))
 	var v any
@@ -187,7 +189,8 @@ func checkYAML(doc []byte) string {
 	return ""
 }
 
-// fits subtracts the approximate size of v in bytes from *budget. It reports whether *budget was large enough.
+// fits subtracts the approximate size of v in bytes from *budget. It reports whether *budget was
+// large enough.
 func fits(v any, budget *int) bool {
 	*budget--
 	switch v := v.(type) {

@@ -78,8 +78,9 @@ func mapPodTerm(m *Mapper, t *spec.PodTerm) {
 	} else if t.AllNamespaces {
 		m.emit(JSON{"namespaceSelector": JSON{}})
 	}
-	// muster supports only an empty namespaceSelector, because its namespaces have no labels. Any other selector is an error, even with
-	// Options.IgnoreUnsupported. If muster ignored the selector, the term would match the wrong pods.
+	// muster supports only an empty namespaceSelector, because its namespaces have no labels. Any
+	// other selector is an error, even with Options.IgnoreUnsupported. If muster ignored the
+	// selector, the term would match the wrong pods.
 	if len(namespaces.MatchLabels)+len(namespaces.MatchExpressions) > 0 {
 		m.fail("namespaceSelector", validation.NotBuilt, nil, "only an empty selector, which selects all namespaces, is supported")
 	}

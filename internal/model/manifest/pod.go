@@ -30,7 +30,8 @@ func mapPodSpec(m *Mapper, s *spec.PodSpec) {
 	m.Field("hostIPC", &s.HostIPC)
 	m.Field("hostUsers", &s.HostUsers)
 	m.Field("nodeName", &s.NodeName)
-	// Reject an explicit zero here. Validation can't do that, because it treats zero as an unset field.
+	// Reject an explicit zero here. Validation can't do that, because it treats zero as an unset
+	// field.
 	if m.seconds("activeDeadlineSeconds", &s.ActiveDeadline) && m.object["activeDeadlineSeconds"] == int64(0) {
 		m.fail("activeDeadlineSeconds", validation.Invalid, 0, spec.DeadlineRange)
 	}
@@ -40,11 +41,13 @@ func mapPodSpec(m *Mapper, s *spec.PodSpec) {
 	if enable := !s.DisableServiceLinks; m.Field("enableServiceLinks", &enable) {
 		s.DisableServiceLinks = !enable
 	}
-	// The call of m.Field above omits the value false. Print it anyway, because an absent field would mean true.
+	// The call of m.Field above omits the value false. Print it anyway, because an absent field
+	// would mean true.
 	m.emit(JSON{"enableServiceLinks": false})
 	mapPullSecrets(m, &s.ImagePullSecrets)
 	m.Field("serviceAccountName", &s.ServiceAccountName)
-	// Decoding also accepts the deprecated field serviceAccount. As in Kubernetes, serviceAccountName wins if both are set.
+	// Decoding also accepts the deprecated field serviceAccount. As in Kubernetes,
+	// serviceAccountName wins if both are set.
 	var alias string
 	if m.Field("serviceAccount", &alias) && s.ServiceAccountName == "" {
 		s.ServiceAccountName = alias

@@ -7,8 +7,9 @@ import (
 	"k8s.io/apimachinery/pkg/api/resource"
 )
 
-// ParseReserved parses the entries of the kubelet's --system-reserved, such as "memory=1Gi". The keys of the result are "cpu" (in
-// thousandths of a core), "memory" (in bytes) and "pid". Other names, duplicates and negative amounts are errors.
+// ParseReserved parses the entries of the kubelet's --system-reserved, such as "memory=1Gi". The
+// keys of the result are "cpu" (in thousandths of a core), "memory" (in bytes) and "pid". Other
+// names, duplicates and negative amounts are errors.
 func ParseReserved(entries []string) (map[string]int64, error) {
 	amounts := map[string]int64{}
 	for _, entry := range entries {

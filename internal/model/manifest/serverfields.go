@@ -7,7 +7,8 @@ import (
 	"strings"
 )
 
-// serverPaths lists the fields that the coordinator sets. These fields appear in the output of "get -o yaml".
+// serverPaths lists the fields that the coordinator sets. These fields appear in the output of "get
+// -o yaml".
 var serverPaths = []string{
 	"metadata.uid", "metadata.resourceVersion", "metadata.creationTimestamp", "metadata.generation",
 	"metadata.deletionTimestamp", "metadata.deletionGracePeriodSeconds", "metadata.ownerReferences", "status",
@@ -20,12 +21,14 @@ type ServerField struct {
 	Value any
 }
 
-// takeServerFields removes the server-set fields from object and returns those with a value, in the order of serverPaths.
+// takeServerFields removes the server-set fields from object and returns those with a value, in the
+// order of serverPaths.
 func takeServerFields(object map[string]any) []ServerField {
 	paths := serverPaths
-	// As in Kubernetes, "get" shows a pod's current node in spec.nodeName, even if the scheduler chose that node. If a user applies that
-	// output, the pod must not become pinned to the node. "get" also writes a node that the scheduler chose to status.muster.chosenNode. So if
-	// both fields name the same node, treat spec.nodeName as a field that the server has set.
+	// As in Kubernetes, "get" shows a pod's current node in spec.nodeName, even if the scheduler
+	// chose that node. If a user applies that output, the pod must not become pinned to the node.
+	// "get" also writes a node that the scheduler chose to status.muster.chosenNode. So if both
+	// fields name the same node, treat spec.nodeName as a field that the server has set.
 	if node, _ := Lookup(object, "status.muster.chosenNode").(string); node != "" && Lookup(object, "spec.nodeName") == node {
 		paths = append(slices.Clip(paths), "spec.nodeName")
 	}
@@ -45,7 +48,8 @@ func takeServerFields(object map[string]any) []ServerField {
 	return taken
 }
 
-// normalize returns a deep copy of v by encoding it to JSON and decoding it again. All numbers become float64.
+// normalize returns a deep copy of v by encoding it to JSON and decoding it again. All numbers
+// become float64.
 func normalize(v any) any {
 	var plain any
 	if b, err := json.Marshal(v); err == nil {
@@ -54,7 +58,8 @@ func normalize(v any) any {
 	return plain
 }
 
-// WithoutServerFields returns a copy of an object in Kubernetes form, without the fields that the coordinator sets.
+// WithoutServerFields returns a copy of an object in Kubernetes form, without the fields that the
+// coordinator sets.
 func WithoutServerFields(object any) any {
 	plain := normalize(object)
 	if fields, ok := plain.(map[string]any); ok {

@@ -54,14 +54,15 @@ func mapServicePort(m *Mapper, p *spec.ServicePort) {
 	m.Field("nodePort", &p.NodePort)
 }
 
-// subset is a group of endpoints with the same ports. Kubernetes groups endpoints in this way, but spec.Endpoints has a single list.
+// subset is a group of endpoints with the same ports. Kubernetes groups endpoints in this way, but
+// spec.Endpoints has a single list.
 type subset struct {
 	ready, notReady []spec.Endpoint
 	ports           []spec.EndpointPort
 }
 
-// mapEndpoints maps an Endpoints object and also validates it. Validation errors need the manifest path of each endpoint, which
-// only this function knows.
+// mapEndpoints maps an Endpoints object and also validates it. Validation errors need the manifest
+// path of each endpoint, which only this function knows.
 func mapEndpoints(m *Mapper, e *spec.Endpoints) {
 	var addressPaths, portPaths []string
 	List(m, "subsets", new(groupByPorts(e.Endpoints)), func(m *Mapper, s *subset) {
@@ -108,7 +109,8 @@ func mapEndpointPort(m *Mapper, p *spec.EndpointPort) {
 	}
 }
 
-// groupByPorts groups the endpoints that have the same ports. The order of the groups is deterministic.
+// groupByPorts groups the endpoints that have the same ports. The order of the groups is
+// deterministic.
 func groupByPorts(endpoints []spec.Endpoint) (subsets []subset) {
 	byPorts := map[string]subset{}
 	for _, e := range endpoints {

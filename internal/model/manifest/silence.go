@@ -2,7 +2,8 @@ package manifest
 
 import "github.com/musterhq/muster/internal/model/silence"
 
-// SilenceForm converts silences to and from manifests. See docs/reference/alerts.md for their fields.
+// SilenceForm converts silences to and from manifests. See docs/reference/alerts.md for their
+// fields.
 var SilenceForm = RegisterOwn("Silence", mapSilence, withDefaults(silence.Default, silence.Validate))
 
 func mapSilence(m *Mapper, s *silence.Silence) {

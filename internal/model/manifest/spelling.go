@@ -16,11 +16,13 @@ import (
 	"github.com/musterhq/muster/internal/model/validation"
 )
 
-// Kubernetes' parser decides the type of a scalar without looking at its field. So "off" becomes false, 010 becomes 8, and 1.10 becomes
-// 1.1. Kubernetes' kinds must be read in that way, but muster's own kinds need not. This file reads them in two steps:
+// Kubernetes' parser decides the type of a scalar without looking at its field. So "off" becomes
+// false, 010 becomes 8, and 1.10 becomes 1.1. Kubernetes' kinds must be read in that way, but
+// muster's own kinds need not. This file reads them in two steps:
 //
 //  1. The parser keeps the spelling of each key, and of each scalar that is not a string.
-//  2. decoder.interpret decides by the type of the field what the spelling means. It refuses a spelling that has two plausible meanings.
+//  2. decoder.interpret decides by the type of the field what the spelling means. It refuses a
+//     spelling that has two plausible meanings.
 
 // ownAPIVersion is the apiVersion of the kinds that Kubernetes lacks.
 const ownAPIVersion = "muster.dev/v1"
@@ -34,7 +36,8 @@ type unquoted struct {
 
 func (u unquoted) String() string { return u.text }
 
-// unknownTag is a scalar with a YAML tag that has no meaning for muster, such as "!secret". Kubernetes' parser drops such a tag.
+// unknownTag is a scalar with a YAML tag that has no meaning for muster, such as "!secret".
+// Kubernetes' parser drops such a tag.
 type unknownTag string
 
 // asWritten is the reading that keeps the spelling.
@@ -53,8 +56,8 @@ func writtenValue(n *yamlv3.Node) (any, error) {
 	return unquoted{text: n.Value, value: value}, err
 }
 
-// parseOwnYAML returns the value of a document that checkYAML has accepted. The objects of muster's own kinds keep their spelling. The
-// result is nil if the document can't have such an object.
+// parseOwnYAML returns the value of a document that checkYAML has accepted. The objects of muster's
+// own kinds keep their spelling. The result is nil if the document can't have such an object.
 func parseOwnYAML(doc []byte) (any, error) {
 	if !bytes.Contains(doc, []byte(ownAPIVersion)) {
 		return nil, nil
@@ -76,8 +79,8 @@ func parseOwnYAML(doc []byte) (any, error) {
 	return list, nil
 }
 
-// keepJSONSpelling returns v, which is the value of the valid JSON text doc. In the objects of muster's own kinds, each number becomes
-// a json.Number.
+// keepJSONSpelling returns v, which is the value of the valid JSON text doc. In the objects of
+// muster's own kinds, each number becomes a json.Number.
 func keepJSONSpelling(v any, doc []byte) (any, error) {
 	numbers := json.NewDecoder(bytes.NewReader(doc))
 	numbers.UseNumber()
@@ -97,7 +100,8 @@ func isOwnObject(doc any) bool {
 	return Lookup(doc, "apiVersion") == ownAPIVersion && Lookup(doc, "items") == nil
 }
 
-// copyOwnItems replaces the items of muster's own kinds in a list. The parameter written is another reading of the same document.
+// copyOwnItems replaces the items of muster's own kinds in a list. The parameter written is another
+// reading of the same document.
 func copyOwnItems(list, written any) {
 	items, _ := Lookup(list, "items").([]any)
 	writtenItems, _ := Lookup(written, "items").([]any)
@@ -113,8 +117,9 @@ func copyOwnItems(list, written any) {
 	}
 }
 
-// interpret returns v as plain JSON, and records an error for each unclear spelling. It changes the maps and lists of v in place. t is the
-// type of the field at path. Wrong types and unknown fields are left to checkType.
+// interpret returns v as plain JSON, and records an error for each unclear spelling. It changes the
+// maps and lists of v in place. t is the type of the field at path. Wrong types and unknown fields
+// are left to checkType.
 func (d *decoder) interpret(path string, v any, t reflect.Type) any {
 	if t.Kind() == reflect.Pointer {
 		t = t.Elem()
@@ -147,7 +152,8 @@ func (d *decoder) interpret(path string, v any, t reflect.Type) any {
 	return v
 }
 
-// typeOfField returns the type of a struct's field by its JSON name. It returns the type any if there is no such field.
+// typeOfField returns the type of a struct's field by its JSON name. It returns the type any if
+// there is no such field.
 func typeOfField(t reflect.Type, name string) reflect.Type {
 	if t.Kind() == reflect.Struct {
 		for _, f := range jsonFields(t) {
@@ -167,8 +173,8 @@ func valueOfNumber(n json.Number) any {
 	return normalizeNumber(value)
 }
 
-// interpretItem is like interpret, for an item of a list or a value of a map. A field that is null is absent, but an item can't be
-// absent. Among strings, it would become the empty text.
+// interpretItem is like interpret, for an item of a list or a value of a map. A field that is null
+// is absent, but an item can't be absent. Among strings, it would become the empty text.
 func (d *decoder) interpretItem(path string, v any, t reflect.Type) any {
 	scalar, isUnquoted := v.(unquoted)
 	isYAMLNull := isUnquoted && scalar.value == nil
@@ -200,8 +206,8 @@ func (d *decoder) interpretScalar(path string, s unquoted, t reflect.Type) any {
 	return s.value
 }
 
-// mayBeText reports whether a spelling of null may be meant as a text in a field of the type t. Tools write an absent field only as
-// "null", as "~" or as nothing.
+// mayBeText reports whether a spelling of null may be meant as a text in a field of the type t.
+// Tools write an absent field only as "null", as "~" or as nothing.
 func mayBeText(null string, t reflect.Type) bool {
 	if t == reflect.TypeFor[headerText]() {
 		return null != ""
@@ -212,8 +218,9 @@ func mayBeText(null string, t reflect.Type) bool {
 // decimal matches the numbers that package jsonassert compares by their value.
 var decimal = regexp.MustCompile(`^[-+]?(\d+\.?\d*|\.\d+)([eE][-+]?\d+)?$`)
 
-// interpretOperand returns the text that the user wrote. The assertion compares a string with that text, and any other JSON value with the
-// text's value as JSON. So it refuses a text that YAML gives a value and JSON does not, such as "True" or "0x1F".
+// interpretOperand returns the text that the user wrote. The assertion compares a string with that
+// text, and any other JSON value with the text's value as JSON. So it refuses a text that YAML
+// gives a value and JSON does not, such as "True" or "0x1F".
 func (d *decoder) interpretOperand(path string, s unquoted) string {
 	_, isBool := s.value.(bool)
 	isBoolKeyword := strings.EqualFold(s.text, "true") || strings.EqualFold(s.text, "false")

@@ -49,7 +49,8 @@ func placesOf(p place) (places []place) {
 	return places
 }
 
-// The test compares with the same manifest in a spelling that has only one meaning. New fields are included automatically.
+// The test compares with the same manifest in a spelling that has only one meaning. New fields are
+// included automatically.
 func TestEachFieldReadsASpellingAsMeantOrNamesItself(t *testing.T) {
 	testenv.Slow(t, "decodes thousands of manifests")
 	numbers := map[string]string{"010": "10", "+010": "10", "0_10": "10", "0x1F": "31", "1_000": "1000", "1e3": "1000", "2.0": "2"}

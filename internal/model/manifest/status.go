@@ -7,7 +7,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// This file encodes the data that only servers write: statuses, nodes and events. Fields that Kubernetes lacks go into status.muster.
+// This file encodes the data that only servers write: statuses, nodes and events. Fields that
+// Kubernetes lacks go into status.muster.
 
 // PodState is the part of a pod that the coordinator and the agent write.
 type PodState struct {
@@ -22,8 +23,9 @@ func EncodePod(p *spec.Pod, state *PodState) JSON {
 	s := &state.Status
 	own := WithOptional(JSON{"failover": state.Class}, JSON{"epoch": state.Epoch, "fence": state.Status.Fence})
 	if p.Spec.NodeName == "" {
-		// Record that the scheduler chose the node, and not the user. If the user applies this output again, takeServerFields reads this field
-		// and removes spec.nodeName. Otherwise the pod would become pinned to the node.
+		// Record that the scheduler chose the node, and not the user. If the user applies this
+		// output again, takeServerFields reads this field and removes spec.nodeName. Otherwise the
+		// pod would become pinned to the node.
 		WithOptional(own, JSON{"chosenNode": state.Node})
 	}
 	status := nonEmpty(JSON{
@@ -144,7 +146,8 @@ func (n *NodeState) conditions() []spec.Condition {
 	case spec.VerdictReady:
 		all[0].Status = spec.ConditionTrue
 	case spec.VerdictPartitioned:
-		// Other nodes can't reach this node, but its agent still reports to the coordinator. So Ready is False, and not Unknown.
+		// Other nodes can't reach this node, but its agent still reports to the coordinator. So
+		// Ready is False, and not Unknown.
 		all[0].Status = spec.ConditionFalse
 	}
 	if n.Info.ShuttingDown {

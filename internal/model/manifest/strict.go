@@ -18,8 +18,9 @@ import (
 	"github.com/musterhq/muster/internal/model/validation"
 )
 
-// unmarshalStrict unmarshals the JSON text j into target. v must be the parsed form of j. Each unknown field or wrong type is
-// recorded as an error. The result is false if target could not be filled.
+// unmarshalStrict unmarshals the JSON text j into target. v must be the parsed form of j. Each
+// unknown field or wrong type is recorded as an error. The result is false if target could not be
+// filled.
 func (d *decoder) unmarshalStrict(j []byte, v map[string]any, target any) bool {
 	before := *d.counts
 	if !d.checkType("", v, reflect.TypeOf(target).Elem()) {
@@ -30,7 +31,8 @@ func (d *decoder) unmarshalStrict(j []byte, v map[string]any, target any) bool {
 		d.add("", validation.Invalid, nil, err.Error())
 		return false
 	}
-	// The messages of checkType are clearer than those of the JSON decoder. Report the decoder's errors only if checkType found no error.
+	// The messages of checkType are clearer than those of the JSON decoder. Report the decoder's
+	// errors only if checkType found no error.
 	if *d.counts == before {
 		for _, err := range strict {
 			d.add("", validation.Invalid, nil, err.Error())
@@ -41,14 +43,15 @@ func (d *decoder) unmarshalStrict(j []byte, v map[string]any, target any) bool {
 
 var unmarshaler = reflect.TypeFor[json.Unmarshaler]()
 
-// quantityPattern limits the number of digits in a quantity and in its exponent. Without this limit, parsing a quantity could
-// take very long.
+// quantityPattern limits the number of digits in a quantity and in its exponent. Without this
+// limit, parsing a quantity could take very long.
 var quantityPattern = regexp.MustCompile(`^[+-]?[0-9.]{1,40}([numkMGTPE]|[KMGTPE]i|[eE][+-]?[0-9]{1,2})?$`)
 
 // aNumber and aString are the JSON types for which checkType has special messages.
 const aNumber, aString = "a number", "a string"
 
-// checkType records an error for each part of the JSON value v that does not match type t. It returns false if unmarshaling would fail.
+// checkType records an error for each part of the JSON value v that does not match type t. It
+// returns false if unmarshaling would fail.
 func (d *decoder) checkType(path string, v any, t reflect.Type) bool {
 	if v == nil {
 		return true
@@ -145,7 +148,8 @@ func (d *decoder) checkType(path string, v any, t reflect.Type) bool {
 	return ok
 }
 
-// checkBase64 reports whether v is a base64 string, and records an error if it is not. The error omits the value, which may be secret.
+// checkBase64 reports whether v is a base64 string, and records an error if it is not. The error
+// omits the value, which may be secret.
 func (d *decoder) checkBase64(path string, v any) bool {
 	text, is := v.(string)
 	if is {
@@ -171,8 +175,8 @@ func unmarshalError(t reflect.Type, err error) string {
 	return err.Error()
 }
 
-// describe returns the value to show in an error message, and the name of the value's JSON type. For objects and lists, the
-// returned value is nil.
+// describe returns the value to show in an error message, and the name of the value's JSON type.
+// For objects and lists, the returned value is nil.
 func describe(v any) (value any, typeName string) {
 	switch v := v.(type) {
 	case map[string]any:
@@ -211,7 +215,8 @@ type field struct {
 // jsonFieldCache caches the result of jsonFields for each type.
 var jsonFieldCache sync.Map
 
-// jsonFields returns the fields of a struct with their JSON names. It includes the fields of inlined structs.
+// jsonFields returns the fields of a struct with their JSON names. It includes the fields of
+// inlined structs.
 func jsonFields(t reflect.Type) (fields []field) {
 	if cached, ok := jsonFieldCache.Load(t); ok {
 		return cached.([]field)
@@ -252,11 +257,13 @@ func closestName(name string, known []string) string {
 		}
 		n := editDistance(strings.ToLower(name), strings.ToLower(k))
 		if len(name) >= 3 && strings.HasPrefix(strings.ToLower(k), strings.ToLower(name)) {
-			// The user wrote only the start of a known name. Count that as one typo, even if many letters are missing.
+			// The user wrote only the start of a known name. Count that as one typo, even if many
+			// letters are missing.
 			n = min(n, 1)
 		}
 		if len(name) >= 5 && strings.HasSuffix(strings.ToLower(k), strings.ToLower(name)) {
-			// The user wrote only the end of a known name, such as "headers" for "httpHeaders". Count that as at most two typos.
+			// The user wrote only the end of a known name, such as "headers" for "httpHeaders".
+			// Count that as at most two typos.
 			n = min(n, 2)
 		}
 		if n < threshold && n < min(len(k), len(name)) {
@@ -266,8 +273,8 @@ func closestName(name string, known []string) string {
 	return best
 }
 
-// editDistance counts the insertions, deletions, replacements and swaps of adjacent letters that turn a into b. It returns 64 if
-// a name is longer than 64 bytes.
+// editDistance counts the insertions, deletions, replacements and swaps of adjacent letters that
+// turn a into b. It returns 64 if a name is longer than 64 bytes.
 func editDistance(a, b string) int {
 	if len(a) > 64 || len(b) > 64 {
 		return 64

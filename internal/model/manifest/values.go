@@ -16,7 +16,8 @@ import (
 	"github.com/musterhq/muster/internal/model/validation"
 )
 
-// This file maps the values that several kinds share: metadata, selectors, durations, ports and quantities.
+// This file maps the values that several kinds share: metadata, selectors, durations, ports and
+// quantities.
 
 // ignoredMetadata lists the metadata that only a server may set.
 const ignoredMetadata = "creationTimestamp deletionGracePeriodSeconds deletionTimestamp generation managedFields resourceVersion " +
@@ -54,7 +55,8 @@ func mapSelector(m *Mapper, s *spec.Selector) {
 	})
 }
 
-// timestamp returns t in RFC 3339, or nil for the zero time. Unlike Kubernetes, it keeps fractions of a second.
+// timestamp returns t in RFC 3339, or nil for the zero time. Unlike Kubernetes, it keeps fractions
+// of a second.
 func timestamp(t time.Time) any {
 	if t.IsZero() {
 		return nil
@@ -62,12 +64,13 @@ func timestamp(t time.Time) any {
 	return t.UTC().Format(time.RFC3339Nano)
 }
 
-// wholeSeconds rounds d up to whole seconds. The timings of probes can have fractions of a second. These fractions are not lost, because
-// the manifest also has the exact values in the annotation spec.AnnotationProbeOverride.
+// wholeSeconds rounds d up to whole seconds. The timings of probes can have fractions of a second.
+// These fractions are not lost, because the manifest also has the exact values in the annotation
+// spec.AnnotationProbeOverride.
 func wholeSeconds(d time.Duration) int64 { return int64(math.Ceil(d.Seconds())) }
 
-// seconds is like Field, but maps a duration to a number of whole seconds. It rejects numbers that do not fit in 32 bits, because
-// they could overflow a Duration.
+// seconds is like Field, but maps a duration to a number of whole seconds. It rejects numbers that
+// do not fit in 32 bits, because they could overflow a Duration.
 func (m *Mapper) seconds(name string, d *time.Duration) (decoded bool) {
 	n := wholeSeconds(*d)
 	if !m.Field(name, &n) {
@@ -81,7 +84,8 @@ func (m *Mapper) seconds(name string, d *time.Duration) (decoded bool) {
 	return true
 }
 
-// optionalSeconds is like Mapper.seconds, but distinguishes 0 from an absent field. *p is nil if the field is absent.
+// optionalSeconds is like Mapper.seconds, but distinguishes 0 from an absent field. *p is nil if
+// the field is absent.
 func (m *Mapper) optionalSeconds(name string, p **time.Duration) {
 	if d := ptr.Deref(*p, 0); m.seconds(name, &d) {
 		*p = &d
@@ -90,8 +94,9 @@ func (m *Mapper) optionalSeconds(name string, p **time.Duration) {
 	}
 }
 
-// choice converts between the bool *p and a manifest field that has two valid strings. The parameter "yes" is the string for true, and the
-// parameter "no" is the string for false. False is the default, so encoding omits the field in that case.
+// choice converts between the bool *p and a manifest field that has two valid strings. The
+// parameter "yes" is the string for true, and the parameter "no" is the string for false. False is
+// the default, so encoding omits the field in that case.
 func (m *Mapper) choice(name string, p *bool, yes, no string) {
 	if text := ""; m.Field(name, &text) {
 		*p = text == yes
@@ -138,8 +143,8 @@ const (
 	maxMemory   = 1 << 50
 )
 
-// amount returns q in units of the given scale, rounded up. If q is negative or above the limit, amount records an error for the
-// named field and returns 0.
+// amount returns q in units of the given scale, rounded up. If q is negative or above the limit,
+// amount records an error for the named field and returns 0.
 func (m *Mapper) amount(name string, q resource.Quantity, scale resource.Scale, limit int64) int64 {
 	switch {
 	case q.Sign() < 0:
@@ -156,14 +161,16 @@ func (m *Mapper) amount(name string, q resource.Quantity, scale resource.Scale, 
 	return n
 }
 
-// quantity formats the number n as a Kubernetes quantity, such as "64Mi". It is the inverse of Mapper.amount. Like Kubernetes, it keeps the
-// kind of suffix that the original manifest used. It returns "" for zero.
+// quantity formats the number n as a Kubernetes quantity, such as "64Mi". It is the inverse of
+// Mapper.amount. Like Kubernetes, it keeps the kind of suffix that the original manifest used. It
+// returns "" for zero.
 func (p *pass) quantity(n int64, scale resource.Scale) string {
 	if n == 0 {
 		return ""
 	}
 	for _, text := range p.quantities {
-		// A client of the API can store any text in this list. Skip texts that could take very long to parse.
+		// A client of the API can store any text in this list. Skip texts that could take very long
+		// to parse.
 		if len(text) > maxQuantity || strings.ContainsAny(text, "eE") {
 			continue
 		}
@@ -174,7 +181,8 @@ func (p *pass) quantity(n int64, scale resource.Scale) string {
 	return shortest(n, scale)
 }
 
-// maxQuantity is the length in bytes of the longest text that pass.quantity parses. The canonical form of every quantity is shorter.
+// maxQuantity is the length in bytes of the longest text that pass.quantity parses. The canonical
+// form of every quantity is shorter.
 const maxQuantity = 32
 
 func shortest(n int64, scale resource.Scale) string {

@@ -19,7 +19,8 @@ func mapMount(m *Mapper, v *spec.Mount) {
 
 func mapVolume(m *Mapper, v *spec.Volume) {
 	m.Field("name", &v.Name)
-	// Kubernetes validates the sources in this order. Use the same order, so that an error names the same field.
+	// Kubernetes validates the sources in this order. Use the same order, so that an error names
+	// the same field.
 	sources := []string{"emptyDir", "hostPath", "secret", "persistentVolumeClaim", "downwardAPI", "configMap", "projected"}
 	for i, source := range sources {
 		if m.has(source) && m.count(sources[:i]...) > 0 {
@@ -67,7 +68,8 @@ func mapEmptyDir(m *Mapper, e *spec.EmptyDir) {
 	}
 }
 
-// mapFiles converts between f and a volume in a manifest, such as a configMap volume. A projected volume has a list of sources.
+// mapFiles converts between f and a volume in a manifest, such as a configMap volume. A projected
+// volume has a list of sources.
 // For any other volume, f.Sources has exactly one item.
 func mapFiles(m *Mapper, f *spec.Files) {
 	if m.Field("defaultMode", &f.DefaultMode) && f.DefaultMode == 0 {

@@ -13,15 +13,15 @@ import (
 
 var mergeKey = regexp.MustCompile(`<<\s*:`)
 
-// yamlToJSON converts a document that checkYAML has accepted. Duplicate keys are errors. However, a mapping may override a key
-// that it inherits through the merge key "<<".
+// yamlToJSON converts a document that checkYAML has accepted. Duplicate keys are errors. However, a
+// mapping may override a key that it inherits through the merge key "<<".
 func yamlToJSON(doc []byte) ([]byte, error) {
 	j, err := yaml.YAMLToJSONStrict(doc)
 	if err == nil || !mergeKey.Match(doc) {
 		return j, err
 	}
-	// Kubernetes' YAML parser reports a duplicate key if a mapping overrides a key that it inherits through "<<". So try again with
-	// another parser.
+	// Kubernetes' YAML parser reports a duplicate key if a mapping overrides a key that it inherits
+	// through "<<". So try again with another parser.
 	v, err := asKubernetes.read(doc)
 	if err != nil {
 		return nil, err
@@ -35,7 +35,8 @@ type reading struct {
 	value func(*yamlv3.Node) (any, error)
 }
 
-// asKubernetes reads scalars in the same way as Kubernetes. For example, an unquoted "yes" is a boolean, and a date is a string.
+// asKubernetes reads scalars in the same way as Kubernetes. For example, an unquoted "yes" is a
+// boolean, and a date is a string.
 var asKubernetes = reading{key: kubernetesKey, value: kubernetesValue}
 
 func kubernetesKey(n *yamlv3.Node) (string, error) {
@@ -55,8 +56,8 @@ func kubernetesValue(n *yamlv3.Node) (v any, err error) {
 	return normalizeNumber(v), err
 }
 
-// normalizeNumber gives a number the type that it has in parsed JSON. A whole number becomes an int64 if it fits, and any other number
-// becomes a float64. Other values stay unchanged.
+// normalizeNumber gives a number the type that it has in parsed JSON. A whole number becomes an
+// int64 if it fits, and any other number becomes a float64. Other values stay unchanged.
 func normalizeNumber(v any) any {
 	switch v := v.(type) {
 	case int:
@@ -71,7 +72,8 @@ func normalizeNumber(v any) any {
 	return v
 }
 
-// read returns the value of a document that checkYAML has accepted. Its mappings have the type JSON.
+// read returns the value of a document that checkYAML has accepted. Its mappings have the type
+// JSON.
 func (r reading) read(doc []byte) (any, error) {
 	var root yamlv3.Node
 	if err := yamlv3.Unmarshal(doc, &root); err != nil || len(root.Content) == 0 {
@@ -105,8 +107,10 @@ func (r reading) resolve(n *yamlv3.Node) (v any, err error) {
 	}
 }
 
-// resolveMapping returns the value of a YAML mapping with its merge keys ("<<") applied, as in https://yaml.org/type/merge.html.
-// The mapping's own keys override merged keys. If several merged mappings have the same key, the first mapping wins.
+// resolveMapping returns the value of a YAML mapping with its merge keys ("<<") applied, as in
+// https://yaml.org/type/merge.html.
+// The mapping's own keys override merged keys. If several merged mappings have the same key, the
+// first mapping wins.
 func (r reading) resolveMapping(n *yamlv3.Node) (JSON, error) {
 	out := JSON{}
 	var merged []any

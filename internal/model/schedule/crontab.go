@@ -12,10 +12,12 @@ import (
 // SearchLimit is how far ahead Crontab.Next searches.
 const SearchLimit = searchYears * 366 * day
 
-// searchYears limits the search for the next time, as in Kubernetes. It is long enough to find the next 29 February.
+// searchYears limits the search for the next time, as in Kubernetes. It is long enough to find the
+// next 29 February.
 const searchYears = 5
 
-// maxCrontabBytes limits the text of a schedule. A list of all values of all fields needs less than half of it.
+// maxCrontabBytes limits the text of a schedule. A list of all values of all fields needs less than
+// half of it.
 const maxCrontabBytes = 1024
 
 // macros has the five fields for each macro.
@@ -24,17 +26,20 @@ var macros = map[string]string{
 	"@daily": "0 0 * * *", "@midnight": "0 0 * * *", "@hourly": "0 * * * *",
 }
 
-// Crontab is a parsed schedule in the dialect of Debian's cron, with the additions "L" and "#" of Healthchecks.
+// Crontab is a parsed schedule in the dialect of Debian's cron, with the additions "L" and "#" of
+// Healthchecks.
 type Crontab struct {
 	minute, hour, date, month, weekday field
-	// needsBothDays is true if a day must match both the day of the month and the weekday. Otherwise one match is enough.
+	// needsBothDays is true if a day must match both the day of the month and the weekday.
+	// Otherwise one match is enough.
 	needsBothDays bool
 }
 
-// ParseCrontab reads the five time fields of a crontab line, or a macro such as "@daily". docs/reference/schedules.md has the syntax. An
-// error about one field names that field.
+// ParseCrontab reads the five time fields of a crontab line, or a macro such as "@daily".
+// docs/reference/schedules.md has the syntax. An error about one field names that field.
 //
-// It also accepts two forms that Debian's cron does not run: "22-2" wraps around, and "5/15" ends at the last value of its field.
+// It also accepts two forms that Debian's cron does not run: "22-2" wraps around, and "5/15" ends
+// at the last value of its field.
 func ParseCrontab(expression string) (Crontab, error) {
 	expression = strings.TrimSpace(expression)
 	if strings.Contains(expression, "TZ=") {
@@ -59,13 +64,15 @@ func ParseCrontab(expression string) (Crontab, error) {
 		}
 		*f = parsed
 	}
-	// Debian's cron looks only at the first character. So "*/2" counts as a star, and "1,*" does not.
+	// Debian's cron looks only at the first character. So "*/2" counts as a star, and "1,*" does
+	// not.
 	c.needsBothDays = strings.HasPrefix(c.date.text, "*") || strings.HasPrefix(c.weekday.text, "*")
 	return c, nil
 }
 
-// ValidateCrontab parses the schedule of a push check or a notice, and returns it with its error or its warning. The parameter "at" is the
-// field path for these. After an error, the Crontab is not usable.
+// ValidateCrontab parses the schedule of a push check or a notice, and returns it with its error or
+// its warning. The parameter "at" is the field path for these. After an error, the Crontab is not
+// usable.
 func ValidateCrontab(at, expression string) (Crontab, validation.List) {
 	var errs validation.List
 	if len(expression) > maxCrontabBytes {
@@ -86,11 +93,12 @@ func (c *Crontab) fields() [len(units)]*field {
 	return [...]*field{&c.minute, &c.hour, &c.date, &c.month, &c.weekday}
 }
 
-// Next returns the first time after t at which every cron program runs the job. If there is none within SearchLimit, it returns t plus
-// SearchLimit.
+// Next returns the first time after t at which every cron program runs the job. If there is none
+// within SearchLimit, it returns t plus SearchLimit.
 //
-// When the clocks of the zone go back, some local times occur twice. Next returns only the first occurrence. When the clocks go forward,
-// some local times do not occur at all. Next skips a scheduled time in that gap.
+// When the clocks of the zone go back, some local times occur twice. Next returns only the first
+// occurrence. When the clocks go forward, some local times do not occur at all. Next skips a
+// scheduled time in that gap.
 func (c *Crontab) Next(t time.Time, zone *time.Location) time.Time {
 	limit := t.Add(SearchLimit)
 	for clock := c.nextMatch(readClock(t, zone)); !clock.IsZero() && clock.Before(limit); clock = c.nextMatch(clock) {
@@ -103,13 +111,15 @@ func (c *Crontab) Next(t time.Time, zone *time.Location) time.Time {
 	return limit
 }
 
-// Timetable returns a function that finds the first time after t at which Debian's cron runs the job. That time is zero if there is none
-// within five years.
+// Timetable returns a function that finds the first time after t at which Debian's cron runs the
+// job. That time is zero if there is none within five years.
 //
-// It differs from Next only when the clocks change. A schedule with a fixed hour and minute still runs exactly once on such a day. A
-// schedule with a star in the hour or minute runs whenever the clock shows a matching time.
+// It differs from Next only when the clocks change. A schedule with a fixed hour and minute still
+// runs exactly once on such a day. A schedule with a star in the hour or minute runs whenever the
+// clock shows a matching time.
 //
-// Debian's cron counts only a star at the start of these fields. Timetable also counts one as in "5,*/20", like the function Timetable.
+// Debian's cron counts only a star at the start of these fields. Timetable also counts one as in
+// "5,*/20", like the function Timetable.
 func (c *Crontab) Timetable(zone *time.Location) func(t time.Time) time.Time {
 	if strings.Contains(c.minute.text, "*") || strings.Contains(c.hour.text, "*") {
 		return intervalTimetable(c.nextMatch, zone)
@@ -117,7 +127,8 @@ func (c *Crontab) Timetable(zone *time.Location) func(t time.Time) time.Time {
 	return fixedTimetable(c.nextMatch, zone)
 }
 
-// HasDay reports whether any day of the calendar matches the schedule. For example, it is false for 30 February.
+// HasDay reports whether any day of the calendar matches the schedule. For example, it is false for
+// 30 February.
 func (c *Crontab) HasDay() bool {
 	// Within these 28 years, each date falls on each weekday.
 	for date := time.Date(2000, 1, 1, 0, 0, 0, 0, time.UTC); date.Year() < 2028; date = date.Add(day) {
@@ -149,7 +160,8 @@ func (c *Crontab) nextMatch(t time.Time) time.Time {
 	return time.Time{}
 }
 
-// matchesDay reports whether the schedule has times on the day of t. The location of t must have a fixed offset from UTC.
+// matchesDay reports whether the schedule has times on the day of t. The location of t must have a
+// fixed offset from UTC.
 func (c *Crontab) matchesDay(t time.Time) bool {
 	_, month, date := t.Date()
 	if !c.month.values.has(int(month)) {

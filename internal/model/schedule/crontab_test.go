@@ -43,8 +43,9 @@ func mustParse(t rapid.TB, expression string) *Crontab {
 	return &c
 }
 
-// The times of "L" and "#" are those of cronsim 2.6, the library of Healthchecks. Debian's cron 3.0pl1-162 refuses "L". It accepts "3#1",
-// but ignores the rest of the field from "#" on, and so runs the job every Wednesday (get_list in its entry.c).
+// The times of "L" and "#" are those of cronsim 2.6, the library of Healthchecks. Debian's cron
+// 3.0pl1-162 refuses "L". It accepts "3#1", but ignores the rest of the field from "#" on, and so
+// runs the job every Wednesday (get_list in its entry.c).
 func TestCrontabSelectsTheDays(t *testing.T) {
 	for fields, want := range map[string]string{
 		"* * 3#1":          "01-05 02-02 03-01 04-05",
@@ -102,7 +103,8 @@ func TestCronJobRefusesTheAdditionsAndNamesTheField(t *testing.T) {
 	}
 }
 
-// drawSchedule returns a random schedule that is usually valid. The function change gets each item, and can replace it.
+// drawSchedule returns a random schedule that is usually valid. The function change gets each item,
+// and can replace it.
 func drawSchedule(t *rapid.T, change func(u *unit, item string) string) string {
 	var words []string
 	for _, u := range units {
@@ -130,7 +132,8 @@ func drawSchedule(t *rapid.T, change func(u *unit, item string) string) string {
 	return strings.Join(words, " ")
 }
 
-// wantSameTimes compares two timetables around a change of the clocks, and on the days of the next year.
+// wantSameTimes compares two timetables around a change of the clocks, and on the days of the next
+// year.
 func wantSameTimes(t *rapid.T, change time.Time, got, want func(time.Time) time.Time) {
 	t.Helper()
 	compare := func(at time.Time) {

@@ -27,7 +27,8 @@ func (s set) list() []int {
 	return numbers
 }
 
-// items returns the set as items of a field, such as "1-31/2", or "0" and "5-6". All cron programs read these items in the same way.
+// items returns the set as items of a field, such as "1-31/2", or "0" and "5-6". All cron programs
+// read these items in the same way.
 func (s set) items() []string {
 	numbers := s.list()
 	if step := commonStep(numbers); step > 1 {
@@ -49,7 +50,8 @@ func (s set) items() []string {
 	return items
 }
 
-// commonStep returns the distance between three or more evenly spaced numbers. For all other lists, it returns 0.
+// commonStep returns the distance between three or more evenly spaced numbers. For all other lists,
+// it returns 0.
 func commonStep(numbers []int) int {
 	if len(numbers) < 3 {
 		return 0
@@ -104,9 +106,11 @@ type field struct {
 	lastDate bool
 	// lastWeekdays has the weekdays of the items such as "5L".
 	lastWeekdays set
-	// nthWeekdays has the weekdays of the items such as "3#1". The index is the number after "#", minus 1.
+	// nthWeekdays has the weekdays of the items such as "3#1". The index is the number after "#",
+	// minus 1.
 	nthWeekdays [maxWeeks]set
-	// plainItems has the items of a minute, an hour or a month, written so that all cron programs read them in the same way.
+	// plainItems has the items of a minute, an hour or a month, written so that all cron programs
+	// read them in the same way.
 	plainItems []string
 	// disputes describes how other cron programs differ from muster about the items.
 	disputes []string
@@ -168,7 +172,8 @@ func (u *unit) addItem(f *field, item string) error {
 	return nil
 }
 
-// valueRange is an item such as "5", "1-5", "*/2" or "5/15". If last is less than first, the range wraps around, as in "22-2".
+// valueRange is an item such as "5", "1-5", "*/2" or "5/15". If last is less than first, the range
+// wraps around, as in "22-2".
 type valueRange struct {
 	first, last, step int
 	// isStar is true if the item begins with "*".
@@ -185,7 +190,8 @@ func (u *unit) parseRange(item string) (r valueRange, err error) {
 		if !isNumber || step == 0 {
 			return r, errors.New(`the step after "/" must be a number above 0`)
 		}
-		// All steps above the largest value have the same effect. The limit prevents an overflow in expand.
+		// All steps above the largest value have the same effect. The limit prevents an overflow in
+		// expand.
 		r.step = min(step, 64)
 	}
 	if bounds == "*" {
@@ -238,7 +244,8 @@ func (u *unit) count() int { return u.last - u.first + 1 }
 // all returns all values of the field.
 func (u *unit) all() set { return span(u.first, u.last) }
 
-// setOf returns the set with only the value n. A number above the last value wraps around, so the weekday 7 becomes 0.
+// setOf returns the set with only the value n. A number above the last value wraps around, so the
+// weekday 7 becomes 0.
 func (u *unit) setOf(n int) set { return 1 << (u.first + (n-u.first)%u.count()) }
 
 func (u *unit) expand(r valueRange) set {

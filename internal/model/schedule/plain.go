@@ -6,9 +6,11 @@ import (
 	"strings"
 )
 
-// This file finds the schedules that cron programs read differently. It compares Debian's cron 3.0pl1, BusyBox 1.35 and Kubernetes.
+// This file finds the schedules that cron programs read differently. It compares Debian's cron
+// 3.0pl1, BusyBox 1.35 and Kubernetes.
 
-// disputeAbout describes how another cron program differs from muster about an item. It returns "" if all programs agree.
+// disputeAbout describes how another cron program differs from muster about an item. It returns ""
+// if all programs agree.
 func (u *unit) disputeAbout(r valueRange) string {
 	switch {
 	case r.last < r.first:
@@ -24,10 +26,12 @@ func (u *unit) disputeAbout(r valueRange) string {
 	return ""
 }
 
-// warning returns a text for the user if cron programs read the schedule differently, or if both day fields are set. Otherwise it returns
-// "". If another text has the same times and needs no warning, the warning offers that text.
+// warning returns a text for the user if cron programs read the schedule differently, or if both
+// day fields are set. Otherwise it returns "". If another text has the same times and needs no
+// warning, the warning offers that text.
 //
-// "L" and "#" get no warning here, because they matter only if another program must read the schedule too; see HasAdditions.
+// "L" and "#" get no warning here, because they matter only if another program must read the
+// schedule too; see HasAdditions.
 func (c *Crontab) warning() string {
 	var reasons []string
 	for _, f := range c.fields() {
@@ -54,8 +58,8 @@ func (c *Crontab) warning() string {
 	return warning + `; for a day such as the first Wednesday of the month, use the weekday 3#1 and the day of the month *`
 }
 
-// HasAdditions reports whether the schedule has "L" or "#". Debian's cron lacks them, but does not always refuse them
-// (findings/cron-nth-weekday.sh).
+// HasAdditions reports whether the schedule has "L" or "#". Debian's cron lacks them, but does not
+// always refuse them (findings/cron-nth-weekday.sh).
 func (c *Crontab) HasAdditions() bool {
 	hasNthWeekday := c.weekday.nthWeekdays != [maxWeeks]set{}
 	return c.date.lastDate || c.weekday.lastWeekdays != 0 || hasNthWeekday
@@ -69,7 +73,8 @@ func (c *Crontab) describeDayRule() string {
 	return "both day fields are set, so a day needs to match only one of them"
 }
 
-// withOneDayField returns day fields that select the same days, and of which at least one is "*". It reports false if there are none.
+// withOneDayField returns day fields that select the same days, and of which at least one is "*".
+// It reports false if there are none.
 func (c *Crontab) withOneDayField() (dates, weekdays string, ok bool) {
 	hasAllDates := c.date.values == dateUnit.all()
 	hasAllWeekdays := c.weekday.values == weekdayUnit.all()
@@ -85,8 +90,8 @@ func (c *Crontab) withOneDayField() (dates, weekdays string, ok bool) {
 	}
 }
 
-// asNthWeekdays returns a weekday field with "#" that selects the same days on its own. It reports false if there is none. For example,
-// the days that match both "*/100,1-7" and "3" are "3#1".
+// asNthWeekdays returns a weekday field with "#" that selects the same days on its own. It reports
+// false if there is none. For example, the days that match both "*/100,1-7" and "3" are "3#1".
 func (c *Crontab) asNthWeekdays() (weekdays string, ok bool) {
 	if !c.needsBothDays || c.HasAdditions() {
 		return "", false
@@ -106,7 +111,8 @@ func (c *Crontab) asNthWeekdays() (weekdays string, ok bool) {
 	return nth.listDays(), true
 }
 
-// listDays returns the text of a day field without stars, and without items that cron programs read differently.
+// listDays returns the text of a day field without stars, and without items that cron programs read
+// differently.
 func (f *field) listDays() string {
 	items := f.values.items()
 	if f.lastDate {
@@ -123,8 +129,8 @@ func (f *field) listDays() string {
 	return strings.Join(items, ",")
 }
 
-// lineWith returns the schedule with other day fields. It keeps the stars in the minute and the hour, because they determine the times
-// when the clocks change.
+// lineWith returns the schedule with other day fields. It keeps the stars in the minute and the
+// hour, because they determine the times when the clocks change.
 func (c *Crontab) lineWith(dates, weekdays string) string {
 	plain := func(f *field) string { return strings.Join(f.plainItems, ",") }
 	return strings.Join([]string{plain(&c.minute), plain(&c.hour), dates, plain(&c.month), weekdays}, " ")

@@ -19,9 +19,11 @@ func offeredForm(warning string) string {
 	return match[1]
 }
 
-// BusyBox 1.35 (ParseField and FixDayDow in its miscutils/crond.c) runs "*/2" on even days of the month, but in odd months. It reads the
-// weekday 7 as every day, wraps "22-2" around, and reads "5/15" as 5. It ignores a weekday field that has all days, even without a star.
-// Debian's cron 3.0pl1-162 (get_range in its entry.c) accepts "22-2" but never runs it, and refuses "5/15".
+// BusyBox 1.35 (ParseField and FixDayDow in its miscutils/crond.c) runs "*/2" on even days of the
+// month, but in odd months. It reads the weekday 7 as every day, wraps "22-2" around, and reads
+// "5/15" as 5. It ignores a weekday field that has all days, even without a star.
+// Debian's cron 3.0pl1-162 (get_range in its entry.c) accepts "22-2" but never runs it, and refuses
+// "5/15".
 func TestScheduleThatCronsReadDifferentlyGetsAWarning(t *testing.T) {
 	for _, c := range []struct{ expression, reason, plain string }{
 		{"0 0 */2 * *", "from 0", "0 0 1-31/2 * *"},

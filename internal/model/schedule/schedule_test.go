@@ -11,7 +11,8 @@ import (
 	"github.com/musterhq/muster/internal/model/schedule/scheduletest"
 )
 
-// robfig/cron v3.0.1 alone (SpecSchedule.Next in its spec.go) omits a skipped time, and returns a repeated time twice.
+// robfig/cron v3.0.1 alone (SpecSchedule.Next in its spec.go) omits a skipped time, and returns a
+// repeated time twice.
 func TestAFixedTimeRunsOnceWhenTheClocksChange(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		change := scheduletest.DrawClockChange(t)
@@ -24,7 +25,8 @@ func TestAFixedTimeRunsOnceWhenTheClocksChange(t *testing.T) {
 		clock := func(at time.Time) time.Time {
 			return time.Date(at.Year(), at.Month(), at.Day(), at.Hour(), at.Minute(), 0, 0, time.UTC)
 		}
-		// The reference is a person who watches the clock, and waits for one reading after the other.
+		// The reference is a person who watches the clock, and waits for one reading after the
+		// other.
 		start := change.Add(-4 * time.Hour)
 		awaited := plain.Next(clock(start))
 		for at := start; at.Before(change.Add(4 * time.Hour)); {

@@ -14,9 +14,11 @@ import (
 )
 
 const (
-	// maxMatchers limits the matchers of a silence. maxText limits the name and the value of each, in bytes.
+	// maxMatchers limits the matchers of a silence. maxText limits the name and the value of each,
+	// in bytes.
 	maxMatchers, maxText = 32, 1 << 10
-	// maxInstructions limits the compiled size of a silence's patterns together. A short pattern with repetitions can be huge.
+	// maxInstructions limits the compiled size of a silence's patterns together. A short pattern
+	// with repetitions can be huge.
 	maxInstructions = 4000
 )
 
@@ -43,20 +45,23 @@ func ForCheck(check spec.ObjectName) []Matcher {
 	return []Matcher{{"namespace", Equal, check.Namespace}, {"check", Equal, check.Name}}
 }
 
-// ForNode returns the matchers for the alerts about a node, about the coordinator that is lost with it, and about its targets in checks
-// with eachNode. The alerts about pods belong to their workloads.
+// ForNode returns the matchers for the alerts about a node, about the coordinator that is lost with
+// it, and about its targets in checks with eachNode. The alerts about pods belong to their
+// workloads.
 func ForNode(node string) []Matcher {
 	return []Matcher{{"node", Equal, node}}
 }
 
-// ForWorkload returns the matchers for the alerts about a workload and its pods. kind is spelled as in manifests, such as "Deployment".
+// ForWorkload returns the matchers for the alerts about a workload and its pods. kind is spelled as
+// in manifests, such as "Deployment".
 // A pod without an owner is its own workload, and the Jobs of a CronJob belong to the CronJob.
 func ForWorkload(kind string, workload spec.ObjectName) []Matcher {
 	return []Matcher{{"namespace", Equal, workload.Namespace}, {"kind", Equal, kind}, {"workload", Equal, workload.Name}}
 }
 
-// ForSelector returns the matchers for a selector of labels. They apply to all labels of an alert's check, and to the alert's own labels,
-// in all namespaces. A label with an empty value counts as missing. It fails if a silence can't have these matchers.
+// ForSelector returns the matchers for a selector of labels. They apply to all labels of an alert's
+// check, and to the alert's own labels, in all namespaces. A label with an empty value counts as
+// missing. It fails if a silence can't have these matchers.
 func ForSelector(selector spec.Selector) ([]Matcher, error) {
 	var matchers []Matcher
 	for _, key := range slices.Sorted(maps.Keys(selector.Labels)) {
@@ -108,7 +113,8 @@ type condition struct {
 	pattern *regexp.Regexp
 }
 
-// Compile returns the filter for matchers whose defaults have been applied. It fails if a pattern is invalid.
+// Compile returns the filter for matchers whose defaults have been applied. It fails if a pattern
+// is invalid.
 func Compile(matchers []Matcher) (Filter, error) {
 	filter := make(Filter, len(matchers))
 	for i, m := range matchers {
@@ -144,13 +150,15 @@ func (c condition) accepts(value string) bool {
 	return (value == c.Value) == (c.MatchType == Equal)
 }
 
-// typicalValues has values of the labels that all alerts have. A matcher that accepts all values of its label excludes almost nothing.
+// typicalValues has values of the labels that all alerts have. A matcher that accepts all values of
+// its label excludes almost nothing.
 var typicalValues = map[string][]string{
 	"alertname": {"CheckDown", "CheckWarning", "NodeLost", "StoreAlmostFull", "WorkloadUnavailable"},
 	"severity":  {"critical", "warning"},
 }
 
-// selects reports whether a condition keeps its silence from matching everything. As in Alertmanager, it must refuse a missing label.
+// selects reports whether a condition keeps its silence from matching everything. As in
+// Alertmanager, it must refuse a missing label.
 func (c condition) selects() bool {
 	if c.accepts("") {
 		return false
@@ -159,7 +167,8 @@ func (c condition) selects() bool {
 	return !isUniversal || slices.ContainsFunc(values, func(value string) bool { return !c.accepts(value) })
 }
 
-// ValidateMatchers validates matchers whose defaults have been applied. The errors are at the given path, or below it.
+// ValidateMatchers validates matchers whose defaults have been applied. The errors are at the given
+// path, or below it.
 func ValidateMatchers(path string, matchers []Matcher) (errs validation.List) {
 	if len(matchers) == 0 {
 		errs.Add(path, validation.Required, nil, "at least one matcher")
@@ -203,7 +212,8 @@ func validateMatcher(path string, m Matcher) (instructions int, errs validation.
 	if !m.hasPattern() {
 		return 0, errs
 	}
-	// The pattern is parsed without its anchors. Otherwise one such as "a)|(.*" could escape from them.
+	// The pattern is parsed without its anchors. Otherwise one such as "a)|(.*" could escape from
+	// them.
 	parsed, err := syntax.Parse(m.Value, syntax.Perl)
 	if err != nil {
 		errs.Add(path+".value", validation.Invalid, m.Value, err.Error())

@@ -1,4 +1,5 @@
-// Package silence has the kind Silence, which stops the messages of alerts; see docs/reference/alerts.md. It has no clock and no I/O.
+// Package silence has the kind Silence, which stops the messages of alerts; see
+// docs/reference/alerts.md. It has no clock and no I/O.
 package silence
 
 import (
@@ -16,7 +17,8 @@ const (
 	MaxDuration = 30 * 24 * time.Hour
 	// AcknowledgementDuration is the longest time for which an acknowledgement lasts.
 	AcknowledgementDuration = 24 * time.Hour
-	// MaxSilences limits the silences of a cluster. Acknowledgements have a separate limit of the same size.
+	// MaxSilences limits the silences of a cluster. Acknowledgements have a separate limit of the
+	// same size.
 	MaxSilences = 1000
 	// maxReason limits a reason, in bytes.
 	maxReason = 1 << 10
@@ -28,7 +30,8 @@ type Silence struct {
 	Spec Spec
 }
 
-// Spec is the desired state of a Silence. The API's message SilenceSpec has the defaults and bounds.
+// Spec is the desired state of a Silence. The API's message SilenceSpec has the defaults and
+// bounds.
 type Spec struct {
 	Matchers []Matcher
 	Reason   string
@@ -45,7 +48,8 @@ type Acknowledgement struct {
 	AlertID, Title string
 }
 
-// AcknowledgementName returns the name of the silence that acknowledges an alert. Each alert has only one, so the first of two users wins.
+// AcknowledgementName returns the name of the silence that acknowledges an alert. Each alert has
+// only one, so the first of two users wins.
 func AcknowledgementName(alertID string) string { return "ack-" + alertID }
 
 // acknowledgementName matches all results of AcknowledgementName.
@@ -54,7 +58,8 @@ var acknowledgementName = regexp.MustCompile(`^ack-[0-9a-f]{16}$`)
 // identifyingLabels are the labels that an acknowledgement shows as its matchers.
 var identifyingLabels = []string{"alertname", "namespace", "check", "instance", "kind", "workload", "node", "coordinator"}
 
-// NewAcknowledgement returns the silence with which a user takes an alert. Its matchers only describe the alert, and the ID selects it.
+// NewAcknowledgement returns the silence with which a user takes an alert. Its matchers only
+// describe the alert, and the ID selects it.
 func NewAcknowledgement(alert Acknowledgement, labels map[string]string, user, reason string, now time.Time) *Silence {
 	s := &Silence{
 		Meta: spec.Meta{Name: AcknowledgementName(alert.AlertID), CreateTime: now, Generation: 1},
@@ -84,7 +89,8 @@ func Default(s *Silence) {
 	}
 }
 
-// Validate validates a silence that a user writes, after its defaults have been applied. [ValidateEnd] has the rules that need the time.
+// Validate validates a silence that a user writes, after its defaults have been applied.
+// [ValidateEnd] has the rules that need the time.
 func Validate(s *Silence) []validation.FieldError {
 	meta := s.Meta
 	meta.Namespace = "default" // a silence has none, but ValidateMeta requires one
@@ -120,7 +126,8 @@ func ValidateEnd(s *Silence, now time.Time) (errs validation.List) {
 	return errs
 }
 
-// ValidateReason validates the reason of a silence or an acknowledgement. The errors have the given path.
+// ValidateReason validates the reason of a silence or an acknowledgement. The errors have the given
+// path.
 func ValidateReason(path, reason string) (errs validation.List) {
 	if len(reason) > maxReason {
 		errs.Add(path, validation.TooLong, nil, fmt.Sprintf("at most %d bytes", maxReason))

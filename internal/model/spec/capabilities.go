@@ -8,7 +8,8 @@ import (
 	"github.com/musterhq/muster/internal/model/validation"
 )
 
-// capabilityNames lists the Linux capabilities without the CAP_ prefix, indexed by their numbers in linux/capability.h.
+// capabilityNames lists the Linux capabilities without the CAP_ prefix, indexed by their numbers in
+// linux/capability.h.
 var capabilityNames = []string{
 	"CHOWN", "DAC_OVERRIDE", "DAC_READ_SEARCH", "FOWNER", "FSETID", "KILL", "SETGID", "SETUID", "SETPCAP", "LINUX_IMMUTABLE",
 	"NET_BIND_SERVICE", "NET_BROADCAST", "NET_ADMIN", "NET_RAW", "IPC_LOCK", "IPC_OWNER", "SYS_MODULE", "SYS_RAWIO", "SYS_CHROOT",
@@ -23,7 +24,8 @@ const allCapabilities = "ALL"
 // CapabilitySet is a bit mask in which bit n represents capability number n.
 type CapabilitySet uint64
 
-// CapabilitiesOf converts names to a set, and "ALL" to the full set. It skips unknown names, which validation rejects.
+// CapabilitiesOf converts names to a set, and "ALL" to the full set. It skips unknown names, which
+// validation rejects.
 func CapabilitiesOf(names []string) (set CapabilitySet) {
 	for _, name := range names {
 		if name == allCapabilities {
@@ -36,8 +38,9 @@ func CapabilitiesOf(names []string) (set CapabilitySet) {
 	return set
 }
 
-// EffectiveCapabilities returns a container's capability bounding set. It starts with DefaultCapabilities, and first handles the
-// wildcard "ALL" in both lists. It then applies the rest of the add list, and finally the rest of the drop list.
+// EffectiveCapabilities returns a container's capability bounding set. It starts with
+// DefaultCapabilities, and first handles the wildcard "ALL" in both lists. It then applies the rest
+// of the add list, and finally the rest of the drop list.
 func EffectiveCapabilities(add, drop []string) CapabilitySet {
 	set := CapabilitiesOf(DefaultCapabilities)
 	if slices.Contains(add, allCapabilities) {

@@ -1,7 +1,8 @@
 package spec
 
-// Capability says what the build of an agent or a coordinator can do. Each number includes all lower ones. Version 0.1.0 reports no
-// number, and so has 0. The leader uses a new feature only when the servers that need it have reported its number.
+// Capability says what the build of an agent or a coordinator can do. Each number includes all
+// lower ones. Version 0.1.0 reports no number, and so has 0. The leader uses a new feature only
+// when the servers that need it have reported its number.
 type Capability int32
 
 const (

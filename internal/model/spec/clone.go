@@ -5,8 +5,9 @@ import (
 	"time"
 )
 
-// deepCopier declares the deep copy functions that goverter generates in clone_gen.go. A copy preserves the difference between nil and
-// empty slices and maps, because TemplateHash gives different hashes for nil and empty values.
+// deepCopier declares the deep copy functions that goverter generates in clone_gen.go. A copy
+// preserves the difference between nil and empty slices and maps, because TemplateHash gives
+// different hashes for nil and empty values.
 //
 // goverter:converter
 // goverter:name generatedCopier

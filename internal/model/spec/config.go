@@ -29,7 +29,8 @@ type ConfigMap struct {
 	Immutable bool
 }
 
-// Secret contains values that are encrypted in the store and sent only to the nodes whose pods use them.
+// Secret contains values that are encrypted in the store and sent only to the nodes whose pods use
+// them.
 type Secret struct {
 	Meta
 	// Data is limited to 512 KiB.
@@ -38,15 +39,17 @@ type Secret struct {
 	Type string
 	// Immutable prevents changes to the data. It cannot be reset to false.
 	Immutable bool
-	// Unreadable is an error message if the stored Secret could not be decrypted. Data is then nil. This field is never stored.
+	// Unreadable is an error message if the stored Secret could not be decrypted. Data is then nil.
+	// This field is never stored.
 	Unreadable string
 }
 
-// AnnotationUnreadable explains to clients why the data of a ConfigMap or Secret cannot be read. It is never stored.
+// AnnotationUnreadable explains to clients why the data of a ConfigMap or Secret cannot be read. It
+// is never stored.
 const AnnotationUnreadable = "muster.dev/unreadable"
 
-// Unreadable returns an error message if the ConfigMap could not be read from the store, and "" otherwise. An unreadable
-// ConfigMap has no data.
+// Unreadable returns an error message if the ConfigMap could not be read from the store, and ""
+// otherwise. An unreadable ConfigMap has no data.
 func (m *ConfigMap) Unreadable() string { return m.Annotations[AnnotationUnreadable] }
 
 // ConfigKey names a ConfigMap or Secret.
@@ -59,11 +62,12 @@ type ConfigKey struct {
 // String formats the key as in "ConfigMap default/web".
 func (k ConfigKey) String() string { return k.Kind + " " + k.Namespace + "/" + k.Name }
 
-// maxConfigBytes limits the data of a ConfigMap or Secret. Kubernetes allows twice as much, but such an object would leave no
-// room for other writes in a store transaction.
+// maxConfigBytes limits the data of a ConfigMap or Secret. Kubernetes allows twice as much, but
+// such an object would leave no room for other writes in a store transaction.
 const maxConfigBytes = 512 << 10
 
-// Values merges Data and Binary into a new map. The caller may modify the map, but not the byte slices.
+// Values merges Data and Binary into a new map. The caller may modify the map, but not the byte
+// slices.
 func (m *ConfigMap) Values() map[string][]byte {
 	all := make(map[string][]byte, len(m.Data)+len(m.Binary))
 	for k, v := range m.Data {
@@ -148,7 +152,8 @@ func validateConfigSize(size int) validation.List {
 	return errs
 }
 
-// CheckConfigKey returns the reason why s is not a valid key of a ConfigMap or Secret, or "" if it is valid.
+// CheckConfigKey returns the reason why s is not a valid key of a ConfigMap or Secret, or "" if it
+// is valid.
 func CheckConfigKey(s string) string {
 	switch {
 	case len(s) > 253:
@@ -202,17 +207,20 @@ type KeyRef struct {
 
 // ResourceRef refers to a container's resource request or limit.
 type ResourceRef struct {
-	// Container is the container's name. A downward API volume must set it. For an environment variable, the default is the
-	// container that declares the variable.
+	// Container is the container's name. A downward API volume must set it. For an environment
+	// variable, the default is the container that declares the variable.
 	Container string `json:"Container"`
 	// Resource is "limits." or "requests.", followed by cpu, memory or ephemeral-storage.
 	Resource string `json:"Resource"`
-	// DivisorMilli is the unit in which the container sees the request or limit: the amount is divided by this unit, and rounded up.
-	// DivisorMilli is in thousandths of a core or of a byte. The value 0 means 1000, which is one core or one byte.
+	// DivisorMilli is the unit in which the container sees the request or limit: the amount is
+	// divided by this unit, and rounded up.
+	// DivisorMilli is in thousandths of a core or of a byte. The value 0 means 1000, which is one
+	// core or one byte.
 	DivisorMilli int64 `json:"DivisorMilli"`
 }
 
-// EnvFrom imports all keys of a ConfigMap or Secret in the pod's namespace as environment variables.
+// EnvFrom imports all keys of a ConfigMap or Secret in the pod's namespace as environment
+// variables.
 type EnvFrom struct {
 	// Prefix is prepended to each key.
 	Prefix string `json:"Prefix"`
@@ -231,18 +239,21 @@ const (
 	FilesProjected   = "projected"
 )
 
-// DefaultFileMode is the default mode of the files in a configMap, secret, downwardAPI or projected volume.
+// DefaultFileMode is the default mode of the files in a configMap, secret, downwardAPI or projected
+// volume.
 const DefaultFileMode = 0o644
 
-// Files is a volume whose content comes from ConfigMaps, Secrets or the downward API. It is updated atomically when a source changes.
+// Files is a volume whose content comes from ConfigMaps, Secrets or the downward API. It is updated
+// atomically when a source changes.
 type Files struct {
-	// Kind is FilesConfigMap, FilesSecret, FilesDownwardAPI or FilesProjected. A projected volume may have several sources. Any
-	// other volume has exactly one source, which has the same kind as the volume.
+	// Kind is FilesConfigMap, FilesSecret, FilesDownwardAPI or FilesProjected. A projected volume
+	// may have several sources. Any other volume has exactly one source, which has the same kind as
+	// the volume.
 	Kind string `json:"Kind"`
 	// DefaultMode is the mode of the files, between 0 and 0777. A value of 0 means DefaultFileMode.
 	DefaultMode int32 `json:"DefaultMode"`
-	// ZeroMode is true if the files have the mode 0. DefaultMode can't express that mode, because 0 there means DefaultFileMode. If
-	// ZeroMode is true, defaulting sets DefaultMode to 0.
+	// ZeroMode is true if the files have the mode 0. DefaultMode can't express that mode, because 0
+	// there means DefaultFileMode. If ZeroMode is true, defaulting sets DefaultMode to 0.
 	ZeroMode bool `json:"ZeroMode,omitzero"`
 	// Sources is limited to 64 entries.
 	Sources []FileSource `json:"Sources"`
@@ -254,10 +265,11 @@ type FileSource struct {
 	Kind string `json:"Kind"`
 	// Name is the name of the ConfigMap or Secret.
 	Name string `json:"Name"`
-	// Optional allows the ConfigMap or Secret to be missing. Keys listed in Items may then be missing too.
+	// Optional allows the ConfigMap or Secret to be missing. Keys listed in Items may then be
+	// missing too.
 	Optional bool `json:"Optional"`
-	// Items lists up to 1,000 files to create. For a ConfigMap or Secret, an empty list means one file per key. For the downward
-	// API, it means no files.
+	// Items lists up to 1,000 files to create. For a ConfigMap or Secret, an empty list means one
+	// file per key. For the downward API, it means no files.
 	Items []FileItem `json:"Items"`
 }
 
@@ -296,7 +308,8 @@ func (s *FileSource) configKind() string {
 	return ""
 }
 
-// Object identifies the ConfigMap or Secret that s reads in the given namespace. It returns false if s reads the downward API.
+// Object identifies the ConfigMap or Secret that s reads in the given namespace. It returns false
+// if s reads the downward API.
 func (s *FileSource) Object(namespace string) (ConfigKey, bool) {
 	kind := s.configKind()
 	return ConfigKey{Kind: kind, Namespace: namespace, Name: s.Name}, kind != ""
@@ -306,7 +319,8 @@ func (s *FileSource) Object(namespace string) (ConfigKey, bool) {
 func (p *Pod) Configs() []ConfigKey {
 	seen := map[ConfigKey]bool{}
 	for _, name := range p.Spec.ImagePullSecrets {
-		// As in Kubernetes, validation accepts invalid names in this list. No Secret can have such a name, so skip it.
+		// As in Kubernetes, validation accepts invalid names in this list. No Secret can have such
+		// a name, so skip it.
 		if validation.CheckSubdomain(name) == "" {
 			seen[ConfigKey{KindSecret, p.Namespace, name}] = true
 		}
@@ -369,7 +383,8 @@ func validateKeyRef(at string, r *KeyRef) validation.List {
 	return errs
 }
 
-// validateResourceRef validates a resourceFieldRef. The container name is optional in an environment variable, but required in a volume.
+// validateResourceRef validates a resourceFieldRef. The container name is optional in an
+// environment variable, but required in a volume.
 func validateResourceRef(at string, r *ResourceRef, inContainer bool) validation.List {
 	at += ".resourceFieldRef"
 	var validDivisors []int64

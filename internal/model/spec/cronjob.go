@@ -39,12 +39,13 @@ type CronJobSpec struct {
 	// TimeZone is a name such as "Europe/Berlin". Empty means UTC.
 	TimeZone          string
 	ConcurrencyPolicy ConcurrencyPolicy
-	// StartingDeadline is how long after its scheduled time a run may still start. If it is nil, a run may start until the next run is due.
+	// StartingDeadline is how long after its scheduled time a run may still start. If it is nil, a
+	// run may start until the next run is due.
 	StartingDeadline *time.Duration
 	// Suspend stops the CronJob from creating Jobs. Jobs that already exist keep running.
 	Suspend bool
-	// SuccessfulJobsHistoryLimit is the number of successful Jobs to keep, by default 3. FailedJobsHistoryLimit is
-	// the number of failed Jobs to keep, by default 1.
+	// SuccessfulJobsHistoryLimit is the number of successful Jobs to keep, by default 3.
+	// FailedJobsHistoryLimit is the number of failed Jobs to keep, by default 1.
 	SuccessfulJobsHistoryLimit, FailedJobsHistoryLimit *int32
 	JobTemplate                                        JobTemplate
 }
@@ -58,8 +59,9 @@ type JobTemplate struct {
 // ConcurrencyPolicy says what happens if a run is due while an earlier Job has not finished.
 type ConcurrencyPolicy string
 
-// AllowConcurrent, the default, runs the new Job while the earlier Job is still running. ForbidConcurrent waits until the earlier Job has
-// finished. ReplaceConcurrent deletes the earlier Job.
+// AllowConcurrent, the default, runs the new Job while the earlier Job is still running.
+// ForbidConcurrent waits until the earlier Job has finished. ReplaceConcurrent deletes the earlier
+// Job.
 const (
 	AllowConcurrent   ConcurrencyPolicy = "Allow"
 	ForbidConcurrent  ConcurrencyPolicy = "Forbid"
@@ -70,27 +72,31 @@ const (
 type CronJobStatus struct {
 	// Active has the sorted names of the Jobs that have not finished.
 	Active []string
-	// LastScheduleTime is when the latest Job was due. LastSuccessfulTime is when a Job last completed.
+	// LastScheduleTime is when the latest Job was due. LastSuccessfulTime is when a Job last
+	// completed.
 	LastScheduleTime, LastSuccessfulTime time.Time
-	// Waiting tells the user why the CronJob can't make progress, and how to fix that. It is empty if nothing blocks the CronJob.
+	// Waiting tells the user why the CronJob can't make progress, and how to fix that. It is empty
+	// if nothing blocks the CronJob.
 	Waiting string
 	// ObservedSchedule is the schedule and time zone that the leader has last seen.
 	ObservedSchedule string
-	// SkippedUntil is the time at which a run was last skipped, or at which the schedule last changed. A run that was due at or before this
-	// time never starts.
+	// SkippedUntil is the time at which a run was last skipped, or at which the schedule last
+	// changed. A run that was due at or before this time never starts.
 	SkippedUntil time.Time
-	// MissedSince is the start of the current period in which runs have been due, but no pod has started for them. The alert about missed runs
-	// uses this time. It is zero while the CronJob is suspended, and while a Job runs.
+	// MissedSince is the start of the current period in which runs have been due, but no pod has
+	// started for them. The alert about missed runs uses this time. It is zero while the CronJob is
+	// suspended, and while a Job runs.
 	MissedSince time.Time
-	// Suspended is the value of Spec.Suspend that the leader has last seen. If only this field is true, the CronJob has just been resumed.
+	// Suspended is the value of Spec.Suspend that the leader has last seen. If only this field is
+	// true, the CronJob has just been resumed.
 	Suspended bool
 }
 
 // AnnotationScheduledTime has the time at which a CronJob's Job was due, in RFC 3339.
 const AnnotationScheduledTime = "batch.kubernetes.io/cronjob-scheduled-timestamp"
 
-// maxCronJobName limits the name of a CronJob. The name of each Job is this name plus a suffix, and must still fit into a label. Kubernetes
-// has the same limit.
+// maxCronJobName limits the name of a CronJob. The name of each Job is this name plus a suffix, and
+// must still fit into a label. Kubernetes has the same limit.
 const maxCronJobName = 52
 
 // NewJob returns a Job from the template, without an owner and without defaults.
@@ -102,7 +108,8 @@ func (j *CronJob) NewJob(name string) *Job {
 	return job
 }
 
-// Timetable returns a function that finds the first time of the schedule after t; see schedule.Timetable.
+// Timetable returns a function that finds the first time of the schedule after t; see
+// schedule.Timetable.
 func (s *CronJobSpec) Timetable() func(t time.Time) time.Time {
 	return schedule.Timetable(s.Schedule, s.TimeZone)
 }
@@ -125,8 +132,8 @@ func ValidateCronJob(j *CronJob, opts Options) []validation.FieldError {
 		errs.Add("metadata.name", validation.Invalid, j.Name, fmt.Sprintf("must be no more than %d characters", maxCronJobName))
 	}
 	if len(errs) == 0 {
-		// The name of each Job ends in the time at which the Job is due, in minutes since 1970. That number has eight digits,
-		// so validate an example name of the same length.
+		// The name of each Job ends in the time at which the Job is due, in minutes since 1970.
+		// That number has eight digits, so validate an example name of the same length.
 		errs = append(errs, validateIndexedHostName(&j.Meta, j.Name+"-30000000", &s.JobTemplate.Spec)...)
 	}
 	errs = append(errs, validateJobSpec("spec.jobTemplate.spec", &j.Meta, &s.JobTemplate.Spec, opts)...)

@@ -29,7 +29,8 @@ func (d *DaemonSet) WithStatus(status any) Workload {
 	return &out
 }
 
-// DaemonSetSpec is the desired state of a DaemonSet. Selector, MinReady and RevisionHistoryLimit are as in DeploymentSpec.
+// DaemonSetSpec is the desired state of a DaemonSet. Selector, MinReady and RevisionHistoryLimit
+// are as in DeploymentSpec.
 type DaemonSetSpec struct {
 	Selector             Selector
 	Template             PodTemplate
@@ -40,27 +41,34 @@ type DaemonSetSpec struct {
 
 // DaemonSetUpdateStrategy defines how a DaemonSet replaces the pods of an old template.
 type DaemonSetUpdateStrategy struct {
-	// Type is RollingUpdate (the default) or OnDelete. With OnDelete, the other fields have no effect.
+	// Type is RollingUpdate (the default) or OnDelete. With OnDelete, the other fields have no
+	// effect.
 	Type StrategyType
-	// MaxUnavailable limits the nodes that have no available pod during an update, and defaults to 1. MaxSurge limits the nodes that run an
-	// old and a new pod at the same time, and defaults to 0. Exactly one of the two must be 0.
+	// MaxUnavailable limits the nodes that have no available pod during an update, and defaults
+	// to 1. MaxSurge limits the nodes that run an old and a new pod at the same time, and defaults
+	// to 0. Exactly one of the two must be 0.
 	MaxUnavailable, MaxSurge *IntOrPercent
 }
 
-// DaemonSetStatus is the observed state of a DaemonSet. The leader writes it. All numbers count nodes.
+// DaemonSetStatus is the observed state of a DaemonSet. The leader writes it. All numbers count
+// nodes.
 type DaemonSetStatus struct {
 	ObservedGeneration int64
-	// DesiredNumberScheduled counts the nodes that should have a pod. NumberMisscheduled counts the nodes that have a pod but should not.
+	// DesiredNumberScheduled counts the nodes that should have a pod. NumberMisscheduled counts the
+	// nodes that have a pod but should not.
 	DesiredNumberScheduled, NumberMisscheduled int32
-	// These four fields count only the nodes that should have a pod. CurrentNumberScheduled counts the nodes with any pod, and
-	// UpdatedNumberScheduled the nodes with a pod of the current template. NumberReady counts the nodes with a ready pod, and
-	// NumberAvailable the nodes with an available pod.
+	// These four fields count only the nodes that should have a pod. CurrentNumberScheduled counts
+	// the nodes with any pod, and UpdatedNumberScheduled the nodes with a pod of the current
+	// template. NumberReady counts the nodes with a ready pod, and NumberAvailable the nodes with
+	// an available pod.
 	CurrentNumberScheduled, UpdatedNumberScheduled, NumberReady, NumberAvailable int32
 	// Revision is the number of the DaemonSet's latest template; see ControllerRevision.
 	Revision int64
-	// Waiting tells the user why the DaemonSet can't make progress, and how to fix that. It is empty if nothing blocks the DaemonSet.
+	// Waiting tells the user why the DaemonSet can't make progress, and how to fix that. It is
+	// empty if nothing blocks the DaemonSet.
 	Waiting string
-	// SkippedNodes lists the nodes that were already down when the update to Revision began. The update does not wait for them.
+	// SkippedNodes lists the nodes that were already down when the update to Revision began. The
+	// update does not wait for them.
 	SkippedNodes []string
 }
 

@@ -14,7 +14,8 @@ import (
 	"github.com/musterhq/muster/internal/model/validation"
 )
 
-// LabelTemplateHash is the label that identifies the template from which a Deployment's pod was created.
+// LabelTemplateHash is the label that identifies the template from which a Deployment's pod was
+// created.
 const LabelTemplateHash = "pod-template-hash"
 
 // The defaults of probes and pods, as in Kubernetes.
@@ -23,12 +24,13 @@ const (
 	DefaultTimeout          = time.Second
 	DefaultFailureThreshold = 3
 	DefaultGrace            = 30 * time.Second
-	// UnsetGrace means that a pod's TerminationGrace is not set. Zero cannot have this meaning, because zero is a valid grace
-	// period. DefaultPod replaces UnsetGrace with DefaultGrace.
+	// UnsetGrace means that a pod's TerminationGrace is not set. Zero cannot have this meaning,
+	// because zero is a valid grace period. DefaultPod replaces UnsetGrace with DefaultGrace.
 	UnsetGrace = -1
 )
 
-// DefaultPod sets the defaults of unset fields and applies AnnotationProbeOverride. It returns the errors in that annotation.
+// DefaultPod sets the defaults of unset fields and applies AnnotationProbeOverride. It returns the
+// errors in that annotation.
 func DefaultPod(p *Pod) []validation.FieldError {
 	p.Namespace = cmp.Or(p.Namespace, "default")
 	defaultPodSpec(p.Spec)
@@ -64,8 +66,9 @@ func defaultPodSpec(s *PodSpec) {
 	for _, c := range s.AllContainers() {
 		c.clearDefaults()
 		for j := range c.Mounts {
-			// A mount path may be relative, or contain "..". Make such a path absolute and clean, as the kubelet and runc do in Kubernetes. Leave
-			// all other paths unchanged. Cleaning them would change the hash of existing templates, and their pods would be replaced.
+			// A mount path may be relative, or contain "..". Make such a path absolute and clean,
+			// as the kubelet and runc do in Kubernetes. Leave all other paths unchanged. Cleaning
+			// them would change the hash of existing templates, and their pods would be replaced.
 			if m := &c.Mounts[j]; m.Path != "" && (m.Path[0] != '/' || slices.Contains(strings.Split(m.Path, "/"), "..")) {
 				m.Path = path.Clean("/" + m.Path)
 			}
@@ -104,8 +107,9 @@ func defaultProbe(p *Probe) {
 	}
 }
 
-// applyOverrides sets the probe timings from AnnotationProbeOverride. Unlike the probe fields of a manifest, this annotation
-// accepts fractions of a second, as in "web.liveness: period=200ms timeout=100ms; web.readiness: initialDelay=50ms".
+// applyOverrides sets the probe timings from AnnotationProbeOverride. Unlike the probe fields of a
+// manifest, this annotation accepts fractions of a second, as in "web.liveness: period=200ms
+// timeout=100ms; web.readiness: initialDelay=50ms".
 func applyOverrides(path string, annotations map[string]string, s *PodSpec) []validation.FieldError {
 	text, ok := annotations[AnnotationProbeOverride]
 	if !ok {
@@ -162,10 +166,11 @@ func findProbe(s *PodSpec, container, kind string) *Probe {
 	return nil
 }
 
-// TemplateHash returns a short hash of a template's JSON encoding. The hash is stored in pod labels.
+// TemplateHash returns a short hash of a template's JSON encoding. The hash is stored in pod
+// labels.
 //
-// Keep the JSON names and the order of the fields in PodSpec and its nested types. A change gives another hash, and an upgrade of
-// muster would then replace the pods of every Deployment.
+// Keep the JSON names and the order of the fields in PodSpec and its nested types. A change gives
+// another hash, and an upgrade of muster would then replace the pods of every Deployment.
 func TemplateHash(t *PodTemplate) string {
 	h := fnv.New64a()
 	if err := json.NewEncoder(h).Encode(t); err != nil {

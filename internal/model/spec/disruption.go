@@ -12,10 +12,12 @@ type PodDisruptionBudget struct {
 	Spec PodDisruptionBudgetSpec
 }
 
-// PodDisruptionBudgetSpec is the desired state of a budget. Exactly one of MinAvailable and MaxUnavailable is set.
+// PodDisruptionBudgetSpec is the desired state of a budget. Exactly one of MinAvailable and
+// MaxUnavailable is set.
 type PodDisruptionBudgetSpec struct {
 	MinAvailable, MaxUnavailable *IntOrPercent
-	// Selector selects pods in the budget's namespace. A nil selector matches no pods, and an empty one matches all.
+	// Selector selects pods in the budget's namespace. A nil selector matches no pods, and an empty
+	// one matches all.
 	Selector           *Selector
 	UnhealthyPodPolicy UnhealthyPodPolicy
 }
@@ -31,13 +33,15 @@ const (
 	AlwaysAllow UnhealthyPodPolicy = "AlwaysAllow"
 )
 
-// PodDisruptionBudgetStatus contains the current pod counts of a budget. It is computed on demand and never stored.
+// PodDisruptionBudgetStatus contains the current pod counts of a budget. It is computed on demand
+// and never stored.
 type PodDisruptionBudgetStatus struct {
 	CurrentHealthy, DesiredHealthy, DisruptionsAllowed, ExpectedPods int32
 }
 
-// BudgetState is a stored record that prevents concurrent evictions from exceeding a PodDisruptionBudget. Every eviction rewrites
-// this record, so only one of two concurrent evictions can commit.
+// BudgetState is a stored record that prevents concurrent evictions from exceeding a
+// PodDisruptionBudget. Every eviction rewrites this record, so only one of two concurrent evictions
+// can commit.
 type BudgetState struct {
 	// UID identifies the budget.
 	UID string
@@ -56,8 +60,9 @@ func DefaultPodDisruptionBudget(b *PodDisruptionBudget) {
 	b.Spec.UnhealthyPodPolicy = cmp.Or(b.Spec.UnhealthyPodPolicy, IfHealthyBudget)
 }
 
-// ValidatePodDisruptionBudget validates a budget whose defaults have been applied. Either minAvailable or maxUnavailable must be
-// set. This differs from Kubernetes, which accepts a budget without these fields and then blocks every eviction.
+// ValidatePodDisruptionBudget validates a budget whose defaults have been applied. Either
+// minAvailable or maxUnavailable must be set. This differs from Kubernetes, which accepts a budget
+// without these fields and then blocks every eviction.
 func ValidatePodDisruptionBudget(b *PodDisruptionBudget) []validation.FieldError {
 	errs := ValidateMeta(&b.Meta)
 	minAvailable, maxUnavailable := b.Spec.MinAvailable, b.Spec.MaxUnavailable

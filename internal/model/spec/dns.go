@@ -17,7 +17,8 @@ const (
 	MaxNameservers = 3
 	// MaxSearches limits the number of search domains.
 	MaxSearches = 32
-	// MaxSearchBytes limits the total length of the search domains, including the spaces between them.
+	// MaxSearchBytes limits the total length of the search domains, including the spaces between
+	// them.
 	MaxSearchBytes = 2048
 )
 
@@ -26,8 +27,9 @@ const (
 	maxHostAliases = 1024
 )
 
-// isPlainIP reports whether s is an IP address in a form that Kubernetes accepts. Kubernetes rejects an address with a zone, such as
-// "fe80::1%eth0", and an IPv4-mapped address, such as "::ffff:10.0.0.1".
+// isPlainIP reports whether s is an IP address in a form that Kubernetes accepts. Kubernetes
+// rejects an address with a zone, such as "fe80::1%eth0", and an IPv4-mapped address, such as
+// "::ffff:10.0.0.1".
 func isPlainIP(s string) bool {
 	ip, err := netip.ParseAddr(s)
 	return err == nil && ip.Zone() == "" && !ip.Is4In6()
@@ -78,8 +80,9 @@ func validateDNS(at string, s *PodSpec) validation.List {
 		errs.Add(at+".searches", validation.Invalid, n, fmt.Sprintf("must not have more than %d characters, including spaces", MaxSearchBytes))
 	}
 	for i, n := range s.DNS.Searches {
-		// In a search domain, Kubernetes allows underscores inside a DNS label, and one underscore at the start of a label. CheckSubdomain
-		// rejects underscores, so remove or replace them first.
+		// In a search domain, Kubernetes allows underscores inside a DNS label, and one underscore
+		// at the start of a label. CheckSubdomain rejects underscores, so remove or replace them
+		// first.
 		plain := strings.NewReplacer("._", ".", "_", "-").Replace("." + strings.TrimSuffix(n, "."))[1:]
 		if why := validation.CheckSubdomain(plain); n != "." && why != "" {
 			errs.Add(fmt.Sprintf("%s.searches[%d]", at, i), validation.Invalid, n, why)

@@ -24,8 +24,8 @@ const (
 	PullNever PullPolicy = "Never"
 )
 
-// DefaultTerminationMessagePath is the default of a container's terminationMessagePath. The other two constants
-// are the values of its terminationMessagePolicy.
+// DefaultTerminationMessagePath is the default of a container's terminationMessagePath. The other
+// two constants are the values of its terminationMessagePolicy.
 const (
 	DefaultTerminationMessagePath    = "/dev/termination-log"
 	TerminationMessageFile           = "File"
@@ -40,8 +40,8 @@ func (c *Container) PullPolicy() PullPolicy {
 	return cmp.Or(c.ImagePullPolicy, DefaultPullPolicy(c.Image))
 }
 
-// DefaultPullPolicy returns Kubernetes' default pull policy for an image. The policy is Always if the tag is "latest", or if the
-// reference has no tag and no digest. Otherwise it is IfNotPresent.
+// DefaultPullPolicy returns Kubernetes' default pull policy for an image. The policy is Always if
+// the tag is "latest", or if the reference has no tag and no digest. Otherwise it is IfNotPresent.
 func DefaultPullPolicy(image string) PullPolicy {
 	name, _, hasDigest := strings.Cut(image, "@")
 	_, tag, hasTag := strings.Cut(path.Base(name), ":")
@@ -52,8 +52,8 @@ func DefaultPullPolicy(image string) PullPolicy {
 	return PullIfNotPresent
 }
 
-// DockerConfig returns the registry credentials from the data of an image pull secret. It returns nil if the data contains no
-// credentials.
+// DockerConfig returns the registry credentials from the data of an image pull secret. It returns
+// nil if the data contains no credentials.
 func DockerConfig(data map[string][]byte) []byte {
 	if config, ok := data[".dockerconfigjson"]; ok {
 		return config
@@ -79,7 +79,8 @@ var signals = func() map[string]int {
 	return all
 }()
 
-// ParseSignal returns the number of a signal that is written as "SIGQUIT", "quit", "3" or "SIGRTMIN+3".
+// ParseSignal returns the number of a signal that is written as "SIGQUIT", "quit", "3" or
+// "SIGRTMIN+3".
 func ParseSignal(s string) (int, error) {
 	if n, err := strconv.Atoi(s); err == nil && n >= 1 && n <= sigRTMax {
 		return n, nil
@@ -90,8 +91,9 @@ func ParseSignal(s string) (int, error) {
 	return 0, fmt.Errorf("unknown signal %q", s)
 }
 
-// clearDefaults clears the pull policy and the termination message settings if they have their default values. A manifest that
-// spells out a default then has the same TemplateHash as one that omits it.
+// clearDefaults clears the pull policy and the termination message settings if they have their
+// default values. A manifest that spells out a default then has the same TemplateHash as one that
+// omits it.
 func (c *Container) clearDefaults() {
 	if c.ImagePullPolicy == DefaultPullPolicy(c.Image) {
 		c.ImagePullPolicy = ""
@@ -131,7 +133,8 @@ func validateTermination(at string, k *Container) validation.List {
 	return errs
 }
 
-// NormalizeImage returns the full form of an image reference by Docker's rules: "nginx" becomes "docker.io/library/nginx:latest".
+// NormalizeImage returns the full form of an image reference by Docker's rules: "nginx" becomes
+// "docker.io/library/nginx:latest".
 // If the reference has a digest, the tag is dropped. Nodes list their images in this form.
 //
 // NormalizeImage does not validate the reference. It returns "" for an empty reference.
@@ -148,7 +151,8 @@ func NormalizeImage(ref string) string {
 		version = "@" + digest
 	}
 	host, path, ok := strings.Cut(name, "/")
-	// Docker treats the part before the first slash as a registry only if it has a dot, a port or upper case, or is "localhost".
+	// Docker treats the part before the first slash as a registry only if it has a dot, a port or
+	// upper case, or is "localhost".
 	looksLikeRegistry := strings.ContainsAny(host, ".:") || host == "localhost" || host != strings.ToLower(host)
 	if !ok || !looksLikeRegistry {
 		host, path = "docker.io", name

@@ -37,16 +37,20 @@ func (j *Job) WithStatus(status any) Workload {
 type JobSpec struct {
 	// Template must have the restart policy Never or OnFailure.
 	Template PodTemplate
-	// Parallelism limits the pods that run at the same time. It is between 0 and 10,000, and defaults to 1.
+	// Parallelism limits the pods that run at the same time. It is between 0 and 10,000, and
+	// defaults to 1.
 	Parallelism *int32
-	// Completions is the number of pods that must succeed. If both Completions and Parallelism are nil, it defaults to 1. If only
-	// Completions is nil, it stays nil, and the Job creates no more pods after the first one has succeeded.
+	// Completions is the number of pods that must succeed. If both Completions and Parallelism are
+	// nil, it defaults to 1. If only Completions is nil, it stays nil, and the Job creates no more
+	// pods after the first one has succeeded.
 	Completions *int32
-	// Indexed is true if each pod gets an index from 0 to Completions-1. The Job is then complete when one pod has succeeded for each index.
+	// Indexed is true if each pod gets an index from 0 to Completions-1. The Job is then complete
+	// when one pod has succeeded for each index.
 	Indexed bool
 	// BackoffLimit is the number of retries, by default 6.
 	BackoffLimit *int32
-	// ActiveDeadline limits how long the Job may run, counted from JobStatus.StartTime. After that time, the Job fails. Nil means no limit.
+	// ActiveDeadline limits how long the Job may run, counted from JobStatus.StartTime. After that
+	// time, the Job fails. Nil means no limit.
 	ActiveDeadline *time.Duration
 	// TTLAfterFinished is how long a finished Job is kept. Nil means for ever.
 	TTLAfterFinished *time.Duration
@@ -54,40 +58,47 @@ type JobSpec struct {
 	Suspend bool
 }
 
-// JobStatus is the observed state of a Job. The leader writes it. The status records the result of each pod exactly once, so the counts
-// stay correct when a finished pod is deleted.
+// JobStatus is the observed state of a Job. The leader writes it. The status records the result of
+// each pod exactly once, so the counts stay correct when a finished pod is deleted.
 type JobStatus struct {
 	ObservedGeneration int64
 	Conditions         []Condition
-	// StartTime is when the Job was last started or resumed. CompletionTime is when the Job succeeded, and is zero until then.
+	// StartTime is when the Job was last started or resumed. CompletionTime is when the Job
+	// succeeded, and is zero until then.
 	StartTime, CompletionTime time.Time
-	// Active counts the unfinished pods. Ready counts the active pods that are ready. Terminating counts the pods that are being deleted.
+	// Active counts the unfinished pods. Ready counts the active pods that are ready. Terminating
+	// counts the pods that are being deleted.
 	// Active and Ready do not include the pods that are being deleted.
 	Active, Ready, Terminating int32
 	Succeeded, Failed          int32
-	// CompletedIndexes lists the indexes of an indexed Job that have succeeded, in a form such as "0-4,7".
+	// CompletedIndexes lists the indexes of an indexed Job that have succeeded, in a form such as
+	// "0-4,7".
 	CompletedIndexes string
-	// Failures is the number that is compared with BackoffLimit. It differs from Failed when a node is lost: Failed counts each pod on that
-	// node, but Failures counts them together as one failure.
+	// Failures is the number that is compared with BackoffLimit. It differs from Failed when a node
+	// is lost: Failed counts each pod on that node, but Failures counts them together as one
+	// failure.
 	Failures int32
 	// ConsecutiveFailures is the number of failures since a pod last succeeded.
 	ConsecutiveFailures int32
 	// RetryTime is the earliest time at which the Job may create its next pod after a failure.
 	RetryTime time.Time
-	// NextPod is higher than the sequence number of every pod that the leader has seen for this Job so far. Each pod has
-	// its sequence number in the label LabelJobPod.
+	// NextPod is higher than the sequence number of every pod that the leader has seen for this Job
+	// so far. Each pod has its sequence number in the label LabelJobPod.
 	NextPod int64
-	// UncountedPods lists the sequence numbers of the known pods whose result is not yet included in Succeeded or Failed.
+	// UncountedPods lists the sequence numbers of the known pods whose result is not yet included
+	// in Succeeded or Failed.
 	UncountedPods []int64
-	// DismissedPods lists the sequence numbers of the pods that the Job itself stops, because the Job was suspended or
-	// Parallelism was lowered. These numbers move here from UncountedPods. If such a pod still succeeds, it is counted in
-	// Succeeded. If it fails, the failure is ignored.
+	// DismissedPods lists the sequence numbers of the pods that the Job itself stops, because the
+	// Job was suspended or Parallelism was lowered. These numbers move here from UncountedPods. If
+	// such a pod still succeeds, it is counted in Succeeded. If it fails, the failure is ignored.
 	DismissedPods []int64
-	// Waiting tells the user why the Job can't make progress, and how to fix that. It is empty if nothing blocks the Job.
+	// Waiting tells the user why the Job can't make progress, and how to fix that. It is empty if
+	// nothing blocks the Job.
 	Waiting string
 }
 
-// The types of a Job's conditions, as in Kubernetes. JobFailureTarget becomes JobFailed when all pods have stopped.
+// The types of a Job's conditions, as in Kubernetes. JobFailureTarget becomes JobFailed when all
+// pods have stopped.
 const (
 	JobComplete      = "Complete"
 	JobFailed        = "Failed"
@@ -95,7 +106,8 @@ const (
 	JobSuspended     = "Suspended"
 )
 
-// Holds returns the Job's condition whose type equals the parameter kind. It returns nil unless that condition has the status True.
+// Holds returns the Job's condition whose type equals the parameter kind. It returns nil unless
+// that condition has the status True.
 func (s *JobStatus) Holds(kind string) *Condition {
 	if i := slices.IndexFunc(s.Conditions, func(c Condition) bool { return c.Type == kind && c.Status == ConditionTrue }); i >= 0 {
 		return &s.Conditions[i]
@@ -111,7 +123,8 @@ func (s *JobStatus) Finished() *Condition {
 	return s.Holds(JobFailed)
 }
 
-// The labels of a Job's pods. LabelJobPod is a pod's sequence number within its Job, starting at 0. Kubernetes defines the others.
+// The labels of a Job's pods. LabelJobPod is a pod's sequence number within its Job, starting at 0.
+// Kubernetes defines the others.
 const (
 	LabelJobName         = "batch.kubernetes.io/job-name"
 	LabelControllerUID   = "batch.kubernetes.io/controller-uid"
@@ -119,7 +132,8 @@ const (
 	LabelJobPod          = "muster.dev/job-pod"
 )
 
-// maxIndexes limits spec.completions of an indexed Job, so that the text in JobStatus.CompletedIndexes fits into one record of the store.
+// maxIndexes limits spec.completions of an indexed Job, so that the text in
+// JobStatus.CompletedIndexes fits into one record of the store.
 const maxIndexes = 100_000
 
 // DefaultJob is like DefaultPod, for a Job and its template.
@@ -147,7 +161,8 @@ func ValidateJob(j *Job, opts Options) []validation.FieldError {
 	return append(errs, warnAboutHostData(KindJob, "spec.template", j.Template(), errs)...)
 }
 
-// validateIndexedHostName validates the longest host name of an indexed Job's pods, which is the Job's name with the last index.
+// validateIndexedHostName validates the longest host name of an indexed Job's pods, which is the
+// Job's name with the last index.
 // m is the metadata of the Job or its CronJob.
 func validateIndexedHostName(m *Meta, jobName string, s *JobSpec) validation.List {
 	if !s.Indexed || s.Completions == nil || *s.Completions <= 0 || *s.Completions > maxIndexes {

@@ -21,7 +21,8 @@ const (
 	NoExecute TaintEffect = "NoExecute"
 )
 
-// Taint keeps pods off a node unless they tolerate it. The pair of key and effect is unique on a node.
+// Taint keeps pods off a node unless they tolerate it. The pair of key and effect is unique on a
+// node.
 type Taint struct {
 	// Key and Value follow the syntax of labels. Value may be empty.
 	Key, Value string
@@ -57,7 +58,8 @@ type Toleration struct {
 	Value    string             `json:"Value"`
 	// An empty Effect matches all effects.
 	Effect TaintEffect `json:"Effect"`
-	// Seconds is how long a NoExecute taint is tolerated. Nil means forever, and zero or less means immediate eviction.
+	// Seconds is how long a NoExecute taint is tolerated. Nil means forever, and zero or less means
+	// immediate eviction.
 	Seconds *int64 `json:"Seconds"`
 }
 
@@ -96,7 +98,8 @@ type NodeTerm struct {
 	Fields []NodeRequirement `json:"Fields"`
 }
 
-// PreferredNodeTerm raises the score of the nodes that match Term. The score increases by Weight, which is between 1 and 100.
+// PreferredNodeTerm raises the score of the nodes that match Term. The score increases by Weight,
+// which is between 1 and 100.
 type PreferredNodeTerm struct {
 	Weight int32    `json:"Weight"`
 	Term   NodeTerm `json:"Term"`
@@ -106,7 +109,8 @@ type PreferredNodeTerm struct {
 type NodeRequirement struct {
 	Key      string       `json:"Key"`
 	Operator NodeOperator `json:"Operator"`
-	// Values needs at least one entry for In and NotIn, and exactly one integer for Gt and Lt. Otherwise it must be empty.
+	// Values needs at least one entry for In and NotIn, and exactly one integer for Gt and Lt.
+	// Otherwise it must be empty.
 	Values []string `json:"Values"`
 }
 
@@ -182,7 +186,8 @@ type PodTerm struct {
 	AllNamespaces bool `json:"AllNamespaces"`
 	// Namespaces is used if AllNamespaces is false. An empty list means the pod's own namespace.
 	Namespaces []string `json:"Namespaces"`
-	// TopologyKey is a node label. Nodes with the same value form a topology domain, and a node without the label is in no domain.
+	// TopologyKey is a node label. Nodes with the same value form a topology domain, and a node
+	// without the label is in no domain.
 	TopologyKey string `json:"TopologyKey"`
 }
 
@@ -192,8 +197,8 @@ type WeightedPodTerm struct {
 	Term   PodTerm `json:"Term"`
 }
 
-// Matches reports whether the affinity term selects a pod with the given namespace and labels. The parameter home is the
-// namespace of the pod whose spec contains the term.
+// Matches reports whether the affinity term selects a pod with the given namespace and labels. The
+// parameter home is the namespace of the pod whose spec contains the term.
 func (t *PodTerm) Matches(home, namespace string, labels map[string]string) bool {
 	switch {
 	case t.Selector == nil:
@@ -209,27 +214,29 @@ func (t *PodTerm) Matches(home, namespace string, labels map[string]string) bool
 	return t.Selector.Matches(labels)
 }
 
-// SpreadConstraint spreads matching pods evenly across topology domains, which are the values of the node label TopologyKey.
+// SpreadConstraint spreads matching pods evenly across topology domains, which are the values of
+// the node label TopologyKey.
 type SpreadConstraint struct {
-	// MaxSkew is the largest allowed difference between the number of pods in a domain and the number in the emptiest domain. It
-	// is at least 1.
+	// MaxSkew is the largest allowed difference between the number of pods in a domain and the
+	// number in the emptiest domain. It is at least 1.
 	MaxSkew     int32  `json:"MaxSkew"`
 	TopologyKey string `json:"TopologyKey"`
 	// WhenUnsatisfiable is DoNotSchedule or ScheduleAnyway.
 	WhenUnsatisfiable WhenUnsatisfiable `json:"WhenUnsatisfiable"`
 	// Selector selects the pods to count, within the pod's namespace. Nil matches no pods.
 	Selector *Selector `json:"Selector"`
-	// MinDomains is the expected number of domains. If there are fewer domains, the skew is computed as if the emptiest domain
-	// had no pods. MinDomains must be at least 1, which is the default. It may be set only together with DoNotSchedule.
+	// MinDomains is the expected number of domains. If there are fewer domains, the skew is
+	// computed as if the emptiest domain had no pods. MinDomains must be at least 1, which is the
+	// default. It may be set only together with DoNotSchedule.
 	MinDomains *int32 `json:"MinDomains"`
-	// NodeAffinityPolicy applies to nodes that do not match the pod's node selector or node affinity. The default is Honor, which
-	// excludes them from the skew calculation.
+	// NodeAffinityPolicy applies to nodes that do not match the pod's node selector or node
+	// affinity. The default is Honor, which excludes them from the skew calculation.
 	NodeAffinityPolicy NodePolicy `json:"NodeAffinityPolicy"`
-	// NodeTaintsPolicy applies to nodes whose taints the pod does not tolerate. The default is Ignore, which includes them in the
-	// skew calculation.
+	// NodeTaintsPolicy applies to nodes whose taints the pod does not tolerate. The default is
+	// Ignore, which includes them in the skew calculation.
 	NodeTaintsPolicy NodePolicy `json:"NodeTaintsPolicy"`
-	// MatchLabelKeys lists label keys. The skew calculation counts only pods that have the same values for these keys as the pod
-	// being placed.
+	// MatchLabelKeys lists label keys. The skew calculation counts only pods that have the same
+	// values for these keys as the pod being placed.
 	MatchLabelKeys []string `json:"MatchLabelKeys"`
 }
 
@@ -242,10 +249,12 @@ const (
 	ScheduleAnyway WhenUnsatisfiable = "ScheduleAnyway"
 )
 
-// NodePolicy defines whether a SpreadConstraint counts the nodes on which the pod cannot run. See SpreadConstraint for the defaults.
+// NodePolicy defines whether a SpreadConstraint counts the nodes on which the pod cannot run. See
+// SpreadConstraint for the defaults.
 type NodePolicy string
 
-// With PolicyHonor, a SpreadConstraint counts only the nodes on which the pod can run. With PolicyIgnore, it also counts the others.
+// With PolicyHonor, a SpreadConstraint counts only the nodes on which the pod can run. With
+// PolicyIgnore, it also counts the others.
 const (
 	PolicyHonor  NodePolicy = "Honor"
 	PolicyIgnore NodePolicy = "Ignore"

@@ -6,21 +6,26 @@ import (
 	"slices"
 )
 
-// PodNetworkMode is the cluster's setting pod-network. It selects how the packets of pods travel between nodes.
+// PodNetworkMode is the cluster's setting pod-network. It selects how the packets of pods travel
+// between nodes.
 type PodNetworkMode string
 
 const (
-	// PodNetworkVXLAN wraps the packets in UDP (RFC 7348), so that the network between the nodes sees only the nodes' addresses.
+	// PodNetworkVXLAN wraps the packets in UDP (RFC 7348), so that the network between the nodes
+	// sees only the nodes' addresses.
 	PodNetworkVXLAN PodNetworkMode = "vxlan"
-	// PodNetworkDirect sends the packets unchanged. All nodes must be on one segment, which must pass the addresses of pods.
+	// PodNetworkDirect sends the packets unchanged. All nodes must be on one segment, which must
+	// pass the addresses of pods.
 	PodNetworkDirect PodNetworkMode = "direct"
 )
 
-// TunnelPort is the UDP port at which each node receives the packets of PodNetworkVXLAN. It is not VXLAN's usual port 4789, which a
-// hypervisor or another program on the node may use for its own tunnel.
+// TunnelPort is the UDP port at which each node receives the packets of PodNetworkVXLAN. It is not
+// VXLAN's usual port 4789, which a hypervisor or another program on the node may use for its own
+// tunnel.
 const TunnelPort = 7708
 
-// unroutedRanges are not private by RFC 1918, but the internet does not route them either (RFC 6890). Tailscale uses the first.
+// unroutedRanges are not private by RFC 1918, but the internet does not route them either (RFC
+// 6890). Tailscale uses the first.
 var unroutedRanges = []netip.Prefix{
 	netip.MustParsePrefix("100.64.0.0/10"), netip.MustParsePrefix("192.0.0.0/24"), netip.MustParsePrefix("198.18.0.0/15"),
 	netip.MustParsePrefix("240.0.0.0/4"),
@@ -32,7 +37,8 @@ func IsPublic(ip netip.Addr) bool {
 	return ip.IsGlobalUnicast() && !ip.IsPrivate() && !unrouted
 }
 
-// PublicTunnelWarning returns a warning if a tunnel between nodes with these addresses has a public end. Otherwise it returns "".
+// PublicTunnelWarning returns a warning if a tunnel between nodes with these addresses has a public
+// end. Otherwise it returns "".
 // A single machine gets no warning, because it sends nothing through the tunnel.
 func PublicTunnelWarning(nodes []netip.Addr) string {
 	public := slices.IndexFunc(nodes, IsPublic)

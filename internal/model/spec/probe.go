@@ -53,15 +53,18 @@ type Probe struct {
 	Handler
 	// InitialDelay is the time from the container's start to the first attempt. The default is 0.
 	InitialDelay time.Duration `json:"InitialDelay"`
-	// Period is the time between the starts of consecutive attempts. The default is 10 s and the minimum is 100 ms.
+	// Period is the time between the starts of consecutive attempts. The default is 10 s and the
+	// minimum is 100 ms.
 	Period time.Duration `json:"Period"`
 	// Timeout limits each attempt. The default is 1 s and the minimum is 1 ms.
 	Timeout time.Duration `json:"Timeout"`
-	// SuccessThreshold is the number of consecutive successes needed to pass. It defaults to 1, and must be 1 for liveness and startup.
+	// SuccessThreshold is the number of consecutive successes needed to pass. It defaults to 1, and
+	// must be 1 for liveness and startup.
 	SuccessThreshold int32 `json:"SuccessThreshold"`
 	// FailureThreshold is the number of consecutive failures needed to fail. The default is 3.
 	FailureThreshold int32 `json:"FailureThreshold"`
-	// TerminationGrace, if set, overrides the pod's grace period when this probe kills the container. Readiness probes must not set it.
+	// TerminationGrace, if set, overrides the pod's grace period when this probe kills the
+	// container. Readiness probes must not set it.
 	TerminationGrace *time.Duration `json:"TerminationGrace"`
 }
 
@@ -103,8 +106,8 @@ type HTTPAction struct {
 	// Path is "/" by default.
 	Path    string   `json:"Path"`
 	Headers []Header `json:"Headers"`
-	// Protocol is HTTP1 or HTTP2. HTTP2 means HTTP/2 without TLS and without an upgrade request (h2c). The default, HTTP1, is
-	// stored as the empty string.
+	// Protocol is HTTP1 or HTTP2. HTTP2 means HTTP/2 without TLS and without an upgrade request
+	// (h2c). The default, HTTP1, is stored as the empty string.
 	Protocol string `json:"Protocol"`
 }
 
@@ -127,7 +130,8 @@ type GRPCAction struct {
 	Port int32 `json:"Port"`
 	// Service is the name of the service to check. Empty means the whole server.
 	Service string `json:"Service"`
-	// Mode is Plaintext or TLS. With TLS, certificates are not verified. The default, Plaintext, is stored as the empty string.
+	// Mode is Plaintext or TLS. With TLS, certificates are not verified. The default, Plaintext, is
+	// stored as the empty string.
 	Mode string `json:"Mode"`
 }
 
@@ -159,11 +163,12 @@ func (p PortRef) Resolve(ports []Port) (int, error) {
 	return n, nil
 }
 
-// Lockout reports the risk that a server blocks the probing node. A TCP probe connects without logging in, and some
-// servers block a client that does this too often.
+// Lockout reports the risk that a server blocks the probing node. A TCP probe connects without
+// logging in, and some servers block a client that does this too often.
 //
-// The result harm describes what the usual server on the given port can do at the given probe period. The result remedy says how to prevent
-// that. Both are empty if there is no known risk. "make soak SUITE=lockout" tests the remedies.
+// The result harm describes what the usual server on the given port can do at the given probe
+// period. The result remedy says how to prevent that. Both are empty if there is no known risk.
+// "make soak SUITE=lockout" tests the remedies.
 func Lockout(port int, period time.Duration) (harm, remedy string) {
 	switch {
 	case port == 3306:
@@ -187,9 +192,11 @@ const (
 	OutcomeWarning
 	// OutcomeFailure means that the container responded with a failure or timed out.
 	OutcomeFailure
-	// OutcomeErrored means that the agent could not run the attempt. It implies nothing about the container's health.
+	// OutcomeErrored means that the agent could not run the attempt. It implies nothing about the
+	// container's health.
 	OutcomeErrored
-	// OutcomeInconclusive means that the agent itself was delayed, so it does not know whether the container responded in time.
+	// OutcomeInconclusive means that the agent itself was delayed, so it does not know whether the
+	// container responded in time.
 	OutcomeInconclusive
 )
 
@@ -210,14 +217,14 @@ func (o Outcome) String() string {
 	return "unspecified"
 }
 
-// Result is success, failure or unknown. It describes either a single attempt (Attempt.Result) or a probe's state after the
-// thresholds have been applied (ProbeState.Verdict).
+// Result is success, failure or unknown. It describes either a single attempt (Attempt.Result) or a
+// probe's state after the thresholds have been applied (ProbeState.Verdict).
 type Result uint8
 
 // The values of Result.
 const (
-	// ResultUnknown has two meanings. For a probe, it means that the probe has neither passed nor failed yet. For an
-	// attempt, it means that the attempt was discarded.
+	// ResultUnknown has two meanings. For a probe, it means that the probe has neither passed nor
+	// failed yet. For an attempt, it means that the attempt was discarded.
 	ResultUnknown Result = iota
 	ResultSuccess
 	ResultFailure
@@ -246,17 +253,21 @@ type Attempt struct {
 	// Start is the time at which the attempt began, according to the agent's clock.
 	Start   time.Time `json:"Start"`
 	Outcome Outcome   `json:"Outcome"`
-	// Result is how the attempt counts toward the thresholds. It is ResultUnknown if the attempt was discarded.
+	// Result is how the attempt counts toward the thresholds. It is ResultUnknown if the attempt
+	// was discarded.
 	Result Result `json:"Result"`
-	// HTTPStatus is the HTTP status code that made an httpGet attempt fail. It is 0 for all other attempts.
+	// HTTPStatus is the HTTP status code that made an httpGet attempt fail. It is 0 for all other
+	// attempts.
 	HTTPStatus int32 `json:"HTTPStatus"`
 	// Duration is the wall time of the attempt.
 	Duration time.Duration `json:"Duration"`
 	// CPU is the CPU time used, including child processes. It is negative if not measured.
 	CPU time.Duration `json:"CPU"`
-	// Lag is the delay between the scheduled and the actual start of the attempt. It is negative if it was not measured.
+	// Lag is the delay between the scheduled and the actual start of the attempt. It is negative if
+	// it was not measured.
 	Lag time.Duration `json:"Lag"`
-	// Instance is the ID of the container run that was probed. Each restart of the container creates a new ID.
+	// Instance is the ID of the container run that was probed. Each restart of the container
+	// creates a new ID.
 	Instance string `json:"Instance"`
 	// Output is the attempt's output or error message, limited to 1 KiB.
 	Output string `json:"Output"`
@@ -274,7 +285,8 @@ type ProbeState struct {
 	Pod     ObjectName
 	Handler string
 	Period  time.Duration
-	// Verdict is the probe's current state, after the success and failure thresholds have been applied.
+	// Verdict is the probe's current state, after the success and failure thresholds have been
+	// applied.
 	Verdict Result
 	// Since is when the verdict was reached.
 	Since time.Time
@@ -282,23 +294,25 @@ type ProbeState struct {
 	RunLength int32
 	// Last is the latest attempt, or nil if there has been none.
 	Last *Attempt
-	// ErroredReason explains why the latest attempt could not be run. It is empty if the attempt ran.
+	// ErroredReason explains why the latest attempt could not be run. It is empty if the attempt
+	// ran.
 	ErroredReason string
-	// Reason is the event that set Verdict, such as the start of the container. Cause is the attempt that explains
-	// Verdict, or nil. See VerdictChange for details.
+	// Reason is the event that set Verdict, such as the start of the container. Cause is the
+	// attempt that explains Verdict, or nil. See VerdictChange for details.
 	Reason VerdictReason
 	Cause  *Attempt
 }
 
 const (
-	// MaxVerdictChanges limits the stored history of each probe. It is the number of VerdictChange values that are kept.
+	// MaxVerdictChanges limits the stored history of each probe. It is the number of VerdictChange
+	// values that are kept.
 	MaxVerdictChanges = 10
 	// MaxCauseOutput limits the stored output of an attempt, in bytes.
 	MaxCauseOutput = 256
 )
 
-// VerdictReason is the event that set a probe's verdict (its state, such as success or failure). The zero value
-// means that the agent did not report the event.
+// VerdictReason is the event that set a probe's verdict (its state, such as success or failure).
+// The zero value means that the agent did not report the event.
 type VerdictReason string
 
 // The values of VerdictReason.
@@ -309,8 +323,8 @@ const (
 	ReasonAgentRestarted   VerdictReason = "agent restarted"
 )
 
-// VerdictChange records one change of a probe's verdict, and what caused the change. The verdict is the probe's state after the thresholds
-// have been applied: success, failure or unknown.
+// VerdictChange records one change of a probe's verdict, and what caused the change. The verdict is
+// the probe's state after the thresholds have been applied: success, failure or unknown.
 type VerdictChange struct {
 	// Time is when the verdict was reached, according to the agent's clock.
 	Time      time.Time
@@ -318,10 +332,12 @@ type VerdictChange struct {
 	Kind      ProbeKind
 	Verdict   Result
 	Reason    VerdictReason
-	// Cause is the attempt that explains the verdict. Usually that is the attempt that reached the threshold. If another event set the
-	// verdict, such as the start of the container, Cause is a later attempt that agreed with the verdict, or nil. See Attempt.AsCause.
+	// Cause is the attempt that explains the verdict. Usually that is the attempt that reached the
+	// threshold. If another event set the verdict, such as the start of the container, Cause is a
+	// later attempt that agreed with the verdict, or nil. See Attempt.AsCause.
 	Cause *Attempt
-	// Node is the node on which the probe ran. Epoch identifies the assignment of the pod to that node; see Binding.
+	// Node is the node on which the probe ran. Epoch identifies the assignment of the pod to that
+	// node; see Binding.
 	Node  string
 	Epoch int64
 }
@@ -329,12 +345,13 @@ type VerdictChange struct {
 // ProbeRecord is the stored state of a pod's probes.
 type ProbeRecord struct {
 	UID string
-	// Changes has the last MaxVerdictChanges changes of each probe, oldest first. A probe's last change has its latest verdict.
+	// Changes has the last MaxVerdictChanges changes of each probe, oldest first. A probe's last
+	// change has its latest verdict.
 	Changes []VerdictChange
 }
 
-// AsCause returns a copy of the attempt in the form that is stored: without Instance, and with at most MaxCauseOutput bytes of
-// output. It returns nil if a is nil.
+// AsCause returns a copy of the attempt in the form that is stored: without Instance, and with at
+// most MaxCauseOutput bytes of output. It returns nil if a is nil.
 func (a *Attempt) AsCause() *Attempt {
 	if a == nil {
 		return nil

@@ -9,25 +9,29 @@ import (
 	"github.com/musterhq/muster/internal/model/validation"
 )
 
-// AnnotationRestartLimit configures a Deployment's restart limiter, which keeps liveness probes from restarting too many pods at once. The
-// value is "off" or a list of optional settings. The defaults are:
+// AnnotationRestartLimit configures a Deployment's restart limiter, which keeps liveness probes
+// from restarting too many pods at once. The value is "off" or a list of optional settings. The
+// defaults are:
 //
 //	share=50% window=60s min=3 release-after=10m
 const AnnotationRestartLimit = "muster.dev/restart-limit"
 
-// RestartLimit configures the restart limiter, which defers liveness restarts when too many pods of a Deployment fail together.
+// RestartLimit configures the restart limiter, which defers liveness restarts when too many pods of
+// a Deployment fail together.
 type RestartLimit struct {
 	// Off disables the limiter.
 	Off bool
-	// Share is the percentage of the Deployment's pods that may restart within Window, from 1 to 99. The default is 50. The
-	// resulting number of pods is rounded down.
+	// Share is the percentage of the Deployment's pods that may restart within Window, from 1
+	// to 99. The default is 50. The resulting number of pods is rounded down.
 	Share int
-	// Window is the period over which restarts are counted. It is between 1 s and 1 h, and defaults to 1 min.
+	// Window is the period over which restarts are counted. It is between 1 s and 1 h, and defaults
+	// to 1 min.
 	Window time.Duration
-	// Min is the smallest replica count to which the limiter applies. It is between 3 and 10000, and defaults to 3.
+	// Min is the smallest replica count to which the limiter applies. It is between 3 and 10000,
+	// and defaults to 3.
 	Min int32
-	// ReleaseAfter is how long the limiter makes restarts wait. After that time, the waiting restarts proceed one by one. ReleaseAfter is
-	// between 1 s and 24 h, and defaults to 10 min.
+	// ReleaseAfter is how long the limiter makes restarts wait. After that time, the waiting
+	// restarts proceed one by one. ReleaseAfter is between 1 s and 24 h, and defaults to 10 min.
 	ReleaseAfter time.Duration
 }
 
@@ -81,9 +85,9 @@ func ParseRestartLimit(text string) (RestartLimit, error) {
 	return g, nil
 }
 
-// RestartLimit returns the Deployment's settings for the restart limiter, and reports whether the limiter applies. It does not
-// apply if it is turned off, or if the Deployment has too few replicas or is being deleted. An invalid AnnotationRestartLimit
-// yields the default settings.
+// RestartLimit returns the Deployment's settings for the restart limiter, and reports whether the
+// limiter applies. It does not apply if it is turned off, or if the Deployment has too few replicas
+// or is being deleted. An invalid AnnotationRestartLimit yields the default settings.
 func (d *Deployment) RestartLimit() (g RestartLimit, on bool) {
 	g = DefaultRestartLimit()
 	if text, ok := d.Annotations[AnnotationRestartLimit]; ok {
@@ -94,24 +98,29 @@ func (d *Deployment) RestartLimit() (g RestartLimit, on bool) {
 	return g, !g.Off && d.Spec.Replicas >= g.Min && !d.Deleting()
 }
 
-// RestartPermit tells an agent whether it may restart a pod whose liveness probe fails. The coordinator's restart limiter sends it, so that
-// not too many pods of a Deployment restart at once. Epoch identifies the pod's assignment to the agent's node.
+// RestartPermit tells an agent whether it may restart a pod whose liveness probe fails. The
+// coordinator's restart limiter sends it, so that not too many pods of a Deployment restart at
+// once. Epoch identifies the pod's assignment to the agent's node.
 type RestartPermit struct {
 	UID   string
 	Epoch int64
-	// Allowed means that the agent may restart the pod after a liveness failure without waiting for the coordinator.
+	// Allowed means that the agent may restart the pod after a liveness failure without waiting for
+	// the coordinator.
 	Allowed bool
 	// Version increases whenever Allowed changes.
 	Version uint64
-	// Limiting means that the limiter is deferring restarts, because too many pods of the Deployment are failing. If Limiting is
-	// false, the coordinator usually allows a restart as soon as the agent asks.
+	// Limiting means that the limiter is deferring restarts, because too many pods of the
+	// Deployment are failing. If Limiting is false, the coordinator usually allows a restart as
+	// soon as the agent asks.
 	Limiting bool
-	// ReleaseAfter is how long the limiter makes restarts wait. It is a copy of the Deployment's RestartLimit.ReleaseAfter.
+	// ReleaseAfter is how long the limiter makes restarts wait. It is a copy of the Deployment's
+	// RestartLimit.ReleaseAfter.
 	ReleaseAfter time.Duration
 }
 
-// RestartReport tells the coordinator about the liveness failures and restarts of one pod. The coordinator uses these reports from the
-// agents to limit how many pods of a Deployment restart at once. Epoch identifies the pod's assignment to the agent's node.
+// RestartReport tells the coordinator about the liveness failures and restarts of one pod. The
+// coordinator uses these reports from the agents to limit how many pods of a Deployment restart at
+// once. Epoch identifies the pod's assignment to the agent's node.
 type RestartReport struct {
 	UID   string
 	Epoch int64
@@ -124,7 +133,8 @@ type RestartReport struct {
 	Restarted bool
 	// Ago is the time since a liveness failure last restarted the pod.
 	Ago time.Duration
-	// Live means that the liveness probe has succeeded since a liveness failure last restarted the pod.
+	// Live means that the liveness probe has succeeded since a liveness failure last restarted the
+	// pod.
 	Live bool
 }
 
@@ -138,7 +148,8 @@ func validateRestartLimit(at string, annotations map[string]string) validation.L
 	return errs
 }
 
-// validateNoRestartLimit rejects AnnotationRestartLimit on pods and templates, where it would have no effect.
+// validateNoRestartLimit rejects AnnotationRestartLimit on pods and templates, where it would have
+// no effect.
 func validateNoRestartLimit(at string, annotations map[string]string) validation.List {
 	var errs validation.List
 	if _, ok := annotations[AnnotationRestartLimit]; ok {

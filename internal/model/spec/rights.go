@@ -9,9 +9,10 @@ import (
 // UserNamespaceIDs is the number of user and group IDs in a pod's user namespace. They start at 0.
 const UserNamespaceIDs = 65536
 
-// namespacedCapabilities are the capabilities that have an effect inside a pod's user namespace, because they act on the container's own
-// files and processes. The other default capabilities have no effect there, because the kernel checks them against namespaces that belong
-// to the node. See user_namespaces(7).
+// namespacedCapabilities are the capabilities that have an effect inside a pod's user namespace,
+// because they act on the container's own files and processes. The other default capabilities have
+// no effect there, because the kernel checks them against namespaces that belong to the node. See
+// user_namespaces(7).
 var namespacedCapabilities = []string{
 	"CHOWN", "DAC_OVERRIDE", "FOWNER", "FSETID", "KILL", "SETFCAP", "SETGID", "SETPCAP", "SETUID", "SYS_CHROOT",
 }
@@ -29,8 +30,8 @@ const (
 	rightFSGroup                    // fsGroup
 )
 
-// Right is a permission that a manifest requests explicitly for a container, such as a capability or a supplemental group. Not every node
-// can grant every right; see NodeRights.
+// Right is a permission that a manifest requests explicitly for a container, such as a capability
+// or a supplemental group. Not every node can grant every right; see NodeRights.
 type Right struct {
 	// Field is the path and value of the request, such as "spec.securityContext.runAsUser: 100000".
 	Field string
@@ -40,15 +41,17 @@ type Right struct {
 	OwnUsers bool
 	// Kind says what a node must offer to grant the right.
 	Kind rightKind
-	// Capability is a set that contains the one requested Linux capability. The set is empty if the right is not a capability,
-	// or if the manifest requests the wildcard "ALL".
+	// Capability is a set that contains the one requested Linux capability. The set is empty if the
+	// right is not a capability, or if the manifest requests the wildcard "ALL".
 	Capability CapabilitySet
 }
 
-// Rights returns the rights that the pod's security contexts request. These are added capabilities, allowPrivilegeEscalation: true,
-// supplemental groups, and user or group IDs that are too high for a user namespace. A default value does not count as a request.
+// Rights returns the rights that the pod's security contexts request. These are added capabilities,
+// allowPrivilegeEscalation: true, supplemental groups, and user or group IDs that are too high for
+// a user namespace. A default value does not count as a request.
 //
-// If several requests have the same requirements for a node, the result contains only the first of them.
+// If several requests have the same requirements for a node, the result contains only the first of
+// them.
 func (s *PodSpec) Rights() (all []Right) {
 	for i, c := range s.AllContainers() {
 		list := "initContainers"
@@ -76,7 +79,8 @@ func (s *PodSpec) Rights() (all []Right) {
 			set := CapabilitiesOf([]string{name})
 			switch {
 			case name == allCapabilities:
-				// As in containerd, "ALL" means only the capabilities that the runtime has. So the node needs no particular capability.
+				// As in containerd, "ALL" means only the capabilities that the runtime has. So the
+				// node needs no particular capability.
 				set = 0
 			case name == unprivilegedCapability && !slices.ContainsFunc(ps.Sysctls, Sysctl.restrictsLowPorts):
 				kind = rightLowPorts
@@ -113,8 +117,9 @@ func (s *PodSpec) Rights() (all []Right) {
 	return all
 }
 
-// restrictsLowPorts reports whether the sysctl makes the capability NET_BIND_SERVICE necessary for binding a low port. That capability has
-// no effect in a user namespace, so a pod with this sysctl can't bind such a port there.
+// restrictsLowPorts reports whether the sysctl makes the capability NET_BIND_SERVICE necessary for
+// binding a low port. That capability has no effect in a user namespace, so a pod with this sysctl
+// can't bind such a port there.
 func (s Sysctl) restrictsLowPorts() bool {
 	return s.Dotted() == "net.ipv4.ip_unprivileged_port_start" && s.Value != "0"
 }
@@ -125,11 +130,14 @@ type NodeRights struct {
 	Unprivileged bool
 	// RunImages is true if containers run from their images, and not as programs of the host.
 	RunImages bool
-	// SharedNetwork is true if the node has no pod network, so that its pods use the node's own network.
+	// SharedNetwork is true if the node has no pod network, so that its pods use the node's own
+	// network.
 	SharedNetwork bool
-	// OneUser is true if containers run in a user namespace that has only the agent's user and group.
+	// OneUser is true if containers run in a user namespace that has only the agent's user and
+	// group.
 	OneUser bool
-	// MissingCapabilities contains the capabilities that the agent lacks, and so can't give to containers.
+	// MissingCapabilities contains the capabilities that the agent lacks, and so can't give to
+	// containers.
 	MissingCapabilities CapabilitySet
 }
 
@@ -141,16 +149,19 @@ func (n *NodeInfo) Rights() NodeRights {
 	}
 }
 
-// setGID is the capability that an agent needs to switch groups. An agent that is not root lacks it.
+// setGID is the capability that an agent needs to switch groups. An agent that is not root lacks
+// it.
 var setGID = CapabilitiesOf([]string{"SETGID"})
 
-// Refusal describes the first right that the node can't grant, or returns "" if the node can grant all rights. The caller puts the words "a
-// node" before the text, which gives a message such as "a node without a root agent for FIELD".
+// Refusal describes the first right that the node can't grant, or returns "" if the node can grant
+// all rights. The caller puts the words "a node" before the text, which gives a message such as "a
+// node without a root agent for FIELD".
 func (n NodeRights) Refusal(rights []Right) string {
 	for _, r := range rights {
 		lack, needsPrivilege := n.lack(r)
 		if r.OwnUsers && needsPrivilege {
-			// A pod with its own user namespace can't get the right, even on a node that allows privileged pods.
+			// A pod with its own user namespace can't get the right, even on a node that allows
+			// privileged pods.
 			return "unable to give " + r.Field + " together with spec.hostUsers: false (remove one of the two)"
 		}
 		if lack != "" {
@@ -160,17 +171,19 @@ func (n NodeRights) Refusal(rights []Right) string {
 	return ""
 }
 
-// lack returns what the node lacks to grant the right r, such as "a root agent". It returns "" if the node can grant the right. The result
-// needsPrivilege is true if the returned text names the flag --allow-privileged-pods.
+// lack returns what the node lacks to grant the right r, such as "a root agent". It returns "" if
+// the node can grant the right. The result needsPrivilege is true if the returned text names the
+// flag --allow-privileged-pods.
 func (n NodeRights) lack(r Right) (what string, needsPrivilege bool) {
 	const flag = "--allow-privileged-pods"
 	inImage := r.HasImage && n.RunImages
 	inUserNamespace := inImage && (n.Unprivileged || r.OwnUsers)
 	switch {
 	case n.OneUser || n.MissingCapabilities&setGID != 0:
-		// The agent does not run as root, so the container has only one user. The node can still grant two rights. First, that user can
-		// have any ID, even a high one. Second, fsGroup works for a container with an image. The purpose of fsGroup is access to the
-		// volumes, and the single user already owns them.
+		// The agent does not run as root, so the container has only one user. The node can still
+		// grant two rights. First, that user can have any ID, even a high one. Second, fsGroup
+		// works for a container with an image. The purpose of fsGroup is access to the volumes, and
+		// the single user already owns them.
 		ownsVolumes := r.Kind == rightFSGroup && inImage
 		if r.Kind != rightHighID && !ownsVolumes {
 			return "a root agent", false
@@ -179,7 +192,8 @@ func (n NodeRights) lack(r Right) (what string, needsPrivilege bool) {
 		if r.Kind == rightOnNode || r.Kind == rightHighID || r.Kind == rightHighGroup {
 			return flag, true
 		}
-		// In a pod's own network namespace, every user may bind low ports. Only the node's network requires the capability.
+		// In a pod's own network namespace, every user may bind low ports. Only the node's network
+		// requires the capability.
 		if r.Kind == rightLowPorts && n.SharedNetwork {
 			return "a pod network or " + flag, true
 		}

@@ -21,7 +21,8 @@ const (
 	DefaultProgressDeadline     = 10 * time.Minute
 )
 
-// ReasonProgressDeadlineExceeded is the reason of a Deployment's condition Progressing while its rollout is stuck, as in Kubernetes.
+// ReasonProgressDeadlineExceeded is the reason of a Deployment's condition Progressing while its
+// rollout is stuck, as in Kubernetes.
 const ReasonProgressDeadlineExceeded = "ProgressDeadlineExceeded"
 
 // DeadlineExceeded reports whether the rollout has made no progress for progressDeadlineSeconds.
@@ -34,7 +35,8 @@ var DefaultSurge, DefaultUnavailable = IntOrPercent{25, true}, IntOrPercent{25, 
 
 // Annotations that muster shares with kubectl.
 const (
-	// AnnotationChangeCause describes a change to a workload. It is copied to the resulting ControllerRevision.
+	// AnnotationChangeCause describes a change to a workload. It is copied to the resulting
+	// ControllerRevision.
 	AnnotationChangeCause = "kubernetes.io/change-cause"
 	// AnnotationRestartedAt is set on the template by "rollout restart" to trigger a rollout.
 	AnnotationRestartedAt = "kubectl.kubernetes.io/restartedAt"
@@ -50,7 +52,8 @@ const (
 // StrategyType selects how a workload replaces its pods.
 type StrategyType string
 
-// The rollout strategies. The default is RollingUpdate. Recreate is for Deployments, and OnDelete for the other kinds.
+// The rollout strategies. The default is RollingUpdate. Recreate is for Deployments, and OnDelete
+// for the other kinds.
 const (
 	RollingUpdate StrategyType = "RollingUpdate"
 	Recreate      StrategyType = "Recreate"
@@ -89,8 +92,8 @@ func ParsePercent(text string) (IntOrPercent, error) {
 	return IntOrPercent{int32(n), true}, nil
 }
 
-// Of converts v to a non-negative number of pods. If v is a percentage, the result is that share of the parameter "total". The share is
-// rounded up if the parameter "up" is true, and down otherwise.
+// Of converts v to a non-negative number of pods. If v is a percentage, the result is that share of
+// the parameter "total". The share is rounded up if the parameter "up" is true, and down otherwise.
 func (v IntOrPercent) Of(total int32, up bool) int32 {
 	if !v.Percent {
 		return max(0, v.Value)
@@ -102,8 +105,9 @@ func (v IntOrPercent) Of(total int32, up bool) int32 {
 	return int32(min(max(0, share/100), math.MaxInt32))
 }
 
-// Bounds converts maxSurge and maxUnavailable to numbers of pods. If both were 0, a rolling update could never replace a pod. In that case
-// Bounds allows one unavailable pod, as Kubernetes does. The defaults must have been applied to s.
+// Bounds converts maxSurge and maxUnavailable to numbers of pods. If both were 0, a rolling update
+// could never replace a pod. In that case Bounds allows one unavailable pod, as Kubernetes does.
+// The defaults must have been applied to s.
 func (s *DeploymentSpec) Bounds() (surge, unavailable int32) {
 	if s.Strategy.Type == Recreate {
 		return 0, 0
@@ -120,13 +124,16 @@ func (s *DeploymentSpec) Bounds() (surge, unavailable int32) {
 type ControllerRevision struct {
 	// Owner is the workload's UID.
 	Owner string
-	// Revision starts at 1 and increases with every change of the template. A rollback assigns a new number to the old template.
+	// Revision starts at 1 and increases with every change of the template. A rollback assigns a
+	// new number to the old template.
 	Revision int64
-	// Hash is the TemplateHash, computed when this record was created. Pods of this template have the hash as a label.
+	// Hash is the TemplateHash, computed when this record was created. Pods of this template have
+	// the hash as a label.
 	Hash       string
 	Template   PodTemplate
 	CreateTime time.Time
-	// ChangeCause describes why the template changed. It comes from AnnotationChangeCause, and is at most 1 KiB long.
+	// ChangeCause describes why the template changed. It comes from AnnotationChangeCause, and is
+	// at most 1 KiB long.
 	ChangeCause string
 }
 
@@ -185,7 +192,8 @@ func validateMinReadyAndHistory(at string, minReady time.Duration, limit *int32)
 	return errs
 }
 
-// validateIntOrPercent validates an optional number or percentage. If max100 is set, a percentage must not exceed 100.
+// validateIntOrPercent validates an optional number or percentage. If max100 is set, a percentage
+// must not exceed 100.
 func validateIntOrPercent(at string, v *IntOrPercent, max100 bool) validation.List {
 	var errs validation.List
 	switch {

@@ -23,9 +23,10 @@ func validatePodSecurity(at string, s *PodSecurity) validation.List {
 	return errs
 }
 
-// validateHostUsers validates a pod that requests its own user namespace. Such a pod must not use the node's network, PID or
-// IPC namespace. All of its containers must also have an image. A container without an image uses the node's files, and these
-// files belong to the users of the node's namespace.
+// validateHostUsers validates a pod that requests its own user namespace. Such a pod must not use
+// the node's network, PID or IPC namespace. All of its containers must also have an image. A
+// container without an image uses the node's files, and these files belong to the users of the
+// node's namespace.
 func validateHostUsers(at string, s *PodSpec) validation.List {
 	var errs validation.List
 	for i, shared := range []bool{s.HostNetwork, s.HostPID, s.HostIPC} {

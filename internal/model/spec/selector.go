@@ -40,7 +40,8 @@ func (op SelectorOperator) matches(values []string, value string, exists bool) b
 // Empty reports whether the selector has no requirements and therefore matches everything.
 func (s Selector) Empty() bool { return len(s.Labels)+len(s.Expressions) == 0 }
 
-// ParseSelector parses kubectl's selector syntax, such as "a=b,c!=d,e in (x,y),f notin (z),g,!h". The empty string matches everything.
+// ParseSelector parses kubectl's selector syntax, such as "a=b,c!=d,e in (x,y),f notin (z),g,!h".
+// The empty string matches everything.
 func ParseSelector(text string) (Selector, error) {
 	var s Selector
 	for _, term := range splitTerms(text) {

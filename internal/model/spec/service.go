@@ -26,7 +26,8 @@ const (
 
 const (
 	defaultAffinitySeconds, maxAffinitySeconds = 10800, 86400
-	// maxEndpoints limits the number of addresses in user-written Endpoints. Kubernetes truncates its lists to the same length.
+	// maxEndpoints limits the number of addresses in user-written Endpoints. Kubernetes truncates
+	// its lists to the same length.
 	maxEndpoints = 1000
 )
 
@@ -42,20 +43,23 @@ type ServiceSpec struct {
 	Selector map[string]string
 	// Ports has at most 100 entries. A Service with a virtual address needs at least one port.
 	Ports []ServicePort
-	// ClusterIP is the virtual IPv4 address, or None for a headless Service. If it is empty, the coordinator allocates an address.
+	// ClusterIP is the virtual IPv4 address, or None for a headless Service. If it is empty, the
+	// coordinator allocates an address.
 	ClusterIP string
 	// PublishNotReady treats unready and terminating pods as ready endpoints.
 	PublishNotReady bool
 	// Type is ClusterIP (the default), NodePort, LoadBalancer or ExternalName.
 	Type string
-	// ExternalName is used if Type is ServiceExternalName. The Service is then a DNS alias for this host name.
+	// ExternalName is used if Type is ServiceExternalName. The Service is then a DNS alias for this
+	// host name.
 	ExternalName string
 	// Affinity is the session affinity, either None (the default) or ClientIP.
 	Affinity string
-	// AffinitySeconds is the timeout of a ClientIP affinity. It is between 1 and 86400, and defaults to 10800.
+	// AffinitySeconds is the timeout of a ClientIP affinity. It is between 1 and 86400, and
+	// defaults to 10800.
 	AffinitySeconds int32
-	// InternalPolicy and ExternalPolicy are the traffic policies, either Cluster (the default) or Local. ExternalPolicy is empty
-	// if the Service has no node ports.
+	// InternalPolicy and ExternalPolicy are the traffic policies, either Cluster (the default) or
+	// Local. ExternalPolicy is empty if the Service has no node ports.
 	InternalPolicy, ExternalPolicy string
 }
 
@@ -80,7 +84,8 @@ func (s *ServiceSpec) Address() netip.Addr {
 
 // ServicePort is a port of a Service.
 type ServicePort struct {
-	// Name is a DNS-1123 label that is unique in the Service. It may be empty if the Service has only one port.
+	// Name is a DNS-1123 label that is unique in the Service. It may be empty if the Service has
+	// only one port.
 	Name string
 	// Protocol is TCP (the default) or UDP.
 	Protocol string
@@ -88,16 +93,17 @@ type ServicePort struct {
 	Port int32
 	// Target is the port on the pods. It defaults to Port.
 	Target PortRef
-	// NodePort is between MinNodePort and MaxNodePort. If it is 0 and the Service's type needs node ports, the coordinator
-	// allocates a port.
+	// NodePort is between MinNodePort and MaxNodePort. If it is 0 and the Service's type needs node
+	// ports, the coordinator allocates a port.
 	NodePort int32
 }
 
-// Endpoints lists the addresses that receive the traffic of one Service. It is usually computed by the package
-// coordinator/network/endpoints, and not stored. Only an Endpoints object that a user created is stored.
+// Endpoints lists the addresses that receive the traffic of one Service. It is usually computed by
+// the package coordinator/network/endpoints, and not stored. Only an Endpoints object that a user
+// created is stored.
 type Endpoints struct {
-	// Meta has the name, namespace and labels of the Service. Meta.Revision is the highest store revision of the data from which
-	// the endpoints were computed.
+	// Meta has the name, namespace and labels of the Service. Meta.Revision is the highest store
+	// revision of the data from which the endpoints were computed.
 	Meta
 	// Endpoints are sorted by address.
 	Endpoints []Endpoint
@@ -113,8 +119,9 @@ type Endpoint struct {
 	PodUID   string `json:"PodUID"`
 	Hostname string `json:"Hostname"`
 	Node     string `json:"Node"`
-	// HostnameIsAlias is true if SRV and PTR records do not use Hostname as the endpoint's name. They then use the endpoint's address with
-	// dashes, such as "10-0-0-1". A DNS lookup of Hostname still works.
+	// HostnameIsAlias is true if SRV and PTR records do not use Hostname as the endpoint's name.
+	// They then use the endpoint's address with dashes, such as "10-0-0-1". A DNS lookup of
+	// Hostname still works.
 	HostnameIsAlias bool `json:"HostnameIsAlias,omitzero"`
 	// Ports lists the Service's ports that this endpoint serves.
 	Ports []EndpointPort `json:"Ports"`
@@ -204,8 +211,9 @@ func ValidateService(s *Service) []validation.FieldError {
 		default:
 			nodePorts[n] = true
 		}
-		// A headless Service does not translate ports, so warn if the target port differs from the Service's port. Do not warn about a
-		// named port: only the pods know its number, and that number usually equals the Service's port.
+		// A headless Service does not translate ports, so warn if the target port differs from the
+		// Service's port. Do not warn about a named port: only the pods know its number, and that
+		// number usually equals the Service's port.
 		if s.Spec.ClusterIP == ClusterIPNone && p.Target.Name == "" && p.Target.Number != p.Port {
 			errs.Warn(at+".targetPort",
 				fmt.Sprintf("clients have to dial port %d: a headless Service does not translate port %d", p.Target.Number, p.Port))
@@ -270,8 +278,9 @@ func validateServiceTraffic(s *ServiceSpec) validation.List {
 	return errs
 }
 
-// InheritAllocations prepares the update of a Service. If the new version s omits the cluster IP or a node port, the value is
-// copied from the old version. Ports are matched by name, as in Kubernetes. Changing the cluster IP is an error.
+// InheritAllocations prepares the update of a Service. If the new version s omits the cluster IP or
+// a node port, the value is copied from the old version. Ports are matched by name, as in
+// Kubernetes. Changing the cluster IP is an error.
 func InheritAllocations(old, s *Service) []validation.FieldError {
 	if old.Spec.ClusterIP != "" && s.Spec.Type != ServiceExternalName {
 		s.Spec.ClusterIP = cmp.Or(s.Spec.ClusterIP, old.Spec.ClusterIP)
@@ -292,8 +301,8 @@ func InheritAllocations(old, s *Service) []validation.FieldError {
 	return nil
 }
 
-// ValidateEndpoints validates an Endpoints object that a user wrote. paths(i) must return the manifest's field paths for the
-// address and the ports of e.Endpoints[i].
+// ValidateEndpoints validates an Endpoints object that a user wrote. paths(i) must return the
+// manifest's field paths for the address and the ports of e.Endpoints[i].
 func ValidateEndpoints(e *Endpoints, paths func(i int) (address, ports string)) []validation.FieldError {
 	errs := ValidateMeta(&e.Meta)
 	errs.AtMost("subsets", len(e.Endpoints), maxEndpoints)
@@ -307,7 +316,8 @@ func ValidateEndpoints(e *Endpoints, paths func(i int) (address, ports string)) 
 		if why := validation.CheckSubdomain(x.Node); x.Node != "" && why != "" {
 			errs.Add(at+".nodeName", validation.Invalid, x.Node, why)
 		}
-		// All addresses of one EndpointSubset share their ports. Validate these ports only for the first address.
+		// All addresses of one EndpointSubset share their ports. Validate these ports only for the
+		// first address.
 		if ports != previous {
 			errs = append(errs, validateEndpointPorts(ports, x.Ports)...)
 		}
@@ -324,18 +334,21 @@ func CheckEndpointIP(text string) string {
 	case !ip.IsGlobalUnicast():
 		return "may not be an unspecified, loopback, link-local, multicast or broadcast address"
 	case IsMetadata(ip, 80):
-		// Nodes block connections from pods to these addresses. A pod could bypass that block through a Service.
+		// Nodes block connections from pods to these addresses. A pod could bypass that block
+		// through a Service.
 		return "may not be the address of a cloud's metadata service"
 	}
 	return ""
 }
 
-// Accepts reports whether an address may become an endpoint of a Service that takes its endpoints from a check (see AnnotationCheck). The
-// parameter host is the address of one of the check's targets.
+// Accepts reports whether an address may become an endpoint of a Service that takes its endpoints
+// from a check (see AnnotationCheck). The parameter host is the address of one of the check's
+// targets.
 //
-// A check can pass without ever connecting to that address, so a passing check does not prove that the address is safe. The address must
-// therefore follow the same rules as in user-written Endpoints. As an exception, a loopback address is allowed if the Service's own address
-// is loopback too, or if the Service has no address.
+// A check can pass without ever connecting to that address, so a passing check does not prove that
+// the address is safe. The address must therefore follow the same rules as in user-written
+// Endpoints. As an exception, a loopback address is allowed if the Service's own address is
+// loopback too, or if the Service has no address.
 func (s *ServiceSpec) Accepts(host netip.Addr) bool {
 	if host.Is4() && host.IsLoopback() {
 		return s.Address().IsLoopback() || !s.NeedsAddress()
@@ -370,7 +383,8 @@ func validateProtocol(at, protocol string) validation.List {
 	return errs
 }
 
-// PortOf returns the number of the pod's port that p targets. It returns false if the target is a name that the pod does not declare.
+// PortOf returns the number of the pod's port that p targets. It returns false if the target is a
+// name that the pod does not declare.
 func (s *PodSpec) PortOf(p *ServicePort) (int32, bool) {
 	if p.Target.Name == "" {
 		return p.Target.Number, true

@@ -12,7 +12,8 @@ import (
 	"github.com/musterhq/muster/internal/model/validation"
 )
 
-// StatefulSet keeps numbered pods running. Each pod has a stable name and its own PersistentVolumeClaims.
+// StatefulSet keeps numbered pods running. Each pod has a stable name and its own
+// PersistentVolumeClaims.
 type StatefulSet struct {
 	Meta
 	Spec   StatefulSetSpec
@@ -34,7 +35,8 @@ func (s *StatefulSet) WithStatus(status any) Workload {
 	return &out
 }
 
-// StatefulSetSpec is the desired state of a StatefulSet. Replicas, Selector, MinReady and RevisionHistoryLimit are as in DeploymentSpec.
+// StatefulSetSpec is the desired state of a StatefulSet. Replicas, Selector, MinReady and
+// RevisionHistoryLimit are as in DeploymentSpec.
 type StatefulSetSpec struct {
 	Replicas int32
 	Selector Selector
@@ -47,7 +49,8 @@ type StatefulSetSpec struct {
 	UpdateStrategy       UpdateStrategy
 	MinReady             time.Duration
 	RevisionHistoryLimit *int32
-	// OrdinalsStart is the number (ordinal) in the name of the first pod. With 3, the pods are named NAME-3, NAME-4 and so on.
+	// OrdinalsStart is the number (ordinal) in the name of the first pod. With 3, the pods are
+	// named NAME-3, NAME-4 and so on.
 	OrdinalsStart int32
 }
 
@@ -59,7 +62,8 @@ type ClaimTemplate struct {
 	Spec                PersistentVolumeClaimSpec
 }
 
-// PodManagementPolicy determines whether a StatefulSet waits for one pod before it creates or deletes the next.
+// PodManagementPolicy determines whether a StatefulSet waits for one pod before it creates or
+// deletes the next.
 type PodManagementPolicy string
 
 // The pod management policies. The default is OrderedReady.
@@ -72,7 +76,8 @@ const (
 type UpdateStrategy struct {
 	// Type is RollingUpdate, the default, or OnDelete. The other fields must be zero for OnDelete.
 	Type StrategyType
-	// Partition is the number of pods that keep the old template in a rolling update. These are the pods with the lowest numbers (ordinals).
+	// Partition is the number of pods that keep the old template in a rolling update. These are the
+	// pods with the lowest numbers (ordinals).
 	Partition int32
 	// MaxUnavailable defaults to one pod.
 	MaxUnavailable *IntOrPercent
@@ -81,17 +86,20 @@ type UpdateStrategy struct {
 // StatefulSetStatus is the observed state of a StatefulSet. The leader writes it.
 type StatefulSetStatus struct {
 	ObservedGeneration int64
-	// Replicas counts all pods, including the pods that are being deleted. The other four fields do not count pods that are being deleted.
+	// Replicas counts all pods, including the pods that are being deleted. The other four fields do
+	// not count pods that are being deleted.
 	Replicas, ReadyReplicas, AvailableReplicas, CurrentReplicas, UpdatedReplicas int32
-	// CurrentRevision names the template of the last complete rollout. UpdateRevision names the template that is in the spec now. Pods have
-	// the name of their template in the label LabelControllerRevision.
+	// CurrentRevision names the template of the last complete rollout. UpdateRevision names the
+	// template that is in the spec now. Pods have the name of their template in the label
+	// LabelControllerRevision.
 	CurrentRevision, UpdateRevision string
 	// Revision is the number of the StatefulSet's latest template; see ControllerRevision.
 	Revision int64
-	// Waiting tells the user why the StatefulSet can't make progress, and how to fix that. It is empty if nothing blocks the StatefulSet.
+	// Waiting tells the user why the StatefulSet can't make progress, and how to fix that. It is
+	// empty if nothing blocks the StatefulSet.
 	Waiting string
-	// DataNodes remembers where the pods have left data in a hostPath volume. It maps the name of each such pod to the last node that the
-	// pod ran on. An entry stays after its pod is deleted.
+	// DataNodes remembers where the pods have left data in a hostPath volume. It maps the name of
+	// each such pod to the last node that the pod ran on. An entry stays after its pod is deleted.
 	DataNodes map[string]string
 }
 
@@ -108,8 +116,9 @@ func (s *StatefulSet) PodName(ordinal int) string { return s.Name + "-" + strcon
 // ClaimName returns the name of a pod's claim.
 func (t *ClaimTemplate) ClaimName(pod string) string { return t.Name + "-" + pod }
 
-// Volumes returns the volumes of the pod with the given name. They consist of the given volumes, which come from the pod template, and one
-// volume for each claim template. If a claim template has the name of a given volume, it replaces that volume.
+// Volumes returns the volumes of the pod with the given name. They consist of the given volumes,
+// which come from the pod template, and one volume for each claim template. If a claim template has
+// the name of a given volume, it replaces that volume.
 func (s *StatefulSetSpec) Volumes(pod string, given []Volume) []Volume {
 	all := slices.Clone(given)
 	for _, t := range s.VolumeClaimTemplates {
@@ -144,8 +153,8 @@ func ValidateStatefulSet(set *StatefulSet, opts Options) []validation.FieldError
 	s := &set.Spec
 	errs := ValidateMeta(&set.Meta)
 	errs = append(errs, validateNoRestartLimit("metadata.annotations", set.Annotations)...)
-	// A pod's name is also its host name, so the name of the last pod must be a DNS label. Kubernetes does not validate this, and fails
-	// later when it creates the pods.
+	// A pod's name is also its host name, so the name of the last pod must be a DNS label.
+	// Kubernetes does not validate this, and fails later when it creates the pods.
 	last := set.PodName(int(max(0, s.OrdinalsStart)) + int(max(1, s.Replicas)) - 1)
 	if len(errs) == 0 && validation.CheckDNSLabel(last) != "" {
 		errs.Add("metadata.name", validation.Invalid, set.Name, "the pod's host name "+last+" is invalid: "+validation.CheckDNSLabel(last))

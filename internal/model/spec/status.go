@@ -25,8 +25,8 @@ type PodStatus struct {
 	// Reason and Message explain the phase. They are usually empty.
 	Reason  string `json:"Reason"`
 	Message string `json:"Message"`
-	// Conditions starts with PodScheduled, PodReadyToStartContainers, Initialized, ContainersReady and Ready. The rest are sorted
-	// by type.
+	// Conditions starts with PodScheduled, PodReadyToStartContainers, Initialized, ContainersReady
+	// and Ready. The rest are sorted by type.
 	Conditions []Condition `json:"Conditions"`
 	PodIP      string      `json:"PodIP"`
 	HostIP     string      `json:"HostIP"`
@@ -35,8 +35,9 @@ type PodStatus struct {
 	Containers []ContainerStatus `json:"Containers"`
 	// InitContainers is in the same order as in the spec.
 	InitContainers []ContainerStatus `json:"InitContainers"`
-	// Fence says how a pod that must never run twice is killed when its node's lease expires. With "kernel", the kernel kills all processes of
-	// the pod. With "best-effort", some processes may survive at first, and muster must find and kill them. Fence is empty for other pods.
+	// Fence says how a pod that must never run twice is killed when its node's lease expires. With
+	// "kernel", the kernel kills all processes of the pod. With "best-effort", some processes may
+	// survive at first, and muster must find and kill them. Fence is empty for other pods.
 	Fence string `json:"Fence"`
 }
 
@@ -88,8 +89,9 @@ const (
 	ConditionUnknown         ConditionStatus = "Unknown"
 )
 
-// ReasonProbeBlocksReadiness is the reason of the condition ProbeErrored if a container is not ready, and its startup probe or its
-// readiness probe can't run. In all other cases, and with older agents, the reason is "ProbeErrored".
+// ReasonProbeBlocksReadiness is the reason of the condition ProbeErrored if a container is not
+// ready, and its startup probe or its readiness probe can't run. In all other cases, and with older
+// agents, the reason is "ProbeErrored".
 const ReasonProbeBlocksReadiness = "ProbeBlocksReadiness"
 
 // ConditionStatus is True, False or Unknown.
@@ -108,22 +110,24 @@ type Condition struct {
 // ContainerStatus is the observed state of a container.
 type ContainerStatus struct {
 	Name string `json:"Name"`
-	// ID identifies the latest run of the container, in the form "process://…". It is empty until the container first starts.
+	// ID identifies the latest run of the container, in the form "process://…". It is empty until
+	// the container first starts.
 	ID    string `json:"ID"`
 	Image string `json:"Image"`
-	// ImageID identifies the image of the newest instance. It has the form "REPOSITORY@sha256:…". If the image has no registry
-	// digest, the form is "sha256:…".
+	// ImageID identifies the image of the newest instance. It has the form "REPOSITORY@sha256:…".
+	// If the image has no registry digest, the form is "sha256:…".
 	ImageID  string         `json:"ImageID,omitzero"`
 	Started  bool           `json:"Started"`
 	Ready    bool           `json:"Ready"`
 	Restarts int32          `json:"Restarts"`
 	State    ContainerState `json:"State"`
-	// Last is the state in which the previous run of the container ended. It is zero until the first restart.
+	// Last is the state in which the previous run of the container ended. It is zero until the
+	// first restart.
 	Last ContainerState `json:"Last"`
 }
 
-// ContainerState is the state of a container: waiting, running or terminated. At most one field is set. The zero value means that
-// the container is waiting, with no reason given.
+// ContainerState is the state of a container: waiting, running or terminated. At most one field is
+// set. The zero value means that the container is waiting, with no reason given.
 type ContainerState struct {
 	Waiting    *Waiting    `json:"Waiting"`
 	Running    *Running    `json:"Running"`

@@ -19,8 +19,8 @@ type Sysctl struct {
 
 const maxSysctlValue = 1024
 
-// safeSysctls are the parameters that belong to one namespace and can't affect other pods. The kubelet of Kubernetes 1.37 allows the same
-// ones by default (pkg/kubelet/sysctl).
+// safeSysctls are the parameters that belong to one namespace and can't affect other pods. The
+// kubelet of Kubernetes 1.37 allows the same ones by default (pkg/kubelet/sysctl).
 var safeSysctls = strings.Fields(`kernel.shm_rmid_forced
 	net.ipv4.ip_local_port_range net.ipv4.ip_local_reserved_ports net.ipv4.ip_unprivileged_port_start net.ipv4.ping_group_range
 	net.ipv4.tcp_fin_timeout net.ipv4.tcp_keepalive_intvl net.ipv4.tcp_keepalive_probes net.ipv4.tcp_keepalive_time
@@ -32,7 +32,8 @@ func (s Sysctl) Dotted() string { return strings.ReplaceAll(s.Name, "/", ".") }
 // Safe reports whether pods may set the parameter.
 func (s Sysctl) Safe() bool { return slices.Contains(safeSysctls, s.Dotted()) }
 
-// OfNetwork reports whether the parameter belongs to a network namespace. The other safe ones belong to an IPC namespace.
+// OfNetwork reports whether the parameter belongs to a network namespace. The other safe ones
+// belong to an IPC namespace.
 func (s Sysctl) OfNetwork() bool { return strings.HasPrefix(s.Dotted(), "net.") }
 
 var sysctlName = regexp.MustCompile(`^[a-z0-9]([-_a-z0-9]*[a-z0-9])?([./][a-z0-9]([-_a-z0-9]*[a-z0-9])?)*$`)

@@ -14,8 +14,9 @@ import (
 // maxUpdateErrors limits the errors that ValidatePodUpdate returns.
 const maxUpdateErrors = 10
 
-// ValidatePodUpdate rejects changes to the spec of an existing pod and reports the first ten fields that differ. Lists are
-// compared by position, and an empty list equals a nil list. As in Kubernetes, an update may set or shorten ActiveDeadline.
+// ValidatePodUpdate rejects changes to the spec of an existing pod and reports the first ten fields
+// that differ. Lists are compared by position, and an empty list equals a nil list. As in
+// Kubernetes, an update may set or shorten ActiveDeadline.
 func ValidatePodUpdate(old, pod *Pod) []validation.FieldError {
 	was := *old.Spec
 	if limit := pod.Spec.ActiveDeadline; limit != 0 && (was.ActiveDeadline == 0 || limit < was.ActiveDeadline) {
@@ -38,8 +39,9 @@ func ValidatePodUpdate(old, pod *Pod) []validation.FieldError {
 	return errs
 }
 
-// kubernetesNames maps Go fields to their names in Kubernetes field paths. It omits names that differ only in the case of the
-// first letter. A value in brackets, such as "[cpu]", is a map key. An empty value means that the field adds nothing to the path.
+// kubernetesNames maps Go fields to their names in Kubernetes field paths. It omits names that
+// differ only in the case of the first letter. A value in brackets, such as "[cpu]", is a map key.
+// An empty value means that the field adds nothing to the path.
 var kubernetesNames = map[string]string{
 	"PodSpec.TerminationGrace": "terminationGracePeriodSeconds", "PodSpec.Security": "securityContext",
 	"PodSpec.ActiveDeadline": "activeDeadlineSeconds", "Container.TTY": "tty",
@@ -76,7 +78,8 @@ var kubernetesNames = map[string]string{
 	"Selector.Labels":                 "matchLabels", "Selector.Expressions": "matchExpressions",
 }
 
-// pathOf returns the Kubernetes path of a field in the struct type t. The parameter "at" is the path of the struct.
+// pathOf returns the Kubernetes path of a field in the struct type t. The parameter "at" is the
+// path of the struct.
 func pathOf(at string, t reflect.Type, field string) string {
 	name, renamed := kubernetesNames[t.Name()+"."+field]
 	switch {
@@ -97,8 +100,8 @@ func (d *changes) add(path string) {
 	}
 }
 
-// files compares two versions of a configMap, secret, downwardAPI or projected volume. These kinds share one Go type, but have
-// different field paths in Kubernetes.
+// files compares two versions of a configMap, secret, downwardAPI or projected volume. These kinds
+// share one Go type, but have different field paths in Kubernetes.
 func (d *changes) files(at string, old, f *Files) {
 	if old.Kind != f.Kind {
 		d.add(at + "." + f.Kind)

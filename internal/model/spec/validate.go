@@ -14,12 +14,13 @@ import (
 	"github.com/musterhq/muster/internal/model/validation"
 )
 
-// Each function validateX validates one part of an object, and returns the errors and warnings in the order of its rules. The parameter
-// "at" is the Kubernetes field path of that part.
+// Each function validateX validates one part of an object, and returns the errors and warnings in
+// the order of its rules. The parameter "at" is the Kubernetes field path of that part.
 
 // Options contains the validation settings that come from the coordinator's flags.
 type Options struct {
-	// AllowProbeHosts lists the networks that probes may target in addition to the pod's address and loopback.
+	// AllowProbeHosts lists the networks that probes may target in addition to the pod's address
+	// and loopback.
 	AllowProbeHosts []netip.Prefix
 }
 
@@ -53,7 +54,8 @@ func ValidatePod(p *Pod, opts Options) []validation.FieldError {
 		errs = append(errs, validateNoRestartLimit("metadata.annotations", p.Annotations)...)
 	}
 	errs = append(errs, validatePodSpec("spec", p.Spec, opts)...)
-	// Skip the warnings below if there is an error. They examine the volumes and mounts, which may then be invalid or exceed their limits.
+	// Skip the warnings below if there is an error. They examine the volumes and mounts, which may
+	// then be invalid or exceed their limits.
 	if errs.HasErrors() {
 		return errs
 	}
@@ -77,7 +79,8 @@ func ValidateDeployment(d *Deployment, opts Options) []validation.FieldError {
 	return append(errs, warnAboutHostData(KindDeployment, "spec.template", &d.Spec.Template, errs)...)
 }
 
-// validateWorkload validates the fields that Deployments, StatefulSets and DaemonSets have in common.
+// validateWorkload validates the fields that Deployments, StatefulSets and DaemonSets have in
+// common.
 func validateWorkload(kind string, m *Meta, replicas int32, selector *Selector, t *PodTemplate, opts Options) validation.List {
 	errs := validatePodCount("spec.replicas", replicas)
 	errs = append(errs, ValidateSelector("spec.selector", selector)...)
@@ -117,11 +120,12 @@ func validateTemplate(kind, at string, m *Meta, t *PodTemplate, opts Options) va
 	return append(errs, validatePodSpec(at+".spec", &t.Spec, opts)...)
 }
 
-// warnAboutHostData warns if the pods of a template write to a hostPath volume and are not pinned to a node. A replacement pod may then
-// start on another node, where the data is missing.
+// warnAboutHostData warns if the pods of a template write to a hostPath volume and are not pinned
+// to a node. A replacement pod may then start on another node, where the data is missing.
 //
-// The parameter earlier contains the problems that validation has found so far. If it contains an error, the function returns no warning,
-// because the volumes and mounts may then be invalid or exceed their limits.
+// The parameter earlier contains the problems that validation has found so far. If it contains an
+// error, the function returns no warning, because the volumes and mounts may then be invalid or
+// exceed their limits.
 func warnAboutHostData(kind, at string, t *PodTemplate, earlier validation.List) validation.List {
 	pinned := kind == KindDaemonSet || t.Spec.NodeName != "" || t.Spec.NodeSelector[LabelHostname] != ""
 	class := FailoverClass(t.Annotations[AnnotationFailover])
@@ -192,7 +196,8 @@ func validateOptionalMeta(m *Meta) validation.List {
 	return append(errs, validateAnnotations("metadata.annotations", m.Annotations)...)
 }
 
-// ValidateLabels validates the keys and values of labels. The parameter "at" is the field path for the errors.
+// ValidateLabels validates the keys and values of labels. The parameter "at" is the field path for
+// the errors.
 func ValidateLabels(at string, labels map[string]string) validation.List {
 	var errs validation.List
 	for _, k := range slices.Sorted(maps.Keys(labels)) {
@@ -210,11 +215,12 @@ var knownAnnotations = []string{
 	"muster.dev/schedule-dialect", // version 0.1.0 adds it to some notices
 }
 
-// meantForMuster matches the annotation keys that are probably meant for muster. Besides the correct prefix "muster.dev/", it matches
-// mistakes such as "muster.io/" and "muster/".
+// meantForMuster matches the annotation keys that are probably meant for muster. Besides the
+// correct prefix "muster.dev/", it matches mistakes such as "muster.io/" and "muster/".
 var meantForMuster = regexp.MustCompile(`(?i)^(.*\.)?muster(\.\w+)?/`)
 
-// AnnotatedTime returns the time in an annotation. It is zero if the annotation is absent or invalid.
+// AnnotatedTime returns the time in an annotation. It is zero if the annotation is absent or
+// invalid.
 func (m *Meta) AnnotatedTime(key string) (t time.Time) {
 	if text, ok := m.Annotations[key]; ok {
 		t, _ = time.Parse(time.RFC3339, text)
@@ -234,7 +240,8 @@ func validateAnnotations(at string, annotations map[string]string) validation.Li
 	size := 0
 	var errs validation.List
 	for _, k := range slices.Sorted(maps.Keys(annotations)) {
-		// The record of "muster apply" has its own limit, so that it takes no space from the user's annotations.
+		// The record of "muster apply" has its own limit, so that it takes no space from the user's
+		// annotations.
 		if k != AnnotationApplied {
 			size += len(k) + len(annotations[k])
 		}
@@ -365,7 +372,8 @@ func validatePodSpec(at string, s *PodSpec, opts Options) validation.List {
 			errs = append(errs, validateProbesAndHooks(p, k, s.TerminationGrace, opts)...)
 			continue
 		}
-		// Of the init containers, only sidecars may have probes and hooks. Reject them here without checking their content.
+		// Of the init containers, only sidecars may have probes and hooks. Reject them here without
+		// checking their content.
 		for _, kind := range ProbeKinds {
 			if k.Probe(kind) != nil {
 				errs.Add(p+"."+kind.String()+"Probe", validation.Forbidden, nil, "may not be set for init containers without restartPolicy=Always")
@@ -382,7 +390,8 @@ func validatePodSpec(at string, s *PodSpec, opts Options) validation.List {
 	return errs
 }
 
-// validateUniqueName checks that a name is a DNS-1123 label and is not yet in the given set. It then adds the name to the set.
+// validateUniqueName checks that a name is a DNS-1123 label and is not yet in the given set. It
+// then adds the name to the set.
 func validateUniqueName(at, name string, seen map[string]bool) validation.List {
 	var errs validation.List
 	switch why := validation.CheckDNSLabel(name); {
@@ -492,7 +501,8 @@ func validateEnv(at string, e *EnvVar) validation.List {
 	return errs
 }
 
-// validateFieldPath validates the downward API path p. A valid path is listed in "supported", or selects a single label or annotation.
+// validateFieldPath validates the downward API path p. A valid path is listed in "supported", or
+// selects a single label or annotation.
 // For a path that is listed in "others", the error is NotSupported instead of Invalid.
 func validateFieldPath(at, p string, supported, others []string) validation.List {
 	if slices.Contains(supported, p) {
@@ -540,8 +550,8 @@ func validatePort(at string, p *Port, names map[string]bool) validation.List {
 	return errs
 }
 
-// validateHostPorts rejects a host port that a pod uses twice. As in Kubernetes, it compares the ports of an init container
-// only with the other ports of the same container.
+// validateHostPorts rejects a host port that a pod uses twice. As in Kubernetes, it compares the
+// ports of an init container only with the other ports of the same container.
 func validateHostPorts(at string, s *PodSpec) validation.List {
 	all, regular := map[HostPort]bool{}, map[HostPort]bool{}
 	var errs validation.List
@@ -711,7 +721,8 @@ type handlerField struct {
 	isSet bool
 }
 
-// validateOneHandler requires that exactly one of the fields is set. It rejects each field after the first one that is set.
+// validateOneHandler requires that exactly one of the fields is set. It rejects each field after
+// the first one that is set.
 func validateOneHandler(at string, fields []handlerField) validation.List {
 	count := 0
 	var errs validation.List
@@ -763,7 +774,8 @@ func validateHTTPAction(at string, a *HTTPAction, opts Options) validation.List 
 	return errs
 }
 
-// validateHandler validates the handler of a probe. If several are set, it validates the first one and rejects the others.
+// validateHandler validates the handler of a probe. If several are set, it validates the first one
+// and rejects the others.
 func validateHandler(at string, h *Handler, opts Options) validation.List {
 	var errs validation.List
 	switch {
@@ -796,7 +808,8 @@ func validatePortRef(at string, p PortRef) validation.List {
 	return errs
 }
 
-// validateProbeHost restricts the targets of probes and hooks, so that a pod cannot use the agent to send requests to arbitrary hosts.
+// validateProbeHost restricts the targets of probes and hooks, so that a pod cannot use the agent
+// to send requests to arbitrary hosts.
 func validateProbeHost(at, host string, opts Options) validation.List {
 	if host == "" || host == "localhost" {
 		return nil

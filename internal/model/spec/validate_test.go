@@ -29,7 +29,8 @@ func web() *spec.Pod {
 	}}
 }
 
-// probed returns a function that creates an exec probe, modifies it with the callback, and adds it to a pod.
+// probed returns a function that creates an exec probe, modifies it with the callback, and adds it
+// to a pod.
 func probed(kind spec.ProbeKind, change func(*spec.Probe)) func(*spec.Pod) {
 	return func(p *spec.Pod) {
 		probe := &spec.Probe{Handler: spec.Handler{Exec: &spec.ExecAction{Command: []string{"true"}}}}
@@ -65,8 +66,8 @@ func check(t *testing.T, errs []validation.FieldError, want ...string) {
 	}
 }
 
-// checkPod creates a valid pod and modifies it with the given callback. It then applies the defaults, validates the pod, and
-// compares the errors with the expected messages.
+// checkPod creates a valid pod and modifies it with the given callback. It then applies the
+// defaults, validates the pod, and compares the errors with the expected messages.
 func checkPod(t *testing.T, change func(*spec.Pod), opts spec.Options, want ...string) {
 	t.Helper()
 	p := web()
@@ -724,8 +725,8 @@ func unnamed(n int) (all []string) {
 	return all
 }
 
-// As in Kubernetes, a sidecar's requests are added to the requests of the regular containers. They are also added to the requests
-// of each init container that starts after the sidecar.
+// As in Kubernetes, a sidecar's requests are added to the requests of the regular containers. They
+// are also added to the requests of each init container that starts after the sidecar.
 func TestRequestsAreThePeakOverAllStages(t *testing.T) {
 	c := func(cpu, memory int64, policy spec.RestartPolicy) spec.Container {
 		return spec.Container{RestartPolicy: policy, Resources: spec.Resources{Requests: spec.ResourceList{MilliCPU: cpu, MemoryBytes: memory}}}

@@ -32,11 +32,13 @@ type DeploymentSpec struct {
 	Selector Selector
 	Template PodTemplate
 	Strategy Strategy
-	// MinReady is how long a pod must be ready before it counts as available. It must not be negative.
+	// MinReady is how long a pod must be ready before it counts as available. It must not be
+	// negative.
 	MinReady time.Duration
 	// RevisionHistoryLimit is the number of old templates to keep, from 0 to 100. Nil means 10.
 	RevisionHistoryLimit *int32
-	// ProgressDeadline is how long a rollout may stall before it is reported as failed. It must exceed MinReady. Zero means 10 min.
+	// ProgressDeadline is how long a rollout may stall before it is reported as failed. It must
+	// exceed MinReady. Zero means 10 min.
 	ProgressDeadline time.Duration
 	// Paused suspends the rollout of a new template.
 	Paused bool
@@ -58,7 +60,8 @@ type DeploymentStatus struct {
 	Revision int64
 	// ProgressTime is when the rollout last made progress.
 	ProgressTime time.Time
-	// Waiting tells the user why the Deployment can't make progress, and how to fix that. It is empty if nothing blocks the Deployment.
+	// Waiting tells the user why the Deployment can't make progress, and how to fix that. It is
+	// empty if nothing blocks the Deployment.
 	Waiting string
 }
 
@@ -85,7 +88,8 @@ const (
 	EventWarning = "Warning"
 )
 
-// ObjectRef identifies an object. FieldPath optionally selects a part of it, such as spec.containers{web}.
+// ObjectRef identifies an object. FieldPath optionally selects a part of it, such as
+// spec.containers{web}.
 type ObjectRef struct {
 	Kind, Namespace, Name, UID string
 	FieldPath                  string

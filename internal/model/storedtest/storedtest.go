@@ -1,7 +1,9 @@
-// Package storedtest pins the format of records that another version of muster reads: in the store, in files and on sockets.
+// Package storedtest pins the format of records that another version of muster reads: in the store,
+// in files and on sockets.
 //
-// Each format has a golden record in the folder testdata/stored of its package. No flag updates these files. Add a new field by hand,
-// and never change or remove one, because clusters have stored it.
+// Each format has a golden record in the folder testdata/stored of its package. No flag updates
+// these files. Add a new field by hand, and never change or remove one, because clusters have
+// stored it.
 package storedtest
 
 import (
@@ -34,7 +36,8 @@ func Read(t testing.TB, file string) []byte {
 	return data
 }
 
-// Equal compares what this build writes with a golden record. If the record does not exist, Equal creates it and fails.
+// Equal compares what this build writes with a golden record. If the record does not exist, Equal
+// creates it and fails.
 func Equal(t testing.TB, file string, written []byte) {
 	t.Helper()
 	if _, err := os.Stat(Path(file)); errors.Is(err, fs.ErrNotExist) {
@@ -48,8 +51,8 @@ func Equal(t testing.TB, file string, written []byte) {
 	}
 }
 
-// Complete checks that value sets each exported field of its structs at least once. notStored names the exceptions, as in
-// "spec.Secret.Unreadable".
+// Complete checks that value sets each exported field of its structs at least once. notStored names
+// the exceptions, as in "spec.Secret.Unreadable".
 func Complete(t testing.TB, value any, notStored ...string) {
 	t.Helper()
 	for _, f := range fieldsOf(value) {
@@ -59,8 +62,9 @@ func Complete(t testing.TB, value any, notStored ...string) {
 	}
 }
 
-// JSON checks the type T and its nested types against a golden record. Each field must have an explicit name, the record must set each
-// field, and the decoded value must encode to the same text. Call it in the file stored_test.go, where test/structure looks for it.
+// JSON checks the type T and its nested types against a golden record. Each field must have an
+// explicit name, the record must set each field, and the decoded value must encode to the same
+// text. Call it in the file stored_test.go, where test/structure looks for it.
 func JSON[T any](t testing.TB, file string) {
 	t.Helper()
 	if err := checkJSON(Read(t, file), new(T)); err != nil {
@@ -107,7 +111,8 @@ type fieldUse struct {
 	tag   string
 }
 
-// fieldsOf returns the fields of all structs in value, each once. It leaves out those with the tag `json:"-"`.
+// fieldsOf returns the fields of all structs in value, each once. It leaves out those with the tag
+// `json:"-"`.
 func fieldsOf(value any) []*fieldUse {
 	w := walker{byName: map[string]*fieldUse{}}
 	w.walk(reflect.ValueOf(value))
@@ -119,7 +124,8 @@ type walker struct {
 	byName map[string]*fieldUse
 }
 
-// walk collects the fields in v, and reports whether v is set. A list or a map is only set if one of its elements is.
+// walk collects the fields in v, and reports whether v is set. A list or a map is only set if one
+// of its elements is.
 func (w *walker) walk(v reflect.Value) (isSet bool) {
 	switch v.Kind() {
 	case reflect.Pointer, reflect.Interface:

@@ -21,7 +21,8 @@ func CheckDNSLabel(s string) string {
 	return ""
 }
 
-// isDNSLabel reports whether s has the characters of a DNS-1123 label. It does not limit the length.
+// isDNSLabel reports whether s has the characters of a DNS-1123 label. It does not limit the
+// length.
 func isDNSLabel(s string) bool {
 	if s == "" || !lowerOrDigit(s[0]) || !lowerOrDigit(s[len(s)-1]) {
 		return false
@@ -50,7 +51,8 @@ func CheckSubdomain(s string) string {
 // CheckNodeName returns the reason why s is not a valid node name, or "" if it is valid.
 func CheckNodeName(s string) string { return CheckSubdomain(s) }
 
-// IsQualifiedName reports whether s is valid as the name part of a label key or as a non-empty label value.
+// IsQualifiedName reports whether s is valid as the name part of a label key or as a non-empty
+// label value.
 func IsQualifiedName(s string) bool {
 	return s != "" && len(s) <= 63 && alphanumeric(s[0]) && alphanumeric(s[len(s)-1]) && HasOnlyKeyCharacters(s)
 }
@@ -65,7 +67,8 @@ func HasOnlyKeyCharacters(s string) bool {
 	return true
 }
 
-// CheckLabelKey returns the reason why s is not a valid label key, or "" if it is valid. To check an annotation key, lower-case it first.
+// CheckLabelKey returns the reason why s is not a valid label key, or "" if it is valid. To check
+// an annotation key, lower-case it first.
 func CheckLabelKey(s string) string {
 	name := s
 	if prefix, rest, ok := strings.Cut(s, "/"); ok {
@@ -88,7 +91,8 @@ func CheckLabelValue(s string) string {
 	return "a valid label must be an empty string or at most 63 alphanumeric characters, '-', '_' or '.'" + alphanumericEnds
 }
 
-// CheckPortName returns the reason why s is not a valid port name (rule 2.4 of docs/reference/probes.md), or "" if it is valid.
+// CheckPortName returns the reason why s is not a valid port name (rule 2.4 of
+// docs/reference/probes.md), or "" if it is valid.
 func CheckPortName(s string) string {
 	letter := false
 	for i := range len(s) {
@@ -112,7 +116,8 @@ func CheckPortName(s string) string {
 	return ""
 }
 
-// CheckEnvName returns the reason why s is not a valid environment variable name, or "" if it is valid.
+// CheckEnvName returns the reason why s is not a valid environment variable name, or "" if it is
+// valid.
 func CheckEnvName(s string) string {
 	for i := range len(s) {
 		if s[i] < ' ' || s[i] > '~' || s[i] == '=' {
@@ -122,7 +127,8 @@ func CheckEnvName(s string) string {
 	return ""
 }
 
-// IsHeaderName reports whether s is valid as the name of an HTTP header. As in Kubernetes, only letters, digits and '-' are allowed.
+// IsHeaderName reports whether s is valid as the name of an HTTP header. As in Kubernetes, only
+// letters, digits and '-' are allowed.
 func IsHeaderName(s string) bool {
 	for i := range len(s) {
 		if !alphanumeric(s[i]) && s[i] != '-' {

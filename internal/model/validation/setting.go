@@ -2,7 +2,8 @@ package validation
 
 import "fmt"
 
-// SettingError means that a program was started with a wrong setting, so it can't succeed until a person changes that setting.
+// SettingError means that a program was started with a wrong setting, so it can't succeed until a
+// person changes that setting.
 // The message names the setting by its flag.
 type SettingError struct{ error }
 

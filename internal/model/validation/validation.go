@@ -1,6 +1,7 @@
-// Package validation has the errors about the fields of an object, and the rules that all kinds share, such as the syntax of names.
-// The field paths and the error messages are the same as in Kubernetes. The rules for a single kind of object are
-// next to that kind's type, in the packages spec and check.
+// Package validation has the errors about the fields of an object, and the rules that all kinds
+// share, such as the syntax of names.
+// The field paths and the error messages are the same as in Kubernetes. The rules for a single kind
+// of object are next to that kind's type, in the packages spec and check.
 package validation
 
 import (
@@ -11,7 +12,8 @@ import (
 	"time"
 )
 
-// ErrorKind classifies a FieldError. The kinds match Kubernetes' field error types, except for NotBuilt.
+// ErrorKind classifies a FieldError. The kinds match Kubernetes' field error types, except for
+// NotBuilt.
 type ErrorKind string
 
 // The kinds of field errors.
@@ -28,7 +30,8 @@ const (
 	NotBuilt ErrorKind = "NotBuilt"
 )
 
-// FieldError is a problem with a field of an object. If Warning is set, the object is still accepted.
+// FieldError is a problem with a field of an object. If Warning is set, the object is still
+// accepted.
 type FieldError struct {
 	// Path is the field's Kubernetes path, such as spec.containers[0].livenessProbe.periodSeconds.
 	Path    string
@@ -36,19 +39,22 @@ type FieldError struct {
 	Value   any
 	Message string
 	Warning bool
-	// Immutable is true if the error is about an update to a field that can't be changed. The same value may be valid in a new object.
+	// Immutable is true if the error is about an update to a field that can't be changed. The same
+	// value may be valid in a new object.
 	Immutable bool
-	// Remedy tells the user how to change an immutable field in another way. If Remedy is empty, the
-	// method Detail advises the user to replace the object.
+	// Remedy tells the user how to change an immutable field in another way. If Remedy is empty,
+	// the method Detail advises the user to replace the object.
 	Remedy string
-	// MissingKind and MissingName are set in a warning that the field refers to an object that does not exist.
+	// MissingKind and MissingName are set in a warning that the field refers to an object that does
+	// not exist.
 	MissingKind, MissingName string
 }
 
 // ReasonImmutable is the reason of an error about an immutable field.
 const ReasonImmutable = "Immutable"
 
-// Reason returns the machine-readable cause of the error, as the API reports it: ReasonImmutable, or else the error's kind.
+// Reason returns the machine-readable cause of the error, as the API reports it: ReasonImmutable,
+// or else the error's kind.
 func (f *FieldError) Reason() string {
 	if f.Immutable {
 		return ReasonImmutable
@@ -102,8 +108,8 @@ func SplitWarnings(all []FieldError) (warnings []string, errs []FieldError) {
 	return warnings, errs
 }
 
-// List collects the validation errors and warnings of one object. In its methods, the parameters "at" and "path"
-// are the Kubernetes path of a field, such as spec.replicas.
+// List collects the validation errors and warnings of one object. In its methods, the parameters
+// "at" and "path" are the Kubernetes path of a field, such as spec.replicas.
 type List []FieldError
 
 // HasErrors reports whether the list has an entry that is not a warning.
@@ -128,7 +134,8 @@ func (l *List) Syntax(at, value string, check func(string) string) {
 	}
 }
 
-// RequiredSyntax records an error if the value is empty, or if the given function rejects the value.
+// RequiredSyntax records an error if the value is empty, or if the given function rejects the
+// value.
 func (l *List) RequiredSyntax(at, value string, check func(string) string) {
 	if value == "" {
 		l.Add(at, Required, nil, "")
@@ -165,7 +172,8 @@ func (l *List) AtMost(path string, n, limit int) {
 	}
 }
 
-// Between records an error if n is outside the given range. The parameters "least" and "most" are the lowest and highest valid values.
+// Between records an error if n is outside the given range. The parameters "least" and "most" are
+// the lowest and highest valid values.
 func (l *List) Between(at string, n, least, most int64) {
 	if n < least || n > most {
 		l.Add(at, Invalid, n, fmt.Sprintf("must be between %d and %d", least, most))

@@ -20,8 +20,9 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// MaxVoteReports limits the length of each list in a VoteRequest, the message in which an agent reports its results for the
-// targets of checks. A list of this length is smaller than 1 MiB, unless its attempts have steps. Steps can double the size.
+// MaxVoteReports limits the length of each list in a VoteRequest, the message in which an agent
+// reports its results for the targets of checks. A list of this length is smaller than 1 MiB,
+// unless its attempts have steps. Steps can double the size.
 const MaxVoteReports = 1000
 
 // CheckToProto converts a check with its status, which may be nil.
@@ -31,7 +32,8 @@ func CheckToProto(c *check.Check, status *check.Status) *musterv1.Check {
 	return pb
 }
 
-// CheckProbeToProto converts the part of a check that the coordinator sends to the nodes, so that they can probe the check's targets.
+// CheckProbeToProto converts the part of a check that the coordinator sends to the nodes, so that
+// they can probe the check's targets.
 func CheckProbeToProto(p *check.Probe) *musterv1.CheckProbe { return enc.checkProbe(*p) }
 
 // CheckVerdictFromProto converts a verdict. UNSPECIFIED becomes "".
@@ -39,8 +41,8 @@ func CheckVerdictFromProto(v musterv1.CheckVerdict) (check.Verdict, error) {
 	return parseEnum(v, decodeCheckVerdict)
 }
 
-// PathFromProto converts the result of a traceroute. It reports no errors, because pb comes from the
-// coordinator, which has already validated the result. pb may be nil.
+// PathFromProto converts the result of a traceroute. It reports no errors, because pb comes from
+// the coordinator, which has already validated the result. pb may be nil.
 func PathFromProto(pb *musterv1.Path) *check.Path { return dec.path(&parser{}, pb) }
 
 // TargetRecordSize returns the size of a record in the store, in bytes.
@@ -71,8 +73,9 @@ func encodeCheckHandler(h spec.CheckHandler) musterv1.CheckHandler {
 	return Enum[musterv1.CheckHandler](h)
 }
 
-// decodeCheckHandlers converts the handlers that an agent supports. A newer agent may list handlers that this build does not know. They are
-// dropped, because no check that this build accepts can need them.
+// decodeCheckHandlers converts the handlers that an agent supports. A newer agent may list handlers
+// that this build does not know. They are dropped, because no check that this build accepts can
+// need them.
 func decodeCheckHandlers(pbs []musterv1.CheckHandler) (handlers []spec.CheckHandler) {
 	for _, pb := range pbs {
 		if isKnown(pb) {
@@ -82,20 +85,21 @@ func decodeCheckHandlers(pbs []musterv1.CheckHandler) (handlers []spec.CheckHand
 	return handlers
 }
 
-// VoteRequestToProto builds the message in which an agent reports its results for the targets of checks. The parameter
-// trials has the responses to the coordinator's Trial messages. Each list must have at most MaxVoteReports entries.
+// VoteRequestToProto builds the message in which an agent reports its results for the targets of
+// checks. The parameter trials has the responses to the coordinator's Trial messages. Each list
+// must have at most MaxVoteReports entries.
 // The parameter now is the current time on the agent's clock.
 func VoteRequestToProto(reports, trials []check.VoteReport, now time.Time) *agentv1.VoteRequest {
 	return &agentv1.VoteRequest{SendTime: timestamppb.New(now), Reports: enc.voteReports(reports), Trials: enc.voteReports(trials)}
 }
 
-// VoteRequestFromProto is the inverse of VoteRequestToProto. It leaves out each report that contradicts itself, and a list that is too
-// long. err then names the first such fault, and the results still have all other reports. parseVoteReport has the rules for
-// unknown values.
+// VoteRequestFromProto is the inverse of VoteRequestToProto. It leaves out each report that
+// contradicts itself, and a list that is too long. err then names the first such fault, and the
+// results still have all other reports. parseVoteReport has the rules for unknown values.
 //
-// The reports contain times from the node's clock, which may be wrong. Wrong times would distort a target's
-// verdict or uptime, so the function converts them to the coordinator's clock. The parameter now is the
-// coordinator's current time. A converted time is never later than that.
+// The reports contain times from the node's clock, which may be wrong. Wrong times would distort a
+// target's verdict or uptime, so the function converts them to the coordinator's clock. The
+// parameter now is the coordinator's current time. A converted time is never later than that.
 func VoteRequestFromProto(pb *agentv1.VoteRequest, now time.Time) (reports, trials []check.VoteReport, err error) {
 	shift := func(t time.Time) time.Time { return now.Add(min(0, t.Sub(pb.GetSendTime().AsTime()))) }
 	convert := func(field string, pbs []*agentv1.VoteReport) ([]check.VoteReport, error) {
@@ -130,8 +134,9 @@ func VoteRequestFromProto(pb *agentv1.VoteRequest, now time.Time) (reports, tria
 
 // validateReport rejects a report that a correct agent never sends.
 //
-// A report has the outcome of one attempt, and the node's vote (its overall result for the target). The two may disagree in a valid report,
-// because the vote changes only after several attempts with the new outcome.
+// A report has the outcome of one attempt, and the node's vote (its overall result for the target).
+// The two may disagree in a valid report, because the vote changes only after several attempts with
+// the new outcome.
 func validateReport(r check.VoteReport, isTrial bool) error {
 	a := r.Attempt
 	switch {
@@ -196,7 +201,8 @@ func validatePath(p *check.Path) error {
 	return nil
 }
 
-// isAddress reports whether text is an IP address. If it has an IPv6 zone, the zone must be short enough to be the name of an interface.
+// isAddress reports whether text is an IP address. If it has an IPv6 zone, the zone must be short
+// enough to be the name of an interface.
 func isAddress(text string) bool {
 	ip, err := netip.ParseAddr(text)
 	return err == nil && len(ip.Zone()) <= 15 && !strings.ContainsFunc(text, unicode.IsControl)

@@ -2,13 +2,15 @@ package wire
 
 import "google.golang.org/protobuf/proto"
 
-// The coordinator splits a long list into several messages (chunks) for an agent. MaxChunkObjects limits the number of objects in a chunk.
+// The coordinator splits a long list into several messages (chunks) for an agent. MaxChunkObjects
+// limits the number of objects in a chunk.
 // MaxChunkBytes limits their total size. A single object is never split, even if it is larger.
 const MaxChunkObjects, MaxChunkBytes = 2000, 1 << 20
 
-// SendChunks converts the changed objects, splits them into chunks, and calls the function send for each chunk. It calls
-// send at least once, even if no object has changed. The first call also gets all removed keys. The argument "more" is false
-// only in the last call. Only one chunk is in memory at a time.
+// SendChunks converts the changed objects, splits them into chunks, and calls the function send for
+// each chunk. It calls send at least once, even if no object has changed. The first call also gets
+// all removed keys. The argument "more" is false only in the last call. Only one chunk is in memory
+// at a time.
 func SendChunks[T, Key any, M proto.Message](
 	changed []T, removed []Key, convert func(T) M, send func(chunk []M, removed []Key, more bool) error,
 ) error {

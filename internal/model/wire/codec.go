@@ -18,15 +18,16 @@ var ErrUnknownFamily = errors.New("a newer version of muster wrote it")
 // deterministic contains marshal options that always produce the same bytes for equal messages.
 var deterministic = proto.MarshalOptions{Deterministic: true}
 
-// Record describes how to encode and decode one type of stored value. The store calls each type a family, such as "pods".
+// Record describes how to encode and decode one type of stored value. The store calls each type a
+// family, such as "pods".
 type Record struct {
 	family  string
 	toProto func(v any) proto.Message // returns nil for a value of another type
 	decode  func(data []byte) (any, error)
 }
 
-// NewRecord returns the Record for values of type T, which are stored as protobuf messages of type M. family is the store's name
-// for the type, such as "pods".
+// NewRecord returns the Record for values of type T, which are stored as protobuf messages of type
+// M. family is the store's name for the type, such as "pods".
 func NewRecord[T any, M proto.Message](family string, toProto func(T) M, fromProto func(M) (T, error)) Record {
 	return Record{
 		family: family,
@@ -43,8 +44,9 @@ func NewRecord[T any, M proto.Message](family string, toProto func(T) M, fromPro
 	}
 }
 
-// internalRecords lists the record types that only muster itself writes. Users cannot create them. The records with the reports of
-// agents may have unknown enum values, because a follower must keep running when a newer leader stores a new reason.
+// internalRecords lists the record types that only muster itself writes. Users cannot create them.
+// The records with the reports of agents may have unknown enum values, because a follower must keep
+// running when a newer leader stores a new reason.
 var internalRecords = []Record{
 	NewRecord("podstatus", ReportedStatusToProto, Tolerant(ReportedStatusFromProto)),
 	NewRecord("probes", enc.probeRecord, storedProbeRecord),
@@ -86,16 +88,18 @@ func decode[M proto.Message, T any](data []byte, m M, convert func(M) (T, error)
 
 // Codec converts the values in the store to bytes and back.
 type Codec struct {
-	// Kinds lists the record types of API objects, and is normally set to kind.Records(). If it is empty, the codec supports only
-	// muster's internal record types.
+	// Kinds lists the record types of API objects, and is normally set to kind.Records(). If it is
+	// empty, the codec supports only muster's internal record types.
 	Kinds []Record
-	// Secrets is used to encrypt and decrypt Secret objects. If it is nil, Encode returns an error for a Secret.
+	// Secrets is used to encrypt and decrypt Secret objects. If it is nil, Encode returns an error
+	// for a Secret.
 	Secrets Sealer
 	// Specs is an optional cache. It lets decoded pods with equal specs share memory.
 	Specs *SpecCache
 }
 
-// Encode returns the bytes to store for v. Equal values produce equal bytes. Secrets are an exception, because they are encrypted.
+// Encode returns the bytes to store for v. Equal values produce equal bytes. Secrets are an
+// exception, because they are encrypted.
 func (c Codec) Encode(v any) ([]byte, error) {
 	if s, ok := v.(*spec.Secret); ok {
 		m, err := c.seal(s)
@@ -123,9 +127,10 @@ func (c Codec) Decode(family string, data []byte) (any, error) {
 	case "secrets":
 		return decode(data, &musterv1.SealedSecret{}, c.unseal)
 	case "checkseries":
-		// These records contain the latency history of checks, one encoded block (frame) per record. Unmarshal would copy every frame,
-		// which would delay the coordinator's start. So return a part of the slice data, without copying. A damaged record gives an
-		// empty frame instead of an error, because the store must still open.
+		// These records contain the latency history of checks, one encoded block (frame) per
+		// record. Unmarshal would copy every frame, which would delay the coordinator's start. So
+		// return a part of the slice data, without copying. A damaged record gives an empty frame
+		// instead of an error, because the store must still open.
 		_, _, tagBytes := protowire.ConsumeTag(data)
 		frame, _ := protowire.ConsumeBytes(data[max(0, tagBytes):])
 		return &spec.Blob{Data: frame}, nil
@@ -140,8 +145,9 @@ func (c Codec) Decode(family string, data []byte) (any, error) {
 	return nil, fmt.Errorf("unknown family %q: %w", family, ErrUnknownFamily)
 }
 
-// Equal reports whether a and b encode to the same bytes. It supports only the types that muster stores for itself, such as
-// bindings and statuses. For API objects, such as pods, it always returns false; compare their protobuf messages instead.
+// Equal reports whether a and b encode to the same bytes. It supports only the types that muster
+// stores for itself, such as bindings and statuses. For API objects, such as pods, it always
+// returns false; compare their protobuf messages instead.
 func Equal(a, b any) bool {
 	x, errA := Codec{}.Encode(a)
 	y, errB := Codec{}.Encode(b)

@@ -19,7 +19,8 @@ func DeadEndpointsToProto(d spec.DeadEndpoints) *agentv1.ListDeadEndpointsRespon
 	return &agentv1.ListDeadEndpointsResponse{Dead: format(d.Dead), Reusable: format(d.Reusable), Revision: d.Revision, More: d.More}
 }
 
-// DeadEndpointsFromProto is the inverse of DeadEndpointsToProto. It leaves out invalid addresses, and the error names one of them.
+// DeadEndpointsFromProto is the inverse of DeadEndpointsToProto. It leaves out invalid addresses,
+// and the error names one of them.
 func DeadEndpointsFromProto(pb *agentv1.ListDeadEndpointsResponse) (d spec.DeadEndpoints, dropped error) {
 	parse := func(texts []string) (addresses []netip.AddrPort) {
 		for _, text := range texts {

@@ -15,8 +15,9 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// decoder declares the conversions from protobuf messages to plain Go values. It is the inverse of encoder and follows the same
-// rules. Invalid input does not stop a conversion. Instead, the error is recorded in the *parser argument.
+// decoder declares the conversions from protobuf messages to plain Go values. It is the inverse of
+// encoder and follows the same rules. Invalid input does not stop a conversion. Instead, the error
+// is recorded in the *parser argument.
 //
 // goverter:converter
 // goverter:name decoding
@@ -257,8 +258,8 @@ func decodeOptionalDuration(p *parser, d *durationpb.Duration) *time.Duration {
 	return new(decodeDuration(p, d))
 }
 
-// negativeIfUnset converts a duration, and returns -1 if d is nil. Package spec uses -1 for a missing measurement and for an
-// unset grace period.
+// negativeIfUnset converts a duration, and returns -1 if d is nil. Package spec uses -1 for a
+// missing measurement and for an unset grace period.
 func negativeIfUnset(p *parser, d *durationpb.Duration) time.Duration {
 	if d == nil {
 		return -1

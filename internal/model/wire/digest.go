@@ -9,9 +9,10 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// Digest returns a 64-bit hash of a text and some numbers. Every process computes the same hash. When an agent connects to a coordinator,
-// the two compare digests, and skip the data that the other side already has. If two versions of muster compute different digests, nothing
-// breaks: they only send more data.
+// Digest returns a 64-bit hash of a text and some numbers. Every process computes the same hash.
+// When an agent connects to a coordinator, the two compare digests, and skip the data that the
+// other side already has. If two versions of muster compute different digests, nothing breaks: they
+// only send more data.
 func Digest(text string, numbers ...int64) uint64 {
 	b := append(make([]byte, 0, 128), text...)
 	for _, n := range numbers {
@@ -30,7 +31,8 @@ func MessageDigest(m proto.Message) uint64 {
 // StatusDigest is like Digest, for a pod's status.
 func StatusDigest(s *spec.ReportedStatus) uint64 { return MessageDigest(ReportedStatusToProto(s)) }
 
-// VerdictDigest is like Digest, for the parts of a probe's state that do not change with each attempt.
+// VerdictDigest is like Digest, for the parts of a probe's state that do not change with each
+// attempt.
 func VerdictDigest(s *spec.ProbeState) uint64 {
 	cause := int64(0)
 	if s.Cause != nil {
@@ -39,7 +41,8 @@ func VerdictDigest(s *spec.ProbeState) uint64 {
 	return Digest(s.ErroredReason, int64(s.Verdict), s.Since.UnixNano(), cause)
 }
 
-// NamedVerdictDigest is like VerdictDigest, but also covers the probe's ID and the epoch of its pod.
+// NamedVerdictDigest is like VerdictDigest, but also covers the probe's ID and the epoch of its
+// pod.
 func NamedVerdictDigest(s *spec.ProbeState, epoch int64) uint64 {
 	state := int64(VerdictDigest(s)) //nolint:gosec // only the bits matter
 	return Digest(s.ID.PodUID+"/"+s.ID.Container, int64(s.ID.Kind), epoch, state)

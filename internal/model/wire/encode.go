@@ -14,12 +14,14 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// encoder declares the conversions from plain values to messages, and goverter implements it in convert_gen.go. Fields are matched by
-// name, ignoring case. A nested type needs a method only if its field names differ or hand-written code converts it.
+// encoder declares the conversions from plain values to messages, and goverter implements it in
+// convert_gen.go. Fields are matched by name, ignoring case. A nested type needs a method only if
+// its field names differ or hand-written code converts it.
 //
-// If the name of a function starts with "encode", goverter uses that function for every value of its argument's type.
-// Several of these functions return nil instead of an empty message. Do not change that: nil and an empty message are
-// encoded differently, and stored records are compared by their bytes.
+// If the name of a function starts with "encode", goverter uses that function for every value of
+// its argument's type.
+// Several of these functions return nil instead of an empty message. Do not change that: nil and an
+// empty message are encoded differently, and stored records are compared by their bytes.
 //
 // goverter:converter
 // goverter:name encoding
@@ -285,7 +287,8 @@ func deleteGrace(m spec.Meta) *durationpb.Duration {
 	return durationpb.New(m.DeleteGrace)
 }
 
-// optionalAttempt converts an attempt that may be nil. The result does not identify the probe, because the enclosing message does that.
+// optionalAttempt converts an attempt that may be nil. The result does not identify the probe,
+// because the enclosing message does that.
 func optionalAttempt(a *spec.Attempt) *musterv1.ProbeAttempt {
 	if a == nil {
 		return nil
@@ -307,12 +310,14 @@ func encodeOptionalDuration(d *time.Duration) *durationpb.Duration {
 	return durationpb.New(*d)
 }
 
-// hasGossipPort gives the flags tests_paths and echoes, which only version 0.1.0 reads. Without them, it would test fewer paths.
+// hasGossipPort gives the flags tests_paths and echoes, which only version 0.1.0 reads. Without
+// them, it would test fewer paths.
 func hasGossipPort(address string) bool { return address != "" }
 
 func unsetIfZero(d time.Duration) *durationpb.Duration { return encodeOptionalDuration(nonZero(&d)) }
 
-// unsetIfNegative converts a duration. It returns nil for a negative duration, which means "not measured".
+// unsetIfNegative converts a duration. It returns nil for a negative duration, which means "not
+// measured".
 func unsetIfNegative(d time.Duration) *durationpb.Duration {
 	if d < 0 {
 		return nil

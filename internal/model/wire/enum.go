@@ -17,7 +17,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// These functions convert between string types and enums. The proto files define the text of each value; see Text.
+// These functions convert between string types and enums. The proto files define the text of each
+// value; see Text.
 var (
 	encodeFailoverClass, decodeFailoverClass         = byText[musterv1.FailoverClass, spec.FailoverClass](required)
 	encodeLeaseState, decodeLeaseState               = byText[musterv1.LeaseState, spec.LeaseState](required)
@@ -87,8 +88,8 @@ var (
 	encodeUnsatisfiable, decodeUnsatisfiable = byText[musterv1.TopologySpreadConstraint_WhenUnsatisfiable, spec.WhenUnsatisfiable](optional)
 )
 
-// These functions convert the other enums. The order of the arguments must match the proto file: the first value has the number 1,
-// the second has the number 2, and so on.
+// These functions convert the other enums. The order of the arguments must match the proto file:
+// the first value has the number 1, the second has the number 2, and so on.
 var (
 	encodeProbeKind, decodeProbeKind = byOrder[musterv1.ProbeKind](required, spec.Liveness, spec.Readiness, spec.Startup)
 	encodeResult, decodeResult       = byOrder[musterv1.ProbeResult](required, spec.ResultUnknown, spec.ResultSuccess, spec.ResultFailure)
@@ -98,9 +99,9 @@ var (
 		spec.ReasonThreshold, spec.ReasonContainerStarted, spec.ReasonContainerExited, spec.ReasonAgentRestarted)
 )
 
-// These constants are the values of the parameter allowUnspecified of byText and byOrder. With "required",
-// decoding the enum value UNSPECIFIED fails. With "optional", UNSPECIFIED becomes the zero value. Package spec
-// later replaces that zero value with a default, or rejects it.
+// These constants are the values of the parameter allowUnspecified of byText and byOrder. With
+// "required", decoding the enum value UNSPECIFIED fails. With "optional", UNSPECIFIED becomes the
+// zero value. Package spec later replaces that zero value with a default, or rejects it.
 const optional, required = true, false
 
 type protoEnum interface {
@@ -111,7 +112,8 @@ type protoEnum interface {
 // enumTexts caches the results of textsOf by enum descriptor.
 var enumTexts sync.Map
 
-// textsOf returns the texts of an enum's values, indexed by number. The numbers of an enum have no gaps.
+// textsOf returns the texts of an enum's values, indexed by number. The numbers of an enum have no
+// gaps.
 func textsOf(enum protoreflect.EnumDescriptor) []string {
 	if texts, ok := enumTexts.Load(enum); ok {
 		return texts.([]string)
@@ -126,9 +128,10 @@ func textsOf(enum protoreflect.EnumDescriptor) []string {
 	return texts
 }
 
-// Text returns an enum value as manifests and the command line spell it. This is the option "text" in the proto file, or else the
-// value's name in lower case and without prefix. The text of UNSPECIFIED is "". The text of an unknown value is its number, so it
-// never equals a default or a known value.
+// Text returns an enum value as manifests and the command line spell it. This is the option "text"
+// in the proto file, or else the value's name in lower case and without prefix. The text of
+// UNSPECIFIED is "". The text of an unknown value is its number, so it never equals a default or a
+// known value.
 func Text(e protoreflect.Enum) string {
 	if texts, n := textsOf(e.Descriptor()), int(e.Number()); n >= 0 && n < len(texts) {
 		return texts[n]
@@ -136,7 +139,8 @@ func Text(e protoreflect.Enum) string {
 	return fmt.Sprint(e.Number())
 }
 
-// Enum is the inverse of Text. It returns -1 for an unknown text, and every decoder rejects that number.
+// Enum is the inverse of Text. It returns -1 for an unknown text, and every decoder rejects that
+// number.
 func Enum[E protoEnum, T ~string](text T) E {
 	return E(slices.Index(textsOf(E(0).Descriptor()), string(text)))
 }
@@ -149,8 +153,8 @@ func byText[E protoEnum, T ~string](allowUnspecified bool) (func(T) E, func(p *p
 	}
 }
 
-// byOrder returns an encoder and a decoder for a protobuf enum. values[i] corresponds to the enum number i+1. Any other value is
-// encoded as UNSPECIFIED.
+// byOrder returns an encoder and a decoder for a protobuf enum. values[i] corresponds to the enum
+// number i+1. Any other value is encoded as UNSPECIFIED.
 func byOrder[E protoEnum, T comparable](allowUnspecified bool, values ...T) (func(T) E, func(p *parser, e E) T) {
 	toProto := func(v T) E { return E(slices.Index(values, v) + 1) }
 	fromProto := func(p *parser, e E) (zero T) {
@@ -172,7 +176,8 @@ func (p *parser) checkEnum(e protoreflect.Enum, allowUnspecified bool) {
 	}
 }
 
-// parseEnum converts a single enum value that is not part of a message. Its error therefore has no field path.
+// parseEnum converts a single enum value that is not part of a message. Its error therefore has no
+// field path.
 func parseEnum[E, T any](e E, convert func(*parser, E) T) (T, error) {
 	var p parser
 	v := convert(&p, e)

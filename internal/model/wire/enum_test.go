@@ -164,8 +164,8 @@ func TestUnknownNumberInAnyEnumFieldIsRejectedByName(t *testing.T) {
 	checkEnumFields(t, parseWith(dec.stop))
 }
 
-// checkEnumFields sets each enum field of M and its nested messages in turn to an unknown number, and expects an error with the
-// field's path. ignored lists the paths that decode does not read.
+// checkEnumFields sets each enum field of M and its nested messages in turn to an unknown number,
+// and expects an error with the field's path. ignored lists the paths that decode does not read.
 func checkEnumFields[M proto.Message, T any](t *testing.T, decode func(M) (T, error), ignored ...string) {
 	t.Helper()
 	var root M

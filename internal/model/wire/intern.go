@@ -9,23 +9,26 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// maxInterned limits the size of the values that the tables below cache. For a string, it is the number of bytes. For a map, it is the
-// number of entries. The tables have a fixed number of slots, so this also limits the memory that they keep alive.
+// maxInterned limits the size of the values that the tables below cache. For a string, it is the
+// number of bytes. For a map, it is the number of entries. The tables have a fixed number of slots,
+// so this also limits the memory that they keep alive.
 const maxInterned = 128
 
-// These tables cache recently decoded values. The hash of a value selects its slot. A new value overwrites the one in its slot, so the
-// tables never need a cleanup.
+// These tables cache recently decoded values. The hash of a value selects its slot. A new value
+// overwrites the one in its slot, so the tables never need a cleanup.
 //
-// The standard package unique does not work here. It forgets a value at the next garbage collection, unless the caller keeps a handle.
+// The standard package unique does not work here. It forgets a value at the next garbage
+// collection, unless the caller keeps a handle.
 var (
 	internSeed    = maphash.MakeSeed()
 	recentStrings [1 << 14]atomic.Pointer[string]
 	recentLabels  [1 << 8]atomic.Pointer[map[string]string]
 )
 
-// Intern saves memory by making equal strings share their bytes. It replaces each string with an equal one that it has seen recently. If
-// there is none, it replaces the string with a copy, and remembers that copy. This helps for records that stay in memory, because they
-// repeat names and other texts.
+// Intern saves memory by making equal strings share their bytes. It replaces each string with an
+// equal one that it has seen recently. If there is none, it replaces the string with a copy, and
+// remembers that copy. This helps for records that stay in memory, because they repeat names and
+// other texts.
 func Intern(all ...*string) {
 	for _, s := range all {
 		if *s == "" || len(*s) > maxInterned {
@@ -41,8 +44,9 @@ func Intern(all ...*string) {
 	}
 }
 
-// internLabels is like Intern, but makes equal maps of labels share their memory. This saves much memory, because all pods of a Deployment
-// have the same labels, and even a map with one entry takes 300 bytes.
+// internLabels is like Intern, but makes equal maps of labels share their memory. This saves much
+// memory, because all pods of a Deployment have the same labels, and even a map with one entry
+// takes 300 bytes.
 func internLabels(labels *map[string]string) {
 	if len(*labels) == 0 || len(*labels) > maxInterned {
 		return
@@ -59,8 +63,9 @@ func internLabels(labels *map[string]string) {
 	}
 }
 
-// InternRecord applies Intern to the strings of a decoded record. It handles only the types of which the store has at least one record per
-// pod. Do not modify the record afterwards, because it shares its labels with other records.
+// InternRecord applies Intern to the strings of a decoded record. It handles only the types of
+// which the store has at least one record per pod. Do not modify the record afterwards, because it
+// shares its labels with other records.
 func InternRecord(record any) {
 	switch r := record.(type) {
 	case *spec.Pod:

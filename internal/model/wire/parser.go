@@ -8,8 +8,9 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
-// parser records the first invalid value that a conversion encounters. The field path of that value is looked up only after the
-// conversion. This avoids the cost of building paths when the input is valid.
+// parser records the first invalid value that a conversion encounters. The field path of that value
+// is looked up only after the conversion. This avoids the cost of building paths when the input is
+// valid.
 type parser struct{ invalid *invalidValue }
 
 type invalidValue struct {
@@ -23,8 +24,8 @@ func (p *parser) reject(value any, err error) {
 	}
 }
 
-// err returns the recorded error, or nil if the input was valid. The parameter root is the message that was converted. The
-// error starts with the path of the invalid field within that message.
+// err returns the recorded error, or nil if the input was valid. The parameter root is the message
+// that was converted. The error starts with the path of the invalid field within that message.
 func (p *parser) err(root proto.Message) error {
 	if p.invalid == nil {
 		return nil
@@ -35,8 +36,8 @@ func (p *parser) err(root proto.Message) error {
 	return p.invalid.err
 }
 
-// findField searches m for the given value. It returns the path of the first field that has this value, such as
-// ".spec.containers[0].restart_policy".
+// findField searches m for the given value. It returns the path of the first field that has this
+// value, such as ".spec.containers[0].restart_policy".
 func findField(m protoreflect.Message, target any) (string, bool) {
 	if m.Interface() == target {
 		return "", true
@@ -63,7 +64,8 @@ func findField(m protoreflect.Message, target any) (string, bool) {
 	return "", false
 }
 
-// parse converts pb with the given function, which is a method of the generated decoder. It treats a nil message as an empty message.
+// parse converts pb with the given function, which is a method of the generated decoder. It treats
+// a nil message as an empty message.
 func parse[M proto.Message, T any](pb M, convert func(*parser, M) T) (T, error) {
 	if m := pb.ProtoReflect(); !m.IsValid() {
 		pb = m.New().Interface().(M)
@@ -73,7 +75,8 @@ func parse[M proto.Message, T any](pb M, convert func(*parser, M) T) (T, error) 
 	return v, p.err(pb)
 }
 
-// parseWith wraps a generated conversion function, so that it has the signature of this package's FromProto functions.
+// parseWith wraps a generated conversion function, so that it has the signature of this package's
+// FromProto functions.
 func parseWith[M proto.Message, T any](convert func(*parser, M) T) func(M) (T, error) {
 	return func(pb M) (T, error) { return parse(pb, convert) }
 }

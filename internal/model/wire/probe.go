@@ -17,7 +17,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// MaxResults limits the number of probe attempts in a ResultBatch message. The same limit applies to verdict changes.
+// MaxResults limits the number of probe attempts in a ResultBatch message. The same limit applies
+// to verdict changes.
 const MaxResults = 20000
 
 // ProbeStateToProto converts the state of a probe.
@@ -44,15 +45,15 @@ func VerdictChangeToProto(c *spec.VerdictChange) *musterv1.VerdictChange {
 	return enc.verdictChange(*c)
 }
 
-// HandleAttempt is a probe attempt together with the probe's handle. A handle is a number that identifies a probe within an
-// agent's session.
+// HandleAttempt is a probe attempt together with the probe's handle. A handle is a number that
+// identifies a probe within an agent's session.
 type HandleAttempt struct {
 	Handle  uint32
 	Attempt spec.Attempt
 }
 
-// HandleState is a probe's state together with its handle (see HandleAttempt). The ID, Pod, Handler and Period fields of State are
-// not sent, because the coordinator already knows them.
+// HandleState is a probe's state together with its handle (see HandleAttempt). The ID, Pod, Handler
+// and Period fields of State are not sent, because the coordinator already knows them.
 type HandleState struct {
 	Handle uint32
 	State  spec.ProbeState
@@ -62,20 +63,23 @@ type HandleState struct {
 type Results struct {
 	Results []HandleAttempt
 	Changes []HandleState
-	// Unchanged lists the handles of the probes whose state the coordinator already has. For these probes, the agent sends only the run
-	// length, which is the number of consecutive attempts with the same result. RunLengths[i] belongs to Unchanged[i].
+	// Unchanged lists the handles of the probes whose state the coordinator already has. For these
+	// probes, the agent sends only the run length, which is the number of consecutive attempts with
+	// the same result. RunLengths[i] belongs to Unchanged[i].
 	Unchanged  []uint32
 	RunLengths []int32
 	// Dropped counts the results that were lost before this batch.
 	Dropped uint64
 }
 
-// micros converts d to microseconds, clamped to [0, MaxUint32-1]. Callers can therefore add 1 without overflow.
+// micros converts d to microseconds, clamped to [0, MaxUint32-1]. Callers can therefore add 1
+// without overflow.
 func micros(d time.Duration) uint32 {
 	return uint32(min(max(d.Microseconds(), 0), math.MaxUint32-1))
 }
 
-// plusOne encodes d as the number of microseconds plus one. A negative duration, which means "not measured", is encoded as 0.
+// plusOne encodes d as the number of microseconds plus one. A negative duration, which means "not
+// measured", is encoded as 0.
 func plusOne(d time.Duration) uint32 {
 	if d < 0 {
 		return 0
@@ -90,11 +94,11 @@ func minusOne(v uint32) time.Duration {
 	return time.Duration(v-1) * time.Microsecond
 }
 
-// ResultsToProto encodes a batch of probe results. The attempts are encoded in columns, with one list per field. Their Output,
-// HTTPStatus and Instance fields are not sent.
+// ResultsToProto encodes a batch of probe results. The attempts are encoded in columns, with one
+// list per field. Their Output, HTTPStatus and Instance fields are not sent.
 //
-// An attempt may appear in both r.Results and r.Changes. The receiver detects the duplicate by its start time, so start times are
-// truncated to microseconds in both lists.
+// An attempt may appear in both r.Results and r.Changes. The receiver detects the duplicate by its
+// start time, so start times are truncated to microseconds in both lists.
 func ResultsToProto(r *Results) *agentv1.ResultBatch {
 	pb := &agentv1.ResultBatch{Dropped: r.Dropped, Unchanged: r.Unchanged, RunLength: r.RunLengths}
 	if n := len(r.Results); n > 0 {
@@ -144,11 +148,13 @@ func probeChangeFromProto(pb *agentv1.ProbeChange) (spec.ProbeState, error) {
 	return parse(withKnownAttempts(pb), dec.probeChange)
 }
 
-// MaxReportDigests and MaxReportChanges limit the lists of a VerdictReport. Such a report travels with the renewal of a lease, so it
-// must be quick to handle. A change has less than 3 KiB of text, so a report stays below 1 MiB.
+// MaxReportDigests and MaxReportChanges limit the lists of a VerdictReport. Such a report travels
+// with the renewal of a lease, so it must be quick to handle. A change has less than 3 KiB of text,
+// so a report stays below 1 MiB.
 const MaxReportDigests, MaxReportChanges = 20000, 256
 
-// NamedProbeChangeToProto converts the state of a probe together with its ID and the epoch of its pod.
+// NamedProbeChangeToProto converts the state of a probe together with its ID and the epoch of its
+// pod.
 func NamedProbeChangeToProto(s *spec.ProbeState, epoch int64) *agentv1.NamedProbeChange {
 	return &agentv1.NamedProbeChange{
 		Pod: &agentv1.PodRef{Uid: s.ID.PodUID, Epoch: epoch}, Container: s.ID.Container, Kind: encodeProbeKind(s.ID.Kind),
@@ -156,7 +162,8 @@ func NamedProbeChangeToProto(s *spec.ProbeState, epoch int64) *agentv1.NamedProb
 	}
 }
 
-// NamedProbeChangeFromProto is the inverse of NamedProbeChangeToProto. It fails if the kind or the verdict is invalid.
+// NamedProbeChangeFromProto is the inverse of NamedProbeChangeToProto. It fails if the kind or the
+// verdict is invalid.
 func NamedProbeChangeFromProto(pb *agentv1.NamedProbeChange) (s spec.ProbeState, epoch int64, err error) {
 	if pb.GetState() == nil {
 		return s, 0, errors.New("state: required")
@@ -167,7 +174,8 @@ func NamedProbeChangeFromProto(pb *agentv1.NamedProbeChange) (s spec.ProbeState,
 	return s, pb.GetPod().GetEpoch(), cmp.Or(kindErr, err)
 }
 
-// ReceivedResults is a validated batch of probe results from an agent. Its attempts are decoded on demand to avoid allocations.
+// ReceivedResults is a validated batch of probe results from an agent. Its attempts are decoded on
+// demand to avoid allocations.
 type ReceivedResults struct {
 	Changes []HandleState
 	// Unchanged and RunLengths are as in Results. They have the same length.
@@ -189,8 +197,8 @@ func unpackOutcome(p *parser, n uint32) unpackedOutcome {
 	return unpackedOutcome{decodeOutcome(p, musterv1.ProbeOutcome(n&15)), decodeResult(p, musterv1.ProbeResult(n>>4))}
 }
 
-// outcomeTable returns the precomputed results of unpackOutcome, which is too slow to call for every attempt. The entries for
-// invalid inputs are zero.
+// outcomeTable returns the precomputed results of unpackOutcome, which is too slow to call for
+// every attempt. The entries for invalid inputs are zero.
 var outcomeTable = sync.OnceValue(func() *[256]unpackedOutcome {
 	var table [256]unpackedOutcome
 	for n := range table {
@@ -205,8 +213,8 @@ func isValidOutcome(table *[256]unpackedOutcome, packed uint32) bool {
 	return packed < uint32(len(table)) && table[packed].outcome != 0
 }
 
-// Attempts yields each valid attempt in the batch, with the number that identifies its probe within the session. The *Attempt is
-// valid only until the next iteration.
+// Attempts yields each valid attempt in the batch, with the number that identifies its probe within
+// the session. The *Attempt is valid only until the next iteration.
 func (r *ReceivedResults) Attempts() iter.Seq2[uint32, *spec.Attempt] {
 	return func(yield func(uint32, *spec.Attempt) bool) {
 		pb := r.pb
@@ -230,8 +238,9 @@ func (r *ReceivedResults) Attempts() iter.Seq2[uint32, *spec.Attempt] {
 	}
 }
 
-// ResultsFromProto is the inverse of ResultsToProto. The result is never nil, and shares memory with pb. It lacks each attempt with an
-// unknown outcome, each invalid change, and the lists that differ in length or exceed MaxResults. The error names the first such fault.
+// ResultsFromProto is the inverse of ResultsToProto. The result is never nil, and shares memory
+// with pb. It lacks each attempt with an unknown outcome, each invalid change, and the lists that
+// differ in length or exceed MaxResults. The error names the first such fault.
 func ResultsFromProto(pb *agentv1.ResultBatch) (*ReceivedResults, error) {
 	out := &ReceivedResults{Dropped: pb.GetDropped()}
 	if results, changes := len(pb.GetHandle()), len(pb.GetChanges()); results > MaxResults || changes > MaxResults {
@@ -284,7 +293,8 @@ func (r *ReceivedResults) readChanges(pbs []*agentv1.ProbeChange) (invalid error
 	return invalid
 }
 
-// withKnownAttempts returns a copy of a change without unknown enum values and invalid attempts. The verdict counts without them.
+// withKnownAttempts returns a copy of a change without unknown enum values and invalid attempts.
+// The verdict counts without them.
 func withKnownAttempts(pb *agentv1.ProbeChange) *agentv1.ProbeChange {
 	known := WithoutUnknownEnums(pb)
 	if isInvalidAttempt(known.GetCause()) {

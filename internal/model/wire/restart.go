@@ -10,17 +10,20 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// MaxRestartBatch is the maximum number of pods in one message between an agent and the restart limiter. The restart limiter runs in the
-// coordinator, and limits how many pods of a Deployment are restarted by liveness probes at the same time.
+// MaxRestartBatch is the maximum number of pods in one message between an agent and the restart
+// limiter. The restart limiter runs in the coordinator, and limits how many pods of a Deployment
+// are restarted by liveness probes at the same time.
 const MaxRestartBatch = 5000
 
-// RestartPermitsToProto converts the coordinator's decisions on whether failed liveness probes may restart the pods of a node.
+// RestartPermitsToProto converts the coordinator's decisions on whether failed liveness probes may
+// restart the pods of a node.
 func RestartPermitsToProto(all []spec.RestartPermit) *agentv1.RestartPermits {
 	return &agentv1.RestartPermits{Pods: enc.restartPermits(all)}
 }
 
-// RestartPermitsFromProto is the inverse of RestartPermitsToProto. It returns an error if there are more than MaxRestartBatch
-// entries. It leaves out each entry whose ReleaseAfter is out of range, and returns the others together with an error.
+// RestartPermitsFromProto is the inverse of RestartPermitsToProto. It returns an error if there are
+// more than MaxRestartBatch entries. It leaves out each entry whose ReleaseAfter is out of range,
+// and returns the others together with an error.
 func RestartPermitsFromProto(pb *agentv1.RestartPermits) (_ []spec.RestartPermit, invalid error) {
 	if n := len(pb.GetPods()); n > MaxRestartBatch {
 		return nil, fmt.Errorf("pods: %d, at most %d", n, MaxRestartBatch)
@@ -39,8 +42,8 @@ func RestartPermitsFromProto(pb *agentv1.RestartPermits) (_ []spec.RestartPermit
 	return all, invalid
 }
 
-// RestartReportsToProto converts an agent's reports about restarts by liveness probes. The coordinator uses the reports to
-// limit how many pods of a Deployment restart at the same time.
+// RestartReportsToProto converts an agent's reports about restarts by liveness probes. The
+// coordinator uses the reports to limit how many pods of a Deployment restart at the same time.
 func RestartReportsToProto(reports []spec.RestartReport) *agentv1.RestartBatch {
 	pb := &agentv1.RestartBatch{}
 	for i := range reports {
@@ -54,8 +57,9 @@ func RestartReportsToProto(reports []spec.RestartReport) *agentv1.RestartBatch {
 	return pb
 }
 
-// RestartReportsFromProto is the inverse of RestartReportsToProto. It returns an error if there are more than MaxRestartBatch
-// entries. It leaves out each entry with a negative duration, and returns the others together with an error.
+// RestartReportsFromProto is the inverse of RestartReportsToProto. It returns an error if there are
+// more than MaxRestartBatch entries. It leaves out each entry with a negative duration, and returns
+// the others together with an error.
 func RestartReportsFromProto(pb *agentv1.RestartBatch) (_ []spec.RestartReport, invalid error) {
 	if n := len(pb.GetReports()); n > MaxRestartBatch {
 		return nil, fmt.Errorf("words: %d, at most %d", n, MaxRestartBatch)

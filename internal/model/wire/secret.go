@@ -9,8 +9,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// SecretToProto converts a Secret without encrypting it. If the field s.Unreadable is set, its text is put into the annotation
-// spec.AnnotationUnreadable.
+// SecretToProto converts a Secret without encrypting it. If the field s.Unreadable is set, its text
+// is put into the annotation spec.AnnotationUnreadable.
 func SecretToProto(s *spec.Secret) *musterv1.Secret {
 	pb := enc.secret(s)
 	if s.Unreadable != "" {
@@ -25,8 +25,8 @@ func SecretToProto(s *spec.Secret) *musterv1.Secret {
 
 var errNoKey = errors.New("there is no key to decrypt it with")
 
-// Sealer encrypts and decrypts Secrets for the store. Seal encrypts, and Open decrypts. The path identifies the Secret, and must
-// be the same in both calls.
+// Sealer encrypts and decrypts Secrets for the store. Seal encrypts, and Open decrypts. The path
+// identifies the Secret, and must be the same in both calls.
 type Sealer interface {
 	Seal(path string, plain []byte) (sealed []byte, keyID string, err error)
 	Open(path, keyID string, sealed []byte) ([]byte, error)
@@ -55,8 +55,8 @@ func (c Codec) seal(s *spec.Secret) (*musterv1.SealedSecret, error) {
 	return &musterv1.SealedSecret{Meta: MetaToProto(s.Meta), Type: s.Type, Sealed: sealed, KeyId: id}, nil
 }
 
-// unseal decrypts a stored Secret. If the encryption key is missing or wrong, it sets the Secret's Unreadable field and returns
-// no error. The rest of the store can then still be loaded.
+// unseal decrypts a stored Secret. If the encryption key is missing or wrong, it sets the Secret's
+// Unreadable field and returns no error. The rest of the store can then still be loaded.
 func (c Codec) unseal(pb *musterv1.SealedSecret) (*spec.Secret, error) {
 	meta, err := MetaFromProto(pb.GetMeta())
 	if err != nil {

@@ -60,8 +60,9 @@ func NamedServiceToProto(name spec.ObjectName, r *spec.ServiceRoute) *agentv1.Na
 // NamedServiceFromProto is the inverse of NamedServiceToProto.
 func NamedServiceFromProto(pb *agentv1.NamedService) (spec.ObjectName, *spec.ServiceRoute) {
 	s := pb.GetSpec()
-	// Ignore the errors that the parsers below record, because one invalid Service must not end the agent's session. If an endpoint has an
-	// unknown protocol, that protocol matches none of the Service's ports.
+	// Ignore the errors that the parsers below record, because one invalid Service must not end the
+	// agent's session. If an endpoint has an unknown protocol, that protocol matches none of the
+	// Service's ports.
 	r := &spec.ServiceRoute{
 		ExternalName: s.GetExternalName(), Endpoints: dec.endpointList(&parser{}, pb.GetEndpoints()), Unreachable: pb.GetUnreachable(),
 		Terminating:   dec.endpointList(&parser{}, pb.GetTerminating()),
@@ -85,8 +86,8 @@ func NamedServiceFromProto(pb *agentv1.NamedService) (spec.ObjectName, *spec.Ser
 	return spec.ObjectName{Namespace: pb.GetKey().GetNamespace(), Name: pb.GetKey().GetName()}, r
 }
 
-// localOnly reports whether the policy allows only endpoints on the same node. It treats an unknown policy
-// as LOCAL, because LOCAL is the most restrictive policy.
+// localOnly reports whether the policy allows only endpoints on the same node. It treats an unknown
+// policy as LOCAL, because LOCAL is the most restrictive policy.
 func localOnly(p musterv1.TrafficPolicy) bool {
 	return cmp.Or(Text(p), spec.TrafficCluster) != spec.TrafficCluster
 }
@@ -113,8 +114,9 @@ func ContainerHistoryToProto(h *spec.ContainerHistory) *agentv1.ContainerHistory
 	return pb
 }
 
-// ContainerHistoryFromProto is the inverse of ContainerHistoryToProto, except that probe IDs lack the pod's UID. It rejects lists that
-// exceed their limits. It leaves out unknown enum values, and the attempts that it can't read.
+// ContainerHistoryFromProto is the inverse of ContainerHistoryToProto, except that probe IDs lack
+// the pod's UID. It rejects lists that exceed their limits. It leaves out unknown enum values, and
+// the attempts that it can't read.
 func ContainerHistoryFromProto(pb *agentv1.ContainerHistory) (*spec.ContainerHistory, error) {
 	const maxResults = len(spec.ProbeKinds) * spec.MaxRecordedAttempts
 	if ends, results := len(pb.GetTerminations()), len(pb.GetResults()); ends > spec.MaxTerminationRecords || results > maxResults {

@@ -10,15 +10,16 @@ import (
 )
 
 const (
-	// maxSpecBytes limits the encoded size of all cached specs. When the cache is full, all entries are removed. This costs little,
-	// because pods with the same spec are usually decoded at about the same time.
+	// maxSpecBytes limits the encoded size of all cached specs. When the cache is full, all entries
+	// are removed. This costs little, because pods with the same spec are usually decoded at about
+	// the same time.
 	maxSpecBytes = 1 << 20
 	// maxSharedSpec limits the encoded size of a cached spec, in bytes.
 	maxSharedSpec = 16 << 10
 )
 
-// SpecCache saves time and memory when decoding pods. If several pods have identical specs, as in a Deployment, they share one
-// decoded spec. A SpecCache is safe for concurrent use.
+// SpecCache saves time and memory when decoding pods. If several pods have identical specs, as in a
+// Deployment, they share one decoded spec. A SpecCache is safe for concurrent use.
 type SpecCache struct {
 	mu sync.Mutex
 	// specs is keyed by the encoded spec.
@@ -57,8 +58,8 @@ func (s *SpecCache) decode(data []byte) (any, error) {
 	return v, nil
 }
 
-// splitPod splits a stored pod into two parts: the bytes before the spec, and the encoded spec. If the spec is not the last
-// field, it returns nil for both parts.
+// splitPod splits a stored pod into two parts: the bytes before the spec, and the encoded spec. If
+// the spec is not the last field, it returns nil for both parts.
 func splitPod(data []byte) (before, encoded []byte) {
 	for at := 0; at < len(data); {
 		number, kind, n := protowire.ConsumeTag(data[at:])

@@ -11,10 +11,12 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// Tolerant wraps a FromProto function for messages that a newer version of muster may have written. The result treats an unknown
-// enum value as if its field were not set. It still fails for other invalid values, and if such a field is required.
+// Tolerant wraps a FromProto function for messages that a newer version of muster may have written.
+// The result treats an unknown enum value as if its field were not set. It still fails for other
+// invalid values, and if such a field is required.
 //
-// Use it only for messages that report a state. In a spec, an unset field means a default, which may allow more than the user wrote.
+// Use it only for messages that report a state. In a spec, an unset field means a default, which
+// may allow more than the user wrote.
 func Tolerant[M proto.Message, T any](convert func(M) (T, error)) func(M) (T, error) {
 	return func(pb M) (T, error) {
 		value, err := convert(pb)
@@ -25,8 +27,9 @@ func Tolerant[M proto.Message, T any](convert func(M) (T, error)) func(M) (T, er
 	}
 }
 
-// StoredTargetRecordFromProto is TargetRecordFromProto for a record that a newer leader may have written. It leaves out unknown enum
-// values, and the votes and the ping that can't be read without them. The times and verdicts stay.
+// StoredTargetRecordFromProto is TargetRecordFromProto for a record that a newer leader may have
+// written. It leaves out unknown enum values, and the votes and the ping that can't be read without
+// them. The times and verdicts stay.
 func StoredTargetRecordFromProto(pb *musterv1.TargetRecord) (*check.TargetRecord, error) {
 	if record, err := TargetRecordFromProto(pb); err == nil {
 		return record, nil
@@ -44,7 +47,8 @@ func StoredTargetRecordFromProto(pb *musterv1.TargetRecord) (*check.TargetRecord
 	return TargetRecordFromProto(known)
 }
 
-// storedProbeRecord is like StoredTargetRecordFromProto. It leaves out the changes of verdicts that can't be read.
+// storedProbeRecord is like StoredTargetRecordFromProto. It leaves out the changes of verdicts that
+// can't be read.
 func storedProbeRecord(pb *musterv1.ProbeRecord) (*spec.ProbeRecord, error) {
 	if record, err := parse(pb, dec.probeRecord); err == nil {
 		return record, nil
@@ -62,7 +66,8 @@ func isInvalid[M proto.Message, T any](pb M, convert func(*parser, M) T) bool {
 	return err != nil
 }
 
-// WithoutUnknownEnums returns a copy of pb without the enum values that this build does not know, also in nested messages.
+// WithoutUnknownEnums returns a copy of pb without the enum values that this build does not know,
+// also in nested messages.
 func WithoutUnknownEnums[M proto.Message](pb M) M {
 	known := proto.CloneOf(pb)
 	clearUnknownEnums(known.ProtoReflect())

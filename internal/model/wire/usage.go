@@ -38,15 +38,16 @@ func usageFromProto(pb *musterv1.Usage) spec.Usage {
 	return u
 }
 
-// HandleUsage is the resource usage of a container. Handle identifies the container. Within an agent's session, each probe has a number
-// (its handle), and a container uses the number of its liveness probe. The number exists even if the container has no liveness probe.
+// HandleUsage is the resource usage of a container. Handle identifies the container. Within an
+// agent's session, each probe has a number (its handle), and a container uses the number of its
+// liveness probe. The number exists even if the container has no liveness probe.
 type HandleUsage struct {
 	Handle uint32
 	Usage  spec.Usage
 }
 
-// UsageBatchToProto encodes a node's resource usage. age is the time since the measurement. The usage of the containers comes
-// from the last argument, not from u.Containers.
+// UsageBatchToProto encodes a node's resource usage. age is the time since the measurement. The
+// usage of the containers comes from the last argument, not from u.Containers.
 func UsageBatchToProto(u *spec.NodeUsage, age time.Duration, containers []HandleUsage) *agentv1.UsageBatch {
 	n := len(containers)
 	pb := &agentv1.UsageBatch{
@@ -63,8 +64,9 @@ func UsageBatchToProto(u *spec.NodeUsage, age time.Duration, containers []Handle
 	return pb
 }
 
-// UsageBatchFromProto is the inverse of UsageBatchToProto. It sets NodeUsage.At to now minus pb.Age. It returns an error if pb's
-// parallel lists differ in length, or if there are more than MaxUsages containers.
+// UsageBatchFromProto is the inverse of UsageBatchToProto. It sets NodeUsage.At to now minus
+// pb.Age. It returns an error if pb's parallel lists differ in length, or if there are more than
+// MaxUsages containers.
 func UsageBatchFromProto(pb *agentv1.UsageBatch, now time.Time) (*spec.NodeUsage, []HandleUsage, error) {
 	n := len(pb.GetHandle())
 	switch {

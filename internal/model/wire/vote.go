@@ -8,10 +8,12 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// parseVoteReport converts a report without validating it. A newer agent may send values that this build does not know, and its vote
-// must still count. So these rules apply:
-//   - A reason is left out if it is unknown, or if this build does not expect it with the outcome. The message stays.
-//   - An unknown outcome is taken from the vote, and an unknown vote from the outcome. If both are unknown, the report is invalid.
+// parseVoteReport converts a report without validating it. A newer agent may send values that this
+// build does not know, and its vote must still count. So these rules apply:
+//   - A reason is left out if it is unknown, or if this build does not expect it with the outcome.
+//     The message stays.
+//   - An unknown outcome is taken from the vote, and an unknown vote from the outcome. If both are
+//     unknown, the report is invalid.
 //   - Any other unknown enum value is left out.
 func parseVoteReport(pb *agentv1.VoteReport) (check.VoteReport, error) {
 	report, err := parse(pb, dec.voteReport)
@@ -24,7 +26,8 @@ func parseVoteReport(pb *agentv1.VoteReport) (check.VoteReport, error) {
 	return report, err
 }
 
-// withKnownVote returns a copy of a report in which unknown enum values are replaced, by the rules on parseVoteReport.
+// withKnownVote returns a copy of a report in which unknown enum values are replaced, by the rules
+// on parseVoteReport.
 func withKnownVote(pb *agentv1.VoteReport) *agentv1.VoteReport {
 	known := WithoutUnknownEnums(pb)
 	vote, voteErr := parseEnum(pb.GetVote(), decodeVote)

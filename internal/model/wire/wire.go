@@ -1,13 +1,16 @@
-// Package wire converts between the plain values of internal/model and the protobuf messages of the API, the agent session and the store.
+// Package wire converts between the plain values of internal/model and the protobuf messages of the
+// API, the agent session and the store.
 // Results share maps, slices and pointers with their input.
 //
-// The FromProto functions reject input that a plain value cannot represent, such as an unknown enum value or a time out of range. Their
-// errors name the field. Validation of objects is left to internal/model/spec. Reports from other versions of muster are read with
-// Tolerant, and a function for a batch returns its valid entries together with the error about an invalid one.
+// The FromProto functions reject input that a plain value cannot represent, such as an unknown enum
+// value or a time out of range. Their errors name the field. Validation of objects is left to
+// internal/model/spec. Reports from other versions of muster are read with Tolerant, and a function
+// for a batch returns its valid entries together with the error about an invalid one.
 //
-// Most conversions are generated from the declarations in encode.go and decode.go. To add a field, give it the same name in
-// internal/model and in proto/, and run "make gen". Generation fails if either side lacks the field. The session's batches, such as probe
-// results and resource usage, are converted by hand.
+// Most conversions are generated from the declarations in encode.go and decode.go. To add a field,
+// give it the same name in internal/model and in proto/, and run "make gen". Generation fails if
+// either side lacks the field. The session's batches, such as probe results and resource usage, are
+// converted by hand.
 package wire
 
 import (
@@ -58,8 +61,8 @@ var (
 	TargetRecordToProto       = enc.targetRecord
 )
 
-// These generated functions convert a message to its plain value. They ignore the fields that the plain value lacks, such as the
-// status of a pod. An unset replica count becomes 1.
+// These generated functions convert a message to its plain value. They ignore the fields that the
+// plain value lacks, such as the status of a pod. An unset replica count becomes 1.
 var (
 	AssignedVolumesFromProto     = dec.assignedVolumes
 	CheckFromProto               = parseWith(dec.check)
@@ -117,7 +120,8 @@ func PodDisruptionBudgetToProto(b *spec.PodDisruptionBudget, status *spec.PodDis
 	return pb
 }
 
-// NodeInfoFromProto is the inverse of NodeInfoToProto. It returns an error if pb lists too many images.
+// NodeInfoFromProto is the inverse of NodeInfoToProto. It returns an error if pb lists too many
+// images.
 func NodeInfoFromProto(pb *musterv1.NodeInfo) (*spec.NodeInfo, error) {
 	if n := len(pb.GetStoredImages()); n > spec.MaxNodeImages {
 		return nil, fmt.Errorf("stored_images: %d, at most %d", n, spec.MaxNodeImages)

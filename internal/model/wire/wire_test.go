@@ -102,7 +102,8 @@ func TestEveryRecordRoundTrips(t *testing.T) {
 	}
 }
 
-// fakeSealer only pretends to encrypt Secrets. Open still fails unless it gets the same path as Seal.
+// fakeSealer only pretends to encrypt Secrets. Open still fails unless it gets the same path as
+// Seal.
 type fakeSealer struct{}
 
 func (fakeSealer) Seal(path string, plain []byte) ([]byte, string, error) {
@@ -230,8 +231,8 @@ func TestNilMessagesDecodeAsUnset(t *testing.T) {
 	}
 }
 
-// The lists in enum.go are correct only if their values are in the right order. This test checks the order by comparing each
-// value with its name in the proto file.
+// The lists in enum.go are correct only if their values are in the right order. This test checks
+// the order by comparing each value with its name in the proto file.
 func TestEveryEnumValueMapsToThePlainValueOfTheSameName(t *testing.T) {
 	checkEnum(t, encodeProbeKind, decodeProbeKind)
 	checkEnum(t, encodeResult, decodeResult)
@@ -251,8 +252,8 @@ func checkEnum[E protoEnum, T any](t *testing.T, toProto func(T) E, fromProto fu
 	}
 }
 
-// attempt generates a random attempt that ResultsToProto can encode without loss. Its times have microsecond precision, and its
-// Instance and Output fields are empty.
+// attempt generates a random attempt that ResultsToProto can encode without loss. Its times have
+// microsecond precision, and its Instance and Output fields are empty.
 func attempt(t *rapid.T, base time.Time) spec.Attempt {
 	us := func(name string, most int64) time.Duration {
 		return time.Duration(rapid.Int64Range(0, most).Draw(t, name)) * time.Microsecond
@@ -279,7 +280,8 @@ func TestResultBatchRoundTrips(t *testing.T) {
 		}
 		for range rapid.IntRange(0, 5).Draw(t, "changes") {
 			s := spectest.Draw[spec.ProbeState](t)
-			// These fields are not sent. The receiver looks them up by Handle, the number that identifies the probe.
+			// These fields are not sent. The receiver looks them up by Handle, the number that
+			// identifies the probe.
 			s.ID = spec.ProbeID{}
 			s.Pod = spec.ObjectName{}
 			s.Handler = ""
@@ -367,7 +369,8 @@ func TestInvalidResultBatchIsRejected(t *testing.T) {
 	}
 }
 
-// FuzzDecode checks that no input makes a decoder panic, and that every accepted record round-trips.
+// FuzzDecode checks that no input makes a decoder panic, and that every accepted record
+// round-trips.
 func FuzzDecode(f *testing.F) {
 	families := make([]string, 0, len(records))
 	for family := range records {
@@ -398,8 +401,8 @@ func FuzzDecode(f *testing.F) {
 	})
 }
 
-// By default, goverter encodes a zero struct as an empty message instead of omitting it. Adding a struct field would then change
-// the encoding of all existing records.
+// By default, goverter encodes a zero struct as an empty message instead of omitting it. Adding a
+// struct field would then change the encoding of all existing records.
 func TestZeroStructsAreLeftOutOfRecords(t *testing.T) {
 	pod := PodToProto(&spec.Pod{Spec: &spec.PodSpec{Containers: []spec.Container{{}}}})
 	service := ServiceToProto(&spec.Service{Spec: spec.ServiceSpec{Ports: []spec.ServicePort{{}}}})

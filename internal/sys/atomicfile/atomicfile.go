@@ -1,7 +1,8 @@
-// Package atomicfile replaces files atomically. A reader sees either the old or the new content, even if the writer is killed.
+// Package atomicfile replaces files atomically. A reader sees either the old or the new content,
+// even if the writer is killed.
 //
-// Data is written to PATH.new, which is then renamed to PATH. A file must have only one writer at a time. A killed writer may
-// leave PATH.new behind, and the next write reuses it.
+// Data is written to PATH.new, which is then renamed to PATH. A file must have only one writer at a
+// time. A killed writer may leave PATH.new behind, and the next write reuses it.
 package atomicfile
 
 import (
@@ -16,34 +17,39 @@ import (
 // suffix is appended to a path to name its temporary file.
 const suffix = ".new"
 
-// Write replaces the file with a new file that has the permissions perm. On error, the file is unchanged. Write does not sync the
-// data to disk, so a machine crash may restore the old content or leave an empty file.
+// Write replaces the file with a new file that has the permissions perm. On error, the file is
+// unchanged. Write does not sync the data to disk, so a machine crash may restore the old content
+// or leave an empty file.
 func Write(path string, data []byte, perm fs.FileMode) error {
 	return replace(path, data, perm, false)
 }
 
-// WriteDurable is like Write, but syncs the file and its directory so that the data survives a machine crash.
+// WriteDurable is like Write, but syncs the file and its directory so that the data survives a
+// machine crash.
 func WriteDurable(path string, data []byte, perm fs.FileMode) error {
 	return replace(path, data, perm, true)
 }
 
-// Rewrite is a faster alternative to Write and WriteDurable for files that change often. It writes PATH.new and swaps it with
-// PATH. It keeps both files, so that later calls need not allocate an inode. Existing files keep their mode.
+// Rewrite is a faster alternative to Write and WriteDurable for files that change often. It writes
+// PATH.new and swaps it with PATH. It keeps both files, so that later calls need not allocate an
+// inode. Existing files keep their mode.
 //
-// Use Rewrite only for files that have no concurrent readers. Later calls overwrite both files in place, so a reader could see
-// the content of its open file change.
+// Use Rewrite only for files that have no concurrent readers. Later calls overwrite both files in
+// place, so a reader could see the content of its open file change.
 func Rewrite(path string, data []byte, perm fs.FileMode, durable bool) error {
 	spare := path + suffix
 	err := writeContents(spare, 0, data, perm, durable)
 	if err == nil && swap(spare, path) != nil {
-		// The swap has failed, because the target file does not exist yet or the file system can't swap. Use a plain rename.
+		// The swap has failed, because the target file does not exist yet or the file system can't
+		// swap. Use a plain rename.
 		err = os.Rename(spare, path)
 	}
 	return finish(path, err, durable)
 }
 
-// RenameNoReplace gives a file a new name, and fails with [fs.ErrExist] if that name is taken. Some file systems, such as NFS, lack such a
-// rename. There it adds a hard link, so the caller must remove the old name.
+// RenameNoReplace gives a file a new name, and fails with [fs.ErrExist] if that name is taken. Some
+// file systems, such as NFS, lack such a rename. There it adds a hard link, so the caller must
+// remove the old name.
 func RenameNoReplace(from, to string) error {
 	err := renameExclusive(from, to)
 	if errors.Is(err, unix.EINVAL) || errors.Is(err, errors.ErrUnsupported) {
@@ -67,7 +73,8 @@ func replace(path string, data []byte, perm fs.FileMode, durable bool) error {
 
 func finish(path string, err error, durable bool) error {
 	if err != nil {
-		// Remove the temporary file to free its space, because the cause of the error may be a full disk.
+		// Remove the temporary file to free its space, because the cause of the error may be a full
+		// disk.
 		os.Remove(path + suffix)
 		return err
 	}
@@ -77,7 +84,8 @@ func finish(path string, err error, durable bool) error {
 	return SyncParent(path)
 }
 
-// SyncParent syncs the directory that contains path, so that a rename to path survives a power loss.
+// SyncParent syncs the directory that contains path, so that a rename to path survives a power
+// loss.
 func SyncParent(path string) error {
 	dir, err := os.Open(filepath.Dir(path))
 	if err != nil {

@@ -229,7 +229,8 @@ func TestKernelKeepsLittleForAPeerThatDoesNotRead(t *testing.T) {
 	}
 }
 
-// arrivals is a listener whose next connection comes from the address in from. That connection has sent one byte.
+// arrivals is a listener whose next connection comes from the address in from. That connection has
+// sent one byte.
 type arrivals struct {
 	net.Listener
 	from string

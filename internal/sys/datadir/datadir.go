@@ -1,5 +1,6 @@
-// Package datadir manages a server's data directory. [Lock] gives one process exclusive use of it and checks that it belongs to
-// this server. [Machine] finds the data directories on this machine, and [Location] distinguishes a directory from its copies.
+// Package datadir manages a server's data directory. [Lock] gives one process exclusive use of it
+// and checks that it belongs to this server. [Machine] finds the data directories on this machine,
+// and [Location] distinguishes a directory from its copies.
 //
 // The package owns these files:
 //
@@ -11,30 +12,34 @@
 //
 // # Copies of a directory
 //
-// A copy of an agent's data directory contains the same agent ID. So two agents could run the node's fenced pods, which are pods that
-// must never run twice. To detect a copy, [Location] has two values that differ between a directory and its copy. If the values have
-// changed at startup, the agent creates a new ID, and must wait until the old lease has expired. The coordinator compares the values
-// too. An empty value does not count as a difference.
+// A copy of an agent's data directory contains the same agent ID. So two agents could run the
+// node's fenced pods, which are pods that must never run twice. To detect a copy, [Location] has
+// two values that differ between a directory and its copy. If the values have changed at startup,
+// the agent creates a new ID, and must wait until the old lease has expired. The coordinator
+// compares the values too. An empty value does not count as a difference.
 //
-// An agent may connect with the same agent ID and the same Location.Machine as before, but with a new boot ID. This
-// proves a reboot, so the node may join before its lease expires. Hardware IDs are not always unique, so the last
-// renewal of the lease must also be at least 3 s old.
+// An agent may connect with the same agent ID and the same Location.Machine as before, but with a
+// new boot ID. This proves a reboot, so the node may join before its lease expires. Hardware IDs
+// are not always unique, so the last renewal of the lease must also be at least 3 s old.
 //
-// Three other ways to detect a copy were rejected. A lock file proves nothing about another machine. The guard could be queried at the old
-// address, but its response is not authenticated, and its silence proves nothing. A token that changes
-// with each lease renewal needs a disk write every second.
+// Three other ways to detect a copy were rejected. A lock file proves nothing about another
+// machine. The guard could be queried at the old address, but its response is not authenticated,
+// and its silence proves nothing. A token that changes with each lease renewal needs a disk write
+// every second.
 //
 // # Finding the directories of other servers
 //
-// A pod that runs as the user of a local coordinator could read the cluster's keys. So the agent hides the data directories of all muster
-// servers on its machine from containers, at every mount that exposes them. A host program (a pod's process without an image) may not run
-// as the owner of such a directory while its server runs. [Machine.Dirs] combines three sources:
+// A pod that runs as the user of a local coordinator could read the cluster's keys. So the agent
+// hides the data directories of all muster servers on its machine from containers, at every mount
+// that exposes them. A host program (a pod's process without an image) may not run as the owner of
+// such a directory while its server runs. [Machine.Dirs] combines three sources:
 //   - /var/lib/muster as a whole, which also covers servers that are installed later.
 //   - Sibling directories with a muster.json, which covers stopped servers.
 //   - The lock files of running servers, which covers any other location.
 //
-// Two simpler designs were rejected. A setting that lists the directories would go out of date. Limiting the user IDs that host programs
-// may use is not enough either, because a server may run as one of the allowed users.
+// Two simpler designs were rejected. A setting that lists the directories would go out of date.
+// Limiting the user IDs that host programs may use is not enough either, because a server may run
+// as one of the allowed users.
 package datadir
 
 import (
@@ -64,13 +69,16 @@ const (
 	Dev         Kind = "dev"
 )
 
-// Format is the format of data directories that this build reads and writes. It covers all files in them, including the embedded store.
+// Format is the format of data directories that this build reads and writes. It covers all files in
+// them, including the embedded store.
 const Format = 2
 
-// markerFile is the file that marks a directory as a data directory, and names the server that owns it.
+// markerFile is the file that marks a directory as a data directory, and names the server that owns
+// it.
 const markerFile = "muster.json"
 
-// AliveFile shows when a coordinator last had contact with a leader. If the file is empty, its modification time counts.
+// AliveFile shows when a coordinator last had contact with a leader. If the file is empty, its
+// modification time counts.
 const AliveFile = "alive"
 
 // ErrInUse means that a running process has locked the directory.
@@ -101,11 +109,12 @@ type marker struct {
 	Name string `json:"name,omitempty"`
 }
 
-// Lock creates the directory if necessary, locks it and writes DIR/pid. An agent passes its node name as the last argument, and
-// other servers pass "".
+// Lock creates the directory if necessary, locks it and writes DIR/pid. An agent passes its node
+// name as the last argument, and other servers pass "".
 //
-// Lock returns ErrInUse if another process has the lock. It also fails if the directory is full or not writable, belongs to a different
-// server, or has another Format. If the server or the Format differs, Lock changes no file. Errors are single lines suitable for users.
+// Lock returns ErrInUse if another process has the lock. It also fails if the directory is full or
+// not writable, belongs to a different server, or has another Format. If the server or the Format
+// differs, Lock changes no file. Errors are single lines suitable for users.
 func Lock(dir string, kind Kind, name string) (*Dir, error) {
 	if dir == "" {
 		return nil, errors.New("no data directory: pass --data-dir DIR")
@@ -114,8 +123,8 @@ func Lock(dir string, kind Kind, name string) (*Dir, error) {
 	if err != nil {
 		return nil, explain(dir, err)
 	}
-	// Other users need execute permission on an agent's directory, because pods may run as those users. A coordinator's directory
-	// is private, because it contains keys.
+	// Other users need execute permission on an agent's directory, because pods may run as those
+	// users. A coordinator's directory is private, because it contains keys.
 	perm := os.FileMode(0o711)
 	if kind == Coordinator {
 		perm = 0o700
@@ -149,8 +158,8 @@ func (d *Dir) acquire(kind Kind, name string) error {
 	if err := d.checkMarker(kind, name); err != nil {
 		return err
 	}
-	// Free the disk space that the previous process has reserved for this start (see KeepReserve). Also
-	// remove the file with that process's listen addresses.
+	// Free the disk space that the previous process has reserved for this start (see KeepReserve).
+	// Also remove the file with that process's listen addresses.
 	reserveErr := os.RemoveAll(filepath.Join(d.path, reserveDir))
 	addressesErr := atomicfile.Remove(filepath.Join(d.path, "addresses.json"))
 	if reserveErr != nil {
@@ -165,7 +174,8 @@ func (d *Dir) acquire(kind Kind, name string) error {
 	return explain(d.path, d.write("pid", []byte(strconv.Itoa(os.Getpid())+"\n")))
 }
 
-// checkMarker verifies that DIR/muster.json matches this server. It creates the file if it is missing.
+// checkMarker verifies that DIR/muster.json matches this server. It creates the file if it is
+// missing.
 func (d *Dir) checkMarker(kind Kind, name string) error {
 	file := filepath.Join(d.path, markerFile)
 	b, err := os.ReadFile(file)
@@ -195,8 +205,10 @@ func (d *Dir) checkMarker(kind Kind, name string) error {
 	return nil
 }
 
-// RenameAgent gives an agent's directory to the node with this name. The caller must know that no node has ever used the directory.
-// RenameAgent does nothing unless the directory is an agent's. Lock reports any problem with such a directory.
+// RenameAgent gives an agent's directory to the node with this name. The caller must know that no
+// node has ever used the directory.
+// RenameAgent does nothing unless the directory is an agent's. Lock reports any problem with such a
+// directory.
 func RenameAgent(dir, name string) error {
 	file := filepath.Join(dir, markerFile)
 	b, _ := os.ReadFile(file)
@@ -224,7 +236,8 @@ func (d *Dir) testWrite() error {
 	return f.Sync()
 }
 
-// CheckSpace checks that at least the given number of bytes is free. Otherwise, it returns an error that wraps ENOSPC.
+// CheckSpace checks that at least the given number of bytes is free. Otherwise, it returns an error
+// that wraps ENOSPC.
 func (d *Dir) CheckSpace(need int64) error {
 	free, err := d.Free()
 	if err != nil {
@@ -245,7 +258,8 @@ func (d *Dir) Free() (int64, error) {
 	return space.FreeBytes, nil
 }
 
-// Space is the capacity of a file system. If Bytes or Inodes is 0, the file system does not limit that resource.
+// Space is the capacity of a file system. If Bytes or Inodes is 0, the file system does not limit
+// that resource.
 type Space struct {
 	// Bytes is the total size.
 	Bytes int64
@@ -273,7 +287,8 @@ func (d *Dir) WriteAddresses(a Addresses) error {
 	return explain(d.path, d.write("addresses.json", append(b, '\n')))
 }
 
-// ReadAddresses returns the listen addresses of the server in dir, or os.ErrNotExist if it has not published them yet.
+// ReadAddresses returns the listen addresses of the server in dir, or os.ErrNotExist if it has not
+// published them yet.
 func ReadAddresses(dir string) (Addresses, error) {
 	var a Addresses
 	b, err := os.ReadFile(filepath.Join(dir, "addresses.json"))
@@ -292,7 +307,8 @@ func (d *Dir) Close() error {
 	return errors.Join(err, d.lock.Close())
 }
 
-// Holder returns the ID of the process that has locked dir, or 0 if dir is unlocked. It does not block or take the lock.
+// Holder returns the ID of the process that has locked dir, or 0 if dir is unlocked. It does not
+// block or take the lock.
 func Holder(dir string) (pid int, err error) {
 	f, err := os.Open(filepath.Join(dir, "lock"))
 	if errors.Is(err, os.ErrNotExist) {
@@ -332,8 +348,8 @@ func (d *Dir) write(name string, b []byte) error {
 	return atomicfile.Write(filepath.Join(d.path, name), b, 0o644)
 }
 
-// MoveAway returns the advice for a user who needs an empty data directory. Messages must never advise deleting a data
-// directory, because it may contain volumes and snapshots.
+// MoveAway returns the advice for a user who needs an empty data directory. Messages must never
+// advise deleting a data directory, because it may contain volumes and snapshots.
 func MoveAway(dir string) string {
 	return "move " + dir + " away (keep the files, which include any volumes and snapshots)"
 }

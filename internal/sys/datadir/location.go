@@ -15,10 +15,12 @@ import (
 
 // Location identifies a data directory. A copy of the directory has a different Location.
 type Location struct {
-	// Directory consists of the directory's device number, inode number and creation time. It is unique within one boot of the machine.
+	// Directory consists of the directory's device number, inode number and creation time. It is
+	// unique within one boot of the machine.
 	Directory string
-	// Machine identifies the directory on this machine, even across reboots. It is a hash of the inode and the machine's hardware
-	// ID. The inode alone would be the same on a cloned disk. Machine is empty if the hardware has no ID.
+	// Machine identifies the directory on this machine, even across reboots. It is a hash of the
+	// inode and the machine's hardware ID. The inode alone would be the same on a cloned disk.
+	// Machine is empty if the hardware has no ID.
 	Machine string
 }
 
@@ -37,9 +39,9 @@ func LocationOf(dir string) (Location, error) {
 	return p, nil
 }
 
-// hardwareID combines the mainboard UUID, the permanent MAC addresses and the machine-id. It reads them from files under the
-// given root directory. It returns "" if only the machine-id is available, because cloned virtual machines may have the same
-// machine-id.
+// hardwareID combines the mainboard UUID, the permanent MAC addresses and the machine-id. It reads
+// them from files under the given root directory. It returns "" if only the machine-id is
+// available, because cloned virtual machines may have the same machine-id.
 func hardwareID(root string) string {
 	read := func(path string) string {
 		b, _ := os.ReadFile(path) // an unreadable ID counts as missing
@@ -53,8 +55,8 @@ func hardwareID(root string) string {
 	cards, _ := filepath.Glob(filepath.Join(root, "sys/class/net/*/device")) // Glob fails only if the pattern is invalid
 	for _, card := range cards {
 		mac, err := net.ParseMAC(read(filepath.Join(filepath.Dir(card), "address")))
-		// Accept only permanent MAC addresses (addr_assign_type 0). Skip addresses with the "locally administered" bit, because
-		// they are not globally unique.
+		// Accept only permanent MAC addresses (addr_assign_type 0). Skip addresses with the
+		// "locally administered" bit, because they are not globally unique.
 		if err == nil && mac[0]&2 == 0 && read(filepath.Join(filepath.Dir(card), "addr_assign_type")) == "0" {
 			ids = append(ids, mac.String())
 		}
@@ -63,8 +65,8 @@ func hardwareID(root string) string {
 		return ""
 	}
 	slices.Sort(ids)
-	// A hot-plugged NIC may have the same MAC address as a virtual NIC. Remove duplicates, so that the hardware
-	// ID is the same with and without the hot-plugged NIC.
+	// A hot-plugged NIC may have the same MAC address as a virtual NIC. Remove duplicates, so that
+	// the hardware ID is the same with and without the hot-plugged NIC.
 	ids = slices.Compact(ids)
 	return strings.Join(append(ids, read(filepath.Join(root, "etc/machine-id"))), " ")
 }

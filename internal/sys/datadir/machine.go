@@ -11,7 +11,8 @@ import (
 	"github.com/musterhq/muster/internal/sys/proc"
 )
 
-// defaultRoot is the parent of the data directories in a standard installation. See docs/reference/operations.md.
+// defaultRoot is the parent of the data directories in a standard installation. See
+// docs/reference/operations.md.
 const defaultRoot = "/var/lib/muster"
 
 // scanInterval is how long Machine.Dirs caches its result.
@@ -33,8 +34,8 @@ type Machine struct {
 //   - /var/lib/muster, and the data directories in it
 //   - the data directories of running servers
 //
-// The result also includes the directories that earlier calls found, until their muster.json is gone. Some paths may
-// not exist.
+// The result also includes the directories that earlier calls found, until their muster.json is
+// gone. Some paths may not exist.
 func (m *Machine) Dirs() []string {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -56,15 +57,17 @@ func (m *Machine) Dirs() []string {
 	return m.known
 }
 
-// Stopped reports whether dir is a data directory whose server was not running when Dirs last scanned the machine.
+// Stopped reports whether dir is a data directory whose server was not running when Dirs last
+// scanned the machine.
 func (m *Machine) Stopped(dir string) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return Is(dir) && !slices.Contains(m.running, dir)
 }
 
-// lockedDirs returns the data directories of running agents and coordinators. It finds them by looking for open lock files in
-// /proc. It skips processes in other PID namespaces, so that a container cannot pretend to be a muster server.
+// lockedDirs returns the data directories of running agents and coordinators. It finds them by
+// looking for open lock files in /proc. It skips processes in other PID namespaces, so that a
+// container cannot pretend to be a muster server.
 func lockedDirs() (dirs []string) {
 	own, err := os.Readlink("/proc/self/ns/pid")
 	if err != nil {

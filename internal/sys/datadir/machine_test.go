@@ -25,7 +25,8 @@ func TestMachineFindsDataDirectories(t *testing.T) {
 	if err := os.Mkdir(other, 0o755); err != nil {
 		t.Fatal(err)
 	}
-	// Fake a server with a process that has the command line "sh coordinator" and keeps the lock file open.
+	// Fake a server with a process that has the command line "sh coordinator" and keeps the lock
+	// file open.
 	if err := os.WriteFile(filepath.Join(elsewhere, "coordinator"), []byte("exec 9<store/lock; echo; read x"), 0o600); err != nil {
 		t.Fatal(err)
 	}

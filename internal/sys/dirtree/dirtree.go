@@ -1,4 +1,5 @@
-// Package dirtree measures and removes directory trees whose contents come from containers or images.
+// Package dirtree measures and removes directory trees whose contents come from containers or
+// images.
 package dirtree
 
 import (
@@ -12,13 +13,14 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// RemoveAll is like os.RemoveAll, but also removes directories whose mode denies access to their owner. Containers and overlayfs
-// create such directories.
+// RemoveAll is like os.RemoveAll, but also removes directories whose mode denies access to their
+// owner. Containers and overlayfs create such directories.
 func RemoveAll(dir string) error {
 	if err := os.RemoveAll(dir); !errors.Is(err, fs.ErrPermission) {
 		return err
 	}
-	// Ignore errors here. If a directory stays inaccessible, the second RemoveAll reports the error.
+	// Ignore errors here. If a directory stays inaccessible, the second RemoveAll reports the
+	// error.
 	_ = filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
 		if err == nil && d.IsDir() {
 			_ = os.Chmod(path, 0o700)
@@ -29,10 +31,11 @@ func RemoveAll(dir string) error {
 }
 
 const (
-	// maxDepth limits how deep DiskUsage descends, because each directory level needs an open file descriptor.
+	// maxDepth limits how deep DiskUsage descends, because each directory level needs an open file
+	// descriptor.
 	maxDepth = 256
-	// tooDeepBytes is the size that DiskUsage reports for a tree deeper than maxDepth. It exceeds any limit, so a pod
-	// can't hide files from its disk limit in a very deep directory.
+	// tooDeepBytes is the size that DiskUsage reports for a tree deeper than maxDepth. It exceeds
+	// any limit, so a pod can't hide files from its disk limit in a very deep directory.
 	tooDeepBytes = 1 << 50
 	// readDirBatch is the number of directory entries to read at a time.
 	readDirBatch = 256
@@ -41,17 +44,18 @@ const (
 // Usage is the disk usage of a directory tree.
 type Usage struct {
 	Bytes, Inodes int64
-	// Subtrees has the size in bytes of each directory that is two levels below the top of the tree. The
-	// key is the directory's relative path, such as "a/b".
+	// Subtrees has the size in bytes of each directory that is two levels below the top of the
+	// tree. The key is the directory's relative path, such as "a/b".
 	Subtrees map[string]int64
 }
 
-// DiskUsage measures the tree at dir. It counts hard links once, and skips unreadable directories and other file
-// systems. A tree that is more than 256 directories deep counts as 1 PiB.
+// DiskUsage measures the tree at dir. It counts hard links once, and skips unreadable directories
+// and other file systems. A tree that is more than 256 directories deep counts as 1 PiB.
 //
-// A deleted file is no longer in the tree, but uses disk space while a process has it open. To count such files, pass
-// the links in /proc to open files in the parameter "deleted". DiskUsage adds each of these files that has been
-// deleted, if the file is on dir's file system or on an overlayfs.
+// A deleted file is no longer in the tree, but uses disk space while a process has it open. To
+// count such files, pass the links in /proc to open files in the parameter "deleted". DiskUsage
+// adds each of these files that has been deleted, if the file is on dir's file system or on an
+// overlayfs.
 func DiskUsage(ctx context.Context, dir string, deleted []string) (Usage, error) {
 	var st unix.Stat_t
 	root, err := os.OpenRoot(dir)
@@ -82,7 +86,8 @@ func isOnOverlay(path string) bool {
 	return unix.Statfs(path, &on) == nil && on.Type == unix.OVERLAYFS_SUPER_MAGIC
 }
 
-// diskCounter sums the disk usage of a directory tree. It tolerates concurrent changes and does not follow symlinks.
+// diskCounter sums the disk usage of a directory tree. It tolerates concurrent changes and does not
+// follow symlinks.
 type diskCounter struct {
 	Usage
 	device uint64
@@ -91,7 +96,8 @@ type diskCounter struct {
 
 type inode struct{ device, number uint64 }
 
-// directory recursively adds the entries of a directory to u. The parameter root is that directory, and the parameter parent is its name.
+// directory recursively adds the entries of a directory to u. The parameter root is that directory,
+// and the parameter parent is its name.
 func (u *diskCounter) directory(ctx context.Context, root *os.Root, parent string, depth int) {
 	dir, err := root.Open(".")
 	if err != nil {

@@ -1,11 +1,14 @@
-// Package dnscache keeps the last IP addresses of the coordinators' host names, so that these names still work without DNS.
+// Package dnscache keeps the last IP addresses of the coordinators' host names, so that these names
+// still work without DNS.
 //
-// A server opens a [Cache], and sets the names that it must keep. The callers of net.Dial need no change: the program installs
-// [Resolver] as net.DefaultResolver (resolver.go). That also covers the embedded etcd, whose dialer can't be replaced.
+// A server opens a [Cache], and sets the names that it must keep. The callers of net.Dial need no
+// change: the program installs [Resolver] as net.DefaultResolver (resolver.go). That also covers
+// the embedded etcd, whose dialer can't be replaced.
 //
-// Each lookup of a cached name still queries DNS, and uses a fresh answer if it gets one. The lookup returns the last addresses
-// if DNS fails, does not know the name, or takes more than 250 ms. These addresses never expire. That is safe, because TLS
-// verifies that the server at an address is a coordinator.
+// Each lookup of a cached name still queries DNS, and uses a fresh answer if it gets one. The
+// lookup returns the last addresses if DNS fails, does not know the name, or takes more than 250
+// ms. These addresses never expire. That is safe, because TLS verifies that the server at an
+// address is a coordinator.
 package dnscache
 
 import (
@@ -30,15 +33,17 @@ import (
 const File = "dns-cache.json"
 
 const (
-	// maxWait limits how long a dial waits for DNS before it uses the last addresses. It is short because a new leader
-	// must take over within about 3 s, and makes several connections in that time.
+	// maxWait limits how long a dial waits for DNS before it uses the last addresses. It is short
+	// because a new leader must take over within about 3 s, and makes several connections in that
+	// time.
 	maxWait = 250 * time.Millisecond
-	// lookupTimeout limits a lookup in the background. Go's resolver queries a second DNS server only after 5 s, so the
-	// limit must be well above that.
+	// lookupTimeout limits a lookup in the background. Go's resolver queries a second DNS server
+	// only after 5 s, so the limit must be well above that.
 	lookupTimeout = 30 * time.Second
 	// refreshWait limits how long Refresh delays the start of a server.
 	refreshWait = 2 * time.Second
-	// minRefresh is the pause between periodic lookups after each change of the names. The pause then doubles with each round.
+	// minRefresh is the pause between periodic lookups after each change of the names. The pause
+	// then doubles with each round.
 	// maxRefresh is the longest pause.
 	minRefresh, maxRefresh = time.Second, time.Minute
 	// maxNames limits the names of a cache. A cluster has at most 7 coordinators.
@@ -66,7 +71,8 @@ type Cache struct {
 
 // entry is the state of one host name. Cache.mu guards it.
 type entry struct {
-	// question is the first name that Go's resolver queries for this host. It may include a search domain.
+	// question is the first name that Go's resolver queries for this host. It may include a search
+	// domain.
 	question string
 	// addresses is empty until the name has resolved.
 	addresses []netip.Addr
@@ -82,8 +88,9 @@ type lookup struct {
 	done  chan struct{}
 }
 
-// Open returns a cache that loads its names from the file at path, and saves its changes there. With an empty path, it uses no file. If the
-// file can't be read or written, the cache logs the error and continues. The caller must call Set, and later Close.
+// Open returns a cache that loads its names from the file at path, and saves its changes there.
+// With an empty path, it uses no file. If the file can't be read or written, the cache logs the
+// error and continues. The caller must call Set, and later Close.
 func Open(path string, log *slog.Logger) *Cache { return openWith(path, log, dialServer) }
 
 func openWith(path string, log *slog.Logger, upstream dialFunc) *Cache {
@@ -113,9 +120,10 @@ func (c *Cache) Close() {
 	c.running.Wait()
 }
 
-// Set replaces the names to keep. Each argument is HOST or HOST:PORT. Set ignores empty hosts, IP addresses, and all
-// names after the first 64. The names are resolved in the background at once, and then at least once a minute. So the
-// cache also has the addresses of names that were never dialed.
+// Set replaces the names to keep. Each argument is HOST or HOST:PORT. Set ignores empty hosts, IP
+// addresses, and all names after the first 64. The names are resolved in the background at once,
+// and then at least once a minute. So the cache also has the addresses of names that were never
+// dialed.
 func (c *Cache) Set(addresses ...string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -136,17 +144,20 @@ func (c *Cache) Set(addresses ...string) {
 	wake.Notify(c.changed)
 }
 
-// Refresh waits up to 2 s for a fresh DNS answer for a host name that was passed to Set. For other hosts, it returns at once.
+// Refresh waits up to 2 s for a fresh DNS answer for a host name that was passed to Set. For other
+// hosts, it returns at once.
 //
-// A normal lookup returns the last addresses if DNS takes more than 250 ms, and these may be out of date. So call
-// Refresh before a lookup whose result is used for a long time, such as the lookup of an advertised address.
+// A normal lookup returns the last addresses if DNS takes more than 250 ms, and these may be out of
+// date. So call Refresh before a lookup whose result is used for a long time, such as the lookup of
+// an advertised address.
 func (c *Cache) Refresh(ctx context.Context, host string) {
 	if l := c.startLookup(host); l != nil {
 		wake.WaitAtMost(ctx, l.done, refreshWait)
 	}
 }
 
-// Known returns the last IP addresses of a host, as text. It never asks DNS, and returns nil for a host that the cache does not keep.
+// Known returns the last IP addresses of a host, as text. It never asks DNS, and returns nil for a
+// host that the cache does not keep.
 func (c *Cache) Known(host string) (ips []string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -158,7 +169,8 @@ func (c *Cache) Known(host string) (ips []string) {
 	return ips
 }
 
-// hostOf returns the cached host that a DNS question asks for, or "" if there is none. It ignores hosts that have no addresses yet.
+// hostOf returns the cached host that a DNS question asks for, or "" if there is none. It ignores
+// hosts that have no addresses yet.
 func (c *Cache) hostOf(question string) string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -170,8 +182,9 @@ func (c *Cache) hostOf(question string) string {
 	return ""
 }
 
-// addresses returns a host's fresh addresses if DNS answers within maxWait, and otherwise its last ones. All callers
-// share one lookup, and maxWait counts from its start. So while DNS hangs, only the first callers wait.
+// addresses returns a host's fresh addresses if DNS answers within maxWait, and otherwise its last
+// ones. All callers share one lookup, and maxWait counts from its start. So while DNS hangs, only
+// the first callers wait.
 func (c *Cache) addresses(ctx context.Context, host string) []netip.Addr {
 	if l := c.startLookup(host); l != nil {
 		wake.WaitAtMost(ctx, l.done, maxWait-time.Since(l.began))
@@ -184,7 +197,8 @@ func (c *Cache) addresses(ctx context.Context, host string) []netip.Addr {
 	return nil
 }
 
-// startLookup returns the running lookup of a host, and starts one if necessary. It returns nil if the cache does not keep the host.
+// startLookup returns the running lookup of a host, and starts one if necessary. It returns nil if
+// the cache does not keep the host.
 func (c *Cache) startLookup(host string) *lookup {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -247,8 +261,8 @@ func (c *Cache) keepFresh() {
 	}
 }
 
-// keepSaved writes the file whenever the addresses differ from the saved ones. It ignores their order, because DNS
-// servers rotate it.
+// keepSaved writes the file whenever the addresses differ from the saved ones. It ignores their
+// order, because DNS servers rotate it.
 func (c *Cache) keepSaved(saved map[string][]netip.Addr) {
 	if c.path == "" {
 		return

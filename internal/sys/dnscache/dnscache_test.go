@@ -18,7 +18,8 @@ import (
 	"github.com/miekg/dns"
 )
 
-// These tests run in real time, because Go's resolver has global channels that can't be shared with a synctest bubble.
+// These tests run in real time, because Go's resolver has global channels that can't be shared with
+// a synctest bubble.
 
 // behaviour is what the fake DNS server does with a query.
 type behaviour string
@@ -107,7 +108,8 @@ func (f *fakeDNS) open(path string) *Cache {
 	return c
 }
 
-// lookUp returns the addresses or the error. Its timeout is below the 5 s after which Go's resolver repeats a query.
+// lookUp returns the addresses or the error. Its timeout is below the 5 s after which Go's resolver
+// repeats a query.
 func (f *fakeDNS) lookUp(network, host string) string {
 	ctx, cancel := context.WithTimeout(f.t.Context(), 3*time.Second)
 	defer cancel()

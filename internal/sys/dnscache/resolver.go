@@ -19,7 +19,8 @@ type dialFunc func(ctx context.Context, network, server string) (net.Conn, error
 
 var dialServer dialFunc = new(net.Dialer).DialContext
 
-// open lists the open caches. It is a global variable, because its user net.DefaultResolver is global too.
+// open lists the open caches. It is a global variable, because its user net.DefaultResolver is
+// global too.
 var open struct {
 	mu     sync.Mutex
 	caches []*Cache
@@ -37,7 +38,8 @@ func unregister(c *Cache) {
 	open.caches = slices.DeleteFunc(open.caches, func(other *Cache) bool { return other == c })
 }
 
-// findHost returns the open cache that has the host name for a DNS question, and that host name. It returns nil if no cache has the name.
+// findHost returns the open cache that has the host name for a DNS question, and that host name. It
+// returns nil if no cache has the name.
 func findHost(question string) (*Cache, string) {
 	open.mu.Lock()
 	defer open.mu.Unlock()
@@ -49,8 +51,9 @@ func findHost(question string) (*Cache, string) {
 	return nil, ""
 }
 
-// Resolver returns Go's own resolver, with one change: the open caches answer the queries for the addresses of their names. All other
-// queries go to the DNS servers unchanged, and /etc/hosts applies as usual. Assign it to net.DefaultResolver before any goroutine dials.
+// Resolver returns Go's own resolver, with one change: the open caches answer the queries for the
+// addresses of their names. All other queries go to the DNS servers unchanged, and /etc/hosts
+// applies as usual. Assign it to net.DefaultResolver before any goroutine dials.
 func Resolver() *net.Resolver { return resolverWith(dialServer) }
 
 func resolverWith(upstream dialFunc) *net.Resolver {
@@ -85,10 +88,12 @@ func respond(query *dns.Msg, addresses []netip.Addr) *dns.Msg {
 	return response
 }
 
-// firstQuestion returns the first name that Go's resolver queries for a host, or "" if /etc/hosts has the host. It sends no packet.
+// firstQuestion returns the first name that Go's resolver queries for a host, or "" if /etc/hosts
+// has the host. It sends no packet.
 //
-// That name depends on the search domains and on the option ndots in resolv.conf, so it is found by running the
-// resolver. Matching queries by prefix would not work: it would confuse the host "db" with the host "db.example.com".
+// That name depends on the search domains and on the option ndots in resolv.conf, so it is found by
+// running the resolver. Matching queries by prefix would not work: it would confuse the host "db"
+// with the host "db.example.com".
 func firstQuestion(host string) string {
 	first := make(chan string, 1)
 	recorder := interceptingResolver(nil, func(_ context.Context, query *dns.Msg) *dns.Msg {
@@ -108,11 +113,12 @@ func firstQuestion(host string) string {
 	}
 }
 
-// answerFunc returns the response to a query with one question, or nil if the DNS server must answer.
+// answerFunc returns the response to a query with one question, or nil if the DNS server must
+// answer.
 type answerFunc func(ctx context.Context, query *dns.Msg) *dns.Msg
 
-// interceptingResolver returns a resolver that passes each query to the function answer. If that returns nil, the query
-// goes to the DNS server through upstream.
+// interceptingResolver returns a resolver that passes each query to the function answer. If that
+// returns nil, the query goes to the DNS server through upstream.
 func interceptingResolver(upstream dialFunc, answer answerFunc) *net.Resolver {
 	return &net.Resolver{PreferGo: true, Dial: func(ctx context.Context, network, server string) (net.Conn, error) {
 		placeholder, _ := net.Pipe()
@@ -127,7 +133,8 @@ func interceptingResolver(upstream dialFunc, answer answerFunc) *net.Resolver {
 	}}
 }
 
-// exchange is the connection for one query. Go's resolver writes the query in one call, reads the response, and closes the connection.
+// exchange is the connection for one query. Go's resolver writes the query in one call, reads the
+// response, and closes the connection.
 // The DNS server is dialed only if the query needs it, because that dial can fail or hang too.
 type exchange struct {
 	// Conn is a placeholder until Write has dialed the DNS server.
@@ -137,7 +144,8 @@ type exchange struct {
 	stream bool
 	answer answerFunc
 	dial   func() (net.Conn, error)
-	// response holds the encoded result of the function answer. It is nil if the query went to the DNS server.
+	// response holds the encoded result of the function answer. It is nil if the query went to the
+	// DNS server.
 	response *bytes.Reader
 }
 
@@ -189,8 +197,9 @@ func (e *exchange) Read(b []byte) (int, error) {
 	return e.Conn.Read(b)
 }
 
-// packetExchange is an exchange over UDP. Go's resolver treats a connection as UDP if it implements net.PacketConn. The
-// resolver still calls only the methods of net.Conn, so ReadFrom and WriteTo are stubs.
+// packetExchange is an exchange over UDP. Go's resolver treats a connection as UDP if it implements
+// net.PacketConn. The resolver still calls only the methods of net.Conn, so ReadFrom and WriteTo
+// are stubs.
 type packetExchange struct{ *exchange }
 
 func (packetExchange) ReadFrom([]byte) (int, net.Addr, error) { return 0, nil, errors.ErrUnsupported }

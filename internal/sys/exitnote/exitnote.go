@@ -1,9 +1,11 @@
-// Package exitnote lets the kernel write a small number to a file when the process dies, even by SIGKILL. Changing the number costs no
-// system call and no write to the disk. A loss of power leaves no number.
+// Package exitnote lets the kernel write a small number to a file when the process dies, even by
+// SIGKILL. Changing the number costs no system call and no write to the disk. A loss of power
+// leaves no number.
 //
-// It uses a robust futex (see set_robust_list(2)). A thread tells the kernel the address of a lock that has the thread's ID. When the
-// thread dies, the kernel marks that lock as abandoned. The file is mapped into memory, and has one such lock for each number. So the
-// position of the mark is the number.
+// It uses a robust futex (see set_robust_list(2)). A thread tells the kernel the address of a lock
+// that has the thread's ID. When the thread dies, the kernel marks that lock as abandoned. The file
+// is mapped into memory, and has one such lock for each number. So the position of the mark is the
+// number.
 package exitnote
 
 import (
@@ -47,14 +49,15 @@ type Note struct {
 	closing, done chan struct{}
 }
 
-// Create replaces the file at path, and returns a Note with the number 0. It fails if the file can't be written or mapped, or if the
-// kernel has no robust futexes. It then leaves no file.
+// Create replaces the file at path, and returns a Note with the number 0. It fails if the file
+// can't be written or mapped, or if the kernel has no robust futexes. It then leaves no file.
 func Create(path string) (*Note, error) {
 	n := &Note{path: path, closing: make(chan struct{}), done: make(chan struct{})}
 	started := make(chan error)
 	go func() {
 		defer close(n.done)
-		// The thread is never unlocked, so it ends with this goroutine. Its own list, which a C library may have set, is lost.
+		// The thread is never unlocked, so it ends with this goroutine. Its own list, which a C
+		// library may have set, is lost.
 		runtime.LockOSThread()
 		err := n.register()
 		started <- err
@@ -70,7 +73,8 @@ func Create(path string) (*Note, error) {
 	return n, nil
 }
 
-// register fills the file with locks that belong to the calling thread, and passes the list to the kernel.
+// register fills the file with locks that belong to the calling thread, and passes the list to the
+// kernel.
 func (n *Note) register() error {
 	file, err := os.OpenFile(n.path, os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err != nil {
@@ -114,11 +118,12 @@ func (n *Note) Close() error {
 	return err
 }
 
-// ErrBlank means that the file has no number. Its process still runs, or the machine has stopped before the number reached the disk.
+// ErrBlank means that the file has no number. Its process still runs, or the machine has stopped
+// before the number reached the disk.
 var ErrBlank = errors.New("the exit note is blank")
 
-// Read returns the number that a dead process has left at path. It fails with fs.ErrNotExist if the process has closed its Note, and with
-// ErrBlank if the file has no number.
+// Read returns the number that a dead process has left at path. It fails with fs.ErrNotExist if the
+// process has closed its Note, and with ErrBlank if the file has no number.
 func Read(path string) (int, error) {
 	file, err := os.Open(path)
 	if err != nil {

@@ -37,7 +37,8 @@ func TestMain(m *testing.M) {
 	time.Sleep(time.Minute)
 }
 
-// evict writes a file to the disk and drops it from the page cache, as the kernel may do at any time.
+// evict writes a file to the disk and drops it from the page cache, as the kernel may do at any
+// time.
 func evict(t *testing.T, path string) {
 	t.Helper()
 	file, err := os.Open(path)
@@ -50,8 +51,8 @@ func evict(t *testing.T, path string) {
 	}
 }
 
-// Linux marks the lock at list_op_pending when a thread exits, and reads the page from the disk if necessary (kernel/futex/core.c,
-// exit_robust_list and handle_futex_death).
+// Linux marks the lock at list_op_pending when a thread exits, and reads the page from the disk if
+// necessary (kernel/futex/core.c, exit_robust_list and handle_futex_death).
 func TestDeadProcessLeavesItsLastNumber(t *testing.T) {
 	for name, c := range map[string]struct {
 		set, want int

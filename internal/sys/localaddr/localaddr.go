@@ -1,4 +1,5 @@
-// Package localaddr finds the IP address at which other machines can reach this one, and checks whether this machine still has it.
+// Package localaddr finds the IP address at which other machines can reach this one, and checks
+// whether this machine still has it.
 package localaddr
 
 import (
@@ -15,16 +16,16 @@ import (
 	"github.com/musterhq/muster/internal/sys/netdump"
 )
 
-// bridgePrefix is the name prefix of the network bridges for pods. The addresses of these bridges must not be advertised to other
-// machines.
+// bridgePrefix is the name prefix of the network bridges for pods. The addresses of these bridges
+// must not be advertised to other machines.
 const bridgePrefix = "muster-"
 
-// ErrNoUniqueAddress means that no address could be chosen. The machine has no default route, and it has either no usable address
-// or several.
+// ErrNoUniqueAddress means that no address could be chosen. The machine has no default route, and
+// it has either no usable address or several.
 var ErrNoUniqueAddress = errors.New("no default route, and not exactly one address")
 
-// State reports whether ip is assigned to a local interface, and whether that interface has a carrier. If the kernel query fails,
-// it returns true for both.
+// State reports whether ip is assigned to a local interface, and whether that interface has a
+// carrier. If the kernel query fails, it returns true for both.
 func State(ip netip.Addr) (assigned, hasCarrier bool) {
 	family := netlink.FAMILY_V4
 	if ip.Is6() {
@@ -45,9 +46,11 @@ func State(ip netip.Addr) (assigned, hasCarrier bool) {
 // flagRunning is IFF_RUNNING.
 const flagRunning = 0x40
 
-// Choose returns the address of a machine that has no setting "advertise". That is the source of the route to its cluster, so a machine
-// with several networks takes the one that the cluster uses. join has HOST:PORT of coordinators, and the first with a route decides.
-// The first machine of a cluster has none, and gets the result of Advertised. ctx limits the lookup of host names.
+// Choose returns the address of a machine that has no setting "advertise". That is the source of
+// the route to its cluster, so a machine with several networks takes the one that the cluster uses.
+// join has HOST:PORT of coordinators, and the first with a route decides.
+// The first machine of a cluster has none, and gets the result of Advertised. ctx limits the lookup
+// of host names.
 func Choose(ctx context.Context, join []string) (ip netip.Addr, err error) {
 	if len(join) == 0 {
 		return Advertised()
@@ -60,12 +63,14 @@ func Choose(ctx context.Context, join []string) (ip netip.Addr, err error) {
 	return ip, err
 }
 
-// OfConnection connects to HOST:PORT, and returns the connection's local address. Unlike a route, it proves that the address works.
+// OfConnection connects to HOST:PORT, and returns the connection's local address. Unlike a route,
+// it proves that the address works.
 func OfConnection(ctx context.Context, address string) (netip.Addr, error) {
 	return source(ctx, "tcp", address)
 }
 
-// source returns the local address of a connection. With UDP, the kernel selects it without sending a packet.
+// source returns the local address of a connection. With UDP, the kernel selects it without sending
+// a packet.
 func source(ctx context.Context, network, address string) (netip.Addr, error) {
 	conn, err := (&net.Dialer{}).DialContext(ctx, network, address)
 	if err != nil {
@@ -76,8 +81,9 @@ func source(ctx context.Context, network, address string) (netip.Addr, error) {
 	return local.Addr().Unmap(), err
 }
 
-// Advertised returns the address of a machine that knows no other one. This is the source address of the default route. Without a default
-// route, Advertised returns the machine's only usable address, or ErrNoUniqueAddress if there are none or several.
+// Advertised returns the address of a machine that knows no other one. This is the source address
+// of the default route. Without a default route, Advertised returns the machine's only usable
+// address, or ErrNoUniqueAddress if there are none or several.
 func Advertised() (netip.Addr, error) {
 	if ip, err := OfDefaultRoute(); err == nil {
 		return ip, nil
@@ -104,12 +110,14 @@ func Advertised() (netip.Addr, error) {
 	return uniqueAddress(found)
 }
 
-// OfDefaultRoute returns the source address of this machine's default route. It fails if there is no default route.
+// OfDefaultRoute returns the source address of this machine's default route. It fails if there is
+// no default route.
 func OfDefaultRoute() (netip.Addr, error) {
 	return source(context.Background(), "udp", "192.0.2.1:9")
 }
 
-// uniqueAddress returns the only global unicast address in the given list. It ignores IPv6 addresses if there is a usable IPv4 address.
+// uniqueAddress returns the only global unicast address in the given list. It ignores IPv6
+// addresses if there is a usable IPv4 address.
 func uniqueAddress(all []netip.Addr) (netip.Addr, error) {
 	all = slices.DeleteFunc(slices.Clone(all), func(a netip.Addr) bool { return !a.IsGlobalUnicast() })
 	if v4 := slices.DeleteFunc(slices.Clone(all), netip.Addr.Is6); len(v4) > 0 {

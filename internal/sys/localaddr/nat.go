@@ -14,7 +14,8 @@ import (
 
 // These protocol numbers mark muster's routes. All agents of a machine use the same numbers.
 const (
-	// PodRouteProtocol marks the routes of the pod network. An agent recognizes its own ones by their metric.
+	// PodRouteProtocol marks the routes of the pod network. An agent recognizes its own ones by
+	// their metric.
 	PodRouteProtocol = 77
 	// ServiceRouteProtocol marks the route to the service CIDR.
 	ServiceRouteProtocol = 78
@@ -25,10 +26,12 @@ const (
 // loopbackIndex is the index of the link lo in every network namespace.
 const loopbackIndex = 1
 
-// SetHairpin lets this machine reach itself at ip, its outer address behind 1:1 NAT. Many gateways don't send such packets back.
+// SetHairpin lets this machine reach itself at ip, its outer address behind 1:1 NAT. Many gateways
+// don't send such packets back.
 //
-// It adds a local route and no address, so the kernel never selects ip as the source of packets to other machines. It removes the
-// route of any other address. If ip is the zero value, it only does that. A change needs CAP_NET_ADMIN, and lasts until a reboot.
+// It adds a local route and no address, so the kernel never selects ip as the source of packets to
+// other machines. It removes the route of any other address. If ip is the zero value, it only does
+// that. A change needs CAP_NET_ADMIN, and lasts until a reboot.
 func SetHairpin(ip netip.Addr) error {
 	routes, err := hairpinRoutes()
 	for _, r := range routes {
@@ -48,7 +51,8 @@ func SetHairpin(ip netip.Addr) error {
 	return nil
 }
 
-// HasHairpin reports whether the route of SetHairpin exists for ip. It returns false if the kernel query fails.
+// HasHairpin reports whether the route of SetHairpin exists for ip. It returns false if the kernel
+// query fails.
 func HasHairpin(ip netip.Addr) bool {
 	routes, _ := hairpinRoutes()
 	return slices.ContainsFunc(routes, func(r netlink.Route) bool { return r.Dst.IP.Equal(ip.AsSlice()) })

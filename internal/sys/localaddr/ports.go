@@ -17,13 +17,14 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// announcement is a name prefix for abstract Unix sockets. A muster server opens one such socket for each port that it uses, so that
-// other processes can see which ports belong to muster. An abstract socket suits this purpose because it behaves like a port: it
-// belongs to a network namespace, and disappears when its process exits.
+// announcement is a name prefix for abstract Unix sockets. A muster server opens one such socket
+// for each port that it uses, so that other processes can see which ports belong to muster. An
+// abstract socket suits this purpose because it behaves like a port: it belongs to a network
+// namespace, and disappears when its process exits.
 const announcement = "@muster-port/"
 
-// Ports takes addresses of the form HOST:PORT. It returns the port of each address whose host is this
-// machine. It skips port 0 and addresses that don't resolve.
+// Ports takes addresses of the form HOST:PORT. It returns the port of each address whose host is
+// this machine. It skips port 0 and addresses that don't resolve.
 func Ports(addresses ...string) (ports []int32) {
 	for _, address := range addresses {
 		at, err := net.ResolveTCPAddr("tcp", address)
@@ -41,8 +42,8 @@ func Ports(addresses ...string) (ports []int32) {
 	return ports
 }
 
-// Announce marks the ports as muster's, so that Listening reports them in any process on this machine. For each port,
-// it calls onExit with a function that removes the mark.
+// Announce marks the ports as muster's, so that Listening reports them in any process on this
+// machine. For each port, it calls onExit with a function that removes the mark.
 func Announce(ports []int32, onExit func(func())) error {
 	for _, port := range ports {
 		conn, err := net.ListenPacket("unixgram", fmt.Sprintf("%s%d/%d", announcement, port, os.Getpid()))
@@ -55,18 +56,20 @@ func Announce(ports []int32, onExit func(func())) error {
 	return nil
 }
 
-// Listening returns the ports that are in use on this machine. These are the ports that muster's servers have passed to Announce, and the
-// ports on which any program listens. It skips sockets on loopback addresses. The lists are not sorted and may have duplicates.
+// Listening returns the ports that are in use on this machine. These are the ports that muster's
+// servers have passed to Announce, and the ports on which any program listens. It skips sockets on
+// loopback addresses. The lists are not sorted and may have duplicates.
 func Listening() (ports spec.ReservedPorts, err error) {
 	udp := func(fields []string) {
-		// The kernel shows an unconnected UDP socket with the state TCP_CLOSE, which has the number 7.
+		// The kernel shows an unconnected UDP socket with the state TCP_CLOSE, which has the
+		// number 7.
 		const unconnected = "07"
 		var ip []byte
 		var port int32
 		_, err := fmt.Sscanf(fields[1], "%X:%X", &ip, &port)
 		for word := range slices.Chunk(ip, 4) {
-			// The kernel prints the address as 32-bit words in the machine's byte order. amd64 and arm64 are
-			// little-endian.
+			// The kernel prints the address as 32-bit words in the machine's byte order. amd64 and
+			// arm64 are little-endian.
 			slices.Reverse(word)
 		}
 		if err == nil && fields[3] == unconnected && !net.IP(ip).IsLoopback() {
@@ -84,8 +87,9 @@ func Listening() (ports spec.ReservedPorts, err error) {
 	return ports, err
 }
 
-// tcpListeners returns the TCP ports that listen on addresses other than loopback. It uses sock_diag(7), because
-// reading /proc/net/tcp walks the table of all connections, which takes milliseconds.
+// tcpListeners returns the TCP ports that listen on addresses other than loopback. It uses
+// sock_diag(7), because reading /proc/net/tcp walks the table of all connections, which takes
+// milliseconds.
 func tcpListeners() (ports []int32, err error) {
 	for family, size := range map[byte]int{syscall.AF_INET: net.IPv4len, syscall.AF_INET6: net.IPv6len} {
 		req := nl.NewNetlinkRequest(nl.SOCK_DIAG_BY_FAMILY, syscall.NLM_F_DUMP)
@@ -106,8 +110,8 @@ func tcpListeners() (ports []int32, err error) {
 
 // readRows passes the fields of each row of a socket table to f. See proc_net(5).
 func readRows(table string, f func(fields []string)) error {
-	// Read the table of the current thread, not /proc/net. /proc/net shows the network namespace of the main
-	// thread, and that thread may be inside a pod's namespace.
+	// Read the table of the current thread, not /proc/net. /proc/net shows the network namespace of
+	// the main thread, and that thread may be inside a pod's namespace.
 	text, err := os.ReadFile("/proc/thread-self/net/" + table)
 	if errors.Is(err, fs.ErrNotExist) && table == "udp6" {
 		return nil // the kernel has no IPv6

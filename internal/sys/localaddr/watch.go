@@ -9,8 +9,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Watch calls changed once when it has begun to watch, and then whenever this machine may have gained or lost an address. It blocks until
-// ctx ends, and then returns nil. It fails if the kernel's notifications can't be received.
+// Watch calls changed once when it has begun to watch, and then whenever this machine may have
+// gained or lost an address. It blocks until ctx ends, and then returns nil. It fails if the
+// kernel's notifications can't be received.
 func Watch(ctx context.Context, changed func()) error {
 	socket, err := nl.Subscribe(unix.NETLINK_ROUTE, unix.RTNLGRP_IPV4_IFADDR, unix.RTNLGRP_IPV6_IFADDR)
 	if err != nil {

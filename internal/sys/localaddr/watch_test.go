@@ -14,7 +14,8 @@ import (
 	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
-// enterNewNetwork moves the test's goroutine into a new network namespace, and returns its loopback device.
+// enterNewNetwork moves the test's goroutine into a new network namespace, and returns its loopback
+// device.
 func enterNewNetwork(t *testing.T) netlink.Link {
 	t.Helper()
 	runtime.LockOSThread() // the thread ends with the test, and so does its namespace

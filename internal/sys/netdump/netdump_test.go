@@ -7,7 +7,8 @@ import (
 	"github.com/vishvananda/netlink"
 )
 
-// vishvananda/netlink 1.3 does not retry when the kernel marks a listing as interrupted (NLM_F_DUMP_INTR).
+// vishvananda/netlink 1.3 does not retry when the kernel marks a listing as interrupted
+// (NLM_F_DUMP_INTR).
 func TestAnInterruptedListingIsRepeatedButNotForEver(t *testing.T) {
 	for interruptions, want := range map[int]error{0: nil, 3: nil, 1000: netlink.ErrDumpInterrupted} {
 		calls := 0

@@ -13,9 +13,11 @@ type Mount struct {
 	ID uint64
 	// Device identifies the file system, as MAJOR:MINOR. Type is its type, such as "ext4".
 	Device, Type string
-	// Root is the mounted directory, relative to the root of its own file system. Point is the mount point.
+	// Root is the mounted directory, relative to the root of its own file system. Point is the
+	// mount point.
 	Root, Point string
-	// Options are the options of the file system, not those of the mount. For cgroup v1, they include the controllers.
+	// Options are the options of the file system, not those of the mount. For cgroup v1, they
+	// include the controllers.
 	Options []string
 }
 
@@ -25,7 +27,8 @@ func ReadMounts(path string) (all []Mount, err error) {
 	unescape := strings.NewReplacer(`\040`, " ", `\011`, "\t", `\012`, "\n", `\134`, `\`).Replace
 	for line := range strings.SplitSeq(text, "\n") {
 		left, right, _ := strings.Cut(line, " - ")
-		// Split at each space, because a path may contain other white space, and the source may be empty.
+		// Split at each space, because a path may contain other white space, and the source may be
+		// empty.
 		m, fs := strings.Split(left, " "), strings.Split(right, " ")
 		if id, err := strconv.ParseUint(m[0], 10, 64); err == nil && len(m) >= 5 && len(fs) >= 3 {
 			all = append(all, Mount{id, m[2], fs[0], unescape(m[3]), unescape(m[4]), strings.Split(fs[2], ",")})

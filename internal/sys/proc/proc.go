@@ -1,4 +1,5 @@
-// Package proc reads what the kernel reports about processes, mounts and the current boot, mostly from /proc (see proc(5)).
+// Package proc reads what the kernel reports about processes, mounts and the current boot, mostly
+// from /proc (see proc(5)).
 //
 // It is part of the small supervisor binary, so it imports only the standard library and x/sys.
 package proc
@@ -17,7 +18,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// maxText limits ReadFile, in bytes. The largest file is the mount table, and the kernel allows 100,000 mounts by default.
+// maxText limits ReadFile, in bytes. The largest file is the mount table, and the kernel allows
+// 100,000 mounts by default.
 const maxText = 64 << 20
 
 // ReadFile returns the text of a file in /proc or a similar file system. It returns the same errors
@@ -28,7 +30,8 @@ func ReadFile(path string) (string, error) {
 	return string(text), err
 }
 
-// Read reads a whole file into buf, and allocates only if buf is too small. It fails with EFBIG if the file has limit bytes or more.
+// Read reads a whole file into buf, and allocates only if buf is too small. It fails with EFBIG if
+// the file has limit bytes or more.
 // Errors are of the type *fs.PathError.
 func Read(path string, buf []byte, limit int) ([]byte, error) {
 	fd, err := Open(path, unix.O_RDONLY)
@@ -51,8 +54,9 @@ func Read(path string, buf []byte, limit int) ([]byte, error) {
 	return nil, &fs.PathError{Op: "read", Path: path, Err: unix.EFBIG}
 }
 
-// Open calls open(2) with the given flags plus O_CLOEXEC. Package os would also start Go's network poller and register the file with the
-// poller. Open avoids these steps, because they would double the cost of a small read or write.
+// Open calls open(2) with the given flags plus O_CLOEXEC. Package os would also start Go's network
+// poller and register the file with the poller. Open avoids these steps, because they would double
+// the cost of a small read or write.
 func Open(path string, flags int) (int, error) {
 	for {
 		fd, err := unix.Open(path, flags|unix.O_CLOEXEC, 0)
@@ -66,8 +70,8 @@ func Open(path string, flags int) (int, error) {
 	}
 }
 
-// Numbered returns the entries of dir that are numbers, such as the descriptors in /proc/self/fd. It returns nil if dir
-// cannot be read.
+// Numbered returns the entries of dir that are numbers, such as the descriptors in /proc/self/fd.
+// It returns nil if dir cannot be read.
 func Numbered(dir string) []int {
 	d, err := os.Open(dir)
 	if err != nil {
@@ -87,7 +91,8 @@ func Numbered(dir string) []int {
 // PIDs returns the IDs of all processes, including zombies.
 func PIDs() []int { return Numbered("/proc") }
 
-// Cmdline returns the arguments of a process. It returns nil for a zombie, a kernel thread, and a process that does not exist.
+// Cmdline returns the arguments of a process. It returns nil for a zombie, a kernel thread, and a
+// process that does not exist.
 func Cmdline(pid int) []string {
 	text, _ := ReadFile("/proc/" + strconv.Itoa(pid) + "/cmdline")
 	if text == "" {
@@ -105,8 +110,9 @@ var BootID = sync.OnceValue(func() string {
 	return cmp.Or(strings.TrimSpace(text), UnknownBoot)
 })
 
-// Boottime returns the time since boot from CLOCK_BOOTTIME, which includes time spent in suspend. All lease deadlines on a node use this
-// clock. Boottime panics if the clock is missing, but every supported kernel has it.
+// Boottime returns the time since boot from CLOCK_BOOTTIME, which includes time spent in suspend.
+// All lease deadlines on a node use this clock. Boottime panics if the clock is missing, but every
+// supported kernel has it.
 func Boottime() time.Duration {
 	var ts unix.Timespec
 	if err := unix.ClockGettime(unix.CLOCK_BOOTTIME, &ts); err != nil {
@@ -115,7 +121,8 @@ func Boottime() time.Duration {
 	return time.Duration(ts.Nano())
 }
 
-// Capabilities returns the permitted capabilities of the calling thread, as a mask in which bit n is capability n.
+// Capabilities returns the permitted capabilities of the calling thread, as a mask in which bit n
+// is capability n.
 func Capabilities() uint64 {
 	var sets [2]unix.CapUserData
 	_ = unix.Capget(&unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}, &sets[0]) // fails only for bad arguments

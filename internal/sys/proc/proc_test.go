@@ -26,7 +26,8 @@ func TestParseStatSeparatesOwnAndChildCPU(t *testing.T) {
 	}
 }
 
-// After pthread_exit(3) in the main thread, Linux 7.3 shows the state Z for a process that still runs (do_task_stat in fs/proc/array.c).
+// After pthread_exit(3) in the main thread, Linux 7.3 shows the state Z for a process that still
+// runs (do_task_stat in fs/proc/array.c).
 func TestZombieWithAnotherThreadIsNotDead(t *testing.T) {
 	for threads, want := range map[string]bool{"1": true, "2": false} {
 		got, err := parseStat("4711 (probe) Z 1 4711 4711 0 -1 4194308 100 0 0 0 0 0 0 0 20 0 " + threads + " 0 98765 0 0")

@@ -20,15 +20,16 @@ type Stat struct {
 	CPU time.Duration
 	// WaitedCPU is the total CPU time of the process's descendants that have been reaped.
 	WaitedCPU time.Duration
-	// HasEnviron is true if the process has a nonempty environment. It is also true during execve, when the new environment is
-	// not visible yet.
+	// HasEnviron is true if the process has a nonempty environment. It is also true during execve,
+	// when the new environment is not visible yet.
 	HasEnviron bool
 }
 
 // Tick is the unit of times in /proc: USER_HZ is 100 on every architecture that Go runs on.
 const Tick = 10 * time.Millisecond
 
-// MainThreadExited reports whether the process appears as a zombie. Its other threads may still run.
+// MainThreadExited reports whether the process appears as a zombie. Its other threads may still
+// run.
 func (s Stat) MainThreadExited() bool { return s.State == 'Z' || s.State == 'X' }
 
 // Dead reports whether all threads of the process have exited.
@@ -48,7 +49,8 @@ func ReadStat(pid int) (Stat, error) {
 	return parseStat(text)
 }
 
-// parseStat parses /proc/PID/stat. It splits fields after the last ')', because the process name may contain any character.
+// parseStat parses /proc/PID/stat. It splits fields after the last ')', because the process name
+// may contain any character.
 func parseStat(b string) (Stat, error) {
 	open := strings.IndexByte(b, '(')
 	end := strings.LastIndexByte(b, ')')
@@ -85,8 +87,9 @@ func parseStat(b string) (Stat, error) {
 	if len(f) > envEnd && !s.MainThreadExited() {
 		bits, err := strconv.ParseUint(f[flags], 10, 64)
 		isLiveProgram := err == nil && bits&(exiting|kernelThread) == 0
-		// During execve, the environment may wrongly appear empty. Detect that case: during execve, the kernel reports 0 as the end
-		// address of the environment, or as the start address of the code.
+		// During execve, the environment may wrongly appear empty. Detect that case: during execve,
+		// the kernel reports 0 as the end address of the environment, or as the start address of
+		// the code.
 		inExecve := f[envEnd] == "0" || f[codeStart] == "0"
 		mayHaveEnviron := inExecve || f[envStart] != f[envEnd]
 		s.HasEnviron = isLiveProgram && mayHaveEnviron

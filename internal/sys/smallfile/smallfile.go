@@ -1,4 +1,5 @@
-// Package smallfile reads files whose size is limited, so that a wrong path such as /dev/zero gives an error.
+// Package smallfile reads files whose size is limited, so that a wrong path such as /dev/zero gives
+// an error.
 package smallfile
 
 import (
@@ -7,7 +8,8 @@ import (
 	"os"
 )
 
-// Read is like os.ReadFile, but fails if the file has more than limit bytes. Each error names the file.
+// Read is like os.ReadFile, but fails if the file has more than limit bytes. Each error names the
+// file.
 func Read(path string, limit int) ([]byte, error) {
 	f, err := os.Open(path)
 	if err != nil {

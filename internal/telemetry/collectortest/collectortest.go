@@ -1,5 +1,5 @@
-// Package collectortest provides an OpenTelemetry collector for tests. It receives OTLP over gRPC and HTTP on loopback, and keeps
-// the traces, metrics and logs in memory.
+// Package collectortest provides an OpenTelemetry collector for tests. It receives OTLP over gRPC
+// and HTTP on loopback, and keeps the traces, metrics and logs in memory.
 package collectortest
 
 import (
@@ -24,7 +24,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// maxBody limits the size of a request, in bytes. It is the default of nginx, which is the lowest among the usual servers and proxies.
+// maxBody limits the size of a request, in bytes. It is the default of nginx, which is the lowest
+// among the usual servers and proxies.
 const maxBody = 1 << 20
 
 // Span is a received span with the attributes of its resource.
@@ -88,7 +89,8 @@ func (c *Collector) Spans() []Span {
 	return append([]Span(nil), c.spans...)
 }
 
-// Metric returns the OpenTelemetry resource attributes of the named metric. It returns nil if the metric was not received.
+// Metric returns the OpenTelemetry resource attributes of the named metric. It returns nil if the
+// metric was not received.
 func (c *Collector) Metric(name string) map[string]string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -102,7 +104,8 @@ func (c *Collector) Points(name string) int {
 	return c.points[name]
 }
 
-// Log finds the log record with the given message. It returns the string attributes of the record and of the record's resource.
+// Log finds the log record with the given message. It returns the string attributes of the record
+// and of the record's resource.
 // It returns nil if no such record was received.
 func (c *Collector) Log(message string) map[string]string {
 	c.mu.Lock()

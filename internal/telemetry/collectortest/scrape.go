@@ -8,8 +8,9 @@ import (
 	"time"
 )
 
-// BenchmarkScrape measures a scrape of h. It reports the CPU time of a gzip-compressed scrape, including garbage collection. It
-// also reports the uncompressed size of the response. It fails if the time exceeds maxCPU or the size exceeds maxBytes.
+// BenchmarkScrape measures a scrape of h. It reports the CPU time of a gzip-compressed scrape,
+// including garbage collection. It also reports the uncompressed size of the response. It fails if
+// the time exceeds maxCPU or the size exceeds maxBytes.
 func BenchmarkScrape(b *testing.B, h http.Handler, maxCPU time.Duration, maxBytes int) {
 	scrape := func(encoding string) int {
 		w := httptest.NewRecorder()

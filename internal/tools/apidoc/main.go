@@ -1,4 +1,5 @@
-// Apidoc is a protoc plugin that writes api-reference.md, the Markdown reference of the package muster.v1. "make gen" runs it.
+// Apidoc is a protoc plugin that writes api-reference.md, the Markdown reference of the package
+// muster.v1. "make gen" runs it.
 package main
 
 import (

@@ -13,7 +13,8 @@ import (
 	"testing/fstest"
 )
 
-// run returns the output and the exit status of a script. It fails the test if the script leaves a process behind.
+// run returns the output and the exit status of a script. It fails the test if the script leaves a
+// process behind.
 func run(t *testing.T, script string, args ...string) (string, int) {
 	t.Helper()
 	if _, err := os.Stat(script); err != nil { // this call also makes Go's test cache depend on the script

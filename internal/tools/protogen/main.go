@@ -1,5 +1,6 @@
-// Protogen writes the standard methods of a kind, and their messages, into the kind's .proto file. It replaces the text between each
-// line "+generate" and the next line "+end", and leaves the rest as it is:
+// Protogen writes the standard methods of a kind, and their messages, into the kind's .proto file.
+// It replaces the text between each line "+generate" and the next line "+end", and leaves the rest
+// as it is:
 //
 //	service KINDService {
 //	  // +generate methods KIND PLURAL
@@ -9,11 +10,13 @@
 //	// +generate messages KIND PLURAL FILTER
 //	// +end
 //
-// FILTER is the name of the message that filters the objects in List and Watch. Several kinds in one file may share this message.
+// FILTER is the name of the message that filters the objects in List and Watch. Several kinds in
+// one file may share this message.
 // Protogen generates it unless the file defines it further up.
 //
-// The services get no files of their own, because languages such as Python name their modules after the files. A service can also have
-// further methods this way, and protobuf can't spread a service over two files.
+// The services get no files of their own, because languages such as Python name their modules after
+// the files. A service can also have further methods this way, and protobuf can't spread a service
+// over two files.
 //
 // "make gen" runs protogen as
 //

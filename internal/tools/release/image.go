@@ -26,8 +26,9 @@ import (
 // user is the ID of the image's user, as in the distroless images.
 const user = 65532
 
-// writeImage writes muster's container image as an OCI image layout, into the directory that the parameter out names. It adds the file
-// manifest.json, because "docker load" needs that file before Docker 25.
+// writeImage writes muster's container image as an OCI image layout, into the directory that the
+// parameter out names. It adds the file manifest.json, because "docker load" needs that file before
+// Docker 25.
 func writeImage(dir, arch, version, out string) error {
 	seconds, err := strconv.ParseInt(os.Getenv("SOURCE_DATE_EPOCH"), 10, 64)
 	if err != nil {
@@ -70,7 +71,8 @@ func writeImage(dir, arch, version, out string) error {
 		layout.WithPlatform(v1.Platform{OS: "linux", Architecture: arch}),
 		layout.WithAnnotations(map[string]string{
 			"org.opencontainers.image.ref.name": name,
-			// "ctr images import" stores a name as it is, but the kubelet asks for the full form (containerd 1.6.20).
+			// "ctr images import" stores a name as it is, but the kubelet asks for the full form
+			// (containerd 1.6.20).
 			"io.containerd.image.name": "docker.io/library/" + name,
 		})))
 }
@@ -80,7 +82,8 @@ func writeImage(dir, arch, version, out string) error {
 func rootFS(dir string, created time.Time) (v1.Layer, error) {
 	var roots, archive bytes.Buffer
 	for root := range bundle.Roots() {
-		// Skip the CAs that Mozilla trusts only with a constraint, because a PEM file can't express the constraint.
+		// Skip the CAs that Mozilla trusts only with a constraint, because a PEM file can't express
+		// the constraint.
 		if root.Constraint == nil {
 			roots.Write(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: root.Certificate}))
 		}
@@ -102,8 +105,8 @@ func rootFS(dir string, created time.Time) (v1.Layer, error) {
 		add(name+"/", 0o755, 0, nil)
 	}
 	add("tmp/", 0o1777, 0, nil)
-	// Create each server's data directory with the image's user as its owner. When Docker mounts a new volume on a
-	// directory, the volume gets the owner of that directory.
+	// Create each server's data directory with the image's user as its owner. When Docker mounts a
+	// new volume on a directory, the volume gets the owner of that directory.
 	for _, server := range []string{"", "agent/", "coordinator/", "ui/"} {
 		add("var/lib/muster/"+server, 0o700, user, nil)
 	}

@@ -15,8 +15,8 @@ import (
 
 var legalFile = regexp.MustCompile(`(?i)(^|-)(licen[cs]e|copying|notice)`)
 
-// accepted lists the licenses that muster's dependencies may have. The key is the license's SPDX name. The
-// value matches a phrase that identifies the license's text.
+// accepted lists the licenses that muster's dependencies may have. The key is the license's SPDX
+// name. The value matches a phrase that identifies the license's text.
 var accepted = map[string]*regexp.Regexp{
 	"Apache-2.0":   regexp.MustCompile(`Apache License,? Version 2\.0`),
 	"MIT":          regexp.MustCompile(`Permission is hereby granted, free of charge, to any person`),
@@ -27,8 +27,9 @@ var accepted = map[string]*regexp.Regexp{
 	"MPL-2.0":      regexp.MustCompile(`(?i)Mozilla Public License,? Version 2\.0`),
 }
 
-// writeLicenses writes a table of the modules and their licenses, followed by the license texts. It returns an error if a module has none
-// of the accepted licenses, so that a maintainer must review that module.
+// writeLicenses writes a table of the modules and their licenses, followed by the license texts. It
+// returns an error if a module has none of the accepted licenses, so that a maintainer must review
+// that module.
 func writeLicenses(out io.Writer, modules io.Reader) error {
 	var texts bytes.Buffer
 	table := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
@@ -40,7 +41,8 @@ func writeLicenses(out io.Writer, modules io.Reader) error {
 		}
 		fields := strings.SplitN(lines.Text(), " ", 3)
 		if len(fields) < 3 {
-			// "go list" prints an empty line for each package of muster itself or of the standard library.
+			// "go list" prints an empty line for each package of muster itself or of the standard
+			// library.
 			continue
 		}
 		files, err := os.ReadDir(fields[2])

@@ -1,6 +1,7 @@
-// Testcount reads the output of "go test -json", and prints what "make test" shows: a line for each package with tests, the output of the
-// failures, and at last the numbers of passed, failed and skipped tests. Subtests are not counted. A package that fails without a failed
-// test, as after a build error, counts as one failure. The exit status is 1 after a failure.
+// Testcount reads the output of "go test -json", and prints what "make test" shows: a line for each
+// package with tests, the output of the failures, and at last the numbers of passed, failed and
+// skipped tests. Subtests are not counted. A package that fails without a failed test, as after a
+// build error, counts as one failure. The exit status is 1 after a failure.
 package main
 
 import (
@@ -95,7 +96,8 @@ func (s *summary) endPackage(e event) {
 	}
 }
 
-// printFailure counts each test that still has output as failed. That includes the tests that a panic or a timeout has interrupted.
+// printFailure counts each test that still has output as failed. That includes the tests that a
+// panic or a timeout has interrupted.
 func (s *summary) printFailure(pkg string, lines []event) {
 	var names []string
 	for _, line := range lines {

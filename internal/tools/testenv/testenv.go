@@ -1,4 +1,5 @@
-// Package testenv skips the tests that a plain "go test ./..." can't run, and says which command runs them.
+// Package testenv skips the tests that a plain "go test ./..." can't run, and says which command
+// runs them.
 package testenv
 
 import (
@@ -9,7 +10,8 @@ import (
 	"testing"
 )
 
-// Slow skips a test that takes long, unless -run or -bench has selected it. So "go test -run ." runs all tests. With -short, it always skips.
+// Slow skips a test that takes long, unless -run or -bench has selected it. So "go test -run ."
+// runs all tests. With -short, it always skips.
 func Slow(t testing.TB, why string) {
 	t.Helper()
 	isSelected := flag.Lookup("test.run").Value.String() != "" || flag.Lookup("test.bench").Value.String() != ""
@@ -19,13 +21,15 @@ func Slow(t testing.TB, why string) {
 	}
 }
 
-// Unprivileged skips a test that the current user may not run. It never fails, because CI repeats some tests without root.
+// Unprivileged skips a test that the current user may not run. It never fails, because CI repeats
+// some tests without root.
 func Unprivileged(t testing.TB, why any) {
 	t.Helper()
 	t.Skipf(`%v: "make ci" runs it as root`, why)
 }
 
-// Unavailable skips a test that needs a program or a feature that this machine lacks. With CI=true, it fails the test.
+// Unavailable skips a test that needs a program or a feature that this machine lacks. With CI=true,
+// it fails the test.
 func Unavailable(t testing.TB, why any) {
 	t.Helper()
 	if os.Getenv("CI") == "true" {
@@ -34,7 +38,8 @@ func Unavailable(t testing.TB, why any) {
 	t.Skipf(`%v: "CI=true make ci" installs the programs that the tests need, and runs it as root`, why)
 }
 
-// Program returns the path of an installed program. If the program is missing, it calls Unavailable.
+// Program returns the path of an installed program. If the program is missing, it calls
+// Unavailable.
 func Program(t testing.TB, name string) string {
 	t.Helper()
 	for _, path := range []string{name, "/usr/sbin/" + name} {

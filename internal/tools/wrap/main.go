@@ -1,8 +1,10 @@
-// Wrap breaks the comments of the hand-written Go and .proto files below the current directory at 100 columns. With -check, it only names the files
-// that it would change, and fails if there are any.
+// Wrap breaks the comments of the hand-written Go and .proto files below the current directory at
+// 100 columns. With -check, it only names the files that it would change, and fails if there are
+// any.
 //
-// It changes no word, and keeps each line break that follows a sentence. List items keep their indentation. It leaves out indented
-// examples, tables, headings, directives, and comments that follow code on their line.
+// It changes no word, and keeps each line break that follows a sentence. List items keep their
+// indentation. It leaves out indented examples, tables, headings, directives, and comments that
+// follow code on their line.
 package main
 
 import (
@@ -95,7 +97,8 @@ func wrapFile(path, source string) (string, error) {
 	return strings.Join(lines, "\n"), nil
 }
 
-// wrapComment fills each run of lines that has one that is too wide. A run ends where a sentence ends at the end of a line.
+// wrapComment fills each run of lines that has one that is too wide. A run ends where a sentence
+// ends at the end of a line.
 func wrapComment(lines []string) (wrapped []string) {
 	for len(lines) > 0 {
 		prefix, hanging, text := splitLine(lines[0])
@@ -118,7 +121,8 @@ func wrapComment(lines []string) (wrapped []string) {
 	return wrapped
 }
 
-// splitLine returns the prefix of a line, the prefix of a line that continues it, and its text. All are empty if the line is not prose.
+// splitLine returns the prefix of a line, the prefix of a line that continues it, and its text. All
+// are empty if the line is not prose.
 func splitLine(line string) (prefix, hanging, text string) {
 	match := firstLine.FindStringSubmatch(line)
 	if match == nil || verbatim.MatchString(match[3]) {

@@ -18,9 +18,11 @@ import (
 )
 
 const (
-	// maxBuffered is the number of bytes in a connection's buffer at which its writer must wait. It applies to each direction.
+	// maxBuffered is the number of bytes in a connection's buffer at which its writer must wait. It
+	// applies to each direction.
 	maxBuffered = 64 << 10
-	// keepaliveSeconds is the idle time and the interval of TCP keepalives. It is the default of net.Dialer.
+	// keepaliveSeconds is the idle time and the interval of TCP keepalives. It is the default of
+	// net.Dialer.
 	keepaliveSeconds = 15
 	// noSocket is the descriptor of a connection whose socket is not open.
 	noSocket = -1
@@ -127,8 +129,8 @@ func (c *conn) SetDeadline(time.Time) error      { return os.ErrNoDeadline }
 func (c *conn) SetReadDeadline(time.Time) error  { return os.ErrNoDeadline }
 func (c *conn) SetWriteDeadline(time.Time) error { return os.ErrNoDeadline }
 
-// serve makes the system calls that the connection needs now. events are the socket's events from epoll, or 0. Only the Table's thread may
-// call serve and the methods below it.
+// serve makes the system calls that the connection needs now. events are the socket's events from
+// epoll, or 0. Only the Table's thread may call serve and the methods below it.
 func (c *conn) serve(events uint32) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -169,9 +171,11 @@ func (c *conn) connectLocked() error {
 	return c.table.watch(unix.EPOLL_CTL_ADD, fd, c.watched)
 }
 
-// exchangeLocked moves data between the socket and the buffers, and chooses the events to wait for next.
+// exchangeLocked moves data between the socket and the buffers, and chooses the events to wait for
+// next.
 func (c *conn) exchangeLocked(events uint32) error {
-	// After an error, a read returns the remaining data and then that error. This includes the error of a failed connect.
+	// After an error, a read returns the remaining data and then that error. This includes the
+	// error of a failed connect.
 	const failed = unix.EPOLLERR | unix.EPOLLHUP
 	if events&(unix.EPOLLIN|failed) != 0 {
 		if err := c.receiveLocked(); err != nil {
@@ -230,8 +234,8 @@ func (c *conn) endLocked(cause error) {
 
 // transfer reads or writes a descriptor that never blocks. p must not be empty.
 //
-// It hides the call from Go's scheduler. Otherwise a slow call would cost the thread its processor, and all its connections would wait
-// behind the other goroutines.
+// It hides the call from Go's scheduler. Otherwise a slow call would cost the thread its processor,
+// and all its connections would wait behind the other goroutines.
 func transfer(call uintptr, fd int, p []byte) (int, error) {
 	n, _, errno := unix.RawSyscall(call, uintptr(fd), uintptr(unsafe.Pointer(&p[0])), uintptr(len(p)))
 	if errno != 0 {

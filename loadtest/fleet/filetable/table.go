@@ -1,7 +1,8 @@
 // Package filetable lets one process have more TCP connections than its limit of open files allows.
 //
-// Linux applies that limit to each table of file descriptors, and a thread can have a table of its own. A Table is such a thread. Only
-// that thread can use its sockets, so it makes all system calls for them, and exchanges the data with other goroutines through buffers.
+// Linux applies that limit to each table of file descriptors, and a thread can have a table of its
+// own. A Table is such a thread. Only that thread can use its sockets, so it makes all system calls
+// for them, and exchanges the data with other goroutines through buffers.
 // The peer sees ordinary connections.
 package filetable
 
@@ -23,7 +24,8 @@ const maxEvents = 256
 
 // Table is a thread with its own table of file descriptors. It is safe for concurrent use.
 type Table struct {
-	// wakeup is an eventfd that interrupts the thread's wait. It has the same number in both tables.
+	// wakeup is an eventfd that interrupts the thread's wait. It has the same number in both
+	// tables.
 	wakeup int
 	ended  chan struct{}
 
@@ -42,9 +44,11 @@ type Table struct {
 
 // Open starts the thread. The caller must close the Table.
 //
-// The new table begins as a copy, so each file that is open now stays open until Close. Call Open before the process has any connection.
+// The new table begins as a copy, so each file that is open now stays open until Close. Call Open
+// before the process has any connection.
 func Open() (*Table, error) {
-	// The Go runtime uses the descriptors of its network poller on every thread, so the copy must have them. The first timer opens them.
+	// The Go runtime uses the descriptors of its network poller on every thread, so the copy must
+	// have them. The first timer opens them.
 	time.AfterFunc(time.Hour, func() {}).Stop()
 	wakeup, err := unix.Eventfd(0, unix.EFD_CLOEXEC|unix.EFD_NONBLOCK)
 	if err != nil {
@@ -54,7 +58,8 @@ func Open() (*Table, error) {
 	started := make(chan error)
 	go func() {
 		defer close(t.ended)
-		// The goroutine never unlocks its thread. So no other goroutine runs with this table, and the thread ends with the goroutine.
+		// The goroutine never unlocks its thread. So no other goroutine runs with this table, and
+		// the thread ends with the goroutine.
 		runtime.LockOSThread()
 		err := t.unshare()
 		started <- err

@@ -91,7 +91,8 @@ func TestDialFailsIfRefusedOrCanceled(t *testing.T) {
 	}
 }
 
-// Linux compares RLIMIT_NOFILE with the number of a new descriptor, and not with a count for the process (getrlimit(2)).
+// Linux compares RLIMIT_NOFILE with the number of a new descriptor, and not with a count for the
+// process (getrlimit(2)).
 func TestConnectionsDoNotCountTowardTheLimitOfOtherThreads(t *testing.T) {
 	d, l := open(t)
 	const limit, connections = 64, 40

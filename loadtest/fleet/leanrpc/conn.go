@@ -1,11 +1,12 @@
-// Package leanrpc is a gRPC client for simulated agents. It needs less CPU time and memory than grpc-go: a connection has one goroutine,
-// and callers write to the socket themselves.
+// Package leanrpc is a gRPC client for simulated agents. It needs less CPU time and memory than
+// grpc-go: a connection has one goroutine, and callers write to the socket themselves.
 //
 // It has only what an agent's session needs from a grpc-go server:
 //   - A broken connection stays broken.
 //   - A call reaches the server with its first message. It has no metadata and no options.
 //   - A connection receives at most 2 GiB.
-//   - Senders obey only the window of their stream, because grpc-go does not enforce that of the connection.
+//   - Senders obey only the window of their stream, because grpc-go does not enforce that of the
+//     connection.
 package leanrpc
 
 import (
@@ -31,29 +32,33 @@ import (
 )
 
 const (
-	// These times are the same as in session.DialOptions, which real agents use. handshakeTimeout limits the time to connect. pingAfter is how
-	// long the server may be silent before the client sends a ping. pingTimeout limits the wait for the response.
+	// These times are the same as in session.DialOptions, which real agents use. handshakeTimeout
+	// limits the time to connect. pingAfter is how long the server may be silent before the client
+	// sends a ping. pingTimeout limits the wait for the response.
 	handshakeTimeout, pingAfter, pingTimeout = time.Minute, 10 * time.Second, 30 * time.Second
-	// These sizes are the defaults of HTTP/2, in bytes. defaultWindow is the initial flow-control window. maxFrame is the largest payload of
-	// a frame. headerTable is the size of the table for header compression.
+	// These sizes are the defaults of HTTP/2, in bytes. defaultWindow is the initial flow-control
+	// window. maxFrame is the largest payload of a frame. headerTable is the size of the table for
+	// header compression.
 	defaultWindow, maxFrame, headerTable = 65535, 16384, 4096
 )
 
 // Conn is a client connection. It is safe for concurrent use.
 type Conn struct {
-	// alive is a context that ends when the connection breaks. The function in the field fail cancels it. connecting is a context that ends
-	// when the connection becomes ready or breaks. The function in the field ready cancels it.
+	// alive is a context that ends when the connection breaks. The function in the field fail
+	// cancels it. connecting is a context that ends when the connection becomes ready or breaks.
+	// The function in the field ready cancels it.
 	alive, connecting context.Context
 	fail              context.CancelCauseFunc
 	ready             context.CancelFunc
-	// silence is a timer that calls onSilence when the server has sent nothing for some time. awaited is true while the
-	// client waits for the handshake or for the response to a ping.
+	// silence is a timer that calls onSilence when the server has sent nothing for some time.
+	// awaited is true while the client waits for the handshake or for the response to a ping.
 	silence *time.Timer
 	awaited atomic.Bool
 
 	mu sync.Mutex
-	// framer writes HTTP/2 frames to the buffer c.out. Its callers ignore write errors, because c.out keeps its first error and flushLocked
-	// handles that error. encoder writes compressed header fields to the buffer c.header.
+	// framer writes HTTP/2 frames to the buffer c.out. Its callers ignore write errors, because
+	// c.out keeps its first error and flushLocked handles that error. encoder writes compressed
+	// header fields to the buffer c.header.
 	framer  *http2.Framer
 	out     *bufio.Writer
 	encoder *hpack.Encoder
@@ -64,12 +69,14 @@ type Conn struct {
 	window int
 }
 
-// computing is a mutex that lets only one TLS handshake use the CPU at a time. All simulated agents share the CPUs, so many parallel
-// handshakes would delay the lease renewals of other agents. Real agents don't have this problem, because they run on separate machines.
+// computing is a mutex that lets only one TLS handshake use the CPU at a time. All simulated agents
+// share the CPUs, so many parallel handshakes would delay the lease renewals of other agents. Real
+// agents don't have this problem, because they run on separate machines.
 var computing sync.Mutex
 
-// socket is the TCP connection below TLS. During the TLS handshake, its Read method releases the global mutex "computing". So
-// other handshakes can use the CPU while this one waits for the server.
+// socket is the TCP connection below TLS. During the TLS handshake, its Read method releases the
+// global mutex "computing". So other handshakes can use the CPU while this one waits for the
+// server.
 type socket struct {
 	net.Conn
 	established bool
@@ -140,19 +147,22 @@ func (c *Conn) GetState() connectivity.State {
 	return connectivity.TransientFailure
 }
 
-// WaitForStateChange waits until the connection has left a state that GetState has returned. It returns false if ctx ends first.
+// WaitForStateChange waits until the connection has left a state that GetState has returned. It
+// returns false if ctx ends first.
 func (c *Conn) WaitForStateChange(ctx context.Context, from connectivity.State) bool {
 	ends := map[connectivity.State]<-chan struct{}{connectivity.Connecting: c.connecting.Done(), connectivity.Ready: c.alive.Done()}
 	return wake.Wait(ctx, ends[from])
 }
 
-// onSilence pings the server if a call is open, and breaks the connection if the response is overdue.
+// onSilence pings the server if a call is open, and breaks the connection if the response is
+// overdue.
 func (c *Conn) onSilence() {
 	if c.awaited.Swap(true) {
 		c.fail(os.ErrDeadlineExceeded)
 		return
 	}
-	// Reset the timer before taking the lock, because a sender that is blocked in a write may be holding it.
+	// Reset the timer before taking the lock, because a sender that is blocked in a write may be
+	// holding it.
 	c.silence.Reset(pingTimeout)
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -48,7 +48,8 @@ func (l *link) Read(p []byte) (int, error) {
 	}
 }
 
-// withServer runs a test in fake time, with a connection to a grpc-go server that passes all calls to the handler.
+// withServer runs a test in fake time, with a connection to a grpc-go server that passes all calls
+// to the handler.
 func withServer(t *testing.T, handler grpc.StreamHandler, test func(*testing.T, *Conn, *link)) {
 	source := httptest.NewTLSServer(nil) // only for its certificate
 	source.Close()

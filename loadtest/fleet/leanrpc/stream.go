@@ -48,8 +48,8 @@ func (c *Conn) Invoke(ctx context.Context, method string, in, out any, _ ...grpc
 	}
 	_ = s.SendMsg(in) // if it fails, RecvMsg returns the cause
 	err = s.RecvMsg(out)
-	// Wait until the server's trailers have ended the call. If Invoke returned earlier, the caller might cancel
-	// ctx before they arrive, and that would reset the stream.
+	// Wait until the server's trailers have ended the call. If Invoke returned earlier, the caller
+	// might cancel ctx before they arrive, and that would reset the stream.
 	<-s.Context().Done()
 	return err
 }
@@ -168,8 +168,9 @@ func (s *stream) endLocked(err error) {
 	s.changed.Broadcast()
 }
 
-// statusOf returns the error in a call's trailers, or nil if the call has succeeded. It does not decode the
-// percent-encoding of grpc-message. If the trailers have details, the message comes from there and is exact.
+// statusOf returns the error in a call's trailers, or nil if the call has succeeded. It does not
+// decode the percent-encoding of grpc-message. If the trailers have details, the message comes from
+// there and is exact.
 func statusOf(trailers []hpack.HeaderField) error {
 	values := map[string]string{}
 	for _, f := range trailers {

@@ -32,7 +32,8 @@ func Await(t *testing.T, what string, cond func() bool) {
 	}
 }
 
-// CheckKeys fails t unless the golden file lists exactly the JSON keys of the result. With -update, it rewrites the file.
+// CheckKeys fails t unless the golden file lists exactly the JSON keys of the result. With -update,
+// it rewrites the file.
 func CheckKeys(t *testing.T, golden string, result any) {
 	t.Helper()
 	var value any
@@ -48,7 +49,8 @@ func CheckKeys(t *testing.T, golden string, result any) {
 	}
 }
 
-// keys returns the path of each scalar in the decoded JSON value v, such as ".runs[].rss_bytes". Each path ends with a newline.
+// keys returns the path of each scalar in the decoded JSON value v, such as ".runs[].rss_bytes".
+// Each path ends with a newline.
 func keys(path string, v any) (all []string) {
 	switch v := v.(type) {
 	case map[string]any:
@@ -65,8 +67,9 @@ func keys(path string, v any) (all []string) {
 	return all
 }
 
-// CheckKilledParent checks that a load test cleans up even if its main process is killed. It starts the test binary with the given
-// arguments. That process must run a load test in the temporary directory dir, and print a line when the measurement has begun.
+// CheckKilledParent checks that a load test cleans up even if its main process is killed. It starts
+// the test binary with the given arguments. That process must run a load test in the temporary
+// directory dir, and print a line when the measurement has begun.
 // CheckKilledParent then kills the process, and fails t if child processes or files remain.
 func CheckKilledParent(t *testing.T, dir string, args ...string) {
 	t.Helper()
@@ -92,7 +95,8 @@ func CheckKilledParent(t *testing.T, dir string, args ...string) {
 	}
 }
 
-// Processes returns the live processes whose command line contains text. Unless parent is 0, it returns only children of parent.
+// Processes returns the live processes whose command line contains text. Unless parent is 0, it
+// returns only children of parent.
 func Processes(t *testing.T, parent int, text string) (pids []int) {
 	t.Helper()
 	for _, s := range proc.Stats() {

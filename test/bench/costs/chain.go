@@ -34,10 +34,12 @@ func ecdsaKeys(curve elliptic.Curve) func() (crypto.Signer, error) {
 	return func() (crypto.Signer, error) { return ecdsa.GenerateKey(curve, rand.Reader) }
 }
 
-// timestamps has the ID and the size of a public leaf's two signed certificate timestamps (RFC 6962, section 3.3).
+// timestamps has the ID and the size of a public leaf's two signed certificate timestamps (RFC
+// 6962, section 3.3).
 var timestamps = pkix.Extension{Id: asn1.ObjectIdentifier{1, 3, 6, 1, 4, 1, 11129, 2, 4, 2}, Value: make([]byte, 245)}
 
-// chain is a root, an intermediate, and a leaf for each host name. It does not change after newChain.
+// chain is a root, an intermediate, and a leaf for each host name. It does not change after
+// newChain.
 type chain struct {
 	title              string
 	rootPEM            string
@@ -74,7 +76,8 @@ func newChain(name string, hostNames int) (*chain, error) {
 	return c, c.issueLeaves(hostNames)
 }
 
-// issueLeaves issues a certificate for each of the first n host names. Issuing them on demand would delay the first handshakes.
+// issueLeaves issues a certificate for each of the first n host names. Issuing them on demand would
+// delay the first handshakes.
 func (c *chain) issueLeaves(n int) error {
 	for i := range n {
 		name := hostName(i)

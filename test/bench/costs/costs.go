@@ -1,11 +1,13 @@
-// Package costs measures what muster's servers cost, and compares the current build with a baseline. It has three benchmarks: HTTPS
-// (https.go), Idle (idle.go) and Fleet (fleet.go). docs/reference/performance.md has their results.
+// Package costs measures what muster's servers cost, and compares the current build with a
+// baseline. It has three benchmarks: HTTPS (https.go), Idle (idle.go) and Fleet (fleet.go).
+// docs/reference/performance.md has their results.
 //
-// The compared programs run at the same time, so a drift in the machine's speed affects all of them. A ratio compares two programs of
-// one run, and each run has new processes. All figures come from the kernel, from the targets and from the public API, so any build
-// can be the baseline.
+// The compared programs run at the same time, so a drift in the machine's speed affects all of
+// them. A ratio compares two programs of one run, and each run has new processes. All figures come
+// from the kernel, from the targets and from the public API, so any build can be the baseline.
 //
-// Each program runs on a simulated host, so no packet and no process leaves the benchmark. That needs root.
+// Each program runs on a simulated host, so no packet and no process leaves the benchmark. That
+// needs root.
 package costs
 
 import (
@@ -26,10 +28,12 @@ import (
 // Names of the compared builds.
 const musterName, baselineName = "muster", "baseline"
 
-// maxWindow limits Config.Duration. The steady phase of a load test lasts at most a day, and must contain the window.
+// maxWindow limits Config.Duration. The steady phase of a load test lasts at most a day, and must
+// contain the window.
 const maxWindow = 12 * time.Hour
 
-// ErrInvalid means that the figures of a run allow no conclusion, for example because attempts have failed.
+// ErrInvalid means that the figures of a run allow no conclusion, for example because attempts have
+// failed.
 var ErrInvalid = errors.New("the measurement is invalid")
 
 // Config has the settings that all benchmarks share.
@@ -52,7 +56,8 @@ type Config struct {
 type Benchmark interface {
 	// Name is the value of NAME for "make bench".
 	Name() string
-	// measure validates the benchmark's own settings. It then sets the layout of the session's table, and records all runs.
+	// measure validates the benchmark's own settings. It then sets the layout of the session's
+	// table, and records all runs.
 	measure(ctx context.Context, s *session) error
 }
 
@@ -67,8 +72,10 @@ type session struct {
 	progress io.Writer
 }
 
-// Run measures a benchmark, and prints its table to stdout. It prints the figures of each run to stderr as soon as they are known.
-// If a run is invalid, Run still prints the table, but returns an error that wraps ErrInvalid, and leaves cfg.Write unchanged.
+// Run measures a benchmark, and prints its table to stdout. It prints the figures of each run to
+// stderr as soon as they are known.
+// If a run is invalid, Run still prints the table, but returns an error that wraps ErrInvalid, and
+// leaves cfg.Write unchanged.
 func Run(ctx context.Context, b Benchmark, cfg Config, stdout, stderr io.Writer) error {
 	makeTarget := "bench NAME=" + b.Name()
 	s, err := newSession(cfg, makeTarget, stderr)
@@ -122,7 +129,8 @@ func (s *session) locate(p program, version func(path string) (string, error)) (
 	return p, err
 }
 
-// buildsOf returns the builds in the order in which a run starts them. The order changes with each run, so that it favours no build.
+// buildsOf returns the builds in the order in which a run starts them. The order changes with each
+// run, so that it favours no build.
 func (s *session) buildsOf(run int) []program {
 	if run%2 == 0 || len(s.builds) == 1 {
 		return s.builds
@@ -134,7 +142,8 @@ func (s *session) logf(format string, args ...any) {
 	fmt.Fprintf(s.progress, format+"\n", args...)
 }
 
-// record adds the figures of one run to the table. Runs count from 0. Each problem makes the run invalid.
+// record adds the figures of one run to the table. Runs count from 0. Each problem makes the run
+// invalid.
 func (s *session) record(run int, r rowKey, f figures, problems ...string) {
 	s.table.add(r, f)
 	where := fmt.Sprintf("run %d, %s, %s", run+1, r.setting, r.subject)

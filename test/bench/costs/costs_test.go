@@ -12,7 +12,8 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 )
 
-// wantProblem fails the test unless there is exactly one problem, with the given text. An empty text means no problem.
+// wantProblem fails the test unless there is exactly one problem, with the given text. An empty
+// text means no problem.
 func wantProblem(t *testing.T, problems []string, want string) {
 	t.Helper()
 	if want == "" && len(problems) == 0 {
@@ -40,7 +41,8 @@ func TestFiguresAreScaledToAttemptsSecondsAndDays(t *testing.T) {
 	}
 }
 
-// sessionWith returns a session whose table has the CPU time of each subject, in ms per second for each run.
+// sessionWith returns a session whose table has the CPU time of each subject, in ms per second for
+// each run.
 func sessionWith(cpu map[string][]time.Duration) *session {
 	s := &session{progress: io.Discard, table: table{
 		headings: rowKey{"setup", "build"}, subjects: []string{musterName, baselineName},

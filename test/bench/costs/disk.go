@@ -9,17 +9,20 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// diskSize is the size of a host's disk. The image is sparse, so it takes only the space that is written.
+// diskSize is the size of a host's disk. The image is sparse, so it takes only the space that is
+// written.
 const diskSize = "1500M"
 
-// diskWrites counts what a block device has received, including the file system's journal and metadata.
+// diskWrites counts what a block device has received, including the file system's journal and
+// metadata.
 type diskWrites struct{ diskBytes, flushes int64 }
 
 func (d diskWrites) since(first diskWrites) diskWrites {
 	return diskWrites{d.diskBytes - first.diskBytes, d.flushes - first.flushes}
 }
 
-// addDisk mounts a new ext4 file system as a host's home. The kernel frees the loop device when the host is powered off.
+// addDisk mounts a new ext4 file system as a host's home. The kernel frees the loop device when the
+// host is powered off.
 func (l *lab) addDisk(host string) error {
 	image := l.home(host) + ".img"
 	// Without lazy initialization, the kernel writes no tables in the background later.
@@ -31,7 +34,8 @@ func (l *lab) addDisk(host string) error {
 	return err
 }
 
-// readDisk syncs a host's disk, and returns its totals. Because of the sync, each write counts in the window in which a program made it.
+// readDisk syncs a host's disk, and returns its totals. Because of the sync, each write counts in
+// the window in which a program made it.
 func (l *lab) readDisk(host string) (diskWrites, error) {
 	path, err := l.hosts.Path(host, l.home(host))
 	if err != nil {
@@ -56,7 +60,8 @@ func (l *lab) readDisk(host string) (diskWrites, error) {
 	return parseDiskStat(string(stat))
 }
 
-// parseDiskStat parses the statistics of a block device. See https://docs.kernel.org/block/stat.html.
+// parseDiskStat parses the statistics of a block device. See
+// https://docs.kernel.org/block/stat.html.
 func parseDiskStat(stat string) (diskWrites, error) {
 	const sectorsField, flushesField, sectorSize = 6, 15, 512
 	fields := strings.Fields(stat)

@@ -19,7 +19,8 @@ import (
 
 const (
 	exporterAddress = "127.0.0.1:9115"
-	// exporterConfig has the timeout of muster's checks. Its argument says whether the exporter offers HTTP/2.
+	// exporterConfig has the timeout of muster's checks. Its argument says whether the exporter
+	// offers HTTP/2.
 	exporterConfig = "modules: {site: {prober: http, timeout: 5s, http: {preferred_ip_protocol: ip4, enable_http2: %t}}}\n"
 	// maxScrapes limits the concurrent requests to an exporter.
 	maxScrapes = 256
@@ -27,8 +28,8 @@ const (
 	maxScrapeBytes = 1 << 20
 )
 
-// exporter is a blackbox_exporter with its scraper. The scraper keeps its connections and asks for no compression, so the exporter has less
-// work than with Prometheus.
+// exporter is a blackbox_exporter with its scraper. The scraper keeps its connections and asks for
+// no compression, so the exporter has less work than with Prometheus.
 type exporter struct {
 	program program
 	host    string
@@ -37,7 +38,8 @@ type exporter struct {
 	lastFailure atomic.Pointer[time.Time]
 }
 
-// start starts the exporter, and returns after its first successful probe. The scraper then runs until ctx ends.
+// start starts the exporter, and returns after its first successful probe. The scraper then runs
+// until ctx ends.
 func (e *exporter) start(ctx context.Context, l *lab) error {
 	const config = "/run/blackbox.yaml"
 	if err := l.writeFile(e.host, config, fmt.Sprintf(exporterConfig, e.work.http2)); err != nil {

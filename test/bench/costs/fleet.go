@@ -24,12 +24,15 @@ import (
 
 const (
 	fleetProbes, fleetPeriod = 3, 10 * time.Second
-	// quietTime is how long a fleet must be at rest before the window. The load test itself waits 4 s before its steady phase.
+	// quietTime is how long a fleet must be at rest before the window. The load test itself waits 4
+	// s before its steady phase.
 	quietTime = 10 * time.Second
-	// fleetStartTimeout limits the wait for a fleet to come to rest. The load test has its own limits for the earlier phases.
+	// fleetStartTimeout limits the wait for a fleet to come to rest. The load test has its own
+	// limits for the earlier phases.
 	fleetStartTimeout = 20 * time.Minute
-	// The number of results may differ from the expected one by this share, plus the results of this time. The simulator
-	// creates results once per second, and the agents send them with their next renewal.
+	// The number of results may differ from the expected one by this share, plus the results of
+	// this time. The simulator creates results once per second, and the agents send them with their
+	// next renewal.
 	toleratedResults, resultsUnderWay = 0.05, 2 * time.Second
 )
 
@@ -38,10 +41,12 @@ const leaderRow, followerRow, busiestRow, totalRow = "leader", "mean follower", 
 
 var fleetRows = []string{leaderRow, followerRow, busiestRow, totalRow}
 
-// Fleet measures each coordinator of a cluster with simulated agents, while nothing changes. Each build runs its own
-// "muster loadtest fleet", because the simulated agents of two builds may use the coordinators differently.
+// Fleet measures each coordinator of a cluster with simulated agents, while nothing changes. Each
+// build runs its own "muster loadtest fleet", because the simulated agents of two builds may use
+// the coordinators differently.
 type Fleet struct {
-	// Agents is from 1 to fleet.MaxAgents. Pods is the number of pods per agent, from 1 to fleet.MaxAgentPods.
+	// Agents is from 1 to fleet.MaxAgents. Pods is the number of pods per agent, from 1 to
+	// fleet.MaxAgentPods.
 	Agents, Pods int
 	// Coordinators has 3, 5 or both. These sizes are measured one after the other.
 	Coordinators []int
@@ -93,7 +98,8 @@ func (b *Fleet) measure(ctx context.Context, s *session) error {
 	return nil
 }
 
-// measureFleets measures a fleet of each build at the same time. Each host has the name of its build.
+// measureFleets measures a fleet of each build at the same time. Each host has the name of its
+// build.
 func measureFleets(ctx context.Context, s *session, run int, size fleetSize, builds []program) error {
 	setting := fmt.Sprintf("%s, %d coordinators", harness.Count(size.agents, "agent"), size.coordinators)
 	var hosts []string
@@ -138,7 +144,8 @@ func measureFleets(ctx context.Context, s *session, run int, size fleetSize, bui
 // fleetSize is the size of one cluster. The pods are per agent.
 type fleetSize struct{ agents, pods, coordinators int }
 
-// start starts a build's load test, and returns when the test is in its steady phase. That phase lasts longer than any window.
+// start starts a build's load test, and returns when the test is in its steady phase. That phase
+// lasts longer than any window.
 func (size fleetSize) start(ctx context.Context, l *lab, build program) error {
 	host := build.name
 	muster, err := l.install(host, build)
@@ -206,8 +213,9 @@ func readFleet(ctx context.Context, l *lab, host string) (status fleetStatus, er
 
 // problems returns the reasons why a fleet was not at rest between two readings.
 //
-// The steady phase is the only one in which results arrive at the full rate and the store has no writes. Before it, the load test sends no
-// results, or changes ten verdicts per second. A node that stops being Ready causes a write too.
+// The steady phase is the only one in which results arrive at the full rate and the store has no
+// writes. Before it, the load test sends no results, or changes ten verdicts per second. A node
+// that stops being Ready causes a write too.
 func (size fleetSize) problems(first, last fleetStatus) (problems []string) {
 	problems = size.changes(first, last)
 	elapsed := last.at.Sub(first.at)
@@ -244,7 +252,8 @@ type restDetector struct {
 	since fleetStatus
 }
 
-// observe returns nil if the fleet has been at rest for quietTime. Otherwise the error gives the reason.
+// observe returns nil if the fleet has been at rest for quietTime. Otherwise the error gives the
+// reason.
 func (d *restDetector) observe(now fleetStatus) error {
 	problems := d.size.changes(d.since, now)
 	if len(problems) == 0 {
@@ -260,8 +269,8 @@ func (d *restDetector) observe(now fleetStatus) error {
 	return errors.New(strings.Join(problems, ", and "))
 }
 
-// findCoordinators returns the figures of the coordinators among a host's processes. Their command lines are all the same, so it
-// identifies them by their open log files.
+// findCoordinators returns the figures of the coordinators among a host's processes. Their command
+// lines are all the same, so it identifies them by their open log files.
 func findCoordinators(processes []*process, status fleetStatus) (leader figures, followers []figures, err error) {
 	leaderName, _, _ := strings.Cut(status.term, "/")
 	if !slices.Contains(status.coordinators, leaderName) || len(status.coordinators) < 2 {

@@ -33,7 +33,8 @@ func TestFleetIsInvalidUnlessAtRestForTheWholeWindow(t *testing.T) {
 }
 
 func TestRestBeginsOnlyAfterTheLastChangeOfAVerdict(t *testing.T) {
-	// The store is quiet for 30 s without results. Then verdicts change for 15 s, and the steady phase follows.
+	// The store is quiet for 30 s without results. Then verdicts change for 15 s, and the steady
+	// phase follows.
 	d := restDetector{size: aFleet}
 	for second := range 100 {
 		status := atRest(second)

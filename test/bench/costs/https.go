@@ -17,12 +17,14 @@ const (
 	httpsPeriod = 10 * time.Second
 	// linkRate is the speed of each prober's link, in bits per second.
 	linkRate = 100_000_000
-	// httpsSettle is the time from the last verdict Up to the window. The attempts of the start end in that time.
+	// httpsSettle is the time from the last verdict Up to the window. The attempts of the start end
+	// in that time.
 	httpsSettle = 5 * time.Second
 	// oneThread makes the cost of an attempt independent of the number of CPUs.
 	oneThread = "GOMAXPROCS=1"
 
-	// The exporter uses HTTP/2 by default, and muster uses HTTP/1.1. So the table has the exporter with both.
+	// The exporter uses HTTP/2 by default, and muster uses HTTP/1.1. So the table has the exporter
+	// with both.
 	exporterName, exporterHTTP1Name = "blackbox_exporter", "blackbox_exporter, HTTP/1.1"
 )
 
@@ -34,7 +36,8 @@ type HTTPS struct {
 	Versions []string
 	// Targets is the number of host names, from 1 to check.MaxTargets.
 	Targets int
-	// Blackbox is the path or the name of blackbox_exporter. If it is empty, the exporter is not measured.
+	// Blackbox is the path or the name of blackbox_exporter. If it is empty, the exporter is not
+	// measured.
 	Blackbox string
 }
 
@@ -50,10 +53,12 @@ type contender struct {
 
 // prober is an *installation or an *exporter.
 type prober interface {
-	// start returns when the prober makes its attempts at a steady rate. The prober runs until ctx ends.
+	// start returns when the prober makes its attempts at a steady rate. The prober runs until ctx
+	// ends.
 	start(ctx context.Context, l *lab) error
-	// failures returns the problems that the prober itself has seen in a window that has just ended. Earlier failures don't count,
-	// because the first attempts of all probers together can overload the site.
+	// failures returns the problems that the prober itself has seen in a window that has just
+	// ended. Earlier failures don't count, because the first attempts of all probers together can
+	// overload the site.
 	failures(ctx context.Context, l *lab, window time.Duration) ([]string, error)
 }
 

@@ -13,10 +13,12 @@ import (
 )
 
 const (
-	// IdleCycle is the interval at which a coordinator stores the latency of checks, and etcd compacts its history. A window of this length
-	// has each such write exactly once, wherever it begins.
+	// IdleCycle is the interval at which a coordinator stores the latency of checks, and etcd
+	// compacts its history. A window of this length has each such write exactly once, wherever it
+	// begins.
 	IdleCycle = 5 * time.Minute
-	// idleSettle is the time from the last verdict Up to the window. The coordinator stores the first verdicts in that time.
+	// idleSettle is the time from the last verdict Up to the window. The coordinator stores the
+	// first verdicts in that time.
 	idleSettle = 15 * time.Second
 	// maxIdleRuns limits the runs, because they share the machine. Each run has four installations.
 	maxIdleRuns = 10
@@ -36,7 +38,8 @@ var idleSetups = []idleSetup{
 	{name: "node", title: "coordinator and agent"},
 }
 
-// Idle measures small installations in which nothing changes. They need so little CPU time that all runs take place at the same time.
+// Idle measures small installations in which nothing changes. They need so little CPU time that all
+// runs take place at the same time.
 type Idle struct{}
 
 // Name implements Benchmark.

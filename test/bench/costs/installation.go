@@ -155,7 +155,8 @@ func (in *installation) failures(ctx context.Context, l *lab, window time.Durati
 	return problems, err
 }
 
-// targetProblems reports targets that are not Up, and failures among the given number of latest attempts at each target.
+// targetProblems reports targets that are not Up, and failures among the given number of latest
+// attempts at each target.
 // The coordinator keeps at most 50 of them.
 func targetProblems(targets []*musterv1.CheckTarget, want, latest int) (problems []string) {
 	if err := allUp(targets, want); err != nil {

@@ -21,7 +21,8 @@ import (
 )
 
 const (
-	// unprivileged is the user and the group of the measured programs. Without root, an agent can't change the machine.
+	// unprivileged is the user and the group of the measured programs. Without root, an agent can't
+	// change the machine.
 	unprivileged = 65534
 	// startTimeout limits the wait for a server, or for the first attempts of a prober.
 	startTimeout = 2 * time.Minute
@@ -29,7 +30,8 @@ const (
 	callTimeout = 30 * time.Second
 )
 
-// lab is a set of simulated hosts with their processes and files. Except for startSite, its methods are safe for concurrent use.
+// lab is a set of simulated hosts with their processes and files. Except for startSite, its methods
+// are safe for concurrent use.
 type lab struct {
 	hosts *simhost.Net
 	// dir is a temporary directory. It has a subdirectory for each host.
@@ -42,8 +44,9 @@ type lab struct {
 	background sync.WaitGroup
 }
 
-// inLab boots the named hosts, calls run, and then removes the hosts with their processes and files. If a process exits too early,
-// run's context is canceled, and the error has the end of the process's output.
+// inLab boots the named hosts, calls run, and then removes the hosts with their processes and
+// files. If a process exits too early, run's context is canceled, and the error has the end of the
+// process's output.
 func (s *session) inLab(ctx context.Context, names []string, run func(context.Context, *lab) error) (err error) {
 	dir, err := os.MkdirTemp("", "muster-costs-")
 	if err != nil {
@@ -97,7 +100,8 @@ func (l *lab) boot(host string) error {
 // home returns the directory for the files of a host's processes.
 func (l *lab) home(host string) string { return filepath.Join(l.dir, host) }
 
-// install makes a program available to the unprivileged user of a host, who may have no access to its directory. It returns the new path.
+// install makes a program available to the unprivileged user of a host, who may have no access to
+// its directory. It returns the new path.
 func (l *lab) install(host string, p program) (string, error) {
 	path := filepath.Join("/run", filepath.Base(p.path))
 	if err := l.writeFile(host, path, ""); err != nil {
@@ -119,7 +123,8 @@ func (l *lab) writeFile(host, path, text string) error {
 	return errors.Join(os.WriteFile(outside, []byte(text), 0o644), os.Chmod(outside, 0o644))
 }
 
-// start runs a server on a host until the lab ends. The server inherits no variable, because a variable could change a setting.
+// start runs a server on a host until the lab ends. The server inherits no variable, because a
+// variable could change a setting.
 func (l *lab) start(host string, env []string, argv ...string) error {
 	output := &harness.TailBuffer{}
 	cmd := exec.Command(argv[0], argv[1:]...)
@@ -128,7 +133,8 @@ func (l *lab) start(host string, env []string, argv ...string) error {
 	cmd.Stdout = output
 	cmd.Stderr = output
 	cmd.WaitDelay = time.Second
-	// With its own process group, the server gets no signal from Ctrl-C, so the benchmark does not report it as failed.
+	// With its own process group, the server gets no signal from Ctrl-C, so the benchmark does not
+	// report it as failed.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Credential: &syscall.Credential{Uid: unprivileged, Gid: unprivileged}}
 	if err := l.hosts.Start(host, cmd); err != nil {
 		return fmt.Errorf("start %s on %s: %w", commandName(argv), host, err)
@@ -152,8 +158,8 @@ func commandName(argv []string) string {
 	return strings.Join(words, " ")
 }
 
-// call connects to a cluster with a client config of a host, and calls do. It then closes the connection, because an open one
-// gives the coordinator work.
+// call connects to a cluster with a client config of a host, and calls do. It then closes the
+// connection, because an open one gives the coordinator work.
 func (l *lab) call(ctx context.Context, host, config string, do func(context.Context, *grpc.ClientConn) error) error {
 	path, err := l.hosts.Path(host, config)
 	if err != nil {
@@ -175,7 +181,8 @@ func (l *lab) call(ctx context.Context, host, config string, do func(context.Con
 	return do(ctx, conn)
 }
 
-// await calls try once per second until it returns nil. After the timeout, it returns the last error of try.
+// await calls try once per second until it returns nil. After the timeout, it returns the last
+// error of try.
 func await(ctx context.Context, timeout time.Duration, what string, try func() error) error {
 	deadline := time.Now().Add(timeout)
 	for {
@@ -192,7 +199,8 @@ func await(ctx context.Context, timeout time.Duration, what string, try func() e
 	}
 }
 
-// together calls do for each index from 0 to n-1 at the same time. The first error cancels ctx, which must be the lab's context.
+// together calls do for each index from 0 to n-1 at the same time. The first error cancels ctx,
+// which must be the lab's context.
 func (l *lab) together(ctx context.Context, n int, do func(i int) error) error {
 	var calls sync.WaitGroup
 	for i := range n {

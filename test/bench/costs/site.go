@@ -69,7 +69,8 @@ func (w workload) urls() (all []string) {
 	return all
 }
 
-// checkWindow returns an error unless a window has whole periods. A prober need not spread its attempts evenly over one period.
+// checkWindow returns an error unless a window has whole periods. A prober need not spread its
+// attempts evenly over one period.
 func (w workload) checkWindow(length time.Duration) error {
 	if length%w.period != 0 {
 		return fmt.Errorf("duration %v: must be a multiple of the period, %v", length, w.period)
@@ -77,15 +78,17 @@ func (w workload) checkWindow(length time.Duration) error {
 	return nil
 }
 
-// A count may differ from the expected one by this share plus this number, because attempts are under way at both ends of a window.
+// A count may differ from the expected one by this share plus this number, because attempts are
+// under way at both ends of a window.
 const toleratedShare, toleratedAttempts = 0.02, 3
 
-// problems returns the reasons why a prober's traffic in a window does not match the workload. Each attempt must resolve its
-// name, make a full handshake and get a response.
+// problems returns the reasons why a prober's traffic in a window does not match the workload. Each
+// attempt must resolve its name, make a full handshake and get a response.
 func (w workload) problems(f *figures) (problems []string) {
 	want := float64(w.targets) * f.elapsed.Seconds() / w.period.Seconds()
 	tolerance := toleratedShare*want + toleratedAttempts
-	// muster's attempts drift within their period, so each target has one more or one less in a window, by chance.
+	// muster's attempts drift within their period, so each target has one more or one less in a
+	// window, by chance.
 	drift := 2 * math.Sqrt(float64(w.targets))
 	if f.responses == 0 || math.Abs(float64(f.responses)-want) > tolerance+drift {
 		problems = append(problems, fmt.Sprintf("the site has answered %d attempts, want %.0f", f.responses, want))
@@ -106,7 +109,8 @@ func (w workload) problems(f *figures) (problems []string) {
 	return problems
 }
 
-// site plays a public website with its name server, on the siteHosts of a lab. It is safe for concurrent use.
+// site plays a public website with its name server, on the siteHosts of a lab. It is safe for
+// concurrent use.
 type site struct {
 	lab   *lab
 	chain *chain
@@ -199,7 +203,8 @@ func (s *site) respond(w http.ResponseWriter, r *http.Request) {
 	})
 }
 
-// resolve answers for every name with a CNAME record, and two addresses. The probers have no route to the IPv6 addresses.
+// resolve answers for every name with a CNAME record, and two addresses. The probers have no route
+// to the IPv6 addresses.
 func (s *site) resolve(w dns.ResponseWriter, query *dns.Msg) {
 	s.count(w.RemoteAddr().String(), func(t *traffic) { t.queries++ })
 	header := func(name string, kind uint16) dns.RR_Header {
@@ -256,7 +261,8 @@ func (s *site) addClient(host string) error {
 	if err != nil {
 		return err
 	}
-	// With systemd-resolved, the file is a link into /run. A host has its own /run, so there is no file to mount on.
+	// With systemd-resolved, the file is a link into /run. A host has its own /run, so there is no
+	// file to mount on.
 	if strings.HasPrefix(target, "/run/") {
 		return s.lab.writeFile(host, target, text)
 	}

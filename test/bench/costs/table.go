@@ -10,14 +10,16 @@ import (
 	"github.com/musterhq/muster/test/bench/report"
 )
 
-// figures are the costs of some processes in one window. A benchmark leaves the fields that it does not measure at zero.
+// figures are the costs of some processes in one window. A benchmark leaves the fields that it does
+// not measure at zero.
 type figures struct {
 	elapsed time.Duration
 	// cpu is the user and system time.
 	cpu time.Duration
 	// wakeUps counts how often a thread has blocked, and so had to wake up again.
 	wakeUps int64
-	// anonBytes is the peak of the resident memory that is not backed by files. For several processes, it is the sum of their peaks.
+	// anonBytes is the peak of the resident memory that is not backed by files. For several
+	// processes, it is the sum of their peaks.
 	anonBytes int64
 	traffic
 	diskWrites
@@ -58,7 +60,8 @@ type column struct {
 	title  string
 	value  func(*figures) float64
 	format func(float64) string
-	// ratiosTo lists subjects. For each of them, a further column divides the figure by that subject's in the same setting and run.
+	// ratiosTo lists subjects. For each of them, a further column divides the figure by that
+	// subject's in the same setting and run.
 	ratiosTo []string
 }
 
@@ -141,7 +144,8 @@ func (t *table) markdown() string {
 
 func markdownRow(cells []string) string { return "| " + strings.Join(cells, " | ") + " |" }
 
-// references returns the subjects to which a column has ratios. It omits those that were not measured, such as a missing baseline.
+// references returns the subjects to which a column has ratios. It omits those that were not
+// measured, such as a missing baseline.
 func (t *table) references(c column) []string {
 	return slices.DeleteFunc(slices.Clone(c.ratiosTo), func(subject string) bool { return len(t.runs[rowKey{t.settings[0], subject}]) == 0 })
 }
@@ -175,7 +179,8 @@ func (t *table) values(r rowKey, c column) (all []float64) {
 	return all
 }
 
-// formatRatios divides the values run by run, and formats the median with its range. It returns "" if a divisor is zero.
+// formatRatios divides the values run by run, and formats the median with its range. It returns ""
+// if a divisor is zero.
 func formatRatios(values, divisors []float64) string {
 	if slices.Contains(divisors, 0) {
 		return ""

@@ -25,14 +25,16 @@ type process struct {
 type counters struct {
 	at    time.Time
 	usage harness.Usage
-	// wakeUps is keyed by the thread's ID, because the kernel has no such counter for a whole process.
+	// wakeUps is keyed by the thread's ID, because the kernel has no such counter for a whole
+	// process.
 	wakeUps map[int]int64
 }
 
 // window has the costs of the processes on some hosts.
 type window struct {
 	byHost map[string][]*process
-	// traffic and disks are keyed by the host. They are empty in a benchmark without a site or without disks.
+	// traffic and disks are keyed by the host. They are empty in a benchmark without a site or
+	// without disks.
 	traffic map[string]traffic
 	disks   map[string]diskWrites
 	// problems has the reasons why the window is invalid.
@@ -51,7 +53,8 @@ func (w *window) total(host string) figures {
 	return f
 }
 
-// measure measures all processes on the given hosts for the given time. If the lab has a site, it also counts their traffic.
+// measure measures all processes on the given hosts for the given time. If the lab has a site, it
+// also counts their traffic.
 func (l *lab) measure(ctx context.Context, length time.Duration, hosts []string) (*window, error) {
 	w := &window{byHost: map[string][]*process{}, traffic: map[string]traffic{}, disks: map[string]diskWrites{}}
 	var all []*process
@@ -149,7 +152,8 @@ func readCounters(pid int) (c counters, err error) {
 	return c, err
 }
 
-// parseWakeUps returns the voluntary context switches in a thread's status. The other switches depend on the load of the machine.
+// parseWakeUps returns the voluntary context switches in a thread's status. The other switches
+// depend on the load of the machine.
 func parseWakeUps(status string) (n int64, err error) {
 	_, rest, _ := strings.Cut(status, "\nvoluntary_ctxt_switches:")
 	if _, err := fmt.Sscan(rest, &n); err != nil {
@@ -158,7 +162,8 @@ func parseWakeUps(status string) (n int64, err error) {
 	return n, nil
 }
 
-// wakeUpsBetween sums up the increase for each thread. A thread that has exited takes its counter with it, which is rare in Go.
+// wakeUpsBetween sums up the increase for each thread. A thread that has exited takes its counter
+// with it, which is rare in Go.
 func wakeUpsBetween(first, last map[int]int64) (n int64) {
 	for thread, total := range last {
 		n += total - first[thread]

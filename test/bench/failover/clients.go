@@ -23,7 +23,8 @@ import (
 const (
 	clientsPod  = "clients"
 	clientsNode = "node-1"
-	// The servers move together between two nodes, which lose power in turn. Only these nodes have serversLabel.
+	// The servers move together between two nodes, which lose power in turn. Only these nodes have
+	// serversLabel.
 	firstServersNode, secondServersNode = "node-2", "node-3"
 
 	serversLabel = "servers"
@@ -64,7 +65,8 @@ func RunServer(ctx context.Context, dir, uid, epoch string) error {
 	return nil
 }
 
-// startServersAndClients starts one server of each failover class on firstServersNode, and their clients on clientsNode.
+// startServersAndClients starts one server of each failover class on firstServersNode, and their
+// clients on clientsNode.
 func (f *failover) startServersAndClients(ctx context.Context) error {
 	if err := f.allowServersOn(ctx, firstServersNode); err != nil {
 		return err
@@ -165,7 +167,8 @@ func (f *failover) waitForEachClient(ctx context.Context, what string, done func
 	})
 }
 
-// measureOutages waits until each client has an answer from the replacement of its server. The fault's time is a value of outage.Now.
+// measureOutages waits until each client has an answer from the replacement of its server. The
+// fault's time is a value of outage.Now.
 func (f *failover) measureOutages(ctx context.Context, fault time.Duration, moves []Move) ([]Outage, error) {
 	err := f.waitForEachClient(ctx, "the clients reach the replacements", func(h outage.History) bool {
 		_, found := h.Recovery(fault)

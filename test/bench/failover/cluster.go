@@ -29,27 +29,33 @@ import (
 )
 
 const (
-	// leaseTTL is the coordinator's lease TTL in a failover test. Every implementation of Machines must use this value.
+	// leaseTTL is the coordinator's lease TTL in a failover test. Every implementation of Machines
+	// must use this value.
 	leaseTTL = 5 * time.Second
 	// readyTimeout is how long the test waits for all nodes and pods to become Ready.
 	readyTimeout = 2 * time.Minute
-	// moveTimeout is how long the test waits for the pods of a lost node to become Ready on other nodes.
+	// moveTimeout is how long the test waits for the pods of a lost node to become Ready on other
+	// nodes.
 	moveTimeout = time.Minute
 	// podBatchSize is how many pods of each failover class the test starts at a time.
 	podBatchSize = 5
-	// staleWriteWindow is how long the test waits after a node has recovered, to detect old pod instances that still run there. It
-	// must exceed slowWriteInterval, the interval at which a running instance appends a line to a file.
+	// staleWriteWindow is how long the test waits after a node has recovered, to detect old pod
+	// instances that still run there. It must exceed slowWriteInterval, the interval at which a
+	// running instance appends a line to a file.
 	staleWriteWindow = 500 * time.Millisecond
-	// pollInterval is how often the test checks the pods' journal files and the state of nodes and pods.
+	// pollInterval is how often the test checks the pods' journal files and the state of nodes and
+	// pods.
 	pollInterval = 10 * time.Millisecond
 )
 
-// Machines is a local cluster that supports fault injection. Its nodes are named node-1, node-2 and so on.
+// Machines is a local cluster that supports fault injection. Its nodes are named node-1, node-2 and
+// so on.
 type Machines interface {
-	// Start starts the cluster, waits until all nodes are Ready, and returns an admin connection. The Stop method closes the connection.
+	// Start starts the cluster, waits until all nodes are Ready, and returns an admin connection.
+	// The Stop method closes the connection.
 	Start(ctx context.Context) (*grpc.ClientConn, error)
-	// Kill, Hang, Cut and PowerOff inject a fault into a node. They call onFault immediately before the fault. Cut and PowerOff
-	// require a network namespace per node.
+	// Kill, Hang, Cut and PowerOff inject a fault into a node. They call onFault immediately before
+	// the fault. Cut and PowerOff require a network namespace per node.
 	Kill(ctx context.Context, node string, onFault func()) error
 	Hang(ctx context.Context, node string, onFault func()) error
 	Cut(ctx context.Context, node string, onFault func()) error
@@ -58,7 +64,8 @@ type Machines interface {
 	Boot(node string) error
 	Wake(node string) error
 	Heal(node string) error
-	// BlockUDP drops UDP between the machines, except the tunnel. It requires a network namespace per node.
+	// BlockUDP drops UDP between the machines, except the tunnel. It requires a network namespace
+	// per node.
 	BlockUDP() error
 	// RestartExited restarts agents that exited unexpectedly.
 	RestartExited() error
@@ -85,15 +92,15 @@ func needsHosts(kinds []string) bool {
 	return slices.Contains(kinds, LossCut) || slices.Contains(kinds, LossPower)
 }
 
-// RunCluster implements the child process that runs the cluster and injects faults. When the test is complete or the
-// input is closed, it stops the cluster and removes the cluster's directory.
+// RunCluster implements the child process that runs the cluster and injects faults. When the test
+// is complete or the input is closed, it stops the cluster and removes the cluster's directory.
 func RunCluster(
 	ctx context.Context, in io.Reader, out io.Writer, machines func(cfg Config, dir string, hosts bool, log io.Writer) (Machines, error),
 	discard func(context.Context, string) error,
 ) (err error) {
 	pipe := make(chan os.Signal, 1)
-	// Catch SIGPIPE, so that this process can still remove the cluster after the parent has exited. Do not use signal.Ignore,
-	// because child processes would inherit that setting.
+	// Catch SIGPIPE, so that this process can still remove the cluster after the parent has exited.
+	// Do not use signal.Ignore, because child processes would inherit that setting.
 	signal.Notify(pipe, syscall.SIGPIPE)
 	var j job
 	ctx, cancel, _, err := harness.ReadJob(ctx, in, &j)
@@ -129,14 +136,16 @@ func RunCluster(
 	return fmt.Errorf("%w%s; the cluster's log ends with\n%s", err, why, tail[max(0, len(tail)-2048):])
 }
 
-// watchedPod combines a pod's state in the API with its journal, the file to which the pod periodically writes.
+// watchedPod combines a pod's state in the API with its journal, the file to which the pod
+// periodically writes.
 type watchedPod struct {
 	name, class, node string
 	epoch             int64
 	ready             bool
 	// boundAt is when the test first saw the pod's current binding, on the monotonic clock.
 	boundAt time.Duration
-	// readyAt is when the test first saw the pod Ready on its current node, on the monotonic clock. It is 0 until then.
+	// readyAt is when the test first saw the pod Ready on its current node, on the monotonic clock.
+	// It is 0 until then.
 	readyAt time.Duration
 	journal journal
 }
@@ -147,7 +156,8 @@ type failover struct {
 	machines Machines
 	send     func(message) error
 	conn     *grpc.ClientConn
-	// podsPerClass is the number of pods that the test has created in each of the failover classes "fast" and "fenced".
+	// podsPerClass is the number of pods that the test has created in each of the failover classes
+	// "fast" and "fenced".
 	podsPerClass int
 	// seen is the log of the clients. It is nil until the first power loss.
 	seen *outage.Log
@@ -158,11 +168,13 @@ type failover struct {
 	nodes map[string]*musterv1.Node
 	// lost is the name of the node that fails in this round.
 	lost string
-	// detectedAt is when the API first showed the lost node as not Ready, on the monotonic clock. It is 0 until then.
+	// detectedAt is when the API first showed the lost node as not Ready, on the monotonic clock.
+	// It is 0 until then.
 	detectedAt time.Duration
 	// lostAt is like detectedAt, for the verdict Lost.
 	lostAt time.Duration
-	// doubled counts how often two instances of a fenced pod ran at the same time, in all completed rounds.
+	// doubled counts how often two instances of a fenced pod ran at the same time, in all completed
+	// rounds.
 	doubled int
 }
 
@@ -230,7 +242,8 @@ func (f *failover) measure(ctx context.Context) error {
 	return nil
 }
 
-// schedule returns the fault of each round. The power losses come last, because the other faults could hit the clients' node.
+// schedule returns the fault of each round. The power losses come last, because the other faults
+// could hit the clients' node.
 func schedule(kinds []string, rounds int) []string {
 	var others, power []string
 	for _, kind := range slices.Repeat(kinds, rounds) {
@@ -245,7 +258,8 @@ func schedule(kinds []string, rounds int) []string {
 
 // podSpec returns the spec that all pods of the test share.
 func (f *failover) podSpec() spec.PodSpec {
-	// Mount the program into the pod. It may be in the node's /tmp, which pods cannot see otherwise.
+	// Mount the program into the pod. It may be in the node's /tmp, which pods cannot see
+	// otherwise.
 	program := f.job.WriterArgv[0]
 	return spec.PodSpec{
 		Containers: []spec.Container{{
@@ -260,8 +274,8 @@ func (f *failover) podSpec() spec.PodSpec {
 	}
 }
 
-// createPods adds pods until the failover classes "fast" and "fenced" have n pods each. The argument first is the number of pods
-// that each class already has.
+// createPods adds pods until the failover classes "fast" and "fenced" have n pods each. The
+// argument first is the number of pods that each class already has.
 func (f *failover) createPods(ctx context.Context, first, n int) error {
 	labels := map[string]string{"app": "fast"}
 	request := &musterv1.UpdateDeploymentRequest{AllowMissing: true, Deployment: wire.DeploymentToProto(&spec.Deployment{
@@ -352,8 +366,9 @@ func (f *failover) updatePod(p *musterv1.Pod, deleted bool, at time.Duration) {
 	}
 }
 
-// waitFor polls a condition with f.mu held. The callback returns "" if the condition is met, and otherwise describes what is
-// missing. An error from the callback ends the wait. After a timeout, the returned error includes the last description.
+// waitFor polls a condition with f.mu held. The callback returns "" if the condition is met, and
+// otherwise describes what is missing. An error from the callback ends the wait. After a timeout,
+// the returned error includes the last description.
 func (f *failover) waitFor(ctx context.Context, limit time.Duration, what string, cond func() (pending string, err error)) error {
 	end := time.Now().Add(limit)
 	for {
@@ -375,8 +390,9 @@ func (f *failover) waitFor(ctx context.Context, limit time.Duration, what string
 	}
 }
 
-// waitReady waits until all nodes are Ready. It also waits for f.podsPerClass Ready pods in each of the failover classes
-// "fast" and "fenced". Every pod must have shown that it is running, by writing to its journal file.
+// waitReady waits until all nodes are Ready. It also waits for f.podsPerClass Ready pods in each of
+// the failover classes "fast" and "fenced". Every pod must have shown that it is running, by
+// writing to its journal file.
 func (f *failover) waitReady(ctx context.Context) error {
 	return f.waitFor(ctx, readyTimeout, "all nodes and pods are Ready", func() (string, error) {
 		var pending []string
@@ -411,7 +427,8 @@ func (f *failover) waitReady(ctx context.Context) error {
 	})
 }
 
-// pickVictim returns a random node that has pods. It prefers nodes that have both fast and fenced pods.
+// pickVictim returns a random node that has pods. It prefers nodes that have both fast and fenced
+// pods.
 func (f *failover) pickVictim(r *rand.Rand) string {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -437,8 +454,9 @@ func (f *failover) pickVictim(r *rand.Rand) string {
 	return nodes[r.IntN(len(nodes))]
 }
 
-// speedUpWrites makes the pods of a node write to their journal files every fastWriteInterval, so that the test notices even a short
-// overlap of two instances. The pods keep this interval after a move. The returned function restores the normal interval.
+// speedUpWrites makes the pods of a node write to their journal files every fastWriteInterval, so
+// that the test notices even a short overlap of two instances. The pods keep this interval after a
+// move. The returned function restores the normal interval.
 func (f *failover) speedUpWrites(node string) (restore func(), err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -465,7 +483,8 @@ func (f *failover) round(ctx context.Context, r *rand.Rand, n int, kind string) 
 		}
 		node = f.serversNode()
 	}
-	// Agents renew their lease every second. Inject the fault at a random point between two renewals.
+	// Agents renew their lease every second. Inject the fault at a random point between two
+	// renewals.
 	if !wake.Sleep(ctx, time.Duration(r.Int64N(int64(time.Second)))) {
 		return nil, ctx.Err()
 	}
@@ -565,8 +584,8 @@ func (f *failover) round(ctx context.Context, r *rand.Rand, n int, kind string) 
 	if err := f.waitReady(ctx); err != nil {
 		return nil, err
 	}
-	// Check whether old pod instances still run on the restored node. Every running instance regularly appends a line to a file, so
-	// wait long enough for such a line to appear.
+	// Check whether old pod instances still run on the restored node. Every running instance
+	// regularly appends a line to a file, so wait long enough for such a line to appear.
 	if !wake.Sleep(ctx, staleWriteWindow) {
 		return nil, ctx.Err()
 	}

@@ -1,14 +1,18 @@
-// Package failover implements "make bench NAME=failover". It injects faults into a real local cluster, and measures how quickly
-// pods move. A child process runs the cluster (RunCluster), and each pod writes a journal that shows when it ran (RunWriter).
+// Package failover implements "make bench NAME=failover". It injects faults into a real local
+// cluster, and measures how quickly pods move. A child process runs the cluster (RunCluster), and
+// each pod writes a journal that shows when it ran (RunWriter).
 //
-// The benchmark measures from outside. It does not use the coordinator's failover records, because those start at the
-// last sign of life and end with an agent's report. Instead, it records the time just before it injects the fault. The
-// journal of a pod instance shows its start, and any overlap with another instance. Affected pods write every 20 ms and
-// the others every 200 ms, so a shorter overlap can be missed. All times come from one monotonic clock.
+// The benchmark measures from outside. It does not use the coordinator's failover records, because
+// those start at the last sign of life and end with an agent's report. Instead, it records the time
+// just before it injects the fault. The journal of a pod instance shows its start, and any overlap
+// with another instance. Affected pods write every 20 ms and the others every 200 ms, so a shorter
+// overlap can be missed. All times come from one monotonic clock.
 //
-// The child process removes the cluster when its standard input closes, so "kill -9" of the command leaves nothing
-// behind. A parent-death signal would not be enough: it would stop the agents, but pods are designed to outlive them.
-// The faults "cut" and "power" need network namespaces, and therefore root. Power losses also measure the outage of clients (clients.go).
+// The child process removes the cluster when its standard input closes, so "kill -9" of the command
+// leaves nothing behind. A parent-death signal would not be enough: it would stop the agents, but
+// pods are designed to outlive them.
+// The faults "cut" and "power" need network namespaces, and therefore root. Power losses also
+// measure the outage of clients (clients.go).
 package failover
 
 import (
@@ -34,32 +38,35 @@ const (
 	MaxRounds = 100
 )
 
-// LossKinds lists the faults that a failover test can inject. LossCut and LossPower require network namespaces; see
-// simhost.CheckSupport.
+// LossKinds lists the faults that a failover test can inject. LossCut and LossPower require network
+// namespaces; see simhost.CheckSupport.
 var LossKinds = []string{LossKill, LossHang, LossCut, LossPower}
 
 // Config configures a Test.
 type Config struct {
 	// Agents is the number of nodes, from MinAgents to MaxAgents.
 	Agents int
-	// Pods is the number of pods in each of the failover classes "fast" and "fenced", from 1 to MaxPods. It defaults to
-	// the number of agents.
+	// Pods is the number of pods in each of the failover classes "fast" and "fenced", from 1 to
+	// MaxPods. It defaults to the number of agents.
 	Pods int
 	// Rounds is the number of times that each kind of fault is injected, from 1 to MaxRounds.
 	Rounds int
 	// Kinds is a subset of LossKinds. It defaults to all faults that the current user can inject.
 	Kinds []string
-	// BlockUDP drops UDP between the machines, except the tunnel. It requires LossCut or LossPower among the Kinds.
+	// BlockUDP drops UDP between the machines, except the tunnel. It requires LossCut or LossPower
+	// among the Kinds.
 	BlockUDP bool
 	// Seed determines which nodes fail, and when.
 	Seed uint64
 	// Muster is the path of the binary that the servers run.
 	Muster string
-	// Argv is the command line of the child process that runs the cluster. That program must call RunCluster.
+	// Argv is the command line of the child process that runs the cluster. That program must call
+	// RunCluster.
 	Argv []string
 	// WriterArgv is the command line of the test's pods. That program must call RunWriter.
 	WriterArgv []string
-	// ServerArgv and ClientsArgv are other command lines of the same program. They must call RunServer and outage.Run.
+	// ServerArgv and ClientsArgv are other command lines of the same program. They must call
+	// RunServer and outage.Run.
 	ServerArgv, ClientsArgv []string
 	// Discard cleans up the cluster whose data directory is dir, and then removes that directory.
 	Discard func(ctx context.Context, dir string) error `json:"-"`
@@ -100,7 +107,8 @@ type Progress struct {
 	Round, Rounds int
 }
 
-// Test measures how quickly pods move off lost nodes, in a real cluster on this machine. It can be run only once.
+// Test measures how quickly pods move off lost nodes, in a real cluster on this machine. It can be
+// run only once.
 type Test struct{ cfg Config }
 
 // New validates cfg and returns the test.
@@ -109,9 +117,10 @@ func New(cfg Config) (*Test, error) {
 	return t, t.cfg.check()
 }
 
-// Run runs the test, reports each step to the callback, and returns the results of the completed rounds. It also returns these
-// results after an error or a cancellation. If ctx is canceled before any round is complete, the error is harness.ErrNoData. The cluster
-// is always removed, even if the calling process is killed.
+// Run runs the test, reports each step to the callback, and returns the results of the completed
+// rounds. It also returns these results after an error or a cancellation. If ctx is canceled before
+// any round is complete, the error is harness.ErrNoData. The cluster is always removed, even if the
+// calling process is killed.
 func (t *Test) Run(ctx context.Context, progress func(Progress)) (result *Result, err error) {
 	cfg := &t.cfg
 	machine := harness.ThisMachine()
@@ -149,7 +158,8 @@ func (t *Test) Run(ctx context.Context, progress func(Progress)) (result *Result
 	return result, failed
 }
 
-// collect reads the results of simulated faults from the child process p, until r.Losses has the given length.
+// collect reads the results of simulated faults from the child process p, until r.Losses has the
+// given length.
 func (r *Result) collect(p *harness.Child, losses int, progress func(Progress)) error {
 	for len(r.Losses) < losses {
 		var s message

@@ -19,7 +19,8 @@ func TestDetectsOverlappingInstances(t *testing.T) {
 		lines []journalEntry
 		// began lists the IDs of the pod instances that overlapDetector must find.
 		began []uint64
-		// double is the expected number of old pod instances that ran at the same time as a newer one.
+		// double is the expected number of old pod instances that ran at the same time as a newer
+		// one.
 		double int
 	}{
 		{"empty", nil, nil, 0},

@@ -17,19 +17,20 @@ import (
 	"github.com/musterhq/muster/test/bench/outage"
 )
 
-// Each pod shows that it is running by appending to its journal file at one of these intervals. The slow interval is the default,
-// to save CPU. Pods on the failing node use the fast interval. If two instances overlap for less than the interval, the test may
-// not notice.
+// Each pod shows that it is running by appending to its journal file at one of these intervals. The
+// slow interval is the default, to save CPU. Pods on the failing node use the fast interval. If two
+// instances overlap for less than the interval, the test may not notice.
 const (
 	slowWriteInterval = 200 * time.Millisecond
 	fastWriteInterval = 20 * time.Millisecond
-	// A pod uses fastWriteInterval while a marker file exists. The marker's path is the path of the pod's journal file plus fastSuffix.
+	// A pod uses fastWriteInterval while a marker file exists. The marker's path is the path of the
+	// pod's journal file plus fastSuffix.
 	fastSuffix = ".often"
 )
 
-// RunWriter is the program that the pods of a failover test run. It periodically appends a line to the pod's journal, which is
-// the file dir/uid. Each line contains the epoch, a random ID of this instance, and the time. RunWriter returns when ctx is
-// canceled.
+// RunWriter is the program that the pods of a failover test run. It periodically appends a line to
+// the pod's journal, which is the file dir/uid. Each line contains the epoch, a random ID of this
+// instance, and the time. RunWriter returns when ctx is canceled.
 func RunWriter(ctx context.Context, dir, uid, epoch string) error {
 	if filepath.Base(uid) != uid || uid == "." {
 		return fmt.Errorf("uid %q: this command only runs in the pods of a load test", uid)
@@ -44,7 +45,8 @@ func RunWriter(ctx context.Context, dir, uid, epoch string) error {
 	}
 	defer f.Close()
 	for instance := rand.Uint64(); ; {
-		// All instances of the pod append to this file. Small appends are atomic, so the lines appear in the order of writing.
+		// All instances of the pod append to this file. Small appends are atomic, so the lines
+		// appear in the order of writing.
 		if _, err := fmt.Fprintf(f, "%d %d %d\n", n, instance, outage.Now()); err != nil {
 			return err
 		}
@@ -65,17 +67,20 @@ type journalEntry struct {
 	at       time.Duration
 }
 
-// overlapDetector finds instances of a pod that ran concurrently. It examines the lines that they appended to their shared journal file.
+// overlapDetector finds instances of a pod that ran concurrently. It examines the lines that they
+// appended to their shared journal file.
 type overlapDetector struct {
 	last        journalEntry
 	seen        map[uint64]bool
 	overlapping map[uint64]bool
-	// firstEntries contains each instance's first journal entry. The caller clears the slice after reading it.
+	// firstEntries contains each instance's first journal entry. The caller clears the slice after
+	// reading it.
 	firstEntries []journalEntry
 }
 
-// add processes the next line that the pod wrote. If a newer instance or a higher epoch has already appeared, two instances ran
-// at the same time. In that case, add marks the instance that wrote this line as overlapping.
+// add processes the next line that the pod wrote. If a newer instance or a higher epoch has already
+// appeared, two instances ran at the same time. In that case, add marks the instance that wrote
+// this line as overlapping.
 func (w *overlapDetector) add(l journalEntry) {
 	if w.seen == nil {
 		w.seen, w.overlapping = map[uint64]bool{}, map[uint64]bool{}
@@ -94,14 +99,16 @@ func (w *overlapDetector) add(l journalEntry) {
 	}
 }
 
-// journal incrementally reads the file to which a test pod appends lines while it runs. All instances of the pod share that file.
+// journal incrementally reads the file to which a test pod appends lines while it runs. All
+// instances of the pod share that file.
 type journal struct {
 	path   string
 	offset int64
 	overlapDetector
 }
 
-// read processes the lines appended since the last call. It leaves an incomplete line for the next call.
+// read processes the lines appended since the last call. It leaves an incomplete line for the next
+// call.
 func (j *journal) read() error {
 	f, err := os.Open(j.path)
 	if errors.Is(err, fs.ErrNotExist) {

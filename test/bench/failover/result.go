@@ -23,11 +23,12 @@ const (
 	ClassFenced = "fenced"
 )
 
-// overloadThreshold is the CPU utilization above which the machine counts as overloaded. The results then show the limits of the
-// machine, not the limits of muster.
+// overloadThreshold is the CPU utilization above which the machine counts as overloaded. The
+// results then show the limits of the machine, not the limits of muster.
 const overloadThreshold = 0.9
 
-// Result is the result of a failover test. Its JSON encoding includes every field, even if the field is empty.
+// Result is the result of a failover test. Its JSON encoding includes every field, even if the
+// field is empty.
 type Result struct {
 	// Test is "failover".
 	Test    string          `json:"test"`
@@ -40,15 +41,16 @@ type Result struct {
 	Rounds int     `json:"rounds"`
 	Lease  float64 `json:"lease_seconds"`
 	Seed   uint64  `json:"seed"`
-	// Hosts is true if the coordinator and each agent had their own network namespace, and false if they shared the loopback interface.
+	// Hosts is true if the coordinator and each agent had their own network namespace, and false if
+	// they shared the loopback interface.
 	Hosts bool `json:"hosts"`
 	// BlockUDP is true if UDP between the machines was dropped, except the tunnel.
 	BlockUDP    bool `json:"block_udp"`
 	Interrupted bool `json:"interrupted"`
 	// Doubled counts how often two instances of a fenced pod ran at the same time. It must be 0.
 	Doubled int `json:"doubled_writers"`
-	// Overlapped counts the moves of fast pods in which the old instance was still running after the new one had started. The
-	// fast class allows this.
+	// Overlapped counts the moves of fast pods in which the old instance was still running after
+	// the new one had started. The fast class allows this.
 	Overlapped int      `json:"overlapped_fast"`
 	Figures    []Figure `json:"figures"`
 	Losses     []Loss   `json:"losses"`
@@ -62,16 +64,19 @@ type Result struct {
 type Client struct {
 	// Class is the failover class of its server.
 	Class string `json:"class"`
-	// Connection is "new" if the client connects for each request, and "open" if it keeps its connection.
+	// Connection is "new" if the client connects for each request, and "open" if it keeps its
+	// connection.
 	Connection string `json:"connection"`
 }
 
-// Outage is what one client saw of one power loss. It ends with the first answer of the server's replacement.
+// Outage is what one client saw of one power loss. It ends with the first answer of the server's
+// replacement.
 type Outage struct {
 	Client
 	// Duration counts from the fault, in ms.
 	Duration float64 `json:"outage_ms"`
-	// AfterReady counts from the time when the API showed the replacement as Ready, in ms. It is negative if the answer came first.
+	// AfterReady counts from the time when the API showed the replacement as Ready, in ms. It is
+	// negative if the answer came first.
 	AfterReady float64 `json:"after_ready_ms"`
 }
 
@@ -83,7 +88,8 @@ type ClientFigure struct {
 	AfterReady Quantiles `json:"after_ready"`
 }
 
-// Figure summarizes the moves for one kind of fault and one failover class. Times are measured from the fault.
+// Figure summarizes the moves for one kind of fault and one failover class. Times are measured from
+// the fault.
 type Figure struct {
 	Kind  string `json:"kind"`
 	Class string `json:"class"`
@@ -113,7 +119,8 @@ type Loss struct {
 	Detected float64 `json:"shown_ms"`
 	// Lost is the time from the fault until the API showed the node as Lost, in ms.
 	Lost float64 `json:"lost_ms"`
-	// Doubled counts how often two instances of a fenced pod ran at the same time. It includes pods that did not move.
+	// Doubled counts how often two instances of a fenced pod ran at the same time. It includes pods
+	// that did not move.
 	Doubled int `json:"doubled_writers"`
 	// Busy is the machine's CPU utilization while the pods moved, from 0 to 1.
 	Busy  float64 `json:"busy"`
@@ -134,7 +141,8 @@ type Move struct {
 	Doubled bool `json:"doubled"`
 }
 
-// nearestRanks computes quantiles with the nearest-rank method, so each quantile is a measured value.
+// nearestRanks computes quantiles with the nearest-rank method, so each quantile is a measured
+// value.
 func nearestRanks(values []float64) Quantiles {
 	if len(values) == 0 {
 		return Quantiles{}
@@ -275,7 +283,8 @@ var page string
 // Report writes the result as a self-contained HTML page with plots.
 func (r *Result) Report(w io.Writer) error { return harness.WritePage(w, page, r) }
 
-// Longest returns the duration of the slowest move in ms, and at least 1. The report scales its bars to it.
+// Longest returns the duration of the slowest move in ms, and at least 1. The report scales its
+// bars to it.
 func (r *Result) Longest() float64 {
 	longest := 1.0
 	for _, l := range r.Losses {

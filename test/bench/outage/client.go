@@ -1,7 +1,9 @@
-// Package outage has the clients with which tests and benchmarks see a failover from outside. [Run] runs them, usually in a pod, and
-// appends each answer and each error to a file. [Log] reads that file.
+// Package outage has the clients with which tests and benchmarks see a failover from outside. [Run]
+// runs them, usually in a pod, and appends each answer and each error to a file. [Log] reads that
+// file.
 //
-// The clients do nothing to notice a dead server: they send no TCP keepalives, and wait for an answer without a timeout.
+// The clients do nothing to notice a dead server: they send no TCP keepalives, and wait for an
+// answer without a timeout.
 // After an error, they connect again.
 package outage
 
@@ -39,7 +41,8 @@ func Encode(clients []Client) string {
 	return string(text)
 }
 
-// Run runs the encoded clients until ctx is canceled, or until it can't append to the log at path. Processes may share a log.
+// Run runs the encoded clients until ctx is canceled, or until it can't append to the log at path.
+// Processes may share a log.
 func Run(ctx context.Context, path, encoded string) error {
 	var clients []Client
 	if err := json.Unmarshal([]byte(encoded), &clients); err != nil {

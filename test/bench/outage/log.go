@@ -46,7 +46,8 @@ func (h History) LastAnswer(before time.Duration) Event {
 	return Event{}
 }
 
-// Recovery returns the first answer from another instance than the one that served the client at the time of a fault.
+// Recovery returns the first answer from another instance than the one that served the client at
+// the time of a fault.
 // An answer of the old instance may still arrive just after the fault, and does not end the outage.
 func (h History) Recovery(fault time.Duration) (answer Event, found bool) {
 	old := h.LastAnswer(fault).Server
@@ -67,7 +68,8 @@ type Log struct {
 	offset int64
 }
 
-// Read adds the new events to l.Clients. It leaves an incomplete event for the next call. A missing file counts as empty.
+// Read adds the new events to l.Clients. It leaves an incomplete event for the next call. A missing
+// file counts as empty.
 func (l *Log) Read() error {
 	f, err := os.Open(l.Path)
 	if errors.Is(err, fs.ErrNotExist) {

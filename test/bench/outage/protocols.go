@@ -11,10 +11,11 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 )
 
-// Protocol is what a client does on its connection. The usual client libraries would hide errors behind pools and retries.
+// Protocol is what a client does on its connection. The usual client libraries would hide errors
+// behind pools and retries.
 //
-// Each instance of a server must have its own name. An HTTP server sends it as the body. Redis has it in the setting dbfilename,
-// and PostgreSQL in cluster_name.
+// Each instance of a server must have its own name. An HTTP server sends it as the body. Redis has
+// it in the setting dbfilename, and PostgreSQL in cluster_name.
 type Protocol string
 
 const (
@@ -24,7 +25,8 @@ const (
 	RedisPublish Protocol = "PUBLISH"
 	// RedisSubscribe only waits for the messages of RedisPublish.
 	RedisSubscribe Protocol = "SUBSCRIBE"
-	// PostgresInsert adds rows to the table "orders (id uuid)" as the user postgres, and sends a notification for each.
+	// PostgresInsert adds rows to the table "orders (id uuid)" as the user postgres, and sends a
+	// notification for each.
 	PostgresInsert Protocol = "INSERT"
 	// PostgresListen only waits for the notifications of PostgresInsert.
 	PostgresListen Protocol = "LISTEN"
@@ -33,7 +35,8 @@ const (
 // maxBodyBytes limits the name of an HTTP server.
 const maxBodyBytes = 256
 
-// nextAnswer sends a request, unless the client only waits. It then blocks until the server answers or the connection fails.
+// nextAnswer sends a request, unless the client only waits. It then blocks until the server answers
+// or the connection fails.
 type nextAnswer func() (Event, error)
 
 func (p Protocol) onlyWaits() bool { return p == RedisSubscribe || p == PostgresListen }
@@ -103,7 +106,8 @@ func (r redis) call(command string) (string, error) {
 	return r.receive()
 }
 
-// receive reads one reply, and returns its last value. Arrays must be flat, and values must be one line of text.
+// receive reads one reply, and returns its last value. Arrays must be flat, and values must be one
+// line of text.
 func (r redis) receive() (string, error) {
 	var line string
 	for missing := 1; missing > 0; {
@@ -154,7 +158,8 @@ func beginPostgres(conn net.Conn, p Protocol) (nextAnswer, error) {
 
 type postgres struct{ frontend *pgproto3.Frontend }
 
-// call sends a request, and waits until its transaction has ended. It returns the first value of the last row, if there is one.
+// call sends a request, and waits until its transaction has ended. It returns the first value of
+// the last row, if there is one.
 func (db postgres) call(request pgproto3.FrontendMessage) (value string, err error) {
 	db.frontend.Send(request)
 	if err := db.frontend.Flush(); err != nil {

@@ -36,12 +36,13 @@ import (
 const (
 	nodeName        = "bench"
 	targetsPerCheck = 100
-	// flowControlWindow is that of a real coordinator. Without a static window, gRPC would answer each report with a ping.
+	// flowControlWindow is that of a real coordinator. Without a static window, gRPC would answer
+	// each report with a ping.
 	flowControlWindow = 1 << 20
 )
 
-// runAgent implements a child process of the comparison. It starts a real outpost, and acts as its coordinator. Its input, its output
-// and its thread are like those of runScraper.
+// runAgent implements a child process of the comparison. It starts a real outpost, and acts as its
+// coordinator. Its input, its output and its thread are like those of runScraper.
 func runAgent(ctx context.Context, in io.Reader, out io.Writer) error {
 	var j driverJob
 	ctx, cancel, queries, err := harness.ReadJob(ctx, in, &j)
@@ -94,7 +95,8 @@ func runAgent(ctx context.Context, in io.Reader, out io.Writer) error {
 	})
 }
 
-// enroll prepares the data directory of an outpost that has joined a new cluster. It returns the TLS settings of the coordinator.
+// enroll prepares the data directory of an outpost that has joined a new cluster. It returns the
+// TLS settings of the coordinator.
 func enroll(dir string) (*tls.Config, error) {
 	locked, err := datadir.Lock(dir, datadir.Agent, nodeName)
 	if err != nil {
@@ -134,7 +136,8 @@ func enroll(dir string) (*tls.Config, error) {
 	return identity.ServerTLS(&holder, server.CA), node.Save(filepath.Join(dir, "identity.pem"))
 }
 
-// coordinator assigns the targets of a job to an agent, and counts the attempts that the agent reports.
+// coordinator assigns the targets of a job to an agent, and counts the attempts that the agent
+// reports.
 type coordinator struct {
 	agentv1.UnimplementedVoterServiceServer
 	job                *peerJob

@@ -18,14 +18,16 @@ import (
 	"github.com/musterhq/muster/loadtest/probes"
 )
 
-// arrivals records when each target is probed, to judge a schedule without the prober's help. It is safe for concurrent use.
+// arrivals records when each target is probed, to judge a schedule without the prober's help. It is
+// safe for concurrent use.
 type arrivals struct {
 	targets int
 	period  time.Duration
 
 	mu          sync.Mutex
 	connections int64
-	// first is the time of the first attempt at any target, and latest has that of the latest attempt at each.
+	// first is the time of the first attempt at any target, and latest has that of the latest
+	// attempt at each.
 	first  time.Time
 	latest map[netip.Addr]time.Time
 	ended  gaps
@@ -34,8 +36,8 @@ type arrivals struct {
 // gaps summarizes the times during which a target got no attempt.
 type gaps struct {
 	longest time.Duration
-	// missed counts one attempt for a gap of 1.5 periods, and one for each further period. A limit of two periods would overlook an
-	// attempt that is skipped after a late one.
+	// missed counts one attempt for a gap of 1.5 periods, and one for each further period. A limit
+	// of two periods would overlook an attempt that is skipped after a late one.
 	missed int64
 }
 
@@ -67,8 +69,8 @@ func (a *arrivals) summary(now time.Time) (connections int64, all gaps) {
 	return a.connections, all
 }
 
-// runTimedTarget implements a child process that serves HTTP on all of 127.0.0.0/8. Its job is a load. Its output is like that of
-// probes.RunTargets, with the gaps in addition.
+// runTimedTarget implements a child process that serves HTTP on all of 127.0.0.0/8. Its job is a
+// load. Its output is like that of probes.RunTargets, with the gaps in addition.
 func runTimedTarget(ctx context.Context, in io.Reader, out io.Writer) error {
 	var l load
 	ctx, cancel, queries, err := harness.ReadJob(ctx, in, &l)

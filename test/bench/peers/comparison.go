@@ -24,7 +24,8 @@ const (
 	musterName   = "muster"
 	kubeletName  = "kubelet"
 	blackboxName = "blackbox_exporter"
-	// baselineName is another build of muster, and releaseName is the current release of blackbox_exporter.
+	// baselineName is another build of muster, and releaseName is the current release of
+	// blackbox_exporter.
 	baselineName = "baseline"
 	releaseName  = "blackbox_exporter, current"
 )
@@ -34,7 +35,8 @@ var proberNames = []string{musterName, baselineName, kubeletName, blackboxName, 
 
 func isMuster(name string) bool { return name == musterName || name == baselineName }
 
-// The kinds of loads that compare the attempts of checks. The kubelet takes no part in them, because it verifies no certificate.
+// The kinds of loads that compare the attempts of checks. The kubelet takes no part in them,
+// because it verifies no certificate.
 const (
 	checkHTTP  = "check-http"
 	checkHTTPS = "check-https"
@@ -54,7 +56,8 @@ type load struct {
 	Kind string
 	// Targets is the number of probes, from 1 to probes.MaxTargets.
 	Targets int
-	// Period is the probe period, from 1 s to harness.MaxPeriod. It must be whole seconds, as the kubelet requires.
+	// Period is the probe period, from 1 s to harness.MaxPeriod. It must be whole seconds, as the
+	// kubelet requires.
 	Period time.Duration
 }
 
@@ -88,7 +91,8 @@ func (l load) String() string { return fmt.Sprintf("%s:%d:%s", l.Kind, l.Targets
 
 func (l load) ofChecks() bool { return strings.HasPrefix(l.Kind, "check-") }
 
-// testsSchedule reports whether only muster runs the load, against a target that records the time of each attempt.
+// testsSchedule reports whether only muster runs the load, against a target that records the time
+// of each attempt.
 func (l load) testsSchedule() bool { return l.Kind == checkHTTP && l.wantRate() > maxExporterRate }
 
 // protocol returns the kind of the load's target server.
@@ -102,8 +106,8 @@ func (l load) protocol() string {
 // wantRate returns the number of attempts per second that the load demands.
 func (l load) wantRate() float64 { return float64(l.Targets) / l.Period.Seconds() }
 
-// defaultLoads are the probe workloads of a large node and of a smaller node. The fifth workload is more than most probers can
-// handle on one CPU. HTTPS and gRPC run at the rate of the smaller node.
+// defaultLoads are the probe workloads of a large node and of a smaller node. The fifth workload is
+// more than most probers can handle on one CPU. HTTPS and gRPC run at the rate of the smaller node.
 var defaultLoads = []load{
 	{probes.KindHTTP, 10_000, 10 * time.Second}, {probes.KindHTTP, 1000, 10 * time.Second},
 	{probes.KindTCP, 10_000, 10 * time.Second}, {probes.KindTCP, 1000, 10 * time.Second},
@@ -120,12 +124,13 @@ var checkLoads = []load{
 // config configures a comparison of muster's prober with others.
 type config struct {
 	Loads []load
-	// Rounds is the number of times that each prober is measured under each load, from 1 to harness.MaxRuns.
+	// Rounds is the number of times that each prober is measured under each load, from 1 to
+	// harness.MaxRuns.
 	Rounds int
 	// Duration is the length of one measurement, from 1 s to harness.MaxPeriod.
 	Duration time.Duration
-	// These are the executables of the probers. All but Muster may be empty, or a name to look up in PATH. If a blackbox_exporter
-	// is not found, the comparison runs without it.
+	// These are the executables of the probers. All but Muster may be empty, or a name to look up
+	// in PATH. If a blackbox_exporter is not found, the comparison runs without it.
 	Muster, Baseline, Kubelet, Blackbox, Release string
 	// Self is the path of a program that has Children as subcommands.
 	Self string
@@ -186,15 +191,18 @@ type figures struct {
 	Reported int64
 	// Failed is the number of attempts that the prober counted as failed.
 	Failed int64
-	// Connections is the number of connections that the target server counted, including the warm-up.
+	// Connections is the number of connections that the target server counted, including the
+	// warm-up.
 	Connections int64
 	// Queries is the number of queries that the name server counted, including the warm-up.
 	Queries int64
 	// Gaps includes the warm-up. It is known only if the load tests the schedule.
 	Gaps gaps
-	// Missed counts the attempts that did not start within one period. It is known only for the probes of muster, and otherwise negative.
+	// Missed counts the attempts that did not start within one period. It is known only for the
+	// probes of muster, and otherwise negative.
 	Missed int64
-	// LagP99 is the 99th percentile of the attempts' start delay, in ms. It is known only for the probes of muster, and otherwise negative.
+	// LagP99 is the 99th percentile of the attempts' start delay, in ms. It is known only for the
+	// probes of muster, and otherwise negative.
 	LagP99 float64
 }
 
@@ -205,7 +213,8 @@ func (f *figures) perProbe() float64 { return float64(f.CPU) / 1000 / float64(ma
 
 func (f *figures) anonMiB() float64 { return float64(f.Anon) / (1 << 20) }
 
-// busy and others return the percentage of the prober's core that the prober and other programs used.
+// busy and others return the percentage of the prober's core that the prober and other programs
+// used.
 func (f *figures) busy() float64   { return f.CPU.Seconds() / f.Seconds * 100 }
 func (f *figures) others() float64 { return f.Others.Seconds() / f.Seconds * 100 }
 
@@ -217,7 +226,8 @@ type progress struct {
 	Figures       figures
 }
 
-// comparison compares muster's prober with the kubelet's and with blackbox_exporter. It can be run only once.
+// comparison compares muster's prober with the kubelet's and with blackbox_exporter. It can be run
+// only once.
 type comparison struct {
 	cfg config
 	// cpu is the CPU on which the measured prober runs. All other child processes run on otherCPUs.
@@ -305,7 +315,8 @@ func (p *comparison) estimatedDuration() time.Duration {
 	return all * time.Duration(p.cfg.Rounds)
 }
 
-// run runs the comparison and reports each measurement to the callback. All child processes have exited when run returns.
+// run runs the comparison and reports each measurement to the callback. All child processes have
+// exited when run returns.
 func (p *comparison) run(ctx context.Context, notify func(progress)) (*result, error) {
 	for _, l := range p.cfg.Loads {
 		f, err := p.measureLoad(ctx, l, notify)
@@ -318,8 +329,8 @@ func (p *comparison) run(ctx context.Context, notify func(progress)) (*result, e
 	return &p.result, nil
 }
 
-// measureLoad measures the probers one after another under the load l. A different prober goes first in each round, so that
-// changes in the machine's speed affect all probers equally.
+// measureLoad measures the probers one after another under the load l. A different prober goes
+// first in each round, so that changes in the machine's speed affect all probers equally.
 func (p *comparison) measureLoad(ctx context.Context, l load, notify func(progress)) (*loadFigures, error) {
 	f := &loadFigures{Load: l, ByProber: map[string][]figures{}}
 	contenders := p.contendersOf(l)
@@ -351,8 +362,8 @@ func (p *comparison) measureLoad(ctx context.Context, l load, notify func(progre
 // stallLimit is how much longer a window may last while no probe has reached its target.
 const stallLimit = 30 * time.Second
 
-// measureWindow starts a prober, waits until it has warmed up, and measures it. The kernel reports the CPU and memory usage. The
-// probed server counts the connections.
+// measureWindow starts a prober, waits until it has warmed up, and measures it. The kernel reports
+// the CPU and memory usage. The probed server counts the connections.
 func (p *comparison) measureWindow(ctx context.Context, of contender, l load, caFile string, round int) (f *figures, err error) {
 	target, err := p.startTarget(l, caFile)
 	if err != nil {
@@ -405,7 +416,8 @@ type proberSnapshot struct {
 	at          time.Time
 	connections int64
 	usage       harness.Usage
-	// cpuBusy is the time that all processes together used on the prober's CPU, with a resolution of 10 ms.
+	// cpuBusy is the time that all processes together used on the prober's CPU, with a resolution
+	// of 10 ms.
 	cpuBusy time.Duration
 }
 
@@ -423,8 +435,9 @@ func (p *comparison) snapshot(target *targetServer, pid int) (l proberSnapshot, 
 	return l, err
 }
 
-// warmUp returns how long a prober takes to reach a steady rate. muster and the kubelet need a full period, because they start
-// their probes gradually. blackbox_exporter receives requests at the full rate from the start.
+// warmUp returns how long a prober takes to reach a steady rate. muster and the kubelet need a full
+// period, because they start their probes gradually. blackbox_exporter receives requests at the
+// full rate from the start.
 func warmUp(name string, l load) time.Duration {
 	if name == blackboxName || name == releaseName {
 		return 2 * time.Second
@@ -432,7 +445,8 @@ func warmUp(name string, l load) time.Duration {
 	return max(l.Period+time.Second, 3*time.Second)
 }
 
-// window returns the length of a measurement. An agent collects garbage rarely, so its window has at least a whole period.
+// window returns the length of a measurement. An agent collects garbage rarely, so its window has
+// at least a whole period.
 func (p *comparison) window(name string, l load) time.Duration {
 	switch {
 	case l.testsSchedule():

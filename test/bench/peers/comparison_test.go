@@ -224,7 +224,8 @@ func TestHTTPSChecksPassOnlyWithTheRootOfTheirTarget(t *testing.T) {
 				t.Fatal(err)
 			}
 			var f figures
-			// A busy machine can make an attempt time out, so wait for a success if one is expected.
+			// A busy machine can make an attempt time out, so wait for a success if one is
+			// expected.
 			for end := time.Now().Add(30 * time.Second); err == nil && time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
 				f = figures{}
 				err = r.count(r.child, target, &f)
@@ -329,7 +330,8 @@ func TestExporterExitsWhenScraperIsKilled(t *testing.T) {
 func TestExporterFailureIncludesStderr(t *testing.T) {
 	t.Parallel()
 	p := testComparison(t)
-	// Run /bin/ls in place of blackbox_exporter. It fails immediately, because it does not know the flags.
+	// Run /bin/ls in place of blackbox_exporter. It fails immediately, because it does not know the
+	// flags.
 	job := driverJob{peerJob{probes.KindTCP, 1, time.Second, netip.MustParseAddr("127.93.0.1"), 9, false}, probes.KindTCP, "/bin/ls", p.cpu}
 	_, _, err := startPeer([]string{self(t), "scrape"}, p.otherCPUs, &job)
 	if err == nil || !strings.Contains(err.Error(), "config.file") {
@@ -346,7 +348,8 @@ func TestBlackboxVersion(t *testing.T) {
 	}
 }
 
-// fakeExporter implements the parts of blackbox_exporter that runScraper uses. It really connects to the targets.
+// fakeExporter implements the parts of blackbox_exporter that runScraper uses. It really connects
+// to the targets.
 func fakeExporter(args []string) error {
 	if args[0] == "--version" {
 		_, err := fmt.Println("blackbox_exporter, version 0.0.1 (branch: b, revision: r)\n  go version:       go1.19")

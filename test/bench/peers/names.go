@@ -26,8 +26,8 @@ func hostName(address netip.Addr) string {
 	return strings.ReplaceAll(address.String(), ".", "-") + ".bench.test"
 }
 
-// withPrivateResolver calls run on a thread with its own network and its own resolv.conf, which is stored in dir. The processes that
-// run starts inherit both. It needs root.
+// withPrivateResolver calls run on a thread with its own network and its own resolv.conf, which is
+// stored in dir. The processes that run starts inherit both. It needs root.
 func withPrivateResolver(dir string, run func() error) error {
 	done := make(chan error)
 	go func() {
@@ -57,8 +57,8 @@ func isolateThread(resolvConf string) error {
 	return exec.Command("ip", "link", "set", "lo", "up").Run()
 }
 
-// runNameServer implements a child process that resolves the results of hostName. Its job is the address to listen on. It responds
-// to each line of input with the number of queries.
+// runNameServer implements a child process that resolves the results of hostName. Its job is the
+// address to listen on. It responds to each line of input with the number of queries.
 func runNameServer(ctx context.Context, in io.Reader, out io.Writer) error {
 	var address string
 	ctx, cancel, lines, err := harness.ReadJob(ctx, in, &address)

@@ -1,16 +1,20 @@
-// Package peers compares muster's prober with the kubelet's prober and blackbox_exporter, and prints a table. Run it with
-// "make bench NAME=peers" or "make bench NAME=checks", which build the required programs.
+// Package peers compares muster's prober with the kubelet's prober and blackbox_exporter, and
+// prints a table. Run it with "make bench NAME=peers" or "make bench NAME=checks", which build the
+// required programs.
 //
-// All probers run on the same machine, because published figures come from other machines. They run in turns, in short
-// windows. A ratio compares two windows of one round, so a drift in the machine's speed affects both. Running the
-// probers at the same time would make them share CPU caches, which hurts the cheapest prober most. CPU time comes from
-// the kernel, and the counts of attempts come from the targets.
+// All probers run on the same machine, because published figures come from other machines. They run
+// in turns, in short windows. A ratio compares two windows of one round, so a drift in the
+// machine's speed affects both. Running the probers at the same time would make them share CPU
+// caches, which hurts the cheapest prober most. CPU time comes from the kernel, and the counts of
+// attempts come from the targets.
 //
-// In case of doubt, the setup favours the peer. The kubelet has no API server, and the exporter is scraped without
-// compression. All probes are readiness probes, because a failed liveness probe would pause the kubelet's worker.
+// In case of doubt, the setup favours the peer. The kubelet has no API server, and the exporter is
+// scraped without compression. All probes are readiness probes, because a failed liveness probe
+// would pause the kubelet's worker.
 //
-// The benchmark of checks measures a real outpost, so it includes all costs of an attempt and works with any build. A
-// stub replaces the coordinator, which would compete with the targets for their CPU.
+// The benchmark of checks measures a real outpost, so it includes all costs of an attempt and works
+// with any build. A stub replaces the coordinator, which would compete with the targets for their
+// CPU.
 //
 // The benchmarks do not run in CI, because they need an idle machine for 20 minutes.
 package peers
@@ -32,7 +36,8 @@ import (
 
 const scrapeChild, agentChild, targetChild, namesChild = "scrape", "drive-agent", "timed-target", "name-server"
 
-// Children are the child processes of the comparison, by subcommand. They must run on the main thread.
+// Children are the child processes of the comparison, by subcommand. They must run on the main
+// thread.
 var Children = map[string]func(context.Context, io.Reader, io.Writer) error{
 	scrapeChild: runScraper, agentChild: runAgent, targetChild: runTimedTarget, namesChild: runNameServer,
 }
@@ -49,7 +54,8 @@ const (
 	quickDuration = 5 * time.Second
 )
 
-// Run compares the probers as the flags in args say. It starts this program again to run its Children.
+// Run compares the probers as the flags in args say. It starts this program again to run its
+// Children.
 func Run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	cfg := config{
 		Rounds: 5, Duration: 8 * time.Second, Muster: "bin/muster", Kubelet: "bin/kubelet-prober", Blackbox: "prometheus-blackbox-exporter",
@@ -104,7 +110,8 @@ func Run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 		}
 		cfg.Loads = append(cfg.Loads, l)
 	}
-	// Before the long measurement, check that the table of results can be inserted into the output file.
+	// Before the long measurement, check that the table of results can be inserted into the output
+	// file.
 	if write != "" {
 		if err := report.CheckPlace(write, makeTargetOf(args)); err != nil {
 			return err

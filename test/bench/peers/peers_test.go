@@ -19,7 +19,8 @@ func init() {
 	runtime.LockOSThread() // Children must run on the main thread
 }
 
-// TestMain runs the tests. The tests also start this binary in place of muster, this command and blackbox_exporter.
+// TestMain runs the tests. The tests also start this binary in place of muster, this command and
+// blackbox_exporter.
 func TestMain(m *testing.M) {
 	ctx, args := context.Background(), strings.Join(os.Args[1:], " ")
 	var err error

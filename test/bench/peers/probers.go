@@ -69,7 +69,8 @@ func (j *peerJob) targets() []string {
 	return all
 }
 
-// windowMargin is the extra time that muster's prober measures before the benchmark's own measurement.
+// windowMargin is the extra time that muster's prober measures before the benchmark's own
+// measurement.
 const windowMargin = 500 * time.Millisecond
 
 func (p *comparison) startMuster(program string, l load, j peerJob, round int) (*runningProber, error) {
@@ -90,7 +91,8 @@ func (p *comparison) startMuster(program string, l load, j peerJob, round int) (
 	return &runningProber{engine, engine.PID(), queryEngine}, nil
 }
 
-// queryEngine stops engine, the process that runs muster's prober, and stores its measurements in f.
+// queryEngine stops engine, the process that runs muster's prober, and stores its measurements in
+// f.
 func queryEngine(engine *harness.Child, target *targetServer, f *figures) error {
 	r, err := probes.ReadRun(engine, func(s probes.Sample) {
 		if !s.WarmUp {
@@ -107,7 +109,8 @@ func queryEngine(engine *harness.Child, target *targetServer, f *figures) error 
 	return target.count(f) // the result has arrived, so probing has stopped
 }
 
-// queryAgent is like queryPeer. An agent reports its attempts in batches, so queryAgent waits up to a second for the next one.
+// queryAgent is like queryPeer. An agent reports its attempts in batches, so queryAgent waits up to
+// a second for the next one.
 func queryAgent(driver *harness.Child, target *targetServer, f *figures) error {
 	err := queryPeer(driver, target, f)
 	before := f.Reported
@@ -134,13 +137,14 @@ func (p *comparison) startBlackbox(program string, l load, j peerJob, _ int) (*r
 	return &runningProber{scraper, int(response["pid"]), queryPeer}, nil
 }
 
-// startPeer starts a child process, sends it the job, and returns the child's first response. That response means that the child
-// is ready.
+// startPeer starts a child process, sends it the job, and returns the child's first response. That
+// response means that the child is ready.
 func startPeer(argv []string, cpus []int, job any) (*harness.Child, map[string]int64, error) {
 	return harness.StartReady(argv[0]+" exited early", argv, cpus, job)
 }
 
-// answer runs in a child process. It prints the counts at once and for each query, until ctx ends; see harness.Child.Counts.
+// answer runs in a child process. It prints the counts at once and for each query, until ctx ends;
+// see harness.Child.Counts.
 func answer(ctx context.Context, queries <-chan []byte, out io.Writer, counts func() map[string]int64) (err error) {
 	for err == nil && ctx.Err() == nil {
 		err = json.NewEncoder(out).Encode(counts())
@@ -154,7 +158,8 @@ func answer(ctx context.Context, queries <-chan []byte, out io.Writer, counts fu
 
 // queryPeer stores the counts of the prober p and of its target server in f.
 //
-// It queries the server first, because p can be slow to respond. The server's count would keep growing during that wait.
+// It queries the server first, because p can be slow to respond. The server's count would keep
+// growing during that wait.
 func queryPeer(p *harness.Child, target *targetServer, f *figures) error {
 	if err := target.count(f); err != nil {
 		return err

@@ -24,9 +24,11 @@ import (
 )
 
 const (
-	// maxScrapes limits concurrent requests to blackbox_exporter. It equals muster's limit on concurrent attempts.
+	// maxScrapes limits concurrent requests to blackbox_exporter. It equals muster's limit on
+	// concurrent attempts.
 	maxScrapes = 256
-	// scrapeTimeout limits one request to blackbox_exporter. It must exceed the exporter's probe timeout.
+	// scrapeTimeout limits one request to blackbox_exporter. It must exceed the exporter's probe
+	// timeout.
 	scrapeTimeout = 3 * time.Second
 	// scrapeTick is how often the scraper starts the requests that are due.
 	scrapeTick = time.Millisecond
@@ -34,7 +36,8 @@ const (
 	exporterStartTimeout = 10 * time.Second
 )
 
-// exporterConfig configures blackbox_exporter with one module per kind of load. The timeout is the same as for the other probers.
+// exporterConfig configures blackbox_exporter with one module per kind of load. The timeout is the
+// same as for the other probers.
 // Like muster's, the probes verify no certificate, and the checks speak HTTP/1.1.
 const exporterConfig = `modules:
   http: &http {prober: http, timeout: 1s, http: {preferred_ip_protocol: ip4}}
@@ -47,13 +50,15 @@ const exporterConfig = `modules:
   check-https: {prober: http, timeout: 1s, http: {preferred_ip_protocol: ip4, enable_http2: false, tls_config: {server_name: localhost}}}
 `
 
-// runScraper implements a child process of the comparison. It starts blackbox_exporter and scrapes each probe once per period. The
-// scrapes are spread evenly over the period. Unlike Prometheus, it disables compression, so the exporter has less work.
+// runScraper implements a child process of the comparison. It starts blackbox_exporter and scrapes
+// each probe once per period. The scrapes are spread evenly over the period. Unlike Prometheus, it
+// disables compression, so the exporter has less work.
 //
-// The first input line is the configuration, and runScraper responds to each line with the exporter's PID and
-// the counts of probe results. It returns when the input is closed.
+// The first input line is the configuration, and runScraper responds to each line with the
+// exporter's PID and the counts of probe results. It returns when the input is closed.
 //
-// The calling goroutine must be locked to the main thread. If the calling thread exited, the kernel would kill the exporter.
+// The calling goroutine must be locked to the main thread. If the calling thread exited, the kernel
+// would kill the exporter.
 func runScraper(ctx context.Context, in io.Reader, out io.Writer) error {
 	var j driverJob
 	ctx, cancel, queries, err := harness.ReadJob(ctx, in, &j)
@@ -143,8 +148,9 @@ func (e *exporter) stop() {
 	<-e.ended
 }
 
-// freeAddress returns an unused loopback address and port for blackbox_exporter. It derives the IP address from the PID. On the
-// shared address 127.0.0.1, another process could take the port before the exporter starts.
+// freeAddress returns an unused loopback address and port for blackbox_exporter. It derives the IP
+// address from the PID. On the shared address 127.0.0.1, another process could take the port before
+// the exporter starts.
 func freeAddress() (string, error) {
 	pid := os.Getpid()
 	l, err := net.Listen("tcp4", fmt.Sprintf("127.98.%d.%d:0", pid>>8&0xff, pid&0xff))
@@ -163,8 +169,8 @@ type scraper struct {
 	successful, failed atomic.Int64
 }
 
-// run sends requests to the exporter until ctx is canceled. If all workers are busy when a request is due, the request is
-// skipped. Prometheus also skips scrapes that would overlap.
+// run sends requests to the exporter until ctx is canceled. If all workers are busy when a request
+// is due, the request is skipped. Prometheus also skips scrapes that would overlap.
 func (s *scraper) run(ctx context.Context) {
 	work := make(chan int)
 	var all sync.WaitGroup

@@ -10,8 +10,8 @@ import (
 	"github.com/musterhq/muster/test/bench/report"
 )
 
-// busyThreshold is a percentage of the CPU core on which the prober runs. If other programs use at least this much, the report
-// warns that the machine was busy.
+// busyThreshold is a percentage of the CPU core on which the prober runs. If other programs use at
+// least this much, the report warns that the machine was busy.
 const busyThreshold = 5
 
 // These fractions decide when the comparison table shows a note:
@@ -19,7 +19,8 @@ const busyThreshold = 5
 //   - rateTolerance: how far a prober may fall below the requested rate.
 const countTolerance, rateTolerance = 0.02, 0.05
 
-// ratios compares two lists of results item by item. For each index i, it returns figure(of[i]) / figure(to[i]).
+// ratios compares two lists of results item by item. For each index i, it returns figure(of[i]) /
+// figure(to[i]).
 func ratios(of, to []figures, figure func(*figures) float64) []float64 {
 	all := make([]float64, min(len(of), len(to)))
 	for i := range all {
@@ -47,7 +48,8 @@ func formatRatio(v float64) string {
 	return fmt.Sprintf("%.1f×", v)
 }
 
-// markdown formats the comparison as a table with a caption. The caption describes the test setup and shows the given command line.
+// markdown formats the comparison as a table with a caption. The caption describes the test setup
+// and shows the given command line.
 func (r *result) markdown(command string) string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "`%s`: %s.\n%s, %d processors, Linux %s, %s.\n",
@@ -125,8 +127,8 @@ func failedPercent(runs []figures) float64 {
 	return float64(failed) / float64(max(all, 1)) * 100
 }
 
-// notes returns the notes that are printed below the table. They show how late muster's attempts started. They also report if a
-// prober and its target counted different numbers of attempts.
+// notes returns the notes that are printed below the table. They show how late muster's attempts
+// started. They also report if a prober and its target counted different numbers of attempts.
 func (r *result) notes() (notes []string) {
 	for _, l := range r.Loads {
 		missed := int64(0)
@@ -152,7 +154,8 @@ func (r *result) notes() (notes []string) {
 	return notes
 }
 
-// serverNotes returns what the name server or the timed target has recorded about a prober, in all rounds together.
+// serverNotes returns what the name server or the timed target has recorded about a prober, in all
+// rounds together.
 func (l *loadFigures) serverNotes(name string) []string {
 	var all figures
 	for _, f := range l.ByProber[name] {

@@ -8,7 +8,8 @@ import (
 	"github.com/musterhq/muster/loadtest/probes"
 )
 
-// targetServer serves the targets of one measurement, so that the TIME_WAIT sockets of other measurements don't affect it.
+// targetServer serves the targets of one measurement, so that the TIME_WAIT sockets of other
+// measurements don't affect it.
 type targetServer struct {
 	job    peerJob
 	server *harness.Child
@@ -16,7 +17,8 @@ type targetServer struct {
 	names *harness.Child
 }
 
-// startTarget starts the servers of a load. For HTTPS, it writes the root certificate to caFile. The caller must call stop.
+// startTarget starts the servers of a load. For HTTPS, it writes the root certificate to caFile.
+// The caller must call stop.
 func (p *comparison) startTarget(l load, caFile string) (*targetServer, error) {
 	argv := []string{p.cfg.Muster, "loadtest", "target", "--kind", l.protocol(), "--ca-file", caFile, "--driven"}
 	var job any

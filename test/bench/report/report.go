@@ -1,5 +1,5 @@
-// Package report has what the tables of the benchmarks share: the format of numbers, the versions of the compared programs, and the
-// place of a table in a document.
+// Package report has what the tables of the benchmarks share: the format of numbers, the versions
+// of the compared programs, and the place of a table in a document.
 package report
 
 import (
@@ -15,8 +15,8 @@ import (
 	"github.com/musterhq/muster/loadtest/harness"
 )
 
-// Range formats the median, minimum and maximum, as in "87 (83–93)". It omits the range if the minimum and maximum are
-// equal after formatting.
+// Range formats the median, minimum and maximum, as in "87 (83–93)". It omits the range if the
+// minimum and maximum are equal after formatting.
 func Range(all []float64, format func(float64) string) string {
 	value := func(f *float64) float64 { return *f }
 	text := format(harness.Median(all, value))
@@ -45,7 +45,8 @@ func MusterVersion(program string) (string, error) {
 	return strings.TrimSpace(strings.TrimPrefix(string(out), "client")), nil
 }
 
-// BlackboxVersion parses the output of the exporter's --version flag. After "go install", only the build info has the version.
+// BlackboxVersion parses the output of the exporter's --version flag. After "go install", only the
+// build info has the version.
 func BlackboxVersion(program string) (string, error) {
 	if info, err := buildinfo.ReadFile(program); err == nil && info.Main.Sum != "" {
 		return fmt.Sprintf("%s, built with %s", strings.TrimPrefix(info.Main.Version, "v"), info.GoVersion), nil
@@ -67,13 +68,15 @@ func BlackboxVersion(program string) (string, error) {
 	return fmt.Sprintf("%s, built with %s", version[2], goVersion), nil
 }
 
-// CheckPlace returns an error if Write would find no place for the table. Call it before a long measurement.
+// CheckPlace returns an error if Write would find no place for the table. Call it before a long
+// measurement.
 func CheckPlace(path, makeTarget string) error {
 	_, err := withTable(path, makeTarget, "")
 	return err
 }
 
-// Write replaces the text between the marker lines of a make target, such as "bench NAME=peers", in a Markdown file.
+// Write replaces the text between the marker lines of a make target, such as "bench NAME=peers", in
+// a Markdown file.
 // It fails unless the file has exactly one pair of these lines.
 func Write(path, makeTarget, table string) error {
 	document, err := withTable(path, makeTarget, table)
@@ -83,7 +86,8 @@ func Write(path, makeTarget, table string) error {
 	return os.WriteFile(path, document, 0o644) //nolint:gosec // documentation is world-readable
 }
 
-// withTable reads a Markdown file and returns its content, with the table between the marker lines replaced.
+// withTable reads a Markdown file and returns its content, with the table between the marker lines
+// replaced.
 func withTable(path, makeTarget, table string) ([]byte, error) {
 	document, err := os.ReadFile(path)
 	if err != nil {
@@ -103,7 +107,8 @@ func markers(makeTarget string) (begin, end string) {
 // errNoMarkers means that a document does not have exactly one pair of marker lines.
 var errNoMarkers = errors.New("no place for the table")
 
-// insert replaces the content between the markers of a make target with the given text, and returns the new document.
+// insert replaces the content between the markers of a make target with the given text, and returns
+// the new document.
 func insert(document []byte, makeTarget, text string) ([]byte, error) {
 	beginMarker, endMarker := markers(makeTarget)
 	begin, end := bytes.Index(document, []byte(beginMarker+"\n")), bytes.Index(document, []byte(endMarker+"\n"))

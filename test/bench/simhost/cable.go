@@ -15,8 +15,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Delay describes what happens to the frames that a host sends on eth0. They keep their order. The round trip between two hosts is
-// the sum of their times.
+// Delay describes what happens to the frames that a host sends on eth0. They keep their order. The
+// round trip between two hosts is the sum of their times.
 type Delay struct {
 	// Time is the mean delay. That of a single frame differs from it by up to Jitter.
 	Time, Jitter time.Duration
@@ -24,7 +24,8 @@ type Delay struct {
 	Loss float64
 }
 
-// SetDelay replaces the delay of a host, which is zero at first. Boot and Heal don't change it. It fails without Fabric.Delays.
+// SetDelay replaces the delay of a host, which is zero at first. Boot and Heal don't change it. It
+// fails without Fabric.Delays.
 func (n *Net) SetDelay(name string, d Delay) error {
 	switch {
 	case !n.fabric.Delays:
@@ -43,7 +44,8 @@ const (
 	maxFramesInFlight = 8192
 )
 
-// cable copies frames between two tap devices: eth0 of a host, and its port. It does the work of netem, which not every kernel has.
+// cable copies frames between two tap devices: eth0 of a host, and its port. It does the work of
+// netem, which not every kernel has.
 type cable struct {
 	eth0, port *os.File
 	cancel     context.CancelFunc
@@ -114,7 +116,8 @@ func (c *cable) close() {
 	c.copiers.Wait()
 }
 
-// readFrames calls handle for each frame, until the device is closed or deleted. The data is valid only during the call.
+// readFrames calls handle for each frame, until the device is closed or deleted. The data is valid
+// only during the call.
 func readFrames(tap *os.File, handle func(data []byte)) {
 	buffer := make([]byte, maxFrame)
 	for {

@@ -17,14 +17,16 @@ import (
 	"github.com/musterhq/muster/internal/sys/proc"
 )
 
-// cgroupPrefix is the name prefix of a host's cgroup. It is followed by the PID of the process that created the host.
+// cgroupPrefix is the name prefix of a host's cgroup. It is followed by the PID of the process that
+// created the host.
 const cgroupPrefix = "muster-host-"
 
 // hierarchy is a mounted cgroup hierarchy.
 type hierarchy struct {
 	// mount is the path of the mount point.
 	mount string
-	// own is the directory of this process's cgroup. It is empty if that cgroup is not visible under the mount point.
+	// own is the directory of this process's cgroup. It is empty if that cgroup is not visible
+	// under the mount point.
 	own string
 	// options lists the controllers of a v1 hierarchy. It is empty for v2.
 	options string
@@ -68,8 +70,8 @@ type hostCgroup struct {
 	dir string
 }
 
-// Cgroups returns the directories of a running host's cgroups, one per hierarchy. The host sees them as its root cgroups. The result
-// is empty if this process is not allowed to create cgroups.
+// Cgroups returns the directories of a running host's cgroups, one per hierarchy. The host sees
+// them as its root cgroups. The result is empty if this process is not allowed to create cgroups.
 func (n *Net) Cgroups(name string) (dirs []string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -107,8 +109,8 @@ func createCgroups(name string) (all cgroups, err error) {
 	return all, nil
 }
 
-// join configures cmd to start in these cgroups, with a new cgroup namespace. The caller must start cmd on the current thread and
-// then call the returned function. The thread must not be reused.
+// join configures cmd to start in these cgroups, with a new cgroup namespace. The caller must start
+// cmd on the current thread and then call the returned function. The thread must not be reused.
 func (all cgroups) join(cmd *exec.Cmd) (release func(), err error) {
 	if cmd.SysProcAttr == nil {
 		cmd.SysProcAttr = &syscall.SysProcAttr{}
@@ -143,7 +145,8 @@ func (all cgroups) remove() error {
 	return errors.Join(errs...)
 }
 
-// removeCgroup removes a cgroup recursively. It retries until the deadline, because exited processes can briefly keep a cgroup busy.
+// removeCgroup removes a cgroup recursively. It retries until the deadline, because exited
+// processes can briefly keep a cgroup busy.
 func removeCgroup(dir string, deadline time.Time) error {
 	entries, err := os.ReadDir(dir)
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
@@ -167,8 +170,8 @@ func removeCgroup(dir string, deadline time.Time) error {
 	}
 }
 
-// Sweep removes the cgroups of simulated hosts that were left behind by a dead process. The kernel frees all other resources of
-// such hosts. New calls Sweep.
+// Sweep removes the cgroups of simulated hosts that were left behind by a dead process. The kernel
+// frees all other resources of such hosts. New calls Sweep.
 func Sweep() error {
 	found, err := hierarchies()
 	if err != nil {
@@ -208,7 +211,8 @@ func remountCgroups() error {
 		case strings.HasPrefix(options, "name="):
 			options = "none," + options
 		}
-		// Unmount first, because the kernel refuses to mount the same file system twice at one path.
+		// Unmount first, because the kernel refuses to mount the same file system twice at one
+		// path.
 		if err := unix.Unmount(h.mount, unix.MNT_DETACH); err != nil {
 			return fmt.Errorf("unmount %s: %w", h.mount, err)
 		}

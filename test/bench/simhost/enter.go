@@ -19,8 +19,9 @@ import (
 
 const runTimeout = 10 * time.Second
 
-// Start starts cmd in a simulated host. The process is a child of the caller, which must wait for it. cmd.Process.Pid is valid in
-// the caller's PID namespace. Start modifies cmd.SysProcAttr, and does not support Pdeathsig.
+// Start starts cmd in a simulated host. The process is a child of the caller, which must wait for
+// it. cmd.Process.Pid is valid in the caller's PID namespace. Start modifies cmd.SysProcAttr, and
+// does not support Pdeathsig.
 func (n *Net) Start(name string, cmd *exec.Cmd) error {
 	n.mu.Lock()
 	groups := n.host(name).groups
@@ -56,8 +57,8 @@ func (n *Net) Run(name string, argv ...string) (string, error) {
 	return out.String(), err
 }
 
-// Do calls the function f on a thread in the host's network namespace. Sockets created by f stay in that namespace. If f starts
-// goroutines, they run outside the namespace.
+// Do calls the function f on a thread in the host's network namespace. Sockets created by f stay in
+// that namespace. If f starts goroutines, they run outside the namespace.
 func (n *Net) Do(name string, f func() error) error {
 	return onThread(func() error {
 		if err := n.enter(name, unix.CLONE_NEWNET); err != nil {
@@ -67,7 +68,8 @@ func (n *Net) Do(name string, f func() error) error {
 	})
 }
 
-// Dial opens a TCP connection from a host. The address must have an IP address, because a lookup would run outside the host.
+// Dial opens a TCP connection from a host. The address must have an IP address, because a lookup
+// would run outside the host.
 func (n *Net) Dial(ctx context.Context, name, address string) (conn net.Conn, err error) {
 	err = n.Do(name, func() (err error) {
 		conn, err = (&net.Dialer{}).DialContext(ctx, "tcp", address)
@@ -76,7 +78,8 @@ func (n *Net) Dial(ctx context.Context, name, address string) (conn net.Conn, er
 	return conn, err
 }
 
-// Path returns the name under which this process finds an absolute path of a host, also below the host's own mounts.
+// Path returns the name under which this process finds an absolute path of a host, also below the
+// host's own mounts.
 // It fails if the host is powered off.
 func (n *Net) Path(name, path string) (string, error) {
 	n.mu.Lock()
@@ -88,8 +91,8 @@ func (n *Net) Path(name, path string) (string, error) {
 	return fmt.Sprintf("/proc/%d/root%s", h.init.Process.Pid, path), nil
 }
 
-// onThread calls the function f on a thread that exits afterwards. This allows f to enter other namespaces without affecting
-// other goroutines.
+// onThread calls the function f on a thread that exits afterwards. This allows f to enter other
+// namespaces without affecting other goroutines.
 func onThread(f func() error) error {
 	done := make(chan error)
 	go func() {
@@ -98,8 +101,8 @@ func onThread(f func() error) error {
 			done <- f()
 			return
 		}
-		// The callback must not run on the main thread, because Go never terminates that thread. Keep the main thread locked, so
-		// that the recursive call gets another thread.
+		// The callback must not run on the main thread, because Go never terminates that thread.
+		// Keep the main thread locked, so that the recursive call gets another thread.
 		err := onThread(f)
 		runtime.UnlockOSThread()
 		done <- err
@@ -130,7 +133,8 @@ type Process struct {
 	Argv []string
 }
 
-// Processes lists the processes of a host, including those in nested PID namespaces. It omits the host's init process and zombies.
+// Processes lists the processes of a host, including those in nested PID namespaces. It omits the
+// host's init process and zombies.
 func (n *Net) Processes(name string) (found []Process) {
 	h := n.host(name)
 	n.mu.Lock()
@@ -146,7 +150,8 @@ func (n *Net) Processes(name string) (found []Process) {
 	return found
 }
 
-// has reports whether the process runs in this simulated host. The host's init process does not count.
+// has reports whether the process runs in this simulated host. The host's init process does not
+// count.
 func (h *host) has(pid int) bool {
 	if pid == h.init.Process.Pid {
 		return false
@@ -173,8 +178,9 @@ func (h *host) has(pid int) bool {
 	}
 }
 
-// Signal sends the signal s to processes of a host, and returns how many it signaled. The callback match selects processes by
-// their command line. If the callback is nil, all processes are selected. The init process is never signaled.
+// Signal sends the signal s to processes of a host, and returns how many it signaled. The callback
+// match selects processes by their command line. If the callback is nil, all processes are
+// selected. The init process is never signaled.
 func (n *Net) Signal(name string, s unix.Signal, match func(argv []string) bool) (sent int, err error) {
 	h := n.host(name)
 	for _, p := range n.Processes(name) {
@@ -192,8 +198,8 @@ func (n *Net) Signal(name string, s unix.Signal, match func(argv []string) bool)
 	return sent, nil
 }
 
-// signal sends s to a process and reports whether the process still existed. It uses a pidfd, so the signal can't reach a process
-// outside the host even if the PID has been reused.
+// signal sends s to a process and reports whether the process still existed. It uses a pidfd, so
+// the signal can't reach a process outside the host even if the PID has been reused.
 func (h *host) signal(pid int, s unix.Signal) (bool, error) {
 	fd, err := unix.PidfdOpen(pid, 0)
 	if err == nil {

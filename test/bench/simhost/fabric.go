@@ -14,27 +14,33 @@ import (
 	"github.com/vishvananda/netns"
 )
 
-// Shape is a model of one kind of network. In the addresses below, N is the number of a host, from 1.
+// Shape is a model of one kind of network. In the addresses below, N is the number of a host,
+// from 1.
 type Shape string
 
 const (
 	// Flat is a switch that passes every packet, as in an office. A host has 10.80.0.N/24.
 	Flat Shape = "flat"
-	// Filtered is like Flat, but a host sends and receives IPv4 packets only with its own address, as at AWS or in OpenStack.
+	// Filtered is like Flat, but a host sends and receives IPv4 packets only with its own address,
+	// as at AWS or in OpenStack.
 	Filtered Shape = "filtered"
-	// Routed gives a host 10.80.0.N/32 behind a router that filters in the same way, as at GCP or Hetzner.
+	// Routed gives a host 10.80.0.N/32 behind a router that filters in the same way, as at GCP or
+	// Hetzner.
 	Routed Shape = "routed"
 	// Zones is like Routed, but each host has a subnet of its own, and the address 10.80.N.1/24.
 	Zones Shape = "zones"
-	// TwoNICs is like Flat, with a second card on a filtered public segment. That card, pub0, has 203.0.113.N/24 and the default route.
+	// TwoNICs is like Flat, with a second card on a filtered public segment. That card, pub0, has
+	// 203.0.113.N/24 and the default route.
 	TwoNICs Shape = "two_nics"
 	// TwoNICsOpen is like TwoNICs, but the public segment passes every packet.
 	TwoNICsOpen Shape = "two_nics_open"
-	// NAT is like Zones, but other hosts see and reach a host only as 203.0.113.N. The router translates this address.
+	// NAT is like Zones, but other hosts see and reach a host only as 203.0.113.N. The router
+	// translates this address.
 	NAT Shape = "nat"
 	// WireGuard adds a mesh to Zones. Its device, wg0, has 10.100.0.N/24 and an MTU of 1420.
 	WireGuard Shape = "wireguard"
-	// Tailscale is like WireGuard, with the settings of Tailscale: 100.64.0.N/32, an MTU of 1280, and routes in the table 52.
+	// Tailscale is like WireGuard, with the settings of Tailscale: 100.64.0.N/32, an MTU of 1280,
+	// and routes in the table 52.
 	Tailscale Shape = "tailscale"
 	// IPv6 is like Zones without IPv4. A host has fd80:N::1/64.
 	IPv6 Shape = "ipv6"
@@ -76,18 +82,22 @@ func (h *host) publicAddress() netip.Addr { return ipv4(203, 0, 113, h.number) }
 // gatewayMAC is the address of the router on all its links.
 var gatewayMAC = net.HardwareAddr{2, 0, 0, 0, 0, 254}
 
-// Fabric describes the network between the hosts. It has no way out: packets for other addresses vanish.
+// Fabric describes the network between the hosts. It has no way out: packets for other addresses
+// vanish.
 type Fabric struct {
 	Shape Shape
-	// MTU is the MTU of each host's link in bytes, by default 1500. HostMTU overrides it for the named hosts. A router answers a
-	// packet that is too large for the receiver with ICMP. A switch does not.
+	// MTU is the MTU of each host's link in bytes, by default 1500. HostMTU overrides it for the
+	// named hosts. A router answers a packet that is too large for the receiver with ICMP. A switch
+	// does not.
 	MTU     int
 	HostMTU map[string]int
-	// Delays allows Net.SetDelay. All frames of eth0 then pass through this process, which costs CPU time.
+	// Delays allows Net.SetDelay. All frames of eth0 then pass through this process, which costs
+	// CPU time.
 	Delays bool
 	// StrictReversePath sets rp_filter to 1 on the hosts.
 	StrictReversePath bool
-	// DefaultRoute gives the hosts of Flat and Filtered a default route. Those of other shapes always have one.
+	// DefaultRoute gives the hosts of Flat and Filtered a default route. Those of other shapes
+	// always have one.
 	DefaultRoute bool
 }
 
@@ -136,7 +146,8 @@ func (n *Net) createRouter() error {
 	if n.fabric.Shape == IPv6 {
 		family, forwarding = "::/0", "ipv6/conf/all/forwarding"
 	}
-	// The route to a host disappears with its link. Without the black hole, the router would report each power loss with ICMP.
+	// The route to a host disappears with its link. Without the black hole, the router would report
+	// each power loss with ICMP.
 	err := errors.Join(enableSysctl(n.fabricNS, forwarding), runIP(n.fabricNS, "link set lo up", "route add blackhole "+family))
 	if err != nil || n.fabric.Shape != NAT {
 		return err

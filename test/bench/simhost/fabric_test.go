@@ -44,7 +44,8 @@ type datagram struct {
 	size                int
 }
 
-// send repeats a datagram until it arrives, and returns the source that b sees. It returns "" after the timeout.
+// send repeats a datagram until it arrives, and returns the source that b sees. It returns "" after
+// the timeout.
 func (n *network) send(d datagram, timeout time.Duration) string {
 	n.t.Helper()
 	out, in := n.listenUDP("a", d.source), n.listenUDP("b", "")
@@ -128,7 +129,8 @@ func TestOnlyOpenSwitchesPassForeignAddresses(t *testing.T) {
 			n.sh("b", "ip address add "+podOfB+" dev lo nodad; echo 0 | tee /proc/sys/net/ipv4/conf/*/rp_filter")
 			expect := func(addressOfB string, open bool) {
 				t.Helper()
-				// Behind a router, b is no neighbour. The kernel then refuses the route, and the default route applies.
+				// Behind a router, b is no neighbour. The kernel then refuses the route, and the
+				// default route applies.
 				n.sh("a", "ip route replace "+podOfB+" via "+addressOfB+" || true")
 				n.expectArrival(true, datagram{destination: addressOfB})
 				n.expectArrival(open, datagram{source: podOfA, destination: addressOfB})
@@ -218,7 +220,8 @@ func TestDelayChangesAtRunTime(t *testing.T) {
 func TestCableLosesConfiguredShare(t *testing.T) {
 	n := newPair(t, simhost.Fabric{Shape: simhost.Routed, Delays: true})
 	n.SetDelay("a", simhost.Delay{Loss: 0.5})
-	// All datagrams fit in the socket's buffer. The bounds are seven standard deviations from the mean.
+	// All datagrams fit in the socket's buffer. The bounds are seven standard deviations from the
+	// mean.
 	if got := n.datagrams("a", "b", 200); got < 50 || got > 150 {
 		t.Errorf("%d of 200 datagrams arrive, want about 100", got)
 	}

@@ -18,7 +18,8 @@ const (
 	UDP Protocol = unix.IPPROTO_UDP
 )
 
-// Rule drops the IP packets that match all its fields. A field with the zero value matches every packet.
+// Rule drops the IP packets that match all its fields. A field with the zero value matches every
+// packet.
 type Rule struct {
 	// From and To are names of hosts. They include the traffic of the hosts' pods.
 	From, To string
@@ -31,8 +32,9 @@ type Rule struct {
 	Allow bool
 }
 
-// SetFirewall atomically replaces the rules of the fabric's firewall. The first matching rule decides, and a packet that matches none
-// passes. The firewall is stateless, and no host can see it. Heal does not change it. Of a mesh, it sees only the encrypted packets.
+// SetFirewall atomically replaces the rules of the fabric's firewall. The first matching rule
+// decides, and a packet that matches none passes. The firewall is stateless, and no host can see
+// it. Heal does not change it. Of a mesh, it sees only the encrypted packets.
 func (n *Net) SetFirewall(rules ...Rule) error {
 	for _, r := range rules {
 		hasPort := r.Port != 0 || r.SourcePort != 0

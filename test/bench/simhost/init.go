@@ -10,12 +10,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// initReady is the output of an init process that has started successfully. Any other output is an error message.
+// initReady is the output of an init process that has started successfully. Any other output is an
+// error message.
 const initReady = "ready"
 
-// Init implements PID 1 of a simulated host and returns the exit status. It sets the host up, and then reaps orphans until stdin
-// is closed. This happens at the latest when the process that created the host exits. When PID 1 exits, the kernel kills the
-// host's other processes.
+// Init implements PID 1 of a simulated host and returns the exit status. It sets the host up, and
+// then reaps orphans until stdin is closed. This happens at the latest when the process that
+// created the host exits. When PID 1 exits, the kernel kills the host's other processes.
 func Init(hostname string) (status int) {
 	if err := setUp(hostname); err != nil {
 		fmt.Print(err)
@@ -44,7 +45,8 @@ func Init(hostname string) (status int) {
 	}
 }
 
-// setUp gives the host a separate hostname, product UUID, boot ID, /proc and cgroup mounts, and an empty /run.
+// setUp gives the host a separate hostname, product UUID, boot ID, /proc and cgroup mounts, and an
+// empty /run.
 func setUp(hostname string) error {
 	for _, m := range []struct {
 		source, target, kind string

@@ -18,7 +18,8 @@ func (n *Net) meshAddress(h *host) netip.Addr {
 	return ipv4(10, 100, 0, h.number)
 }
 
-// joinMesh starts WireGuard on a host that has just booted. It runs in user space, because not every kernel has it.
+// joinMesh starts WireGuard on a host that has just booted. It runs in user space, because not
+// every kernel has it.
 func (n *Net) joinMesh(h *host) error {
 	script := []string{"wireguard-go wg0"}
 	encode := base64.StdEncoding.EncodeToString

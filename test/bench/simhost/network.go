@@ -56,7 +56,8 @@ func (n *Net) addBridge(name string) error {
 	return n.links.LinkAdd(&netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: name, HardwareAddr: gatewayMAC, Flags: net.FlagUp}})
 }
 
-// plug connects a newly booted host to the fabric, with the same addresses and link state as before.
+// plug connects a newly booted host to the fabric, with the same addresses and link state as
+// before.
 func (n *Net) plug(h *host) error {
 	if err := n.addLink(h); err != nil {
 		return fmt.Errorf("add eth0: %w", err)
@@ -67,7 +68,8 @@ func (n *Net) plug(h *host) error {
 		}
 	}
 	if n.fabric.StrictReversePath {
-		// The kernel uses the larger of the values for all devices and for one, and a device may have inherited the value 2.
+		// The kernel uses the larger of the values for all devices and for one, and a device may
+		// have inherited the value 2.
 		for _, device := range []string{"all", "default", "eth0"} {
 			if err := enableSysctl(h.net, "ipv4/conf/"+device+"/rp_filter"); err != nil {
 				return err
@@ -163,8 +165,8 @@ func inet(p netip.Prefix) *netlink.Addr {
 	return addr
 }
 
-// SetAddress changes a host's IP address, like a new DHCP lease. The address must be an unused one in 10.80.0.0/24. It fails
-// on the shapes that give each host a subnet of its own.
+// SetAddress changes a host's IP address, like a new DHCP lease. The address must be an unused one
+// in 10.80.0.0/24. It fails on the shapes that give each host a subnet of its own.
 func (n *Net) SetAddress(name, to string) error {
 	addr, err := netip.ParseAddr(to)
 	if err != nil || !network.Contains(addr) {
@@ -199,8 +201,8 @@ func (n *Net) SetAddress(name, to string) error {
 	})
 }
 
-// updateNeighbour updates the ARP table of h after another host has changed its address. The last argument is that host's
-// previous address.
+// updateNeighbour updates the ARP table of h after another host has changed its address. The last
+// argument is that host's previous address.
 func (h *host) updateNeighbour(other *host, was netip.Addr) error {
 	return h.inside(func(in *netlink.Handle, eth0 netlink.Link) error {
 		old := neighbour(eth0, other)
@@ -209,8 +211,9 @@ func (h *host) updateNeighbour(other *host, was netip.Addr) error {
 	})
 }
 
-// neighbour returns a permanent ARP entry for another host. The kernel allows only about 1,000 dynamic entries across all
-// namespaces. Each host needs an entry for every other host, so dynamic entries would support only about 30 hosts.
+// neighbour returns a permanent ARP entry for another host. The kernel allows only about 1,000
+// dynamic entries across all namespaces. Each host needs an entry for every other host, so dynamic
+// entries would support only about 30 hosts.
 func neighbour(eth0 netlink.Link, other *host) *netlink.Neigh {
 	return &netlink.Neigh{
 		LinkIndex: eth0.Attrs().Index, Family: unix.AF_INET, State: unix.NUD_PERMANENT, IP: other.addr.Addr().AsSlice(), HardwareAddr: other.mac,
@@ -259,8 +262,8 @@ func (n *Net) syncPort(h *host) error {
 	return errors.Join(n.waitForCarrier(h), n.routeToHost(h))
 }
 
-// waitForCarrier waits until both ends of a host's link are operational. Packets sent before then would be lost. It returns
-// immediately if either end is administratively down.
+// waitForCarrier waits until both ends of a host's link are operational. Packets sent before then
+// would be lost. It returns immediately if either end is administratively down.
 func (n *Net) waitForCarrier(h *host) error {
 	if h.cable != nil {
 		return nil // an open tap device always has a carrier
@@ -291,7 +294,8 @@ func (n *Net) waitForCarrier(h *host) error {
 	}
 }
 
-// LinkDown sets eth0 down inside a host, so the kernel deletes all routes through it. LinkUp restores only those of the fabric.
+// LinkDown sets eth0 down inside a host, so the kernel deletes all routes through it. LinkUp
+// restores only those of the fabric.
 func (n *Net) LinkDown(name string) error {
 	return n.withEth0(name, "take down", (*netlink.Handle).LinkSetDown)
 }
@@ -305,8 +309,8 @@ func (n *Net) LinkUp(name string) error {
 	})
 }
 
-// withEth0 applies an operation to a host's eth0 while holding n.mu. It then waits until the link is operational. The second
-// argument describes the operation in error messages.
+// withEth0 applies an operation to a host's eth0 while holding n.mu. It then waits until the link
+// is operational. The second argument describes the operation in error messages.
 func (n *Net) withEth0(name, what string, do func(*netlink.Handle, netlink.Link) error) error {
 	h := n.host(name)
 	n.mu.Lock()
@@ -320,7 +324,8 @@ func (n *Net) withEth0(name, what string, do func(*netlink.Handle, netlink.Link)
 	return nil
 }
 
-// inside calls the callback with a netlink handle in the host's network namespace and with the host's eth0.
+// inside calls the callback with a netlink handle in the host's network namespace and with the
+// host's eth0.
 func (h *host) inside(do func(*netlink.Handle, netlink.Link) error) error {
 	if h.init == nil {
 		return errors.New("the host is powered off")
@@ -337,7 +342,8 @@ func (h *host) inside(do func(*netlink.Handle, netlink.Link) error) error {
 	return do(in, eth0)
 }
 
-// Drop randomly drops the given fraction (0 to 1) of the packets to and from a host. It replaces the fraction set by an earlier call.
+// Drop randomly drops the given fraction (0 to 1) of the packets to and from a host. It replaces
+// the fraction set by an earlier call.
 func (n *Net) Drop(name string, share float64) error {
 	if share < 0 || share > 1 {
 		return fmt.Errorf("drop %v of the packets of %s: want 0 to 1", share, name)
@@ -352,15 +358,17 @@ func (n *Net) Drop(name string, share float64) error {
 }
 
 const (
-	// paceBurst is the number of bytes that a paced link delivers at once. It has room for only one full packet.
+	// paceBurst is the number of bytes that a paced link delivers at once. It has room for only one
+	// full packet.
 	paceBurst = 1600
-	// paceQueue limits the bytes that wait for a paced link. It is large, so that the link delays packets and does not drop them.
+	// paceQueue limits the bytes that wait for a paced link. It is large, so that the link delays
+	// packets and does not drop them.
 	paceQueue = 4 << 20
 )
 
-// Pace delivers the packets to a running host one by one, at the given rate, until the host is powered off. Without it, a host gets
-// up to 64 KiB at once, which hides the cost of waking up for each packet. The link has no round-trip time, and the opposite
-// direction has no limit.
+// Pace delivers the packets to a running host one by one, at the given rate, until the host is
+// powered off. Without it, a host gets up to 64 KiB at once, which hides the cost of waking up for
+// each packet. The link has no round-trip time, and the opposite direction has no limit.
 func (n *Net) Pace(name string, bitsPerSecond uint64) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -378,8 +386,8 @@ func (n *Net) Pace(name string, bitsPerSecond uint64) error {
 	return nil
 }
 
-// CutOneWay drops all IP packets from one host to another, regardless of their source address. The opposite direction and ARP
-// keep working.
+// CutOneWay drops all IP packets from one host to another, regardless of their source address. The
+// opposite direction and ARP keep working.
 func (n *Net) CutOneWay(from, to string) error {
 	n.host(from)
 	n.host(to)
@@ -452,7 +460,8 @@ func foreignSource(own netip.Addr) []expr.Any { return foreignAddress(own, 12, 8
 
 func foreignDestination(own netip.Addr) []expr.Any { return foreignAddress(own, 16, 24) }
 
-// foreignAddress matches the packets of own's IP version that have another address at the given offset of their header.
+// foreignAddress matches the packets of own's IP version that have another address at the given
+// offset of their header.
 func foreignAddress(own netip.Addr, offsetIPv4, offsetIPv6 uint32) []expr.Any {
 	protocol, offset := uint16(unix.ETH_P_IP), offsetIPv4
 	if own.Is6() {

@@ -1,10 +1,13 @@
-// Package simhost simulates machines for tests and load tests. A host is a set of Linux namespaces, connected to the other hosts by
-// a model of a network (fabric.go). Callers can run any program in a host (enter.go), power it off (simhost.go), cut its link or drop
-// its packets (network.go), delay them (cable.go), and block single ports (firewall.go). Hosts share the real machine's clock and file
-// system, except for /run, /proc and parts of /sys. Go tests should use package simhosttest.
+// Package simhost simulates machines for tests and load tests. A host is a set of Linux namespaces,
+// connected to the other hosts by a model of a network (fabric.go). Callers can run any program in
+// a host (enter.go), power it off (simhost.go), cut its link or drop its packets (network.go),
+// delay them (cable.go), and block single ports (firewall.go). Hosts share the real machine's clock
+// and file system, except for /run, /proc and parts of /sys. Go tests should use package
+// simhosttest.
 //
-// Hosts disappear even if the creating process is killed. Each host's init process then exits, and the kernel removes its
-// processes, mounts and links. Only cgroups remain, until the next call of Sweep.
+// Hosts disappear even if the creating process is killed. Each host's init process then exits, and
+// the kernel removes its processes, mounts and links. Only cgroups remain, until the next call of
+// Sweep.
 //
 // The package requires root.
 package simhost
@@ -28,7 +31,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// MaxHosts is the maximum number of hosts in a Net. The hosts and their gateway share one /24 subnet.
+// MaxHosts is the maximum number of hosts in a Net. The hosts and their gateway share one /24
+// subnet.
 const MaxHosts = 253
 
 // network is the subnet of the simulated hosts, unless each has its own.
@@ -37,8 +41,8 @@ var network = netip.MustParsePrefix("10.80.0.0/24")
 // exitTimeout limits the wait for a host's processes to exit.
 const exitTimeout = 10 * time.Second
 
-// Net is a set of simulated hosts, connected by a Fabric. It is safe for concurrent use. Its methods panic if a host name
-// is unknown.
+// Net is a set of simulated hosts, connected by a Fabric. It is safe for concurrent use. Its
+// methods panic if a host name is unknown.
 type Net struct {
 	// initArgv is the command of a host's init process. The host name is appended to it.
 	initArgv []string
@@ -64,7 +68,8 @@ type host struct {
 	// addr and mac are the addresses of eth0. SetAddress changes only addr.
 	addr netip.Prefix
 	mac  net.HardwareAddr
-	// port is the name of the fabric's end of eth0. It has the same length for all hosts, so that rules can use it as a prefix.
+	// port is the name of the fabric's end of eth0. It has the same length for all hosts, so that
+	// rules can use it as a prefix.
 	port string
 	// cut is true after Net.Cut has disconnected the host.
 	cut bool
@@ -73,8 +78,8 @@ type host struct {
 	// delay is never nil. See Net.SetDelay.
 	delay atomic.Pointer[Delay]
 
-	// init is the host's init process, or nil while the host is powered off. The process exits when its stdin is closed. Each
-	// boot sets this field and all fields below it.
+	// init is the host's init process, or nil while the host is powered off. The process exits when
+	// its stdin is closed. Each boot sets this field and all fields below it.
 	init  *exec.Cmd
 	stdin io.Closer
 	ended chan struct{}
@@ -105,10 +110,11 @@ func CheckSupport() error {
 	return nil
 }
 
-// New creates a fabric and the named hosts, which get the numbers 1, 2 and so on. Hosts are powered off until Boot is called. The
-// caller must call Close.
+// New creates a fabric and the named hosts, which get the numbers 1, 2 and so on. Hosts are powered
+// off until Boot is called. The caller must call Close.
 //
-// initArgv is the command of each host's init process. The command receives the host name as an extra argument, and must pass it to Init.
+// initArgv is the command of each host's init process. The command receives the host name as an
+// extra argument, and must pass it to Init.
 func New(initArgv []string, fabric Fabric, names ...string) (*Net, error) {
 	if err := fabric.validate(names); err != nil {
 		return nil, err
@@ -137,7 +143,8 @@ func New(initArgv []string, fabric Fabric, names ...string) (*Net, error) {
 	return n, nil
 }
 
-// Address returns the IP address at which other hosts reach a host: the public one behind NAT, that of the mesh, or else that of eth0.
+// Address returns the IP address at which other hosts reach a host: the public one behind NAT, that
+// of the mesh, or else that of eth0.
 func (n *Net) Address(name string) string {
 	switch {
 	case n.fabric.Shape == NAT:
@@ -149,7 +156,8 @@ func (n *Net) Address(name string) string {
 	}
 }
 
-// PublicAddress returns the public IP address of a host. It works only on the shapes NAT, TwoNICs and TwoNICsOpen.
+// PublicAddress returns the public IP address of a host. It works only on the shapes NAT, TwoNICs
+// and TwoNICsOpen.
 func (n *Net) PublicAddress(name string) string { return n.host(name).publicAddress().String() }
 
 // LocalAddress returns the IP address of a host's eth0.
@@ -166,8 +174,8 @@ func (n *Net) host(name string) *host {
 	panic("no host named " + name)
 }
 
-// Boot powers a host on, unless it is already running. The host gets a new boot ID. It keeps its name, addresses and files, and
-// the faults set by Cut, Drop and CutOneWay.
+// Boot powers a host on, unless it is already running. The host gets a new boot ID. It keeps its
+// name, addresses and files, and the faults set by Cut, Drop and CutOneWay.
 func (n *Net) Boot(name string) error {
 	h := n.host(name)
 	wasOff, err := n.powerOn(h)
@@ -267,8 +275,8 @@ func (h *host) open(pid int) (err error) {
 	return err
 }
 
-// Kill simulates a power failure. It removes the host's link before it kills the processes, so peers receive no TCP resets. It
-// does nothing if the host is already off.
+// Kill simulates a power failure. It removes the host's link before it kills the processes, so
+// peers receive no TCP resets. It does nothing if the host is already off.
 func (n *Net) Kill(name string) error {
 	h := n.host(name)
 	n.mu.Lock()

@@ -58,7 +58,8 @@ func eventually(t testing.TB, within time.Duration, what string, cond func() boo
 	}
 }
 
-// echo starts a server in a host and returns its address. The server responds to each line with the client's address.
+// echo starts a server in a host and returns its address. The server responds to each line with the
+// client's address.
 func (n *network) echo(name string) string {
 	n.t.Helper()
 	var l net.Listener
@@ -264,7 +265,8 @@ func TestFirewallDropsOnlyMatchingPackets(t *testing.T) {
 	}
 }
 
-// datagrams sends the given number of UDP packets from one host to another and returns how many arrive.
+// datagrams sends the given number of UDP packets from one host to another and returns how many
+// arrive.
 func (n *network) datagrams(from, to string, count int) int {
 	n.t.Helper()
 	var in, out net.PacketConn
@@ -417,7 +419,8 @@ func TestSetAddressMovesHostAndFreesOldAddress(t *testing.T) {
 	}
 }
 
-// sleeper starts three sleep processes in a host: a direct child, one detached with setsid, and one in a nested PID namespace.
+// sleeper starts three sleep processes in a host: a direct child, one detached with setsid, and one
+// in a nested PID namespace.
 func (n *network) sleeper(name string) *exec.Cmd {
 	n.t.Helper()
 	cmd := exec.Command("sh", "-c", "(setsid sleep 86400 &) & unshare --pid --fork sleep 86400 & exec sleep 86400")
@@ -604,8 +607,8 @@ func TestNoThreadStaysInHostNamespace(t *testing.T) {
 	})
 }
 
-// The test starts a copy of itself as a subprocess. The subprocess creates hosts, prints the PIDs of their processes, and waits
-// to be killed.
+// The test starts a copy of itself as a subprocess. The subprocess creates hosts, prints the PIDs
+// of their processes, and waits to be killed.
 func TestHostsExitWhenCreatorIsKilled(t *testing.T) {
 	short(t)
 	if os.Getenv("MUSTER_TEST_VICTIM") != "" {
@@ -614,7 +617,8 @@ func TestHostsExitWhenCreatorIsKilled(t *testing.T) {
 	if os.Geteuid() != 0 {
 		testenv.Unprivileged(t, "simulated hosts require root")
 	}
-	// The test kills a child process. Become a subreaper, so that the test can reap the orphans without depending on init.
+	// The test kills a child process. Become a subreaper, so that the test can reap the orphans
+	// without depending on init.
 	if err := unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0); err != nil {
 		t.Fatal(err)
 	}

@@ -154,8 +154,10 @@ func readDifferences() (listed []difference) {
 	return listed
 }
 
-// covers reports whether the difference explains a verdict. Each part of its pattern must match a part of the case's name.
-// A converted module must keep its verdict, so only a pattern that begins with "convert/" can cover it.
+// covers reports whether the difference explains a verdict. Each part of its pattern must match a
+// part of the case's name.
+// A converted module must keep its verdict, so only a pattern that begins with "convert/" can cover
+// it.
 func (d difference) covers(name, verdict, reference string) bool {
 	if strings.HasPrefix(name, "convert/") != strings.HasPrefix(d.pattern, "convert/") {
 		return false

@@ -89,8 +89,8 @@ func echo(out http.ResponseWriter, r *http.Request) {
 	fmt.Fprintf(out, "%s host=%s sni=%s body=%s %v", r.Method, r.Host, r.TLS.ServerName, body, r.Header)
 }
 
-// issueToken is a token server for the secret "secret". The token repeats the scope and the audience. At /body-only, the server ignores the
-// header Authorization.
+// issueToken is a token server for the secret "secret". The token repeats the scope and the
+// audience. At /body-only, the server ignores the header Authorization.
 func issueToken(out http.ResponseWriter, r *http.Request) {
 	_, secret, _ := r.BasicAuth()
 	if r.URL.Path == "/body-only" {

@@ -10,8 +10,9 @@ import (
 	"github.com/miekg/dns"
 )
 
-// The cases in this file compare the address that muster probes with the address that glibc's "getent ahosts" prints. Each source of
-// addresses gives another address, and the verdict of a case is the name of that source. Without an address, it is Down or Unknown.
+// The cases in this file compare the address that muster probes with the address that glibc's
+// "getent ahosts" prints. Each source of addresses gives another address, and the verdict of a case
+// is the name of that source. Without an address, it is Down or Unknown.
 
 // sources has the address that each source gives.
 var sources = map[string]string{
@@ -19,10 +20,12 @@ var sources = map[string]string{
 	"first-ipv6": "2001:db8:1::1", "second-ipv6": "2001:db8:1::2",
 }
 
-// The name servers of these cases. The last two answer like the first one, but one is always slow, and the other drops EDNS.
+// The name servers of these cases. The last two answer like the first one, but one is always slow,
+// and the other drops EDNS.
 const firstServer, secondServer, distantServer, oldRouter = "127.0.1.11", "127.0.1.12", "127.0.1.13", "127.0.1.14"
 
-// manners has the ways in which a name server treats a name. The name FIRST.SECOND.pair.test selects one for each of the two servers.
+// manners has the ways in which a name server treats a name. The name FIRST.SECOND.pair.test
+// selects one for each of the two servers.
 var manners = map[string]delivery{
 	"answers":        deliver,
 	"takes-400ms":    after(400 * time.Millisecond),
@@ -113,7 +116,8 @@ func (w *world) addGetentCases() {
 	w.addSwitchCases()
 }
 
-// addMannerCases crosses the manners of two servers with each other, with the options of resolv.conf and with search domains.
+// addMannerCases crosses the manners of two servers with each other, with the options of
+// resolv.conf and with search domains.
 func (w *world) addMannerCases() {
 	const pair = "nameserver " + firstServer + "\nnameserver " + secondServer + "\n"
 	w.write("pair.conf", pair)
@@ -156,7 +160,8 @@ func (w *world) addServerCases() {
 	}
 }
 
-// addSwitchCases crosses lines of nsswitch.conf with names. glibc skips the modules that the machine lacks.
+// addSwitchCases crosses lines of nsswitch.conf with names. glibc skips the modules that the
+// machine lacks.
 func (w *world) addSwitchCases() {
 	for resolver, modules := range map[string]string{
 		"nss-dns-files":  "dns files",
@@ -186,7 +191,8 @@ func (c *testCase) comparesAddress() bool { return strings.HasPrefix(c.name, "ge
 
 const coordinatorName = "coordinator.test"
 
-// joinFlag returns the flag with which the outpost of a resolver joins. Behind the old router, it must also resolve the coordinator's name.
+// joinFlag returns the flag with which the outpost of a resolver joins. Behind the old router, it
+// must also resolve the coordinator's name.
 func joinFlag(resolver string) string {
 	if resolver == "old-router" {
 		return "--join=" + coordinatorName + ":7700"
@@ -214,7 +220,8 @@ func sourceOf(address string) string {
 	return ""
 }
 
-// probeWithResolver probes a case that has its own resolv.conf. A silent name server may cost one errored attempt, so it repeats that.
+// probeWithResolver probes a case that has its own resolv.conf. A silent name server may cost one
+// errored attempt, so it repeats that.
 func (m *cluster) probeWithResolver(c *testCase) result {
 	r, address := m.attempt(m.checks[c.id()], c.resolver)
 	if r.verdict == unknown && address == "" {

@@ -59,7 +59,8 @@ func hash(name string) uint64 {
 	return binary.BigEndian.Uint64(sum[:])
 }
 
-// addHTTPCases adds each trait alone, and pairs of traits. A pair's name decides whether it is used, so a new trait changes no other case.
+// addHTTPCases adds each trait alone, and pairs of traits. A pair's name decides whether it is
+// used, so a new trait changes no other case.
 func (w *world) addHTTPCases() {
 	ofBody := []dimension{transports, framings, encodings, charsets, sizes}
 	all := append(slices.Clone(ofBody), heads, redirects)
@@ -215,8 +216,8 @@ func withLength(c net.Conn, head func(...string) string, body string) {
 	send(c, head(fmt.Sprint("Content-Length: ", len(body)))+body)
 }
 
-// framed fills a template for the header's lines and one for the body, and then calls the functions. {n} and {x} are the body's length
-// in decimal and hexadecimal.
+// framed fills a template for the header's lines and one for the body, and then calls the
+// functions. {n} and {x} are the body's length in decimal and hexadecimal.
 func framed(header, template string, then ...func(net.Conn)) trait {
 	return func(s *site) {
 		s.frame = func(c net.Conn, head func(...string) string, body string) {
@@ -244,8 +245,8 @@ func inPieces(pause time.Duration) trait {
 	}
 }
 
-// stayOpen outlasts the client. If a TLS server closes as soon as blackbox_exporter 0.29.1 gives up, the exporter sometimes sees
-// a complete body.
+// stayOpen outlasts the client. If a TLS server closes as soon as blackbox_exporter 0.29.1 gives
+// up, the exporter sometimes sees a complete body.
 func stayOpen(c net.Conn) {
 	awaitClose(c)
 	time.Sleep(time.Second)
@@ -440,7 +441,8 @@ var heads = dimension{
 
 // Redirects and cookies
 
-// moved responds to the path / with a status and headers. The next request must satisfy a condition.
+// moved responds to the path / with a status and headers. The next request must satisfy a
+// condition.
 func moved(response string, accepts func(*http.Request) bool) trait {
 	return func(s *site) {
 		s.route = func(r *http.Request) string {

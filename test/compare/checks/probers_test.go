@@ -38,7 +38,8 @@ func upIf(passes bool) string {
 	return down
 }
 
-// probeAll probes a few cases at a time. A slow case is probably waiting for its timeout, so it gives its turn to the next one.
+// probeAll probes a few cases at a time. A slow case is probably waiting for its timeout, so it
+// gives its turn to the next one.
 func probeAll(cases []*testCase, probe func(*testCase) result) map[string]result {
 	results := map[string]result{}
 	turns := make(chan struct{}, 16)

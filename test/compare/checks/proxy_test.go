@@ -73,7 +73,8 @@ pinger_enable off
 // proxyPorts has the ports of the targets. They are the same for all hosts.
 type proxyPorts struct{ plain, secure string }
 
-// proxiedTargets has the targets behind a proxy, as a host and a path. {port} is the port of the scheme.
+// proxiedTargets has the targets behind a proxy, as a host and a path. {port} is the port of the
+// scheme.
 var proxiedTargets = map[string]string{
 	"healthy":              host + ":{port}/",
 	"address":              live4 + ":{port}/",
@@ -93,10 +94,12 @@ var proxiedTargets = map[string]string{
 	"redirect-to-closed":   host + ":{port}/to/closed4-closed6/",
 }
 
-// errorCodes has the statuses of both the proxies and the targets. The cases "errors-valid" accept them, and 200.
+// errorCodes has the statuses of both the proxies and the targets. The cases "errors-valid" accept
+// them, and 200.
 var errorCodes = []int{401, 403, 407, 500, 502, 503}
 
-// respondBehindProxy serves proxiedTargets. It accepts an upgrade to WebSocket where it would respond with 200.
+// respondBehindProxy serves proxiedTargets. It accepts an upgrade to WebSocket where it would
+// respond with 200.
 func respondBehindProxy(out http.ResponseWriter, r *http.Request) {
 	if rest, isRedirect := strings.CutPrefix(r.URL.Path, "/to/"); isRedirect {
 		label, path, _ := strings.Cut(rest, "/")
@@ -168,8 +171,9 @@ func (w *world) addProxyCases() {
 	w.fillCache("http://" + host + ":" + ports.plain + "/cached")
 }
 
-// addProxiedTarget adds the cases for one target behind one proxy. With http://, the proxy's response can be taken for the target's,
-// so the two main proxies get all of these cases. For most others, a case's name decides whether it is used.
+// addProxiedTarget adds the cases for one target behind one proxy. With http://, the proxy's
+// response can be taken for the target's, so the two main proxies get all of these cases. For most
+// others, a case's name decides whether it is used.
 func (w *world) addProxiedTarget(proxy, target string, ports proxyPorts) {
 	for _, variant := range []string{"http/default", "http/errors-valid", "https/default", "https/errors-valid", "ws/default", "wss/default"} {
 		scheme, codes, _ := strings.Cut(variant, "/")
@@ -193,7 +197,8 @@ func (w *world) addProxiedTarget(proxy, target string, ports proxyPorts) {
 		c.client = append(c.client, "--proxy", w.proxies[proxy].String())
 		c.module["http"] = object{"proxy_url": w.proxies[proxy].String(), "skip_resolve_phase_with_proxy": true}
 		if isWebSocket {
-			// The exporter's prober for WebSocket uses no proxy, so the exporter gets the same URL with HTTP.
+			// The exporter's prober for WebSocket uses no proxy, so the exporter gets the same URL
+			// with HTTP.
 			c.target = strings.Replace(c.target, "ws", "http", 1)
 			c.accepts = func(output string) bool { return strings.HasSuffix(output, "101") }
 		}

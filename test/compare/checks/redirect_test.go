@@ -11,14 +11,16 @@ import (
 	"strings"
 )
 
-// The cases of this file cross a route of redirects with a setting of the request. The last server of a route responds with 200 if
-// the setting has reached it, and otherwise with 400. So Up means that the setting has followed the redirects.
+// The cases of this file cross a route of redirects with a setting of the request. The last server
+// of a route responds with 200 if the setting has reached it, and otherwise with 400. So Up means
+// that the setting has followed the redirects.
 
 const shop, login = "shop.example.test", "login.example.test"
 
 var redirectStatuses = []int{301, 302, 303, 307, 308}
 
-// A route lists the origins that a client visits, beginning with the target. The keys of redirector.origins name them.
+// A route lists the origins that a client visits, beginning with the target. The keys of
+// redirector.origins name them.
 var (
 	headerRoutes = map[string]string{
 		"to-path": "plain relative", "to-itself": "plain plain", "to-host": "plain other-plain", "to-subdomain": "plain subdomain",
@@ -41,13 +43,15 @@ var (
 	}
 )
 
-// requestSetting is a setting in the language of each prober. arrived reports whether a request has it.
+// requestSetting is a setting in the language of each prober. arrived reports whether a request has
+// it.
 type requestSetting struct {
 	apply   func(*testCase)
 	arrived func(*http.Request) bool
 }
 
-// redirector is the handler of all servers. A path is /SETTING/STATUS, followed by the origins that the client must still visit.
+// redirector is the handler of all servers. A path is /SETTING/STATUS, followed by the origins that
+// the client must still visit.
 type redirector struct {
 	origins  map[string]string
 	settings map[string]requestSetting
@@ -173,7 +177,8 @@ var headerSettings = map[string]requestSetting{
 	},
 }
 
-// sendBody uses curl's --follow. With --location, curl would never change a method that --request has set.
+// sendBody uses curl's --follow. With --location, curl would never change a method that --request
+// has set.
 func (c *testCase) sendBody(method string) {
 	c.sendHeader("Content-Type", "text/plain")
 	for _, o := range []object{c.check, c.module} {

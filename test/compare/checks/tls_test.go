@@ -29,7 +29,8 @@ func inDays(n int) time.Time { return time.Now().AddDate(0, 0, n) }
 
 func newKey(curve elliptic.Curve) crypto.Signer { return must(ecdsa.GenerateKey(curve, rand.Reader)) }
 
-// issue signs a certificate that is valid unless an edit changes it. Without a CA, it is self-signed.
+// issue signs a certificate that is valid unless an edit changes it. Without a CA, it is
+// self-signed.
 func issue(ca *identity, edits ...edit) *identity {
 	return issueFor(newKey(elliptic.P256()), ca, edits...)
 }
@@ -244,7 +245,8 @@ func (w *world) addClientCertificateCases() {
 	}
 }
 
-// addOpenSSLCases adds the servers that crypto/tls can't be. Each has a self-signed certificate, like the devices that it stands for.
+// addOpenSSLCases adds the servers that crypto/tls can't be. Each has a self-signed certificate,
+// like the devices that it stands for.
 func (w *world) addOpenSSLCases() {
 	for name, s := range map[string]struct{ certificate, server, path string }{
 		"renegotiation":      {"", "-tls1_2", "/reneg"},

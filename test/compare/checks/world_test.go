@@ -14,7 +14,8 @@ import (
 	"time"
 )
 
-// The addresses of the private network. Servers listen on the live ones. The closed ones refuse connections, and respond to pings.
+// The addresses of the private network. Servers listen on the live ones. The closed ones refuse
+// connections, and respond to pings.
 const (
 	live4, closed4, silent4 = "192.0.2.1", "192.0.2.2", "192.0.2.9"
 	live6, closed6, silent6 = "2001:db8::1", "2001:db8::2", "2001:db8::9"
@@ -23,7 +24,8 @@ const (
 	host = "www.example.test"
 )
 
-// setup builds the network. Without ARP, packets for the other addresses of the link are lost without an error.
+// setup builds the network. Without ARP, packets for the other addresses of the link are lost
+// without an error.
 const setup = `
 mount -t proc proc /proc
 ip link set lo up
@@ -72,20 +74,22 @@ type object = map[string]any
 type testCase struct {
 	// name is the area and the traits, joined by slashes.
 	name string
-	// resolver names the files NAME.conf and, if it exists, NAME.nsswitch, or is a key of proxySetups. It is empty for a name server that
-	// works.
+	// resolver names the files NAME.conf and, if it exists, NAME.nsswitch, or is a key of
+	// proxySetups. It is empty for a name server that works.
 	resolver string
 	// check is the spec of muster's check. If it is nil, "muster convert" translates the module.
 	check object
 	// module and target are for blackbox_exporter.
 	module object
 	target string
-	// client is the command line of curl or dig, if any. accepts judges its output after the exit status 0.
+	// client is the command line of curl or dig, if any. accepts judges its output after the exit
+	// status 0.
 	client  []string
 	accepts func(output string) bool
 }
 
-// world has the servers and their cases. The servers keep no state, so a case can be probed any number of times.
+// world has the servers and their cases. The servers keep no state, so a case can be probed any
+// number of times.
 type world struct {
 	*testing.T
 	dir   string

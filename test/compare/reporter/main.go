@@ -1,4 +1,5 @@
-// Reporter runs in the containers of test/compare. It prints what a process can see and do, as lines of the form "key: value".
+// Reporter runs in the containers of test/compare. It prints what a process can see and do, as
+// lines of the form "key: value".
 //
 // Its arguments are steps, which it runs in order:
 //
@@ -15,7 +16,8 @@
 //	sleep       wait for ever
 //	exit=CODE   exit
 //
-// Probes and hooks have no log. So they write a report to /dev/shm, and the container's command prints it.
+// Probes and hooks have no log. So they write a report to /dev/shm, and the container's command
+// prints it.
 package main
 
 import (

@@ -17,7 +17,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// view reports only facts that the container runtime decides. It leaves out what depends on the kernel's version or configuration.
+// view reports only facts that the container runtime decides. It leaves out what depends on the
+// kernel's version or configuration.
 func view() {
 	viewProcess()
 	viewRights()

@@ -1,4 +1,5 @@
-// Package uplot embeds an unmodified copy of the plotting library uPlot 1.6.32 from npm (https://github.com/leeoniya/uPlot, MIT).
+// Package uplot embeds an unmodified copy of the plotting library uPlot 1.6.32 from npm
+// (https://github.com/leeoniya/uPlot, MIT).
 // muster's web UI and the HTML reports of load tests use it.
 package uplot
 

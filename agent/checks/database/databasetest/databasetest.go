@@ -1,5 +1,6 @@
-// Package databasetest starts real database servers for tests. A server listens on a free port of 127.0.0.1, has its files in a temporary
-// directory, and ends with the test. If the test runs as root, the server runs as the user nobody.
+// Package databasetest starts real database servers for tests. A server listens on a free port of
+// 127.0.0.1, has its files in a temporary directory, and ends with the test. If the test runs as
+// root, the server runs as the user nobody.
 package databasetest
 
 import (
@@ -16,8 +17,10 @@ import (
 	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
-// Each server has the account User with Password. Each SQL server has Database, with the table "orders (id int)" and one row with the id 7.
-// User may read and write that table. The password has characters that need escapes in URLs, connection strings and shells.
+// Each server has the account User with Password. Each SQL server has Database, with the table
+// "orders (id int)" and one row with the id 7.
+// User may read and write that table. The password has characters that need escapes in URLs,
+// connection strings and shells.
 const (
 	User     = "monitor"
 	Password = `p@ss: /+=&ä$x`
@@ -40,7 +43,8 @@ type Server struct {
 	t *testing.T
 	// owner is the user of the server, or nil for the test's own user.
 	owner *syscall.Credential
-	// server is the server's command line. It writes readyLine to its log when it accepts connections. stopSignal ends it at once.
+	// server is the server's command line. It writes readyLine to its log when it accepts
+	// connections. stopSignal ends it at once.
 	server     []string
 	readyLine  string
 	stopSignal syscall.Signal
@@ -64,7 +68,8 @@ func newServer(t *testing.T, files Files) *Server {
 		s.Stop()
 		os.RemoveAll(dir)
 	})
-	// The root of a user namespace can't give a directory away, so try it. The user nobody can, but it may not set its credentials.
+	// The root of a user namespace can't give a directory away, so try it. The user nobody can, but
+	// it may not set its credentials.
 	if os.Geteuid() == 0 && os.Chown(dir, nobody, nobody) == nil {
 		s.owner = &syscall.Credential{Uid: nobody, Gid: nobody}
 	}
@@ -113,13 +118,15 @@ func (s *Server) run(words ...string) string {
 	return strings.TrimSpace(string(out))
 }
 
-// Admin runs SQL or a command of Redis as the administrator, and returns the output. For Redis, each word is an argument.
+// Admin runs SQL or a command of Redis as the administrator, and returns the output. For Redis,
+// each word is an argument.
 func (s *Server) Admin(words ...string) string {
 	s.t.Helper()
 	return s.run(append(s.client, words...)...)
 }
 
-// Start starts the stopped server with a new log and more arguments. It does not wait for the server.
+// Start starts the stopped server with a new log and more arguments. It does not wait for the
+// server.
 func (s *Server) Start(arguments ...string) {
 	s.t.Helper()
 	log, err := os.Create(filepath.Join(s.Dir, "log"))
@@ -180,8 +187,9 @@ func (s *Server) AwaitLog(text string) {
 
 const createOrders = "CREATE TABLE orders (id int); INSERT INTO orders VALUES (7);"
 
-// Postgres starts PostgreSQL with more arguments, such as "--ssl=on". Its data is in the subdirectory "data". The file "hba", if there is
-// one, has rules for TCP connections. By default, they need SCRAM.
+// Postgres starts PostgreSQL with more arguments, such as "--ssl=on". Its data is in the
+// subdirectory "data". The file "hba", if there is one, has rules for TCP connections. By default,
+// they need SCRAM.
 func Postgres(t *testing.T, files Files, arguments ...string) *Server {
 	t.Helper()
 	s := newServer(t, files)
@@ -204,7 +212,8 @@ func Postgres(t *testing.T, files Files, arguments ...string) *Server {
 	return s
 }
 
-// PgBouncer starts PgBouncer in front of Database of a PostgreSQL server. settings has more lines for the section [pgbouncer].
+// PgBouncer starts PgBouncer in front of Database of a PostgreSQL server. settings has more lines
+// for the section [pgbouncer].
 func PgBouncer(t *testing.T, backend *Server, settings ...string) *Server {
 	t.Helper()
 	s := newServer(t, Files{"users": fmt.Sprintf("%q %q\n", User, Password)})
@@ -221,7 +230,8 @@ func PgBouncer(t *testing.T, backend *Server, settings ...string) *Server {
 func MariaDB(t *testing.T, files Files, arguments ...string) *Server {
 	t.Helper()
 	s := newServer(t, files)
-	// At its start, MariaDB 10.11 deletes all temporary tables in its tmpdir, also those of other servers. So each server gets its own.
+	// At its start, MariaDB 10.11 deletes all temporary tables in its tmpdir, also those of other
+	// servers. So each server gets its own.
 	options := []string{
 		"--no-defaults", "--datadir=" + s.Dir + "/data", "--tmpdir=" + s.Dir, "--innodb-log-file-size=4M", "--innodb-buffer-pool-size=8M",
 	}
@@ -246,7 +256,8 @@ func MySQL(t *testing.T, files Files, arguments ...string) *Server {
 func (s *Server) startMySQL(arguments []string) *Server {
 	s.t.Helper()
 	socket := "--socket=" + s.Dir + "/socket"
-	// Tests fill the server with connections that never log in. By default, the server closes those after 10 seconds.
+	// Tests fill the server with connections that never log in. By default, the server closes those
+	// after 10 seconds.
 	s.server = append(append(s.server, "--bind-address=127.0.0.1", "--port="+s.Port, socket, "--connect-timeout=600"), arguments...)
 	s.readyLine = "ready for connections"
 	s.client = []string{"mariadb", "--no-defaults", "--default-character-set=utf8mb4", "-Ns", "-uroot", socket, "-e"}
@@ -256,7 +267,8 @@ func (s *Server) startMySQL(arguments []string) *Server {
 	return s
 }
 
-// Redis starts Redis with more arguments. Password is also that of the default user. User may only run PING and commands that read.
+// Redis starts Redis with more arguments. Password is also that of the default user. User may only
+// run PING and commands that read.
 func Redis(t *testing.T, files Files, arguments ...string) *Server {
 	t.Helper()
 	s := newServer(t, files)

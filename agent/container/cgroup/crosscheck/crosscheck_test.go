@@ -19,7 +19,8 @@ import (
 
 var limits = cgroup.Limits{MilliCPU: 1500, CPURequest: 250, MemoryBytes: 64 << 20, PIDs: 77}
 
-// version1 writes a mountinfo file that omits cgroup v2, and returns its path. This forces package cgroup to use v1 for CPU accounting.
+// version1 writes a mountinfo file that omits cgroup v2, and returns its path. This forces package
+// cgroup to use v1 for CPU accounting.
 func version1(t *testing.T) string {
 	t.Helper()
 	text, err := os.ReadFile("/proc/self/mountinfo")
@@ -142,7 +143,8 @@ func same(t *testing.T, what string, ours, theirs uint64) {
 	}
 }
 
-// This test simulates cgroup v2 with regular files. It compares what muster and containerd's cgroups library read and write.
+// This test simulates cgroup v2 with regular files. It compares what muster and containerd's
+// cgroups library read and write.
 func TestVersion2FilesMatchContainerd(t *testing.T) {
 	// The library that writes the limits refuses regular files, except in its mode for tests.
 	cgroups.TestMode = true
@@ -212,7 +214,8 @@ func TestVersion2FilesMatchContainerd(t *testing.T) {
 		t.Errorf("the OOM file has %q, %v; want %q", events, err, want)
 	}
 
-	// Apply the same limits with containerd's cgroup library. It must write the same values to the cgroup files as muster did.
+	// Apply the same limits with containerd's cgroup library. It must write the same values to the
+	// cgroup files as muster did.
 	wrote := map[string]string{}
 	files := []string{"cpu.weight", "cpu.max", "memory.max", "memory.swap.max", "pids.max"}
 	for _, name := range files {

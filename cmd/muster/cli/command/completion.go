@@ -13,7 +13,8 @@ import (
 	"github.com/musterhq/muster/internal/model/kind"
 )
 
-// CompleteObjects returns a shell completion function for the arguments "TYPE NAME...", as in "pods web".
+// CompleteObjects returns a shell completion function for the arguments "TYPE NAME...", as in "pods
+// web".
 func CompleteObjects(o *Options) cobra.CompletionFunc {
 	return func(cmd *cobra.Command, args []string, toComplete string) ([]string, cobra.ShellCompDirective) {
 		if len(args) == 0 {
@@ -27,7 +28,8 @@ func CompleteObjects(o *Options) cobra.CompletionFunc {
 	}
 }
 
-// CompleteRefs returns a shell completion function for one argument TYPE/NAME, of one of the given kinds.
+// CompleteRefs returns a shell completion function for one argument TYPE/NAME, of one of the given
+// kinds.
 func CompleteRefs(o *Options, kinds ...*kind.Kind) cobra.CompletionFunc {
 	return func(cmd *cobra.Command, args []string, toComplete string) ([]string, cobra.ShellCompDirective) {
 		if len(args) > 0 {
@@ -48,8 +50,8 @@ func CompleteRefs(o *Options, kinds ...*kind.Kind) cobra.CompletionFunc {
 	}
 }
 
-// completeNames returns the names of the objects of one kind, for shell completion. It returns nil if the request fails or takes
-// more than two seconds.
+// completeNames returns the names of the objects of one kind, for shell completion. It returns nil
+// if the request fails or takes more than two seconds.
 func (o *Options) completeNames(ctx context.Context, k *kind.Kind) []string {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()

@@ -13,8 +13,8 @@ import (
 	"github.com/musterhq/muster/internal/model/manifest"
 )
 
-// maxEntries limits the files and directories that a command looks at, in case -f names a huge tree by mistake. The search of skipped
-// subdirectories has the same limit.
+// maxEntries limits the files and directories that a command looks at, in case -f names a huge tree
+// by mistake. The search of skipped subdirectories has the same limit.
 const maxEntries = 100_000
 
 var errTooManyEntries = fmt.Errorf("more than %d files and directories", maxEntries)
@@ -28,7 +28,8 @@ type listing struct {
 	names []string
 	// subdirectories has those that the listing did not enter.
 	subdirectories []string
-	// brokenLinks has the links whose target is missing or can't be reached. Such a target may be a directory with manifests.
+	// brokenLinks has the links whose target is missing or can't be reached. Such a target may be a
+	// directory with manifests.
 	brokenLinks []string
 	entries     int
 }
@@ -57,8 +58,9 @@ func (l *listing) add(name string, recursive bool) error {
 	return nil
 }
 
-// addDirectory adds the manifests of a directory in name order. It never enters a hidden directory, because .git and .github have files of
-// other programs. It never enters a link to a directory, because a link can form a loop or lead out of the tree.
+// addDirectory adds the manifests of a directory in name order. It never enters a hidden directory,
+// because .git and .github have files of other programs. It never enters a link to a directory,
+// because a link can form a loop or lead out of the tree.
 func (l *listing) addDirectory(dir string, recursive bool) error {
 	entries, err := os.ReadDir(dir)
 	if err != nil {
@@ -89,7 +91,8 @@ func (l *listing) addDirectory(dir string, recursive bool) error {
 	return nil
 }
 
-// targetType returns the type of a directory entry. For a link that works, it returns the type of the link's target.
+// targetType returns the type of a directory entry. For a link that works, it returns the type of
+// the link's target.
 func targetType(path string, entry fs.DirEntry) fs.FileMode {
 	if entry.Type() == fs.ModeSymlink {
 		if target, err := os.Stat(path); err == nil {
@@ -105,8 +108,8 @@ func hasManifestExtension(path string) bool {
 	return slices.Contains([]string{".yaml", ".yml", ".json"}, filepath.Ext(path))
 }
 
-// skipped returns a warning for each broken link, and for each subdirectory with a manifest that is missing from the listing. A manifest is
-// not missing if another -f or a link has added it.
+// skipped returns a warning for each broken link, and for each subdirectory with a manifest that is
+// missing from the listing. A manifest is not missing if another -f or a link has added it.
 func (l *listing) skipped() (warnings []string) {
 	for _, link := range l.brokenLinks {
 		warnings = append(warnings, link+": warning: skipped this broken link, which may stand for a subdirectory: repair or remove it")
@@ -136,13 +139,15 @@ func (l *listing) skipped() (warnings []string) {
 
 // search looks for manifests in skipped subdirectories.
 type search struct {
-	// seen has the real paths of the files in the listing, and of the directories that the search has entered.
+	// seen has the real paths of the files in the listing, and of the directories that the search
+	// has entered.
 	seen    map[string]bool
 	entries int
 }
 
-// hasManifest reports whether there is an unseen manifest in dir or below it. The extension of a file decides, as it does for -R. Below a
-// hidden directory, the file must also have an object that muster stores.
+// hasManifest reports whether there is an unseen manifest in dir or below it. The extension of a
+// file decides, as it does for -R. Below a hidden directory, the file must also have an object that
+// muster stores.
 func (s *search) hasManifest(dir string, belowHidden bool) (bool, error) {
 	resolved := realPath(dir)
 	if s.seen[resolved] || filepath.Base(dir) == ".git" {
@@ -185,7 +190,8 @@ func hasStoredKind(path string) bool {
 	return slices.ContainsFunc(objects, func(x manifest.Object) bool { return x.StoredKind })
 }
 
-// realPath returns the absolute path without links. It returns its argument if there is no such file.
+// realPath returns the absolute path without links. It returns its argument if there is no such
+// file.
 func realPath(path string) string {
 	absolute, err := filepath.Abs(path)
 	if err != nil {

@@ -13,8 +13,8 @@ import (
 // downloadTimeout limits the download of one manifest, which has at most 16 MiB.
 const downloadTimeout = time.Minute
 
-// httpsOnly is a transport that rejects plain HTTP, even after a redirect. With plain HTTP, an attacker could modify the downloaded
-// manifest, and so run any command in the cluster.
+// httpsOnly is a transport that rejects plain HTTP, even after a redirect. With plain HTTP, an
+// attacker could modify the downloaded manifest, and so run any command in the cluster.
 type httpsOnly struct{ next http.RoundTripper }
 
 func (t httpsOnly) RoundTrip(req *http.Request) (*http.Response, error) {
@@ -27,8 +27,8 @@ func (t httpsOnly) RoundTrip(req *http.Request) (*http.Response, error) {
 	return nil, errors.New("only https:// is supported")
 }
 
-// download reads a manifest from a URL. It names the manifest after the URL, but omits the user and query parts, which may
-// contain credentials.
+// download reads a manifest from a URL. It names the manifest after the URL, but omits the user and
+// query parts, which may contain credentials.
 func download(ctx context.Context, transport http.RoundTripper, address string) (_ source, err error) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, address, nil)
 	if err != nil {
@@ -42,7 +42,8 @@ func download(ctx context.Context, transport http.RoundTripper, address string) 
 	}()
 	resp, err := (&http.Client{Transport: httpsOnly{transport}, Timeout: downloadTimeout}).Do(req)
 	if err != nil {
-		// Unwrap the *url.Error, because its text includes the whole URL, which may contain credentials.
+		// Unwrap the *url.Error, because its text includes the whole URL, which may contain
+		// credentials.
 		return source{}, fmt.Errorf("-f %s: %w", name, errors.Unwrap(err))
 	}
 	defer resp.Body.Close()

@@ -60,18 +60,21 @@ type Input struct {
 	Objects []object.Manifest
 	// Invalid is true if an error was printed.
 	Invalid bool
-	// Gap is empty, or says why objects may be missing although no manifest is invalid. An example is "a subdirectory was skipped".
+	// Gap is empty, or says why objects may be missing although no manifest is invalid. An example
+	// is "a subdirectory was skipped".
 	Gap string
 }
 
-// decodeFiles decodes the manifests in order. If a file cannot be parsed, decodeFiles prints the error and continues with the
-// next file. It also warns about skipped subdirectories. The second result describes these problems, and has no objects.
+// decodeFiles decodes the manifests in order. If a file cannot be parsed, decodeFiles prints the
+// error and continues with the next file. It also warns about skipped subdirectories. The second
+// result describes these problems, and has no objects.
 func (o *Options) decodeFiles(ctx context.Context, files []string, opts manifest.Options) (found []manifest.Object, in Input, err error) {
 	var l listing
 	for _, f := range files {
 		err = errors.Join(err, l.add(f, o.Recursive))
 	}
-	// The warnings come before the error, because they may explain why a directory has no manifests.
+	// The warnings come before the error, because they may explain why a directory has no
+	// manifests.
 	for _, warning := range l.skipped() {
 		fmt.Fprintln(o.Env.Stderr, warning)
 		in.Gap = "a subdirectory was skipped"
@@ -106,7 +109,8 @@ func (o *Options) ReadManifests(
 	return in.Objects, in.Invalid, err
 }
 
-// ReadInput reads the arguments of -f: files, directories, URLs, and "-" for stdin. It prints all warnings and field errors.
+// ReadInput reads the arguments of -f: files, directories, URLs, and "-" for stdin. It prints all
+// warnings and field errors.
 func (o *Options) ReadInput(ctx context.Context, files []string, opts manifest.Options) (Input, error) {
 	found, in, err := o.decodeFiles(ctx, files, opts)
 	if err != nil {
@@ -134,7 +138,8 @@ func (o *Options) ReadInput(ctx context.Context, files []string, opts manifest.O
 		}
 		x := object.Manifest{Source: f.Source, Namespace: namespace, Name: f.Name, ServerFields: f.ServerFields, Lenient: opts.IgnoreUnsupported}
 		if f.Value == nil {
-			// muster ignores this kind of object. The loop above has already printed a warning about it.
+			// muster ignores this kind of object. The loop above has already printed a warning
+			// about it.
 			continue
 		}
 		if x.Kind, err = KindOf(f.Kind); err != nil {
@@ -150,9 +155,10 @@ func (o *Options) ReadInput(ctx context.Context, files []string, opts manifest.O
 	return in, nil
 }
 
-// readNames returns references to the objects in the manifests, including invalid objects. It prints an error for each document
-// that has no usable name or has an unsupported kind. The second result reports whether there were errors. With ignoreMissing, an
-// unsupported kind does not count as an error.
+// readNames returns references to the objects in the manifests, including invalid objects. It
+// prints an error for each document that has no usable name or has an unsupported kind. The second
+// result reports whether there were errors. With ignoreMissing, an unsupported kind does not count
+// as an error.
 func (o *Options) readNames(ctx context.Context, files []string, ignoreMissing bool) (targets []object.Ref, bad bool, err error) {
 	found, in, err := o.decodeFiles(ctx, files, manifest.Options{IgnoreUnsupported: true})
 	if err != nil {
@@ -188,7 +194,8 @@ func (o *Options) readNames(ctx context.Context, files []string, ignoreMissing b
 	return targets, bad, nil
 }
 
-// namespaceOf returns the namespace of a decoded object, or "" if its kind is cluster-wide. It fails if the manifest conflicts with -n.
+// namespaceOf returns the namespace of a decoded object, or "" if its kind is cluster-wide. It
+// fails if the manifest conflicts with -n.
 func (o *Options) namespaceOf(f *manifest.Object) (string, error) {
 	if k, err := KindOf(f.Kind); err == nil && !k.Namespaced {
 		return "", nil

@@ -13,13 +13,15 @@ import (
 // allKinds lists the types that "muster get all" shows.
 var allKinds = []*kind.Kind{kind.Pod, kind.Service, kind.Deployment, kind.StatefulSet, kind.DaemonSet, kind.CronJob, kind.Job}
 
-// unbuiltKinds lists the Kubernetes types that muster does not support yet. It maps each name of such a type to its plural name.
+// unbuiltKinds lists the Kubernetes types that muster does not support yet. It maps each name of
+// such a type to its plural name.
 var unbuiltKinds = map[string]string{
 	"replicasets": "replicasets", "replicaset": "replicasets", "rs": "replicasets",
 	"namespaces": "namespaces", "namespace": "namespaces", "ns": "namespaces",
 }
 
-// KindOf looks up a type by its singular, plural or short name. It ignores case and a group suffix, as in "deployments.apps".
+// KindOf looks up a type by its singular, plural or short name. It ignores case and a group suffix,
+// as in "deployments.apps".
 func KindOf(word string) (*kind.Kind, error) {
 	name, _, _ := strings.Cut(strings.ToLower(word), ".")
 	for _, k := range kind.Listable() {

@@ -1,4 +1,5 @@
-// Package command declares the flags that client commands share, and turns them into a connection and a selection of objects.
+// Package command declares the flags that client commands share, and turns them into a connection
+// and a selection of objects.
 package command
 
 import (
@@ -27,10 +28,12 @@ type Options struct {
 	Recursive          bool
 	Output             string
 	Timeout            time.Duration
-	// Printer prints in the format that -o selects. If a command has the -o flag, this field is set before the command runs.
+	// Printer prints in the format that -o selects. If a command has the -o flag, this field is set
+	// before the command runs.
 	Printer *output.Printer
-	// ReceiverWarnings has the warnings about alert receivers that the command has already printed. Many checks usually get the same warning,
-	// and this list makes sure that each warning is printed only once.
+	// ReceiverWarnings has the warnings about alert receivers that the command has already printed.
+	// Many checks usually get the same warning, and this list makes sure that each warning is
+	// printed only once.
 	ReceiverWarnings []string
 }
 
@@ -40,7 +43,8 @@ func (o *Options) ConfigFlags(cmd *cobra.Command) {
 	cmd.Flags().StringVar(&o.Config.Context, "context", "", "context to use (default: $MUSTER_CONTEXT or the file's current context)")
 }
 
-// ConnectFlags adds --config, --context and --timeout. The default of --timeout is the current value of o.Timeout.
+// ConnectFlags adds --config, --context and --timeout. The default of --timeout is the current
+// value of o.Timeout.
 func (o *Options) ConnectFlags(cmd *cobra.Command) {
 	o.ConfigFlags(cmd)
 	cmd.Flags().DurationVar(&o.Timeout, "timeout", o.Timeout, "maximum duration of the command; 0 limits only individual requests")
@@ -51,7 +55,8 @@ func (o *Options) NamespaceFlag(cmd *cobra.Command) {
 	cmd.Flags().StringVarP(&o.Namespace, "namespace", "n", "", `namespace to use (default: the context's namespace or "default")`)
 }
 
-// ObjectFlags adds the connection flags, -n and the shell completion for a command whose arguments are objects.
+// ObjectFlags adds the connection flags, -n and the shell completion for a command whose arguments
+// are objects.
 func (o *Options) ObjectFlags(cmd *cobra.Command, complete cobra.CompletionFunc) {
 	o.ConnectFlags(cmd)
 	o.NamespaceFlag(cmd)
@@ -69,7 +74,8 @@ func (o *Options) SelectorFlag(cmd *cobra.Command) {
 	cmd.Flags().StringVarP(&o.Selector, "selector", "l", "", "comma-separated label selector: k=v, k!=v, k in (a,b), k notin (a,b), k, !k")
 }
 
-// OutputFlag adds the -o flag, which accepts only the given formats. The value is checked before the command runs.
+// OutputFlag adds the -o flag, which accepts only the given formats. The value is checked before
+// the command runs.
 func (o *Options) OutputFlag(cmd *cobra.Command, formats ...string) {
 	cmd.Flags().StringVarP(&o.Output, "output", "o", "", "output format: "+strings.Join(formats, "|"))
 	check := cmd.PreRunE

@@ -16,7 +16,8 @@ import (
 // Target loads the client config and returns the selected context.
 func (o *Options) Target() (clientconfig.Context, error) { return o.Config.Target(o.Env) }
 
-// connect returns a client for the selected context and sets the default namespace. It does not send a request.
+// connect returns a client for the selected context and sets the default namespace. It does not
+// send a request.
 func (o *Options) connect() (*object.Client, error) {
 	target, err := o.Target()
 	if err != nil {
@@ -27,7 +28,8 @@ func (o *Options) connect() (*object.Client, error) {
 	return object.Dial(target)
 }
 
-// WithClient calls f with a client and a context that expires after --timeout. It closes the client afterwards.
+// WithClient calls f with a client and a context that expires after --timeout. It closes the client
+// afterwards.
 func (o *Options) WithClient(ctx context.Context, f func(context.Context, *object.Client) error) error {
 	if o.Timeout < 0 {
 		return cli.Usagef("--timeout %v: must not be negative", o.Timeout)
@@ -56,7 +58,8 @@ func (o *Options) Run(f func(ctx context.Context, c *object.Client, args []strin
 	}
 }
 
-// RunOnPod is like Run, but for a command whose first argument is POD or pod/POD. It passes the pod's name to f.
+// RunOnPod is like Run, but for a command whose first argument is POD or pod/POD. It passes the
+// pod's name to f.
 func (o *Options) RunOnPod(f func(ctx context.Context, c *object.Client, name string) error) func(*cobra.Command, []string) error {
 	return func(cmd *cobra.Command, args []string) error {
 		name, err := PodName(args[0])
@@ -67,8 +70,8 @@ func (o *Options) RunOnPod(f func(ctx context.Context, c *object.Client, name st
 	}
 }
 
-// WarnOfDropped prints a warning if n is not zero. n is the number of probe attempts that the server has dropped from a stream,
-// because the client was reading too slowly.
+// WarnOfDropped prints a warning if n is not zero. n is the number of probe attempts that the
+// server has dropped from a stream, because the client was reading too slowly.
 func (o *Options) WarnOfDropped(n uint64) {
 	if n > 0 {
 		fmt.Fprintf(o.Env.Stderr, "%d attempts dropped: the output is read too slowly\n", n)

@@ -32,8 +32,8 @@ func (o *Options) CheckSelection(verb string, objects []object.Name, all bool) e
 	return nil
 }
 
-// Targets returns the objects that the user has selected by name, selector or manifest. The second result is true if an error
-// about a manifest was printed.
+// Targets returns the objects that the user has selected by name, selector or manifest. The second
+// result is true if an error about a manifest was printed.
 func (o *Options) Targets(
 	ctx context.Context, c *object.Client, objects []object.Name, files []string, ignoreMissing bool,
 ) (targets []object.Ref, bad bool, err error) {
@@ -83,8 +83,8 @@ func (o *Options) list(ctx context.Context, c *object.Client, k *kind.Kind) ([]o
 	return items, err
 }
 
-// PrintNone prints a message such as "no pods in namespace …" to stderr. The parameter what is the word for the missing
-// objects, such as "pods", and k is their kind.
+// PrintNone prints a message such as "no pods in namespace …" to stderr. The parameter what is the
+// word for the missing objects, such as "pods", and k is their kind.
 func (o *Options) PrintNone(k *kind.Kind, what string) error {
 	if o.Selector != "" {
 		what += fmt.Sprintf(" match %q", o.Selector)

@@ -1,8 +1,10 @@
-// Package config fills the flags of a long-running command (coordinator, agent, ui and discover) from four sources. In
-// increasing precedence, they are the default, a YAML file (--config-file), the environment (MUSTER_AGENT_DATA_DIR for
-// the agent's --data-dir) and the command line. The files FILE.d/*.yaml override FILE, in the order of their names.
+// Package config fills the flags of a long-running command (coordinator, agent, ui and discover)
+// from four sources. In increasing precedence, they are the default, a YAML file (--config-file),
+// the environment (MUSTER_AGENT_DATA_DIR for the agent's --data-dir) and the command line. The
+// files FILE.d/*.yaml override FILE, in the order of their names.
 //
-// Each setting is declared once, as a flag. Unknown names in the file or in the environment are errors.
+// Each setting is declared once, as a flag. Unknown names in the file or in the environment are
+// errors.
 package config
 
 import (
@@ -38,9 +40,10 @@ const (
 
 const secretAnnotation = "muster_secret"
 
-// serviceLink matches the environment variables that Kubernetes sets for each Service, so that they can be ignored. For a Service called
-// muster-agent, such a variable is MUSTER_AGENT_SERVICE_HOST, which has the same prefix as muster's settings. The pattern is applied to the
-// name without that prefix. No flag may have a name that matches.
+// serviceLink matches the environment variables that Kubernetes sets for each Service, so that they
+// can be ignored. For a Service called muster-agent, such a variable is MUSTER_AGENT_SERVICE_HOST,
+// which has the same prefix as muster's settings. The pattern is applied to the name without that
+// prefix. No flag may have a name that matches.
 var serviceLink = regexp.MustCompile(`(^|_)(SERVICE_HOST|SERVICE_PORT_\w+|PORT(_\d+_(TCP|UDP|SCTP)(_PROTO|_ADDR)?)?)$`)
 
 // Settings tracks the flags of one command and the source of each value.
@@ -52,7 +55,8 @@ type Settings struct {
 	source  map[string]string
 }
 
-// Add adds --config-file and --print-config to flags. The names of environment variables start with MUSTER_<COMMAND>_.
+// Add adds --config-file and --print-config to flags. The names of environment variables start with
+// MUSTER_<COMMAND>_.
 func Add(command string, flags *pflag.FlagSet) *Settings {
 	s := &Settings{command: command, flags: flags, source: map[string]string{}}
 	flags.StringVar(&s.file, fileFlag, "", "YAML file with settings; the keys are the flag names, and FILE.d/*.yaml override it")
@@ -69,10 +73,12 @@ func Secret(flags *pflag.FlagSet, names ...string) {
 	}
 }
 
-// Resolve sets the flags that were not given on the command line. It takes their values from the environment first, and from the
-// config file second. The list environ has the format of os.Environ.
+// Resolve sets the flags that were not given on the command line. It takes their values from the
+// environment first, and from the config file second. The list environ has the format of
+// os.Environ.
 //
-// Call Resolve once, after parsing the command line. An error is one line that names the setting and its source.
+// Call Resolve once, after parsing the command line. An error is one line that names the setting
+// and its source.
 func (s *Settings) Resolve(environ []string) error {
 	env, err := s.environment(environ)
 	if err != nil {
@@ -134,8 +140,8 @@ func (s *Settings) environment(environ []string) (map[string]string, error) {
 	return values, nil
 }
 
-// fromFile applies the settings in a config file. It skips settings that are overridden by the environment or the command line,
-// but still checks their names and types.
+// fromFile applies the settings in a config file. It skips settings that are overridden by the
+// environment or the command line, but still checks their names and types.
 func (s *Settings) fromFile(path string, env map[string]string) error {
 	b, err := smallfile.Read(path, maxFileSize)
 	if err != nil {
@@ -203,8 +209,9 @@ func decode(b []byte) (map[string]any, error) {
 	return values, nil
 }
 
-// flagValues converts a YAML value to strings for a flag of the given pflag type. It rejects a value if the YAML parser may have
-// changed its text. For example, a string flag does not accept an unquoted "yes" or "0x10", which the parser reads as true or 16.
+// flagValues converts a YAML value to strings for a flag of the given pflag type. It rejects a
+// value if the YAML parser may have changed its text. For example, a string flag does not accept an
+// unquoted "yes" or "0x10", which the parser reads as true or 16.
 func flagValues(value any, kind string) ([]string, error) {
 	isList := strings.HasSuffix(kind, "Slice") || strings.HasSuffix(kind, "Array")
 	if many, ok := value.([]any); ok {
@@ -254,7 +261,8 @@ func flagValue(value any, kind string) (string, error) {
 
 // suggest returns a "did you mean" hint with the most similar flag name, or "" if none is similar.
 func (s *Settings) suggest(name string, show func(string) string) string {
-	// Suggest only a name that differs by fewer than four edits. A larger difference is unlikely to be a typo.
+	// Suggest only a name that differs by fewer than four edits. A larger difference is unlikely to
+	// be a typo.
 	best, distance := "", 4
 	s.flags.VisitAll(func(f *pflag.Flag) {
 		if d := editDistance(name, f.Name); d < distance {
@@ -287,10 +295,12 @@ func editDistance(a, b string) int {
 	return row[len(b)]
 }
 
-// PrintRequested reports whether --print-config is set. If so, the caller should call Write and exit.
+// PrintRequested reports whether --print-config is set. If so, the caller should call Write and
+// exit.
 func (s *Settings) PrintRequested() bool { return s.print }
 
-// Source returns the origin of a flag's value: "default", "flag", "file PATH" or "environment NAME".
+// Source returns the origin of a flag's value: "default", "flag", "file PATH" or "environment
+// NAME".
 func (s *Settings) Source(flag string) string {
 	return cmp.Or(s.source[flag], "default")
 }

@@ -43,7 +43,8 @@ func newServer(t *testing.T, file string) *server {
 	return s
 }
 
-// resolve parses args and calls Resolve. If s has a config file, it first adds --config-file to args.
+// resolve parses args and calls Resolve. If s has a config file, it first adds --config-file to
+// args.
 func (s *server) resolve(t *testing.T, args ...string) error {
 	t.Helper()
 	if s.file != "" {
@@ -193,7 +194,8 @@ func TestDropInsOverrideTheFileInOrderButNotTheEnvironment(t *testing.T) {
 	}
 }
 
-// The kubelet (1.34) sets these variables in each pod, for the Services "muster-agent" and "muster-agent-metrics" of its namespace.
+// The kubelet (1.34) sets these variables in each pod, for the Services "muster-agent" and
+// "muster-agent-metrics" of its namespace.
 func TestIgnoresServiceLinksOfKubernetes(t *testing.T) {
 	s := newServer(t, "")
 	for name := range strings.FieldsSeq("PORT SERVICE_HOST SERVICE_PORT SERVICE_PORT_API_V1 PORT_7703_TCP PORT_7703_UDP_PROTO " +

@@ -23,8 +23,8 @@ type customColumn struct {
 	path *JSONPath
 }
 
-// parseColumns parses text of the form "NAME:.path,NAME:.path". If fromFile is true, the text instead has the names on its first
-// line and the paths on its second line.
+// parseColumns parses text of the form "NAME:.path,NAME:.path". If fromFile is true, the text
+// instead has the names on its first line and the paths on its second line.
 func parseColumns(text string, fromFile bool) ([]customColumn, error) {
 	parts := strings.Split(text, ",")
 	if fromFile {
@@ -79,7 +79,8 @@ func (p *Printer) customRows(items []object.Item, options printers.PrintOptions)
 	return nil
 }
 
-// ScalarText formats a JSON value for a table cell. Strings have no quotes, and lists and objects are printed as JSON.
+// ScalarText formats a JSON value for a table cell. Strings have no quotes, and lists and objects
+// are printed as JSON.
 func ScalarText(v any) string {
 	switch v := v.(type) {
 	case nil:

@@ -15,7 +15,8 @@ type JSONPath struct {
 	template string
 }
 
-// ParseJSONPath parses a template. A template without braces is a single path, whose leading dot is optional.
+// ParseJSONPath parses a template. A template without braces is a single path, whose leading dot is
+// optional.
 func ParseJSONPath(template string) (*JSONPath, error) {
 	if template == "" {
 		return nil, fmt.Errorf("the jsonpath is empty")
@@ -34,7 +35,8 @@ func ParseJSONPath(template string) (*JSONPath, error) {
 	return &JSONPath{p, template}, nil
 }
 
-// Print applies the template to a JSON object. If asJSON is set, it prints the results as JSON lists.
+// Print applies the template to a JSON object. If asJSON is set, it prints the results as JSON
+// lists.
 func (p *JSONPath) Print(w io.Writer, text []byte, asJSON bool) error {
 	var document map[string]any
 	if err := kjson.UnmarshalCaseSensitivePreserveInts(text, &document); err != nil {
@@ -48,7 +50,8 @@ func (p *JSONPath) Print(w io.Writer, text []byte, asJSON bool) error {
 	return nil
 }
 
-// Find returns the values that the template selects in v. A missing key selects nothing and is not an error.
+// Find returns the values that the template selects in v. A missing key selects nothing and is not
+// an error.
 func (p *JSONPath) Find(v any) ([]any, error) {
 	results, err := p.printer.FindResults(v)
 	if err != nil {

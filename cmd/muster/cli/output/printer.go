@@ -1,5 +1,5 @@
-// Package output prints objects and other values as tables, or in the format that -o selects. Package internal/model/kind declares the
-// columns of each kind.
+// Package output prints objects and other values as tables, or in the format that -o selects.
+// Package internal/model/kind declares the columns of each kind.
 package output
 
 import (
@@ -22,8 +22,9 @@ import (
 	"github.com/musterhq/muster/internal/excerpt"
 )
 
-// Formats lists the output formats of "muster get". A format with "=…" takes a template as its argument. If the format's name
-// ends in "file", the argument is the name of a file that contains the template.
+// Formats lists the output formats of "muster get". A format with "=…" takes a template as its
+// argument. If the format's name ends in "file", the argument is the name of a file that contains
+// the template.
 var Formats = []string{
 	"table", "wide", "json", "yaml", "kyaml", "name", "jsonpath=…", "jsonpath-file=…", "jsonpath-as-json=…",
 	"go-template=…", "go-template-file=…", "template=…", "templatefile=…", "custom-columns=…", "custom-columns-file=…",
@@ -32,11 +33,12 @@ var Formats = []string{
 // Printer writes objects in one output format, mostly with kubectl's printers.
 type Printer struct {
 	out, warnings io.Writer
-	// Format is the output format from -o, such as "json". A "-file" suffix is removed, so "jsonpath-file" becomes "jsonpath".
+	// Format is the output format from -o, such as "json". A "-file" suffix is removed, so
+	// "jsonpath-file" becomes "jsonpath".
 	Format string
 
-	// yaml is reused for all calls, because it remembers whether it has already printed an object. During a watch, it prints
-	// "---" before each object except the first.
+	// yaml is reused for all calls, because it remembers whether it has already printed an object.
+	// During a watch, it prints "---" before each object except the first.
 	yaml     printers.YAMLPrinter
 	path     *JSONPath
 	template *printers.GoTemplatePrinter
@@ -94,7 +96,8 @@ func NewPrinter(env cli.Env, output string) (*Printer, error) {
 // IsTable reports whether the format prints objects as rows.
 func (p *Printer) IsTable() bool { return p.Format == "table" || p.Format == "wide" || p.custom != nil }
 
-// List prints a list of items. If bare is true and there is exactly one item, that item is not wrapped in a Kubernetes List.
+// List prints a list of items. If bare is true and there is exactly one item, that item is not
+// wrapped in a Kubernetes List.
 func (p *Printer) List(items []object.Item, revision int64, bare bool) error {
 	switch {
 	case p.IsTable():
@@ -110,8 +113,8 @@ func (p *Printer) List(items []object.Item, revision int64, bare bool) error {
 	return p.Value(listValue(Map(items, p.valueOf), revision))
 }
 
-// valueOf returns the value that "-o json" prints for an item. Enum values that this client does not know are replaced with
-// defaults. In that case, valueOf prints a warning.
+// valueOf returns the value that "-o json" prints for an item. Enum values that this client does
+// not know are replaced with defaults. In that case, valueOf prints a warning.
 func (p *Printer) valueOf(i object.Item) any {
 	v := i.Value()
 	if u, ok := v.(object.Unreadable); ok && u.Approximation != nil {
@@ -129,7 +132,8 @@ func listValue[V any](values []V, revision int64) any {
 	return map[string]any{"apiVersion": "v1", "kind": "List", "metadata": meta, "items": append([]V{}, values...)}
 }
 
-// List converts each element of the slice with the given function, and wraps the results in a Kubernetes List.
+// List converts each element of the slice with the given function, and wraps the results in a
+// Kubernetes List.
 func List[T, V any](all []T, value func(T) V) any { return listValue(Map(all, value), 0) }
 
 // One prints a single item that a watch has delivered.
@@ -152,7 +156,8 @@ func (p *Printer) Value(v any) error {
 	case "jsonpath", "jsonpath-as-json":
 		return p.path.Print(p.out, text, p.Format == "jsonpath-as-json")
 	case "go-template", "template":
-		// Buffer the output, and discard it on failure. If the template fails, the printer dumps the whole object, which may be a Secret.
+		// Buffer the output, and discard it on failure. If the template fails, the printer dumps
+		// the whole object, which may be a Secret.
 		var b bytes.Buffer
 		if err = p.template.PrintObj(&runtime.Unknown{Raw: text}, &b); err == nil {
 			_, err = b.WriteTo(p.out)
@@ -176,7 +181,8 @@ func (p *Printer) tables(items []object.Item) error {
 	return p.tables(items[n:])
 }
 
-// rows adds items of one kind to the current table. items must not be empty. The first call also prints the header.
+// rows adds items of one kind to the current table. items must not be empty. The first call also
+// prints the header.
 func (p *Printer) rows(items []object.Item) error {
 	options := p.Options
 	options.NoHeaders = options.NoHeaders || p.table != nil

@@ -11,7 +11,8 @@ import (
 	"github.com/musterhq/muster/internal/excerpt"
 )
 
-// Map applies a function to every element of a slice and returns the results. It returns nil if the slice is empty.
+// Map applies a function to every element of a slice and returns the results. It returns nil if the
+// slice is empty.
 func Map[T, U any](in []T, of func(T) U) []U {
 	var out []U
 	for _, x := range in {
@@ -29,14 +30,15 @@ func Table(out io.Writer, header []string, rows [][]string) error {
 	return err
 }
 
-// Align formats lines of cells as a table. Each column is as wide as its longest cell. The last cell of a line is not padded.
+// Align formats lines of cells as a table. Each column is as wide as its longest cell. The last
+// cell of a line is not padded.
 func Align(lines [][]string) string {
 	text, _ := align(lines, nil)
 	return text
 }
 
-// AlignTo is like Align, but for a stream of lines, whose later cells are not known yet. The columns have the given widths. A cell
-// that is too long shifts only the rest of its own line.
+// AlignTo is like Align, but for a stream of lines, whose later cells are not known yet. The
+// columns have the given widths. A cell that is too long shifts only the rest of its own line.
 func AlignTo(lines [][]string, widths []int) string {
 	withGaps := Map(widths, func(width int) int { return width + columnGap })
 	var b strings.Builder
@@ -47,13 +49,15 @@ func AlignTo(lines [][]string, widths []int) string {
 	return b.String()
 }
 
-// WidthsOf returns the widths that Align would choose for the lines. The last column needs no width.
+// WidthsOf returns the widths that Align would choose for the lines. The last column needs no
+// width.
 func WidthsOf(lines [][]string) []int {
 	_, withGaps := align(lines, nil)
 	return Map(withGaps, func(width int) int { return width - columnGap })
 }
 
-// align formats lines with tabwriter, and also returns the widths of the columns. All widths include columnGap. minWidths may be nil.
+// align formats lines with tabwriter, and also returns the widths of the columns. All widths
+// include columnGap. minWidths may be nil.
 func align(lines [][]string, minWidths []int) (text string, widths []int) {
 	var b strings.Builder
 	w := tabwriter.NewWriter(&b, 0, 0, columnGap, ' ', tabwriter.RememberWidths|tabwriter.StripEscape).SetRememberedWidths(minWidths)
@@ -65,8 +69,8 @@ func align(lines [][]string, minWidths []int) (text string, widths []int) {
 	return b.String(), w.RememberedWidths()
 }
 
-// escapeCell makes tabwriter copy a cell unchanged, even if it has a tab or a newline. The byte 0xff marks the start and the end of
-// such a text. It does not occur in valid UTF-8.
+// escapeCell makes tabwriter copy a cell unchanged, even if it has a tab or a newline. The byte
+// 0xff marks the start and the end of such a text. It does not occur in valid UTF-8.
 func escapeCell(cell string) string { return "\xff" + strings.ToValidUTF8(cell, "\uFFFD") + "\xff" }
 
 // Fields prints "key: value" lines, with the values starting at the given column.

@@ -9,11 +9,13 @@ import (
 	"sigs.k8s.io/yaml"
 )
 
-// rawOnlyInJSON matches the characters that encoding/json does not escape, although YAML needs that.
+// rawOnlyInJSON matches the characters that encoding/json does not escape, although YAML needs
+// that.
 var rawOnlyInJSON = regexp.MustCompile(`[\x{7f}-\x{9f}\x{fffe}\x{ffff}]`)
 
-// escapeForYAML returns a JSON text with the same value. sigs.k8s.io/yaml 1.6.0 converts JSON by parsing it as YAML. Without the escapes,
-// it would turn U+0085 into a space, and fail for the other characters.
+// escapeForYAML returns a JSON text with the same value. sigs.k8s.io/yaml 1.6.0 converts JSON by
+// parsing it as YAML. Without the escapes, it would turn U+0085 into a space, and fail for the
+// other characters.
 func escapeForYAML(text []byte) []byte {
 	return rawOnlyInJSON.ReplaceAllFunc(text, func(character []byte) []byte {
 		r, _ := utf8.DecodeRune(character)

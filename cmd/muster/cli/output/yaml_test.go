@@ -9,7 +9,8 @@ import (
 	"github.com/musterhq/muster/cmd/muster/cli"
 )
 
-// sigs.k8s.io/yaml 1.6.0 (Marshal and JSONToYAML in yaml.go) turns U+0085 into a space, and fails for DEL and the other C1 controls.
+// sigs.k8s.io/yaml 1.6.0 (Marshal and JSONToYAML in yaml.go) turns U+0085 into a space, and fails
+// for DEL and the other C1 controls.
 func TestPrintedYAMLKeepsControlCharacters(t *testing.T) {
 	for _, text := range []string{"a\x7fb", "a\u0085b", "\\\u009f", "\uffff", "a\u2028b", "\ufeffa", "\x00"} {
 		value := map[string]string{"kind": "Check", "send": text}

@@ -1,4 +1,5 @@
-// Package etcdtest runs real etcd servers for tests. Each server is a child process that re-executes the test binary.
+// Package etcdtest runs real etcd servers for tests. Each server is a child process that
+// re-executes the test binary.
 package etcdtest
 
 import (
@@ -29,8 +30,8 @@ import (
 	"github.com/musterhq/muster/internal/sys/proc"
 )
 
-// serverEnv is the environment variable that makes the test binary run as a server. Its value has the form "DIR LISTEN QUOTA CERT
-// KEY CA". Without TLS, the last three fields are "-".
+// serverEnv is the environment variable that makes the test binary run as a server. Its value has
+// the form "DIR LISTEN QUOTA CERT KEY CA". Without TLS, the last three fields are "-".
 const serverEnv = "MUSTER_TEST_ETCD"
 
 // Main must be called from TestMain. In a server process, it runs etcd and never returns.
@@ -104,8 +105,8 @@ type Server struct {
 // Start starts a server and kills it when the test ends.
 func Start(t *testing.T, cfg Config) *Server {
 	t.Helper()
-	// Listen on a random loopback address. On 127.0.0.1, an outgoing connection of any process could take the server's port while
-	// the server is down, and Restart would then fail.
+	// Listen on a random loopback address. On 127.0.0.1, an outgoing connection of any process
+	// could take the server's port while the server is down, and Restart would then fail.
 	var random [2]byte
 	rand.Read(random[:])
 	ip := net.IPv4(127, 200, random[0], random[1])
@@ -185,7 +186,8 @@ func (s *Server) Stop() {
 // Continue resumes a server after Stop.
 func (s *Server) Continue() { _ = s.cmd.Process.Signal(syscall.SIGCONT) }
 
-// certificates creates one self-signed certificate, which acts as the CA, the server certificate and the client certificate.
+// certificates creates one self-signed certificate, which acts as the CA, the server certificate
+// and the client certificate.
 func (s *Server) certificates(ip net.IP) {
 	s.t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)

@@ -26,14 +26,16 @@ const (
 // VoteRequest is a message from the agent.
 type VoteRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The agent's clock when it sent the message. The coordinator shifts all times but a certificate's to its own clock.
+	// The agent's clock when it sent the message. The coordinator shifts all times but a
+	// certificate's to its own clock.
 	SendTime *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=send_time,json=sendTime,proto3" json:"send_time,omitempty"`
 	// Up to 1,000 reports, oldest first.
 	Reports []*VoteReport `protobuf:"bytes,2,rep,name=reports,proto3" json:"reports,omitempty"`
 	// Up to 1,000 responses to Trial messages. Their vote is MISSING.
 	Trials []*VoteReport `protobuf:"bytes,3,rep,name=trials,proto3" json:"trials,omitempty"`
-	// An outpost describes itself in its first message, because it has no other session. Only the handlers,
-	// check_trace, the capability, the version, the operating system and the architecture are used.
+	// An outpost describes itself in its first message, because it has no other session. Only the
+	// handlers, check_trace, the capability, the version, the operating system and the architecture
+	// are used.
 	Outpost       *v1.NodeInfo `protobuf:"bytes,4,opt,name=outpost,proto3" json:"outpost,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -108,11 +110,12 @@ type VoteReport struct {
 	Since *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=since,proto3" json:"since,omitempty"`
 	// The attempt. It is required, unless the report has a path.
 	Attempt *v1.CheckAttempt `protobuf:"bytes,4,opt,name=attempt,proto3" json:"attempt,omitempty"`
-	// Whether the attempt ended before the node got this handle. For each new handle, the node resends the latest attempt that
-	// agrees with its vote, and then its latest attempt if that is another one.
+	// Whether the attempt ended before the node got this handle. For each new handle, the node
+	// resends the latest attempt that agrees with its vote, and then its latest attempt if that is
+	// another one.
 	Resent bool `protobuf:"varint,5,opt,name=resent,proto3" json:"resent,omitempty"`
-	// The response to a trial's request for a trace. It is allowed only in "trials", and such a report has no attempt. Its time is
-	// required. It has either a message, or an address and hops.
+	// The response to a trial's request for a trace. It is allowed only in "trials", and such a
+	// report has no attempt. Its time is required. It has either a message, or an address and hops.
 	Path          *v1.Path `protobuf:"bytes,6,opt,name=path,proto3" json:"path,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -367,8 +370,9 @@ func (x *CheckAssignments) GetMore() bool {
 	return false
 }
 
-// CheckAssignment is the part of a check that one node probes. The node keeps the vote and schedule of a target as long as its
-// URL, the probe and the secrets stay the same, even if its handle changes.
+// CheckAssignment is the part of a check that one node probes. The node keeps the vote and schedule
+// of a target as long as its URL, the probe and the secrets stay the same, even if its handle
+// changes.
 type CheckAssignment struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The check's UID.
@@ -448,7 +452,8 @@ type AssignedTarget struct {
 	Handle uint64 `protobuf:"varint,1,opt,name=handle,proto3" json:"handle,omitempty"`
 	// The target's URL.
 	Url string `protobuf:"bytes,2,opt,name=url,proto3" json:"url,omitempty"`
-	// If true, a node that is new to the target probes it immediately. Otherwise it does so within one period.
+	// If true, a node that is new to the target probes it immediately. Otherwise it does so within
+	// one period.
 	Urgent        bool `protobuf:"varint,3,opt,name=urgent,proto3" json:"urgent,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -551,23 +556,24 @@ func (x *Trigger) GetHandles() []uint64 {
 	return nil
 }
 
-// Trial asks a node for one attempt at each target of a check, for a trace, or for both. For each target's handle, the node
-// responds in VoteRequest.trials:
+// Trial asks a node for one attempt at each target of a check, for a trace, or for both. For each
+// target's handle, the node responds in VoteRequest.trials:
 //   - Without "trace": one report with the attempt.
-//   - With "trace" and without "trace_address": one report with the attempt as soon as it has ended, and later a second report
-//     with only the path to the attempt's address.
-//   - With "trace" and "trace_address": no attempt, and one report with only the path to that address.
+//   - With "trace" and without "trace_address": one report with the attempt as soon as it has
+//     ended, and later a second report with only the path to the attempt's address.
+//   - With "trace" and "trace_address": no attempt, and one report with only the path to that
+//     address.
 //
 // A trace that can't run also gets its report, with a path whose message says why.
 type Trial struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The check. The handles identify the results.
 	Check *CheckAssignment `protobuf:"bytes,1,opt,name=check,proto3" json:"check,omitempty"`
-	// Whether the node traces its path. The target's URL and the probe give the protocol, the port and the proxy. It is set only
-	// for a node that has reported check_trace.
+	// Whether the node traces its path. The target's URL and the probe give the protocol, the port
+	// and the proxy. It is set only for a node that has reported check_trace.
 	Trace bool `protobuf:"varint,2,opt,name=trace,proto3" json:"trace,omitempty"`
-	// The IP address of a failed attempt, which may be another node's. The node applies its address rules, and the path has exactly
-	// this address. The check then has one target, and no secrets.
+	// The IP address of a failed attempt, which may be another node's. The node applies its address
+	// rules, and the path has exactly this address. The check then has one target, and no secrets.
 	TraceAddress  string `protobuf:"bytes,3,opt,name=trace_address,json=traceAddress,proto3" json:"trace_address,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

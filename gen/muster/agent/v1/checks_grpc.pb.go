@@ -26,11 +26,12 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// VoterService is the API through which agents get their checks and send their votes. It needs the certificate of a node or an
-// outpost. It has its own stream, so checks can't delay the messages about pods.
+// VoterService is the API through which agents get their checks and send their votes. It needs the
+// certificate of a node or an outpost. It has its own stream, so checks can't delay the messages
+// about pods.
 type VoterServiceClient interface {
-	// Begins with a full list of the node's checks from the coordinator, and the node's current votes. Afterwards both send
-	// changes. A newer stream of the same node ends the older one.
+	// Begins with a full list of the node's checks from the coordinator, and the node's current
+	// votes. Afterwards both send changes. A newer stream of the same node ends the older one.
 	Vote(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[VoteRequest, VoteResponse], error)
 }
 
@@ -59,11 +60,12 @@ type VoterService_VoteClient = grpc.BidiStreamingClient[VoteRequest, VoteRespons
 // All implementations must embed UnimplementedVoterServiceServer
 // for forward compatibility.
 //
-// VoterService is the API through which agents get their checks and send their votes. It needs the certificate of a node or an
-// outpost. It has its own stream, so checks can't delay the messages about pods.
+// VoterService is the API through which agents get their checks and send their votes. It needs the
+// certificate of a node or an outpost. It has its own stream, so checks can't delay the messages
+// about pods.
 type VoterServiceServer interface {
-	// Begins with a full list of the node's checks from the coordinator, and the node's current votes. Afterwards both send
-	// changes. A newer stream of the same node ends the older one.
+	// Begins with a full list of the node's checks from the coordinator, and the node's current
+	// votes. Afterwards both send changes. A newer stream of the same node ends the older one.
 	Vote(grpc.BidiStreamingServer[VoteRequest, VoteResponse]) error
 	mustEmbedUnimplementedVoterServiceServer()
 }

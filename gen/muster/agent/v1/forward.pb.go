@@ -25,11 +25,13 @@ const (
 // ForwardRenewalsRequest is one renewal.
 type ForwardRenewalsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The session's Hello, with the generation of its Welcome and without info and digests. Only the first request has it.
+	// The session's Hello, with the generation of its Welcome and without info and digests. Only the
+	// first request has it.
 	Hello *Hello `protobuf:"bytes,1,opt,name=hello,proto3" json:"hello,omitempty"`
 	// The renewal. Its field session is ignored.
 	Renewal *RenewRequest `protobuf:"bytes,2,opt,name=renewal,proto3" json:"renewal,omitempty"`
-	// Whether the agent has lost contact with its leader, and asks a new leader to resume the lease. Only the renewal's number counts then.
+	// Whether the agent has lost contact with its leader, and asks a new leader to resume the lease.
+	// Only the renewal's number counts then.
 	Resume        bool `protobuf:"varint,3,opt,name=resume,proto3" json:"resume,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -91,8 +93,9 @@ type ForwardRenewalsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The renewal's number.
 	Number uint64 `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"`
-	// How long the lease stays valid, counted from the time at which the agent sent the renewal. It is not set unless the leader has
-	// acknowledged the renewal. The agent must then ask the leader directly.
+	// How long the lease stays valid, counted from the time at which the agent sent the renewal. It
+	// is not set unless the leader has acknowledged the renewal. The agent must then ask the leader
+	// directly.
 	Ttl *durationpb.Duration `protobuf:"bytes,2,opt,name=ttl,proto3" json:"ttl,omitempty"`
 	// The same as RenewResponse.gossip_invitation.
 	GossipInvitation string `protobuf:"bytes,3,opt,name=gossip_invitation,json=gossipInvitation,proto3" json:"gossip_invitation,omitempty"`
@@ -197,7 +200,8 @@ func (x *RenewLeasesRequest) GetRenewals() []*ForwardedRenewal {
 	return nil
 }
 
-// ForwardedRenewal is a ForwardRenewalsRequest with the facts that the follower knows about its sender.
+// ForwardedRenewal is a ForwardRenewalsRequest with the facts that the follower knows about its
+// sender.
 type ForwardedRenewal struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The Hello of the stream. The follower has checked that its node is the one in the certificate.
@@ -206,7 +210,8 @@ type ForwardedRenewal struct {
 	Renewal *RenewRequest `protobuf:"bytes,2,opt,name=renewal,proto3" json:"renewal,omitempty"`
 	// The same as ForwardRenewalsRequest.resume.
 	Resume bool `protobuf:"varint,3,opt,name=resume,proto3" json:"resume,omitempty"`
-	// The series number in the node's certificate. The leader uses it to detect a revoked certificate.
+	// The series number in the node's certificate. The leader uses it to detect a revoked
+	// certificate.
 	CertificateSeries int64 `protobuf:"varint,4,opt,name=certificate_series,json=certificateSeries,proto3" json:"certificate_series,omitempty"`
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache

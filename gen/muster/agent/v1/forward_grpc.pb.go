@@ -26,9 +26,11 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// FollowerService is the API that every coordinator provides to agents itself. It needs a node certificate.
+// FollowerService is the API that every coordinator provides to agents itself. It needs a node
+// certificate.
 type FollowerServiceClient interface {
-	// Passes lease renewals on to the leader. Each request gets one response, in order. A request is limited to 8 KiB.
+	// Passes lease renewals on to the leader. Each request gets one response, in order. A request is
+	// limited to 8 KiB.
 	ForwardRenewals(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[ForwardRenewalsRequest, ForwardRenewalsResponse], error)
 }
 
@@ -57,9 +59,11 @@ type FollowerService_ForwardRenewalsClient = grpc.BidiStreamingClient[ForwardRen
 // All implementations must embed UnimplementedFollowerServiceServer
 // for forward compatibility.
 //
-// FollowerService is the API that every coordinator provides to agents itself. It needs a node certificate.
+// FollowerService is the API that every coordinator provides to agents itself. It needs a node
+// certificate.
 type FollowerServiceServer interface {
-	// Passes lease renewals on to the leader. Each request gets one response, in order. A request is limited to 8 KiB.
+	// Passes lease renewals on to the leader. Each request gets one response, in order. A request is
+	// limited to 8 KiB.
 	ForwardRenewals(grpc.BidiStreamingServer[ForwardRenewalsRequest, ForwardRenewalsResponse]) error
 	mustEmbedUnimplementedFollowerServiceServer()
 }
@@ -128,7 +132,8 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// LeaseService is the API that the leader provides to its followers. It needs the certificate of a coordinator.
+// LeaseService is the API that the leader provides to its followers. It needs the certificate of a
+// coordinator.
 type LeaseServiceClient interface {
 	// Handles the renewals that a follower has collected.
 	RenewLeases(ctx context.Context, in *RenewLeasesRequest, opts ...grpc.CallOption) (*RenewLeasesResponse, error)
@@ -156,7 +161,8 @@ func (c *leaseServiceClient) RenewLeases(ctx context.Context, in *RenewLeasesReq
 // All implementations must embed UnimplementedLeaseServiceServer
 // for forward compatibility.
 //
-// LeaseService is the API that the leader provides to its followers. It needs the certificate of a coordinator.
+// LeaseService is the API that the leader provides to its followers. It needs the certificate of a
+// coordinator.
 type LeaseServiceServer interface {
 	// Handles the renewals that a follower has collected.
 	RenewLeases(context.Context, *RenewLeasesRequest) (*RenewLeasesResponse, error)

@@ -227,10 +227,12 @@ func (x *GetNetworkReportResponse) GetWarnings() []string {
 	return nil
 }
 
-// JoinRequest requests a node certificate. It authenticates with a token or with the node's previous certificate.
+// JoinRequest requests a node certificate. It authenticates with a token or with the node's
+// previous certificate.
 type JoinRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The token's ID. A token admits only new nodes. For an existing node, Join fails with FailedPrecondition (NODE_EXISTS).
+	// The token's ID. A token admits only new nodes. For an existing node, Join fails with
+	// FailedPrecondition (NODE_EXISTS).
 	TokenId string `protobuf:"bytes,1,opt,name=token_id,json=tokenId,proto3" json:"token_id,omitempty"`
 	// The token's secret.
 	Secret string `protobuf:"bytes,2,opt,name=secret,proto3" json:"secret,omitempty"`
@@ -238,10 +240,11 @@ type JoinRequest struct {
 	Node string `protobuf:"bytes,3,opt,name=node,proto3" json:"node,omitempty"`
 	// A certificate signing request in DER format, at most 8 KiB.
 	Csr []byte `protobuf:"bytes,4,opt,name=csr,proto3" json:"csr,omitempty"`
-	// The node's previous certificate in DER format, which can be sent instead of a token. The certificate may have
-	// expired. The CSR must be signed with the private key of this certificate.
+	// The node's previous certificate in DER format, which can be sent instead of a token. The
+	// certificate may have expired. The CSR must be signed with the private key of this certificate.
 	Certificate []byte `protobuf:"bytes,5,opt,name=certificate,proto3" json:"certificate,omitempty"`
-	// Whether the node joins as an outpost. A token with the role NODE admits both kinds, and one with the role OUTPOST only outposts.
+	// Whether the node joins as an outpost. A token with the role NODE admits both kinds, and one
+	// with the role OUTPOST only outposts.
 	Outpost bool `protobuf:"varint,6,opt,name=outpost,proto3" json:"outpost,omitempty"`
 	// What the agent's build can do, as in muster.v1.NodeInfo.capability.
 	Capability    int32 `protobuf:"varint,7,opt,name=capability,proto3" json:"capability,omitempty"`
@@ -333,8 +336,8 @@ type JoinResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The certificate in DER format.
 	Certificate []byte `protobuf:"bytes,1,opt,name=certificate,proto3" json:"certificate,omitempty"`
-	// The cluster's CA certificate in DER format. During a rotation, two more certificates follow: the same CA signed by the old
-	// CA, and the old CA.
+	// The cluster's CA certificate in DER format. During a rotation, two more certificates follow:
+	// the same CA signed by the old CA, and the old CA.
 	Ca            []byte `protobuf:"bytes,2,opt,name=ca,proto3" json:"ca,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -664,7 +667,8 @@ type ConnectRequest_Restarts struct {
 }
 
 type ConnectRequest_LocalPods struct {
-	// The pods that are present on the node. They are sent once, immediately after Welcome, if Welcome.ask_local_pods is set.
+	// The pods that are present on the node. They are sent once, immediately after Welcome, if
+	// Welcome.ask_local_pods is set.
 	LocalPods *LocalPods `protobuf:"bytes,40,opt,name=local_pods,json=localPods,proto3,oneof"`
 }
 
@@ -691,7 +695,8 @@ func (*ConnectRequest_LocalPods) isConnectRequest_Message() {}
 
 func (*ConnectRequest_Info) isConnectRequest_Message() {}
 
-// LocalPods lists the pods that are present on a node. The agent sends it after receiving the Welcome message.
+// LocalPods lists the pods that are present on a node. The agent sends it after receiving the
+// Welcome message.
 type LocalPods struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Up to 5,000 pods, in no particular order.
@@ -744,8 +749,9 @@ type LocalPod struct {
 	Uid string `protobuf:"bytes,1,opt,name=uid,proto3" json:"uid,omitempty"`
 	// The binding's epoch.
 	Epoch int64 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	// Whether the pod may keep running in this epoch. For a fenced pod, this requires an unexpired lease. For other pods,
-	// it requires a running sandbox. The field is false if the pod was stopped or removed.
+	// Whether the pod may keep running in this epoch. For a fenced pod, this requires an unexpired
+	// lease. For other pods, it requires a running sandbox. The field is false if the pod was stopped
+	// or removed.
 	Live bool `protobuf:"varint,3,opt,name=live,proto3" json:"live,omitempty"`
 	// Whether the pod has finished. None of its containers is running or will restart.
 	Final         bool `protobuf:"varint,4,opt,name=final,proto3" json:"final,omitempty"`
@@ -820,19 +826,22 @@ type Hello struct {
 	DataDirId string `protobuf:"bytes,2,opt,name=data_dir_id,json=dataDirId,proto3" json:"data_dir_id,omitempty"`
 	// The kernel's boot ID.
 	BootId string `protobuf:"bytes,3,opt,name=boot_id,json=bootId,proto3" json:"boot_id,omitempty"`
-	// The session number. It must increase with each new session that the agent opens with the same data directory.
+	// The session number. It must increase with each new session that the agent opens with the same
+	// data directory.
 	Session int64 `protobuf:"varint,4,opt,name=session,proto3" json:"session,omitempty"`
 	// muster's version.
 	Version string `protobuf:"bytes,5,opt,name=version,proto3" json:"version,omitempty"`
 	// Information about the node.
 	Info *v1.NodeInfo `protobuf:"bytes,6,opt,name=info,proto3" json:"info,omitempty"`
-	// The highest Welcome.generation that the agent has seen, or 0. The generation increases with every restore from a
-	// snapshot. A coordinator with a lower generation has outdated data, and rejects the session.
+	// The highest Welcome.generation that the agent has seen, or 0. The generation increases with
+	// every restore from a snapshot. A coordinator with a lower generation has outdated data, and
+	// rejects the session.
 	Generation int64 `protobuf:"varint,7,opt,name=generation,proto3" json:"generation,omitempty"`
-	// Identifies the agent's data directory until the next reboot. A copied directory has a different value. It is empty if unknown.
+	// Identifies the agent's data directory until the next reboot. A copied directory has a different
+	// value. It is empty if unknown.
 	Directory string `protobuf:"bytes,9,opt,name=directory,proto3" json:"directory,omitempty"`
-	// Identifies the agent's data directory and machine. The value survives reboots, but changes if the directory or the
-	// machine is copied. It is empty if unknown.
+	// Identifies the agent's data directory and machine. The value survives reboots, but changes if
+	// the directory or the machine is copied. It is empty if unknown.
 	Machine string `protobuf:"bytes,10,opt,name=machine,proto3" json:"machine,omitempty"`
 	// What the agent still has from its previous session.
 	Known         *Digests `protobuf:"bytes,11,opt,name=known,proto3" json:"known,omitempty"`
@@ -940,8 +949,8 @@ func (x *Hello) GetKnown() *Digests {
 	return nil
 }
 
-// Digests identifies what an agent has received, so that the next coordinator need not send it again. The agent only returns
-// these values, and never computes them. 0 matches nothing.
+// Digests identifies what an agent has received, so that the next coordinator need not send it
+// again. The agent only returns these values, and never computes them. 0 matches nothing.
 type Digests struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The Assignment.pod_digest of each assigned pod.
@@ -1019,8 +1028,8 @@ type StatusBatch struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The statuses, each identified by pod UID and epoch.
 	Statuses []*v1.ReportedStatus `protobuf:"bytes,1,rep,name=statuses,proto3" json:"statuses,omitempty"`
-	// True if the agent has now reported all of its pods in this session. Pods that were not reported are not running on
-	// the node.
+	// True if the agent has now reported all of its pods in this session. Pods that were not reported
+	// are not running on the node.
 	Complete      bool `protobuf:"varint,2,opt,name=complete,proto3" json:"complete,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1070,15 +1079,16 @@ func (x *StatusBatch) GetComplete() bool {
 	return false
 }
 
-// ResultBatch contains up to 20,000 probe attempts as parallel lists. The entries at the same index in these lists
-// describe one attempt.
+// ResultBatch contains up to 20,000 probe attempts as parallel lists. The entries at the same index
+// in these lists describe one attempt.
 type ResultBatch struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The reference time for start_us.
 	Base *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=base,proto3" json:"base,omitempty"`
 	// The number that identifies the probe. Assignment.first_probe_handle describes the numbering.
 	Handle []uint32 `protobuf:"varint,2,rep,packed,name=handle,proto3" json:"handle,omitempty"`
-	// Two values in one number. The lowest 4 bits are a muster.v1.ProbeOutcome, and the next 4 bits are a muster.v1.ProbeResult.
+	// Two values in one number. The lowest 4 bits are a muster.v1.ProbeOutcome, and the next 4 bits
+	// are a muster.v1.ProbeResult.
 	Outcome []uint32 `protobuf:"varint,3,rep,packed,name=outcome,proto3" json:"outcome,omitempty"`
 	// The start time of the attempt, in microseconds after ResultBatch.base.
 	StartUs []uint64 `protobuf:"varint,4,rep,packed,name=start_us,json=startUs,proto3" json:"start_us,omitempty"`
@@ -1088,12 +1098,13 @@ type ResultBatch struct {
 	CpuUs []uint32 `protobuf:"varint,6,rep,packed,name=cpu_us,json=cpuUs,proto3" json:"cpu_us,omitempty"`
 	// How late the attempt started, in microseconds, plus 1. The value 0 means "not measured".
 	LagUs []uint32 `protobuf:"varint,7,rep,packed,name=lag_us,json=lagUs,proto3" json:"lag_us,omitempty"`
-	// The changes of verdicts, in chronological order for each probe. At the start of a session, all verdicts are sent
-	// before the first StatusBatch.
+	// The changes of verdicts, in chronological order for each probe. At the start of a session, all
+	// verdicts are sent before the first StatusBatch.
 	Changes []*ProbeChange `protobuf:"bytes,8,rep,name=changes,proto3" json:"changes,omitempty"`
 	// The number of results that were dropped while the agent had no session.
 	Dropped uint64 `protobuf:"varint,9,opt,name=dropped,proto3" json:"dropped,omitempty"`
-	// The probes whose states match Assignment.verdict_digests, by handle. They are not in the list "changes".
+	// The probes whose states match Assignment.verdict_digests, by handle. They are not in the list
+	// "changes".
 	Unchanged []uint32 `protobuf:"varint,10,rep,packed,name=unchanged,proto3" json:"unchanged,omitempty"`
 	// The ProbeChange.run_length of each probe in the list "unchanged".
 	RunLength     []int32 `protobuf:"varint,11,rep,packed,name=run_length,json=runLength,proto3" json:"run_length,omitempty"`
@@ -1363,13 +1374,14 @@ func (x *EventBatch) GetEvents() []*v1.Event {
 	return nil
 }
 
-// UsageBatch reports a node's resource usage and replaces the previous batch. It describes up to 64,000 containers as
-// parallel lists. The entries at the same index describe one container.
+// UsageBatch reports a node's resource usage and replaces the previous batch. It describes up to
+// 64,000 containers as parallel lists. The entries at the same index describe one container.
 type UsageBatch struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The time since the measurement.
 	Age *durationpb.Duration `protobuf:"bytes,1,opt,name=age,proto3" json:"age,omitempty"`
-	// The interval over which CPU usage is averaged. It is 0 in the first measurement, which has no CPU usage.
+	// The interval over which CPU usage is averaged. It is 0 in the first measurement, which has no
+	// CPU usage.
 	Window *durationpb.Duration `protobuf:"bytes,2,opt,name=window,proto3" json:"window,omitempty"`
 	// The usage of all processes on the machine.
 	Machine *v1.Usage `protobuf:"bytes,3,opt,name=machine,proto3" json:"machine,omitempty"`
@@ -1377,8 +1389,8 @@ type UsageBatch struct {
 	Agent *v1.Usage `protobuf:"bytes,4,opt,name=agent,proto3" json:"agent,omitempty"`
 	// The usage of all pod supervisors.
 	Supervisors *v1.Usage `protobuf:"bytes,5,opt,name=supervisors,proto3" json:"supervisors,omitempty"`
-	// The number that identifies each container: the handle of its liveness probe. Every container has this handle, even
-	// if it has no liveness probe. See Assignment.first_probe_handle.
+	// The number that identifies each container: the handle of its liveness probe. Every container
+	// has this handle, even if it has no liveness probe. See Assignment.first_probe_handle.
 	Handle []uint32 `protobuf:"varint,6,rep,packed,name=handle,proto3" json:"handle,omitempty"`
 	// The CPU usage in millionths of a core, plus 1. The value 0 means "unknown".
 	MicroCpu []uint64 `protobuf:"varint,7,rep,packed,name=micro_cpu,json=microCpu,proto3" json:"micro_cpu,omitempty"`
@@ -1486,7 +1498,8 @@ func (x *UsageBatch) GetProbes() *v1.ProbeLateness {
 // Bye announces a graceful shutdown of the agent. Its pods keep running.
 type Bye struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// How long the agent expects its restart to take: by default 30s, at most 10min. Zero means that the agent will not restart.
+	// How long the agent expects its restart to take: by default 30s, at most 10min. Zero means that
+	// the agent will not restart.
 	Restart       *durationpb.Duration `protobuf:"bytes,1,opt,name=restart,proto3" json:"restart,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1752,8 +1765,8 @@ func (*ConnectResponse_StandbyImages) isConnectResponse_Message() {}
 
 func (*ConnectResponse_DeadEndpointsChanged) isConnectResponse_Message() {}
 
-// StandbyImages lists all images that a node must pull in advance, to prepare for failovers from other nodes. The list
-// is empty at the start of a session.
+// StandbyImages lists all images that a node must pull in advance, to prepare for failovers from
+// other nodes. The list is empty at the start of a session.
 type StandbyImages struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The images, limited to 64 distinct names and 1 MiB in total.
@@ -1804,8 +1817,9 @@ type StandbyImage struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The full image reference.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// The ID of the image that the pod is running on its current node. It is set only if imagePullPolicy is Always. If
-	// the standby node's copy has a different ID, that node pulls the image again.
+	// The ID of the image that the pod is running on its current node. It is set only if
+	// imagePullPolicy is Always. If the standby node's copy has a different ID, that node pulls the
+	// image again.
 	ImageId string `protobuf:"bytes,2,opt,name=image_id,json=imageId,proto3" json:"image_id,omitempty"`
 	// The contents of the imagePullSecrets of the pod that uses the image.
 	DockerConfigs [][]byte `protobuf:"bytes,3,rep,name=docker_configs,json=dockerConfigs,proto3" json:"docker_configs,omitempty"`
@@ -1883,12 +1897,13 @@ type Welcome struct {
 	GossipSeeds []string `protobuf:"bytes,7,rep,name=gossip_seeds,json=gossipSeeds,proto3" json:"gossip_seeds,omitempty"`
 	// The coordinator's version.
 	Version string `protobuf:"bytes,8,opt,name=version,proto3" json:"version,omitempty"`
-	// If true, the agent must next send the list of its pods, in a LocalPods message. The coordinator sends no assignments
-	// until then.
+	// If true, the agent must next send the list of its pods, in a LocalPods message. The coordinator
+	// sends no assignments until then.
 	AskLocalPods bool `protobuf:"varint,9,opt,name=ask_local_pods,json=askLocalPods,proto3" json:"ask_local_pods,omitempty"`
 	// The time over which agents spread their return to a leader. It grows with the number of nodes.
 	MaxReconnectDelay *durationpb.Duration `protobuf:"bytes,10,opt,name=max_reconnect_delay,json=maxReconnectDelay,proto3" json:"max_reconnect_delay,omitempty"`
-	// During a rotation, the key that will replace gossip_key. The agent must accept messages with either key.
+	// During a rotation, the key that will replace gossip_key. The agent must accept messages with
+	// either key.
 	NextGossipKey []byte `protobuf:"bytes,11,opt,name=next_gossip_key,json=nextGossipKey,proto3" json:"next_gossip_key,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2006,7 +2021,8 @@ type Assignments struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The store revision that the assignments reflect.
 	Revision int64 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
-	// If true, this update lists all of the node's pods, and the agent must stop any others. Otherwise it contains only changes.
+	// If true, this update lists all of the node's pods, and the agent must stop any others.
+	// Otherwise it contains only changes.
 	Full bool `protobuf:"varint,2,opt,name=full,proto3" json:"full,omitempty"`
 	// New and changed assignments.
 	Assignments []*Assignment `protobuf:"bytes,3,rep,name=assignments,proto3" json:"assignments,omitempty"`
@@ -2014,14 +2030,17 @@ type Assignments struct {
 	Removed []*PodRef `protobuf:"bytes,4,rep,name=removed,proto3" json:"removed,omitempty"`
 	// If true, the update is incomplete and continues in the next message.
 	More bool `protobuf:"varint,5,opt,name=more,proto3" json:"more,omitempty"`
-	// If true, the agent does not stop pods that are missing from its assignments, unless they are fenced. The
-	// coordinator sets this after a snapshot is restored, because the snapshot may assign a running pod to a different
-	// node. It clears the flag when all pods with the failover class "fast" are ready.
+	// If true, the agent does not stop pods that are missing from its assignments, unless they are
+	// fenced. The coordinator sets this after a snapshot is restored, because the snapshot may assign
+	// a running pod to a different node. It clears the flag when all pods with the failover class
+	// "fast" are ready.
 	SpareOthers bool `protobuf:"varint,6,opt,name=spare_others,json=spareOthers,proto3" json:"spare_others,omitempty"`
-	// If true, the agent keeps the emptyDir volumes and last logs of pods that are missing from its assignments. Otherwise it
-	// deletes them. The coordinator sets this while it recovers from a snapshot, because it may assign such pods again.
+	// If true, the agent keeps the emptyDir volumes and last logs of pods that are missing from its
+	// assignments. Otherwise it deletes them. The coordinator sets this while it recovers from a
+	// snapshot, because it may assign such pods again.
 	RetainData bool `protobuf:"varint,7,opt,name=retain_data,json=retainData,proto3" json:"retain_data,omitempty"`
-	// The UIDs of all deleted claims whose data the node must delete, sorted. Every message has the complete list.
+	// The UIDs of all deleted claims whose data the node must delete, sorted. Every message has the
+	// complete list.
 	// The UID of a shared claim has the prefix "shared/".
 	ReleasedVolumes []string `protobuf:"bytes,8,rep,name=released_volumes,json=releasedVolumes,proto3" json:"released_volumes,omitempty"`
 	unknownFields   protoimpl.UnknownFields
@@ -2117,7 +2136,8 @@ func (x *Assignments) GetReleasedVolumes() []string {
 // Assignment is a pod that the node must run.
 type Assignment struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The pod's metadata and spec, without a status. It is unset in the first update if Hello has listed pod_digest.
+	// The pod's metadata and spec, without a status. It is unset in the first update if Hello has
+	// listed pod_digest.
 	Pod *v1.Pod `protobuf:"bytes,1,opt,name=pod,proto3" json:"pod,omitempty"`
 	// The binding's epoch.
 	Epoch int64 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
@@ -2127,33 +2147,40 @@ type Assignment struct {
 	Stop bool `protobuf:"varint,4,opt,name=stop,proto3" json:"stop,omitempty"`
 	// Why the pod must stop.
 	StopReason v1.StopReason `protobuf:"varint,42,opt,name=stop_reason,json=stopReason,proto3,enum=muster.v1.StopReason" json:"stop_reason,omitempty"`
-	// The handle of the pod's first probe. A handle is a number that identifies a probe. Each container gets three
-	// consecutive handles, for its liveness, readiness and startup probes, even if it does not have these probes.
+	// The handle of the pod's first probe. A handle is a number that identifies a probe. Each
+	// container gets three consecutive handles, for its liveness, readiness and startup probes, even
+	// if it does not have these probes.
 	// Containers are numbered in the order of the spec.
 	FirstProbeHandle uint32 `protobuf:"varint,6,opt,name=first_probe_handle,json=firstProbeHandle,proto3" json:"first_probe_handle,omitempty"`
-	// The number of times that each container had restarted on the pod's previous node. The key is the container's name.
+	// The number of times that each container had restarted on the pod's previous node. The key is
+	// the container's name.
 	Restarts map[string]int32 `protobuf:"bytes,7,rep,name=restarts,proto3" json:"restarts,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
-	// Whether the pod has finished in this epoch. The agent must not start it again, even if its local state is gone.
+	// Whether the pod has finished in this epoch. The agent must not start it again, even if its
+	// local state is gone.
 	Finished bool `protobuf:"varint,8,opt,name=finished,proto3" json:"finished,omitempty"`
-	// Whether the pod has restartPolicy Never and may already have started in this epoch. Such a pod must not run twice.
+	// Whether the pod has restartPolicy Never and may already have started in this epoch. Such a pod
+	// must not run twice.
 	// If the agent has no local state for it, the agent reports it as failed and does not start it.
 	MayHaveStarted bool `protobuf:"varint,40,opt,name=may_have_started,json=mayHaveStarted,proto3" json:"may_have_started,omitempty"`
-	// Whether the restart limiter applies to the pod. If true, the agent needs permission to restart the pod after a
-	// liveness failure. The permission arrives in a RestartPermits message.
+	// Whether the restart limiter applies to the pod. If true, the agent needs permission to restart
+	// the pod after a liveness failure. The permission arrives in a RestartPermits message.
 	LimitRestarts bool `protobuf:"varint,30,opt,name=limit_restarts,json=limitRestarts,proto3" json:"limit_restarts,omitempty"`
-	// Whether the pod has moved here from another node. If so, a locally stored image is used without waiting for the registry.
+	// Whether the pod has moved here from another node. If so, a locally stored image is used without
+	// waiting for the registry.
 	Failover bool `protobuf:"varint,31,opt,name=failover,proto3" json:"failover,omitempty"`
-	// Whether a restore gave the pod this epoch without moving it. If so, the pod keeps the emptyDir volumes of its earlier
-	// epoch on this node. Otherwise a new epoch starts with empty volumes.
+	// Whether a restore gave the pod this epoch without moving it. If so, the pod keeps the emptyDir
+	// volumes of its earlier epoch on this node. Otherwise a new epoch starts with empty volumes.
 	Restored bool `protobuf:"varint,41,opt,name=restored,proto3" json:"restored,omitempty"`
-	// When the pod's active deadline began to count. It is unset if the pod has no deadline, or no agent has accepted it yet.
+	// When the pod's active deadline began to count. It is unset if the pod has no deadline, or no
+	// agent has accepted it yet.
 	StartTime *timestamppb.Timestamp `protobuf:"bytes,43,opt,name=start_time,json=startTime,proto3" json:"start_time,omitempty"`
 	// Identifies the content of the field "pod".
 	PodDigest uint64 `protobuf:"fixed64,9,opt,name=pod_digest,json=podDigest,proto3" json:"pod_digest,omitempty"`
-	// The digest of the pod's stored status. It is set only if "pod" is unset. If its own status has this digest, the agent
-	// does not report it at the start of the session.
+	// The digest of the pod's stored status. It is set only if "pod" is unset. If its own status has
+	// this digest, the agent does not report it at the start of the session.
 	StatusDigest uint64 `protobuf:"fixed64,10,opt,name=status_digest,json=statusDigest,proto3" json:"status_digest,omitempty"`
-	// The digest of each probe's state at the coordinator, in the order of the handles. It is set only if "pod" is unset.
+	// The digest of each probe's state at the coordinator, in the order of the handles. It is set
+	// only if "pod" is unset.
 	VerdictDigests []uint64 `protobuf:"fixed64,11,rep,packed,name=verdict_digests,json=verdictDigests,proto3" json:"verdict_digests,omitempty"`
 	// The data of the pod's claims.
 	Volumes       []*AssignedVolume `protobuf:"bytes,12,rep,name=volumes,proto3" json:"volumes,omitempty"`
@@ -2317,7 +2344,8 @@ type AssignedVolume struct {
 	Claim string `protobuf:"bytes,1,opt,name=claim,proto3" json:"claim,omitempty"`
 	// The claim's UID, which is the directory's name.
 	Uid string `protobuf:"bytes,2,opt,name=uid,proto3" json:"uid,omitempty"`
-	// If true, the agent may create the directory, unless it has done so before. Otherwise the pod needs an existing directory.
+	// If true, the agent may create the directory, unless it has done so before. Otherwise the pod
+	// needs an existing directory.
 	Create bool `protobuf:"varint,3,opt,name=create,proto3" json:"create,omitempty"`
 	// The claim's size.
 	StorageBytes int64 `protobuf:"varint,4,opt,name=storage_bytes,json=storageBytes,proto3" json:"storage_bytes,omitempty"`
@@ -2392,8 +2420,8 @@ func (x *AssignedVolume) GetSharedId() string {
 	return ""
 }
 
-// RestartPermits contains the restart limiter's decisions for up to 5,000 pods on the node. A pod that is not listed may
-// restart without permission.
+// RestartPermits contains the restart limiter's decisions for up to 5,000 pods on the node. A pod
+// that is not listed may restart without permission.
 type RestartPermits struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// One entry per pod.
@@ -2446,14 +2474,16 @@ type RestartPermit struct {
 	Uid string `protobuf:"bytes,1,opt,name=uid,proto3" json:"uid,omitempty"`
 	// The binding's epoch.
 	Epoch int64 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	// Whether the agent may restart the pod after a liveness failure without waiting for the coordinator.
+	// Whether the agent may restart the pod after a liveness failure without waiting for the
+	// coordinator.
 	Allowed bool `protobuf:"varint,3,opt,name=allowed,proto3" json:"allowed,omitempty"`
 	// A counter that increases whenever the field "allowed" changes.
 	Version uint64 `protobuf:"varint,4,opt,name=version,proto3" json:"version,omitempty"`
 	// Whether restarts are being deferred because too many pods of the Deployment are failing.
 	Limiting bool `protobuf:"varint,5,opt,name=limiting,proto3" json:"limiting,omitempty"`
-	// How long the agent waits before it performs a deferred restart without permission. This applies only while the
-	// agent is disconnected. It then restarts one pod per Deployment in each such interval. The range is 1s to 24h.
+	// How long the agent waits before it performs a deferred restart without permission. This applies
+	// only while the agent is disconnected. It then restarts one pod per Deployment in each such
+	// interval. The range is 1s to 24h.
 	ReleaseAfter  *durationpb.Duration `protobuf:"bytes,6,opt,name=release_after,json=releaseAfter,proto3" json:"release_after,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2531,8 +2561,8 @@ func (x *RestartPermit) GetReleaseAfter() *durationpb.Duration {
 	return nil
 }
 
-// RestartBatch contains up to 5,000 reports for the restart limiter. After Hello, the agent reports every pod to which
-// the limiter applies. Later it reports only changes.
+// RestartBatch contains up to 5,000 reports for the restart limiter. After Hello, the agent reports
+// every pod to which the limiter applies. Later it reports only changes.
 type RestartBatch struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// One entry per pod.
@@ -2578,22 +2608,27 @@ func (x *RestartBatch) GetReports() []*RestartReport {
 	return nil
 }
 
-// RestartReport reports a pod's liveness failures and restarts. The agent sends it to the restart limiter.
+// RestartReport reports a pod's liveness failures and restarts. The agent sends it to the restart
+// limiter.
 type RestartReport struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The pod's UID.
 	Uid string `protobuf:"bytes,1,opt,name=uid,proto3" json:"uid,omitempty"`
 	// The binding's epoch.
 	Epoch int64 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	// The version of the latest RestartPermit message that the agent has applied, or 0 if there is none.
+	// The version of the latest RestartPermit message that the agent has applied, or 0 if there is
+	// none.
 	Version uint64 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"`
-	// Whether the agent may restart the pod. It is copied from the latest RestartPermit message that the agent has applied.
+	// Whether the agent may restart the pod. It is copied from the latest RestartPermit message that
+	// the agent has applied.
 	Allowed bool `protobuf:"varint,4,opt,name=allowed,proto3" json:"allowed,omitempty"`
 	// Whether the liveness probe has failed and the restart is deferred.
 	Deferred bool `protobuf:"varint,5,opt,name=deferred,proto3" json:"deferred,omitempty"`
-	// The time since the last restart that a liveness probe caused. It is unset if there has been no such restart.
+	// The time since the last restart that a liveness probe caused. It is unset if there has been no
+	// such restart.
 	RestartedAgo *durationpb.Duration `protobuf:"bytes,6,opt,name=restarted_ago,json=restartedAgo,proto3" json:"restarted_ago,omitempty"`
-	// Whether the restarted containers have passed their liveness probes again. It is false if restarted_ago is unset.
+	// Whether the restarted containers have passed their liveness probes again. It is false if
+	// restarted_ago is unset.
 	Live          bool `protobuf:"varint,7,opt,name=live,proto3" json:"live,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2795,7 +2830,8 @@ type Network struct {
 	PodCidr string `protobuf:"bytes,1,opt,name=pod_cidr,json=podCidr,proto3" json:"pod_cidr,omitempty"`
 	// The range from which pod subnets are allocated, such as 10.77.0.0/16.
 	ClusterCidr string `protobuf:"bytes,2,opt,name=cluster_cidr,json=clusterCidr,proto3" json:"cluster_cidr,omitempty"`
-	// If true, this update replaces all routes that were sent before. Otherwise it contains only changes.
+	// If true, this update replaces all routes that were sent before. Otherwise it contains only
+	// changes.
 	Full bool `protobuf:"varint,3,opt,name=full,proto3" json:"full,omitempty"`
 	// Up to 2,000 new or changed routes to other nodes.
 	Nodes []*NetworkNode `protobuf:"bytes,4,rep,name=nodes,proto3" json:"nodes,omitempty"`
@@ -2803,14 +2839,16 @@ type Network struct {
 	Removed []string `protobuf:"bytes,5,rep,name=removed,proto3" json:"removed,omitempty"`
 	// If true, the update is incomplete and continues in the next message.
 	More bool `protobuf:"varint,6,opt,name=more,proto3" json:"more,omitempty"`
-	// The networks in the coordinator's --allow-probe-host, such as 127.0.0.1/32. Probes and hooks of a pod with its own
-	// network reach a loopback address of the node only if it is in one of them.
+	// The networks in the coordinator's --allow-probe-host, such as 127.0.0.1/32. Probes and hooks of
+	// a pod with its own network reach a loopback address of the node only if it is in one of them.
 	AllowProbeHosts []string `protobuf:"bytes,7,rep,name=allow_probe_hosts,json=allowProbeHosts,proto3" json:"allow_probe_hosts,omitempty"`
-	// Identifies everything that the agent has after this update. It is 0 if "more" is true. If Hello has this digest, the
-	// session's first update is empty, and "full" is false.
+	// Identifies everything that the agent has after this update. It is 0 if "more" is true. If Hello
+	// has this digest, the session's first update is empty, and "full" is false.
 	Digest uint64 `protobuf:"fixed64,8,opt,name=digest,proto3" json:"digest,omitempty"`
-	// The cluster's settings. They are in the last message of a session's first update, and of an update that changes them.
-	// Without them, the agent keeps those that it has. A coordinator of version 0.1.0 never sends them.
+	// The cluster's settings. They are in the last message of a session's first update, and of an
+	// update that changes them.
+	// Without them, the agent keeps those that it has. A coordinator of version 0.1.0 never sends
+	// them.
 	Settings      *NetworkSettings `protobuf:"bytes,9,opt,name=settings,proto3" json:"settings,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2914,11 +2952,13 @@ type NetworkSettings struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Whether the traffic of pods takes the VXLAN tunnel. Otherwise it takes direct routes.
 	Tunnel bool `protobuf:"varint,1,opt,name=tunnel,proto3" json:"tunnel,omitempty"`
-	// Whether the node keeps a tunnel although it uses direct routes. That is so during a change of the mode.
+	// Whether the node keeps a tunnel although it uses direct routes. That is so during a change of
+	// the mode.
 	Standby bool `protobuf:"varint,2,opt,name=standby,proto3" json:"standby,omitempty"`
 	// Whether only pods, the nodes of the pod network and access_from may reach pods and cluster IPs.
 	Restricted bool `protobuf:"varint,3,opt,name=restricted,proto3" json:"restricted,omitempty"`
-	// The networks of --pod-access-from, and the addresses of the coordinators and of the nodes outside the pod network, as CIDRs.
+	// The networks of --pod-access-from, and the addresses of the coordinators and of the nodes
+	// outside the pod network, as CIDRs.
 	AccessFrom []string `protobuf:"bytes,4,rep,name=access_from,json=accessFrom,proto3" json:"access_from,omitempty"`
 	// The network of all cluster IPs, such as 10.96.0.0/16.
 	ServiceCidr   string `protobuf:"bytes,5,opt,name=service_cidr,json=serviceCidr,proto3" json:"service_cidr,omitempty"`
@@ -3055,10 +3095,12 @@ func (x *NetworkNode) GetPodCidr() string {
 	return ""
 }
 
-// Services contains the data that a node needs to resolve the names of Services and forward their traffic.
+// Services contains the data that a node needs to resolve the names of Services and forward their
+// traffic.
 type Services struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// If true, this update replaces all Services that were sent before. Otherwise it contains only changes.
+	// If true, this update replaces all Services that were sent before. Otherwise it contains only
+	// changes.
 	Full bool `protobuf:"varint,1,opt,name=full,proto3" json:"full,omitempty"`
 	// New and changed Services with all their endpoints, up to 4 MiB in total.
 	Services []*NamedService `protobuf:"bytes,2,rep,name=services,proto3" json:"services,omitempty"`
@@ -3068,8 +3110,8 @@ type Services struct {
 	More bool `protobuf:"varint,4,opt,name=more,proto3" json:"more,omitempty"`
 	// The network of all cluster IPs, such as 10.96.0.0/16.
 	Cidr string `protobuf:"bytes,5,opt,name=cidr,proto3" json:"cidr,omitempty"`
-	// Identifies everything that the agent has after this update. It is 0 if "more" is true. If Hello has this digest, the
-	// session's first update is empty, and "full" is false.
+	// Identifies everything that the agent has after this update. It is 0 if "more" is true. If Hello
+	// has this digest, the session's first update is empty, and "full" is false.
 	Digest        uint64 `protobuf:"fixed64,6,opt,name=digest,proto3" json:"digest,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3154,13 +3196,15 @@ type NamedService struct {
 	Key *ObjectKey `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
 	// The endpoints, sorted by address.
 	Endpoints []*v1.Endpoint `protobuf:"bytes,2,rep,name=endpoints,proto3" json:"endpoints,omitempty"`
-	// The ports to use when connecting directly to the pods. There are at most 100, in the same order as in the Service.
+	// The ports to use when connecting directly to the pods. There are at most 100, in the same order
+	// as in the Service.
 	Ports []*v1.EndpointPort `protobuf:"bytes,3,rep,name=ports,proto3" json:"ports,omitempty"`
 	// The Service's spec without selector and target ports.
 	Spec *v1.ServiceSpec `protobuf:"bytes,4,opt,name=spec,proto3" json:"spec,omitempty"`
 	// The number of pods that are left out of the endpoint list because their nodes are unreachable.
 	Unreachable int32 `protobuf:"varint,5,opt,name=unreachable,proto3" json:"unreachable,omitempty"`
-	// The terminating pods that still pass their readiness probes, sorted by address. They get traffic only if no ready endpoint can.
+	// The terminating pods that still pass their readiness probes, sorted by address. They get
+	// traffic only if no ready endpoint can.
 	// The list is empty for a Service without a cluster IP.
 	Terminating   []*v1.Endpoint `protobuf:"bytes,6,rep,name=terminating,proto3" json:"terminating,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -3239,20 +3283,22 @@ func (x *NamedService) GetTerminating() []*v1.Endpoint {
 	return nil
 }
 
-// Configs contains the ConfigMaps and Secrets that the node's pods use. They are sent before the assignments that need them.
+// Configs contains the ConfigMaps and Secrets that the node's pods use. They are sent before the
+// assignments that need them.
 type Configs struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// If true, this update replaces all objects that were sent before. Otherwise it contains only changes.
+	// If true, this update replaces all objects that were sent before. Otherwise it contains only
+	// changes.
 	Full bool `protobuf:"varint,1,opt,name=full,proto3" json:"full,omitempty"`
-	// New and changed ConfigMaps and Secrets. If a pod needs one that was never sent, the agent may assume that it does
-	// not exist.
+	// New and changed ConfigMaps and Secrets. If a pod needs one that was never sent, the agent may
+	// assume that it does not exist.
 	Objects []*ConfigObject `protobuf:"bytes,2,rep,name=objects,proto3" json:"objects,omitempty"`
 	// Objects that were deleted or are no longer used.
 	Removed []*ConfigKey `protobuf:"bytes,3,rep,name=removed,proto3" json:"removed,omitempty"`
 	// If true, the update is incomplete and continues in the next message.
 	More bool `protobuf:"varint,4,opt,name=more,proto3" json:"more,omitempty"`
-	// Identifies everything that the agent has after this update. It is 0 if "more" is true. If Hello has this digest, the
-	// session's first update is empty, and "full" is false.
+	// Identifies everything that the agent has after this update. It is 0 if "more" is true. If Hello
+	// has this digest, the session's first update is empty, and "full" is false.
 	Digest        uint64 `protobuf:"fixed64,5,opt,name=digest,proto3" json:"digest,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3497,7 +3543,8 @@ func (x *ObjectKey) GetName() string {
 	return ""
 }
 
-// Ask is a request from the coordinator to the agent. The agent sends its response through the RPC Answer or the RPC Interact.
+// Ask is a request from the coordinator to the agent. The agent sends its response through the RPC
+// Answer or the RPC Interact.
 type Ask struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The request ID, which the response must repeat.
@@ -3670,8 +3717,8 @@ type Ask_Follow struct {
 }
 
 type Ask_Forward struct {
-	// Connects to a port of a pod. The agent responds by calling Interact. In that stream, stdin carries data to the
-	// pod, and stdout carries data from the pod.
+	// Connects to a port of a pod. The agent responds by calling Interact. In that stream, stdin
+	// carries data to the pod, and stdout carries data from the pod.
 	Forward *ForwardAsk `protobuf:"bytes,21,opt,name=forward,proto3,oneof"`
 }
 
@@ -3681,8 +3728,9 @@ type Ask_History struct {
 }
 
 type Ask_Image struct {
-	// Performs an operation on the node's images. The agent responds by calling Interact. In that stream, the agent
-	// describes each resulting image, and then sends exit_code 0 to signal success.
+	// Performs an operation on the node's images. The agent responds by calling Interact. In that
+	// stream, the agent describes each resulting image, and then sends exit_code 0 to signal
+	// success.
 	Image *ImageAsk `protobuf:"bytes,50,opt,name=image,proto3,oneof"`
 }
 
@@ -3692,7 +3740,8 @@ type Ask_PathTest struct {
 }
 
 type Ask_TunnelTest struct {
-	// Tests the tunnel to another node. Only an agent with a capability of at least 1 gets this request.
+	// Tests the tunnel to another node. Only an agent with a capability of at least 1 gets this
+	// request.
 	TunnelTest *TunnelTest `protobuf:"bytes,52,opt,name=tunnel_test,json=tunnelTest,proto3,oneof"`
 }
 
@@ -3733,11 +3782,13 @@ type PathTest struct {
 	GossipAddress string `protobuf:"bytes,7,opt,name=gossip_address,json=gossipAddress,proto3" json:"gossip_address,omitempty"`
 	// The target's pod subnet. It is empty if the target is not part of the pod network.
 	PodCidr string `protobuf:"bytes,8,opt,name=pod_cidr,json=podCidr,proto3" json:"pod_cidr,omitempty"`
-	// Whether the target accepts test connections in its pod subnet. If not, a refused connection counts as an answer.
+	// Whether the target accepts test connections in its pod subnet. If not, a refused connection
+	// counts as an answer.
 	PodsListen bool `protobuf:"varint,10,opt,name=pods_listen,json=podsListen,proto3" json:"pods_listen,omitempty"`
 	// Whether the target echoes large datagrams. Only version 0.1.0 reads it.
 	Echoes bool `protobuf:"varint,9,opt,name=echoes,proto3" json:"echoes,omitempty"`
-	// The leader's estimate of the round trip to the target. The waits of the test grow with it, up to a round trip of 1 s.
+	// The leader's estimate of the round trip to the target. The waits of the test grow with it, up
+	// to a round trip of 1 s.
 	RoundTrip     *durationpb.Duration `protobuf:"bytes,20,opt,name=round_trip,json=roundTrip,proto3" json:"round_trip,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4045,7 +4096,8 @@ type ImageAsk_Pull struct {
 }
 
 type ImageAsk_Import struct {
-	// Imports an image archive. The archive is sent as stdin data through the Interact RPC. Always true.
+	// Imports an image archive. The archive is sent as stdin data through the Interact RPC. Always
+	// true.
 	Import bool `protobuf:"varint,3,opt,name=import,proto3,oneof"`
 }
 
@@ -4062,10 +4114,12 @@ func (*ImageAsk_Import) isImageAsk_Operation() {}
 
 func (*ImageAsk_Remove) isImageAsk_Operation() {}
 
-// TunnelTest asks an agent to send packets through the tunnel to a node and back. It takes at most 3s.
+// TunnelTest asks an agent to send packets through the tunnel to a node and back. It takes at most
+// 3s.
 type TunnelTest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// That node's pod subnet. With the agent's own subnet, the test only checks that the tunnel exists.
+	// That node's pod subnet. With the agent's own subnet, the test only checks that the tunnel
+	// exists.
 	PodCidr       string `protobuf:"bytes,1,opt,name=pod_cidr,json=podCidr,proto3" json:"pod_cidr,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4307,11 +4361,13 @@ type TerminationRecord struct {
 	Attempt int32 `protobuf:"varint,1,opt,name=attempt,proto3" json:"attempt,omitempty"`
 	// The instance's final state.
 	Terminated *v1.ContainerTerminated `protobuf:"bytes,2,opt,name=terminated,proto3" json:"terminated,omitempty"`
-	// If a failed probe caused the termination, this is the probe's kind. Otherwise it is UNSPECIFIED.
+	// If a failed probe caused the termination, this is the probe's kind. Otherwise it is
+	// UNSPECIFIED.
 	Probe v1.ProbeKind `protobuf:"varint,3,opt,name=probe,proto3,enum=muster.v1.ProbeKind" json:"probe,omitempty"`
 	// Whether the postStart hook failed.
 	HookFailed bool `protobuf:"varint,4,opt,name=hook_failed,json=hookFailed,proto3" json:"hook_failed,omitempty"`
-	// The human-readable reason for stopping the instance. It is empty if the instance exited by itself.
+	// The human-readable reason for stopping the instance. It is empty if the instance exited by
+	// itself.
 	Why string `protobuf:"bytes,5,opt,name=why,proto3" json:"why,omitempty"`
 	// When the agent began to stop the instance. It is unset if the instance exited by itself.
 	StopTime *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=stop_time,json=stopTime,proto3" json:"stop_time,omitempty"`
@@ -4755,7 +4811,8 @@ func (x *ResultsAsk) GetLimit() int32 {
 	return 0
 }
 
-// FollowAsk subscribes to a pod's new probe results. The agent sends them until the coordinator closes the stream.
+// FollowAsk subscribes to a pod's new probe results. The agent sends them until the coordinator
+// closes the stream.
 type FollowAsk struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The pod's UID.
@@ -4819,7 +4876,8 @@ func (x *FollowAsk) GetKind() v1.ProbeKind {
 	return v1.ProbeKind(0)
 }
 
-// AnswerRequest is one part of the agent's response to an Ask message from the coordinator. It is limited to 1 MiB.
+// AnswerRequest is one part of the agent's response to an Ask message from the coordinator. It is
+// limited to 1 MiB.
 type AnswerRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The ID of the Ask message that is being answered. It is set in the first message of the stream.
@@ -5005,7 +5063,8 @@ type FollowedResults struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Up to 256 attempts, in order of completion.
 	Results []*v1.ProbeAttempt `protobuf:"bytes,1,rep,name=results,proto3" json:"results,omitempty"`
-	// The number of results that were dropped just before this batch, because the receiver was too slow.
+	// The number of results that were dropped just before this batch, because the receiver was too
+	// slow.
 	Dropped       uint64 `protobuf:"varint,2,opt,name=dropped,proto3" json:"dropped,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -5156,7 +5215,8 @@ func (x *AnswerError) GetMessage() string {
 	return ""
 }
 
-// InteractRequest carries output from the agent for an exec, a forwarded connection or an image operation.
+// InteractRequest carries output from the agent for an exec, a forwarded connection or an image
+// operation.
 type InteractRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The ID of the Ask message that is being answered. It is set in the first message of the stream.
@@ -5319,9 +5379,10 @@ type InteractRequest_Error struct {
 }
 
 type InteractRequest_Taken struct {
-	// The number of stdin bytes that the agent acknowledges with this message. The coordinator may send at most 64 KiB
-	// of unacknowledged input, which fits into the agent's buffer. The agent can therefore keep reading the stream and
-	// notice a disconnect, even if the command ignores its input.
+	// The number of stdin bytes that the agent acknowledges with this message. The coordinator may
+	// send at most 64 KiB of unacknowledged input, which fits into the agent's buffer. The agent
+	// can therefore keep reading the stream and notice a disconnect, even if the command ignores
+	// its input.
 	Taken uint32 `protobuf:"varint,6,opt,name=taken,proto3,oneof"`
 }
 
@@ -5331,7 +5392,8 @@ type InteractRequest_Connected struct {
 }
 
 type InteractRequest_StdoutClosed struct {
-	// Signals that the pod will send no more data on the forwarded connection. The value is always true.
+	// Signals that the pod will send no more data on the forwarded connection. The value is always
+	// true.
 	StdoutClosed bool `protobuf:"varint,21,opt,name=stdout_closed,json=stdoutClosed,proto3,oneof"`
 }
 
@@ -5510,11 +5572,14 @@ type RenewRequest struct {
 	Longest *durationpb.Duration `protobuf:"bytes,4,opt,name=longest,proto3" json:"longest,omitempty"`
 	// Recent probe results, if they fit into the message.
 	Results *ResultBatch `protobuf:"bytes,5,opt,name=results,proto3" json:"results,omitempty"`
-	// A member that has missed a gossip probe of this agent since the previous renewal, and has not answered a second test either.
+	// A member that has missed a gossip probe of this agent since the previous renewal, and has not
+	// answered a second test either.
 	Suspect string `protobuf:"bytes,6,opt,name=suspect,proto3" json:"suspect,omitempty"`
-	// The time from an earlier direct renewal to its acknowledgement. It is unset if the agent has no new measurement.
+	// The time from an earlier direct renewal to its acknowledgement. It is unset if the agent has no
+	// new measurement.
 	RoundTrip *durationpb.Duration `protobuf:"bytes,7,opt,name=round_trip,json=roundTrip,proto3" json:"round_trip,omitempty"`
-	// The ID of the agent's current run in the gossip. It is empty while the agent would not follow RenewResponse.gossip_invitation.
+	// The ID of the agent's current run in the gossip. It is empty while the agent would not follow
+	// RenewResponse.gossip_invitation.
 	GossipRun     string `protobuf:"bytes,60,opt,name=gossip_run,json=gossipRun,proto3" json:"gossip_run,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -5613,16 +5678,20 @@ type RenewResponse struct {
 	Number uint64 `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"`
 	// How long the lease stays valid, counted from the time at which the agent sent the renewal.
 	Ttl *durationpb.Duration `protobuf:"bytes,2,opt,name=ttl,proto3" json:"ttl,omitempty"`
-	// The API addresses of all coordinators, as HOST:PORT. They are sent in a stream's first response, and after each change.
+	// The API addresses of all coordinators, as HOST:PORT. They are sent in a stream's first
+	// response, and after each change.
 	Coordinators []string `protobuf:"bytes,3,rep,name=coordinators,proto3" json:"coordinators,omitempty"`
 	// Replaces Welcome.max_reconnect_delay. It is sent at first, and after a change.
 	MaxReconnectDelay *durationpb.Duration `protobuf:"bytes,4,opt,name=max_reconnect_delay,json=maxReconnectDelay,proto3" json:"max_reconnect_delay,omitempty"`
-	// For each user with revoked certificates, the lowest series number that is valid. It is sent at first, and after a change.
+	// For each user with revoked certificates, the lowest series number that is valid. It is sent at
+	// first, and after a change.
 	RevokedUsers map[string]int64 `protobuf:"bytes,10,rep,name=revoked_users,json=revokedUsers,proto3" json:"revoked_users,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
-	// The leader's gossip address as HOST:PORT, through which the agent should join again. It is set only if the leader's gossip does not
-	// have RenewRequest.gossip_run as alive, and for a limited number of agents per second.
+	// The leader's gossip address as HOST:PORT, through which the agent should join again. It is set
+	// only if the leader's gossip does not have RenewRequest.gossip_run as alive, and for a limited
+	// number of agents per second.
 	GossipInvitation string `protobuf:"bytes,60,opt,name=gossip_invitation,json=gossipInvitation,proto3" json:"gossip_invitation,omitempty"`
-	// The coordinators through which the agent should renew. They are sent after each change, and there are none at first.
+	// The coordinators through which the agent should renew. They are sent after each change, and
+	// there are none at first.
 	Followers     *Followers `protobuf:"bytes,61,opt,name=followers,proto3" json:"followers,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -5756,7 +5825,8 @@ func (x *Followers) GetAddresses() []string {
 // ResumeLeaseRequest renews the lease of a session whose connection has ended.
 type ResumeLeaseRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The session's Hello, with the generation of its Welcome and without info and digests. Only the first request has it.
+	// The session's Hello, with the generation of its Welcome and without info and digests. Only the
+	// first request has it.
 	Hello *Hello `protobuf:"bytes,1,opt,name=hello,proto3" json:"hello,omitempty"`
 	// Whether the agent needs its turn soon, for example to report a new verdict.
 	Urgent bool `protobuf:"varint,2,opt,name=urgent,proto3" json:"urgent,omitempty"`
@@ -5817,13 +5887,16 @@ func (x *ResumeLeaseRequest) GetVerdicts() *VerdictReport {
 	return nil
 }
 
-// VerdictReport brings the leader's probe verdicts up to date while the agent waits for its turn. The first report of a
-// stream has only digests. After the leader has accepted it, the later reports have only changes.
+// VerdictReport brings the leader's probe verdicts up to date while the agent waits for its turn.
+// The first report of a stream has only digests. After the leader has accepted it, the later
+// reports have only changes.
 type VerdictReport struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// One digest for each of the agent's probes, at most 20,000. It covers the probe's ID, its pod's epoch and its state.
+	// One digest for each of the agent's probes, at most 20,000. It covers the probe's ID, its pod's
+	// epoch and its state.
 	Digests []uint64 `protobuf:"fixed64,1,rep,packed,name=digests,proto3" json:"digests,omitempty"`
-	// Up to 256 states, in chronological order for each probe: those with an unknown digest, and each later change.
+	// Up to 256 states, in chronological order for each probe: those with an unknown digest, and each
+	// later change.
 	Changes []*NamedProbeChange `protobuf:"bytes,2,rep,name=changes,proto3" json:"changes,omitempty"`
 	// If true, more states are waiting for the next report.
 	More          bool `protobuf:"varint,3,opt,name=more,proto3" json:"more,omitempty"`
@@ -5885,7 +5958,8 @@ func (x *VerdictReport) GetMore() bool {
 // NamedProbeChange is the state of a probe, for a leader that has given the probe no handle yet.
 type NamedProbeChange struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The pod's binding. The leader ignores the state unless this is the current binding, and belongs to the calling node.
+	// The pod's binding. The leader ignores the state unless this is the current binding, and belongs
+	// to the calling node.
 	Pod *PodRef `protobuf:"bytes,1,opt,name=pod,proto3" json:"pod,omitempty"`
 	// The container's name.
 	Container string `protobuf:"bytes,2,opt,name=container,proto3" json:"container,omitempty"`
@@ -5958,7 +6032,8 @@ func (x *NamedProbeChange) GetState() *ProbeChange {
 // VerdictReceipt means that the leader has accepted a VerdictReport.
 type VerdictReceipt struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The digests in the report that match none of the leader's states. The agent must send these states next.
+	// The digests in the report that match none of the leader's states. The agent must send these
+	// states next.
 	UnknownDigests []uint64 `protobuf:"fixed64,1,rep,packed,name=unknown_digests,json=unknownDigests,proto3" json:"unknown_digests,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
@@ -6004,13 +6079,13 @@ func (x *VerdictReceipt) GetUnknownDigests() []uint64 {
 // ResumeLeaseResponse answers one ResumeLeaseRequest.
 type ResumeLeaseResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// How long the lease stays valid, counted from the time at which the agent sent the request. It is not set if the coordinator is
-	// not sure that it still leads. The lease is then not renewed.
+	// How long the lease stays valid, counted from the time at which the agent sent the request. It
+	// is not set if the coordinator is not sure that it still leads. The lease is then not renewed.
 	Ttl *durationpb.Duration `protobuf:"bytes,1,opt,name=ttl,proto3" json:"ttl,omitempty"`
 	// Whether the agent must now open a new session.
 	Turn bool `protobuf:"varint,2,opt,name=turn,proto3" json:"turn,omitempty"`
-	// It is set if the leader has accepted the request's verdicts. Otherwise the agent must report them again, in a later request
-	// or in its next session.
+	// It is set if the leader has accepted the request's verdicts. Otherwise the agent must report
+	// them again, in a later request or in its next session.
 	Verdicts      *VerdictReceipt `protobuf:"bytes,3,opt,name=verdicts,proto3" json:"verdicts,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -6150,8 +6225,8 @@ func (*ReviewTokenResponse) Descriptor() ([]byte, []int) {
 	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{69}
 }
 
-// DeadEndpointsChanged asks the agent to call ListDeadEndpoints. It has no addresses, because an agent can't tell how
-// long a message has waited in the stream.
+// DeadEndpointsChanged asks the agent to call ListDeadEndpoints. It has no addresses, because an
+// agent can't tell how long a message has waited in the stream.
 type DeadEndpointsChanged struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The store revision of the latest change.
@@ -6200,7 +6275,8 @@ func (x *DeadEndpointsChanged) GetRevision() int64 {
 // ListDeadEndpointsRequest is the request of ListDeadEndpoints.
 type ListDeadEndpointsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The revision of the last response that the agent has handled, or 0 for all changes of about the last hour.
+	// The revision of the last response that the agent has handled, or 0 for all changes of about the
+	// last hour.
 	AfterRevision int64 `protobuf:"varint,1,opt,name=after_revision,json=afterRevision,proto3" json:"after_revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -6243,7 +6319,8 @@ func (x *ListDeadEndpointsRequest) GetAfterRevision() int64 {
 	return 0
 }
 
-// ListDeadEndpointsResponse has up to about 10,000 TCP addresses, such as 10.0.0.5:5432. The port 0 stands for all ports.
+// ListDeadEndpointsResponse has up to about 10,000 TCP addresses, such as 10.0.0.5:5432. The port 0
+// stands for all ports.
 type ListDeadEndpointsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The addresses that belong to no other pod. Each connection to them must end.

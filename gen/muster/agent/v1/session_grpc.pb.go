@@ -35,31 +35,36 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// AgentService is the API that a coordinator provides to agents. All calls except Join need a node certificate.
+// AgentService is the API that a coordinator provides to agents. All calls except Join need a node
+// certificate.
 type AgentServiceClient interface {
 	// Exchanges a token for a node certificate. The call itself needs no client certificate.
 	Join(ctx context.Context, in *JoinRequest, opts ...grpc.CallOption) (*JoinResponse, error)
 	// Issues a new certificate to the calling node.
 	RotateCertificate(ctx context.Context, in *RotateCertificateRequest, opts ...grpc.CallOption) (*RotateCertificateResponse, error)
-	// Checks a bearer token that a client sent to the agent's HTTPS port. The call succeeds if the token is valid and has
-	// the viewer role.
+	// Checks a bearer token that a client sent to the agent's HTTPS port. The call succeeds if the
+	// token is valid and has the viewer role.
 	ReviewToken(ctx context.Context, in *ReviewTokenRequest, opts ...grpc.CallOption) (*ReviewTokenResponse, error)
-	// Opens a session. After Hello and Welcome, the coordinator sends assignments and the agent sends statuses and probe results.
+	// Opens a session. After Hello and Welcome, the coordinator sends assignments and the agent sends
+	// statuses and probe results.
 	Connect(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[ConnectRequest, ConnectResponse], error)
 	// Renews the lease of an open session, once per second.
 	Renew(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[RenewRequest, RenewResponse], error)
-	// Renews the lease of the agent's previous session, until it is the agent's turn to open a new one. Each request gets one response.
+	// Renews the lease of the agent's previous session, until it is the agent's turn to open a new
+	// one. Each request gets one response.
 	// The turn lasts until the agent ends the stream.
 	ResumeLease(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[ResumeLeaseRequest, ResumeLeaseResponse], error)
 	// Streams the agent's response to an Ask message, which is a request from the coordinator.
 	Answer(ctx context.Context, opts ...grpc.CallOption) (grpc.ClientStreamingClient[AnswerRequest, AnswerResponse], error)
-	// Opens a two-way stream in response to an Ask message from the coordinator. It is used for exec, port forwarding and
-	// image operations.
+	// Opens a two-way stream in response to an Ask message from the coordinator. It is used for exec,
+	// port forwarding and image operations.
 	Interact(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[InteractRequest, InteractResponse], error)
-	// Lists the addresses of the pods that have left a Lost or Partitioned node. The agent ends the connections to them.
+	// Lists the addresses of the pods that have left a Lost or Partitioned node. The agent ends the
+	// connections to them.
 	// The response is valid for 10s after the request was sent.
 	ListDeadEndpoints(ctx context.Context, in *ListDeadEndpointsRequest, opts ...grpc.CallOption) (*ListDeadEndpointsResponse, error)
-	// Returns what the leader knows about the calling node's network. It starts no test, and does not wait.
+	// Returns what the leader knows about the calling node's network. It starts no test, and does not
+	// wait.
 	GetNetworkReport(ctx context.Context, in *GetNetworkReportRequest, opts ...grpc.CallOption) (*GetNetworkReportResponse, error)
 }
 
@@ -190,31 +195,36 @@ func (c *agentServiceClient) GetNetworkReport(ctx context.Context, in *GetNetwor
 // All implementations must embed UnimplementedAgentServiceServer
 // for forward compatibility.
 //
-// AgentService is the API that a coordinator provides to agents. All calls except Join need a node certificate.
+// AgentService is the API that a coordinator provides to agents. All calls except Join need a node
+// certificate.
 type AgentServiceServer interface {
 	// Exchanges a token for a node certificate. The call itself needs no client certificate.
 	Join(context.Context, *JoinRequest) (*JoinResponse, error)
 	// Issues a new certificate to the calling node.
 	RotateCertificate(context.Context, *RotateCertificateRequest) (*RotateCertificateResponse, error)
-	// Checks a bearer token that a client sent to the agent's HTTPS port. The call succeeds if the token is valid and has
-	// the viewer role.
+	// Checks a bearer token that a client sent to the agent's HTTPS port. The call succeeds if the
+	// token is valid and has the viewer role.
 	ReviewToken(context.Context, *ReviewTokenRequest) (*ReviewTokenResponse, error)
-	// Opens a session. After Hello and Welcome, the coordinator sends assignments and the agent sends statuses and probe results.
+	// Opens a session. After Hello and Welcome, the coordinator sends assignments and the agent sends
+	// statuses and probe results.
 	Connect(grpc.BidiStreamingServer[ConnectRequest, ConnectResponse]) error
 	// Renews the lease of an open session, once per second.
 	Renew(grpc.BidiStreamingServer[RenewRequest, RenewResponse]) error
-	// Renews the lease of the agent's previous session, until it is the agent's turn to open a new one. Each request gets one response.
+	// Renews the lease of the agent's previous session, until it is the agent's turn to open a new
+	// one. Each request gets one response.
 	// The turn lasts until the agent ends the stream.
 	ResumeLease(grpc.BidiStreamingServer[ResumeLeaseRequest, ResumeLeaseResponse]) error
 	// Streams the agent's response to an Ask message, which is a request from the coordinator.
 	Answer(grpc.ClientStreamingServer[AnswerRequest, AnswerResponse]) error
-	// Opens a two-way stream in response to an Ask message from the coordinator. It is used for exec, port forwarding and
-	// image operations.
+	// Opens a two-way stream in response to an Ask message from the coordinator. It is used for exec,
+	// port forwarding and image operations.
 	Interact(grpc.BidiStreamingServer[InteractRequest, InteractResponse]) error
-	// Lists the addresses of the pods that have left a Lost or Partitioned node. The agent ends the connections to them.
+	// Lists the addresses of the pods that have left a Lost or Partitioned node. The agent ends the
+	// connections to them.
 	// The response is valid for 10s after the request was sent.
 	ListDeadEndpoints(context.Context, *ListDeadEndpointsRequest) (*ListDeadEndpointsResponse, error)
-	// Returns what the leader knows about the calling node's network. It starts no test, and does not wait.
+	// Returns what the leader knows about the calling node's network. It starts no test, and does not
+	// wait.
 	GetNetworkReport(context.Context, *GetNetworkReportRequest) (*GetNetworkReportResponse, error)
 	mustEmbedUnimplementedAgentServiceServer()
 }

@@ -40,7 +40,8 @@ type JoinRequest struct {
 	Directory string `protobuf:"bytes,6,opt,name=directory,proto3" json:"directory,omitempty"`
 	// Whether it has the flag --etcd-endpoints.
 	ExternalEtcd bool `protobuf:"varint,7,opt,name=external_etcd,json=externalEtcd,proto3" json:"external_etcd,omitempty"`
-	// A hash of each setting of the cluster for which it has another value than the default, by the name of the flag.
+	// A hash of each setting of the cluster for which it has another value than the default, by the
+	// name of the flag.
 	Settings map[string]string `protobuf:"bytes,8,rep,name=settings,proto3" json:"settings,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// Whether it replaces an unreachable coordinator that has the same name and address.
 	Replace bool `protobuf:"varint,9,opt,name=replace,proto3" json:"replace,omitempty"`
@@ -290,7 +291,8 @@ func (x *RelayRequest) GetMessage() []byte {
 // RelayResponse is the response of Relay.
 type RelayResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Why the delivery has failed, as JSON. It is "null" if the receiver has accepted the notification.
+	// Why the delivery has failed, as JSON. It is "null" if the receiver has accepted the
+	// notification.
 	Failure       []byte `protobuf:"bytes,1,opt,name=failure,proto3" json:"failure,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -425,9 +427,11 @@ type HeartbeatResponse struct {
 	CertificateExpiry *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=certificate_expiry,json=certificateExpiry,proto3" json:"certificate_expiry,omitempty"`
 	// Whether it is certain of its term, and is not handing over.
 	KeepsTerm bool `protobuf:"varint,8,opt,name=keeps_term,json=keepsTerm,proto3" json:"keeps_term,omitempty"`
-	// Whether it can read the verdict Partitioned in the store. It is always true, and only version 0.1.0 reads it.
+	// Whether it can read the verdict Partitioned in the store. It is always true, and only version
+	// 0.1.0 reads it.
 	ReadsPartitioned bool `protobuf:"varint,9,opt,name=reads_partitioned,json=readsPartitioned,proto3" json:"reads_partitioned,omitempty"`
-	// The steady_time of the last heartbeat that it has sent or received. It is not set if there was none since its start.
+	// The steady_time of the last heartbeat that it has sent or received. It is not set if there was
+	// none since its start.
 	LeaderSteadyTime *timestamppb.Timestamp `protobuf:"bytes,10,opt,name=leader_steady_time,json=leaderSteadyTime,proto3" json:"leader_steady_time,omitempty"`
 	// The time since leader_steady_time, including any time in which its machine was suspended.
 	LeaderSteadyAge *durationpb.Duration `protobuf:"bytes,11,opt,name=leader_steady_age,json=leaderSteadyAge,proto3" json:"leader_steady_age,omitempty"`

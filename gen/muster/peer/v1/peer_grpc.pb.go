@@ -30,11 +30,14 @@ const (
 //
 // PeerService is the API that coordinators use among themselves.
 type PeerServiceClient interface {
-	// Exchanges a token for all that a new coordinator needs. It needs no client certificate. A retry with the same key is safe.
+	// Exchanges a token for all that a new coordinator needs. It needs no client certificate. A retry
+	// with the same key is safe.
 	Join(ctx context.Context, in *JoinRequest, opts ...grpc.CallOption) (*JoinResponse, error)
-	// The leader calls this on each other coordinator four times a second. It needs the certificate of a coordinator.
+	// The leader calls this on each other coordinator four times a second. It needs the certificate
+	// of a coordinator.
 	Heartbeat(ctx context.Context, in *HeartbeatRequest, opts ...grpc.CallOption) (*HeartbeatResponse, error)
-	// Sends a notification for a leader that can't connect to the receiver. It needs the certificate of a coordinator.
+	// Sends a notification for a leader that can't connect to the receiver. It needs the certificate
+	// of a coordinator.
 	Relay(ctx context.Context, in *RelayRequest, opts ...grpc.CallOption) (*RelayResponse, error)
 }
 
@@ -82,11 +85,14 @@ func (c *peerServiceClient) Relay(ctx context.Context, in *RelayRequest, opts ..
 //
 // PeerService is the API that coordinators use among themselves.
 type PeerServiceServer interface {
-	// Exchanges a token for all that a new coordinator needs. It needs no client certificate. A retry with the same key is safe.
+	// Exchanges a token for all that a new coordinator needs. It needs no client certificate. A retry
+	// with the same key is safe.
 	Join(context.Context, *JoinRequest) (*JoinResponse, error)
-	// The leader calls this on each other coordinator four times a second. It needs the certificate of a coordinator.
+	// The leader calls this on each other coordinator four times a second. It needs the certificate
+	// of a coordinator.
 	Heartbeat(context.Context, *HeartbeatRequest) (*HeartbeatResponse, error)
-	// Sends a notification for a leader that can't connect to the receiver. It needs the certificate of a coordinator.
+	// Sends a notification for a leader that can't connect to the receiver. It needs the certificate
+	// of a coordinator.
 	Relay(context.Context, *RelayRequest) (*RelayResponse, error)
 	mustEmbedUnimplementedPeerServiceServer()
 }

@@ -1,7 +1,10 @@
-// Package plan decides what muster writes to Kubernetes when a Node seems dead. See docs/guides/kubernetes-failover.md.
+// Package plan decides what muster writes to Kubernetes when a Node seems dead. See
+// docs/guides/kubernetes-failover.md.
 //
-// The package has no clock, I/O or goroutines, and [Decide] remembers nothing: the progress of a failover is in Kubernetes' objects.
-// votes.go reads the outposts' votes, lease.go bounds the age of the Node's Lease, and pods.go says which pods may run twice.
+// The package has no clock, I/O or goroutines, and [Decide] remembers nothing: the progress of a
+// failover is in Kubernetes' objects.
+// votes.go reads the outposts' votes, lease.go bounds the age of the Node's Lease, and pods.go says
+// which pods may run twice.
 package plan
 
 import (
@@ -16,11 +19,14 @@ import (
 )
 
 const (
-	// TaintKey is the key of muster's taint. Its effect is NoSchedule, and its value is the Lease.Renewal at the time of the loss.
+	// TaintKey is the key of muster's taint. Its effect is NoSchedule, and its value is the
+	// Lease.Renewal at the time of the loss.
 	TaintKey = "muster.dev/lost"
-	// outOfServiceKey is the key of the taint with which an admin or a fencing tool confirms that a machine is off.
+	// outOfServiceKey is the key of the taint with which an admin or a fencing tool confirms that a
+	// machine is off.
 	outOfServiceKey = "node.kubernetes.io/out-of-service"
-	// outpostMargin is how long before its Node's failure an outpost may be away, and still count as a sign of the same loss.
+	// outpostMargin is how long before its Node's failure an outpost may be away, and still count
+	// as a sign of the same loss.
 	outpostMargin = 10 * time.Second
 )
 
@@ -49,16 +55,19 @@ type Facts struct {
 	Lease *Lease
 	// Targets is nil if the votes are unknown, or if someone else has changed the check.
 	Targets Targets
-	// Outposts has the Node's own outpost and those that vote for it, by name. It has only outposts of this chart.
+	// Outposts has the Node's own outpost and those that vote for it, by name. It has only outposts
+	// of this chart.
 	Outposts map[string]Outpost
-	// ReachedUntil is when IsReached last stopped being true. It is zero if the caller has not seen that.
+	// ReachedUntil is when IsReached last stopped being true. It is zero if the caller has not seen
+	// that.
 	ReachedUntil time.Time
 }
 
 // Outpost is what the operator knows about an outpost.
 type Outpost struct {
 	Response Response
-	// AwaySince is when muster reached a verdict other than Ready about it. It is zero while the outpost is Ready.
+	// AwaySince is when muster reached a verdict other than Ready about it. It is zero while the
+	// outpost is Ready.
 	AwaySince time.Time
 }
 
@@ -72,7 +81,8 @@ const (
 	Silent
 )
 
-// Plan is the result of Decide. The zero value means that there is nothing to do, and nothing to say.
+// Plan is the result of Decide. The zero value means that there is nothing to do, and nothing to
+// say.
 type Plan struct {
 	// Writes is in the order in which the steps must happen.
 	Writes []Write
@@ -113,7 +123,8 @@ type Refusal struct {
 // Cause is a kind of refusal.
 type Cause string
 
-// The causes. The last two keep only pods from being deleted. The others stop every step except RemoveTaint.
+// The causes. The last two keep only pods from being deleted. The others stop every step except
+// RemoveTaint.
 const (
 	VotesUnknown     Cause = "VotesUnknown"
 	MachineAnswers   Cause = "MachineAnswers"
@@ -131,8 +142,9 @@ const (
 	PodsMustStay     Cause = "PodsMustStay"
 )
 
-// Decide returns the next writes for a Node. Call it again with new facts after the writes, because some steps wait until an earlier
-// one is visible. If the refusal is OutpostNotAsked, ask the Node's outpost and call it again.
+// Decide returns the next writes for a Node. Call it again with new facts after the writes, because
+// some steps wait until an earlier one is visible. If the refusal is OutpostNotAsked, ask the
+// Node's outpost and call it again.
 func Decide(f Facts) Plan {
 	if f.Mode == Off {
 		return Plan{}
@@ -157,7 +169,8 @@ func Decide(f Facts) Plan {
 	return p
 }
 
-// whyUndo returns the proof that a tainted Node lives. It returns "" without a proof or without a taint.
+// whyUndo returns the proof that a tainted Node lives. It returns "" without a proof or without a
+// taint.
 func (f *Facts) whyUndo() string {
 	taint := f.Node.FindTaint(TaintKey)
 	switch {
@@ -173,7 +186,8 @@ func (f *Facts) whyUndo() string {
 	return ""
 }
 
-// whyNotSilent returns the first sign that the Node may live, or the first lack of evidence. It returns zero for a silent Node.
+// whyNotSilent returns the first sign that the Node may live, or the first lack of evidence. It
+// returns zero for a silent Node.
 func (f *Facts) whyNotSilent() Refusal {
 	switch {
 	case f.IsReached():
@@ -206,13 +220,15 @@ func (f *Facts) outpostVeto() Refusal {
 	case outpost.Response == NotAsked:
 		return Refusal{OutpostNotAsked, "its own outpost could not be asked"}
 	case leftBefore(f.failingSince().Add(-outpostMargin)) && f.Lease.isFresh():
-		// The silence of this outpost has another cause. An overdue Lease must take its place as the second sign.
+		// The silence of this outpost has another cause. An overdue Lease must take its place as
+		// the second sign.
 		return Refusal{OutpostLeftEarly, fmt.Sprintf("its outpost was already away, and its Lease may be younger than %v", LeaseLimit)}
 	}
 	return Refusal{}
 }
 
-// planTraffic adds the taint and the pods' readiness. The taint comes first, because the Node stays Ready and would get new pods.
+// planTraffic adds the taint and the pods' readiness. The taint comes first, because the Node stays
+// Ready and would get new pods.
 func (f *Facts) planTraffic(p *Plan) {
 	const reason = "neither the Node's kubelet nor its outpost answers"
 	if f.Node.FindTaint(TaintKey) == nil {
@@ -229,8 +245,8 @@ func (f *Facts) planTraffic(p *Plan) {
 
 // planDeletions adds the pods that get a replacement.
 func (f *Facts) planDeletions(p *Plan) {
-	// The scheduler must see the taint before it places a replacement, so deletions wait for the next decision. In a report, neither
-	// the taint nor the pods' readiness ever changes.
+	// The scheduler must see the taint before it places a replacement, so deletions wait for the
+	// next decision. In a report, neither the taint nor the pods' readiness ever changes.
 	isReport := f.Mode == Report
 	if f.Node.FindTaint(TaintKey) == nil && !isReport {
 		return
@@ -242,7 +258,8 @@ func (f *Facts) planDeletions(p *Plan) {
 		obstacle := whyStays(&pod, f.taint())
 		switch {
 		case pod.IsReady() && !isReport:
-			// The pod must first lose its traffic. The admission policy refuses to delete a Ready pod.
+			// The pod must first lose its traffic. The admission policy refuses to delete a Ready
+			// pod.
 		case pod.IsTerminating():
 			if isFenced && mayForce(&pod) {
 				terminating = append(terminating, pod)

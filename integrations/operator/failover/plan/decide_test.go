@@ -26,7 +26,8 @@ func newNode(name string) core.Node {
 		"status": {"addresses": [{"type": "InternalIP", "address": "10.0.0.1"}], "daemonEndpoints": {"kubeletEndpoint": {"Port": 10250}}}}`)
 }
 
-// newPod returns a Ready pod of a ReplicaSet on the Node "a". The JSON of overrides replaces fields.
+// newPod returns a Ready pod of a ReplicaSet on the Node "a". The JSON of overrides replaces
+// fields.
 func newPod(name, overrides string) core.Pod {
 	pod := decode[core.Pod](`{"metadata": {"namespace": "shop", "name": "` + name + `", "uid": "` + name + `",
 		"creationTimestamp": "2026-02-01T00:00:00Z", "ownerReferences": [{"apiVersion": "apps/v1", "kind": "ReplicaSet", "controller": true}]},
@@ -37,7 +38,8 @@ func newPod(name, overrides string) core.Pod {
 	return pod
 }
 
-// reading returns the response at the time now for a Lease that was renewed at the time renewed. All clocks are right.
+// reading returns the response at the time now for a Lease that was renewed at the time renewed.
+// All clocks are right.
 func reading(renewed, now time.Time) LeaseReading {
 	r := LeaseReading{Sent: now, Received: now, ServerTime: now.Truncate(time.Second)}
 	r.Object.Spec.RenewTime = renewed
@@ -50,7 +52,8 @@ func leaseAt(renewed, now time.Duration) *Lease {
 	return new(Lease{}.Observe(reading(loss.Add(renewed), loss.Add(now))))
 }
 
-// silentNode returns the facts 4 s after the loss of "a", which is one of three Nodes and has one pod.
+// silentNode returns the facts 4 s after the loss of "a", which is one of three Nodes and has one
+// pod.
 func silentNode() Facts {
 	node := newNode("a")
 	return Facts{

@@ -29,7 +29,8 @@ type world struct {
 
 	node core.Node
 	pods []core.Pod
-	// mayRunTwice and origin have an entry for each pod, by UID. A replacement has the origin of the pod that it replaces.
+	// mayRunTwice and origin have an entry for each pod, by UID. A replacement has the origin of
+	// the pod that it replaces.
 	mayRunTwice map[string]bool
 	origin      map[string]string
 	// deleted has the origins of the pods that were deleted since the Node last got the taint.
@@ -191,7 +192,8 @@ func (w *world) play() {
 	})
 }
 
-// world.check has the rules for each write. Two of them: a Node with a fresh Lease loses no pod, and one loss deletes no pod twice.
+// world.check has the rules for each write. Two of them: a Node with a fresh Lease loses no pod,
+// and one loss deletes no pod twice.
 func TestEveryHistoryIsSafeAndEndsWithoutATaint(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w := newWorld(t)

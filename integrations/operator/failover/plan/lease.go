@@ -9,23 +9,28 @@ import (
 )
 
 const (
-	// LeaseLimit is the age below which a Lease vetoes every deletion. A kubelet renews its Lease every 10.0 to 10.4 s.
+	// LeaseLimit is the age below which a Lease vetoes every deletion. A kubelet renews its Lease
+	// every 10.0 to 10.4 s.
 	LeaseLimit = 12 * time.Second
-	// renewalMargin is how long a renewal may take to be stored. A machine may have died in that time.
+	// renewalMargin is how long a renewal may take to be stored. A machine may have died in that
+	// time.
 	renewalMargin = time.Second
 )
 
-// Lease is what the operator has learned about a Node's Lease. The zero value is the state before the first reading.
+// Lease is what the operator has learned about a Node's Lease. The zero value is the state before
+// the first reading.
 //
-// The Lease's own renewTime is by the kubelet's clock, which may be wrong by any amount. So this type keeps the earliest and the
-// latest possible time of the last renewal, by the operator's clock.
+// The Lease's own renewTime is by the kubelet's clock, which may be wrong by any amount. So this
+// type keeps the earliest and the latest possible time of the last renewal, by the operator's
+// clock.
 type Lease struct {
 	// Renewal identifies the last renewal. It is a valid value for a taint.
 	Renewal string
 
 	// earliest is zero if there is no such bound.
 	earliest, latest time.Time
-	// readTime is when the last request was sent. serverTime is the API server's time in its response.
+	// readTime is when the last request was sent. serverTime is the API server's time in its
+	// response.
 	readTime, serverTime time.Time
 }
 
@@ -35,7 +40,8 @@ type LeaseReading struct {
 	Object core.Lease
 	// Sent and Received are by the operator's clock.
 	Sent, Received time.Time
-	// ServerTime is the response's header Date, in whole seconds. It is zero if the header is missing.
+	// ServerTime is the response's header Date, in whole seconds. It is zero if the header is
+	// missing.
 	ServerTime time.Time
 }
 
@@ -58,8 +64,9 @@ func (l Lease) Observe(r LeaseReading) Lease {
 	if written.IsZero() {
 		return l
 	}
-	// Both times of the API server are rounded down, so their difference is wrong by up to a second. They may also come from two
-	// API servers with different clocks. So a second pair of clocks must agree that the Lease is old: the kubelet's and the operator's.
+	// Both times of the API server are rounded down, so their difference is wrong by up to a
+	// second. They may also come from two API servers with different clocks. So a second pair of
+	// clocks must agree that the Lease is old: the kubelet's and the operator's.
 	age := r.ServerTime.Sub(written)
 	minAge := min(age-time.Second, r.Sent.Sub(r.Object.Spec.RenewTime))
 	l.latest = spec.Earlier(l.latest, r.Received.Add(-max(0, minAge)))

@@ -43,16 +43,19 @@ type Evidence string
 // The kinds of evidence. Each value is a phrase that can follow an outpost's name.
 const (
 	NoEvidence Evidence = "has no result"
-	// Reached includes a refused connection and a slow handshake, because only a running machine causes those.
+	// Reached includes a refused connection and a slow handshake, because only a running machine
+	// causes those.
 	Reached       Evidence = "reaches the machine"
 	CannotConnect Evidence = "can't connect"
 	// Denied means that the outpost's own rules forbid the address.
 	Denied Evidence = "may not probe the address"
 )
 
-// TargetURL returns the URL at which the outposts probe a Node's kubelet. It returns "" for a Node without an IP address or a port.
+// TargetURL returns the URL at which the outposts probe a Node's kubelet. It returns "" for a Node
+// without an IP address or a port.
 //
-// The kubelet ignores the query. It ties the votes to one Node, because a name or an address can pass to another machine.
+// The kubelet ignores the query. It ties the votes to one Node, because a name or an address can
+// pass to another machine.
 func TargetURL(node *core.Node) string {
 	port := node.Status.DaemonEndpoints.KubeletEndpoint.Port
 	if port < 1 || port > 65535 {
@@ -76,16 +79,19 @@ func (t Target) MayBeFailing() bool {
 	return t.Down || slices.ContainsFunc(t.Votes, func(vote Vote) bool { return vote.Evidence == CannotConnect || vote.Evidence == Denied })
 }
 
-// IsFailing reports whether a Node needs a decision. Its target is Down, or outposts of other Nodes have tried it and none reaches it.
+// IsFailing reports whether a Node needs a decision. Its target is Down, or outposts of other Nodes
+// have tried it and none reaches it.
 func (all Targets) IsFailing(node string) bool {
 	wasTried := all.hasVote(node, CannotConnect) || all.hasVote(node, Denied)
 	return all[node].Down || (wasTried && !all.hasVote(node, Reached))
 }
 
-// IsMassLoss reports whether more than one Node, and more than a third of them, may be lost. The fault is then probably in the network.
+// IsMassLoss reports whether more than one Node, and more than a third of them, may be lost. The
+// fault is then probably in the network.
 func (all Targets) IsMassLoss() bool { return all.countLost() > max(1, len(all)/3) }
 
-// countLost includes the Nodes whose votes are all missing. In a large outage, many Nodes are lost together with their voters.
+// countLost includes the Nodes whose votes are all missing. In a large outage, many Nodes are lost
+// together with their voters.
 func (all Targets) countLost() (count int) {
 	for node, target := range all {
 		isUnreached := len(target.Votes) > 0 && !all.hasVote(node, Reached) && !all.hasVote(node, Denied)
@@ -100,7 +106,8 @@ func (all Targets) hasVote(node string, evidence Evidence) bool {
 	return len(all.votesOfOthers(node, evidence)) > 0
 }
 
-// votesOfOthers returns the votes for a Node that have this evidence, and come from the outposts of other Nodes.
+// votesOfOthers returns the votes for a Node that have this evidence, and come from the outposts of
+// other Nodes.
 func (all Targets) votesOfOthers(node string, evidence Evidence) (votes []Vote) {
 	for _, vote := range all[node].Votes {
 		_, hasNode := all[vote.Outpost]
@@ -132,16 +139,18 @@ func (f *Facts) witnesses(evidence Evidence) []Vote {
 	})
 }
 
-// failingSince returns when the Node's current failure began. It needs a witness that can't connect.
+// failingSince returns when the Node's current failure began. It needs a witness that can't
+// connect.
 //
-// Each source alone can be too early. One outpost may have failed for hours, and a new leader may have missed a short recovery. An
-// overloaded kubelet may have failed long before its machine died.
+// Each source alone can be too early. One outpost may have failed for hours, and a new leader may
+// have missed a short recovery. An overloaded kubelet may have failed long before its machine died.
 func (f *Facts) failingSince() time.Time {
 	first := slices.MinFunc(f.witnesses(CannotConnect), func(a, b Vote) int { return a.Since.Compare(b.Since) })
 	return spec.Later(spec.Later(first.Since, f.target().Since), f.ReachedUntil)
 }
 
-// DescribeVotes returns a text such as "node-1 can't connect, node-2 reaches the machine (not counted)".
+// DescribeVotes returns a text such as "node-1 can't connect, node-2 reaches the machine (not
+// counted)".
 func (f *Facts) DescribeVotes() string {
 	var parts []string
 	for _, vote := range f.target().Votes {

@@ -30,7 +30,8 @@ type AboutTarget interface {
 // Target returns the name of a message's target; see check.TargetName.
 func Target(m AboutTarget) string { return check.TargetName(m.GetTarget(), m.GetNode()) }
 
-// CheckReason returns a text such as "Status: got 503, want 2xx". Without a reason, it returns only the message.
+// CheckReason returns a text such as "Status: got 503, want 2xx". Without a reason, it returns only
+// the message.
 func CheckReason(reason musterv1.CheckReason, message string) string {
 	if reason == musterv1.CheckReason_CHECK_REASON_UNSPECIFIED {
 		return excerpt.OneLine(message)
@@ -38,7 +39,8 @@ func CheckReason(reason musterv1.CheckReason, message string) string {
 	return strings.TrimSuffix(wire.Text(reason)+": "+excerpt.OneLine(message), ": ")
 }
 
-// CountVotes counts the nodes whose vote on the target t is one of the given values. A vote is one node's result, such as pass or fail.
+// CountVotes counts the nodes whose vote on the target t is one of the given values. A vote is one
+// node's result, such as pass or fail.
 func CountVotes(t *musterv1.CheckTarget, votes ...musterv1.Vote) (n int) {
 	for _, v := range t.GetVotes() {
 		if slices.Contains(votes, v.GetVote()) {
@@ -63,8 +65,8 @@ func Latency(d *durationpb.Duration) string {
 	return ShortDuration(d.AsDuration()).String()
 }
 
-// Uptime formats a share from 0 to 1 as a percentage, or returns "-" for nil. It rounds down, so that
-// "100%" appears only if there was no outage at all.
+// Uptime formats a share from 0 to 1 as a percentage, or returns "-" for nil. It rounds down, so
+// that "100%" appears only if there was no outage at all.
 func Uptime(share *float64) string {
 	if share == nil {
 		return "-"
@@ -80,8 +82,9 @@ func UptimeOf(share *float64, measured *durationpb.Duration) string {
 	return Uptime(share) + " of " + Duration(measured.AsDuration())
 }
 
-// Failing formats the share of failed attempts of a target that fails only sometimes, as in " (20% fail now)". Callers append the text to
-// the target's uptime. Failing returns "" if the share is zero.
+// Failing formats the share of failed attempts of a target that fails only sometimes, as in " (20%
+// fail now)". Callers append the text to the target's uptime. Failing returns "" if the share is
+// zero.
 func Failing(share float64) string {
 	if share == 0 {
 		return ""
@@ -89,7 +92,8 @@ func Failing(share float64) string {
 	return fmt.Sprintf(" (%.0f%% fail now)", max(1, 100*share))
 }
 
-// DaysLeft returns the whole days until a certificate expires, such as "63d". It returns "-" for nil.
+// DaysLeft returns the whole days until a certificate expires, such as "63d". It returns "-" for
+// nil.
 func DaysLeft(expiry *timestamppb.Timestamp) string {
 	if expiry == nil {
 		return "-"
@@ -97,7 +101,8 @@ func DaysLeft(expiry *timestamppb.Timestamp) string {
 	return fmt.Sprint(math.Floor(time.Until(expiry.AsTime()).Hours()/24), "d")
 }
 
-// TargetSummary explains why a check's target is Up, Down or in another state, as in "3 of 3 nodes fail: connection refused".
+// TargetSummary explains why a check's target is Up, Down or in another state, as in "3 of 3 nodes
+// fail: connection refused".
 func TargetSummary(t *musterv1.CheckTarget) string {
 	if check.HandlerOf(t.GetTarget()) == check.HandlerPush {
 		return cmp.Or(CheckReason(t.GetReason(), t.GetMessage()), "the last run has succeeded")
@@ -113,7 +118,8 @@ func TargetSummary(t *musterv1.CheckTarget) string {
 	return excerpt.OneLine(t.GetMessage())
 }
 
-// CheckAttempt describes the result of one node's attempt to probe a target, such as "Status: got 503, want 2xx at 192.0.2.7".
+// CheckAttempt describes the result of one node's attempt to probe a target, such as "Status: got
+// 503, want 2xx at 192.0.2.7".
 func CheckAttempt(a *musterv1.CheckAttempt) string {
 	text := CheckReason(a.GetReason(), a.GetMessage())
 	if a.GetAddress() != "" && !strings.Contains(text, a.GetAddress()) {
@@ -122,8 +128,8 @@ func CheckAttempt(a *musterv1.CheckAttempt) string {
 	return text
 }
 
-// TargetNotes returns sentences for the user that point out anything unusual about a check's target. For example, the target may be
-// paused, or may fail only at some of its addresses.
+// TargetNotes returns sentences for the user that point out anything unusual about a check's
+// target. For example, the target may be paused, or may fail only at some of its addresses.
 func TargetNotes(t *musterv1.CheckTarget) (notes []string) {
 	failing, passing := map[string]bool{}, map[string]bool{} // sets of addresses
 	for _, vote := range t.GetVotes() {
@@ -149,7 +155,8 @@ func TargetNotes(t *musterv1.CheckTarget) (notes []string) {
 	if slices.ContainsFunc(t.GetVotes(), hasBorrowedPath) {
 		notes = append(notes, "A node traces each network once a minute. So a path may lead to another target, or be older than the failure.")
 	}
-	// The web page shows these notes too, and its reader may be in another time zone. So name the zone.
+	// The web page shows these notes too, and its reader may be in another time zone. So name the
+	// zone.
 	const withZone = time.DateTime + " MST"
 	if last := t.GetLast(); last != nil && check.HandlerOf(t.GetTarget()) == check.HandlerPush {
 		note := "The last run ended at " + last.GetTime().AsTime().Local().Format(withZone)
@@ -172,8 +179,9 @@ func TargetNotes(t *musterv1.CheckTarget) (notes []string) {
 	return notes
 }
 
-// LastHopNote compares the traceroutes of the nodes whose probes of a target do not pass. If several traceroutes end after the same router,
-// LastHopNote returns one sentence that names this router. Otherwise it returns nil.
+// LastHopNote compares the traceroutes of the nodes whose probes of a target do not pass. If
+// several traceroutes end after the same router, LastHopNote returns one sentence that names this
+// router. Otherwise it returns nil.
 func LastHopNote(votes []*musterv1.NodeVote) []string {
 	var paths []*check.Path
 	for _, vote := range votes {
@@ -187,16 +195,17 @@ func LastHopNote(votes []*musterv1.NodeVote) []string {
 	return nil
 }
 
-// hasBorrowedPath reports whether a node's failing result (its vote) contains a traceroute that was not made for this failure. That is the
-// case if the traceroute went to another address, or ran before the failure began.
+// hasBorrowedPath reports whether a node's failing result (its vote) contains a traceroute that was
+// not made for this failure. That is the case if the traceroute went to another address, or ran
+// before the failure began.
 func hasBorrowedPath(vote *musterv1.NodeVote) bool {
 	path := vote.GetPath()
 	return vote.GetVote() == musterv1.Vote_VOTE_FAIL && path.GetHops() != nil &&
 		(path.GetAddress() != vote.GetCause().GetAddress() || path.GetTime().AsTime().Before(vote.GetSince().AsTime()))
 }
 
-// PathText formats a traceroute, as in "10.0.0.1 > * > 10.80.5.1 > no answer up to hop 30 (10.80.6.2 not reached)". If the
-// traceroute could not run, PathText returns the reason.
+// PathText formats a traceroute, as in "10.0.0.1 > * > 10.80.5.1 > no answer up to hop 30
+// (10.80.6.2 not reached)". If the traceroute could not run, PathText returns the reason.
 func PathText(p *musterv1.Path) string {
 	if p.GetMessage() != "" {
 		return "no trace: " + excerpt.OneLine(p.GetMessage())
@@ -219,13 +228,14 @@ func PathText(p *musterv1.Path) string {
 	return fmt.Sprintf("%s (%s %s)", strings.Join(hops, " > "), p.GetAddress(), result)
 }
 
-// SilentEnd describes the silent hops at the end of a path. It does not count them, because most of them are no routers.
+// SilentEnd describes the silent hops at the end of a path. It does not count them, because most of
+// them are no routers.
 func SilentEnd(p *musterv1.Path) string {
 	return fmt.Sprint("no answer up to hop ", len(p.GetHops()))
 }
 
-// Phase is one timed step of a check's attempt or of a failover, such as "connect". Took is the duration of the
-// step. Took is nil if the step was not reached.
+// Phase is one timed step of a check's attempt or of a failover, such as "connect". Took is the
+// duration of the step. Took is nil if the step was not reached.
 type Phase struct {
 	Name string
 	Took *durationpb.Duration
@@ -239,7 +249,8 @@ func CheckPhases(a *musterv1.CheckAttempt) []Phase {
 	}
 }
 
-// OutageReason returns the reason and the message of an outage, and says if the target was flapping.
+// OutageReason returns the reason and the message of an outage, and says if the target was
+// flapping.
 func OutageReason(o *musterv1.Outage) string {
 	text := CheckReason(o.GetReason(), o.GetMessage())
 	if o.GetCount() > 1 {

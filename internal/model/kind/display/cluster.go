@@ -10,8 +10,9 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 )
 
-// Quorum returns a sentence about how many coordinator failures the cluster can survive. The parameter tolerated is the number of
-// coordinators that may still fail while the cluster keeps working.
+// Quorum returns a sentence about how many coordinator failures the cluster can survive. The
+// parameter tolerated is the number of coordinators that may still fail while the cluster keeps
+// working.
 func Quorum(tolerated int32) string {
 	switch tolerated {
 	case 0:
@@ -54,18 +55,19 @@ func DrainEnd(n *musterv1.Node) string {
 	return n.GetDrainEndTime().AsTime().Local().Format(time.RFC3339)
 }
 
-// DrainNote returns a sentence about the end of a node's drain, in the time zone of end. It does not say whether the end has passed,
-// because only the leader's clock decides that.
+// DrainNote returns a sentence about the end of a node's drain, in the time zone of end. It does
+// not say whether the end has passed, because only the leader's clock decides that.
 func DrainNote(node string, end time.Time) string {
 	return fmt.Sprintf("node/%s raises no new alert until %s, the end of its drain", node, end.Format(time.RFC3339))
 }
 
-// NetworkBlocked returns the message of the node condition NetworkBlocked, or "" if the node does not have that condition. A node has the
-// condition if the tests of one of its network ports keep failing.
+// NetworkBlocked returns the message of the node condition NetworkBlocked, or "" if the node does
+// not have that condition. A node has the condition if the tests of one of its network ports keep
+// failing.
 func NetworkBlocked(n *musterv1.Node) string { return n.GetStatus().GetPaths().GetMessage() }
 
-// NodeCause explains why a node has its current health verdict, such as Ready or Lost. If the node can't start pods, or if some of its
-// network ports are blocked, the text explains that too.
+// NodeCause explains why a node has its current health verdict, such as Ready or Lost. If the node
+// can't start pods, or if some of its network ports are blocked, the text explains that too.
 func NodeCause(n *musterv1.Node) string {
 	cause := n.GetStatus().GetCause()
 	if why := n.GetInfo().GetCannotStart(); why != "" {
@@ -77,7 +79,8 @@ func NodeCause(n *musterv1.Node) string {
 	return cause
 }
 
-// FailoverPhases returns the phases of a failover in chronological order. A phase that was not reached has a nil duration.
+// FailoverPhases returns the phases of a failover in chronological order. A phase that was not
+// reached has a nil duration.
 func FailoverPhases(f *musterv1.Failover) []Phase {
 	p := f.GetPhases()
 	return []Phase{
@@ -86,7 +89,8 @@ func FailoverPhases(f *musterv1.Failover) []Phase {
 	}
 }
 
-// FailoverDuration returns the total duration of a failover's completed phases, or nil if no phase has completed.
+// FailoverDuration returns the total duration of a failover's completed phases, or nil if no phase
+// has completed.
 func FailoverDuration(f *musterv1.Failover) (total *durationpb.Duration) {
 	for _, p := range FailoverPhases(f) {
 		if p.Took != nil {
@@ -96,10 +100,12 @@ func FailoverDuration(f *musterv1.Failover) (total *durationpb.Duration) {
 	return total
 }
 
-// FailoverTotal formats FailoverDuration. The text begins with ">" if the start of the failover is unknown.
+// FailoverTotal formats FailoverDuration. The text begins with ">" if the start of the failover is
+// unknown.
 func FailoverTotal(f *musterv1.Failover) string {
 	if p := f.GetPhases(); p.GetDetect() == nil && p.GetConfirm() != nil {
-		// The node was lost before the coordinator started, so the first phase was not measured. The true total is longer.
+		// The node was lost before the coordinator started, so the first phase was not measured.
+		// The true total is longer.
 		return ">" + Exact(FailoverDuration(f))
 	}
 	return Exact(FailoverDuration(f))

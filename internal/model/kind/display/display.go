@@ -1,5 +1,6 @@
-// Package display formats fields of API messages for users. Both the table columns in internal/model/kind and commands such as "muster
-// describe" use this package, so that their wording is consistent.
+// Package display formats fields of API messages for users. Both the table columns in
+// internal/model/kind and commands such as "muster describe" use this package, so that their
+// wording is consistent.
 package display
 
 import (
@@ -50,16 +51,18 @@ func Duration(d time.Duration) string {
 // OrNone returns s, or "<none>" if s is empty.
 func OrNone(s string) string { return cmp.Or(s, "<none>") }
 
-// FailoverClass returns the name of a failover class: "fast", "fenced", "stay" or "<none>". The class
-// defines what happens to a pod when its node is lost.
+// FailoverClass returns the name of a failover class: "fast", "fenced", "stay" or "<none>". The
+// class defines what happens to a pod when its node is lost.
 func FailoverClass(c musterv1.FailoverClass) string {
 	return OrNone(wire.Text(c))
 }
 
-// LeaseState returns the state of a node's lease: "open", "sealing", "sealed" or "<none>". A sealed lease can no longer be renewed.
+// LeaseState returns the state of a node's lease: "open", "sealing", "sealed" or "<none>". A sealed
+// lease can no longer be renewed.
 func LeaseState(s musterv1.LeaseState) string { return OrNone(wire.Text(s)) }
 
-// NodeVerdict returns the name of a node's health verdict, such as "Ready" or "Lost". It returns "Unknown" if the node has no verdict yet.
+// NodeVerdict returns the name of a node's health verdict, such as "Ready" or "Lost". It returns
+// "Unknown" if the node has no verdict yet.
 func NodeVerdict(v musterv1.NodeVerdict) string { return cmp.Or(wire.Text(v), "Unknown") }
 
 // Selector formats a selector in the syntax of the -l flag. An empty selector is "<none>".
@@ -93,16 +96,18 @@ func Labels(labels map[string]string) []string {
 
 var notInLabels = regexp.MustCompile(`[^\pL\pN_.-]+`)
 
-// LabelText converts any text to a valid label value. It encodes letters outside ASCII as Punycode instead of dropping them, so that
-// different names in other alphabets get different values.
+// LabelText converts any text to a valid label value. It encodes letters outside ASCII as Punycode
+// instead of dropping them, so that different names in other alphabets get different values.
 func LabelText(text string) string {
 	text = strings.Trim(notInLabels.ReplaceAllString(text, "-"), "-")
-	// ToASCII fails only for a text that already looks like Punycode. It then returns that text unchanged, which is fine here.
+	// ToASCII fails only for a text that already looks like Punycode. It then returns that text
+	// unchanged, which is fine here.
 	text, _ = idna.ToASCII(text)
 	return strings.Trim(fmt.Sprintf("%.63s", text), "-_.")
 }
 
-// RestartLimiter returns the state of a Deployment's restart limiter, which keeps liveness probes from restarting too many pods at once.
+// RestartLimiter returns the state of a Deployment's restart limiter, which keeps liveness probes
+// from restarting too many pods at once.
 // The state is "on", "off", or "deferring" while the limiter makes restarts wait.
 func RestartLimiter(d *musterv1.Deployment) string {
 	for _, c := range d.GetStatus().GetConditions() {
@@ -116,8 +121,8 @@ func RestartLimiter(d *musterv1.Deployment) string {
 	return "on"
 }
 
-// RestartLimit returns the settings of a Deployment's restart limiter, and whether the limiter is enabled. The limiter keeps liveness
-// probes from restarting too many pods at once.
+// RestartLimit returns the settings of a Deployment's restart limiter, and whether the limiter is
+// enabled. The limiter keeps liveness probes from restarting too many pods at once.
 func RestartLimit(d *musterv1.Deployment) (spec.RestartLimit, bool) {
 	wanted := spec.Deployment{Meta: spec.Meta{Annotations: d.GetMeta().GetAnnotations()}, Spec: spec.DeploymentSpec{Replicas: Replicas(d)}}
 	return wanted.RestartLimit()
@@ -131,7 +136,8 @@ func Replicas(d *musterv1.Deployment) int32 {
 	return d.GetSpec().GetReplicas()
 }
 
-// EndpointAddresses returns IP:PORT for each port of an endpoint, or only the IP if it has no ports.
+// EndpointAddresses returns IP:PORT for each port of an endpoint, or only the IP if it has no
+// ports.
 func EndpointAddresses(x *musterv1.Endpoint) (all []string) {
 	if len(x.GetPorts()) == 0 {
 		return []string{x.GetIp()}
@@ -172,7 +178,8 @@ func Timestamp(t *timestamppb.Timestamp) *string {
 	return new(t.AsTime().UTC().Format(time.RFC3339Nano))
 }
 
-// Micros converts d to microseconds. It returns nil if d is nil, so that a missing measurement is null and not 0.
+// Micros converts d to microseconds. It returns nil if d is nil, so that a missing measurement is
+// null and not 0.
 func Micros(d *durationpb.Duration) *float64 {
 	if d == nil {
 		return nil
@@ -188,7 +195,8 @@ func Millis(d *durationpb.Duration) *float64 {
 	return new(float64(d.AsDuration()) / float64(time.Millisecond))
 }
 
-// LateProbes formats how many probe attempts of a node started late, and whether the node is overloaded.
+// LateProbes formats how many probe attempts of a node started late, and whether the node is
+// overloaded.
 func LateProbes(l *musterv1.ProbeLateness) string {
 	switch {
 	case l == nil:

@@ -6,7 +6,8 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 )
 
-// NoticeChecks says which checks a notice selects: "all checks", "check/a,check/b", or its selector.
+// NoticeChecks says which checks a notice selects: "all checks", "check/a,check/b", or its
+// selector.
 func NoticeChecks(s *musterv1.NoticeSpec) string {
 	switch {
 	case s.GetAllChecks():

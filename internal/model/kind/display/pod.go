@@ -43,7 +43,8 @@ func sidecar(c *musterv1.Container) bool {
 	return c.GetRestartPolicy() == musterv1.RestartPolicy_RESTART_POLICY_ALWAYS
 }
 
-// initStatus returns the progress of a pod's init containers in kubectl's format, or "" if the pod is initialized.
+// initStatus returns the progress of a pod's init containers in kubectl's format, or "" if the pod
+// is initialized.
 func initStatus(p *musterv1.Pod) string {
 	inits := p.GetSpec().GetInitContainers()
 	for _, c := range p.GetStatus().GetConditions() {
@@ -70,8 +71,8 @@ func initStatus(p *musterv1.Pod) string {
 	return ""
 }
 
-// PodStatus returns the text of the STATUS column, like kubectl. The text is a reason such as "CrashLoopBackOff" if the pod has
-// one, and the pod's phase otherwise.
+// PodStatus returns the text of the STATUS column, like kubectl. The text is a reason such as
+// "CrashLoopBackOff" if the pod has one, and the pod's phase otherwise.
 func PodStatus(p *musterv1.Pod) string {
 	word := PodPhase(p.GetStatus().GetPhase())
 	for _, c := range slices.Backward(p.GetStatus().GetContainers()) {
@@ -90,7 +91,8 @@ func PodStatus(p *musterv1.Pod) string {
 	if s := initStatus(p); s != "" {
 		word = s
 	}
-	// A reason for the whole pod overrides the states of its containers. For example, show Evicted even if all containers exited with 0.
+	// A reason for the whole pod overrides the states of its containers. For example, show Evicted
+	// even if all containers exited with 0.
 	if r := p.GetStatus().GetReason(); r != "" {
 		word = r
 	}
@@ -98,13 +100,14 @@ func PodStatus(p *musterv1.Pod) string {
 		word = "Pending" // the pod has no node yet, so the state of its containers is meaningless
 	}
 	for _, c := range p.GetStatus().GetConditions() {
-		// Every new pod has the reason Unschedulable until the scheduler has processed the pod. So show
-		// this reason only if the pod is more than 2 s old.
+		// Every new pod has the reason Unschedulable until the scheduler has processed the pod. So
+		// show this reason only if the pod is more than 2 s old.
 		if c.GetReason() == "Unschedulable" && word == "Pending" && time.Since(p.GetMeta().GetCreateTime().AsTime()) > 2*time.Second {
 			word = "Pending,Unschedulable"
 		}
 		if c.GetReason() == "NodeUnreachable" {
-			// The pod's node does not answer, so the last reported state of the containers may be out of date.
+			// The pod's node does not answer, so the last reported state of the containers may be
+			// out of date.
 			word = "Unreachable"
 		}
 	}

@@ -18,8 +18,9 @@ func ProbeOutcome(o musterv1.ProbeOutcome) string { return wire.Text(o) }
 // ProbeResult returns "success", "failure" or "unknown".
 func ProbeResult(r musterv1.ProbeResult) string { return cmp.Or(wire.Text(r), "unknown") }
 
-// ProbeVerdict returns a probe's verdict (its state after the thresholds), such as "failure". It appends ",stale" if the verdict may be out
-// of date, because the pod's node is not connected or not Ready.
+// ProbeVerdict returns a probe's verdict (its state after the thresholds), such as "failure". It
+// appends ",stale" if the verdict may be out of date, because the pod's node is not connected or
+// not Ready.
 func ProbeVerdict(p *musterv1.ProbeState) string {
 	if p.GetStale() {
 		return ProbeResult(p.GetVerdict()) + ",stale"
@@ -27,8 +28,9 @@ func ProbeVerdict(p *musterv1.ProbeState) string {
 	return ProbeResult(p.GetVerdict())
 }
 
-// ProbeLast summarizes the last attempt of a probe. Agents send most attempts without their output. So if the probe is failing and its last
-// attempt has no output, ProbeLast adds the output of the attempt that made the probe fail.
+// ProbeLast summarizes the last attempt of a probe. Agents send most attempts without their output.
+// So if the probe is failing and its last attempt has no output, ProbeLast adds the output of the
+// attempt that made the probe fail.
 func ProbeLast(p *musterv1.ProbeState) string {
 	if p.GetErroredReason() != "" {
 		return "errored: " + excerpt.OneLine(p.GetErroredReason())
@@ -42,8 +44,9 @@ func ProbeLast(p *musterv1.ProbeState) string {
 	return text
 }
 
-// AttemptSummary returns the outcome and the duration of a probe attempt. If the attempt did not succeed, the text also contains the
-// attempt's output. The result is "<none>" if the attempt is nil.
+// AttemptSummary returns the outcome and the duration of a probe attempt. If the attempt did not
+// succeed, the text also contains the attempt's output. The result is "<none>" if the attempt is
+// nil.
 func AttemptSummary(a *musterv1.ProbeAttempt) string {
 	if a == nil {
 		return "<none>"
@@ -55,7 +58,8 @@ func AttemptSummary(a *musterv1.ProbeAttempt) string {
 	return text
 }
 
-// AttemptJSON is the JSON form of a probe attempt. "probe history -o json" prints one such value per line.
+// AttemptJSON is the JSON form of a probe attempt. "probe history -o json" prints one such value
+// per line.
 type AttemptJSON struct {
 	Time       *string  `json:"time"`
 	Container  string   `json:"container"`
@@ -93,7 +97,8 @@ func PodRefValue(r *musterv1.ObjectReference) PodRefJSON {
 	return PodRefJSON{r.GetNamespace(), r.GetName(), r.GetUid()}
 }
 
-// CauseValue converts the attempt that caused a probe's current state to its JSON form. It returns nil if the attempt is nil.
+// CauseValue converts the attempt that caused a probe's current state to its JSON form. It returns
+// nil if the attempt is nil.
 func CauseValue(a *musterv1.ProbeAttempt) map[string]any {
 	if a == nil {
 		return nil

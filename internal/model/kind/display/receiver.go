@@ -10,8 +10,9 @@ import (
 const NoReceiver = `the cluster has no receiver, so no alert is sent: ` +
 	`set "notify" in a coordinator's settings or pass --notify URL, and run "muster notify test"`
 
-// ReceiverNames returns the sorted names of the receivers (destinations for alerts) that a check can list in spec.receivers. It omits
-// receivers of the kind "heartbeat", because muster sends them no alerts.
+// ReceiverNames returns the sorted names of the receivers (destinations for alerts) that a check
+// can list in spec.receivers. It omits receivers of the kind "heartbeat", because muster sends them
+// no alerts.
 func ReceiverNames(receivers []*musterv1.Receiver) (names []string) {
 	for _, r := range receivers {
 		if r.GetKind() != "heartbeat" {

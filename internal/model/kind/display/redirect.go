@@ -9,7 +9,8 @@ import (
 	"github.com/musterhq/muster/internal/model/check"
 )
 
-// Redirect returns a text such as " (after a redirect to https://login.example.test/auth)", or "" for an attempt without a redirect.
+// Redirect returns a text such as " (after a redirect to https://login.example.test/auth)", or ""
+// for an attempt without a redirect.
 func Redirect(a *musterv1.CheckAttempt) string {
 	if !a.GetRedirected() {
 		return ""
@@ -17,7 +18,8 @@ func Redirect(a *musterv1.CheckAttempt) string {
 	return check.RedirectNote(excerpt.OneLine(a.GetLastUrl()))
 }
 
-// OtherHostWarning returns a warning with its remedies if one of a target's attempts has passed only by the status of another host.
+// OtherHostWarning returns a warning with its remedies if one of a target's attempts has passed
+// only by the status of another host.
 // Otherwise it returns "".
 func OtherHostWarning(target string, attempts ...*musterv1.CheckAttempt) string {
 	for _, a := range attempts {

@@ -13,7 +13,8 @@ import (
 // maxShownReason limits the bytes of a silence's reason in a sentence.
 const maxShownReason = 200
 
-// SilenceSubject says what a silence covers: the quoted title of an acknowledged alert, or the matchers as Alertmanager writes them.
+// SilenceSubject says what a silence covers: the quoted title of an acknowledged alert, or the
+// matchers as Alertmanager writes them.
 func SilenceSubject(s *musterv1.Silence) string {
 	if ack := s.GetSpec().GetAcknowledgement(); ack != nil {
 		return `"` + excerpt.OneLine(ack.GetTitle()) + `"`
@@ -25,7 +26,8 @@ func SilenceSubject(s *musterv1.Silence) string {
 	return "{" + strings.Join(terms, ",") + "}"
 }
 
-// Silenced says who has made a silence, until when and why, as in "acknowledged by ana until 2030-01-31 22:00:00 (rolling back)".
+// Silenced says who has made a silence, until when and why, as in "acknowledged by ana until
+// 2030-01-31 22:00:00 (rolling back)".
 func Silenced(s *musterv1.Silence) string {
 	spec := s.GetSpec()
 	text := "silenced"
@@ -42,7 +44,8 @@ func Silenced(s *musterv1.Silence) string {
 	return excerpt.OneLine(text)
 }
 
-// SilenceNotes returns a sentence such as "CheckDown is silenced by ana until 2030-01-31 22:00:00." for each silence of an alert.
+// SilenceNotes returns a sentence such as "CheckDown is silenced by ana until 2030-01-31 22:00:00."
+// for each silence of an alert.
 func SilenceNotes(a *musterv1.Alert) (notes []string) {
 	verb := " is "
 	// The silences of such an alert cover only some of its targets.

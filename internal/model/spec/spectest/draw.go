@@ -1,5 +1,6 @@
-// Package spectest generates random values of the types in internal/model/spec for property tests. The values need not pass validation,
-// but they are well-formed. For example, a name may be any text, but a probe never has two handlers.
+// Package spectest generates random values of the types in internal/model/spec for property tests.
+// The values need not pass validation, but they are well-formed. For example, a name may be any
+// text, but a probe never has two handlers.
 package spectest
 
 import (
@@ -13,7 +14,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// choices lists the values to generate for each enum type. It omits values that mean "unset", which stored objects never contain.
+// choices lists the values to generate for each enum type. It omits values that mean "unset", which
+// stored objects never contain.
 var choices = map[reflect.Type][]any{}
 
 func allow[T any](values ...T) {
@@ -65,8 +67,8 @@ func init() {
 	allow(spec.ConditionTrue, spec.ConditionFalse, spec.ConditionUnknown)
 }
 
-// Draw returns a random T. Its slices and maps are nil or have up to two elements. Its times are in UTC. Its durations are not
-// negative, except in fields where a negative value means "unset".
+// Draw returns a random T. Its slices and maps are nil or have up to two elements. Its times are in
+// UTC. Its durations are not negative, except in fields where a negative value means "unset".
 func Draw[T any](t *rapid.T) *T {
 	v := new(T)
 	fill(t, reflect.ValueOf(v).Elem())

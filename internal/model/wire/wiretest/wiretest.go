@@ -13,9 +13,10 @@ import (
 // Unknown is a number that no enum declares.
 const Unknown = 99
 
-// WithUnknownEnum yields one copy of base for each enum field that base can have, also in nested messages. In that copy, the field has
-// the value Unknown. The key is the field's path, such as "attempt.reason". Missing parent messages are created, and their other
-// enums get the first value. Of a list, the first element is changed. Maps are left out.
+// WithUnknownEnum yields one copy of base for each enum field that base can have, also in nested
+// messages. In that copy, the field has the value Unknown. The key is the field's path, such as
+// "attempt.reason". Missing parent messages are created, and their other enums get the first value.
+// Of a list, the first element is changed. Maps are left out.
 func WithUnknownEnum[M proto.Message](base M) iter.Seq2[string, M] {
 	return func(yield func(string, M) bool) {
 		for _, path := range enumPaths(base.ProtoReflect().Descriptor(), nil) {
@@ -61,7 +62,8 @@ func setUnknown(m protoreflect.Message, path fieldPath) {
 	}
 }
 
-// child returns the message in a field, or the first message of a list. It creates the message if necessary.
+// child returns the message in a field, or the first message of a list. It creates the message if
+// necessary.
 func child(m protoreflect.Message, field protoreflect.FieldDescriptor) protoreflect.Message {
 	switch {
 	case field.IsList() && m.Has(field):

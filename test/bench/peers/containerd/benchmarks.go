@@ -18,10 +18,11 @@ import (
 const (
 	// repeats is the number of pods or containers that one measurement averages over.
 	repeats = 20
-	// largePods is how many times a benchmark runs a pod with many containers. A single run takes only 0.2 s with muster, which
-	// is too short to measure well.
+	// largePods is how many times a benchmark runs a pod with many containers. A single run takes
+	// only 0.2 s with muster, which is too short to measure well.
 	largePods = 4
-	// settle is how long a benchmark waits for a runtime to finish background work, such as garbage collection.
+	// settle is how long a benchmark waits for a runtime to finish background work, such as garbage
+	// collection.
 	settle = 500 * time.Millisecond
 	// jobTimeout stops a benchmark that hangs.
 	jobTimeout = 10 * time.Minute
@@ -32,8 +33,8 @@ const (
 	terminationLog = "/dev/termination-log"
 )
 
-// A driver provides the operations that both muster and containerd implement. Its methods return IDs for images, pods and
-// containers, and later calls take these IDs as arguments.
+// A driver provides the operations that both muster and containerd implement. Its methods return
+// IDs for images, pods and containers, and later calls take these IDs as arguments.
 type driver interface {
 	daemonPID() int
 	pull(ctx context.Context, ref string) (image string, err error)
@@ -54,8 +55,9 @@ func checkExit(code int32) error {
 	return nil
 }
 
-// drivers maps the name of a runtime to the function that starts it. The function puts the runtime's daemon into the given cgroup
-// v2 directory. No function is needed to stop the runtime: it dies with the benchmark's PID namespace.
+// drivers maps the name of a runtime to the function that starts it. The function puts the
+// runtime's daemon into the given cgroup v2 directory. No function is needed to stop the runtime:
+// it dies with the benchmark's PID namespace.
 var drivers = map[string]func(ctx context.Context, j job, daemonCgroup string) (driver, error){
 	"muster": startMuster, "containerd": startContainerd,
 }
@@ -175,7 +177,8 @@ func (b *bench) runAndKill(ctx context.Context, pod, name string) error {
 	return b.kill(ctx, id)
 }
 
-// runPod creates a pod with one container. It then runs n more containers in the pod, one after the other, and removes the pod.
+// runPod creates a pod with one container. It then runs n more containers in the pod, one after the
+// other, and removes the pod.
 func (b *bench) runPod(ctx context.Context, n int, run containerRun) error {
 	pod, _, err := b.startIdlePod(ctx)
 	if err != nil {
@@ -189,8 +192,9 @@ func (b *bench) runPod(ctx context.Context, n int, run containerRun) error {
 	return b.removePod(ctx, pod)
 }
 
-// measureContainer measures the cost of one container, including its removal. muster removes containers only together with their
-// pod, so the benchmark runs whole pods. It compares a pod with one container and a pod with many.
+// measureContainer measures the cost of one container, including its removal. muster removes
+// containers only together with their pod, so the benchmark runs whole pods. It compares a pod with
+// one container and a pod with many.
 func (b *bench) measureContainer(ctx context.Context) error {
 	podCPU, podElapsed, podErr := b.cost(repeats, func() error { return b.runPod(ctx, 0, nil) })
 	killCPU, killElapsed, killErr := b.cost(largePods, func() error { return b.runPod(ctx, repeats, b.runAndKill) })
@@ -259,10 +263,11 @@ func (b *bench) measureMemory(ctx context.Context) error {
 	return err
 }
 
-// helperMemory returns the private memory of the runtime's helper processes, such as supervisors and shims, in MiB. It excludes
-// the daemon and the commands in the containers.
+// helperMemory returns the private memory of the runtime's helper processes, such as supervisors
+// and shims, in MiB. It excludes the daemon and the commands in the containers.
 //
-// It returns an error if one of the runtime's processes is outside b.group. The benchmarks would miss the CPU time of such a process.
+// It returns an error if one of the runtime's processes is outside b.group. The benchmarks would
+// miss the CPU time of such a process.
 func (b *bench) helperMemory() (sum float64, err error) {
 	members, err := b.group.Processes()
 	if err != nil {
@@ -284,7 +289,8 @@ func (b *bench) helperMemory() (sum float64, err error) {
 	return sum, nil
 }
 
-// memory reads /proc/PID/smaps_rollup and adds up the fields whose names start with prefix. The result is in MiB.
+// memory reads /proc/PID/smaps_rollup and adds up the fields whose names start with prefix. The
+// result is in MiB.
 func memory(pid int, prefix string) (sum float64, err error) {
 	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/smaps_rollup", pid))
 	for line := range strings.Lines(string(text)) {

@@ -18,8 +18,8 @@ import (
 	"github.com/musterhq/muster/agent/container/cgroup"
 )
 
-// containerdConfig contains the settings that differ from containerd's defaults. The state and the socket can stay in /run,
-// because each benchmark has a private /run.
+// containerdConfig contains the settings that differ from containerd's defaults. The state and the
+// socket can stay in /run, because each benchmark has a private /run.
 const containerdConfig = `version = 2
 root = "%[1]s/root"
 [plugins."io.containerd.internal.v1.opt"]
@@ -33,13 +33,15 @@ conf_dir = "%[1]s/cni"
 discard_unpacked_layers = true # as muster does
 `
 
-// pollInterval is the time between status requests. Polling is needed because containerd 1.6 does not send events through the
-// CRI. Each request adds to containerd's CPU time, so the interval is long enough that one request usually suffices.
+// pollInterval is the time between status requests. Polling is needed because containerd 1.6 does
+// not send events through the CRI. Each request adds to containerd's CPU time, so the interval is
+// long enough that one request usually suffices.
 const pollInterval = 150 * time.Millisecond
 
 var namespaces = &cri.NamespaceOption{Network: cri.NamespaceMode_NODE, Pid: cri.NamespaceMode_CONTAINER}
 
-// containerd controls the containerd daemon through the CRI, as the kubelet does. The work of this client is not measured.
+// containerd controls the containerd daemon through the CRI, as the kubelet does. The work of this
+// client is not measured.
 type containerd struct {
 	job     job
 	pid     int

@@ -1,6 +1,7 @@
-// Command containerd compares the cost of images and containers under muster and under containerd with runc, for "make bench NAME=images".
-// It needs root. docs/reference/performance.md has the results. It is a separate module, so that muster does not depend on the CRI
-// client.
+// Command containerd compares the cost of images and containers under muster and under containerd
+// with runc, for "make bench NAME=images".
+// It needs root. docs/reference/performance.md has the results. It is a separate module, so that
+// muster does not depend on the CRI client.
 package main
 
 import (
@@ -29,15 +30,18 @@ import (
 	"github.com/musterhq/muster/agent/container/cgroup"
 )
 
-// jobCommand is the first argument of a child process. The second argument is the child's job, encoded as JSON.
+// jobCommand is the first argument of a child process. The second argument is the child's job,
+// encoded as JSON.
 const jobCommand = "job"
 
 // A job is one benchmark of one runtime.
 type job struct {
 	Runtime, Benchmark string
-	// Dir is the runtime's data directory. The benchmarks share it, but each repetition (see --rounds) gets a new one.
+	// Dir is the runtime's data directory. The benchmarks share it, but each repetition (see
+	// --rounds) gets a new one.
 	Dir string
-	// Cgroup is the path of the cgroup that contains the runtime and its containers. The same path is used in every cgroup hierarchy.
+	// Cgroup is the path of the cgroup that contains the runtime and its containers. The same path
+	// is used in every cgroup hierarchy.
 	Cgroup string
 	// Registry is the address of the image registry, as HOST:PORT.
 	Registry string
@@ -135,8 +139,9 @@ func push(ctx context.Context, archive, ref string) error {
 	return remote.Write(tag, image, remote.WithContext(ctx))
 }
 
-// spawn runs the job in new PID and mount namespaces, so that the job leaves no processes or mounts behind. The job gets a
-// private /run, because containerd's shims always write there. A shell runs as PID 1 to reap orphaned processes.
+// spawn runs the job in new PID and mount namespaces, so that the job leaves no processes or mounts
+// behind. The job gets a private /run, because containerd's shims always write there. A shell runs
+// as PID 1 to reap orphaned processes.
 func (j job) spawn(ctx context.Context) (samples []sample, err error) {
 	self, err := os.Executable()
 	if err != nil {
@@ -161,7 +166,8 @@ func (j job) spawn(ctx context.Context) (samples []sample, err error) {
 	return samples, err
 }
 
-// removeCgroup removes a cgroup and its children from all hierarchies. runc uses more hierarchies than muster.
+// removeCgroup removes a cgroup and its children from all hierarchies. runc uses more hierarchies
+// than muster.
 func removeCgroup(path string) error {
 	dirs, err := filepath.Glob("/sys/fs/cgroup/*" + path)
 	for _, dir := range append(dirs, "/sys/fs/cgroup"+path) {

@@ -18,7 +18,8 @@ import (
 // podPIDs is the agent's default for --pod-pids-limit.
 const podPIDs = 8192
 
-// muster runs the agent's image store and runtime in this process, with the defaults of an agent that runs as root.
+// muster runs the agent's image store and runtime in this process, with the defaults of an agent
+// that runs as root.
 type muster struct{ runtime container.Runtime }
 
 func startMuster(ctx context.Context, j job, daemonCgroup string) (driver, error) {

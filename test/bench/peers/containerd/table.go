@@ -70,7 +70,8 @@ func number(v float64) string {
 	return fmt.Sprintf("%.2f", v)
 }
 
-// describeSetup describes the machine and the software versions, as a caption for the results. It fails if containerd or runc is missing.
+// describeSetup describes the machine and the software versions, as a caption for the results. It
+// fails if containerd or runc is missing.
 func describeSetup(ctx context.Context, rounds int, dir string) (string, error) {
 	machine, err := output(ctx, "sh", "-ec", `
 		containerd=$(containerd --version)

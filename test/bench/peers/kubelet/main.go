@@ -1,8 +1,10 @@
-// Command kubelet runs the kubelet's real probe manager, status manager and metrics on fake pods, for "make bench NAME=peers". It is a
-// separate module, so that muster does not depend on k8s.io/kubernetes.
+// Command kubelet runs the kubelet's real probe manager, status manager and metrics on fake pods,
+// for "make bench NAME=peers". It is a separate module, so that muster does not depend on
+// k8s.io/kubernetes.
 //
-// It reads a job from stdin as one line of JSON, and prints the number of pods when probing has started. It responds to each
-// further line with the attempt counts by result, and exits when stdin is closed.
+// It reads a job from stdin as one line of JSON, and prints the number of pods when probing has
+// started. It responds to each further line with the attempt counts by result, and exits when stdin
+// is closed.
 package main
 
 import (
@@ -111,8 +113,9 @@ func run(ctx context.Context, in io.Reader, out io.Writer) error {
 	}
 }
 
-// probe starts the kubelet's probe manager and returns a function that counts attempts by result. The rest of the kubelet is
-// omitted: statuses are not sent to an API server, and events are discarded.
+// probe starts the kubelet's probe manager and returns a function that counts attempts by result.
+// The rest of the kubelet is omitted: statuses are not sent to an API server, and events are
+// discarded.
 func probe(ctx context.Context, j *job) (count func() (map[string]int64, error)) {
 	registry := metrics.NewKubeRegistry()
 	registry.MustRegister(prober.ProberResults, prober.ProberDuration) // unregistered metrics don't record values
@@ -140,8 +143,8 @@ func probe(ctx context.Context, j *job) (count func() (map[string]int64, error))
 			}
 		}
 	}()
-	// Add the pods right after creating the manager. The manager spreads the start times of probes only if they are added within
-	// one probe period of its creation.
+	// Add the pods right after creating the manager. The manager spreads the start times of probes
+	// only if they are added within one probe period of its creation.
 	manager := prober.NewManager(statuses, liveness, readiness, startup, nil, recorder)
 	for _, p := range all {
 		manager.AddPod(ctx, p)
@@ -149,7 +152,8 @@ func probe(ctx context.Context, j *job) (count func() (map[string]int64, error))
 	return func() (map[string]int64, error) { return attempts(registry) }
 }
 
-// running is a stub that the kubelet's status manager needs. It reports that every pod may have running containers.
+// running is a stub that the kubelet's status manager needs. It reports that every pod may have
+// running containers.
 type running struct{}
 
 func (running) PodCouldHaveRunningContainers(*v1.Pod) bool { return true }
@@ -197,7 +201,8 @@ func podStatus(p *v1.Pod, address netip.Addr) v1.PodStatus {
 	}
 }
 
-// attempts returns the number of attempts for each probe result. It reads these numbers from the probe manager's metrics.
+// attempts returns the number of attempts for each probe result. It reads these numbers from the
+// probe manager's metrics.
 func attempts(registry metrics.KubeRegistry) (map[string]int64, error) {
 	families, err := registry.Gather()
 	if err != nil {

@@ -14,7 +14,8 @@ import (
 	"time"
 )
 
-// peer runs this package's program inside the test process. Pipes replace the program's stdin and stdout.
+// peer runs this package's program inside the test process. Pipes replace the program's stdin and
+// stdout.
 type peer struct {
 	in    io.WriteCloser
 	lines *bufio.Reader
@@ -59,7 +60,8 @@ func (p *peer) query(t *testing.T) map[string]int64 {
 	return p.receive(t)
 }
 
-// until waits until the kubelet's prober has made the given number of additional attempts with this result.
+// until waits until the kubelet's prober has made the given number of additional attempts with this
+// result.
 func (p *peer) until(t *testing.T, result string, more int64) {
 	t.Helper()
 	first := p.query(t) // the metrics are global, so they include earlier tests

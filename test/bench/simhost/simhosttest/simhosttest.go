@@ -1,4 +1,5 @@
-// Package simhosttest wraps package simhost for Go tests. Errors fail the test, and the hosts are removed when the test ends.
+// Package simhosttest wraps package simhost for Go tests. Errors fail the test, and the hosts are
+// removed when the test ends.
 package simhosttest
 
 import (
@@ -16,28 +17,31 @@ import (
 // initArg is the argument that runs a test binary as a host's init process.
 const initArg = "muster-test-host"
 
-// Each simulated host runs the test binary as its PID 1. That process must call simhost.Init instead of running the tests. This
-// init function makes the call, so test packages need no TestMain.
+// Each simulated host runs the test binary as its PID 1. That process must call simhost.Init
+// instead of running the tests. This init function makes the call, so test packages need no
+// TestMain.
 func init() {
 	if len(os.Args) == 3 && os.Args[1] == initArg {
 		os.Exit(simhost.Init(os.Args[2]))
 	}
 }
 
-// Net wraps simhost.Net with methods that call t.Fatal on error. Call them only from the test's goroutine.
+// Net wraps simhost.Net with methods that call t.Fatal on error. Call them only from the test's
+// goroutine.
 type Net struct {
 	*simhost.Net
 	t testing.TB
 }
 
-// New creates and boots the named hosts, and removes them when the test ends. If hosts can't be created, it skips the test. When
-// running as root in CI, it fails the test instead.
+// New creates and boots the named hosts, and removes them when the test ends. If hosts can't be
+// created, it skips the test. When running as root in CI, it fails the test instead.
 func New(t testing.TB, names ...string) *Net {
 	t.Helper()
 	return NewOn(t, simhost.Fabric{}, names...)
 }
 
-// NewOn is like New, on the given fabric. The default shape is Filtered, because few rented networks pass more.
+// NewOn is like New, on the given fabric. The default shape is Filtered, because few rented
+// networks pass more.
 func NewOn(t testing.TB, fabric simhost.Fabric, names ...string) *Net {
 	t.Helper()
 	fabric.Shape = cmp.Or(fabric.Shape, simhost.Filtered)

@@ -1,4 +1,5 @@
-// Package kubeproxy runs kube-proxy's nftables proxier, without an API server, for BenchmarkConnect of agent/network/proxy.
+// Package kubeproxy runs kube-proxy's nftables proxier, without an API server, for BenchmarkConnect
+// of agent/network/proxy.
 package kubeproxy
 
 import (
@@ -18,8 +19,8 @@ import (
 	"k8s.io/kubernetes/pkg/proxy/util"
 )
 
-// endpoints returns four endpoints with consecutive addresses for Service i. The second argument is an offset that is added to
-// each address.
+// endpoints returns four endpoints with consecutive addresses for Service i. The second argument is
+// an offset that is added to each address.
 func endpoints(i, shift int) *discovery.EndpointSlice {
 	name := fmt.Sprint("s", i)
 	s := &discovery.EndpointSlice{
@@ -43,7 +44,8 @@ func cpu() (sum time.Duration) {
 	return sum
 }
 
-// TestWriteServices writes the nftables rules for Services. The rules remain in the caller's network namespace after the test.
+// TestWriteServices writes the nftables rules for Services. The rules remain in the caller's
+// network namespace after the test.
 func TestWriteServices(t *testing.T) {
 	n, err := strconv.Atoi(os.Getenv("MUSTER_PEER_SERVICES"))
 	if err != nil {
