@@ -279,7 +279,7 @@ linters:
             - "!${base-path}/coordinator/*.go"
             - "!${base-path}/coordinator/api/*.go"
             - "!${base-path}/coordinator/checks/*.go"
-            - "!${base-path}/coordinator/dispatch/*.go"
+            - "!${base-path}/coordinator/agentapi/*.go"
             - "!${base-path}/coordinator/checks/ping/*.go"
             - "!${base-path}/coordinator/cluster/peers/*.go"
             - "!${base-path}/coordinator/cluster/renewals/*.go"

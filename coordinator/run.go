@@ -14,13 +14,13 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/musterhq/muster/coordinator/agentapi"
 	"github.com/musterhq/muster/coordinator/alert"
 	"github.com/musterhq/muster/coordinator/clock"
 	"github.com/musterhq/muster/coordinator/cluster/election"
 	"github.com/musterhq/muster/coordinator/cluster/peers"
 	"github.com/musterhq/muster/coordinator/cluster/renewals"
 	"github.com/musterhq/muster/coordinator/cluster/router"
-	"github.com/musterhq/muster/coordinator/dispatch"
 	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/etcd"
@@ -111,7 +111,7 @@ type run struct {
 	fleet   *fleet.SharedIndex
 	peers   *peers.Peers
 	router  *router.Router
-	gate    *dispatch.Gate
+	gate    *agentapi.Gate
 	gossip  *membership.Membership
 	// renewals passes the lease renewals of agents on to the leader.
 	renewals *renewals.Forwarder
@@ -178,7 +178,7 @@ func runSteps(steps ...func() error) error {
 }
 
 func newRun(ctx context.Context, cfg *Config, dir *datadir.Dir) *run {
-	r := &run{cfg: cfg, log: cfg.Log, dir: dir, start: time.Now(), gate: dispatch.NewGate(), firstTerm: make(chan struct{}, 1)}
+	r := &run{cfg: cfg, log: cfg.Log, dir: dir, start: time.Now(), gate: agentapi.NewGate(), firstTerm: make(chan struct{}, 1)}
 	r.work, r.stop = context.WithCancel(context.WithoutCancel(ctx))
 	r.group, r.work = errgroup.WithContext(r.work)
 	starting, cancel := context.WithCancel(ctx)

@@ -19,8 +19,8 @@ import (
 	"google.golang.org/grpc/reflection"
 	"google.golang.org/grpc/tap"
 
+	"github.com/musterhq/muster/coordinator/agentapi"
 	"github.com/musterhq/muster/coordinator/api"
-	"github.com/musterhq/muster/coordinator/dispatch"
 	"github.com/musterhq/muster/coordinator/trust"
 )
 
@@ -46,7 +46,7 @@ const (
 // outposts, clients without a certificate, and revoked certificates. The limits are needed because
 // gRPC reads a whole message into memory before a handler can refuse it.
 type server struct {
-	handshakes                                        *dispatch.Handshakes
+	handshakes                                        *agentapi.Handshakes
 	authenticated, outposts, unauthenticated, revoked *grpc.Server
 }
 
@@ -56,7 +56,7 @@ func newServer(
 ) *server {
 	// Limit how long a connection waits for its TLS handshake. An agent must be able to reconnect
 	// well before its lease expires, and before its connection attempt times out.
-	s := &server{handshakes: dispatch.NewHandshakes(cfg, min(leaseTTL/5, dispatch.ConnectionTimeout), users.CheckRevoked)}
+	s := &server{handshakes: agentapi.NewHandshakes(cfg, min(leaseTTL/5, agentapi.ConnectionTimeout), users.CheckRevoked)}
 	build := func(options ...grpc.ServerOption) (server *grpc.Server) {
 		// Each gRPC server gets its own rate limit for logging. A flood of calls to one server then
 		// can't suppress the log of another.
@@ -88,7 +88,7 @@ func newServer(
 			// each, although TLS already has one.
 			// Write buffers are shared.
 			grpc.ReadBufferSize(0), grpc.WriteBufferSize(8 << 10),
-			grpc.ConnectionTimeout(dispatch.ConnectionTimeout),
+			grpc.ConnectionTimeout(agentapi.ConnectionTimeout),
 			grpc.KeepaliveParams(keepalive.ServerParameters{Time: keepaliveTime, Timeout: keepaliveTimeout}),
 			grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: 5 * time.Second, PermitWithoutStream: true}),
 		}
@@ -111,7 +111,7 @@ func newServer(
 		grpc.RPCDecompressor(refuseGzip{}), //nolint:staticcheck // its replacement applies to the whole process
 	)
 	// A client without a certificate may have an API token. So this server has the limits of users,
-	// and dispatch.Handshakes applies those of strangers until it has seen a valid token.
+	// and agentapi.Handshakes applies those of strangers until it has seen a valid token.
 	s.unauthenticated = build(
 		grpc.MaxRecvMsgSize(maxUserMessage), grpc.MaxHeaderListSize(8<<10), grpc.MaxConcurrentStreams(maxUserStreams),
 		grpc.StaticStreamWindowSize(64<<10), grpc.StaticConnWindowSize(64<<10),
@@ -120,13 +120,13 @@ func newServer(
 	)
 	// A client with a revoked certificate can only learn that, and ask for the leader.
 	s.revoked = build(
-		grpc.MaxRecvMsgSize(dispatch.MaxAnonymousMessage), grpc.MaxHeaderListSize(8<<10), grpc.MaxConcurrentStreams(dispatch.MaxAnonymousCalls),
+		grpc.MaxRecvMsgSize(agentapi.MaxAnonymousMessage), grpc.MaxHeaderListSize(8<<10), grpc.MaxConcurrentStreams(agentapi.MaxAnonymousCalls),
 		grpc.StaticStreamWindowSize(64<<10), grpc.StaticConnWindowSize(64<<10),
-		// Close connections gracefully before they reach the age at which dispatch.Handshakes
+		// Close connections gracefully before they reach the age at which agentapi.Handshakes
 		// closes them by force.
 		grpc.KeepaliveParams(keepalive.ServerParameters{MaxConnectionIdle: maxUnauthIdle, MaxConnectionAge: 40 * time.Second}),
 	)
-	for _, one := range []reflection.GRPCServer{s.authenticated, s.outposts, dispatch.GuestServer{GRPCServer: s.unauthenticated}, s.revoked} {
+	for _, one := range []reflection.GRPCServer{s.authenticated, s.outposts, agentapi.GuestServer{GRPCServer: s.unauthenticated}, s.revoked} {
 		register(one)
 	}
 	return s
@@ -162,7 +162,7 @@ func (s *server) serve(ctx context.Context, l net.Listener, members http.Handler
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error {
 		// etcd's handlers panic to abort a request. That is no error, so discard the server's log.
-		raft := &http.Server{Handler: members, ReadHeaderTimeout: dispatch.ConnectionTimeout, ErrorLog: stdlog.New(io.Discard, "", 0)}
+		raft := &http.Server{Handler: members, ReadHeaderTimeout: agentapi.ConnectionTimeout, ErrorLog: stdlog.New(io.Discard, "", 0)}
 		defer context.AfterFunc(ctx, func() { raft.Close() })()
 		_ = raft.Serve(s.handshakes.Raft()) // it fails only because of Close
 		return nil

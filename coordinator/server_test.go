@@ -21,7 +21,7 @@ import (
 	"google.golang.org/grpc/reflection"
 	"google.golang.org/grpc/status"
 
-	"github.com/musterhq/muster/coordinator/dispatch"
+	"github.com/musterhq/muster/coordinator/agentapi"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/memory"
 	"github.com/musterhq/muster/coordinator/trust"
@@ -304,7 +304,7 @@ func TestSilentConnectionsDoNotDelayShutdown(t *testing.T) {
 		}
 		stops = time.Now()
 	})
-	if took := time.Since(stops); took > dispatch.ConnectionTimeout/2 {
+	if took := time.Since(stops); took > agentapi.ConnectionTimeout/2 {
 		t.Errorf("the stop took %v", took)
 	}
 }

@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/musterhq/muster/coordinator/agentapi"
 	"github.com/musterhq/muster/coordinator/alert"
 	"github.com/musterhq/muster/coordinator/alert/facts"
 	"github.com/musterhq/muster/coordinator/alert/rules"
@@ -21,7 +22,6 @@ import (
 	"github.com/musterhq/muster/coordinator/cluster/election"
 	"github.com/musterhq/muster/coordinator/cluster/peers"
 	"github.com/musterhq/muster/coordinator/cluster/router"
-	"github.com/musterhq/muster/coordinator/dispatch"
 	"github.com/musterhq/muster/coordinator/events"
 	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/leader"
@@ -77,14 +77,14 @@ type term struct {
 	probes    *probes.Table
 	usage     *usage.Table
 	endpoints *endpoints.Table
-	sessions  *dispatch.Sessions
+	sessions  *agentapi.Sessions
 	checks    *checks.Checks
 	alerter   *alert.Alerter
 	facts     *facts.Collector
 	api       *api.API
 	restarts  *restarts.Table
 	leader    *leader.Leader
-	dispatch  *dispatch.Dispatch
+	dispatch  *agentapi.Dispatch
 	services  router.Services
 }
 
@@ -100,7 +100,7 @@ func (r *run) lead(ctx context.Context, elected *election.Term) (err error) {
 	if err := t.buildLeases(); err != nil {
 		return err
 	}
-	t.sessions = dispatch.NewSessions()
+	t.sessions = agentapi.NewSessions()
 	if err := t.buildPodNetwork(); err != nil {
 		return err
 	}
@@ -343,13 +343,13 @@ func (t *term) askInSession(ctx context.Context, witness string, test *spec.Node
 
 // buildSessions builds the gRPC service that agents connect to.
 func (t *term) buildSessions() {
-	t.dispatch = dispatch.New(dispatch.Config{
+	t.dispatch = agentapi.New(agentapi.Config{
 		Owner: t.elected.ID, ClusterID: t.authority.ClusterID(), Generation: t.generation, Version: version.Version,
 		PodCIDR: t.settings.PodCIDR, ServiceCIDR: t.settings.ServiceCIDR, AllowProbeHosts: t.settings.AllowProbeHosts,
 		GossipKey: t.authority.GossipKey(), NextGossipKey: t.authority.NextGossipKey(), GossipSeeds: t.coordinatorSeeds,
 		Coordinators: t.peers.Addresses, RevokedUsers: t.users.Revocations, InviteToGossip: t.gossip.Invite,
 		Address: t.addresses.Listen, ForwardRenewalsFrom: cmp.Or(t.cfg.ForwardRenewalsFrom, locator.LargeFleet),
-	}, dispatch.Deps{
+	}, agentapi.Deps{
 		Store: t.store, Cache: t.cache, Sessions: t.sessions, Leases: t.leases, Authority: t.tokens, Restored: t.restore,
 		Probes: t.probes, Usage: t.usage, Endpoints: t.endpoints, Events: t.events, Restarts: t.restarts, PodNetwork: t.podNetwork.State,
 		Delivered: t.leader.Delivered, Suspected: t.leader.Suspect, StandbyImages: t.leader.StandbyImages, Departures: t.leader.Departures,

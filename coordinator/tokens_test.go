@@ -20,7 +20,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/grpc/test/bufconn"
 
-	"github.com/musterhq/muster/coordinator/dispatch"
+	"github.com/musterhq/muster/coordinator/agentapi"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/memory"
 	"github.com/musterhq/muster/coordinator/trust"
@@ -221,8 +221,8 @@ func TestAStrangerHasFewCallsForAShortTimeAndCannotStarveAToken(t *testing.T) {
 	inTokenWorld(t, func(t *testing.T, w *tokenWorld) {
 		busy := func() (*grpc.ClientConn, chan error) {
 			conn := w.dial()
-			ended := make(chan error, dispatch.MaxAnonymousCalls)
-			for range dispatch.MaxAnonymousCalls {
+			ended := make(chan error, agentapi.MaxAnonymousCalls)
+			for range agentapi.MaxAnonymousCalls {
 				go func() { ended <- login(t.Context(), conn, "slow", 1) }()
 			}
 			synctest.Wait()
@@ -237,7 +237,7 @@ func TestAStrangerHasFewCallsForAShortTimeAndCannotStarveAToken(t *testing.T) {
 		}
 		_, ended := busy()
 		time.Sleep(61 * time.Second)
-		if len(ended) != dispatch.MaxAnonymousCalls {
+		if len(ended) != agentapi.MaxAnonymousCalls {
 			t.Errorf("%d calls of a stranger have ended after a minute", len(ended))
 		}
 	})

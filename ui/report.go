@@ -6,7 +6,7 @@ import (
 	"strings"
 
 	"github.com/musterhq/muster/internal/apicall/report"
-	"github.com/musterhq/muster/ui/monthly"
+	"github.com/musterhq/muster/ui/reportpage"
 )
 
 const reportPath = "report"
@@ -16,7 +16,7 @@ func (s *Server) serveReport(w http.ResponseWriter, r *http.Request) {
 	form := r.URL.Query()
 	query := report.Query{Month: form.Get("month"), Namespace: strings.TrimSpace(form.Get("namespace")), Selector: form.Get("selector")}
 	read, err := s.reports.Read(r.Context(), query)
-	page := monthly.NewPage(s.cfg.Site, s.cfg.Logo != nil, query)
+	page := reportpage.NewPage(s.cfg.Site, s.cfg.Logo != nil, query)
 	code := http.StatusOK
 	if err != nil {
 		code = page.ShowError(err)

@@ -54,7 +54,7 @@ import (
 	"github.com/musterhq/muster/internal/sys/connlimit"
 	"github.com/musterhq/muster/internal/telemetry"
 	"github.com/musterhq/muster/ui/gateway"
-	"github.com/musterhq/muster/ui/monthly"
+	"github.com/musterhq/muster/ui/reportpage"
 	"github.com/musterhq/muster/ui/session"
 )
 
@@ -139,7 +139,7 @@ type Server struct {
 	sessions  *session.Cache
 	origins   *http.CrossOriginProtection
 	details   detailCache
-	reports   *monthly.Reader
+	reports   *reportpage.Reader
 	templates *template.Template
 	assets    map[string]*response
 }
@@ -188,7 +188,7 @@ func newServer(cfg Config, listener net.Listener, c, visitors *client.Client, lo
 	s.origins = newOriginCheck(cfg.ExternalURL)
 	s.mirror = newMirror(c, &s.cfg, log)
 	s.viewers = newViewers()
-	s.reports = monthly.NewReader(c.Checks)
+	s.reports = reportpage.NewReader(c.Checks)
 	s.details.client = c
 	s.details.views = map[string]*cachedView{}
 	return s

@@ -82,7 +82,7 @@ type Config struct {
 	ServiceCIDR netip.Prefix
 }
 
-// Sessions sends requests to agents. Package dispatch implements it.
+// Sessions sends requests to agents. Package agentapi implements it.
 type Sessions interface {
 	// Connected reports whether the node has a session.
 	Connected(node string) bool

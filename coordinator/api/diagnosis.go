@@ -8,7 +8,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/musterhq/muster/coordinator/dispatch"
+	"github.com/musterhq/muster/coordinator/agentapi"
 	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/results/probes"
 	"github.com/musterhq/muster/coordinator/store"
@@ -151,7 +151,7 @@ func (s *podService) fetchHistories(
 		return all, "", nil
 	case ctx.Err() != nil:
 		return nil, "", ctx.Err()
-	case errors.Is(err, dispatch.ErrNoSession):
+	case errors.Is(err, agentapi.ErrNoSession):
 		return nil, "it has no session", nil
 	case errors.Is(err, context.DeadlineExceeded):
 		return nil, fmt.Sprintf("it did not respond within %s", historyTimeout), nil

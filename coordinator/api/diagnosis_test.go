@@ -10,7 +10,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
-	"github.com/musterhq/muster/coordinator/dispatch"
+	"github.com/musterhq/muster/coordinator/agentapi"
 	"github.com/musterhq/muster/coordinator/results/probes"
 	"github.com/musterhq/muster/coordinator/store"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
@@ -118,7 +118,7 @@ func TestDiagnosisShowsTheChangesThatTheAgentCannotShow(t *testing.T) {
 	if changes, notes := diagnose(); !slices.Equal(changes, want[:1]) || len(notes) != 0 {
 		t.Errorf("with the agent: changes %q and notes %q, want only %q", changes, notes, want[0])
 	}
-	w.onAsk = func(context.Context, func(*agentv1.AnswerRequest) error) error { return dispatch.ErrNoSession }
+	w.onAsk = func(context.Context, func(*agentv1.AnswerRequest) error) error { return agentapi.ErrNoSession }
 	changes, notes := diagnose()
 	if !slices.Equal(changes, want) {
 		t.Errorf("without the agent: changes %q, want %q", changes, want)

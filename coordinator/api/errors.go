@@ -13,10 +13,10 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/protoadapt"
 
+	"github.com/musterhq/muster/coordinator/agentapi"
 	"github.com/musterhq/muster/coordinator/checks"
 	"github.com/musterhq/muster/coordinator/cluster/election"
 	"github.com/musterhq/muster/coordinator/cluster/peers"
-	"github.com/musterhq/muster/coordinator/dispatch"
 	"github.com/musterhq/muster/coordinator/leader"
 	"github.com/musterhq/muster/coordinator/lease"
 	"github.com/musterhq/muster/coordinator/store"
@@ -110,10 +110,10 @@ var errorTable = []struct {
 	{checks.ErrMethodNotAllowed, codes.InvalidArgument, reason.Invalid},
 	{checks.ErrTooManyTrials, codes.ResourceExhausted, "TOO_MANY_REQUESTS"},
 	{checks.ErrTooSlow, codes.ResourceExhausted, "WATCH_TOO_SLOW"},
-	{dispatch.ErrNoSession, codes.Unavailable, "NODE_UNREACHABLE"},
-	{dispatch.ErrTooManyRequests, codes.ResourceExhausted, "TOO_MANY_REQUESTS"},
-	{dispatch.ErrTooManyForwards, codes.ResourceExhausted, "TOO_MANY_REQUESTS"},
-	{dispatch.ErrGuestLimit, codes.ResourceExhausted, "TOO_MANY_REQUESTS"},
+	{agentapi.ErrNoSession, codes.Unavailable, "NODE_UNREACHABLE"},
+	{agentapi.ErrTooManyRequests, codes.ResourceExhausted, "TOO_MANY_REQUESTS"},
+	{agentapi.ErrTooManyForwards, codes.ResourceExhausted, "TOO_MANY_REQUESTS"},
+	{agentapi.ErrGuestLimit, codes.ResourceExhausted, "TOO_MANY_REQUESTS"},
 	{election.ErrNotLeader, codes.Unavailable, reason.NotLeader},
 	{lease.ErrUncertain, codes.Unavailable, reason.NotLeader},
 	{peers.ErrNoQuorum, codes.Unavailable, "NO_QUORUM"},

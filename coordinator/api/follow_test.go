@@ -11,7 +11,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/musterhq/muster/coordinator/dispatch"
+	"github.com/musterhq/muster/coordinator/agentapi"
 	"github.com/musterhq/muster/coordinator/store"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
@@ -161,7 +161,7 @@ func TestWatchProbeResultsErrors(t *testing.T) {
 	_, err = w.follow(t, &musterv1.WatchProbeResultsRequest{Pod: "a"}, nil)
 	wantStatus(t, "too many results", err, codes.Internal, "INTERNAL")
 	w.onAsk = func(context.Context, func(*agentv1.AnswerRequest) error) error {
-		return fmt.Errorf("ask node n1: %w", dispatch.ErrNoSession)
+		return fmt.Errorf("ask node n1: %w", agentapi.ErrNoSession)
 	}
 	_, err = w.follow(t, &musterv1.WatchProbeResultsRequest{Pod: "a"}, nil)
 	wantStatus(t, "the session ends", err, codes.Unavailable, "NODE_UNREACHABLE")

@@ -138,7 +138,7 @@ func TestFencedPodWaitsForOldBindingsOfItsName(t *testing.T) {
 						!strings.Contains(why, "--accept-risk") {
 						t.Errorf("it waits because %q", why)
 					}
-					if trigger == "agent report" { // delete the old binding, as package dispatch does after such a report
+					if trigger == "agent report" { // delete the old binding, as package agentapi does after such a report
 						w.put(store.OldBindingKey(db.Key(), first.Epoch), nil)
 					} else {
 						if err := w.leader.Move(t.Context(), db.Key(), false); !errors.Is(err, ErrSecondInstanceRisk) {

@@ -1,7 +1,7 @@
 // Package restarts runs the restart limiters of all Deployments. A limiter defers liveness restarts
 // if too many pods fail together. The rule itself is in package restartlimit. This package passes
 // pods and agent reports to the limiters, and records events. The limiters issue permits, which say
-// whether a pod may restart. Package dispatch sends the permits to the agents.
+// whether a pod may restart. Package agentapi sends the permits to the agents.
 //
 // All state is in memory. In each new session, an agent reports its permits and past restarts
 // again. A restarted coordinator rebuilds its state from those reports.

@@ -15,7 +15,7 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
-	"github.com/musterhq/muster/integrations/targetlist"
+	"github.com/musterhq/muster/integrations/discovery/targetlist"
 	"github.com/musterhq/muster/internal/model/check"
 )
 

@@ -16,7 +16,7 @@ import (
 
 	"github.com/miekg/dns"
 
-	"github.com/musterhq/muster/integrations/targetlist"
+	"github.com/musterhq/muster/integrations/discovery/targetlist"
 	"github.com/musterhq/muster/internal/model/check"
 )
 

@@ -12,7 +12,7 @@ import (
 	"github.com/prometheus/common/model"
 	"go.yaml.in/yaml/v3"
 
-	"github.com/musterhq/muster/integrations/targetlist"
+	"github.com/musterhq/muster/integrations/discovery/targetlist"
 )
 
 // These labels become the parameters of the request to blackbox_exporter.

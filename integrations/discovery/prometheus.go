@@ -12,7 +12,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/musterhq/muster/integrations/targetlist"
+	"github.com/musterhq/muster/integrations/discovery/targetlist"
 	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/musterhq/muster/integrations/targetlist"
+	"github.com/musterhq/muster/integrations/discovery/targetlist"
 )
 
 func TestTargetsShareACheckByLabelsAndHandler(t *testing.T) {

@@ -13,8 +13,8 @@ import (
 	"time"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/integrations/discovery/targetlist"
 	"github.com/musterhq/muster/integrations/kube"
-	"github.com/musterhq/muster/integrations/targetlist"
 	"github.com/musterhq/muster/internal/model/kind"
 )
 

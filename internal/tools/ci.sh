@@ -8,7 +8,7 @@ cd "$(dirname "$0")/../.."
 
 # The tests of these packages use fake time or none, so a busy machine can't disturb them.
 untimed='agent/(checks$|checks/(race|resolve)|container/seccomp|image/(prepull|unpack)|pod$|probing/(health|history)|usage)'
-untimed="$untimed|cmd/muster/cli($|/config)|integrations/targetlist|muster/ui"
+untimed="$untimed|cmd/muster/cli($|/config)|integrations/discovery/targetlist|muster/ui"
 untimed="$untimed|coordinator/(alert|api/disruption|backup/snapshot|checks|cluster|events|fleet|leader|lease|restarts|results)"
 untimed="$untimed|coordinator/(network/(podnet|servicenet)|store/backlog)"
 untimed="$untimed|internal/(apply|diagnosis|event|excerpt|feed|fence|locator|model|probelint|wake)"

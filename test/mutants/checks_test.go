@@ -61,9 +61,9 @@ var checkMutants = []mutant{
 	{"alerts", "coordinator/alert/health.go", `.Since) >= maxWait`, `.Since) >= 1000*maxWait`},
 
 	// Each connection of an outpost has a budget of its own.
-	{"outposts", "coordinator/dispatch/accounts.go", `= owner.budget`, `= rate.NewLimiter(outpostRate, outpostRate)`},
+	{"outposts", "coordinator/agentapi/accounts.go", `= owner.budget`, `= rate.NewLimiter(outpostRate, outpostRate)`},
 	// An outpost has any number of connections.
-	{"outposts", "coordinator/dispatch/accounts.go", `owner.conns[0].abort()`, ``},
+	{"outposts", "coordinator/agentapi/accounts.go", `owner.conns[0].abort()`, ``},
 	// A deleted outpost joins again with its used token.
 	{"outposts", "coordinator/trust/nodes.go", `Deleted: series, `, ``},
 	// Each stream of an outpost has a rate of its own.

@@ -44,7 +44,7 @@ var selections = map[string]string{
 	"agent":                 "Counted",
 	"agent/probing/attempt": "Judged|Commands|Sent|Redirects|Certificates|HTTP2|Opens|Declared|Connection|Stall|TargetsPod|FinishWriting",
 	"coordinator":           "Outpost",
-	"coordinator/dispatch":  "Outpost|Surplus|Renewal|OldBinding|Verdict",
+	"coordinator/agentapi":  "Outpost|Surplus|Renewal|OldBinding|Verdict",
 	"test/promise":          "Random",
 	"coordinator/lease":     "Deleted|Forwarded",
 }

@@ -108,14 +108,14 @@ var probeAndFenceMutants = []mutant{
 	// The coordinator's fencing rules. These entries use "fence" in place of a rule number.
 	{"fence", "coordinator/leader/failover/signals.go", "\treturn GuardSilent\n", "\treturn GuardNothingLeft\n"},
 	{
-		"fence", "coordinator/dispatch/renew.go", "\t\trevoked, usersRevision := d.revokedUsers()",
+		"fence", "coordinator/agentapi/renew.go", "\t\trevoked, usersRevision := d.revokedUsers()",
 		"\t\t_ = stream.Send(&agentv1.RenewResponse{})\n\t\trevoked, usersRevision := d.revokedUsers()",
 	},
 	{"fence", "coordinator/cluster/election/term.go", `s.Store.Commit(ctx, s.term.guard(txn))`, `s.Store.Commit(ctx, txn)`},
 	{"fence", "coordinator/cluster/election/election.go", `t.Wait = fence.TakeoverWait`, ``},
 	{"fence", "coordinator/leader/loop.go", `t.index.Update(v)`, `t.index.Update(t.deps.Cache.View())`},
 	{"fence", "coordinator/leader/pods.go", `store.Txn{Then: keepOldBinding(p)}`, `store.Txn{}`},
-	{"fence", "coordinator/dispatch/oldbindings.go", ` && b.DataDirID == s.incarnation.DataDirID`, ``},
+	{"fence", "coordinator/agentapi/oldbindings.go", ` && b.DataDirID == s.incarnation.DataDirID`, ``},
 	// A sealed lease counts as expired at once, as if the leader had already waited for it.
 	{"fence", "internal/fence/sealer.go", `s.seen = now`, `s.seen = now - rec.Remaining`},
 	{"fence", "coordinator/lease/lease.go", `s.grantor.Missing()`, ``},

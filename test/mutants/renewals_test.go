@@ -1,11 +1,11 @@
 package mutants
 
 const (
-	dispatchRenewGo = "coordinator/dispatch/renew.go"
+	dispatchRenewGo = "coordinator/agentapi/renew.go"
 	forwardedGo     = "coordinator/lease/forwarded.go"
 	forwarderGo     = "coordinator/cluster/renewals/renewals.go"
 	agentRenewGo    = "agent/session/renew.go"
-	leaderWaitingGo = "coordinator/dispatch/waiting.go"
+	leaderWaitingGo = "coordinator/agentapi/waiting.go"
 	agentWaitingGo  = "agent/session/waiting.go"
 )
 

@@ -2,7 +2,7 @@
 // many renewals costs the leader much less than one message on each agent's connection.
 //
 // A Forwarder is only a part of the network. It acknowledges nothing itself, and may lose or repeat
-// a batch. The leader's rules are in package dispatch, and docs/design/decisions/0082 has the
+// a batch. The leader's rules are in package agentapi, and docs/design/decisions/0082 has the
 // reasons.
 package renewals
 

@@ -1,5 +1,5 @@
 // Package probes keeps the verdict and the recent attempts of every probe in the cluster. Package
-// dispatch writes the agents' results to a Table, and the API lists and watches it.
+// agentapi writes the agents' results to a Table, and the API lists and watches it.
 //
 // Attempts are only in memory. Each change of a verdict also goes to the pod's record in the store
 // (changes.go). A new coordinator fills its Table from these records, so it can answer before any

@@ -1,5 +1,5 @@
 // Package usage keeps the latest CPU and memory usage of each node and its containers. Package
-// dispatch adds the agents' reports, and the API reads them. Reports are kept only in memory. A
+// agentapi adds the agents' reports, and the API reads them. Reports are kept only in memory. A
 // report expires after MaxAge, or when the agent's session closes.
 //
 // Each agent measures its containers every 15 s and pushes one message, which has about 250 bytes
