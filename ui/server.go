@@ -15,8 +15,8 @@
 //
 // The packages below this one know nothing of the mirror, the snapshots or the templates:
 //   - health decides the status of each object, and phrase has shared wording.
-//   - chart, places and monthly prepare the pictures, the grid of places, and the report of a month
-//     for the templates.
+//   - chart, places and reportpage prepare the pictures, the grid of places, and the report of a
+//     month for the templates.
 //   - session verifies named tokens, action carries out the forms, and gateway serves JSON over
 //     HTTP.
 //

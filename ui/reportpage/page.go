@@ -1,4 +1,5 @@
-// Package reportpage reads the report of a month for the page, and words it for the template "report".
+// Package reportpage reads the report of a month for the page, and words it for the template
+// "report".
 // That report is a document of its own. It has no menu, no script and no live state, because a
 // customer gets it as it is.
 package reportpage

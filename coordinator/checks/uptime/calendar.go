@@ -17,7 +17,7 @@ type Calendar struct {
 	Offset time.Duration
 }
 
-// Gap is an interval in which no coordinator ran. It counts as neither uptime nor downtime of any
+// Gap is an interval in which no coordinator led. It counts as neither uptime nor downtime of any
 // target.
 type Gap struct {
 	From time.Time `json:"From"`
@@ -49,7 +49,7 @@ func measure(gaps []Gap, state check.Transition, from, to time.Time) (down, notM
 	return down, notMeasured
 }
 
-// timeInGaps returns the part of an interval in which no coordinator ran.
+// timeInGaps returns the part of an interval in which no coordinator led.
 func timeInGaps(gaps []Gap, from, to time.Time) (total time.Duration) {
 	first, _ := slices.BinarySearchFunc(gaps, from, func(gap Gap, from time.Time) int { return gap.To.Compare(from) })
 	for _, gap := range gaps[first:] {

@@ -1,4 +1,4 @@
-// Package uptime keeps the past of a target, and computes its uptime from it. It gets verdicts from
+// Package uptime keeps the past of a target, and sums up its times. It gets verdicts from
 // package verdict, and knows no node and no rule about votes. It has no clock, I/O or goroutines.
 //
 // # From a verdict to a month's uptime
@@ -13,7 +13,8 @@
 //  4. [Past.Month] returns the counters of a month. The measured time is the time in which the
 //     target existed, minus the paused and the unknown time. The uptime is 1 - downtime / measured
 //     time.
-//  5. Package report adds up the targets of a check, including the removed ones.
+//  5. Package report adds up the targets of a check, including the removed ones. The API then
+//     divides, with check.Measurement.Uptime.
 //
 // # The five forms of the past
 //
@@ -26,7 +27,7 @@
 //	days         days.go         check.KeptDays        the uptime of a recent time
 //	months       months.go       check.KeptMonths      reports
 //
-// Only this package can write them, and write.go has all operations that do. After any series of
-// those, the days, the months and the outages have the same downtime, as far back as each of them
-// reaches.
+// Only this package can write them, and write.go has all exported operations that do. After any
+// series of those, the days, the months and the outages have the same downtime, as far back as each
+// of them reaches.
 package uptime

@@ -64,7 +64,7 @@ func (t *Table) Tick(now time.Time) {
 	for target := range t.active {
 		t.evaluate(target, now)
 		if t.active[target] {
-			target.tally()
+			target.scoreNodes()
 		}
 	}
 	t.judgeNodes(now)

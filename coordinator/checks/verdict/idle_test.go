@@ -21,7 +21,7 @@ func tickAll(t *Table, now time.Time) {
 	t.Reassign(now)
 	for _, target := range t.handles {
 		t.evaluate(target, now)
-		target.tally()
+		target.scoreNodes()
 	}
 	for _, node := range t.nodes {
 		node.idleVotes = 0

@@ -36,18 +36,18 @@ type suspicion struct {
 	outvotedHosts    []string // at most suspectHosts
 	// idleVotes counts the node's votes for idle targets, which are those that all their nodes
 	// reach. These votes belong in the count agreed.
-	// They need their own counter, because Tick skips idle targets and does not call tally for
+	// They need their own counter, because Tick skips idle targets and does not call scoreNodes for
 	// them.
 	idleVotes int
 }
 
-// tally counts, for each node of the target, whether it agrees with a passing majority. It uses the
-// votes as the nodes have reported them.
+// scoreNodes counts, for each node of the target, whether it agrees with a passing majority. It
+// uses the votes as the nodes have reported them.
 // The effective vote of a suspect node is always missing, and could never show that the node has
 // recovered.
 //
 // A pair has no other node to compare with, so it counts neither for nor against its node.
-func (t *targetState) tally() {
+func (t *targetState) scoreNodes() {
 	if t.isPair() {
 		return
 	}
