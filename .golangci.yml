@@ -68,8 +68,8 @@ linters:
             - "${base-path}/coordinator/leader/claims/*.go"
             - "${base-path}/coordinator/leader/connectivity/*.go"
             - "${base-path}/coordinator/leader/departure/*.go"
-            - "${base-path}/coordinator/leader/failover/*.go"
-            - "${base-path}/coordinator/leader/placement/*.go"
+            - "${base-path}/coordinator/failover/*.go"
+            - "${base-path}/coordinator/placement/*.go"
             - "${base-path}/coordinator/network/podnet/*.go"
             - "${base-path}/coordinator/api/disruption/*.go"
             - "${base-path}/coordinator/restarts/restartlimit/*.go"
@@ -80,7 +80,7 @@ linters:
             - "${base-path}/internal/model/spec/*.go"
             - "${base-path}/internal/model/validation/*.go"
             - "${base-path}/internal/probelint/*.go"
-            - "${base-path}/integrations/kube/core/*.go"
+            - "${base-path}/integrations/kubeclient/core/*.go"
             - "${base-path}/integrations/operator/failover/plan/*.go"
             - "${base-path}/internal/diagnosis/*.go"
             - "${base-path}/internal/excerpt/*.go"
@@ -100,7 +100,7 @@ linters:
             - github.com/musterhq/muster/coordinator/checks/uptime
             - github.com/musterhq/muster/coordinator/checks/verdict
             - github.com/musterhq/muster/coordinator/checks/voters
-            - github.com/musterhq/muster/integrations/kube/core
+            - github.com/musterhq/muster/integrations/kubeclient/core
             - github.com/dustin/go-humanize/english
             - github.com/robfig/cron/v3 # only its parser is used
             - golang.org/x/net/idna
@@ -294,13 +294,13 @@ linters:
             - "!${base-path}/internal/model/kind/*.go"
             - "!${base-path}/internal/jsonassert/*.go"
             - "!${base-path}/cmd/muster/cli/output/*.go"
-            - "!${base-path}/integrations/kube/*.go"
+            - "!${base-path}/integrations/kubeclient/*.go"
             - "!${base-path}/cmd/muster/chart_test.go"
           deny:
             - pkg: k8s.io
-              desc: only manifests, kinds, printers and the package kube may import Kubernetes types
+              desc: only manifests, kinds, printers and the package kubeclient may import Kubernetes types
             - pkg: sigs.k8s.io/json
-              desc: only manifests, kinds, printers and the package kube may import Kubernetes types
+              desc: only manifests, kinds, printers and the package kubeclient may import Kubernetes types
         gossip:
           files:
             - "!${base-path}/internal/membership/*.go"
@@ -317,7 +317,7 @@ linters:
     rules:
       # Only the pure packages are forbidden to read the clock.
       - linters: [forbidigo]
-        path-except: ^(agent/pod|agent/probing/health|coordinator/api/disruption|coordinator/alert/(delivery|rules)|coordinator/checks/(paths|push|report|series|uptime|verdict|voters)|coordinator/leader/claims|coordinator/leader/connectivity|coordinator/leader/departure|coordinator/leader/failover|coordinator/leader/placement|coordinator/network/podnet|coordinator/restarts/restartlimit|coordinator/leader/workload|internal/probelint|integrations/operator/failover/plan|internal/model/(check|schedule|silence|spec|validation)|internal/diagnosis|internal/fence)/
+        path-except: ^(agent/pod|agent/probing/health|coordinator/api/disruption|coordinator/alert/(delivery|rules)|coordinator/checks/(paths|push|report|series|uptime|verdict|voters)|coordinator/leader/claims|coordinator/leader/connectivity|coordinator/leader/departure|coordinator/failover|coordinator/placement|coordinator/network/podnet|coordinator/restarts/restartlimit|coordinator/leader/workload|internal/probelint|integrations/operator/failover/plan|internal/model/(check|schedule|silence|spec|validation)|internal/diagnosis|internal/fence)/
       - linters: [forbidigo]
         path: _test\.go$
       # Errors from Close only matter for written files, and that code checks them explicitly.

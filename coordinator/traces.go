@@ -8,8 +8,8 @@ import (
 	"go.opentelemetry.io/otel/codes"
 	"go.opentelemetry.io/otel/trace"
 
+	"github.com/musterhq/muster/coordinator/failover"
 	"github.com/musterhq/muster/coordinator/leader"
-	"github.com/musterhq/muster/coordinator/leader/failover"
 )
 
 // traces records an OpenTelemetry trace for each move of a pod to another node. It has a root span

@@ -8,8 +8,8 @@ import (
 	sdktrace "go.opentelemetry.io/otel/sdk/trace"
 	"go.opentelemetry.io/otel/sdk/trace/tracetest"
 
+	"github.com/musterhq/muster/coordinator/failover"
 	"github.com/musterhq/muster/coordinator/leader"
-	"github.com/musterhq/muster/coordinator/leader/failover"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 

@@ -12,8 +12,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/musterhq/muster/coordinator/fleet"
-	"github.com/musterhq/muster/coordinator/results/probes"
-	"github.com/musterhq/muster/coordinator/results/usage"
+	"github.com/musterhq/muster/coordinator/podresults/probes"
+	"github.com/musterhq/muster/coordinator/podresults/usage"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/memory"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"

@@ -5,7 +5,7 @@ import (
 	"sort"
 
 	"github.com/musterhq/muster/coordinator/fleet"
-	"github.com/musterhq/muster/coordinator/results/probes"
+	"github.com/musterhq/muster/coordinator/podresults/probes"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 

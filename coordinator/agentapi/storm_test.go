@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/coordinator/lease"
-	"github.com/musterhq/muster/coordinator/results/probes"
+	"github.com/musterhq/muster/coordinator/podresults/probes"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/etcd"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"

@@ -6,8 +6,8 @@ import (
 
 	"google.golang.org/grpc/codes"
 
-	"github.com/musterhq/muster/coordinator/results/probes"
-	"github.com/musterhq/muster/coordinator/results/usage"
+	"github.com/musterhq/muster/coordinator/podresults/probes"
+	"github.com/musterhq/muster/coordinator/podresults/usage"
 	"github.com/musterhq/muster/coordinator/store"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/model/spec"

@@ -8,7 +8,7 @@ import (
 	"sync"
 
 	"github.com/musterhq/muster/coordinator/fleet"
-	"github.com/musterhq/muster/coordinator/leader/placement"
+	"github.com/musterhq/muster/coordinator/placement"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/model/spec"
 )

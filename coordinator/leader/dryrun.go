@@ -6,7 +6,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/leader/claims"
-	"github.com/musterhq/muster/coordinator/leader/placement"
+	"github.com/musterhq/muster/coordinator/placement"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 

@@ -4,7 +4,7 @@ import (
 	"maps"
 
 	"github.com/musterhq/muster/coordinator/fleet"
-	"github.com/musterhq/muster/coordinator/leader/placement"
+	"github.com/musterhq/muster/coordinator/placement"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 

@@ -9,9 +9,9 @@ import (
 
 	"golang.org/x/time/rate"
 
+	"github.com/musterhq/muster/coordinator/failover"
 	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/leader/connectivity"
-	"github.com/musterhq/muster/coordinator/leader/failover"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/musterhq/muster/integrations/kube"
+	"github.com/musterhq/muster/integrations/kubeclient"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
@@ -130,7 +130,8 @@ func TestAnObjectIsPausedFromItsDeletionUntilItReturns(t *testing.T) {
 		{"", "Update", "http://a.test/"},
 		{object, "Update", ""},
 	} {
-		client, err := kube.New(apiServer(t, map[string]string{"ingresses": step.item + kubeItem("b", "", "spec: {rules: [{host: b.test}]}")}))
+		ingresses := step.item + kubeItem("b", "", "spec: {rules: [{host: b.test}]}")
+		client, err := kubeclient.New(apiServer(t, map[string]string{"ingresses": ingresses}))
 		s.source = (&kubernetes{client: client}).read
 		if got := s.round(); err != nil || got != step.writes {
 			t.Fatalf("%+v: got %q and %v", step, got, err)

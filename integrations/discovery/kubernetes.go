@@ -13,12 +13,14 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/musterhq/muster/integrations/kube"
+	"github.com/musterhq/muster/integrations/kubeclient"
 	"github.com/musterhq/muster/internal/model/check"
 )
 
 // resources maps each value of --kinds to its resource.
-var resources = map[string]kube.Resource{"httproute": kube.HTTPRoutes, "ingress": kube.Ingresses, "service": kube.Services}
+var resources = map[string]kubeclient.Resource{
+	"httproute": kubeclient.HTTPRoutes, "ingress": kubeclient.Ingresses, "service": kubeclient.Services,
+}
 
 // kubeObject has the fields that discovery reads from HTTPRoutes, Gateways, Ingresses and Services.
 type kubeObject struct {
@@ -71,7 +73,7 @@ type parentRef struct {
 // isGateway reports whether the parent is a Gateway. In a service mesh, it may be a Service
 // instead.
 func (ref parentRef) isGateway() bool {
-	return cmp.Or(ref.Group, kube.Gateways.Group) == kube.Gateways.Group && cmp.Or(ref.Kind, "Gateway") == "Gateway"
+	return cmp.Or(ref.Group, kubeclient.Gateways.Group) == kubeclient.Gateways.Group && cmp.Or(ref.Kind, "Gateway") == "Gateway"
 }
 
 // selects reports whether the reference applies to a listener of its Gateway.
@@ -96,7 +98,7 @@ type site struct {
 
 // listKey names a list of objects. The namespace is "" for all namespaces.
 type listKey struct {
-	resource  kube.Resource
+	resource  kubeclient.Resource
 	namespace string
 }
 
@@ -109,7 +111,7 @@ type listResult struct {
 // kubernetes finds the targets for checks in the Ingresses, HTTPRoutes and Services of a Kubernetes
 // cluster.
 type kubernetes struct {
-	client              *kube.Client
+	client              *kubeclient.Client
 	namespace, selector string
 	// kinds is the value of --kinds. It is empty if the flag is not set.
 	kinds []string
@@ -122,7 +124,7 @@ type kubernetes struct {
 // Kubernetes is a [Source] that gives a check for each HTTPRoute, Ingress or Service of a
 // Kubernetes cluster. All fields are optional.
 type Kubernetes struct {
-	// Kubeconfig is the file for [kube.New].
+	// Kubeconfig is the file for [kubeclient.New].
 	Kubeconfig string
 	// Namespace and the label selector limit the objects.
 	Namespace, Selector string
@@ -147,7 +149,7 @@ func (s Kubernetes) open() (_ reader, err error) {
 	if k.namespace != "" && !isDNSLabel(k.namespace) {
 		return nil, fmt.Errorf("--kube-namespace %q: want the name of one namespace", k.namespace)
 	}
-	k.client, err = kube.New(s.Kubeconfig)
+	k.client, err = kubeclient.New(s.Kubeconfig)
 	return k.read, err
 }
 
@@ -158,7 +160,7 @@ func (k *kubernetes) read(ctx context.Context, r *round) error {
 		if !k.follows(kind) {
 			continue
 		}
-		objects, err := kube.List[kubeObject](ctx, k.client, resource, k.namespace, k.selector)
+		objects, err := kubeclient.List[kubeObject](ctx, k.client, resource, k.namespace, k.selector)
 		if err != nil {
 			isHarmless := kind == "httproute" && k.mayLackRoutes(ctx, r, err)
 			if !isHarmless {
@@ -179,11 +181,11 @@ func (k *kubernetes) read(ctx context.Context, r *round) error {
 
 // listAll lists the objects that routes refer to, without the label selector. Each list is
 // requested once in a round.
-func (k *kubernetes) listAll(ctx context.Context, resource kube.Resource, namespace string) ([]kubeObject, error) {
+func (k *kubernetes) listAll(ctx context.Context, resource kubeclient.Resource, namespace string) ([]kubeObject, error) {
 	key := listKey{resource, namespace}
 	result, isListed := k.lists[key]
 	if !isListed {
-		result.objects, result.err = kube.List[kubeObject](ctx, k.client, resource, namespace, "")
+		result.objects, result.err = kubeclient.List[kubeObject](ctx, k.client, resource, namespace, "")
 		k.lists[key] = result
 	}
 	return result.objects, result.err
@@ -226,15 +228,15 @@ func (k *kubernetes) mayLackRoutes(ctx context.Context, r *round, err error) boo
 	// The Kubernetes API server checks the user's rights before it looks for the API. So a 403 does
 	// not show whether the Gateway API exists.
 	// Find that out with a separate request, which needs no rights.
-	if kube.Code(err) == http.StatusForbidden {
-		err = k.client.CheckAPI(ctx, kube.HTTPRoutes)
+	if kubeclient.Code(err) == http.StatusForbidden {
+		err = k.client.CheckAPI(ctx, kubeclient.HTTPRoutes)
 	}
 	for name := range r.stored {
 		if strings.HasPrefix(name, r.Name+".httproute.") {
 			return false
 		}
 	}
-	return kube.Code(err) == http.StatusNotFound && len(k.kinds) == 0
+	return kubeclient.Code(err) == http.StatusNotFound && len(k.kinds) == 0
 }
 
 // add adds the check of an object to the round. It returns an error only if a request to the API
@@ -396,11 +398,11 @@ func (k *kubernetes) addRoute(ctx context.Context, r *round, o origin, route kub
 		if k.namespace != "" && isDNSLabel(namespace) {
 			scope = namespace
 		}
-		gateways, err := k.listAll(ctx, kube.Gateways, scope)
+		gateways, err := k.listAll(ctx, kubeclient.Gateways, scope)
 		// The owner of a route can refer to a Gateway in any namespace, even in a namespace that
 		// this client may not read. In that case, reject only this route, and continue with the
 		// other objects.
-		if kube.Code(err) == http.StatusForbidden && scope != k.namespace {
+		if kubeclient.Code(err) == http.StatusForbidden && scope != k.namespace {
 			r.reject(o, err.Error())
 			return nil
 		}

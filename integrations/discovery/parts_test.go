@@ -14,7 +14,7 @@ import (
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/integrations/discovery/targetlist"
-	"github.com/musterhq/muster/integrations/kube"
+	"github.com/musterhq/muster/integrations/kubeclient"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/kind"
 	"github.com/musterhq/muster/internal/model/kind/display"
@@ -52,7 +52,7 @@ func (r *round) state(name string) string {
 func stateIn(t *testing.T, k kubernetes, lists map[string]string, name string) string {
 	t.Helper()
 	var err error
-	if k.client, err = kube.New(apiServer(t, lists)); err != nil {
+	if k.client, err = kubeclient.New(apiServer(t, lists)); err != nil {
 		t.Fatal(err)
 	}
 	r := newStory(t).newRound()
@@ -197,7 +197,7 @@ func TestEachRoundListsGatewaysOnceAndWithoutTheSelector(t *testing.T) {
 		fmt.Fprint(w, `{"kind": "List", "items": [{"spec": {"parentRefs": [{"name": "a"}, {"name": "b"}]}}]}`)
 	}))
 	defer server.Close()
-	client, err := kube.New(kubeconfig(t, server.URL))
+	client, err := kubeclient.New(kubeconfig(t, server.URL))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -218,7 +218,7 @@ func TestOnlyAStoredCheckOfARouteMakesTheGatewayAPIRequired(t *testing.T) {
 	for name, want := range map[string]bool{"s.httproute.shop.a": false, "s.ingress.shop.a": true, "s.ingress.httproute.a": true} {
 		r := newStory(t).newRound()
 		r.stored[name] = &musterv1.Check{}
-		if got := new(kubernetes).mayLackRoutes(t.Context(), r, &kube.StatusError{Code: http.StatusNotFound}); got != want {
+		if got := new(kubernetes).mayLackRoutes(t.Context(), r, &kubeclient.StatusError{Code: http.StatusNotFound}); got != want {
 			t.Errorf("with the check %s: got %v", name, got)
 		}
 	}

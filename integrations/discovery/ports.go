@@ -9,7 +9,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/musterhq/muster/integrations/kube"
+	"github.com/musterhq/muster/integrations/kubeclient"
 )
 
 // This file finds the port at which clients reach a listener of a Gateway. That is usually the
@@ -58,8 +58,8 @@ func (k *kubernetes) clientPort(ctx context.Context, r *round, gateway kubeObjec
 	if l.Port == defaultPorts[l.Protocol] {
 		return l.Port, nil
 	}
-	services, err := k.listAll(ctx, kube.Services, scope)
-	if kube.Code(err) == http.StatusForbidden {
+	services, err := k.listAll(ctx, kubeclient.Services, scope)
+	if kubeclient.Code(err) == http.StatusForbidden {
 		r.warn("gateway "+gateway.Metadata.Namespace+"/"+gateway.Metadata.Name,
 			fmt.Sprintf("probing the listener's port %d, although a Service may map another one to it: "+
 				"allow discovery to list Services, or pass --listener-port", l.Port))

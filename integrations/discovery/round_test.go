@@ -14,7 +14,7 @@ import (
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/integrations/discovery/targetlist"
-	"github.com/musterhq/muster/integrations/kube"
+	"github.com/musterhq/muster/integrations/kubeclient"
 	"github.com/musterhq/muster/internal/model/kind"
 )
 
@@ -151,7 +151,7 @@ func TestFailuresOfKubernetesKeepChecks(t *testing.T) {
 	s.PruneAfter = 0
 	read := func(want string, lists map[string]string) {
 		t.Helper()
-		client, err := kube.New(apiServer(t, lists))
+		client, err := kubeclient.New(apiServer(t, lists))
 		s.source = (&kubernetes{client: client}).read
 		if got := s.round(); err != nil || got != want {
 			t.Fatalf("%v: got %q and %v, want %q", lists, got, err, want)

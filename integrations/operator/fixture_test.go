@@ -19,7 +19,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/coordinator"
-	"github.com/musterhq/muster/integrations/kube"
+	"github.com/musterhq/muster/integrations/kubeclient"
 	"github.com/musterhq/muster/internal/apicall/object"
 	"github.com/musterhq/muster/internal/clientconfig"
 	"github.com/musterhq/muster/internal/tools/testenv"
@@ -46,7 +46,7 @@ func eventually(t *testing.T, what string, cond func() bool) {
 // fakeAPI has the Secrets and Nodes of a Kubernetes. All Secrets exist, and share one
 // resourceVersion.
 type fakeAPI struct {
-	client *kube.Client
+	client *kubeclient.Client
 
 	mu      sync.Mutex
 	secrets map[string]secretData
@@ -62,7 +62,7 @@ func newFakeAPI(t *testing.T) *fakeAPI {
 }
 
 // serveAPI returns a client for a handler that plays Kubernetes.
-func serveAPI(t *testing.T, handler http.Handler) *kube.Client {
+func serveAPI(t *testing.T, handler http.Handler) *kubeclient.Client {
 	server := httptest.NewServer(handler)
 	t.Cleanup(server.Close)
 	file := filepath.Join(t.TempDir(), "kubeconfig")
@@ -71,7 +71,7 @@ func serveAPI(t *testing.T, handler http.Handler) *kube.Client {
 	if err := os.WriteFile(file, []byte(config), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	return must(kube.New(file))
+	return must(kubeclient.New(file))
 }
 
 func (f *fakeAPI) ServeHTTP(w http.ResponseWriter, r *http.Request) {

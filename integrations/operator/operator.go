@@ -15,7 +15,7 @@ import (
 	"time"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
-	"github.com/musterhq/muster/integrations/kube"
+	"github.com/musterhq/muster/integrations/kubeclient"
 	"github.com/musterhq/muster/integrations/operator/failover"
 	"github.com/musterhq/muster/integrations/operator/failover/plan"
 	"github.com/musterhq/muster/internal/apicall/object"
@@ -51,7 +51,7 @@ type Config struct {
 	// Cluster reads an admin's client config. The operator calls it for each connection, because
 	// the coordinator renews that file.
 	Cluster func() (clientconfig.Context, error)
-	Kube    *kube.Client
+	Kube    *kubeclient.Client
 	Log     *slog.Logger
 }
 

@@ -9,8 +9,8 @@ import (
 
 	"github.com/musterhq/muster/client"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
-	"github.com/musterhq/muster/integrations/kube"
-	"github.com/musterhq/muster/integrations/kube/core"
+	"github.com/musterhq/muster/integrations/kubeclient"
+	"github.com/musterhq/muster/integrations/kubeclient/core"
 	"github.com/musterhq/muster/integrations/operator/failover"
 	"github.com/musterhq/muster/internal/model/spec"
 )
@@ -39,7 +39,7 @@ func (op *operator) followNodes(ctx context.Context) error {
 	// List the Kubernetes Nodes after muster's outposts. In the opposite order, a new Node and its
 	// outpost could appear between the two requests. That outpost would seem to have no Node, and
 	// could be deleted.
-	nodes, err := kube.List[core.Node](ctx, op.Kube, kube.Nodes, "", "")
+	nodes, err := kubeclient.List[core.Node](ctx, op.Kube, kubeclient.Nodes, "", "")
 	if err != nil {
 		return err
 	}

@@ -11,7 +11,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
-	"github.com/musterhq/muster/integrations/kube"
+	"github.com/musterhq/muster/integrations/kubeclient"
 	"github.com/musterhq/muster/integrations/operator/failover"
 	"github.com/musterhq/muster/internal/apicall/object"
 	"github.com/musterhq/muster/internal/clientconfig"
@@ -40,20 +40,20 @@ type secretData = map[string][]byte
 // editSecret reads a Secret in the pod's namespace, and passes its data to the callback. It then
 // patches the Secret with the keys that the callback returns. It fails if the Secret is missing, or
 // has changed since it was read.
-func editSecret(ctx context.Context, api *kube.Client, name string, edit func(secretData) (secretData, error)) (err error) {
+func editSecret(ctx context.Context, api *kubeclient.Client, name string, edit func(secretData) (secretData, error)) (err error) {
 	var secret struct {
 		Metadata struct {
 			ResourceVersion string `json:"resourceVersion"`
 		} `json:"metadata"`
 		Data secretData `json:"data"`
 	}
-	if err := api.Get(ctx, kube.Secrets, name, &secret); err != nil {
+	if err := api.Get(ctx, kubeclient.Secrets, name, &secret); err != nil {
 		return err
 	}
 	if secret.Data, err = edit(secret.Data); err != nil || len(secret.Data) == 0 {
 		return err
 	}
-	return api.Patch(ctx, kube.Secrets, name, secret)
+	return api.Patch(ctx, kubeclient.Secrets, name, secret)
 }
 
 // renewSecrets replaces the tokens and client configs that are missing, invalid or old. It does not

@@ -9,7 +9,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/musterhq/muster/integrations/kube"
+	"github.com/musterhq/muster/integrations/kubeclient"
 	"github.com/musterhq/muster/internal/telemetry"
 	"github.com/musterhq/muster/internal/wake"
 )
@@ -41,7 +41,7 @@ type Start struct {
 // coordinator has a cluster or must create one.
 // It also returns "" when ctx ends. A coordinator that has a cluster sends no request to
 // Kubernetes.
-func (s *Start) AwaitToken(ctx context.Context, api *kube.Client, log *slog.Logger) string {
+func (s *Start) AwaitToken(ctx context.Context, api *kubeclient.Client, log *slog.Logger) string {
 	var repeats telemetry.Repeats
 	for {
 		if s.HasCluster() {
@@ -62,7 +62,7 @@ func (s *Start) AwaitToken(ctx context.Context, api *kube.Client, log *slog.Logg
 
 // decide makes one attempt for AwaitToken. It returns the join token, or "" if this coordinator
 // must create the cluster. An error means that the coordinator must wait, and gives the reason.
-func (s *Start) decide(ctx context.Context, api *kube.Client) (token string, wait error) {
+func (s *Start) decide(ctx context.Context, api *kubeclient.Client) (token string, wait error) {
 	err := editSecret(ctx, api, s.Secret, func(data secretData) (secretData, error) {
 		token = string(data[tokenKey])
 		changes := secretData{}

@@ -3,7 +3,7 @@
 //
 // [Membership] joins the cluster (join.go, rejoin.go) and records each member's state (events.go).
 // It can also check a node directly, or through another member that acts as a witness (witness.go,
-// guard.go). The results are only hints: coordinator/leader/failover decides what happens to pods.
+// guard.go). The results are only hints: coordinator/failover decides what happens to pods.
 //
 // Each member probes one peer every 500 ms with a timeout of 250 ms, and gossips every 100 ms. An
 // unresponsive peer is suspected for at least 4 probe intervals, longer in large clusters. All

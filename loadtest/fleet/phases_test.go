@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/agent/runner"
-	"github.com/musterhq/muster/coordinator/leader/failover"
+	"github.com/musterhq/muster/coordinator/failover"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/clientconfig"
 	"github.com/musterhq/muster/internal/fence"

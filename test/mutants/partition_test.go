@@ -37,9 +37,9 @@ var partitionMutants = []mutant{
 	// A pod of the class stay moves.
 	{"partition", "coordinator/leader/partition.go", `p.PartitionStayReason(n.Status) != "", `, ``},
 	// Partitioned nodes count as witnesses of a mass loss, which they can't confirm.
-	{"partition", "coordinator/leader/failover/freeze.go", `return !s.CutOffFromNodes`, `return true`},
+	{"partition", "coordinator/failover/freeze.go", `return !s.CutOffFromNodes`, `return true`},
 	// The silence of a blocked guard counts.
-	{"partition", "coordinator/leader/failover/verdict.go", ` && !s.SilenceIsVoid`, ``},
+	{"partition", "coordinator/failover/verdict.go", ` && !s.SilenceIsVoid`, ``},
 	// The firewall of a witness gives every other node a condition.
 	{"partition", "coordinator/leader/connectivity/paths.go", `works && slices.Contains(s.witness.tests.unreached, path)`, `false`},
 	// Witnesses are asked only by gossip, which needs UDP.

@@ -106,7 +106,7 @@ var probeAndFenceMutants = []mutant{
 	{"13", proberGo, "if result != spec.ResultUnknown {\n\t\tp.cfg.Metrics", "if true {\n\t\tp.cfg.Metrics"},
 	{"13.1", "agent/metrics.go", `*at = gone.next`, ``},
 	// The coordinator's fencing rules. These entries use "fence" in place of a rule number.
-	{"fence", "coordinator/leader/failover/signals.go", "\treturn GuardSilent\n", "\treturn GuardNothingLeft\n"},
+	{"fence", "coordinator/failover/signals.go", "\treturn GuardSilent\n", "\treturn GuardNothingLeft\n"},
 	{
 		"fence", "coordinator/agentapi/renew.go", "\t\trevoked, usersRevision := d.revokedUsers()",
 		"\t\t_ = stream.Send(&agentv1.RenewResponse{})\n\t\trevoked, usersRevision := d.revokedUsers()",

@@ -41,11 +41,11 @@ var workloadMutants = []mutant{
 	// A paused Deployment takes any pod.
 	{"workloads", "coordinator/leader/workload/deployment.go", `r.inDeletionOrder(pods)`, `pods`},
 	// Placement counts terminating pods.
-	{"workloads", "coordinator/leader/placement/scheduler.go", `case b.Terminating:`, `case false:`},
+	{"workloads", "coordinator/placement/scheduler.go", `case b.Terminating:`, `case false:`},
 	// Placement counts the pods that a rollout replaces.
-	{"workloads", "coordinator/leader/placement/replicas.go", `return p.TemplateHash()`, `return ""`},
+	{"workloads", "coordinator/placement/replicas.go", `return p.TemplateHash()`, `return ""`},
 	// Placement ignores a StatefulSet's old pods.
-	{"workloads", "coordinator/leader/placement/replicas.go", `p.Owner.Kind != spec.KindDeployment`, `p.Owner.Kind == spec.KindJob`},
+	{"workloads", "coordinator/placement/replicas.go", `p.Owner.Kind != spec.KindDeployment`, `p.Owner.Kind == spec.KindJob`},
 	// Other templates break no tie.
-	{"workloads", "coordinator/leader/placement/replicas.go", `otherTemplates += r.pods`, ``},
+	{"workloads", "coordinator/placement/replicas.go", `otherTemplates += r.pods`, ``},
 }

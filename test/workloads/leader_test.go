@@ -8,11 +8,11 @@ import (
 	"sync"
 	"time"
 
+	"github.com/musterhq/muster/coordinator/failover"
 	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/leader/claims"
-	"github.com/musterhq/muster/coordinator/leader/failover"
-	"github.com/musterhq/muster/coordinator/leader/placement"
 	"github.com/musterhq/muster/coordinator/leader/workload"
+	"github.com/musterhq/muster/coordinator/placement"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/memory"
 	"github.com/musterhq/muster/internal/model/spec"

@@ -7,7 +7,7 @@ import (
 
 	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/cmd/muster/cli/command"
-	"github.com/musterhq/muster/integrations/kube"
+	"github.com/musterhq/muster/integrations/kubeclient"
 	"github.com/musterhq/muster/integrations/operator"
 	"github.com/musterhq/muster/integrations/operator/failover"
 	"github.com/musterhq/muster/integrations/operator/failover/plan"
@@ -37,7 +37,7 @@ The Helm chart runs this command in each coordinator's pod, with an admin's clie
 			if !slices.Contains([]plan.Mode{plan.Off, plan.Report, plan.Traffic, plan.Replace}, cfg.Mode) {
 				return cli.Usagef("--failover %s: want off, report, traffic or replace", cfg.Mode)
 			}
-			if cfg.Kube, err = kube.New(""); err != nil {
+			if cfg.Kube, err = kubeclient.New(""); err != nil {
 				return err
 			}
 			operator.Run(cmd.Context(), cfg)

@@ -12,7 +12,7 @@ import (
 	"github.com/musterhq/muster/coordinator/api"
 	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/leader"
-	"github.com/musterhq/muster/coordinator/leader/placement"
+	"github.com/musterhq/muster/coordinator/placement"
 	"github.com/musterhq/muster/coordinator/store"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"

@@ -24,7 +24,7 @@ import (
 	"github.com/musterhq/muster/coordinator/network/podnet"
 	"github.com/musterhq/muster/coordinator/network/servicenet"
 	"github.com/musterhq/muster/coordinator/store/etcd"
-	"github.com/musterhq/muster/integrations/kube"
+	"github.com/musterhq/muster/integrations/kubeclient"
 	"github.com/musterhq/muster/integrations/operator"
 	"github.com/musterhq/muster/internal/apicall"
 	"github.com/musterhq/muster/machine/tuning"
@@ -155,7 +155,7 @@ func (s *coordinatorFlags) awaitJoin(ctx context.Context, log *slog.Logger) erro
 	if !slices.Contains(s.join, start.Address) {
 		return cli.Usagef("--kubernetes-secret: --join must include this coordinator's --advertise and port, which are %q", start.Address)
 	}
-	api, err := kube.New("")
+	api, err := kubeclient.New("")
 	if err != nil {
 		return fmt.Errorf("--kubernetes-secret: %w", err)
 	}

@@ -14,8 +14,8 @@ import (
 
 	"github.com/musterhq/muster/client"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
-	"github.com/musterhq/muster/integrations/kube"
-	"github.com/musterhq/muster/integrations/kube/core"
+	"github.com/musterhq/muster/integrations/kubeclient"
+	"github.com/musterhq/muster/integrations/kubeclient/core"
 	"github.com/musterhq/muster/integrations/operator/failover/plan"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/wake"
@@ -59,7 +59,7 @@ func (c *controller) keepChecks(ctx context.Context) {
 // updateChecks lists the Nodes, and writes the checks for them. It also finds the taints that an
 // earlier operator has left.
 func (c *controller) updateChecks(ctx context.Context, timeout time.Duration) error {
-	nodes, err := kube.List[core.Node](ctx, c.Kube.WithTimeout(timeout), kube.Nodes, "", "")
+	nodes, err := kubeclient.List[core.Node](ctx, c.Kube.WithTimeout(timeout), kubeclient.Nodes, "", "")
 	if err != nil {
 		return err
 	}

@@ -16,7 +16,7 @@ import (
 
 	"github.com/musterhq/muster/client"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
-	"github.com/musterhq/muster/integrations/kube"
+	"github.com/musterhq/muster/integrations/kubeclient"
 	"github.com/musterhq/muster/integrations/operator/failover/plan"
 	"github.com/musterhq/muster/internal/telemetry"
 )
@@ -45,7 +45,7 @@ type Config struct {
 	// Name is the name of the chart's release. The checks are called NAME-kubelets, NAME-kubelets-2
 	// and so on.
 	Name   string
-	Kube   *kube.Client
+	Kube   *kubeclient.Client
 	Muster *client.Client
 	Log    *slog.Logger
 }
@@ -128,5 +128,5 @@ func (f *failures) record(err error) bool {
 		return false
 	}
 	f.count = min(f.count+1, tolerableFailures+maxDoublings)
-	return f.persist() && f.repeats.Due(strconv.Itoa(kube.Code(err)))
+	return f.persist() && f.repeats.Due(strconv.Itoa(kubeclient.Code(err)))
 }

@@ -14,8 +14,8 @@ import (
 
 	"github.com/musterhq/muster/client"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
-	"github.com/musterhq/muster/integrations/kube"
-	"github.com/musterhq/muster/integrations/kube/core"
+	"github.com/musterhq/muster/integrations/kubeclient"
+	"github.com/musterhq/muster/integrations/kubeclient/core"
 	"github.com/musterhq/muster/integrations/operator/failover/plan"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/wake"
@@ -38,14 +38,14 @@ const (
 // known, because those may be enough to remove the taint.
 func (i *incident) collect(ctx context.Context, response plan.Response) (*plan.Facts, error) {
 	api := i.Kube.WithTimeout(i.failed.timeout())
-	nodes, err := kube.ListCached[core.Node](ctx, api, kube.Nodes, "metadata.name", i.name)
+	nodes, err := kubeclient.ListCached[core.Node](ctx, api, kubeclient.Nodes, "metadata.name", i.name)
 	index := slices.IndexFunc(nodes, func(node core.Node) bool { return node.Metadata.Name == i.name })
 	if index < 0 {
 		return nil, err
 	}
 	i.node = nodes[index]
 	facts := &plan.Facts{Mode: i.Mode, Node: i.node, ReachedUntil: i.reachedUntil}
-	facts.Pods, err = kube.ListCached[core.Pod](ctx, api, kube.Pods, "spec.nodeName", i.name)
+	facts.Pods, err = kubeclient.ListCached[core.Pod](ctx, api, kubeclient.Pods, "spec.nodeName", i.name)
 	votesErr := i.collectVotes(ctx, facts, response)
 	// The Lease comes last, so that little time passes between its reading and a deletion.
 	leaseErr := i.readLease(ctx, api)
@@ -112,10 +112,10 @@ func outpostOf(node *musterv1.Node) (outpost plan.Outpost) {
 	return outpost
 }
 
-func (i *incident) readLease(ctx context.Context, api *kube.Client) (err error) {
+func (i *incident) readLease(ctx context.Context, api *kubeclient.Client) (err error) {
 	reading := plan.LeaseReading{Sent: time.Now()}
-	reading.ServerTime, err = api.In(leaseNamespace).GetWithTime(ctx, kube.Leases, i.name, &reading.Object)
-	if err != nil && kube.Code(err) != http.StatusNotFound {
+	reading.ServerTime, err = api.In(leaseNamespace).GetWithTime(ctx, kubeclient.Leases, i.name, &reading.Object)
+	if err != nil && kubeclient.Code(err) != http.StatusNotFound {
 		return err
 	}
 	reading.Received = time.Now()

@@ -22,7 +22,7 @@ import (
 
 	"github.com/musterhq/muster/client"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
-	"github.com/musterhq/muster/integrations/kube"
+	"github.com/musterhq/muster/integrations/kubeclient"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
@@ -81,7 +81,7 @@ func (m *machine) target() *musterv1.CheckTarget {
 
 // world plays Kubernetes and muster for the machines a to f, so that Run can work on fake time.
 type world struct {
-	kube *kube.Client
+	kube *kubeclient.Client
 
 	mu       sync.Mutex
 	machines map[string]*machine
@@ -107,7 +107,7 @@ func newWorld(t *testing.T) *world {
 		"clusters": [{"name": "c", "cluster": {"server": %q}}], "contexts": [{"name": "c", "context": {"cluster": "c"}}]}`, server.URL)
 	err := os.WriteFile(file, []byte(config), 0o600)
 	if err == nil {
-		w.kube, err = kube.New(file)
+		w.kube, err = kubeclient.New(file)
 	}
 	if err != nil {
 		t.Fatal(err)

@@ -5,7 +5,7 @@ import (
 	"errors"
 	"time"
 
-	"github.com/musterhq/muster/integrations/kube/core"
+	"github.com/musterhq/muster/integrations/kubeclient/core"
 	"github.com/musterhq/muster/integrations/operator/failover/plan"
 	"github.com/musterhq/muster/internal/wake"
 )

@@ -12,8 +12,8 @@ import (
 	"github.com/dustin/go-humanize/english"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
-	"github.com/musterhq/muster/integrations/kube"
-	"github.com/musterhq/muster/integrations/kube/core"
+	"github.com/musterhq/muster/integrations/kubeclient"
+	"github.com/musterhq/muster/integrations/kubeclient/core"
 	"github.com/musterhq/muster/integrations/operator/failover/plan"
 	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/model/spec"
@@ -172,8 +172,8 @@ func (i *incident) sendEvent(ctx context.Context, reason, message string) {
 		defer cancel()
 		var failed failures
 		for {
-			err := i.Kube.WithTimeout(failed.timeout()).In(eventNamespace).Create(ctx, kube.Events, event)
-			if err == nil || kube.Code(err) == http.StatusConflict {
+			err := i.Kube.WithTimeout(failed.timeout()).In(eventNamespace).Create(ctx, kubeclient.Events, event)
+			if err == nil || kubeclient.Code(err) == http.StatusConflict {
 				return
 			}
 			if failed.record(err) {

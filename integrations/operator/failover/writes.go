@@ -10,8 +10,8 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/musterhq/muster/integrations/kube"
-	"github.com/musterhq/muster/integrations/kube/core"
+	"github.com/musterhq/muster/integrations/kubeclient"
+	"github.com/musterhq/muster/integrations/kubeclient/core"
 	"github.com/musterhq/muster/integrations/operator/failover/plan"
 )
 
@@ -34,7 +34,7 @@ func (i *incident) apply(ctx context.Context, facts *plan.Facts, writes []plan.W
 	for _, write := range writes {
 		if write.Step == plan.AddTaint || write.Step == plan.RemoveTaint {
 			patch := object{"metadata": versionOf(&facts.Node.Metadata), "spec": object{"taints": write.Taints}}
-			errs = api.In("").Patch(ctx, kube.Nodes, i.name, patch)
+			errs = api.In("").Patch(ctx, kubeclient.Nodes, i.name, patch)
 			if errs == nil {
 				i.noteWrite(ctx, facts, write)
 			} else if !i.failed.persist() {
@@ -57,7 +57,7 @@ func (i *incident) apply(ctx context.Context, facts *plan.Facts, writes []plan.W
 
 // writePods makes one step for several pods, and starts no request after the expiry. It returns the
 // changed pods and the first error.
-func writePods(ctx context.Context, api *kube.Client, write plan.Write, expiry time.Time) (done []core.Pod, err error) {
+func writePods(ctx context.Context, api *kubeclient.Client, write plan.Write, expiry time.Time) (done []core.Pod, err error) {
 	var requests errgroup.Group
 	requests.SetLimit(maxPodRequests)
 	var mu sync.Mutex
@@ -69,7 +69,7 @@ func writePods(ctx context.Context, api *kube.Client, write plan.Write, expiry t
 				return nil
 			}
 			err := writePod(ctx, api.In(pod.Metadata.Namespace), write, &pod.Metadata)
-			if kube.Code(err) == http.StatusNotFound {
+			if kubeclient.Code(err) == http.StatusNotFound {
 				return nil
 			}
 			if err == nil {
@@ -84,16 +84,17 @@ func writePods(ctx context.Context, api *kube.Client, write plan.Write, expiry t
 	return done, err
 }
 
-func writePod(ctx context.Context, api *kube.Client, write plan.Write, pod *core.Metadata) error {
+func writePod(ctx context.Context, api *kubeclient.Client, write plan.Write, pod *core.Metadata) error {
 	if write.Step != plan.SetNotReady {
-		options := kube.DeleteOptions{UID: pod.UID, ResourceVersion: pod.ResourceVersion, Force: write.Step == plan.ForceDelete}
-		return api.Delete(ctx, kube.Pods, pod.Name, options)
+		options := kubeclient.DeleteOptions{UID: pod.UID, ResourceVersion: pod.ResourceVersion, Force: write.Step == plan.ForceDelete}
+		return api.Delete(ctx, kubeclient.Pods, pod.Name, options)
 	}
 	condition := object{
 		"type": "Ready", "status": "False", "lastTransitionTime": time.Now().UTC().Format(time.RFC3339),
 		"reason": "NodeSilent", "message": "muster has taken the pod out of traffic, because its Node does not answer",
 	}
-	return api.PatchStatus(ctx, kube.Pods, pod.Name, object{"metadata": versionOf(pod), "status": object{"conditions": []object{condition}}})
+	patch := object{"metadata": versionOf(pod), "status": object{"conditions": []object{condition}}}
+	return api.PatchStatus(ctx, kubeclient.Pods, pod.Name, patch)
 }
 
 // versionOf returns the metadata with which a patch applies only to this state of an object.

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/musterhq/muster/integrations/kube/core"
+	"github.com/musterhq/muster/integrations/kubeclient/core"
 )
 
 // loss is when the Node "a" of the tests dies.

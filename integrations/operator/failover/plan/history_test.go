@@ -8,7 +8,7 @@ import (
 
 	"pgregory.net/rapid"
 
-	"github.com/musterhq/muster/integrations/kube/core"
+	"github.com/musterhq/muster/integrations/kubeclient/core"
 )
 
 // tick is the step of a generated history.

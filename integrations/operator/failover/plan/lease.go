@@ -4,7 +4,7 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/musterhq/muster/integrations/kube/core"
+	"github.com/musterhq/muster/integrations/kubeclient/core"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 

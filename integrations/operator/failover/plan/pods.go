@@ -3,7 +3,7 @@ package plan
 import (
 	"slices"
 
-	"github.com/musterhq/muster/integrations/kube/core"
+	"github.com/musterhq/muster/integrations/kubeclient/core"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 

@@ -1,4 +1,4 @@
-// Package kube reads and writes objects of Kubernetes. It uses client-go's dynamic client and
+// Package kubeclient reads and writes objects of Kubernetes. It uses client-go's dynamic client and
 // pager, because the typed clientset is too large for the binary. Callers declare the few fields
 // that they read, or use package core.
 //
@@ -6,7 +6,7 @@
 // are not followed. After a request without a response, the next one gets a new connection. A
 // response with a status other than 2xx gives a [StatusError].
 // transport.go enforces these rules.
-package kube
+package kubeclient
 
 import (
 	"context"

@@ -1,4 +1,4 @@
-package kube_test
+package kubeclient_test
 
 import (
 	"crypto/tls"
@@ -15,11 +15,11 @@ import (
 	"testing"
 	"time"
 
-	"github.com/musterhq/muster/integrations/kube"
+	"github.com/musterhq/muster/integrations/kubeclient"
 	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
-func serve(t *testing.T, handler http.HandlerFunc) *kube.Client {
+func serve(t *testing.T, handler http.HandlerFunc) *kubeclient.Client {
 	t.Helper()
 	server := httptest.NewUnstartedServer(handler)
 	server.EnableHTTP2 = true
@@ -34,7 +34,7 @@ func serve(t *testing.T, handler http.HandlerFunc) *kube.Client {
 	if err := os.WriteFile(path, []byte(config), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	c, err := kube.New(path)
+	c, err := kubeclient.New(path)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -51,7 +51,7 @@ func TestPatchSendsTheTokenAndAMergePatch(t *testing.T) {
 		requests <- fmt.Sprintln(r.Method, r.URL, r.UserAgent(), r.Header.Get("Authorization"), r.Header.Get("Content-Type"), string(body))
 		fmt.Fprint(w, `{"kind": "Secret"}`)
 	})
-	if err := c.Patch(t.Context(), kube.Secrets, "a", []int{1}); err != nil {
+	if err := c.Patch(t.Context(), kubeclient.Secrets, "a", []int{1}); err != nil {
 		t.Fatal(err)
 	}
 	want := "PATCH /prefix/api/v1/namespaces/shop/secrets/a muster Bearer secret application/merge-patch+json [1]\n"
@@ -73,11 +73,11 @@ func TestWritesToPodsCarryTheirPreconditions(t *testing.T) {
 			t.Errorf("got %q and %v, want %q", got, err, text)
 		}
 	}
-	want(c.PatchStatus(t.Context(), kube.Pods, "a", 1), "/namespaces/other/pods/a/status application/strategic-merge-patch+json 1")
-	options := kube.DeleteOptions{UID: "u", ResourceVersion: "7"}
-	want(c.Delete(t.Context(), kube.Pods, "a", options), `"v1","preconditions":{"uid":"u","resourceVersion":"7"}`)
+	want(c.PatchStatus(t.Context(), kubeclient.Pods, "a", 1), "/namespaces/other/pods/a/status application/strategic-merge-patch+json 1")
+	options := kubeclient.DeleteOptions{UID: "u", ResourceVersion: "7"}
+	want(c.Delete(t.Context(), kubeclient.Pods, "a", options), `"v1","preconditions":{"uid":"u","resourceVersion":"7"}`)
 	options.Force = true
-	want(c.Delete(t.Context(), kube.Pods, "a", options), `"gracePeriodSeconds":0,"preconditions"`)
+	want(c.Delete(t.Context(), kubeclient.Pods, "a", options), `"gracePeriodSeconds":0,"preconditions"`)
 }
 
 // The Service "kubernetes" sends each connection to one of several API servers, and one of those
@@ -101,14 +101,14 @@ func TestTheRequestAfterATimeoutGetsANewConnection(t *testing.T) {
 		fmt.Fprint(w, `{"kind": "Pod"}`)
 	})
 	for range connections {
-		finished.Go(func() { c.Get(t.Context(), kube.Pods, "last-words", &item{}) })
+		finished.Go(func() { c.Get(t.Context(), kubeclient.Pods, "last-words", &item{}) })
 	}
 	finished.Wait()
-	err := c.WithTimeout(100*time.Millisecond).Get(t.Context(), kube.Pods, "a", &item{})
+	err := c.WithTimeout(100*time.Millisecond).Get(t.Context(), kubeclient.Pods, "a", &item{})
 	if want := "GET /api/v1/namespaces/shop/pods/a: no response within 100ms"; fmt.Sprint(err) != want {
 		t.Errorf("got %v, want %s", err, want)
 	}
-	if err := c.Get(t.Context(), kube.Pods, "a", &item{}); err != nil {
+	if err := c.Get(t.Context(), kubeclient.Pods, "a", &item{}); err != nil {
 		t.Error(err)
 	}
 }
@@ -119,11 +119,11 @@ func TestGetDecodesAnObjectAndNeverQuotesABadOne(t *testing.T) {
 	responses := map[string]string{"good": `{"kind": "Secret", "n": 7}`, "bad": `{"n": 7}`}
 	c := serve(t, func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, responses[filepath.Base(r.URL.Path)]) })
 	var got item
-	if err := c.Get(t.Context(), kube.Secrets, "good", &got); err != nil || got.N != 7 {
+	if err := c.Get(t.Context(), kubeclient.Secrets, "good", &got); err != nil || got.N != 7 {
 		t.Errorf("got %v, %v", got, err)
 	}
 	const want = "GET /api/v1/namespaces/shop/secrets/bad: the response is not an object"
-	if err := c.Get(t.Context(), kube.Secrets, "bad", &got); fmt.Sprint(err) != want {
+	if err := c.Get(t.Context(), kubeclient.Secrets, "bad", &got); fmt.Sprint(err) != want {
 		t.Errorf("got %v, want %s", err, want)
 	}
 }
@@ -140,7 +140,8 @@ func TestListReadsEveryPage(t *testing.T) {
 		}
 		fmt.Fprint(w, pages[r.FormValue("continue")])
 	})
-	if got, err := kube.List[item](t.Context(), c, kube.Nodes, "", "a=b"); err != nil || !slices.Equal(got, []item{{1}, {2}, {3}}) {
+	if got, err := kubeclient.List[item](t.Context(), c, kubeclient.Nodes, "", "a=b"); err != nil ||
+		!slices.Equal(got, []item{{1}, {2}, {3}}) {
 		t.Errorf("got %v, %v", got, err)
 	}
 }
@@ -155,7 +156,7 @@ func listWithSecondPage(t *testing.T, handler http.HandlerFunc) ([]item, error) 
 		}
 		handler(w, r)
 	})
-	return kube.List[item](t.Context(), c, kube.Nodes, "", "")
+	return kubeclient.List[item](t.Context(), c, kubeclient.Nodes, "", "")
 }
 
 // By default, client-go 0.37 follows redirects with the token, and retries after Retry-After or a
@@ -188,7 +189,7 @@ func TestAFailedPageFailsTheList(t *testing.T) {
 			w.WriteHeader(tc.code)
 			fmt.Fprint(w, tc.body)
 		})
-		if got != nil || err == nil || !strings.Contains(err.Error(), tc.want) || tc.code != 200 && kube.Code(err) != tc.code {
+		if got != nil || err == nil || !strings.Contains(err.Error(), tc.want) || tc.code != 200 && kubeclient.Code(err) != tc.code {
 			t.Errorf("got %v, %v; want an error with %q", got, err, tc.want)
 		}
 		// If a connection breaks when it is reused, net/http itself repeats a GET once on a new
