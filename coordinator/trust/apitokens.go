@@ -124,7 +124,8 @@ func (a *Authority) VerifyAPIToken(ctx context.Context, text string) (identity.P
 	if err == nil {
 		return user, a.users.check(user)
 	}
-	if !errors.Is(err, ErrCannotVerify) {
+	viewIsEmpty := a.users.view().Lookup(caKey) == nil
+	if !errors.Is(err, ErrCannotVerify) || !viewIsEmpty {
 		return identity.Principal{}, err
 	}
 	// The view stays empty if the coordinator has started without a quorum, so read the store
