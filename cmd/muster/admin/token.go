@@ -184,12 +184,16 @@ type tokenJSON struct {
 	Role       string            `json:"role"`
 	ExpireTime *string           `json:"expire_time"`
 	CreateTime *string           `json:"create_time"`
-	UsesLeft   int32             `json:"uses_left"`
+	UsesLeft   *int32            `json:"uses_left"` // nil for a named token, which has no limit
 	Labels     map[string]string `json:"labels,omitempty"`
 	Ephemeral  bool              `json:"ephemeral,omitempty"`
 }
 
 func tokenValue(t *musterv1.Token) tokenJSON {
+	var usesLeft *int32
+	if t.GetName() == "" {
+		usesLeft = new(t.GetUsesLeft())
+	}
 	return tokenJSON{t.GetId(), t.GetName(), wire.Text(t.GetRole()), display.Timestamp(t.GetExpireTime()),
-		display.Timestamp(t.GetCreateTime()), t.GetUsesLeft(), t.GetLabels(), t.GetEphemeral()}
+		display.Timestamp(t.GetCreateTime()), usesLeft, t.GetLabels(), t.GetEphemeral()}
 }
