@@ -29,9 +29,10 @@ var (
 	// verbatim matches the text of a heading, a table, a link definition or a directive.
 	verbatim = regexp.MustCompile(`^(# |\||\[.*\]: |goverter:)|\S {2,}\S`)
 	// marker matches a word that would have a meaning at the start of a line.
-	marker      = regexp.MustCompile(`^([-+*#|]|\d+[.)]|Deprecated:|Output:)$|^(go:|goverter:|nolint|\+build)`)
-	generated   = regexp.MustCompile(`(?m)^// Code generated .* DO NOT EDIT\.$`)
-	sentenceEnd = regexp.MustCompile(`[.?]["')]?$`)
+	marker        = regexp.MustCompile(`^([-+*#|]|\d+[.)]|Deprecated:|Output:)$|^(go:|goverter:|nolint|\+build)`)
+	generated     = regexp.MustCompile(`(?m)^// Code generated .* DO NOT EDIT\.$`)
+	generatedPart = regexp.MustCompile(`(?s)// \+generate.*?// \+end`)
+	sentenceEnd   = regexp.MustCompile(`[.?]["')]?$`)
 )
 
 func main() {
@@ -76,10 +77,10 @@ func wrapFile(path, source string) (string, error) {
 	if generated.MatchString(source) {
 		return source, nil
 	}
-	lines := strings.Split(source, "\n")
 	if filepath.Ext(path) == ".proto" {
-		return strings.Join(wrapComment(lines), "\n"), nil
+		return wrapProto(source), nil
 	}
+	lines := strings.Split(source, "\n")
 	// A raw string of Go may have lines that look like comments.
 	positions := token.NewFileSet()
 	file, err := parser.ParseFile(positions, path, source, parser.ParseComments|parser.SkipObjectResolution)
@@ -95,6 +96,15 @@ func wrapFile(path, source string) (string, error) {
 		lines = slices.Replace(lines, from, to, wrapComment(lines[from:to])...)
 	}
 	return strings.Join(lines, "\n"), nil
+}
+
+// wrapProto leaves out the parts of a file that protogen writes.
+func wrapProto(source string) string {
+	if part := generatedPart.FindStringIndex(source); part != nil {
+		from, to := part[0], part[1]
+		return wrapProto(source[:from]) + source[from:to] + wrapProto(source[to:])
+	}
+	return strings.Join(wrapComment(strings.Split(source, "\n")), "\n")
 }
 
 // wrapComment fills each run of lines that has one that is too wide. A run ends where a sentence
