@@ -60,9 +60,9 @@ linters:
             - "${base-path}/coordinator/alert/rules/*.go"
             - "${base-path}/coordinator/checks/paths/*.go"
             - "${base-path}/coordinator/checks/push/*.go"
-            - "${base-path}/coordinator/checks/report/*.go"
+            - "${base-path}/coordinator/uptime/report/*.go"
             - "${base-path}/coordinator/checks/series/*.go"
-            - "${base-path}/coordinator/checks/uptime/*.go"
+            - "${base-path}/coordinator/uptime/*.go"
             - "${base-path}/coordinator/checks/verdict/*.go"
             - "${base-path}/coordinator/checks/voters/*.go"
             - "${base-path}/coordinator/leader/claims/*.go"
@@ -73,7 +73,7 @@ linters:
             - "${base-path}/coordinator/network/podnet/*.go"
             - "${base-path}/coordinator/api/disruption/*.go"
             - "${base-path}/coordinator/restarts/restartlimit/*.go"
-            - "${base-path}/coordinator/leader/workload/*.go"
+            - "${base-path}/coordinator/workload/*.go"
             - "${base-path}/internal/model/check/*.go"
             - "${base-path}/internal/model/schedule/*.go"
             - "${base-path}/internal/model/silence/*.go"
@@ -95,9 +95,8 @@ linters:
             - github.com/musterhq/muster/internal/excerpt
             - github.com/musterhq/muster/coordinator/checks/paths
             - github.com/musterhq/muster/coordinator/checks/push
-            - github.com/musterhq/muster/coordinator/checks/report
             - github.com/musterhq/muster/coordinator/checks/series
-            - github.com/musterhq/muster/coordinator/checks/uptime
+            - github.com/musterhq/muster/coordinator/uptime
             - github.com/musterhq/muster/coordinator/checks/verdict
             - github.com/musterhq/muster/coordinator/checks/voters
             - github.com/musterhq/muster/integrations/kubeclient/core
@@ -281,8 +280,8 @@ linters:
             - "!${base-path}/coordinator/checks/*.go"
             - "!${base-path}/coordinator/agentapi/*.go"
             - "!${base-path}/coordinator/checks/ping/*.go"
-            - "!${base-path}/coordinator/cluster/peers/*.go"
-            - "!${base-path}/coordinator/cluster/renewals/*.go"
+            - "!${base-path}/coordinator/peers/*.go"
+            - "!${base-path}/coordinator/renewals/*.go"
             - "!${base-path}/coordinator/store/etcd/*.go"
             - "!${base-path}/internal/locator/*.go"
           deny:
@@ -317,7 +316,7 @@ linters:
     rules:
       # Only the pure packages are forbidden to read the clock.
       - linters: [forbidigo]
-        path-except: ^(agent/pod|agent/probing/health|coordinator/api/disruption|coordinator/alert/(delivery|rules)|coordinator/checks/(paths|push|report|series|uptime|verdict|voters)|coordinator/leader/claims|coordinator/leader/connectivity|coordinator/leader/departure|coordinator/failover|coordinator/placement|coordinator/network/podnet|coordinator/restarts/restartlimit|coordinator/leader/workload|internal/probelint|integrations/operator/failover/plan|internal/model/(check|schedule|silence|spec|validation)|internal/diagnosis|internal/fence)/
+        path-except: ^(agent/pod|agent/probing/health|coordinator/api/disruption|coordinator/alert/(delivery|rules)|coordinator/checks/(paths|push|series|verdict|voters)|coordinator/uptime|coordinator/leader/claims|coordinator/leader/connectivity|coordinator/leader/departure|coordinator/failover|coordinator/placement|coordinator/network/podnet|coordinator/restarts/restartlimit|coordinator/workload|internal/probelint|integrations/operator/failover/plan|internal/model/(check|schedule|silence|spec|validation)|internal/diagnosis|internal/fence)/
       - linters: [forbidigo]
         path: _test\.go$
       # Errors from Close only matter for written files, and that code checks them explicitly.

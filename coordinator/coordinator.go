@@ -21,7 +21,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/musterhq/muster/coordinator/cluster/peers"
+	"github.com/musterhq/muster/coordinator/peers"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/etcd"
 	"github.com/musterhq/muster/internal/model/validation"

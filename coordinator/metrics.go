@@ -10,7 +10,7 @@ import (
 	"go.opentelemetry.io/otel/metric"
 
 	"github.com/musterhq/muster/coordinator/checks"
-	"github.com/musterhq/muster/coordinator/monitor"
+	"github.com/musterhq/muster/coordinator/metrics"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/etcd"
 	"github.com/musterhq/muster/internal/model/spec"
@@ -29,7 +29,7 @@ func (r *run) buildTelemetry() (err error) {
 	}
 	r.onExit(func() { telemetry.Shutdown(r.log, r.meters, tracing) })
 	r.traces = &traces{tracing.Tracer("coordinator")}
-	if r.metrics, err = newMetrics(r.meters); err != nil {
+	if r.metrics, err = newFailoverMetrics(r.meters); err != nil {
 		return err
 	}
 	r.meters.Stream(checks.MetricHelp(), func(ctx context.Context, report telemetry.Report) {
@@ -57,9 +57,9 @@ func (r *run) buildTelemetry() (err error) {
 		}
 	})
 	r.https, err = telemetry.NewHTTPS(cfg,
-		telemetry.HTTPSDeps{Metrics: r.meters, Health: &r.health, Checks: checks, Agents: monitor.Agents(r.cache), Log: r.log})
+		telemetry.HTTPSDeps{Metrics: r.meters, Health: &r.health, Checks: checks, Agents: metrics.Agents(r.cache), Log: r.log})
 	return errors.Join(err, r.meters.Observe(ownHelp, r.reportOwn), r.meters.Observe(termHelp, r.reportTerm),
-		r.meters.ObserveServer(&r.certificate, r.dir.Path()), monitor.Register(r.meters, r.fleet, func() bool { return r.term.Load() != nil }))
+		r.meters.ObserveServer(&r.certificate, r.dir.Path()), metrics.Register(r.meters, r.fleet, func() bool { return r.term.Load() != nil }))
 }
 
 // storeResponds is the readiness check of the store. A full store or disk passes it. The
@@ -105,7 +105,7 @@ func (r *run) reportOwn(report telemetry.Report) {
 	}
 }
 
-// termHelp has the metrics that only the leader reports, in addition to those of package monitor.
+// termHelp has the metrics that only the leader reports, in addition to those of package metrics.
 var termHelp = telemetry.Help{
 	"muster_failover_frozen":                "1 while the circuit breaker has frozen failover.",
 	"muster_restarts_deferred":              "Deployments and pods whose liveness restarts are deferred by the restart limiter.",
@@ -139,14 +139,14 @@ func (r *run) reportTerm(report telemetry.Report) {
 	}
 }
 
-// metrics records the number and duration of completed failovers.
-type metrics struct {
+// failoverMetrics records the number and duration of completed failovers.
+type failoverMetrics struct {
 	count  metric.Int64Counter
 	total  metric.Float64Histogram
 	phases []metric.Float64Histogram // one histogram per failover phase, in chronological order
 }
 
-func newMetrics(t *telemetry.Metrics) (*metrics, error) {
+func newFailoverMetrics(t *telemetry.Metrics) (*failoverMetrics, error) {
 	meter := t.Meter("coordinator")
 	count, errs := meter.Int64Counter("muster_failovers", metric.WithDescription("Pods that moved to another node and became ready."))
 	count.Add(context.Background(), 0) // start at 0, or PromQL's increase() would miss the first failovers
@@ -156,7 +156,8 @@ func newMetrics(t *telemetry.Metrics) (*metrics, error) {
 		errs = errors.Join(errs, err)
 		return h
 	}
-	m := &metrics{count: count, total: histogram("muster_failover", "Time from a node's last sign of life until its pod is ready elsewhere.")}
+	m := &failoverMetrics{count: count}
+	m.total = histogram("muster_failover", "Time from a node's last sign of life until its pod is ready elsewhere.")
 	for _, phase := range []string{"detect", "confirm", "fence", "place", "deliver", "start", "ready"} {
 		m.phases = append(m.phases, histogram("muster_failover_"+phase, "Duration of the "+phase+" phase of failovers."))
 	}
@@ -164,7 +165,7 @@ func newMetrics(t *telemetry.Metrics) (*metrics, error) {
 }
 
 // Failover records a completed failover.
-func (m *metrics) Failover(f *spec.Failover) {
+func (m *failoverMetrics) Failover(f *spec.Failover) {
 	ctx := context.Background()
 	labels := metric.WithAttributes(attribute.String("class", string(f.Class)), attribute.String("cause", f.Cause))
 	var total time.Duration

@@ -12,7 +12,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/api"
 	"github.com/musterhq/muster/coordinator/checks/ping"
-	"github.com/musterhq/muster/coordinator/cluster/election"
+	"github.com/musterhq/muster/coordinator/election"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/sys/connlimit"
 	"github.com/musterhq/muster/internal/sys/localaddr"

@@ -8,9 +8,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/musterhq/muster/coordinator/cluster/peers"
-	"github.com/musterhq/muster/coordinator/fleet"
+	"github.com/musterhq/muster/coordinator/peers"
 	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/coordinator/store/fleet"
 	"github.com/musterhq/muster/coordinator/trust"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/excerpt"

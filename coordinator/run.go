@@ -17,13 +17,13 @@ import (
 	"github.com/musterhq/muster/coordinator/agentapi"
 	"github.com/musterhq/muster/coordinator/alert"
 	"github.com/musterhq/muster/coordinator/clock"
-	"github.com/musterhq/muster/coordinator/cluster/election"
-	"github.com/musterhq/muster/coordinator/cluster/peers"
-	"github.com/musterhq/muster/coordinator/cluster/renewals"
-	"github.com/musterhq/muster/coordinator/cluster/router"
-	"github.com/musterhq/muster/coordinator/fleet"
+	"github.com/musterhq/muster/coordinator/election"
+	"github.com/musterhq/muster/coordinator/peers"
+	"github.com/musterhq/muster/coordinator/renewals"
+	"github.com/musterhq/muster/coordinator/router"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/etcd"
+	"github.com/musterhq/muster/coordinator/store/fleet"
 	"github.com/musterhq/muster/coordinator/trust"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	"github.com/musterhq/muster/internal/identity"
@@ -124,7 +124,7 @@ type run struct {
 
 	meters  *telemetry.Metrics
 	traces  *traces
-	metrics *metrics
+	metrics *failoverMetrics
 	health  telemetry.Health
 	https   *telemetry.HTTPS
 

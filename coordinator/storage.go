@@ -17,8 +17,8 @@ import (
 
 	"github.com/musterhq/muster/coordinator/backup/restore"
 	"github.com/musterhq/muster/coordinator/backup/snapshot"
-	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/store/etcd"
+	"github.com/musterhq/muster/coordinator/store/fleet"
 	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/model/kind"
 	"github.com/musterhq/muster/internal/model/spec"

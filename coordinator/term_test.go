@@ -14,7 +14,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/musterhq/muster/client"
-	"github.com/musterhq/muster/coordinator/cluster/election"
+	"github.com/musterhq/muster/coordinator/election"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/trust"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"

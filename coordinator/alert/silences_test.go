@@ -9,9 +9,9 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/coordinator/alert/rules"
-	"github.com/musterhq/muster/coordinator/checks/uptime"
 	"github.com/musterhq/muster/coordinator/clock"
 	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/coordinator/uptime"
 	"github.com/musterhq/muster/internal/model/silence"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/tools/testenv"

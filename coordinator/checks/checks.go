@@ -25,15 +25,15 @@ import (
 
 	"golang.org/x/time/rate"
 
-	"github.com/musterhq/muster/coordinator/checks/report"
 	"github.com/musterhq/muster/coordinator/checks/series"
-	"github.com/musterhq/muster/coordinator/checks/uptime"
 	"github.com/musterhq/muster/coordinator/checks/verdict"
 	"github.com/musterhq/muster/coordinator/checks/voters"
 	"github.com/musterhq/muster/coordinator/clock"
-	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/backlog"
+	"github.com/musterhq/muster/coordinator/store/fleet"
+	"github.com/musterhq/muster/coordinator/uptime"
+	"github.com/musterhq/muster/coordinator/uptime/report"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	"github.com/musterhq/muster/internal/feed"
 	"github.com/musterhq/muster/internal/identity"

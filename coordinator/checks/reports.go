@@ -5,9 +5,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/musterhq/muster/coordinator/checks/report"
 	"github.com/musterhq/muster/coordinator/checks/verdict"
 	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/coordinator/uptime/report"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )

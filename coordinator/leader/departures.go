@@ -9,10 +9,10 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/coordinator/failover"
-	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/leader/departure"
 	"github.com/musterhq/muster/coordinator/network/podnet"
 	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/coordinator/store/fleet"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 

@@ -1,7 +1,7 @@
 package leader
 
 import (
-	"github.com/musterhq/muster/coordinator/fleet"
+	"github.com/musterhq/muster/coordinator/store/fleet"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 

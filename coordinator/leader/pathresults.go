@@ -4,9 +4,9 @@ import (
 	"maps"
 	"sync"
 
-	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/leader/connectivity"
 	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/coordinator/store/fleet"
 )
 
 // pathResults has the result of each node's latest round. The stored status can't replace it,

@@ -6,10 +6,10 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/coordinator/failover"
-	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/leader/claims"
-	"github.com/musterhq/muster/coordinator/leader/workload"
 	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/coordinator/store/fleet"
+	"github.com/musterhq/muster/coordinator/workload"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 

@@ -2,8 +2,8 @@ package leader
 
 import (
 	"github.com/musterhq/muster/coordinator/failover"
-	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/coordinator/store/fleet"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 

@@ -9,9 +9,9 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/coordinator/backup/restore"
-	"github.com/musterhq/muster/coordinator/fleet"
-	"github.com/musterhq/muster/coordinator/leader/workload"
 	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/coordinator/store/fleet"
+	"github.com/musterhq/muster/coordinator/workload"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 

@@ -9,12 +9,12 @@ cd "$(dirname "$0")/../.."
 # The tests of these packages use fake time or none, so a busy machine can't disturb them.
 untimed='agent/(checks$|checks/(race|resolve)|container/seccomp|image/(prepull|unpack)|pod$|probing/(health|history)|usage)'
 untimed="$untimed|cmd/muster/cli($|/config)|integrations/discovery/targetlist|muster/ui"
-untimed="$untimed|coordinator/(alert|api/disruption|backup/snapshot|checks|cluster|events|failover|fleet|leader|lease|placement|podresults|restarts)"
-untimed="$untimed|coordinator/(network/(podnet|servicenet)|store/backlog)"
+untimed="$untimed|coordinator/(alert|api/disruption|backup/snapshot|checks|election|events|failover|leader|lease|peers|placement)"
+untimed="$untimed|coordinator/(network/(podnet|servicenet)|podresults|renewals|restarts|router|store/(backlog|fleet)|uptime|workload)"
 untimed="$untimed|internal/(apply|diagnosis|event|excerpt|feed|fence|locator|model|probelint|wake)"
 untimed="$untimed|test/(guest|kubernetes|mutants|partition|promise|release|structure|workloads)"
 # The tests of these packages are slow under the race detector. They start no goroutines, or only those that other tests race.
-not_raced='alert/rules|checks/(uptime|verdict)|coordinator/(failover|leader/connectivity|placement)|internal/(fence|model/manifest)'
+not_raced='alert/rules|checks/verdict|coordinator/(failover|leader/connectivity|placement|uptime)|internal/(fence|model/manifest)'
 not_raced="$not_raced|test/(guest|kubernetes|mutants|promise|release|structure|workloads)"
 
 raced_packages() {

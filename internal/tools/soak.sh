@@ -57,7 +57,7 @@ step_models() { # seeded histories: 3,000,000 of the fence, 20,000 of workloads,
 	export GOGC=400
 	# The verdicts of checks get one history for every 3,000 of the fence.
 	MUSTER_MODEL_HISTORIES=3000000 go_test -timeout 1h ./internal/fence/... ./coordinator/checks/verdict
-	test_properties 20000 -run AfterAnyOperations ./coordinator/checks/uptime
+	test_properties 20000 -run AfterAnyOperations ./coordinator/uptime
 	MUSTER_NODE_HISTORIES=2000 go_test -timeout 1h -run Random ./test/partition
 	MUSTER_WORKLOAD_HISTORIES=20000 go_test -timeout 1h -run Random ./test/workloads
 }

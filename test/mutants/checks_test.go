@@ -29,7 +29,7 @@ var checkMutants = []mutant{
 	// An idle target keeps the votes of silent nodes for too long.
 	{"verdicts", "coordinator/checks/verdict/idle.go", `Earlier(check.idleUntil,`, `Later(check.idleUntil,`},
 	// A correction changes the uptime, but not the list of outages.
-	{"verdicts", "coordinator/checks/uptime/write.go", `p.subtractOutage(cal, end)`, ``},
+	{"verdicts", "coordinator/uptime/write.go", `p.subtractOutage(cal, end)`, ``},
 	// A node becomes suspect although it agrees about most targets.
 	{"verdicts", "coordinator/checks/verdict/suspect.go", `node.agreed += node.idleVotes`, ``},
 	// A lost node gives an alert about its pairs.

@@ -12,12 +12,12 @@ var coordinatorMutants = []mutant{
 	// A CronJob does not notice that its Job has finished.
 	{"workloads", workloadsGo, `owner.dependents + w.object + w.status`, `owner.dependents+w.object`},
 	// The delay after a Job's failed pods has no limit.
-	{"workloads", "coordinator/leader/workload/job.go", `min(minBackoff<<min(st.ConsecutiveFailures-1, 10), maxBackoff)`,
+	{"workloads", "coordinator/workload/job.go", `min(minBackoff<<min(st.ConsecutiveFailures-1, 10), maxBackoff)`,
 		`minBackoff<<min(st.ConsecutiveFailures-1, 10)`},
 	// A StatefulSet forgets the template of the pods below its partition.
-	{"workloads", "coordinator/leader/workload/statefulset.go", `{ return h == c.current }`, `{ return h == c.newest }`},
+	{"workloads", "coordinator/workload/statefulset.go", `{ return h == c.current }`, `{ return h == c.newest }`},
 	// A DaemonSet with maxSurge deletes a working pod before its successor works.
-	{"workloads", "coordinator/leader/workload/daemonset.go", `(updated(n) || `, `(n.fresh.Ready || `},
+	{"workloads", "coordinator/workload/daemonset.go", `(updated(n) || `, `(n.fresh.Ready || `},
 
 	// A pod is bound although its claim was deleted since the decision.
 	{"claims", "coordinator/leader/claims.go", `txn.If = append(txn.If, store.Cond{Key: key, Revision: v.Lookup(key).Revision})`, `_ = key`},
@@ -30,7 +30,7 @@ var coordinatorMutants = []mutant{
 		`s.Node = cmp.Or(s.Node, node); defer func() { s.Node = node }()`},
 	// The record of a claim's data counts as absent, so a new claim waits for the data of a deleted
 	// one.
-	{"claims", "coordinator/fleet/claim.go", `s.View.Lookup(store.VolumeKey(uid)) == nil`, `s.View.Lookup(store.VolumeKey(name)) == nil`},
+	{"claims", "coordinator/store/fleet/claim.go", `s.View.Lookup(store.VolumeKey(uid)) == nil`, `s.View.Lookup(store.VolumeKey(name)) == nil`},
 
 	// A login overwrites a concurrent revocation.
 	{"trust", usersGo, `t.If = append(t.If, store.Cond{Key: usersKey, Revision: table.revision})`, ``},
@@ -48,14 +48,14 @@ var coordinatorMutants = []mutant{
 	{"trust", "coordinator/trust/access.go", `if p.Kind != identity.KindCoordinator {`, `if p.Kind == "" || p.Kind == identity.KindUser {`},
 
 	// A confirmed read comes from a cache that lacks the latest writes.
-	{"coordinators", "coordinator/cluster/election/term.go", `t.elector.cache.Wait(ctx, revision)`,
+	{"coordinators", "coordinator/election/term.go", `t.elector.cache.Wait(ctx, revision)`,
 		`t.elector.cache.Wait(ctx, min(revision, t.Revision))`},
 	// A deposed leader can still write batches.
-	{"coordinators", "coordinator/cluster/election/term.go", `guarded[i] = s.term.guard(txn)`, `guarded[i] = txn`},
+	{"coordinators", "coordinator/election/term.go", `guarded[i] = s.term.guard(txn)`, `guarded[i] = txn`},
 	// A late heartbeat of a deposed leader replaces the current leader.
-	{"coordinators", "coordinator/cluster/peers/peers.go", `, l != nil && req.GetRevision() < l.revision:`, `:`},
+	{"coordinators", "coordinator/peers/peers.go", `, l != nil && req.GetRevision() < l.revision:`, `:`},
 	// The coordinator that is being removed counts for the quorum that remains.
-	{"coordinators", "coordinator/cluster/peers/members.go", `f.count(slices.Delete(all, i, i+1))`, `f.count(all)`},
+	{"coordinators", "coordinator/peers/members.go", `f.count(slices.Delete(all, i, i+1))`, `f.count(all)`},
 	// A follower repeats a write whose response is lost.
-	{"coordinators", "coordinator/cluster/router/forward.go", `lost && c.repeatable()`, `lost`},
+	{"coordinators", "coordinator/router/forward.go", `lost && c.repeatable()`, `lost`},
 }

@@ -3,7 +3,7 @@ package mutants
 // deadlineMutants show only if a state begins a second time, or is interrupted.
 var deadlineMutants = []mutant{
 	// A check that is created again stays deleted, so its months are pruned.
-	{"reports", "coordinator/checks/report/archive.go", ` && e.DeleteTime.IsZero()`, ``},
+	{"reports", "coordinator/uptime/report/archive.go", ` && e.DeleteTime.IsZero()`, ``},
 	// The second acknowledgement of an alert sends no message.
 	{"silences", "coordinator/alert/withhold.go", `a.UID != earlier.UID`, `earlier.UID == ""`},
 	// A new alert inherits the acknowledgement of the previous one.

@@ -29,7 +29,7 @@ var partitionMutants = []mutant{
 	// A failure of DNS alone counts.
 	{"partition", "coordinator/leader/nodes.go", `= n.Info.ForwardingFails`, `= facts.Unavailable`},
 	// Pods with hostNetwork lose their traffic together with the others.
-	{"partition", "coordinator/fleet/partition.go", `&& p.Spec.HostNetwork`, `&& false`},
+	{"partition", "coordinator/store/fleet/partition.go", `&& p.Spec.HostNetwork`, `&& false`},
 	// Each leader waits again before it moves the pods.
 	{"partition", partitionGo, `since: now - age`, `since: now - 0*age`},
 	// Pods stop although no other node has room.

@@ -13,7 +13,7 @@ var promiseMutants = []mutant{
 	// Each new leader starts the waits of the verdicts again.
 	{"promise", "coordinator/checks/verdict/target.go", `target.resumeWaits(now)`, ``},
 	// A maintenance window clears the bad time.
-	{"promise", "coordinator/checks/uptime/badtime.go", `isCurrent := i == len(l.transitions)-1`,
+	{"promise", "coordinator/uptime/badtime.go", `isCurrent := i == len(l.transitions)-1`,
 		`if state.Paused { return }; isCurrent := i == len(l.transitions)-1`},
 	// A drain does not cover the coordinator of its machine.
 	{"promise", "coordinator/alert/rules/cluster.go", `covered: named || drained}`, `covered: named || (drained && false)}`},

@@ -3,7 +3,7 @@ package mutants
 const (
 	dispatchRenewGo = "coordinator/agentapi/renew.go"
 	forwardedGo     = "coordinator/lease/forwarded.go"
-	forwarderGo     = "coordinator/cluster/renewals/renewals.go"
+	forwarderGo     = "coordinator/renewals/renewals.go"
 	agentRenewGo    = "agent/session/renew.go"
 	leaderWaitingGo = "coordinator/agentapi/waiting.go"
 	agentWaitingGo  = "agent/session/waiting.go"

@@ -23,7 +23,7 @@ var otherJSON = map[string]string{
 	"agent/image/unpack":               "messages to a child process of the same binary",
 	"agent/network/nft":                "only hashed, and another hash replaces the rules once",
 	"coordinator/alert/receiver":       "the formats of the receivers",
-	"coordinator/monitor/discovery.go": "the format of Prometheus",
+	"coordinator/metrics/discovery.go": "the format of Prometheus",
 	"internal/apicall":                 "the output of commands",
 	"internal/jsonassert":              "the bodies of targets",
 	"internal/membership/simnode":      "simulated nodes",

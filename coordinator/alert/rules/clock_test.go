@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/musterhq/muster/coordinator/checks/uptime"
+	"github.com/musterhq/muster/coordinator/uptime"
 )
 
 func TestStepsOfTheClockChangeNoWaitAndNoLengthOfAnAlert(t *testing.T) {

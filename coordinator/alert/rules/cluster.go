@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/musterhq/muster/coordinator/checks/uptime"
+	"github.com/musterhq/muster/coordinator/uptime"
 )
 
 const (

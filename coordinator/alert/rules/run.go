@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/coordinator/checks/push"
-	"github.com/musterhq/muster/coordinator/checks/uptime"
 	"github.com/musterhq/muster/coordinator/checks/verdict"
+	"github.com/musterhq/muster/coordinator/uptime"
 	"github.com/musterhq/muster/internal/model/check"
 )
 

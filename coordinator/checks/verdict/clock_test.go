@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/coordinator/checks/push"
-	"github.com/musterhq/muster/coordinator/checks/uptime"
+	"github.com/musterhq/muster/coordinator/uptime"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )

@@ -9,7 +9,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/musterhq/muster/coordinator/checks/series"
-	"github.com/musterhq/muster/coordinator/checks/uptime"
+	"github.com/musterhq/muster/coordinator/uptime"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/tools/testenv"

@@ -3,8 +3,8 @@ package verdict
 import (
 	"time"
 
-	"github.com/musterhq/muster/coordinator/checks/report"
-	"github.com/musterhq/muster/coordinator/checks/uptime"
+	"github.com/musterhq/muster/coordinator/uptime"
+	"github.com/musterhq/muster/coordinator/uptime/report"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )

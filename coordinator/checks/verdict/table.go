@@ -7,10 +7,10 @@ import (
 
 	"github.com/musterhq/muster/coordinator/checks/paths"
 	"github.com/musterhq/muster/coordinator/checks/push"
-	"github.com/musterhq/muster/coordinator/checks/report"
 	"github.com/musterhq/muster/coordinator/checks/series"
-	"github.com/musterhq/muster/coordinator/checks/uptime"
 	"github.com/musterhq/muster/coordinator/checks/voters"
+	"github.com/musterhq/muster/coordinator/uptime"
+	"github.com/musterhq/muster/coordinator/uptime/report"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )

@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/coordinator/checks/series"
-	"github.com/musterhq/muster/coordinator/checks/uptime"
 	"github.com/musterhq/muster/coordinator/checks/voters"
+	"github.com/musterhq/muster/coordinator/uptime"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )

@@ -3,7 +3,7 @@ package verdict
 import (
 	"time"
 
-	"github.com/musterhq/muster/coordinator/checks/uptime"
+	"github.com/musterhq/muster/coordinator/uptime"
 	"github.com/musterhq/muster/internal/model/check"
 )
 

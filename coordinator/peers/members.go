@@ -10,7 +10,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/musterhq/muster/coordinator/cluster/election"
+	"github.com/musterhq/muster/coordinator/election"
 	"github.com/musterhq/muster/coordinator/store"
 	peerv1 "github.com/musterhq/muster/gen/muster/peer/v1"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"

@@ -1,11 +1,11 @@
-package monitor
+package metrics
 
 import (
 	"encoding/json"
 	"net/http"
 
-	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/coordinator/store/fleet"
 )
 
 // Agents serves the agents' metrics addresses in the format of Prometheus' HTTP service discovery.

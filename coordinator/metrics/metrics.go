@@ -1,11 +1,11 @@
-// Package monitor exposes the state of the cluster to Prometheus, as kube-state-metrics does for
-// Kubernetes. It does not detect failures; package failover does that.
+// Package metrics exposes the state of the cluster to Prometheus, as kube-state-metrics does for
+// Kubernetes.
 //
 // [Register] adds metrics about nodes, pods and workloads. The metrics are computed from the
 // store's cache on each scrape.
 // Healthy pods appear only in totals, so the number of series depends on the number of nodes and
 // workloads. [Agents] lists the agents as scrape targets.
-package monitor
+package metrics
 
 import (
 	"cmp"
@@ -13,8 +13,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/coordinator/store/fleet"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/telemetry"
 )

@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"time"
 
-	"github.com/musterhq/muster/coordinator/checks/uptime"
+	"github.com/musterhq/muster/coordinator/uptime"
 	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
