@@ -194,7 +194,7 @@ func TestOnHostsMostMachinesAreLostQuicklyAfterAPowerCut(t *testing.T) {
 	s := startSwitched(t, switchedConfig{nodes: pick(t, 10, 30), alone: soak(t)})
 	s.awaitTestedPaths()
 	dead := s.names[:pick(t, 7, 16)]
-	limit := pick(t, 6*time.Second, 5*time.Second)
+	limit := pick(t, switchedLease*3/4, 5*time.Second)
 	if took := s.powerOff(nil, dead...); took > limit {
 		t.Errorf("the last node is Lost after %v, want at most %v", took, limit)
 	}

@@ -210,9 +210,12 @@ func TestOnHostsNoRequestFailsInRollingUpdatesOrACoordinatorRestart(t *testing.T
 	}
 }
 
+// In "make soak", the test has a tight bound, and runs alone.
 func TestOnHostsRequestsAvoidAKilledNode(t *testing.T) {
 	Binary(t)
-	t.Parallel()
+	if !soak(t) {
+		t.Parallel()
+	}
 	c, program := serviceCluster{Start(t, 3, OnHosts(t, 3))}, sample(t)
 	// Pin one pod to node-2 and another to node-3. The test kills node-3 in each round, so that
 	// node must always have a pod.
@@ -223,13 +226,10 @@ func TestOnHostsRequestsAvoidAKilledNode(t *testing.T) {
 		).Replace(fmt.Sprintf(webBehindService, program, 0)))
 	}
 	address := c.serviceField("web", "clusterIP") + ":80"
-	// Requests should avoid the killed node within 2 s, but only "make soak" checks that. Other
-	// runs allow 3 s, because parallel tests add load.
-	limit, count := 3*time.Second, 1
-	if rounds(t) > 2 {
-		limit, count = 2*time.Second, rounds(t)
-	}
-	for round := range count {
+	// On a busy machine, a second agent may be late at the same time. The coordinator then suspects
+	// its own network, and gives both nodes time to reconnect.
+	limit := pick(t, 10*time.Second, 2*time.Second)
+	for round := range pick(t, 1, rounds(t)) {
 		if round > 0 {
 			rebootedMachine.end(c.Cluster, "node-3")
 			c.Muster("delete", "pods", "-l", "at=node-3") // replace the pods to reset their restart back-off
