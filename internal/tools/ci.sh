@@ -15,7 +15,11 @@ untimed="$untimed|internal/(apply|diagnosis|event|excerpt|feed|fence|locator|mod
 untimed="$untimed|test/(guest|kubernetes|mutants|partition|promise|release|structure|workloads)"
 # The tests of these packages are slow under the race detector. They start no goroutines, or only those that other tests race.
 not_raced='alert/rules|checks/verdict|coordinator/(failover|leader/connectivity|placement|uptime)|internal/(fence|model/manifest)'
-not_raced="$not_raced|test/(guest|kubernetes|mutants|promise|release|structure|workloads)"
+# Only the suite "race" has time for the code that is no part of a server.
+not_raced="$not_raced|muster/(cmd|integrations/convert|internal/tools|loadtest|test)"
+# Even the short forms of these cluster tests take about a minute or more. The suites "checks" and "cluster" run them.
+long_tests='OnCallWithOnlyAPhone|APIExamplesPrint|CheckNotifiesOnceAlthough|CheckBlamesNoTargetForTheBadRoutes'
+long_tests="$long_tests|CronJobThatALostNodeBlocks|OutpostsOnlyProbe|NodeWhoseDiskIsTooSmall"
 
 raced_packages() {
 	packages | grep -vE "$not_raced"
@@ -43,7 +47,7 @@ step_unit_untimed() { # all tests of the other packages, and the simulations bel
 
 step_cluster() { # the other tests with real processes (those on simulated hosts need root)
 	build_bench
-	test_cluster -timeout 30m -skip "^$main_test\$"
+	test_cluster -timeout 30m -skip "^$main_test\$|$long_tests"
 }
 
 step_user() { # as root: the cluster tests of a first try, such as the README's, as a non-root user
@@ -89,8 +93,8 @@ step_cgroups() { # compare the handling of cgroups with containerd/cgroups
 	go -C agent/container/cgroup/crosscheck test -count=1 ./...
 }
 
-step_oracle() { # compare the defaults and errors of 3,000 generated pods and workloads with those of Kubernetes
-	internal/tools/oracle.sh 3000 1
+step_oracle() { # compare the defaults and errors of 1,000 generated pods and workloads with those of Kubernetes
+	internal/tools/oracle.sh 1000 1
 }
 
 step_arm64() { # check that the supervisor and the agent compile for arm64

@@ -31,6 +31,7 @@ func TestOnHostsThreeCoordinatorsSurviveWithForwardedRenewals(t *testing.T) {
 // In each round, the follower with the most renewals fails at the same moment as the node of a
 // fenced pod.
 func TestFencedPodMovesWithoutOverlapWhileAFollowerFails(t *testing.T) {
+	t.Parallel()
 	for _, tc := range []struct {
 		name string
 		ci   bool

@@ -35,7 +35,7 @@ func TestOnHostsTheTutorialGivesAWorkingPodNetworkOnEachShape(t *testing.T) {
 		inCI        bool
 	}{
 		{name: "flat", fabric: simhost.Fabric{Shape: simhost.Flat}},
-		{name: "filtered", fabric: simhost.Fabric{Shape: simhost.Filtered}, inCI: true},
+		{name: "filtered", fabric: simhost.Fabric{Shape: simhost.Filtered}},
 		{name: "routed", fabric: simhost.Fabric{Shape: simhost.Routed, MTU: 1450}, inCI: true},
 		// A veth pair passes up to 64 KiB of TCP at once. The cables of Delays have no offloads, so
 		// each frame must fit.

@@ -190,6 +190,7 @@ func TestOnHostsApplyNamesAConflictWithMustersPorts(t *testing.T) {
 
 // The coordinator moves to a port that is forwarded already, while the agent is stopped.
 func TestOnHostsAgentReachesItsCoordinatorOnAForwardedPort(t *testing.T) {
+	t.Parallel()
 	for name, manifest := range map[string]string{
 		"host port": webPod("web", "80", hostPort("30700")),
 		"node port": strings.Replace(webPod("web", "80", ""), "name: web", "name: web, labels: {a: b}", 1) +
