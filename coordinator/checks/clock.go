@@ -1,7 +1,6 @@
 package checks
 
 import (
-	"encoding/json"
 	"time"
 
 	"github.com/musterhq/muster/coordinator/checks/push"
@@ -45,15 +44,9 @@ type loss struct {
 // StoredClockOffset returns the offset of the latest leader's clock; see [clock.Reading]. It is 0
 // if none is stored or readable.
 func StoredClockOffset(view *store.View) time.Duration {
-	record, _ := readClock(view) // New logs the error
+	var record clockRecord
+	_ = view.Lookup(clockKey).DecodeJSON(&record) // New logs the error
 	return record.Offset
-}
-
-func readClock(view *store.View) (record clockRecord, err error) {
-	if blob, _, ok := store.Get[*spec.Blob](view, clockKey); ok {
-		err = json.Unmarshal(blob.Data, &record)
-	}
-	return record, err
 }
 
 // lostAt returns when a node stopped being Ready, in steady time. The parameter since is the wall
@@ -84,8 +77,7 @@ func (r *clockRecord) after(now clock.Reading, view *store.View) clockRecord {
 func (c *Checks) loadClock() clock.Reading {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	var err error
-	if c.clock, err = readClock(c.deps.Cache.View()); err != nil {
+	if err := c.deps.Cache.View().Lookup(clockKey).DecodeJSON(&c.clock); err != nil {
 		c.deps.Log.Warn("cannot read the clock of the previous leader: the history of checks may be misdated", "err", err)
 	}
 	c.setTableClock()

@@ -3,7 +3,6 @@ package checks
 import (
 	"context"
 	"crypto/sha256"
-	"encoding/json"
 	"fmt"
 	"slices"
 	"strings"
@@ -85,16 +84,13 @@ func (c *Checks) Flush(ctx context.Context) { c.backlog.Flush(ctx) }
 // recordLocked implements backlog.Owner.Record.
 func (c *Checks) recordLocked(id verdict.TargetID) (write *store.Write, rest time.Duration) {
 	if id == gapsID {
-		data, _ := json.Marshal(c.gaps) // never fails
-		return &store.Write{Key: gapsKey, Value: &spec.Blob{Data: data}}, 0
+		return &store.Write{Key: gapsKey, Value: store.EncodeJSON(c.gaps)}, 0
 	}
 	if id == clockID {
-		data, _ := json.Marshal(c.clock) // never fails
-		return &store.Write{Key: clockKey, Value: &spec.Blob{Data: data}}, 0
+		return &store.Write{Key: clockKey, Value: store.EncodeJSON(c.clock)}, 0
 	}
 	if id == lackingID {
-		data, _ := json.Marshal(c.archive.Lacking) // never fails
-		return &store.Write{Key: lackingKey, Value: &spec.Blob{Data: data}}, 0
+		return &store.Write{Key: lackingKey, Value: store.EncodeJSON(c.archive.Lacking)}, 0
 	}
 	if id == archiveID(id.Check) {
 		return c.archiveWriteLocked(id.Check), 0
@@ -167,10 +163,8 @@ func fit(record *check.TargetRecord) *check.TargetRecord {
 func (c *Checks) loadGaps(now time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if blob, _, ok := store.Get[*spec.Blob](c.deps.Cache.View(), gapsKey); ok {
-		if err := json.Unmarshal(blob.Data, &c.gaps); err != nil {
-			c.deps.Log.Warn("cannot read the downtimes of the coordinator: uptime counts them as measured", "err", err)
-		}
+	if err := c.deps.Cache.View().Lookup(gapsKey).DecodeJSON(&c.gaps); err != nil {
+		c.deps.Log.Warn("cannot read the downtimes of the coordinator: uptime counts them as measured", "err", err)
 	}
 	// Before a restore, a clock may have been ahead. A gap that ends in the future would hide the
 	// outages that follow.

@@ -1,7 +1,6 @@
 package checks
 
 import (
-	"encoding/json"
 	"slices"
 	"time"
 
@@ -45,10 +44,8 @@ func (c *Checks) loadArchive() {
 			c.deps.Log.Warn("cannot read the past of a check: its reports lack removed targets", "check", stored.Key.ObjectName(), "err", err)
 		}
 	}
-	if blob, _, ok := store.Get[*spec.Blob](view, lackingKey); ok {
-		if err := json.Unmarshal(blob.Data, &c.archive.Lacking); err != nil {
-			c.deps.Log.Warn("cannot read which reports lack deleted checks", "err", err)
-		}
+	if err := view.Lookup(lackingKey).DecodeJSON(&c.archive.Lacking); err != nil {
+		c.deps.Log.Warn("cannot read which reports lack deleted checks", "err", err)
 	}
 }
 

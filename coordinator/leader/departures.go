@@ -89,12 +89,7 @@ func recordDeparture(v *store.View, p *fleet.Pod, state departure.State, machine
 	if !p.OwnerRules().PerNode {
 		r.Owner = p.Binding.Owner
 	}
-	return store.Txn{Then: []store.Write{{Key: store.DepartureKey(p.UID, p.Epoch), Value: encodeDeparture(r)}}}
-}
-
-func encodeDeparture(r departure.Record) *spec.Blob {
-	data, _ := json.Marshal(r) // cannot fail, because a record is plain data
-	return &spec.Blob{Data: data}
+	return store.Txn{Then: []store.Write{{Key: store.DepartureKey(p.UID, p.Epoch), Value: store.EncodeJSON(r)}}}
 }
 
 // signalsOf returns the current signals of a node. They are empty if the node renews its lease. A
@@ -136,7 +131,7 @@ func (t *loop) reconcileDepartures(now time.Duration, v *store.View) time.Durati
 		next.State = r.State.Next(facts)
 		switch {
 		case next.State != r.State:
-			txns = append(txns, store.Swap(key, r.Revision, encodeDeparture(next)))
+			txns = append(txns, store.Swap(key, r.Revision, store.EncodeJSON(next)))
 		case r.State != departure.Serving && now >= r.expires:
 			txns = append(txns, store.Swap(key, r.Revision, nil))
 		default:

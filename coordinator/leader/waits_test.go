@@ -17,10 +17,7 @@ var dbKey = store.Key{Family: store.StatefulSets, Namespace: "default", Name: "d
 
 // beginRecovery is like restore, but also begins the safety wait.
 func (w *world) beginRecovery() {
-	state, err := restore.State{Generation: w.cache.View().Revision() + 1, Pending: true}.Encode()
-	if err != nil {
-		w.t.Fatal(err)
-	}
+	state := store.EncodeJSON(restore.State{Generation: w.cache.View().Revision() + 1, Pending: true})
 	w.put(restore.Key, state)
 	time.Sleep(time.Second)
 }

@@ -2,7 +2,6 @@ package peers
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"reflect"
@@ -12,7 +11,6 @@ import (
 
 	"github.com/musterhq/muster/coordinator/election"
 	"github.com/musterhq/muster/coordinator/store"
-	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // maxRemoved limits Roster.Removed. The oldest IDs are dropped.
@@ -66,13 +64,11 @@ func (m Member) raftID() uint64 {
 
 // ReadRoster returns the roster in a view. It is empty before the first coordinator has registered.
 func ReadRoster(v *store.View) (r Roster, err error) {
-	if blob, revision, ok := store.Get[*spec.Blob](v, RosterKey); ok {
-		if err := json.Unmarshal(blob.Data, &r); err != nil {
-			return r, fmt.Errorf("the record %s is %w: %w", RosterKey, store.ErrDamaged, err)
-		}
-		r.revision = revision
+	if rec := v.Lookup(RosterKey); rec != nil {
+		r.revision = rec.Revision
+		err = rec.DecodeJSON(&r)
 	}
-	return r, nil
+	return r, err
 }
 
 // roster is like ReadRoster, but decodes each revision only once. Do not modify the result.
@@ -147,8 +143,7 @@ func (p *Peers) updateRoster(ctx context.Context, s store.Store, change func(*Ro
 		if err != nil || reflect.DeepEqual(r, was) {
 			return err
 		}
-		data, _ := json.Marshal(r) // never fails
-		revision, err := s.Commit(ctx, store.Swap(RosterKey, r.revision, &spec.Blob{Data: data}))
+		revision, err := s.Commit(ctx, store.Swap(RosterKey, r.revision, store.EncodeJSON(r)))
 		if err != nil && !errors.Is(err, store.ErrConflict) {
 			return fmt.Errorf("write %s: %w", RosterKey, err)
 		}

@@ -6,7 +6,6 @@ import (
 	"crypto/sha256"
 	"crypto/subtle"
 	"encoding/hex"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"slices"
@@ -15,7 +14,6 @@ import (
 
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/identity"
-	"github.com/musterhq/muster/internal/model/spec"
 )
 
 const (
@@ -86,24 +84,14 @@ func (t APIToken) check(revoked identity.Revocations, oldestCA int, now time.Tim
 	return nil
 }
 
-// parseAPITokens decodes the record. The zero Record has no tokens.
-func parseAPITokens(rec store.Record) (tokens []APIToken, err error) {
-	if rec.Value == nil {
-		return nil, nil
-	}
-	if err := json.Unmarshal(rec.Value.(*spec.Blob).Data, &tokens); err != nil {
-		return nil, fmt.Errorf("the record %s is %w: %w", apiTokensKey, store.ErrDamaged, err)
-	}
-	return tokens, nil
-}
-
 // readAPITokens returns all stored tokens, and the revision of their record.
 func (a *Authority) readAPITokens(ctx context.Context) ([]APIToken, int64, error) {
 	rec, err := a.store.Get(ctx, apiTokensKey)
 	if err != nil && !errors.Is(err, store.ErrNotFound) {
 		return nil, 0, err
 	}
-	tokens, err := parseAPITokens(rec)
+	var tokens []APIToken
+	err = rec.DecodeJSON(&tokens)
 	return tokens, rec.Revision, err
 }
 
@@ -193,11 +181,7 @@ func (a *Authority) addAPIToken(ctx context.Context, token *APIToken) (revision 
 		return 0, fmt.Errorf(`%w: %d API tokens are valid: end some with "muster token revoke"`, ErrTooManyTokens, len(tokens))
 	}
 	token.Series = users.byName[token.Name].Series
-	data, err := json.Marshal(append(tokens, *token))
-	if err != nil {
-		return 0, err
-	}
-	t := store.Swap(apiTokensKey, read, &spec.Blob{Data: data})
+	t := store.Swap(apiTokensKey, read, store.EncodeJSON(append(tokens, *token)))
 	t.If = append(t.If, store.Cond{Key: usersKey, Revision: users.revision})
 	return a.store.Commit(ctx, t)
 }
@@ -215,11 +199,7 @@ func (a *Authority) revokeAPIToken(ctx context.Context, id string) error {
 			return ErrTokenUnknown
 		}
 		tokens[i].Series = revokedSeries
-		data, err := json.Marshal(tokens)
-		if err != nil {
-			return err
-		}
-		_, err = a.store.Commit(ctx, store.Swap(apiTokensKey, read, &spec.Blob{Data: data}))
+		_, err = a.store.Commit(ctx, store.Swap(apiTokensKey, read, store.EncodeJSON(tokens)))
 		if !errors.Is(err, store.ErrConflict) && !errors.Is(err, store.ErrUnknown) {
 			return err
 		}
@@ -256,7 +236,8 @@ func (u *Users) apiTokens() *apiTokenTable {
 	}
 	var stored Authority
 	caErr := stored.load(*ca)
-	tokens, err := parseAPITokens(rec)
+	var tokens []APIToken
+	err := rec.DecodeJSON(&tokens)
 	t := &apiTokenTable{revision: revision, byID: map[string]APIToken{}, oldestCA: stored.step / 2, err: errors.Join(caErr, err)}
 	for _, token := range tokens {
 		t.byID[apiTokenID(token.Hash)] = token

@@ -5,7 +5,6 @@ import (
 	"crypto/ecdsa"
 	"crypto/tls"
 	"crypto/x509"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
@@ -74,24 +73,14 @@ type nodeRecord struct {
 // number is no longer stored.
 func nextSeries(series int64, now time.Time) int64 { return max(series+1, now.UnixMilli()) }
 
-func (r nodeRecord) write(node string) (store.Write, error) {
-	data, err := json.Marshal(r)
-	return store.Write{Key: nodeKey(node), Value: &spec.Blob{Data: data}}, err
+func (r nodeRecord) write(node string) store.Write {
+	return store.Write{Key: nodeKey(node), Value: store.EncodeJSON(r)}
 }
 
 // parseNode decodes the record, which may be nil.
 func parseNode(rec *store.Record) (r nodeRecord, err error) {
-	if rec == nil {
-		return r, nil
-	}
-	blob, ok := rec.Value.(*spec.Blob)
-	if !ok {
-		return r, fmt.Errorf("%s is damaged: a record of type %T", rec.Key, rec.Value)
-	}
-	if err := json.Unmarshal(blob.Data, &r); err != nil {
-		return r, fmt.Errorf("%s is damaged: %w", rec.Key, err)
-	}
-	return r, nil
+	err = rec.DecodeJSON(&r)
+	return r, err
 }
 
 // Revocation returns a write that revokes all certificates of a node. Add it to the transaction
@@ -102,7 +91,7 @@ func Revocation(v *store.View, node string, now time.Time) (store.Write, error) 
 		return store.Write{}, err
 	}
 	series := nextSeries(r.Series, now)
-	return nodeRecord{Series: series, Deleted: series, Expires: now.Add(nodeLife)}.write(node)
+	return nodeRecord{Series: series, Deleted: series, Expires: now.Add(nodeLife)}.write(node), nil
 }
 
 // Follow sets the source of the revoked certificates. Call it before serving requests.
@@ -237,10 +226,10 @@ func (a *Authority) startSeries(ctx context.Context, node string, token *tokenRe
 			t.If = append(t.If, store.Cond{Key: k})
 		}
 	}
-	w, err := next.write(node)
+	w := next.write(node)
 	t.If = append(t.If, store.Cond{Key: w.Key, Revision: revision})
 	t.Then = append(t.Then, w)
-	return next.Series, err
+	return next.Series, nil
 }
 
 // requireUnreachable returns ErrNodeExists unless the node's stored status is Unreachable. It adds

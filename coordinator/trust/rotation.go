@@ -115,9 +115,6 @@ func (a *Authority) recordCA(ctx context.Context, node identity.Principal) error
 		return err
 	}
 	r.CA = node.CA
-	w, err := r.write(node.Name)
-	if err == nil {
-		_, err = a.store.Commit(ctx, store.Swap(w.Key, revision, w.Value))
-	}
+	_, err = a.store.Commit(ctx, store.Swap(nodeKey(node.Name), revision, store.EncodeJSON(r)))
 	return err
 }

@@ -9,7 +9,6 @@ import (
 	"crypto/x509"
 	"encoding/base32"
 	"encoding/base64"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"slices"
@@ -18,7 +17,6 @@ import (
 
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/identity"
-	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/model/validation"
 )
 
@@ -486,13 +484,9 @@ func (a *Authority) updateToken(ctx context.Context, id string, f func(*tokenRec
 }
 
 func (a *Authority) putToken(ctx context.Context, id string, revision int64, r *tokenRecord, extend store.Txn) error {
-	data, err := json.Marshal(r)
-	if err != nil {
-		return err
-	}
-	_, err = a.store.Commit(ctx, store.Txn{
+	_, err := a.store.Commit(ctx, store.Txn{
 		If:   append(extend.If, store.Cond{Key: tokenKey(id), Revision: revision}),
-		Then: append(extend.Then, store.Write{Key: tokenKey(id), Value: &spec.Blob{Data: data}}),
+		Then: append(extend.Then, store.Write{Key: tokenKey(id), Value: store.EncodeJSON(r)}),
 	})
 	return err
 }
@@ -534,13 +528,9 @@ func parseToken(rec store.Record) (id string, r *tokenRecord, err error) {
 	if !ok {
 		return "", nil, nil
 	}
-	blob, ok := rec.Value.(*spec.Blob)
-	if !ok {
-		return "", nil, fmt.Errorf("%s is damaged: a record of type %T", rec.Key, rec.Value)
-	}
 	r = &tokenRecord{}
-	if err := json.Unmarshal(blob.Data, r); err != nil {
-		return "", nil, fmt.Errorf("%s is damaged: %w", rec.Key, err)
+	if err := rec.DecodeJSON(r); err != nil {
+		return "", nil, err
 	}
 	return id, r, nil
 }

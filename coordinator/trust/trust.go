@@ -47,7 +47,6 @@ import (
 	"crypto/rand"
 	"crypto/x509"
 	"crypto/x509/pkix"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"math/big"
@@ -59,7 +58,6 @@ import (
 
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/identity"
-	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/model/validation"
 	"github.com/musterhq/muster/internal/version"
 )
@@ -148,10 +146,10 @@ const storeFormat = 2
 func CheckFormat(ctx context.Context, s Store) error {
 	rec, err := s.Get(ctx, caKey)
 	var r caRecord
-	switch blob, ok := rec.Value.(*spec.Blob); {
+	switch {
 	case err != nil && !errors.Is(err, store.ErrNotFound):
 		return fmt.Errorf("read the store's format: %w", err)
-	case !ok || json.Unmarshal(blob.Data, &r) != nil:
+	case rec.Value == nil || rec.DecodeJSON(&r) != nil:
 		return nil
 	}
 	return version.CheckFormat("the store", r.Format, storeFormat)
@@ -231,8 +229,7 @@ func (a *Authority) save(ctx context.Context, also ...store.Write) (revision int
 	if r.Key, err = x509.MarshalPKCS8PrivateKey(a.key); err != nil {
 		return 0, err
 	}
-	data, _ := json.Marshal(r) // never fails
-	txn := store.Swap(caKey, a.revision, &spec.Blob{Data: data})
+	txn := store.Swap(caKey, a.revision, store.EncodeJSON(r))
 	txn.Then = append(txn.Then, also...)
 	return a.store.Commit(ctx, txn)
 }
@@ -245,12 +242,8 @@ func (a *Authority) load(rec store.Record) error {
 }
 
 func (a *Authority) decode(rec store.Record) error {
-	blob, ok := rec.Value.(*spec.Blob)
-	if !ok {
-		return fmt.Errorf("a record of type %T", rec.Value)
-	}
 	var r caRecord
-	if err := json.Unmarshal(blob.Data, &r); err != nil {
+	if err := rec.DecodeJSON(&r); err != nil {
 		return err
 	}
 	ca, err := x509.ParseCertificate(r.Certificate)

@@ -2,7 +2,6 @@ package trust
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
@@ -12,7 +11,6 @@ import (
 
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/identity"
-	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/wake"
 )
 
@@ -56,9 +54,7 @@ func parseUsers(rec *store.Record) *userTable {
 		return t
 	}
 	t.revision = rec.Revision
-	if err := json.Unmarshal(rec.Value.(*spec.Blob).Data, &t.byName); err != nil {
-		t.err = fmt.Errorf("the record %s is %w: %w", usersKey, store.ErrDamaged, err)
-	}
+	t.err = rec.DecodeJSON(&t.byName)
 	for name, u := range t.byName {
 		if u.Series > 0 {
 			t.revoked[name] = u.Series
@@ -243,10 +239,9 @@ func (a *Authority) updateUser(ctx context.Context, name string, t *store.Txn, c
 	}
 	u.Expires = a.now().Add(userLife)
 	table.byName[name] = u
-	data, err := json.Marshal(table.byName)
 	t.If = append(t.If, store.Cond{Key: usersKey, Revision: table.revision})
-	t.Then = append(t.Then, store.Write{Key: usersKey, Value: &spec.Blob{Data: data}})
-	return err
+	t.Then = append(t.Then, store.Write{Key: usersKey, Value: store.EncodeJSON(table.byName)})
+	return nil
 }
 
 // RevokeUser revokes all certificates and API tokens that were issued for a name so far, and

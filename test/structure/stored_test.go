@@ -41,6 +41,7 @@ var plainWriters = map[string]string{
 	"agent/guard":                "one number",
 	"agent/volume":               "one name or ID",
 	"coordinator/backup/rebuild": "a copy of a key",
+	"coordinator/store":          "the blobs of other packages",
 	"coordinator/store/etcd":     "an empty blob",
 	"internal/model/wire":        "the blobs of other packages",
 }
@@ -76,7 +77,7 @@ func isOtherJSON(file string) bool {
 }
 
 func TestEveryWriterOfStoredDataHasGoldenRecords(t *testing.T) {
-	writers := []string{"spec.Blob", "atomicfile.Write", "atomicfile.WriteDurable", "atomicfile.Rewrite"}
+	writers := []string{"spec.Blob", "store.EncodeJSON", "atomicfile.Write", "atomicfile.WriteDurable", "atomicfile.Rewrite"}
 	for file, node := range typedSources(t).nodes() {
 		var name string
 		switch node := node.(type) {
@@ -142,8 +143,8 @@ func (c *typedCode) pinnedTypes() (pinned []types.Type) {
 	return pinned
 }
 
-// jsonValue returns the value that a call of encoding/json encodes or decodes. It returns nil for
-// other nodes.
+// jsonValue returns the value that a call of encoding/json or of package store encodes or decodes.
+// It returns nil for other nodes.
 func (c *typedCode) jsonValue(node ast.Node) ast.Expr {
 	call, ok := node.(*ast.CallExpr)
 	if !ok {
@@ -154,6 +155,9 @@ func (c *typedCode) jsonValue(node ast.Node) ast.Expr {
 		return nil
 	}
 	function := c.Uses[selector.Sel]
+	if function != nil && function.Pkg() == c.packages[module+"coordinator/store"] && strings.HasSuffix(function.Name(), "JSON") {
+		return call.Args[0]
+	}
 	if function == nil || function.Pkg() != c.packages["encoding/json"] {
 		return nil
 	}

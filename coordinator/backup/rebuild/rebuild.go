@@ -136,10 +136,7 @@ func build(ctx context.Context, file, dir string, state *restore.State, o Option
 		return fmt.Errorf("--secrets-key %s is not a valid key: want 64 hex digits", o.SecretsKey)
 	}
 	codec.Secrets = key
-	value, err := state.Encode()
-	if err != nil {
-		return err
-	}
+	value := store.EncodeJSON(state)
 	data, err := codec.Encode(value)
 	if err != nil {
 		return err

@@ -98,10 +98,7 @@ func TestOnlyNewestEpochOfFencedPodSurvivesRestore(t *testing.T) {
 		if got := put(store.BindingKey(name), &spec.Binding{UID: "u", Node: nodes[node], Class: spec.Fenced}); got != epoch {
 			t.Fatalf("the model's binding has epoch %d, want %d", got, epoch)
 		}
-		value, err := State{Generation: BaseRevision(epoch, time.Time{}, time.Time{}), Pending: true}.Encode()
-		if err != nil {
-			t.Fatal(err)
-		}
+		value := store.EncodeJSON(State{Generation: BaseRevision(epoch, time.Time{}, time.Time{}), Pending: true})
 		rev := put(Key, value)
 		cache := store.NewCache(db, quiet)
 		go func() { _ = cache.Run(ctx) }()

@@ -15,8 +15,6 @@
 package restore
 
 import (
-	"encoding/json"
-	"fmt"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -58,22 +56,16 @@ type State struct {
 	RecoveryTermStart int64 `json:"recovery,omitempty"`
 }
 
-// Encode returns the value of the record at Key.
-func (s State) Encode() (*spec.Blob, error) {
-	text, err := json.Marshal(s)
-	return &spec.Blob{Data: text}, err
-}
-
 // Load reads the State. ok is false if the store was never restored.
 func Load(v *store.View) (s State, revision int64, ok bool, err error) {
-	b, revision, ok := store.Get[*spec.Blob](v, Key)
-	if !ok {
+	rec := v.Lookup(Key)
+	if rec == nil {
 		return s, 0, false, nil
 	}
-	if err := json.Unmarshal(b.Data, &s); err != nil {
-		return s, 0, false, fmt.Errorf("the record %s is %w: %w", Key, store.ErrDamaged, err)
+	if err := rec.DecodeJSON(&s); err != nil {
+		return s, 0, false, err
 	}
-	return s, revision, true, nil
+	return s, rec.Revision, true, nil
 }
 
 // Generation returns a number that starts at 1 and increases each time the cluster is restored from
@@ -244,8 +236,7 @@ func (w *Recovery) MarkReplaced(v *store.View, pods []*fleet.Pod) (store.Txn, bo
 		}
 	}
 	s.Replaced = true
-	txn, err := rewrite(s, revision)
-	return txn, err == nil
+	return store.Swap(Key, revision, store.EncodeJSON(s)), true
 }
 
 // notReported is the reason in the Ready condition of a pod that has not been reported since the
@@ -341,10 +332,5 @@ func (w *Recovery) End(v *store.View) (store.Txn, error) {
 	}
 	s.Pending = false
 	s.RecoveryTermStart = w.termStart
-	return rewrite(s, revision)
-}
-
-func rewrite(s State, revision int64) (store.Txn, error) {
-	value, err := s.Encode()
-	return store.Swap(Key, revision, value), err
+	return store.Swap(Key, revision, store.EncodeJSON(s)), nil
 }

@@ -57,10 +57,7 @@ func restoredStore(t *testing.T, status *spec.ReportedStatus) (*store.Cache, *me
 		status.UID, status.Epoch = "u", epoch
 		put(store.StatusKey(name), status)
 	}
-	value, err := State{Generation: 10, Longest: 2 * time.Minute, Pending: true}.Encode()
-	if err != nil {
-		t.Fatal(err)
-	}
+	value := store.EncodeJSON(State{Generation: 10, Longest: 2 * time.Minute, Pending: true})
 	put(Key, value)
 	return cache, db, epoch
 }
@@ -260,10 +257,7 @@ func TestUnconfirmedFastPodsStartImmediatelyAndOthersAreSpared(t *testing.T) {
 		pod := pods(cache.View())[0].Pod.Clone()
 		pod.Annotations = map[string]string{"muster.dev/failover": "fast"}
 		write(store.Txn{Then: []store.Write{{Key: store.PodKey(name), Value: pod}}})
-		value, err := State{Generation: epoch, Pending: true}.Encode()
-		if err != nil {
-			t.Fatal(err)
-		}
+		value := store.EncodeJSON(State{Generation: epoch, Pending: true})
 		write(store.Txn{Then: []store.Write{{Key: Key, Value: value}}})
 		if n := len(w.Rewrites(cache.View(), pods(cache.View()))); n != 0 {
 			t.Fatalf("%d rewrites before the node has reported, want 0", n)

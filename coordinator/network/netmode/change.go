@@ -79,7 +79,7 @@ func (c *Controller) save(ctx context.Context, mode spec.PodNetworkMode) error {
 	if err != nil || stored == next {
 		return err
 	}
-	revision, err = c.deps.Store.Commit(ctx, store.Swap(key, revision, next.encode()))
+	revision, err = c.deps.Store.Commit(ctx, store.Swap(key, revision, store.EncodeJSON(next)))
 	if err != nil {
 		return fmt.Errorf("write %s: %w", key, err)
 	}

@@ -2,7 +2,6 @@ package netmode
 
 import (
 	"cmp"
-	"encoding/json"
 	"fmt"
 
 	"github.com/musterhq/muster/coordinator/store"
@@ -21,32 +20,27 @@ type Record struct {
 	Restricted bool `json:"restricted"`
 }
 
-func (r Record) encode() *spec.Blob {
-	data, _ := json.Marshal(r) // never fails
-	return &spec.Blob{Data: data}
-}
-
 // Create returns the write of a new cluster's Record. An empty mode selects VXLAN. The write must
 // be in the transaction that creates the cluster, because a store without the Record counts as one
 // of version 0.1.0.
 func Create(mode spec.PodNetworkMode) store.Write {
-	return store.Write{Key: key, Value: Record{Mode: cmp.Or(mode, spec.PodNetworkVXLAN), Restricted: true}.encode()}
+	return store.Write{Key: key, Value: store.EncodeJSON(Record{Mode: cmp.Or(mode, spec.PodNetworkVXLAN), Restricted: true})}
 }
 
 // Read returns the Record and its revision. A store without one has direct routes, and is open. The
 // error wraps store.ErrDamaged or store.ErrTooNew.
 func Read(v *store.View) (r Record, revision int64, err error) {
-	blob, revision, ok := store.Get[*spec.Blob](v, key)
-	if !ok {
+	rec := v.Lookup(key)
+	if rec == nil {
 		return Record{Mode: spec.PodNetworkDirect}, 0, nil
 	}
-	if err := json.Unmarshal(blob.Data, &r); err != nil {
-		return r, revision, fmt.Errorf("the record %s is %w: %w", key, store.ErrDamaged, err)
+	if err := rec.DecodeJSON(&r); err != nil {
+		return r, rec.Revision, err
 	}
 	if !known(r.Mode) {
-		return r, revision, fmt.Errorf("the record %s was %w", key, store.ErrTooNew)
+		return r, rec.Revision, fmt.Errorf("the record %s was %w", key, store.ErrTooNew)
 	}
-	return r, revision, nil
+	return r, rec.Revision, nil
 }
 
 // Mode returns the mode that is in effect. It is for the leader, whose term does not begin if Read
