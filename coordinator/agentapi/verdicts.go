@@ -141,7 +141,7 @@ func (d *Dispatch) markReported(s *session) {
 // power.
 func (d *Dispatch) updateStaleLocked(node string) {
 	s := d.sessions[node]
-	status, _, known := store.Get[*spec.NodeStatus](d.deps.Cache.View(), store.Key{Family: store.NodeStatus, Name: node})
+	status, known := d.deps.Cache.View().NodeStatus(node)
 	delivered := s != nil && s.reported
 	if w := d.waiting[node]; w != nil {
 		delivered = w.reported

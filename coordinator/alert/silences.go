@@ -104,7 +104,7 @@ type subject struct {
 // subjectsOf returns the subjects of an alert. There is at least one.
 func subjectsOf(key rules.Key, alert *rules.Alert, checks *store.View) (subjects []subject) {
 	for _, id := range rules.TargetsOf(key, alert) {
-		of, _, found := store.Get[*check.Check](checks, store.Key{Family: store.Checks, Namespace: id.Check.Namespace, Name: id.Check.Name})
+		of, _, found := store.Get[*check.Check](checks, store.Checks.Key(id.Check))
 		s := subject{labels: rules.LabelsAlone(key, alert, id, cmp.Or(of, &check.Check{})), deleted: !found}
 		if len(alert.Targets) > 0 {
 			s.target = id

@@ -57,7 +57,7 @@ func (a *API) checkWithStatus(since time.Duration) func(*store.View, spec.Object
 // leave its spec unchanged.
 func (a *API) keepsCheckSpec(object spec.Object) bool {
 	c := object.(*check.Check)
-	old, _, exists := store.Get[*check.Check](a.deps.Cache.View(), store.Key{Family: store.Checks, Namespace: c.Namespace, Name: c.Name})
+	old, _, exists := store.Get[*check.Check](a.deps.Cache.View(), store.Checks.Key(c.Key()))
 	return exists && reflect.DeepEqual(old.Spec, c.Spec)
 }
 

@@ -11,14 +11,6 @@ import (
 	"github.com/musterhq/muster/internal/model/wire"
 )
 
-func budgetKey(n spec.ObjectName) store.Key {
-	return store.Key{Family: store.Budgets, Namespace: n.Namespace, Name: n.Name}
-}
-
-func budgetStateKey(n spec.ObjectName) store.Key {
-	return store.Key{Family: store.BudgetStates, Namespace: n.Namespace, Name: n.Name}
-}
-
 // budgetPod returns the properties of a pod that are relevant to disruption budgets.
 func budgetPod(v *store.View, p *fleet.Pod) disruption.Pod {
 	st := fleet.PodStatus(v, p)
@@ -61,7 +53,7 @@ func (a *API) budgets() *resource {
 		affected:       affectedBudgets,
 		deletion: func(old spec.Object) ([]store.Write, spec.Object) {
 			name := old.ObjectMeta().Key()
-			return []store.Write{{Key: budgetKey(name)}, {Key: budgetStateKey(name)}}, old
+			return []store.Write{{Key: store.Budgets.Key(name)}, {Key: store.BudgetStates.Key(name)}}, old
 		},
 	}
 }

@@ -179,7 +179,7 @@ func (s *podService) checkBudgets(v *store.View, p *fleet.Pod, counted *disrupti
 			return txn, fmt.Errorf("cannot evict pod %s: %w %q: %d of %d expected pods are healthy, %d must be",
 				p.Key(), ErrDisruptionBudget, b.Name, st.CurrentHealthy, st.ExpectedPods, st.DesiredHealthy)
 		}
-		key := budgetStateKey(b.Key())
+		key := store.BudgetStates.Key(b.Key())
 		state, revision, _ := store.Get[*spec.BudgetState](v, key)
 		next := &spec.BudgetState{UID: b.UID, Evictions: 1}
 		if state != nil && state.UID == b.UID {

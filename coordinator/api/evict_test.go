@@ -237,7 +237,7 @@ func TestNoEvictionTakesTheHealthyPodsBelowTheBudget(t *testing.T) {
 		} else {
 			b.Spec.MaxUnavailable = bound
 		}
-		w.put(budgetKey(b.Key()), b)
+		w.put(store.Budgets.Key(b.Key()), b)
 		for range rapid.IntRange(1, 15).Draw(rt, "steps") {
 			i := rapid.IntRange(0, pods-1).Draw(rt, "pod")
 			name := fmt.Sprint("web-", i)

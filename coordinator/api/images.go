@@ -132,7 +132,7 @@ var noInput = make(<-chan *agentv1.InteractResponse)
 func (s *imageService) ask(
 	ctx context.Context, node string, q *agentv1.ImageAsk, input <-chan *agentv1.InteractResponse,
 ) (images []*musterv1.Image, err error) {
-	switch info, _, ok := store.Get[*spec.NodeInfo](s.deps.Cache.View(), store.Key{Family: store.NodeInfo, Name: node}); {
+	switch info, ok := s.deps.Cache.View().NodeInfo(node); {
 	case node == "":
 		return nil, invalid("node", "required")
 	case !ok:

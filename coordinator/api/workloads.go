@@ -135,7 +135,7 @@ func (a *API) listRevisions(k *kind.Kind, req revisionsRequest) (revisions []*mu
 	}
 	v := a.deps.Cache.View()
 	stored := fleet.WorkloadKindOf(k.Name)
-	w, _, ok := store.Get[spec.Workload](v, store.Key{Family: stored.Objects, Namespace: name.Namespace, Name: name.Name})
+	w, _, ok := store.Get[spec.Workload](v, stored.Objects.Key(name))
 	if !ok {
 		return nil, "", notFound(k.Singular(), name)
 	}

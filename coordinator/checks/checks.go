@@ -385,7 +385,7 @@ func secretsDigest(view *store.View, chk *check.Check) string {
 }
 
 func (c *Checks) syncCheck(view *store.View, name spec.ObjectName, now time.Time) {
-	chk, _, ok := store.Get[*check.Check](view, store.Key{Family: store.Checks, Namespace: name.Namespace, Name: name.Name})
+	chk, _, ok := store.Get[*check.Check](view, store.Checks.Key(name))
 	if !ok {
 		c.table.RemoveCheck(name, now)
 		return

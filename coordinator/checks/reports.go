@@ -29,7 +29,7 @@ func archiveID(name spec.ObjectName) verdict.TargetID { return verdict.TargetID{
 // the frames, which have no namespace.
 // An older coordinator ignores them there, while it would stop at a family that it does not know.
 func archiveKey(name spec.ObjectName) store.Key {
-	return store.Key{Family: store.CheckSeries, Namespace: name.Namespace, Name: name.Name}
+	return store.CheckSeries.Key(name)
 }
 
 // loadArchive reads the stored archive.

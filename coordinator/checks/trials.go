@@ -152,7 +152,7 @@ func (c *Checks) startTrials(table *verdict.Table, chk *check.Check, options Try
 		return nil, ErrTooManyTrials
 	}
 	traces := func(node string) bool {
-		info, _, ok := store.Get[*spec.NodeInfo](c.synced[store.NodeInfo], store.Key{Family: store.NodeInfo, Name: node})
+		info, ok := c.synced[store.NodeInfo].NodeInfo(node)
 		return options.Trace && ok && info.CheckTrace
 	}
 	attemptWait, pathWait := trialWaits(chk)

@@ -84,7 +84,7 @@ func (w *Writer) Run(ctx context.Context) error {
 }
 
 func key(e *spec.Event) store.Key {
-	return store.Key{Family: store.Events, Namespace: e.Namespace, Name: e.Name}
+	return store.Events.Key(e.Key())
 }
 
 // put writes a batch of events and attaches them to an etcd lease with a TTL of 2 × Retention.

@@ -191,7 +191,7 @@ func failoverStage(v *store.View, p *fleet.Pod) string {
 	if p.Binding == nil || p.Deleting() {
 		return ""
 	}
-	node, _, ok := store.Get[*spec.NodeStatus](v, store.Key{Family: store.NodeStatus, Name: p.Node()})
+	node, ok := v.NodeStatus(p.Node())
 	if ok && node.Verdict == spec.VerdictLost {
 		return "waiting"
 	}

@@ -197,7 +197,7 @@ func (t *Table) syncPodLocked(v *store.View, name spec.ObjectName) {
 
 // deployment returns the Deployment with the given name and UID, or nil.
 func deployment(v *store.View, name spec.ObjectName, uid string) *spec.Deployment {
-	d, _, ok := store.Get[*spec.Deployment](v, store.Key{Family: store.Deployments, Namespace: name.Namespace, Name: name.Name})
+	d, _, ok := store.Get[*spec.Deployment](v, store.Deployments.Key(name))
 	if !ok || d.UID != uid {
 		return nil
 	}

@@ -292,6 +292,18 @@ func Get[T any](v *View, k Key) (value T, revision int64, ok bool) {
 	return value, r.Revision, ok
 }
 
+// NodeInfo returns what a node's agent has registered, and reports whether that record exists.
+func (v *View) NodeInfo(node string) (*spec.NodeInfo, bool) {
+	info, _, ok := Get[*spec.NodeInfo](v, Key{Family: NodeInfo, Name: node})
+	return info, ok
+}
+
+// NodeStatus returns the leader's verdict on a node, and reports whether that record exists.
+func (v *View) NodeStatus(node string) (*spec.NodeStatus, bool) {
+	status, _, ok := Get[*spec.NodeStatus](v, Key{Family: NodeStatus, Name: node})
+	return status, ok
+}
+
 // with returns a new view with the changes applied.
 func (v *View) with(c Changes) *View {
 	next := &View{revision: max(v.revision, c.Revision), generation: v.generation + 1, families: maps.Clone(v.families)}

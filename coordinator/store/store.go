@@ -123,6 +123,9 @@ type Key struct {
 	Namespace, Name string
 }
 
+// Key returns the key of an object's record in the family.
+func (f Family) Key(n spec.ObjectName) Key { return Key{f, n.Namespace, n.Name} }
+
 // String returns the key's path relative to the store's root, such as "pods/default/web".
 func (k Key) String() string {
 	if k.Namespace == "" {

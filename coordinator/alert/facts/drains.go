@@ -17,7 +17,7 @@ func drainsAt(view *store.View, now time.Time) rules.Drains {
 			continue
 		}
 		name := record.Key.Name
-		if info, _, ok := store.Get[*spec.NodeInfo](view, store.Key{Family: store.NodeInfo, Name: name}); ok {
+		if info, ok := view.NodeInfo(name); ok {
 			drains[name] = info.Address
 		}
 	}

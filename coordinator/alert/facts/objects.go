@@ -307,7 +307,7 @@ func (o *objects) jobRuns(p *fleet.Pod) bool {
 
 // lookup returns a pod or workload, or nil.
 func (o *objects) lookup(kind string, name spec.ObjectName) spec.Object {
-	key := store.Key{Family: cmp.Or(fleet.WorkloadKindOf(kind).Objects, store.Pods), Namespace: name.Namespace, Name: name.Name}
+	key := cmp.Or(fleet.WorkloadKindOf(kind).Objects, store.Pods).Key(name)
 	object, _, _ := store.Get[spec.Object](o.view, key)
 	return object
 }

@@ -213,7 +213,7 @@ func lookup(v *store.View, name spec.ObjectName) *member {
 	m.endpoint.Endpoint = spec.Endpoint{
 		IP: st.PodIP, Ready: st.Ready() && !p.Deleting() && p.Stop == nil, Pod: p.Name, PodUID: p.UID, Hostname: hostname, Node: p.Node(),
 	}
-	node, _, ok := store.Get[*spec.NodeStatus](v, store.Key{Family: store.NodeStatus, Name: m.node})
+	node, ok := v.NodeStatus(m.node)
 	nodeIsPartitioned := ok && node.Partition != "" && node.Verdict != spec.VerdictLost
 	m.partitioned = nodeIsPartitioned && !p.ServesDespitePartition(node)
 	unreachable := ok && !nodeIsPartitioned && (node.PodsNotReady || failover.Silent(node))
@@ -331,8 +331,8 @@ func (t *Table) syncServicesLocked(v *store.View, names iter.Seq[spec.ObjectName
 // syncServiceLocked recomputes the endpoints of one Service. It removes them if v has neither a
 // Service nor Endpoints of that name.
 func (t *Table) syncServiceLocked(v *store.View, name spec.ObjectName, dirty map[spec.ObjectName]bool) {
-	s, revision, _ := store.Get[*spec.Service](v, store.Key{Family: store.Services, Namespace: name.Namespace, Name: name.Name})
-	manual, changed, _ := store.Get[*spec.Endpoints](v, store.Key{Family: store.Endpoints, Namespace: name.Namespace, Name: name.Name})
+	s, revision, _ := store.Get[*spec.Service](v, store.Services.Key(name))
+	manual, changed, _ := store.Get[*spec.Endpoints](v, store.Endpoints.Key(name))
 	if old := t.services[name.Namespace][name.Name]; old != nil {
 		remove(t.selecting, old.indexLabel, name.Name)
 		dirty[name] = true

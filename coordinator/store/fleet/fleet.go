@@ -92,7 +92,7 @@ func LookupPod(v *store.View, name spec.ObjectName) (Pod, bool) {
 func join(v *store.View, name spec.ObjectName, pod *spec.Pod, rev int64) Pod {
 	p := Pod{Pod: pod, PodRevision: rev, Revision: rev}
 	for _, family := range PodFamilies[1:] {
-		value, rev, _ := store.Get[store.Value](v, store.Key{Family: family, Namespace: name.Namespace, Name: name.Name})
+		value, rev, _ := store.Get[store.Value](v, family.Key(name))
 		switch r := value.(type) {
 		case *spec.Binding:
 			if r.UID == pod.UID {

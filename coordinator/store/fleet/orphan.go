@@ -26,7 +26,7 @@ func (p *Pod) Orphaned(dataDirID string) bool {
 // Orphaned is like [Pod.Orphaned], but looks up the node's current agent in the store. It returns
 // false if that agent is unknown.
 func Orphaned(v *store.View, p *Pod) bool {
-	info, _, ok := store.Get[*spec.NodeInfo](v, store.Key{Family: store.NodeInfo, Name: p.Node()})
+	info, ok := v.NodeInfo(p.Node())
 	return ok && p.Orphaned(info.DataDirID)
 }
 
@@ -74,6 +74,6 @@ func Withheld(v *store.View, p *Pod) bool {
 	if !p.RunsOnce() && !p.writesPastFence() {
 		return false
 	}
-	info, _, ok := store.Get[*spec.NodeInfo](v, store.Key{Family: store.NodeInfo, Name: p.Node()})
+	info, ok := v.NodeInfo(p.Node())
 	return ok && p.Withheld(info.DataDirID)
 }

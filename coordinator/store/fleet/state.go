@@ -53,7 +53,7 @@ func (p *Pod) State(v *store.View) PodState {
 }
 
 func (p *Pod) unreachable(v *store.View) bool {
-	node, _, ok := store.Get[*spec.NodeStatus](v, store.Key{Family: store.NodeStatus, Name: p.Node()})
+	node, ok := v.NodeStatus(p.Node())
 	return ok && (p.notReadyOn(node) || Withheld(v, p))
 }
 

@@ -15,7 +15,7 @@ import (
 func PodStatus(v *store.View, p *Pod) spec.PodStatus {
 	var node *spec.NodeStatus
 	if p.Binding != nil {
-		node, _, _ = store.Get[*spec.NodeStatus](v, store.Key{Family: store.NodeStatus, Name: p.Binding.Node})
+		node, _ = v.NodeStatus(p.Binding.Node)
 	}
 	if node != nil && Withheld(v, p) {
 		node = &spec.NodeStatus{PodsNotReady: true, Since: node.Since, Cause: p.WithheldReason()}

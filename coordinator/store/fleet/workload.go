@@ -39,7 +39,7 @@ func WorkloadKindOf(name string) WorkloadKind {
 
 // StatusKey returns the key of a workload's status.
 func (k WorkloadKind) StatusKey(n spec.ObjectName) store.Key {
-	return store.Key{Family: k.Status, Namespace: n.Namespace, Name: n.Name}
+	return k.Status.Key(n)
 }
 
 // WithStatus returns a copy of w with its stored status, and the revision of that status. The
