@@ -75,7 +75,7 @@ func (a *Agent) resolvConf(p *spec.Pod, server netip.AddrPort, nodeResolv func(o
 	}
 	text, omitted := dns.ResolvConf(p, at, nodeResolv(a.podNet != nil && !p.Spec.HostNetwork))
 	if len(omitted) > 0 {
-		a.events.Record(spec.ObjectRef{Kind: "Pod", Namespace: p.Namespace, Name: p.Name, UID: p.UID}, spec.EventWarning, "DNSConfigForming",
+		a.events.Record(p.Reference("Pod"), spec.EventWarning, "DNSConfigForming",
 			"resolv.conf has room for 3 name servers and 32 search domains of 2048 characters in total. Omitted: "+strings.Join(omitted, " "))
 	}
 	return text

@@ -96,7 +96,7 @@ func (r *Runner) assignLocked(ref container.PodRef, a *Assignment) *podEntry {
 		return nil
 	case a.Unreadable != nil && !a.Stop && !a.Pod.Deleting():
 		r.deps.Log.Error("assignment refused: it can't be read", "pod", a.Pod.Key().String(), "err", a.Unreadable)
-		about := spec.ObjectRef{Kind: "Pod", Namespace: a.Pod.Namespace, Name: a.Pod.Name, UID: ref.UID}
+		about := a.Pod.Reference("Pod")
 		r.deps.Events.Record(about, spec.EventWarning, "Failed", "The node can't read the pod, so upgrade its agent: "+a.Unreadable.Error())
 		return nil
 	case pe == nil && a.Finished && !a.Stop && !a.Pod.Deleting():

@@ -575,7 +575,7 @@ func (r *Runner) syncOrphanLocked(pe *podEntry) {
 
 func (r *Runner) eventLocked(pe *podEntry, events ...pod.Event) {
 	for _, e := range events {
-		ref := spec.ObjectRef{Kind: "Pod", Namespace: pe.pod.Namespace, Name: pe.pod.Name, UID: pe.ref.UID}
+		ref := pe.pod.Reference("Pod")
 		if e.Container != "" {
 			list := "containers"
 			if slices.ContainsFunc(pe.pod.Spec.InitContainers, func(c spec.Container) bool { return c.Name == e.Container }) {

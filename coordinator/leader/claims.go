@@ -85,7 +85,7 @@ func (t *loop) warnAboutEarlierData(v *store.View) {
 	t.claimsChecked = t.index.NodesRevision
 	for c := range store.AllOf[*spec.PersistentVolumeClaim](v, store.Claims) {
 		if warning := ClaimWarning(&t.index, c.Namespace, c.Name); warning != "" {
-			ref := spec.ObjectRef{Kind: "PersistentVolumeClaim", Namespace: c.Namespace, Name: c.Name, UID: c.UID}
+			ref := c.Reference("PersistentVolumeClaim")
 			t.deps.Events.Record(ref, spec.EventWarning, spec.ReasonDataLeftBehind, warning)
 		}
 	}

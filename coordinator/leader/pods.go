@@ -14,7 +14,7 @@ import (
 )
 
 func podRef(p *spec.Pod) spec.ObjectRef {
-	return spec.ObjectRef{Kind: "Pod", Namespace: p.Namespace, Name: p.Name, UID: p.UID}
+	return p.Reference("Pod")
 }
 
 // candidate is a pod that needs a node. The conditions and writes in extraTxn are added to the

@@ -60,7 +60,7 @@ func (w *storedWorkload) String() string {
 }
 
 func (w *storedWorkload) ref() spec.ObjectRef {
-	return spec.ObjectRef{Kind: w.kind.Name, Namespace: w.key.Namespace, Name: w.key.Name, UID: w.ObjectMeta().UID}
+	return w.ObjectMeta().Reference(w.kind.Name)
 }
 
 // unchanged returns a condition for a transaction, which holds if the user has not changed the

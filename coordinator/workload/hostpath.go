@@ -54,7 +54,7 @@ func (c *statefulSet) forgetData() {
 }
 
 func (c *statefulSet) leaveData(p Pod, message string) {
-	pod := spec.ObjectRef{Kind: "Pod", Namespace: p.Namespace, Name: p.Name, UID: p.UID}
+	pod := p.Reference("Pod")
 	warning := spec.Event{Involved: pod, Type: spec.EventWarning, Reason: spec.ReasonDataLeftBehind, Message: message}
 	c.out.Events = append(c.out.Events, warning)
 }

@@ -68,6 +68,11 @@ type ObjectName struct {
 // Key returns the object's name with its namespace.
 func (m *Meta) Key() ObjectName { return ObjectName{m.Namespace, m.Name} }
 
+// Reference returns the reference with which an event names the object.
+func (m *Meta) Reference(kind string) ObjectRef {
+	return ObjectRef{Kind: kind, Namespace: m.Namespace, Name: m.Name, UID: m.UID}
+}
+
 // String returns "namespace/name".
 func (n ObjectName) String() string { return n.Namespace + "/" + n.Name }
 
