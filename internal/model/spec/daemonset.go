@@ -102,8 +102,7 @@ func ValidateDaemonSet(d *DaemonSet, opts Options) []validation.FieldError {
 	}
 	errs.OneOf("spec.updateStrategy", string(s.Type), string(RollingUpdate), string(OnDelete))
 	errs = append(errs, validateMinReadyAndHistory("spec", d.Spec.MinReady, d.Spec.RevisionHistoryLimit)...)
-	errs = append(errs, validateWorkload(KindDaemonSet, &d.Meta, 0, &d.Spec.Selector, &d.Spec.Template, opts)...)
-	return append(errs, warnAboutHostData(KindDaemonSet, "spec.template", &d.Spec.Template, errs)...)
+	return append(errs, validateWorkload(KindDaemonSet, &d.Meta, 0, &d.Spec.Selector, &d.Spec.Template, opts)...)
 }
 
 // ValidateDaemonSetUpdate rejects a change to the selector of an existing DaemonSet.

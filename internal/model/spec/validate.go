@@ -127,7 +127,7 @@ func validateTemplate(kind, at string, m *Meta, t *PodTemplate, opts Options) va
 // error, the function returns no warning, because the volumes and mounts may then be invalid or
 // exceed their limits.
 func warnAboutHostData(kind, at string, t *PodTemplate, earlier validation.List) validation.List {
-	pinned := kind == KindDaemonSet || t.Spec.NodeName != "" || t.Spec.NodeSelector[LabelHostname] != ""
+	pinned := t.Spec.NodeName != "" || t.Spec.NodeSelector[LabelHostname] != ""
 	class := FailoverClass(t.Annotations[AnnotationFailover])
 	if earlier.HasErrors() || pinned || class == Fenced || class == Fast {
 		return nil
