@@ -26,6 +26,7 @@ import (
 	"github.com/spf13/pflag"
 	"sigs.k8s.io/yaml"
 
+	"github.com/musterhq/muster/internal/model/validation"
 	"github.com/musterhq/muster/internal/sys/smallfile"
 )
 
@@ -265,7 +266,7 @@ func (s *Settings) suggest(name string, show func(string) string) string {
 	// be a typo.
 	best, distance := "", 4
 	s.flags.VisitAll(func(f *pflag.Flag) {
-		if d := editDistance(name, f.Name); d < distance {
+		if d := validation.EditDistance(name, f.Name); d < distance {
 			best, distance = f.Name, d
 		}
 	})
@@ -273,26 +274,6 @@ func (s *Settings) suggest(name string, show func(string) string) string {
 		return ""
 	}
 	return fmt.Sprintf(" (did you mean %s?)", show(best))
-}
-
-// editDistance returns the Levenshtein distance between a and b.
-func editDistance(a, b string) int {
-	row := make([]int, len(b)+1)
-	for j := range row {
-		row[j] = j
-	}
-	for i := range len(a) {
-		before := row[0]
-		row[0] = i + 1
-		for j := range len(b) {
-			cost := 1
-			if a[i] == b[j] {
-				cost = 0
-			}
-			before, row[j+1] = row[j+1], min(row[j+1]+1, row[j]+1, before+cost)
-		}
-	}
-	return row[len(b)]
 }
 
 // PrintRequested reports whether --print-config is set. If so, the caller should call Write and
