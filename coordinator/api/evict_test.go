@@ -14,6 +14,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/fleet"
+	"github.com/musterhq/muster/coordinator/store/fleet/fleettest"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/model/spec"
 )
@@ -207,7 +208,7 @@ func TestConcurrentDrainsRespectBudget(t *testing.T) {
 		}
 		drains.Wait()
 		left := 0
-		for _, p := range fleet.Pods(w.cache.View()) {
+		for _, p := range fleettest.Pods(w.cache.View()) {
 			if !p.Deleting() && p.Stop == nil {
 				left++
 			}

@@ -63,7 +63,7 @@ func (f *fixture) wantOutages(want ...time.Duration) {
 	f.t.Helper()
 	f.Do(func(table *verdict.Table, now time.Time) {
 		history := table.History(shopID, now)
-		_, down := history.Uptime(now.Add(-spec.Day), now)
+		down := history.Measure(now.Add(-spec.Day), now).Down
 		if len(history.Outages) != len(want) {
 			f.t.Errorf("got %+v, want outages of %v", history.Outages, want)
 			return

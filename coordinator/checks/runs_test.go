@@ -160,7 +160,7 @@ func (f *runFixture) downtime() time.Duration {
 	f.t.Helper()
 	var record *check.TargetRecord
 	f.Do(func(table *verdict.Table, now time.Time) { record = table.History(jobID, now) })
-	_, down := record.Uptime(record.CreateTime, time.Now())
+	down := record.Measure(record.CreateTime, time.Now()).Down
 	row, _ := f.Report(jobID.Check, check.MonthOf(time.Now()), func(map[string]string) bool { return true })
 	if math.Abs(row.Down-down.Seconds()) > 0.001 {
 		f.t.Errorf("the downtime is %v, but %vs in the report", down, row.Down)

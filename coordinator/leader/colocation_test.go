@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/coordinator/store"
-	"github.com/musterhq/muster/coordinator/store/fleet"
+	"github.com/musterhq/muster/coordinator/store/fleet/fleettest"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
@@ -88,7 +88,7 @@ func TestEachRolloutEndsEvenlySpread(t *testing.T) {
 				time.Sleep(3 * time.Second)
 			}
 			var nodes []string
-			for _, p := range fleet.Pods(w.cache.View()) {
+			for _, p := range fleettest.Pods(w.cache.View()) {
 				nodes = append(nodes, p.Node())
 			}
 			slices.Sort(nodes)

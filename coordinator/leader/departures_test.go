@@ -9,7 +9,7 @@ import (
 	"github.com/musterhq/muster/coordinator/failover"
 	"github.com/musterhq/muster/coordinator/leader/departure"
 	"github.com/musterhq/muster/coordinator/store"
-	"github.com/musterhq/muster/coordinator/store/fleet"
+	"github.com/musterhq/muster/coordinator/store/fleet/fleettest"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
@@ -85,7 +85,7 @@ func TestANewPodOfTheWorkloadReplacesADeletedPod(t *testing.T) {
 	lead(t, 5, func(w *world) {
 		w.put(store.Key{Family: store.Deployments, Namespace: "default", Name: "web"}, w.deployment(1, "x"))
 		time.Sleep(time.Second)
-		old := fleet.Pods(w.cache.View())[0].Clone()
+		old := fleettest.Pods(w.cache.View())[0].Clone()
 		w.kill(w.serveAt(old.Name, "10.77.1.2"))
 		old.DeleteTime = time.Now()
 		w.put(store.PodKey(old.Key()), old)

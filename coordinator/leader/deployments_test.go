@@ -9,6 +9,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/fleet"
+	"github.com/musterhq/muster/coordinator/store/fleet/fleettest"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
@@ -27,7 +28,7 @@ func (w *world) deployment(replicas int32, command string) *spec.Deployment {
 // all others as ready.
 func (w *world) simulateAgents(rounds int) {
 	for range rounds {
-		for _, p := range fleet.Pods(w.cache.View()) {
+		for _, p := range fleettest.Pods(w.cache.View()) {
 			if p.Binding != nil && (p.Current() == nil || p.Deleting()) {
 				w.reportReady(p.Name, p.Deleting())
 			}
@@ -49,7 +50,7 @@ func TestARolloutLeavesARevisionForEachTemplateAndThenWritesNothing(t *testing.T
 			w.put(key, w.deployment(4, command))
 			w.simulateAgents(10)
 		}
-		pods := fleet.Pods(w.cache.View())
+		pods := fleettest.Pods(w.cache.View())
 		for _, p := range pods {
 			if p.Spec.Containers[0].Command[0] != "a" {
 				t.Errorf("pod %s runs %v", p.Name, p.Spec.Containers[0].Command)
@@ -148,10 +149,10 @@ func TestANewPodThatMayHaveKilledItsNodeMovesOnlyOnRequest(t *testing.T) {
 		w.simulateAgents(3)
 		w.put(keyOf(store.Deployments, "web"), w.deployment(3, "b"))
 		time.Sleep(time.Second)
-		fresh := slices.MaxFunc(fleet.Pods(w.cache.View()), func(a, b fleet.Pod) int { return a.CreateTime.Compare(b.CreateTime) })
+		fresh := slices.MaxFunc(fleettest.Pods(w.cache.View()), func(a, b fleet.Pod) int { return a.CreateTime.Compare(b.CreateTime) })
 		w.kill(fresh.Node())
 		time.Sleep(time.Minute)
-		for _, p := range fleet.Pods(w.cache.View()) {
+		for _, p := range fleettest.Pods(w.cache.View()) {
 			if stays := p.Node() == fresh.Node(); stays != (p.UID == fresh.UID) {
 				t.Errorf("pod %s is on %s, want only %s on %s", p.Name, p.Node(), fresh.Name, fresh.Node())
 			}
@@ -174,7 +175,7 @@ func TestACanaryFailsOverOnceItHasBeenReadyForAnHour(t *testing.T) {
 			paused := w.deployment(3, "b")
 			paused.Spec.Paused = true
 			w.put(keyOf(store.Deployments, "web"), paused)
-			canary := slices.MaxFunc(fleet.Pods(w.cache.View()), func(a, b fleet.Pod) int { return a.CreateTime.Compare(b.CreateTime) })
+			canary := slices.MaxFunc(fleettest.Pods(w.cache.View()), func(a, b fleet.Pod) int { return a.CreateTime.Compare(b.CreateTime) })
 			ready := spec.Condition{Type: spec.ConditionReady, Status: spec.ConditionTrue, TransitionTime: time.Now().Add(-readyFor)}
 			status := spec.PodStatus{Phase: spec.PhaseRunning, Conditions: []spec.Condition{ready}}
 			w.put(store.StatusKey(canary.Key()), &spec.ReportedStatus{UID: canary.UID, Epoch: canary.Epoch, Status: status})

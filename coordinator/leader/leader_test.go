@@ -18,6 +18,7 @@ import (
 	"github.com/musterhq/muster/coordinator/lease"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/fleet"
+	"github.com/musterhq/muster/coordinator/store/fleet/fleettest"
 	"github.com/musterhq/muster/coordinator/store/memory"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/tools/testenv"
@@ -661,7 +662,7 @@ func TestDeploymentPodsAreCreatedAndDeleted(t *testing.T) {
 		w.put(key, d)
 		time.Sleep(time.Second)
 		perNode := map[string]int{}
-		for _, p := range fleet.Pods(w.cache.View()) {
+		for _, p := range fleettest.Pods(w.cache.View()) {
 			perNode[p.Node()]++
 		}
 		if perNode["n0"]+perNode["n1"] != 3 || perNode["n0"] == 0 || perNode["n1"] == 0 {
@@ -671,7 +672,7 @@ func TestDeploymentPodsAreCreatedAndDeleted(t *testing.T) {
 		gone.DeleteTime = time.Now()
 		w.put(key, gone)
 		time.Sleep(time.Second)
-		for _, p := range fleet.Pods(w.cache.View()) {
+		for _, p := range fleettest.Pods(w.cache.View()) {
 			w.reportReady(p.Name, true)
 		}
 		time.Sleep(time.Second)
@@ -761,7 +762,7 @@ func TestUnschedulablePodsDoNotConsumeMoveRate(t *testing.T) {
 		if w.leader.Frozen() != "" {
 			t.Fatal("frozen")
 		}
-		for _, p := range fleet.Pods(w.cache.View()) {
+		for _, p := range fleettest.Pods(w.cache.View()) {
 			if p.Name[0] == 'b' && p.Node() < "n4" {
 				t.Errorf("%s is still on %s", p.Name, p.Node())
 			}
@@ -799,7 +800,7 @@ func TestMassLossFreezesFailoverUntilResumed(t *testing.T) {
 			w.pod(fmt.Sprint("p", i), spec.Fast)
 		}
 		before := map[string]string{}
-		for _, p := range fleet.Pods(w.cache.View()) {
+		for _, p := range fleettest.Pods(w.cache.View()) {
 			before[p.Name] = p.Node()
 		}
 		for i := range 5 {
@@ -817,7 +818,7 @@ func TestMassLossFreezesFailoverUntilResumed(t *testing.T) {
 		// Failover freezes only after more than two nodes are lost. The pods of the first two nodes
 		// may therefore have moved.
 		left := map[string]bool{}
-		for _, p := range fleet.Pods(w.cache.View()) {
+		for _, p := range fleettest.Pods(w.cache.View()) {
 			if p.Node() != before[p.Name] {
 				left[before[p.Name]] = true
 			}
@@ -830,7 +831,7 @@ func TestMassLossFreezesFailoverUntilResumed(t *testing.T) {
 		}
 		time.Sleep(20 * time.Second)
 		moved := 0
-		for _, p := range fleet.Pods(w.cache.View()) {
+		for _, p := range fleettest.Pods(w.cache.View()) {
 			if p.Node() != before[p.Name] {
 				moved++
 			}

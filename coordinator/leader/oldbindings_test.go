@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/coordinator/store"
-	"github.com/musterhq/muster/coordinator/store/fleet"
+	"github.com/musterhq/muster/coordinator/store/fleet/fleettest"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
@@ -164,7 +164,7 @@ func TestFencedDeploymentWaitsForItsOldBindings(t *testing.T) {
 		d.Spec.Strategy.Type = spec.Recreate
 		w.put(store.Key{Family: store.Deployments, Namespace: "default", Name: "web"}, d)
 		time.Sleep(time.Second)
-		first := fleet.Pods(w.cache.View())[0]
+		first := fleettest.Pods(w.cache.View())[0]
 		w.reportReady(first.Name, false)
 		w.kill(first.Node())
 		time.Sleep(100 * time.Millisecond)
@@ -173,7 +173,7 @@ func TestFencedDeploymentWaitsForItsOldBindings(t *testing.T) {
 		again.Spec.Template.Annotations = map[string]string{spec.AnnotationFailover: string(spec.Fenced)}
 		w.put(store.Key{Family: store.Deployments, Namespace: "default", Name: "web"}, &again)
 		time.Sleep(time.Minute)
-		if p := fleet.Pods(w.cache.View())[0]; p.Name == first.Name || p.Binding != nil {
+		if p := fleettest.Pods(w.cache.View())[0]; p.Name == first.Name || p.Binding != nil {
 			t.Errorf("pod %s is on %q while %s may run on %s", p.Name, p.Node(), first.Name, first.Node())
 		}
 	})

@@ -7,6 +7,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/fleet"
+	"github.com/musterhq/muster/coordinator/store/fleet/fleettest"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
@@ -36,7 +37,7 @@ func (w *world) putJob(s spec.JobSpec) *fleet.Pod {
 	spec.DefaultJob(j)
 	w.put(store.KeyOf(j), j)
 	time.Sleep(time.Second)
-	return &fleet.Pods(w.cache.View())[0]
+	return &fleettest.Pods(w.cache.View())[0]
 }
 
 func (w *world) jobStatus() *spec.JobStatus {
@@ -59,7 +60,7 @@ func TestACronJobStartsOnTimeAndFollowsItsJobAtOnce(t *testing.T) {
 		w.putCronJob()
 		time.Sleep(time.Until(time.Now().Truncate(time.Minute).Add(time.Minute)))
 		w.mustCount(store.Pods, 1)
-		w.finish(fleet.Pods(w.cache.View())[0].Name, false)
+		w.finish(fleettest.Pods(w.cache.View())[0].Name, false)
 		st, _, _ := store.Get[*spec.CronJobStatus](w.cache.View(), keyOf(store.CronJobState, "web"))
 		if len(st.Active) > 0 || st.LastSuccessfulTime.IsZero() {
 			t.Errorf("after the Job has finished, the status is %+v", st)
@@ -100,7 +101,7 @@ func TestOnlyAJobThatRunsOnAReadyNodeExcusesAMissedRun(t *testing.T) {
 				}
 			}
 			mustMiss(true, "before the pod starts")
-			pod := fleet.Pods(w.cache.View())[0]
+			pod := fleettest.Pods(w.cache.View())[0]
 			w.report(pod.Name, false, status)
 			mustMiss(false, "while the pod runs")
 			w.kill(pod.Node())

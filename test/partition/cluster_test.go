@@ -17,6 +17,7 @@ import (
 	"github.com/musterhq/muster/coordinator/network/endpoints"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/fleet"
+	"github.com/musterhq/muster/coordinator/store/fleet/fleettest"
 	"github.com/musterhq/muster/coordinator/store/memory"
 	"github.com/musterhq/muster/internal/fence"
 	"github.com/musterhq/muster/internal/model/spec"
@@ -363,7 +364,7 @@ func (c *cluster) setState(n *node, state machineState, announced bool) {
 
 // runPods makes the running agents report their new pods as ready, and stop pods on request.
 func (c *cluster) runPods() {
-	for _, p := range fleet.Pods(c.cache.View()) {
+	for _, p := range fleettest.Pods(c.cache.View()) {
 		n := c.byName[p.Node()]
 		c.mu.Lock()
 		reports := n != nil && n.term == c.term

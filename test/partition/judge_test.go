@@ -7,6 +7,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/fleet"
+	"github.com/musterhq/muster/coordinator/store/fleet/fleettest"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
@@ -423,7 +424,7 @@ func (j *judge) inspectPods(view *store.View) {
 	if j.hasSmallMTU() { // a survey with large packets takes longer
 		moveTime += reactionTime
 	}
-	all := fleet.Pods(view)
+	all := fleettest.Pods(view)
 	room := 0
 	for i := range j.nodes {
 		if j.histories[i].status.Verdict == spec.VerdictReady {

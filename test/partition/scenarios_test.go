@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/coordinator/store"
-	"github.com/musterhq/muster/coordinator/store/fleet"
+	"github.com/musterhq/muster/coordinator/store/fleet/fleettest"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
@@ -81,7 +81,7 @@ func (j *judge) want(what string, got, want []int) {
 }
 
 func (j *judge) podsOn(node string) (names []string) {
-	for _, p := range fleet.Pods(j.cache.View()) {
+	for _, p := range fleettest.Pods(j.cache.View()) {
 		if p.Node() == node {
 			names = append(names, p.Name)
 		}

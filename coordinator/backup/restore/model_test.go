@@ -9,6 +9,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/fleet"
+	"github.com/musterhq/muster/coordinator/store/fleet/fleettest"
 	"github.com/musterhq/muster/coordinator/store/memory"
 	"github.com/musterhq/muster/internal/model/spec"
 )
@@ -110,7 +111,7 @@ func TestOnlyNewestEpochOfFencedPodSurvivesRestore(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		p := fleet.Pods(v)[0]
+		p := fleettest.Pods(v)[0]
 		for range rapid.IntRange(0, 3).Draw(t, "joins") {
 			h.now += rapid.IntRange(0, 6).Draw(t, "late")
 			n := rapid.IntRange(0, 1).Draw(t, "who")

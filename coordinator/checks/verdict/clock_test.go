@@ -144,7 +144,7 @@ func (w *world) durations(id TargetID) (lines []string) {
 		lines = append(lines, fmt.Sprintln("outage", w.now.Sub(outage.StartTime), outage.Duration, outage.Count))
 	}
 	for _, since := range []time.Duration{10 * time.Minute, spec.Day} {
-		_, down := history.Uptime(w.now.Add(-since), w.now)
+		down := history.Measure(w.now.Add(-since), w.now).Down
 		lines = append(lines, fmt.Sprintln("down", down))
 	}
 	return append(lines, fmt.Sprintln("uptime", *w.table.Target(id, w.now).Uptime))

@@ -70,7 +70,7 @@ func TestATimeOfFlappingIsOneOutage(t *testing.T) {
 		counts = append(counts, outage.Count)
 		total += outage.Duration
 	}
-	if _, down := history.Uptime(time.Time{}, w.now); !slices.Equal(counts, []int32{1, 2 * uptime.MaxOutages, 1, 1}) || total != down {
+	if down := history.Measure(time.Time{}, w.now).Down; !slices.Equal(counts, []int32{1, 2 * uptime.MaxOutages, 1, 1}) || total != down {
 		t.Fatalf("got the counts %v and %v in all, want %v", counts, total, down)
 	}
 	if last := history.Outages[3]; !last.EndTime.IsZero() || len(w.table.Record(idOf("web", 0)).Outages) != 3 {
@@ -214,7 +214,8 @@ func TestUptimeOfAnyRangeAgreesWithTheStates(t *testing.T) {
 		}
 		from := w.now.Add(-time.Duration(since) * time.Minute)
 		history := w.history()
-		share, gotDown := history.Uptime(from, w.now)
+		got := history.Measure(from, w.now)
+		share, gotDown := got.Uptime(), got.Down
 		inOutage := func(o check.Outage) bool {
 			return o.StartTime.Before(from) && (o.EndTime.IsZero() || o.EndTime.After(from))
 		}

@@ -15,6 +15,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/fleet"
+	"github.com/musterhq/muster/coordinator/store/fleet/fleettest"
 	"github.com/musterhq/muster/coordinator/store/memory"
 	"github.com/musterhq/muster/internal/model/spec"
 )
@@ -249,7 +250,7 @@ func naive(v *store.View, service string) string {
 		return "none"
 	}
 	found := map[string]bool{}
-	for _, p := range fleet.Pods(v) {
+	for _, p := range fleettest.Pods(v) {
 		st := fleet.PodStatus(v, &p)
 		if p.Labels["app"] == s.Spec.Selector["app"] && p.Binding != nil && st.PodIP != "" && !st.Phase.Final() {
 			found[st.PodIP] = s.Spec.PublishNotReady || st.Ready() && !p.Deleting()

@@ -116,17 +116,6 @@ func join(v *store.View, name spec.ObjectName, pod *spec.Pod, rev int64) Pod {
 	return p
 }
 
-// Pods returns all pods, sorted by namespace and name.
-func Pods(v *store.View) []Pod {
-	var pods []Pod
-	for rec := range v.All(store.Pods) {
-		pod := rec.Value.(*spec.Pod)
-		pods = append(pods, join(v, pod.Key(), pod, rec.Revision))
-	}
-	slices.SortFunc(pods, func(a, b Pod) int { return a.Key().Compare(b.Key()) })
-	return pods
-}
-
 // Node combines all stored records of a node. Missing records are nil.
 type Node struct {
 	Name   string

@@ -105,7 +105,7 @@ func TestPodsAreSortedByNamespaceAndName(t *testing.T) {
 		w.put(store.PodKey(n), &spec.Pod{Meta: spec.Meta{Namespace: n.Namespace, Name: n.Name}, Spec: &spec.PodSpec{}})
 	}
 	var got string
-	for _, p := range Pods(w.cache.View()) {
+	for _, p := range allPods(w.cache.View()) {
 		got += p.Key().String() + " "
 	}
 	if got != "a/b a/z b/a " {

@@ -61,8 +61,8 @@ func TestIncrementalUpdatesEqualARebuild(t *testing.T) {
 				w.put(put.Key, put.Value)
 			}
 			v := w.cache.View()
-			wasPods, wasNodes := Pods(before), Nodes(before)
-			pods, all := Pods(v), Nodes(v)
+			wasPods, wasNodes := allPods(before), Nodes(before)
+			pods, all := allPods(v), Nodes(v)
 			changed := s.Update(v)
 			if want := !reflect.DeepEqual(pods, wasPods) || !reflect.DeepEqual(all, wasNodes); want && !changed {
 				r.Fatal("Update did not report a change")
@@ -156,7 +156,7 @@ func values[T any](all []*T) (out []T) {
 
 // podsWithStatus returns an owner's pods and their statuses.
 func podsWithStatus(v *store.View, uid string) (all []any) {
-	for _, p := range Pods(v) {
+	for _, p := range allPods(v) {
 		if p.Owner.UID == uid {
 			all = append(all, p, PodStatus(v, &p))
 		}
@@ -170,7 +170,7 @@ func nodeWithPods(v *store.View, node string) (all []any) {
 		n.Lease, n.LeaseRevision, n.Revision = nil, 0, 0 // a lease does not make a node dirty
 		all = append(all, n)
 	}
-	for _, p := range Pods(v) {
+	for _, p := range allPods(v) {
 		if p.Node() == node {
 			all = append(all, p)
 		}
@@ -228,7 +228,7 @@ func BenchmarkUpdate(b *testing.B) {
 	})
 	b.Run("all", func(b *testing.B) {
 		for b.Loop() {
-			Pods(after)
+			allPods(after)
 		}
 	})
 }
@@ -255,4 +255,15 @@ func TestUnrecordedDirectoriesAreScannedOnlyAfterAChange(t *testing.T) {
 	}
 	w.put(store.VolumeKey("u"), &spec.PersistentVolume{Node: "n"})
 	mustFindOn("")
+}
+
+// allPods returns all pods, sorted by namespace and name.
+func allPods(v *store.View) []Pod {
+	var pods []Pod
+	for rec := range v.All(store.Pods) {
+		pod := rec.Value.(*spec.Pod)
+		pods = append(pods, join(v, pod.Key(), pod, rec.Revision))
+	}
+	slices.SortFunc(pods, func(a, b Pod) int { return a.Key().Compare(b.Key()) })
+	return pods
 }

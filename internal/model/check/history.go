@@ -27,8 +27,7 @@ type TargetRecord struct {
 	// day is left out if both counters are zero.
 	Days []DaySummary
 	// Months has the monthly counters for the time from MonthsSince to the last transition, oldest
-	// first. A month is left out if all its counters are zero. MonthsSince is zero in the record of
-	// an older build.
+	// first. A month is left out if all its counters are zero.
 	Months      []MonthSummary
 	MonthsSince time.Time
 	// MonthsOffset is the wall time minus the steady time, for the clock whose months these are.
@@ -117,12 +116,6 @@ func (m Measurement) Uptime() *float64 {
 		return new(0.0)
 	}
 	return new(1 - m.Down.Seconds()/m.Measured.Seconds())
-}
-
-// Uptime returns the uptime and the downtime of the result of Measure.
-func (r *TargetRecord) Uptime(from, now time.Time) (share *float64, down time.Duration) {
-	m := r.Measure(from, now)
-	return m.Uptime(), m.Down
 }
 
 // Measure covers the interval that starts at the parameter from and ends at the parameter now. It
