@@ -22,8 +22,8 @@ import (
 
 // The limits and defaults of tokens.
 const (
-	MinTTL, MaxTTL, DefaultTTL = time.Minute, 30 * 24 * time.Hour, time.Hour
-	MaxUses, DefaultUses       = 1000, 1
+	MinTTL, MaxTTL, DefaultTTL = time.Minute, identity.MaxTokenTTL, time.Hour
+	MaxUses, DefaultUses       = identity.MaxTokenUses, 1
 	// MaxEphemeralTTL is the longest TTL of an ephemeral token. Such a token is for outposts
 	// (agents that only probe checks) without a persistent disk. They need the token at each start,
 	// so the limit is longer than MaxTTL.

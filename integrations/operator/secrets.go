@@ -28,7 +28,7 @@ const certificateKey, privateKeyKey = "tls.crt", "tls.key"
 
 // tokenTTL and tokenUses are the limits of a join token of the operator. They are the highest that
 // the API allows.
-const tokenTTL, tokenUses = 30 * 24 * time.Hour, 1000
+const tokenTTL, tokenUses = identity.MaxTokenTTL, identity.MaxTokenUses
 
 // listInterval is how long the list of tokens is cached. The list is cached because each ListTokens
 // call adds a line to the audit log.

@@ -5,6 +5,7 @@ import (
 	"encoding/hex"
 	"fmt"
 	"strings"
+	"time"
 )
 
 // tokenPrefix starts every token and includes the format version.
@@ -27,6 +28,9 @@ type Token struct {
 
 // String formats the token as muster:v1:CA-HASH:ID:SECRET.
 func (t Token) String() string { return tokenPrefix + t.CAHash + ":" + t.ID + ":" + t.Secret }
+
+// MaxTokenTTL and MaxTokenUses are the highest limits that the API allows for an ordinary Token.
+const MaxTokenTTL, MaxTokenUses = 30 * 24 * time.Hour, 1000
 
 // ParseToken parses a token, ignoring surrounding white space. Errors never quote the input,
 // because it may contain a secret.
