@@ -170,6 +170,7 @@ var whoMayCall = map[string]callers{
 	"muster.v1.PodService.EvictPod":        editors,
 	"muster.v1.PodService.PortForwardPod":  editors,
 	"muster.v1.PodService.GetPodDiagnosis": viewers,
+	"muster.v1.PodService.ListTroubles":    viewers,
 
 	"muster.v1.ProbeService.ListProbes":         viewers,
 	"muster.v1.ProbeService.WatchProbes":        viewers,

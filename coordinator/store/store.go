@@ -195,6 +195,18 @@ func (k Key) IsDeparture() bool {
 	return k.Family == Config && strings.HasPrefix(k.Name, departurePrefix)
 }
 
+const troublesPrefix = "troubles-"
+
+// TroublesKey returns the key of the troubles and outages of the workload with the given UID. It is
+// in Config for the same reason as DepartureKey.
+func TroublesKey(uid string) Key { return Key{Family: Config, Name: troublesPrefix + uid} }
+
+// Troubles is the inverse of TroublesKey. ok is false for all other keys.
+func (k Key) Troubles() (uid string, ok bool) {
+	uid, ok = strings.CutPrefix(k.Name, troublesPrefix)
+	return uid, ok && k.Family == Config
+}
+
 // Value is the content of a record. Its Go type depends on Key.Family. It must not be modified
 // after it was written or read.
 type Value any

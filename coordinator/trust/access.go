@@ -107,6 +107,7 @@ var methods = map[string]class{
 
 	"/muster.v1.PodService/ReadPodLogs":     read,
 	"/muster.v1.PodService/GetPodDiagnosis": read,
+	"/muster.v1.PodService/ListTroubles":    read,
 	"/muster.v1.PodService/MovePod":         write,
 	"/muster.v1.PodService/ExecPod":         write,
 	"/muster.v1.PodService/EvictPod":        write,

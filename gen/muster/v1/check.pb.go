@@ -4786,13 +4786,15 @@ func (x *RunFailure) GetPending() bool {
 // Warning, or gets another URL.
 // Three outages that begin within ten minutes become one, which ends after ten minutes without
 // another, or before one of that length.
+// A Deployment or StatefulSet has an outage from the loss of its last ready pod, until a pod is
+// ready or it is scaled to zero.
 type Outage struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The check's namespace.
+	// The namespace of the check or the workload.
 	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
-	// The check's name.
+	// The check's name. It is empty for a workload.
 	Check string `protobuf:"bytes,2,opt,name=check,proto3" json:"check,omitempty"`
-	// The target's current URL.
+	// The target's current URL, or the same as workload.
 	Target string `protobuf:"bytes,3,opt,name=target,proto3" json:"target,omitempty"`
 	// When the target went Down.
 	StartTime *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=start_time,json=startTime,proto3" json:"start_time,omitempty"`
@@ -4811,7 +4813,10 @@ type Outage struct {
 	// The URL that was Down, if an edit has replaced it since. It has at most 160 bytes.
 	PreviousTarget string `protobuf:"bytes,10,opt,name=previous_target,json=previousTarget,proto3" json:"previous_target,omitempty"`
 	// The target's node. It is empty unless the check has each_node.
-	Node          string `protobuf:"bytes,11,opt,name=node,proto3" json:"node,omitempty"`
+	Node string `protobuf:"bytes,11,opt,name=node,proto3" json:"node,omitempty"`
+	// The workload, such as "deployment/web". It is empty for a check. A workload's outage has its
+	// cause in message, and no reason.
+	Workload      string `protobuf:"bytes,12,opt,name=workload,proto3" json:"workload,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4919,6 +4924,13 @@ func (x *Outage) GetPreviousTarget() string {
 func (x *Outage) GetNode() string {
 	if x != nil {
 		return x.Node
+	}
+	return ""
+}
+
+func (x *Outage) GetWorkload() string {
+	if x != nil {
+		return x.Workload
 	}
 	return ""
 }
@@ -5973,13 +5985,16 @@ func (x *GetCheckSeriesResponse) GetWarnings() []string {
 // ListOutagesRequest is the request of ListOutages.
 type ListOutagesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Selects the targets. An unset filter selects all.
+	// Selects the targets and workloads. An unset filter selects all. Both "web" and "deployment/web"
+	// name a workload. A filter with a verdict or a node selects no workload.
 	Filter *CheckTargetFilter `protobuf:"bytes,1,opt,name=filter,proto3" json:"filter,omitempty"`
 	// The number of outages per page: by default 500, at most 5000. A page also ends after about 2
 	// MiB.
 	PageSize int32 `protobuf:"varint,2,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
 	// The next_page_token of the previous page.
-	PageToken     string `protobuf:"bytes,3,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
+	PageToken string `protobuf:"bytes,3,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
+	// If true, the outages of workloads are left out.
+	ChecksOnly    bool `protobuf:"varint,4,opt,name=checks_only,json=checksOnly,proto3" json:"checks_only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6033,6 +6048,13 @@ func (x *ListOutagesRequest) GetPageToken() string {
 		return x.PageToken
 	}
 	return ""
+}
+
+func (x *ListOutagesRequest) GetChecksOnly() bool {
+	if x != nil {
+		return x.ChecksOnly
+	}
+	return false
 }
 
 // ListOutagesResponse is the response of ListOutages.
@@ -7919,7 +7941,7 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\n" +
 	"start_time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\tstartTime\x125\n" +
 	"\bend_time\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\aendTime\x12\x18\n" +
-	"\apending\x18\a \x01(\bR\apending\"\x9a\x03\n" +
+	"\apending\x18\a \x01(\bR\apending\"\xb6\x03\n" +
 	"\x06Outage\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x14\n" +
 	"\x05check\x18\x02 \x01(\tR\x05check\x12\x16\n" +
@@ -7933,7 +7955,8 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\x05count\x18\t \x01(\x05R\x05count\x12'\n" +
 	"\x0fprevious_target\x18\n" +
 	" \x01(\tR\x0epreviousTarget\x12\x12\n" +
-	"\x04node\x18\v \x01(\tR\x04node\"\xaa\x06\n" +
+	"\x04node\x18\v \x01(\tR\x04node\x12\x1a\n" +
+	"\bworkload\x18\f \x01(\tR\bworkload\"\xaa\x06\n" +
 	"\vCheckReport\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12!\n" +
@@ -8012,12 +8035,14 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\x04node\x18\x06 \x01(\tR\x04node\"c\n" +
 	"\x16GetCheckSeriesResponse\x12-\n" +
 	"\x06points\x18\x01 \x03(\v2\x15.muster.v1.CheckPointR\x06points\x12\x1a\n" +
-	"\bwarnings\x18\x02 \x03(\tR\bwarnings\"\x86\x01\n" +
+	"\bwarnings\x18\x02 \x03(\tR\bwarnings\"\xa7\x01\n" +
 	"\x12ListOutagesRequest\x124\n" +
 	"\x06filter\x18\x01 \x01(\v2\x1c.muster.v1.CheckTargetFilterR\x06filter\x12\x1b\n" +
 	"\tpage_size\x18\x02 \x01(\x05R\bpageSize\x12\x1d\n" +
 	"\n" +
-	"page_token\x18\x03 \x01(\tR\tpageToken\"\x86\x01\n" +
+	"page_token\x18\x03 \x01(\tR\tpageToken\x12\x1f\n" +
+	"\vchecks_only\x18\x04 \x01(\bR\n" +
+	"checksOnly\"\x86\x01\n" +
 	"\x13ListOutagesResponse\x12+\n" +
 	"\aoutages\x18\x01 \x03(\v2\x11.muster.v1.OutageR\aoutages\x12&\n" +
 	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\x12\x1a\n" +

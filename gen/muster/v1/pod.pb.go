@@ -6299,7 +6299,7 @@ var File_muster_v1_pod_proto protoreflect.FileDescriptor
 
 const file_muster_v1_pod_proto_rawDesc = "" +
 	"\n" +
-	"\x13muster/v1/pod.proto\x12\tmuster.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x14muster/v1/meta.proto\x1a\x19muster/v1/placement.proto\x1a\x15muster/v1/probe.proto\"\xf1\x01\n" +
+	"\x13muster/v1/pod.proto\x12\tmuster.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x14muster/v1/meta.proto\x1a\x19muster/v1/placement.proto\x1a\x15muster/v1/probe.proto\x1a\x17muster/v1/trouble.proto\"\xf1\x01\n" +
 	"\x03Pod\x12)\n" +
 	"\x04meta\x18\x01 \x01(\v2\x15.muster.v1.ObjectMetaR\x04meta\x12&\n" +
 	"\x04spec\x18\x02 \x01(\v2\x12.muster.v1.PodSpecR\x04spec\x12,\n" +
@@ -6826,7 +6826,7 @@ const file_muster_v1_pod_proto_rawDesc = "" +
 	"\x14FAILOVER_PHASE_PLACE\x10\x04\x12\x1a\n" +
 	"\x16FAILOVER_PHASE_DELIVER\x10\x05\x12\x18\n" +
 	"\x14FAILOVER_PHASE_START\x10\x06\x12\x18\n" +
-	"\x14FAILOVER_PHASE_READY\x10\a2\x84\a\n" +
+	"\x14FAILOVER_PHASE_READY\x10\a2\xd5\a\n" +
 	"\n" +
 	"PodService\x12=\n" +
 	"\x06GetPod\x12\x18.muster.v1.GetPodRequest\x1a\x19.muster.v1.GetPodResponse\x12C\n" +
@@ -6840,7 +6840,8 @@ const file_muster_v1_pod_proto_rawDesc = "" +
 	"\aExecPod\x12\x19.muster.v1.ExecPodRequest\x1a\x1a.muster.v1.ExecPodResponse(\x010\x01\x12C\n" +
 	"\bEvictPod\x12\x1a.muster.v1.EvictPodRequest\x1a\x1b.muster.v1.EvictPodResponse\x12Y\n" +
 	"\x0ePortForwardPod\x12 .muster.v1.PortForwardPodRequest\x1a!.muster.v1.PortForwardPodResponse(\x010\x01\x12X\n" +
-	"\x0fGetPodDiagnosis\x12!.muster.v1.GetPodDiagnosisRequest\x1a\".muster.v1.GetPodDiagnosisResponseB3Z1github.com/musterhq/muster/gen/muster/v1;musterv1b\x06proto3"
+	"\x0fGetPodDiagnosis\x12!.muster.v1.GetPodDiagnosisRequest\x1a\".muster.v1.GetPodDiagnosisResponse\x12O\n" +
+	"\fListTroubles\x12\x1e.muster.v1.ListTroublesRequest\x1a\x1f.muster.v1.ListTroublesResponseB3Z1github.com/musterhq/muster/gen/muster/v1;musterv1b\x06proto3"
 
 var (
 	file_muster_v1_pod_proto_rawDescOnce sync.Once
@@ -6953,6 +6954,8 @@ var file_muster_v1_pod_proto_goTypes = []any{
 	(WriteResult)(0),                 // 93: muster.v1.WriteResult
 	(*ObjectReference)(nil),          // 94: muster.v1.ObjectReference
 	(*ProbeAttempt)(nil),             // 95: muster.v1.ProbeAttempt
+	(*ListTroublesRequest)(nil),      // 96: muster.v1.ListTroublesRequest
+	(*ListTroublesResponse)(nil),     // 97: muster.v1.ListTroublesResponse
 }
 var file_muster_v1_pod_proto_depIdxs = []int32{
 	81,  // 0: muster.v1.Pod.meta:type_name -> muster.v1.ObjectMeta
@@ -7076,20 +7079,22 @@ var file_muster_v1_pod_proto_depIdxs = []int32{
 	71,  // 118: muster.v1.PodService.EvictPod:input_type -> muster.v1.EvictPodRequest
 	74,  // 119: muster.v1.PodService.PortForwardPod:input_type -> muster.v1.PortForwardPodRequest
 	76,  // 120: muster.v1.PodService.GetPodDiagnosis:input_type -> muster.v1.GetPodDiagnosisRequest
-	51,  // 121: muster.v1.PodService.GetPod:output_type -> muster.v1.GetPodResponse
-	54,  // 122: muster.v1.PodService.ListPods:output_type -> muster.v1.ListPodsResponse
-	56,  // 123: muster.v1.PodService.WatchPods:output_type -> muster.v1.WatchPodsResponse
-	58,  // 124: muster.v1.PodService.CreatePod:output_type -> muster.v1.CreatePodResponse
-	60,  // 125: muster.v1.PodService.UpdatePod:output_type -> muster.v1.UpdatePodResponse
-	62,  // 126: muster.v1.PodService.DeletePod:output_type -> muster.v1.DeletePodResponse
-	64,  // 127: muster.v1.PodService.MovePod:output_type -> muster.v1.MovePodResponse
-	66,  // 128: muster.v1.PodService.ReadPodLogs:output_type -> muster.v1.ReadPodLogsResponse
-	70,  // 129: muster.v1.PodService.ExecPod:output_type -> muster.v1.ExecPodResponse
-	72,  // 130: muster.v1.PodService.EvictPod:output_type -> muster.v1.EvictPodResponse
-	75,  // 131: muster.v1.PodService.PortForwardPod:output_type -> muster.v1.PortForwardPodResponse
-	77,  // 132: muster.v1.PodService.GetPodDiagnosis:output_type -> muster.v1.GetPodDiagnosisResponse
-	121, // [121:133] is the sub-list for method output_type
-	109, // [109:121] is the sub-list for method input_type
+	96,  // 121: muster.v1.PodService.ListTroubles:input_type -> muster.v1.ListTroublesRequest
+	51,  // 122: muster.v1.PodService.GetPod:output_type -> muster.v1.GetPodResponse
+	54,  // 123: muster.v1.PodService.ListPods:output_type -> muster.v1.ListPodsResponse
+	56,  // 124: muster.v1.PodService.WatchPods:output_type -> muster.v1.WatchPodsResponse
+	58,  // 125: muster.v1.PodService.CreatePod:output_type -> muster.v1.CreatePodResponse
+	60,  // 126: muster.v1.PodService.UpdatePod:output_type -> muster.v1.UpdatePodResponse
+	62,  // 127: muster.v1.PodService.DeletePod:output_type -> muster.v1.DeletePodResponse
+	64,  // 128: muster.v1.PodService.MovePod:output_type -> muster.v1.MovePodResponse
+	66,  // 129: muster.v1.PodService.ReadPodLogs:output_type -> muster.v1.ReadPodLogsResponse
+	70,  // 130: muster.v1.PodService.ExecPod:output_type -> muster.v1.ExecPodResponse
+	72,  // 131: muster.v1.PodService.EvictPod:output_type -> muster.v1.EvictPodResponse
+	75,  // 132: muster.v1.PodService.PortForwardPod:output_type -> muster.v1.PortForwardPodResponse
+	77,  // 133: muster.v1.PodService.GetPodDiagnosis:output_type -> muster.v1.GetPodDiagnosisResponse
+	97,  // 134: muster.v1.PodService.ListTroubles:output_type -> muster.v1.ListTroublesResponse
+	122, // [122:135] is the sub-list for method output_type
+	109, // [109:122] is the sub-list for method input_type
 	109, // [109:109] is the sub-list for extension type_name
 	109, // [109:109] is the sub-list for extension extendee
 	0,   // [0:109] is the sub-list for field type_name
@@ -7103,6 +7108,7 @@ func file_muster_v1_pod_proto_init() {
 	file_muster_v1_meta_proto_init()
 	file_muster_v1_placement_proto_init()
 	file_muster_v1_probe_proto_init()
+	file_muster_v1_trouble_proto_init()
 	file_muster_v1_pod_proto_msgTypes[1].OneofWrappers = []any{}
 	file_muster_v1_pod_proto_msgTypes[5].OneofWrappers = []any{}
 	file_muster_v1_pod_proto_msgTypes[7].OneofWrappers = []any{}

@@ -31,6 +31,7 @@ const (
 	PodService_EvictPod_FullMethodName        = "/muster.v1.PodService/EvictPod"
 	PodService_PortForwardPod_FullMethodName  = "/muster.v1.PodService/PortForwardPod"
 	PodService_GetPodDiagnosis_FullMethodName = "/muster.v1.PodService/GetPodDiagnosis"
+	PodService_ListTroubles_FullMethodName    = "/muster.v1.PodService/ListTroubles"
 )
 
 // PodServiceClient is the client API for PodService service.
@@ -90,6 +91,10 @@ type PodServiceClient interface {
 	// diagnosis uses only the coordinator's data and includes a note about that. Fails with NotFound
 	// (NOT_FOUND) if the pod does not exist.
 	GetPodDiagnosis(ctx context.Context, in *GetPodDiagnosisRequest, opts ...grpc.CallOption) (*GetPodDiagnosisResponse, error)
+	// Lists the troubles of workloads: first those that last, and then the others by their end,
+	// newest first. A workload keeps its last 5 until it is deleted. The list is empty for a workload
+	// that does not exist.
+	ListTroubles(ctx context.Context, in *ListTroublesRequest, opts ...grpc.CallOption) (*ListTroublesResponse, error)
 }
 
 type podServiceClient struct {
@@ -244,6 +249,16 @@ func (c *podServiceClient) GetPodDiagnosis(ctx context.Context, in *GetPodDiagno
 	return out, nil
 }
 
+func (c *podServiceClient) ListTroubles(ctx context.Context, in *ListTroublesRequest, opts ...grpc.CallOption) (*ListTroublesResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListTroublesResponse)
+	err := c.cc.Invoke(ctx, PodService_ListTroubles_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // PodServiceServer is the server API for PodService service.
 // All implementations must embed UnimplementedPodServiceServer
 // for forward compatibility.
@@ -301,6 +316,10 @@ type PodServiceServer interface {
 	// diagnosis uses only the coordinator's data and includes a note about that. Fails with NotFound
 	// (NOT_FOUND) if the pod does not exist.
 	GetPodDiagnosis(context.Context, *GetPodDiagnosisRequest) (*GetPodDiagnosisResponse, error)
+	// Lists the troubles of workloads: first those that last, and then the others by their end,
+	// newest first. A workload keeps its last 5 until it is deleted. The list is empty for a workload
+	// that does not exist.
+	ListTroubles(context.Context, *ListTroublesRequest) (*ListTroublesResponse, error)
 	mustEmbedUnimplementedPodServiceServer()
 }
 
@@ -346,6 +365,9 @@ func (UnimplementedPodServiceServer) PortForwardPod(grpc.BidiStreamingServer[Por
 }
 func (UnimplementedPodServiceServer) GetPodDiagnosis(context.Context, *GetPodDiagnosisRequest) (*GetPodDiagnosisResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetPodDiagnosis not implemented")
+}
+func (UnimplementedPodServiceServer) ListTroubles(context.Context, *ListTroublesRequest) (*ListTroublesResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ListTroubles not implemented")
 }
 func (UnimplementedPodServiceServer) mustEmbedUnimplementedPodServiceServer() {}
 func (UnimplementedPodServiceServer) testEmbeddedByValue()                    {}
@@ -548,6 +570,24 @@ func _PodService_GetPodDiagnosis_Handler(srv interface{}, ctx context.Context, d
 	return interceptor(ctx, in, info, handler)
 }
 
+func _PodService_ListTroubles_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListTroublesRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(PodServiceServer).ListTroubles(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: PodService_ListTroubles_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(PodServiceServer).ListTroubles(ctx, req.(*ListTroublesRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // PodService_ServiceDesc is the grpc.ServiceDesc for PodService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -586,6 +626,10 @@ var PodService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "GetPodDiagnosis",
 			Handler:    _PodService_GetPodDiagnosis_Handler,
+		},
+		{
+			MethodName: "ListTroubles",
+			Handler:    _PodService_ListTroubles_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{

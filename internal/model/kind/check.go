@@ -132,17 +132,17 @@ func uptimeCell(uptime *float64, measured, downtime *durationpb.Duration, failur
 	return text + display.Failing(failureRatio)
 }
 
-// Outage is the kind for a period in which a check's target (one of its URLs) was Down. Each outage
-// is named after its check.
+// Outage is the kind for a period in which a check's target (one of its URLs) was Down, or in which
+// a workload had no ready pod. Each outage is named after its check or its workload.
 var Outage = declareReadOnly(readOnly[*outageProto]{
 	Info:    Info{Name: "Outage", PluralName: "Outages", Namespaced: true},
 	service: "CheckService",
 	id: func(o *outageProto) ID {
-		return ID{o.GetNamespace(), o.GetCheck(), display.Target(o) + " " + o.GetStartTime().AsTime().String()}
+		return ID{o.GetNamespace(), outageName(o), display.Target(o) + " " + o.GetStartTime().AsTime().String()}
 	},
 	encode: func(o *outageProto) any { return ProtoJSON(o) },
 	columns: []column[*outageProto]{
-		{"CHECK", always, (*outageProto).GetCheck},
+		{"CHECK", always, outageName},
 		{"START", always, func(o *outageProto) string { return display.LocalTime(o.GetStartTime()) }},
 		{"END", always, func(o *outageProto) string { return cmp.Or(display.LocalTime(o.GetEndTime()), "ongoing") }},
 		{"DURATION", always, func(o *outageProto) string { return display.Duration(o.GetDuration().AsDuration()) }},
@@ -152,6 +152,8 @@ var Outage = declareReadOnly(readOnly[*outageProto]{
 		{"REASON", always, display.OutageReason},
 	},
 })
+
+func outageName(o *outageProto) string { return cmp.Or(o.GetCheck(), o.GetWorkload()) }
 
 // ProtoJSON converts a protobuf message to the API's JSON form. The result consists of the generic
 // values that encoding/json decodes, such as maps, strings and float64.

@@ -199,7 +199,7 @@ type encoder interface {
 	// goverter:ignore History HistoryTime RecentOutcomes RecentSince
 	checkTarget(*check.TargetStatus) *musterv1.CheckTarget
 	targetRecord(*check.TargetRecord) *musterv1.TargetRecord
-	// goverter:ignore Namespace Check Target Node
+	// goverter:ignore Namespace Check Target Node Workload
 	outage(check.Outage) *musterv1.Outage
 	checkPoints([]check.Point) []*musterv1.CheckPoint
 	// goverter:map Mean | unsetIfZero
