@@ -1372,7 +1372,11 @@ type ProbeAttempt struct {
 	Output string `protobuf:"bytes,10,opt,name=output,proto3" json:"output,omitempty"`
 	// The HTTP status that failed an httpGet attempt, such as 503. It is 0 for all other attempts,
 	// and where output is left out.
-	HttpStatus    int32 `protobuf:"varint,11,opt,name=http_status,json=httpStatus,proto3" json:"http_status,omitempty"`
+	HttpStatus int32 `protobuf:"varint,11,opt,name=http_status,json=httpStatus,proto3" json:"http_status,omitempty"`
+	// Up to 256 bytes of the body of a failing HTTP response, as one printable line. It is empty
+	// unless the response came from the pod itself. It may contain secrets, so muster never puts it
+	// into events, alerts, logs or metrics.
+	Answer        string `protobuf:"bytes,12,opt,name=answer,proto3" json:"answer,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1482,6 +1486,13 @@ func (x *ProbeAttempt) GetHttpStatus() int32 {
 		return x.HttpStatus
 	}
 	return 0
+}
+
+func (x *ProbeAttempt) GetAnswer() string {
+	if x != nil {
+		return x.Answer
+	}
+	return ""
 }
 
 // ProbeFilter selects probes. All fields that are set must match.
@@ -2287,7 +2298,7 @@ const file_muster_v1_probe_proto_rawDesc = "" +
 	"\x10REASON_THRESHOLD\x10\x01\x12\x1c\n" +
 	"\x18REASON_CONTAINER_STARTED\x10\x02\x12\x1b\n" +
 	"\x17REASON_CONTAINER_EXITED\x10\x03\x12\x1a\n" +
-	"\x16REASON_AGENT_RESTARTED\x10\x04\"\xcf\x03\n" +
+	"\x16REASON_AGENT_RESTARTED\x10\x04\"\xe7\x03\n" +
 	"\fProbeAttempt\x12.\n" +
 	"\x04time\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x12\x1c\n" +
 	"\tcontainer\x18\x02 \x01(\tR\tcontainer\x12(\n" +
@@ -2301,7 +2312,8 @@ const file_muster_v1_probe_proto_rawDesc = "" +
 	"\x06output\x18\n" +
 	" \x01(\tR\x06output\x12\x1f\n" +
 	"\vhttp_status\x18\v \x01(\x05R\n" +
-	"httpStatus\"\xf2\x01\n" +
+	"httpStatus\x12\x16\n" +
+	"\x06answer\x18\f \x01(\tR\x06answer\"\xf2\x01\n" +
 	"\vProbeFilter\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x10\n" +
 	"\x03pod\x18\x02 \x01(\tR\x03pod\x12%\n" +

@@ -271,6 +271,19 @@ type Attempt struct {
 	Instance string `json:"Instance"`
 	// Output is the attempt's output or error message, limited to 1 KiB.
 	Output string `json:"Output"`
+	// Answer is the start of the body of a failing HTTP response, as one printable line of at most
+	// MaxAnswer bytes. It is empty unless the response came from the pod itself. An error page can
+	// contain a password, so never copy it to an event, a status, an alert, a log or a metric.
+	Answer string `json:"Answer,omitempty"`
+}
+
+// OutputWithAnswer returns the output, followed by the answer if there is one. The text is only for
+// callers of the API; see Attempt.Answer.
+func (a *Attempt) OutputWithAnswer() string {
+	if a.Answer == "" {
+		return a.Output
+	}
+	return a.Output + ": " + a.Answer
 }
 
 // ProbeAttempt is an Attempt together with the ID of its probe.
@@ -309,6 +322,8 @@ const (
 	MaxVerdictChanges = 10
 	// MaxCauseOutput limits the stored output of an attempt, in bytes.
 	MaxCauseOutput = 256
+	// MaxAnswer limits Attempt.Answer, in bytes.
+	MaxAnswer = 256
 )
 
 // VerdictReason is the event that set a probe's verdict (its state, such as success or failure).
@@ -351,7 +366,7 @@ type ProbeRecord struct {
 }
 
 // AsCause returns a copy of the attempt in the form that is stored: without Instance, and with at
-// most MaxCauseOutput bytes of output. It returns nil if a is nil.
+// most MaxCauseOutput bytes of output and MaxAnswer bytes of answer. It returns nil if a is nil.
 func (a *Attempt) AsCause() *Attempt {
 	if a == nil {
 		return nil
@@ -359,5 +374,6 @@ func (a *Attempt) AsCause() *Attempt {
 	cause := *a
 	cause.Instance = ""
 	cause.Output = strings.Clone(excerpt.Head(a.Output, MaxCauseOutput))
+	cause.Answer = strings.Clone(excerpt.Head(a.Answer, MaxAnswer))
 	return &cause
 }

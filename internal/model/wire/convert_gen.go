@@ -38,6 +38,7 @@ func (c *decoding) attempt(context *parser, source *v11.ProbeAttempt) spec.Attem
 		specAttempt.Lag = negativeIfUnset(context, (*source).Lag)
 		specAttempt.Instance = (*source).Instance
 		specAttempt.Output = (*source).Output
+		specAttempt.Answer = (*source).Answer
 	}
 	return specAttempt
 }
@@ -4326,6 +4327,7 @@ func (c *encoding) probeAttempt(source spec.ProbeAttempt) *v11.ProbeAttempt {
 	musterv1ProbeAttempt.Lag = unsetIfNegative(source.Attempt.Lag)
 	musterv1ProbeAttempt.Output = source.Attempt.Output
 	musterv1ProbeAttempt.HttpStatus = source.Attempt.HTTPStatus
+	musterv1ProbeAttempt.Answer = source.Attempt.Answer
 	return &musterv1ProbeAttempt
 }
 func (c *encoding) probeRecord(source *spec.ProbeRecord) *v11.ProbeRecord {

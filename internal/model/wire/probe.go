@@ -95,7 +95,7 @@ func minusOne(v uint32) time.Duration {
 }
 
 // ResultsToProto encodes a batch of probe results. The attempts are encoded in columns, with one
-// list per field. Their Output, HTTPStatus and Instance fields are not sent.
+// list per field. Their Output, Answer, HTTPStatus and Instance fields are not sent.
 //
 // An attempt may appear in both r.Results and r.Changes. The receiver detects the duplicate by its
 // start time, so start times are truncated to microseconds in both lists.

@@ -6,6 +6,7 @@ import (
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/excerpt"
+	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/model/wire"
 )
 
@@ -39,7 +40,7 @@ func ProbeLast(p *musterv1.ProbeState) string {
 	last := p.GetLast()
 	cause := p.GetCause()
 	if last.GetOutput() == "" && cause.GetOutput() != "" && p.GetVerdict() == musterv1.ProbeResult_PROBE_RESULT_FAILURE {
-		text += "; cause: " + excerpt.OneLine(cause.GetOutput())
+		text += "; cause: " + AttemptOutput(cause)
 	}
 	return text
 }
@@ -53,9 +54,15 @@ func AttemptSummary(a *musterv1.ProbeAttempt) string {
 	}
 	text := fmt.Sprintf("%s in %v", ProbeOutcome(a.GetOutcome()), ShortDuration(a.GetDuration().AsDuration()))
 	if a.GetOutput() != "" && a.GetOutcome() != musterv1.ProbeOutcome_PROBE_OUTCOME_SUCCESS {
-		text += ": " + excerpt.OneLine(a.GetOutput())
+		text += ": " + AttemptOutput(a)
 	}
 	return text
+}
+
+// AttemptOutput returns an attempt's output and the pod's answer, on one line.
+func AttemptOutput(a *musterv1.ProbeAttempt) string {
+	texts := spec.Attempt{Output: a.GetOutput(), Answer: a.GetAnswer()}
+	return excerpt.OneLine(texts.OutputWithAnswer())
 }
 
 // AttemptJSON is the JSON form of a probe attempt. "probe history -o json" prints one such value
@@ -71,6 +78,7 @@ type AttemptJSON struct {
 	CPUUS      *float64 `json:"cpu_us"`
 	LagUS      *float64 `json:"lag_us"`
 	Output     string   `json:"output"`
+	Answer     string   `json:"answer,omitempty"`
 }
 
 // AttemptValue converts an attempt to its JSON form. It returns nil if a is nil.
@@ -82,6 +90,7 @@ func AttemptValue(a *musterv1.ProbeAttempt) *AttemptJSON {
 		Time: Timestamp(a.GetTime()), Container: a.GetContainer(), Kind: ProbeKind(a.GetKind()), Instance: a.GetInstance(),
 		Outcome: ProbeOutcome(a.GetOutcome()), Result: ProbeResult(a.GetResult()),
 		DurationUS: Micros(a.GetDuration()), CPUUS: Micros(a.GetCpu()), LagUS: Micros(a.GetLag()), Output: a.GetOutput(),
+		Answer: a.GetAnswer(),
 	}
 }
 
@@ -103,7 +112,11 @@ func CauseValue(a *musterv1.ProbeAttempt) map[string]any {
 	if a == nil {
 		return nil
 	}
-	return map[string]any{
+	value := map[string]any{
 		"time": Timestamp(a.GetTime()), "outcome": ProbeOutcome(a.GetOutcome()), "duration_us": Micros(a.GetDuration()), "output": a.GetOutput(),
 	}
+	if a.GetAnswer() != "" {
+		value["answer"] = a.GetAnswer()
+	}
+	return value
 }
