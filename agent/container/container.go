@@ -388,6 +388,8 @@ type Pod struct {
 	IP              string
 	FenceSlot       int
 	CreatedAt       time.Time
+	// OwnNetwork is true if the pod has its own network namespace.
+	OwnNetwork bool
 	// Fence is set if the pod is killed when the node's lease expires. It is then "kernel" or
 	// "best-effort"; see Info.Fence.
 	Fence string

@@ -241,6 +241,7 @@ func (f *Fake) EnsurePod(_ context.Context, cfg container.PodConfig) (container.
 		}
 		p = &fakePod{newest: map[string]*fakeContainer{}, cfg: cfg, files: files, Pod: container.Pod{
 			PodRef: cfg.PodRef, Namespace: cfg.Namespace, Name: cfg.Name, IP: cfg.IP, FenceSlot: cfg.FenceSlot, CreatedAt: time.Now(),
+			OwnNetwork: cfg.OwnNetwork,
 		}}
 		if cfg.FenceSlot > 0 {
 			p.Fence = f.RuntimeInfo.Fence

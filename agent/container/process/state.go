@@ -67,7 +67,7 @@ func (r *Runtime) List(ctx context.Context) (container.List, error) {
 func (r *Runtime) describe(ctx context.Context, p *pod) (container.Pod, bool) {
 	out := container.Pod{
 		PodRef: p.ref, Namespace: p.rec.Namespace, Name: p.rec.Name, IP: p.rec.IP, FenceSlot: p.rec.FenceSlot,
-		CreatedAt: p.rec.Created, Fence: p.sup.Fence,
+		CreatedAt: p.rec.Created, Fence: p.sup.Fence, OwnNetwork: p.rec.OwnNetwork,
 	}
 	p.mu.Lock()
 	out.Dead, out.DeadReason = p.dead, p.deadReason
