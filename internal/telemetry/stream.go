@@ -3,6 +3,7 @@ package telemetry
 import (
 	"cmp"
 	"context"
+	"strings"
 	"time"
 
 	"go.opentelemetry.io/otel/attribute"
@@ -19,11 +20,11 @@ const (
 	maxStreamBytes = 900 << 10
 	// pointBytes and labelBytes are upper bounds for what protobuf needs for a data point and for a
 	// label, without the label's texts.
-	pointBytes, labelBytes = 32, 16
+	pointBytes, labelBytes = 40, 16
 )
 
-// Stream registers gauges that only OTLP exports. They are for large numbers of series, whose owner
-// serves them to Prometheus itself.
+// Stream registers metrics that only OTLP exports. They are for large numbers of series, whose
+// owner serves them to Prometheus itself.
 // Only the series of one request are in memory at a time. Stream does nothing if the export is off.
 //
 // collect is called for every export, and should return when ctx ends. Its Report blocks while a
@@ -40,7 +41,7 @@ func (m *Metrics) Stream(help Help, collect func(context.Context, Report)) {
 	// The provider has no instruments. Its reader supplies the interval and the timeout of the
 	// environment variables.
 	reader := sdk.NewPeriodicReader(&streamExporter{
-		metricExporter: m.otlp, help: help, collect: collect, resource: resource.NewSchemaless(shared.ToSlice()...),
+		metricExporter: m.otlp, help: help, collect: collect, resource: resource.NewSchemaless(shared.ToSlice()...), start: time.Now(),
 	})
 	m.streams = append(m.streams, sdk.NewMeterProvider(sdk.WithReader(reader)))
 }
@@ -51,6 +52,8 @@ type streamExporter struct {
 	help     Help
 	collect  func(context.Context, Report)
 	resource *resource.Resource
+	// start is the time at which all counters were 0.
+	start time.Time
 }
 
 // Export ignores the empty data of its reader. It sends the stream's series, in as many requests as
@@ -90,11 +93,22 @@ func (e *streamExporter) Export(ctx context.Context, _ *metricdata.ResourceMetri
 func (e *streamExporter) request(points map[string][]metricdata.DataPoint[float64]) *metricdata.ResourceMetrics {
 	scope := metricdata.ScopeMetrics{Scope: instrumentation.Scope{Name: "muster"}}
 	for name, list := range points {
-		base, unit := cutUnit(name)
-		gauge := metricdata.Gauge[float64]{DataPoints: list}
-		scope.Metrics = append(scope.Metrics, metricdata.Metrics{Name: base, Description: e.help[name], Unit: unit, Data: gauge})
+		scope.Metrics = append(scope.Metrics, e.metric(name, list))
 	}
 	return &metricdata.ResourceMetrics{Resource: e.resource, ScopeMetrics: []metricdata.ScopeMetrics{scope}}
+}
+
+// metric returns the points as a counter or a gauge, depending on the name; see Help.
+func (e *streamExporter) metric(name string, points []metricdata.DataPoint[float64]) metricdata.Metrics {
+	if base, ok := strings.CutSuffix(name, "_total"); ok {
+		for i := range points {
+			points[i].StartTime = e.start
+		}
+		sum := metricdata.Sum[float64]{DataPoints: points, Temporality: metricdata.CumulativeTemporality, IsMonotonic: true}
+		return metricdata.Metrics{Name: base, Description: e.help[name], Data: sum}
+	}
+	base, unit := cutUnit(name)
+	return metricdata.Metrics{Name: base, Description: e.help[name], Unit: unit, Data: metricdata.Gauge[float64]{DataPoints: points}}
 }
 
 // Shutdown leaves the connection open, because the server's other metrics share it.
