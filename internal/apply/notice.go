@@ -20,7 +20,13 @@ type noticeRecord struct {
 // noticeRecordOf returns the zero value for other kinds than Notice.
 func noticeRecordOf(manifest kind.Message) noticeRecord {
 	notice, _ := manifest.(*musterv1.Notice)
-	return noticeRecord{Updates: digests(notice.GetSpec().GetUpdates()), HasEnd: notice.GetSpec().GetEndTime() != nil}
+	return noticeRecord{Updates: digests(notice.GetSpec().GetUpdates()), HasEnd: hasEnd(notice.GetSpec())}
+}
+
+// hasEnd reports whether a manifest says when its only window closes.
+func hasEnd(manifest *musterv1.NoticeSpec) bool {
+	hasLength := manifest.GetSchedule() == "" && manifest.GetDuration().AsDuration() != 0
+	return hasLength || manifest.GetEndTime() != nil
 }
 
 func digests(updates []*musterv1.NoticeUpdate) (list []string) {
@@ -50,7 +56,7 @@ func keepPosted(manifest, live *musterv1.NoticeSpec, previous noticeRecord) {
 		}
 	}
 	isIncident := manifest.GetType() == musterv1.NoticeType_NOTICE_TYPE_INCIDENT
-	isOpenEnded := isIncident && manifest.GetEndTime() == nil && manifest.GetSchedule() == ""
+	isOpenEnded := isIncident && !hasEnd(manifest) && manifest.GetSchedule() == ""
 	wasResolved := live.GetEndTime() != nil && !previous.HasEnd
 	// A manifest that starts after the live end describes a new incident.
 	if isOpenEnded && wasResolved && live.GetEndTime().AsTime().After(manifest.GetStartTime().AsTime()) {

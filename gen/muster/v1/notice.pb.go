@@ -158,11 +158,12 @@ type NoticeSpec struct {
 	Schedule string `protobuf:"bytes,5,opt,name=schedule,proto3" json:"schedule,omitempty"`
 	// The time zone of the schedule, such as "Europe/Berlin". The default is UTC.
 	TimeZone string `protobuf:"bytes,6,opt,name=time_zone,json=timeZone,proto3" json:"time_zone,omitempty"`
-	// How long each window of the schedule is open: 1m to 168h.
+	// How long each window of the schedule is open: 1m to 168h. With start_time, it is the length of
+	// the only window, at least 1s, and the coordinator stores it as end_time.
 	Duration *durationpb.Duration `protobuf:"bytes,7,opt,name=duration,proto3" json:"duration,omitempty"`
 	// When the only window opens. The default is the creation of the notice.
 	StartTime *timestamppb.Timestamp `protobuf:"bytes,8,opt,name=start_time,json=startTime,proto3" json:"start_time,omitempty"`
-	// When the only window closes. A MAINTENANCE without a schedule requires it.
+	// When the only window closes. A MAINTENANCE requires it, unless it has a duration.
 	EndTime *timestamppb.Timestamp `protobuf:"bytes,9,opt,name=end_time,json=endTime,proto3" json:"end_time,omitempty"`
 	// Selects checks in the notice's namespace by their names, up to 100. Exactly one of selector,
 	// checks and all_checks is set.

@@ -79,6 +79,9 @@ const (
 	maxNoticeText    = 4 << 10
 )
 
+// maxYear is the last year that a protobuf Timestamp, and so the store, can have.
+const maxYear = 9999
+
 // maxJoinedWindows limits how many overlapping windows (periods in which a notice is active)
 // Notice.Window merges into one. Without the limit, Window would never return for a schedule whose
 // windows always overlap.
@@ -175,10 +178,17 @@ func (n *Notice) Status(at time.Time) NoticeStatus {
 	return NoticeStatus{Active: ok && !at.Before(start), StartTime: start, EndTime: end}
 }
 
-// DefaultNotice sets the defaults of unset fields.
+// DefaultNotice sets the defaults of unset fields. It replaces a duration that follows a start time
+// by the end time, so that a single window has only one stored form.
 func DefaultNotice(n *Notice) {
 	n.Namespace = cmp.Or(n.Namespace, "default")
-	n.Spec.Type = cmp.Or(n.Spec.Type, NoticeMaintenance)
+	s := &n.Spec
+	s.Type = cmp.Or(s.Type, NoticeMaintenance)
+	hasOnlyStart := s.Schedule == "" && !s.StartTime.IsZero() && s.EndTime.IsZero()
+	if hasOnlyStart && s.Duration >= time.Second {
+		s.EndTime = s.StartTime.Add(s.Duration).Truncate(time.Second)
+		s.Duration = 0
+	}
 }
 
 // ValidateNotice validates a notice whose defaults have been applied.
@@ -195,10 +205,18 @@ func ValidateNotice(n *Notice) []validation.FieldError {
 		if !errs.HasErrors() && s.neverCloses() {
 			errs.Warn("spec.duration", "each window lasts until the next one opens, so the notice never ends")
 		}
-	case s.Duration != 0 || s.TimeZone != "":
-		errs.Add("spec.schedule", validation.Required, nil, "spec.duration and spec.timeZone apply only to a schedule")
+	case s.TimeZone != "":
+		errs.Add("spec.schedule", validation.Required, nil, "spec.timeZone applies only to a schedule; a time has its own offset")
+	case s.Duration != 0 && !s.EndTime.IsZero():
+		errs.Add("spec.duration", validation.Forbidden, nil, "may not be set together with spec.endTime")
+	case s.Duration != 0 && s.StartTime.IsZero():
+		errs.Add("spec.startTime", validation.Required, nil, "spec.duration counts from spec.startTime, or from each time of spec.schedule")
+	case s.Duration != 0:
+		errs.Add("spec.duration", validation.Invalid, s.Duration.String(), "must be at least 1s")
+	case s.EndTime.UTC().Year() > maxYear:
+		errs.Add("spec.endTime", validation.Invalid, s.EndTime.Format(time.RFC3339), fmt.Sprint("must not be after the year ", maxYear))
 	case s.EndTime.IsZero() && s.Type == NoticeMaintenance:
-		errs.Add("spec.endTime", validation.Required, nil, "a Maintenance needs an end, or a schedule with a duration")
+		errs.Add("spec.endTime", validation.Required, nil, "a Maintenance needs an end, or a duration with a start or a schedule")
 	case !s.EndTime.IsZero() && !s.EndTime.After(s.StartTime):
 		errs.Add("spec.endTime", validation.Invalid, s.EndTime.Format(time.RFC3339), "must be after spec.startTime")
 	}

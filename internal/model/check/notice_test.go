@@ -123,7 +123,13 @@ func TestNoticeValidationNamesTheField(t *testing.T) {
 		{"spec.updates[0].message", func(n *Notice) { n.Spec.Updates = []NoticeUpdate{{Message: " "}} }},
 		{"spec.updates[0].message", func(n *Notice) { n.Spec.Updates = []NoticeUpdate{{Message: strings.Repeat("x", 4097)}} }},
 		{"spec.message", func(n *Notice) { n.Spec.Message = strings.Repeat("x", 4097) }},
-		{"spec.schedule", func(n *Notice) { n.Spec.Schedule = "" }},
+		{"spec.startTime", func(n *Notice) { n.Spec.Schedule = "" }},
+		{"", func(n *Notice) { n.Spec = NoticeSpec{AllChecks: true, StartTime: at, Duration: 200 * time.Hour} }},
+		{"spec.duration", func(n *Notice) { n.Spec = NoticeSpec{AllChecks: true, StartTime: at, Duration: -time.Hour} }},
+		{"spec.duration", func(n *Notice) { n.Spec = NoticeSpec{AllChecks: true, EndTime: at, Duration: time.Hour} }},
+		{"spec.endTime", func(n *Notice) {
+			n.Spec = NoticeSpec{AllChecks: true, StartTime: time.Date(maxYear, 12, 31, 23, 0, 0, 0, time.UTC), Duration: time.Hour}
+		}},
 		{"spec.schedule", func(n *Notice) { n.Spec.Schedule = "nightly" }},
 		{"spec.schedule", func(n *Notice) { n.Spec.Schedule = "@every 6h" }},
 		{"spec.schedule", func(n *Notice) { n.Spec.EndTime = at }},
