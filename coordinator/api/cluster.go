@@ -17,6 +17,7 @@ import (
 	"github.com/musterhq/muster/coordinator/store/fleet"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/excerpt"
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/kind/display"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/model/wire"
@@ -29,7 +30,7 @@ type clusterService struct {
 
 func (s *clusterService) GetStatus(ctx context.Context, _ *musterv1.GetStatusRequest) (*musterv1.GetStatusResponse, error) {
 	resp := &musterv1.GetStatusResponse{
-		Version: s.cfg.Version, ClusterId: s.cfg.ClusterID,
+		Version: s.cfg.Version, ClusterId: s.cfg.ClusterID, CheckVersion: check.Version,
 		LeaseTtl: durationpb.New(s.cfg.LeaseTTL), Addresses: s.cfg.Addresses,
 		Nodes: map[string]int32{}, Probes: map[string]int32{}, Receivers: s.receivers(),
 		ProbeResults: s.deps.Probes.TotalAttempts(), Writable: true,

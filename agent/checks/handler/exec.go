@@ -12,7 +12,6 @@ import (
 	"syscall"
 
 	"github.com/musterhq/muster/internal/model/check"
-	"github.com/musterhq/muster/internal/model/spec"
 )
 
 const (
@@ -30,7 +29,7 @@ const (
 var crashReport = regexp.MustCompile(`(?im)^usage\b|^traceback |^goroutine \d|\d: syntax error|unexpected EOF while|open file '|@INC`)
 
 func compileExec(p *Probe) (runFunc, error) {
-	command := cmp.Or(p.spec.Exec, &spec.ExecAction{}).Command
+	command := cmp.Or(p.spec.Exec, &check.Exec{}).Command
 	if p.cfg.PluginDir == "" || len(command) == 0 || strings.Contains(command[0], "/") {
 		return nil, errors.New("the command must be the name of a file in the agent's --check-plugins")
 	}
@@ -62,11 +61,15 @@ func compileExec(p *Probe) (runFunc, error) {
 		// protection.
 		// The write fails only if the plugin has already exited.
 		_ = os.WriteFile(fmt.Sprintf("/proc/%d/oom_score_adj", cmd.Process.Pid), []byte("1000"), 0)
-		// judgeExit reads the exit status, so the error of Wait is not needed.
+		// The exit status decides, so the error of Wait is not needed.
 		_ = cmd.Wait()
 		// The plugin may have left processes behind.
 		_ = killGroup()
-		return a.judgeExit(cmd.ProcessState, strings.TrimSpace(string(*stdout)), strings.TrimSpace(string(*stderr)))
+		judge := a.judgePlugin
+		if p.spec.Exec.ExitCodes == check.ExitCodesCommand {
+			judge = a.judgeCommand
+		}
+		return judge(cmd.ProcessState, strings.TrimSpace(string(*stdout)), strings.TrimSpace(string(*stderr)))
 	}, err
 }
 
@@ -95,11 +98,31 @@ func causeOf(err error) error {
 	return err
 }
 
-// judgeExit converts a plugin's exit code and output to the attempt's result. As in the Monitoring
-// Plugins' guidelines, the message is the first line of stdout, up to the "|" that starts the
-// performance data. If stdout is empty, the message is the last line of stderr, because a traceback
-// names its cause there.
-func (a *attempt) judgeExit(exit *os.ProcessState, stdout, stderr string) error {
+// judgeCommand converts the exit status of an ordinary command to the attempt's result. As in a
+// pod's probe, the output decides nothing. The message is the first line of stdout, or else the
+// last line of stderr.
+func (a *attempt) judgeCommand(exit *os.ProcessState, stdout, stderr string) error {
+	text, _, _ := strings.Cut(stdout, "\n")
+	if stdout == "" {
+		text = lastLine(stderr)
+	}
+	a.passed = exit.String() + a.evidence(text)
+	switch {
+	case exit.Success():
+		return nil
+	case !exit.Exited() && a.ctx.Err() != nil:
+		return a.explain("command", a.ctx.Err())
+	}
+	return failure(check.ReasonExit, "%s", a.passed)
+}
+
+func lastLine(text string) string { return text[strings.LastIndex(text, "\n")+1:] }
+
+// judgePlugin converts a plugin's exit code and output to the attempt's result. As in the
+// Monitoring Plugins' guidelines, the message is the first line of stdout, up to the "|" that
+// starts the performance data. If stdout is empty, the message is the last line of stderr, because
+// a traceback names its cause there.
+func (a *attempt) judgePlugin(exit *os.ProcessState, stdout, stderr string) error {
 	text, _, _ := strings.Cut(stdout, "\n")
 	text, _, _ = strings.Cut(text, "|")
 	code := exit.ExitCode()
@@ -113,7 +136,7 @@ func (a *attempt) judgeExit(exit *os.ProcessState, stdout, stderr string) error 
 		crashed = stdout == "" && crashReport.MatchString(stderr)
 	}
 	if crashed || stdout == "" {
-		text = stderr[strings.LastIndex(stderr, "\n")+1:]
+		text = lastLine(stderr)
 	}
 	a.passed = exit.String() + a.evidence(text)
 	switch {

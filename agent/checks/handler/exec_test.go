@@ -13,7 +13,6 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/internal/model/check"
-	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
@@ -29,7 +28,7 @@ func withPlugin(t *testing.T, path string, args ...string) testCheck {
 	dir, name := publicDir(t), filepath.Base(path)
 	must(0, os.Symlink(path, filepath.Join(dir, name)))
 	c := testCheck{target: "exec://127.0.0.1", node: newNode(Config{PluginDir: dir, Allow: []string{}})} // the rules don't apply
-	c.Exec = &spec.ExecAction{Command: append([]string{name}, args...)}
+	c.Exec = &check.Exec{Command: append([]string{name}, args...)}
 	return c
 }
 
@@ -48,6 +47,30 @@ func TestPluginsExitCodeDecides(t *testing.T) {
 	} {
 		withScript(t, script).want(t, want)
 	}
+}
+
+func TestCommandFailsWithEveryExitStatusButZero(t *testing.T) {
+	t.Parallel()
+	command := func(script string) testCheck {
+		c := withScript(t, script)
+		c.Exec.ExitCodes = check.ExitCodesCommand
+		return c
+	}
+	for script, want := range map[string]string{
+		`printf 'a | b\nmore\n'`:    "ok: exit status 0: a | b",
+		"id -u":                     fmt.Sprint("ok: exit status 0: ", cmp.Or(os.Geteuid(), nobody)),
+		"exit 1":                    "Exit: exit status 1",
+		"echo WARNING; exit 1":      "Exit: exit status 1: WARNING",
+		"echo usage: x >&2; exit 2": "Exit: exit status 2: usage: x",
+		"echo inactive; exit 3":     "Exit: exit status 3: inactive",
+		"exit 255":                  "Exit: exit status 255",
+		"kill -TERM $$":             "Exit: signal: terminated",
+	} {
+		command(script).want(t, want)
+	}
+	missing := command("")
+	missing.Exec.Command = []string{"true"}
+	missing.want(t, "errored: start the plugin true of --check-plugins: no such file or directory")
 }
 
 // Python 3.11 exits with 1 for an uncaught exception, and with 2 for a wrong flag. dash 0.5 and

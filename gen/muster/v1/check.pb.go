@@ -346,7 +346,7 @@ const (
 	CheckReason_CHECK_REASON_STATUS CheckReason = 7
 	// The response is malformed or fails an assertion.
 	CheckReason_CHECK_REASON_CONTENT CheckReason = 8
-	// A plugin exited with 1 (a warning) or 2 (a failure), or the job of a push check reported a
+	// A program's exit status means a warning or a failure, or the job of a push check reported a
 	// failure.
 	CheckReason_CHECK_REASON_EXIT CheckReason = 9
 	// A warning: the attempt took longer than warn_after.
@@ -875,9 +875,8 @@ type CheckProbe struct {
 	Dns *DnsCheck `protobuf:"bytes,11,opt,name=dns,proto3" json:"dns,omitempty"`
 	// The settings for grpc:// and grpcs://.
 	Grpc *GrpcCheck `protobuf:"bytes,12,opt,name=grpc,proto3" json:"grpc,omitempty"`
-	// The monitoring plugin for exec://. Required for it. The command is a file name in the agent's
-	// --check-plugins, and $(TARGET) in an argument becomes the target's host. Exit code 0 passes, 1
-	// warns, 2 fails, and others are errored.
+	// The program for exec://. Required for it. The command is a file name in the agent's
+	// --check-plugins, and $(TARGET) in an argument becomes the target's host.
 	Exec *ExecAction `protobuf:"bytes,13,opt,name=exec,proto3" json:"exec,omitempty"`
 	// The settings for ws:// and wss://.
 	Websocket *WebSocketCheck `protobuf:"bytes,14,opt,name=websocket,proto3" json:"websocket,omitempty"`

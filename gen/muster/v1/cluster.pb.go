@@ -238,7 +238,10 @@ type GetStatusResponse struct {
 	WarningDetails []*WarningDetail `protobuf:"bytes,21,rep,name=warning_details,json=warningDetails,proto3" json:"warning_details,omitempty"`
 	// The mode that the pod network uses now: "vxlan" or "direct". It is empty if no node is part of
 	// the pod network.
-	PodNetwork    string `protobuf:"bytes,22,opt,name=pod_network,json=podNetwork,proto3" json:"pod_network,omitempty"`
+	PodNetwork string `protobuf:"bytes,22,opt,name=pod_network,json=podNetwork,proto3" json:"pod_network,omitempty"`
+	// Which settings of checks the leader knows. From 3 on, it knows exec.exit_codes. Version 0.1.0
+	// sends 0, and ignores that setting.
+	CheckVersion  int32 `protobuf:"varint,23,opt,name=check_version,json=checkVersion,proto3" json:"check_version,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -425,6 +428,13 @@ func (x *GetStatusResponse) GetPodNetwork() string {
 		return x.PodNetwork
 	}
 	return ""
+}
+
+func (x *GetStatusResponse) GetCheckVersion() int32 {
+	if x != nil {
+		return x.CheckVersion
+	}
+	return 0
 }
 
 // Member is an agent or coordinator that takes part in the gossip protocol.
@@ -1408,7 +1418,7 @@ var File_muster_v1_cluster_proto protoreflect.FileDescriptor
 const file_muster_v1_cluster_proto_rawDesc = "" +
 	"\n" +
 	"\x17muster/v1/cluster.proto\x12\tmuster.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x15muster/v1/alert.proto\x1a\x1bmuster/v1/coordinator.proto\x1a\x14muster/v1/meta.proto\x1a\x14muster/v1/node.proto\x1a\x17muster/v1/records.proto\"\x12\n" +
-	"\x10GetStatusRequest\"\xa0\v\n" +
+	"\x10GetStatusRequest\"\xc5\v\n" +
 	"\x11GetStatusResponse\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\tR\aversion\x12\x1d\n" +
 	"\n" +
@@ -1435,7 +1445,8 @@ const file_muster_v1_cluster_proto_rawDesc = "" +
 	"\x17targets_without_history\x18\x14 \x01(\x05R\x15targetsWithoutHistory\x12A\n" +
 	"\x0fwarning_details\x18\x15 \x03(\v2\x18.muster.v1.WarningDetailR\x0ewarningDetails\x12\x1f\n" +
 	"\vpod_network\x18\x16 \x01(\tR\n" +
-	"podNetwork\x1a8\n" +
+	"podNetwork\x12#\n" +
+	"\rcheck_version\x18\x17 \x01(\x05R\fcheckVersion\x1a8\n" +
 	"\n" +
 	"NodesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +

@@ -23,6 +23,59 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+// ExitCodes says how a check judges the exit status of its program.
+type ExitCodes int32
+
+const (
+	// The same as PLUGIN.
+	ExitCodes_EXIT_CODES_UNSPECIFIED ExitCodes = 0
+	// As for a monitoring plugin: 0 passes, 1 warns and 2 fails. Others, and a crash, are errored.
+	ExitCodes_EXIT_CODES_PLUGIN ExitCodes = 1
+	// As in a pod's probe: 0 passes. Every other status fails, and so does the end by a signal.
+	ExitCodes_EXIT_CODES_COMMAND ExitCodes = 2
+)
+
+// Enum value maps for ExitCodes.
+var (
+	ExitCodes_name = map[int32]string{
+		0: "EXIT_CODES_UNSPECIFIED",
+		1: "EXIT_CODES_PLUGIN",
+		2: "EXIT_CODES_COMMAND",
+	}
+	ExitCodes_value = map[string]int32{
+		"EXIT_CODES_UNSPECIFIED": 0,
+		"EXIT_CODES_PLUGIN":      1,
+		"EXIT_CODES_COMMAND":     2,
+	}
+)
+
+func (x ExitCodes) Enum() *ExitCodes {
+	p := new(ExitCodes)
+	*p = x
+	return p
+}
+
+func (x ExitCodes) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (ExitCodes) Descriptor() protoreflect.EnumDescriptor {
+	return file_muster_v1_probe_proto_enumTypes[0].Descriptor()
+}
+
+func (ExitCodes) Type() protoreflect.EnumType {
+	return &file_muster_v1_probe_proto_enumTypes[0]
+}
+
+func (x ExitCodes) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use ExitCodes.Descriptor instead.
+func (ExitCodes) EnumDescriptor() ([]byte, []int) {
+	return file_muster_v1_probe_proto_rawDescGZIP(), []int{0}
+}
+
 // HttpScheme is the scheme of an HTTP request.
 type HttpScheme int32
 
@@ -60,11 +113,11 @@ func (x HttpScheme) String() string {
 }
 
 func (HttpScheme) Descriptor() protoreflect.EnumDescriptor {
-	return file_muster_v1_probe_proto_enumTypes[0].Descriptor()
+	return file_muster_v1_probe_proto_enumTypes[1].Descriptor()
 }
 
 func (HttpScheme) Type() protoreflect.EnumType {
-	return &file_muster_v1_probe_proto_enumTypes[0]
+	return &file_muster_v1_probe_proto_enumTypes[1]
 }
 
 func (x HttpScheme) Number() protoreflect.EnumNumber {
@@ -73,7 +126,7 @@ func (x HttpScheme) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use HttpScheme.Descriptor instead.
 func (HttpScheme) EnumDescriptor() ([]byte, []int) {
-	return file_muster_v1_probe_proto_rawDescGZIP(), []int{0}
+	return file_muster_v1_probe_proto_rawDescGZIP(), []int{1}
 }
 
 // HttpProtocol is the HTTP version of a request.
@@ -113,11 +166,11 @@ func (x HttpProtocol) String() string {
 }
 
 func (HttpProtocol) Descriptor() protoreflect.EnumDescriptor {
-	return file_muster_v1_probe_proto_enumTypes[1].Descriptor()
+	return file_muster_v1_probe_proto_enumTypes[2].Descriptor()
 }
 
 func (HttpProtocol) Type() protoreflect.EnumType {
-	return &file_muster_v1_probe_proto_enumTypes[1]
+	return &file_muster_v1_probe_proto_enumTypes[2]
 }
 
 func (x HttpProtocol) Number() protoreflect.EnumNumber {
@@ -126,7 +179,7 @@ func (x HttpProtocol) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use HttpProtocol.Descriptor instead.
 func (HttpProtocol) EnumDescriptor() ([]byte, []int) {
-	return file_muster_v1_probe_proto_rawDescGZIP(), []int{1}
+	return file_muster_v1_probe_proto_rawDescGZIP(), []int{2}
 }
 
 // GrpcMode defines whether a gRPC probe encrypts its connection.
@@ -166,11 +219,11 @@ func (x GrpcMode) String() string {
 }
 
 func (GrpcMode) Descriptor() protoreflect.EnumDescriptor {
-	return file_muster_v1_probe_proto_enumTypes[2].Descriptor()
+	return file_muster_v1_probe_proto_enumTypes[3].Descriptor()
 }
 
 func (GrpcMode) Type() protoreflect.EnumType {
-	return &file_muster_v1_probe_proto_enumTypes[2]
+	return &file_muster_v1_probe_proto_enumTypes[3]
 }
 
 func (x GrpcMode) Number() protoreflect.EnumNumber {
@@ -179,7 +232,7 @@ func (x GrpcMode) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use GrpcMode.Descriptor instead.
 func (GrpcMode) EnumDescriptor() ([]byte, []int) {
-	return file_muster_v1_probe_proto_rawDescGZIP(), []int{2}
+	return file_muster_v1_probe_proto_rawDescGZIP(), []int{3}
 }
 
 // ProbeKind distinguishes liveness, readiness and startup probes.
@@ -223,11 +276,11 @@ func (x ProbeKind) String() string {
 }
 
 func (ProbeKind) Descriptor() protoreflect.EnumDescriptor {
-	return file_muster_v1_probe_proto_enumTypes[3].Descriptor()
+	return file_muster_v1_probe_proto_enumTypes[4].Descriptor()
 }
 
 func (ProbeKind) Type() protoreflect.EnumType {
-	return &file_muster_v1_probe_proto_enumTypes[3]
+	return &file_muster_v1_probe_proto_enumTypes[4]
 }
 
 func (x ProbeKind) Number() protoreflect.EnumNumber {
@@ -236,7 +289,7 @@ func (x ProbeKind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ProbeKind.Descriptor instead.
 func (ProbeKind) EnumDescriptor() ([]byte, []int) {
-	return file_muster_v1_probe_proto_rawDescGZIP(), []int{3}
+	return file_muster_v1_probe_proto_rawDescGZIP(), []int{4}
 }
 
 // ProbeOutcome classifies a single probe attempt.
@@ -288,11 +341,11 @@ func (x ProbeOutcome) String() string {
 }
 
 func (ProbeOutcome) Descriptor() protoreflect.EnumDescriptor {
-	return file_muster_v1_probe_proto_enumTypes[4].Descriptor()
+	return file_muster_v1_probe_proto_enumTypes[5].Descriptor()
 }
 
 func (ProbeOutcome) Type() protoreflect.EnumType {
-	return &file_muster_v1_probe_proto_enumTypes[4]
+	return &file_muster_v1_probe_proto_enumTypes[5]
 }
 
 func (x ProbeOutcome) Number() protoreflect.EnumNumber {
@@ -301,7 +354,7 @@ func (x ProbeOutcome) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ProbeOutcome.Descriptor instead.
 func (ProbeOutcome) EnumDescriptor() ([]byte, []int) {
-	return file_muster_v1_probe_proto_rawDescGZIP(), []int{4}
+	return file_muster_v1_probe_proto_rawDescGZIP(), []int{5}
 }
 
 // ProbeResult has two uses. For an attempt, it shows how the attempt counts toward the thresholds.
@@ -346,11 +399,11 @@ func (x ProbeResult) String() string {
 }
 
 func (ProbeResult) Descriptor() protoreflect.EnumDescriptor {
-	return file_muster_v1_probe_proto_enumTypes[5].Descriptor()
+	return file_muster_v1_probe_proto_enumTypes[6].Descriptor()
 }
 
 func (ProbeResult) Type() protoreflect.EnumType {
-	return &file_muster_v1_probe_proto_enumTypes[5]
+	return &file_muster_v1_probe_proto_enumTypes[6]
 }
 
 func (x ProbeResult) Number() protoreflect.EnumNumber {
@@ -359,7 +412,7 @@ func (x ProbeResult) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ProbeResult.Descriptor instead.
 func (ProbeResult) EnumDescriptor() ([]byte, []int) {
-	return file_muster_v1_probe_proto_rawDescGZIP(), []int{5}
+	return file_muster_v1_probe_proto_rawDescGZIP(), []int{6}
 }
 
 // ProbeHandler is the mechanism of a probe.
@@ -407,11 +460,11 @@ func (x ProbeHandler) String() string {
 }
 
 func (ProbeHandler) Descriptor() protoreflect.EnumDescriptor {
-	return file_muster_v1_probe_proto_enumTypes[6].Descriptor()
+	return file_muster_v1_probe_proto_enumTypes[7].Descriptor()
 }
 
 func (ProbeHandler) Type() protoreflect.EnumType {
-	return &file_muster_v1_probe_proto_enumTypes[6]
+	return &file_muster_v1_probe_proto_enumTypes[7]
 }
 
 func (x ProbeHandler) Number() protoreflect.EnumNumber {
@@ -420,7 +473,7 @@ func (x ProbeHandler) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ProbeHandler.Descriptor instead.
 func (ProbeHandler) EnumDescriptor() ([]byte, []int) {
-	return file_muster_v1_probe_proto_rawDescGZIP(), []int{6}
+	return file_muster_v1_probe_proto_rawDescGZIP(), []int{7}
 }
 
 // Reason is the event that set the verdict.
@@ -470,11 +523,11 @@ func (x VerdictChange_Reason) String() string {
 }
 
 func (VerdictChange_Reason) Descriptor() protoreflect.EnumDescriptor {
-	return file_muster_v1_probe_proto_enumTypes[7].Descriptor()
+	return file_muster_v1_probe_proto_enumTypes[8].Descriptor()
 }
 
 func (VerdictChange_Reason) Type() protoreflect.EnumType {
-	return &file_muster_v1_probe_proto_enumTypes[7]
+	return &file_muster_v1_probe_proto_enumTypes[8]
 }
 
 func (x VerdictChange_Reason) Number() protoreflect.EnumNumber {
@@ -666,11 +719,15 @@ func (*Probe_TcpSocket) isProbe_Handler() {}
 
 func (*Probe_Grpc) isProbe_Handler() {}
 
-// ExecAction runs a command inside the container, without a shell.
+// ExecAction runs a command without a shell: inside the container for a pod, and on the node for a
+// check.
 type ExecAction struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The program and its arguments. Required.
-	Command       []string `protobuf:"bytes,1,rep,name=command,proto3" json:"command,omitempty"`
+	Command []string `protobuf:"bytes,1,rep,name=command,proto3" json:"command,omitempty"`
+	// How a check judges the exit status. The default is PLUGIN. Not allowed in a pod. COMMAND is
+	// refused while a coordinator of 0.1.0 is a member, and agents of 0.1.0 don't get such a check.
+	ExitCodes     ExitCodes `protobuf:"varint,2,opt,name=exit_codes,json=exitCodes,proto3,enum=muster.v1.ExitCodes" json:"exit_codes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -710,6 +767,13 @@ func (x *ExecAction) GetCommand() []string {
 		return x.Command
 	}
 	return nil
+}
+
+func (x *ExecAction) GetExitCodes() ExitCodes {
+	if x != nil {
+		return x.ExitCodes
+	}
+	return ExitCodes_EXIT_CODES_UNSPECIFIED
 }
 
 // HttpGetAction sends an HTTP GET request.
@@ -2239,10 +2303,12 @@ const file_muster_v1_probe_proto_rawDesc = "" +
 	"\x11failure_threshold\x18\t \x01(\x05R\x10failureThreshold\x12F\n" +
 	"\x11termination_grace\x18\n" +
 	" \x01(\v2\x19.google.protobuf.DurationR\x10terminationGraceB\t\n" +
-	"\ahandler\"&\n" +
+	"\ahandler\"[\n" +
 	"\n" +
 	"ExecAction\x12\x18\n" +
-	"\acommand\x18\x01 \x03(\tR\acommand\"\xfa\x01\n" +
+	"\acommand\x18\x01 \x03(\tR\acommand\x123\n" +
+	"\n" +
+	"exit_codes\x18\x02 \x01(\x0e2\x14.muster.v1.ExitCodesR\texitCodes\"\xfa\x01\n" +
 	"\rHttpGetAction\x12-\n" +
 	"\x06scheme\x18\a \x01(\x0e2\x15.muster.v1.HttpSchemeR\x06scheme\x12\x12\n" +
 	"\x04host\x18\x02 \x01(\tR\x04host\x12,\n" +
@@ -2360,7 +2426,12 @@ const file_muster_v1_probe_proto_rawDesc = "" +
 	"\adropped\x18\x02 \x01(\x04R\adropped\x12\x14\n" +
 	"\x05ended\x18\x03 \x01(\tR\x05ended\"M\n" +
 	"\x18ListProbeResultsResponse\x121\n" +
-	"\aresults\x18\x01 \x03(\v2\x17.muster.v1.ProbeAttemptR\aresults*k\n" +
+	"\aresults\x18\x01 \x03(\v2\x17.muster.v1.ProbeAttemptR\aresults*o\n" +
+	"\tExitCodes\x12\x1a\n" +
+	"\x16EXIT_CODES_UNSPECIFIED\x10\x00\x12!\n" +
+	"\x11EXIT_CODES_PLUGIN\x10\x01\x1a\n" +
+	"\x82\xb5\x18\x06Plugin\x12#\n" +
+	"\x12EXIT_CODES_COMMAND\x10\x02\x1a\v\x82\xb5\x18\aCommand*k\n" +
 	"\n" +
 	"HttpScheme\x12\x1b\n" +
 	"\x17HTTP_SCHEME_UNSPECIFIED\x10\x00\x12\x1e\n" +
@@ -2417,107 +2488,109 @@ func file_muster_v1_probe_proto_rawDescGZIP() []byte {
 	return file_muster_v1_probe_proto_rawDescData
 }
 
-var file_muster_v1_probe_proto_enumTypes = make([]protoimpl.EnumInfo, 8)
+var file_muster_v1_probe_proto_enumTypes = make([]protoimpl.EnumInfo, 9)
 var file_muster_v1_probe_proto_msgTypes = make([]protoimpl.MessageInfo, 21)
 var file_muster_v1_probe_proto_goTypes = []any{
-	(HttpScheme)(0),                    // 0: muster.v1.HttpScheme
-	(HttpProtocol)(0),                  // 1: muster.v1.HttpProtocol
-	(GrpcMode)(0),                      // 2: muster.v1.GrpcMode
-	(ProbeKind)(0),                     // 3: muster.v1.ProbeKind
-	(ProbeOutcome)(0),                  // 4: muster.v1.ProbeOutcome
-	(ProbeResult)(0),                   // 5: muster.v1.ProbeResult
-	(ProbeHandler)(0),                  // 6: muster.v1.ProbeHandler
-	(VerdictChange_Reason)(0),          // 7: muster.v1.VerdictChange.Reason
-	(*Probe)(nil),                      // 8: muster.v1.Probe
-	(*ExecAction)(nil),                 // 9: muster.v1.ExecAction
-	(*HttpGetAction)(nil),              // 10: muster.v1.HttpGetAction
-	(*HttpHeader)(nil),                 // 11: muster.v1.HttpHeader
-	(*TcpSocketAction)(nil),            // 12: muster.v1.TcpSocketAction
-	(*GrpcAction)(nil),                 // 13: muster.v1.GrpcAction
-	(*PortReference)(nil),              // 14: muster.v1.PortReference
-	(*ProbeState)(nil),                 // 15: muster.v1.ProbeState
-	(*VerdictChange)(nil),              // 16: muster.v1.VerdictChange
-	(*ProbeAttempt)(nil),               // 17: muster.v1.ProbeAttempt
-	(*ProbeFilter)(nil),                // 18: muster.v1.ProbeFilter
-	(*ListProbesRequest)(nil),          // 19: muster.v1.ListProbesRequest
-	(*ListProbesResponse)(nil),         // 20: muster.v1.ListProbesResponse
-	(*WatchProbesRequest)(nil),         // 21: muster.v1.WatchProbesRequest
-	(*WatchProbesResponse)(nil),        // 22: muster.v1.WatchProbesResponse
-	(*ListVerdictChangesRequest)(nil),  // 23: muster.v1.ListVerdictChangesRequest
-	(*ListVerdictChangesResponse)(nil), // 24: muster.v1.ListVerdictChangesResponse
-	(*ListProbeResultsRequest)(nil),    // 25: muster.v1.ListProbeResultsRequest
-	(*WatchProbeResultsRequest)(nil),   // 26: muster.v1.WatchProbeResultsRequest
-	(*WatchProbeResultsResponse)(nil),  // 27: muster.v1.WatchProbeResultsResponse
-	(*ListProbeResultsResponse)(nil),   // 28: muster.v1.ListProbeResultsResponse
-	(*durationpb.Duration)(nil),        // 29: google.protobuf.Duration
-	(*ObjectReference)(nil),            // 30: muster.v1.ObjectReference
-	(*timestamppb.Timestamp)(nil),      // 31: google.protobuf.Timestamp
-	(ChangeType)(0),                    // 32: muster.v1.ChangeType
+	(ExitCodes)(0),                     // 0: muster.v1.ExitCodes
+	(HttpScheme)(0),                    // 1: muster.v1.HttpScheme
+	(HttpProtocol)(0),                  // 2: muster.v1.HttpProtocol
+	(GrpcMode)(0),                      // 3: muster.v1.GrpcMode
+	(ProbeKind)(0),                     // 4: muster.v1.ProbeKind
+	(ProbeOutcome)(0),                  // 5: muster.v1.ProbeOutcome
+	(ProbeResult)(0),                   // 6: muster.v1.ProbeResult
+	(ProbeHandler)(0),                  // 7: muster.v1.ProbeHandler
+	(VerdictChange_Reason)(0),          // 8: muster.v1.VerdictChange.Reason
+	(*Probe)(nil),                      // 9: muster.v1.Probe
+	(*ExecAction)(nil),                 // 10: muster.v1.ExecAction
+	(*HttpGetAction)(nil),              // 11: muster.v1.HttpGetAction
+	(*HttpHeader)(nil),                 // 12: muster.v1.HttpHeader
+	(*TcpSocketAction)(nil),            // 13: muster.v1.TcpSocketAction
+	(*GrpcAction)(nil),                 // 14: muster.v1.GrpcAction
+	(*PortReference)(nil),              // 15: muster.v1.PortReference
+	(*ProbeState)(nil),                 // 16: muster.v1.ProbeState
+	(*VerdictChange)(nil),              // 17: muster.v1.VerdictChange
+	(*ProbeAttempt)(nil),               // 18: muster.v1.ProbeAttempt
+	(*ProbeFilter)(nil),                // 19: muster.v1.ProbeFilter
+	(*ListProbesRequest)(nil),          // 20: muster.v1.ListProbesRequest
+	(*ListProbesResponse)(nil),         // 21: muster.v1.ListProbesResponse
+	(*WatchProbesRequest)(nil),         // 22: muster.v1.WatchProbesRequest
+	(*WatchProbesResponse)(nil),        // 23: muster.v1.WatchProbesResponse
+	(*ListVerdictChangesRequest)(nil),  // 24: muster.v1.ListVerdictChangesRequest
+	(*ListVerdictChangesResponse)(nil), // 25: muster.v1.ListVerdictChangesResponse
+	(*ListProbeResultsRequest)(nil),    // 26: muster.v1.ListProbeResultsRequest
+	(*WatchProbeResultsRequest)(nil),   // 27: muster.v1.WatchProbeResultsRequest
+	(*WatchProbeResultsResponse)(nil),  // 28: muster.v1.WatchProbeResultsResponse
+	(*ListProbeResultsResponse)(nil),   // 29: muster.v1.ListProbeResultsResponse
+	(*durationpb.Duration)(nil),        // 30: google.protobuf.Duration
+	(*ObjectReference)(nil),            // 31: muster.v1.ObjectReference
+	(*timestamppb.Timestamp)(nil),      // 32: google.protobuf.Timestamp
+	(ChangeType)(0),                    // 33: muster.v1.ChangeType
 }
 var file_muster_v1_probe_proto_depIdxs = []int32{
-	9,  // 0: muster.v1.Probe.exec:type_name -> muster.v1.ExecAction
-	10, // 1: muster.v1.Probe.http_get:type_name -> muster.v1.HttpGetAction
-	12, // 2: muster.v1.Probe.tcp_socket:type_name -> muster.v1.TcpSocketAction
-	13, // 3: muster.v1.Probe.grpc:type_name -> muster.v1.GrpcAction
-	29, // 4: muster.v1.Probe.initial_delay:type_name -> google.protobuf.Duration
-	29, // 5: muster.v1.Probe.period:type_name -> google.protobuf.Duration
-	29, // 6: muster.v1.Probe.timeout:type_name -> google.protobuf.Duration
-	29, // 7: muster.v1.Probe.termination_grace:type_name -> google.protobuf.Duration
-	0,  // 8: muster.v1.HttpGetAction.scheme:type_name -> muster.v1.HttpScheme
-	14, // 9: muster.v1.HttpGetAction.port:type_name -> muster.v1.PortReference
-	11, // 10: muster.v1.HttpGetAction.headers:type_name -> muster.v1.HttpHeader
-	1,  // 11: muster.v1.HttpGetAction.protocol:type_name -> muster.v1.HttpProtocol
-	14, // 12: muster.v1.TcpSocketAction.port:type_name -> muster.v1.PortReference
-	2,  // 13: muster.v1.GrpcAction.mode:type_name -> muster.v1.GrpcMode
-	30, // 14: muster.v1.ProbeState.pod:type_name -> muster.v1.ObjectReference
-	3,  // 15: muster.v1.ProbeState.kind:type_name -> muster.v1.ProbeKind
-	6,  // 16: muster.v1.ProbeState.handler:type_name -> muster.v1.ProbeHandler
-	5,  // 17: muster.v1.ProbeState.verdict:type_name -> muster.v1.ProbeResult
-	31, // 18: muster.v1.ProbeState.since:type_name -> google.protobuf.Timestamp
-	17, // 19: muster.v1.ProbeState.last:type_name -> muster.v1.ProbeAttempt
-	29, // 20: muster.v1.ProbeState.period:type_name -> google.protobuf.Duration
-	17, // 21: muster.v1.ProbeState.cause:type_name -> muster.v1.ProbeAttempt
-	17, // 22: muster.v1.ProbeState.recent:type_name -> muster.v1.ProbeAttempt
-	31, // 23: muster.v1.VerdictChange.time:type_name -> google.protobuf.Timestamp
-	3,  // 24: muster.v1.VerdictChange.kind:type_name -> muster.v1.ProbeKind
-	5,  // 25: muster.v1.VerdictChange.verdict:type_name -> muster.v1.ProbeResult
-	7,  // 26: muster.v1.VerdictChange.reason:type_name -> muster.v1.VerdictChange.Reason
-	17, // 27: muster.v1.VerdictChange.cause:type_name -> muster.v1.ProbeAttempt
-	31, // 28: muster.v1.ProbeAttempt.time:type_name -> google.protobuf.Timestamp
-	3,  // 29: muster.v1.ProbeAttempt.kind:type_name -> muster.v1.ProbeKind
-	4,  // 30: muster.v1.ProbeAttempt.outcome:type_name -> muster.v1.ProbeOutcome
-	5,  // 31: muster.v1.ProbeAttempt.result:type_name -> muster.v1.ProbeResult
-	29, // 32: muster.v1.ProbeAttempt.duration:type_name -> google.protobuf.Duration
-	29, // 33: muster.v1.ProbeAttempt.cpu:type_name -> google.protobuf.Duration
-	29, // 34: muster.v1.ProbeAttempt.lag:type_name -> google.protobuf.Duration
-	3,  // 35: muster.v1.ProbeFilter.kind:type_name -> muster.v1.ProbeKind
-	5,  // 36: muster.v1.ProbeFilter.verdict:type_name -> muster.v1.ProbeResult
-	18, // 37: muster.v1.ListProbesRequest.filter:type_name -> muster.v1.ProbeFilter
-	15, // 38: muster.v1.ListProbesResponse.probes:type_name -> muster.v1.ProbeState
-	18, // 39: muster.v1.WatchProbesRequest.filter:type_name -> muster.v1.ProbeFilter
-	32, // 40: muster.v1.WatchProbesResponse.type:type_name -> muster.v1.ChangeType
-	15, // 41: muster.v1.WatchProbesResponse.probe:type_name -> muster.v1.ProbeState
-	3,  // 42: muster.v1.ListVerdictChangesRequest.kind:type_name -> muster.v1.ProbeKind
-	16, // 43: muster.v1.ListVerdictChangesResponse.changes:type_name -> muster.v1.VerdictChange
-	3,  // 44: muster.v1.ListProbeResultsRequest.kind:type_name -> muster.v1.ProbeKind
-	3,  // 45: muster.v1.WatchProbeResultsRequest.kind:type_name -> muster.v1.ProbeKind
-	17, // 46: muster.v1.WatchProbeResultsResponse.results:type_name -> muster.v1.ProbeAttempt
-	17, // 47: muster.v1.ListProbeResultsResponse.results:type_name -> muster.v1.ProbeAttempt
-	19, // 48: muster.v1.ProbeService.ListProbes:input_type -> muster.v1.ListProbesRequest
-	21, // 49: muster.v1.ProbeService.WatchProbes:input_type -> muster.v1.WatchProbesRequest
-	23, // 50: muster.v1.ProbeService.ListVerdictChanges:input_type -> muster.v1.ListVerdictChangesRequest
-	25, // 51: muster.v1.ProbeService.ListProbeResults:input_type -> muster.v1.ListProbeResultsRequest
-	26, // 52: muster.v1.ProbeService.WatchProbeResults:input_type -> muster.v1.WatchProbeResultsRequest
-	20, // 53: muster.v1.ProbeService.ListProbes:output_type -> muster.v1.ListProbesResponse
-	22, // 54: muster.v1.ProbeService.WatchProbes:output_type -> muster.v1.WatchProbesResponse
-	24, // 55: muster.v1.ProbeService.ListVerdictChanges:output_type -> muster.v1.ListVerdictChangesResponse
-	28, // 56: muster.v1.ProbeService.ListProbeResults:output_type -> muster.v1.ListProbeResultsResponse
-	27, // 57: muster.v1.ProbeService.WatchProbeResults:output_type -> muster.v1.WatchProbeResultsResponse
-	53, // [53:58] is the sub-list for method output_type
-	48, // [48:53] is the sub-list for method input_type
-	48, // [48:48] is the sub-list for extension type_name
-	48, // [48:48] is the sub-list for extension extendee
-	0,  // [0:48] is the sub-list for field type_name
+	10, // 0: muster.v1.Probe.exec:type_name -> muster.v1.ExecAction
+	11, // 1: muster.v1.Probe.http_get:type_name -> muster.v1.HttpGetAction
+	13, // 2: muster.v1.Probe.tcp_socket:type_name -> muster.v1.TcpSocketAction
+	14, // 3: muster.v1.Probe.grpc:type_name -> muster.v1.GrpcAction
+	30, // 4: muster.v1.Probe.initial_delay:type_name -> google.protobuf.Duration
+	30, // 5: muster.v1.Probe.period:type_name -> google.protobuf.Duration
+	30, // 6: muster.v1.Probe.timeout:type_name -> google.protobuf.Duration
+	30, // 7: muster.v1.Probe.termination_grace:type_name -> google.protobuf.Duration
+	0,  // 8: muster.v1.ExecAction.exit_codes:type_name -> muster.v1.ExitCodes
+	1,  // 9: muster.v1.HttpGetAction.scheme:type_name -> muster.v1.HttpScheme
+	15, // 10: muster.v1.HttpGetAction.port:type_name -> muster.v1.PortReference
+	12, // 11: muster.v1.HttpGetAction.headers:type_name -> muster.v1.HttpHeader
+	2,  // 12: muster.v1.HttpGetAction.protocol:type_name -> muster.v1.HttpProtocol
+	15, // 13: muster.v1.TcpSocketAction.port:type_name -> muster.v1.PortReference
+	3,  // 14: muster.v1.GrpcAction.mode:type_name -> muster.v1.GrpcMode
+	31, // 15: muster.v1.ProbeState.pod:type_name -> muster.v1.ObjectReference
+	4,  // 16: muster.v1.ProbeState.kind:type_name -> muster.v1.ProbeKind
+	7,  // 17: muster.v1.ProbeState.handler:type_name -> muster.v1.ProbeHandler
+	6,  // 18: muster.v1.ProbeState.verdict:type_name -> muster.v1.ProbeResult
+	32, // 19: muster.v1.ProbeState.since:type_name -> google.protobuf.Timestamp
+	18, // 20: muster.v1.ProbeState.last:type_name -> muster.v1.ProbeAttempt
+	30, // 21: muster.v1.ProbeState.period:type_name -> google.protobuf.Duration
+	18, // 22: muster.v1.ProbeState.cause:type_name -> muster.v1.ProbeAttempt
+	18, // 23: muster.v1.ProbeState.recent:type_name -> muster.v1.ProbeAttempt
+	32, // 24: muster.v1.VerdictChange.time:type_name -> google.protobuf.Timestamp
+	4,  // 25: muster.v1.VerdictChange.kind:type_name -> muster.v1.ProbeKind
+	6,  // 26: muster.v1.VerdictChange.verdict:type_name -> muster.v1.ProbeResult
+	8,  // 27: muster.v1.VerdictChange.reason:type_name -> muster.v1.VerdictChange.Reason
+	18, // 28: muster.v1.VerdictChange.cause:type_name -> muster.v1.ProbeAttempt
+	32, // 29: muster.v1.ProbeAttempt.time:type_name -> google.protobuf.Timestamp
+	4,  // 30: muster.v1.ProbeAttempt.kind:type_name -> muster.v1.ProbeKind
+	5,  // 31: muster.v1.ProbeAttempt.outcome:type_name -> muster.v1.ProbeOutcome
+	6,  // 32: muster.v1.ProbeAttempt.result:type_name -> muster.v1.ProbeResult
+	30, // 33: muster.v1.ProbeAttempt.duration:type_name -> google.protobuf.Duration
+	30, // 34: muster.v1.ProbeAttempt.cpu:type_name -> google.protobuf.Duration
+	30, // 35: muster.v1.ProbeAttempt.lag:type_name -> google.protobuf.Duration
+	4,  // 36: muster.v1.ProbeFilter.kind:type_name -> muster.v1.ProbeKind
+	6,  // 37: muster.v1.ProbeFilter.verdict:type_name -> muster.v1.ProbeResult
+	19, // 38: muster.v1.ListProbesRequest.filter:type_name -> muster.v1.ProbeFilter
+	16, // 39: muster.v1.ListProbesResponse.probes:type_name -> muster.v1.ProbeState
+	19, // 40: muster.v1.WatchProbesRequest.filter:type_name -> muster.v1.ProbeFilter
+	33, // 41: muster.v1.WatchProbesResponse.type:type_name -> muster.v1.ChangeType
+	16, // 42: muster.v1.WatchProbesResponse.probe:type_name -> muster.v1.ProbeState
+	4,  // 43: muster.v1.ListVerdictChangesRequest.kind:type_name -> muster.v1.ProbeKind
+	17, // 44: muster.v1.ListVerdictChangesResponse.changes:type_name -> muster.v1.VerdictChange
+	4,  // 45: muster.v1.ListProbeResultsRequest.kind:type_name -> muster.v1.ProbeKind
+	4,  // 46: muster.v1.WatchProbeResultsRequest.kind:type_name -> muster.v1.ProbeKind
+	18, // 47: muster.v1.WatchProbeResultsResponse.results:type_name -> muster.v1.ProbeAttempt
+	18, // 48: muster.v1.ListProbeResultsResponse.results:type_name -> muster.v1.ProbeAttempt
+	20, // 49: muster.v1.ProbeService.ListProbes:input_type -> muster.v1.ListProbesRequest
+	22, // 50: muster.v1.ProbeService.WatchProbes:input_type -> muster.v1.WatchProbesRequest
+	24, // 51: muster.v1.ProbeService.ListVerdictChanges:input_type -> muster.v1.ListVerdictChangesRequest
+	26, // 52: muster.v1.ProbeService.ListProbeResults:input_type -> muster.v1.ListProbeResultsRequest
+	27, // 53: muster.v1.ProbeService.WatchProbeResults:input_type -> muster.v1.WatchProbeResultsRequest
+	21, // 54: muster.v1.ProbeService.ListProbes:output_type -> muster.v1.ListProbesResponse
+	23, // 55: muster.v1.ProbeService.WatchProbes:output_type -> muster.v1.WatchProbesResponse
+	25, // 56: muster.v1.ProbeService.ListVerdictChanges:output_type -> muster.v1.ListVerdictChangesResponse
+	29, // 57: muster.v1.ProbeService.ListProbeResults:output_type -> muster.v1.ListProbeResultsResponse
+	28, // 58: muster.v1.ProbeService.WatchProbeResults:output_type -> muster.v1.WatchProbeResultsResponse
+	54, // [54:59] is the sub-list for method output_type
+	49, // [49:54] is the sub-list for method input_type
+	49, // [49:49] is the sub-list for extension type_name
+	49, // [49:49] is the sub-list for extension extendee
+	0,  // [0:49] is the sub-list for field type_name
 }
 
 func init() { file_muster_v1_probe_proto_init() }
@@ -2541,7 +2614,7 @@ func file_muster_v1_probe_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_muster_v1_probe_proto_rawDesc), len(file_muster_v1_probe_proto_rawDesc)),
-			NumEnums:      8,
+			NumEnums:      9,
 			NumMessages:   21,
 			NumExtensions: 0,
 			NumServices:   1,

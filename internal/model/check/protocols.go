@@ -52,7 +52,7 @@ type Probe struct {
 	DNS       *DNS
 	GRPC      *GRPC
 	ICMP      *ICMP
-	Exec      *spec.ExecAction
+	Exec      *Exec
 	Push      *Push
 	Database  *Database
 }
@@ -566,6 +566,25 @@ var execProtocol = protocol{
 	validate:        validateExec,
 }
 
+// Exec configures the program that probes an exec:// target.
+type Exec struct {
+	// Command has the name of a file in the agent's --check-plugins, and then its arguments.
+	Command   []string
+	ExitCodes ExitCodes
+}
+
+// ExitCodes says how a check judges the exit status of its program. The empty value means
+// ExitCodesPlugin.
+type ExitCodes string
+
+const (
+	// ExitCodesPlugin follows the Monitoring Plugins: 0 passes, 1 warns, 2 fails, and others are
+	// errored.
+	ExitCodesPlugin ExitCodes = "Plugin"
+	// ExitCodesCommand follows a pod's probe: 0 passes, and all others fail.
+	ExitCodesCommand ExitCodes = "Command"
+)
+
 func validateExec(at string, p *Probe) validation.List {
 	var errs validation.List
 	if command := p.Exec.Command; len(command) == 0 {
@@ -575,6 +594,7 @@ func validateExec(at string, p *Probe) validation.List {
 			"must be the name of a file in the agent's --check-plugins, without a directory")
 	}
 	errs = append(errs, validateItems(at+".command", p.Exec.Command, validateShortText)...)
+	errs.OneOfIfSet(at+".exitCodes", string(p.Exec.ExitCodes), string(ExitCodesCommand), string(ExitCodesPlugin))
 	for i, name := range p.envNames() {
 		errs.Syntax(fmt.Sprintf("spec.env[%d].name", i), name, CheckPluginVariable)
 	}

@@ -1,11 +1,38 @@
 package check
 
-// Version is the version of the check settings that the agent of this build understands. Raise
-// Version when you add a setting that an older agent would ignore.
-const Version = 2
+import "github.com/musterhq/muster/internal/model/spec"
+
+// Version is the version of the check settings that this build understands. Raise Version when you
+// add a setting that an older server would ignore.
+const Version = 3
+
+// firstVersion is the Version of 0.1.0.
+const firstVersion = 2
+
+// NewSetting is a setting that 0.1.0 lacks.
+type NewSetting struct {
+	// Path names the field in a manifest.
+	Path string
+	// Version is the first Version with the setting.
+	Version int32
+	// Capability is the lowest capability of a coordinator that keeps the setting.
+	Capability spec.Capability
+}
+
+// NewestSetting returns the setting of the check that needs the newest servers. It reports false if
+// 0.1.0 understands the whole check.
+func (c *Check) NewestSetting() (NewSetting, bool) {
+	if exec := c.Spec.Probe.Exec; exec != nil && exec.ExitCodes == ExitCodesCommand {
+		return NewSetting{Path: "spec.exec.exitCodes", Version: 3, Capability: spec.CapabilityExitCodes}, true
+	}
+	return NewSetting{}, false
+}
 
 // NeededVersion returns the lowest Version that an agent needs to understand all settings of the
 // check.
-// So far, each check needs the Version of 0.1.0. For a later setting, return its Version if the
-// check uses that setting.
-func (c *Check) NeededVersion() int32 { return 2 }
+func (c *Check) NeededVersion() int32 {
+	if setting, ok := c.NewestSetting(); ok {
+		return setting.Version
+	}
+	return firstVersion
+}

@@ -30,7 +30,7 @@ func eachSetting(v reflect.Value, path []string, do func(path []string)) {
 	case reflect.Map:
 		v.Set(reflect.ValueOf(map[string]string{"a": "b"}))
 	case reflect.String:
-		v.SetString(string(AllAddresses))
+		v.SetString(string(ExitCodesCommand))
 	case reflect.Bool:
 		v.SetBool(true)
 	default:
@@ -39,7 +39,7 @@ func eachSetting(v reflect.Value, path []string, do func(path []string)) {
 	do(path)
 }
 
-// An older agent would ignore a new setting. So raise Version and extend NeededVersion, before you
+// An older agent would ignore a new setting. So raise Version and extend NewestSetting, before you
 // add the setting to versions.txt.
 func TestEachSettingNeedsItsStoredVersion(t *testing.T) {
 	var check Check

@@ -7,7 +7,6 @@ import (
 
 	"github.com/musterhq/muster/internal/jsonassert"
 	"github.com/musterhq/muster/internal/model/check"
-	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/model/validation"
 )
 
@@ -100,7 +99,10 @@ func mapCheckProbe(m *Mapper, p *check.Probe) {
 		m.refuseZero("count")
 	})
 	Optional(m, "grpc", &p.GRPC, func(m *Mapper, g *check.GRPC) { m.Field("service", &g.Service) })
-	Optional(m, "exec", &p.Exec, func(m *Mapper, e *spec.ExecAction) { m.Field("command", &e.Command) })
+	Optional(m, "exec", &p.Exec, func(m *Mapper, e *check.Exec) {
+		m.Field("command", &e.Command)
+		m.Field("exitCodes", &e.ExitCodes)
+	})
 	Optional(m, "push", &p.Push, func(m *Mapper, push *check.Push) {
 		m.Field("schedule", &push.Schedule)
 		m.Field("timeZone", &push.TimeZone)

@@ -37,6 +37,7 @@ func TestInvalidChecksNameTheField(t *testing.T) {
 		web + `dnsConfig: {nameservers: ["::1", "192.0.2.1:0"]}`:        "spec.dnsConfig.nameservers[1]: Invalid",
 		web + `dnsConfig: {nameservers: ["fe80::1%eth0"]}`:              "spec.dnsConfig.nameservers[0]: Invalid",
 		web + `dnsConfig: {nameservers: [a, b, c, d]}`:                  "spec.dnsConfig.nameservers: Too many",
+		`targets: ["exec://a"], exec: {command: [b], exitCodes: Shell}`: "spec.exec.exitCodes: Unsupported value",
 		plugin + `addresses: All`:                                       "spec.addresses: Forbidden",
 		plugin + `dnsConfig: {nameservers: [192.0.2.1]}`:                "spec.dnsConfig: Forbidden",
 		`targets: ["icmp://a"], icmp: {count: 21}`:                      "spec.icmp.count: Invalid",

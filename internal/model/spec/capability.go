@@ -10,6 +10,8 @@ const (
 	CapabilityTunnel Capability = 1
 	// CapabilityImports adds NodeImage.ImportedNames. It came with the same version.
 	CapabilityImports Capability = 1
+	// CapabilityExitCodes adds the setting exec.exitCodes of checks.
+	CapabilityExitCodes Capability = 2
 	// OwnCapability is the number of this build.
-	OwnCapability = CapabilityTunnel
+	OwnCapability = CapabilityExitCodes
 )

@@ -142,7 +142,7 @@ func (c *decoding) checkProbe(context *parser, source *v11.CheckProbe) check.Pro
 		checkProbe.DNS = c.pMusterv1DnsCheckToPCheckDNS((*source).Dns)
 		checkProbe.GRPC = c.pMusterv1GrpcCheckToPCheckGRPC((*source).Grpc)
 		checkProbe.ICMP = c.pMusterv1IcmpCheckToPCheckICMP((*source).Icmp)
-		checkProbe.Exec = c.pMusterv1ExecActionToPSpecExecAction((*source).Exec)
+		checkProbe.Exec = c.pMusterv1ExecActionToPCheckExec((*source).Exec, context)
 		checkProbe.Push = c.pMusterv1PushCheckToPCheckPush((*source).Push, context)
 		checkProbe.Database = c.pMusterv1DatabaseCheckToPCheckDatabase((*source).Database)
 	}
@@ -483,7 +483,7 @@ func (c *decoding) failover(context *parser, source *v11.Failover) *spec.Failove
 func (c *decoding) handler(context *parser, source *v11.Probe) spec.Handler {
 	var specHandler spec.Handler
 	if source != nil {
-		specHandler.Exec = c.pMusterv1ExecActionToPSpecExecAction((*source).GetExec())
+		specHandler.Exec = decodePodExec(context, (*source).GetExec())
 		specHandler.HTTP = c.pMusterv1HttpGetActionToPSpecHTTPAction((*source).GetHttpGet(), context)
 		specHandler.TCP = c.pMusterv1TcpSocketActionToPSpecTCPAction((*source).GetTcpSocket())
 		specHandler.GRPC = c.pMusterv1GrpcActionToPSpecGRPCAction((*source).GetGrpc(), context)
@@ -494,7 +494,7 @@ func (c *decoding) hook(context *parser, source *v11.Hook) *spec.Hook {
 	var pSpecHook *spec.Hook
 	if source != nil {
 		var specHook spec.Hook
-		specHook.Exec = c.pMusterv1ExecActionToPSpecExecAction((*source).GetExec())
+		specHook.Exec = decodePodExec(context, (*source).GetExec())
 		specHook.HTTP = c.pMusterv1HttpGetActionToPSpecHTTPAction((*source).GetHttpGet(), context)
 		specHook.Sleep = c.pMusterv1SleepActionToPSpecSleepAction((*source).GetSleep(), context)
 		pSpecHook = &specHook
@@ -1190,14 +1190,15 @@ func (c *decoding) pMusterv1EnvVarToSpecEnvVar(source *v11.EnvVar, context *pars
 	}
 	return specEnvVar
 }
-func (c *decoding) pMusterv1ExecActionToPSpecExecAction(source *v11.ExecAction) *spec.ExecAction {
-	var pSpecExecAction *spec.ExecAction
+func (c *decoding) pMusterv1ExecActionToPCheckExec(source *v11.ExecAction, context *parser) *check.Exec {
+	var pCheckExec *check.Exec
 	if source != nil {
-		var specExecAction spec.ExecAction
-		specExecAction.Command = (*source).Command
-		pSpecExecAction = &specExecAction
+		var checkExec check.Exec
+		checkExec.Command = (*source).Command
+		checkExec.ExitCodes = decodeExitCodes(context, (*source).ExitCodes)
+		pCheckExec = &checkExec
 	}
-	return pSpecExecAction
+	return pCheckExec
 }
 func (c *decoding) pMusterv1ExtractionToCheckExtraction(source *v11.Extraction) check.Extraction {
 	var checkExtraction check.Extraction
@@ -2912,7 +2913,7 @@ func (c *encoding) checkProbe(source check.Probe) *v11.CheckProbe {
 	musterv1CheckProbe.Tcp = c.pCheckTCPToPMusterv1TcpCheck(source.TCP)
 	musterv1CheckProbe.Dns = c.pCheckDNSToPMusterv1DnsCheck(source.DNS)
 	musterv1CheckProbe.Grpc = c.pCheckGRPCToPMusterv1GrpcCheck(source.GRPC)
-	musterv1CheckProbe.Exec = c.exec(source.Exec)
+	musterv1CheckProbe.Exec = c.pCheckExecToPMusterv1ExecAction(source.Exec)
 	musterv1CheckProbe.Websocket = c.pCheckWebSocketToPMusterv1WebSocketCheck(source.WebSocket)
 	musterv1CheckProbe.Icmp = c.pCheckICMPToPMusterv1IcmpCheck(source.ICMP)
 	musterv1CheckProbe.WarnFailurePercent = source.WarnFailurePercent
@@ -3783,6 +3784,16 @@ func (c *encoding) pCheckDatabaseToPMusterv1DatabaseCheck(source *check.Database
 		pMusterv1DatabaseCheck = &musterv1DatabaseCheck
 	}
 	return pMusterv1DatabaseCheck
+}
+func (c *encoding) pCheckExecToPMusterv1ExecAction(source *check.Exec) *v11.ExecAction {
+	var pMusterv1ExecAction *v11.ExecAction
+	if source != nil {
+		var musterv1ExecAction v11.ExecAction
+		musterv1ExecAction.Command = (*source).Command
+		musterv1ExecAction.ExitCodes = encodeExitCodes((*source).ExitCodes)
+		pMusterv1ExecAction = &musterv1ExecAction
+	}
+	return pMusterv1ExecAction
 }
 func (c *encoding) pCheckGRPCToPMusterv1GrpcCheck(source *check.GRPC) *v11.GrpcCheck {
 	var pMusterv1GrpcCheck *v11.GrpcCheck

@@ -1,6 +1,7 @@
 package wire
 
 import (
+	"errors"
 	"fmt"
 	"math"
 	"time"
@@ -225,6 +226,19 @@ func optionalProbeKind(p *parser, k musterv1.ProbeKind) spec.ProbeKind {
 		return 0
 	}
 	return decodeProbeKind(p, k)
+}
+
+// decodePodExec converts the command of a pod's probe or hook. Checks use the same message, and
+// only they can choose the meaning of exit codes.
+func decodePodExec(p *parser, pb *musterv1.ExecAction) *spec.ExecAction {
+	if pb == nil {
+		return nil
+	}
+	if codes := pb.GetExitCodes(); codes != musterv1.ExitCodes_EXIT_CODES_UNSPECIFIED {
+		p.checkEnum(codes, optional)
+		p.reject(codes, errors.New("only a check has this field: in a pod, every exit status but 0 fails"))
+	}
+	return &spec.ExecAction{Command: pb.GetCommand()}
 }
 
 func decodeTime(p *parser, t *timestamppb.Timestamp) time.Time {

@@ -57,6 +57,7 @@ type encoder interface {
 
 	// goverter:ignore Handler
 	probe(spec.Probe) *musterv1.Probe
+	// goverter:ignore ExitCodes
 	exec(*spec.ExecAction) *musterv1.ExecAction
 	http(*spec.HTTPAction) *musterv1.HttpGetAction
 	tcp(*spec.TCPAction) *musterv1.TcpSocketAction

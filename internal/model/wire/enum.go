@@ -81,6 +81,7 @@ var (
 	encodeVote, decodeVote                 = byText[musterv1.Vote, check.Vote](required)
 	encodeAddresses, decodeAddresses       = byText[musterv1.CheckAddresses, check.Addresses](optional)
 	encodeAuthStyle, decodeAuthStyle       = byText[musterv1.AuthStyle, check.AuthStyle](optional)
+	encodeExitCodes, decodeExitCodes       = byText[musterv1.ExitCodes, check.ExitCodes](optional)
 	encodeIPFamily, decodeIPFamily         = byText[musterv1.IpFamily, check.IPFamily](optional)
 	encodeNoticeType, decodeNoticeType     = byText[musterv1.NoticeType, check.NoticeType](optional)
 	encodeMatchType, decodeMatchType       = byText[musterv1.MatchType, silence.MatchType](optional)

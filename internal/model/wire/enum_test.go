@@ -210,3 +210,11 @@ func TestRouteWithUnknownValuesOpensNothingMore(t *testing.T) {
 		t.Errorf("got %+v, want only the port dns, and only the internal policy local", route)
 	}
 }
+
+func TestPodWithTheExitCodesOfACheckIsRefused(t *testing.T) {
+	exec := &musterv1.ExecAction{Command: []string{"true"}, ExitCodes: musterv1.ExitCodes_EXIT_CODES_PLUGIN}
+	_, err := parse(&musterv1.Probe{Handler: &musterv1.Probe_Exec{Exec: exec}}, dec.probe)
+	if err == nil || !strings.Contains(err.Error(), "exec.exit_codes: only a check") {
+		t.Errorf("got %v, want an error that names the field", err)
+	}
+}

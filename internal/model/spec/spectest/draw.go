@@ -61,6 +61,7 @@ func init() {
 	allow(check.Up, check.Warning, check.Down, check.Unknown)
 	allow("", check.ReasonDNS, check.ReasonStatus, check.ReasonSlow, check.ReasonUnconfirmed)
 	allow("", check.PhaseConnect, check.PhaseExchange)
+	allow("", check.ExitCodesPlugin, check.ExitCodesCommand)
 	allow("", check.AuthHeader, check.AuthRawHeader, check.AuthBody)
 	// The steps of an attempt are either nil or not empty.
 	allow(nil, &[]check.StepResult{{Name: "form", Duration: time.Second, StatusCode: 200}, {Name: "login"}})
