@@ -128,12 +128,13 @@ var whoMayCall = map[string]callers{
 	"muster.v1.JobService.UpdateJob": editors,
 	"muster.v1.JobService.DeleteJob": editors,
 
-	"muster.v1.NodeService.GetNode":     viewers,
-	"muster.v1.NodeService.ListNodes":   viewers,
-	"muster.v1.NodeService.WatchNodes":  viewers,
-	"muster.v1.NodeService.UpdateNode":  editors,
-	"muster.v1.NodeService.SetDrainEnd": editors,
-	"muster.v1.NodeService.DeleteNode":  admins,
+	"muster.v1.NodeService.GetNode":          viewers,
+	"muster.v1.NodeService.ListNodes":        viewers,
+	"muster.v1.NodeService.WatchNodes":       viewers,
+	"muster.v1.NodeService.UpdateNode":       editors,
+	"muster.v1.NodeService.SetDrainEnd":      editors,
+	"muster.v1.NodeService.GetNodeDiagnosis": viewers,
+	"muster.v1.NodeService.DeleteNode":       admins,
 
 	"muster.v1.NoticeService.GetNotice":    viewers,
 	"muster.v1.NoticeService.ListNotices":  viewers,
@@ -177,6 +178,7 @@ var whoMayCall = map[string]callers{
 	"muster.v1.ProbeService.ListVerdictChanges": viewers,
 	"muster.v1.ProbeService.ListProbeResults":   viewers,
 	"muster.v1.ProbeService.WatchProbeResults":  viewers,
+	"muster.v1.ProbeService.RunProbes":          responders,
 
 	"muster.v1.SecretService.GetSecret":    editors,
 	"muster.v1.SecretService.ListSecrets":  editors,

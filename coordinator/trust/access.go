@@ -114,7 +114,8 @@ var methods = map[string]class{
 
 	"/muster.v1.PodService/PortForwardPod": write,
 
-	"/muster.v1.NodeService/SetDrainEnd": write,
+	"/muster.v1.NodeService/SetDrainEnd":      write,
+	"/muster.v1.NodeService/GetNodeDiagnosis": read,
 
 	"/muster.v1.PlacementService/ExplainPod":                 read,
 	"/muster.v1.DeploymentService/ListDeploymentRevisions":   read,
@@ -132,6 +133,7 @@ var methods = map[string]class{
 	"/muster.v1.ProbeService/ListProbeResults":   read,
 	"/muster.v1.ProbeService/ListVerdictChanges": read,
 	"/muster.v1.ProbeService/WatchProbeResults":  read,
+	"/muster.v1.ProbeService/RunProbes":          respond,
 
 	"/muster.v1.UsageService/ListPodUsages":   read,
 	"/muster.v1.UsageService/ListNodeUsages":  read,

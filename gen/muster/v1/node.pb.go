@@ -644,7 +644,9 @@ type Node struct {
 	// sets it. So does the leader, to 30 minutes from now, when a cordoned node without this time is
 	// empty. It stays after it has passed, and is removed when the node becomes schedulable. Ignored
 	// in writes.
-	DrainEndTime  *timestamppb.Timestamp `protobuf:"bytes,21,opt,name=drain_end_time,json=drainEndTime,proto3" json:"drain_end_time,omitempty"`
+	DrainEndTime *timestamppb.Timestamp `protobuf:"bytes,21,opt,name=drain_end_time,json=drainEndTime,proto3" json:"drain_end_time,omitempty"`
+	// The latest time in which the node was unschedulable, or unset. Ignored in writes.
+	LastCordon    *NodeCordon `protobuf:"bytes,22,opt,name=last_cordon,json=lastCordon,proto3" json:"last_cordon,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -745,6 +747,425 @@ func (x *Node) GetTaints() []*Taint {
 func (x *Node) GetDrainEndTime() *timestamppb.Timestamp {
 	if x != nil {
 		return x.DrainEndTime
+	}
+	return nil
+}
+
+func (x *Node) GetLastCordon() *NodeCordon {
+	if x != nil {
+		return x.LastCordon
+	}
+	return nil
+}
+
+// NodeCordon is a time in which a node was unschedulable, as during a drain.
+type NodeCordon struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// When the node became unschedulable.
+	StartTime *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=start_time,json=startTime,proto3" json:"start_time,omitempty"`
+	// When the node became schedulable again. It is unset until then.
+	EndTime *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=end_time,json=endTime,proto3" json:"end_time,omitempty"`
+	// Up to 32 of the pods that a drain had to evict at the start. At the end, the pods that are
+	// still on the node are removed from the list.
+	Pods          []*CordonedPod `protobuf:"bytes,3,rep,name=pods,proto3" json:"pods,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *NodeCordon) Reset() {
+	*x = NodeCordon{}
+	mi := &file_muster_v1_node_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *NodeCordon) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*NodeCordon) ProtoMessage() {}
+
+func (x *NodeCordon) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_v1_node_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use NodeCordon.ProtoReflect.Descriptor instead.
+func (*NodeCordon) Descriptor() ([]byte, []int) {
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *NodeCordon) GetStartTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.StartTime
+	}
+	return nil
+}
+
+func (x *NodeCordon) GetEndTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.EndTime
+	}
+	return nil
+}
+
+func (x *NodeCordon) GetPods() []*CordonedPod {
+	if x != nil {
+		return x.Pods
+	}
+	return nil
+}
+
+// CordonedPod is a pod that was on a node when the node became unschedulable.
+type CordonedPod struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The pod's namespace.
+	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	// The pod's name.
+	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	// The pod's UID.
+	Uid string `protobuf:"bytes,3,opt,name=uid,proto3" json:"uid,omitempty"`
+	// The UID of the pod's owner, or empty.
+	Owner         string `protobuf:"bytes,4,opt,name=owner,proto3" json:"owner,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CordonedPod) Reset() {
+	*x = CordonedPod{}
+	mi := &file_muster_v1_node_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CordonedPod) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CordonedPod) ProtoMessage() {}
+
+func (x *CordonedPod) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_v1_node_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CordonedPod.ProtoReflect.Descriptor instead.
+func (*CordonedPod) Descriptor() ([]byte, []int) {
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *CordonedPod) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
+}
+
+func (x *CordonedPod) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *CordonedPod) GetUid() string {
+	if x != nil {
+		return x.Uid
+	}
+	return ""
+}
+
+func (x *CordonedPod) GetOwner() string {
+	if x != nil {
+		return x.Owner
+	}
+	return ""
+}
+
+// NodeTrouble is a time in which a node was not Ready.
+type NodeTrouble struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// When the node stopped being Ready.
+	StartTime *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=start_time,json=startTime,proto3" json:"start_time,omitempty"`
+	// When the node became Ready again. It is unset until then.
+	EndTime *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=end_time,json=endTime,proto3" json:"end_time,omitempty"`
+	// The worst verdict in this time. The order is UNREACHABLE, AGENT_DOWN, PARTITIONED, LOST.
+	Verdict NodeVerdict `protobuf:"varint,3,opt,name=verdict,proto3,enum=muster.v1.NodeVerdict" json:"verdict,omitempty"`
+	// A brief explanation of that verdict, for people. The wording may change.
+	Cause string `protobuf:"bytes,4,opt,name=cause,proto3" json:"cause,omitempty"`
+	// Whether the node's pods were shown as not ready.
+	PodsNotReady  bool `protobuf:"varint,5,opt,name=pods_not_ready,json=podsNotReady,proto3" json:"pods_not_ready,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *NodeTrouble) Reset() {
+	*x = NodeTrouble{}
+	mi := &file_muster_v1_node_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *NodeTrouble) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*NodeTrouble) ProtoMessage() {}
+
+func (x *NodeTrouble) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_v1_node_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use NodeTrouble.ProtoReflect.Descriptor instead.
+func (*NodeTrouble) Descriptor() ([]byte, []int) {
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *NodeTrouble) GetStartTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.StartTime
+	}
+	return nil
+}
+
+func (x *NodeTrouble) GetEndTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.EndTime
+	}
+	return nil
+}
+
+func (x *NodeTrouble) GetVerdict() NodeVerdict {
+	if x != nil {
+		return x.Verdict
+	}
+	return NodeVerdict_NODE_VERDICT_UNSPECIFIED
+}
+
+func (x *NodeTrouble) GetCause() string {
+	if x != nil {
+		return x.Cause
+	}
+	return ""
+}
+
+func (x *NodeTrouble) GetPodsNotReady() bool {
+	if x != nil {
+		return x.PodsNotReady
+	}
+	return false
+}
+
+// GetNodeDiagnosisRequest is the request of GetNodeDiagnosis.
+type GetNodeDiagnosisRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The node's name. Required.
+	Name          string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetNodeDiagnosisRequest) Reset() {
+	*x = GetNodeDiagnosisRequest{}
+	mi := &file_muster_v1_node_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetNodeDiagnosisRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetNodeDiagnosisRequest) ProtoMessage() {}
+
+func (x *GetNodeDiagnosisRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_v1_node_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetNodeDiagnosisRequest.ProtoReflect.Descriptor instead.
+func (*GetNodeDiagnosisRequest) Descriptor() ([]byte, []int) {
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *GetNodeDiagnosisRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+// GetNodeDiagnosisResponse is the response of GetNodeDiagnosis.
+type GetNodeDiagnosisResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The diagnosis.
+	Diagnosis     *NodeDiagnosis `protobuf:"bytes,1,opt,name=diagnosis,proto3" json:"diagnosis,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetNodeDiagnosisResponse) Reset() {
+	*x = GetNodeDiagnosisResponse{}
+	mi := &file_muster_v1_node_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetNodeDiagnosisResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetNodeDiagnosisResponse) ProtoMessage() {}
+
+func (x *GetNodeDiagnosisResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_v1_node_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetNodeDiagnosisResponse.ProtoReflect.Descriptor instead.
+func (*GetNodeDiagnosisResponse) Descriptor() ([]byte, []int) {
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *GetNodeDiagnosisResponse) GetDiagnosis() *NodeDiagnosis {
+	if x != nil {
+		return x.Diagnosis
+	}
+	return nil
+}
+
+// NodeDiagnosis explains a node's latest trouble. "muster why" prints it.
+type NodeDiagnosis struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The node's name.
+	Node string `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
+	// A one-sentence summary.
+	Summary string `protobuf:"bytes,2,opt,name=summary,proto3" json:"summary,omitempty"`
+	// When the state that the summary describes began. It is unset if unknown.
+	Since *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=since,proto3" json:"since,omitempty"`
+	// When the trouble ended. It is unset if the trouble lasts, or if there was none.
+	EndTime *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=end_time,json=endTime,proto3" json:"end_time,omitempty"`
+	// The timeline of the node and of the pods that left it. It has up to 64 entries, oldest first.
+	Steps []*DiagnosisStep `protobuf:"bytes,5,rep,name=steps,proto3" json:"steps,omitempty"`
+	// Notes for the user, for example about omitted pods.
+	Notes []string `protobuf:"bytes,6,rep,name=notes,proto3" json:"notes,omitempty"`
+	// When the diagnosis was made, by the coordinator's clock.
+	Time          *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=time,proto3" json:"time,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *NodeDiagnosis) Reset() {
+	*x = NodeDiagnosis{}
+	mi := &file_muster_v1_node_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *NodeDiagnosis) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*NodeDiagnosis) ProtoMessage() {}
+
+func (x *NodeDiagnosis) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_v1_node_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use NodeDiagnosis.ProtoReflect.Descriptor instead.
+func (*NodeDiagnosis) Descriptor() ([]byte, []int) {
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *NodeDiagnosis) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+func (x *NodeDiagnosis) GetSummary() string {
+	if x != nil {
+		return x.Summary
+	}
+	return ""
+}
+
+func (x *NodeDiagnosis) GetSince() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Since
+	}
+	return nil
+}
+
+func (x *NodeDiagnosis) GetEndTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.EndTime
+	}
+	return nil
+}
+
+func (x *NodeDiagnosis) GetSteps() []*DiagnosisStep {
+	if x != nil {
+		return x.Steps
+	}
+	return nil
+}
+
+func (x *NodeDiagnosis) GetNotes() []string {
+	if x != nil {
+		return x.Notes
+	}
+	return nil
+}
+
+func (x *NodeDiagnosis) GetTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Time
 	}
 	return nil
 }
@@ -860,7 +1281,7 @@ type NodeInfo struct {
 
 func (x *NodeInfo) Reset() {
 	*x = NodeInfo{}
-	mi := &file_muster_v1_node_proto_msgTypes[1]
+	mi := &file_muster_v1_node_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -872,7 +1293,7 @@ func (x *NodeInfo) String() string {
 func (*NodeInfo) ProtoMessage() {}
 
 func (x *NodeInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_node_proto_msgTypes[1]
+	mi := &file_muster_v1_node_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -885,7 +1306,7 @@ func (x *NodeInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeInfo.ProtoReflect.Descriptor instead.
 func (*NodeInfo) Descriptor() ([]byte, []int) {
-	return file_muster_v1_node_proto_rawDescGZIP(), []int{1}
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *NodeInfo) GetAddress() string {
@@ -1186,7 +1607,7 @@ type SharedStorage struct {
 
 func (x *SharedStorage) Reset() {
 	*x = SharedStorage{}
-	mi := &file_muster_v1_node_proto_msgTypes[2]
+	mi := &file_muster_v1_node_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1198,7 +1619,7 @@ func (x *SharedStorage) String() string {
 func (*SharedStorage) ProtoMessage() {}
 
 func (x *SharedStorage) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_node_proto_msgTypes[2]
+	mi := &file_muster_v1_node_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1211,7 +1632,7 @@ func (x *SharedStorage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SharedStorage.ProtoReflect.Descriptor instead.
 func (*SharedStorage) Descriptor() ([]byte, []int) {
-	return file_muster_v1_node_proto_rawDescGZIP(), []int{2}
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *SharedStorage) GetId() string {
@@ -1258,7 +1679,7 @@ type ReservedPorts struct {
 
 func (x *ReservedPorts) Reset() {
 	*x = ReservedPorts{}
-	mi := &file_muster_v1_node_proto_msgTypes[3]
+	mi := &file_muster_v1_node_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1270,7 +1691,7 @@ func (x *ReservedPorts) String() string {
 func (*ReservedPorts) ProtoMessage() {}
 
 func (x *ReservedPorts) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_node_proto_msgTypes[3]
+	mi := &file_muster_v1_node_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1283,7 +1704,7 @@ func (x *ReservedPorts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReservedPorts.ProtoReflect.Descriptor instead.
 func (*ReservedPorts) Descriptor() ([]byte, []int) {
-	return file_muster_v1_node_proto_rawDescGZIP(), []int{3}
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *ReservedPorts) GetMuster() []int32 {
@@ -1323,7 +1744,7 @@ type HostPolicy struct {
 
 func (x *HostPolicy) Reset() {
 	*x = HostPolicy{}
-	mi := &file_muster_v1_node_proto_msgTypes[4]
+	mi := &file_muster_v1_node_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1335,7 +1756,7 @@ func (x *HostPolicy) String() string {
 func (*HostPolicy) ProtoMessage() {}
 
 func (x *HostPolicy) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_node_proto_msgTypes[4]
+	mi := &file_muster_v1_node_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1348,7 +1769,7 @@ func (x *HostPolicy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostPolicy.ProtoReflect.Descriptor instead.
 func (*HostPolicy) Descriptor() ([]byte, []int) {
-	return file_muster_v1_node_proto_rawDescGZIP(), []int{4}
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *HostPolicy) GetRequireImage() bool {
@@ -1387,7 +1808,7 @@ type NodeImage struct {
 
 func (x *NodeImage) Reset() {
 	*x = NodeImage{}
-	mi := &file_muster_v1_node_proto_msgTypes[5]
+	mi := &file_muster_v1_node_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1399,7 +1820,7 @@ func (x *NodeImage) String() string {
 func (*NodeImage) ProtoMessage() {}
 
 func (x *NodeImage) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_node_proto_msgTypes[5]
+	mi := &file_muster_v1_node_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1412,7 +1833,7 @@ func (x *NodeImage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeImage.ProtoReflect.Descriptor instead.
 func (*NodeImage) Descriptor() ([]byte, []int) {
-	return file_muster_v1_node_proto_rawDescGZIP(), []int{5}
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *NodeImage) GetNames() []string {
@@ -1462,13 +1883,15 @@ type NodeStatus struct {
 	Partition string `protobuf:"bytes,10,opt,name=partition,proto3" json:"partition,omitempty"`
 	// When the node got the verdict PARTITIONED. It is set together with "partition".
 	PartitionTime *timestamppb.Timestamp `protobuf:"bytes,11,opt,name=partition_time,json=partitionTime,proto3" json:"partition_time,omitempty"`
+	// The latest ended trouble with each verdict, oldest first, and then the one that lasts.
+	Troubles      []*NodeTrouble `protobuf:"bytes,12,rep,name=troubles,proto3" json:"troubles,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *NodeStatus) Reset() {
 	*x = NodeStatus{}
-	mi := &file_muster_v1_node_proto_msgTypes[6]
+	mi := &file_muster_v1_node_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1480,7 +1903,7 @@ func (x *NodeStatus) String() string {
 func (*NodeStatus) ProtoMessage() {}
 
 func (x *NodeStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_node_proto_msgTypes[6]
+	mi := &file_muster_v1_node_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1493,7 +1916,7 @@ func (x *NodeStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeStatus.ProtoReflect.Descriptor instead.
 func (*NodeStatus) Descriptor() ([]byte, []int) {
-	return file_muster_v1_node_proto_rawDescGZIP(), []int{6}
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *NodeStatus) GetVerdict() NodeVerdict {
@@ -1566,6 +1989,13 @@ func (x *NodeStatus) GetPartitionTime() *timestamppb.Timestamp {
 	return nil
 }
 
+func (x *NodeStatus) GetTroubles() []*NodeTrouble {
+	if x != nil {
+		return x.Troubles
+	}
+	return nil
+}
+
 // BlockedPath is a path that has failed three tests in a row, while its node renewed its lease.
 type BlockedPath struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1583,7 +2013,7 @@ type BlockedPath struct {
 
 func (x *BlockedPath) Reset() {
 	*x = BlockedPath{}
-	mi := &file_muster_v1_node_proto_msgTypes[7]
+	mi := &file_muster_v1_node_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1595,7 +2025,7 @@ func (x *BlockedPath) String() string {
 func (*BlockedPath) ProtoMessage() {}
 
 func (x *BlockedPath) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_node_proto_msgTypes[7]
+	mi := &file_muster_v1_node_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1608,7 +2038,7 @@ func (x *BlockedPath) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockedPath.ProtoReflect.Descriptor instead.
 func (*BlockedPath) Descriptor() ([]byte, []int) {
-	return file_muster_v1_node_proto_rawDescGZIP(), []int{7}
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *BlockedPath) GetPath() NodePath {
@@ -1662,7 +2092,7 @@ type NodePaths struct {
 
 func (x *NodePaths) Reset() {
 	*x = NodePaths{}
-	mi := &file_muster_v1_node_proto_msgTypes[8]
+	mi := &file_muster_v1_node_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1674,7 +2104,7 @@ func (x *NodePaths) String() string {
 func (*NodePaths) ProtoMessage() {}
 
 func (x *NodePaths) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_node_proto_msgTypes[8]
+	mi := &file_muster_v1_node_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1687,7 +2117,7 @@ func (x *NodePaths) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodePaths.ProtoReflect.Descriptor instead.
 func (*NodePaths) Descriptor() ([]byte, []int) {
-	return file_muster_v1_node_proto_rawDescGZIP(), []int{8}
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *NodePaths) GetMesh() string {
@@ -1736,7 +2166,7 @@ type GetNodeRequest struct {
 
 func (x *GetNodeRequest) Reset() {
 	*x = GetNodeRequest{}
-	mi := &file_muster_v1_node_proto_msgTypes[9]
+	mi := &file_muster_v1_node_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1748,7 +2178,7 @@ func (x *GetNodeRequest) String() string {
 func (*GetNodeRequest) ProtoMessage() {}
 
 func (x *GetNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_node_proto_msgTypes[9]
+	mi := &file_muster_v1_node_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1761,7 +2191,7 @@ func (x *GetNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetNodeRequest.ProtoReflect.Descriptor instead.
 func (*GetNodeRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_node_proto_rawDescGZIP(), []int{9}
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *GetNodeRequest) GetName() string {
@@ -1782,7 +2212,7 @@ type GetNodeResponse struct {
 
 func (x *GetNodeResponse) Reset() {
 	*x = GetNodeResponse{}
-	mi := &file_muster_v1_node_proto_msgTypes[10]
+	mi := &file_muster_v1_node_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1794,7 +2224,7 @@ func (x *GetNodeResponse) String() string {
 func (*GetNodeResponse) ProtoMessage() {}
 
 func (x *GetNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_node_proto_msgTypes[10]
+	mi := &file_muster_v1_node_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1807,7 +2237,7 @@ func (x *GetNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetNodeResponse.ProtoReflect.Descriptor instead.
 func (*GetNodeResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_node_proto_rawDescGZIP(), []int{10}
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *GetNodeResponse) GetNode() *Node {
@@ -1832,7 +2262,7 @@ type ListNodesRequest struct {
 
 func (x *ListNodesRequest) Reset() {
 	*x = ListNodesRequest{}
-	mi := &file_muster_v1_node_proto_msgTypes[11]
+	mi := &file_muster_v1_node_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1844,7 +2274,7 @@ func (x *ListNodesRequest) String() string {
 func (*ListNodesRequest) ProtoMessage() {}
 
 func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_node_proto_msgTypes[11]
+	mi := &file_muster_v1_node_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1857,7 +2287,7 @@ func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesRequest.ProtoReflect.Descriptor instead.
 func (*ListNodesRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_node_proto_rawDescGZIP(), []int{11}
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ListNodesRequest) GetLabelSelector() string {
@@ -1896,7 +2326,7 @@ type ListNodesResponse struct {
 
 func (x *ListNodesResponse) Reset() {
 	*x = ListNodesResponse{}
-	mi := &file_muster_v1_node_proto_msgTypes[12]
+	mi := &file_muster_v1_node_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1908,7 +2338,7 @@ func (x *ListNodesResponse) String() string {
 func (*ListNodesResponse) ProtoMessage() {}
 
 func (x *ListNodesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_node_proto_msgTypes[12]
+	mi := &file_muster_v1_node_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1921,7 +2351,7 @@ func (x *ListNodesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesResponse.ProtoReflect.Descriptor instead.
 func (*ListNodesResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_node_proto_rawDescGZIP(), []int{12}
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ListNodesResponse) GetNodes() []*Node {
@@ -1961,7 +2391,7 @@ type WatchNodesRequest struct {
 
 func (x *WatchNodesRequest) Reset() {
 	*x = WatchNodesRequest{}
-	mi := &file_muster_v1_node_proto_msgTypes[13]
+	mi := &file_muster_v1_node_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1973,7 +2403,7 @@ func (x *WatchNodesRequest) String() string {
 func (*WatchNodesRequest) ProtoMessage() {}
 
 func (x *WatchNodesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_node_proto_msgTypes[13]
+	mi := &file_muster_v1_node_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1986,7 +2416,7 @@ func (x *WatchNodesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchNodesRequest.ProtoReflect.Descriptor instead.
 func (*WatchNodesRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_node_proto_rawDescGZIP(), []int{13}
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *WatchNodesRequest) GetLabelSelector() string {
@@ -2025,7 +2455,7 @@ type WatchNodesResponse struct {
 
 func (x *WatchNodesResponse) Reset() {
 	*x = WatchNodesResponse{}
-	mi := &file_muster_v1_node_proto_msgTypes[14]
+	mi := &file_muster_v1_node_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2037,7 +2467,7 @@ func (x *WatchNodesResponse) String() string {
 func (*WatchNodesResponse) ProtoMessage() {}
 
 func (x *WatchNodesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_node_proto_msgTypes[14]
+	mi := &file_muster_v1_node_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2050,7 +2480,7 @@ func (x *WatchNodesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchNodesResponse.ProtoReflect.Descriptor instead.
 func (*WatchNodesResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_node_proto_rawDescGZIP(), []int{14}
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *WatchNodesResponse) GetType() ChangeType {
@@ -2086,7 +2516,7 @@ type UpdateNodeRequest struct {
 
 func (x *UpdateNodeRequest) Reset() {
 	*x = UpdateNodeRequest{}
-	mi := &file_muster_v1_node_proto_msgTypes[15]
+	mi := &file_muster_v1_node_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2098,7 +2528,7 @@ func (x *UpdateNodeRequest) String() string {
 func (*UpdateNodeRequest) ProtoMessage() {}
 
 func (x *UpdateNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_node_proto_msgTypes[15]
+	mi := &file_muster_v1_node_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2111,7 +2541,7 @@ func (x *UpdateNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateNodeRequest.ProtoReflect.Descriptor instead.
 func (*UpdateNodeRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_node_proto_rawDescGZIP(), []int{15}
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *UpdateNodeRequest) GetNode() *Node {
@@ -2134,7 +2564,7 @@ type UpdateNodeResponse struct {
 
 func (x *UpdateNodeResponse) Reset() {
 	*x = UpdateNodeResponse{}
-	mi := &file_muster_v1_node_proto_msgTypes[16]
+	mi := &file_muster_v1_node_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2146,7 +2576,7 @@ func (x *UpdateNodeResponse) String() string {
 func (*UpdateNodeResponse) ProtoMessage() {}
 
 func (x *UpdateNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_node_proto_msgTypes[16]
+	mi := &file_muster_v1_node_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2159,7 +2589,7 @@ func (x *UpdateNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateNodeResponse.ProtoReflect.Descriptor instead.
 func (*UpdateNodeResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_node_proto_rawDescGZIP(), []int{16}
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *UpdateNodeResponse) GetNode() *Node {
@@ -2190,7 +2620,7 @@ type SetDrainEndRequest struct {
 
 func (x *SetDrainEndRequest) Reset() {
 	*x = SetDrainEndRequest{}
-	mi := &file_muster_v1_node_proto_msgTypes[17]
+	mi := &file_muster_v1_node_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2202,7 +2632,7 @@ func (x *SetDrainEndRequest) String() string {
 func (*SetDrainEndRequest) ProtoMessage() {}
 
 func (x *SetDrainEndRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_node_proto_msgTypes[17]
+	mi := &file_muster_v1_node_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2215,7 +2645,7 @@ func (x *SetDrainEndRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetDrainEndRequest.ProtoReflect.Descriptor instead.
 func (*SetDrainEndRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_node_proto_rawDescGZIP(), []int{17}
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *SetDrainEndRequest) GetName() string {
@@ -2243,7 +2673,7 @@ type SetDrainEndResponse struct {
 
 func (x *SetDrainEndResponse) Reset() {
 	*x = SetDrainEndResponse{}
-	mi := &file_muster_v1_node_proto_msgTypes[18]
+	mi := &file_muster_v1_node_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2255,7 +2685,7 @@ func (x *SetDrainEndResponse) String() string {
 func (*SetDrainEndResponse) ProtoMessage() {}
 
 func (x *SetDrainEndResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_node_proto_msgTypes[18]
+	mi := &file_muster_v1_node_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2268,7 +2698,7 @@ func (x *SetDrainEndResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetDrainEndResponse.ProtoReflect.Descriptor instead.
 func (*SetDrainEndResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_node_proto_rawDescGZIP(), []int{18}
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *SetDrainEndResponse) GetDrainEndTime() *timestamppb.Timestamp {
@@ -2294,7 +2724,7 @@ type DeleteNodeRequest struct {
 
 func (x *DeleteNodeRequest) Reset() {
 	*x = DeleteNodeRequest{}
-	mi := &file_muster_v1_node_proto_msgTypes[19]
+	mi := &file_muster_v1_node_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2306,7 +2736,7 @@ func (x *DeleteNodeRequest) String() string {
 func (*DeleteNodeRequest) ProtoMessage() {}
 
 func (x *DeleteNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_node_proto_msgTypes[19]
+	mi := &file_muster_v1_node_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2319,7 +2749,7 @@ func (x *DeleteNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteNodeRequest.ProtoReflect.Descriptor instead.
 func (*DeleteNodeRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_node_proto_rawDescGZIP(), []int{19}
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *DeleteNodeRequest) GetName() string {
@@ -2345,7 +2775,7 @@ type DeleteNodeResponse struct {
 
 func (x *DeleteNodeResponse) Reset() {
 	*x = DeleteNodeResponse{}
-	mi := &file_muster_v1_node_proto_msgTypes[20]
+	mi := &file_muster_v1_node_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2357,7 +2787,7 @@ func (x *DeleteNodeResponse) String() string {
 func (*DeleteNodeResponse) ProtoMessage() {}
 
 func (x *DeleteNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_node_proto_msgTypes[20]
+	mi := &file_muster_v1_node_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2370,7 +2800,7 @@ func (x *DeleteNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteNodeResponse.ProtoReflect.Descriptor instead.
 func (*DeleteNodeResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_node_proto_rawDescGZIP(), []int{20}
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{26}
 }
 
 // NodeLease is the stored state of a node's lease. It is written when a session opens and during
@@ -2411,7 +2841,7 @@ type NodeLease struct {
 
 func (x *NodeLease) Reset() {
 	*x = NodeLease{}
-	mi := &file_muster_v1_node_proto_msgTypes[21]
+	mi := &file_muster_v1_node_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2423,7 +2853,7 @@ func (x *NodeLease) String() string {
 func (*NodeLease) ProtoMessage() {}
 
 func (x *NodeLease) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_node_proto_msgTypes[21]
+	mi := &file_muster_v1_node_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2436,7 +2866,7 @@ func (x *NodeLease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeLease.ProtoReflect.Descriptor instead.
 func (*NodeLease) Descriptor() ([]byte, []int) {
-	return file_muster_v1_node_proto_rawDescGZIP(), []int{21}
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *NodeLease) GetState() LeaseState {
@@ -2520,7 +2950,7 @@ var File_muster_v1_node_proto protoreflect.FileDescriptor
 
 const file_muster_v1_node_proto_rawDesc = "" +
 	"\n" +
-	"\x14muster/v1/node.proto\x12\tmuster.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x15muster/v1/check.proto\x1a\x14muster/v1/meta.proto\x1a\x19muster/v1/placement.proto\x1a\x13muster/v1/pod.proto\"\x95\x03\n" +
+	"\x14muster/v1/node.proto\x12\tmuster.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x15muster/v1/check.proto\x1a\x14muster/v1/meta.proto\x1a\x19muster/v1/placement.proto\x1a\x13muster/v1/pod.proto\"\xcd\x03\n" +
 	"\x04Node\x12)\n" +
 	"\x04meta\x18\x01 \x01(\v2\x15.muster.v1.ObjectMetaR\x04meta\x12$\n" +
 	"\runschedulable\x18\x02 \x01(\bR\runschedulable\x12'\n" +
@@ -2532,7 +2962,39 @@ const file_muster_v1_node_proto_rawDesc = "" +
 	"\x04pods\x18\a \x01(\x05R\x04pods\x12\x19\n" +
 	"\bpod_cidr\x18\b \x01(\tR\apodCidr\x12(\n" +
 	"\x06taints\x18\x14 \x03(\v2\x10.muster.v1.TaintR\x06taints\x12@\n" +
-	"\x0edrain_end_time\x18\x15 \x01(\v2\x1a.google.protobuf.TimestampR\fdrainEndTime\"\xfd\r\n" +
+	"\x0edrain_end_time\x18\x15 \x01(\v2\x1a.google.protobuf.TimestampR\fdrainEndTime\x126\n" +
+	"\vlast_cordon\x18\x16 \x01(\v2\x15.muster.v1.NodeCordonR\n" +
+	"lastCordon\"\xaa\x01\n" +
+	"\n" +
+	"NodeCordon\x129\n" +
+	"\n" +
+	"start_time\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\tstartTime\x125\n" +
+	"\bend_time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\aendTime\x12*\n" +
+	"\x04pods\x18\x03 \x03(\v2\x16.muster.v1.CordonedPodR\x04pods\"g\n" +
+	"\vCordonedPod\x12\x1c\n" +
+	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
+	"\x03uid\x18\x03 \x01(\tR\x03uid\x12\x14\n" +
+	"\x05owner\x18\x04 \x01(\tR\x05owner\"\xed\x01\n" +
+	"\vNodeTrouble\x129\n" +
+	"\n" +
+	"start_time\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\tstartTime\x125\n" +
+	"\bend_time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\aendTime\x120\n" +
+	"\averdict\x18\x03 \x01(\x0e2\x16.muster.v1.NodeVerdictR\averdict\x12\x14\n" +
+	"\x05cause\x18\x04 \x01(\tR\x05cause\x12$\n" +
+	"\x0epods_not_ready\x18\x05 \x01(\bR\fpodsNotReady\"-\n" +
+	"\x17GetNodeDiagnosisRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"R\n" +
+	"\x18GetNodeDiagnosisResponse\x126\n" +
+	"\tdiagnosis\x18\x01 \x01(\v2\x18.muster.v1.NodeDiagnosisR\tdiagnosis\"\x9c\x02\n" +
+	"\rNodeDiagnosis\x12\x12\n" +
+	"\x04node\x18\x01 \x01(\tR\x04node\x12\x18\n" +
+	"\asummary\x18\x02 \x01(\tR\asummary\x120\n" +
+	"\x05since\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x125\n" +
+	"\bend_time\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\aendTime\x12.\n" +
+	"\x05steps\x18\x05 \x03(\v2\x18.muster.v1.DiagnosisStepR\x05steps\x12\x14\n" +
+	"\x05notes\x18\x06 \x03(\tR\x05notes\x12.\n" +
+	"\x04time\x18\a \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\xfd\r\n" +
 	"\bNodeInfo\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12#\n" +
 	"\rguard_address\x18\x02 \x01(\tR\fguardAddress\x12%\n" +
@@ -2605,7 +3067,7 @@ const file_muster_v1_node_proto_rawDesc = "" +
 	"\x05names\x18\x01 \x03(\tR\x05names\x12\x1d\n" +
 	"\n" +
 	"size_bytes\x18\x02 \x01(\x03R\tsizeBytes\x12%\n" +
-	"\x0eimported_names\x18\x03 \x03(\tR\rimportedNames\"\xce\x03\n" +
+	"\x0eimported_names\x18\x03 \x03(\tR\rimportedNames\"\x82\x04\n" +
 	"\n" +
 	"NodeStatus\x120\n" +
 	"\averdict\x18\x01 \x01(\x0e2\x16.muster.v1.NodeVerdictR\averdict\x120\n" +
@@ -2618,7 +3080,8 @@ const file_muster_v1_node_proto_rawDesc = "" +
 	"\x05paths\x18\t \x01(\v2\x14.muster.v1.NodePathsR\x05paths\x12\x1c\n" +
 	"\tpartition\x18\n" +
 	" \x01(\tR\tpartition\x12A\n" +
-	"\x0epartition_time\x18\v \x01(\v2\x1a.google.protobuf.TimestampR\rpartitionTime\"\xbe\x01\n" +
+	"\x0epartition_time\x18\v \x01(\v2\x1a.google.protobuf.TimestampR\rpartitionTime\x122\n" +
+	"\btroubles\x18\f \x03(\v2\x16.muster.v1.NodeTroubleR\btroubles\"\xbe\x01\n" +
 	"\vBlockedPath\x12'\n" +
 	"\x04path\x18\x01 \x01(\x0e2\x13.muster.v1.NodePathR\x04path\x126\n" +
 	"\tdirection\x18\x02 \x01(\x0e2\x18.muster.v1.PathDirectionR\tdirection\x120\n" +
@@ -2738,7 +3201,7 @@ const file_muster_v1_node_proto_rawDesc = "" +
 	"\x17LEASE_STATE_UNSPECIFIED\x10\x00\x12\x14\n" +
 	"\x10LEASE_STATE_OPEN\x10\x01\x12\x17\n" +
 	"\x13LEASE_STATE_SEALING\x10\x02\x12\x16\n" +
-	"\x12LEASE_STATE_SEALED\x10\x032\xc8\x03\n" +
+	"\x12LEASE_STATE_SEALED\x10\x032\xa5\x04\n" +
 	"\vNodeService\x12@\n" +
 	"\aGetNode\x12\x19.muster.v1.GetNodeRequest\x1a\x1a.muster.v1.GetNodeResponse\x12F\n" +
 	"\tListNodes\x12\x1b.muster.v1.ListNodesRequest\x1a\x1c.muster.v1.ListNodesResponse\x12K\n" +
@@ -2746,7 +3209,8 @@ const file_muster_v1_node_proto_rawDesc = "" +
 	"WatchNodes\x12\x1c.muster.v1.WatchNodesRequest\x1a\x1d.muster.v1.WatchNodesResponse0\x01\x12I\n" +
 	"\n" +
 	"UpdateNode\x12\x1c.muster.v1.UpdateNodeRequest\x1a\x1d.muster.v1.UpdateNodeResponse\x12L\n" +
-	"\vSetDrainEnd\x12\x1d.muster.v1.SetDrainEndRequest\x1a\x1e.muster.v1.SetDrainEndResponse\x12I\n" +
+	"\vSetDrainEnd\x12\x1d.muster.v1.SetDrainEndRequest\x1a\x1e.muster.v1.SetDrainEndResponse\x12[\n" +
+	"\x10GetNodeDiagnosis\x12\".muster.v1.GetNodeDiagnosisRequest\x1a#.muster.v1.GetNodeDiagnosisResponse\x12I\n" +
 	"\n" +
 	"DeleteNode\x12\x1c.muster.v1.DeleteNodeRequest\x1a\x1d.muster.v1.DeleteNodeResponseB3Z1github.com/musterhq/muster/gen/muster/v1;musterv1b\x06proto3"
 
@@ -2763,110 +3227,132 @@ func file_muster_v1_node_proto_rawDescGZIP() []byte {
 }
 
 var file_muster_v1_node_proto_enumTypes = make([]protoimpl.EnumInfo, 10)
-var file_muster_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 24)
+var file_muster_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 30)
 var file_muster_v1_node_proto_goTypes = []any{
-	(Isolation)(0),                // 0: muster.v1.Isolation
-	(ImageMode)(0),                // 1: muster.v1.ImageMode
-	(NetworkMode)(0),              // 2: muster.v1.NetworkMode
-	(NodeVerdict)(0),              // 3: muster.v1.NodeVerdict
-	(MemberState)(0),              // 4: muster.v1.MemberState
-	(UnreachableReason)(0),        // 5: muster.v1.UnreachableReason
-	(NodePath)(0),                 // 6: muster.v1.NodePath
-	(PathOutcome)(0),              // 7: muster.v1.PathOutcome
-	(PathDirection)(0),            // 8: muster.v1.PathDirection
-	(LeaseState)(0),               // 9: muster.v1.LeaseState
-	(*Node)(nil),                  // 10: muster.v1.Node
-	(*NodeInfo)(nil),              // 11: muster.v1.NodeInfo
-	(*SharedStorage)(nil),         // 12: muster.v1.SharedStorage
-	(*ReservedPorts)(nil),         // 13: muster.v1.ReservedPorts
-	(*HostPolicy)(nil),            // 14: muster.v1.HostPolicy
-	(*NodeImage)(nil),             // 15: muster.v1.NodeImage
-	(*NodeStatus)(nil),            // 16: muster.v1.NodeStatus
-	(*BlockedPath)(nil),           // 17: muster.v1.BlockedPath
-	(*NodePaths)(nil),             // 18: muster.v1.NodePaths
-	(*GetNodeRequest)(nil),        // 19: muster.v1.GetNodeRequest
-	(*GetNodeResponse)(nil),       // 20: muster.v1.GetNodeResponse
-	(*ListNodesRequest)(nil),      // 21: muster.v1.ListNodesRequest
-	(*ListNodesResponse)(nil),     // 22: muster.v1.ListNodesResponse
-	(*WatchNodesRequest)(nil),     // 23: muster.v1.WatchNodesRequest
-	(*WatchNodesResponse)(nil),    // 24: muster.v1.WatchNodesResponse
-	(*UpdateNodeRequest)(nil),     // 25: muster.v1.UpdateNodeRequest
-	(*UpdateNodeResponse)(nil),    // 26: muster.v1.UpdateNodeResponse
-	(*SetDrainEndRequest)(nil),    // 27: muster.v1.SetDrainEndRequest
-	(*SetDrainEndResponse)(nil),   // 28: muster.v1.SetDrainEndResponse
-	(*DeleteNodeRequest)(nil),     // 29: muster.v1.DeleteNodeRequest
-	(*DeleteNodeResponse)(nil),    // 30: muster.v1.DeleteNodeResponse
-	(*NodeLease)(nil),             // 31: muster.v1.NodeLease
-	nil,                           // 32: muster.v1.NodeInfo.LabelsEntry
-	nil,                           // 33: muster.v1.NodeInfo.VolumesEntry
-	(*ObjectMeta)(nil),            // 34: muster.v1.ObjectMeta
-	(*Taint)(nil),                 // 35: muster.v1.Taint
-	(*timestamppb.Timestamp)(nil), // 36: google.protobuf.Timestamp
-	(*ResourceList)(nil),          // 37: muster.v1.ResourceList
-	(CheckHandler)(0),             // 38: muster.v1.CheckHandler
-	(ChangeType)(0),               // 39: muster.v1.ChangeType
-	(WriteResult)(0),              // 40: muster.v1.WriteResult
-	(*durationpb.Duration)(nil),   // 41: google.protobuf.Duration
+	(Isolation)(0),                   // 0: muster.v1.Isolation
+	(ImageMode)(0),                   // 1: muster.v1.ImageMode
+	(NetworkMode)(0),                 // 2: muster.v1.NetworkMode
+	(NodeVerdict)(0),                 // 3: muster.v1.NodeVerdict
+	(MemberState)(0),                 // 4: muster.v1.MemberState
+	(UnreachableReason)(0),           // 5: muster.v1.UnreachableReason
+	(NodePath)(0),                    // 6: muster.v1.NodePath
+	(PathOutcome)(0),                 // 7: muster.v1.PathOutcome
+	(PathDirection)(0),               // 8: muster.v1.PathDirection
+	(LeaseState)(0),                  // 9: muster.v1.LeaseState
+	(*Node)(nil),                     // 10: muster.v1.Node
+	(*NodeCordon)(nil),               // 11: muster.v1.NodeCordon
+	(*CordonedPod)(nil),              // 12: muster.v1.CordonedPod
+	(*NodeTrouble)(nil),              // 13: muster.v1.NodeTrouble
+	(*GetNodeDiagnosisRequest)(nil),  // 14: muster.v1.GetNodeDiagnosisRequest
+	(*GetNodeDiagnosisResponse)(nil), // 15: muster.v1.GetNodeDiagnosisResponse
+	(*NodeDiagnosis)(nil),            // 16: muster.v1.NodeDiagnosis
+	(*NodeInfo)(nil),                 // 17: muster.v1.NodeInfo
+	(*SharedStorage)(nil),            // 18: muster.v1.SharedStorage
+	(*ReservedPorts)(nil),            // 19: muster.v1.ReservedPorts
+	(*HostPolicy)(nil),               // 20: muster.v1.HostPolicy
+	(*NodeImage)(nil),                // 21: muster.v1.NodeImage
+	(*NodeStatus)(nil),               // 22: muster.v1.NodeStatus
+	(*BlockedPath)(nil),              // 23: muster.v1.BlockedPath
+	(*NodePaths)(nil),                // 24: muster.v1.NodePaths
+	(*GetNodeRequest)(nil),           // 25: muster.v1.GetNodeRequest
+	(*GetNodeResponse)(nil),          // 26: muster.v1.GetNodeResponse
+	(*ListNodesRequest)(nil),         // 27: muster.v1.ListNodesRequest
+	(*ListNodesResponse)(nil),        // 28: muster.v1.ListNodesResponse
+	(*WatchNodesRequest)(nil),        // 29: muster.v1.WatchNodesRequest
+	(*WatchNodesResponse)(nil),       // 30: muster.v1.WatchNodesResponse
+	(*UpdateNodeRequest)(nil),        // 31: muster.v1.UpdateNodeRequest
+	(*UpdateNodeResponse)(nil),       // 32: muster.v1.UpdateNodeResponse
+	(*SetDrainEndRequest)(nil),       // 33: muster.v1.SetDrainEndRequest
+	(*SetDrainEndResponse)(nil),      // 34: muster.v1.SetDrainEndResponse
+	(*DeleteNodeRequest)(nil),        // 35: muster.v1.DeleteNodeRequest
+	(*DeleteNodeResponse)(nil),       // 36: muster.v1.DeleteNodeResponse
+	(*NodeLease)(nil),                // 37: muster.v1.NodeLease
+	nil,                              // 38: muster.v1.NodeInfo.LabelsEntry
+	nil,                              // 39: muster.v1.NodeInfo.VolumesEntry
+	(*ObjectMeta)(nil),               // 40: muster.v1.ObjectMeta
+	(*Taint)(nil),                    // 41: muster.v1.Taint
+	(*timestamppb.Timestamp)(nil),    // 42: google.protobuf.Timestamp
+	(*DiagnosisStep)(nil),            // 43: muster.v1.DiagnosisStep
+	(*ResourceList)(nil),             // 44: muster.v1.ResourceList
+	(CheckHandler)(0),                // 45: muster.v1.CheckHandler
+	(ChangeType)(0),                  // 46: muster.v1.ChangeType
+	(WriteResult)(0),                 // 47: muster.v1.WriteResult
+	(*durationpb.Duration)(nil),      // 48: google.protobuf.Duration
 }
 var file_muster_v1_node_proto_depIdxs = []int32{
-	34, // 0: muster.v1.Node.meta:type_name -> muster.v1.ObjectMeta
-	11, // 1: muster.v1.Node.info:type_name -> muster.v1.NodeInfo
-	16, // 2: muster.v1.Node.status:type_name -> muster.v1.NodeStatus
-	31, // 3: muster.v1.Node.lease:type_name -> muster.v1.NodeLease
-	35, // 4: muster.v1.Node.taints:type_name -> muster.v1.Taint
-	36, // 5: muster.v1.Node.drain_end_time:type_name -> google.protobuf.Timestamp
-	32, // 6: muster.v1.NodeInfo.labels:type_name -> muster.v1.NodeInfo.LabelsEntry
-	37, // 7: muster.v1.NodeInfo.allocatable:type_name -> muster.v1.ResourceList
-	37, // 8: muster.v1.NodeInfo.capacity:type_name -> muster.v1.ResourceList
-	0,  // 9: muster.v1.NodeInfo.isolation:type_name -> muster.v1.Isolation
-	1,  // 10: muster.v1.NodeInfo.images:type_name -> muster.v1.ImageMode
-	2,  // 11: muster.v1.NodeInfo.network:type_name -> muster.v1.NetworkMode
-	15, // 12: muster.v1.NodeInfo.stored_images:type_name -> muster.v1.NodeImage
-	13, // 13: muster.v1.NodeInfo.reserved_ports:type_name -> muster.v1.ReservedPorts
-	14, // 14: muster.v1.NodeInfo.host_policy:type_name -> muster.v1.HostPolicy
-	38, // 15: muster.v1.NodeInfo.check_handlers:type_name -> muster.v1.CheckHandler
-	33, // 16: muster.v1.NodeInfo.volumes:type_name -> muster.v1.NodeInfo.VolumesEntry
-	12, // 17: muster.v1.NodeInfo.shared:type_name -> muster.v1.SharedStorage
-	3,  // 18: muster.v1.NodeStatus.verdict:type_name -> muster.v1.NodeVerdict
-	36, // 19: muster.v1.NodeStatus.since:type_name -> google.protobuf.Timestamp
-	5,  // 20: muster.v1.NodeStatus.unreachable_reason:type_name -> muster.v1.UnreachableReason
-	4,  // 21: muster.v1.NodeStatus.member:type_name -> muster.v1.MemberState
-	18, // 22: muster.v1.NodeStatus.paths:type_name -> muster.v1.NodePaths
-	36, // 23: muster.v1.NodeStatus.partition_time:type_name -> google.protobuf.Timestamp
-	6,  // 24: muster.v1.BlockedPath.path:type_name -> muster.v1.NodePath
-	8,  // 25: muster.v1.BlockedPath.direction:type_name -> muster.v1.PathDirection
-	7,  // 26: muster.v1.BlockedPath.outcome:type_name -> muster.v1.PathOutcome
-	17, // 27: muster.v1.NodePaths.blocked:type_name -> muster.v1.BlockedPath
-	10, // 28: muster.v1.GetNodeResponse.node:type_name -> muster.v1.Node
-	10, // 29: muster.v1.ListNodesResponse.nodes:type_name -> muster.v1.Node
-	39, // 30: muster.v1.WatchNodesResponse.type:type_name -> muster.v1.ChangeType
-	10, // 31: muster.v1.WatchNodesResponse.node:type_name -> muster.v1.Node
-	10, // 32: muster.v1.UpdateNodeRequest.node:type_name -> muster.v1.Node
-	10, // 33: muster.v1.UpdateNodeResponse.node:type_name -> muster.v1.Node
-	40, // 34: muster.v1.UpdateNodeResponse.result:type_name -> muster.v1.WriteResult
-	41, // 35: muster.v1.SetDrainEndRequest.duration:type_name -> google.protobuf.Duration
-	36, // 36: muster.v1.SetDrainEndResponse.drain_end_time:type_name -> google.protobuf.Timestamp
-	9,  // 37: muster.v1.NodeLease.state:type_name -> muster.v1.LeaseState
-	41, // 38: muster.v1.NodeLease.ttl:type_name -> google.protobuf.Duration
-	41, // 39: muster.v1.NodeLease.certainty:type_name -> google.protobuf.Duration
-	41, // 40: muster.v1.NodeLease.remaining:type_name -> google.protobuf.Duration
-	19, // 41: muster.v1.NodeService.GetNode:input_type -> muster.v1.GetNodeRequest
-	21, // 42: muster.v1.NodeService.ListNodes:input_type -> muster.v1.ListNodesRequest
-	23, // 43: muster.v1.NodeService.WatchNodes:input_type -> muster.v1.WatchNodesRequest
-	25, // 44: muster.v1.NodeService.UpdateNode:input_type -> muster.v1.UpdateNodeRequest
-	27, // 45: muster.v1.NodeService.SetDrainEnd:input_type -> muster.v1.SetDrainEndRequest
-	29, // 46: muster.v1.NodeService.DeleteNode:input_type -> muster.v1.DeleteNodeRequest
-	20, // 47: muster.v1.NodeService.GetNode:output_type -> muster.v1.GetNodeResponse
-	22, // 48: muster.v1.NodeService.ListNodes:output_type -> muster.v1.ListNodesResponse
-	24, // 49: muster.v1.NodeService.WatchNodes:output_type -> muster.v1.WatchNodesResponse
-	26, // 50: muster.v1.NodeService.UpdateNode:output_type -> muster.v1.UpdateNodeResponse
-	28, // 51: muster.v1.NodeService.SetDrainEnd:output_type -> muster.v1.SetDrainEndResponse
-	30, // 52: muster.v1.NodeService.DeleteNode:output_type -> muster.v1.DeleteNodeResponse
-	47, // [47:53] is the sub-list for method output_type
-	41, // [41:47] is the sub-list for method input_type
-	41, // [41:41] is the sub-list for extension type_name
-	41, // [41:41] is the sub-list for extension extendee
-	0,  // [0:41] is the sub-list for field type_name
+	40, // 0: muster.v1.Node.meta:type_name -> muster.v1.ObjectMeta
+	17, // 1: muster.v1.Node.info:type_name -> muster.v1.NodeInfo
+	22, // 2: muster.v1.Node.status:type_name -> muster.v1.NodeStatus
+	37, // 3: muster.v1.Node.lease:type_name -> muster.v1.NodeLease
+	41, // 4: muster.v1.Node.taints:type_name -> muster.v1.Taint
+	42, // 5: muster.v1.Node.drain_end_time:type_name -> google.protobuf.Timestamp
+	11, // 6: muster.v1.Node.last_cordon:type_name -> muster.v1.NodeCordon
+	42, // 7: muster.v1.NodeCordon.start_time:type_name -> google.protobuf.Timestamp
+	42, // 8: muster.v1.NodeCordon.end_time:type_name -> google.protobuf.Timestamp
+	12, // 9: muster.v1.NodeCordon.pods:type_name -> muster.v1.CordonedPod
+	42, // 10: muster.v1.NodeTrouble.start_time:type_name -> google.protobuf.Timestamp
+	42, // 11: muster.v1.NodeTrouble.end_time:type_name -> google.protobuf.Timestamp
+	3,  // 12: muster.v1.NodeTrouble.verdict:type_name -> muster.v1.NodeVerdict
+	16, // 13: muster.v1.GetNodeDiagnosisResponse.diagnosis:type_name -> muster.v1.NodeDiagnosis
+	42, // 14: muster.v1.NodeDiagnosis.since:type_name -> google.protobuf.Timestamp
+	42, // 15: muster.v1.NodeDiagnosis.end_time:type_name -> google.protobuf.Timestamp
+	43, // 16: muster.v1.NodeDiagnosis.steps:type_name -> muster.v1.DiagnosisStep
+	42, // 17: muster.v1.NodeDiagnosis.time:type_name -> google.protobuf.Timestamp
+	38, // 18: muster.v1.NodeInfo.labels:type_name -> muster.v1.NodeInfo.LabelsEntry
+	44, // 19: muster.v1.NodeInfo.allocatable:type_name -> muster.v1.ResourceList
+	44, // 20: muster.v1.NodeInfo.capacity:type_name -> muster.v1.ResourceList
+	0,  // 21: muster.v1.NodeInfo.isolation:type_name -> muster.v1.Isolation
+	1,  // 22: muster.v1.NodeInfo.images:type_name -> muster.v1.ImageMode
+	2,  // 23: muster.v1.NodeInfo.network:type_name -> muster.v1.NetworkMode
+	21, // 24: muster.v1.NodeInfo.stored_images:type_name -> muster.v1.NodeImage
+	19, // 25: muster.v1.NodeInfo.reserved_ports:type_name -> muster.v1.ReservedPorts
+	20, // 26: muster.v1.NodeInfo.host_policy:type_name -> muster.v1.HostPolicy
+	45, // 27: muster.v1.NodeInfo.check_handlers:type_name -> muster.v1.CheckHandler
+	39, // 28: muster.v1.NodeInfo.volumes:type_name -> muster.v1.NodeInfo.VolumesEntry
+	18, // 29: muster.v1.NodeInfo.shared:type_name -> muster.v1.SharedStorage
+	3,  // 30: muster.v1.NodeStatus.verdict:type_name -> muster.v1.NodeVerdict
+	42, // 31: muster.v1.NodeStatus.since:type_name -> google.protobuf.Timestamp
+	5,  // 32: muster.v1.NodeStatus.unreachable_reason:type_name -> muster.v1.UnreachableReason
+	4,  // 33: muster.v1.NodeStatus.member:type_name -> muster.v1.MemberState
+	24, // 34: muster.v1.NodeStatus.paths:type_name -> muster.v1.NodePaths
+	42, // 35: muster.v1.NodeStatus.partition_time:type_name -> google.protobuf.Timestamp
+	13, // 36: muster.v1.NodeStatus.troubles:type_name -> muster.v1.NodeTrouble
+	6,  // 37: muster.v1.BlockedPath.path:type_name -> muster.v1.NodePath
+	8,  // 38: muster.v1.BlockedPath.direction:type_name -> muster.v1.PathDirection
+	7,  // 39: muster.v1.BlockedPath.outcome:type_name -> muster.v1.PathOutcome
+	23, // 40: muster.v1.NodePaths.blocked:type_name -> muster.v1.BlockedPath
+	10, // 41: muster.v1.GetNodeResponse.node:type_name -> muster.v1.Node
+	10, // 42: muster.v1.ListNodesResponse.nodes:type_name -> muster.v1.Node
+	46, // 43: muster.v1.WatchNodesResponse.type:type_name -> muster.v1.ChangeType
+	10, // 44: muster.v1.WatchNodesResponse.node:type_name -> muster.v1.Node
+	10, // 45: muster.v1.UpdateNodeRequest.node:type_name -> muster.v1.Node
+	10, // 46: muster.v1.UpdateNodeResponse.node:type_name -> muster.v1.Node
+	47, // 47: muster.v1.UpdateNodeResponse.result:type_name -> muster.v1.WriteResult
+	48, // 48: muster.v1.SetDrainEndRequest.duration:type_name -> google.protobuf.Duration
+	42, // 49: muster.v1.SetDrainEndResponse.drain_end_time:type_name -> google.protobuf.Timestamp
+	9,  // 50: muster.v1.NodeLease.state:type_name -> muster.v1.LeaseState
+	48, // 51: muster.v1.NodeLease.ttl:type_name -> google.protobuf.Duration
+	48, // 52: muster.v1.NodeLease.certainty:type_name -> google.protobuf.Duration
+	48, // 53: muster.v1.NodeLease.remaining:type_name -> google.protobuf.Duration
+	25, // 54: muster.v1.NodeService.GetNode:input_type -> muster.v1.GetNodeRequest
+	27, // 55: muster.v1.NodeService.ListNodes:input_type -> muster.v1.ListNodesRequest
+	29, // 56: muster.v1.NodeService.WatchNodes:input_type -> muster.v1.WatchNodesRequest
+	31, // 57: muster.v1.NodeService.UpdateNode:input_type -> muster.v1.UpdateNodeRequest
+	33, // 58: muster.v1.NodeService.SetDrainEnd:input_type -> muster.v1.SetDrainEndRequest
+	14, // 59: muster.v1.NodeService.GetNodeDiagnosis:input_type -> muster.v1.GetNodeDiagnosisRequest
+	35, // 60: muster.v1.NodeService.DeleteNode:input_type -> muster.v1.DeleteNodeRequest
+	26, // 61: muster.v1.NodeService.GetNode:output_type -> muster.v1.GetNodeResponse
+	28, // 62: muster.v1.NodeService.ListNodes:output_type -> muster.v1.ListNodesResponse
+	30, // 63: muster.v1.NodeService.WatchNodes:output_type -> muster.v1.WatchNodesResponse
+	32, // 64: muster.v1.NodeService.UpdateNode:output_type -> muster.v1.UpdateNodeResponse
+	34, // 65: muster.v1.NodeService.SetDrainEnd:output_type -> muster.v1.SetDrainEndResponse
+	15, // 66: muster.v1.NodeService.GetNodeDiagnosis:output_type -> muster.v1.GetNodeDiagnosisResponse
+	36, // 67: muster.v1.NodeService.DeleteNode:output_type -> muster.v1.DeleteNodeResponse
+	61, // [61:68] is the sub-list for method output_type
+	54, // [54:61] is the sub-list for method input_type
+	54, // [54:54] is the sub-list for extension type_name
+	54, // [54:54] is the sub-list for extension extendee
+	0,  // [0:54] is the sub-list for field type_name
 }
 
 func init() { file_muster_v1_node_proto_init() }
@@ -2884,7 +3370,7 @@ func file_muster_v1_node_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_muster_v1_node_proto_rawDesc), len(file_muster_v1_node_proto_rawDesc)),
 			NumEnums:      10,
-			NumMessages:   24,
+			NumMessages:   30,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

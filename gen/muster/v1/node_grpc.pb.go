@@ -19,12 +19,13 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	NodeService_GetNode_FullMethodName     = "/muster.v1.NodeService/GetNode"
-	NodeService_ListNodes_FullMethodName   = "/muster.v1.NodeService/ListNodes"
-	NodeService_WatchNodes_FullMethodName  = "/muster.v1.NodeService/WatchNodes"
-	NodeService_UpdateNode_FullMethodName  = "/muster.v1.NodeService/UpdateNode"
-	NodeService_SetDrainEnd_FullMethodName = "/muster.v1.NodeService/SetDrainEnd"
-	NodeService_DeleteNode_FullMethodName  = "/muster.v1.NodeService/DeleteNode"
+	NodeService_GetNode_FullMethodName          = "/muster.v1.NodeService/GetNode"
+	NodeService_ListNodes_FullMethodName        = "/muster.v1.NodeService/ListNodes"
+	NodeService_WatchNodes_FullMethodName       = "/muster.v1.NodeService/WatchNodes"
+	NodeService_UpdateNode_FullMethodName       = "/muster.v1.NodeService/UpdateNode"
+	NodeService_SetDrainEnd_FullMethodName      = "/muster.v1.NodeService/SetDrainEnd"
+	NodeService_GetNodeDiagnosis_FullMethodName = "/muster.v1.NodeService/GetNodeDiagnosis"
+	NodeService_DeleteNode_FullMethodName       = "/muster.v1.NodeService/DeleteNode"
 )
 
 // NodeServiceClient is the client API for NodeService service.
@@ -46,6 +47,9 @@ type NodeServiceClient interface {
 	// "muster drain" calls it after the evictions. Fails with NotFound (NOT_FOUND), or with
 	// FailedPrecondition (NOT_CORDONED).
 	SetDrainEnd(ctx context.Context, in *SetDrainEndRequest, opts ...grpc.CallOption) (*SetDrainEndResponse, error)
+	// Explains a node's latest trouble, also after its end, and where its pods went. Fails with
+	// NotFound (NOT_FOUND).
+	GetNodeDiagnosis(ctx context.Context, in *GetNodeDiagnosisRequest, opts ...grpc.CallOption) (*GetNodeDiagnosisResponse, error)
 	// Deletes a node. Fails with FailedPrecondition (NODE_IN_USE) if the node has a session or pods.
 	DeleteNode(ctx context.Context, in *DeleteNodeRequest, opts ...grpc.CallOption) (*DeleteNodeResponse, error)
 }
@@ -117,6 +121,16 @@ func (c *nodeServiceClient) SetDrainEnd(ctx context.Context, in *SetDrainEndRequ
 	return out, nil
 }
 
+func (c *nodeServiceClient) GetNodeDiagnosis(ctx context.Context, in *GetNodeDiagnosisRequest, opts ...grpc.CallOption) (*GetNodeDiagnosisResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(GetNodeDiagnosisResponse)
+	err := c.cc.Invoke(ctx, NodeService_GetNodeDiagnosis_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *nodeServiceClient) DeleteNode(ctx context.Context, in *DeleteNodeRequest, opts ...grpc.CallOption) (*DeleteNodeResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(DeleteNodeResponse)
@@ -146,6 +160,9 @@ type NodeServiceServer interface {
 	// "muster drain" calls it after the evictions. Fails with NotFound (NOT_FOUND), or with
 	// FailedPrecondition (NOT_CORDONED).
 	SetDrainEnd(context.Context, *SetDrainEndRequest) (*SetDrainEndResponse, error)
+	// Explains a node's latest trouble, also after its end, and where its pods went. Fails with
+	// NotFound (NOT_FOUND).
+	GetNodeDiagnosis(context.Context, *GetNodeDiagnosisRequest) (*GetNodeDiagnosisResponse, error)
 	// Deletes a node. Fails with FailedPrecondition (NODE_IN_USE) if the node has a session or pods.
 	DeleteNode(context.Context, *DeleteNodeRequest) (*DeleteNodeResponse, error)
 	mustEmbedUnimplementedNodeServiceServer()
@@ -172,6 +189,9 @@ func (UnimplementedNodeServiceServer) UpdateNode(context.Context, *UpdateNodeReq
 }
 func (UnimplementedNodeServiceServer) SetDrainEnd(context.Context, *SetDrainEndRequest) (*SetDrainEndResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method SetDrainEnd not implemented")
+}
+func (UnimplementedNodeServiceServer) GetNodeDiagnosis(context.Context, *GetNodeDiagnosisRequest) (*GetNodeDiagnosisResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method GetNodeDiagnosis not implemented")
 }
 func (UnimplementedNodeServiceServer) DeleteNode(context.Context, *DeleteNodeRequest) (*DeleteNodeResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method DeleteNode not implemented")
@@ -280,6 +300,24 @@ func _NodeService_SetDrainEnd_Handler(srv interface{}, ctx context.Context, dec 
 	return interceptor(ctx, in, info, handler)
 }
 
+func _NodeService_GetNodeDiagnosis_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(GetNodeDiagnosisRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(NodeServiceServer).GetNodeDiagnosis(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: NodeService_GetNodeDiagnosis_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(NodeServiceServer).GetNodeDiagnosis(ctx, req.(*GetNodeDiagnosisRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _NodeService_DeleteNode_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(DeleteNodeRequest)
 	if err := dec(in); err != nil {
@@ -320,6 +358,10 @@ var NodeService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "SetDrainEnd",
 			Handler:    _NodeService_SetDrainEnd_Handler,
+		},
+		{
+			MethodName: "GetNodeDiagnosis",
+			Handler:    _NodeService_GetNodeDiagnosis_Handler,
 		},
 		{
 			MethodName: "DeleteNode",

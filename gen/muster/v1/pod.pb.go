@@ -923,9 +923,9 @@ const (
 	DiagnosisKind_DIAGNOSIS_KIND_STOPPED DiagnosisKind = 9
 	// The pod has moved to another node.
 	DiagnosisKind_DIAGNOSIS_KIND_MOVED DiagnosisKind = 10
-	// A readiness probe or a readiness gate keeps the pod from being ready.
+	// A readiness probe or a readiness gate keeps the pod from being ready, or did so.
 	DiagnosisKind_DIAGNOSIS_KIND_UNREADY DiagnosisKind = 11
-	// The pod's node is not Ready.
+	// The pod's node is not Ready, or was not.
 	DiagnosisKind_DIAGNOSIS_KIND_NODE DiagnosisKind = 12
 	// The pod is being deleted.
 	DiagnosisKind_DIAGNOSIS_KIND_DELETING DiagnosisKind = 13
@@ -6204,7 +6204,10 @@ type DiagnosisStep struct {
 	Phase FailoverPhase `protobuf:"varint,9,opt,name=phase,proto3,enum=muster.v1.FailoverPhase" json:"phase,omitempty"`
 	// The meaning depends on the kind of step. For PHASE, it is the length of the phase. For BACKOFF,
 	// it is the restart delay. For KILL and for the deletion of the pod, it is the grace period.
-	Duration      *durationpb.Duration `protobuf:"bytes,8,opt,name=duration,proto3" json:"duration,omitempty"`
+	Duration *durationpb.Duration `protobuf:"bytes,8,opt,name=duration,proto3" json:"duration,omitempty"`
+	// The number of equal steps in a row that this entry stands for, at least 1. "time" is that of
+	// the first one, and "attempt" and "terminated" are those of the last one.
+	Count         int32 `protobuf:"varint,10,opt,name=count,proto3" json:"count,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6293,6 +6296,13 @@ func (x *DiagnosisStep) GetDuration() *durationpb.Duration {
 		return x.Duration
 	}
 	return nil
+}
+
+func (x *DiagnosisStep) GetCount() int32 {
+	if x != nil {
+		return x.Count
+	}
+	return 0
 }
 
 var File_muster_v1_pod_proto protoreflect.FileDescriptor
@@ -6687,7 +6697,7 @@ const file_muster_v1_pod_proto_rawDesc = "" +
 	"\n" +
 	"from_agent\x18\a \x01(\bR\tfromAgent\x12.\n" +
 	"\x04time\x18\b \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x120\n" +
-	"\x05since\x18\t \x01(\v2\x1a.google.protobuf.TimestampR\x05since\"\xfd\x02\n" +
+	"\x05since\x18\t \x01(\v2\x1a.google.protobuf.TimestampR\x05since\"\x93\x03\n" +
 	"\rDiagnosisStep\x12.\n" +
 	"\x04time\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x120\n" +
 	"\x04kind\x18\x02 \x01(\x0e2\x1c.muster.v1.DiagnosisStepKindR\x04kind\x12\x1c\n" +
@@ -6698,7 +6708,9 @@ const file_muster_v1_pod_proto_rawDesc = "" +
 	"terminated\x18\x06 \x01(\v2\x1e.muster.v1.ContainerTerminatedR\n" +
 	"terminated\x12.\n" +
 	"\x05phase\x18\t \x01(\x0e2\x18.muster.v1.FailoverPhaseR\x05phase\x125\n" +
-	"\bduration\x18\b \x01(\v2\x19.google.protobuf.DurationR\bduration*|\n" +
+	"\bduration\x18\b \x01(\v2\x19.google.protobuf.DurationR\bduration\x12\x14\n" +
+	"\x05count\x18\n" +
+	" \x01(\x05R\x05count*|\n" +
 	"\rFailoverClass\x12\x1e\n" +
 	"\x1aFAILOVER_CLASS_UNSPECIFIED\x10\x00\x12\x17\n" +
 	"\x13FAILOVER_CLASS_FAST\x10\x01\x12\x19\n" +

@@ -536,7 +536,109 @@ func (x VerdictChange_Reason) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use VerdictChange_Reason.Descriptor instead.
 func (VerdictChange_Reason) EnumDescriptor() ([]byte, []int) {
-	return file_muster_v1_probe_proto_rawDescGZIP(), []int{8, 0}
+	return file_muster_v1_probe_proto_rawDescGZIP(), []int{10, 0}
+}
+
+// RunProbesRequest is the request of RunProbes.
+type RunProbesRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The namespace. If it is empty, the namespace "default" is used.
+	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	// The pod's name. Required.
+	Pod           string `protobuf:"bytes,2,opt,name=pod,proto3" json:"pod,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RunProbesRequest) Reset() {
+	*x = RunProbesRequest{}
+	mi := &file_muster_v1_probe_proto_msgTypes[0]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RunProbesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RunProbesRequest) ProtoMessage() {}
+
+func (x *RunProbesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_v1_probe_proto_msgTypes[0]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RunProbesRequest.ProtoReflect.Descriptor instead.
+func (*RunProbesRequest) Descriptor() ([]byte, []int) {
+	return file_muster_v1_probe_proto_rawDescGZIP(), []int{0}
+}
+
+func (x *RunProbesRequest) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
+}
+
+func (x *RunProbesRequest) GetPod() string {
+	if x != nil {
+		return x.Pod
+	}
+	return ""
+}
+
+// RunProbesResponse is the response of RunProbes.
+type RunProbesResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// One attempt of each active probe. A probe is active while its container runs. A startup probe
+	// is active until it passes, and the other probes after that.
+	Results       []*ProbeAttempt `protobuf:"bytes,1,rep,name=results,proto3" json:"results,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RunProbesResponse) Reset() {
+	*x = RunProbesResponse{}
+	mi := &file_muster_v1_probe_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RunProbesResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RunProbesResponse) ProtoMessage() {}
+
+func (x *RunProbesResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_v1_probe_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RunProbesResponse.ProtoReflect.Descriptor instead.
+func (*RunProbesResponse) Descriptor() ([]byte, []int) {
+	return file_muster_v1_probe_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *RunProbesResponse) GetResults() []*ProbeAttempt {
+	if x != nil {
+		return x.Results
+	}
+	return nil
 }
 
 // Probe is a periodic health check of a container.
@@ -574,7 +676,7 @@ type Probe struct {
 
 func (x *Probe) Reset() {
 	*x = Probe{}
-	mi := &file_muster_v1_probe_proto_msgTypes[0]
+	mi := &file_muster_v1_probe_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -586,7 +688,7 @@ func (x *Probe) String() string {
 func (*Probe) ProtoMessage() {}
 
 func (x *Probe) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_probe_proto_msgTypes[0]
+	mi := &file_muster_v1_probe_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -599,7 +701,7 @@ func (x *Probe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Probe.ProtoReflect.Descriptor instead.
 func (*Probe) Descriptor() ([]byte, []int) {
-	return file_muster_v1_probe_proto_rawDescGZIP(), []int{0}
+	return file_muster_v1_probe_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *Probe) GetHandler() isProbe_Handler {
@@ -734,7 +836,7 @@ type ExecAction struct {
 
 func (x *ExecAction) Reset() {
 	*x = ExecAction{}
-	mi := &file_muster_v1_probe_proto_msgTypes[1]
+	mi := &file_muster_v1_probe_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -746,7 +848,7 @@ func (x *ExecAction) String() string {
 func (*ExecAction) ProtoMessage() {}
 
 func (x *ExecAction) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_probe_proto_msgTypes[1]
+	mi := &file_muster_v1_probe_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -759,7 +861,7 @@ func (x *ExecAction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExecAction.ProtoReflect.Descriptor instead.
 func (*ExecAction) Descriptor() ([]byte, []int) {
-	return file_muster_v1_probe_proto_rawDescGZIP(), []int{1}
+	return file_muster_v1_probe_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *ExecAction) GetCommand() []string {
@@ -797,7 +899,7 @@ type HttpGetAction struct {
 
 func (x *HttpGetAction) Reset() {
 	*x = HttpGetAction{}
-	mi := &file_muster_v1_probe_proto_msgTypes[2]
+	mi := &file_muster_v1_probe_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -809,7 +911,7 @@ func (x *HttpGetAction) String() string {
 func (*HttpGetAction) ProtoMessage() {}
 
 func (x *HttpGetAction) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_probe_proto_msgTypes[2]
+	mi := &file_muster_v1_probe_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -822,7 +924,7 @@ func (x *HttpGetAction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HttpGetAction.ProtoReflect.Descriptor instead.
 func (*HttpGetAction) Descriptor() ([]byte, []int) {
-	return file_muster_v1_probe_proto_rawDescGZIP(), []int{2}
+	return file_muster_v1_probe_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *HttpGetAction) GetScheme() HttpScheme {
@@ -880,7 +982,7 @@ type HttpHeader struct {
 
 func (x *HttpHeader) Reset() {
 	*x = HttpHeader{}
-	mi := &file_muster_v1_probe_proto_msgTypes[3]
+	mi := &file_muster_v1_probe_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -892,7 +994,7 @@ func (x *HttpHeader) String() string {
 func (*HttpHeader) ProtoMessage() {}
 
 func (x *HttpHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_probe_proto_msgTypes[3]
+	mi := &file_muster_v1_probe_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -905,7 +1007,7 @@ func (x *HttpHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HttpHeader.ProtoReflect.Descriptor instead.
 func (*HttpHeader) Descriptor() ([]byte, []int) {
-	return file_muster_v1_probe_proto_rawDescGZIP(), []int{3}
+	return file_muster_v1_probe_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *HttpHeader) GetName() string {
@@ -935,7 +1037,7 @@ type TcpSocketAction struct {
 
 func (x *TcpSocketAction) Reset() {
 	*x = TcpSocketAction{}
-	mi := &file_muster_v1_probe_proto_msgTypes[4]
+	mi := &file_muster_v1_probe_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -947,7 +1049,7 @@ func (x *TcpSocketAction) String() string {
 func (*TcpSocketAction) ProtoMessage() {}
 
 func (x *TcpSocketAction) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_probe_proto_msgTypes[4]
+	mi := &file_muster_v1_probe_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -960,7 +1062,7 @@ func (x *TcpSocketAction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TcpSocketAction.ProtoReflect.Descriptor instead.
 func (*TcpSocketAction) Descriptor() ([]byte, []int) {
-	return file_muster_v1_probe_proto_rawDescGZIP(), []int{4}
+	return file_muster_v1_probe_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *TcpSocketAction) GetHost() string {
@@ -992,7 +1094,7 @@ type GrpcAction struct {
 
 func (x *GrpcAction) Reset() {
 	*x = GrpcAction{}
-	mi := &file_muster_v1_probe_proto_msgTypes[5]
+	mi := &file_muster_v1_probe_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1004,7 +1106,7 @@ func (x *GrpcAction) String() string {
 func (*GrpcAction) ProtoMessage() {}
 
 func (x *GrpcAction) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_probe_proto_msgTypes[5]
+	mi := &file_muster_v1_probe_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1017,7 +1119,7 @@ func (x *GrpcAction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GrpcAction.ProtoReflect.Descriptor instead.
 func (*GrpcAction) Descriptor() ([]byte, []int) {
-	return file_muster_v1_probe_proto_rawDescGZIP(), []int{5}
+	return file_muster_v1_probe_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *GrpcAction) GetPort() int32 {
@@ -1057,7 +1159,7 @@ type PortReference struct {
 
 func (x *PortReference) Reset() {
 	*x = PortReference{}
-	mi := &file_muster_v1_probe_proto_msgTypes[6]
+	mi := &file_muster_v1_probe_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1069,7 +1171,7 @@ func (x *PortReference) String() string {
 func (*PortReference) ProtoMessage() {}
 
 func (x *PortReference) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_probe_proto_msgTypes[6]
+	mi := &file_muster_v1_probe_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1082,7 +1184,7 @@ func (x *PortReference) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PortReference.ProtoReflect.Descriptor instead.
 func (*PortReference) Descriptor() ([]byte, []int) {
-	return file_muster_v1_probe_proto_rawDescGZIP(), []int{6}
+	return file_muster_v1_probe_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *PortReference) GetPort() isPortReference_Port {
@@ -1172,7 +1274,7 @@ type ProbeState struct {
 
 func (x *ProbeState) Reset() {
 	*x = ProbeState{}
-	mi := &file_muster_v1_probe_proto_msgTypes[7]
+	mi := &file_muster_v1_probe_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1184,7 +1286,7 @@ func (x *ProbeState) String() string {
 func (*ProbeState) ProtoMessage() {}
 
 func (x *ProbeState) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_probe_proto_msgTypes[7]
+	mi := &file_muster_v1_probe_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1197,7 +1299,7 @@ func (x *ProbeState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeState.ProtoReflect.Descriptor instead.
 func (*ProbeState) Descriptor() ([]byte, []int) {
-	return file_muster_v1_probe_proto_rawDescGZIP(), []int{7}
+	return file_muster_v1_probe_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *ProbeState) GetPod() *ObjectReference {
@@ -1327,7 +1429,7 @@ type VerdictChange struct {
 
 func (x *VerdictChange) Reset() {
 	*x = VerdictChange{}
-	mi := &file_muster_v1_probe_proto_msgTypes[8]
+	mi := &file_muster_v1_probe_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1339,7 +1441,7 @@ func (x *VerdictChange) String() string {
 func (*VerdictChange) ProtoMessage() {}
 
 func (x *VerdictChange) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_probe_proto_msgTypes[8]
+	mi := &file_muster_v1_probe_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1352,7 +1454,7 @@ func (x *VerdictChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerdictChange.ProtoReflect.Descriptor instead.
 func (*VerdictChange) Descriptor() ([]byte, []int) {
-	return file_muster_v1_probe_proto_rawDescGZIP(), []int{8}
+	return file_muster_v1_probe_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *VerdictChange) GetTime() *timestamppb.Timestamp {
@@ -1447,7 +1549,7 @@ type ProbeAttempt struct {
 
 func (x *ProbeAttempt) Reset() {
 	*x = ProbeAttempt{}
-	mi := &file_muster_v1_probe_proto_msgTypes[9]
+	mi := &file_muster_v1_probe_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1459,7 +1561,7 @@ func (x *ProbeAttempt) String() string {
 func (*ProbeAttempt) ProtoMessage() {}
 
 func (x *ProbeAttempt) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_probe_proto_msgTypes[9]
+	mi := &file_muster_v1_probe_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1472,7 +1574,7 @@ func (x *ProbeAttempt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeAttempt.ProtoReflect.Descriptor instead.
 func (*ProbeAttempt) Descriptor() ([]byte, []int) {
-	return file_muster_v1_probe_proto_rawDescGZIP(), []int{9}
+	return file_muster_v1_probe_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ProbeAttempt) GetTime() *timestamppb.Timestamp {
@@ -1582,7 +1684,7 @@ type ProbeFilter struct {
 
 func (x *ProbeFilter) Reset() {
 	*x = ProbeFilter{}
-	mi := &file_muster_v1_probe_proto_msgTypes[10]
+	mi := &file_muster_v1_probe_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1594,7 +1696,7 @@ func (x *ProbeFilter) String() string {
 func (*ProbeFilter) ProtoMessage() {}
 
 func (x *ProbeFilter) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_probe_proto_msgTypes[10]
+	mi := &file_muster_v1_probe_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1607,7 +1709,7 @@ func (x *ProbeFilter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeFilter.ProtoReflect.Descriptor instead.
 func (*ProbeFilter) Descriptor() ([]byte, []int) {
-	return file_muster_v1_probe_proto_rawDescGZIP(), []int{10}
+	return file_muster_v1_probe_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ProbeFilter) GetNamespace() string {
@@ -1676,7 +1778,7 @@ type ListProbesRequest struct {
 
 func (x *ListProbesRequest) Reset() {
 	*x = ListProbesRequest{}
-	mi := &file_muster_v1_probe_proto_msgTypes[11]
+	mi := &file_muster_v1_probe_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1688,7 +1790,7 @@ func (x *ListProbesRequest) String() string {
 func (*ListProbesRequest) ProtoMessage() {}
 
 func (x *ListProbesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_probe_proto_msgTypes[11]
+	mi := &file_muster_v1_probe_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1701,7 +1803,7 @@ func (x *ListProbesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListProbesRequest.ProtoReflect.Descriptor instead.
 func (*ListProbesRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_probe_proto_rawDescGZIP(), []int{11}
+	return file_muster_v1_probe_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ListProbesRequest) GetFilter() *ProbeFilter {
@@ -1745,7 +1847,7 @@ type ListProbesResponse struct {
 
 func (x *ListProbesResponse) Reset() {
 	*x = ListProbesResponse{}
-	mi := &file_muster_v1_probe_proto_msgTypes[12]
+	mi := &file_muster_v1_probe_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1757,7 +1859,7 @@ func (x *ListProbesResponse) String() string {
 func (*ListProbesResponse) ProtoMessage() {}
 
 func (x *ListProbesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_probe_proto_msgTypes[12]
+	mi := &file_muster_v1_probe_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1770,7 +1872,7 @@ func (x *ListProbesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListProbesResponse.ProtoReflect.Descriptor instead.
 func (*ListProbesResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_probe_proto_rawDescGZIP(), []int{12}
+	return file_muster_v1_probe_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ListProbesResponse) GetProbes() []*ProbeState {
@@ -1798,7 +1900,7 @@ type WatchProbesRequest struct {
 
 func (x *WatchProbesRequest) Reset() {
 	*x = WatchProbesRequest{}
-	mi := &file_muster_v1_probe_proto_msgTypes[13]
+	mi := &file_muster_v1_probe_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1810,7 +1912,7 @@ func (x *WatchProbesRequest) String() string {
 func (*WatchProbesRequest) ProtoMessage() {}
 
 func (x *WatchProbesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_probe_proto_msgTypes[13]
+	mi := &file_muster_v1_probe_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1823,7 +1925,7 @@ func (x *WatchProbesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchProbesRequest.ProtoReflect.Descriptor instead.
 func (*WatchProbesRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_probe_proto_rawDescGZIP(), []int{13}
+	return file_muster_v1_probe_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *WatchProbesRequest) GetFilter() *ProbeFilter {
@@ -1846,7 +1948,7 @@ type WatchProbesResponse struct {
 
 func (x *WatchProbesResponse) Reset() {
 	*x = WatchProbesResponse{}
-	mi := &file_muster_v1_probe_proto_msgTypes[14]
+	mi := &file_muster_v1_probe_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1858,7 +1960,7 @@ func (x *WatchProbesResponse) String() string {
 func (*WatchProbesResponse) ProtoMessage() {}
 
 func (x *WatchProbesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_probe_proto_msgTypes[14]
+	mi := &file_muster_v1_probe_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1871,7 +1973,7 @@ func (x *WatchProbesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchProbesResponse.ProtoReflect.Descriptor instead.
 func (*WatchProbesResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_probe_proto_rawDescGZIP(), []int{14}
+	return file_muster_v1_probe_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *WatchProbesResponse) GetType() ChangeType {
@@ -1905,7 +2007,7 @@ type ListVerdictChangesRequest struct {
 
 func (x *ListVerdictChangesRequest) Reset() {
 	*x = ListVerdictChangesRequest{}
-	mi := &file_muster_v1_probe_proto_msgTypes[15]
+	mi := &file_muster_v1_probe_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1917,7 +2019,7 @@ func (x *ListVerdictChangesRequest) String() string {
 func (*ListVerdictChangesRequest) ProtoMessage() {}
 
 func (x *ListVerdictChangesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_probe_proto_msgTypes[15]
+	mi := &file_muster_v1_probe_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1930,7 +2032,7 @@ func (x *ListVerdictChangesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVerdictChangesRequest.ProtoReflect.Descriptor instead.
 func (*ListVerdictChangesRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_probe_proto_rawDescGZIP(), []int{15}
+	return file_muster_v1_probe_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ListVerdictChangesRequest) GetNamespace() string {
@@ -1975,7 +2077,7 @@ type ListVerdictChangesResponse struct {
 
 func (x *ListVerdictChangesResponse) Reset() {
 	*x = ListVerdictChangesResponse{}
-	mi := &file_muster_v1_probe_proto_msgTypes[16]
+	mi := &file_muster_v1_probe_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1987,7 +2089,7 @@ func (x *ListVerdictChangesResponse) String() string {
 func (*ListVerdictChangesResponse) ProtoMessage() {}
 
 func (x *ListVerdictChangesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_probe_proto_msgTypes[16]
+	mi := &file_muster_v1_probe_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2000,7 +2102,7 @@ func (x *ListVerdictChangesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVerdictChangesResponse.ProtoReflect.Descriptor instead.
 func (*ListVerdictChangesResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_probe_proto_rawDescGZIP(), []int{16}
+	return file_muster_v1_probe_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ListVerdictChangesResponse) GetChanges() []*VerdictChange {
@@ -2036,7 +2138,7 @@ type ListProbeResultsRequest struct {
 
 func (x *ListProbeResultsRequest) Reset() {
 	*x = ListProbeResultsRequest{}
-	mi := &file_muster_v1_probe_proto_msgTypes[17]
+	mi := &file_muster_v1_probe_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2048,7 +2150,7 @@ func (x *ListProbeResultsRequest) String() string {
 func (*ListProbeResultsRequest) ProtoMessage() {}
 
 func (x *ListProbeResultsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_probe_proto_msgTypes[17]
+	mi := &file_muster_v1_probe_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2061,7 +2163,7 @@ func (x *ListProbeResultsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListProbeResultsRequest.ProtoReflect.Descriptor instead.
 func (*ListProbeResultsRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_probe_proto_rawDescGZIP(), []int{17}
+	return file_muster_v1_probe_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ListProbeResultsRequest) GetNamespace() string {
@@ -2116,7 +2218,7 @@ type WatchProbeResultsRequest struct {
 
 func (x *WatchProbeResultsRequest) Reset() {
 	*x = WatchProbeResultsRequest{}
-	mi := &file_muster_v1_probe_proto_msgTypes[18]
+	mi := &file_muster_v1_probe_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2128,7 +2230,7 @@ func (x *WatchProbeResultsRequest) String() string {
 func (*WatchProbeResultsRequest) ProtoMessage() {}
 
 func (x *WatchProbeResultsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_probe_proto_msgTypes[18]
+	mi := &file_muster_v1_probe_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2141,7 +2243,7 @@ func (x *WatchProbeResultsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchProbeResultsRequest.ProtoReflect.Descriptor instead.
 func (*WatchProbeResultsRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_probe_proto_rawDescGZIP(), []int{18}
+	return file_muster_v1_probe_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *WatchProbeResultsRequest) GetNamespace() string {
@@ -2190,7 +2292,7 @@ type WatchProbeResultsResponse struct {
 
 func (x *WatchProbeResultsResponse) Reset() {
 	*x = WatchProbeResultsResponse{}
-	mi := &file_muster_v1_probe_proto_msgTypes[19]
+	mi := &file_muster_v1_probe_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2202,7 +2304,7 @@ func (x *WatchProbeResultsResponse) String() string {
 func (*WatchProbeResultsResponse) ProtoMessage() {}
 
 func (x *WatchProbeResultsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_probe_proto_msgTypes[19]
+	mi := &file_muster_v1_probe_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2215,7 +2317,7 @@ func (x *WatchProbeResultsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchProbeResultsResponse.ProtoReflect.Descriptor instead.
 func (*WatchProbeResultsResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_probe_proto_rawDescGZIP(), []int{19}
+	return file_muster_v1_probe_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *WatchProbeResultsResponse) GetResults() []*ProbeAttempt {
@@ -2250,7 +2352,7 @@ type ListProbeResultsResponse struct {
 
 func (x *ListProbeResultsResponse) Reset() {
 	*x = ListProbeResultsResponse{}
-	mi := &file_muster_v1_probe_proto_msgTypes[20]
+	mi := &file_muster_v1_probe_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2262,7 +2364,7 @@ func (x *ListProbeResultsResponse) String() string {
 func (*ListProbeResultsResponse) ProtoMessage() {}
 
 func (x *ListProbeResultsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_probe_proto_msgTypes[20]
+	mi := &file_muster_v1_probe_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2275,7 +2377,7 @@ func (x *ListProbeResultsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListProbeResultsResponse.ProtoReflect.Descriptor instead.
 func (*ListProbeResultsResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_probe_proto_rawDescGZIP(), []int{20}
+	return file_muster_v1_probe_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ListProbeResultsResponse) GetResults() []*ProbeAttempt {
@@ -2289,7 +2391,12 @@ var File_muster_v1_probe_proto protoreflect.FileDescriptor
 
 const file_muster_v1_probe_proto_rawDesc = "" +
 	"\n" +
-	"\x15muster/v1/probe.proto\x12\tmuster.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x14muster/v1/meta.proto\"\xaa\x04\n" +
+	"\x15muster/v1/probe.proto\x12\tmuster.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x14muster/v1/meta.proto\"B\n" +
+	"\x10RunProbesRequest\x12\x1c\n" +
+	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x10\n" +
+	"\x03pod\x18\x02 \x01(\tR\x03pod\"F\n" +
+	"\x11RunProbesResponse\x121\n" +
+	"\aresults\x18\x01 \x03(\v2\x17.muster.v1.ProbeAttemptR\aresults\"\xaa\x04\n" +
 	"\x05Probe\x12+\n" +
 	"\x04exec\x18\x01 \x01(\v2\x15.muster.v1.ExecActionH\x00R\x04exec\x125\n" +
 	"\bhttp_get\x18\x02 \x01(\v2\x18.muster.v1.HttpGetActionH\x00R\ahttpGet\x12;\n" +
@@ -2467,14 +2574,15 @@ const file_muster_v1_probe_proto_rawDesc = "" +
 	"\x12PROBE_HANDLER_EXEC\x10\x01\x12'\n" +
 	"\x16PROBE_HANDLER_HTTP_GET\x10\x02\x1a\v\x82\xb5\x18\ahttpGet\x12+\n" +
 	"\x18PROBE_HANDLER_TCP_SOCKET\x10\x03\x1a\r\x82\xb5\x18\ttcpSocket\x12\x16\n" +
-	"\x12PROBE_HANDLER_GRPC\x10\x042\xcb\x03\n" +
+	"\x12PROBE_HANDLER_GRPC\x10\x042\x93\x04\n" +
 	"\fProbeService\x12I\n" +
 	"\n" +
 	"ListProbes\x12\x1c.muster.v1.ListProbesRequest\x1a\x1d.muster.v1.ListProbesResponse\x12N\n" +
 	"\vWatchProbes\x12\x1d.muster.v1.WatchProbesRequest\x1a\x1e.muster.v1.WatchProbesResponse0\x01\x12a\n" +
 	"\x12ListVerdictChanges\x12$.muster.v1.ListVerdictChangesRequest\x1a%.muster.v1.ListVerdictChangesResponse\x12[\n" +
 	"\x10ListProbeResults\x12\".muster.v1.ListProbeResultsRequest\x1a#.muster.v1.ListProbeResultsResponse\x12`\n" +
-	"\x11WatchProbeResults\x12#.muster.v1.WatchProbeResultsRequest\x1a$.muster.v1.WatchProbeResultsResponse0\x01B3Z1github.com/musterhq/muster/gen/muster/v1;musterv1b\x06proto3"
+	"\x11WatchProbeResults\x12#.muster.v1.WatchProbeResultsRequest\x1a$.muster.v1.WatchProbeResultsResponse0\x01\x12F\n" +
+	"\tRunProbes\x12\x1b.muster.v1.RunProbesRequest\x1a\x1c.muster.v1.RunProbesResponseB3Z1github.com/musterhq/muster/gen/muster/v1;musterv1b\x06proto3"
 
 var (
 	file_muster_v1_probe_proto_rawDescOnce sync.Once
@@ -2489,7 +2597,7 @@ func file_muster_v1_probe_proto_rawDescGZIP() []byte {
 }
 
 var file_muster_v1_probe_proto_enumTypes = make([]protoimpl.EnumInfo, 9)
-var file_muster_v1_probe_proto_msgTypes = make([]protoimpl.MessageInfo, 21)
+var file_muster_v1_probe_proto_msgTypes = make([]protoimpl.MessageInfo, 23)
 var file_muster_v1_probe_proto_goTypes = []any{
 	(ExitCodes)(0),                     // 0: muster.v1.ExitCodes
 	(HttpScheme)(0),                    // 1: muster.v1.HttpScheme
@@ -2500,97 +2608,102 @@ var file_muster_v1_probe_proto_goTypes = []any{
 	(ProbeResult)(0),                   // 6: muster.v1.ProbeResult
 	(ProbeHandler)(0),                  // 7: muster.v1.ProbeHandler
 	(VerdictChange_Reason)(0),          // 8: muster.v1.VerdictChange.Reason
-	(*Probe)(nil),                      // 9: muster.v1.Probe
-	(*ExecAction)(nil),                 // 10: muster.v1.ExecAction
-	(*HttpGetAction)(nil),              // 11: muster.v1.HttpGetAction
-	(*HttpHeader)(nil),                 // 12: muster.v1.HttpHeader
-	(*TcpSocketAction)(nil),            // 13: muster.v1.TcpSocketAction
-	(*GrpcAction)(nil),                 // 14: muster.v1.GrpcAction
-	(*PortReference)(nil),              // 15: muster.v1.PortReference
-	(*ProbeState)(nil),                 // 16: muster.v1.ProbeState
-	(*VerdictChange)(nil),              // 17: muster.v1.VerdictChange
-	(*ProbeAttempt)(nil),               // 18: muster.v1.ProbeAttempt
-	(*ProbeFilter)(nil),                // 19: muster.v1.ProbeFilter
-	(*ListProbesRequest)(nil),          // 20: muster.v1.ListProbesRequest
-	(*ListProbesResponse)(nil),         // 21: muster.v1.ListProbesResponse
-	(*WatchProbesRequest)(nil),         // 22: muster.v1.WatchProbesRequest
-	(*WatchProbesResponse)(nil),        // 23: muster.v1.WatchProbesResponse
-	(*ListVerdictChangesRequest)(nil),  // 24: muster.v1.ListVerdictChangesRequest
-	(*ListVerdictChangesResponse)(nil), // 25: muster.v1.ListVerdictChangesResponse
-	(*ListProbeResultsRequest)(nil),    // 26: muster.v1.ListProbeResultsRequest
-	(*WatchProbeResultsRequest)(nil),   // 27: muster.v1.WatchProbeResultsRequest
-	(*WatchProbeResultsResponse)(nil),  // 28: muster.v1.WatchProbeResultsResponse
-	(*ListProbeResultsResponse)(nil),   // 29: muster.v1.ListProbeResultsResponse
-	(*durationpb.Duration)(nil),        // 30: google.protobuf.Duration
-	(*ObjectReference)(nil),            // 31: muster.v1.ObjectReference
-	(*timestamppb.Timestamp)(nil),      // 32: google.protobuf.Timestamp
-	(ChangeType)(0),                    // 33: muster.v1.ChangeType
+	(*RunProbesRequest)(nil),           // 9: muster.v1.RunProbesRequest
+	(*RunProbesResponse)(nil),          // 10: muster.v1.RunProbesResponse
+	(*Probe)(nil),                      // 11: muster.v1.Probe
+	(*ExecAction)(nil),                 // 12: muster.v1.ExecAction
+	(*HttpGetAction)(nil),              // 13: muster.v1.HttpGetAction
+	(*HttpHeader)(nil),                 // 14: muster.v1.HttpHeader
+	(*TcpSocketAction)(nil),            // 15: muster.v1.TcpSocketAction
+	(*GrpcAction)(nil),                 // 16: muster.v1.GrpcAction
+	(*PortReference)(nil),              // 17: muster.v1.PortReference
+	(*ProbeState)(nil),                 // 18: muster.v1.ProbeState
+	(*VerdictChange)(nil),              // 19: muster.v1.VerdictChange
+	(*ProbeAttempt)(nil),               // 20: muster.v1.ProbeAttempt
+	(*ProbeFilter)(nil),                // 21: muster.v1.ProbeFilter
+	(*ListProbesRequest)(nil),          // 22: muster.v1.ListProbesRequest
+	(*ListProbesResponse)(nil),         // 23: muster.v1.ListProbesResponse
+	(*WatchProbesRequest)(nil),         // 24: muster.v1.WatchProbesRequest
+	(*WatchProbesResponse)(nil),        // 25: muster.v1.WatchProbesResponse
+	(*ListVerdictChangesRequest)(nil),  // 26: muster.v1.ListVerdictChangesRequest
+	(*ListVerdictChangesResponse)(nil), // 27: muster.v1.ListVerdictChangesResponse
+	(*ListProbeResultsRequest)(nil),    // 28: muster.v1.ListProbeResultsRequest
+	(*WatchProbeResultsRequest)(nil),   // 29: muster.v1.WatchProbeResultsRequest
+	(*WatchProbeResultsResponse)(nil),  // 30: muster.v1.WatchProbeResultsResponse
+	(*ListProbeResultsResponse)(nil),   // 31: muster.v1.ListProbeResultsResponse
+	(*durationpb.Duration)(nil),        // 32: google.protobuf.Duration
+	(*ObjectReference)(nil),            // 33: muster.v1.ObjectReference
+	(*timestamppb.Timestamp)(nil),      // 34: google.protobuf.Timestamp
+	(ChangeType)(0),                    // 35: muster.v1.ChangeType
 }
 var file_muster_v1_probe_proto_depIdxs = []int32{
-	10, // 0: muster.v1.Probe.exec:type_name -> muster.v1.ExecAction
-	11, // 1: muster.v1.Probe.http_get:type_name -> muster.v1.HttpGetAction
-	13, // 2: muster.v1.Probe.tcp_socket:type_name -> muster.v1.TcpSocketAction
-	14, // 3: muster.v1.Probe.grpc:type_name -> muster.v1.GrpcAction
-	30, // 4: muster.v1.Probe.initial_delay:type_name -> google.protobuf.Duration
-	30, // 5: muster.v1.Probe.period:type_name -> google.protobuf.Duration
-	30, // 6: muster.v1.Probe.timeout:type_name -> google.protobuf.Duration
-	30, // 7: muster.v1.Probe.termination_grace:type_name -> google.protobuf.Duration
-	0,  // 8: muster.v1.ExecAction.exit_codes:type_name -> muster.v1.ExitCodes
-	1,  // 9: muster.v1.HttpGetAction.scheme:type_name -> muster.v1.HttpScheme
-	15, // 10: muster.v1.HttpGetAction.port:type_name -> muster.v1.PortReference
-	12, // 11: muster.v1.HttpGetAction.headers:type_name -> muster.v1.HttpHeader
-	2,  // 12: muster.v1.HttpGetAction.protocol:type_name -> muster.v1.HttpProtocol
-	15, // 13: muster.v1.TcpSocketAction.port:type_name -> muster.v1.PortReference
-	3,  // 14: muster.v1.GrpcAction.mode:type_name -> muster.v1.GrpcMode
-	31, // 15: muster.v1.ProbeState.pod:type_name -> muster.v1.ObjectReference
-	4,  // 16: muster.v1.ProbeState.kind:type_name -> muster.v1.ProbeKind
-	7,  // 17: muster.v1.ProbeState.handler:type_name -> muster.v1.ProbeHandler
-	6,  // 18: muster.v1.ProbeState.verdict:type_name -> muster.v1.ProbeResult
-	32, // 19: muster.v1.ProbeState.since:type_name -> google.protobuf.Timestamp
-	18, // 20: muster.v1.ProbeState.last:type_name -> muster.v1.ProbeAttempt
-	30, // 21: muster.v1.ProbeState.period:type_name -> google.protobuf.Duration
-	18, // 22: muster.v1.ProbeState.cause:type_name -> muster.v1.ProbeAttempt
-	18, // 23: muster.v1.ProbeState.recent:type_name -> muster.v1.ProbeAttempt
-	32, // 24: muster.v1.VerdictChange.time:type_name -> google.protobuf.Timestamp
-	4,  // 25: muster.v1.VerdictChange.kind:type_name -> muster.v1.ProbeKind
-	6,  // 26: muster.v1.VerdictChange.verdict:type_name -> muster.v1.ProbeResult
-	8,  // 27: muster.v1.VerdictChange.reason:type_name -> muster.v1.VerdictChange.Reason
-	18, // 28: muster.v1.VerdictChange.cause:type_name -> muster.v1.ProbeAttempt
-	32, // 29: muster.v1.ProbeAttempt.time:type_name -> google.protobuf.Timestamp
-	4,  // 30: muster.v1.ProbeAttempt.kind:type_name -> muster.v1.ProbeKind
-	5,  // 31: muster.v1.ProbeAttempt.outcome:type_name -> muster.v1.ProbeOutcome
-	6,  // 32: muster.v1.ProbeAttempt.result:type_name -> muster.v1.ProbeResult
-	30, // 33: muster.v1.ProbeAttempt.duration:type_name -> google.protobuf.Duration
-	30, // 34: muster.v1.ProbeAttempt.cpu:type_name -> google.protobuf.Duration
-	30, // 35: muster.v1.ProbeAttempt.lag:type_name -> google.protobuf.Duration
-	4,  // 36: muster.v1.ProbeFilter.kind:type_name -> muster.v1.ProbeKind
-	6,  // 37: muster.v1.ProbeFilter.verdict:type_name -> muster.v1.ProbeResult
-	19, // 38: muster.v1.ListProbesRequest.filter:type_name -> muster.v1.ProbeFilter
-	16, // 39: muster.v1.ListProbesResponse.probes:type_name -> muster.v1.ProbeState
-	19, // 40: muster.v1.WatchProbesRequest.filter:type_name -> muster.v1.ProbeFilter
-	33, // 41: muster.v1.WatchProbesResponse.type:type_name -> muster.v1.ChangeType
-	16, // 42: muster.v1.WatchProbesResponse.probe:type_name -> muster.v1.ProbeState
-	4,  // 43: muster.v1.ListVerdictChangesRequest.kind:type_name -> muster.v1.ProbeKind
-	17, // 44: muster.v1.ListVerdictChangesResponse.changes:type_name -> muster.v1.VerdictChange
-	4,  // 45: muster.v1.ListProbeResultsRequest.kind:type_name -> muster.v1.ProbeKind
-	4,  // 46: muster.v1.WatchProbeResultsRequest.kind:type_name -> muster.v1.ProbeKind
-	18, // 47: muster.v1.WatchProbeResultsResponse.results:type_name -> muster.v1.ProbeAttempt
-	18, // 48: muster.v1.ListProbeResultsResponse.results:type_name -> muster.v1.ProbeAttempt
-	20, // 49: muster.v1.ProbeService.ListProbes:input_type -> muster.v1.ListProbesRequest
-	22, // 50: muster.v1.ProbeService.WatchProbes:input_type -> muster.v1.WatchProbesRequest
-	24, // 51: muster.v1.ProbeService.ListVerdictChanges:input_type -> muster.v1.ListVerdictChangesRequest
-	26, // 52: muster.v1.ProbeService.ListProbeResults:input_type -> muster.v1.ListProbeResultsRequest
-	27, // 53: muster.v1.ProbeService.WatchProbeResults:input_type -> muster.v1.WatchProbeResultsRequest
-	21, // 54: muster.v1.ProbeService.ListProbes:output_type -> muster.v1.ListProbesResponse
-	23, // 55: muster.v1.ProbeService.WatchProbes:output_type -> muster.v1.WatchProbesResponse
-	25, // 56: muster.v1.ProbeService.ListVerdictChanges:output_type -> muster.v1.ListVerdictChangesResponse
-	29, // 57: muster.v1.ProbeService.ListProbeResults:output_type -> muster.v1.ListProbeResultsResponse
-	28, // 58: muster.v1.ProbeService.WatchProbeResults:output_type -> muster.v1.WatchProbeResultsResponse
-	54, // [54:59] is the sub-list for method output_type
-	49, // [49:54] is the sub-list for method input_type
-	49, // [49:49] is the sub-list for extension type_name
-	49, // [49:49] is the sub-list for extension extendee
-	0,  // [0:49] is the sub-list for field type_name
+	20, // 0: muster.v1.RunProbesResponse.results:type_name -> muster.v1.ProbeAttempt
+	12, // 1: muster.v1.Probe.exec:type_name -> muster.v1.ExecAction
+	13, // 2: muster.v1.Probe.http_get:type_name -> muster.v1.HttpGetAction
+	15, // 3: muster.v1.Probe.tcp_socket:type_name -> muster.v1.TcpSocketAction
+	16, // 4: muster.v1.Probe.grpc:type_name -> muster.v1.GrpcAction
+	32, // 5: muster.v1.Probe.initial_delay:type_name -> google.protobuf.Duration
+	32, // 6: muster.v1.Probe.period:type_name -> google.protobuf.Duration
+	32, // 7: muster.v1.Probe.timeout:type_name -> google.protobuf.Duration
+	32, // 8: muster.v1.Probe.termination_grace:type_name -> google.protobuf.Duration
+	0,  // 9: muster.v1.ExecAction.exit_codes:type_name -> muster.v1.ExitCodes
+	1,  // 10: muster.v1.HttpGetAction.scheme:type_name -> muster.v1.HttpScheme
+	17, // 11: muster.v1.HttpGetAction.port:type_name -> muster.v1.PortReference
+	14, // 12: muster.v1.HttpGetAction.headers:type_name -> muster.v1.HttpHeader
+	2,  // 13: muster.v1.HttpGetAction.protocol:type_name -> muster.v1.HttpProtocol
+	17, // 14: muster.v1.TcpSocketAction.port:type_name -> muster.v1.PortReference
+	3,  // 15: muster.v1.GrpcAction.mode:type_name -> muster.v1.GrpcMode
+	33, // 16: muster.v1.ProbeState.pod:type_name -> muster.v1.ObjectReference
+	4,  // 17: muster.v1.ProbeState.kind:type_name -> muster.v1.ProbeKind
+	7,  // 18: muster.v1.ProbeState.handler:type_name -> muster.v1.ProbeHandler
+	6,  // 19: muster.v1.ProbeState.verdict:type_name -> muster.v1.ProbeResult
+	34, // 20: muster.v1.ProbeState.since:type_name -> google.protobuf.Timestamp
+	20, // 21: muster.v1.ProbeState.last:type_name -> muster.v1.ProbeAttempt
+	32, // 22: muster.v1.ProbeState.period:type_name -> google.protobuf.Duration
+	20, // 23: muster.v1.ProbeState.cause:type_name -> muster.v1.ProbeAttempt
+	20, // 24: muster.v1.ProbeState.recent:type_name -> muster.v1.ProbeAttempt
+	34, // 25: muster.v1.VerdictChange.time:type_name -> google.protobuf.Timestamp
+	4,  // 26: muster.v1.VerdictChange.kind:type_name -> muster.v1.ProbeKind
+	6,  // 27: muster.v1.VerdictChange.verdict:type_name -> muster.v1.ProbeResult
+	8,  // 28: muster.v1.VerdictChange.reason:type_name -> muster.v1.VerdictChange.Reason
+	20, // 29: muster.v1.VerdictChange.cause:type_name -> muster.v1.ProbeAttempt
+	34, // 30: muster.v1.ProbeAttempt.time:type_name -> google.protobuf.Timestamp
+	4,  // 31: muster.v1.ProbeAttempt.kind:type_name -> muster.v1.ProbeKind
+	5,  // 32: muster.v1.ProbeAttempt.outcome:type_name -> muster.v1.ProbeOutcome
+	6,  // 33: muster.v1.ProbeAttempt.result:type_name -> muster.v1.ProbeResult
+	32, // 34: muster.v1.ProbeAttempt.duration:type_name -> google.protobuf.Duration
+	32, // 35: muster.v1.ProbeAttempt.cpu:type_name -> google.protobuf.Duration
+	32, // 36: muster.v1.ProbeAttempt.lag:type_name -> google.protobuf.Duration
+	4,  // 37: muster.v1.ProbeFilter.kind:type_name -> muster.v1.ProbeKind
+	6,  // 38: muster.v1.ProbeFilter.verdict:type_name -> muster.v1.ProbeResult
+	21, // 39: muster.v1.ListProbesRequest.filter:type_name -> muster.v1.ProbeFilter
+	18, // 40: muster.v1.ListProbesResponse.probes:type_name -> muster.v1.ProbeState
+	21, // 41: muster.v1.WatchProbesRequest.filter:type_name -> muster.v1.ProbeFilter
+	35, // 42: muster.v1.WatchProbesResponse.type:type_name -> muster.v1.ChangeType
+	18, // 43: muster.v1.WatchProbesResponse.probe:type_name -> muster.v1.ProbeState
+	4,  // 44: muster.v1.ListVerdictChangesRequest.kind:type_name -> muster.v1.ProbeKind
+	19, // 45: muster.v1.ListVerdictChangesResponse.changes:type_name -> muster.v1.VerdictChange
+	4,  // 46: muster.v1.ListProbeResultsRequest.kind:type_name -> muster.v1.ProbeKind
+	4,  // 47: muster.v1.WatchProbeResultsRequest.kind:type_name -> muster.v1.ProbeKind
+	20, // 48: muster.v1.WatchProbeResultsResponse.results:type_name -> muster.v1.ProbeAttempt
+	20, // 49: muster.v1.ListProbeResultsResponse.results:type_name -> muster.v1.ProbeAttempt
+	22, // 50: muster.v1.ProbeService.ListProbes:input_type -> muster.v1.ListProbesRequest
+	24, // 51: muster.v1.ProbeService.WatchProbes:input_type -> muster.v1.WatchProbesRequest
+	26, // 52: muster.v1.ProbeService.ListVerdictChanges:input_type -> muster.v1.ListVerdictChangesRequest
+	28, // 53: muster.v1.ProbeService.ListProbeResults:input_type -> muster.v1.ListProbeResultsRequest
+	29, // 54: muster.v1.ProbeService.WatchProbeResults:input_type -> muster.v1.WatchProbeResultsRequest
+	9,  // 55: muster.v1.ProbeService.RunProbes:input_type -> muster.v1.RunProbesRequest
+	23, // 56: muster.v1.ProbeService.ListProbes:output_type -> muster.v1.ListProbesResponse
+	25, // 57: muster.v1.ProbeService.WatchProbes:output_type -> muster.v1.WatchProbesResponse
+	27, // 58: muster.v1.ProbeService.ListVerdictChanges:output_type -> muster.v1.ListVerdictChangesResponse
+	31, // 59: muster.v1.ProbeService.ListProbeResults:output_type -> muster.v1.ListProbeResultsResponse
+	30, // 60: muster.v1.ProbeService.WatchProbeResults:output_type -> muster.v1.WatchProbeResultsResponse
+	10, // 61: muster.v1.ProbeService.RunProbes:output_type -> muster.v1.RunProbesResponse
+	56, // [56:62] is the sub-list for method output_type
+	50, // [50:56] is the sub-list for method input_type
+	50, // [50:50] is the sub-list for extension type_name
+	50, // [50:50] is the sub-list for extension extendee
+	0,  // [0:50] is the sub-list for field type_name
 }
 
 func init() { file_muster_v1_probe_proto_init() }
@@ -2599,13 +2712,13 @@ func file_muster_v1_probe_proto_init() {
 		return
 	}
 	file_muster_v1_meta_proto_init()
-	file_muster_v1_probe_proto_msgTypes[0].OneofWrappers = []any{
+	file_muster_v1_probe_proto_msgTypes[2].OneofWrappers = []any{
 		(*Probe_Exec)(nil),
 		(*Probe_HttpGet)(nil),
 		(*Probe_TcpSocket)(nil),
 		(*Probe_Grpc)(nil),
 	}
-	file_muster_v1_probe_proto_msgTypes[6].OneofWrappers = []any{
+	file_muster_v1_probe_proto_msgTypes[8].OneofWrappers = []any{
 		(*PortReference_Number)(nil),
 		(*PortReference_Name)(nil),
 	}
@@ -2615,7 +2728,7 @@ func file_muster_v1_probe_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_muster_v1_probe_proto_rawDesc), len(file_muster_v1_probe_proto_rawDesc)),
 			NumEnums:      9,
-			NumMessages:   21,
+			NumMessages:   23,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

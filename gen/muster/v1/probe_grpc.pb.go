@@ -24,6 +24,7 @@ const (
 	ProbeService_ListVerdictChanges_FullMethodName = "/muster.v1.ProbeService/ListVerdictChanges"
 	ProbeService_ListProbeResults_FullMethodName   = "/muster.v1.ProbeService/ListProbeResults"
 	ProbeService_WatchProbeResults_FullMethodName  = "/muster.v1.ProbeService/WatchProbeResults"
+	ProbeService_RunProbes_FullMethodName          = "/muster.v1.ProbeService/RunProbes"
 )
 
 // ProbeServiceClient is the client API for ProbeService service.
@@ -50,6 +51,11 @@ type ProbeServiceClient interface {
 	// Streams a pod's new probe attempts until the pod terminates or moves. Fails with Unavailable
 	// (NODE_UNREACHABLE) if the agent is not connected or disconnects.
 	WatchProbeResults(ctx context.Context, in *WatchProbeResultsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[WatchProbeResultsResponse], error)
+	// Makes one extra attempt of each active probe of a pod. It changes no verdict and no history,
+	// and needs the role responder. An attempt gets at most 30s. Fails with NotFound if the pod does
+	// not exist, and with Unavailable (NODE_UNREACHABLE) if the agent is not connected or does not
+	// respond.
+	RunProbes(ctx context.Context, in *RunProbesRequest, opts ...grpc.CallOption) (*RunProbesResponse, error)
 }
 
 type probeServiceClient struct {
@@ -128,6 +134,16 @@ func (c *probeServiceClient) WatchProbeResults(ctx context.Context, in *WatchPro
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type ProbeService_WatchProbeResultsClient = grpc.ServerStreamingClient[WatchProbeResultsResponse]
 
+func (c *probeServiceClient) RunProbes(ctx context.Context, in *RunProbesRequest, opts ...grpc.CallOption) (*RunProbesResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RunProbesResponse)
+	err := c.cc.Invoke(ctx, ProbeService_RunProbes_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // ProbeServiceServer is the server API for ProbeService service.
 // All implementations must embed UnimplementedProbeServiceServer
 // for forward compatibility.
@@ -152,6 +168,11 @@ type ProbeServiceServer interface {
 	// Streams a pod's new probe attempts until the pod terminates or moves. Fails with Unavailable
 	// (NODE_UNREACHABLE) if the agent is not connected or disconnects.
 	WatchProbeResults(*WatchProbeResultsRequest, grpc.ServerStreamingServer[WatchProbeResultsResponse]) error
+	// Makes one extra attempt of each active probe of a pod. It changes no verdict and no history,
+	// and needs the role responder. An attempt gets at most 30s. Fails with NotFound if the pod does
+	// not exist, and with Unavailable (NODE_UNREACHABLE) if the agent is not connected or does not
+	// respond.
+	RunProbes(context.Context, *RunProbesRequest) (*RunProbesResponse, error)
 	mustEmbedUnimplementedProbeServiceServer()
 }
 
@@ -176,6 +197,9 @@ func (UnimplementedProbeServiceServer) ListProbeResults(context.Context, *ListPr
 }
 func (UnimplementedProbeServiceServer) WatchProbeResults(*WatchProbeResultsRequest, grpc.ServerStreamingServer[WatchProbeResultsResponse]) error {
 	return status.Error(codes.Unimplemented, "method WatchProbeResults not implemented")
+}
+func (UnimplementedProbeServiceServer) RunProbes(context.Context, *RunProbesRequest) (*RunProbesResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method RunProbes not implemented")
 }
 func (UnimplementedProbeServiceServer) mustEmbedUnimplementedProbeServiceServer() {}
 func (UnimplementedProbeServiceServer) testEmbeddedByValue()                      {}
@@ -274,6 +298,24 @@ func _ProbeService_WatchProbeResults_Handler(srv interface{}, stream grpc.Server
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type ProbeService_WatchProbeResultsServer = grpc.ServerStreamingServer[WatchProbeResultsResponse]
 
+func _ProbeService_RunProbes_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RunProbesRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ProbeServiceServer).RunProbes(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: ProbeService_RunProbes_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ProbeServiceServer).RunProbes(ctx, req.(*RunProbesRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // ProbeService_ServiceDesc is the grpc.ServiceDesc for ProbeService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -292,6 +334,10 @@ var ProbeService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ListProbeResults",
 			Handler:    _ProbeService_ListProbeResults_Handler,
+		},
+		{
+			MethodName: "RunProbes",
+			Handler:    _ProbeService_RunProbes_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{

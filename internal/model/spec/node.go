@@ -21,6 +21,8 @@ type Node struct {
 	// node nor a coordinator at its address raises an alert. It is zero unless the node is
 	// Unschedulable. It stays after it has passed, so that a drain never renews itself.
 	DrainEndTime time.Time `json:",omitzero"`
+	// LastCordon is the latest time in which the node was Unschedulable, or nil.
+	LastCordon *NodeCordon `json:",omitempty"`
 }
 
 const (
@@ -249,6 +251,9 @@ type NodeStatus struct {
 	// PartitionTime is when the node got the verdict Partitioned. Like Partition, it keeps its
 	// value if the agent then disconnects.
 	PartitionTime time.Time `json:",omitzero"`
+	// Troubles has the latest ended trouble with each verdict, oldest first, and then the one that
+	// lasts. See TroublesAfter.
+	Troubles []NodeTrouble `json:",omitempty"`
 }
 
 // ServesHostNetwork reports whether other nodes can't reach the node's pod network, but still reach

@@ -584,6 +584,7 @@ func (c *decoding) node(context *parser, source *v11.Node) *spec.Node {
 			}
 		}
 		specNode.DrainEndTime = decodeTime(context, (*source).DrainEndTime)
+		specNode.LastCordon = c.pMusterv1NodeCordonToPSpecNodeCordon((*source).LastCordon, context)
 		pSpecNode = &specNode
 	}
 	return pSpecNode
@@ -673,6 +674,12 @@ func (c *decoding) nodeStatus(context *parser, source *v11.NodeStatus) *spec.Nod
 		specNodeStatus.Paths = c.pMusterv1NodePathsToPSpecNodePaths((*source).Paths, context)
 		specNodeStatus.Partition = (*source).Partition
 		specNodeStatus.PartitionTime = decodeTime(context, (*source).PartitionTime)
+		if (*source).Troubles != nil {
+			specNodeStatus.Troubles = make([]spec.NodeTrouble, len((*source).Troubles))
+			for i := 0; i < len((*source).Troubles); i++ {
+				specNodeStatus.Troubles[i] = c.pMusterv1NodeTroubleToSpecNodeTrouble((*source).Troubles[i], context)
+			}
+		}
 		pSpecNodeStatus = &specNodeStatus
 	}
 	return pSpecNodeStatus
@@ -1016,6 +1023,16 @@ func (c *decoding) pMusterv1ContainerWaitingToPSpecWaiting(source *v11.Container
 		pSpecWaiting = &specWaiting
 	}
 	return pSpecWaiting
+}
+func (c *decoding) pMusterv1CordonedPodToSpecCordonedPod(source *v11.CordonedPod) spec.CordonedPod {
+	var specCordonedPod spec.CordonedPod
+	if source != nil {
+		specCordonedPod.Namespace = (*source).Namespace
+		specCordonedPod.Name = (*source).Name
+		specCordonedPod.UID = (*source).Uid
+		specCordonedPod.Owner = (*source).Owner
+	}
+	return specCordonedPod
 }
 func (c *decoding) pMusterv1CronJobSpecToSpecCronJobSpec(source *v11.CronJobSpec, context *parser) spec.CronJobSpec {
 	var specCronJobSpec spec.CronJobSpec
@@ -1546,6 +1563,22 @@ func (c *decoding) pMusterv1NodeAffinityToSpecNodeAffinity(source *v11.NodeAffin
 	}
 	return specNodeAffinity
 }
+func (c *decoding) pMusterv1NodeCordonToPSpecNodeCordon(source *v11.NodeCordon, context *parser) *spec.NodeCordon {
+	var pSpecNodeCordon *spec.NodeCordon
+	if source != nil {
+		var specNodeCordon spec.NodeCordon
+		specNodeCordon.StartTime = decodeTime(context, (*source).StartTime)
+		specNodeCordon.EndTime = decodeTime(context, (*source).EndTime)
+		if (*source).Pods != nil {
+			specNodeCordon.Pods = make([]spec.CordonedPod, len((*source).Pods))
+			for i := 0; i < len((*source).Pods); i++ {
+				specNodeCordon.Pods[i] = c.pMusterv1CordonedPodToSpecCordonedPod((*source).Pods[i])
+			}
+		}
+		pSpecNodeCordon = &specNodeCordon
+	}
+	return pSpecNodeCordon
+}
 func (c *decoding) pMusterv1NodeImageToSpecNodeImage(source *v11.NodeImage) spec.NodeImage {
 	var specNodeImage spec.NodeImage
 	if source != nil {
@@ -1595,6 +1628,17 @@ func (c *decoding) pMusterv1NodeSelectorToPSpecNodeSelector(source *v11.NodeSele
 		pSpecNodeSelector = &specNodeSelector
 	}
 	return pSpecNodeSelector
+}
+func (c *decoding) pMusterv1NodeTroubleToSpecNodeTrouble(source *v11.NodeTrouble, context *parser) spec.NodeTrouble {
+	var specNodeTrouble spec.NodeTrouble
+	if source != nil {
+		specNodeTrouble.StartTime = decodeTime(context, (*source).StartTime)
+		specNodeTrouble.EndTime = decodeTime(context, (*source).EndTime)
+		specNodeTrouble.Verdict = decodeVerdict(context, (*source).Verdict)
+		specNodeTrouble.Cause = (*source).Cause
+		specNodeTrouble.PodsNotReady = (*source).PodsNotReady
+	}
+	return specNodeTrouble
 }
 func (c *decoding) pMusterv1NodeVoteToCheckNodeVote(source *v11.NodeVote, context *parser) check.NodeVote {
 	var checkNodeVote check.NodeVote
@@ -3564,6 +3608,7 @@ func (c *encoding) node(source *spec.Node) *v11.Node {
 		musterv1Node.Unschedulable = (*source).Unschedulable
 		musterv1Node.Taints = c.taints((*source).Taints)
 		musterv1Node.DrainEndTime = encodeTime((*source).DrainEndTime)
+		musterv1Node.LastCordon = c.pSpecNodeCordonToPMusterv1NodeCordon((*source).LastCordon)
 		pMusterv1Node = &musterv1Node
 	}
 	return pMusterv1Node
@@ -3674,6 +3719,12 @@ func (c *encoding) nodeStatus(source *spec.NodeStatus) *v11.NodeStatus {
 		musterv1NodeStatus.Paths = c.pSpecNodePathsToPMusterv1NodePaths((*source).Paths)
 		musterv1NodeStatus.Partition = (*source).Partition
 		musterv1NodeStatus.PartitionTime = encodeTime((*source).PartitionTime)
+		if (*source).Troubles != nil {
+			musterv1NodeStatus.Troubles = make([]*v11.NodeTrouble, len((*source).Troubles))
+			for i := 0; i < len((*source).Troubles); i++ {
+				musterv1NodeStatus.Troubles[i] = c.specNodeTroubleToPMusterv1NodeTrouble((*source).Troubles[i])
+			}
+		}
 		pMusterv1NodeStatus = &musterv1NodeStatus
 	}
 	return pMusterv1NodeStatus
@@ -4021,6 +4072,22 @@ func (c *encoding) pSpecKeyRefToPMusterv1KeyReference(source *spec.KeyRef) *v11.
 		pMusterv1KeyReference = &musterv1KeyReference
 	}
 	return pMusterv1KeyReference
+}
+func (c *encoding) pSpecNodeCordonToPMusterv1NodeCordon(source *spec.NodeCordon) *v11.NodeCordon {
+	var pMusterv1NodeCordon *v11.NodeCordon
+	if source != nil {
+		var musterv1NodeCordon v11.NodeCordon
+		musterv1NodeCordon.StartTime = encodeTime((*source).StartTime)
+		musterv1NodeCordon.EndTime = encodeTime((*source).EndTime)
+		if (*source).Pods != nil {
+			musterv1NodeCordon.Pods = make([]*v11.CordonedPod, len((*source).Pods))
+			for i := 0; i < len((*source).Pods); i++ {
+				musterv1NodeCordon.Pods[i] = c.specCordonedPodToPMusterv1CordonedPod((*source).Pods[i])
+			}
+		}
+		pMusterv1NodeCordon = &musterv1NodeCordon
+	}
+	return pMusterv1NodeCordon
 }
 func (c *encoding) pSpecNodePathsToPMusterv1NodePaths(source *spec.NodePaths) *v11.NodePaths {
 	var pMusterv1NodePaths *v11.NodePaths
@@ -4577,6 +4644,14 @@ func (c *encoding) specContainerStatusToPMusterv1ContainerStatus(source spec.Con
 	musterv1ContainerStatus.ImageId = source.ImageID
 	return &musterv1ContainerStatus
 }
+func (c *encoding) specCordonedPodToPMusterv1CordonedPod(source spec.CordonedPod) *v11.CordonedPod {
+	var musterv1CordonedPod v11.CordonedPod
+	musterv1CordonedPod.Namespace = source.Namespace
+	musterv1CordonedPod.Name = source.Name
+	musterv1CordonedPod.Uid = source.UID
+	musterv1CordonedPod.Owner = source.Owner
+	return &musterv1CordonedPod
+}
 func (c *encoding) specCronJobSpecToPMusterv1CronJobSpec(source spec.CronJobSpec) *v11.CronJobSpec {
 	var musterv1CronJobSpec v11.CronJobSpec
 	musterv1CronJobSpec.Schedule = source.Schedule
@@ -4776,6 +4851,15 @@ func (c *encoding) specNodeRequirementToPMusterv1NodeRequirement(source spec.Nod
 	musterv1NodeRequirement.Operator = encodeNodeOperator(source.Operator)
 	musterv1NodeRequirement.Values = source.Values
 	return &musterv1NodeRequirement
+}
+func (c *encoding) specNodeTroubleToPMusterv1NodeTrouble(source spec.NodeTrouble) *v11.NodeTrouble {
+	var musterv1NodeTrouble v11.NodeTrouble
+	musterv1NodeTrouble.StartTime = encodeTime(source.StartTime)
+	musterv1NodeTrouble.EndTime = encodeTime(source.EndTime)
+	musterv1NodeTrouble.Verdict = encodeVerdict(source.Verdict)
+	musterv1NodeTrouble.Cause = source.Cause
+	musterv1NodeTrouble.PodsNotReady = source.PodsNotReady
+	return &musterv1NodeTrouble
 }
 func (c *encoding) specObjectRefToPMusterv1ObjectReference(source spec.ObjectRef) *v11.ObjectReference {
 	var musterv1ObjectReference v11.ObjectReference

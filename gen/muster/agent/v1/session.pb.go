@@ -3562,6 +3562,7 @@ type Ask struct {
 	//	*Ask_Image
 	//	*Ask_PathTest
 	//	*Ask_TunnelTest
+	//	*Ask_RunProbes
 	Question      isAsk_Question `protobuf_oneof:"question"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3692,6 +3693,15 @@ func (x *Ask) GetTunnelTest() *TunnelTest {
 	return nil
 }
 
+func (x *Ask) GetRunProbes() *RunProbesAsk {
+	if x != nil {
+		if x, ok := x.Question.(*Ask_RunProbes); ok {
+			return x.RunProbes
+		}
+	}
+	return nil
+}
+
 type isAsk_Question interface {
 	isAsk_Question()
 }
@@ -3745,6 +3755,11 @@ type Ask_TunnelTest struct {
 	TunnelTest *TunnelTest `protobuf:"bytes,52,opt,name=tunnel_test,json=tunnelTest,proto3,oneof"`
 }
 
+type Ask_RunProbes struct {
+	// Makes one extra attempt of each active probe of a pod. The agent responds with results.
+	RunProbes *RunProbesAsk `protobuf:"bytes,53,opt,name=run_probes,json=runProbes,proto3,oneof"`
+}
+
 func (*Ask_Logs) isAsk_Question() {}
 
 func (*Ask_Results) isAsk_Question() {}
@@ -3762,6 +3777,54 @@ func (*Ask_Image) isAsk_Question() {}
 func (*Ask_PathTest) isAsk_Question() {}
 
 func (*Ask_TunnelTest) isAsk_Question() {}
+
+func (*Ask_RunProbes) isAsk_Question() {}
+
+// RunProbesAsk asks for attempts that change no verdict and no history.
+type RunProbesAsk struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The pod's UID.
+	Uid           string `protobuf:"bytes,1,opt,name=uid,proto3" json:"uid,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RunProbesAsk) Reset() {
+	*x = RunProbesAsk{}
+	mi := &file_muster_agent_v1_session_proto_msgTypes[40]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RunProbesAsk) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RunProbesAsk) ProtoMessage() {}
+
+func (x *RunProbesAsk) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_agent_v1_session_proto_msgTypes[40]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RunProbesAsk.ProtoReflect.Descriptor instead.
+func (*RunProbesAsk) Descriptor() ([]byte, []int) {
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{40}
+}
+
+func (x *RunProbesAsk) GetUid() string {
+	if x != nil {
+		return x.Uid
+	}
+	return ""
+}
 
 // PathTest asks an agent to test the paths to a node or coordinator, the target.
 type PathTest struct {
@@ -3796,7 +3859,7 @@ type PathTest struct {
 
 func (x *PathTest) Reset() {
 	*x = PathTest{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[40]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3808,7 +3871,7 @@ func (x *PathTest) String() string {
 func (*PathTest) ProtoMessage() {}
 
 func (x *PathTest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[40]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3821,7 +3884,7 @@ func (x *PathTest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PathTest.ProtoReflect.Descriptor instead.
 func (*PathTest) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{40}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *PathTest) GetMode() PathTestMode {
@@ -3922,7 +3985,7 @@ type PathReport struct {
 
 func (x *PathReport) Reset() {
 	*x = PathReport{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[41]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3934,7 +3997,7 @@ func (x *PathReport) String() string {
 func (*PathReport) ProtoMessage() {}
 
 func (x *PathReport) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[41]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3947,7 +4010,7 @@ func (x *PathReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PathReport.ProtoReflect.Descriptor instead.
 func (*PathReport) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{41}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *PathReport) GetGuard() v1.PathOutcome {
@@ -4010,7 +4073,7 @@ type ImageAsk struct {
 
 func (x *ImageAsk) Reset() {
 	*x = ImageAsk{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[42]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4022,7 +4085,7 @@ func (x *ImageAsk) String() string {
 func (*ImageAsk) ProtoMessage() {}
 
 func (x *ImageAsk) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[42]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4035,7 +4098,7 @@ func (x *ImageAsk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImageAsk.ProtoReflect.Descriptor instead.
 func (*ImageAsk) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{42}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *ImageAsk) GetOperation() isImageAsk_Operation {
@@ -4127,7 +4190,7 @@ type TunnelTest struct {
 
 func (x *TunnelTest) Reset() {
 	*x = TunnelTest{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[43]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4139,7 +4202,7 @@ func (x *TunnelTest) String() string {
 func (*TunnelTest) ProtoMessage() {}
 
 func (x *TunnelTest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[43]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4152,7 +4215,7 @@ func (x *TunnelTest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TunnelTest.ProtoReflect.Descriptor instead.
 func (*TunnelTest) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{43}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *TunnelTest) GetPodCidr() string {
@@ -4173,7 +4236,7 @@ type TunnelReport struct {
 
 func (x *TunnelReport) Reset() {
 	*x = TunnelReport{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[44]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4185,7 +4248,7 @@ func (x *TunnelReport) String() string {
 func (*TunnelReport) ProtoMessage() {}
 
 func (x *TunnelReport) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[44]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4198,7 +4261,7 @@ func (x *TunnelReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TunnelReport.ProtoReflect.Descriptor instead.
 func (*TunnelReport) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{44}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *TunnelReport) GetFailure() string {
@@ -4221,7 +4284,7 @@ type HistoryAsk struct {
 
 func (x *HistoryAsk) Reset() {
 	*x = HistoryAsk{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[45]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4233,7 +4296,7 @@ func (x *HistoryAsk) String() string {
 func (*HistoryAsk) ProtoMessage() {}
 
 func (x *HistoryAsk) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[45]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4246,7 +4309,7 @@ func (x *HistoryAsk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HistoryAsk.ProtoReflect.Descriptor instead.
 func (*HistoryAsk) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{45}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *HistoryAsk) GetUid() string {
@@ -4284,7 +4347,7 @@ type ContainerHistory struct {
 
 func (x *ContainerHistory) Reset() {
 	*x = ContainerHistory{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[46]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4296,7 +4359,7 @@ func (x *ContainerHistory) String() string {
 func (*ContainerHistory) ProtoMessage() {}
 
 func (x *ContainerHistory) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[46]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4309,7 +4372,7 @@ func (x *ContainerHistory) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContainerHistory.ProtoReflect.Descriptor instead.
 func (*ContainerHistory) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{46}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *ContainerHistory) GetContainer() string {
@@ -4387,7 +4450,7 @@ type TerminationRecord struct {
 
 func (x *TerminationRecord) Reset() {
 	*x = TerminationRecord{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[47]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4399,7 +4462,7 @@ func (x *TerminationRecord) String() string {
 func (*TerminationRecord) ProtoMessage() {}
 
 func (x *TerminationRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[47]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4412,7 +4475,7 @@ func (x *TerminationRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TerminationRecord.ProtoReflect.Descriptor instead.
 func (*TerminationRecord) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{47}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *TerminationRecord) GetAttempt() int32 {
@@ -4505,7 +4568,7 @@ type ForwardAsk struct {
 
 func (x *ForwardAsk) Reset() {
 	*x = ForwardAsk{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[48]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4517,7 +4580,7 @@ func (x *ForwardAsk) String() string {
 func (*ForwardAsk) ProtoMessage() {}
 
 func (x *ForwardAsk) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[48]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4530,7 +4593,7 @@ func (x *ForwardAsk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForwardAsk.ProtoReflect.Descriptor instead.
 func (*ForwardAsk) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{48}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *ForwardAsk) GetUid() string {
@@ -4568,7 +4631,7 @@ type ExecAsk struct {
 
 func (x *ExecAsk) Reset() {
 	*x = ExecAsk{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[49]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4580,7 +4643,7 @@ func (x *ExecAsk) String() string {
 func (*ExecAsk) ProtoMessage() {}
 
 func (x *ExecAsk) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[49]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4593,7 +4656,7 @@ func (x *ExecAsk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExecAsk.ProtoReflect.Descriptor instead.
 func (*ExecAsk) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{49}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *ExecAsk) GetUid() string {
@@ -4661,7 +4724,7 @@ type LogsAsk struct {
 
 func (x *LogsAsk) Reset() {
 	*x = LogsAsk{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[50]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4673,7 +4736,7 @@ func (x *LogsAsk) String() string {
 func (*LogsAsk) ProtoMessage() {}
 
 func (x *LogsAsk) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[50]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4686,7 +4749,7 @@ func (x *LogsAsk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogsAsk.ProtoReflect.Descriptor instead.
 func (*LogsAsk) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{50}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *LogsAsk) GetUid() string {
@@ -4755,7 +4818,7 @@ type ResultsAsk struct {
 
 func (x *ResultsAsk) Reset() {
 	*x = ResultsAsk{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[51]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4767,7 +4830,7 @@ func (x *ResultsAsk) String() string {
 func (*ResultsAsk) ProtoMessage() {}
 
 func (x *ResultsAsk) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[51]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4780,7 +4843,7 @@ func (x *ResultsAsk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResultsAsk.ProtoReflect.Descriptor instead.
 func (*ResultsAsk) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{51}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *ResultsAsk) GetUid() string {
@@ -4827,7 +4890,7 @@ type FollowAsk struct {
 
 func (x *FollowAsk) Reset() {
 	*x = FollowAsk{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[52]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4839,7 +4902,7 @@ func (x *FollowAsk) String() string {
 func (*FollowAsk) ProtoMessage() {}
 
 func (x *FollowAsk) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[52]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4852,7 +4915,7 @@ func (x *FollowAsk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowAsk.ProtoReflect.Descriptor instead.
 func (*FollowAsk) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{52}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *FollowAsk) GetUid() string {
@@ -4900,7 +4963,7 @@ type AnswerRequest struct {
 
 func (x *AnswerRequest) Reset() {
 	*x = AnswerRequest{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[53]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4912,7 +4975,7 @@ func (x *AnswerRequest) String() string {
 func (*AnswerRequest) ProtoMessage() {}
 
 func (x *AnswerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[53]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4925,7 +4988,7 @@ func (x *AnswerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AnswerRequest.ProtoReflect.Descriptor instead.
 func (*AnswerRequest) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{53}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *AnswerRequest) GetId() uint64 {
@@ -5072,7 +5135,7 @@ type FollowedResults struct {
 
 func (x *FollowedResults) Reset() {
 	*x = FollowedResults{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[54]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5084,7 +5147,7 @@ func (x *FollowedResults) String() string {
 func (*FollowedResults) ProtoMessage() {}
 
 func (x *FollowedResults) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[54]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5097,7 +5160,7 @@ func (x *FollowedResults) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowedResults.ProtoReflect.Descriptor instead.
 func (*FollowedResults) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{54}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *FollowedResults) GetResults() []*v1.ProbeAttempt {
@@ -5125,7 +5188,7 @@ type ProbeResults struct {
 
 func (x *ProbeResults) Reset() {
 	*x = ProbeResults{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[55]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5137,7 +5200,7 @@ func (x *ProbeResults) String() string {
 func (*ProbeResults) ProtoMessage() {}
 
 func (x *ProbeResults) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[55]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5150,7 +5213,7 @@ func (x *ProbeResults) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeResults.ProtoReflect.Descriptor instead.
 func (*ProbeResults) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{55}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *ProbeResults) GetResults() []*v1.ProbeAttempt {
@@ -5173,7 +5236,7 @@ type AnswerError struct {
 
 func (x *AnswerError) Reset() {
 	*x = AnswerError{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[56]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5185,7 +5248,7 @@ func (x *AnswerError) String() string {
 func (*AnswerError) ProtoMessage() {}
 
 func (x *AnswerError) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[56]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5198,7 +5261,7 @@ func (x *AnswerError) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AnswerError.ProtoReflect.Descriptor instead.
 func (*AnswerError) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{56}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *AnswerError) GetReason() string {
@@ -5240,7 +5303,7 @@ type InteractRequest struct {
 
 func (x *InteractRequest) Reset() {
 	*x = InteractRequest{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[57]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5252,7 +5315,7 @@ func (x *InteractRequest) String() string {
 func (*InteractRequest) ProtoMessage() {}
 
 func (x *InteractRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[57]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5265,7 +5328,7 @@ func (x *InteractRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InteractRequest.ProtoReflect.Descriptor instead.
 func (*InteractRequest) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{57}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *InteractRequest) GetId() uint64 {
@@ -5435,7 +5498,7 @@ type InteractResponse struct {
 
 func (x *InteractResponse) Reset() {
 	*x = InteractResponse{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[58]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5447,7 +5510,7 @@ func (x *InteractResponse) String() string {
 func (*InteractResponse) ProtoMessage() {}
 
 func (x *InteractResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[58]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5460,7 +5523,7 @@ func (x *InteractResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InteractResponse.ProtoReflect.Descriptor instead.
 func (*InteractResponse) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{58}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *InteractResponse) GetInput() isInteractResponse_Input {
@@ -5531,7 +5594,7 @@ type AnswerResponse struct {
 
 func (x *AnswerResponse) Reset() {
 	*x = AnswerResponse{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[59]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5543,7 +5606,7 @@ func (x *AnswerResponse) String() string {
 func (*AnswerResponse) ProtoMessage() {}
 
 func (x *AnswerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[59]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5556,7 +5619,7 @@ func (x *AnswerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AnswerResponse.ProtoReflect.Descriptor instead.
 func (*AnswerResponse) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{59}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{60}
 }
 
 // RenewRequest renews a node's lease. It is limited to 4 KiB, including the probe results.
@@ -5587,7 +5650,7 @@ type RenewRequest struct {
 
 func (x *RenewRequest) Reset() {
 	*x = RenewRequest{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[60]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5599,7 +5662,7 @@ func (x *RenewRequest) String() string {
 func (*RenewRequest) ProtoMessage() {}
 
 func (x *RenewRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[60]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5612,7 +5675,7 @@ func (x *RenewRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewRequest.ProtoReflect.Descriptor instead.
 func (*RenewRequest) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{60}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *RenewRequest) GetSession() int64 {
@@ -5699,7 +5762,7 @@ type RenewResponse struct {
 
 func (x *RenewResponse) Reset() {
 	*x = RenewResponse{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[61]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5711,7 +5774,7 @@ func (x *RenewResponse) String() string {
 func (*RenewResponse) ProtoMessage() {}
 
 func (x *RenewResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[61]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5724,7 +5787,7 @@ func (x *RenewResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewResponse.ProtoReflect.Descriptor instead.
 func (*RenewResponse) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{61}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *RenewResponse) GetNumber() uint64 {
@@ -5787,7 +5850,7 @@ type Followers struct {
 
 func (x *Followers) Reset() {
 	*x = Followers{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[62]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5799,7 +5862,7 @@ func (x *Followers) String() string {
 func (*Followers) ProtoMessage() {}
 
 func (x *Followers) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[62]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5812,7 +5875,7 @@ func (x *Followers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Followers.ProtoReflect.Descriptor instead.
 func (*Followers) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{62}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *Followers) GetAddresses() []string {
@@ -5838,7 +5901,7 @@ type ResumeLeaseRequest struct {
 
 func (x *ResumeLeaseRequest) Reset() {
 	*x = ResumeLeaseRequest{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[63]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5850,7 +5913,7 @@ func (x *ResumeLeaseRequest) String() string {
 func (*ResumeLeaseRequest) ProtoMessage() {}
 
 func (x *ResumeLeaseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[63]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5863,7 +5926,7 @@ func (x *ResumeLeaseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeLeaseRequest.ProtoReflect.Descriptor instead.
 func (*ResumeLeaseRequest) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{63}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *ResumeLeaseRequest) GetHello() *Hello {
@@ -5906,7 +5969,7 @@ type VerdictReport struct {
 
 func (x *VerdictReport) Reset() {
 	*x = VerdictReport{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[64]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5918,7 +5981,7 @@ func (x *VerdictReport) String() string {
 func (*VerdictReport) ProtoMessage() {}
 
 func (x *VerdictReport) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[64]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5931,7 +5994,7 @@ func (x *VerdictReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerdictReport.ProtoReflect.Descriptor instead.
 func (*VerdictReport) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{64}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *VerdictReport) GetDigests() []uint64 {
@@ -5973,7 +6036,7 @@ type NamedProbeChange struct {
 
 func (x *NamedProbeChange) Reset() {
 	*x = NamedProbeChange{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[65]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5985,7 +6048,7 @@ func (x *NamedProbeChange) String() string {
 func (*NamedProbeChange) ProtoMessage() {}
 
 func (x *NamedProbeChange) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[65]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5998,7 +6061,7 @@ func (x *NamedProbeChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NamedProbeChange.ProtoReflect.Descriptor instead.
 func (*NamedProbeChange) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{65}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *NamedProbeChange) GetPod() *PodRef {
@@ -6041,7 +6104,7 @@ type VerdictReceipt struct {
 
 func (x *VerdictReceipt) Reset() {
 	*x = VerdictReceipt{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[66]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6053,7 +6116,7 @@ func (x *VerdictReceipt) String() string {
 func (*VerdictReceipt) ProtoMessage() {}
 
 func (x *VerdictReceipt) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[66]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6066,7 +6129,7 @@ func (x *VerdictReceipt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerdictReceipt.ProtoReflect.Descriptor instead.
 func (*VerdictReceipt) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{66}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *VerdictReceipt) GetUnknownDigests() []uint64 {
@@ -6093,7 +6156,7 @@ type ResumeLeaseResponse struct {
 
 func (x *ResumeLeaseResponse) Reset() {
 	*x = ResumeLeaseResponse{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[67]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6105,7 +6168,7 @@ func (x *ResumeLeaseResponse) String() string {
 func (*ResumeLeaseResponse) ProtoMessage() {}
 
 func (x *ResumeLeaseResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[67]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6118,7 +6181,7 @@ func (x *ResumeLeaseResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeLeaseResponse.ProtoReflect.Descriptor instead.
 func (*ResumeLeaseResponse) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{67}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *ResumeLeaseResponse) GetTtl() *durationpb.Duration {
@@ -6153,7 +6216,7 @@ type ReviewTokenRequest struct {
 
 func (x *ReviewTokenRequest) Reset() {
 	*x = ReviewTokenRequest{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[68]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6165,7 +6228,7 @@ func (x *ReviewTokenRequest) String() string {
 func (*ReviewTokenRequest) ProtoMessage() {}
 
 func (x *ReviewTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[68]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6178,7 +6241,7 @@ func (x *ReviewTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReviewTokenRequest.ProtoReflect.Descriptor instead.
 func (*ReviewTokenRequest) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{68}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *ReviewTokenRequest) GetToken() string {
@@ -6197,7 +6260,7 @@ type ReviewTokenResponse struct {
 
 func (x *ReviewTokenResponse) Reset() {
 	*x = ReviewTokenResponse{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[69]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6209,7 +6272,7 @@ func (x *ReviewTokenResponse) String() string {
 func (*ReviewTokenResponse) ProtoMessage() {}
 
 func (x *ReviewTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[69]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6222,7 +6285,7 @@ func (x *ReviewTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReviewTokenResponse.ProtoReflect.Descriptor instead.
 func (*ReviewTokenResponse) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{69}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{70}
 }
 
 // DeadEndpointsChanged asks the agent to call ListDeadEndpoints. It has no addresses, because an
@@ -6237,7 +6300,7 @@ type DeadEndpointsChanged struct {
 
 func (x *DeadEndpointsChanged) Reset() {
 	*x = DeadEndpointsChanged{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[70]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6249,7 +6312,7 @@ func (x *DeadEndpointsChanged) String() string {
 func (*DeadEndpointsChanged) ProtoMessage() {}
 
 func (x *DeadEndpointsChanged) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[70]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6262,7 +6325,7 @@ func (x *DeadEndpointsChanged) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeadEndpointsChanged.ProtoReflect.Descriptor instead.
 func (*DeadEndpointsChanged) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{70}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *DeadEndpointsChanged) GetRevision() int64 {
@@ -6284,7 +6347,7 @@ type ListDeadEndpointsRequest struct {
 
 func (x *ListDeadEndpointsRequest) Reset() {
 	*x = ListDeadEndpointsRequest{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[71]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6296,7 +6359,7 @@ func (x *ListDeadEndpointsRequest) String() string {
 func (*ListDeadEndpointsRequest) ProtoMessage() {}
 
 func (x *ListDeadEndpointsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[71]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6309,7 +6372,7 @@ func (x *ListDeadEndpointsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListDeadEndpointsRequest.ProtoReflect.Descriptor instead.
 func (*ListDeadEndpointsRequest) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{71}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *ListDeadEndpointsRequest) GetAfterRevision() int64 {
@@ -6337,7 +6400,7 @@ type ListDeadEndpointsResponse struct {
 
 func (x *ListDeadEndpointsResponse) Reset() {
 	*x = ListDeadEndpointsResponse{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[72]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6349,7 +6412,7 @@ func (x *ListDeadEndpointsResponse) String() string {
 func (*ListDeadEndpointsResponse) ProtoMessage() {}
 
 func (x *ListDeadEndpointsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[72]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6362,7 +6425,7 @@ func (x *ListDeadEndpointsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListDeadEndpointsResponse.ProtoReflect.Descriptor instead.
 func (*ListDeadEndpointsResponse) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{72}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *ListDeadEndpointsResponse) GetDead() []string {
@@ -6670,7 +6733,7 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\x04name\x18\x03 \x01(\tR\x04name\"=\n" +
 	"\tObjectKey\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\tR\x04name\"\x8f\x04\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\"\xcf\x04\n" +
 	"\x03Ask\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12.\n" +
 	"\x04logs\x18\x02 \x01(\v2\x18.muster.agent.v1.LogsAskH\x00R\x04logs\x127\n" +
@@ -6682,9 +6745,13 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\x05image\x182 \x01(\v2\x19.muster.agent.v1.ImageAskH\x00R\x05image\x128\n" +
 	"\tpath_test\x183 \x01(\v2\x19.muster.agent.v1.PathTestH\x00R\bpathTest\x12>\n" +
 	"\vtunnel_test\x184 \x01(\v2\x1b.muster.agent.v1.TunnelTestH\x00R\n" +
-	"tunnelTestB\n" +
+	"tunnelTest\x12>\n" +
 	"\n" +
-	"\bquestion\"\x8d\x03\n" +
+	"run_probes\x185 \x01(\v2\x1d.muster.agent.v1.RunProbesAskH\x00R\trunProbesB\n" +
+	"\n" +
+	"\bquestion\" \n" +
+	"\fRunProbesAsk\x12\x10\n" +
+	"\x03uid\x18\x01 \x01(\tR\x03uid\"\x8d\x03\n" +
 	"\bPathTest\x121\n" +
 	"\x04mode\x18\x01 \x01(\x0e2\x1d.muster.agent.v1.PathTestModeR\x04mode\x12)\n" +
 	"\x05paths\x18\x02 \x03(\x0e2\x13.muster.v1.NodePathR\x05paths\x12\x16\n" +
@@ -6905,7 +6972,7 @@ func file_muster_agent_v1_session_proto_rawDescGZIP() []byte {
 }
 
 var file_muster_agent_v1_session_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_muster_agent_v1_session_proto_msgTypes = make([]protoimpl.MessageInfo, 76)
+var file_muster_agent_v1_session_proto_msgTypes = make([]protoimpl.MessageInfo, 77)
 var file_muster_agent_v1_session_proto_goTypes = []any{
 	(PathTestMode)(0),                 // 0: muster.agent.v1.PathTestMode
 	(*GetNetworkReportRequest)(nil),   // 1: muster.agent.v1.GetNetworkReportRequest
@@ -6948,65 +7015,66 @@ var file_muster_agent_v1_session_proto_goTypes = []any{
 	(*ConfigKey)(nil),                 // 38: muster.agent.v1.ConfigKey
 	(*ObjectKey)(nil),                 // 39: muster.agent.v1.ObjectKey
 	(*Ask)(nil),                       // 40: muster.agent.v1.Ask
-	(*PathTest)(nil),                  // 41: muster.agent.v1.PathTest
-	(*PathReport)(nil),                // 42: muster.agent.v1.PathReport
-	(*ImageAsk)(nil),                  // 43: muster.agent.v1.ImageAsk
-	(*TunnelTest)(nil),                // 44: muster.agent.v1.TunnelTest
-	(*TunnelReport)(nil),              // 45: muster.agent.v1.TunnelReport
-	(*HistoryAsk)(nil),                // 46: muster.agent.v1.HistoryAsk
-	(*ContainerHistory)(nil),          // 47: muster.agent.v1.ContainerHistory
-	(*TerminationRecord)(nil),         // 48: muster.agent.v1.TerminationRecord
-	(*ForwardAsk)(nil),                // 49: muster.agent.v1.ForwardAsk
-	(*ExecAsk)(nil),                   // 50: muster.agent.v1.ExecAsk
-	(*LogsAsk)(nil),                   // 51: muster.agent.v1.LogsAsk
-	(*ResultsAsk)(nil),                // 52: muster.agent.v1.ResultsAsk
-	(*FollowAsk)(nil),                 // 53: muster.agent.v1.FollowAsk
-	(*AnswerRequest)(nil),             // 54: muster.agent.v1.AnswerRequest
-	(*FollowedResults)(nil),           // 55: muster.agent.v1.FollowedResults
-	(*ProbeResults)(nil),              // 56: muster.agent.v1.ProbeResults
-	(*AnswerError)(nil),               // 57: muster.agent.v1.AnswerError
-	(*InteractRequest)(nil),           // 58: muster.agent.v1.InteractRequest
-	(*InteractResponse)(nil),          // 59: muster.agent.v1.InteractResponse
-	(*AnswerResponse)(nil),            // 60: muster.agent.v1.AnswerResponse
-	(*RenewRequest)(nil),              // 61: muster.agent.v1.RenewRequest
-	(*RenewResponse)(nil),             // 62: muster.agent.v1.RenewResponse
-	(*Followers)(nil),                 // 63: muster.agent.v1.Followers
-	(*ResumeLeaseRequest)(nil),        // 64: muster.agent.v1.ResumeLeaseRequest
-	(*VerdictReport)(nil),             // 65: muster.agent.v1.VerdictReport
-	(*NamedProbeChange)(nil),          // 66: muster.agent.v1.NamedProbeChange
-	(*VerdictReceipt)(nil),            // 67: muster.agent.v1.VerdictReceipt
-	(*ResumeLeaseResponse)(nil),       // 68: muster.agent.v1.ResumeLeaseResponse
-	(*ReviewTokenRequest)(nil),        // 69: muster.agent.v1.ReviewTokenRequest
-	(*ReviewTokenResponse)(nil),       // 70: muster.agent.v1.ReviewTokenResponse
-	(*DeadEndpointsChanged)(nil),      // 71: muster.agent.v1.DeadEndpointsChanged
-	(*ListDeadEndpointsRequest)(nil),  // 72: muster.agent.v1.ListDeadEndpointsRequest
-	(*ListDeadEndpointsResponse)(nil), // 73: muster.agent.v1.ListDeadEndpointsResponse
-	nil,                               // 74: muster.agent.v1.Assignment.RestartsEntry
-	nil,                               // 75: muster.agent.v1.ConfigObject.DataEntry
-	nil,                               // 76: muster.agent.v1.RenewResponse.RevokedUsersEntry
-	(*v1.NodeInfo)(nil),               // 77: muster.v1.NodeInfo
-	(*v1.ReportedStatus)(nil),         // 78: muster.v1.ReportedStatus
-	(*timestamppb.Timestamp)(nil),     // 79: google.protobuf.Timestamp
-	(v1.ProbeResult)(0),               // 80: muster.v1.ProbeResult
-	(*v1.ProbeAttempt)(nil),           // 81: muster.v1.ProbeAttempt
-	(v1.VerdictChange_Reason)(0),      // 82: muster.v1.VerdictChange.Reason
-	(*v1.Event)(nil),                  // 83: muster.v1.Event
-	(*durationpb.Duration)(nil),       // 84: google.protobuf.Duration
-	(*v1.Usage)(nil),                  // 85: muster.v1.Usage
-	(*v1.ProbeLateness)(nil),          // 86: muster.v1.ProbeLateness
-	(*v1.Pod)(nil),                    // 87: muster.v1.Pod
-	(v1.FailoverClass)(0),             // 88: muster.v1.FailoverClass
-	(v1.StopReason)(0),                // 89: muster.v1.StopReason
-	(*v1.Endpoint)(nil),               // 90: muster.v1.Endpoint
-	(*v1.EndpointPort)(nil),           // 91: muster.v1.EndpointPort
-	(*v1.ServiceSpec)(nil),            // 92: muster.v1.ServiceSpec
-	(v1.ConfigKind)(0),                // 93: muster.v1.ConfigKind
-	(v1.NodePath)(0),                  // 94: muster.v1.NodePath
-	(v1.PathOutcome)(0),               // 95: muster.v1.PathOutcome
-	(*v1.ContainerTerminated)(nil),    // 96: muster.v1.ContainerTerminated
-	(v1.ProbeKind)(0),                 // 97: muster.v1.ProbeKind
-	(*v1.TerminalSize)(nil),           // 98: muster.v1.TerminalSize
-	(*v1.Image)(nil),                  // 99: muster.v1.Image
+	(*RunProbesAsk)(nil),              // 41: muster.agent.v1.RunProbesAsk
+	(*PathTest)(nil),                  // 42: muster.agent.v1.PathTest
+	(*PathReport)(nil),                // 43: muster.agent.v1.PathReport
+	(*ImageAsk)(nil),                  // 44: muster.agent.v1.ImageAsk
+	(*TunnelTest)(nil),                // 45: muster.agent.v1.TunnelTest
+	(*TunnelReport)(nil),              // 46: muster.agent.v1.TunnelReport
+	(*HistoryAsk)(nil),                // 47: muster.agent.v1.HistoryAsk
+	(*ContainerHistory)(nil),          // 48: muster.agent.v1.ContainerHistory
+	(*TerminationRecord)(nil),         // 49: muster.agent.v1.TerminationRecord
+	(*ForwardAsk)(nil),                // 50: muster.agent.v1.ForwardAsk
+	(*ExecAsk)(nil),                   // 51: muster.agent.v1.ExecAsk
+	(*LogsAsk)(nil),                   // 52: muster.agent.v1.LogsAsk
+	(*ResultsAsk)(nil),                // 53: muster.agent.v1.ResultsAsk
+	(*FollowAsk)(nil),                 // 54: muster.agent.v1.FollowAsk
+	(*AnswerRequest)(nil),             // 55: muster.agent.v1.AnswerRequest
+	(*FollowedResults)(nil),           // 56: muster.agent.v1.FollowedResults
+	(*ProbeResults)(nil),              // 57: muster.agent.v1.ProbeResults
+	(*AnswerError)(nil),               // 58: muster.agent.v1.AnswerError
+	(*InteractRequest)(nil),           // 59: muster.agent.v1.InteractRequest
+	(*InteractResponse)(nil),          // 60: muster.agent.v1.InteractResponse
+	(*AnswerResponse)(nil),            // 61: muster.agent.v1.AnswerResponse
+	(*RenewRequest)(nil),              // 62: muster.agent.v1.RenewRequest
+	(*RenewResponse)(nil),             // 63: muster.agent.v1.RenewResponse
+	(*Followers)(nil),                 // 64: muster.agent.v1.Followers
+	(*ResumeLeaseRequest)(nil),        // 65: muster.agent.v1.ResumeLeaseRequest
+	(*VerdictReport)(nil),             // 66: muster.agent.v1.VerdictReport
+	(*NamedProbeChange)(nil),          // 67: muster.agent.v1.NamedProbeChange
+	(*VerdictReceipt)(nil),            // 68: muster.agent.v1.VerdictReceipt
+	(*ResumeLeaseResponse)(nil),       // 69: muster.agent.v1.ResumeLeaseResponse
+	(*ReviewTokenRequest)(nil),        // 70: muster.agent.v1.ReviewTokenRequest
+	(*ReviewTokenResponse)(nil),       // 71: muster.agent.v1.ReviewTokenResponse
+	(*DeadEndpointsChanged)(nil),      // 72: muster.agent.v1.DeadEndpointsChanged
+	(*ListDeadEndpointsRequest)(nil),  // 73: muster.agent.v1.ListDeadEndpointsRequest
+	(*ListDeadEndpointsResponse)(nil), // 74: muster.agent.v1.ListDeadEndpointsResponse
+	nil,                               // 75: muster.agent.v1.Assignment.RestartsEntry
+	nil,                               // 76: muster.agent.v1.ConfigObject.DataEntry
+	nil,                               // 77: muster.agent.v1.RenewResponse.RevokedUsersEntry
+	(*v1.NodeInfo)(nil),               // 78: muster.v1.NodeInfo
+	(*v1.ReportedStatus)(nil),         // 79: muster.v1.ReportedStatus
+	(*timestamppb.Timestamp)(nil),     // 80: google.protobuf.Timestamp
+	(v1.ProbeResult)(0),               // 81: muster.v1.ProbeResult
+	(*v1.ProbeAttempt)(nil),           // 82: muster.v1.ProbeAttempt
+	(v1.VerdictChange_Reason)(0),      // 83: muster.v1.VerdictChange.Reason
+	(*v1.Event)(nil),                  // 84: muster.v1.Event
+	(*durationpb.Duration)(nil),       // 85: google.protobuf.Duration
+	(*v1.Usage)(nil),                  // 86: muster.v1.Usage
+	(*v1.ProbeLateness)(nil),          // 87: muster.v1.ProbeLateness
+	(*v1.Pod)(nil),                    // 88: muster.v1.Pod
+	(v1.FailoverClass)(0),             // 89: muster.v1.FailoverClass
+	(v1.StopReason)(0),                // 90: muster.v1.StopReason
+	(*v1.Endpoint)(nil),               // 91: muster.v1.Endpoint
+	(*v1.EndpointPort)(nil),           // 92: muster.v1.EndpointPort
+	(*v1.ServiceSpec)(nil),            // 93: muster.v1.ServiceSpec
+	(v1.ConfigKind)(0),                // 94: muster.v1.ConfigKind
+	(v1.NodePath)(0),                  // 95: muster.v1.NodePath
+	(v1.PathOutcome)(0),               // 96: muster.v1.PathOutcome
+	(*v1.ContainerTerminated)(nil),    // 97: muster.v1.ContainerTerminated
+	(v1.ProbeKind)(0),                 // 98: muster.v1.ProbeKind
+	(*v1.TerminalSize)(nil),           // 99: muster.v1.TerminalSize
+	(*v1.Image)(nil),                  // 100: muster.v1.Image
 }
 var file_muster_agent_v1_session_proto_depIdxs = []int32{
 	10,  // 0: muster.agent.v1.ConnectRequest.hello:type_name -> muster.agent.v1.Hello
@@ -7017,26 +7085,26 @@ var file_muster_agent_v1_session_proto_depIdxs = []int32{
 	16,  // 5: muster.agent.v1.ConnectRequest.usage:type_name -> muster.agent.v1.UsageBatch
 	27,  // 6: muster.agent.v1.ConnectRequest.restarts:type_name -> muster.agent.v1.RestartBatch
 	8,   // 7: muster.agent.v1.ConnectRequest.local_pods:type_name -> muster.agent.v1.LocalPods
-	77,  // 8: muster.agent.v1.ConnectRequest.info:type_name -> muster.v1.NodeInfo
+	78,  // 8: muster.agent.v1.ConnectRequest.info:type_name -> muster.v1.NodeInfo
 	9,   // 9: muster.agent.v1.LocalPods.pods:type_name -> muster.agent.v1.LocalPod
-	77,  // 10: muster.agent.v1.Hello.info:type_name -> muster.v1.NodeInfo
+	78,  // 10: muster.agent.v1.Hello.info:type_name -> muster.v1.NodeInfo
 	11,  // 11: muster.agent.v1.Hello.known:type_name -> muster.agent.v1.Digests
-	78,  // 12: muster.agent.v1.StatusBatch.statuses:type_name -> muster.v1.ReportedStatus
-	79,  // 13: muster.agent.v1.ResultBatch.base:type_name -> google.protobuf.Timestamp
+	79,  // 12: muster.agent.v1.StatusBatch.statuses:type_name -> muster.v1.ReportedStatus
+	80,  // 13: muster.agent.v1.ResultBatch.base:type_name -> google.protobuf.Timestamp
 	14,  // 14: muster.agent.v1.ResultBatch.changes:type_name -> muster.agent.v1.ProbeChange
-	80,  // 15: muster.agent.v1.ProbeChange.verdict:type_name -> muster.v1.ProbeResult
-	79,  // 16: muster.agent.v1.ProbeChange.since:type_name -> google.protobuf.Timestamp
-	81,  // 17: muster.agent.v1.ProbeChange.last:type_name -> muster.v1.ProbeAttempt
-	82,  // 18: muster.agent.v1.ProbeChange.reason:type_name -> muster.v1.VerdictChange.Reason
-	81,  // 19: muster.agent.v1.ProbeChange.cause:type_name -> muster.v1.ProbeAttempt
-	83,  // 20: muster.agent.v1.EventBatch.events:type_name -> muster.v1.Event
-	84,  // 21: muster.agent.v1.UsageBatch.age:type_name -> google.protobuf.Duration
-	84,  // 22: muster.agent.v1.UsageBatch.window:type_name -> google.protobuf.Duration
-	85,  // 23: muster.agent.v1.UsageBatch.machine:type_name -> muster.v1.Usage
-	85,  // 24: muster.agent.v1.UsageBatch.agent:type_name -> muster.v1.Usage
-	85,  // 25: muster.agent.v1.UsageBatch.supervisors:type_name -> muster.v1.Usage
-	86,  // 26: muster.agent.v1.UsageBatch.probes:type_name -> muster.v1.ProbeLateness
-	84,  // 27: muster.agent.v1.Bye.restart:type_name -> google.protobuf.Duration
+	81,  // 15: muster.agent.v1.ProbeChange.verdict:type_name -> muster.v1.ProbeResult
+	80,  // 16: muster.agent.v1.ProbeChange.since:type_name -> google.protobuf.Timestamp
+	82,  // 17: muster.agent.v1.ProbeChange.last:type_name -> muster.v1.ProbeAttempt
+	83,  // 18: muster.agent.v1.ProbeChange.reason:type_name -> muster.v1.VerdictChange.Reason
+	82,  // 19: muster.agent.v1.ProbeChange.cause:type_name -> muster.v1.ProbeAttempt
+	84,  // 20: muster.agent.v1.EventBatch.events:type_name -> muster.v1.Event
+	85,  // 21: muster.agent.v1.UsageBatch.age:type_name -> google.protobuf.Duration
+	85,  // 22: muster.agent.v1.UsageBatch.window:type_name -> google.protobuf.Duration
+	86,  // 23: muster.agent.v1.UsageBatch.machine:type_name -> muster.v1.Usage
+	86,  // 24: muster.agent.v1.UsageBatch.agent:type_name -> muster.v1.Usage
+	86,  // 25: muster.agent.v1.UsageBatch.supervisors:type_name -> muster.v1.Usage
+	87,  // 26: muster.agent.v1.UsageBatch.probes:type_name -> muster.v1.ProbeLateness
+	85,  // 27: muster.agent.v1.Bye.restart:type_name -> google.protobuf.Duration
 	21,  // 28: muster.agent.v1.ConnectResponse.welcome:type_name -> muster.agent.v1.Welcome
 	22,  // 29: muster.agent.v1.ConnectResponse.assignments:type_name -> muster.agent.v1.Assignments
 	30,  // 30: muster.agent.v1.ConnectResponse.status_ack:type_name -> muster.agent.v1.StatusAck
@@ -7046,23 +7114,23 @@ var file_muster_agent_v1_session_proto_depIdxs = []int32{
 	36,  // 34: muster.agent.v1.ConnectResponse.configs:type_name -> muster.agent.v1.Configs
 	25,  // 35: muster.agent.v1.ConnectResponse.restart_permits:type_name -> muster.agent.v1.RestartPermits
 	19,  // 36: muster.agent.v1.ConnectResponse.standby_images:type_name -> muster.agent.v1.StandbyImages
-	71,  // 37: muster.agent.v1.ConnectResponse.dead_endpoints_changed:type_name -> muster.agent.v1.DeadEndpointsChanged
+	72,  // 37: muster.agent.v1.ConnectResponse.dead_endpoints_changed:type_name -> muster.agent.v1.DeadEndpointsChanged
 	20,  // 38: muster.agent.v1.StandbyImages.images:type_name -> muster.agent.v1.StandbyImage
-	84,  // 39: muster.agent.v1.Welcome.lease_ttl:type_name -> google.protobuf.Duration
-	84,  // 40: muster.agent.v1.Welcome.renew_every:type_name -> google.protobuf.Duration
-	84,  // 41: muster.agent.v1.Welcome.max_reconnect_delay:type_name -> google.protobuf.Duration
+	85,  // 39: muster.agent.v1.Welcome.lease_ttl:type_name -> google.protobuf.Duration
+	85,  // 40: muster.agent.v1.Welcome.renew_every:type_name -> google.protobuf.Duration
+	85,  // 41: muster.agent.v1.Welcome.max_reconnect_delay:type_name -> google.protobuf.Duration
 	23,  // 42: muster.agent.v1.Assignments.assignments:type_name -> muster.agent.v1.Assignment
 	29,  // 43: muster.agent.v1.Assignments.removed:type_name -> muster.agent.v1.PodRef
-	87,  // 44: muster.agent.v1.Assignment.pod:type_name -> muster.v1.Pod
-	88,  // 45: muster.agent.v1.Assignment.class:type_name -> muster.v1.FailoverClass
-	89,  // 46: muster.agent.v1.Assignment.stop_reason:type_name -> muster.v1.StopReason
-	74,  // 47: muster.agent.v1.Assignment.restarts:type_name -> muster.agent.v1.Assignment.RestartsEntry
-	79,  // 48: muster.agent.v1.Assignment.start_time:type_name -> google.protobuf.Timestamp
+	88,  // 44: muster.agent.v1.Assignment.pod:type_name -> muster.v1.Pod
+	89,  // 45: muster.agent.v1.Assignment.class:type_name -> muster.v1.FailoverClass
+	90,  // 46: muster.agent.v1.Assignment.stop_reason:type_name -> muster.v1.StopReason
+	75,  // 47: muster.agent.v1.Assignment.restarts:type_name -> muster.agent.v1.Assignment.RestartsEntry
+	80,  // 48: muster.agent.v1.Assignment.start_time:type_name -> google.protobuf.Timestamp
 	24,  // 49: muster.agent.v1.Assignment.volumes:type_name -> muster.agent.v1.AssignedVolume
 	26,  // 50: muster.agent.v1.RestartPermits.pods:type_name -> muster.agent.v1.RestartPermit
-	84,  // 51: muster.agent.v1.RestartPermit.release_after:type_name -> google.protobuf.Duration
+	85,  // 51: muster.agent.v1.RestartPermit.release_after:type_name -> google.protobuf.Duration
 	28,  // 52: muster.agent.v1.RestartBatch.reports:type_name -> muster.agent.v1.RestartReport
-	84,  // 53: muster.agent.v1.RestartReport.restarted_ago:type_name -> google.protobuf.Duration
+	85,  // 53: muster.agent.v1.RestartReport.restarted_ago:type_name -> google.protobuf.Duration
 	29,  // 54: muster.agent.v1.StatusAck.committed:type_name -> muster.agent.v1.PodRef
 	29,  // 55: muster.agent.v1.StatusAck.not_yours:type_name -> muster.agent.v1.PodRef
 	33,  // 56: muster.agent.v1.Network.nodes:type_name -> muster.agent.v1.NetworkNode
@@ -7070,96 +7138,97 @@ var file_muster_agent_v1_session_proto_depIdxs = []int32{
 	35,  // 58: muster.agent.v1.Services.services:type_name -> muster.agent.v1.NamedService
 	39,  // 59: muster.agent.v1.Services.removed:type_name -> muster.agent.v1.ObjectKey
 	39,  // 60: muster.agent.v1.NamedService.key:type_name -> muster.agent.v1.ObjectKey
-	90,  // 61: muster.agent.v1.NamedService.endpoints:type_name -> muster.v1.Endpoint
-	91,  // 62: muster.agent.v1.NamedService.ports:type_name -> muster.v1.EndpointPort
-	92,  // 63: muster.agent.v1.NamedService.spec:type_name -> muster.v1.ServiceSpec
-	90,  // 64: muster.agent.v1.NamedService.terminating:type_name -> muster.v1.Endpoint
+	91,  // 61: muster.agent.v1.NamedService.endpoints:type_name -> muster.v1.Endpoint
+	92,  // 62: muster.agent.v1.NamedService.ports:type_name -> muster.v1.EndpointPort
+	93,  // 63: muster.agent.v1.NamedService.spec:type_name -> muster.v1.ServiceSpec
+	91,  // 64: muster.agent.v1.NamedService.terminating:type_name -> muster.v1.Endpoint
 	37,  // 65: muster.agent.v1.Configs.objects:type_name -> muster.agent.v1.ConfigObject
 	38,  // 66: muster.agent.v1.Configs.removed:type_name -> muster.agent.v1.ConfigKey
 	38,  // 67: muster.agent.v1.ConfigObject.key:type_name -> muster.agent.v1.ConfigKey
-	75,  // 68: muster.agent.v1.ConfigObject.data:type_name -> muster.agent.v1.ConfigObject.DataEntry
-	93,  // 69: muster.agent.v1.ConfigKey.kind:type_name -> muster.v1.ConfigKind
-	51,  // 70: muster.agent.v1.Ask.logs:type_name -> muster.agent.v1.LogsAsk
-	52,  // 71: muster.agent.v1.Ask.results:type_name -> muster.agent.v1.ResultsAsk
-	50,  // 72: muster.agent.v1.Ask.exec:type_name -> muster.agent.v1.ExecAsk
-	53,  // 73: muster.agent.v1.Ask.follow:type_name -> muster.agent.v1.FollowAsk
-	49,  // 74: muster.agent.v1.Ask.forward:type_name -> muster.agent.v1.ForwardAsk
-	46,  // 75: muster.agent.v1.Ask.history:type_name -> muster.agent.v1.HistoryAsk
-	43,  // 76: muster.agent.v1.Ask.image:type_name -> muster.agent.v1.ImageAsk
-	41,  // 77: muster.agent.v1.Ask.path_test:type_name -> muster.agent.v1.PathTest
-	44,  // 78: muster.agent.v1.Ask.tunnel_test:type_name -> muster.agent.v1.TunnelTest
-	0,   // 79: muster.agent.v1.PathTest.mode:type_name -> muster.agent.v1.PathTestMode
-	94,  // 80: muster.agent.v1.PathTest.paths:type_name -> muster.v1.NodePath
-	84,  // 81: muster.agent.v1.PathTest.round_trip:type_name -> google.protobuf.Duration
-	95,  // 82: muster.agent.v1.PathReport.guard:type_name -> muster.v1.PathOutcome
-	95,  // 83: muster.agent.v1.PathReport.gossip_udp:type_name -> muster.v1.PathOutcome
-	95,  // 84: muster.agent.v1.PathReport.gossip_tcp:type_name -> muster.v1.PathOutcome
-	95,  // 85: muster.agent.v1.PathReport.pod_network:type_name -> muster.v1.PathOutcome
-	48,  // 86: muster.agent.v1.ContainerHistory.terminations:type_name -> muster.agent.v1.TerminationRecord
-	79,  // 87: muster.agent.v1.ContainerHistory.restart_time:type_name -> google.protobuf.Timestamp
-	84,  // 88: muster.agent.v1.ContainerHistory.backoff:type_name -> google.protobuf.Duration
-	81,  // 89: muster.agent.v1.ContainerHistory.results:type_name -> muster.v1.ProbeAttempt
-	96,  // 90: muster.agent.v1.TerminationRecord.terminated:type_name -> muster.v1.ContainerTerminated
-	97,  // 91: muster.agent.v1.TerminationRecord.probe:type_name -> muster.v1.ProbeKind
-	79,  // 92: muster.agent.v1.TerminationRecord.stop_time:type_name -> google.protobuf.Timestamp
-	84,  // 93: muster.agent.v1.TerminationRecord.grace:type_name -> google.protobuf.Duration
-	81,  // 94: muster.agent.v1.TerminationRecord.attempts:type_name -> muster.v1.ProbeAttempt
-	79,  // 95: muster.agent.v1.TerminationRecord.memory_time:type_name -> google.protobuf.Timestamp
-	98,  // 96: muster.agent.v1.ExecAsk.size:type_name -> muster.v1.TerminalSize
-	84,  // 97: muster.agent.v1.LogsAsk.since:type_name -> google.protobuf.Duration
-	97,  // 98: muster.agent.v1.ResultsAsk.kind:type_name -> muster.v1.ProbeKind
-	97,  // 99: muster.agent.v1.FollowAsk.kind:type_name -> muster.v1.ProbeKind
-	56,  // 100: muster.agent.v1.AnswerRequest.results:type_name -> muster.agent.v1.ProbeResults
-	57,  // 101: muster.agent.v1.AnswerRequest.error:type_name -> muster.agent.v1.AnswerError
-	55,  // 102: muster.agent.v1.AnswerRequest.followed:type_name -> muster.agent.v1.FollowedResults
-	47,  // 103: muster.agent.v1.AnswerRequest.history:type_name -> muster.agent.v1.ContainerHistory
-	42,  // 104: muster.agent.v1.AnswerRequest.path_report:type_name -> muster.agent.v1.PathReport
-	45,  // 105: muster.agent.v1.AnswerRequest.tunnel_report:type_name -> muster.agent.v1.TunnelReport
-	81,  // 106: muster.agent.v1.FollowedResults.results:type_name -> muster.v1.ProbeAttempt
-	81,  // 107: muster.agent.v1.ProbeResults.results:type_name -> muster.v1.ProbeAttempt
-	57,  // 108: muster.agent.v1.InteractRequest.error:type_name -> muster.agent.v1.AnswerError
-	99,  // 109: muster.agent.v1.InteractRequest.image:type_name -> muster.v1.Image
-	98,  // 110: muster.agent.v1.InteractResponse.size:type_name -> muster.v1.TerminalSize
-	84,  // 111: muster.agent.v1.RenewRequest.longest:type_name -> google.protobuf.Duration
-	13,  // 112: muster.agent.v1.RenewRequest.results:type_name -> muster.agent.v1.ResultBatch
-	84,  // 113: muster.agent.v1.RenewRequest.round_trip:type_name -> google.protobuf.Duration
-	84,  // 114: muster.agent.v1.RenewResponse.ttl:type_name -> google.protobuf.Duration
-	84,  // 115: muster.agent.v1.RenewResponse.max_reconnect_delay:type_name -> google.protobuf.Duration
-	76,  // 116: muster.agent.v1.RenewResponse.revoked_users:type_name -> muster.agent.v1.RenewResponse.RevokedUsersEntry
-	63,  // 117: muster.agent.v1.RenewResponse.followers:type_name -> muster.agent.v1.Followers
-	10,  // 118: muster.agent.v1.ResumeLeaseRequest.hello:type_name -> muster.agent.v1.Hello
-	65,  // 119: muster.agent.v1.ResumeLeaseRequest.verdicts:type_name -> muster.agent.v1.VerdictReport
-	66,  // 120: muster.agent.v1.VerdictReport.changes:type_name -> muster.agent.v1.NamedProbeChange
-	29,  // 121: muster.agent.v1.NamedProbeChange.pod:type_name -> muster.agent.v1.PodRef
-	97,  // 122: muster.agent.v1.NamedProbeChange.kind:type_name -> muster.v1.ProbeKind
-	14,  // 123: muster.agent.v1.NamedProbeChange.state:type_name -> muster.agent.v1.ProbeChange
-	84,  // 124: muster.agent.v1.ResumeLeaseResponse.ttl:type_name -> google.protobuf.Duration
-	67,  // 125: muster.agent.v1.ResumeLeaseResponse.verdicts:type_name -> muster.agent.v1.VerdictReceipt
-	3,   // 126: muster.agent.v1.AgentService.Join:input_type -> muster.agent.v1.JoinRequest
-	5,   // 127: muster.agent.v1.AgentService.RotateCertificate:input_type -> muster.agent.v1.RotateCertificateRequest
-	69,  // 128: muster.agent.v1.AgentService.ReviewToken:input_type -> muster.agent.v1.ReviewTokenRequest
-	7,   // 129: muster.agent.v1.AgentService.Connect:input_type -> muster.agent.v1.ConnectRequest
-	61,  // 130: muster.agent.v1.AgentService.Renew:input_type -> muster.agent.v1.RenewRequest
-	64,  // 131: muster.agent.v1.AgentService.ResumeLease:input_type -> muster.agent.v1.ResumeLeaseRequest
-	54,  // 132: muster.agent.v1.AgentService.Answer:input_type -> muster.agent.v1.AnswerRequest
-	58,  // 133: muster.agent.v1.AgentService.Interact:input_type -> muster.agent.v1.InteractRequest
-	72,  // 134: muster.agent.v1.AgentService.ListDeadEndpoints:input_type -> muster.agent.v1.ListDeadEndpointsRequest
-	1,   // 135: muster.agent.v1.AgentService.GetNetworkReport:input_type -> muster.agent.v1.GetNetworkReportRequest
-	4,   // 136: muster.agent.v1.AgentService.Join:output_type -> muster.agent.v1.JoinResponse
-	6,   // 137: muster.agent.v1.AgentService.RotateCertificate:output_type -> muster.agent.v1.RotateCertificateResponse
-	70,  // 138: muster.agent.v1.AgentService.ReviewToken:output_type -> muster.agent.v1.ReviewTokenResponse
-	18,  // 139: muster.agent.v1.AgentService.Connect:output_type -> muster.agent.v1.ConnectResponse
-	62,  // 140: muster.agent.v1.AgentService.Renew:output_type -> muster.agent.v1.RenewResponse
-	68,  // 141: muster.agent.v1.AgentService.ResumeLease:output_type -> muster.agent.v1.ResumeLeaseResponse
-	60,  // 142: muster.agent.v1.AgentService.Answer:output_type -> muster.agent.v1.AnswerResponse
-	59,  // 143: muster.agent.v1.AgentService.Interact:output_type -> muster.agent.v1.InteractResponse
-	73,  // 144: muster.agent.v1.AgentService.ListDeadEndpoints:output_type -> muster.agent.v1.ListDeadEndpointsResponse
-	2,   // 145: muster.agent.v1.AgentService.GetNetworkReport:output_type -> muster.agent.v1.GetNetworkReportResponse
-	136, // [136:146] is the sub-list for method output_type
-	126, // [126:136] is the sub-list for method input_type
-	126, // [126:126] is the sub-list for extension type_name
-	126, // [126:126] is the sub-list for extension extendee
-	0,   // [0:126] is the sub-list for field type_name
+	76,  // 68: muster.agent.v1.ConfigObject.data:type_name -> muster.agent.v1.ConfigObject.DataEntry
+	94,  // 69: muster.agent.v1.ConfigKey.kind:type_name -> muster.v1.ConfigKind
+	52,  // 70: muster.agent.v1.Ask.logs:type_name -> muster.agent.v1.LogsAsk
+	53,  // 71: muster.agent.v1.Ask.results:type_name -> muster.agent.v1.ResultsAsk
+	51,  // 72: muster.agent.v1.Ask.exec:type_name -> muster.agent.v1.ExecAsk
+	54,  // 73: muster.agent.v1.Ask.follow:type_name -> muster.agent.v1.FollowAsk
+	50,  // 74: muster.agent.v1.Ask.forward:type_name -> muster.agent.v1.ForwardAsk
+	47,  // 75: muster.agent.v1.Ask.history:type_name -> muster.agent.v1.HistoryAsk
+	44,  // 76: muster.agent.v1.Ask.image:type_name -> muster.agent.v1.ImageAsk
+	42,  // 77: muster.agent.v1.Ask.path_test:type_name -> muster.agent.v1.PathTest
+	45,  // 78: muster.agent.v1.Ask.tunnel_test:type_name -> muster.agent.v1.TunnelTest
+	41,  // 79: muster.agent.v1.Ask.run_probes:type_name -> muster.agent.v1.RunProbesAsk
+	0,   // 80: muster.agent.v1.PathTest.mode:type_name -> muster.agent.v1.PathTestMode
+	95,  // 81: muster.agent.v1.PathTest.paths:type_name -> muster.v1.NodePath
+	85,  // 82: muster.agent.v1.PathTest.round_trip:type_name -> google.protobuf.Duration
+	96,  // 83: muster.agent.v1.PathReport.guard:type_name -> muster.v1.PathOutcome
+	96,  // 84: muster.agent.v1.PathReport.gossip_udp:type_name -> muster.v1.PathOutcome
+	96,  // 85: muster.agent.v1.PathReport.gossip_tcp:type_name -> muster.v1.PathOutcome
+	96,  // 86: muster.agent.v1.PathReport.pod_network:type_name -> muster.v1.PathOutcome
+	49,  // 87: muster.agent.v1.ContainerHistory.terminations:type_name -> muster.agent.v1.TerminationRecord
+	80,  // 88: muster.agent.v1.ContainerHistory.restart_time:type_name -> google.protobuf.Timestamp
+	85,  // 89: muster.agent.v1.ContainerHistory.backoff:type_name -> google.protobuf.Duration
+	82,  // 90: muster.agent.v1.ContainerHistory.results:type_name -> muster.v1.ProbeAttempt
+	97,  // 91: muster.agent.v1.TerminationRecord.terminated:type_name -> muster.v1.ContainerTerminated
+	98,  // 92: muster.agent.v1.TerminationRecord.probe:type_name -> muster.v1.ProbeKind
+	80,  // 93: muster.agent.v1.TerminationRecord.stop_time:type_name -> google.protobuf.Timestamp
+	85,  // 94: muster.agent.v1.TerminationRecord.grace:type_name -> google.protobuf.Duration
+	82,  // 95: muster.agent.v1.TerminationRecord.attempts:type_name -> muster.v1.ProbeAttempt
+	80,  // 96: muster.agent.v1.TerminationRecord.memory_time:type_name -> google.protobuf.Timestamp
+	99,  // 97: muster.agent.v1.ExecAsk.size:type_name -> muster.v1.TerminalSize
+	85,  // 98: muster.agent.v1.LogsAsk.since:type_name -> google.protobuf.Duration
+	98,  // 99: muster.agent.v1.ResultsAsk.kind:type_name -> muster.v1.ProbeKind
+	98,  // 100: muster.agent.v1.FollowAsk.kind:type_name -> muster.v1.ProbeKind
+	57,  // 101: muster.agent.v1.AnswerRequest.results:type_name -> muster.agent.v1.ProbeResults
+	58,  // 102: muster.agent.v1.AnswerRequest.error:type_name -> muster.agent.v1.AnswerError
+	56,  // 103: muster.agent.v1.AnswerRequest.followed:type_name -> muster.agent.v1.FollowedResults
+	48,  // 104: muster.agent.v1.AnswerRequest.history:type_name -> muster.agent.v1.ContainerHistory
+	43,  // 105: muster.agent.v1.AnswerRequest.path_report:type_name -> muster.agent.v1.PathReport
+	46,  // 106: muster.agent.v1.AnswerRequest.tunnel_report:type_name -> muster.agent.v1.TunnelReport
+	82,  // 107: muster.agent.v1.FollowedResults.results:type_name -> muster.v1.ProbeAttempt
+	82,  // 108: muster.agent.v1.ProbeResults.results:type_name -> muster.v1.ProbeAttempt
+	58,  // 109: muster.agent.v1.InteractRequest.error:type_name -> muster.agent.v1.AnswerError
+	100, // 110: muster.agent.v1.InteractRequest.image:type_name -> muster.v1.Image
+	99,  // 111: muster.agent.v1.InteractResponse.size:type_name -> muster.v1.TerminalSize
+	85,  // 112: muster.agent.v1.RenewRequest.longest:type_name -> google.protobuf.Duration
+	13,  // 113: muster.agent.v1.RenewRequest.results:type_name -> muster.agent.v1.ResultBatch
+	85,  // 114: muster.agent.v1.RenewRequest.round_trip:type_name -> google.protobuf.Duration
+	85,  // 115: muster.agent.v1.RenewResponse.ttl:type_name -> google.protobuf.Duration
+	85,  // 116: muster.agent.v1.RenewResponse.max_reconnect_delay:type_name -> google.protobuf.Duration
+	77,  // 117: muster.agent.v1.RenewResponse.revoked_users:type_name -> muster.agent.v1.RenewResponse.RevokedUsersEntry
+	64,  // 118: muster.agent.v1.RenewResponse.followers:type_name -> muster.agent.v1.Followers
+	10,  // 119: muster.agent.v1.ResumeLeaseRequest.hello:type_name -> muster.agent.v1.Hello
+	66,  // 120: muster.agent.v1.ResumeLeaseRequest.verdicts:type_name -> muster.agent.v1.VerdictReport
+	67,  // 121: muster.agent.v1.VerdictReport.changes:type_name -> muster.agent.v1.NamedProbeChange
+	29,  // 122: muster.agent.v1.NamedProbeChange.pod:type_name -> muster.agent.v1.PodRef
+	98,  // 123: muster.agent.v1.NamedProbeChange.kind:type_name -> muster.v1.ProbeKind
+	14,  // 124: muster.agent.v1.NamedProbeChange.state:type_name -> muster.agent.v1.ProbeChange
+	85,  // 125: muster.agent.v1.ResumeLeaseResponse.ttl:type_name -> google.protobuf.Duration
+	68,  // 126: muster.agent.v1.ResumeLeaseResponse.verdicts:type_name -> muster.agent.v1.VerdictReceipt
+	3,   // 127: muster.agent.v1.AgentService.Join:input_type -> muster.agent.v1.JoinRequest
+	5,   // 128: muster.agent.v1.AgentService.RotateCertificate:input_type -> muster.agent.v1.RotateCertificateRequest
+	70,  // 129: muster.agent.v1.AgentService.ReviewToken:input_type -> muster.agent.v1.ReviewTokenRequest
+	7,   // 130: muster.agent.v1.AgentService.Connect:input_type -> muster.agent.v1.ConnectRequest
+	62,  // 131: muster.agent.v1.AgentService.Renew:input_type -> muster.agent.v1.RenewRequest
+	65,  // 132: muster.agent.v1.AgentService.ResumeLease:input_type -> muster.agent.v1.ResumeLeaseRequest
+	55,  // 133: muster.agent.v1.AgentService.Answer:input_type -> muster.agent.v1.AnswerRequest
+	59,  // 134: muster.agent.v1.AgentService.Interact:input_type -> muster.agent.v1.InteractRequest
+	73,  // 135: muster.agent.v1.AgentService.ListDeadEndpoints:input_type -> muster.agent.v1.ListDeadEndpointsRequest
+	1,   // 136: muster.agent.v1.AgentService.GetNetworkReport:input_type -> muster.agent.v1.GetNetworkReportRequest
+	4,   // 137: muster.agent.v1.AgentService.Join:output_type -> muster.agent.v1.JoinResponse
+	6,   // 138: muster.agent.v1.AgentService.RotateCertificate:output_type -> muster.agent.v1.RotateCertificateResponse
+	71,  // 139: muster.agent.v1.AgentService.ReviewToken:output_type -> muster.agent.v1.ReviewTokenResponse
+	18,  // 140: muster.agent.v1.AgentService.Connect:output_type -> muster.agent.v1.ConnectResponse
+	63,  // 141: muster.agent.v1.AgentService.Renew:output_type -> muster.agent.v1.RenewResponse
+	69,  // 142: muster.agent.v1.AgentService.ResumeLease:output_type -> muster.agent.v1.ResumeLeaseResponse
+	61,  // 143: muster.agent.v1.AgentService.Answer:output_type -> muster.agent.v1.AnswerResponse
+	60,  // 144: muster.agent.v1.AgentService.Interact:output_type -> muster.agent.v1.InteractResponse
+	74,  // 145: muster.agent.v1.AgentService.ListDeadEndpoints:output_type -> muster.agent.v1.ListDeadEndpointsResponse
+	2,   // 146: muster.agent.v1.AgentService.GetNetworkReport:output_type -> muster.agent.v1.GetNetworkReportResponse
+	137, // [137:147] is the sub-list for method output_type
+	127, // [127:137] is the sub-list for method input_type
+	127, // [127:127] is the sub-list for extension type_name
+	127, // [127:127] is the sub-list for extension extendee
+	0,   // [0:127] is the sub-list for field type_name
 }
 
 func init() { file_muster_agent_v1_session_proto_init() }
@@ -7200,15 +7269,16 @@ func file_muster_agent_v1_session_proto_init() {
 		(*Ask_Image)(nil),
 		(*Ask_PathTest)(nil),
 		(*Ask_TunnelTest)(nil),
+		(*Ask_RunProbes)(nil),
 	}
-	file_muster_agent_v1_session_proto_msgTypes[42].OneofWrappers = []any{
+	file_muster_agent_v1_session_proto_msgTypes[43].OneofWrappers = []any{
 		(*ImageAsk_List)(nil),
 		(*ImageAsk_Pull)(nil),
 		(*ImageAsk_Import)(nil),
 		(*ImageAsk_Remove)(nil),
 	}
-	file_muster_agent_v1_session_proto_msgTypes[50].OneofWrappers = []any{}
-	file_muster_agent_v1_session_proto_msgTypes[53].OneofWrappers = []any{
+	file_muster_agent_v1_session_proto_msgTypes[51].OneofWrappers = []any{}
+	file_muster_agent_v1_session_proto_msgTypes[54].OneofWrappers = []any{
 		(*AnswerRequest_Data)(nil),
 		(*AnswerRequest_Results)(nil),
 		(*AnswerRequest_Error)(nil),
@@ -7217,7 +7287,7 @@ func file_muster_agent_v1_session_proto_init() {
 		(*AnswerRequest_PathReport)(nil),
 		(*AnswerRequest_TunnelReport)(nil),
 	}
-	file_muster_agent_v1_session_proto_msgTypes[57].OneofWrappers = []any{
+	file_muster_agent_v1_session_proto_msgTypes[58].OneofWrappers = []any{
 		(*InteractRequest_Stdout)(nil),
 		(*InteractRequest_Stderr)(nil),
 		(*InteractRequest_ExitCode)(nil),
@@ -7227,7 +7297,7 @@ func file_muster_agent_v1_session_proto_init() {
 		(*InteractRequest_StdoutClosed)(nil),
 		(*InteractRequest_Image)(nil),
 	}
-	file_muster_agent_v1_session_proto_msgTypes[58].OneofWrappers = []any{
+	file_muster_agent_v1_session_proto_msgTypes[59].OneofWrappers = []any{
 		(*InteractResponse_Stdin)(nil),
 		(*InteractResponse_StdinClosed)(nil),
 		(*InteractResponse_Size)(nil),
@@ -7238,7 +7308,7 @@ func file_muster_agent_v1_session_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_muster_agent_v1_session_proto_rawDesc), len(file_muster_agent_v1_session_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   76,
+			NumMessages:   77,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
