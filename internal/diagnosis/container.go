@@ -105,6 +105,7 @@ func (t *builder) explainProblem() bool {
 			last = &ends[len(ends)-1]
 		}
 		w := st.State.Waiting
+		lostReadiness, _ := t.lastUnreadiness(sc)
 		switch {
 		case st.Ready && st.State.Terminated == nil, t.isInit(sc) && st.State.Terminated != nil && st.State.Terminated.ExitCode == 0:
 			continue
@@ -115,7 +116,7 @@ func (t *builder) explainProblem() bool {
 			t.addRestart(sc)
 		case st.State.Running == nil:
 			t.explainWaiting(sc, w)
-		case last != nil && t.Now.Sub(st.State.Running.StartedAt) < time.Minute:
+		case last != nil && lostReadiness == nil && t.Now.Sub(st.State.Running.StartedAt) < time.Minute:
 			t.explainTermination(sc, last)
 			t.addRestart(sc)
 		case !st.Started:
@@ -174,6 +175,10 @@ func (t *builder) explainUnready(sc *spec.Container, st *spec.ContainerStatus) {
 	why := "no reason was reported"
 	if p := t.probe(sc.Name, spec.Readiness); p != nil {
 		since = p.Since
+	}
+	// A restarted agent reaches the verdict again, so the probe's own time may be too late.
+	if begin, end := t.lastUnreadiness(sc); begin != nil && end == nil {
+		since = begin.Time
 	}
 	if c := t.Status.Condition(spec.ConditionReady); since.IsZero() && c != nil {
 		since = c.TransitionTime
@@ -238,7 +243,7 @@ func (t *builder) addResults(sc *spec.Container, kind spec.ProbeKind, instance s
 }
 
 func (t *builder) addAttempt(sc *spec.Container, a spec.ProbeAttempt) {
-	text := attemptText(a.ID.Kind.String()+" probe", sc.Probe(a.ID.Kind), &a.Attempt)
+	text := t.attemptText(a.ID.Kind.String()+" probe", sc.Probe(a.ID.Kind), &a.Attempt)
 	t.step(Step{Time: a.Start, Kind: Attempt, Container: sc.Name, Text: text, Attempt: &a})
 }
 

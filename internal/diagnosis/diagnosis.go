@@ -1,9 +1,10 @@
-// Package diagnosis explains the state of a pod for "muster why": the cause of its last restart,
-// unreadiness or move.
+// Package diagnosis explains the latest trouble of a pod or a node for "muster why", also after its
+// end.
 //
 // [Diagnose] is a pure function from an [Input] to a summary and a timeline. diagnosis.go chooses
-// what to explain, container.go explains containers, and text.go describes probe attempts and
-// moves. Package coordinator/api collects the input.
+// what to explain, container.go explains containers, ended.go explains a pod that is healthy again,
+// and text.go describes probe attempts and moves. [DiagnoseNode] does the same for a node. Package
+// coordinator/api collects the input.
 package diagnosis
 
 import (
@@ -67,6 +68,9 @@ type Input struct {
 	AgentError string
 	// Container, if set, limits the diagnosis to one container.
 	Container string
+	// ShowAnswers adds the bodies of failing HTTP responses to the texts. A body can contain a
+	// password, so this must be false for a text that leaves the cluster, such as an alert.
+	ShowAnswers bool
 }
 
 // Kind classifies the conclusion of a diagnosis.
@@ -142,6 +146,11 @@ type Step struct {
 	// Duration depends on the step's kind. It is the length of a failover phase, the delay before a
 	// restart, or the grace period for stopping.
 	Duration time.Duration
+	// Repeats is the number of equal steps that followed this one, and were folded into it. The
+	// other fields except Time then describe the last of them.
+	Repeats int
+	// span is the time from the first to the last of the folded steps.
+	span time.Duration
 }
 
 // Diagnose returns the diagnosis of a pod. Input.Now and Input.Pod are required, and all other
@@ -152,6 +161,7 @@ func Diagnose(f *Input) Diagnosis {
 	t.addChanges()
 	t.addWarnings()
 	t.addProbeErrors()
+	t.out.Steps = fold(t.out.Steps)
 	if n := len(t.out.Steps); n > MaxSteps {
 		t.out.Steps = t.out.Steps[n-MaxSteps:]
 		t.note("%d earlier steps are omitted", n-MaxSteps)
@@ -192,7 +202,7 @@ func (t *builder) addChanges() {
 		if shownByAttempts || otherContainer {
 			continue
 		}
-		step := Step{Time: c.Time, Kind: Verdict, Container: c.Container, Text: changeText(&c)}
+		step := Step{Time: c.Time, Kind: Verdict, Container: c.Container, Text: t.changeText(&c)}
 		if c.Cause != nil {
 			step.Attempt = &spec.ProbeAttempt{ID: spec.ProbeID{PodUID: t.Pod.UID, Container: c.Container, Kind: c.Kind}, Attempt: *c.Cause}
 		}
@@ -365,32 +375,4 @@ func (t *builder) explainDeferredRestart() bool {
 	t.step(Step{Time: c.TransitionTime, Kind: State, Text: "the restart is deferred: " + c.Message})
 	slices.SortStableFunc(t.out.Steps, func(a, b Step) int { return a.Time.Compare(b.Time) })
 	return true
-}
-
-// explainHealthy fills in the diagnosis of a healthy pod. If the pod has moved or restarted, the
-// diagnosis describes the latest such event.
-func (t *builder) explainHealthy() {
-	m := t.lastMove()
-	c, e := t.lastTermination()
-	ready := t.Status.Condition(spec.ConditionReady)
-	switch {
-	case m != nil && m.To == t.Node && (e == nil || e.FinishedAt.Before(m.Time)):
-		t.conclude(Moved, m.Time, "the pod moved from "+m.From+" to "+m.To+": "+causeText(m))
-		t.addMove(m)
-	case e != nil:
-		t.explainTermination(c, e)
-		t.addRestart(c)
-	default:
-		since := t.Status.StartTime
-		if ready != nil && ready.Status == spec.ConditionTrue {
-			since = ready.TransitionTime
-		}
-		t.conclude(Healthy, since, "nothing has happened to the pod since it became ready")
-		for _, sc := range t.containers() {
-			if st := t.Status.Container(sc.Name); st != nil && st.State.Running != nil {
-				t.step(Step{Time: st.State.Running.StartedAt, Kind: Started, Container: sc.Name, Text: "started"})
-			}
-		}
-		t.step(Step{Time: since, Kind: State, Text: "ready"})
-	}
 }

@@ -18,8 +18,12 @@ const notableLag = 20 * time.Millisecond
 
 // attemptText describes an attempt in a sentence that begins with subject, such as "liveness
 // probe". p may be nil.
-func attemptText(subject string, p *spec.Probe, a *spec.Attempt) string {
-	output := strings.TrimSpace(a.Output)
+func (t *builder) attemptText(subject string, p *spec.Probe, a *spec.Attempt) string {
+	output := a.Output
+	if t.ShowAnswers {
+		output = a.OutputWithAnswer()
+	}
+	output = strings.TrimSpace(output)
 	if output != "" {
 		output = ": " + output
 	}
@@ -49,13 +53,13 @@ func attemptText(subject string, p *spec.Probe, a *spec.Attempt) string {
 
 // changeText describes a change of a probe's state, such as "readiness verdict on node n1: failure;
 // probe failed: …".
-func changeText(c *spec.VerdictChange) string {
+func (t *builder) changeText(c *spec.VerdictChange) string {
 	text := fmt.Sprintf("%s verdict on node %s: %s", c.Kind, c.Node, c.Verdict)
 	if c.Reason != "" && c.Reason != spec.ReasonThreshold {
 		text += " (" + string(c.Reason) + ")"
 	}
 	if c.Cause != nil {
-		text += "; " + attemptText("probe", nil, c.Cause)
+		text += "; " + t.attemptText("probe", nil, c.Cause)
 	}
 	return text
 }
