@@ -97,6 +97,7 @@ gen: ## generate gen/, the OpenAPI file and docs/reference/api-reference.md from
 	go run ./internal/tools/protogen proto/muster/v1/*.proto
 	$(buf) generate --template proto/buf.gen.yaml
 	$(buf) generate --template proto/httpapi/buf.gen.yaml
+	go -C internal/tools/gen run ./openapi3 <.cache/muster.swagger.json >proto/httpapi/muster.openapi.json
 	$(buf) generate --template internal/tools/apidoc/buf.gen.yaml
 	$(goverter) gen ./internal/model/spec ./internal/model/wire
 	cp deploy/prometheus/muster-alerts.yml deploy/helm/muster/files/

@@ -640,6 +640,11 @@ func TestListIsSortedAndPaged(t *testing.T) {
 	}) {
 		t.Errorf("failovers are not oldest first: %v, %v", r, err)
 	}
+	head, _ := w.cluster.ListFailovers(ctx, &musterv1.ListFailoversRequest{PageSize: 20})
+	rest, err := w.cluster.ListFailovers(ctx, &musterv1.ListFailoversRequest{PageToken: head.GetNextPageToken()})
+	if len(head.GetFailovers()) != 20 || len(rest.GetFailovers()) != 5 || rest.GetNextPageToken() != "" {
+		t.Errorf("the pages of failovers are %v and %v, %v", head, rest, err)
+	}
 }
 
 func TestAListIsFiltered(t *testing.T) {

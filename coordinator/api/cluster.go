@@ -183,8 +183,14 @@ func (s *clusterService) ListFailovers(_ context.Context, req *musterv1.ListFail
 		}
 	}
 	slices.SortFunc(all, func(a, b *spec.Failover) int { return cmp.Or(a.Time.Compare(b.Time), cmp.Compare(a.ID, b.ID)) })
-	resp := &musterv1.ListFailoversResponse{}
-	for _, f := range all {
+	key := func(f **spec.Failover) string { return sortKey(timeKey((*f).Time), (*f).ID) }
+	// Clients of 0.1.0 read only the first page, so that has all failovers by default.
+	selected, next, err := page(all, key, cmp.Or(req.GetPageSize(), maxPage), req.GetPageToken())
+	if err != nil {
+		return nil, err
+	}
+	resp := &musterv1.ListFailoversResponse{NextPageToken: next}
+	for _, f := range selected {
 		resp.Failovers = append(resp.Failovers, wire.FailoverToProto(f))
 	}
 	return resp, nil

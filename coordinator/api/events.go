@@ -22,7 +22,7 @@ func eventMatches(req kind.Request, e *spec.Event) bool {
 
 func eventSortKey(rec *store.Record) string {
 	e := rec.Value.(*spec.Event)
-	return sortKey(e.LastTime.UTC().Format("2006-01-02T15:04:05.000000000Z"), e.Namespace, e.Name)
+	return sortKey(timeKey(e.LastTime), e.Namespace, e.Name)
 }
 
 func (s *eventService) list(_ context.Context, req kind.Request) (kind.Response, error) {

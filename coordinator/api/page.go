@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"sort"
 	"strings"
+	"time"
 
 	"google.golang.org/protobuf/proto"
 )
@@ -86,3 +87,6 @@ func convertPage[T any, M proto.Message](items []T, key func(*T) string, next st
 // sortKey joins the parts into one key. Keys sort by their first part, then by their second part,
 // and so on. This works because the separator is NUL, which sorts before all valid characters.
 func sortKey(parts ...string) string { return strings.Join(parts, "\x00") + "\x00" }
+
+// timeKey returns a part of a sort key. Earlier times sort first.
+func timeKey(t time.Time) string { return t.UTC().Format("2006-01-02T15:04:05.000000000Z") }

@@ -8,7 +8,7 @@
 # nginx, Postfix, dnsmasq, monitoring plugins, Alertmanager, ntfy, iproute2, traceroute, OpenSSL, curl and borgmatic for checks
 # and alerts, WireGuard for simulated networks,
 # Chromium and axe-core for the page and for load tests' reports, grpcurl, Python and protoc for the examples of the API,
-# actionlint for the workflows, and Helm for the chart.
+# openapi-typescript for its description, actionlint for the workflows, and Helm for the chart.
 set -eu
 packages=
 for package; do
@@ -97,12 +97,14 @@ install_go() {
 install_go grpcurl 1.9.3 github.com/fullstorydev/grpcurl/cmd/grpcurl
 install_go actionlint 1.7.12 github.com/rhysd/actionlint/cmd/actionlint
 install_go helm 4.2.0 helm.sh/helm/v4/cmd/helm kubernetes-helm
-# Debian has no axe-core.
-install_axe() {
+# Debian has neither axe-core nor openapi-typescript.
+install_from_npm() {
 	[ -e /usr/local/lib/axe-core/node_modules/axe-core ] || npm install --silent --ignore-scripts --prefix /usr/local/lib/axe-core axe-core@4.14.1
+	[ -e /usr/local/lib/openapi-typescript/node_modules/openapi-typescript ] ||
+		npm install --silent --ignore-scripts --prefix /usr/local/lib/openapi-typescript openapi-typescript@7.13.0 typescript@5.9.3
 }
 if [ -z "$packages" ]; then
-	install_axe
+	install_from_npm
 	exit
 fi
 apt-get update -q
@@ -122,4 +124,4 @@ for package in $packages; do
 	mariadb-server) systemctl disable mariadb ;;
 	esac
 done
-install_axe
+install_from_npm

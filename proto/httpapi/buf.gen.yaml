@@ -1,4 +1,5 @@
-# This template generates gen/gateway and muster.swagger.json from routes.yaml. It must run after ../buf.gen.yaml, which empties gen.
+# This template generates gen/gateway from routes.yaml. It must run after ../buf.gen.yaml, which empties gen.
+# It also describes the routes in OpenAPI 2.0, which "make gen" then converts to muster.openapi.json.
 version: v2
 inputs: [{directory: proto, paths: [proto/muster/v1]}]
 plugins:
@@ -10,7 +11,7 @@ plugins:
       - standalone=true
       - module=github.com/musterhq/muster/gen/muster/v1
   - local: [go, tool, -modfile=internal/tools/gen/go.mod, protoc-gen-openapiv2]
-    out: proto/httpapi
+    out: .cache
     strategy: all
     opt:
       - grpc_api_configuration=proto/httpapi/routes.yaml

@@ -24,9 +24,9 @@ const Root = "/api/v1/"
 // WholeRequest is the Body of a route whose body is the whole request message.
 const WholeRequest = "*"
 
-// OpenAPI describes the routes in OpenAPI 2.0, as JSON. It has no host and no base path.
+// OpenAPI describes the routes in OpenAPI 3.0, as JSON. It names no server.
 //
-//go:embed muster.swagger.json
+//go:embed muster.openapi.json
 var OpenAPI string
 
 //go:embed routes.yaml

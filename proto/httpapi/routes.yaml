@@ -48,7 +48,14 @@ http:
     - {selector: muster.v1.PodService.WatchPods, get: "/api/v1/watch/pods"}
     - {selector: muster.v1.PodService.GetPod, get: "/api/v1/pods/{name}"}
     - {selector: muster.v1.PodService.GetPodDiagnosis, get: "/api/v1/pods/{name}/diagnosis"}
+    - {selector: muster.v1.PodService.ListTroubles, get: "/api/v1/troubles"}
 
     - {selector: muster.v1.NodeService.ListNodes, get: "/api/v1/nodes"}
     - {selector: muster.v1.NodeService.WatchNodes, get: "/api/v1/watch/nodes"}
     - {selector: muster.v1.NodeService.GetNode, get: "/api/v1/nodes/{name}"}
+    - {selector: muster.v1.NodeService.GetNodeDiagnosis, get: "/api/v1/nodes/{name}/diagnosis"}
+
+    - {selector: muster.v1.ClusterService.ListFailovers, get: "/api/v1/failovers"}
+
+    - {selector: muster.v1.EventService.ListEvents, get: "/api/v1/events"}
+    - {selector: muster.v1.EventService.WatchEvents, get: "/api/v1/watch/events"}

@@ -81,6 +81,8 @@ func New(cfg Config, conn grpc.ClientConnInterface) *Gateway {
 	unused := context.Background()
 	_ = handlers.RegisterAlertServiceHandlerClient(unused, mux, musterv1.NewAlertServiceClient(conn))
 	_ = handlers.RegisterCheckServiceHandlerClient(unused, mux, musterv1.NewCheckServiceClient(conn))
+	_ = handlers.RegisterClusterServiceHandlerClient(unused, mux, musterv1.NewClusterServiceClient(conn))
+	_ = handlers.RegisterEventServiceHandlerClient(unused, mux, musterv1.NewEventServiceClient(conn))
 	_ = handlers.RegisterNodeServiceHandlerClient(unused, mux, musterv1.NewNodeServiceClient(conn))
 	_ = handlers.RegisterNoticeServiceHandlerClient(unused, mux, musterv1.NewNoticeServiceClient(conn))
 	_ = handlers.RegisterPodServiceHandlerClient(unused, mux, musterv1.NewPodServiceClient(conn))
@@ -227,8 +229,8 @@ func cleanRequest(route *route, path string, r *http.Request) (*http.Request, er
 	return &http.Request{Method: r.Method, URL: u, Header: http.Header{}, Body: io.NopCloser(bytes.NewReader(body))}, nil
 }
 
-// serveOpenAPI serves the OpenAPI file, with the prefix as its base path. Clients take the host and
-// the scheme from the file's URL.
+// serveOpenAPI serves the OpenAPI file, with the prefix as the URL of its server. Clients take the
+// host and the scheme from the file's URL.
 func (g *Gateway) serveOpenAPI(w http.ResponseWriter, r *http.Request) error {
 	if r.Method != http.MethodGet {
 		return &methodError{method: r.Method, allowed: []string{http.MethodGet}}
@@ -236,7 +238,7 @@ func (g *Gateway) serveOpenAPI(w http.ResponseWriter, r *http.Request) error {
 	file := httpapi.OpenAPI
 	if g.prefix != "" {
 		// An escaped path has only characters that Go and JSON quote in the same way.
-		file = fmt.Sprintf("{\n  \"basePath\": %q,%s", g.prefix, strings.TrimPrefix(file, "{"))
+		file = fmt.Sprintf("{\n  \"servers\": [{\"url\": %q}],%s", g.prefix, strings.TrimPrefix(file, "{"))
 	}
 	_, _ = io.WriteString(w, file) // fails only if the client has gone
 	return nil

@@ -11,6 +11,7 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"os/exec"
 	"path"
 	"regexp"
 	"slices"
@@ -35,6 +36,7 @@ import (
 	"github.com/musterhq/muster/client"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/identity"
+	"github.com/musterhq/muster/internal/tools/testenv"
 	"github.com/musterhq/muster/proto/httpapi"
 )
 
@@ -256,6 +258,8 @@ func TestPathQueryAndBodyBecomeTheRequest(t *testing.T) {
 			"GET /api/v1/targets?filter.verdict=CHECK_VERDICT_UP":         `filter {verdict: CHECK_VERDICT_UP}`,
 			"GET /api/v1/pods?labelSelector=a%3Db&page_size=2":            `filter {label_selector: "a=b"} page_size: 2`,
 			"GET /api/v1/watch/pods?filter.label_selector=a&revision=7":   `filter {label_selector: "a"} revision: 7`,
+			"GET /api/v1/failovers?pod=a&pageSize=2":                      `pod: "a" page_size: 2`,
+			"GET /api/v1/events?kind=Pod&name=a":                          `filter {kind: "Pod" name: "a"}`,
 			"GET /api/v1/pods/a/results?kind=readiness":                   `pod: "a" kind: PROBE_KIND_READINESS`,
 			`POST /api/v1/checks?validateOnly=true {"meta":{"name":"a"}}`: `check {meta {name: "a"}} validate_only: true`,
 			`PUT /api/v1/checks/a {"spec":{"no_alert":true}}`:             `check {meta {name: "a"} spec {no_alert: true}}`,
@@ -495,20 +499,30 @@ func TestOpenAPIFileLeadsToEachRouteAlsoBelowAPrefix(t *testing.T) {
 	for _, prefix := range []string{"", "/", "/ops tools/muster/", "/api/"} {
 		inBubble(t, Config{AcceptsTokens: true, Prefix: prefix}, func(t *testing.T, f *fixture) {
 			var file struct {
-				BasePath            string
-				Security            []map[string]any
-				SecurityDefinitions map[string]struct{ In, Name string }
-				Paths               map[string]map[string]struct{ OperationID string }
+				OpenAPI    string
+				Servers    []struct{ URL string }
+				Security   []map[string]any
+				Components struct {
+					SecuritySchemes map[string]struct{ In, Name string }
+				}
+				Paths map[string]map[string]struct{ OperationID string }
 			}
 			_, body := f.do("GET /api/v1/openapi.json")
 			if err := json.Unmarshal([]byte(body), &file); err != nil {
 				t.Fatal(err)
 			}
-			if want := strings.ReplaceAll(strings.TrimSuffix(prefix, "/"), " ", "%20"); file.BasePath != want {
-				t.Errorf("the base path is %q, want %q", file.BasePath, want)
+			if !strings.HasPrefix(file.OpenAPI, "3.") {
+				t.Errorf("the version is %q", file.OpenAPI)
 			}
-			if len(file.Security) != 1 || file.SecurityDefinitions["bearer"].Name != "Authorization" {
-				t.Errorf("the security is %v with %v", file.Security, file.SecurityDefinitions)
+			base := ""
+			if len(file.Servers) > 0 {
+				base = file.Servers[0].URL
+			}
+			if want := strings.ReplaceAll(strings.TrimSuffix(prefix, "/"), " ", "%20"); base != want {
+				t.Errorf("the base path is %q, want %q", base, want)
+			}
+			if len(file.Security) != 1 || file.Components.SecuritySchemes["bearer"].Name != "Authorization" {
+				t.Errorf("the security is %v with %v", file.Security, file.Components.SecuritySchemes)
 			}
 			for _, route := range httpapi.Routes() {
 				template := regexp.MustCompile(`{\w+\.meta\.name}`).ReplaceAllString(route.Path, "{name}")
@@ -516,15 +530,40 @@ func TestOpenAPIFileLeadsToEachRouteAlsoBelowAPrefix(t *testing.T) {
 					t.Errorf("%s %s is %q in the file", route.Method, template, got)
 				}
 			}
-			if response, body := f.do("GET " + file.BasePath + "/api/v1/checks/a%2Fb"); response.StatusCode != http.StatusOK {
-				t.Errorf("below %q: %s", file.BasePath, body)
+			if response, body := f.do("GET " + base + "/api/v1/checks/a%2Fb"); response.StatusCode != http.StatusOK {
+				t.Errorf("below %q: %s", base, body)
 			}
-			for path, want := range map[string]bool{file.BasePath + "/api/v1/x": true, "/api/v1/x": true, "/x/api/v1/x": false, "/pods": false} {
+			for path, want := range map[string]bool{base + "/api/v1/x": true, "/api/v1/x": true, "/x/api/v1/x": false, "/pods": false} {
 				if got := f.gateway.Serves(httptest.NewRequest(http.MethodGet, path, nil)); got != want {
 					t.Errorf("with the prefix %q, Serves(%s) is %v", prefix, path, got)
 				}
 			}
 		})
+	}
+}
+
+// openAPITypeScript is where "make ci STAGE=tools" installs openapi-typescript. Its version 7
+// refuses OpenAPI 2.0.
+const openAPITypeScript = "/usr/local/lib/openapi-typescript/node_modules/.bin/openapi-typescript"
+
+func TestOpenAPITypeScriptReadsTheServedFile(t *testing.T) {
+	testenv.Slow(t, "runs Node for some seconds")
+	t.Parallel()
+	generate := exec.CommandContext(t.Context(), testenv.Program(t, openAPITypeScript))
+	generate.Stderr = t.Output()
+	inBubble(t, Config{AcceptsTokens: true, Prefix: "/muster/"}, func(_ *testing.T, f *fixture) {
+		_, body := f.do("GET /api/v1/openapi.json")
+		generate.Stdin = strings.NewReader(body)
+	})
+	types, err := generate.Output()
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, route := range httpapi.Routes() {
+		response := `components["schemas"]["` + string(route.RPC.Output().Name()) + `"]`
+		if !strings.Contains(string(types), response) {
+			t.Errorf("%s %s has no typed response", route.Method, route.Path)
+		}
 	}
 }
 

@@ -617,7 +617,11 @@ type ListFailoversRequest struct {
 	// If set, selects only this namespace.
 	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	// If set, the pod's name must match.
-	Pod           string `protobuf:"bytes,2,opt,name=pod,proto3" json:"pod,omitempty"`
+	Pod string `protobuf:"bytes,2,opt,name=pod,proto3" json:"pod,omitempty"`
+	// The number of failovers per page, at most 5,000. By default, one page has all.
+	PageSize int32 `protobuf:"varint,3,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
+	// The next_page_token of the previous page, or empty for the first page.
+	PageToken     string `protobuf:"bytes,4,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -666,11 +670,27 @@ func (x *ListFailoversRequest) GetPod() string {
 	return ""
 }
 
+func (x *ListFailoversRequest) GetPageSize() int32 {
+	if x != nil {
+		return x.PageSize
+	}
+	return 0
+}
+
+func (x *ListFailoversRequest) GetPageToken() string {
+	if x != nil {
+		return x.PageToken
+	}
+	return ""
+}
+
 // ListFailoversResponse is the response of ListFailovers.
 type ListFailoversResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The failovers, oldest first.
-	Failovers     []*Failover `protobuf:"bytes,1,rep,name=failovers,proto3" json:"failovers,omitempty"`
+	Failovers []*Failover `protobuf:"bytes,1,rep,name=failovers,proto3" json:"failovers,omitempty"`
+	// The token with which to request the next page. It is empty on the last page.
+	NextPageToken string `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -710,6 +730,13 @@ func (x *ListFailoversResponse) GetFailovers() []*Failover {
 		return x.Failovers
 	}
 	return nil
+}
+
+func (x *ListFailoversResponse) GetNextPageToken() string {
+	if x != nil {
+		return x.NextPageToken
+	}
+	return ""
 }
 
 // ResumeRequest selects what to resume. An empty request resumes failover for the whole cluster.
@@ -1475,12 +1502,16 @@ const file_muster_v1_cluster_proto_rawDesc = "" +
 	"\x05since\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\"\x14\n" +
 	"\x12ListMembersRequest\"B\n" +
 	"\x13ListMembersResponse\x12+\n" +
-	"\amembers\x18\x01 \x03(\v2\x11.muster.v1.MemberR\amembers\"F\n" +
+	"\amembers\x18\x01 \x03(\v2\x11.muster.v1.MemberR\amembers\"\x82\x01\n" +
 	"\x14ListFailoversRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x10\n" +
-	"\x03pod\x18\x02 \x01(\tR\x03pod\"J\n" +
+	"\x03pod\x18\x02 \x01(\tR\x03pod\x12\x1b\n" +
+	"\tpage_size\x18\x03 \x01(\x05R\bpageSize\x12\x1d\n" +
+	"\n" +
+	"page_token\x18\x04 \x01(\tR\tpageToken\"r\n" +
 	"\x15ListFailoversResponse\x121\n" +
-	"\tfailovers\x18\x01 \x03(\v2\x13.muster.v1.FailoverR\tfailovers\"E\n" +
+	"\tfailovers\x18\x01 \x03(\v2\x13.muster.v1.FailoverR\tfailovers\x12&\n" +
+	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"E\n" +
 	"\rResumeRequest\x12\x16\n" +
 	"\x06target\x18\x01 \x01(\tR\x06target\x12\x1c\n" +
 	"\tnamespace\x18\x02 \x01(\tR\tnamespace\"\x10\n" +
