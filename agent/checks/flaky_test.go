@@ -223,6 +223,11 @@ func TestFlakyTargetShowsItsShareAndRecovers(t *testing.T) {
 			if len(w.Firing) != 1 || !strings.HasSuffix(got.Message, message) || math.Abs(got.FailureRatio-0.2) > 0.07 {
 				t.Errorf("%v after 2 minutes of failures: %+v", w.alerts, got)
 			}
+			var lost, sent float64
+			fmt.Sscanf(got.Message, "%f of the last %f", &lost, &sent)
+			if got.FailureRatio != lost/sent {
+				t.Errorf("the share %v differs from the message %q", got.FailureRatio, got.Message)
+			}
 			w.run(130*time.Second, 0)
 			if got := w.target(); got.Verdict != check.Up || got.FailureRatio != 0 {
 				t.Errorf("after 130 passes: %+v", got)

@@ -1,6 +1,7 @@
 package verdict
 
 import (
+	"cmp"
 	"maps"
 	"net/netip"
 	"slices"
@@ -78,7 +79,15 @@ func (t *Table) Target(id TargetID, now time.Time) *check.TargetStatus {
 		Verdict: state.Verdict, Reason: target.reason, Message: target.message, Since: target.past.ShownSince(), Paused: state.Paused,
 		Votes: target.nodeVotes(now), Last: target.latestEvidence(state.Verdict),
 		Uptime: recent.Uptime(), UptimeStart: recent.Start, Measured: recent.Measured,
-		Flapping: target.past.IsFlapping(t.calendar, now), FailureRatio: target.failureRatio(), LastHop: target.lastHop(),
+		Flapping: target.past.IsFlapping(t.calendar, now), LastHop: target.lastHop(),
+	}
+	// Each node counts its own failures. Users see the share next to the message, so both come from
+	// the same node.
+	if median := target.medianFlaky(); median != nil && state.Verdict != check.Up {
+		result.FailureRatio = median.FailureRatio
+		if target.reason == check.ReasonFlaky {
+			result.Message = median.Message
+		}
 	}
 	if target.push != nil {
 		job := target.push.job
@@ -93,15 +102,20 @@ func (t *Table) Target(id TargetID, now time.Time) *check.TargetStatus {
 	return result
 }
 
-// failureRatio returns the mean share of failures of the nodes that find the target flaky. It is 0
-// while the target is Up.
-func (t *targetState) failureRatio() (mean float64) {
+// medianFlaky returns the attempt with the median share of failures, among the nodes that find the
+// target flaky. It returns nil without such nodes.
+func (t *targetState) medianFlaky() *check.Attempt {
+	var causes []*check.Attempt
 	for _, vote := range t.votes {
-		if vote.flaky() && t.current().Verdict != check.Up {
-			mean += vote.cause.FailureRatio / float64(t.count((*voteState).flaky))
+		if vote.flaky() {
+			causes = append(causes, vote.cause)
 		}
 	}
-	return mean
+	if len(causes) == 0 {
+		return nil
+	}
+	slices.SortStableFunc(causes, func(a, b *check.Attempt) int { return cmp.Compare(a.FailureRatio, b.FailureRatio) })
+	return causes[len(causes)/2]
 }
 
 // latestEvidence returns the newest attempt that agrees with a verdict, or nil.
@@ -269,6 +283,13 @@ func Summarize(targets []*check.TargetStatus) (status check.Status) {
 		if target.Last != nil && check.HandlerOf(target.Target) == check.HandlerPush {
 			status.Duration = target.Last.Duration
 		}
+	}
+	// The status has the highest share of failures. A message that counts failures must agree with
+	// it.
+	hasThatShare := func(t *check.TargetStatus) bool { return t.Reason == check.ReasonFlaky && t.FailureRatio == status.FailureRatio }
+	if i := slices.IndexFunc(targets, hasThatShare); i >= 0 && status.Reason == check.ReasonFlaky {
+		status.Message = targets[i].Message
+		status.Target, status.Node = targets[i].Target, targets[i].Node
 	}
 	status.Measured = time.Duration(measuredSeconds / max(1, measured) * float64(time.Second))
 	status.Duration /= time.Duration(max(1, status.PassingVotes))

@@ -3640,8 +3640,8 @@ type CheckTarget struct {
 	History *TargetRecord `protobuf:"bytes,14,opt,name=history,proto3" json:"history,omitempty"`
 	// The time up to which the days of the field "history" are counted, by the coordinator's clock.
 	HistoryTime *timestamppb.Timestamp `protobuf:"bytes,15,opt,name=history_time,json=historyTime,proto3" json:"history_time,omitempty"`
-	// The mean failure_ratio of the nodes that find the target flaky. It is 0 without such nodes, and
-	// while the target is Up.
+	// The median failure_ratio of the nodes that find the target flaky. It is 0 without such nodes,
+	// and while the target is Up.
 	FailureRatio float64 `protobuf:"fixed64,16,opt,name=failure_ratio,json=failureRatio,proto3" json:"failure_ratio,omitempty"`
 	// The name of the notice that pauses the check. It is empty if no notice does.
 	PausedBy string `protobuf:"bytes,17,opt,name=paused_by,json=pausedBy,proto3" json:"paused_by,omitempty"`

@@ -65,8 +65,8 @@ type CheckServiceClient interface {
 	GetCheckHistory(ctx context.Context, in *GetCheckHistoryRequest, opts ...grpc.CallOption) (*GetCheckHistoryResponse, error)
 	// Returns the latency of one target in the last 30 days, or fails with NotFound (NOT_FOUND).
 	GetCheckSeries(ctx context.Context, in *GetCheckSeriesRequest, opts ...grpc.CallOption) (*GetCheckSeriesResponse, error)
-	// Lists the outages of targets, Deployments and StatefulSets, newest first. It fails with NotFound
-	// (NOT_FOUND) if the filter has a namespace and a name that none of them has.
+	// Lists the outages of targets, Deployments and StatefulSets, newest first. It fails with
+	// NotFound (NOT_FOUND) if the filter has a namespace and a name that none of them has.
 	ListOutages(ctx context.Context, in *ListOutagesRequest, opts ...grpc.CallOption) (*ListOutagesResponse, error)
 	// Lists the uptime and the outages of checks in one calendar month, sorted by namespace and name.
 	// It includes deleted checks, and leaves out those that did not exist in that month. A month that
@@ -311,8 +311,8 @@ type CheckServiceServer interface {
 	GetCheckHistory(context.Context, *GetCheckHistoryRequest) (*GetCheckHistoryResponse, error)
 	// Returns the latency of one target in the last 30 days, or fails with NotFound (NOT_FOUND).
 	GetCheckSeries(context.Context, *GetCheckSeriesRequest) (*GetCheckSeriesResponse, error)
-	// Lists the outages of targets, Deployments and StatefulSets, newest first. It fails with NotFound
-	// (NOT_FOUND) if the filter has a namespace and a name that none of them has.
+	// Lists the outages of targets, Deployments and StatefulSets, newest first. It fails with
+	// NotFound (NOT_FOUND) if the filter has a namespace and a name that none of them has.
 	ListOutages(context.Context, *ListOutagesRequest) (*ListOutagesResponse, error)
 	// Lists the uptime and the outages of checks in one calendar month, sorted by namespace and name.
 	// It includes deleted checks, and leaves out those that did not exist in that month. A month that

@@ -291,8 +291,8 @@ type TargetStatus struct {
 	// Downtime is how long the target was Down. It is set only if the caller has asked for the
 	// uptime since a certain time.
 	Downtime *time.Duration
-	// FailureRatio is the mean Attempt.FailureRatio of the nodes that find the target flaky. It is
-	// 0 without such nodes, and while the target is Up.
+	// FailureRatio is the median Attempt.FailureRatio of the nodes that find the target flaky. It
+	// is 0 without such nodes, and while the target is Up.
 	FailureRatio float64
 	// LastHop is the last router that answers in the traceroutes of at least two failing nodes. It
 	// is empty if there is no such router.
