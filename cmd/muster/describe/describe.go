@@ -277,20 +277,6 @@ func timeAndAge(t *timestamppb.Timestamp) string {
 	return fmt.Sprintf("%s (%s ago)", display.LocalTime(t), display.Age(t))
 }
 
-func quoteArgs(args []string) string {
-	if len(args) == 0 {
-		return "<none>"
-	}
-	quoted := make([]string, len(args))
-	for i, a := range args {
-		quoted[i] = a
-		if a == "" || strings.ContainsAny(a, " \t\n\"'\\$`;&|<>()*?[]{}~#!") {
-			quoted[i] = "'" + strings.ReplaceAll(a, "'", `'\''`) + "'"
-		}
-	}
-	return strings.Join(quoted, " ")
-}
-
 func resources(r *musterv1.ResourceList) string {
 	return fmt.Sprintf("cpu %dm, memory %dMi", r.GetMilliCpu(), r.GetMemoryBytes()>>20)
 }

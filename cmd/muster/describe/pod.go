@@ -178,19 +178,7 @@ func containerState(s *musterv1.ContainerState) []string {
 
 // probeText formats the handler and the timing of a probe as one line.
 func probeText(p *musterv1.Probe) string {
-	handler := ""
-	switch h := p.GetHandler().(type) {
-	case *musterv1.Probe_Exec:
-		handler = "exec " + quoteArgs(h.Exec.GetCommand())
-	case *musterv1.Probe_HttpGet:
-		scheme := cmp.Or(wire.Text(h.HttpGet.GetScheme()), "HTTP")
-		handler = fmt.Sprintf("%s GET %s:%v%s", scheme, h.HttpGet.GetHost(), display.Port(h.HttpGet.GetPort()), h.HttpGet.GetPath())
-	case *musterv1.Probe_TcpSocket:
-		handler = fmt.Sprintf("TCP %s:%v", h.TcpSocket.GetHost(), display.Port(h.TcpSocket.GetPort()))
-	case *musterv1.Probe_Grpc:
-		handler = fmt.Sprintf("gRPC :%d %s", h.Grpc.GetPort(), h.Grpc.GetService())
-	}
-	return fmt.Sprintf("%s delay=%v timeout=%v period=%v success=%d failure=%d", handler, p.GetInitialDelay().AsDuration(),
+	return fmt.Sprintf("%s delay=%v timeout=%v period=%v success=%d failure=%d", display.ProbeAction(p), p.GetInitialDelay().AsDuration(),
 		p.GetTimeout().AsDuration(), p.GetPeriod().AsDuration(), p.GetSuccessThreshold(), p.GetFailureThreshold())
 }
 
@@ -274,8 +262,8 @@ func affinityTexts(a *spec.Affinity) (lines []string) {
 // command writes the command and the arguments of a container, if it has any.
 func (d *description) command(c *musterv1.Container) {
 	if len(c.GetCommand()) > 0 {
-		d.line(2, "Command", quoteArgs(slices.Concat(c.GetCommand(), c.GetArgs())))
+		d.line(2, "Command", display.Command(slices.Concat(c.GetCommand(), c.GetArgs())))
 	} else if len(c.GetArgs()) > 0 {
-		d.line(2, "Args", quoteArgs(c.GetArgs()))
+		d.line(2, "Args", display.Command(c.GetArgs()))
 	}
 }

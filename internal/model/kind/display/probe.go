@@ -3,6 +3,7 @@ package display
 import (
 	"cmp"
 	"fmt"
+	"strings"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/excerpt"
@@ -12,6 +13,38 @@ import (
 
 // ProbeKind returns "liveness", "readiness" or "startup".
 func ProbeKind(k musterv1.ProbeKind) string { return wire.Text(k) }
+
+// ProbeAction returns the request or the command of a probe, such as "HTTP GET :8080/ready". It
+// leaves out the headers, which may have credentials.
+func ProbeAction(p *musterv1.Probe) string {
+	switch h := p.GetHandler().(type) {
+	case *musterv1.Probe_Exec:
+		return "exec " + Command(h.Exec.GetCommand())
+	case *musterv1.Probe_HttpGet:
+		scheme := cmp.Or(wire.Text(h.HttpGet.GetScheme()), "HTTP")
+		return fmt.Sprintf("%s GET %s:%v%s", scheme, h.HttpGet.GetHost(), Port(h.HttpGet.GetPort()), h.HttpGet.GetPath())
+	case *musterv1.Probe_TcpSocket:
+		return fmt.Sprintf("TCP %s:%v", h.TcpSocket.GetHost(), Port(h.TcpSocket.GetPort()))
+	case *musterv1.Probe_Grpc:
+		return fmt.Sprintf("gRPC :%d %s", h.Grpc.GetPort(), h.Grpc.GetService())
+	}
+	return ""
+}
+
+// Command returns a program and its arguments, quoted as for a shell, or "<none>".
+func Command(args []string) string {
+	if len(args) == 0 {
+		return "<none>"
+	}
+	quoted := make([]string, len(args))
+	for i, a := range args {
+		quoted[i] = a
+		if a == "" || strings.ContainsAny(a, " \t\n\"'\\$`;&|<>()*?[]{}~#!") {
+			quoted[i] = "'" + strings.ReplaceAll(a, "'", `'\''`) + "'"
+		}
+	}
+	return strings.Join(quoted, " ")
+}
 
 // ProbeOutcome returns the outcome of an attempt, such as "success".
 func ProbeOutcome(o musterv1.ProbeOutcome) string { return wire.Text(o) }
