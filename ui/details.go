@@ -15,6 +15,7 @@ import (
 	"github.com/musterhq/muster/client"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/wake"
+	"github.com/musterhq/muster/ui/health"
 )
 
 const (
@@ -34,11 +35,15 @@ const (
 	// maxEvents limits the events that a view shows. logLines limits the lines of a container's
 	// log in a view, and maxLogBytes limits their size in bytes.
 	maxEvents, logLines, maxLogBytes = 20, 50, 32 << 10
+	// previousLogLines limits the lines from before a container's last restart.
+	previousLogLines = 20
 )
 
 // details is the extra data for the view of one target, node or pod, such as events and logs. The
 // shared snapshot lacks this data, so it is read from the coordinator on request. A details value
 // is never modified after it has been read.
+//
+// All visitors share the details. So they may come only from calls that the role viewer allows.
 type details struct {
 	Time time.Time
 	// Errors has the error of each part that could not be read, by the name of its field.
@@ -52,7 +57,9 @@ type details struct {
 	Probes    []*musterv1.ProbeState
 	Attempts  []*musterv1.ProbeAttempt
 	Events    []*musterv1.Event // newest first
-	Log       string
+	Changes   []*musterv1.VerdictChange
+	// PreviousLog is the end of the log before the container's last restart.
+	Log, PreviousLog string
 }
 
 // parts maps each field of details that a view needs to the function that reads it. The functions
@@ -185,7 +192,7 @@ func targetParts(t *target, since time.Duration) parts {
 
 func podParts(p *pod, container string) parts {
 	namespace, name := p.GetMeta().GetNamespace(), p.GetMeta().GetName()
-	return parts{
+	needs := parts{
 		"Events": eventsOf(&musterv1.EventFilter{Namespace: namespace, Kind: "Pod", Name: name}),
 		"Diagnosis": func(ctx context.Context, c *client.Client, d *details) error {
 			r, err := c.Pods.GetPodDiagnosis(ctx, &musterv1.GetPodDiagnosisRequest{Namespace: namespace, Name: name})
@@ -198,23 +205,42 @@ func podParts(p *pod, container string) parts {
 			d.Attempts = r.GetResults()
 			return err
 		},
-		"Log": func(ctx context.Context, c *client.Client, d *details) error {
+		"Changes": func(ctx context.Context, c *client.Client, d *details) error {
+			r, err := c.Probes.ListVerdictChanges(ctx, &musterv1.ListVerdictChangesRequest{Namespace: namespace, Pod: name})
+			d.Changes = r.GetChanges()
+			return err
+		},
+		"Log": func(ctx context.Context, c *client.Client, d *details) (err error) {
 			req := &musterv1.ReadPodLogsRequest{Namespace: namespace, Name: name, Container: container, Tail: new(int32(logLines))}
-			stream, err := c.Pods.ReadPodLogs(ctx, req)
-			var end []byte
-			for err == nil {
-				var r *musterv1.ReadPodLogsResponse
-				r, err = stream.Recv()
-				end = append(end, r.GetData()...)
-				end = end[max(0, len(end)-maxLogBytes):]
-			}
-			d.Log = strings.ToValidUTF8(string(end), "\uFFFD")
-			if errors.Is(err, io.EOF) {
-				return nil
-			}
+			d.Log, err = readLog(ctx, c, req)
 			return err
 		},
 	}
+	if health.PreviousRun(p.Pod, container) != nil {
+		needs["PreviousLog"] = func(ctx context.Context, c *client.Client, d *details) (err error) {
+			d.PreviousLog, err = readLog(ctx, c, &musterv1.ReadPodLogsRequest{
+				Namespace: namespace, Name: name, Container: container, Tail: new(int32(previousLogLines)), Previous: true,
+			})
+			return err
+		}
+	}
+	return needs
+}
+
+// readLog returns the last maxLogBytes of a log. With an error, it returns what has arrived.
+func readLog(ctx context.Context, c *client.Client, req *musterv1.ReadPodLogsRequest) (string, error) {
+	stream, err := c.Pods.ReadPodLogs(ctx, req)
+	var end []byte
+	for err == nil {
+		var r *musterv1.ReadPodLogsResponse
+		r, err = stream.Recv()
+		end = append(end, r.GetData()...)
+		end = end[max(0, len(end)-maxLogBytes):]
+	}
+	if errors.Is(err, io.EOF) {
+		err = nil
+	}
+	return strings.ToValidUTF8(string(end), "\uFFFD"), err
 }
 
 func eventsOf(filter *musterv1.EventFilter) func(context.Context, *client.Client, *details) error {

@@ -278,6 +278,11 @@ func newSnapshot(c *copied, public bool, now time.Time) *snapshot {
 	})
 	s.pods, s.Pods = rows(c.pods, func(p *musterv1.Pod) *pod {
 		state := health.OfPod(p, now)
+		// The pod may have been unready before its node went silent. The status is as old as the
+		// node's.
+		if state.Word == "Unreachable" {
+			state.Since = c.nodes[key("", p.GetNode(), "")].GetStatus().GetSince()
+		}
 		if d := c.diagnoses[p.GetMeta().GetUid()]; d.word == state.Word && d.summary != "" {
 			state.Reason = d.summary
 		}

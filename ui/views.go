@@ -80,7 +80,7 @@ func parseTemplates() *template.Template {
 
 		"checkPhases": display.CheckPhases, "failoverPhases": display.FailoverPhases, "failoverTotal": display.FailoverTotal,
 		"latency": display.Latency, "uptime": display.Uptime, "uptimeOf": display.UptimeOf, "failing": display.Failing,
-		"summary": display.TargetSummary, "notes": display.TargetNotes,
+		"summary": display.TargetSummary, "notes": display.TargetNotes, "probeAction": display.ProbeAction, "previousRun": health.PreviousRun,
 		"certificate": certificate, "restarts": health.Restarts, "quorum": display.Quorum, "text": wire.Text,
 
 		"counted": phrase.Counted, "link": link, "targetLink": targetLink,
@@ -382,7 +382,7 @@ func (v *view) selectObject(ctx context.Context, cache *detailCache, query url.V
 }
 
 func containers(p *pod) (names []string) {
-	for _, c := range slices.Concat(p.GetSpec().GetContainers(), p.GetSpec().GetInitContainers()) {
+	for _, c := range p.Containers() {
 		names = append(names, c.GetName())
 	}
 	return names

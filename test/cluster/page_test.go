@@ -230,7 +230,7 @@ spec:
 	w.tab.await("3 of 3 nodes pass", "certificate has 79 days", "tls ", "public=true", "The status is 2xx", "never down")
 	w.tab.awaitTrue(`document.querySelectorAll(".lane svg:has(rect.ok)").length === 3`)
 	w.tab.open(w.base + "pod?name=db")
-	w.tab.await("readiness of main", "ready to accept connections", "Started")
+	w.tab.await("readiness of main", "exec true", "ready to accept connections", "Started")
 	w.inspect("healthy", append(w.lists(),
 		"target", w.targetURL("api", secure), "pod", w.base+"pod?name=db", "node", w.base+"node?name=node-4")...)
 }

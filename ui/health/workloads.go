@@ -87,14 +87,31 @@ func finished(c *musterv1.ContainerStatus) bool {
 	return c.GetState().GetTerminated() != nil && c.GetState().GetTerminated().GetExitCode() == 0
 }
 
-// TroubledContainer returns the first container of a pod that is neither ready nor done, or "".
-func TroubledContainer(p *musterv1.Pod) string {
+// TroubledContainer returns the first container of a pod that is neither ready nor done. Otherwise
+// it returns the one that was restarted last, or "".
+func TroubledContainer(p *musterv1.Pod) (name string) {
+	var latest time.Time
 	for _, c := range containerStatuses(p) {
 		if !c.GetReady() && !finished(c) {
 			return c.GetName()
 		}
+		if end := c.GetLast().GetTerminated().GetFinishedAt(); end != nil && end.AsTime().After(latest) {
+			name = c.GetName()
+			latest = end.AsTime()
+		}
 	}
-	return ""
+	return name
+}
+
+// PreviousRun returns how a container ended before its last restart, or nil. It also returns nil
+// while the container waits for a restart, because its log is then still that of the ended run.
+func PreviousRun(p *musterv1.Pod, container string) *musterv1.ContainerTerminated {
+	for _, c := range containerStatuses(p) {
+		if c.GetName() == container && c.GetState().GetWaiting() == nil {
+			return c.GetLast().GetTerminated()
+		}
+	}
+	return nil
 }
 
 // Restarts returns the sum of the restarts of a pod's containers.
@@ -112,7 +129,7 @@ func Explanation(d *musterv1.PodDiagnosis) string {
 	for _, step := range d.GetSteps() {
 		switch {
 		case step.GetAttempt().GetOutcome() == musterv1.ProbeOutcome_PROBE_OUTCOME_FAILURE && step.GetAttempt().GetOutput() != "":
-			evidence = []string{excerpt.OneLine(step.GetAttempt().GetOutput())}
+			evidence = []string{display.AttemptOutput(step.GetAttempt())}
 		case step.GetTerminated() != nil && d.GetKind() != musterv1.DiagnosisKind_DIAGNOSIS_KIND_LIVENESS:
 			evidence = []string{step.GetText()}
 		case step.GetKind() == musterv1.DiagnosisStepKind_DIAGNOSIS_STEP_KIND_OUTPUT:
