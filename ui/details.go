@@ -49,15 +49,16 @@ type details struct {
 	// Errors has the error of each part that could not be read, by the name of its field.
 	Errors map[string]error
 
-	Record    *musterv1.TargetRecord
-	Tiles     []tile
-	Series    *musterv1.GetCheckSeriesResponse
-	Results   []*musterv1.CheckResult
-	Diagnosis *musterv1.PodDiagnosis
-	Probes    []*musterv1.ProbeState
-	Attempts  []*musterv1.ProbeAttempt
-	Events    []*musterv1.Event // newest first
-	Changes   []*musterv1.VerdictChange
+	Record        *musterv1.TargetRecord
+	Tiles         []tile
+	Series        *musterv1.GetCheckSeriesResponse
+	Results       []*musterv1.CheckResult
+	Diagnosis     *musterv1.PodDiagnosis
+	NodeDiagnosis *musterv1.NodeDiagnosis
+	Probes        []*musterv1.ProbeState
+	Attempts      []*musterv1.ProbeAttempt
+	Events        []*musterv1.Event // newest first
+	Changes       []*musterv1.VerdictChange
 	// PreviousLog is the end of the log before the container's last restart.
 	Log, PreviousLog string
 }
@@ -188,6 +189,21 @@ func targetParts(t *target, since time.Duration) parts {
 			return err
 		},
 	}
+}
+
+func nodeParts(n *node) parts {
+	needs := parts{
+		"Events": eventsOf(&musterv1.EventFilter{Kind: "Node", Name: n.Title}),
+		"NodeDiagnosis": func(ctx context.Context, c *client.Client, d *details) error {
+			r, err := c.Nodes.GetNodeDiagnosis(ctx, &musterv1.GetNodeDiagnosisRequest{Name: n.Title})
+			d.NodeDiagnosis = r.GetDiagnosis()
+			return err
+		},
+	}
+	if len(n.Bound) > 0 {
+		needs["Probes"] = probesOf(&musterv1.ProbeFilter{Node: n.Title})
+	}
+	return needs
 }
 
 func podParts(p *pod, container string) parts {

@@ -66,7 +66,12 @@ func (v *view) OutageTable(rows []*outage) outageTable { return outageTable{rows
 // outagesSince returns the outages that are ongoing or ended after the given time, newest first.
 func (s *snapshot) outagesSince(from time.Time) (list []*outage) {
 	for _, o := range s.outages {
-		if t := s.targets[key(o.GetNamespace(), o.GetCheck(), display.Target(o))]; t != nil && endOf(o, s.Time).After(from) {
+		switch t := s.targets[key(o.GetNamespace(), o.GetCheck(), display.Target(o))]; {
+		case !endOf(o, s.Time).After(from):
+		case o.GetWorkload() != "":
+			name := workloadTitle(o.GetNamespace(), o.GetWorkload())
+			list = append(list, &outage{Outage: o, row: row{Title: name}, Link: workloadLink(name)})
+		case t != nil:
 			list = append(list, &outage{Outage: o, row: row{Title: t.Title, meta: t.meta}, Link: t.Link()})
 		}
 	}
@@ -74,6 +79,9 @@ func (s *snapshot) outagesSince(from time.Time) (list []*outage) {
 }
 
 func outageWords(o *outage) string {
+	if o.GetWorkload() != "" {
+		return o.GetMessage() + " workload=" + o.Title
+	}
 	return display.Target(o) + " " + display.CheckReason(o.GetReason(), o.GetMessage()) + " check=" + title(o.GetNamespace(), o.GetCheck())
 }
 

@@ -29,7 +29,7 @@ const (
 	// contactTimeout limits one call of ListCoordinators or GetPodDiagnosis. It is longer than an
 	// ordinary election of a leader.
 	contactTimeout = 3 * time.Second
-	// listTimeout limits one poll of the status, alerts, notices, outages or uptime.
+	// listTimeout limits one poll of the status, alerts, notices, outages, troubles or uptime.
 	listTimeout = time.Minute
 	// usageInterval is the time between two polls of the usage of nodes. Their agents measure it as
 	// often.
@@ -88,6 +88,7 @@ type copied struct {
 	alerts       alertList
 	notices      []*musterv1.Notice
 	outages      outageList
+	troubles     troubleList
 
 	// behind has an entry for each source (a watch or a poll) that is out of date. The key is the
 	// source's name, and the value is the cause. contact is the last time at which all sources were
@@ -177,6 +178,7 @@ func (m *mirror) run(ctx context.Context, loaded func()) {
 		start("jobs", follow(m, &m.jobs, &musterv1.WatchJobsRequest{}, objectKey))
 		start("status", m.pollStatus)
 		start("alerts", m.pollAlerts)
+		start("troubles", m.pollTroubles)
 		start("usages", m.pollUsages)
 		group.Go(func() { m.diagnose(ctx) })
 	}
@@ -385,7 +387,7 @@ func (m *mirror) pollNotices(ctx context.Context, _ string) (time.Duration, erro
 func (m *mirror) pollOutages(ctx context.Context, _ string) (time.Duration, error) {
 	ctx, cancel := context.WithTimeout(ctx, listTimeout)
 	defer cancel()
-	req := &musterv1.ListOutagesRequest{Filter: m.targetFilter(), PageSize: maxOutages}
+	req := &musterv1.ListOutagesRequest{Filter: m.targetFilter(), PageSize: maxOutages, ChecksOnly: m.cfg.Public}
 	req.Filter.Since = durationpb.New(outageAge)
 	r, err := m.client.Checks.ListOutages(ctx, req)
 	list := outageList{r.GetOutages(), r.GetWarnings()}

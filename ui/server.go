@@ -4,8 +4,9 @@
 //
 // One mirror follows the cluster, however many pages are open (mirror.go). It publishes snapshots,
 // which say what is wrong (snapshot.go). A request renders a part of the latest snapshot (views.go
-// and the templates in assets). The view of one object adds shared details (details.go,
-// history.go). The public page has its own rows (public.go).
+// and the templates in assets). The view of one object adds shared details (details.go, history.go,
+// probes.go). troubles.go lists the past of workloads and nodes. The public page has its own rows
+// (public.go).
 // An open page reloads its own HTML twice a second, and merges the changes into the document.
 // Without such requests, the mirror rests (rest.go).
 //

@@ -61,6 +61,7 @@ type snapshot struct {
 	// Counts has the number of targets, nodes and pods with each status.
 	Counts map[string][]count
 	outageList
+	troubleList
 	publicLists
 
 	checks    map[string]*musterv1.Check
@@ -299,6 +300,7 @@ func newSnapshot(c *copied, public bool, now time.Time) *snapshot {
 	s.latencies = c.latencies
 	s.checks, s.outageList = c.checks, c.outages
 	s.jobs = c.jobs
+	s.troubleList = c.troubles
 	s.Notices = currentNotices(c.notices, now, describeForTeam)
 	s.alertList, s.Receivers = c.alerts, c.status.GetReceivers()
 	s.Failovers = slices.Clone(c.failovers.GetFailovers())

@@ -63,9 +63,9 @@ func (s *snapshot) targetSubject(namespace, name, target, node string) subject {
 	return about
 }
 
-// workloadSubject returns the subject for the topmost owner of an object, because alerts about pods
-// and Jobs name that owner.
-func (s *snapshot) workloadSubject(kind string, meta *musterv1.ObjectMeta) subject {
+// topOwner returns the kind and the name of an object's topmost owner, or of the object itself.
+// Alerts and troubles name that owner.
+func (s *snapshot) topOwner(kind string, meta *musterv1.ObjectMeta) (string, string) {
 	namespace, name := meta.GetNamespace(), meta.GetName()
 	if owner := meta.GetOwner(); owner != nil {
 		kind, name = owner.GetKind(), owner.GetName()
@@ -73,6 +73,13 @@ func (s *snapshot) workloadSubject(kind string, meta *musterv1.ObjectMeta) subje
 	if cronJob := s.jobs[key(namespace, name, "")].GetMeta().GetOwner(); kind == spec.KindJob && cronJob != nil {
 		kind, name = cronJob.GetKind(), cronJob.GetName()
 	}
+	return kind, name
+}
+
+// workloadSubject returns the subject for the topmost owner of an object.
+func (s *snapshot) workloadSubject(kind string, meta *musterv1.ObjectMeta) subject {
+	namespace := meta.GetNamespace()
+	kind, name := s.topOwner(kind, meta)
 	text := strings.ToLower(kind) + " " + title(namespace, name)
 	return newSubject(text, silence.ForWorkload(kind, spec.ObjectName{Namespace: namespace, Name: name}))
 }

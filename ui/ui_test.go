@@ -180,7 +180,7 @@ func (f *fakeCluster) dial(t *testing.T) *client.Client {
 		Cluster: musterv1.NewClusterServiceClient(conn), Coordinators: musterv1.NewCoordinatorServiceClient(conn),
 		Credentials: musterv1.NewCredentialServiceClient(conn), Notices: musterv1.NewNoticeServiceClient(conn),
 		Pods: musterv1.NewPodServiceClient(conn), Probes: musterv1.NewProbeServiceClient(conn),
-		Silences: musterv1.NewSilenceServiceClient(conn),
+		Silences: musterv1.NewSilenceServiceClient(conn), Nodes: musterv1.NewNodeServiceClient(conn),
 	}
 }
 

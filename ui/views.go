@@ -83,7 +83,7 @@ func parseTemplates() *template.Template {
 		"summary": display.TargetSummary, "notes": display.TargetNotes, "probeAction": display.ProbeAction, "previousRun": health.PreviousRun,
 		"certificate": certificate, "restarts": health.Restarts, "quorum": display.Quorum, "text": wire.Text,
 
-		"counted": phrase.Counted, "link": link, "targetLink": targetLink,
+		"counted": phrase.Counted, "link": link, "targetLink": targetLink, "workloadLink": workloadLink,
 		"title": title, "containers": containers, "badge": newBadge, "message": phrase.Cause, "explanation": health.Explanation,
 		"clauses":  func(sentence string) []string { return strings.SplitAfter(sentence, ";") },
 		"add":      func(a, b int) int { return a + b },
@@ -91,6 +91,7 @@ func parseTemplates() *template.Template {
 		"isHTTP":   func(url string) bool { return check.HandlerOf(url) == check.HandlerHTTP },
 		"duration": display.Duration,
 		"squares":  func(pods []*pod) []*pod { return first(pods, nodeSquares) },
+		"named":    func(list []*trouble) []*trouble { return first(list, namedTroubles) },
 		"percent":  func(x float64) string { return fmt.Sprintf("%.2f%%", x) },
 		"expired":  func(t *timestamppb.Timestamp) bool { return time.Until(t.AsTime()) < 0 },
 		"daysLeft": func(t *timestamppb.Timestamp) int { return int(time.Until(t.AsTime()) / day) },
@@ -112,7 +113,8 @@ func formatUTC(layout string) func(any) string {
 
 // views has the paths of the views other than the overview.
 var views = []string{
-	"checks", "places", "target", "outages", "nodes", "node", "pods", "pod", "failovers", "alerts", "add-check", "incidents", reportPath,
+	"checks", "places", "target", "outages", "troubles", "nodes", "node", "pods", "pod", "failovers",
+	"alerts", "add-check", "incidents", reportPath,
 }
 
 // view is the data of a template.
@@ -138,6 +140,8 @@ type view struct {
 	Grid    *places.Grid
 	Outages []*outage
 	Votes   []nodeTarget
+	// MoreTroubles has the rows for which the overview has no room.
+	Troubles, MoreTroubles []*trouble
 	// Object is the row that the view is about, if any.
 	Object    any
 	Container string
@@ -252,6 +256,7 @@ func (v *view) selectRows(query url.Values) {
 		v.PastOutages = first(v.PastOutages, publicOutages)
 	case "overview":
 		v.Problems = paged(v, v.Problems, pageRows/2)
+		v.selectLastDay()
 		targets := filtered(v.Targets, v.Filter, targetWords)
 		v.Groups = overviewGroups(targets, v.Filter == "" && len(targets) > maxUnfolded)
 		v.selectAxis()
@@ -272,11 +277,17 @@ func (v *view) selectRows(query url.Values) {
 	case "outages":
 		v.Range = selectRange(query, "30d")
 		v.Outages = paged(v, filtered(v.outagesSince(v.Time.Add(-v.Range.Length)), v.Filter, outageWords), pageRows/2)
+	case "troubles":
+		v.Range = selectRange(query, "30d")
+		v.Troubles = paged(v, filtered(v.troublesSince(v.Time.Add(-v.Range.Length)), v.Filter, troubleWords), pageRows/2)
 	case "nodes":
 		v.Nodes = paged(v, filtered(v.Nodes, v.Filter, nodeWords), nodesPerPage)
 	case "pods":
-		pods := filtered(v.Pods, v.Filter, podWords)
+		pods := filtered(v.Pods, v.Filter, v.podWords)
 		v.Groups, v.Pods = workloads(pods), paged(v, pods, pageRows)
+		if v.Filter != "" {
+			v.selectTroubles(v.Filter)
+		}
 	case "alerts":
 		v.Alerts = paged(v, v.Alerts, pageRows/2)
 	case "failovers":
@@ -288,6 +299,12 @@ func (v *view) selectRows(query url.Values) {
 		v.selectFailovers(func(f *musterv1.Failover) bool { return f.GetFrom() == n.Title })
 	case "pod":
 		v.selectFailovers(func(f *musterv1.Failover) bool { return f.GetUid() == v.Object.(*pod).GetMeta().GetUid() })
+		v.selectTroubles("workload=" + v.topWorkload(v.Object.(*pod)))
+	case "missing":
+		// The link in an alert or a failover can outlive its pod.
+		if v.path == "pod" {
+			v.selectTroubles(excerpt.Head("pod="+title(query.Get("namespace"), query.Get("name")), maxFilter))
+		}
 	}
 }
 
@@ -363,11 +380,7 @@ func (v *view) selectObject(ctx context.Context, cache *detailCache, query url.V
 		v.Name = "checks"
 		query.Set("q", cmp.Or(query.Get("q"), "check="+title(namespace, name)))
 	case v.Name == "node" && n != nil:
-		needs := parts{"Events": eventsOf(&musterv1.EventFilter{Kind: "Node", Name: name})}
-		if len(n.Bound) > 0 {
-			needs["Probes"] = probesOf(&musterv1.ProbeFilter{Node: name})
-		}
-		v.Object, v.Details = n, get("node "+name, n.State, needs)
+		v.Object, v.Details = n, get("node "+name, n.State, nodeParts(n))
 	case v.Name == "pods" && len(v.Pods) > 0 && len(v.Pods) <= maxProbedPods:
 		v.Details = get("pods", health.State{}, parts{"Probes": probesOf(nil)})
 	case v.Name == "pod" && p != nil:

@@ -21,11 +21,29 @@ func (p *pod) Workload() string {
 	if owner == nil {
 		return ""
 	}
-	return strings.ToLower(owner.GetKind()) + "/" + title(p.GetMeta().GetNamespace(), owner.GetName())
+	return workloadTitle(p.GetMeta().GetNamespace(), owner.GetKind()+"/"+owner.GetName())
 }
 
+// topWorkload is like Workload, but returns the CronJob of a Job.
+func (s *snapshot) topWorkload(p *pod) string {
+	kind, name := s.topOwner("Pod", p.GetMeta())
+	return workloadTitle(p.GetMeta().GetNamespace(), kind+"/"+name)
+}
+
+// workloadTitle returns the page's name for KIND/NAME: "deployment/web", or "deployment/shop/web"
+// in the namespace shop.
+func workloadTitle(namespace, workload string) string {
+	kind, name, _ := strings.Cut(workload, "/")
+	return strings.ToLower(kind) + "/" + title(namespace, name)
+}
+
+// workloadLink returns the URL of the pods and troubles of the workload with this title.
+func workloadLink(title string) string { return link("pods", "q", "workload="+title) }
+
 // podWords returns more text in which the filter searches for a pod.
-func podWords(p *pod) string { return p.GetNode() + " workload=" + p.Workload() }
+func (s *snapshot) podWords(p *pod) string {
+	return p.GetNode() + " workload=" + p.Workload() + " workload=" + s.topWorkload(p)
+}
 
 // workloads returns the first maxGroups owners of a sorted list of pods. So those with problems
 // come first.

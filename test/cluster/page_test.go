@@ -157,6 +157,7 @@ func (w *watchedCluster) lists() []string {
 	return []string{
 		"overview", w.base, "checks", w.base + "checks", "nodes", w.base + "nodes", "pods", w.base + "pods", "failovers", w.base + "failovers",
 		"places", w.base + "places", "outages", w.base + "outages", "alerts", w.base + "alerts", "report", w.base + "report",
+		"troubles", w.base + "troubles",
 	}
 }
 
@@ -415,6 +416,8 @@ func testTroubledPage(_ *testing.T, w *watchedCluster) {
 	w.tab.await("failing vote")
 	w.tab.open(w.base + "places")
 	w.tab.await("node-4 Lost", "fails: 503")
+	w.tab.open(w.base + "troubles?q=node%3Dnode-4")
+	w.tab.await("node/node-4", "deployment/web")
 	w.tab.open(w.base + "failovers")
 	w.tab.await("db from node-4", "class fenced fence detect ")
 	w.inspect("trouble", append(w.lists(), "target", w.targetURL("shop", w.site+"/shop"), "pod", w.base+"pod?name=cache",

@@ -1,0 +1,153 @@
+package ui
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+	"strings"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/ui/health"
+)
+
+const (
+	// maxTroubles is how many of the newest troubles of workloads the mirror keeps.
+	maxTroubles = 2000
+	// briefTroubles limits the rows of troubles in a view that also has other content. The overview
+	// names up to namedTroubles further workloads and nodes.
+	briefTroubles, namedTroubles = 8, 40
+)
+
+var (
+	errNoTroubles    = errors.New("the troubles of workloads, because the leading coordinator is too old to record them")
+	errOlderTroubles = errors.New(`the older troubles of workloads, which "muster why" still shows`)
+)
+
+// troubleList has the newest troubles of workloads. A node has its own in its status.
+type troubleList struct {
+	troubles []*musterv1.Trouble
+	// TroublesError says which troubles are missing, or is nil.
+	TroublesError error
+}
+
+// pollTroubles reads the newest troubles, and returns the pause until the next poll.
+func (m *mirror) pollTroubles(ctx context.Context, _ string) (time.Duration, error) {
+	ctx, cancel := context.WithTimeout(ctx, listTimeout)
+	defer cancel()
+	r, err := m.client.Pods.ListTroubles(ctx, &musterv1.ListTroublesRequest{PageSize: maxTroubles})
+	list := troubleList{troubles: r.GetTroubles()}
+	switch {
+	case status.Code(err) == codes.Unimplemented:
+		list.TroublesError = errNoTroubles
+	case err != nil:
+		return 0, err
+	case r.GetNextPageToken() != "":
+		list.TroublesError = errOlderTroubles
+	}
+	m.update(func() { m.troubles = list })
+	return 3*time.Second + time.Duration(len(list.troubles))*3*time.Millisecond, nil
+}
+
+// trouble is a row of a list of troubles. Its title names the workload or the node, as in
+// "deployment/web". Its state has the start, and the effect as the reason.
+type trouble struct {
+	row
+	Link string
+	// End is nil while the trouble lasts.
+	End *timestamppb.Timestamp
+	// Count is how often the trouble began.
+	Count  int32
+	Causes []*musterv1.TroubleCause
+	// Filter is the word with which a filter finds all troubles of the workload or the node.
+	Filter string
+	// Others has the other troubles for which this row stands on the overview.
+	Others    []*trouble
+	namespace string
+}
+
+// troublesSince returns the troubles that last, or ended after the given time, newest first.
+func (s *snapshot) troublesSince(from time.Time) (list []*trouble) {
+	for _, t := range s.troubles {
+		name := workloadTitle(t.GetNamespace(), t.GetWorkload())
+		list = append(list, &trouble{
+			row: row{Title: name, State: health.OfTrouble(t)}, Link: workloadLink(name), Filter: "workload=" + name,
+			End: t.GetEndTime(), Count: t.GetCount(), Causes: t.GetCauses(), namespace: t.GetNamespace(),
+		})
+	}
+	for _, n := range s.Nodes {
+		for _, t := range n.GetStatus().GetTroubles() {
+			if state := health.OfNodeTrouble(t); state.IsProblem() {
+				list = append(list, &trouble{
+					row: row{Title: "node/" + n.Title, State: state}, Link: n.Link(), Filter: "node=" + n.Title,
+					End: t.GetEndTime(), Causes: []*musterv1.TroubleCause{{Message: t.GetCause()}},
+				})
+			}
+		}
+	}
+	list = slices.DeleteFunc(list, func(t *trouble) bool { return t.End != nil && t.End.AsTime().Before(from) })
+	slices.SortStableFunc(list, func(a, b *trouble) int { return b.State.Since.AsTime().Compare(a.State.Since.AsTime()) })
+	return list
+}
+
+// troubleWords returns more text in which the filter searches for a trouble.
+func troubleWords(t *trouble) string {
+	words := []string{t.Filter}
+	for _, c := range t.Causes {
+		words = append(words, c.GetReason(), c.GetMessage(), c.GetAnswer(), "node="+c.GetNode())
+		for _, name := range c.GetPods() {
+			words = append(words, "pod="+title(t.namespace, name))
+		}
+	}
+	return strings.Join(words, " ")
+}
+
+// selectTroubles shows the newest troubles that match a filter.
+func (v *view) selectTroubles(filter string) {
+	v.Troubles = first(filtered(v.All.troublesSince(time.Time{}), filter, troubleWords), briefTroubles)
+}
+
+// selectLastDay shows one row for each workload and node that had trouble in the last 24 hours. A
+// restart or a drain in the morning must not hide the outage of the night. So each row has the
+// worst trouble, and the worst rows come first.
+func (v *view) selectLastDay() {
+	all := v.All.troublesSince(v.Time.Add(-day))
+	slices.SortStableFunc(all, func(a, b *trouble) int { return cmp.Compare(b.State.Level, a.State.Level) })
+	var worst []*trouble
+	byTitle := map[string]*trouble{}
+	for _, t := range all {
+		if shown := byTitle[t.Title]; shown != nil {
+			shown.Others = append(shown.Others, t)
+			continue
+		}
+		byTitle[t.Title] = t
+		worst = append(worst, t)
+	}
+	v.Troubles = first(worst, briefTroubles)
+	v.MoreTroubles = worst[len(v.Troubles):]
+}
+
+// OtherReasons returns each reason of the troubles in Others once, as in "Crashed, Drain".
+func (t *trouble) OtherReasons() string {
+	var reasons []string
+	for _, other := range t.Others {
+		for _, c := range other.Causes {
+			reasons = append(reasons, cmp.Or(c.GetReason(), other.State.Word))
+		}
+	}
+	slices.Sort(reasons)
+	return strings.Join(slices.Compact(reasons), ", ")
+}
+
+// PodLink returns the URL of a pod that a trouble names, or "" if the pod no longer exists.
+func (v *view) PodLink(t *trouble, name string) string {
+	if p := v.pods[key(t.namespace, name, "")]; p != nil {
+		return p.Link()
+	}
+	return ""
+}
