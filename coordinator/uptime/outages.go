@@ -37,32 +37,41 @@ func (p *Past) Outages(cal Calendar, now time.Time) (outages []check.Outage, sin
 }
 
 // addOutage adds the time from the last transition until end to the outages. It does nothing unless
-// the target was Down in that time. The short outages of a flapping target are merged into one row.
+// the target was Down in that time.
 func (p *Past) addOutage(cal Calendar, end time.Time) {
 	state := p.Current()
 	if !IsOutage(state) {
 		return
 	}
 	down, _ := measure(cal.Gaps, state, state.Time, end)
-	outages := append(slices.Clip(p.outages), check.Outage{
+	next := check.Outage{
 		StartTime: state.Time, EndTime: end, Duration: down, Count: 1,
 		Reason: state.Reason, Message: excerpt.Truncate(state.Message, MaxOutageText),
-	})
+	}
+	if len(p.outages) > 0 && continuesOutage(p.transitions) {
+		// A pause or the verdict Unknown has only interrupted the previous outage.
+		next.Count = 0
+	}
+	p.outages = AppendOutage(p.outages, next)
+}
+
+// AppendOutage returns a new list that ends with next. Short outages in quick succession are merged
+// into one row. next.Count is 1, or 0 if next is a further part of the last row.
+func AppendOutage(earlier []check.Outage, next check.Outage) []check.Outage {
+	outages := append(slices.Clip(earlier), next)
 	last := len(outages) - 1
 	first := last
 	firstOfNewURL := last > 0 && outages[last-1].PreviousTarget != ""
 	// The rows from first to last are merged into one.
 	switch {
-	case last > 0 && continuesOutage(p.transitions):
-		// A pause or the verdict Unknown has only interrupted the previous outage.
-		outages[last].Count = 0
+	case last > 0 && next.Count == 0:
 		first--
-	case down >= FlapWindow || firstOfNewURL:
+	case next.Duration >= FlapWindow || firstOfNewURL:
 		// A long outage gets its own row, and so does the first one of a new URL.
-	case last > 0 && outages[last-1].Count > 1 && state.Time.Sub(outages[last-1].EndTime) < FlapWindow:
+	case last > 0 && outages[last-1].Count > 1 && next.StartTime.Sub(outages[last-1].EndTime) < FlapWindow:
 		// The previous row is a series of short outages, and this one continues it.
 		first--
-	case last >= 2 && outages[last-2].PreviousTarget == "" && state.Time.Sub(outages[last-2].StartTime) < FlapWindow:
+	case last >= 2 && outages[last-2].PreviousTarget == "" && next.StartTime.Sub(outages[last-2].StartTime) < FlapWindow:
 		// This is the third outage within FlapWindow, so the three begin a series.
 		first -= 2
 	}
@@ -74,7 +83,7 @@ func (p *Past) addOutage(cal Calendar, end time.Time) {
 		outages[first].Duration += part.Duration
 		outages[first].Count += part.Count
 	}
-	p.outages = outages[:first+1]
+	return outages[:first+1]
 }
 
 // subtractOutage is the reverse of addOutage. Rows that were merged stay one row.
