@@ -63,6 +63,7 @@ linters:
             - "${base-path}/coordinator/uptime/report/*.go"
             - "${base-path}/coordinator/checks/series/*.go"
             - "${base-path}/coordinator/uptime/*.go"
+            - "${base-path}/coordinator/troubles/trouble/*.go"
             - "${base-path}/coordinator/checks/verdict/*.go"
             - "${base-path}/coordinator/checks/voters/*.go"
             - "${base-path}/coordinator/leader/claims/*.go"
@@ -316,7 +317,7 @@ linters:
     rules:
       # Only the pure packages are forbidden to read the clock.
       - linters: [forbidigo]
-        path-except: ^(agent/pod|agent/probing/health|coordinator/api/disruption|coordinator/alert/(delivery|rules)|coordinator/checks/(paths|push|series|verdict|voters)|coordinator/uptime|coordinator/leader/claims|coordinator/leader/connectivity|coordinator/leader/departure|coordinator/failover|coordinator/placement|coordinator/network/podnet|coordinator/restarts/restartlimit|coordinator/workload|internal/probelint|integrations/operator/failover/plan|internal/model/(check|schedule|silence|spec|validation)|internal/diagnosis|internal/fence)/
+        path-except: ^(agent/pod|agent/probing/health|coordinator/api/disruption|coordinator/alert/(delivery|rules)|coordinator/checks/(paths|push|series|verdict|voters)|coordinator/uptime|coordinator/troubles/trouble|coordinator/leader/claims|coordinator/leader/connectivity|coordinator/leader/departure|coordinator/failover|coordinator/placement|coordinator/network/podnet|coordinator/restarts/restartlimit|coordinator/workload|internal/probelint|integrations/operator/failover/plan|internal/model/(check|schedule|silence|spec|validation)|internal/diagnosis|internal/fence)/
       - linters: [forbidigo]
         path: _test\.go$
       # Errors from Close only matter for written files, and that code checks them explicitly.

@@ -34,6 +34,7 @@ import (
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/etcd"
 	"github.com/musterhq/muster/coordinator/store/fleet"
+	"github.com/musterhq/muster/coordinator/troubles"
 	"github.com/musterhq/muster/coordinator/trust"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	peerv1 "github.com/musterhq/muster/gen/muster/peer/v1"
@@ -79,6 +80,7 @@ type term struct {
 	endpoints *endpoints.Table
 	sessions  *agentapi.Sessions
 	checks    *checks.Checks
+	troubles  *troubles.Table
 	alerter   *alert.Alerter
 	facts     *facts.Collector
 	api       *api.API
@@ -149,7 +151,7 @@ func (r *run) lead(ctx context.Context, elected *election.Term) (err error) {
 		t.recorder.Record(spec.ObjectRef{Kind: "Coordinator", Name: r.cfg.Name}, spec.EventNormal, "LeaderElection", r.cfg.Name+" became leader")
 	}
 	spawn(ctx, g, t.leader.Run, t.leader.MeasureLag, t.facts.Run, t.api.LogMissingReceiver, t.api.BeginDrains)
-	spawn(ctx, g, t.podNetwork.Run, t.podNetwork.FollowCoordinators)
+	spawn(ctx, g, t.podNetwork.Run, t.podNetwork.FollowCoordinators, t.troubles.Run)
 	r.term.Store(t)
 	wake.Notify(r.firstTerm)
 	close(indexed)
@@ -229,6 +231,7 @@ func (t *term) buildTables() {
 	t.probes = probes.New()
 	t.usage = usage.New()
 	t.endpoints = endpoints.New(t.cache)
+	t.troubles = troubles.New(troubles.Deps{Store: t.store, Cache: t.cache, Clock: t.clock, Log: t.log})
 }
 
 // forwardEvents passes the coordinator's own events to the event writer.
@@ -371,7 +374,7 @@ func (t *term) buildAPI() *api.API {
 		Store: t.store, Cache: t.cache, Fleet: t.fleet, Probes: t.probes, Usage: t.usage, Endpoints: t.endpoints, Checks: t.checks,
 		Sessions: t.dispatch, Leader: t.leader, ResumeRestarts: t.restarts.Resume, Tokens: tokenAdapter{t.tokens, t.cache, t.users},
 		Members: t.gossip.Members, MemberState: t.gossip.State, Coordinators: t.followers.List, Alerter: t.alerter,
-		PodNetwork:      t.podNetwork.Status,
+		PodNetwork: t.podNetwork.Status, Troubles: t.troubles,
 		AgentsReturning: t.leases.Returning, Warnings: t.warnings, Snapshot: t.writeSnapshot, Now: time.Now, Log: t.log,
 	})
 	users.Register(t.services)

@@ -50,6 +50,7 @@ import (
 	"github.com/musterhq/muster/coordinator/podresults/usage"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/fleet"
+	"github.com/musterhq/muster/coordinator/troubles"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/membership"
@@ -147,6 +148,7 @@ type Deps struct {
 	Usage     *usage.Table
 	Endpoints *endpoints.Table
 	Checks    *checks.Checks
+	Troubles  *troubles.Table
 	Alerter   Alerter
 	Sessions  Sessions
 	Leader    Leader

@@ -25,6 +25,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/alert"
 	"github.com/musterhq/muster/coordinator/checks"
+	"github.com/musterhq/muster/coordinator/clock"
 	"github.com/musterhq/muster/coordinator/leader"
 	"github.com/musterhq/muster/coordinator/network/endpoints"
 	"github.com/musterhq/muster/coordinator/placement"
@@ -34,6 +35,7 @@ import (
 	"github.com/musterhq/muster/coordinator/store/fleet"
 	"github.com/musterhq/muster/coordinator/store/memory"
 	"github.com/musterhq/muster/coordinator/store/storetest"
+	"github.com/musterhq/muster/coordinator/troubles"
 	"github.com/musterhq/muster/coordinator/trust"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
@@ -191,6 +193,8 @@ func serve(t *testing.T) *fixture {
 	wg.Go(func() { _ = w.cache.Run(ctx) })
 	<-w.cache.Ready()
 	verdicts := checks.New(checks.Deps{Store: w.faults, Cache: w.cache, Log: w.log})
+	past := troubles.New(troubles.Deps{Store: memory.New(), Cache: w.cache, Clock: clock.New(clock.Runtime(), time.Hour), Log: w.log})
+	wg.Go(func() { _ = past.Run(ctx) })
 	w.endpoints = endpoints.New(w.cache)
 	w.endpoints.Serving = verdicts.Serving
 	wg.Go(func() { _ = w.endpoints.Run(ctx) })
@@ -198,7 +202,7 @@ func serve(t *testing.T) *fixture {
 	w.api = New(Config{Version: "1.2.3", ClusterID: "c1", LeaseTTL: 5 * time.Second}, Deps{
 		Store: w.faults, Cache: w.cache, Fleet: fleet.NewSharedIndex(w.cache), Probes: w.probes, Usage: w.usage, Endpoints: w.endpoints,
 		Sessions: w, Leader: w, ResumeRestarts: w.resumeRestarts, Tokens: tokens{w}, Alerter: noReceivers{},
-		Checks:      verdicts,
+		Checks: verdicts, Troubles: past,
 		MemberState: func(string) membership.State { return "alive" },
 		Members:     func() []membership.Member { return []membership.Member{{Name: "n1", State: "alive"}} },
 		Warnings:    func() []string { return nil },

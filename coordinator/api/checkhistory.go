@@ -125,14 +125,23 @@ func (s *checkService) GetCheckSeries(_ context.Context, req *musterv1.GetCheckS
 	return resp, nil
 }
 
+// outageSource is a target or a workload with its outages. The id of a workload has only its
+// namespace, and its name as the URL.
+type outageSource struct {
+	id            verdict.TargetID
+	workload      string
+	outages       []check.Outage
+	completeSince time.Time
+}
+
 // listedOutage is an outage with its target and its sort key.
 type listedOutage struct {
 	check.Outage
-	id  verdict.TargetID
-	key string
+	id            verdict.TargetID
+	workload, key string
 }
 
-func (s *checkService) ListOutages(_ context.Context, req *musterv1.ListOutagesRequest) (*musterv1.ListOutagesResponse, error) {
+func (s *checkService) ListOutages(ctx context.Context, req *musterv1.ListOutagesRequest) (*musterv1.ListOutagesResponse, error) {
 	f := req.GetFilter()
 	filter, err := s.filter(f, math.MaxInt64)
 	if err != nil {
@@ -144,7 +153,11 @@ func (s *checkService) ListOutages(_ context.Context, req *musterv1.ListOutagesR
 	}
 	var ids []verdict.TargetID
 	s.deps.Checks.Do(func(t *verdict.Table, _ time.Time) { ids = t.IDs(filter.name) })
-	if len(ids) == 0 && f.GetNamespace() != "" && f.GetName() != "" {
+	workloads, namesWorkload, err := s.workloadSources(ctx, req)
+	if err != nil {
+		return nil, err
+	}
+	if len(ids) == 0 && !namesWorkload && f.GetNamespace() != "" && f.GetName() != "" {
 		return nil, notFound("check", spec.ObjectName{Namespace: f.GetNamespace(), Name: f.GetName()})
 	}
 	var from time.Time
@@ -170,30 +183,34 @@ func (s *checkService) ListOutages(_ context.Context, req *musterv1.ListOutagesR
 	byState := f.GetLabelSelector() != "" || f.GetVerdict() != 0 || f.GetNode() != ""
 	incomplete := map[string]bool{}
 	var completeSince time.Time
-	for _, id := range ids {
-		var all []check.Outage
-		var since time.Time
-		s.deps.Checks.Do(func(t *verdict.Table, now time.Time) { all, since = t.Outages(id, now) })
-		if byState && filter.lookup(id) == nil {
-			continue
+	collect := func(source outageSource) {
+		if source.completeSince.After(from) {
+			incomplete[cmp.Or(source.workload, source.id.Check.Name)] = true
+			completeSince = spec.Later(completeSince, source.completeSince)
 		}
-		if since.After(from) {
-			incomplete[id.Check.Name] = true
-			completeSince = spec.Later(completeSince, since)
-		}
-		for _, outage := range all {
+		for _, outage := range source.outages {
 			start := outage.StartTime.UnixNano()
 			endedBeforeRange := !outage.EndTime.IsZero() && !outage.EndTime.After(from)
 			if start < oldest || start > newest || endedBeforeRange {
 				continue
 			}
-			if key := sortKey(fmt.Sprintf("%016x", math.MaxInt64-start), targetKey(id)); key > after {
-				outages = append(outages, listedOutage{outage, id, key})
+			if key := sortKey(newestFirst(outage.StartTime), targetKey(source.id)); key > after {
+				outages = append(outages, listedOutage{outage, source.id, source.workload, key})
 			}
 		}
 		if len(outages) > 2*size {
 			trim()
 		}
+	}
+	for _, id := range ids {
+		source := outageSource{id: id}
+		s.deps.Checks.Do(func(t *verdict.Table, now time.Time) { source.outages, source.completeSince = t.Outages(id, now) })
+		if !byState || filter.lookup(id) != nil {
+			collect(source)
+		}
+	}
+	for _, source := range workloads {
+		collect(source)
 	}
 	trim()
 	key := func(o *listedOutage) string { return o.key }
@@ -203,6 +220,7 @@ func (s *checkService) ListOutages(_ context.Context, req *musterv1.ListOutagesR
 		pb, id := wire.OutageToProto(outages[i].Outage), outages[i].id
 		pb.Namespace, pb.Check, pb.Target = id.Check.Namespace, id.Check.Name, id.URL
 		pb.Node = id.Node
+		pb.Workload = outages[i].workload
 		return pb
 	})
 	if len(incomplete) > 0 && resp.GetNextPageToken() == "" {

@@ -69,7 +69,7 @@ func (w *storedWorkload) unchanged() store.Cond { return store.Cond{Key: w.key, 
 
 // revisionKey returns the key of the template with the given hash in the workload's history.
 func (w *storedWorkload) revisionKey(hash string) store.Key {
-	return store.Key{Family: w.kind.History, Namespace: w.key.Namespace, Name: w.key.Name + "@" + hash}
+	return w.kind.RevisionKey(w.key.ObjectName(), hash)
 }
 
 // reconcileWorkloads creates and deletes the pods of all workloads. It returns the time at which it

@@ -29,12 +29,14 @@ import (
 	"github.com/musterhq/muster/coordinator/api"
 	"github.com/musterhq/muster/coordinator/checks"
 	"github.com/musterhq/muster/coordinator/checks/series"
+	"github.com/musterhq/muster/coordinator/clock"
 	"github.com/musterhq/muster/coordinator/network/endpoints"
 	"github.com/musterhq/muster/coordinator/podresults/probes"
 	"github.com/musterhq/muster/coordinator/podresults/usage"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/fleet"
 	"github.com/musterhq/muster/coordinator/store/memory"
+	"github.com/musterhq/muster/coordinator/troubles"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/clientconfig"
@@ -110,6 +112,8 @@ func clusterWithAlerter(t testing.TB, alerter fixedAlerter) *cluster {
 	table := endpoints.New(c.cache)
 	table.Serving = checked.Serving
 	c.wg.Go(func() { _ = table.Run(ctx) })
+	past := troubles.New(troubles.Deps{Store: memory.New(), Cache: c.cache, Clock: clock.New(clock.Runtime(), 0), Log: log})
+	c.wg.Go(func() { _ = past.Run(ctx) })
 	api.New(api.Config{Version: "1.2.3", ClusterID: "c1", LeaseTTL: 5 * time.Second}, api.Deps{
 		Store: c.store, Cache: c.cache, Fleet: fleet.NewSharedIndex(c.cache), Probes: probes.New(), Usage: usage.New(),
 		Sessions: agentStub{c}, Leader: leaderStub{c}, Tokens: tokenStub{}, Checks: checked, Alerter: alerter, Endpoints: table,
@@ -118,7 +122,7 @@ func clusterWithAlerter(t testing.TB, alerter fixedAlerter) *cluster {
 		Members:        func() []membership.Member { return nil },
 		Warnings:       func() []string { return get(c, &c.warnings) },
 		Coordinators:   func() *musterv1.ListCoordinatorsResponse { return get(c, &c.coordinators) },
-		Log:            log, Now: time.Now,
+		Log:            log, Now: time.Now, Troubles: past,
 	}).Register(server)
 	musterv1.RegisterCoordinatorServiceServer(server, coordinatorServer{})
 	c.wg.Go(func() { _ = server.Serve(l) })

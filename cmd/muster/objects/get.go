@@ -28,7 +28,8 @@ func getCommand(o *command.Options) *cobra.Command {
 		Use: "get TYPE [NAME…] | TYPE/NAME… | all", Short: "List or show objects",
 		Long: "List or show objects. TYPE is one of:\n  " + strings.Join(command.TypeNames(), ", ") + `
 
-"all" means pods, services and workloads. For probes and failovers, NAME is a pod. For targets and outages, it is a check.
+"all" means pods, services and workloads. For probes and failovers, NAME is a pod. For targets, it is a check.
+For outages, it is a check or a workload.
 Alerts are always those of all namespaces.
 
 --field-selector supports metadata.name and metadata.namespace, and for pods also spec.nodeName and status.phase.`,

@@ -42,6 +42,11 @@ func (k WorkloadKind) StatusKey(n spec.ObjectName) store.Key {
 	return k.Status.Key(n)
 }
 
+// RevisionKey returns the key of the template with the given hash in a workload's history.
+func (k WorkloadKind) RevisionKey(n spec.ObjectName, hash string) store.Key {
+	return store.Key{Family: k.History, Namespace: n.Namespace, Name: n.Name + "@" + hash}
+}
+
 // WithStatus returns a copy of w with its stored status, and the revision of that status. The
 // revision is 0 if there is none yet.
 func (k WorkloadKind) WithStatus(v *store.View, w spec.Workload) (spec.Workload, int64) {

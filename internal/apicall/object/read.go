@@ -66,8 +66,8 @@ func (c *Client) List(ctx context.Context, k *kind.Kind, q Query) ([]Item, int64
 	var items []Item
 	for _, m := range objects {
 		// Filter by name here, because the API can't do that for lists of events, nodes and
-		// members.
-		if q.Name == "" || k.ID(m).Name == q.Name {
+		// members. For outages, the API also lets "web" match "deployment/web".
+		if q.Name == "" || k == kind.Outage || k.ID(m).Name == q.Name {
 			items = append(items, NewItem(k, m))
 		}
 	}

@@ -81,7 +81,9 @@ func ParseNames(args []string) ([]object.Name, error) {
 			objects = append(objects, object.Name{Kind: k, Name: ""})
 		}
 		for _, name := range args[1:] {
-			if name == "" || strings.Contains(name, "/") {
+			// The outages of a workload have a name such as "deployment/web".
+			hasWrongSlash := strings.Contains(name, "/") && k != kind.Outage
+			if name == "" || hasWrongSlash {
 				return nil, cli.Usagef("%q: a name has no slash: want TYPE NAME or TYPE/NAME", name)
 			}
 			objects = append(objects, object.Name{Kind: k, Name: name})

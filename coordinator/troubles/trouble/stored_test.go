@@ -1,0 +1,9 @@
+package trouble
+
+import (
+	"testing"
+
+	"github.com/musterhq/muster/internal/model/storedtest"
+)
+
+func TestStoredRecordKeepsItsFormat(t *testing.T) { storedtest.JSON[Record](t, "record.json") }
