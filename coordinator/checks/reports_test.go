@@ -556,3 +556,22 @@ func TestFullListOfGapsKeepsTheUnmeasuredTimeOfEachMonth(t *testing.T) {
 		t.Errorf("got %v, want %v", got, want)
 	}
 }
+
+func TestRemovedTargetFollowsTheClockUntilItIsStored(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := startAt(t, february.Start().Add(-30*time.Minute))
+		f.set("shop", 0, shopURL)
+		f.pass(time.Minute)
+		f.takeOver(2 * time.Minute)
+		f.outage(3*time.Minute, shopURL)
+		f.set("shop", 0)
+		f.probe(0)
+		for range 2 {
+			f.machine.Step(time.Hour)
+			f.wantTimes("shop", february, 4*time.Minute, 3*time.Minute, 2*time.Minute)
+		}
+		f.pass(0)
+		f.takeOver(0)
+		f.wantTimes("shop", february, 4*time.Minute, 3*time.Minute, 2*time.Minute)
+	})
+}

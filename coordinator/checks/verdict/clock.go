@@ -24,6 +24,7 @@ func (t *Table) SetClock(offset time.Duration, recent push.ClockStep) {
 	move := check.MoveBy(step)
 	t.calendar = t.calendar.WithOffset(offset)
 	t.Series.SetClockOffset(offset)
+	t.Archive.SetClock(offset)
 	t.recentStep = recent
 	move.Each(&t.ticked, &t.lastPingGap.From, &t.lastPingGap.To)
 	for _, node := range t.nodes {

@@ -89,6 +89,22 @@ func (a *Archive) HoldDropped(id TargetID, parts []check.Outage) {
 	}
 }
 
+// SetClock moves the removed targets with the wall clock, which is now ahead of the steady time by
+// offset. A new leader would read the same times from their stored records.
+func (a *Archive) SetClock(offset time.Duration) {
+	for _, targets := range a.held {
+		for _, h := range targets {
+			for i := range h.removed {
+				target := &h.removed[i]
+				step := offset - target.Calendar.Offset
+				target.Calendar = target.Calendar.WithOffset(offset)
+				target.Past.Shift(target.Calendar, step)
+				target.End = target.End.Add(step)
+			}
+		}
+	}
+}
+
 // Settle moves what is held for an ID into the entry of its check, and reports whether that entry
 // has changed. The caller must store the entry in the same transaction that deletes or replaces the
 // record of the ID.

@@ -4,7 +4,7 @@
 // Each moment of a target is counted in exactly one place. While the target exists, that place is
 // its own record; see package uptime.
 // After that, it is the [Archive], which also keeps what a report must know about a deleted check.
-// Checks.Report in the parent package adds up both.
+// Checks.Report in package checks adds up both.
 // In the same way, an outage moves to the Archive when the record of its target drops it.
 // targets.go has both moves.
 package report
