@@ -575,3 +575,23 @@ func TestRemovedTargetFollowsTheClockUntilItIsStored(t *testing.T) {
 		f.wantTimes("shop", february, 4*time.Minute, 3*time.Minute, 2*time.Minute)
 	})
 }
+
+func TestTargetThatWasAlwaysUnknownKeepsItsStart(t *testing.T) {
+	// The node has only errors for the first URL, and lacks the protocol of the second.
+	for url, age := range map[string]time.Duration{shopURL: 2 * time.Minute, "tcp://shop:80": time.Second} {
+		synctest.Test(t, func(t *testing.T) {
+			f := startAt(t, february.Start())
+			f.votes[url] = check.VoteMissing
+			f.set("shop", 0, url)
+			f.pass(age)
+			f.takeOver(0)
+			before := f.cache.View().Revision()
+			f.pass(2 * time.Minute)
+			f.wantTimes("shop", february, 0, 0, age+2*time.Minute)
+			synctest.Wait()
+			if writes := f.cache.View().Revision() - before; writes > 0 {
+				t.Errorf("%s: the next leader has made %d writes", url, writes)
+			}
+		})
+	}
+}

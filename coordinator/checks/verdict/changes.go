@@ -2,6 +2,7 @@ package verdict
 
 import (
 	"github.com/musterhq/muster/internal/model/spec"
+	"time"
 )
 
 // Changes lists what has changed in a Table, so that the caller can inform agents and watchers, and
@@ -39,7 +40,19 @@ func (t *Table) publish(target *targetState) {
 }
 
 // publishRecord is like publish, for a target whose record has changed too.
-func (t *Table) publishRecord(target *targetState) { t.changes.Targets[target.id()] = true }
+func (t *Table) publishRecord(target *targetState) {
+	target.hasRecord = true
+	t.changes.Targets[target.id()] = true
+}
+
+// publishStart gives a record to a target that stays Unknown, so that the next leader knows when it
+// was added. A target with nodes first waits for Grace, because its first verdict saves that write.
+func (t *Table) publishStart(target *targetState, now time.Time) {
+	awaitsVerdict := len(target.votes) > 0 && now.Sub(target.past.CreateTime()) < Grace
+	if !target.hasRecord && !awaitsVerdict {
+		t.publishRecord(target)
+	}
+}
 
 // trigger asks the selected nodes of a target to probe it now.
 func (t *Table) trigger(target *targetState, selected func(*voteState) bool) {

@@ -63,6 +63,7 @@ func (t *Table) Tick(now time.Time) {
 	t.activateDue(now)
 	for target := range t.active {
 		t.evaluate(target, now)
+		t.publishStart(target, now)
 		if t.active[target] {
 			target.scoreNodes()
 		}

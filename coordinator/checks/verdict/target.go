@@ -51,6 +51,8 @@ type targetState struct {
 	position    series.Position
 	storedWaits check.VerdictWaits
 	storedJob   *check.PingRecord
+	// hasRecord means that the store has a record of the target, or will get one.
+	hasRecord bool
 
 	// reason and message explain the current verdict. They may be newer than those of the last
 	// transition.
@@ -93,6 +95,7 @@ func (t *Table) newTarget(c *checkState, id TargetID, stored *check.TargetRecord
 		target.position = series.Position{Slot: stored.Slot, SlotTime: stored.SlotTime}
 		target.storedWaits = stored.Waits
 		target.storedJob = movedJob(stored.LastPing, t.calendar.Offset)
+		target.hasRecord = true
 		target.resumeWaits(now)
 	}
 	target.reason, target.message = target.current().Reason, target.current().Message
