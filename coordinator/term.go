@@ -113,6 +113,9 @@ func (r *run) lead(ctx context.Context, elected *election.Term) (err error) {
 	// of reach.
 	t.gossip.Rejoin()
 	t.buildClock()
+	if err := checks.StoreGap(ctx, t.store, t.cache.View(), t.lastRun, t.clock.Read().Steady()); err != nil {
+		t.log.Warn("cannot store the time without a leader: keeping it in memory", "err", err)
+	}
 	t.buildFollowers()
 	g, ctx := errgroup.WithContext(ctx)
 	spawn(ctx, g, t.followers.Run)

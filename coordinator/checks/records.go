@@ -166,10 +166,8 @@ func (c *Checks) loadGaps(now time.Time) {
 	if err := c.deps.Cache.View().Lookup(gapsKey).DecodeJSON(&c.gaps); err != nil {
 		c.deps.Log.Warn("cannot read the downtimes of the coordinator: uptime counts them as measured", "err", err)
 	}
-	// Before a restore, a clock may have been ahead. A gap that ends in the future would hide the
-	// outages that follow.
 	stored := len(c.gaps)
-	c.gaps = slices.DeleteFunc(c.gaps, func(gap uptime.Gap) bool { return gap.To.Sub(now) > maxGapLead })
+	c.gaps = pastGaps(c.gaps, now)
 	if len(c.gaps) < stored {
 		c.deps.Log.Warn("dropped monitoring gaps that end in the future", "gaps", stored-len(c.gaps))
 		c.backlog.MarkLocked(gapsID)
@@ -189,28 +187,63 @@ func (c *Checks) noteGapLocked(now time.Time) {
 	if gap.To.Sub(gap.From) >= minPingGap || len(c.synced) == 0 {
 		c.table.NotePingGap(push.Gap{From: c.wallLocked(gap.From), To: c.wallLocked(gap.To)})
 	}
-	if gap.From.IsZero() || gap.To.Sub(gap.From) < minGap {
-		return
+	if isLong(gap) {
+		c.gaps = withGap(c.gaps, gap)
+		c.backlog.MarkLocked(gapsID)
+		c.table.SetGaps(c.gaps)
 	}
+}
+
+// isLong reports whether a time without a leader must be recorded.
+func isLong(gap uptime.Gap) bool { return !gap.From.IsZero() && gap.To.Sub(gap.From) >= minGap }
+
+// StoreGap stores the gap between lastRun and now, which are in steady time. A short gap needs no
+// write. It takes at most saveTimeout.
+//
+// With a leader's first heartbeat, all coordinators forget when the previous leader last ran. So
+// call StoreGap before that heartbeat. Checks notes the same gap, and retries a failed write.
+func StoreGap(ctx context.Context, s store.Store, view *store.View, lastRun, now time.Time) error {
+	gap := uptime.Gap{From: lastRun.Round(0), To: now, Unreported: true}
+	if !isLong(gap) {
+		return nil
+	}
+	var gaps []uptime.Gap
+	if err := view.Lookup(gapsKey).DecodeJSON(&gaps); err != nil {
+		return err
+	}
+	_, revision, _ := store.Get[store.Value](view, gapsKey)
+	ctx, cancel := context.WithTimeout(ctx, saveTimeout)
+	defer cancel()
+	_, err := s.Commit(ctx, store.Swap(gapsKey, revision, store.EncodeJSON(withGap(pastGaps(gaps, now), gap))))
+	return err
+}
+
+// pastGaps deletes the gaps that end in the future, which would hide the outages that follow. They
+// come from a clock that was ahead before a restore.
+func pastGaps(gaps []uptime.Gap, now time.Time) []uptime.Gap {
+	return slices.DeleteFunc(gaps, func(gap uptime.Gap) bool { return gap.To.Sub(now) > maxGapLead })
+}
+
+// withGap returns a new list that has a gap which has just ended, and lacks the expired ones.
+func withGap(gaps []uptime.Gap, gap uptime.Gap) []uptime.Gap {
 	var kept []uptime.Gap
-	for _, old := range c.gaps {
+	for _, old := range gaps {
 		switch {
 		case old.To.After(gap.From):
-			// The new gap overlaps a stored one, so merge them. This happens if the previous leader
-			// stored its gap, but stopped before it stored the time at which it was last active.
+			// The new gap overlaps a stored one, so merge them. This happens after StoreGap, and
+			// if the previous leader stopped before it stored the time at which it was last active.
 			gap.From = spec.Earlier(old.From, gap.From)
-		case old.To.After(now.AddDate(0, -check.KeptMonths-2, 0)):
+		case old.To.After(gap.To.AddDate(0, -check.KeptMonths-2, 0)):
 			// Reports need a gap for much longer than an alert about it is useful.
-			old.Unreported = old.Unreported && now.Sub(old.To) <= check.KeptDays*spec.Day
+			old.Unreported = old.Unreported && gap.To.Sub(old.To) <= check.KeptDays*spec.Day
 			kept = append(kept, old)
 		}
 	}
-	c.gaps = append(kept, gap)
-	if len(c.gaps) > maxGaps {
-		c.gaps = joinGaps(c.gaps)
+	kept = append(kept, gap)
+	if len(kept) > maxGaps {
+		return joinGaps(kept)
 	}
-	c.backlog.MarkLocked(gapsID)
-	c.table.SetGaps(c.gaps)
+	return kept
 }
 
 // joinGaps shortens a full list by one gap. It moves the oldest gap that has a successor in its

@@ -595,3 +595,24 @@ func TestTargetThatWasAlwaysUnknownKeepsItsStart(t *testing.T) {
 		})
 	}
 }
+
+func TestGapOutlastsALeaderThatDiesAfterItsFirstHeartbeat(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := startAt(t, february.Start())
+		f.set("shop", 0, shopURL)
+		f.pass(time.Minute)
+		for _, downtime := range []time.Duration{time.Hour, time.Second, time.Hour} {
+			lastRun := time.Now()
+			f.sleep(downtime)
+			// The first of these two leaders dies even before its heartbeat.
+			for range 2 {
+				if err := StoreGap(t.Context(), f.store, f.cache.View(), lastRun, time.Now()); err != nil {
+					t.Fatal(err)
+				}
+				synctest.Wait()
+			}
+			f.takeOver(0)
+		}
+		f.wantTimes("shop", february, time.Minute+time.Second, 0, 2*time.Hour)
+	})
+}
