@@ -251,3 +251,34 @@ func TestABlockedPathOutlastsEachShortAbsenceOfItsWitness(t *testing.T) {
 		}
 	}
 }
+
+func TestHostNetworkPodsGetTheirOwnWaitAfterAnInterruption(t *testing.T) {
+	stored := &spec.NodeStatus{Partition: "cut", Paths: &spec.NodePaths{HostReached: true}}
+	for name, interrupt := range map[string]func(p *partition, now time.Duration){
+		"none":         func(*partition, time.Duration) {},
+		"takeover":     func(p *partition, now time.Duration) { p.load(stored, now, time.Now()) },
+		"late renewal": func(p *partition, _ time.Duration) { p.interrupt(false) },
+	} {
+		f := newFleet(6, 1, nil)
+		n := f.all[0]
+		f.Suspect("1", "0")
+		f.survey(time.Minute, func(witness, target int) answer {
+			if witness == 0 || target == 0 {
+				return podsMissed
+			}
+			return reached
+		})
+		if !n.MustEvacuate() || n.CutOff() {
+			t.Fatalf("without a pod network: %+v", n.partition)
+		}
+		interrupt(&n.partition, f.now)
+		f.survey(MoveAfter-surveyLag, apart(1))
+		if n.MustEvacuate() {
+			t.Errorf("%s: the pods move early", name)
+		}
+		f.survey(3*surveyLag, apart(1))
+		if !n.MustEvacuate() {
+			t.Errorf("%s: the pods stay", name)
+		}
+	}
+}

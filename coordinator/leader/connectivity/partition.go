@@ -427,7 +427,9 @@ func (p *partition) judgeHost(isMissed bool, now time.Duration) {
 		return
 	}
 	// The pods with hostNetwork have served until now, so their wait for MoveAfter only begins.
-	if !p.hostCut && p.mayMove {
+	// mayMove does not show that the wait is over, because a takeover or a late renewal clears it.
+	waitIsOver := p.state == partitioned && now-p.since >= MoveAfter
+	if !p.hostCut && waitIsOver {
 		p.since = now
 		p.mayMove = false
 	}
