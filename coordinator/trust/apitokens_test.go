@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/coordinator/store/memory"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/model/spec"
@@ -223,4 +224,14 @@ func TestEachWriteIsAuditedWithItsUserAndNeverWithASecret(t *testing.T) {
 			t.Errorf("%s is logged as %q", method, got)
 		}
 	}
+}
+
+func TestAWrongTokenCausesNoReadOfTheStoreWithoutALeader(t *testing.T) {
+	c := newCluster(t)
+	c.apiToken("ada", identity.RoleViewer, 0)
+	c.users.HasLeader = func() bool { return false }
+	closed := memory.New()
+	_ = closed.Close()
+	_, err := c.With(closed, nil).VerifyAPIToken(t.Context(), identity.NewAPIToken())
+	expect(t, "with a store that fails each read", err, ErrCannotVerify)
 }
