@@ -33,7 +33,6 @@ import (
 	"github.com/musterhq/muster/coordinator/store/backlog"
 	"github.com/musterhq/muster/coordinator/store/fleet"
 	"github.com/musterhq/muster/coordinator/uptime"
-	"github.com/musterhq/muster/coordinator/uptime/report"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	"github.com/musterhq/muster/internal/feed"
 	"github.com/musterhq/muster/internal/identity"
@@ -91,7 +90,7 @@ type Checks struct {
 	live feed.Feed[verdict.TargetID, check.Result]
 	// backlog writes the changed records of targets to the store. It also writes the list of gaps
 	// (times in which no coordinator ran).
-	backlog *backlog.Writer[verdict.TargetID]
+	backlog *backlog.Writer[recordID]
 	// frames writes the latency history to the store. One frame has the latencies of all targets
 	// for one interval. skipping is true while the store has no room for frames.
 	frames   *backlog.Writer[int]
@@ -100,10 +99,8 @@ type Checks struct {
 	mu       sync.Mutex
 	table    *verdict.Table
 	calendar calendar
-	// archive has the past of checks for their reports. pruned is when it was last pruned, in
-	// steady time.
-	archive *report.Archive
-	pruned  time.Time
+	// pruned is when the table's archive was last pruned, in steady time.
+	pruned time.Time
 	// clock has the offset at which the table's wall times are.
 	clock clockRecord
 	// gaps has the intervals in which no coordinator ran. lastRun is the last time at which a
@@ -157,7 +154,7 @@ func New(deps Deps) *Checks {
 		watches:        map[*Watch]bool{},
 		trials:         map[uint64]*trial{},
 	}
-	c.backlog = backlog.New(backlog.Owner[verdict.TargetID]{
+	c.backlog = backlog.New(backlog.Owner[recordID]{
 		Mutex: &c.mu, Record: c.recordLocked, Companion: c.archiveRemovedLocked, Commit: deps.Store.Commit,
 		Log: deps.Log.With("records", "verdicts of checks"),
 	})
@@ -446,7 +443,7 @@ func (c *Checks) publishLocked() {
 	}
 	for id, recordChanged := range changes.Targets {
 		if recordChanged {
-			c.backlog.MarkLocked(id)
+			c.backlog.MarkLocked(recordID{target: id})
 			c.unreported[id.Check] = true
 			wake.Notify(c.transitioned)
 		}

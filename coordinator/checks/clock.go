@@ -4,7 +4,6 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/coordinator/checks/push"
-	"github.com/musterhq/muster/coordinator/checks/verdict"
 	"github.com/musterhq/muster/coordinator/clock"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/model/check"
@@ -17,10 +16,6 @@ const maxDatedLosses = 1000
 // clockKey is the key of the clockRecord. A cluster whose clocks have always agreed has no such
 // record.
 var clockKey = store.Key{Family: store.Config, Name: "checkclock"}
-
-// clockID is the ID with which Checks.backlog is told to write the record at clockKey. No real
-// target has it.
-var clockID = verdict.TargetID{URL: "clock"}
 
 // clockRecord describes the wall clock of the latest leader. It is stored as JSON, and changes only
 // when that clock steps, or when a leader with another clock takes over.
@@ -91,7 +86,7 @@ func (c *Checks) readClockLocked() clock.Reading {
 	if step := now.Offset - c.clock.Offset; step != 0 {
 		c.deps.Log.Warn("the leader's clock has changed: the history of checks and alerts moves with it", "step", step.Round(time.Millisecond))
 		c.clock = c.clock.after(now, c.deps.Cache.View())
-		c.backlog.MarkLocked(clockID)
+		c.backlog.MarkLocked(recordID{key: clockKey})
 		c.setTableClock()
 	}
 	return now

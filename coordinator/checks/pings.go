@@ -112,7 +112,7 @@ func (c *Checks) Ping(ctx context.Context, req *musterv1.PingCheckRequest) (err 
 	}
 	// Wait until the changed records of all push checks are stored. Pings that arrive together then
 	// share one commit.
-	err = c.backlog.FlushSome(ctx, func(id verdict.TargetID) bool { return check.HandlerOf(id.URL) == check.HandlerPush })
+	err = c.backlog.FlushSome(ctx, func(id recordID) bool { return check.HandlerOf(id.target.URL) == check.HandlerPush })
 	// If the store is full, still report success to the job. The ping has already been applied in
 	// memory, and the verdict is computed from there.
 	if errors.Is(err, store.ErrFull) {
@@ -129,7 +129,7 @@ func (c *Checks) observePingLocked(id verdict.TargetID, ping push.Ping, now time
 		followsQuietTime := !slices.ContainsFunc(c.table.Record(id).LastPing.Failures, isRecent)
 		followsAlert := c.table.TakeAlertEnd(id)
 		if followsQuietTime || followsAlert {
-			c.backlog.EndRestLocked(id)
+			c.backlog.EndRestLocked(recordID{target: id})
 		}
 	}
 	if attempt := c.table.ObservePing(id, ping, now); attempt != nil {

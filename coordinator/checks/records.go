@@ -43,9 +43,12 @@ const (
 // coordinator ran.
 var gapsKey = store.Key{Family: store.Config, Name: "checkgaps"}
 
-// gapsID is the ID with which Checks.backlog is told to write the record at gapsKey. It is the zero
-// TargetID, which no real target has.
-var gapsID verdict.TargetID
+// recordID names a record in Checks.backlog. Exactly one field is set.
+type recordID struct {
+	target verdict.TargetID
+	// key is gapsKey, clockKey, lackingKey, or the archiveKey of a check.
+	key store.Key
+}
 
 func recordKey(id verdict.TargetID) store.Key {
 	name := id.URL
@@ -82,19 +85,27 @@ func recordedURLs(view *store.View) map[string][]string {
 func (c *Checks) Flush(ctx context.Context) { c.backlog.Flush(ctx) }
 
 // recordLocked implements backlog.Owner.Record.
-func (c *Checks) recordLocked(id verdict.TargetID) (write *store.Write, rest time.Duration) {
-	if id == gapsID {
-		return &store.Write{Key: gapsKey, Value: store.EncodeJSON(c.gaps)}, 0
+func (c *Checks) recordLocked(id recordID) (write *store.Write, rest time.Duration) {
+	write = &store.Write{Key: id.key}
+	switch id.key {
+	case store.Key{}:
+		return c.targetWriteLocked(id.target)
+	case gapsKey:
+		write.Value = store.EncodeJSON(c.gaps)
+	case clockKey:
+		write.Value = store.EncodeJSON(c.clock)
+	case lackingKey:
+		write.Value = store.EncodeJSON(c.table.Archive.Lacking)
+	default:
+		if data := c.table.Archive.Encode(id.key.ObjectName()); data != nil {
+			write.Value = &spec.Blob{Data: data}
+		}
 	}
-	if id == clockID {
-		return &store.Write{Key: clockKey, Value: store.EncodeJSON(c.clock)}, 0
-	}
-	if id == lackingID {
-		return &store.Write{Key: lackingKey, Value: store.EncodeJSON(c.archive.Lacking)}, 0
-	}
-	if id == archiveID(id.Check) {
-		return c.archiveWriteLocked(id.Check), 0
-	}
+	return write, 0
+}
+
+// targetWriteLocked is recordLocked for a target.
+func (c *Checks) targetWriteLocked(id verdict.TargetID) (write *store.Write, rest time.Duration) {
 	record := c.table.Record(id)
 	if record == nil {
 		return &store.Write{Key: recordKey(id)}, 0
@@ -170,7 +181,7 @@ func (c *Checks) loadGaps(now time.Time) {
 	c.gaps = pastGaps(c.gaps, now)
 	if len(c.gaps) < stored {
 		c.deps.Log.Warn("dropped monitoring gaps that end in the future", "gaps", stored-len(c.gaps))
-		c.backlog.MarkLocked(gapsID)
+		c.backlog.MarkLocked(recordID{key: gapsKey})
 	}
 	c.table.SetGaps(c.gaps)
 }
@@ -189,7 +200,7 @@ func (c *Checks) noteGapLocked(now time.Time) {
 	}
 	if isLong(gap) {
 		c.gaps = withGap(c.gaps, gap)
-		c.backlog.MarkLocked(gapsID)
+		c.backlog.MarkLocked(recordID{key: gapsKey})
 		c.table.SetGaps(c.gaps)
 	}
 }
@@ -268,7 +279,7 @@ func (c *Checks) ReportGaps(report func(uptime.Gap) (done bool)) {
 	for i, gap := range c.gaps {
 		if gap.Unreported && report(gap) {
 			c.gaps[i].Unreported = false
-			c.backlog.MarkLocked(gapsID)
+			c.backlog.MarkLocked(recordID{key: gapsKey})
 		}
 	}
 }

@@ -17,14 +17,6 @@ const pruneInterval = time.Minute
 // lackingKey is the key of report.Archive.Lacking, as JSON. Most clusters have no such record.
 var lackingKey = store.Key{Family: store.Config, Name: "checkreports"}
 
-// lackingID is the ID with which Checks.backlog is told to write the record at lackingKey. No real
-// target has it.
-var lackingID = verdict.TargetID{URL: "reports"}
-
-// archiveID returns the ID with which Checks.backlog is told to write a check's entry in the
-// archive. No real target has it.
-func archiveID(name spec.ObjectName) verdict.TargetID { return verdict.TargetID{Check: name} }
-
 // archiveKey returns the key of a check's entry in the archive. The entries share their family with
 // the frames, which have no namespace.
 // An older coordinator ignores them there, while it would stop at a family that it does not know.
@@ -34,54 +26,45 @@ func archiveKey(name spec.ObjectName) store.Key {
 
 // loadArchive reads the stored archive.
 func (c *Checks) loadArchive() {
-	c.archive = c.table.Archive
 	view := c.deps.Cache.View()
 	for stored := range view.All(store.CheckSeries) {
 		if stored.Key.Namespace == "" {
 			continue
 		}
-		if err := c.archive.Load(stored.Key.ObjectName(), stored.Value.(*spec.Blob).Data); err != nil {
+		if err := c.table.Archive.Load(stored.Key.ObjectName(), stored.Value.(*spec.Blob).Data); err != nil {
 			c.deps.Log.Warn("cannot read the past of a check: its reports lack removed targets", "check", stored.Key.ObjectName(), "err", err)
 		}
 	}
-	if err := view.Lookup(lackingKey).DecodeJSON(&c.archive.Lacking); err != nil {
+	if err := view.Lookup(lackingKey).DecodeJSON(&c.table.Archive.Lacking); err != nil {
 		c.deps.Log.Warn("cannot read which reports lack deleted checks", "err", err)
 	}
-}
-
-// archiveWriteLocked returns the write of a check's entry in the archive.
-func (c *Checks) archiveWriteLocked(name spec.ObjectName) *store.Write {
-	write := &store.Write{Key: archiveKey(name)}
-	if data := c.archive.Encode(name); data != nil {
-		write.Value = &spec.Blob{Data: data}
-	}
-	return write
 }
 
 // describeLocked brings a check's entry in the archive up to date with the table.
 func (c *Checks) describeLocked(name spec.ObjectName, now time.Time) {
 	var changed bool
 	if chk := c.table.Check(name); chk != nil {
-		changed = c.archive.Describe(chk, check.MonthOf(now))
+		changed = c.table.Archive.Describe(chk, check.MonthOf(now))
 	} else {
-		changed = c.archive.NoteDeletion(name, now.Add(-c.clock.Offset))
+		changed = c.table.Archive.NoteDeletion(name, now.Add(-c.clock.Offset))
 	}
 	if changed {
-		c.backlog.MarkLocked(archiveID(name))
+		c.backlog.MarkLocked(recordID{key: archiveKey(name)})
 	}
 }
 
 // archiveRemovedLocked implements backlog.Owner.Companion. The record of a target is about to be
 // deleted or replaced. The totals of a removed target, and the outages that the record has dropped,
 // move to the archive in the same commit. So a new leader finds them in exactly one place.
-func (c *Checks) archiveRemovedLocked(id verdict.TargetID) (entry verdict.TargetID, moved bool) {
-	if !c.archive.Settle(report.TargetID(id)) {
+func (c *Checks) archiveRemovedLocked(record recordID) (entry recordID, moved bool) {
+	id := record.target
+	if !c.table.Archive.Settle(report.TargetID(id)) {
 		return entry, false
 	}
 	if c.table.Check(id.Check) == nil {
-		c.archive.NoteDeletion(id.Check, c.lastRun)
+		c.table.Archive.NoteDeletion(id.Check, c.lastRun)
 	}
-	return archiveID(id.Check), true
+	return recordID{key: archiveKey(id.Check)}, true
 }
 
 // finishRemovalsLocked continues the work of a leader that has stopped after a user removed targets
@@ -100,7 +83,7 @@ func (c *Checks) finishRemovalsLocked(view *store.View, now time.Time) {
 		id := verdict.TargetID{Check: CheckOf(stored.Key), URL: record.Target, Node: record.Node}
 		c.table.AdoptRecord(id, record, targets[record.CheckUID], end)
 	}
-	for _, name := range c.archive.Names() {
+	for _, name := range c.table.Archive.Names() {
 		c.describeLocked(name, now)
 	}
 }
@@ -111,13 +94,13 @@ func (c *Checks) pruneArchiveLocked() {
 		return
 	}
 	c.pruned = c.lastRun
-	lacking := slices.Clone(c.archive.Lacking)
-	for _, name := range c.archive.Prune(c.lastRun) {
-		c.backlog.MarkLocked(archiveID(name))
+	lacking := slices.Clone(c.table.Archive.Lacking)
+	for _, name := range c.table.Archive.Prune(c.lastRun) {
+		c.backlog.MarkLocked(recordID{key: archiveKey(name)})
 	}
-	if !slices.Equal(lacking, c.archive.Lacking) {
+	if !slices.Equal(lacking, c.table.Archive.Lacking) {
 		c.deps.Log.Warn("too many checks were deleted: reports lack some of them")
-		c.backlog.MarkLocked(lackingID)
+		c.backlog.MarkLocked(recordID{key: lackingKey})
 	}
 }
 
@@ -125,8 +108,8 @@ func (c *Checks) pruneArchiveLocked() {
 // ones. lacking has the months from which deleted checks were dropped.
 func (c *Checks) ReportedChecks() (names []spec.ObjectName, lacking []check.Month) {
 	c.Do(func(table *verdict.Table, _ time.Time) {
-		names = append(table.CheckNames(), c.archive.Names()...)
-		lacking = slices.Clone(c.archive.Lacking)
+		names = append(table.CheckNames(), c.table.Archive.Names()...)
+		lacking = slices.Clone(c.table.Archive.Lacking)
 	})
 	slices.SortFunc(names, spec.ObjectName.Compare)
 	return slices.Compact(names), lacking
@@ -136,13 +119,13 @@ func (c *Checks) ReportedChecks() (names []spec.ObjectName, lacking []check.Mont
 // month, or if its last labels don't match.
 func (c *Checks) Report(name spec.ObjectName, month check.Month, matches func(labels map[string]string) bool) (row report.Row, found bool) {
 	c.Do(func(table *verdict.Table, now time.Time) {
-		labels := c.archive.Labels(name)
+		labels := c.table.Archive.Labels(name)
 		chk := table.Check(name)
 		if chk != nil {
 			labels = chk.Labels
 		}
 		if matches(labels) {
-			row = c.archive.Row(name, month)
+			row = c.table.Archive.Row(name, month)
 			row.Deleted = chk == nil
 			row.Add(table.Totals(name, month, now))
 		}
