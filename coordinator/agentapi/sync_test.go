@@ -185,7 +185,7 @@ func TestNodeReceivesOnlyItsConfigsAndBeforeItsPods(t *testing.T) {
 	}
 }
 
-func TestAssignmentMarksAPodThatHasMoved(t *testing.T) {
+func TestAssignmentMarksAPodThatHasReranked(t *testing.T) {
 	for cause, want := range map[string]bool{spec.CauseScheduled: false, "web-node-1-7": true} {
 		p := &fleet.Pod{Pod: &spec.Pod{Spec: &spec.PodSpec{}}, Binding: &spec.Binding{Cause: cause}}
 		if got := assignment(p, 0).GetFailover(); got != want {

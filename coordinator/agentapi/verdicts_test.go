@@ -208,7 +208,7 @@ func TestARestartIsNeitherDelayedNorUndoneByADeferredStatus(t *testing.T) {
 	})
 }
 
-func TestTheLastChangeOnANodeIsStoredAfterThePodHasMoved(t *testing.T) {
+func TestTheLastChangeOnANodeIsStoredAfterThePodHasReranked(t *testing.T) {
 	probing(t, func(t *testing.T, w *world, p *prober) {
 		w.writesDuring(func() {
 			p.change(false, time.Now(), "dying")

@@ -42,8 +42,9 @@ func (p *Past) Timeline(cal Calendar) Timeline {
 	return timeline
 }
 
-// Or returns the Timeline, with the given state as its only one if it has no transition yet.
-func (l Timeline) Or(state check.Transition) Timeline {
+// WithInitialState gives an empty Timeline the state that the target has before its first
+// transition. It returns any other Timeline unchanged.
+func (l Timeline) WithInitialState(state check.Transition) Timeline {
 	if len(l.transitions) == 0 {
 		l.transitions = []check.Transition{state}
 	}
@@ -134,9 +135,9 @@ func (l Timeline) watched(now time.Time) iter.Seq2[check.Transition, time.Durati
 	}
 }
 
-// Flapping reports whether spells are frequent enough to count as flapping. It counts those that
+// AreFrequent reports whether spells are frequent enough to count as flapping. It counts those that
 // have ended less than a window before the newest one.
-func Flapping(spells []Spell, window time.Duration) bool {
+func AreFrequent(spells []Spell, window time.Duration) bool {
 	return len(spells) >= FlapSpells && spells[FlapSpells-1].End-spells[0].End < window
 }
 

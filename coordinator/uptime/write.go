@@ -75,7 +75,7 @@ func (p *Past) TakeBack(cal Calendar, from, to, now time.Time) {
 		return state.Reason == check.ReasonLate && !state.Time.Before(from) && !state.Time.After(to)
 	}
 	old := *p
-	first := max(p.finalTransitions(), len(p.transitions)-len(p.sinceURLChange()))
+	first := max(p.uncorrectableCount(), len(p.transitions)-len(p.sinceURLChange()))
 	for first < len(old.transitions) && !isWrong(old.transitions[first]) {
 		first++
 	}
@@ -129,7 +129,7 @@ func (p *Past) Rewind(cal Calendar, now time.Time) {
 	moved := *p
 	moved.move(back)
 
-	first = max(first, p.finalTransitions())
+	first = max(first, p.uncorrectableCount())
 	p.truncate(cal, first)
 	p.move(back)
 	// The outages of final transitions keep their downtime, so they may have to begin earlier.
@@ -157,7 +157,7 @@ func (p *Past) push(cal Calendar, next check.Transition) {
 }
 
 // truncate is the reverse of push. It removes transitions from the end until count are left, which
-// must be at least finalTransitions.
+// must be at least uncorrectableCount.
 // Every correction truncates the Past to its first wrong transition, and pushes the right ones. So
 // all summaries change together.
 func (p *Past) truncate(cal Calendar, count int) {
@@ -170,8 +170,8 @@ func (p *Past) truncate(cal Calendar, count int) {
 	}
 }
 
-// finalTransitions returns how many of the oldest transitions can't be corrected, because a state
+// uncorrectableCount returns how many of the oldest transitions can't be corrected, because a state
 // before them may have been dropped.
-func (p *Past) finalTransitions() int {
+func (p *Past) uncorrectableCount() int {
 	return min(len(p.transitions), len(p.transitions)+1-len(p.knownTransitions()))
 }

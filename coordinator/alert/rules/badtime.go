@@ -76,7 +76,7 @@ func (b badTime) oftenBad(age time.Duration) bool {
 
 // flapping reports whether the target has been bad three times within a window, up to its latest
 // spell.
-func (b badTime) flapping() bool { return uptime.Flapping(b.spells, b.window) }
+func (b badTime) flapping() bool { return uptime.AreFrequent(b.spells, b.window) }
 
 // describeFlapping returns a text such as "4 times in 12m5s, for 3m40s in all". The target must be
 // flapping.

@@ -20,14 +20,14 @@ func (c *checkState) size() int {
 // Reassign gives each target the nodes that package voters chooses. Call it after a series of
 // changes to nodes and checks, and before any other method.
 func (t *Table) Reassign(now time.Time) {
-	moved := t.fleet.Refresh(len(t.checks), now)
-	for _, candidate := range moved {
+	reranked := t.fleet.Refresh(len(t.checks), now)
+	for _, candidate := range reranked {
 		if node := t.nodes[candidate.Name]; node != nil {
 			node.expireChecks()
 		}
 	}
 	checks := t.unsettled
-	if len(moved) > 0 {
+	if len(reranked) > 0 {
 		checks = t.checks
 	}
 	for _, check := range checks {
@@ -58,12 +58,12 @@ func (t *Table) Await(returning func(node string) bool, now time.Time) { t.fleet
 func (t *Table) reassign(target *targetState, now time.Time) {
 	pool := target.check.pool
 	size := target.check.size()
-	intact := !target.unsettled && len(target.votes) >= size && !target.has(func(vote *voteState) bool { return vote.node.Moved })
+	intact := !target.unsettled && len(target.votes) >= size && !target.has(func(vote *voteState) bool { return vote.node.Reranked })
 	switch {
 	case !intact:
 		target.unsettled = false
 		t.setNodes(target, pool.Choose(target.hash, size, target.unsound), now)
-	case pool.HasMoved():
+	case pool.HasReranked():
 		current := make([]*voters.Candidate, 0, 8) // a constant capacity keeps the slice on the stack
 		for _, vote := range target.votes {
 			current = append(current, vote.node.Candidate)

@@ -106,7 +106,7 @@ func (t *Table) factsOf(target *targetState) *Facts {
 	} else if target.push != nil {
 		facts.Passing = 1
 	}
-	facts.Timeline = target.past.Timeline(t.calendar).Or(facts.State)
+	facts.Timeline = target.past.Timeline(t.calendar).WithInitialState(facts.State)
 	for _, vote := range target.votes {
 		if !vote.node.Ready {
 			facts.Unready = append(facts.Unready, vote.node.Name)

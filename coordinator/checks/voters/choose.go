@@ -5,8 +5,8 @@ import (
 	"slices"
 )
 
-// HasMoved reports whether a node of the pool has moved in this round.
-func (p *Pool) HasMoved() bool { return len(p.moved) > 0 }
+// HasReranked reports whether a node of the pool was reranked in this round.
+func (p *Pool) HasReranked() bool { return len(p.reranked) > 0 }
 
 // Choose returns the nodes that probe a target, by rendezvous hashing. It takes the best node of
 // each zone first, and then the best of the rest. Unavailable nodes only fill places that would
@@ -20,9 +20,9 @@ func (p *Pool) Choose(targetHash uint64, size int, unsound func(*Candidate) bool
 }
 
 // Revise is like Choose, for a target that has all its nodes from the last round. None of them may
-// have moved. It compares them only with the nodes that have moved, which is much faster.
+// were reranked. It compares them only with the nodes that were reranked, which is much faster.
 func (p *Pool) Revise(targetHash uint64, current []*Candidate, size int, unsound func(*Candidate) bool) []*Candidate {
-	chosen := choose(targetHash, slices.Concat(p.moved, current), size, unsound)
+	chosen := choose(targetHash, slices.Concat(p.reranked, current), size, unsound)
 	// An unsound node needs a substitute, and the best one may be any node of the pool.
 	if slices.ContainsFunc(chosen, unsound) {
 		return p.Choose(targetHash, size, unsound)

@@ -8,9 +8,9 @@
 //
 // A check with eachNode needs no choice. It gets all nodes of [Fleet.Selected].
 //
-// The result depends only on the current nodes and checks, so it is not stored. A node has moved if
-// its rank or its eligibility has changed. The caller works in rounds: it calls [Fleet.Refresh],
-// chooses again where nodes have moved, and calls [Fleet.Settle].
+// The result depends only on the current nodes and checks, so it is not stored. A node was reranked
+// if its rank or its eligibility has changed. The caller works in rounds: it calls [Fleet.Refresh],
+// chooses again where nodes were reranked, and calls [Fleet.Settle].
 package voters
 
 import (
@@ -73,8 +73,8 @@ type Candidate struct {
 	// Returning is true while the node waits for its turn to connect to a new leader; see
 	// Fleet.Await.
 	Returning bool
-	// Moved means that the node's rank or eligibility has changed since the last Fleet.Settle.
-	Moved bool
+	// Reranked means that the node's rank or eligibility has changed since the last Fleet.Settle.
+	Reranked bool
 
 	hash uint64
 	// unready is when the node stopped being Ready.
@@ -86,9 +86,9 @@ func (c *Candidate) Suspect() bool { return !c.SuspectSince.IsZero() }
 
 // Fleet is the set of all nodes. It is not safe for concurrent use.
 type Fleet struct {
-	nodes map[string]*Candidate
-	pools map[string]*Pool
-	moved []*Candidate
+	nodes    map[string]*Candidate
+	pools    map[string]*Pool
+	reranked []*Candidate
 }
 
 // NewFleet returns a Fleet without nodes.
@@ -129,9 +129,9 @@ func (f *Fleet) SetSuspect(node *Candidate, since time.Time) {
 }
 
 func (f *Fleet) move(node *Candidate) {
-	if !node.Moved {
-		node.Moved = true
-		f.moved = append(f.moved, node)
+	if !node.Reranked {
+		node.Reranked = true
+		f.reranked = append(f.reranked, node)
 	}
 }
 
@@ -148,8 +148,8 @@ func (f *Fleet) Await(returning func(node string) bool, now time.Time) {
 }
 
 // Refresh begins a round. It decides which nodes are available now, and returns those that have
-// moved, including removed ones. The Fleet forgets its pools if it has more than maxPools.
-func (f *Fleet) Refresh(maxPools int, now time.Time) (moved []*Candidate) {
+// reranked, including removed ones. The Fleet forgets its pools if it has more than maxPools.
+func (f *Fleet) Refresh(maxPools int, now time.Time) (reranked []*Candidate) {
 	for _, node := range f.nodes {
 		mayReturn := !node.Lost && now.Sub(node.unready) < ReplaceAfter
 		if available := node.Ready || mayReturn; available != node.Available {
@@ -160,24 +160,24 @@ func (f *Fleet) Refresh(maxPools int, now time.Time) (moved []*Candidate) {
 			node.Away = now
 		}
 	}
-	if len(f.moved) > 0 || len(f.pools) > maxPools {
+	if len(f.reranked) > 0 || len(f.pools) > maxPools {
 		clear(f.pools)
 	}
-	return f.moved
+	return f.reranked
 }
 
-// Settle ends a round. Afterwards no node counts as moved.
+// Settle ends a round. Afterwards no node counts as reranked.
 func (f *Fleet) Settle() {
-	if len(f.moved) == 0 {
+	if len(f.reranked) == 0 {
 		return
 	}
-	for _, node := range f.moved {
-		node.Moved = false
+	for _, node := range f.reranked {
+		node.Reranked = false
 	}
 	for _, pool := range f.pools {
-		pool.moved = nil
+		pool.reranked = nil
 	}
-	f.moved = slices.Delete(f.moved, 0, len(f.moved))
+	f.reranked = slices.Delete(f.reranked, 0, len(f.reranked))
 }
 
 // MoveTimes follows a step of the clock. inUse has the pools that the caller still holds. The Fleet

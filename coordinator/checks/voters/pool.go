@@ -13,8 +13,8 @@ import (
 // requirements share a pool.
 type Pool struct {
 	Nodes []*Candidate
-	// moved has those nodes of the pool that have moved in this round.
-	moved []*Candidate
+	// reranked has those nodes of the pool that were reranked in this round.
+	reranked []*Candidate
 	// Lost has an entry for each zone with an unavailable node. The value is the latest time at
 	// which such a node stopped being Ready.
 	Lost map[string]time.Time
@@ -62,8 +62,8 @@ func (f *Fleet) NewPool(check *check.Check) *Pool {
 			}
 			eligible.Lost[node.Zone] = spec.Later(eligible.Lost[node.Zone], since)
 		}
-		if node.Moved {
-			eligible.moved = append(eligible.moved, node)
+		if node.Reranked {
+			eligible.reranked = append(eligible.reranked, node)
 		}
 	}
 	return eligible
