@@ -1,7 +1,6 @@
 package alert
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -21,9 +20,7 @@ func (n notification) alertForAlertmanager() *rules.Alert {
 	if !n.Alert.Firing() {
 		alert.Annotations["ended_at"] = n.Alert.EndsAt.UTC().Format(time.RFC3339)
 	}
-	// Started is zero if an older build has begun the alert. That build has sent the start of the
-	// problem.
-	alert.StartsAt = cmp.Or(n.Started, n.Alert.StartsAt)
+	alert.StartsAt = n.Started
 	alert.EndsAt = spec.Later(n.Alert.EndsAt, alert.StartsAt)
 	if n.sendsFiring {
 		alert.EndsAt = time.Time{}

@@ -114,15 +114,6 @@ func TestFollowerKeepsUpWithALeaderWhoseClockDrifts(t *testing.T) {
 	}
 }
 
-func TestLeaderOfAnOlderBuildLeavesTheStoredOffset(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		memory := clock.NewMemory(clocktest.Boot(time.Hour).Source())
-		memory.Hear("a", time.Now().Add(-time.Minute))
-		memory.Hear("b", time.Time{})
-		want(t, memory.Continue(time.Hour), 0, time.Hour)
-	})
-}
-
 // restart returns the Memory of a process that starts on the second machine, an hour after one has
 // stopped on the first.
 func restart(t *testing.T, first *clocktest.Machine, second func() *clocktest.Machine, bootID string) (*clock.Memory, *clocktest.Machine) {

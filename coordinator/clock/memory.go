@@ -58,13 +58,12 @@ func (m mark) advancedTo(steady time.Time) mark {
 // NewMemory returns a Memory that knows no leader yet.
 func NewMemory(source Source) *Memory { return &Memory{source: source} }
 
-// Hear records the steady time in a heartbeat of a term. It is zero if the leader is of an older
-// build, which has no steady time.
+// Hear records the steady time in a heartbeat of a term.
 func (m *Memory) Hear(term string, steady time.Time) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	next := mark{Steady: steady, Boot: m.source.Boot()}
-	if term == m.term && !steady.IsZero() {
+	if term == m.term {
 		// A heartbeat may have waited for minutes, for example while this process was frozen. The
 		// earlier heartbeats of the term show when it was sent, apart from the drift of the clocks.
 		sent := m.mark.advancedTo(steady)

@@ -354,11 +354,7 @@ func (p *Peers) Heartbeat(_ context.Context, req *peerv1.HeartbeatRequest) (*pee
 // hearLocked records a heartbeat of the current leader.
 func (p *Peers) hearLocked(req *peerv1.HeartbeatRequest) {
 	p.contact = time.Now()
-	var steady time.Time
-	if req.GetSteadyTime() != nil {
-		steady = req.GetSteadyTime().AsTime()
-	}
-	p.deps.Memory.Hear(req.GetTerm(), steady)
+	p.deps.Memory.Hear(req.GetTerm(), req.GetSteadyTime().AsTime())
 }
 
 func (p *Peers) certificateExpiry() *timestamppb.Timestamp {

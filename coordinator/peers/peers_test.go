@@ -25,7 +25,9 @@ import (
 // hear sends c1 a heartbeat of the term with the given revision, and returns its leader. The
 // leader's address is that revision.
 func (w *world) hear(revision int64) *Leader {
-	w.Heartbeat(w.t.Context(), &peerv1.HeartbeatRequest{Term: fmt.Sprint("t", revision), Revision: revision, Address: fmt.Sprint(revision)})
+	w.Heartbeat(w.t.Context(), &peerv1.HeartbeatRequest{
+		Term: fmt.Sprint("t", revision), Revision: revision, Address: fmt.Sprint(revision), SteadyTime: timestamppb.Now(),
+	})
 	l, _ := w.Leader()
 	return l
 }

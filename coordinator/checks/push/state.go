@@ -69,7 +69,8 @@ func (j *Job) Verdict(now time.Time) (verdict check.Verdict, reason check.Reason
 	}
 }
 
-// describeMiss says why the job is Late. A record from an earlier build has no failures.
+// describeMiss says why the job is Late. Failed runs whose pings came late may have pushed the miss
+// out of the record.
 func (j *Job) describeMiss() string {
 	if i := slices.IndexFunc(j.record.Failures, keepsLate); i >= 0 {
 		return j.record.Failures[i].Message
