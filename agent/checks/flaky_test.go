@@ -51,7 +51,7 @@ func newLossyWorld(seed uint64, probe check.Probe) *lossyWorld {
 }
 
 func newLossyWorldOf(seed uint64, probe check.Probe, nodes ...string) *lossyWorld {
-	w := &lossyWorld{table: verdict.New(nil), random: rand.New(rand.NewPCG(seed, 0))}
+	w := &lossyWorld{table: verdict.New(), random: rand.New(rand.NewPCG(seed, 0))}
 	w.Now = lossyStart
 	w.Firing, w.Changed = map[rules.Key]*rules.Alert{}, map[rules.Key]*rules.Alert{}
 	w.check.Name = "shop"

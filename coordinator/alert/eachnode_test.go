@@ -35,7 +35,7 @@ type simulatedNode struct {
 }
 
 func startFleet(f *fixture, count int, period time.Duration) *fleet {
-	w := &fleet{fixture: f, table: verdict.New(nil), check: &check.Check{}}
+	w := &fleet{fixture: f, table: verdict.New(), check: &check.Check{}}
 	w.check.Meta = spec.Meta{Name: "disk", Labels: map[string]string{"node": "own"}}
 	w.check.Spec = check.Spec{Targets: []string{"http://localhost/"}, Probe: check.Probe{Period: period}, From: check.From{EachNode: true}}
 	check.Default(w.check)

@@ -24,7 +24,7 @@ type shops struct {
 
 // startShops begins with the passing checks apple, berry and cherry.
 func startShops(f *fixture) *shops {
-	s := &shops{fixture: f, table: verdict.New(nil), outcomes: map[string]spec.Outcome{}}
+	s := &shops{fixture: f, table: verdict.New(), outcomes: map[string]spec.Outcome{}}
 	s.table.SetNode(voters.Node{
 		Name: "n1", Version: check.Version, Handlers: []spec.CheckHandler{check.HandlerHTTP}, Ready: true,
 	}, time.Now())

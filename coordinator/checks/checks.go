@@ -159,7 +159,7 @@ func New(deps Deps) *Checks {
 		Log: deps.Log.With("records", "verdicts of checks"),
 	})
 	c.recordedURLs = recordedURLs(deps.Cache.View())
-	c.table = verdict.New(nil)
+	c.table = verdict.New()
 	c.loadFrames()
 	c.loadArchive()
 	now := c.loadClock().Steady()

@@ -18,7 +18,8 @@ import (
 // takeOver starts a new leader, which knows only the stored records and the firing alerts.
 func (f *checkFixture) takeOver(gaps ...uptime.Gap) {
 	old := f.table
-	f.table = verdict.New(gaps)
+	f.table = verdict.New()
+	f.table.SetGaps(gaps)
 	f.TermStart = f.Now
 	f.table.SetNode(voters.Node{Name: "n1", Version: check.Version, Handlers: []spec.CheckHandler{check.HandlerHTTP}, Ready: true}, f.Now)
 	f.table.SetCheck(new(f.check), "", old.Record, f.Now)

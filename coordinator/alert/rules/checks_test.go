@@ -27,7 +27,7 @@ type checkFixture struct {
 }
 
 func newCheckFixture(wait time.Duration, urls ...string) *checkFixture {
-	f := &checkFixture{table: verdict.New(nil), attempt: check.Attempt{Message: "got 503"}}
+	f := &checkFixture{table: verdict.New(), attempt: check.Attempt{Message: "got 503"}}
 	f.Now = time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
 	f.Firing = map[Key]*Alert{}
 	f.check.Name = "shop"

@@ -165,7 +165,7 @@ func TestSkippingIdleTargetsChangesNoOutput(t *testing.T) {
 	}
 	idle, total := 0, 0
 	for seed := range uint64(histories) {
-		w := &twins{rand.New(rand.NewPCG(seed, 0)), New(nil), New(nil), newWorld(t).now, map[[2]string]spec.Outcome{}}
+		w := &twins{rand.New(rand.NewPCG(seed, 0)), New(), New(), newWorld(t).now, map[[2]string]spec.Outcome{}}
 		w.setCheck("web")
 		w.setCheck("shop")
 		for step := range 300 {

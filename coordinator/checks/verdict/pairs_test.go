@@ -198,7 +198,7 @@ func TestNodesBeyondTheLimitOfTargetsAreCountedAndWaitForRoom(t *testing.T) {
 	}
 
 	// The next leader keeps the stored pairs, although n0 comes first.
-	w.table = New(nil)
+	w.table = New()
 	w.table.maxTargets = 3
 	for _, a := range w.agents {
 		w.table.SetNode(a.Node, w.now)

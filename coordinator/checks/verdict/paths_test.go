@@ -49,7 +49,7 @@ func newPathFixture(t *testing.T, addresses ...string) *pathFixture {
 
 func (f *pathFixture) takeOver() {
 	old := f.Table
-	f.Table = New(nil)
+	f.Table = New()
 	for _, node := range []string{"n1", "n2", "n3"} {
 		f.SetNode(voters.Node{
 			Name: node, Version: check.Version, Handlers: []spec.CheckHandler{check.HandlerHTTP}, Ready: true, Trace: true,

@@ -21,7 +21,7 @@ func addPushCheck(table *Table, name, dependsOn string, now time.Time) TargetID 
 }
 
 func TestPingsCountAfterTheClockIsSetBack(t *testing.T) {
-	table, now := New(nil), time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
+	table, now := New(), time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
 	wrong := now.AddDate(1, 0, 0)
 	id := addPushCheck(table, "job", "", wrong)
 	table.ObservePing(id, push.Ping{Time: wrong}, wrong)
@@ -40,7 +40,7 @@ func TestPingsCountAfterTheClockIsSetBack(t *testing.T) {
 
 func TestPingEndsAMissFromAClockThatWasAhead(t *testing.T) {
 	for _, ticks := range []bool{false, true} {
-		table, now := New(nil), time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
+		table, now := New(), time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
 		id := addPushCheck(table, "job", "", now.AddDate(1, 0, 0))
 		table.Tick(now.AddDate(2, 0, 0))
 		if ticks {
@@ -55,7 +55,7 @@ func TestPingEndsAMissFromAClockThatWasAhead(t *testing.T) {
 }
 
 func TestLateJobIsUnknownWhileItsDependencyIsDown(t *testing.T) {
-	table, now := New(nil), time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
+	table, now := New(), time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
 	uplink, job := addPushCheck(table, "uplink", "", now), addPushCheck(table, "job", "uplink", now)
 	table.ObservePing(uplink, push.Ping{Time: now, Failed: true}, now)
 	now = now.Add(3 * time.Hour)
@@ -71,7 +71,7 @@ func TestLateJobIsUnknownWhileItsDependencyIsDown(t *testing.T) {
 }
 
 func TestSmallStepBackOfTheClockAsksForNoSecondPing(t *testing.T) {
-	table, due := New(nil), time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
+	table, due := New(), time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
 	c := &check.Check{Meta: spec.Meta{Name: "job", UID: "job"}, Spec: check.Spec{Targets: []string{"push://job"}}}
 	c.Spec.Probe.Push = &check.Push{Schedule: "@daily"}
 	check.Default(c)
@@ -90,7 +90,7 @@ func TestSmallStepBackOfTheClockAsksForNoSecondPing(t *testing.T) {
 func TestTokenBelongsToTheOldestCheckAndThenToTheFirstName(t *testing.T) {
 	now := time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
 	for later, want := range map[time.Duration]string{0: "a", time.Second: "b"} {
-		table := New(nil)
+		table := New()
 		first := addPushCheck(table, "b", "", now)
 		table.ObservePing(first, push.Ping{Time: now}, now)
 		table.Tick(now)
@@ -116,7 +116,7 @@ func TestOnlyAJobThatIsDownBlamesADependencyThatIsDown(t *testing.T) {
 		jobFails, uplinkFails bool
 		want                  check.Reason
 	}{{true, true, check.ReasonDependency}, {true, false, check.ReasonExit}, {false, true, ""}} {
-		table, now := New(nil), time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
+		table, now := New(), time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
 		uplink, job := addPushCheck(table, "uplink", "", now), addPushCheck(table, "job", "uplink", now)
 		table.ObservePing(uplink, push.Ping{Time: now, Failed: c.uplinkFails}, now)
 		table.ObservePing(job, push.Ping{Time: now, Failed: c.jobFails}, now)
@@ -127,7 +127,7 @@ func TestOnlyAJobThatIsDownBlamesADependencyThatIsDown(t *testing.T) {
 }
 
 func TestJobIsStoredWithANewVerdictAndWithALongRun(t *testing.T) {
-	table, now := New(nil), time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
+	table, now := New(), time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
 	id := addPushCheck(table, "job", "", now)
 	for _, step := range []struct{ failed, stored bool }{{false, true}, {false, false}, {true, true}, {true, true}, {false, true}} {
 		now = now.Add(time.Second)
@@ -145,7 +145,7 @@ func TestJobIsStoredWithANewVerdictAndWithALongRun(t *testing.T) {
 }
 
 func TestGapMakesAnIdleJobUnknownAtItsOriginalDeadline(t *testing.T) {
-	table, now := New(nil), time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
+	table, now := New(), time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
 	id := addPushCheck(table, "job", "", now)
 	table.ObservePing(id, push.Ping{Time: now}, now)
 	table.Tick(now)
@@ -161,7 +161,7 @@ func TestGapMakesAnIdleJobUnknownAtItsOriginalDeadline(t *testing.T) {
 
 func TestOnlyRunsOfAtMostAMinuteGetASeries(t *testing.T) {
 	for length, want := range map[time.Duration]int32{0: 0, maxLatency: 1, maxLatency + 1: 0} {
-		table, now := New(nil), time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
+		table, now := New(), time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
 		table.Series = series.New(series.Defaults, func(int) []byte { return nil }, func(int) {})
 		id := addPushCheck(table, "job", "", now)
 		table.ObservePing(id, push.Ping{Time: now, Start: true}, now)

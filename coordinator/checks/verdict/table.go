@@ -89,14 +89,13 @@ type checkState struct {
 	idleUntil time.Time
 }
 
-// New returns an empty Table. gaps are the intervals in which no coordinator ran, oldest first and
-// in steady time.
-func New(gaps []uptime.Gap) *Table {
+// New returns an empty Table.
+func New() *Table {
 	return &Table{
 		nodes: map[string]*nodeState{}, checks: map[spec.ObjectName]*checkState{}, handles: map[uint64]*targetState{},
 		unsettled: map[spec.ObjectName]*checkState{}, active: map[*targetState]bool{}, changes: newChanges(),
 		tokenUsers: map[string][]*targetState{}, eachNodeChecks: map[spec.ObjectName]*checkState{}, maxTargets: check.MaxClusterTargets,
-		calendar: uptime.Calendar{Gaps: gaps}, Archive: report.NewArchive(), fleet: voters.NewFleet(),
+		Archive: report.NewArchive(), fleet: voters.NewFleet(),
 		Series: series.New(series.Config{}, func(int) []byte { return nil }, nil),
 	}
 }

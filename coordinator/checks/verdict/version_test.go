@@ -11,7 +11,7 @@ import (
 )
 
 func TestCheckWithANewerSettingWaitsForAnUpgradedAgent(t *testing.T) {
-	table, now := New(nil), time.Now()
+	table, now := New(), time.Now()
 	c := &check.Check{Meta: spec.Meta{Name: "shop"}}
 	exec := &check.Exec{Command: []string{"unit"}, ExitCodes: check.ExitCodesCommand}
 	c.Spec = check.Spec{Targets: []string{"exec://localhost"}, Probe: check.Probe{Exec: exec}}

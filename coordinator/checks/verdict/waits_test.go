@@ -58,7 +58,7 @@ func TestAWaitThatHasEndedIsNotContinuedByTheNextLeader(t *testing.T) {
 
 func TestTargetsThatWaitForReturningNodesCauseNoWrite(t *testing.T) {
 	w := healthyWeb(t)
-	w.table = New(nil)
+	w.table = New()
 	for _, a := range w.agents {
 		away := a.Node
 		away.Ready = false

@@ -56,7 +56,7 @@ type probe struct {
 // minutes before midnight.
 func newWorld(t testing.TB, zones ...string) *world {
 	w := &world{
-		t: t, now: time.Date(2026, 3, 1, 23, 50, 0, 0, time.UTC), table: New(nil), agents: map[string]*agent{}, checks: map[string]*check.Check{},
+		t: t, now: time.Date(2026, 3, 1, 23, 50, 0, 0, time.UTC), table: New(), agents: map[string]*agent{}, checks: map[string]*check.Check{},
 		stored: map[TargetID]*check.TargetRecord{}, eachStep: func() {},
 	}
 	w.fail(nil)
@@ -131,7 +131,8 @@ func (w *world) restart(downtime time.Duration) {
 	}
 	w.table = nil
 	w.run(downtime)
-	w.table = New(w.gaps)
+	w.table = New()
+	w.table.SetGaps(w.gaps)
 	for _, a := range w.agents {
 		a.Connected = w.now
 		n := a.Node
