@@ -365,16 +365,20 @@ func (c *Checks) syncNode(view *store.View, name string, now time.Time) {
 	c.table.SetNode(update, now)
 }
 
+// secretValue returns one value of a Secret, and reports whether the Secret and its key exist.
+func secretValue(view *store.View, namespace, name, key string) (value []byte, exists bool) {
+	if secret, _, ok := store.Get[*spec.Secret](view, store.Key{Family: store.Secrets, Namespace: namespace, Name: name}); ok {
+		value, exists = secret.Data[key]
+	}
+	return value, exists
+}
+
 // secretsDigest returns a text that changes with each Secret value that the check uses. A new label
 // or annotation of a Secret does not change it, so the check keeps its votes.
 func secretsDigest(view *store.View, chk *check.Check) string {
 	digests := map[string]uint64{}
 	for _, ref := range chk.Spec.Probe.SecretKeys() {
-		secret, _, exists := store.Get[*spec.Secret](view, store.Key{Family: store.Secrets, Namespace: chk.Namespace, Name: ref.Name})
-		if !exists {
-			continue
-		}
-		if value, exists := secret.Data[ref.Key]; exists {
+		if value, exists := secretValue(view, chk.Namespace, ref.Name, ref.Key); exists {
 			digests[ref.String()] = wire.Digest(string(value))
 		}
 	}

@@ -16,7 +16,6 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/model/check"
-	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // maxEvidence is the number of bytes that are kept from the end of a ping's body.
@@ -56,10 +55,8 @@ func WhyNotAllowed(method string) string { return "push.methods does not allow "
 // has no valid token.
 func TokenOf(view *store.View, c *check.Check) string {
 	if settings := c.Spec.Probe.Push; settings != nil {
-		key := store.Key{Family: store.Secrets, Namespace: c.Namespace, Name: settings.SecretName}
-		if secret, _, ok := store.Get[*spec.Secret](view, key); ok {
-			return check.HashToken(string(secret.Data[check.SecretKeyToken]))
-		}
+		token, _ := secretValue(view, c.Namespace, settings.SecretName, check.SecretKeyToken)
+		return check.HashToken(string(token))
 	}
 	return ""
 }

@@ -189,11 +189,7 @@ func (c *Checks) assignment(check *check.Check, targets []verdict.AssignedTarget
 	view := c.synced[store.Secrets]
 	size := 0
 	for _, ref := range check.Spec.Probe.SecretKeys() {
-		secret, _, ok := store.Get[*spec.Secret](view, store.Key{Family: store.Secrets, Namespace: check.Namespace, Name: ref.Name})
-		if !ok {
-			continue
-		}
-		if value, ok := secret.Data[ref.Key]; ok && size+len(value) <= maxSecretBytes {
+		if value, ok := secretValue(view, check.Namespace, ref.Name, ref.Key); ok && size+len(value) <= maxSecretBytes {
 			assignment.Secrets[ref.String()] = value
 			size += len(value)
 		}
