@@ -53,19 +53,6 @@ func ProcessUsage(pid int) (Usage, error) {
 	return Usage{time.Duration(t.Nano()), kib("VmRSS"), kib("RssAnon")}, err
 }
 
-// CPUBusyTime returns the non-idle time of a CPU since boot.
-func CPUBusyTime(cpu int) (time.Duration, error) {
-	b, err := os.ReadFile("/proc/stat")
-	if err != nil {
-		return 0, err
-	}
-	times, listed := parseCPUTimes(string(b))[cpu]
-	if !listed {
-		return 0, fmt.Errorf("/proc/stat has no cpu%d", cpu)
-	}
-	return times.busy, nil
-}
-
 // Machine describes the machine that ran a test.
 type Machine struct {
 	CPU         string `json:"cpu"`
@@ -102,32 +89,6 @@ func ThisMachine() Machine {
 	return m
 }
 
-// TrackUtilization starts to measure the CPUs that this process may use. The returned function
-// reports how busy these CPUs have been since the start, from 0 to 1. The value includes the work
-// of other processes.
-func TrackUtilization() (busy func() (float64, error), err error) {
-	cpus, err := allowedCPUs(0)
-	if err != nil {
-		return nil, err
-	}
-	used := func() (sum time.Duration, err error) {
-		for _, c := range cpus {
-			one, err := CPUBusyTime(c)
-			if err != nil {
-				return 0, err
-			}
-			sum += one
-		}
-		return sum, nil
-	}
-	before, err := used()
-	began := time.Now()
-	return func() (float64, error) {
-		after, err := used()
-		return min(1, float64(after-before)/float64(time.Since(began))/float64(len(cpus))), err
-	}, err
-}
-
 // LoadAverage returns the one-minute load average, or 0 if it is unknown.
 func LoadAverage() (load float64) {
 	b, _ := os.ReadFile("/proc/loadavg")
@@ -135,8 +96,8 @@ func LoadAverage() (load float64) {
 	return load
 }
 
-// allowedCPUs returns the CPUs that a process may run on. The ID 0 means the caller.
-func allowedCPUs(pid int) ([]int, error) {
+// AllowedCPUs returns the CPUs that a process may run on. The ID 0 means the caller.
+func AllowedCPUs(pid int) ([]int, error) {
 	var set unix.CPUSet
 	if err := unix.SchedGetaffinity(pid, &set); err != nil {
 		return nil, fmt.Errorf("get CPU affinity: %w", err)
@@ -154,7 +115,7 @@ func allowedCPUs(pid int) ([]int, error) {
 // process, and the others are for the rest of the test. If n is 0, both lists are empty, which
 // disables pinning. The list "measured" may be empty, but is never nil.
 func SplitCPUs(n int) (measured, others []int, err error) {
-	cpus, err := allowedCPUs(0)
+	cpus, err := AllowedCPUs(0)
 	switch {
 	case err != nil || n == 0:
 		return []int{}, nil, err

@@ -33,7 +33,7 @@ func TestProcessCPUTimeMatchesRusage(t *testing.T) {
 }
 
 func TestSplitCPUsGivesTheLastToTheMeasuredProcess(t *testing.T) {
-	all, err := allowedCPUs(0)
+	all, err := AllowedCPUs(0)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -45,15 +45,8 @@ func TestSplitCPUsGivesTheLastToTheMeasuredProcess(t *testing.T) {
 	}
 }
 
-func TestMachineIsDescribedAndItsUtilizationIsAFraction(t *testing.T) {
-	busy, err := TrackUtilization()
-	if err != nil {
-		t.Fatal(err)
-	}
+func TestMachineIsDescribed(t *testing.T) {
 	if m := ThisMachine(); m.CPU == "" || m.Kernel == "" || m.MemoryBytes < 1<<20 {
 		t.Errorf("%+v", m)
-	}
-	if used, err := busy(); err != nil || used < 0 || used > 1 {
-		t.Errorf("utilization %v, %v", used, err)
 	}
 }

@@ -41,7 +41,7 @@ func (m *CPUMeter) Next() CPUSupply {
 
 func (m *CPUMeter) read() *cpuReading {
 	r := &cpuReading{processes: map[int]processTimes{}}
-	r.allowed, _ = allowedCPUs(0) // a process can always read its own CPUs
+	r.allowed, _ = AllowedCPUs(0) // a process can always read its own CPUs
 	known := map[int]bool{}
 	for _, pid := range proc.PIDs() {
 		known[pid] = m.owns(pid)
@@ -89,7 +89,7 @@ func readProcessTimes(pid int) (processTimes, error) {
 			p.waited += waited
 		}
 	}
-	p.allowed, err = allowedCPUs(pid)
+	p.allowed, err = AllowedCPUs(pid)
 	return p, err
 }
 

@@ -25,6 +25,7 @@ import (
 	"github.com/musterhq/muster/internal/model/wire"
 	"github.com/musterhq/muster/internal/wake"
 	"github.com/musterhq/muster/loadtest/harness"
+	"github.com/musterhq/muster/test/bench/cpuload"
 	"github.com/musterhq/muster/test/bench/outage"
 )
 
@@ -120,7 +121,7 @@ func RunCluster(
 		job: &j, machines: m, send: func(s message) error { return enc.Encode(s) },
 		pods: map[string]*watchedPod{}, nodes: map[string]*musterv1.Node{},
 	}
-	busy, err := harness.TrackUtilization()
+	busy, err := cpuload.Track()
 	if err != nil {
 		return err
 	}
@@ -527,7 +528,7 @@ func (f *failover) round(ctx context.Context, r *rand.Rand, n int, kind string) 
 	if err != nil {
 		return nil, err
 	}
-	busy, err := harness.TrackUtilization()
+	busy, err := cpuload.Track()
 	if err != nil {
 		return nil, err
 	}

@@ -16,6 +16,7 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 	"github.com/musterhq/muster/loadtest/harness"
 	"github.com/musterhq/muster/loadtest/probes"
+	"github.com/musterhq/muster/test/bench/cpuload"
 	"github.com/musterhq/muster/test/bench/report"
 )
 
@@ -431,7 +432,7 @@ func (p *comparison) snapshot(target *targetServer, pid int) (l proberSnapshot, 
 	if l.usage, err = harness.ProcessUsage(pid); err != nil {
 		return l, err
 	}
-	l.cpuBusy, err = harness.CPUBusyTime(p.cpu)
+	l.cpuBusy, err = cpuload.BusyTime(p.cpu)
 	return l, err
 }
 
