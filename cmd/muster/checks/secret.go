@@ -20,7 +20,6 @@ import (
 	"github.com/musterhq/muster/internal/model/kind"
 	"github.com/musterhq/muster/internal/model/manifest"
 	"github.com/musterhq/muster/internal/model/spec"
-	"github.com/musterhq/muster/internal/model/validation"
 )
 
 type secretFlags struct {
@@ -88,10 +87,7 @@ func (r *secretFlags) readValues() (err error) {
 	}
 	// Admit adds the defaults. It gets a copy, so that a printed manifest has no namespace without
 	// -n.
-	_, wrong := validation.SplitWarnings(kind.Secret.Admit(new(r.secret), manifest.AnyHost))
-	for _, field := range wrong {
-		err = errors.Join(err, errors.New(field.String()))
-	}
+	_, err = admitLocally(kind.Secret, new(r.secret), strings.NewReplacer())
 	return err
 }
 

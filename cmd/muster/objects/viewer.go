@@ -7,7 +7,6 @@ import (
 	"github.com/musterhq/muster/internal/apicall/object"
 	"github.com/musterhq/muster/internal/apply"
 	"github.com/musterhq/muster/internal/model/kind"
-	"github.com/musterhq/muster/internal/model/manifest"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/model/validation"
 )
@@ -26,7 +25,7 @@ func localDryRun(x object.Manifest, live kind.Message, replace bool) (outcome, k
 	if err != nil {
 		return outcome{err: err}, nil
 	}
-	value, err := withDefaults(x.Kind, apply.Update(x.Kind, x.Value, live))
+	value, err := object.WithDefaults(x.Kind, apply.Update(x.Kind, x.Value, live))
 	if err != nil {
 		return outcome{err: err}, nil
 	}
@@ -55,22 +54,9 @@ func localDryRun(x object.Manifest, live kind.Message, replace bool) (outcome, k
 
 // localCreate is like dryRunCreate, in the client.
 func localCreate(x object.Manifest, old *musterv1.ObjectMeta) (outcome, kind.Message) {
-	value, err := withDefaults(x.Kind, apply.Create(x.Kind, x.Value, old))
+	value, err := object.WithDefaults(x.Kind, apply.Create(x.Kind, x.Value, old))
 	if err != nil {
 		return outcome{err: err}, nil
 	}
 	return outcome{}, x.Kind.ToProto(value)
-}
-
-// withDefaults converts an object, sets its defaults and validates it.
-func withDefaults(k *kind.Kind, m kind.Message) (spec.Object, error) {
-	value, err := k.FromProto(m)
-	if err != nil {
-		return nil, err
-	}
-	_, wrong := validation.SplitWarnings(k.Admit(value, manifest.AnyHost))
-	for _, f := range wrong {
-		err = errors.Join(err, errors.New(f.String()))
-	}
-	return value, err
 }

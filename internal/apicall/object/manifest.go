@@ -30,23 +30,28 @@ type Manifest struct {
 // Ref returns TYPE/NAME, such as "pod/web".
 func (x Manifest) Ref() string { return x.Kind.Singular() + "/" + x.Name }
 
+// WithDefaults converts an object, sets its defaults and validates it without a cluster.
+func WithDefaults(k *kind.Kind, m kind.Message) (spec.Object, error) {
+	value, err := k.FromProto(m)
+	if err != nil {
+		return nil, err
+	}
+	// A cluster restricts the hosts that a probe may connect to, to protect its agents. AnyHost
+	// turns that rule off, because the result never reaches an agent.
+	_, wrong := validation.SplitWarnings(k.Admit(value, manifest.AnyHost))
+	for _, f := range wrong {
+		err = errors.Join(err, errors.New(excerpt.OneLine(f.String())))
+	}
+	return value, err
+}
+
 // PodWithDefaults returns the object as a pod, after applying defaults and validating it. For a
 // workload, the pod is built from the template. For other kinds, it returns an empty pod.
 func (x Manifest) PodWithDefaults() (*spec.Pod, error) {
 	if x.Kind != kind.Pod && !x.Kind.IsWorkload() {
 		return &spec.Pod{Spec: &spec.PodSpec{}}, nil
 	}
-	value, err := x.Kind.FromProto(x.Value)
-	if err != nil {
-		return nil, err
-	}
-	// A cluster restricts the hosts that a probe may connect to, to protect its agents. AnyHost
-	// turns that rule off. The rule is not needed here, because the probes of this pod run only on
-	// the user's machine.
-	_, wrong := validation.SplitWarnings(x.Kind.Admit(value, manifest.AnyHost))
-	for _, f := range wrong {
-		err = errors.Join(err, errors.New(excerpt.OneLine(f.String())))
-	}
+	value, err := WithDefaults(x.Kind, x.Value)
 	if err != nil {
 		return nil, err
 	}
