@@ -132,7 +132,7 @@ func TestRequestsOfReadOnlyKindsCarryTheFilter(t *testing.T) {
 	for _, c := range []struct{ got, want proto.Message }{
 		{Probe.RequestMessage(List, req), &musterv1.ListProbesRequest{Filter: filter, PageSize: 5}},
 		{Probe.RequestMessage(Watch, req), &musterv1.WatchProbesRequest{Filter: filter}},
-		{Failover.RequestMessage(List, req), &musterv1.ListFailoversRequest{Namespace: "ns", Pod: "web"}},
+		{Failover.RequestMessage(List, req), &musterv1.ListFailoversRequest{Namespace: "ns", Pod: "web", PageSize: 5}},
 		{Member.RequestMessage(List, req), &musterv1.ListMembersRequest{}},
 	} {
 		if !proto.Equal(c.got, c.want) {
