@@ -222,7 +222,9 @@ func probeFinding(c *spec.Container, change *spec.VerdictChange, verb string) fi
 		f.Variant = strconv.Itoa(int(attempt.HTTPStatus))
 	} else if probe := c.Probe(change.Kind); probe != nil && attempt.Duration > probe.Timeout*99/100 {
 		f.Variant = "timeout"
-		f.message += ", which timed out after " + probe.Timeout.String()
+		if probe.Exec == nil { // the output of an exec probe already has the timeout
+			f.message += ", which timed out after " + probe.Timeout.String()
+		}
 	}
 	f.message = withDetail(f.message, attempt.Output)
 	return f
@@ -247,20 +249,19 @@ func (p *Pod) waitFinding() finding {
 	return finding{Key: Key{Reason: Unready, Variant: "waiting"}, message: withDetail("a pod was not ready", ready.Message)}
 }
 
-// hasBeenReady reports whether the stored records show that the pod is ready, or once was.
-func (p *Pod) hasBeenReady() bool {
-	if p.Status.Ready() {
-		return true
-	}
-	for i := range p.Spec.Containers {
-		passed := func(c spec.VerdictChange) bool {
-			return c.Container == p.Spec.Containers[i].Name && c.Kind == spec.Readiness && c.Verdict == spec.ResultSuccess
+// hasLostReadiness reports whether the verdicts show that the pod was ready before a failure. A
+// success alone proves nothing, because it may be stored before the pod's first ready status.
+func (p *Pod) hasLostReadiness() bool {
+	passed := map[string]bool{}
+	for _, change := range p.Changes {
+		if change.Kind != spec.Readiness || change.Verdict == spec.ResultUnknown {
+			continue
 		}
-		if !slices.ContainsFunc(p.Changes, passed) {
-			return false
+		isUnready := func(c *spec.Container) bool { return c.Readiness != nil && !passed[c.Name] }
+		if change.Verdict == spec.ResultFailure && !slices.ContainsFunc(p.Spec.AllContainers(), isUnready) {
+			return len(p.Spec.ReadinessGates) == 0
 		}
+		passed[change.Container] = change.Verdict == spec.ResultSuccess
 	}
-	// With sidecars or gates, the containers' probes alone do not prove it.
-	isSidecar := func(c spec.Container) bool { return c.Sidecar() }
-	return len(p.Spec.ReadinessGates) == 0 && !slices.ContainsFunc(p.Spec.InitContainers, isSidecar)
+	return false
 }

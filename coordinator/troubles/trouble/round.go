@@ -59,7 +59,7 @@ func (r *round) observe(p *Pod, seen *seenPod) {
 		r.doubtful++
 		return
 	}
-	seen.wasReady = seen.wasReady || p.hasBeenReady()
+	seen.wasReady = seen.wasReady || p.Status.Ready() || (r.isFirst && p.hasLostReadiness())
 	seen.isFinal = p.Status.Phase.Final()
 	findings := p.findings()
 	hasFault := seen.displaced != nil

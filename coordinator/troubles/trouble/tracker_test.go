@@ -283,3 +283,24 @@ func TestOldestOutagesAreDropped(t *testing.T) {
 		t.Errorf("after %d changes, the list is complete since %v", w.writes, w.tracker.Record.CompleteSince)
 	}
 }
+
+func TestFirstStartIsNoOutageIfTheVerdictIsStoredBeforeTheStatus(t *testing.T) {
+	w := newWorld(t, 0)
+	w.Desired = 1
+	p := w.create()
+	p.Changes = append(p.Changes, spec.VerdictChange{Container: "app", Kind: spec.Readiness, Verdict: spec.ResultSuccess})
+	w.wait(time.Second)
+	w.takeOver()
+	if w.writes > 0 {
+		t.Errorf("got %s", encode(w.stored))
+	}
+}
+
+func TestNextLeaderFindsAnOutageThatWasNotStored(t *testing.T) {
+	w := newWorld(t, 1)
+	w.refuse(&w.Pods[0])
+	w.takeOver()
+	if !w.stored.isDown() || w.stored.latest().Causes[0].Answer != secret {
+		t.Errorf("got %s", encode(w.stored))
+	}
+}
