@@ -83,9 +83,10 @@ func (s *snapshot) troublesSince(from time.Time) (list []*trouble) {
 	for _, n := range s.Nodes {
 		for _, t := range n.GetStatus().GetTroubles() {
 			if state := health.OfNodeTrouble(t); state.IsProblem() {
+				cause := &musterv1.TroubleCause{Reason: state.Word, Message: state.Word + ": " + t.GetCause()}
 				list = append(list, &trouble{
 					row: row{Title: "node/" + n.Title, State: state}, Link: n.Link(), Filter: "node=" + n.Title,
-					End: t.GetEndTime(), Causes: []*musterv1.TroubleCause{{Message: t.GetCause()}},
+					End: t.GetEndTime(), Causes: []*musterv1.TroubleCause{cause},
 				})
 			}
 		}
@@ -132,16 +133,18 @@ func (v *view) selectLastDay() {
 	v.MoreTroubles = worst[len(v.Troubles):]
 }
 
-// OtherReasons returns each reason of the troubles in Others once, as in "Crashed, Drain".
-func (t *trouble) OtherReasons() string {
-	var reasons []string
+// OtherCauses returns the causes in Others that add a reason to those of the trouble itself.
+func (t *trouble) OtherCauses() []*musterv1.TroubleCause {
+	all := slices.Clone(t.Causes)
 	for _, other := range t.Others {
 		for _, c := range other.Causes {
-			reasons = append(reasons, cmp.Or(c.GetReason(), other.State.Word))
+			sameReason := func(shown *musterv1.TroubleCause) bool { return shown.GetReason() == c.GetReason() }
+			if !slices.ContainsFunc(all, sameReason) {
+				all = append(all, c)
+			}
 		}
 	}
-	slices.Sort(reasons)
-	return strings.Join(slices.Compact(reasons), ", ")
+	return all[len(t.Causes):]
 }
 
 // PodLink returns the URL of a pod that a trouble names, or "" if the pod no longer exists.

@@ -44,7 +44,7 @@ func TestOverviewNamesTheWorstTroubleOfEachWorkloadInTheLastDay(t *testing.T) {
 			drained += endedTrouble(fmt.Sprint("deployment/d", i), time.Minute, 2, `reason: "Drain"`)
 		}
 		wantWords(t, afterABadNight(drained).start(t, Config{}), "",
-			"15:59:00 UTC to 1999-12-31 16:00:00 UTC deployment/web 0 of 3 pods were ready <i>503 <b>no redis 1 other trouble : Crashed",
+			"15:59:00 UTC to 1999-12-31 16:00:00 UTC deployment/web 0 of 3 pods were ready <i>503 <b>no redis 1 other trouble : it crashed",
 			"deployment/api 2 of 3 pods were ready out of memory", "node/n000 it was not Ready for",
 			"15 more had trouble", "deployment/d19", "!deployment/old", "!node/n001")
 	})
