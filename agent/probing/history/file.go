@@ -59,6 +59,10 @@ const (
 	// name are uint32 references to text records. In each block, probe records are numbered from 0.
 	recordProbe   = 2
 	recordAttempt = 3
+	// An answer record has a uint32 reference to the answer of the next attempt. Version 0.1.0
+	// stops reading a block at such a record.
+	recordAnswer = 4
+	answerBytes  = 1 + 4
 	// attemptBytes is the size of an attempt record: type, three references (probe, instance,
 	// output), start time, three durations (elapsed, CPU, lag), one byte for outcome and result,
 	// and the HTTP status.
@@ -86,20 +90,21 @@ type File struct {
 	f  *os.File
 	// data is the memory mapping of the file. It covers the maximum file size, but only the
 	// allocated blocks may be accessed. It is nil after Close.
-	data         []byte
-	blocks       int
-	allocated    int
-	growFailed   bool
-	current      int
-	number       uint64 // sequence number of the current block
-	used         int
-	sum          uint32
-	texts        map[string]uint32
-	textsBytes   int
-	probes       map[spec.ProbeID]uint32
-	scratchProbe [probeBytes]byte
-	scratch      [attemptBytes]byte
-	head         [3]byte
+	data          []byte
+	blocks        int
+	allocated     int
+	growFailed    bool
+	current       int
+	number        uint64 // sequence number of the current block
+	used          int
+	sum           uint32
+	texts         map[string]uint32
+	textsBytes    int
+	probes        map[spec.ProbeID]uint32
+	scratchProbe  [probeBytes]byte
+	scratchAnswer [answerBytes]byte
+	scratch       [attemptBytes]byte
+	head          [3]byte
 }
 
 // OpenFile opens or creates a history file with the given maximum size in bytes. An existing file
@@ -355,7 +360,8 @@ func (h *File) addLocked(id spec.ProbeID, a *spec.Attempt) {
 	container := bounded(id.Container)
 	instance := bounded(a.Instance)
 	output := bounded(a.Output)
-	worst := 4*3 + len(uid) + len(container) + len(instance) + len(output) + probeBytes + attemptBytes
+	answer := bounded(a.Answer)
+	worst := 5*3 + len(uid) + len(container) + len(instance) + len(output) + len(answer) + probeBytes + answerBytes + attemptBytes
 	if h.used+worst > blockBytes-blockHead {
 		h.nextBlock()
 	}
@@ -372,6 +378,14 @@ func (h *File) addLocked(id spec.ProbeID, a *spec.Attempt) {
 		h.probes[key] = n
 		h.put(b, p[:])
 	}
+	// Many answers contain a timestamp, and would use up maxTexts early in an outage. So that limit
+	// does not apply to them.
+	if answer != "" {
+		p := &h.scratchAnswer
+		p[0] = recordAnswer
+		binary.LittleEndian.PutUint32(p[1:], h.text(b, answer, false))
+		h.put(b, p[:])
+	}
 	p := &h.scratch
 	p[0] = recordAttempt
 	binary.LittleEndian.PutUint32(p[1:], n)
@@ -381,7 +395,7 @@ func (h *File) addLocked(id spec.ProbeID, a *spec.Attempt) {
 	binary.LittleEndian.PutUint32(p[21:], micros(a.Duration))
 	binary.LittleEndian.PutUint32(p[25:], micros(a.CPU))
 	binary.LittleEndian.PutUint32(p[29:], micros(a.Lag))
-	p[33] = byte(a.Outcome) | byte(a.Result)<<4
+	p[33] = packOutcome(a)
 	binary.LittleEndian.PutUint16(p[34:], uint16(a.HTTPStatus))
 	h.put(b, p[:])
 	h.publish(b)
@@ -487,6 +501,7 @@ type blockProbe struct {
 func read(p []byte, f func(probe *blockProbe, attempt func() spec.Attempt)) {
 	texts := [][]byte{nil, []byte(LostOutput)}
 	var probes []blockProbe
+	var answer []byte
 	text := func(p []byte) []byte {
 		if n := binary.LittleEndian.Uint32(p); int64(n) < int64(len(texts)) {
 			return texts[n]
@@ -502,16 +517,21 @@ func read(p []byte, f func(probe *blockProbe, attempt func() spec.Attempt)) {
 		case p[0] == recordProbe && len(p) >= probeBytes:
 			probes = append(probes, blockProbe{uid: text(p[1:]), container: text(p[5:]), kind: spec.ProbeKind(p[9])})
 			p = p[probeBytes:]
+		case p[0] == recordAnswer && len(p) >= answerBytes:
+			answer = text(p[1:])
+			p = p[answerBytes:]
 		case p[0] == recordAttempt && len(p) >= attemptBytes && int64(binary.LittleEndian.Uint32(p[1:])) < int64(len(probes)):
 			r := p[:attemptBytes]
 			f(&probes[binary.LittleEndian.Uint32(r[1:])], func() spec.Attempt {
+				outcome, result := unpackOutcome(r[33])
 				return spec.Attempt{
 					Instance: string(text(r[5:])), Output: string(text(r[9:])), Start: time.Unix(0, int64(binary.LittleEndian.Uint64(r[13:]))),
 					Duration: duration(binary.LittleEndian.Uint32(r[21:])), CPU: duration(binary.LittleEndian.Uint32(r[25:])),
-					Lag: duration(binary.LittleEndian.Uint32(r[29:])), Outcome: spec.Outcome(r[33] & 15), Result: spec.Result(r[33] >> 4),
-					HTTPStatus: int32(binary.LittleEndian.Uint16(r[34:])),
+					Lag: duration(binary.LittleEndian.Uint32(r[29:])), Outcome: outcome, Result: result,
+					HTTPStatus: int32(binary.LittleEndian.Uint16(r[34:])), Answer: string(answer),
 				}
 			})
+			answer = nil
 			p = p[attemptBytes:]
 		default:
 			return

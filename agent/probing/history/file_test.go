@@ -125,6 +125,7 @@ func TestFileReturnsAddedAttempts(t *testing.T) {
 			a := spec.Attempt{Start: time.Unix(int64(i), int64(i)), Outcome: spec.OutcomeWarning, Result: spec.ResultSuccess, Lag: -1,
 				CPU:        time.Duration(rapid.IntRange(0, 1<<20).Draw(rt, "cpu")) * time.Microsecond,
 				HTTPStatus: rapid.Int32Range(0, 999).Draw(rt, "status"),
+				Answer:     rapid.SampledFrom([]string{"", "x", "z"}).Draw(rt, "answer"),
 				Instance:   rapid.SampledFrom([]string{"", "i", "j"}).Draw(rt, "instance"),
 				Output:     rapid.SampledFrom([]string{"", "x", strings.Repeat("y", MaxOutput)}).Draw(rt, "output")}
 			f.Add(id, &a)

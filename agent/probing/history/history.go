@@ -46,12 +46,14 @@ const (
 )
 
 // History stores probe attempts. Each probe uses about 1 KiB of memory until Forget is called for
-// it. In addition, the outputs of all probes together use up to MaxOutputs bytes. History is safe
-// for concurrent use.
+// it. In addition, the outputs of all probes together use up to MaxOutputs bytes, and so do their
+// answers. History is safe for concurrent use.
 type History struct {
 	mu      sync.Mutex
 	rings   map[spec.ProbeID]*ring
 	outputs outputs
+	// answers is a separate table, so that changing answers can't displace outputs.
+	answers outputs
 	file    *File
 	live    feed.Feed[spec.ProbeID, spec.ProbeAttempt]
 }
@@ -59,7 +61,10 @@ type History struct {
 // New returns a History that also writes all attempts to the given file. If the file is nil,
 // attempts are kept in memory only.
 func New(file *File) *History {
-	return &History{file: file, rings: map[spec.ProbeID]*ring{}, outputs: outputs{numbers: map[string]uint32{}}}
+	return &History{
+		file: file, rings: map[spec.ProbeID]*ring{},
+		outputs: outputs{numbers: map[string]uint32{}}, answers: outputs{numbers: map[string]uint32{}},
+	}
 }
 
 // Add stores an attempt. Durations are truncated to microseconds and capped at 71 minutes.
@@ -73,8 +78,8 @@ func (h *History) Add(id spec.ProbeID, a spec.Attempt) {
 		h.rings[id] = r
 	}
 	e := entry{start: a.Start.UnixNano(), took: micros(a.Duration), cpu: micros(a.CPU), lag: micros(a.Lag)}
-	e.outcome = a.Outcome
-	e.result = a.Result
+	e.outcome = packOutcome(&a)
+	e.answer = h.answers.intern(a.Answer)
 	e.httpStatus = uint16(a.HTTPStatus)
 	// Fast path: the output is usually the same as that of the previous attempt, so skip the map
 	// lookup.
@@ -84,7 +89,7 @@ func (h *History) Add(id spec.ProbeID, a spec.Attempt) {
 	} else {
 		e.output = h.outputs.intern(a.Output)
 	}
-	h.outputs.release(r.add(e, a.Instance))
+	h.releaseTexts(r.add(e, a.Instance))
 	if a.CPU >= 0 {
 		r.cpu += a.CPU
 		r.measured++
@@ -93,6 +98,11 @@ func (h *History) Add(id spec.ProbeID, a spec.Attempt) {
 		h.file.Add(id, &a)
 	}
 	h.live.Publish(id, spec.ProbeAttempt{ID: id, Attempt: a})
+}
+
+func (h *History) releaseTexts(e entry) {
+	h.outputs.release(e.output)
+	h.answers.release(e.answer)
 }
 
 // Follow streams the new attempts of the probes that match, as [feed.Feed.Follow] describes.
@@ -146,9 +156,11 @@ func (h *History) recent(id spec.ProbeID, n int) []spec.Attempt {
 	out := make([]spec.Attempt, 0, n)
 	for i := len(r.entries) - n; i < len(r.entries); i++ {
 		e := r.at(i)
+		outcome, result := unpackOutcome(e.outcome)
 		out = append(out, spec.Attempt{
-			Start: time.Unix(0, e.start), Outcome: e.outcome, Result: e.result, Duration: duration(e.took), CPU: duration(e.cpu),
+			Start: time.Unix(0, e.start), Outcome: outcome, Result: result, Duration: duration(e.took), CPU: duration(e.cpu),
 			Lag: duration(e.lag), Instance: r.instances[e.instance], Output: h.outputs.text(e.output), HTTPStatus: int32(e.httpStatus),
+			Answer: h.answers.text(e.answer),
 		})
 	}
 	return out
@@ -163,7 +175,7 @@ func (h *History) Forget(id spec.ProbeID) {
 		return
 	}
 	for i := range r.entries {
-		h.outputs.release(r.entries[i].output)
+		h.releaseTexts(r.entries[i])
 	}
 	delete(h.rings, id)
 }

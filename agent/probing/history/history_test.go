@@ -115,7 +115,7 @@ func TestHistoryReturnsAddedAttempts(t *testing.T) {
 				Start: time.Unix(second, second), Outcome: spec.OutcomeFailure, Result: spec.ResultFailure,
 				Duration: time.Duration(rapid.IntRange(0, 1<<20).Draw(t, "took")) * time.Microsecond, CPU: -1, Lag: -1,
 				Instance: fmt.Sprint(instances[id]), Output: rapid.SampledFrom([]string{"", "a", "b", "c"}).Draw(t, "output"),
-				HTTPStatus: rapid.Int32Range(0, 999).Draw(t, "status"),
+				HTTPStatus: rapid.Int32Range(0, 999).Draw(t, "status"), Answer: rapid.SampledFrom([]string{"", "a", "z"}).Draw(t, "answer"),
 			}
 			if rapid.Bool().Draw(t, "measured") {
 				a.CPU, a.Lag = 3*time.Microsecond, 0
@@ -137,6 +137,12 @@ func TestHistoryReturnsAddedAttempts(t *testing.T) {
 		}
 		if len(h.outputs.numbers) != len(texts) || h.outputs.bytes != len(texts) {
 			t.Fatalf("%d texts in %d bytes, want %d", len(h.outputs.numbers), h.outputs.bytes, len(texts))
+		}
+		for _, id := range ids {
+			h.Forget(id)
+		}
+		if h.answers.bytes != 0 {
+			t.Fatalf("%d bytes of answers remain without a probe", h.answers.bytes)
 		}
 	})
 }

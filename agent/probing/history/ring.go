@@ -13,11 +13,17 @@ import (
 type entry struct {
 	start          int64 // nanoseconds since 1970
 	took, cpu, lag uint32
-	output         uint32
+	output, answer uint32
 	httpStatus     uint16
-	outcome        spec.Outcome
-	result         spec.Result
+	outcome        uint8 // see packOutcome
 	instance       uint8 // index into ring.instances
+}
+
+// packOutcome encodes an attempt's outcome and result in one byte.
+func packOutcome(a *spec.Attempt) uint8 { return uint8(a.Outcome) | uint8(a.Result)<<4 }
+
+func unpackOutcome(b uint8) (spec.Outcome, spec.Result) {
+	return spec.Outcome(b & 15), spec.Result(b >> 4)
 }
 
 // absent encodes a duration that was not measured.
@@ -61,8 +67,8 @@ func (r *ring) newest() *entry {
 }
 
 // add appends a probe attempt. If the ring is full, add overwrites the oldest attempt. It returns
-// the output ID of the overwritten attempt, so that the caller can free that output.
-func (r *ring) add(e entry, instance string) (evicted uint32) {
+// the overwritten attempt, so that the caller can free its texts.
+func (r *ring) add(e entry, instance string) (evicted entry) {
 	if n := len(r.instances); n == 0 || r.instances[n-1] != instance {
 		r.instances = append(r.instances, instance)
 	}
@@ -73,7 +79,7 @@ func (r *ring) add(e entry, instance string) (evicted uint32) {
 		}
 		r.entries = append(r.entries, e)
 	} else {
-		evicted = r.entries[r.next].output
+		evicted = r.entries[r.next]
 		r.entries[r.next] = e
 		r.next = (r.next + 1) % RingSize
 	}
