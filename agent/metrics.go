@@ -86,6 +86,18 @@ func (m *metrics) Run(pod spec.ObjectName, id spec.ProbeID, r spec.Result, took 
 	}
 }
 
+// failures returns the number of a probe's failed runs.
+func (m *metrics) failures(pod spec.ObjectName, id spec.ProbeID) uint32 {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for s := m.pods[pod]; s != nil; s = s.next {
+		if s.id == id {
+			return s.runs[spec.ResultFailure]
+		}
+	}
+	return 0
+}
+
 func (d *durations) add(took time.Duration) {
 	i := 0
 	for seconds := took.Seconds(); i < len(buckets) && seconds > buckets[i]; {

@@ -24,6 +24,8 @@ type Probing struct {
 	*history.History
 	// Metrics serves only the probe metrics.
 	Metrics http.Handler
+
+	counters *metrics
 }
 
 // NewProbing builds a prober that records its attempts in a history and in metrics. It overwrites
@@ -46,7 +48,7 @@ func NewProbing(cfg prober.Config, registry *telemetry.Metrics, file *history.Fi
 		attempts.Forget(id)
 		metrics.Forget(pod, id)
 	}
-	return &Probing{Prober: prober.New(cfg), History: attempts, Metrics: metrics.handler()}, nil
+	return &Probing{Prober: prober.New(cfg), History: attempts, Metrics: metrics.handler(), counters: metrics}, nil
 }
 
 // buildProber builds the prober and its two output queues: a.reports for the agent's pod runner,
@@ -60,7 +62,11 @@ func (a *Agent) buildProber(context.Context) (err error) {
 		Attempt: a.attempter.Attempt, Begin: a.attempter.Begin, Report: a.reports.Add,
 		Result: a.results.AddAttempt, StateChanged: a.results.SetState, Overload: a.reportOverload, Log: a.log,
 	}, a.metrics, a.historyFile(a.path("state/probes")))
-	return err
+	if err != nil {
+		return err
+	}
+	a.probing.export(a.metrics, a.cfg.Node)
+	return nil
 }
 
 // historyFile opens the probe history file. It returns nil if the file is disabled or cannot be
