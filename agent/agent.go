@@ -312,7 +312,7 @@ func (a *Agent) buildRunner(context.Context) error {
 	a.runner, err = runner.New(runner.Config{
 		Node: node, StateDir: a.path("state/pods"), HostIP: a.address.String(), HostAddress: a.podNet == nil && a.guard.Info().Node == 0,
 		AllowCloudMetadata: a.cfg.AllowCloudMetadata, Limits: a.runtimeInfo.Limits, ProbeCPUWarning: a.cfg.ProbeCPUWarning,
-		ServiceLinks: a.services.names.ServiceLinks,
+		ServiceLinks: a.services.names.ServiceLinks, TrustPodPorts: a.cfg.TrustPodPorts,
 	}, deps)
 	return err
 }

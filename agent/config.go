@@ -107,6 +107,8 @@ type Config struct {
 	// ProbeHistoryMiB is the size of the probe history file. If it is zero, the history is kept in
 	// memory only.
 	ProbeHistoryMiB int
+	// TrustPodPorts is only for "muster dev"; see runner.Config.
+	TrustPodPorts bool
 	// ShutdownGracePeriod limits the grace period of pods when systemd shuts the machine down. If
 	// it is zero, the agent does not stop the pods at a shutdown. It never stops them when only the
 	// agent itself is stopped.

@@ -60,6 +60,8 @@ type Observed struct {
 	// node's lease expires: "kernel" or "best-effort".
 	Fence string
 	IP    string
+	// OwnNetwork is true if IP is an address in the sandbox's own network namespace.
+	OwnNetwork bool
 	// Instances has the newest instance of each container.
 	Instances []Instance
 }

@@ -98,6 +98,11 @@ type Config struct {
 	// (spec.MetadataServices). The setting matters only for pods that have their own network
 	// namespace.
 	AllowCloudMetadata bool
+	// TrustPodPorts lets failed probes keep their answers although the pod shares the node's
+	// network.
+	// A pod's author can then read the error pages of the node's servers, so it is only for "muster
+	// dev".
+	TrustPodPorts bool
 	// HostAddress means that all pods use the node's IP address.
 	HostAddress bool
 	// Limits means that the runtime enforces CPU and memory limits.

@@ -77,3 +77,14 @@ func TestProbesOfAPodWithItsOwnNetworkStayOffTheNodesLoopbackAndMetadata(t *test
 		t.Error("a pod in the node's network is restricted")
 	}
 }
+
+func TestPodInTheNodesNetworkKeepsNoAnswerOnANodeWithAPodNetwork(t *testing.T) {
+	r := &Runner{cfg: Config{Node: podconfig.Node{PodNetwork: true}}}
+	for ownNetwork, want := range map[bool]attempt.PodPorts{true: attempt.AllPorts, false: attempt.NoPorts} {
+		pe := &podEntry{}
+		pe.seen = r.observed(pe, &container.Pod{OwnNetwork: ownNetwork})
+		if got := r.podPortsLocked(pe); got != want {
+			t.Errorf("own network %v: got %v, want %v", ownNetwork, got, want)
+		}
+	}
+}

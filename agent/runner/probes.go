@@ -41,7 +41,8 @@ func (r *Runner) applyProbesLocked(pe *podEntry, plan *pod.Plan) {
 		sc := pe.pod.Spec.Container(row.Container)
 		r.deps.Prober.Set(prober.Target{ID: id, Pod: pe.pod.Key(), Probe: podconfig.ExpandProbe(sc, row.Kind), Address: state.ip,
 			Ports: sc.Ports, Instance: container.ContainerID(row.Instance), StartedAt: row.StartedAt, Running: row.Running,
-			Started: row.Started, Adopted: row.Adopted, ReportFirst: row.ReportFirst, Deferred: row.Deferred, Dial: r.dialerLocked(pe)})
+			Started: row.Started, Adopted: row.Adopted, ReportFirst: row.ReportFirst, Deferred: row.Deferred, Dial: r.dialerLocked(pe),
+			PodPorts: r.podPortsLocked(pe)})
 	}
 	for id := range gone {
 		delete(pe.probes, id)
@@ -50,6 +51,18 @@ func (r *Runner) applyProbesLocked(pe *podEntry, plan *pod.Plan) {
 	for _, row := range plan.Trigger {
 		r.deps.Prober.Trigger(spec.ProbeID{PodUID: pe.ref.UID, Container: row.Container, Kind: row.Kind})
 	}
+}
+
+// podPortsLocked returns the ports from which the pod's failed probes keep an answer. The agent may
+// have had other network settings when it created the sandbox, so the sandbox must agree with them.
+func (r *Runner) podPortsLocked(pe *podEntry) attempt.PodPorts {
+	switch {
+	case r.cfg.PodNetwork && pe.seen.OwnNetwork:
+		return attempt.AllPorts
+	case r.cfg.TrustPodPorts:
+		return attempt.DeclaredPorts
+	}
+	return attempt.NoPorts
 }
 
 // checkProbeCostLocked returns warnings about containers whose probes use too much of their CPU
@@ -96,7 +109,7 @@ func (r *Runner) dialerLocked(pe *podEntry) attempt.DialFunc {
 	if !r.cfg.PodNetwork || pe.pod.Spec.HostNetwork {
 		return nil
 	}
-	return func(ctx context.Context, address string) (net.Conn, error) {
+	return func(ctx context.Context, address string) (net.Conn, bool, error) {
 		host, portText, _ := net.SplitHostPort(address)
 		port, _ := strconv.Atoi(portText)
 		ip, err := netip.ParseAddr(host)
@@ -109,14 +122,15 @@ func (r *Runner) dialerLocked(pe *podEntry) attempt.DialFunc {
 		}
 		switch {
 		case spec.IsMetadata(ip, port) && !r.cfg.AllowCloudMetadata:
-			return nil, errors.New(address + " is a cloud's metadata service: needs --allow-cloud-metadata on this node")
+			return nil, false, errors.New(address + " is a cloud's metadata service: needs --allow-cloud-metadata on this node")
 		case !ip.IsLoopback() || r.deps.AllowsProbeHost(ip):
-			return (&net.Dialer{KeepAlive: -1}).DialContext(ctx, "tcp", address)
+			conn, err := (&net.Dialer{KeepAlive: -1}).DialContext(ctx, "tcp", address)
+			return conn, false, err
 		}
 		conn, err := r.deps.Runtime.Dial(ctx, pe.ref, port)
 		if err != nil {
-			return nil, fmt.Errorf("%w (%s is the pod's loopback; the node's needs --allow-probe-host on the coordinator)", err, host)
+			return nil, false, fmt.Errorf("%w (%s is the pod's loopback; the node's needs --allow-probe-host on the coordinator)", err, host)
 		}
-		return conn.(*net.TCPConn), nil
+		return conn.(*net.TCPConn), true, nil
 	}
 }

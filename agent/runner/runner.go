@@ -431,8 +431,10 @@ func (r *Runner) observed(pe *podEntry, p *container.Pod) pod.Observed {
 		return pod.Observed{Known: true}
 	}
 	s := pod.Observed{Known: true, Exists: true, CreatedAt: p.CreatedAt, Dead: p.Dead, DeadReason: p.DeadReason, Fence: p.Fence, IP: p.IP}
+	s.OwnNetwork = p.OwnNetwork
 	if pe.pod != nil && (pe.pod.Spec.HostNetwork || r.cfg.HostAddress) { // the node's address may have changed since the sandbox was created
 		s.IP = r.hostIP()
+		s.OwnNetwork = false
 	}
 	for i := range p.Containers {
 		s.Instances = append(s.Instances, instance(&p.Containers[i]))

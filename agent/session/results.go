@@ -55,6 +55,7 @@ func (r *Results) AddAttempt(id spec.ProbeID, a spec.Attempt) {
 	// Drop the attempt's output. The coordinator gets a probe's output only together with a
 	// verdict.
 	a.Output = ""
+	a.Answer = ""
 	if len(r.attempts) < maxQueuedAttempts {
 		r.attempts = append(r.attempts, observed{id, a})
 		return

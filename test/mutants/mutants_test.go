@@ -42,7 +42,7 @@ var mutants = slices.Concat(
 // all their tests.
 var selections = map[string]string{
 	"agent":                 "Counted",
-	"agent/probing/attempt": "Judged|Commands|Sent|Redirects|Certificates|HTTP2|Opens|Declared|Connection|Stall|TargetsPod|FinishWriting",
+	"agent/probing/attempt": "Judged|Commands|Sent|Redirects|Certificates|HTTP2|Opens|Declared|Connection|Stall|TargetsPod|FinishWriting|OnlyFrom",
 	"coordinator":           "Outpost",
 	"coordinator/agentapi":  "Outpost|Surplus|Renewal|OldBinding|Verdict",
 	"test/promise":          "Random",

@@ -38,6 +38,7 @@ var probeAndFenceMutants = []mutant{
 	{"3.3.8", fastGo, `case h.status >= 200 && h.status < 300:`, `case h.status >= 200:`},
 	{"3.3.10", httpGo, `return failed(fmt.Sprintf("Get %q: the body stalled: %v", u, err))`, `return errored(err)`},
 	{"3.3.10", fastGo, `c.result = failed(fmt.Sprintf("Get %q: %s%v", `, `c.result = errored(fmt.Errorf("Get %q: %s%v", `},
+	{"3.3.12", "agent/probing/attempt/answer.go", `if !q.reachesPod(port) {`, `if false {`},
 	{"3.4.1", fastGo, `c.result = failed(err.Error())`, `c.result = errored(err)`},
 	{
 		"3.5", "agent/probing/attempt/grpc.go", `result.GetStatus() == healthpb.HealthCheckResponse_SERVING:`,

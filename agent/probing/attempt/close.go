@@ -188,8 +188,8 @@ func (p *socketPool) releaseLocked(s socket, reuse bool) {
 func (p *socketPool) dial(ctx context.Context, network, address string) (net.Conn, error) {
 	var conn net.Conn
 	var err error
-	if dial, ok := ctx.Value(dialKey{}).(DialFunc); ok {
-		conn, err = dial(ctx, address)
+	if q, ok := ctx.Value(dialKey{}).(*Request); ok {
+		conn, err = q.dial(ctx, address)
 	} else {
 		conn, err = (&net.Dialer{KeepAlive: -1}).DialContext(ctx, network, address)
 	}

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"net/http"
 	"net/netip"
 	"os"
 	"runtime/debug"
@@ -314,15 +315,26 @@ func (c *conn) dialFailed(err error) stage {
 // getFailed marks an HTTP attempt as failed. It formats the error message as net/http does.
 func (c *conn) getFailed(err error) stage {
 	why := ""
+	h := c.head()
 	if errors.Is(err, context.DeadlineExceeded) {
 		err = context.DeadlineExceeded
-		if c.head().size > 0 {
+		if h.size > 0 {
 			why = "the body stalled: "
 		}
 	}
 	url := target(c.q.Probe.HTTP, cmp.Or(c.q.Probe.HTTP.Host, c.q.Address), int(c.to.Port()))
 	c.result = failed(fmt.Sprintf("Get %q: %s%v", url, why, err))
+	c.keepAnswer(&h, c.read)
 	return finished
+}
+
+// keepAnswer adds the body of a failing response to the result. h is the parsed start of read.
+func (c *conn) keepAnswer(h *head, read []byte) {
+	if h.size == 0 || h.status < http.StatusBadRequest {
+		return
+	}
+	body := read[h.size:]
+	c.result.Answer = c.q.answer(int(c.to.Port()), body[:min(len(body), h.contentLength, MaxOutput)])
 }
 
 // head parses the response received so far. If the headers are incomplete, h.size is 0.
@@ -401,6 +413,7 @@ func (c *conn) receive(buf []byte) stage {
 				continue
 			} else if next == finished {
 				c.complete = n == h.size+h.contentLength
+				c.keepAnswer(&h, buf[:n])
 				return finished
 			}
 		}
@@ -466,7 +479,7 @@ func (c *conn) handOver(client *httpClient) Result {
 	if err != nil {
 		return errored(err)
 	}
-	return client.handOver(req, file, c.to, c.sent, c.read, c.err)
+	return client.handOver(c.q, req, file, c.to, c.sent, c.read, c.err)
 }
 
 // poller finishes the TCP and HTTP probe attempts that must wait for their socket. It uses one

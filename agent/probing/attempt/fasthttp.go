@@ -54,10 +54,10 @@ func serialize(req *http.Request) ([]byte, bool) {
 // handOver lets net/http finish a request that the fast path started. The last three parameters
 // describe the progress so far: the number of request bytes written, the response bytes received,
 // and the socket's error, if any.
-func (c *httpClient) handOver(req *http.Request, file *os.File, to netip.AddrPort, sent int, read []byte, err error) Result {
+func (c *httpClient) handOver(q *Request, req *http.Request, file *os.File, to netip.AddrPort, sent int, read []byte, err error) Result {
 	conn := &resumedConn{file: file, to: to, sent: sent, read: read, err: err, requestSent: make(chan struct{}), closed: make(chan struct{})}
 	ctx := context.WithValue(req.Context(), handoverKey{}, &handover{conn: conn})
-	return do(c.client, req.WithContext(ctx))
+	return q.do(c.client, req.WithContext(ctx))
 }
 
 type handoverKey struct{}

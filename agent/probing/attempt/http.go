@@ -68,6 +68,19 @@ func newHTTPClient(sockets *socketPool) *httpClient {
 	return c
 }
 
+// httpFor returns the HTTP client of a request. HTTP/2 pools new connections by HOST:PORT, even
+// without keep-alives. With Dial, "localhost" is another server for each pod, so such a request
+// shares no client.
+func (a *Attempter) httpFor(q *Request) *httpClient {
+	if !q.usesDial() {
+		return a.http
+	}
+	if q.http == nil {
+		q.http = newHTTPClient(a.sockets)
+	}
+	return q.http
+}
+
 // clientFor returns the client for the action's protocol.
 func (c *httpClient) clientFor(a *spec.HTTPAction) *http.Client {
 	if a.Protocol == spec.ProtocolHTTP2 {
@@ -144,14 +157,13 @@ func (c *httpClient) get(ctx context.Context, q *Request, host string, port int)
 		return errored(err)
 	}
 	if req.URL.Scheme == "https" {
-		return do(&http.Client{Transport: directHTTPS{c, q}, CheckRedirect: checkRedirect}, req)
+		return q.do(&http.Client{Transport: directHTTPS{c, q}, CheckRedirect: checkRedirect}, req)
 	}
-	return do(c.clientFor(q.Probe.HTTP), req)
+	return q.do(c.clientFor(q.Probe.HTTP), req)
 }
 
 // do sends the request and converts the response to a Result.
-func do(client *http.Client, req *http.Request) Result {
-	u := req.URL
+func (q *Request) do(client *http.Client, req *http.Request) Result {
 	resp, err := client.Do(req)
 	if err != nil {
 		return failed(err.Error())
@@ -169,6 +181,16 @@ func do(client *http.Client, req *http.Request) Result {
 	if err == nil {
 		err = req.Context().Err()
 	}
+	result := judge(req.URL, resp, body, err)
+	if resp.StatusCode >= http.StatusBadRequest {
+		result.Answer = q.answer(portOf(resp.Request.URL), body)
+	}
+	return result
+}
+
+// judge returns the result for the response to a request for u. err is the error that has
+// interrupted the body, or nil.
+func judge(u *url.URL, resp *http.Response, body []byte, err error) Result {
 	switch {
 	case err != nil && errors.Is(err, context.DeadlineExceeded):
 		return failed(fmt.Sprintf("Get %q: the body stalled: %v", u, err))
@@ -195,7 +217,7 @@ func (a *Attempter) HTTPHook(ctx context.Context, action *spec.HTTPAction, addre
 		return err
 	}
 	setHeaders(req, action.Headers, HookUserAgent)
-	resp, err := a.http.clientFor(action).Do(req)
+	resp, err := a.httpFor(q).clientFor(action).Do(req)
 	if err != nil {
 		return err
 	}

@@ -24,6 +24,7 @@ import (
 	"net"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/musterhq/muster/agent/container"
@@ -53,6 +54,8 @@ type Request struct {
 	// Dial is optional, and is used only if the probe sets the field "host". Dial then opens all
 	// connections, including those for redirects.
 	Dial DialFunc
+	// PodPorts decides which responses give a Result.Answer. By default, none does.
+	PodPorts PodPorts
 
 	// raw caches the serialized HTTP request for the fast path. It is empty for a simple GET, which
 	// is cheap to rebuild.
@@ -61,12 +64,18 @@ type Request struct {
 	// unusual is set once an attempt has failed with errUnusual. All later attempts then use
 	// grpc-go or http.Transport.
 	unusual bool
+	// dialedOutside is set once Dial has connected to a server outside the pod. It is never reset,
+	// because net/http may finish a dial after its attempt has ended.
+	dialedOutside atomic.Bool
+	// http is set only if the request uses Dial; see Attempter.httpFor.
+	http *httpClient
 }
 
-// DialFunc connects to HOST:PORT. The connection must be a *net.TCPConn.
-type DialFunc func(ctx context.Context, address string) (net.Conn, error)
+// DialFunc connects to HOST:PORT. The connection must be a *net.TCPConn. inPod reports whether
+// the server is in the pod's network namespace.
+type DialFunc func(ctx context.Context, address string) (conn net.Conn, inPod bool, err error)
 
-// dialKey is the context key of the DialFunc that replaces the default dialer.
+// dialKey is the context key of the *Request whose Dial replaces the default dialer.
 type dialKey struct{}
 
 // usesDial reports whether q.Dial must open the connections.
@@ -81,9 +90,18 @@ func (q *Request) usesDial() bool {
 // withDial returns the context for the connections of an attempt.
 func (q *Request) withDial(ctx context.Context) context.Context {
 	if q.usesDial() {
-		return context.WithValue(ctx, dialKey{}, q.Dial)
+		return context.WithValue(ctx, dialKey{}, q)
 	}
 	return ctx
+}
+
+// dial connects with q.Dial, and records whether the connection has left the pod.
+func (q *Request) dial(ctx context.Context, address string) (net.Conn, error) {
+	conn, inPod, err := q.Dial(ctx, address)
+	if err == nil && !inPod {
+		q.dialedOutside.Store(true)
+	}
+	return conn, err
 }
 
 // Result is the result of one attempt.
@@ -96,6 +114,8 @@ type Result struct {
 	HTTPStatus int32
 	// Output has up to MaxOutput bytes of output, or the error message.
 	Output string
+	// Answer is the start of a failing HTTP response's body; see spec.Attempt.Answer.
+	Answer string
 	// CPU is the CPU time of an exec probe, including child processes. It is negative if it was not
 	// measured.
 	CPU time.Duration
@@ -156,7 +176,7 @@ func (a *Attempter) Attempt(ctx context.Context, q *Request) Result {
 	defer cancel()
 	switch {
 	case q.Probe.HTTP != nil:
-		return a.http.get(ctx, q, host, port)
+		return a.httpFor(q).get(ctx, q, host, port)
 	case q.Probe.TCP != nil:
 		return a.connect(ctx, net.JoinHostPort(host, strconv.Itoa(port)))
 	}

@@ -112,3 +112,25 @@ func TestARestartedAgentKeepsAPassedStartupAndInventsNoExit(t *testing.T) {
 		}
 	}
 }
+
+func TestFirstAnswerOfASlowStarterIsTheCauseAndChangingOnesAreNotReported(t *testing.T) {
+	n := 0
+	r := probing(t, time.Minute, func(context.Context, *attempt.Request) attempt.Result {
+		n++
+		if n < 10 || n%7 == 0 {
+			return attempt.Result{Outcome: spec.OutcomeFailure, Output: "refused"}
+		}
+		return attempt.Result{Outcome: spec.OutcomeFailure, HTTPStatus: 503, Answer: fmt.Sprint("answer ", n)}
+	}, func(r *recorder) {
+		target := livenessRow("p", time.Second)
+		target.ID.Kind = spec.Readiness
+		r.Set(target)
+	})
+	var got []string
+	for _, s := range r.states[1:] {
+		got = append(got, s.Cause.Output+s.Cause.Answer)
+	}
+	if want := []string{"refused", "refused", "answer 10"}; !slices.Equal(got, want) {
+		t.Errorf("causes %q, want %q", got, want)
+	}
+}

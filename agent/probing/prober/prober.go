@@ -73,6 +73,8 @@ type Target struct {
 	// Dial is optional. It opens the connections of a probe that sets the field "host"; see
 	// attempt.Request.
 	Dial attempt.DialFunc
+	// PodPorts decides whether a failed HTTP probe keeps its answer. It is fixed for an instance.
+	PodPorts attempt.PodPorts
 	// Instance, StartedAt and Running describe the container's newest instance.
 	Instance  container.ContainerID
 	StartedAt time.Time
@@ -104,7 +106,7 @@ func (r *Target) verdictReason(fresh bool) spec.VerdictReason {
 }
 
 // Report is the result of an attempt. The prober reports only results that may affect the pod, for
-// example by causing an event or a restart.
+// example by causing an event or a restart. It has no answer, because events must not contain one.
 type Report struct {
 	ID       spec.ProbeID
 	Instance container.ContainerID
@@ -271,7 +273,7 @@ func (p *Prober) Set(r Target) {
 	}
 	fresh := w.request == nil || r.Instance != w.request.Instance || w.tracker.Instance() == ""
 	if fresh || r.Probe != w.request.Probe || r.Address != w.request.Address || !slices.Equal(r.Ports, w.request.Ports) {
-		w.request = &attempt.Request{Probe: r.Probe, Address: r.Address, Ports: r.Ports, Instance: r.Instance, Dial: r.Dial}
+		w.request = &attempt.Request{Probe: r.Probe, Address: r.Address, Ports: r.Ports, Instance: r.Instance, Dial: r.Dial, PodPorts: r.PodPorts}
 	}
 	if fresh {
 		// A new instance does not inherit the schedule of the previous one.
@@ -630,7 +632,7 @@ func (p *Prober) record(w *entry, res *attempt.Result, start time.Time, took, la
 	result := resultOf(res.Outcome)
 	a := spec.Attempt{
 		Start: start, Outcome: res.Outcome, Result: result, Duration: took, CPU: res.CPU, Lag: lag,
-		Instance: string(w.request.Instance), Output: sanitizeOutput(res.Output), HTTPStatus: res.HTTPStatus,
+		Instance: string(w.request.Instance), Output: sanitizeOutput(res.Output), HTTPStatus: res.HTTPStatus, Answer: res.Answer,
 	}
 	w.last = a.Outcome
 	p.cfg.Result(w.id, a)
@@ -676,8 +678,8 @@ func (p *Prober) record(w *entry, res *attempt.Result, start time.Time, took, la
 // attempt. For example, a readiness probe begins with the verdict failure, and may keep it forever.
 // The cause is then the first attempt that confirms the verdict or can't be executed. That attempt
 // often only shows that the server is still starting, so the attempt that reaches the threshold
-// replaces it. Later attempts do not replace the cause, because the coordinator would have to store
-// each change.
+// replaces it. If the server was still starting then too, its first answer replaces that. Later
+// attempts do not replace the cause, because the coordinator would have to store each change.
 func (w *entry) updateCause(a *spec.Attempt, verdictChanged bool) bool {
 	confirms := a.Result != spec.ResultUnknown && a.Result == w.tracker.Verdict()
 	mayBeFirstCause := confirms || a.Outcome == spec.OutcomeErrored
@@ -688,11 +690,18 @@ func (w *entry) updateCause(a *spec.Attempt, verdictChanged bool) bool {
 	case confirms && !w.causeFinal && w.tracker.AtThreshold():
 		w.causeFinal = true
 	case w.cause == nil && mayBeFirstCause:
+	case confirms && a.Answer != "" && w.awaitsFirstResponse():
 	default:
 		return false
 	}
 	w.cause = a.AsCause()
 	return true
+}
+
+// awaitsFirstResponse reports whether the probe still has its initial verdict, with a cause that
+// has no HTTP response. w.cause must be set.
+func (w *entry) awaitsFirstResponse() bool {
+	return w.reason == spec.ReasonContainerStarted && w.cause.HTTPStatus == 0 && w.cause.Answer == ""
 }
 
 // sanitizeOutput replaces invalid UTF-8 with U+FFFD and truncates the output to maxOutput bytes, at

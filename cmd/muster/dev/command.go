@@ -87,6 +87,7 @@ The node lease and the agent grace period are ` + devcluster.LeaseTTL + ".",
 				return err
 			}
 			cfg.AgentFlags, cfg.CoordinatorFlags = append(images.Args(), changedArgs(agentFlags)...), changedArgs(coordinatorFlags)
+			cfg.AgentFlags = append(cfg.AgentFlags, "--trust-pod-ports")
 			if cidr, err := server.ParseServiceCIDR(serviceCIDR); err != nil {
 				return err
 			} else if cidr.IsValid() {

@@ -3,6 +3,7 @@ package server
 import (
 	"context"
 	"fmt"
+	stdlog "log"
 	"log/slog"
 	"os"
 	"strings"
@@ -15,6 +16,7 @@ import (
 	"github.com/musterhq/muster/agent/checks/handler"
 	"github.com/musterhq/muster/agent/dns/daemon"
 	"github.com/musterhq/muster/agent/guard"
+	"github.com/musterhq/muster/agent/probing/attempt"
 	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/cmd/muster/cli/config"
 	"github.com/musterhq/muster/internal/model/manifest"
@@ -107,6 +109,8 @@ func (s *agentFlags) add(f *pflag.FlagSet) {
 	f.IntVar(&cfg.ProbeHistoryMiB, "probe-history-mib", 64,
 		fmt.Sprintf("disk space for probe history in MiB, %d to %d; the oldest results are overwritten; 0 keeps the history in memory only",
 			agent.MinProbeHistoryMiB, agent.MaxProbeHistoryMiB))
+	f.BoolVar(&cfg.TrustPodPorts, "trust-pod-ports", false, `for "muster dev": keep the answers of failed probes without a pod network`)
+	f.Lookup("trust-pod-ports").Hidden = true
 	f.StringVar(&cfg.Network, "network", "",
 		"pod network: host-gw (flat cluster network) or none (pods share the node's network, with separate addresses if possible) "+
 			"(default: host-gw if the agent runs as root on a non-loopback address)")
@@ -175,6 +179,7 @@ If systemd stops the agent because the machine shuts down, the agent stops its p
 	}
 	s.add(cmd.Flags())
 	s.setRun(cmd, env, func(ctx context.Context, log *slog.Logger) error {
+		stdlog.SetOutput(attempt.LogFilter{Out: env.Stderr})
 		cfg, err := s.agentConfig()
 		if err != nil {
 			return err

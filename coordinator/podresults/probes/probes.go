@@ -118,8 +118,8 @@ type entry struct {
 	run     int32
 	kind    spec.ProbeKind
 	verdict spec.Result
-	// texts contains the output and container instance of each attempt in the ring buffer. It is
-	// allocated on first use, because agents send these strings only when a verdict changes.
+	// texts contains the output, answer and container instance of each attempt in the ring buffer.
+	// It is allocated on first use, because agents send these strings only when a verdict changes.
 	texts   *[RingSize]text
 	ring    [RingSize]sample
 	pod     *pod
@@ -162,7 +162,7 @@ type sample struct {
 	httpStatus         uint16
 }
 
-type text struct{ instance, output string }
+type text struct{ instance, output, answer string }
 
 // clip limits s to maxText bytes.
 func clip(s string) string {
@@ -195,7 +195,7 @@ func (e *entry) put(i int, a *spec.Attempt) {
 		start: a.Start.UnixNano(), duration: micros(a.Duration), cpu: microsOrNone(a.CPU), lag: microsOrNone(a.Lag), outcome: uint8(a.Outcome),
 		result: uint8(a.Result), httpStatus: uint16(a.HTTPStatus),
 	}
-	t := text{clip(a.Instance), clip(a.Output)}
+	t := text{clip(a.Instance), clip(a.Output), strings.Clone(excerpt.Head(a.Answer, spec.MaxAnswer))}
 	if e.texts == nil && t != (text{}) {
 		e.texts = &[RingSize]text{}
 	}
@@ -214,6 +214,7 @@ func (e *entry) at(i int) spec.Attempt {
 	}
 	if e.texts != nil {
 		a.Instance, a.Output = e.texts[i].instance, e.texts[i].output
+		a.Answer = e.texts[i].answer
 	}
 	return a
 }
