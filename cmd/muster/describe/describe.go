@@ -78,7 +78,11 @@ func describe(ctx context.Context, c *object.Client, t object.Ref) (string, erro
 		if err != nil {
 			return "", err
 		}
-		d.pod(x, probes)
+		stored, err := c.Probes.ListVerdictChanges(ctx, &musterv1.ListVerdictChangesRequest{Namespace: t.Namespace, Pod: t.Name})
+		if err != nil {
+			return "", t.WrapNotFound(err)
+		}
+		d.pod(x, podProbes{states: probes, changes: stored.GetChanges()})
 		if x.GetNode() == "" && x.GetMeta().GetDeleteTime() == nil {
 			fits, err := c.Placement.ExplainPod(ctx, &musterv1.ExplainPodRequest{Namespace: t.Namespace, Name: t.Name})
 			if err != nil && status.Code(err) != codes.NotFound {

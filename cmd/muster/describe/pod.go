@@ -13,7 +13,33 @@ import (
 	"github.com/musterhq/muster/internal/model/wire"
 )
 
-func (d *description) pod(p *musterv1.Pod, probes map[string]*musterv1.ProbeState) {
+// podProbes is what the coordinator knows about a pod's probes.
+type podProbes struct {
+	// states has keys such as "main/liveness".
+	states  map[string]*musterv1.ProbeState
+	changes []*musterv1.VerdictChange
+}
+
+// lines describes the state of one probe. A restart resets that state, and events have no answers.
+// So the lines also have the last stored answer, unless the state shows it.
+func (p podProbes) lines(container, kind string) (lines []string) {
+	st := p.states[container+"/"+kind]
+	if st != nil {
+		lines = append(lines, fmt.Sprintf("%s for %s, last: %s", display.ProbeVerdict(st), display.Age(st.GetSince()), display.ProbeLast(st)))
+	}
+	if st.GetCause().GetAnswer() != "" {
+		return lines
+	}
+	for _, c := range slices.Backward(p.changes) {
+		isOfProbe := c.GetContainer() == container && display.ProbeKind(c.GetKind()) == kind
+		if cause := c.GetCause(); isOfProbe && cause.GetAnswer() != "" {
+			return append(lines, fmt.Sprintf("failed %s ago: %s", display.Age(cause.GetTime()), display.AttemptOutput(cause)))
+		}
+	}
+	return lines
+}
+
+func (d *description) pod(p *musterv1.Pod, probes podProbes) {
 	s := p.GetStatus()
 	d.meta(p.GetMeta())
 	d.line(0, "Node", display.OrNone(p.GetNode()))
@@ -102,7 +128,7 @@ func volumeText(v *musterv1.Volume) string {
 	return text
 }
 
-func (d *description) container(c *musterv1.Container, cs *musterv1.ContainerStatus, probes map[string]*musterv1.ProbeState) {
+func (d *description) container(c *musterv1.Container, cs *musterv1.ContainerStatus, probes podProbes) {
 	d.head(1, c.GetName())
 	if c.GetImage() != "" {
 		d.line(2, "Image", c.GetImage())
@@ -131,10 +157,7 @@ func (d *description) container(c *musterv1.Container, cs *musterv1.ContainerSta
 		d.line(2, "Disk Limit", fmt.Sprintf("ephemeral-storage %.1fMi", float64(n)/(1<<20)))
 	}
 	for _, k := range probesOf(c) {
-		lines := []string{probeText(k.probe)}
-		if st := probes[c.GetName()+"/"+strings.ToLower(k.name)]; st != nil {
-			lines = append(lines, fmt.Sprintf("%s for %s, last: %s", display.ProbeVerdict(st), display.Age(st.GetSince()), display.ProbeLast(st)))
-		}
+		lines := append([]string{probeText(k.probe)}, probes.lines(c.GetName(), strings.ToLower(k.name))...)
 		d.line(2, k.name, lines...)
 	}
 	if env := c.GetEnv(); len(env) > 0 {

@@ -177,8 +177,11 @@ func runTrials(ctx context.Context, o *command.Options, trials []trial, host str
 		}
 		attempter := attempt.New(local)
 		start := time.Now()
-		answer := attempter.Attempt(ctx, &attempt.Request{Probe: t.probe, Address: host, Ports: t.container.Ports})
-		a := spec.Attempt{Start: start, Outcome: answer.Outcome, Duration: time.Since(start), CPU: answer.CPU, Lag: -1, Output: answer.Output}
+		result := attempter.Attempt(ctx, &attempt.Request{Probe: t.probe, Address: host, Ports: t.container.Ports, PodPorts: attempt.DeclaredPorts})
+		a := spec.Attempt{
+			Start: start, Outcome: result.Outcome, Duration: time.Since(start), CPU: result.CPU, Lag: -1,
+			Output: result.Output, Answer: result.Answer,
+		}
 		attempter.Wait()
 		if ctx.Err() != nil {
 			return tried, failed, ctx.Err()
@@ -243,7 +246,7 @@ func trialLines(o *command.Options, trials []trial) func(trial, *spec.Attempt) e
 	widths := output.WidthsOf(known)
 	lines := [][]string{header}
 	return func(t trial, a *spec.Attempt) error {
-		lines = append(lines, cells(t, a.Outcome.String(), display.ShortDuration(a.Duration).String(), excerpt.OneLine(a.Output)))
+		lines = append(lines, cells(t, a.Outcome.String(), display.ShortDuration(a.Duration).String(), excerpt.OneLine(a.OutputWithAnswer())))
 		_, err := io.WriteString(o.Env.Stdout, output.AlignTo(lines, widths))
 		lines = nil
 		return err

@@ -18,7 +18,6 @@ import (
 	"github.com/musterhq/muster/cmd/muster/cli/output"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/apicall/object"
-	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/model/kind"
 	"github.com/musterhq/muster/internal/model/kind/display"
 	"github.com/musterhq/muster/internal/model/manifest"
@@ -140,7 +139,7 @@ func attemptCells(a *musterv1.ProbeAttempt) []string {
 	return []string{
 		a.GetTime().AsTime().Local().Format("15:04:05.000"), a.GetContainer(), display.ProbeKind(a.GetKind()),
 		display.ProbeOutcome(a.GetOutcome()), display.ProbeResult(a.GetResult()),
-		durationCell(a.GetDuration()), durationCell(a.GetCpu()), durationCell(a.GetLag()), excerpt.OneLine(a.GetOutput()),
+		durationCell(a.GetDuration()), durationCell(a.GetCpu()), durationCell(a.GetLag()), display.AttemptOutput(a),
 	}
 }
 
