@@ -106,32 +106,58 @@ func stored(v *store.View, pod spec.ObjectName, uid string) []spec.VerdictChange
 }
 
 // merge returns a new list with the old and the added changes. If an added change is already in the
-// list, it replaces the old entry, because its field Cause may have changed. merge keeps the last
-// spec.MaxVerdictChanges changes of each probe.
+// list, it replaces the old entry, because its field Cause may have changed.
 //
 // The list stays in the order of arrival, because the clock of a node may be wrong or jump back.
 func merge(old []spec.VerdictChange, added ...spec.VerdictChange) []spec.VerdictChange {
 	all := slices.Clone(old)
-	for _, c := range added {
-		known := slices.IndexFunc(all, func(k spec.VerdictChange) bool {
-			return k.Time.Equal(c.Time) && k.Container == c.Container && k.Kind == c.Kind && k.Verdict == c.Verdict && k.Epoch == c.Epoch
-		})
-		if known >= 0 {
+	for i, c := range added {
+		// A write may be repeated. If the list has a later change of the probe, it has dropped this
+		// one.
+		supersedes := func(later spec.VerdictChange) bool {
+			return later.Container == c.Container && later.Kind == c.Kind && indexOf(old, &later) >= 0
+		}
+		if known := indexOf(all, &c); known >= 0 {
 			all[known] = c
-		} else {
+		} else if !slices.ContainsFunc(added[i+1:], supersedes) {
 			all = append(all, c)
 		}
 	}
+	return trim(all)
+}
+
+func indexOf(all []spec.VerdictChange, c *spec.VerdictChange) int {
+	return slices.IndexFunc(all, func(k spec.VerdictChange) bool {
+		return k.Time.Equal(c.Time) && k.Container == c.Container && k.Kind == c.Kind && k.Verdict == c.Verdict && k.Epoch == c.Epoch
+	})
+}
+
+// trim returns the last spec.MaxVerdictChanges changes of each probe. Each restart of the agent
+// adds two changes, so the start and the end of a container's last unreadiness take precedence.
+func trim(all []spec.VerdictChange) []spec.VerdictChange {
 	var kept []spec.VerdictChange
-	newer := map[spec.ProbeID]int{}
-	for _, c := range slices.Backward(all) {
+	used := map[spec.ProbeID]int{}
+	reserved := map[int]bool{}
+	for i, c := range slices.Backward(all) {
 		id := spec.ProbeID{Container: c.Container, Kind: c.Kind}
-		isLatest := newer[id] == 0
-		fits := newer[id] < spec.MaxVerdictChanges && len(kept) < maxPodChanges
+		isLatest := used[id] == 0
+		if isLatest && c.Kind == spec.Readiness {
+			begin, end := spec.LastUnreadiness(all, c.Container)
+			for _, index := range []int{begin, end} {
+				if index >= 0 {
+					reserved[index] = true
+					used[id]++
+				}
+			}
+		}
+		fitsProbe := reserved[i] || used[id] < spec.MaxVerdictChanges
+		fits := fitsProbe && len(kept) < maxPodChanges
 		if isLatest || fits {
 			kept = append(kept, c)
 		}
-		newer[id]++
+		if !reserved[i] {
+			used[id]++
+		}
 	}
 	slices.Reverse(kept)
 	return kept

@@ -117,3 +117,21 @@ func TestLongTextsFromAnAgentAreCutOff(t *testing.T) {
 		}
 	}
 }
+
+func TestRestartsOfTheAgentKeepTheLastUnreadiness(t *testing.T) {
+	change := func(second int64, verdict spec.Result, reason spec.VerdictReason) spec.VerdictChange {
+		return spec.VerdictChange{Time: time.Unix(second, 0), Kind: spec.Readiness, Verdict: verdict, Reason: reason}
+	}
+	unready := []spec.VerdictChange{change(1, spec.ResultFailure, spec.ReasonThreshold), change(2, spec.ResultSuccess, spec.ReasonThreshold)}
+	record := unready
+	var unstored []spec.VerdictChange // no write gets an answer, so each repeats the earlier changes
+	for second := int64(10); second < 50; second += 2 {
+		unstored = merge(unstored,
+			change(second, spec.ResultUnknown, spec.ReasonAgentRestarted), change(second+1, spec.ResultSuccess, spec.ReasonThreshold))
+		record = merge(record, unstored...)
+	}
+	record = merge(record, unstored...)
+	if !reflect.DeepEqual(record[:2], unready) || !reflect.DeepEqual(record[2:], unstored[2:]) {
+		t.Errorf("got %v, want the unreadiness and the last 8 changes", record)
+	}
+}
