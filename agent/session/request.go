@@ -50,6 +50,8 @@ func (o *connection) serveRequest(ctx context.Context, ask *agentv1.Ask) {
 		err = o.deps.Access.Logs(ctx, q.Logs.GetUid(), q.Logs.GetContainer(), q.Logs.GetPrevious(), opts, chunkWriter(w.data))
 	case *agentv1.Ask_Results:
 		err = w.results(o.probeHistory(q.Results))
+	case *agentv1.Ask_RunProbes:
+		err = w.results(attemptsToProto(o.deps.Probes.RunExtra(ctx, q.RunProbes.GetUid())))
 	case *agentv1.Ask_History:
 		err = o.sendHistory(ctx, w, q.History)
 	case *agentv1.Ask_Follow:
@@ -166,11 +168,15 @@ func (w *responseWriter) results(all []*musterv1.ProbeAttempt) error {
 
 // followed sends one batch of attempts to a client that is tailing probes.
 func (w *responseWriter) followed(attempts []spec.ProbeAttempt, dropped uint64) error {
-	piece := &agentv1.FollowedResults{Dropped: dropped}
-	for i := range attempts {
-		piece.Results = append(piece.Results, wire.ProbeAttemptToProto(attempts[i].ID, &attempts[i].Attempt))
-	}
+	piece := &agentv1.FollowedResults{Results: attemptsToProto(attempts), Dropped: dropped}
 	return w.send(&agentv1.AnswerRequest{Answer: &agentv1.AnswerRequest_Followed{Followed: piece}})
+}
+
+func attemptsToProto(attempts []spec.ProbeAttempt) (all []*musterv1.ProbeAttempt) {
+	for i := range attempts {
+		all = append(all, wire.ProbeAttemptToProto(attempts[i].ID, &attempts[i].Attempt))
+	}
+	return all
 }
 
 // errorToProto converts an error to its wire form, with a reason that the coordinator can match.

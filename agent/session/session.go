@@ -124,6 +124,7 @@ type Access interface {
 // documented on those types.
 type Probes interface {
 	States() []spec.ProbeState
+	RunExtra(ctx context.Context, podUID string) []spec.ProbeAttempt
 	Last(id spec.ProbeID, n int) []spec.Attempt
 	Follow(ctx context.Context, match func(spec.ProbeID) bool, take func(attempts []spec.ProbeAttempt, dropped uint64) error) error
 }

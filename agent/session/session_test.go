@@ -233,6 +233,8 @@ func (q eventQueue) Next(ctx context.Context, _ int) ([]spec.Event, error) { ret
 
 func (w *world) States() []spec.ProbeState { return w.states }
 
+func (w *world) RunExtra(context.Context, string) []spec.ProbeAttempt { return nil }
+
 func (w *world) Last(id spec.ProbeID, n int) []spec.Attempt {
 	as := []spec.Attempt{attempt(1), attempt(2), attempt(3)}
 	return as[max(0, len(as)-n):]

@@ -3,6 +3,7 @@ package api
 import (
 	"context"
 	"fmt"
+	"time"
 
 	"github.com/musterhq/muster/coordinator/podresults/probes"
 	"github.com/musterhq/muster/coordinator/store"
@@ -197,21 +198,44 @@ func (s *probeService) ListProbeResults(
 	ask := &agentv1.Ask{Question: &agentv1.Ask_Results{Results: &agentv1.ResultsAsk{
 		Uid: p.UID, Container: req.GetContainer(), Kind: req.GetKind(), Limit: limit,
 	}}}
-	resp := &musterv1.ListProbeResultsResponse{}
-	actx, cancel := context.WithTimeout(ctx, historyTimeout)
+	results, err := s.askForAttempts(ctx, p.Node(), ask, int(limit), historyTimeout)
+	if err != nil {
+		return nil, err
+	}
+	return &musterv1.ListProbeResultsResponse{Results: results}, nil
+}
+
+// runProbesTimeout is a little longer than the 30 s that an agent allows for extra attempts.
+const runProbesTimeout = 35 * time.Second
+
+func (s *probeService) RunProbes(ctx context.Context, req *musterv1.RunProbesRequest) (*musterv1.RunProbesResponse, error) {
+	p, err := s.reachablePod(req.GetNamespace(), req.GetPod())
+	if err != nil {
+		return nil, err
+	}
+	ask := &agentv1.Ask{Question: &agentv1.Ask_RunProbes{RunProbes: &agentv1.RunProbesAsk{Uid: p.UID}}}
+	results, err := s.askForAttempts(ctx, p.Node(), ask, len(p.Spec.AllContainers())*len(spec.ProbeKinds), runProbesTimeout)
+	if err != nil {
+		return nil, err
+	}
+	return &musterv1.RunProbesResponse{Results: results}, nil
+}
+
+// askForAttempts sends a request that the node's agent answers with at most limit attempts.
+func (s *probeService) askForAttempts(
+	ctx context.Context, node string, ask *agentv1.Ask, limit int, timeout time.Duration,
+) (results []*musterv1.ProbeAttempt, err error) {
+	actx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	err = s.ask(actx, p.Node(), ask, func(a *agentv1.AnswerRequest) error {
-		resp.Results = append(resp.Results, a.GetResults().GetResults()...)
-		if len(resp.Results) > int(limit) {
-			return fmt.Errorf("node %s answered with more than %d results", p.Node(), limit)
+	err = s.ask(actx, node, ask, func(a *agentv1.AnswerRequest) error {
+		results = append(results, a.GetResults().GetResults()...)
+		if len(results) > limit {
+			return fmt.Errorf("node %s answered with more than %d results", node, limit)
 		}
 		return nil
 	})
 	if err != nil && ctx.Err() == nil && actx.Err() != nil {
-		err = fmt.Errorf("node %q did not respond within %s: %w", p.Node(), historyTimeout, ErrNodeUnreachable)
+		err = fmt.Errorf("node %q did not respond within %s: %w", node, timeout, ErrNodeUnreachable)
 	}
-	if err != nil {
-		return nil, err
-	}
-	return resp, nil
+	return results, err
 }

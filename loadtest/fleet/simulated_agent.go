@@ -134,6 +134,9 @@ func (a *simulatedAgent) States() []spec.ProbeState {
 	return out
 }
 
+// RunExtra returns no attempts, because simulated pods have nothing to probe.
+func (a *simulatedAgent) RunExtra(context.Context, string) []spec.ProbeAttempt { return nil }
+
 // passing returns the state of a probe that has passed since the given time. As with a real agent,
 // the state includes the attempt that led to the verdict (the field Cause).
 func passing(id spec.ProbeID, since time.Time) spec.ProbeState {

@@ -212,12 +212,14 @@ type entry struct {
 	removed bool
 }
 
-// Prober runs the probes of a node. It is safe for concurrent use, and only Run blocks.
+// Prober runs the probes of a node. It is safe for concurrent use, and only Run and RunExtra block.
 type Prober struct {
 	cfg   Config
 	clock clock
 	wake  chan struct{}
 	slots chan struct{}
+	// extraSlots is the semaphore for the attempts of RunExtra.
+	extraSlots chan struct{}
 	// runs is the channel on which idle worker goroutines receive work. Reusing a worker is cheaper
 	// than starting a goroutine, whose stack would have to grow again.
 	runs chan *run
@@ -238,7 +240,7 @@ type Prober struct {
 func New(cfg Config) *Prober {
 	return &Prober{
 		cfg: cfg, clock: clock{time.Now()}, wake: make(chan struct{}, 1), slots: make(chan struct{}, MaxInFlight), runs: make(chan *run),
-		entries: map[spec.ProbeID]*entry{},
+		entries: map[spec.ProbeID]*entry{}, extraSlots: make(chan struct{}, maxExtraInFlight),
 	}
 }
 
