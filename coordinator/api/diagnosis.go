@@ -26,6 +26,26 @@ const historyTimeout = 5 * time.Second
 
 // GetPodDiagnosis explains how a pod reached its current state, for "muster why".
 func (s *podService) GetPodDiagnosis(ctx context.Context, req *musterv1.GetPodDiagnosisRequest) (*musterv1.GetPodDiagnosisResponse, error) {
+	input, err := s.diagnosisInput(ctx, req)
+	if err != nil {
+		return nil, err
+	}
+	input.ShowAnswers = true
+	result := diagnosis.Diagnose(input)
+	node, _ := fleet.LookupNode(s.deps.Cache.View(), input.Node)
+	result.Notes = append(result.Notes, drainNotes(&node)...)
+	return &musterv1.GetPodDiagnosisResponse{Diagnosis: wire.DiagnosisToProto(&result)}, nil
+}
+
+func drainNotes(node *fleet.Node) []string {
+	if node.User == nil || node.User.DrainEndTime.IsZero() {
+		return nil
+	}
+	return []string{display.DrainNote(node.Name, node.User.DrainEndTime.UTC())}
+}
+
+// diagnosisInput collects the facts about a pod from the store, the leader and the pod's agent.
+func (s *podService) diagnosisInput(ctx context.Context, req *musterv1.GetPodDiagnosisRequest) (*diagnosis.Input, error) {
 	p, v, err := s.lookupPod(req.GetNamespace(), req.GetName())
 	if err != nil {
 		return nil, err
@@ -35,7 +55,7 @@ func (s *podService) GetPodDiagnosis(ctx context.Context, req *musterv1.GetPodDi
 	}
 	f := &diagnosis.Input{Now: s.deps.Now(), Pod: p.Pod, Node: p.Node(), Status: fleet.PodStatus(v, &p), Container: req.GetContainer()}
 	f.NodeStatus, _, _ = store.Get[*spec.NodeStatus](v, store.Key{Family: store.NodeStatus, Name: p.Node()})
-	f.Moves = movesOf(v, p.UID)
+	f.Moves = findMoves(v, func(m *spec.Failover) bool { return m.PodUID == p.UID })
 	f.Epoch = p.Epoch
 	f.Changes = s.deps.Probes.Changes(s.deps.Cache, p.Pod)
 	for rec := range v.All(store.Events) {
@@ -77,15 +97,11 @@ func (s *podService) GetPodDiagnosis(ctx context.Context, req *musterv1.GetPodDi
 		}
 		f.FromAgent = f.AgentError == ""
 	}
-	result := diagnosis.Diagnose(f)
-	if node, _ := fleet.LookupNode(v, p.Node()); node.User != nil && !node.User.DrainEndTime.IsZero() {
-		result.Notes = append(result.Notes, display.DrainNote(node.Name, node.User.DrainEndTime.UTC()))
-	}
-	return &musterv1.GetPodDiagnosisResponse{Diagnosis: wire.DiagnosisToProto(&result)}, nil
+	return f, nil
 }
 
 // Why returns the cause of a pod's state, for the text of an alert. If the pod's node is not Ready,
-// it returns why the pod has not moved.
+// it returns why the pod has not moved. The text never has the answer to a probe.
 func (a *API) Why(ctx context.Context, name spec.ObjectName) string {
 	view := a.deps.Cache.View()
 	pod, _ := fleet.LookupPod(view, name)
@@ -98,25 +114,26 @@ func (a *API) Why(ctx context.Context, name spec.ObjectName) string {
 		}
 		return cmp.Or(a.whyNotMoved(&pod), "it may still run or write on "+node.Name)
 	}
-	resp, err := (&podService{API: a}).GetPodDiagnosis(ctx, &musterv1.GetPodDiagnosisRequest{Namespace: name.Namespace, Name: name.Name})
+	input, err := (&podService{API: a}).diagnosisInput(ctx, &musterv1.GetPodDiagnosisRequest{Namespace: name.Namespace, Name: name.Name})
 	if err != nil {
 		return err.Error()
 	}
+	result := diagnosis.Diagnose(input)
 	var attempt, end string
-	for _, step := range resp.GetDiagnosis().GetSteps() {
-		if step.GetAttempt() != nil {
-			attempt = "; last probe: " + step.GetText()
-		} else if step.GetTerminated() != nil {
-			end = "; last run: " + step.GetText()
+	for _, step := range result.Steps {
+		if step.Attempt != nil {
+			attempt = "; last probe: " + step.Text
+		} else if step.Terminated != nil {
+			end = "; last run: " + step.Text
 		}
 	}
-	return resp.GetDiagnosis().GetSummary() + attempt + end
+	return result.Summary + attempt + end
 }
 
-// movesOf returns a pod's failovers, oldest first.
-func movesOf(v *store.View, uid string) (all []spec.Failover) {
-	for rec := range v.All(store.Failovers) {
-		if m := rec.Value.(*spec.Failover); m.PodUID == uid {
+// findMoves returns the failovers that match, oldest first.
+func findMoves(v *store.View, matches func(*spec.Failover) bool) (all []spec.Failover) {
+	for m := range store.AllOf[*spec.Failover](v, store.Failovers) {
+		if matches(m) {
 			all = append(all, *m)
 		}
 	}

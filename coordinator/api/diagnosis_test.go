@@ -227,3 +227,22 @@ func TestDiagnosisNamesTheLeadersWaitWhereverThePodIs(t *testing.T) {
 		expect("on a node that is " + string(verdict))
 	}
 }
+
+func TestADiagnosisHasTheAnswerToAProbeAndAnAlertDoesNot(t *testing.T) {
+	w := serve(t)
+	a := w.create("a")
+	w.bind(a, "n1")
+	w.setVerdict(spec.VerdictReady)
+	name := spec.ObjectName{Namespace: "default", Name: "a"}
+	w.put(store.ProbesKey(name), &spec.ProbeRecord{UID: a.GetMeta().GetUid(), Changes: []spec.VerdictChange{{
+		Container: "c", Kind: spec.Readiness, Verdict: spec.ResultFailure,
+		Cause: &spec.Attempt{Outcome: spec.OutcomeFailure, Output: "503", Answer: "secret"},
+	}}})
+	r, err := w.pods.GetPodDiagnosis(t.Context(), &musterv1.GetPodDiagnosisRequest{Name: "a"})
+	if !strings.Contains(r.String(), "503: secret") {
+		t.Errorf("the diagnosis is %v, %v", r, err)
+	}
+	if text := w.api.Why(t.Context(), name); !strings.Contains(text, "503") || strings.Contains(text, "secret") {
+		t.Errorf("the alert has %q", text)
+	}
+}

@@ -55,7 +55,9 @@ func (w *fixture) putPod(owner string, phase spec.Phase) {
 func (w *fixture) movePod(cause string) {
 	w.put(store.BindingKey(spec.ObjectName{Namespace: "default", Name: "a"}), &spec.Binding{UID: "a", Node: "n2"})
 	time.Sleep(drainInterval - time.Millisecond)
-	w.put(store.Key{Family: store.Failovers, Name: "a"}, &spec.Failover{Cause: cause, From: "n1", To: "n2", Time: time.Now()})
+	w.put(store.Key{Family: store.Failovers, Name: "a"}, &spec.Failover{
+		Cause: cause, Pod: spec.ObjectName{Namespace: "default", Name: "a"}, PodUID: "a", From: "n1", To: "n2", Time: time.Now(),
+	})
 }
 
 // setCordon writes n1 with a drain_end_time that the API must ignore.

@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/fleet"
@@ -32,10 +31,10 @@ func (s *nodeService) toProto(n *fleet.Node, pods int32) *musterv1.Node {
 	pb := &musterv1.Node{Meta: wire.MetaToProto(n.Meta()), SessionUp: s.connected(n), Pods: pods}
 	pb.Meta.Revision = n.Revision
 	if n.User != nil {
-		pb.Unschedulable, pb.Taints = n.User.Unschedulable, wire.TaintsToProto(n.User.Taints)
-		if end := n.User.DrainEndTime; !end.IsZero() {
-			pb.DrainEndTime = timestamppb.New(end)
-		}
+		stored := wire.NodeToProto(n.User)
+		pb.Unschedulable, pb.Taints = stored.GetUnschedulable(), stored.GetTaints()
+		pb.DrainEndTime = stored.GetDrainEndTime()
+		pb.LastCordon = stored.GetLastCordon()
 	}
 	if n.Info != nil {
 		pb.Info = wire.NodeInfoToProto(n.Info)
@@ -190,6 +189,7 @@ func (s *nodeService) UpdateNode(ctx context.Context, req *musterv1.UpdateNodeRe
 		return nil, err
 	}
 	node.DrainEndTime = s.drainEndOfUpdate(old, node)
+	node.LastCordon = s.cordonOfUpdate(old, node)
 	writes := []store.Write{{Key: key, Value: node}}
 	switch {
 	case n.Outpost() && !maps.Equal(node.Labels, n.Meta().Labels):

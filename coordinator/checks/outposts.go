@@ -132,9 +132,11 @@ func (c *Checks) outpostChanges(view *store.View, now clock.Reading) (txns []sto
 			want.Verdict, want.Cause = spec.VerdictUnreachable, "the outpost is not connected"
 		}
 		key := store.Key{Family: store.NodeStatus, Name: name}
-		if stored, _, ok := store.Get[*spec.NodeStatus](view, key); ok && stored.Verdict == want.Verdict {
+		stored, _, ok := store.Get[*spec.NodeStatus](view, key)
+		if ok && stored.Verdict == want.Verdict {
 			continue
 		}
+		want.Troubles = want.TroublesAfter(stored)
 		if info := view.Lookup(store.Key{Family: store.NodeInfo, Name: name}); info != nil {
 			txns = append(txns, store.Txn{
 				If:   []store.Cond{{Key: info.Key, Revision: info.Revision}},

@@ -233,7 +233,8 @@ func (t *loop) writeVerdicts(v *store.View, nodes []*fleet.Node) {
 		if !ok {
 			continue
 		}
-		_, revision, _ := store.Get[*spec.NodeStatus](v, statusKey(n.Name))
+		old, revision, _ := store.Get[*spec.NodeStatus](v, statusKey(n.Name))
+		st.Troubles = st.TroublesAfter(old)
 		changed = append(changed, n)
 		// With &st, each node would cost an allocation, also if its status is unchanged.
 		txns = append(txns, store.Swap(statusKey(n.Name), revision, new(st)))
