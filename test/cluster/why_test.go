@@ -14,6 +14,7 @@ type diagnosis struct {
 	Notes         []string
 	Steps         []struct {
 		Kind, Text string
+		Count      int
 		Attempt    *struct{ Outcome, Output string }
 	}
 }
@@ -77,7 +78,7 @@ spec:
 		failed := 0
 		for _, step := range sick.Steps {
 			if a := step.Attempt; a != nil && a.Outcome == "failure" && strings.Contains(a.Output, "out of order") {
-				failed++
+				failed += step.Count
 			}
 		}
 		if failed != 2 {
@@ -98,6 +99,9 @@ spec:
 		return sick.Restarts() > 0 && crash.Restarts() > 0 && unready.Status.Phase == "Running"
 	})
 	check()
+	if out, err := c.Try("probe", "now", "unready"); err == nil || !strings.Contains(out, "not yet") {
+		t.Errorf("probe now: got %v, want a failed attempt:\n%s", err, out)
+	}
 
 	history := func() int {
 		return strings.Count(c.Muster("probe", "history", "unready", "--limit", "1000", "-o", "json"), "\n")
@@ -122,12 +126,14 @@ spec:
 		s := why("sick")
 		return !s.FromAgent && len(s.Notes) > 0 && strings.Contains(s.Notes[0], "no session")
 	})
+	c.eventuallyPrints("pod default/sick is still on the node", "why", "node/node-1")
 	c.StartAgent("node-1")
 	c.Eventually(20*time.Second, "the next agent answers", func() bool {
 		s := why("sick")
 		return s.FromAgent && s.Kind == "liveness"
 	})
 	check()
+	c.eventuallyPrints("node node-1 was Ready again", "why", "node/node-1")
 	if n := history(); n <= 40 {
 		t.Errorf("the history has only %d attempts after the agent's restart", n)
 	}

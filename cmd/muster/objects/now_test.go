@@ -45,7 +45,7 @@ func TestProbeNowSaysWhatItCannotProbe(t *testing.T) {
 	s.shows(many, `exit 0`)
 	s.shows("create check backup push://backup", `exit 0`)
 	for args, want := range map[string]string{
-		"": `want one check/NAME.*exit 2`, "shop": `want one check/NAME.*exit 2`, "pod/shop": `exit 2`, url + " " + url: `exit 2`,
+		"": `want one pod.*exit 2`, "many": `check/many.*exit 1`, "node/n1": `exit 2`, "web --trace": `exit 2`, url + " " + url: `exit 2`,
 		"check/gone":         `"gone" not found.*exit 1`,
 		"check/backup":       `no node probes a push:// target.*exit 1`,
 		"push://backup":      `no node probes a push:// target.*exit 2`,
@@ -61,10 +61,11 @@ func TestProbeNowSaysWhatItCannotProbe(t *testing.T) {
 
 func TestOnlyOneNamedCheckCountsAsACheck(t *testing.T) {
 	s := newShell(t, newCluster(t))
-	const lookedUp, refused = `check "shop" not found`, "want one check/NAME"
+	const lookedUp, refused = `check "shop" not found`, "want one pod"
 	for args, want := range map[string]string{
 		"check/shop": lookedUp, "checks shop": lookedUp,
-		"": refused, "shop": refused, "check": refused, "pod/shop": refused, "check/a check/b": refused,
+		"": refused, "check/a check/b": refused,
+		"shop": `pod "shop" not found`, "check": `pod "check" not found`, "pod/shop": `pod "shop" not found`,
 	} {
 		if got := s.run(strings.Fields("probe now " + args)...); !strings.Contains(got.stderr, want) {
 			t.Errorf("%q: got %q, want %q", args, got.stderr, want)

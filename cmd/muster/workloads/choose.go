@@ -58,8 +58,26 @@ func troubledPod(p *musterv1.Pod) int {
 	return 1
 }
 
-// bestPod returns the newest of the pods with the highest rank.
-func bestPod(t object.Name, pods []*musterv1.Pod, rank podRank) (best *musterv1.Pod, err error) {
+// affectedPod returns a podRank like troubledPod. Among equal pods, it prefers one that the latest
+// trouble has affected.
+func affectedPod(troubles []*musterv1.Trouble) podRank {
+	return func(p *musterv1.Pod) int {
+		rank := 2 * troubledPod(p)
+		if len(troubles) > 0 && affects(troubles[0], p) {
+			rank++
+		}
+		return rank
+	}
+}
+
+func affects(trouble *musterv1.Trouble, p *musterv1.Pod) bool {
+	return slices.ContainsFunc(trouble.GetCauses(), func(c *musterv1.TroubleCause) bool {
+		return slices.Contains(c.GetPods(), p.GetMeta().GetName())
+	})
+}
+
+// bestPod returns the newest of the pods with the highest rank, or nil.
+func bestPod(pods []*musterv1.Pod, rank podRank) (best *musterv1.Pod) {
 	for _, p := range pods {
 		if rank(p) == 0 {
 			continue
@@ -70,58 +88,87 @@ func bestPod(t object.Name, pods []*musterv1.Pod, rank podRank) (best *musterv1.
 			best = p
 		}
 	}
-	if best == nil {
-		return nil, fmt.Errorf(`%s/%s has no running pod: "muster get pods" shows their status`, t.Kind.Singular(), t.Name)
-	}
-	return best, nil
+	return best
 }
 
-// podChooser picks the pod of a workload that a command acts on. If it returns a nil pod and no
-// error, the command ends successfully without acting on a pod.
-type podChooser func(o *command.Options, t object.Name, workload object.Item, pods []*musterv1.Pod) (*musterv1.Pod, error)
+func isLeavingOrFinished(p *musterv1.Pod) bool {
+	phase := p.GetStatus().GetPhase()
+	return p.GetMeta().GetDeleteTime() != nil || phase == musterv1.PodPhase_POD_PHASE_SUCCEEDED || phase == musterv1.PodPhase_POD_PHASE_FAILED
+}
 
-// chooseBest returns a podChooser that picks the pod with the highest rank. If the workload has
+// workload is a workload that the user has named, with its pods.
+type workload struct {
+	object.Item
+	// name has the form "deployment/web".
+	name string
+	pods []*musterv1.Pod
+}
+
+func (w *workload) noPodError() error {
+	if state := object.WorkloadState(w.Object); state != "" {
+		return fmt.Errorf("%s has no running pod: %s", w.Ref(), state)
+	}
+	return noRunningPod(w.name)
+}
+
+func noRunningPod(owner string) error {
+	return fmt.Errorf(`%s has no running pod: "muster get pods" shows their status`, owner)
+}
+
+type (
+	podAction      = func(ctx context.Context, c *object.Client, name string) error
+	workloadAction = func(ctx context.Context, c *object.Client, w *workload) error
+)
+
+// onBestPod returns an action that calls f for the pod with the highest rank. If the workload has
 // several pods, it prints its choice.
-func chooseBest(rank podRank) podChooser {
-	return func(o *command.Options, t object.Name, workload object.Item, pods []*musterv1.Pod) (*musterv1.Pod, error) {
-		pod, err := bestPod(t, pods, rank)
-		if err != nil {
-			if state := object.WorkloadState(workload.Object); state != "" {
-				err = fmt.Errorf("%s has no running pod: %s", workload.Ref(), state)
-			}
-			return nil, err
+func onBestPod(o *command.Options, rank podRank, f podAction) workloadAction {
+	return func(ctx context.Context, c *object.Client, w *workload) error {
+		pod := bestPod(w.pods, rank)
+		if pod == nil {
+			return w.noPodError()
 		}
-		if len(pods) > 1 {
-			fmt.Fprintf(o.Env.Stderr, "Found %d pods, using pod/%s\n", len(pods), pod.GetMeta().GetName())
+		if len(w.pods) > 1 {
+			fmt.Fprintf(o.Env.Stderr, "Found %d pods, using pod/%s\n", len(w.pods), pod.GetMeta().GetName())
 		}
-		return pod, nil
+		return f(ctx, c, pod.GetMeta().GetName())
 	}
 }
 
-// runOnPodOrWorkload is like RunOnPod. If the argument is a workload, it passes the name of the
-// chosen pod.
-func runOnPodOrWorkload(
-	o *command.Options, choose podChooser, f func(ctx context.Context, c *object.Client, name string) error,
-) func(*cobra.Command, []string) error {
+// runOnPodOrWorkload is like RunOnPod. If the argument is a workload, it passes the name of the pod
+// with the highest rank.
+func runOnPodOrWorkload(o *command.Options, rank podRank, f podAction) func(*cobra.Command, []string) error {
+	return runByKind(o, f, onBestPod(o, rank, f))
+}
+
+// runOnAffectedPod is like runOnPodOrWorkload, with the rank of affectedPod.
+func runOnAffectedPod(o *command.Options, f podAction) func(*cobra.Command, []string) error {
+	return runByKind(o, f, func(ctx context.Context, c *object.Client, w *workload) error {
+		troubles, _, err := listTroubles(ctx, c, w)
+		if err != nil {
+			return err
+		}
+		return onBestPod(o, affectedPod(troubles), f)(ctx, c, w)
+	})
+}
+
+// runByKind is like RunOnPod, but calls onWorkload if the argument is a workload.
+func runByKind(o *command.Options, onPod podAction, onWorkload workloadAction) func(*cobra.Command, []string) error {
 	return func(cmd *cobra.Command, args []string) error {
 		t, err := command.ParsePodOrObject(args[0])
 		if err != nil || !t.Kind.IsWorkload() {
-			return o.RunOnPod(f)(cmd, args)
+			return o.RunOnPod(onPod)(cmd, args)
 		}
 		return o.WithClient(cmd.Context(), func(ctx context.Context, c *object.Client) error {
-			i, err := c.Find(ctx, t.Kind, o.Namespace, t.Name)
+			item, err := c.Find(ctx, t.Kind, o.Namespace, t.Name)
 			if err != nil {
 				return err
 			}
-			pods, err := object.WorkloadPods(ctx, c, i.Object)
+			pods, err := object.WorkloadPods(ctx, c, item.Object)
 			if err != nil {
 				return err
 			}
-			pod, err := choose(o, t, i, pods)
-			if pod == nil {
-				return err
-			}
-			return f(ctx, c, pod.GetMeta().GetName())
+			return onWorkload(ctx, c, &workload{Item: item, name: t.Kind.Singular() + "/" + t.Name, pods: pods})
 		})
 	}
 }

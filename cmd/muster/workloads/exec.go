@@ -46,7 +46,7 @@ func execCommand(o *command.Options) *cobra.Command {
 			start.Command = args[1:]
 			return nil
 		},
-		RunE: runOnPodOrWorkload(o, chooseBest(runningPod), func(ctx context.Context, c *object.Client, name string) error {
+		RunE: runOnPodOrWorkload(o, runningPod, func(ctx context.Context, c *object.Client, name string) error {
 			start.Namespace, start.Name = o.Namespace, name
 			return runExec(ctx, o, c, start)
 		}),

@@ -63,7 +63,7 @@ func logsCommand(o *command.Options) *cobra.Command {
 			if len(args) == 0 {
 				return o.WithClient(cmd.Context(), printer.printSelected)
 			}
-			return runOnPodOrWorkload(o, chooseBest(podWithLogs), printer.printNamed)(cmd, args)
+			return runOnPodOrWorkload(o, podWithLogs, printer.printNamed)(cmd, args)
 		},
 	}
 	f := cmd.Flags()

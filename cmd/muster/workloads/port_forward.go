@@ -150,7 +150,7 @@ func resolveForward(
 		if err != nil {
 			return nil, nil, err
 		}
-		pod, err := bestPod(t, pods, runningPod)
+		pod, err := bestRunningPod(t, pods)
 		return pod, ports, err
 	}
 	if service, ok := i.Object.(*musterv1.Service); ok {
@@ -165,11 +165,18 @@ func resolveForward(
 		if err != nil {
 			return nil, nil, err
 		}
-		pod, err := bestPod(t, pods, runningPod)
+		pod, err := bestRunningPod(t, pods)
 		return pod, ports, err
 	}
 	pod := i.Object.(*musterv1.Pod)
 	return pod, ports, checkRunning(pod)
+}
+
+func bestRunningPod(t object.Name, pods []*musterv1.Pod) (*musterv1.Pod, error) {
+	if pod := bestPod(pods, runningPod); pod != nil {
+		return pod, nil
+	}
+	return nil, noRunningPod(t.Kind.Singular() + "/" + t.Name)
 }
 
 // targetPorts replaces each Service port with its target port.

@@ -26,7 +26,7 @@ import (
 
 func probeCommand(o *command.Options, run *cobra.Command) *cobra.Command {
 	return cli.Parent("probe", "Inspect, test and lint probes",
-		probeHistoryCommand(o), probeTailCommand(o), checks.NowCommand(o), run, probeLintCommand(o))
+		probeHistoryCommand(o), probeTailCommand(o), checks.NowCommand(o, probePodsNow(o)), run, probeLintCommand(o))
 }
 
 func probeHistoryCommand(o *command.Options) *cobra.Command {
@@ -35,9 +35,10 @@ func probeHistoryCommand(o *command.Options) *cobra.Command {
 	onlyChanges := false
 	var since, step time.Duration
 	cmd := &cobra.Command{
-		Use: "history POD|check/NAME", Args: cobra.ExactArgs(1), Short: "Show the recent probe attempts and verdicts of a pod or check",
+		Use: "history POD|TYPE/NAME", Args: cobra.ExactArgs(1), Short: "Show the recent probe attempts and verdicts of a pod or check",
 		Long: `Show the recent probe attempts, which the pod's agent keeps. If the pod has moved, first show how its verdicts changed on its
 earlier nodes. If the agent is away, show the last 10 changes of each verdict, which the coordinator stores.
+For a workload, show a pod that is not ready, or one that its latest trouble has affected.
 
 For a check, show the latest attempts, or the last 50 changes of each target. With --since, show its latency: the cluster keeps
 24 hours in steps of 5 minutes, and 30 days in steps of an hour. "muster get outages" lists when it was down.`,
@@ -56,7 +57,7 @@ For a check, show the latest attempts, or the last 50 changes of each target. Wi
 			req.Kind, err = command.ParseProbeKind(kindWord)
 			return err
 		},
-		RunE: o.RunOnPod(func(ctx context.Context, c *object.Client, name string) error {
+		RunE: runOnAffectedPod(o, func(ctx context.Context, c *object.Client, name string) error {
 			if since > 0 {
 				return cli.Usagef("--since is only for checks: write check/%s", name)
 			}
