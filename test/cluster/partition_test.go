@@ -303,9 +303,9 @@ func TestOnHostsPartitionedNodeThatDiesIsLostQuickly(t *testing.T) {
 	p.await("the fenced pod writes from another node", func() bool { return len(p.mustHaveOneWriter(p.writers)) == 2 })
 }
 
-func TestOnHostsNodeStaysPartitionedDuringATakeover(t *testing.T) {
-	onlyInSoak(t)
-	m := startThreeMachines(t, machinesConfig{spare: 3})
+// addThreeNodes starts agents on three spare machines, and waits until all six nodes are Ready.
+func (m *machines) addThreeNodes() *switched {
+	m.t.Helper()
 	token := m.token("--uses", "3")
 	s := &switched{Cluster: m.Cluster, api: m.api}
 	for i := range 6 {
@@ -315,15 +315,26 @@ func TestOnHostsNodeStaysPartitionedDuringATakeover(t *testing.T) {
 		}
 	}
 	s.awaitVerdict(verdictReady, s.names...)
+	return s
+}
+
+// isolateButForAPI is like isolate for coordinators that share their machines with nodes. Only the
+// API port stays open.
+func (s *switched) isolateButForAPI(node string) []simhost.Rule {
+	return append([]simhost.Rule{
+		{Protocol: simhost.TCP, Port: apiPort, Allow: true},
+		{Protocol: simhost.TCP, SourcePort: apiPort, Allow: true},
+	}, s.isolate(node)...)
+}
+
+func TestOnHostsNodeStaysPartitionedDuringATakeover(t *testing.T) {
+	onlyInSoak(t)
+	m := startThreeMachines(t, machinesConfig{spare: 3})
+	s := m.addThreeNodes()
 	m.repeatCommands = true
 	p := startPartitionTest(s)
 	leader := m.awaitHealthy()
-	// The coordinators share their machines with nodes, so only the API port stays open.
-	rules := append([]simhost.Rule{
-		{Protocol: simhost.TCP, Port: apiPort, Allow: true},
-		{Protocol: simhost.TCP, SourcePort: apiPort, Allow: true},
-	}, p.isolate(cutNode)...)
-	p.cutOff(rules, []string{cutNode}, func() {
+	p.cutOff(p.isolateButForAPI(cutNode), []string{cutNode}, func() {
 		killServer(m.Cluster, coordinatorName(leader))
 		m.awaitLeader((leader+1)%3, (leader+2)%3)
 		p.await("the fenced pod moves", func() bool {
