@@ -163,7 +163,7 @@ func New(cfg Config, opts ...grpc.DialOption) (*Client, error) {
 
 func dial(target clientconfig.Context, opts []grpc.DialOption) (*Client, error) {
 	connection, err := target.Open(append([]grpc.DialOption{
-		grpc.WithChainUnaryInterceptor(unaryErrors), grpc.WithChainStreamInterceptor(streamErrors),
+		grpc.WithChainUnaryInterceptor(refuseLostSettings, unaryErrors), grpc.WithChainStreamInterceptor(streamErrors),
 		// By default, gRPC waits up to 120 s between attempts to connect, and fails all calls
 		// during that time.
 		grpc.WithConnectParams(grpc.ConnectParams{

@@ -16,11 +16,13 @@ import (
 
 	"github.com/musterhq/muster/coordinator/network/netmode"
 	"github.com/musterhq/muster/coordinator/peers"
+	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/etcd"
 	"github.com/musterhq/muster/coordinator/trust"
 	peerv1 "github.com/musterhq/muster/gen/muster/peer/v1"
 	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/locator"
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/reason"
 	"github.com/musterhq/muster/internal/sys/atomicfile"
@@ -231,6 +233,9 @@ func (t *term) admit(ctx context.Context, req *peerv1.JoinRequest, check func() 
 		if !t.podNetwork.State().Admits(spec.Capability(req.GetCapability())) {
 			return fmt.Errorf("%w: %s", peers.ErrRefused, netmode.Refusal)
 		}
+		if err := t.verifyKeepsChecks(spec.Capability(req.GetCapability())); err != nil {
+			return err
+		}
 		if err := t.checkJoinSettings(req.GetSettings(), t.podNetwork.State().Record); err != nil {
 			return err
 		}
@@ -238,4 +243,14 @@ func (t *term) admit(ctx context.Context, req *peerv1.JoinRequest, check func() 
 	}
 	resp.Certificate, resp.Ca, err = t.tokens.JoinCoordinator(ctx, req.GetTokenId(), req.GetSecret(), req.GetName(), req.GetCsr(), fits)
 	return resp, err
+}
+
+// verifyKeepsChecks refuses a joining coordinator that would lose a setting of a stored check.
+func (t *term) verifyKeepsChecks(capability spec.Capability) error {
+	for c := range store.AllOf[*check.Check](t.cache.View(), store.Checks) {
+		if setting, isNew := c.NewestSetting(); isNew && capability < setting.Capability {
+			return fmt.Errorf("%w: this version would ignore %s of the check %s: upgrade it first", peers.ErrRefused, setting.Path, c.Key())
+		}
+	}
+	return nil
 }

@@ -377,7 +377,7 @@ func (t *term) buildAPI() *api.API {
 		Store: t.store, Cache: t.cache, Fleet: t.fleet, Probes: t.probes, Usage: t.usage, Endpoints: t.endpoints, Checks: t.checks,
 		Sessions: t.dispatch, Leader: t.leader, ResumeRestarts: t.restarts.Resume, Tokens: tokenAdapter{t.tokens, t.cache, t.users},
 		Members: t.gossip.Members, MemberState: t.gossip.State, Coordinators: t.followers.List, Alerter: t.alerter,
-		PodNetwork: t.podNetwork.Status, Troubles: t.troubles,
+		PodNetwork: t.podNetwork.Status, Troubles: t.troubles, Capabilities: t.coordinatorCapabilities,
 		AgentsReturning: t.leases.Returning, Warnings: t.warnings, Snapshot: t.writeSnapshot, Now: time.Now, Log: t.log,
 	})
 	users.Register(t.services)

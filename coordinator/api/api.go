@@ -168,6 +168,8 @@ type Deps struct {
 	Snapshot func(ctx context.Context, out io.Writer) error
 	// Coordinators describes the coordinators, for GetStatus. It may be nil.
 	Coordinators func() *musterv1.ListCoordinatorsResponse
+	// Capabilities returns what each coordinator can do. It may be nil.
+	Capabilities func() []podnet.Coordinator
 	// Members returns the gossip members.
 	Members func() []membership.Member
 	// MemberState returns the current gossip state of one member, or "" if it is unknown.

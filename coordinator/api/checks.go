@@ -176,6 +176,25 @@ func (a *API) checkProblems(object spec.Object) (problems []validation.FieldErro
 			warn("spec.push.secretName", push.WhyNoToken())
 		}
 	}
+	return append(problems, a.olderCoordinators(c)...)
+}
+
+// olderCoordinators refuses a new spec with a setting that a coordinator would lose once it leads.
+// The version of a silent coordinator is unknown. It gives only a warning, because a dead machine
+// must not block edits.
+func (a *API) olderCoordinators(c *check.Check) (problems validation.List) {
+	setting, isNew := c.NewestSetting()
+	if !isNew || a.deps.Capabilities == nil || a.keepsCheckSpec(c) {
+		return nil
+	}
+	for _, peer := range a.deps.Capabilities() {
+		switch {
+		case !peer.Answered:
+			problems.Warn(setting.Path, "the coordinator "+peer.Name+" has not reported its version, and an older one would ignore this setting")
+		case peer.Capability < setting.Capability:
+			problems.Add(setting.Path, validation.Forbidden, nil, "the coordinator "+peer.Name+" would ignore this setting: upgrade it first")
+		}
+	}
 	return problems
 }
 

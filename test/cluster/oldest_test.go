@@ -5,6 +5,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -30,7 +31,7 @@ func TestTheStoreAndTheAgentsOfTheOldestSupportedBuildStillWork(t *testing.T) {
 
 	useOldest := func(c *Cluster) {
 		c.bin = oldest
-		c.agentFlags = []string{"--check-allow", "127.0.0.0/8"}
+		c.agentFlags = []string{"--check-allow", "127.0.0.0/8", "--check-plugins", t.TempDir()}
 	}
 	c := Start(t, 2, useOldest, WithLease(30*time.Second, 30*time.Second),
 		WithCoordinator("--webhook", webhook.URL, "--ping-listen", "127.0.0.1:0", "--cluster-alerts=false"))
@@ -56,10 +57,17 @@ func TestTheStoreAndTheAgentsOfTheOldestSupportedBuildStillWork(t *testing.T) {
 	}
 	before := specs()
 
+	// The new command does not let the old leader lose a new setting.
+	c.bin = Binary(t)
+	unit := filepath.Join(t.TempDir(), "unit.yaml")
+	c.noError(os.WriteFile(unit, []byte(checkManifest("unit", "exec: {command: [unit], exitCodes: Command},", "exec://localhost")), 0o644))
+	if _, err := c.Try("apply", "-f", unit); !strings.Contains(fmt.Sprint(err), "upgrade the coordinators") {
+		t.Errorf("the old leader and exec.exitCodes: got %v, want a refusal", err)
+	}
+
 	old := c.Process("coordinator")
 	c.noError(old.Signal(syscall.SIGTERM))
 	old.Wait(t, time.Minute)
-	c.bin = Binary(t)
 	c.StartCoordinator()
 
 	// The store: objects and verdicts are unchanged, and the token of the push check is still
@@ -80,4 +88,8 @@ func TestTheStoreAndTheAgentsOfTheOldestSupportedBuildStillWork(t *testing.T) {
 	}
 	c.Apply(sleepers("calm", 3))
 	c.Eventually(time.Minute, "a third pod is ready", func() bool { return c.running("", 3) })
+
+	// The old agents get no check with a new setting.
+	c.Muster("apply", "-f", unit)
+	awaitCheck(c, "unit", " Unknown ", "upgrade")
 }
