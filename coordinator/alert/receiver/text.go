@@ -258,14 +258,18 @@ func titleOf(alert *rules.Alert, reminder bool) string {
 	return excerpt.Truncate(safeName(title), maxTitle)
 }
 
-// countOf returns the end of a title, such as " (2 new, 1 resolved)".
+// countOf returns the end of a title, such as " (2 new, 1 resolved)". An alert that is over without
+// a recovery counts as "ended".
 func countOf(alerts []*rules.Alert, reminder bool) string {
 	counts := map[int]int{}
-	stillOpen := 0
+	var stillOpen, resolved int
 	for _, alert := range alerts {
-		if alert.Unsilenced {
+		switch {
+		case alert.Unsilenced:
 			stillOpen++
-		} else {
+		case hasRecovered(alert):
+			resolved++
+		default:
 			counts[urgencyOf(alert)]++
 		}
 	}
@@ -285,8 +289,13 @@ func countOf(alerts []*rules.Alert, reminder bool) string {
 	add(problems, "new")
 	add(stillOpen, "still open")
 	add(counts[acknowledged], "acknowledged")
-	add(counts[ended], "resolved")
+	add(resolved, "resolved")
+	add(counts[ended], "ended")
 	return " (" + strings.Join(texts, ", ") + ")"
+}
+
+func hasRecovered(alert *rules.Alert) bool {
+	return urgencyOf(alert) == ended && rules.IsRecovery(alert.Annotations["resolution"])
 }
 
 // takenBy returns the line that precedes an alert and says who has taken it, or that nobody has it
@@ -326,8 +335,10 @@ func headlineOf(alert *rules.Alert, reminder bool) string {
 		return fmt.Sprintf("%s (%s, still firing, for %s)", summary, name, length)
 	case alert.Unseen && !isGap(alert):
 		return fmt.Sprintf("%s (%s, %s after %s)", summary, name, resolution, length)
-	case urgencyOf(alert) == ended:
+	case hasRecovered(alert):
 		return fmt.Sprintf("Resolved: %s (%s, %s after %s)", summary, name, resolution, length)
+	case urgencyOf(alert) == ended:
+		return fmt.Sprintf("Ended: %s (%s, %s after %s)", summary, name, resolution, length)
 	}
 	return fmt.Sprintf("%s (%s)", summary, name)
 }

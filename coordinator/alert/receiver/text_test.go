@@ -37,6 +37,9 @@ func TestEachStateOfAnAlertMakesSenseAlone(t *testing.T) {
 			node.Ended("resolved", time.Now()))
 		check("Gap\nNo target was checked for 8h (MonitoringGap): no leader"+span, false, gap.Ended("resolved", time.Now()))
 		check("Lost: m3 and more (1 new, 1 resolved)\nNode m3", false, up, node)
+		deleted := node.Ended("deleted", time.Now())
+		check("Ended: Lost: m3\nEnded: Node m3 is lost (NodeLost, deleted after 8h)", false, deleted)
+		check("Lost: m3 and more (1 new, 1 resolved, 2 ended)\n", false, up, node, deleted, down.Ended("paused", time.Now()))
 		again := *down
 		again.Unsilenced = true
 		check("Still open: Down: shop\nNobody has this now: its acknowledgement or silence has ended\nhttp://t0.test/ is still Down, for 8h",

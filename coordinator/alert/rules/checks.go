@@ -247,8 +247,8 @@ func (c *checkEvaluation) updateAlert(rule *targetRule, key Key, alert *Alert) {
 		recovered = append(recovered, label(id)+" is "+end.resolution)
 		due = due || !end.awaitsGroup
 		longOverdue = longOverdue || end.longOverdue
-		if len(recovered) > 1 && end.resolution != last.resolution {
-			end.resolution = "resolved"
+		if len(recovered) > 1 {
+			end.resolution = jointResolution(end.resolution, last.resolution)
 		}
 		last = end
 	}

@@ -128,6 +128,17 @@ func TestMutingOrRemovingATargetEndsItsAlertAtOnce(t *testing.T) {
 	}
 }
 
+func TestAlertAboutAPausedAndARemovedTargetIsNoRecovery(t *testing.T) {
+	f := newCheckFixture(time.Minute, shopURL, shopURL+"cart")
+	f.run(2*time.Minute, spec.OutcomeErrored)
+	f.check.Spec.Targets = []string{shopURL}
+	f.check.Spec.NoAlert = true
+	f.run(time.Second, spec.OutcomeErrored)
+	if got := f.sent[len(f.sent)-1].Annotations["resolution"]; got != "ended" {
+		t.Errorf("the resolution is %q", got)
+	}
+}
+
 func TestFiringAlertFollowsTheReceiversOfItsCheck(t *testing.T) {
 	f := newCheckFixture(0, shopURL)
 	f.run(time.Minute, spec.OutcomeFailure)

@@ -335,6 +335,21 @@ type ending struct {
 // NowUp is the resolution of an alert whose targets are Up again.
 var NowUp = resolutionFor(check.Up)
 
+// IsRecovery reports whether a resolution means that the problem is gone. An alert also ends if its
+// subject is paused or deleted, or gets another problem.
+func IsRecovery(resolution string) bool { return resolution == "resolved" || resolution == NowUp }
+
+// jointResolution returns the resolution of an alert whose targets have ended with a and b.
+func jointResolution(a, b string) string {
+	switch {
+	case a == b:
+		return a
+	case IsRecovery(a) && IsRecovery(b):
+		return "resolved"
+	}
+	return "ended"
+}
+
 // resolutionFor returns the resolution of an alert that ends because its target has got another
 // verdict.
 func resolutionFor(current check.Verdict) string { return "now " + string(current) }
