@@ -49,6 +49,7 @@ need traceroute traceroute
 need borgmatic borgmatic
 need openssl openssl
 need /usr/lib/nagios/plugins/check_http monitoring-plugins-basic
+need ps procps
 need protoc protobuf-compiler
 need grpc_python_plugin protobuf-compiler-grpc
 [ -e /usr/include/google/protobuf/timestamp.proto ] || packages="$packages libprotobuf-dev"

@@ -67,7 +67,17 @@ func TestEachRecipeGivesACheckThatIsUp(t *testing.T) {
 	}
 	shop := httptest.NewServer(recipeShop())
 	defer shop.Close()
+	s.run("install /dev/stdin systemctl <<'EOF'\n" + fakeSystemctl + "EOF")
+	processName, process := startNamedProcess(t, s.dir)
+	container := httptest.NewServer(nil)
+	defer container.Close()
 	local := strings.NewReplacer(
+		"sudo ", "",
+		recipePlugins, s.dir+"/plugins",
+		"systemctl", s.dir+"/systemctl",
+		"haproxy", processName,
+		"3000", strings.TrimPrefix(container.URL, "http://127.0.0.1:"),
+		"Command}", "Command}\n  failureThreshold: 1\n  periodSeconds: 5",
 		"https://shop.example.test", shop.URL,
 		"127.0.0.1:9100", shop.Listener.Addr().String(),
 		"db.example.test:5432", databasetest.Postgres(t, nil).Address,
@@ -93,10 +103,21 @@ func TestEachRecipeGivesACheckThatIsUp(t *testing.T) {
 		}
 	}
 	verdicts := func() string { return s.run(`muster get checks | awk 'NR > 1 { printf "%s=%s ", $1, $2 }'`) }
-	const want = "admin=Up api=Up disk=Up exporter=Up home=Up invoices=Up orders=Up postgres=Up profile=Up redis=Up reports=Up"
+	const want = "admin=Up api=Up disk=Up exporter=Up home=Up invoices=Up orders=Up port=Up postgres=Up process=Up profile=Up " +
+		"redis=Up reports=Up unit=Up"
 	s.eventually(want, func() bool { return verdicts() == want })
 
-	t.Log("every disk counts as full")
+	t.Log("the unit, the process and the container stop, and every disk counts as full")
+	s.run("touch systemctl.stopped")
+	if err := process.Kill(); err != nil {
+		t.Fatal(err)
+	}
+	container.Close()
 	s.run(strings.NewReplacer("-w, 0.2%, -c, 0.1%", "-w, 100%, -c, 100%", "spec:", "spec:\n  failureThreshold: 1").Replace(disk))
-	s.eventually("three nodes are Down", func() bool { return strings.Count(s.run("muster get targets disk"), "DISK CRITICAL") == 3 })
+	for name, state := range map[string]string{"disk": "DISK CRITICAL", "unit": "inactive", "process": "stopped", "port": "closed"} {
+		s.eventually(name+" is Down on three nodes", func() bool {
+			targets := s.run("muster get targets " + name)
+			return strings.Count(targets, " Down ") == 3 && strings.Count(targets, state) == 3
+		})
+	}
 }
