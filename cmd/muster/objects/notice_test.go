@@ -64,6 +64,23 @@ func TestResumeClosesOnlyTheOpenWindowOfASchedule(t *testing.T) {
 	s.shows("resume check/a", `is not paused`)
 }
 
+func TestDurationAfterAStartTimeSetsTheEndOfANotice(t *testing.T) {
+	t.Parallel()
+	s := newShell(t, newCluster(t))
+	for _, noticeType := range []string{"Maintenance", "Incident"} {
+		name := strings.ToLower(noticeType)
+		for _, step := range []struct{ duration, result, end string }{
+			{"90m", "created", "21:30"}, {"90m", "unchanged", "21:30"}, {"3h", "configured", "23:00"},
+		} {
+			manifest := noticeManifest(name, "type: "+noticeType+", startTime: '2100-01-31T20:00:00Z', duration: "+step.duration)
+			if got := s.runWith(manifest, "apply", "-f", "-"); !strings.Contains(got.stdout, step.result) {
+				t.Errorf("%s, %v: got %+v", name, step, got)
+			}
+			s.shows("get notice "+name+" -o jsonpath={.spec.endTime}", "^2100-01-31T"+step.end)
+		}
+	}
+}
+
 func TestNamespaceHasALimitOfNotices(t *testing.T) {
 	testenv.Slow(t, "creates as many notices as a namespace may have")
 	t.Parallel()
