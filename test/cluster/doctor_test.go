@@ -15,6 +15,9 @@ import (
 	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
+// healthyMachine is the whole output of "muster doctor" without a fault or a warning.
+const healthyMachine = "no check has failed\n"
+
 // Each fault is set up in new network and mount namespaces, which the command then sees as its
 // machine.
 func TestDoctorFindsEachFaultAndNothingOnAGoodMachine(t *testing.T) {
@@ -53,7 +56,7 @@ func TestDoctorFindsEachFaultAndNothingOnAGoodMachine(t *testing.T) {
 		cmd.Env = []string{"PATH=" + bin + ":/usr/sbin:/sbin:" + os.Getenv("PATH"), "TMP=" + t.TempDir()}
 		out, err := cmd.CombinedOutput()
 		exit, failed := errors.AsType[*exec.ExitError](err)
-		if c.want == "" && (err != nil || len(out) > 0) ||
+		if c.want == "" && (err != nil || string(out) != healthyMachine) ||
 			c.want != "" && (!failed || exit.ExitCode() != 1 || !regexp.MustCompile(`(?m)^FAILED `+c.want+`: .+\n  remedy: .+`).Match(out)) {
 			t.Errorf("%s\ngot %v, want a fault in %q:\n%s", c.script, err, c.want, out)
 		}

@@ -79,7 +79,7 @@ func TestJoinTakesTheNetworkOfTheClusterAfterATryWithAnUnreachableAddress(t *tes
 		t.Errorf("the failed join has left a member:\n%s", out)
 	}
 	m.succeeds("m2", join, "coordinator is running at the address "+private, "node m2 at the address "+private, pathsPassed)
-	if out := m.sh("m2", "muster doctor"); out != "" {
+	if out := m.sh("m2", "muster doctor"); out != healthyMachine {
 		t.Errorf("the doctor finds:\n%s", out)
 	}
 }

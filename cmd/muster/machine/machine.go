@@ -5,11 +5,9 @@ package machine
 
 import (
 	"fmt"
-	"os"
 	"time"
 
 	"github.com/spf13/cobra"
-	"golang.org/x/term"
 
 	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/cmd/muster/server"
@@ -95,8 +93,7 @@ func doctorCommand(env cli.Env) *cobra.Command {
 With --join, also check the way to that coordinator, and compare the clocks. It uses the settings in /etc/muster.
 Without root, or with --no-pods, it leaves out what only pods need: the kernel, cgroups, user namespaces and images.
 On a machine that has joined, it checks what its servers need and the paths to it, but not whether the servers run.
-Each failed check prints its cause and a remedy, and the exit status is then 1. A warning does not change it.
-In a script that runs as root, a machine without problems prints nothing.`,
+Each failed check prints its cause and a remedy, and the exit status is then 1. A warning does not change it.`,
 		Example: "  muster doctor\n  muster doctor --join 10.0.0.1:7700 --coordinator",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			fit, err := setup.Doctor(cmd.Context(), cfg, verbose)
@@ -106,9 +103,7 @@ In a script that runs as root, a machine without problems prints nothing.`,
 			if !fit {
 				return cli.ErrReported
 			}
-			if out, ok := env.Stderr.(*os.File); ok && term.IsTerminal(int(out.Fd())) {
-				fmt.Fprintln(out, "no check has failed")
-			}
+			fmt.Fprintln(env.Stderr, "no check has failed")
 			return nil
 		},
 	}

@@ -26,7 +26,7 @@ func TestEachBadExampleTriggersItsRule(t *testing.T) {
 		name := strings.TrimSuffix(filepath.Base(f), ".yaml")
 		got := s.run("probe", "lint", "-f", f, "-o", "json")
 		if onlyLive[name] {
-			if got.status != 0 || got.stdout != "" {
+			if got.status != 0 || got.stdout != "" || got.stderr != "no problems found in 1 pod or workload\n" {
 				t.Errorf("%s: exit %d, %q %q", f, got.status, got.stdout, got.stderr)
 			}
 			continue

@@ -80,6 +80,7 @@ func lintFiles(ctx context.Context, o *command.Options, files []string, opts man
 		return err
 	}
 	var all []lintWarning
+	linted := 0
 	for _, x := range objects {
 		if _, err := x.PodWithDefaults(); err != nil {
 			bad = true
@@ -87,11 +88,18 @@ func lintFiles(ctx context.Context, o *command.Options, files []string, opts man
 			continue
 		}
 		all = append(all, lintWarnings(x.Ref(), x.Lint())...)
+		if x.Kind == kind.Pod || x.Kind.IsWorkload() {
+			linted++
+		}
 	}
 	if err := printLint(o, all); err != nil {
 		return err
 	}
-	return cli.ReportedIf(bad)
+	if bad {
+		return cli.ErrReported
+	}
+	fmt.Fprintln(o.Env.Stderr, "no problems found in", english.Plural(linted, "pod or workload", "pods or workloads"))
+	return nil
 }
 
 func lintPods(ctx context.Context, o *command.Options, c *object.Client, names []string) error {
@@ -128,7 +136,11 @@ func lintPods(ctx context.Context, o *command.Options, c *object.Client, names [
 		})
 		all = append(all, lintWarnings("pod/"+name, warnings)...)
 	}
-	return printLint(o, all)
+	if err := printLint(o, all); err != nil {
+		return err
+	}
+	fmt.Fprintln(o.Env.Stderr, "no problems found in", english.Plural(len(names), "pod", ""))
+	return nil
 }
 
 // printLint prints the warnings and returns an error if there are any.
