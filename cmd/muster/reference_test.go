@@ -28,6 +28,7 @@ func TestCommandReferenceIsUpToDate(t *testing.T) {
 			fmt.Fprintf(&sections, "\n## %s\n\n```text\n%s\n\nUsage:\n  %s\n\nExamples:\n%s\n", c.CommandPath(), cmp.Or(c.Long, c.Short),
 				c.UseLine(), c.Example)
 			if c.HasAvailableFlags() {
+				cli.HideBoolValues(c.Flags())
 				fmt.Fprintf(&sections, "\nFlags:\n%s", c.Flags().FlagUsagesWrapped(130))
 			}
 			sections.WriteString("```\n")

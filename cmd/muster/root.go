@@ -26,16 +26,40 @@ func newRoot(env cli.Env) *cobra.Command { return rootWith(env, platformCommands
 
 func rootWith(env cli.Env, linux linuxCommands) *cobra.Command {
 	o := &command.Options{Env: env}
-	return cli.NewRoot(slices.Concat(
-		cli.InGroup(cli.GroupSetup, linux.setup...),
+	root := cli.NewRoot(slices.Concat(
+		linux.setup,
 		cli.InGroup(cli.GroupServers, linux.servers...),
 		cli.InGroup(cli.GroupServers, page.Command(env), integrations.DiscoverCommand(env), integrations.OperatorCommand(env)),
-		cli.InGroup(cli.GroupObjects, objects.Commands(o)...),
-		cli.InGroup(cli.GroupObjects, integrations.ConvertCommand(env)),
-		cli.InGroup(cli.GroupPods, workloads.PodCommands(o, linux.probeRun)...),
-		cli.InGroup(cli.GroupCluster, admin.Commands(o, linux.snapshotRestore)...),
-		cli.InGroup(cli.GroupCluster, linux.loadtest),
+		objects.Commands(o),
+		workloads.PodCommands(o, linux.probeRun),
+		admin.Commands(o, linux.snapshotRestore),
+		[]*cobra.Command{integrations.ConvertCommand(env), linux.loadtest},
 	)...)
+	for _, section := range helpSections {
+		root.AddGroup(&cobra.Group{ID: section.job, Title: section.job + ":"})
+		for _, cmd := range root.Commands() {
+			if slices.Contains(section.commands, cmd.Name()) {
+				cmd.GroupID = section.job
+			}
+		}
+	}
+	root.AddGroup(&cobra.Group{ID: cli.GroupServers, Title: cli.GroupServers + ":"})
+	return root
+}
+
+// helpSections groups the commands of "muster --help" by the user's job. The servers follow them.
+var helpSections = []struct {
+	job      string
+	commands []string
+}{
+	{"Set up machines", []string{"doctor", "init", "join", "loadtest", "reset"}},
+	{"Create and change checks and workloads", []string{"annotate", "apply", "convert", "create", "delete", "diff", "edit", "label"}},
+	{"Roll out and scale", []string{"image", "rollout", "scale", "wait"}},
+	{"See the state and the uptime", []string{"describe", "get", "report", "status", "top"}},
+	{"Find the cause of a problem", []string{"exec", "logs", "port-forward", "probe", "why"}},
+	{"Handle alerts", []string{"ack", "notify", "pause", "resume", "silence"}},
+	{"Maintain nodes and back up", []string{"cordon", "drain", "move", "snapshot", "taint", "uncordon"}},
+	{"Manage access", []string{"config", "rotate", "token", "user"}},
 }
 
 // refusingCommands returns what macOS gets in place of the commands that need Linux. It is in this

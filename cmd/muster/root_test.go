@@ -33,3 +33,30 @@ func TestOnMacOSEachCommandExistsOrSaysThatItNeedsLinux(t *testing.T) {
 	}
 	walk(newRoot(env))
 }
+
+func TestHelpListsEachCommandUnderAJob(t *testing.T) {
+	for _, cmd := range rootWithoutEnv().Commands() {
+		// cobra lists "version" with its own commands "help" and "completion".
+		if cmd.GroupID == "" && cmd.Name() != "version" {
+			t.Errorf("add %q to helpSections", cmd.Name())
+		}
+	}
+}
+
+// pflag 1.1.0 prints a bool flag as --name[=true|false]; see its FlagUsagesWrapped.
+func TestHelpShowsBoolFlagsWithoutValues(t *testing.T) {
+	root := rootWithoutEnv()
+	root.InitDefaultHelpCmd()
+	root.InitDefaultCompletionCmd()
+	var walk func(*cobra.Command)
+	walk = func(cmd *cobra.Command) {
+		cmd.InitDefaultHelpFlag()
+		if text := cmd.UsageString(); strings.Contains(text, "true|false") || strings.Contains(text, "(default false)") {
+			t.Errorf("%s:\n%s", cmd.CommandPath(), text)
+		}
+		for _, child := range cmd.Commands() {
+			walk(child)
+		}
+	}
+	walk(root)
+}

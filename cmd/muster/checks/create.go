@@ -74,6 +74,7 @@ func CreateCommand(o *command.Options) *cobra.Command {
 A target is a URL with ` + check.SchemesWithoutSettings() + `.
 A database's URL is postgres://USER@HOST[:PORT][/DB], mysql://USER@HOST[:PORT][/DB] or redis://[USER@]HOST[:PORT][/NUMBER].
 For headers, more assertions, dialogues, DNS queries, monitoring plugins, and the password or query of a database, apply a manifest.
+Outside "muster dev", a target on the node itself needs the agent's --check-allow. docs/guides/recipes.md has a safer way.
 
 With the target push://NAME, a job reports to muster, and its silence is an outage. The command then also creates the Secret NAME-push
 with a token, unless that exists. Its last line has the path that the job must request at a coordinator's --ping-listen.`,

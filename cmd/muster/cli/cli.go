@@ -49,14 +49,9 @@ func reexec(variable string) error {
 // UnderSystemd reports whether systemd started the process as a service.
 func (e Env) UnderSystemd() bool { return e.Getenv("NOTIFY_SOCKET") != "" }
 
-// The sections of "muster --help".
-const (
-	GroupSetup   = "Setup Commands"
-	GroupServers = "Server Commands"
-	GroupObjects = "Object Commands"
-	GroupPods    = "Troubleshooting and Debugging Commands"
-	GroupCluster = "Cluster Management Commands"
-)
+// GroupServers is the section of "muster --help" with the servers. Under systemd, these commands
+// exit with ExitConfig after a usage error.
+const GroupServers = "Run a server"
 
 // InGroup assigns the commands to a section of "muster --help" and returns them.
 func InGroup(group string, commands ...*cobra.Command) []*cobra.Command {
@@ -88,9 +83,12 @@ For a cluster of real machines, start with "muster init".`
 		}
 		return Usage(err)
 	})
-	for _, g := range []string{GroupSetup, GroupServers, GroupObjects, GroupPods, GroupCluster} {
-		root.AddGroup(&cobra.Group{ID: g, Title: g + ":"})
-	}
+	printUsage := root.UsageFunc()
+	root.SetUsageFunc(func(cmd *cobra.Command) error {
+		HideBoolValues(cmd.LocalFlags())
+		HideBoolValues(cmd.InheritedFlags())
+		return printUsage(cmd)
+	})
 	wrapArgsErrors(root)
 	return root
 }
