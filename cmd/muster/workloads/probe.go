@@ -104,6 +104,14 @@ func probeHistory(
 	if err != nil {
 		return err
 	}
+	// The agent has removed the probes of a finished container, but their causes are stored.
+	wasProbedHere := slices.ContainsFunc(stored.GetChanges(), func(c *musterv1.VerdictChange) bool {
+		return c.GetEpoch() == stored.GetEpoch() && c.GetCause() != nil
+	})
+	if len(r.GetResults()) == 0 && wasProbedHere {
+		fmt.Fprintln(o.Env.Stderr, "note: the agent has no single attempts any more; showing the stored changes")
+		return printChanges(o, stored.GetChanges())
+	}
 	earlier := slices.DeleteFunc(stored.GetChanges(), func(c *musterv1.VerdictChange) bool { return c.GetEpoch() == stored.GetEpoch() })
 	if len(earlier) > 0 {
 		if err := printChanges(o, earlier); err != nil {
