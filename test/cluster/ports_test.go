@@ -68,8 +68,12 @@ func (c defaultNode) serveOnNode(address string) (connections *atomic.Int32, sto
 		c.t.Fatal(err)
 	}
 	connections = new(atomic.Int32)
+	pages := http.NewServeMux()
+	pages.HandleFunc("/", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, "node") })
+	pages.Handle("/missing", http.NotFoundHandler())
+	pages.Handle("/moved", http.RedirectHandler("/missing", http.StatusFound))
 	server := &http.Server{
-		Handler:   http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, "node") }),
+		Handler:   pages,
 		ConnState: func(net.Conn, http.ConnState) { connections.Add(1) },
 	}
 	go func() { _ = server.Serve(l) }()
@@ -231,6 +235,9 @@ func TestOnHostsProbesAndHooksReachTheNodesLoopbackOnlyIfAllowed(t *testing.T) {
 	for name, handler := range refused {
 		c.Apply(probed(name, "80", handler))
 	}
+	c.Apply(probed("address", "80", "httpGet: {port: 80, path: /missing}") +
+		probed("loopback", "127.0.0.1:80", "httpGet: {host: localhost, port: 80, path: /missing}") +
+		probed("node", "80", "httpGet: {host: localhost, port: 8500, path: /moved}"))
 	c.Apply(probed("own", "127.0.0.1:8500", "httpGet: {host: localhost, port: 8500}") +
 		webPod("hook", "80", "lifecycle: {postStart: {httpGet: {host: 127.0.0.1, port: 8500}}}"))
 	for name := range refused {
@@ -238,6 +245,19 @@ func TestOnHostsProbesAndHooksReachTheNodesLoopbackOnlyIfAllowed(t *testing.T) {
 	}
 	c.mustWarn("hook", "FailedPostStartHook", "")
 	c.mustBeReady("own")
+	mustKeepAnswer := func(pod string, want bool) {
+		t.Helper()
+		var history string
+		c.Eventually(time.Minute, pod+" gets status 404", func() bool {
+			history, _ = c.Try("probe", "history", pod)
+			return strings.Contains(history, "statuscode: 404")
+		})
+		if strings.Contains(history, "statuscode: 404: ") != want {
+			t.Errorf("%s must have an answer: %v\n%s", pod, want, history)
+		}
+	}
+	mustKeepAnswer("address", true)
+	mustKeepAnswer("loopback", true)
 	if connections.Load() > 0 {
 		t.Error("the agent has connected to the node's server")
 	}
@@ -247,6 +267,7 @@ func TestOnHostsProbesAndHooksReachTheNodesLoopbackOnlyIfAllowed(t *testing.T) {
 	c.coordinatorFlags = []string{"--allow-probe-host", "127.0.0.1/32"}
 	c.StartCoordinator()
 	c.mustBeReady("http", "name", "mapped")
+	mustKeepAnswer("node", false)
 	if p := c.Pod("ipv6"); p.Ready() {
 		t.Error("127.0.0.1/32 allows ::1")
 	}

@@ -4,6 +4,7 @@ package collectortest
 
 import (
 	"context"
+	"fmt"
 	"io"
 	"net"
 	"net/http"
@@ -48,12 +49,15 @@ type Collector struct {
 	points  map[string]int
 	logs    map[string]map[string]string
 	header  string
+	// watched has the texts of Watch, and whether each was received.
+	watched map[string]bool
 }
 
 // New starts a collector and stops it when the test ends.
 func New(t testing.TB) *Collector {
 	t.Helper()
 	c := &Collector{metrics: map[string]map[string]string{}, points: map[string]int{}, logs: map[string]map[string]string{}}
+	c.watched = map[string]bool{}
 	g, h := listen(t), listen(t)
 	c.GRPC, c.HTTP = "http://"+g.Addr().String(), "http://"+h.Addr().String()
 
@@ -120,11 +124,32 @@ func (c *Collector) Header() string {
 	return c.header
 }
 
+// Watch returns a function that reports whether any later request has contained the text.
+func (c *Collector) Watch(text string) (received func() bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.watched[text] = false
+	return func() bool {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		return c.watched[text]
+	}
+}
+
+func (c *Collector) searchLocked(m fmt.Stringer) {
+	for text := range c.watched {
+		if strings.Contains(m.String(), text) {
+			c.watched[text] = true
+		}
+	}
+}
+
 func (c *Collector) takeTraces(all []*tracepb.ResourceSpans, header string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.header = header
 	for _, r := range all {
+		c.searchLocked(r)
 		for _, scope := range r.GetScopeSpans() {
 			for _, s := range scope.GetSpans() {
 				c.spans = append(c.spans, Span{s, named(r.GetResource())})
@@ -138,6 +163,7 @@ func (c *Collector) takeMetrics(all []*metricspb.ResourceMetrics, header string)
 	defer c.mu.Unlock()
 	c.header = header
 	for _, r := range all {
+		c.searchLocked(r)
 		for _, scope := range r.GetScopeMetrics() {
 			for _, m := range scope.GetMetrics() {
 				c.metrics[m.GetName()] = named(r.GetResource())
@@ -212,6 +238,7 @@ func (s logs) Export(_ context.Context, req *logscollector.ExportLogsServiceRequ
 	s.c.mu.Lock()
 	defer s.c.mu.Unlock()
 	for _, r := range req.GetResourceLogs() {
+		s.c.searchLocked(r)
 		for _, scope := range r.GetScopeLogs() {
 			for _, record := range scope.GetLogRecords() {
 				s.c.logs[record.GetBody().GetStringValue()] = texts(append(record.GetAttributes(), r.GetResource().GetAttributes()...))
