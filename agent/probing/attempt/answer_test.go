@@ -141,6 +141,7 @@ func dialTo(inPod bool) DialFunc {
 	}
 }
 
+// Rule 3.3.12 of docs/reference/probes.md.
 func TestAnswerComesOnlyFromThePod(t *testing.T) {
 	const loopback, elsewhere = "127.0.0.1", "127.0.0.9"
 	for name, c := range map[string]struct {

@@ -330,7 +330,8 @@ func TestABodyThatEndsBecauseOfTheTimeoutIsNoSuccess(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if r := get(1, nil).do(&http.Client{Transport: lateBody{}}, req); r.Outcome != spec.OutcomeFailure || !strings.Contains(r.Output, "stalled") {
+	r := get(1, nil).do(&http.Client{Transport: lateBody{}}, req)
+	if r.Outcome != spec.OutcomeFailure || !strings.Contains(r.Output, "stalled") {
 		t.Errorf("%v: %s", r.Outcome, r.Output)
 	}
 }
