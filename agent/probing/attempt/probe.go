@@ -71,6 +71,11 @@ type Request struct {
 	http *httpClient
 }
 
+// Clone returns the request without its cached data. It may be called while an attempt of q runs.
+func (q *Request) Clone() *Request {
+	return &Request{Probe: q.Probe, Address: q.Address, Ports: q.Ports, Instance: q.Instance, Dial: q.Dial, PodPorts: q.PodPorts}
+}
+
 // DialFunc connects to HOST:PORT. The connection must be a *net.TCPConn. inPod reports whether
 // the server is in the pod's network namespace.
 type DialFunc func(ctx context.Context, address string) (conn net.Conn, inPod bool, err error)

@@ -31,7 +31,7 @@ func (p *Prober) RunExtra(ctx context.Context, podUID string) []spec.ProbeAttemp
 	for id, w := range p.entries {
 		if id.PodUID == podUID && w.tracker.Enabled() {
 			results = append(results, spec.ProbeAttempt{ID: id})
-			requests = append(requests, w.request)
+			requests = append(requests, w.request.Clone())
 		}
 	}
 	p.mu.Unlock()
