@@ -62,7 +62,7 @@ type episode struct {
 	// end is zero while the episode lasts.
 	start, end time.Time
 	summary    string
-	// harmless is true if the episode has ended, and has not affected the node's pods.
+	// harmless is true if the episode has not affected the node's pods.
 	harmless bool
 	// own has the steps of the node, and pods has one step for each of its pods.
 	own, pods []Step
@@ -114,17 +114,20 @@ func (in *NodeInput) isRecent(e *episode) bool {
 	return e.end.IsZero() || in.Now.Sub(e.end) < seriousFor
 }
 
-// sortByRelevance puts the episodes that last first, in their given order. The recent ones that
-// were not harmless follow, and then the rest. Both of these groups begin with the latest end.
+// sortByRelevance puts the recent episodes that are not harmless first. Within both groups, those
+// that last keep their order, and the others follow with the latest end first.
 func (in *NodeInput) sortByRelevance(episodes []episode) {
 	group := func(e *episode) int {
+		serious := !e.harmless && in.isRecent(e)
 		switch {
-		case e.end.IsZero():
+		case serious && e.end.IsZero():
 			return 0
-		case !e.harmless && in.isRecent(e):
+		case serious:
 			return 1
+		case e.end.IsZero():
+			return 2
 		}
-		return 2
+		return 3
 	}
 	slices.SortStableFunc(episodes, func(a, b episode) int { return cmp.Or(group(&a)-group(&b), b.end.Compare(a.end)) })
 }
@@ -166,13 +169,20 @@ func (in *NodeInput) cordonEpisode() episode {
 	left := 0
 	for _, p := range in.Cordon.Pods {
 		stays := func(other PlacedPod) bool { return other.UID == p.UID && other.Node == in.Name }
-		if e.end.IsZero() && slices.ContainsFunc(in.Pods, stays) {
+		failedOver := func(m spec.Failover) bool {
+			return m.PodUID == p.UID && m.FollowsLoss(e.start) && placedAt(&m).After(e.start)
+		}
+		switch {
+		case slices.ContainsFunc(in.Moves, failedOver):
+			// The node has failed during the cordon. That trouble lists the pod.
+		case e.end.IsZero() && slices.ContainsFunc(in.Pods, stays):
 			e.pods = append(e.pods, in.stayStep(spec.ObjectName{Namespace: p.Namespace, Name: p.Name}))
-		} else {
+		default:
 			e.pods = append(e.pods, in.evictionStep(&p))
 			left++
 		}
 	}
+	e.harmless = left == 0
 	state := "cordoned"
 	if left > 0 {
 		state = "drained"
@@ -180,7 +190,6 @@ func (in *NodeInput) cordonEpisode() episode {
 	e.summary = "the node is " + state
 	e.own = []Step{{Time: e.start, Kind: Requested, Text: "node " + in.Name + " was cordoned"}}
 	if !e.end.IsZero() {
-		e.harmless = left == 0
 		e.summary = "the node was " + state + " for " + durationText(e.end.Sub(e.start))
 		e.own = append(e.own, Step{Time: e.end, Kind: Requested, Text: "node " + in.Name + " was uncordoned"})
 	}
