@@ -300,7 +300,8 @@ func (t *builder) addTermination(sc *spec.Container, e *spec.TerminationRecord) 
 			Text: fmt.Sprintf("used %.0fMi of memory when last measured", float64(e.MemoryBytes)/(1<<20))})
 	}
 	t.step(Step{Time: e.FinishedAt, Kind: Ended, Container: sc.Name, Text: t.terminationText(sc, e), Terminated: &e.Terminated})
-	if own := t.terminations(sc.Name); e.StopTime.IsZero() && len(own) > 0 && own[len(own)-1].ID == e.ID {
+	failed := e.StopTime.IsZero() || e.Probe != 0
+	if own := t.terminations(sc.Name); failed && len(own) > 0 && own[len(own)-1].ID == e.ID {
 		for line := range strings.Lines(string(t.history(sc.Name).Log)) {
 			line = strings.TrimRight(line, "\r\n")
 			if line != "" {

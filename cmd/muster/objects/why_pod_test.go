@@ -80,7 +80,8 @@ func TestWhyMatchesGoldenFiles(t *testing.T) {
 	} {
 		liveness.Attempts = append(liveness.Attempts, a.Attempt)
 	}
-	killed := diagnosisInput(spec.ContainerHistory{Terminations: []spec.TerminationRecord{liveness}, Backoff: 20 * time.Second})
+	killed := diagnosisInput(spec.ContainerHistory{Terminations: []spec.TerminationRecord{liveness}, Backoff: 20 * time.Second,
+		Log: []byte("waiting for a lock\nwaiting for a lock\n")})
 
 	oom := diagnosisEnd(137, 9, "OOMKilled", 10*time.Minute, 20*time.Second)
 	oom.MemoryBytes, oom.MemoryTime = 61<<20, before(25*time.Second)
