@@ -249,6 +249,19 @@ func (p *Pod) waitFinding() finding {
 	return finding{Key: Key{Reason: Unready, Variant: "waiting"}, message: withDetail("a pod was not ready", ready.Message)}
 }
 
+// crashedAtOnce reports whether the pod only seemed ready from the given time of its agent's clock.
+// A container without probes is ready as soon as it runs, even if its program exits right away.
+func (p *Pod) crashedAtOnce(readyTime time.Time) bool {
+	return slices.ContainsFunc(p.Spec.Containers, func(c spec.Container) bool {
+		status := p.Status.Container(c.Name)
+		if status == nil || status.Ready || c.Readiness != nil || c.Startup != nil {
+			return false
+		}
+		end := cmp.Or(status.State.Terminated, status.Last.Terminated)
+		return end != nil && end.Signal == 0 && end.FinishedAt.Sub(readyTime) < minService
+	})
+}
+
 // hasLostReadiness reports whether the verdicts show that the pod was ready before a failure. A
 // success alone proves nothing, because it may be stored before the pod's first ready status.
 func (p *Pod) hasLostReadiness() bool {

@@ -22,6 +22,8 @@ type seenPod struct {
 	overdue bool
 	// wellSince is zero unless the pod is ready and has no fault.
 	wellSince time.Time
+	// readiness is the pod's condition Ready while that is true, and otherwise nil.
+	readiness *spec.Condition
 	// isProven is true if the pod's template has worked.
 	isProven                      bool
 	wasReady, isFinal, unreported bool
@@ -44,6 +46,8 @@ type round struct {
 	ready, doubtful int32
 	// unwell is true if a pod is not ready, or has a finding that lasts.
 	unwell bool
+	// losesPod is true if a pod that has served can't do so any more.
+	losesPod bool
 	// recheck is when the next waiting pod becomes overdue, or zero.
 	recheck time.Time
 }
@@ -59,7 +63,7 @@ func (r *round) observe(p *Pod, seen *seenPod) {
 		r.doubtful++
 		return
 	}
-	seen.wasReady = seen.wasReady || p.Status.Ready() || (r.isFirst && p.hasLostReadiness())
+	r.observeReadiness(p, seen)
 	seen.isFinal = p.Status.Phase.Final()
 	findings := p.findings()
 	hasFault := seen.displaced != nil
@@ -89,6 +93,23 @@ func (r *round) observe(p *Pod, seen *seenPod) {
 		r.ready++
 	} else if p.Status.Ready() && node.inDoubt() {
 		r.doubtful++
+	}
+}
+
+// observeReadiness notes that a pod has begun or stopped to serve.
+func (r *round) observeReadiness(p *Pod, seen *seenPod) {
+	before := seen.readiness
+	seen.readiness = nil
+	switch {
+	case p.Status.Ready():
+		seen.wasReady = true
+		seen.readiness = p.Status.Condition(spec.ConditionReady)
+		r.losesPod = r.losesPod || seen.displaced != nil
+	case before != nil:
+		r.losesPod = r.losesPod || !p.crashedAtOnce(before.TransitionTime)
+	case r.isFirst && p.hasLostReadiness():
+		seen.wasReady = true
+		r.losesPod = true
 	}
 }
 
@@ -139,6 +160,7 @@ func (r *round) observeWait(p *Pod, seen *seenPod) {
 // observeDeletion handles a pod that is gone or being deleted. No record says who has deleted it.
 // wasSurplus is true if the workload had more pods than it needs now.
 func (r *round) observeDeletion(seen *seenPod, wasSurplus bool) {
+	r.losesPod = r.losesPod || seen.readiness != nil
 	node := r.Node(seen.node)
 	isOutdated := seen.template != r.Template
 	isGivenUp := isOutdated && !seen.isProven && (seen.overdue || r.Template == r.proven)

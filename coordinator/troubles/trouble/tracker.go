@@ -14,6 +14,8 @@ import (
 const (
 	// patience is how long a pod may take to become ready before a tentative trouble shows it.
 	patience = 30 * time.Second
+	// minService is how long a pod must be ready before a crash, for its first start to be over.
+	minService = 2 * time.Second
 	// relapseWindow is the time after its end in which a trouble continues if its cause returns. So
 	// a crash loop is one trouble.
 	relapseWindow = time.Minute
@@ -59,8 +61,9 @@ type Tracker struct {
 	start time.Time
 	// pods is keyed by UID.
 	pods map[string]*seenPod
-	// hasServed is true if a pod has been ready since the workload was created or scaled to zero.
-	hasServed bool
+	// hasLostPod is true if a ready pod has been lost since the workload was created or scaled to
+	// zero.
+	hasLostPod bool
 	// ready is the number of ready pods, which last changed at readySince.
 	ready      int32
 	readySince time.Time
@@ -114,9 +117,9 @@ func (t *Tracker) compare(w *Workload, now time.Time) *round {
 	for i := range w.Pods {
 		seen := t.pods[w.Pods[i].UID]
 		r.observe(&w.Pods[i], seen)
-		t.hasServed = t.hasServed || seen.wasReady
 		isRolledOut = isRolledOut && seen.template == w.Template
 	}
+	t.hasLostPod = t.hasLostPod || r.losesPod
 	r.ready = min(r.ready, w.Desired)
 	r.unwell = r.unwell || r.ready < w.Desired
 	if r.ready != t.ready {
@@ -129,7 +132,7 @@ func (t *Tracker) compare(w *Workload, now time.Time) *round {
 // update applies the result of compare to the Record.
 func (t *Tracker) update(r *round) {
 	record := &t.Record
-	goesDown := HasOutages(r.Kind) && t.hasServed && r.ready+r.doubtful == 0 && !record.isDown()
+	goesDown := HasOutages(r.Kind) && t.hasLostPod && r.ready+r.doubtful == 0 && !record.isDown()
 	if goesDown && len(r.causes) == 0 && len(r.harmless) > 0 {
 		r.causes = r.harmless[:1]
 	}

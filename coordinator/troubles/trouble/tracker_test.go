@@ -304,3 +304,26 @@ func TestNextLeaderFindsAnOutageThatWasNotStored(t *testing.T) {
 		t.Errorf("got %s", encode(w.stored))
 	}
 }
+
+func TestFirstStartThatCrashesAtOnceIsNoOutage(t *testing.T) {
+	for _, c := range []struct {
+		firstRun            time.Duration
+		hasProbe, hasOutage bool
+	}{{time.Second, false, false}, {time.Second, true, true}, {time.Minute, false, true}} {
+		w := newWorld(t, 0)
+		w.Desired = 1
+		p := w.create()
+		if !c.hasProbe {
+			p.Spec.Containers[0].Readiness = nil
+		}
+		for _, run := range []time.Duration{c.firstRun, time.Second, time.Second} {
+			w.fill(time.Second)
+			w.wait(run)
+			w.exit(p, "Error")
+			w.wait(10 * time.Second)
+			if !w.stored.isTroubled() || w.stored.isDown() != c.hasOutage {
+				t.Fatalf("%+v: got %s", c, encode(w.stored))
+			}
+		}
+	}
+}
