@@ -48,6 +48,9 @@ type round struct {
 	unwell bool
 	// losesPod is true if a pod that has served can't do so any more.
 	losesPod bool
+	// recoveries has the times at which the newly ready pods became ready, according to their
+	// agents.
+	recoveries []time.Time
 	// recheck is when the next waiting pod becomes overdue, or zero.
 	recheck time.Time
 }
@@ -105,6 +108,9 @@ func (r *round) observeReadiness(p *Pod, seen *seenPod) {
 		seen.wasReady = true
 		seen.readiness = p.Status.Condition(spec.ConditionReady)
 		r.losesPod = r.losesPod || seen.displaced != nil
+		if before == nil && seen.displaced == nil {
+			r.recoveries = append(r.recoveries, seen.readiness.TransitionTime.Add(-r.Offset))
+		}
 	case before != nil:
 		r.losesPod = r.losesPod || !p.crashedAtOnce(before.TransitionTime)
 	case r.isFirst && p.hasLostReadiness():

@@ -1,7 +1,6 @@
 package trouble
 
 import (
-	"cmp"
 	"fmt"
 	"maps"
 	"reflect"
@@ -57,8 +56,8 @@ type Tracker struct {
 	// snapshot.
 	Record Record
 
-	// start is the time of the first call of Observe.
-	start time.Time
+	// start is the time of the first call of Observe, and inherited the Record's ChangeTime then.
+	start, inherited time.Time
 	// pods is keyed by UID.
 	pods map[string]*seenPod
 	// hasLostPod is true if a ready pod has been lost since the workload was created or scaled to
@@ -81,10 +80,11 @@ func (t *Tracker) Observe(w *Workload, now time.Time) (changed bool, recheck tim
 	if last := t.Record.latest(); last != nil {
 		last.Causes = slices.Clone(last.Causes)
 	}
-	t.update(r)
+	firstReady, at := t.effectiveTimes(r)
+	t.update(r, firstReady, at)
 	changed = !reflect.DeepEqual(before, t.Record)
 	if changed {
-		t.Record.ChangeTime = now
+		t.Record.ChangeTime = at
 	}
 	return changed, r.recheck
 }
@@ -92,9 +92,12 @@ func (t *Tracker) Observe(w *Workload, now time.Time) (changed bool, recheck tim
 // compare finds what has happened since the last call. It does not change the Record.
 func (t *Tracker) compare(w *Workload, now time.Time) *round {
 	r := &round{Workload: w, now: now, isFirst: t.start.IsZero()}
-	t.start = cmp.Or(t.start, now)
+	if r.isFirst {
+		t.start = now
+		t.inherited = t.Record.ChangeTime
+	}
 	if w.Stopped {
-		*t = Tracker{Record: t.Record, start: t.start}
+		*t = Tracker{Record: t.Record, start: t.start, inherited: t.inherited}
 		return r
 	}
 	t.templates.follow(w, t.pods, now)
@@ -129,8 +132,8 @@ func (t *Tracker) compare(w *Workload, now time.Time) *round {
 	return r
 }
 
-// update applies the result of compare to the Record.
-func (t *Tracker) update(r *round) {
+// update applies the result of compare to the Record, at the times from effectiveTimes.
+func (t *Tracker) update(r *round, firstReady, at time.Time) {
 	record := &t.Record
 	goesDown := HasOutages(r.Kind) && t.hasLostPod && r.ready+r.doubtful == 0 && !record.isDown()
 	if goesDown && len(r.causes) == 0 && len(r.harmless) > 0 {
@@ -144,9 +147,9 @@ func (t *Tracker) update(r *round) {
 		return
 	}
 	for i := range r.causes {
-		// A new leader finds the causes again that the previous one has recorded.
-		if f := &r.causes[i]; !r.isFirst || last.cause(f.Key) == nil {
-			last.add(f, r.now)
+		if f := &r.causes[i]; !t.isInherited(r, f) {
+			f.since = spec.Earlier(f.since, at)
+			last.add(f, at)
 		}
 	}
 	if record.isTroubled() || r.now.Sub(last.End) < relapseWindow {
@@ -160,7 +163,9 @@ func (t *Tracker) update(r *round) {
 		return
 	}
 
-	at := t.effectiveTime(r)
+	if r.ready > last.Ready {
+		last.endLow(firstReady)
+	}
 	if r.unwell {
 		last.countReady(r.ready, r.Desired, at)
 	}
@@ -172,12 +177,17 @@ func (t *Tracker) update(r *round) {
 	if record.isDown() {
 		record.Down.Message = last.textSince(record.Down.Start)
 		if r.ready > 0 || r.Stopped {
-			record.endOutage(at)
+			record.endOutage(firstReady)
 		}
 	}
 	if !r.unwell {
 		record.endTrouble(at)
 	}
+}
+
+// isInherited reports whether a new leader has found a cause that the previous one has recorded.
+func (t *Tracker) isInherited(r *round, f *finding) bool {
+	return r.isFirst && t.Record.latest().cause(f.Key) != nil
 }
 
 // begin starts a trouble for the causes in r, or continues the last one.
@@ -204,20 +214,26 @@ func (t *Tracker) begin(r *round) {
 	t.Record.Troubles = append(t.Record.Troubles, next)
 }
 
-// effectiveTime returns when the state in r began. That is now, unless the pods have recovered
-// while no leader kept the record. Only then does it rely on the clocks of agents.
-func (t *Tracker) effectiveTime(r *round) time.Time {
-	if len(r.causes) > 0 || r.ready <= t.Record.latest().Ready {
+// effectiveTimes returns when the first of the newly ready pods became ready, and when the whole
+// state in r began. Both are now, unless pods have recovered while no leader kept the record. Only
+// then does it rely on the clocks of agents.
+func (t *Tracker) effectiveTimes(r *round) (firstReady, at time.Time) {
+	record := &t.Record
+	recoveries := slices.DeleteFunc(slices.Clone(r.recoveries), func(ready time.Time) bool { return !ready.After(t.inherited) })
+	isBehind := record.isTroubled() && record.ChangeTime.Before(t.start)
+	if !isBehind || len(recoveries) == 0 {
+		return r.now, r.now
+	}
+	effective := func(recovery time.Time) time.Time {
+		if recovery.Before(t.start) {
+			// Nodes report in any order, and the record never goes back.
+			return spec.Later(recovery, record.ChangeTime)
+		}
 		return r.now
 	}
-	var recovery time.Time
-	for i := range r.Pods {
-		if status := &r.Pods[i].Status; status.Ready() {
-			recovery = spec.Later(recovery, status.Condition(spec.ConditionReady).TransitionTime.Add(-r.Offset))
-		}
+	firstReady = effective(slices.MinFunc(recoveries, time.Time.Compare))
+	if slices.ContainsFunc(r.causes, func(f finding) bool { return f.lasts && !t.isInherited(r, &f) }) {
+		return firstReady, r.now
 	}
-	if recovery.After(t.Record.ChangeTime) && recovery.Before(t.start) {
-		return recovery
-	}
-	return r.now
+	return firstReady, effective(slices.MaxFunc(recoveries, time.Time.Compare))
 }

@@ -327,3 +327,36 @@ func TestFirstStartThatCrashesAtOnceIsNoOutage(t *testing.T) {
 		}
 	}
 }
+
+func TestTimeWithoutALeaderDoesNotProlongAnOutage(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		w := newWorld(t, 2)
+		start := w.now
+		stories[Unready](w, func() { w.wait(time.Second) })
+		crashes := rapid.Bool().Draw(t, "crashes")
+		recovered := slices.Clone(w.Pods)
+		for i := range recovered {
+			p := &recovered[i]
+			p.Status.Containers = slices.Clone(p.Status.Containers)
+			w.now = start.Add(time.Duration(i+1) * time.Minute)
+			if crashes {
+				w.exit(p, "Error")
+				w.run(p)
+			}
+			w.setVerdict(p, spec.Readiness, spec.ResultSuccess, spec.ReasonThreshold, spec.Attempt{})
+		}
+		end := w.now
+		w.now = w.now.Add(time.Hour)
+		copy(w.Pods, recovered[:rapid.IntRange(0, 2).Draw(t, "stored by an older leader")])
+		w.takeOver()
+		for i := range recovered {
+			w.Pods[i] = recovered[i]
+			w.wait(time.Second)
+		}
+		w.checkRecord()
+		last := w.stored.latest()
+		if w.stored.Ended[0].Duration != time.Minute || last.ReadyDuration(w.now) != time.Minute || !last.End.Equal(end) {
+			t.Fatalf("want an outage of one minute, and a trouble of two: %s", encode(w.stored))
+		}
+	})
+}
