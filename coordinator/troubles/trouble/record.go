@@ -269,6 +269,13 @@ func (r *Record) endOutage(now time.Time) {
 	}
 }
 
+// abandonOutage ends the outage and its trouble at the last time at which they were known to last.
+func (r *Record) abandonOutage() {
+	r.Down.Message = excerpt.Truncate("the end was not recorded: "+r.Down.Message, uptime.MaxOutageText)
+	r.endOutage(r.ChangeTime)
+	r.endTrouble(r.ChangeTime)
+}
+
 func (r *Record) endTrouble(now time.Time) {
 	last := r.latest()
 	last.endLow(now)

@@ -80,6 +80,9 @@ func (t *Tracker) Observe(w *Workload, now time.Time) (changed bool, recheck tim
 	if last := t.Record.latest(); last != nil {
 		last.Causes = slices.Clone(last.Causes)
 	}
+	if t.hasMissedEnd(r) {
+		t.Record.abandonOutage()
+	}
 	firstReady, at := t.effectiveTimes(r)
 	t.update(r, firstReady, at)
 	changed = !reflect.DeepEqual(before, t.Record)
@@ -183,6 +186,21 @@ func (t *Tracker) update(r *round, firstReady, at time.Time) {
 	if !r.unwell {
 		record.endTrouble(at)
 	}
+}
+
+// hasMissedEnd reports whether the inherited outage is over, and no pod can tell since when. A
+// leader of version 0.1.0 keeps no record, and may have led for weeks.
+func (t *Tracker) hasMissedEnd(r *round) bool {
+	isOver := r.ready > 0 || r.Stopped
+	if !r.isFirst || !t.Record.isDown() || !isOver {
+		return false
+	}
+	since := t.inherited.Add(r.Offset)
+	// A pod that was created soon after the last change is the replacement of a lost one.
+	return !slices.ContainsFunc(r.Pods, func(p Pod) bool {
+		p.Changes = slices.DeleteFunc(slices.Clone(p.Changes), func(c spec.VerdictChange) bool { return c.Time.Before(since) })
+		return p.Status.Ready() && p.CreateTime.Before(since.Add(patience)) && !p.hasLostReadiness()
+	})
 }
 
 // isInherited reports whether a new leader has found a cause that the previous one has recorded.

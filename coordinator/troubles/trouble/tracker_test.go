@@ -360,3 +360,32 @@ func TestTimeWithoutALeaderDoesNotProlongAnOutage(t *testing.T) {
 		}
 	})
 }
+
+func TestOutageWithAnUnknownEndDoesNotCoverTheTermOfAnOlderLeader(t *testing.T) {
+	pass := func(w *world, p *Pod) {
+		w.setVerdict(p, spec.Readiness, spec.ResultSuccess, spec.ReasonThreshold, spec.Attempt{})
+	}
+	for name, nextDay := range map[string]func(w *world){
+		"scaled to zero": func(w *world) { w.Stopped, w.Pods = true, nil },
+		"replaced": func(w *world) {
+			w.Pods = nil
+			pass(w, w.create())
+		},
+		"unready again": func(w *world) {
+			w.refuse(&w.Pods[0])
+			pass(w, &w.Pods[0])
+		},
+	} {
+		w := newWorld(t, 1)
+		stories[Unready](w, func() { w.wait(time.Minute) })
+		pass(w, &w.Pods[0])
+		w.now = w.now.Add(24 * time.Hour)
+		nextDay(w)
+		w.now = w.now.Add(time.Hour)
+		w.takeOver()
+		got := w.stored.Ended[0]
+		if got.Duration > time.Minute || !strings.Contains(got.Message, "not recorded") || !w.stored.latest().End.Equal(got.End) {
+			t.Errorf("%s: got %s", name, encode(w.stored))
+		}
+	}
+}
