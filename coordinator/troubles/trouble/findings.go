@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
@@ -187,7 +188,22 @@ func (p *Pod) exitFinding(c *spec.Container, end *spec.Terminated) finding {
 	case end.ExitCode == 0:
 		what = "exited (exit code 0)"
 	}
-	return finding{Key: key, message: "container " + c.Name + " " + what}
+	f := finding{Key: key, message: "container " + c.Name + " " + what}
+	if key.Reason == Crashed || key.Reason == OOMKilled {
+		f.answer = endOfMessage(end.Message)
+	}
+	return f
+}
+
+// endOfMessage fits a termination message into an answer. It keeps the end, where a log has the
+// fatal error.
+func endOfMessage(message string) string {
+	const cut = "…"
+	text := excerpt.OneLine(message)
+	if len(text) <= spec.MaxAnswer {
+		return text
+	}
+	return cut + strings.ToValidUTF8(text[len(text)-spec.MaxAnswer+len(cut):], "")
 }
 
 // lastChange returns the last change of a probe's verdict during one run of its container, or nil.

@@ -104,7 +104,8 @@ type Key struct {
 type Cause struct {
 	Key
 	Message string `json:"message"`
-	// Answer may contain secrets, and is part of no other text.
+	// Answer is that of a probe, or the end of a termination message. It may contain secrets, and
+	// is part of no other text.
 	Answer string    `json:"answer,omitzero"`
 	First  time.Time `json:"first"`
 	Last   time.Time `json:"last"`
@@ -118,11 +119,16 @@ type Cause struct {
 // Text describes the cause for people, without the answer.
 func (c *Cause) Text() string {
 	text := c.Message
+	pods := "pods"
+	if len(c.Pods) == 1 {
+		text = strings.Replace(text, madeFailingPods, " made a pod that failed", 1)
+		pods = "the pod"
+	}
 	if c.Undone {
 		text += "; the rollout was undone"
 	}
 	if len(c.MovedTo) > 0 {
-		text += "; pods moved to " + strings.Join(c.MovedTo, ", ")
+		text += "; " + pods + " moved to " + strings.Join(c.MovedTo, ", ")
 	}
 	return excerpt.Truncate(text, maxMessage)
 }
@@ -135,9 +141,9 @@ func (t *Trouble) ReadyDuration(now time.Time) time.Duration {
 	return t.LowBefore + max(0, now.Sub(t.LowSince))
 }
 
-// Summary says how many pods were ready, and for how long.
+// Summary says how many pods were ready, and for how long. It rounds down, as lists of outages do.
 func (t *Trouble) Summary(now time.Time) string {
-	duration := t.ReadyDuration(now).Round(time.Second)
+	duration := t.ReadyDuration(now).Truncate(time.Second)
 	length := duration.String()
 	if duration == 0 {
 		length = "less than 1s"
@@ -145,6 +151,10 @@ func (t *Trouble) Summary(now time.Time) string {
 	switch {
 	case t.Desired == 0:
 		return "pods failed or were interrupted"
+	case t.Ready >= t.Desired && t.End.IsZero():
+		return fmt.Sprintf("%d of %d pods have stayed ready during %s of trouble", t.Ready, t.Desired, length)
+	case t.Ready >= t.Desired:
+		return fmt.Sprintf("%d of %d pods stayed ready during %s of trouble", t.Ready, t.Desired, length)
 	case t.LowSince.IsZero():
 		return fmt.Sprintf("%d of %d pods were ready for %s", t.Ready, t.Desired, length)
 	}

@@ -188,6 +188,9 @@ func (r *round) observeDeletion(seen *seenPod, wasSurplus bool) {
 	}
 }
 
+// madeFailingPods ends the message of a bad rollout. Cause.Text adapts it to a single pod.
+const madeFailingPods = " made pods that failed"
+
 // blame adds a new finding to the causes. If the pod is the result of a rollout, and has never
 // worked or exits at once, the rollout comes first.
 func (r *round) blame(seen *seenPod, f finding) {
@@ -196,7 +199,7 @@ func (r *round) blame(seen *seenPod, f finding) {
 	seen.wellSince = time.Time{}
 	failsAtStart := !seen.wasReady || slices.Contains([]Reason{Crashed, OOMKilled, Liveness}, f.Reason)
 	if !seen.isProven && failsAtStart && f.Node == "" {
-		what := " made pods that failed"
+		what := madeFailingPods
 		if f.tentative {
 			what = " waited for its new pods"
 		}

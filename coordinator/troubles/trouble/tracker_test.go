@@ -226,14 +226,14 @@ func TestRolloutWhosePodsNeverBecomeReadyIsATroubleOnceUndone(t *testing.T) {
 		w := newWorld(t, 3)
 		w.Template = "bad"
 		w.create()
-		w.wait(length)
+		w.wait(length + 900*time.Millisecond)
 		w.Template = "first"
 		w.deleteOutdated()
 		w.wait(time.Hour)
 		last := w.tracker.Record.latest()
 		got := last.Summary(w.now) + ": " + last.textSince(last.Start)
-		want := fmt.Sprintf("3 of 3 pods were ready for %v: the rollout of revision 2 made pods that failed; the rollout was undone; "+
-			"container app failed its readiness probe: connection refused", length)
+		want := fmt.Sprintf("3 of 3 pods stayed ready during %v of trouble: the rollout of revision 2 made a pod that failed; "+
+			"the rollout was undone; container app failed its readiness probe: connection refused", length)
 		if got != want {
 			t.Errorf("got  %s\nwant %s", got, want)
 		}
@@ -386,6 +386,19 @@ func TestOutageWithAnUnknownEndDoesNotCoverTheTermOfAnOlderLeader(t *testing.T) 
 		got := w.stored.Ended[0]
 		if got.Duration > time.Minute || !strings.Contains(got.Message, "not recorded") || !w.stored.latest().End.Equal(got.End) {
 			t.Errorf("%s: got %s", name, encode(w.stored))
+		}
+	}
+}
+
+func TestCrashKeepsTheEndOfItsTerminationMessageOnlyAsTheAnswer(t *testing.T) {
+	for _, earlier := range []string{"", strings.Repeat("é", 1000)} {
+		w := newWorld(t, 1)
+		w.exit(&w.Pods[0], "Error")
+		w.Pods[0].Status.Containers[0].Last.Terminated.Message = earlier + "\n" + secret + "\n"
+		w.wait(time.Second)
+		w.checkRecord()
+		if got := w.stored.latest().Causes[0].Answer; !strings.HasSuffix(got, secret) || len(got) > spec.MaxAnswer {
+			t.Errorf("got the answer %q", got)
 		}
 	}
 }
