@@ -83,13 +83,19 @@ func (t *builder) lastUnreadiness(sc *spec.Container) (begin, end *spec.VerdictC
 }
 
 func (t *builder) explainEndedUnreadiness(sc *spec.Container, begin, end *spec.VerdictChange) {
-	took := durationText(end.Time.Sub(begin.Time))
+	took := lengthText(end.Time.Sub(begin.Time))
 	t.conclude(Unready, begin.Time, "container "+sc.Name+" was not ready for "+took+": its readiness probe failed, and passes again")
 	// Without the agent, addChanges shows this attempt.
 	if t.FromAgent && begin.Cause != nil {
 		id := spec.ProbeID{PodUID: t.Pod.UID, Container: sc.Name, Kind: spec.Readiness}
 		t.addAttempt(sc, spec.ProbeAttempt{ID: id, Attempt: *begin.Cause})
 	}
-	t.step(Step{Time: begin.Time, Kind: State, Container: sc.Name, Text: "not ready"})
+	// Only the attempt that reached the threshold is stored, so the text stands for those before
+	// it.
+	text := "not ready"
+	if sc.Readiness != nil && begin.Reason == spec.ReasonThreshold {
+		text += " after " + thresholdText(sc.Readiness)
+	}
+	t.step(Step{Time: begin.Time, Kind: State, Container: sc.Name, Text: text})
 	t.step(Step{Time: end.Time, Kind: State, Container: sc.Name, Text: "ready again"})
 }

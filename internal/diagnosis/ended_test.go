@@ -144,3 +144,15 @@ func TestANodeShowsItsLatestTroubleAndWhereItsPodsWent(t *testing.T) {
 	in.Status = &spec.NodeStatus{Verdict: spec.VerdictLost, Since: atSecond(80)} // as version 0.1.0 stores it
 	want(80, "the node is Lost; no move of a pod is recorded")
 }
+
+func TestEndedLossOfANodeHasWholeSecondsAndClaimsNoWaitingPod(t *testing.T) {
+	start := time.Unix(1e6, 0)
+	loss := spec.NodeTrouble{Verdict: spec.VerdictLost, StartTime: start, EndTime: start.Add(39690 * time.Millisecond)}
+	d := DiagnoseNode(&NodeInput{
+		Now: start.Add(time.Hour), Name: "a", Status: &spec.NodeStatus{Verdict: spec.VerdictReady, Troubles: []spec.NodeTrouble{loss}},
+		Moves: []spec.Failover{{From: "a", Cause: string(spec.VerdictLost), Time: start}},
+	})
+	if d.Summary != "the node was Lost for 39s; 1 pod left it" || !strings.Contains(fmt.Sprint(d.Steps), "no new node is recorded") {
+		t.Errorf("got %+v", d)
+	}
+}

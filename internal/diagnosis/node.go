@@ -156,9 +156,12 @@ func (in *NodeInput) troubleEpisode(trouble *spec.NodeTrouble) episode {
 	} else {
 		e.harmless = !trouble.PodsNotReady && len(targets) == 0 && e.end.Sub(e.start) < briefAbsence
 	}
-	if len(targets) == 0 {
+	switch {
+	case len(targets) == 0:
 		e.summary += "; no move of a pod is recorded"
-	} else {
+	case slices.Contains(targets, ""):
+		e.summary += "; " + english.Plural(len(targets), "pod", "") + " left it"
+	default:
 		e.summary += "; " + english.Plural(len(targets), "pod", "") + " moved to " + nodesText(targets)
 	}
 	return e
@@ -190,7 +193,7 @@ func (in *NodeInput) cordonEpisode() episode {
 	e.summary = "the node is " + state
 	e.own = []Step{{Time: e.start, Kind: Requested, Text: "node " + in.Name + " was cordoned"}}
 	if !e.end.IsZero() {
-		e.summary = "the node was " + state + " for " + durationText(e.end.Sub(e.start))
+		e.summary = "the node was " + state + " for " + lengthText(e.end.Sub(e.start))
 		e.own = append(e.own, Step{Time: e.end, Kind: Requested, Text: "node " + in.Name + " was uncordoned"})
 	}
 	switch {
@@ -239,7 +242,10 @@ func placedAt(m *spec.Failover) time.Time {
 }
 
 func moveStep(m *spec.Failover) Step {
-	text := "pod " + m.Pod.String() + " moved to " + nodesText([]string{m.To})
+	text := "pod " + m.Pod.String() + " moved to " + m.To
+	if m.To == "" { // the pod may still wait, or may have been deleted
+		text = "pod " + m.Pod.String() + " left the node; no new node is recorded"
+	}
 	if p := &m.Phases; p.Ready >= 0 {
 		text += ", and was ready " + durationText(max(p.Deliver, 0)+max(p.Start, 0)+p.Ready) + " later"
 	}
@@ -258,7 +264,7 @@ func nodesText(nodes []string) string {
 
 // troubleText describes an ended trouble. It completes a sentence that starts with "node NAME".
 func troubleText(t *spec.NodeTrouble) string {
-	return "was " + string(t.Verdict) + " for " + durationText(t.EndTime.Sub(t.StartTime)) + suffix(t.Cause)
+	return "was " + string(t.Verdict) + " for " + lengthText(t.EndTime.Sub(t.StartTime)) + suffix(t.Cause)
 }
 
 func troubleSteps(node string, t *spec.NodeTrouble) []Step {

@@ -107,6 +107,14 @@ func durationText(d time.Duration) string {
 	return d.String()
 }
 
+// lengthText formats the length of a trouble. It rounds down to seconds, as lists of outages do.
+func lengthText(d time.Duration) string {
+	if d >= time.Second {
+		d = d.Truncate(time.Second)
+	}
+	return durationText(d)
+}
+
 // causeText returns the reason why a pod left its node.
 func causeText(m *spec.Failover) string {
 	switch m.Cause {
