@@ -199,6 +199,7 @@ func (d *description) template(t *musterv1.PodTemplate) {
 		for _, k := range probesOf(c) {
 			d.line(2, k.name, probeText(k.probe))
 		}
+		d.environment(c)
 	}
 	for _, c := range t.GetSpec().GetInitContainers() {
 		container("Init Container", c)

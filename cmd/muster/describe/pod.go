@@ -160,18 +160,36 @@ func (d *description) container(c *musterv1.Container, cs *musterv1.ContainerSta
 		lines := append([]string{probeText(k.probe)}, probes.lines(c.GetName(), strings.ToLower(k.name))...)
 		d.line(2, k.name, lines...)
 	}
-	if env := c.GetEnv(); len(env) > 0 {
-		d.head(2, "Environment")
-		for _, e := range env {
-			value := e.GetValue()
-			if e.GetFieldPath() != "" {
-				value = "(" + e.GetFieldPath() + ")"
-			}
-			d.line(3, e.GetName(), value)
-		}
-	}
+	d.environment(c)
 	for _, m := range c.GetMounts() {
 		d.line(2, "Mount", m.GetPath()+" from "+m.GetVolume())
+	}
+}
+
+// environment writes a container's variables. For a value from a ConfigMap or a Secret, it writes
+// only the source.
+func (d *description) environment(c *musterv1.Container) {
+	for _, from := range c.GetEnvFrom() {
+		source := wire.Text(from.GetKind()) + " " + from.GetName()
+		if from.GetPrefix() != "" {
+			source += ", with the prefix " + from.GetPrefix()
+		}
+		d.line(2, "Env From", source)
+	}
+	if len(c.GetEnv()) > 0 {
+		d.head(2, "Environment")
+	}
+	for _, e := range c.GetEnv() {
+		value := e.GetValue()
+		switch key := e.GetKey(); {
+		case e.GetFieldPath() != "":
+			value = "(" + e.GetFieldPath() + ")"
+		case e.GetResource() != nil:
+			value = "(" + wire.Text(e.GetResource().GetResource()) + ")"
+		case key != nil:
+			value = fmt.Sprintf("(key %s of %s %s)", key.GetKey(), wire.Text(key.GetKind()), key.GetName())
+		}
+		d.line(3, e.GetName(), value)
 	}
 }
 
