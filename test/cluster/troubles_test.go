@@ -177,7 +177,7 @@ func TestOnHostsWhyNamesEightTroublesAfterTheirEndAndAfterATakeover(t *testing.T
 	c.send(syscall.SIGUSR1, "c")
 	crash := c.begin("d", "Crashed", "code 7")
 	c.send(syscall.SIGUSR2, "d")
-	rollout := c.begin("e", "Rollout", "undone", "statuscode: 503")
+	rollout := c.begin("e", "Rollout", "undone", "--revision 2", "statuscode: 503")
 	c.deploy("e", 1, "readiness", "10.96.0.99")
 
 	c.awaitRestart(oom)

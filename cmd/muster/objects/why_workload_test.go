@@ -41,7 +41,7 @@ func TestWhyOfAWorkloadShowsItsLatestTroubleAndNoMilderOne(t *testing.T) {
 		`now: 2 of 2 pods are ready.*\n\nnote: "muster why b .*\nnote: .*1 earlier trouble\nexit 0`)
 	s.shows("why deploy/site -o json", `(?s)"pod_diagnosis": null.*"answer": "no redis".*OOMKilled`)
 	s.shows("why deploy/site -c main", `a timeline`)
-	s.shows("probe history deploy/site --changes", `using pod/b\n`)
+	s.shows("probe history deploy/site --changes", `using pod/b\nnote: the latest trouble of deployment/site has affected pod/b\n`)
 }
 
 func TestALaterTroubleHidesNeitherAWorseOneNorTheReasonForARepair(t *testing.T) {
@@ -67,4 +67,38 @@ func TestProbeNowProbesEachPodOfAWorkload(t *testing.T) {
 	s.shows("probe now deploy/site", `^POD .*\na .*success.*\nb .*failure.*\nexit 1`)
 	s.shows("probe now a -o json", `^\{"pod":"a",.*\}\nexit 0`)
 	s.shows("probe now web", `(?s)no running container with an active probe.*exit 1`)
+}
+
+func TestCommandsNameTheNextStepAfterAnUndoneRollout(t *testing.T) {
+	trouble := endedTrouble("Rollout", 2)
+	trouble.Workload = "deployment/site"
+	trouble.Causes[0].Message = "the rollout of revision 2 made a pod that failed"
+	trouble.Causes[0].Pods = []string{"gone"}
+	c, s := siteShell(t, trouble)
+	s.shows("why deploy/site", `"muster rollout history deployment/site -n default --revision 2"`)
+	s.shows("probe history deploy/site --changes", `the latest trouble names other pods`)
+
+	intercept(c, func(*musterv1.GetPodDiagnosisRequest) (proto.Message, error) {
+		return nil, status.Error(codes.NotFound, "no pod")
+	})
+	s.shows("why gone", `pod "gone" not found, .*"muster why deployment/site -n default"`)
+
+	secret := &musterv1.KeyReference{Kind: musterv1.ConfigKind_CONFIG_KIND_SECRET, Name: "db", Key: "token"}
+	container := &musterv1.Container{Env: []*musterv1.EnvVar{{Name: "MODE", Value: "bad"}, {Name: "TOKEN", Key: secret}}}
+	template := &musterv1.PodTemplate{Spec: &musterv1.PodSpec{Containers: []*musterv1.Container{container}}}
+	respond[*musterv1.ListDeploymentRevisionsRequest](c,
+		&musterv1.ListDeploymentRevisionsResponse{Revisions: []*musterv1.ControllerRevision{{Revision: 2, Template: template}}})
+	s.shows("rollout history deploy/site --revision 2", `MODE: +bad\n +TOKEN: +\(key token of Secret db\)`)
+}
+
+func TestBareNameOfAWorkloadGetsAHint(t *testing.T) {
+	s := newShell(t, aCluster(t))
+	for _, verb := range []string{"why", "logs", "probe now", "probe history", "probe tail", "probe lint"} {
+		s.shows(verb+" site", `pod "site" not found: .* write deployment/site\n`)
+	}
+}
+
+func TestProbeLintAcceptsAWorkload(t *testing.T) {
+	_, s := siteShell(t)
+	s.shows("probe lint deploy/site", `^pod/[ab] .*no-liveness`)
 }

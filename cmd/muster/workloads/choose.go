@@ -2,6 +2,7 @@ package workloads
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 
@@ -10,6 +11,7 @@ import (
 	"github.com/musterhq/muster/cmd/muster/cli/command"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/apicall/object"
+	"github.com/musterhq/muster/internal/model/kind"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
@@ -63,16 +65,16 @@ func troubledPod(p *musterv1.Pod) int {
 func affectedPod(troubles []*musterv1.Trouble) podRank {
 	return func(p *musterv1.Pod) int {
 		rank := 2 * troubledPod(p)
-		if len(troubles) > 0 && affects(troubles[0], p) {
+		if len(troubles) > 0 && affects(troubles[0], p.GetMeta().GetName()) {
 			rank++
 		}
 		return rank
 	}
 }
 
-func affects(trouble *musterv1.Trouble, p *musterv1.Pod) bool {
+func affects(trouble *musterv1.Trouble, pod string) bool {
 	return slices.ContainsFunc(trouble.GetCauses(), func(c *musterv1.TroubleCause) bool {
-		return slices.Contains(c.GetPods(), p.GetMeta().GetName())
+		return slices.Contains(c.GetPods(), pod)
 	})
 }
 
@@ -141,14 +143,25 @@ func runOnPodOrWorkload(o *command.Options, rank podRank, f podAction) func(*cob
 	return runByKind(o, f, onBestPod(o, rank, f))
 }
 
-// runOnAffectedPod is like runOnPodOrWorkload, with the rank of affectedPod.
+// runOnAffectedPod is like runOnPodOrWorkload, with the rank of affectedPod. It says whether the
+// pod had a part in the latest trouble.
 func runOnAffectedPod(o *command.Options, f podAction) func(*cobra.Command, []string) error {
 	return runByKind(o, f, func(ctx context.Context, c *object.Client, w *workload) error {
 		troubles, _, err := listTroubles(ctx, c, w)
 		if err != nil {
 			return err
 		}
-		return onBestPod(o, affectedPod(troubles), f)(ctx, c, w)
+		noteAndRun := func(ctx context.Context, c *object.Client, pod string) error {
+			switch {
+			case len(troubles) == 0:
+			case affects(troubles[0], pod):
+				fmt.Fprintf(o.Env.Stderr, "note: the latest trouble of %s has affected pod/%s\n", w.name, pod)
+			default:
+				fmt.Fprintf(o.Env.Stderr, "note: the latest trouble names other pods than %s: see \"muster why %s -n %s\"\n", pod, w.name, o.Namespace)
+			}
+			return f(ctx, c, pod)
+		}
+		return onBestPod(o, affectedPod(troubles), noteAndRun)(ctx, c, w)
 	})
 }
 
@@ -157,18 +170,54 @@ func runByKind(o *command.Options, onPod podAction, onWorkload workloadAction) f
 	return func(cmd *cobra.Command, args []string) error {
 		t, err := command.ParsePodOrObject(args[0])
 		if err != nil || !t.Kind.IsWorkload() {
-			return o.RunOnPod(onPod)(cmd, args)
+			return o.RunOnPod(func(ctx context.Context, c *object.Client, name string) error {
+				return suggestWorkload(ctx, c, onPod(ctx, c, name))
+			})(cmd, args)
 		}
 		return o.WithClient(cmd.Context(), func(ctx context.Context, c *object.Client) error {
-			item, err := c.Find(ctx, t.Kind, o.Namespace, t.Name)
+			w, err := findWorkload(ctx, c, o.Ref(t.Kind, t.Name))
 			if err != nil {
 				return err
 			}
-			pods, err := object.WorkloadPods(ctx, c, item.Object)
-			if err != nil {
-				return err
-			}
-			return onWorkload(ctx, c, &workload{Item: item, name: t.Kind.Singular() + "/" + t.Name, pods: pods})
+			return onWorkload(ctx, c, w)
 		})
 	}
+}
+
+func findWorkload(ctx context.Context, c *object.Client, t object.Ref) (*workload, error) {
+	item, err := c.Find(ctx, t.Kind, t.Namespace, t.Name)
+	if err != nil {
+		return nil, err
+	}
+	pods, err := object.WorkloadPods(ctx, c, item.Object)
+	if err != nil {
+		return nil, err
+	}
+	return &workload{Item: item, name: t.Kind.Singular() + "/" + t.Name, pods: pods}, nil
+}
+
+// suggestWorkload replaces the error about a missing pod with a hint, if a workload has the same
+// name, or if one of the newest troubles names the pod. Otherwise it returns err.
+func suggestWorkload(ctx context.Context, c *object.Client, err error) error {
+	missing, ok := errors.AsType[*object.NotFoundError](err)
+	if !ok || missing.Kind != kind.Pod {
+		return err
+	}
+	for _, k := range kind.All() {
+		if !k.IsWorkload() {
+			continue
+		}
+		if _, err := c.Get(ctx, k, missing.Namespace, missing.Name); err == nil {
+			return fmt.Errorf("pod %q not found: for the %s of that name, write %[2]s/%[1]s", missing.Name, k.Singular())
+		}
+	}
+	// If this call fails, only the hint is missing.
+	r, _ := c.Pods.ListTroubles(ctx, &musterv1.ListTroublesRequest{Namespace: missing.Namespace})
+	for _, t := range r.GetTroubles() {
+		if affects(t, missing.Name) {
+			return fmt.Errorf(`pod %q not found, but a trouble of its workload names it: see "muster why %s -n %s"`,
+				missing.Name, t.GetWorkload(), missing.Namespace)
+		}
+	}
+	return err
 }

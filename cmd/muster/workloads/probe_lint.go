@@ -25,9 +25,10 @@ func probeLintCommand(o *command.Options) *cobra.Command {
 	var files []string
 	ignoreUnsupported := false
 	cmd := &cobra.Command{
-		Use: "lint -f FILE|DIR|- | POD…", Short: "Find risky probe settings in manifests or pods",
+		Use: "lint -f FILE|DIR|- | POD|TYPE/NAME…", Short: "Find risky probe settings in manifests or pods",
 		Long: `Find probe settings that are valid but likely to cause problems, and suggest fixes. Manifests need no cluster.
 For a running pod, the command also checks the CPU cost of its probes, and liveness responses with status 401 or 403.
+For a workload, it checks the newest pod.
 docs/reference/probes.md lists the rules. The exit status is 1 if there is a warning.`,
 		Example: "  muster probe lint -f web.yaml\n  muster probe lint web -o json",
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -39,11 +40,14 @@ docs/reference/probes.md lists the rules. The exit status is 1 if there is a war
 			case len(files) > 0:
 				return lintFiles(cmd.Context(), o, files, manifest.Options{IgnoreUnsupported: ignoreUnsupported})
 			}
-			var names []string
+			var names []object.Name
 			for _, arg := range args {
-				name, err := command.PodName(arg)
+				name, err := command.ParsePodOrObject(arg)
 				if err != nil {
 					return err
+				}
+				if name.Kind != kind.Pod && !name.Kind.IsWorkload() {
+					return cli.Usagef("%s: want a pod or a workload", arg)
 				}
 				names = append(names, name)
 			}
@@ -102,13 +106,32 @@ func lintFiles(ctx context.Context, o *command.Options, files []string, opts man
 	return nil
 }
 
-func lintPods(ctx context.Context, o *command.Options, c *object.Client, names []string) error {
+// podToLint returns the name of the pod t, or of the newest pod of the workload t.
+func podToLint(ctx context.Context, c *object.Client, t object.Ref) (string, error) {
+	if t.Kind == kind.Pod {
+		return t.Name, nil
+	}
+	w, err := findWorkload(ctx, c, t)
+	if err != nil {
+		return "", err
+	}
+	if len(w.pods) == 0 {
+		return "", w.noPodError()
+	}
+	return bestPod(w.pods, func(*musterv1.Pod) int { return 1 }).GetMeta().GetName(), nil
+}
+
+func lintPods(ctx context.Context, o *command.Options, c *object.Client, names []object.Name) error {
 	var all []lintWarning
-	for _, name := range names {
+	for _, arg := range names {
+		name, err := podToLint(ctx, c, o.Ref(arg.Kind, arg.Name))
+		if err != nil {
+			return err
+		}
 		t := o.Ref(kind.Pod, name)
 		r, err := c.Pods.GetPod(ctx, &musterv1.GetPodRequest{Namespace: o.Namespace, Name: name})
 		if err != nil {
-			return t.WrapNotFound(err)
+			return suggestWorkload(ctx, c, t.WrapNotFound(err))
 		}
 		p, err := wire.PodFromProto(r.GetPod())
 		if err != nil {

@@ -20,16 +20,16 @@ func probeTailCommand(o *command.Options) *cobra.Command {
 	req := &musterv1.WatchProbeResultsRequest{}
 	kindWord := ""
 	cmd := &cobra.Command{
-		Use: "tail POD|check/NAME", Args: cobra.ExactArgs(1), Short: "Stream the probe attempts of a pod or check",
+		Use: "tail POD|TYPE/NAME", Args: cobra.ExactArgs(1), Short: "Stream the probe attempts of a pod or check",
 		Long: `Print each new probe attempt of a pod or check until Ctrl-C, or until the pod stops or moves.
 Container restarts do not end the stream. If the output is read too slowly, attempts are dropped
-and their number is printed to stderr.`,
+and their number is printed to stderr. For a workload, follow the pod that "probe history" shows.`,
 		Example: "  muster probe tail web\n  muster probe tail web -c main --kind liveness",
 		PreRunE: func(*cobra.Command, []string) (err error) {
 			req.Kind, err = command.ParseProbeKind(kindWord)
 			return err
 		},
-		RunE: o.RunOnPod(func(ctx context.Context, c *object.Client, name string) error {
+		RunE: runOnAffectedPod(o, func(ctx context.Context, c *object.Client, name string) error {
 			req.Namespace, req.Pod = o.Namespace, name
 			return o.Ref(kind.Pod, name).WrapNotFound(tailProbes(ctx, o, c, req))
 		}),

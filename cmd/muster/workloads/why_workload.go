@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -52,6 +53,10 @@ func (e *explainer) explainWorkload(ctx context.Context, c *object.Client, w *wo
 	if !supported {
 		r.notes = append(r.notes, "this coordinator records no troubles of workloads: upgrade it")
 	}
+	if revision := blamedRevision(troubles); revision != "" {
+		r.notes = append(r.notes, fmt.Sprintf(`"muster rollout history %s -n %s --revision %s" shows the template of that rollout`,
+			w.name, e.Namespace, revision))
+	}
 	switch pod := bestPod(w.pods, affectedPod(troubles)); {
 	case pod == nil:
 	case e.container != "" || r.needsTimelineOf(pod):
@@ -60,7 +65,7 @@ func (e *explainer) explainWorkload(ctx context.Context, c *object.Client, w *wo
 		if _, gone := errors.AsType[*object.NotFoundError](err); err != nil && !gone {
 			return err
 		}
-	case affects(troubles[0], pod):
+	case affects(troubles[0], pod.GetMeta().GetName()):
 		r.notes = append(r.notes, fmt.Sprintf(`"muster why %s -n %s" shows the timeline of an affected pod`,
 			pod.GetMeta().GetName(), pod.GetMeta().GetNamespace()))
 	}
@@ -68,6 +73,23 @@ func (e *explainer) explainWorkload(ctx context.Context, c *object.Client, w *wo
 		return e.Printer.Value(r.value())
 	}
 	return e.printParagraphs(r.paragraphs(time.Now())...)
+}
+
+// rolloutRevision finds the revision in the message of a cause. The API has no field for it.
+var rolloutRevision = regexp.MustCompile(`^the rollout of revision (\d+) (?:made|waited) `)
+
+// blamedRevision returns the revision of the last rollout whose pods failed or were slow to start
+// in the latest trouble, or "".
+func blamedRevision(troubles []*musterv1.Trouble) string {
+	if len(troubles) == 0 {
+		return ""
+	}
+	for _, c := range slices.Backward(troubles[0].GetCauses()) {
+		if match := rolloutRevision.FindStringSubmatch(c.GetMessage()); match != nil {
+			return match[1]
+		}
+	}
+	return ""
 }
 
 // needsTimelineOf reports whether the diagnosis of a pod adds to the troubles. That of a healthy
