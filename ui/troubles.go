@@ -71,6 +71,15 @@ type trouble struct {
 	namespace string
 }
 
+// Label returns the state to display. An ended trouble must not look like a current one.
+func (t *trouble) Label() health.State {
+	if t.End == nil || !t.State.IsProblem() {
+		return t.State
+	}
+	past := map[string]string{"Down": "Was down", "Trouble": "Had trouble"}
+	return health.State{Level: health.Neutral, Word: cmp.Or(past[t.State.Word], "Was "+t.State.Word)}
+}
+
 // troublesSince returns the troubles that last, or ended after the given time, newest first.
 func (s *snapshot) troublesSince(from time.Time) (list []*trouble) {
 	for _, t := range s.troubles {

@@ -58,7 +58,7 @@ func TestEndedTroubleIsInTheViewsOfItsWorkloadPodsAndNode(t *testing.T) {
 		}
 		wantWords(t, s, "pod?name=web-0", "Not found", "no redis", "!it crashed")
 		wantWords(t, s, "pods?q=deployment/old", "it hung", "!Nothing matches")
-		wantWords(t, s, "troubles", "it hung", "node/n000")
+		wantWords(t, s, "troubles", "it hung", "node/n000", "Was down", "Had trouble", "Was Lost")
 		wantWords(t, s, "node?name=n000", "the node was Lost", "db-0 moved to n001")
 	})
 }
@@ -73,7 +73,8 @@ func TestOnlyTheTeamSeesTheOutagesOfWorkloads(t *testing.T) {
 			}
 			send(list)
 		})
-		wantWords(t, f.start(t, Config{}), "outages?q=workload%3Ddeployment/shop/n000", "deployment/shop/n000 no ready pod it crashed")
+		wantWords(t, f.start(t, Config{}), "outages?q=workload%3Ddeployment/shop/n000",
+			"deployment/shop/n000 no ready pod it crashed Latest troubles")
 		public := f.start(t, Config{Public: true})
 		wantWords(t, public, "", "There was no outage", "!deployment", "!no redis")
 		if code := get(public, "troubles").Code; code != http.StatusNotFound {
@@ -88,4 +89,22 @@ func TestPageWorksWithACoordinatorThatRecordsNoTroubles(t *testing.T) {
 		f.unknown = []string{"ListTroubles"}
 		wantWords(t, f.start(t, Config{}), "troubles", "1 target is down", "too old", "!No trouble is recorded")
 	})
+}
+
+func TestIncompleteFailoverIsNotReadyOnlyWhileItsPodWaits(t *testing.T) {
+	for _, test := range []struct{ failover, pod, want string }{
+		{`pod: "web-1" to: "n000"`, ``, "not ready yet"},
+		{`pod: "web-1" to: "n000"`, `status {conditions {type: "Ready" status: 1}}`, "end not measured"},
+		{`pod: "web-1" to: "n000"`, `status {phase: POD_PHASE_SUCCEEDED}`, "end not measured"},
+		{`pod: "web-1" to: "n000" uid: "earlier"`, ``, "end not measured"},
+		{`pod: "web-1" to: "n001"`, ``, "end not measured"},
+		{`pod: "deleted"`, ``, "!still without a node"},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			f := newCluster(1, "x")
+			f.setPod(test.pod)
+			f.responses["ListFailovers"][0] = parse[musterv1.ListFailoversResponse](`failovers {namespace: "default" %s}`, test.failover)
+			wantWords(t, f.start(t, Config{}), "failovers", test.want)
+		})
+	}
 }

@@ -350,6 +350,21 @@ func (v *view) selectFailovers(match func(*musterv1.Failover) bool) {
 	v.Failovers = first(slices.DeleteFunc(slices.Clone(v.Failovers), func(f *musterv1.Failover) bool { return !match(f) }), 10)
 }
 
+// IsUnderWay reports whether the pod of a failover still waits to become ready. The record alone
+// can't tell: it stays incomplete after a takeover, a second move or a deletion.
+func (v *view) IsUnderWay(f *musterv1.Failover) bool {
+	p := v.pods[key(f.GetNamespace(), f.GetPod(), "")]
+	if p == nil || p.GetMeta().GetUid() != f.GetUid() || p.GetNode() != f.GetTo() {
+		return false
+	}
+	phase := p.GetStatus().GetPhase()
+	isFinished := phase == musterv1.PodPhase_POD_PHASE_SUCCEEDED || phase == musterv1.PodPhase_POD_PHASE_FAILED
+	isReady := slices.ContainsFunc(p.GetStatus().GetConditions(), func(c *musterv1.Condition) bool {
+		return c.GetType() == spec.ConditionReady && c.GetStatus() == musterv1.ConditionStatus_CONDITION_STATUS_TRUE
+	})
+	return !isFinished && !isReady
+}
+
 // selectObject finds the object of a view, and its details. If the object does not exist, the view
 // becomes "missing".
 func (v *view) selectObject(ctx context.Context, cache *detailCache, query url.Values) {
