@@ -49,17 +49,6 @@ func reasonError(code codes.Code, r Reason) error {
 	return must(status.New(code, "refused").WithDetails(&errdetails.ErrorInfo{Domain: reason.Domain, Reason: string(r)})).Err()
 }
 
-func services() iter.Seq[protoreflect.ServiceDescriptor] {
-	var all []protoreflect.ServiceDescriptor
-	protoregistry.GlobalFiles.RangeFilesByPackage("muster.v1", func(f protoreflect.FileDescriptor) bool {
-		for i := range f.Services().Len() {
-			all = append(all, f.Services().Get(i))
-		}
-		return true
-	})
-	return slices.Values(all)
-}
-
 func newMessage(d protoreflect.MessageDescriptor) proto.Message {
 	return must(protoregistry.GlobalTypes.FindMessageByName(d.FullName())).New().Interface()
 }

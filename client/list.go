@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"iter"
 	"reflect"
+	"slices"
 	"strings"
 
 	"google.golang.org/grpc"
@@ -94,10 +95,9 @@ func findMethod[T proto.Message](verb string, req proto.Message) (method, error)
 	}
 	in := req.ProtoReflect().Descriptor()
 	name := strings.TrimSuffix(string(in.Name()), "Request")
-	services := in.ParentFile().Services()
-	for i := range services.Len() {
-		m := services.Get(i).Methods().ByName(protoreflect.Name(name))
-		if m == nil || !strings.HasPrefix(name, verb) {
+	for service := range services() {
+		m := service.Methods().ByName(protoreflect.Name(name))
+		if m == nil || m.Input().FullName() != in.FullName() || !strings.HasPrefix(name, verb) {
 			continue
 		}
 		response, err := protoregistry.GlobalTypes.FindMessageByName(m.Output().FullName())
@@ -120,6 +120,18 @@ func findMethod[T proto.Message](verb string, req proto.Message) (method, error)
 		}
 	}
 	return method{}, fmt.Errorf("client.%s does not support %s: call the service's method", verb, in.Name())
+}
+
+// services returns all services of the API. A request may be in another file than its service.
+func services() iter.Seq[protoreflect.ServiceDescriptor] {
+	var all []protoreflect.ServiceDescriptor
+	protoregistry.GlobalFiles.RangeFilesByPackage("muster.v1", func(f protoreflect.FileDescriptor) bool {
+		for i := range f.Services().Len() {
+			all = append(all, f.Services().Get(i))
+		}
+		return true
+	})
+	return slices.Values(all)
 }
 
 // field returns the named field of m, or nil.
