@@ -8,8 +8,8 @@
 // orphan.go find the pod instances that may still run under an earlier binding or an earlier agent.
 //
 // The index exists because joining all records for each request took 0.5 s for 150,000 pods.
-// Updating it takes 5 µs for each change of a status. The leader has one index, and all other
-// readers share a second one.
+// Updating it takes 5 µs for each change of a status. The leader and package troubles each have an
+// index, and all other readers share a third one.
 package fleet
 
 import (
