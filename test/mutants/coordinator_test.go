@@ -30,7 +30,8 @@ var coordinatorMutants = []mutant{
 		`s.Node = cmp.Or(s.Node, node); defer func() { s.Node = node }()`},
 	// The record of a claim's data counts as absent, so a new claim waits for the data of a deleted
 	// one.
-	{"claims", "coordinator/store/fleet/claim.go", `s.View.Lookup(store.VolumeKey(uid)) == nil`, `s.View.Lookup(store.VolumeKey(name)) == nil`},
+	{"claims", "coordinator/store/fleet/claim.go", `s.View.Lookup(store.VolumeKey(uid)) == nil`,
+		`s.View.Lookup(store.VolumeKey(name)) == nil`},
 
 	// A login overwrites a concurrent revocation.
 	{"trust", usersGo, `t.If = append(t.If, store.Cond{Key: usersKey, Revision: table.revision})`, ``},

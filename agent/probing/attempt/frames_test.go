@@ -147,9 +147,9 @@ func getHTTPS(port int32) *Request {
 // attemptWithAndWithoutLibrary returns the result of a first attempt, and that of grpc-go or
 // http.Transport.
 func attemptWithAndWithoutLibrary(q *Request) (got, want Result) {
-	byLibrary := *q
+	byLibrary := q.Clone()
 	byLibrary.unusual = true
-	return reusing.Attempt(context.Background(), q), reusing.Attempt(context.Background(), &byLibrary)
+	return reusing.Attempt(context.Background(), q), reusing.Attempt(context.Background(), byLibrary)
 }
 
 type scripted struct {

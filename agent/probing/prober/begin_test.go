@@ -117,11 +117,11 @@ func TestBeginIsPreferredAndAttemptIsTheFallback(t *testing.T) {
 
 func TestChangedRowGetsNewRequest(t *testing.T) {
 	var mu sync.Mutex
-	var asked []attempt.Request
+	var asked []*attempt.Request
 	begin := func(_ context.Context, q *attempt.Request, _ attempt.Callback) (attempt.Result, attempt.Progress) {
 		mu.Lock()
 		defer mu.Unlock()
-		asked = append(asked, *q)
+		asked = append(asked, q.Clone())
 		return attempt.Result{Outcome: spec.OutcomeSuccess, CPU: -1}, attempt.Finished
 	}
 	synctest.Test(t, func(t *testing.T) {

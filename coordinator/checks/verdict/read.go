@@ -286,7 +286,9 @@ func Summarize(targets []*check.TargetStatus) (status check.Status) {
 	}
 	// The status has the highest share of failures. A message that counts failures must agree with
 	// it.
-	hasThatShare := func(t *check.TargetStatus) bool { return t.Reason == check.ReasonFlaky && t.FailureRatio == status.FailureRatio }
+	hasThatShare := func(t *check.TargetStatus) bool {
+		return t.Reason == check.ReasonFlaky && t.FailureRatio == status.FailureRatio
+	}
 	if i := slices.IndexFunc(targets, hasThatShare); i >= 0 && status.Reason == check.ReasonFlaky {
 		status.Message = targets[i].Message
 		status.Target, status.Node = targets[i].Target, targets[i].Node
