@@ -46,12 +46,14 @@ type finding struct {
 	Key
 	message, answer string
 	// occurred distinguishes the occurrences of a cause. It comes from the agent's clock, so it is
-	// only compared for equality.
+	// only compared for equality, unless isFenced is true.
 	occurred time.Time
 	// verdict is that of the node, if the node is the cause.
 	verdict spec.Verdict
 	// lasts is false for a past event, such as the exit of a container that runs again.
 	lasts bool
+	// isFenced is true if the container was stopped because its node's lease expired.
+	isFenced bool
 	// tentative is true if the pod may only be slow to start.
 	tentative bool
 	// since is when the Tracker first saw the finding.
@@ -130,6 +132,7 @@ func (p *Pod) findings() (all []finding) {
 		if end := cmp.Or(status.State.Terminated, status.Last.Terminated); end != nil && !p.isExpected(c, end) {
 			f := p.exitFinding(c, end)
 			f.occurred = end.FinishedAt
+			f.isFenced = end.Reason == "LeaseExpired"
 			f.lasts = status.State.Running == nil && !p.Status.Phase.Final()
 			all = append(all, f)
 		}

@@ -51,6 +51,8 @@ type round struct {
 	// recoveries has the times at which the newly ready pods became ready, according to their
 	// agents.
 	recoveries []time.Time
+	// fenceTime is when the last of the newly fenced pods was stopped, or zero.
+	fenceTime time.Time
 	// recheck is when the next waiting pod becomes overdue, or zero.
 	recheck time.Time
 }
@@ -75,9 +77,15 @@ func (r *round) observe(p *Pod, seen *seenPod) {
 		// A status keeps the last exit for ever, so a new leader finds exits of unknown age. The
 		// containers of a displaced pod are stopped on purpose.
 		isOld := slices.ContainsFunc(seen.findings, f.isRepeatOf) || (hasNoPast && !f.lasts)
-		if !isOld && seen.displaced == nil {
-			r.blame(seen, f)
+		if isOld || seen.displaced != nil {
+			continue
 		}
+		// A lease expires while the node reaches no leader, so the report may come hours later.
+		if f.isFenced && !p.Status.Ready() {
+			f.since = spec.Earlier(spec.Later(f.occurred, p.CreateTime).Add(-r.Offset), r.now)
+			r.fenceTime = spec.Later(r.fenceTime, f.since)
+		}
+		r.blame(seen, f)
 	}
 	seen.findings = findings
 

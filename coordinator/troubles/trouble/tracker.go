@@ -1,6 +1,7 @@
 package trouble
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"reflect"
@@ -129,7 +130,7 @@ func (t *Tracker) compare(w *Workload, now time.Time) *round {
 	r.ready = min(r.ready, w.Desired)
 	r.unwell = r.unwell || r.ready < w.Desired
 	if r.ready != t.ready {
-		t.ready, t.readySince = r.ready, now
+		t.ready, t.readySince = r.ready, cmp.Or(r.fenceTime, now)
 	}
 	t.templates.isRolledOut = isRolledOut && !r.unwell
 	return r
@@ -169,7 +170,9 @@ func (t *Tracker) update(r *round, firstReady, at time.Time) {
 	if r.ready > last.Ready {
 		last.endLow(firstReady)
 	}
-	if r.unwell {
+	if !r.fenceTime.IsZero() && !last.LowSince.IsZero() {
+		last.countReady(r.ready, r.Desired, spec.Later(r.fenceTime, last.LowSince))
+	} else if r.unwell {
 		last.countReady(r.ready, r.Desired, at)
 	}
 	if goesDown {
@@ -233,8 +236,7 @@ func (t *Tracker) begin(r *round) {
 }
 
 // effectiveTimes returns when the first of the newly ready pods became ready, and when the whole
-// state in r began. Both are now, unless pods have recovered while no leader kept the record. Only
-// then does it rely on the clocks of agents.
+// state in r began. Both are now, unless pods have recovered while no leader kept the record.
 func (t *Tracker) effectiveTimes(r *round) (firstReady, at time.Time) {
 	record := &t.Record
 	recoveries := slices.DeleteFunc(slices.Clone(r.recoveries), func(ready time.Time) bool { return !ready.After(t.inherited) })

@@ -402,3 +402,23 @@ func TestCrashKeepsTheEndOfItsTerminationMessageOnlyAsTheAnswer(t *testing.T) {
 		}
 	}
 }
+
+func TestOutageOfFencedPodsBeginsWhenTheirLeasesExpired(t *testing.T) {
+	for _, replicas := range []int{1, 3} {
+		w := newWorld(t, replicas)
+		expiry := w.now
+		w.now = w.now.Add(time.Hour)
+		w.takeOver()
+		for i := range w.Pods {
+			w.exit(&w.Pods[i], "LeaseExpired")
+			w.Pods[i].Status.Containers[0].Last.Terminated.FinishedAt = expiry
+			w.wait(time.Second)
+		}
+		w.fill(time.Second)
+		w.wait(0)
+		w.checkRecord()
+		if want := w.now.Sub(expiry); w.stored.Ended[0].Duration != want || w.stored.latest().ReadyDuration(w.now) != want {
+			t.Errorf("want %v without a ready pod: %s", want, encode(w.stored))
+		}
+	}
+}
