@@ -169,7 +169,7 @@ func TestASentAlertGetsNoReminderUnderASilenceButItsEnd(t *testing.T) {
 		}
 		f.end("a")
 		f.want(2*time.Second, "hook", "a ended")
-		f.wantText(time.Minute, "chat", "Resolved")
+		f.wantText(time.Minute, "chat", "ended after")
 		if got := f.notifications("manager"); got[len(got)-1] != "a ended" {
 			t.Errorf("Alertmanager got %v", got)
 		}
