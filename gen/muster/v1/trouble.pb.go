@@ -160,8 +160,8 @@ type TroubleCause struct {
 	Reason string `protobuf:"bytes,1,opt,name=reason,proto3" json:"reason,omitempty"`
 	// The cause as text for people, at most 512 bytes. It has neither times nor the answer.
 	Message string `protobuf:"bytes,2,opt,name=message,proto3" json:"message,omitempty"`
-	// The start of the body with which a pod answered the failing probe, at most 256 bytes. It may
-	// contain secrets.
+	// The start of the body with which a pod answered the failing probe, or the end of a container's
+	// termination message. It has at most 256 bytes, and may contain secrets.
 	Answer string `protobuf:"bytes,3,opt,name=answer,proto3" json:"answer,omitempty"`
 	// When the cause first occurred.
 	FirstTime *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=first_time,json=firstTime,proto3" json:"first_time,omitempty"`
