@@ -41,12 +41,13 @@ var mutants = slices.Concat(
 // selections has a pattern for "go test -run" for the packages with slow tests. Other packages run
 // all their tests.
 var selections = map[string]string{
-	"agent":                 "Counted",
-	"agent/probing/attempt": "Judged|Commands|Sent|Redirects|Certificates|HTTP2|Opens|Declared|Connection|Stall|TargetsPod|FinishWriting|OnlyFrom",
-	"coordinator":           "Outpost",
-	"coordinator/agentapi":  "Outpost|Surplus|Renewal|OldBinding|Verdict",
-	"test/promise":          "Random",
-	"coordinator/lease":     "Deleted|Forwarded",
+	"agent": "Counted",
+	"agent/probing/attempt": "Judged|Commands|Sent|Redirects|Certificates|HTTP2|Opens|Declared|" +
+		"Connection|Stall|TargetsPod|FinishWriting|OnlyFrom",
+	"coordinator":          "Outpost",
+	"coordinator/agentapi": "Outpost|Surplus|Renewal|OldBinding|Verdict",
+	"test/promise":         "Random",
+	"coordinator/lease":    "Deleted|Forwarded",
 }
 
 // This test is quick, so `make test` tells at once when a change of the code has to be followed in

@@ -177,7 +177,8 @@ func runTrials(ctx context.Context, o *command.Options, trials []trial, host str
 		}
 		attempter := attempt.New(local)
 		start := time.Now()
-		result := attempter.Attempt(ctx, &attempt.Request{Probe: t.probe, Address: host, Ports: t.container.Ports, PodPorts: attempt.DeclaredPorts})
+		request := &attempt.Request{Probe: t.probe, Address: host, Ports: t.container.Ports, PodPorts: attempt.DeclaredPorts}
+		result := attempter.Attempt(ctx, request)
 		a := spec.Attempt{
 			Start: start, Outcome: result.Outcome, Duration: time.Since(start), CPU: result.CPU, Lag: -1,
 			Output: result.Output, Answer: result.Answer,
