@@ -347,7 +347,7 @@ func TestAnAcknowledgementWaitsForAFailingChatButNotForAnAlertmanagerThatLacksTh
 		f.on("manager", nil)
 		f.wantText(time.Minute, "chat", "alice has taken this", "a is Down")
 		f.end("a")
-		f.wantText(time.Minute, "chat", "Resolved")
+		f.wantText(time.Minute, "chat", "ended after")
 		f.want(0, "manager")
 	})
 }
