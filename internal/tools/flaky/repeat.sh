@@ -14,8 +14,9 @@ status=0
 loops=
 
 finish() {
+	# A loop that has not run yet still has this script's handler, which would swallow SIGTERM.
 	# shellcheck disable=SC2086 # a list of PIDs
-	kill $loops 2>/dev/null || true
+	kill -KILL $loops 2>/dev/null || true
 	wait
 	printf '\nThe logs are in %s\n' "$logs"
 	sed -n 's/^FAILED //p' "$logs"/*.log | sort | uniq -c | sort -rn
