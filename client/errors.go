@@ -64,6 +64,7 @@ const (
 	ErrOutcomeUnknown     Reason = "OUTCOME_UNKNOWN"      // the call failed, but the write may still have happened
 	ErrPeerUnreachable    Reason = "PEER_UNREACHABLE"     // the leader can't connect to a joining coordinator yet
 	ErrQuorumRisk         Reason = "QUORUM_RISK"          // the removal of the coordinator would stop or endanger the cluster
+	ErrReceiverInUse      Reason = "RECEIVER_IN_USE"      // coordinators name all URLs of the receiver
 	ErrRevisionCompacted  Reason = "REVISION_COMPACTED"   // the watch can't resume from this revision
 	ErrRevisionConflict   Reason = "REVISION_CONFLICT"    // the object has changed since you read it
 	ErrRotationBlocked    Reason = "ROTATION_BLOCKED"     // a server or a user is not ready for the next step of a CA rotation

@@ -31,6 +31,7 @@ var whoMayCall = map[string]callers{
 	"muster.peer.v1.PeerService.Heartbeat": coordinatorCertificate,
 	"muster.peer.v1.PeerService.Relay":     coordinatorCertificate,
 
+	"muster.v1.AlertService.DeleteReceiver":    admins,
 	"muster.v1.AlertService.ListAlerts":        viewers,
 	"muster.v1.AlertService.AcknowledgeAlerts": responders,
 	"muster.v1.AlertService.ListReceivers":     viewers,

@@ -93,6 +93,7 @@ var methods = map[string]class{
 	"/muster.v1.AlertService/AcknowledgeAlerts": respond,
 	"/muster.v1.AlertService/ListReceivers":     read,
 	"/muster.v1.AlertService/TestReceivers":     write,
+	"/muster.v1.AlertService/DeleteReceiver":    administer,
 
 	"/muster.v1.CheckService/ListCheckReports":  read,
 	"/muster.v1.CheckService/ListCheckTargets":  read,

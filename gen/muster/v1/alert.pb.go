@@ -255,7 +255,10 @@ type Receiver struct {
 	// When it began to fail. It is unset unless the state is Failing.
 	FailingSince *timestamppb.Timestamp `protobuf:"bytes,8,opt,name=failing_since,json=failingSince,proto3" json:"failing_since,omitempty"`
 	// Why it fails, or empty.
-	Error         string `protobuf:"bytes,9,opt,name=error,proto3" json:"error,omitempty"`
+	Error string `protobuf:"bytes,9,opt,name=error,proto3" json:"error,omitempty"`
+	// The sorted names of the coordinators that had it in their settings at their last start. If
+	// there is none, the receiver stays until DeleteReceiver removes it.
+	Coordinators  []string `protobuf:"bytes,10,rep,name=coordinators,proto3" json:"coordinators,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -351,6 +354,13 @@ func (x *Receiver) GetError() string {
 		return x.Error
 	}
 	return ""
+}
+
+func (x *Receiver) GetCoordinators() []string {
+	if x != nil {
+		return x.Coordinators
+	}
+	return nil
 }
 
 // ListAlertsRequest is the request of ListAlerts.
@@ -779,6 +789,89 @@ func (x *TestReceiversResponse) GetReceivers() []*Receiver {
 	return nil
 }
 
+// DeleteReceiverRequest is the request of DeleteReceiver.
+type DeleteReceiverRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of the receiver. A URL without a name has the name "default".
+	Name          string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DeleteReceiverRequest) Reset() {
+	*x = DeleteReceiverRequest{}
+	mi := &file_muster_v1_alert_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DeleteReceiverRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DeleteReceiverRequest) ProtoMessage() {}
+
+func (x *DeleteReceiverRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_v1_alert_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DeleteReceiverRequest.ProtoReflect.Descriptor instead.
+func (*DeleteReceiverRequest) Descriptor() ([]byte, []int) {
+	return file_muster_v1_alert_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *DeleteReceiverRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+// DeleteReceiverResponse is empty.
+type DeleteReceiverResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DeleteReceiverResponse) Reset() {
+	*x = DeleteReceiverResponse{}
+	mi := &file_muster_v1_alert_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DeleteReceiverResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DeleteReceiverResponse) ProtoMessage() {}
+
+func (x *DeleteReceiverResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_v1_alert_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DeleteReceiverResponse.ProtoReflect.Descriptor instead.
+func (*DeleteReceiverResponse) Descriptor() ([]byte, []int) {
+	return file_muster_v1_alert_proto_rawDescGZIP(), []int{12}
+}
+
 var File_muster_v1_alert_proto protoreflect.FileDescriptor
 
 const file_muster_v1_alert_proto_rawDesc = "" +
@@ -808,7 +901,7 @@ const file_muster_v1_alert_proto_rawDesc = "" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x14\n" +
 	"\x05check\x18\x02 \x01(\tR\x05check\x12\x16\n" +
 	"\x06target\x18\x03 \x01(\tR\x06target\x12\x12\n" +
-	"\x04node\x18\x04 \x01(\tR\x04node\"\xb4\x02\n" +
+	"\x04node\x18\x04 \x01(\tR\x04node\"\xd8\x02\n" +
 	"\bReceiver\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x18\n" +
@@ -818,7 +911,9 @@ const file_muster_v1_alert_proto_rawDesc = "" +
 	"\apending\x18\x06 \x01(\x05R\apending\x12=\n" +
 	"\fsuccess_time\x18\a \x01(\v2\x1a.google.protobuf.TimestampR\vsuccessTime\x12?\n" +
 	"\rfailing_since\x18\b \x01(\v2\x1a.google.protobuf.TimestampR\ffailingSince\x12\x14\n" +
-	"\x05error\x18\t \x01(\tR\x05error\"\x91\x01\n" +
+	"\x05error\x18\t \x01(\tR\x05error\x12\"\n" +
+	"\fcoordinators\x18\n" +
+	" \x03(\tR\fcoordinators\"\x91\x01\n" +
 	"\x11ListAlertsRequest\x12\x1b\n" +
 	"\tpage_size\x18\x01 \x01(\x05R\bpageSize\x12\x1d\n" +
 	"\n" +
@@ -841,13 +936,17 @@ const file_muster_v1_alert_proto_rawDesc = "" +
 	"\x14TestReceiversRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"J\n" +
 	"\x15TestReceiversResponse\x121\n" +
-	"\treceivers\x18\x01 \x03(\v2\x13.muster.v1.ReceiverR\treceivers2\xe1\x02\n" +
+	"\treceivers\x18\x01 \x03(\v2\x13.muster.v1.ReceiverR\treceivers\"+\n" +
+	"\x15DeleteReceiverRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"\x18\n" +
+	"\x16DeleteReceiverResponse2\xb8\x03\n" +
 	"\fAlertService\x12I\n" +
 	"\n" +
 	"ListAlerts\x12\x1c.muster.v1.ListAlertsRequest\x1a\x1d.muster.v1.ListAlertsResponse\x12^\n" +
 	"\x11AcknowledgeAlerts\x12#.muster.v1.AcknowledgeAlertsRequest\x1a$.muster.v1.AcknowledgeAlertsResponse\x12R\n" +
 	"\rListReceivers\x12\x1f.muster.v1.ListReceiversRequest\x1a .muster.v1.ListReceiversResponse\x12R\n" +
-	"\rTestReceivers\x12\x1f.muster.v1.TestReceiversRequest\x1a .muster.v1.TestReceiversResponseB3Z1github.com/musterhq/muster/gen/muster/v1;musterv1b\x06proto3"
+	"\rTestReceivers\x12\x1f.muster.v1.TestReceiversRequest\x1a .muster.v1.TestReceiversResponse\x12U\n" +
+	"\x0eDeleteReceiver\x12 .muster.v1.DeleteReceiverRequest\x1a!.muster.v1.DeleteReceiverResponseB3Z1github.com/musterhq/muster/gen/muster/v1;musterv1b\x06proto3"
 
 var (
 	file_muster_v1_alert_proto_rawDescOnce sync.Once
@@ -861,7 +960,7 @@ func file_muster_v1_alert_proto_rawDescGZIP() []byte {
 	return file_muster_v1_alert_proto_rawDescData
 }
 
-var file_muster_v1_alert_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
+var file_muster_v1_alert_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
 var file_muster_v1_alert_proto_goTypes = []any{
 	(*Alert)(nil),                     // 0: muster.v1.Alert
 	(*AlertTarget)(nil),               // 1: muster.v1.AlertTarget
@@ -874,35 +973,39 @@ var file_muster_v1_alert_proto_goTypes = []any{
 	(*ListReceiversResponse)(nil),     // 8: muster.v1.ListReceiversResponse
 	(*TestReceiversRequest)(nil),      // 9: muster.v1.TestReceiversRequest
 	(*TestReceiversResponse)(nil),     // 10: muster.v1.TestReceiversResponse
-	nil,                               // 11: muster.v1.Alert.LabelsEntry
-	nil,                               // 12: muster.v1.Alert.AnnotationsEntry
-	(*timestamppb.Timestamp)(nil),     // 13: google.protobuf.Timestamp
-	(*Silence)(nil),                   // 14: muster.v1.Silence
-	(*Matcher)(nil),                   // 15: muster.v1.Matcher
+	(*DeleteReceiverRequest)(nil),     // 11: muster.v1.DeleteReceiverRequest
+	(*DeleteReceiverResponse)(nil),    // 12: muster.v1.DeleteReceiverResponse
+	nil,                               // 13: muster.v1.Alert.LabelsEntry
+	nil,                               // 14: muster.v1.Alert.AnnotationsEntry
+	(*timestamppb.Timestamp)(nil),     // 15: google.protobuf.Timestamp
+	(*Silence)(nil),                   // 16: muster.v1.Silence
+	(*Matcher)(nil),                   // 17: muster.v1.Matcher
 }
 var file_muster_v1_alert_proto_depIdxs = []int32{
-	11, // 0: muster.v1.Alert.labels:type_name -> muster.v1.Alert.LabelsEntry
-	12, // 1: muster.v1.Alert.annotations:type_name -> muster.v1.Alert.AnnotationsEntry
-	13, // 2: muster.v1.Alert.start_time:type_name -> google.protobuf.Timestamp
-	14, // 3: muster.v1.Alert.silences:type_name -> muster.v1.Silence
+	13, // 0: muster.v1.Alert.labels:type_name -> muster.v1.Alert.LabelsEntry
+	14, // 1: muster.v1.Alert.annotations:type_name -> muster.v1.Alert.AnnotationsEntry
+	15, // 2: muster.v1.Alert.start_time:type_name -> google.protobuf.Timestamp
+	16, // 3: muster.v1.Alert.silences:type_name -> muster.v1.Silence
 	1,  // 4: muster.v1.Alert.targets:type_name -> muster.v1.AlertTarget
-	13, // 5: muster.v1.Receiver.success_time:type_name -> google.protobuf.Timestamp
-	13, // 6: muster.v1.Receiver.failing_since:type_name -> google.protobuf.Timestamp
+	15, // 5: muster.v1.Receiver.success_time:type_name -> google.protobuf.Timestamp
+	15, // 6: muster.v1.Receiver.failing_since:type_name -> google.protobuf.Timestamp
 	0,  // 7: muster.v1.ListAlertsResponse.alerts:type_name -> muster.v1.Alert
-	15, // 8: muster.v1.AcknowledgeAlertsRequest.matchers:type_name -> muster.v1.Matcher
-	14, // 9: muster.v1.AcknowledgeAlertsResponse.silences:type_name -> muster.v1.Silence
+	17, // 8: muster.v1.AcknowledgeAlertsRequest.matchers:type_name -> muster.v1.Matcher
+	16, // 9: muster.v1.AcknowledgeAlertsResponse.silences:type_name -> muster.v1.Silence
 	2,  // 10: muster.v1.ListReceiversResponse.receivers:type_name -> muster.v1.Receiver
 	2,  // 11: muster.v1.TestReceiversResponse.receivers:type_name -> muster.v1.Receiver
 	3,  // 12: muster.v1.AlertService.ListAlerts:input_type -> muster.v1.ListAlertsRequest
 	5,  // 13: muster.v1.AlertService.AcknowledgeAlerts:input_type -> muster.v1.AcknowledgeAlertsRequest
 	7,  // 14: muster.v1.AlertService.ListReceivers:input_type -> muster.v1.ListReceiversRequest
 	9,  // 15: muster.v1.AlertService.TestReceivers:input_type -> muster.v1.TestReceiversRequest
-	4,  // 16: muster.v1.AlertService.ListAlerts:output_type -> muster.v1.ListAlertsResponse
-	6,  // 17: muster.v1.AlertService.AcknowledgeAlerts:output_type -> muster.v1.AcknowledgeAlertsResponse
-	8,  // 18: muster.v1.AlertService.ListReceivers:output_type -> muster.v1.ListReceiversResponse
-	10, // 19: muster.v1.AlertService.TestReceivers:output_type -> muster.v1.TestReceiversResponse
-	16, // [16:20] is the sub-list for method output_type
-	12, // [12:16] is the sub-list for method input_type
+	11, // 16: muster.v1.AlertService.DeleteReceiver:input_type -> muster.v1.DeleteReceiverRequest
+	4,  // 17: muster.v1.AlertService.ListAlerts:output_type -> muster.v1.ListAlertsResponse
+	6,  // 18: muster.v1.AlertService.AcknowledgeAlerts:output_type -> muster.v1.AcknowledgeAlertsResponse
+	8,  // 19: muster.v1.AlertService.ListReceivers:output_type -> muster.v1.ListReceiversResponse
+	10, // 20: muster.v1.AlertService.TestReceivers:output_type -> muster.v1.TestReceiversResponse
+	12, // 21: muster.v1.AlertService.DeleteReceiver:output_type -> muster.v1.DeleteReceiverResponse
+	17, // [17:22] is the sub-list for method output_type
+	12, // [12:17] is the sub-list for method input_type
 	12, // [12:12] is the sub-list for extension type_name
 	12, // [12:12] is the sub-list for extension extendee
 	0,  // [0:12] is the sub-list for field type_name
@@ -920,7 +1023,7 @@ func file_muster_v1_alert_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_muster_v1_alert_proto_rawDesc), len(file_muster_v1_alert_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   13,
+			NumMessages:   15,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -23,6 +23,7 @@ const (
 	AlertService_AcknowledgeAlerts_FullMethodName = "/muster.v1.AlertService/AcknowledgeAlerts"
 	AlertService_ListReceivers_FullMethodName     = "/muster.v1.AlertService/ListReceivers"
 	AlertService_TestReceivers_FullMethodName     = "/muster.v1.AlertService/TestReceivers"
+	AlertService_DeleteReceiver_FullMethodName    = "/muster.v1.AlertService/DeleteReceiver"
 )
 
 // AlertServiceClient is the client API for AlertService service.
@@ -44,6 +45,10 @@ type AlertServiceClient interface {
 	// Sends a test message from the leader to each receiver, and waits for their answers. It needs
 	// the role editor.
 	TestReceivers(ctx context.Context, in *TestReceiversRequest, opts ...grpc.CallOption) (*TestReceiversResponse, error)
+	// Removes the URLs of one name that no coordinator names in its settings. It needs the role
+	// admin. It fails with NotFound (NOT_FOUND) if no receiver has the name, and with
+	// FailedPrecondition (RECEIVER_IN_USE) if coordinators name all of its URLs.
+	DeleteReceiver(ctx context.Context, in *DeleteReceiverRequest, opts ...grpc.CallOption) (*DeleteReceiverResponse, error)
 }
 
 type alertServiceClient struct {
@@ -94,6 +99,16 @@ func (c *alertServiceClient) TestReceivers(ctx context.Context, in *TestReceiver
 	return out, nil
 }
 
+func (c *alertServiceClient) DeleteReceiver(ctx context.Context, in *DeleteReceiverRequest, opts ...grpc.CallOption) (*DeleteReceiverResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(DeleteReceiverResponse)
+	err := c.cc.Invoke(ctx, AlertService_DeleteReceiver_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // AlertServiceServer is the server API for AlertService service.
 // All implementations must embed UnimplementedAlertServiceServer
 // for forward compatibility.
@@ -113,6 +128,10 @@ type AlertServiceServer interface {
 	// Sends a test message from the leader to each receiver, and waits for their answers. It needs
 	// the role editor.
 	TestReceivers(context.Context, *TestReceiversRequest) (*TestReceiversResponse, error)
+	// Removes the URLs of one name that no coordinator names in its settings. It needs the role
+	// admin. It fails with NotFound (NOT_FOUND) if no receiver has the name, and with
+	// FailedPrecondition (RECEIVER_IN_USE) if coordinators name all of its URLs.
+	DeleteReceiver(context.Context, *DeleteReceiverRequest) (*DeleteReceiverResponse, error)
 	mustEmbedUnimplementedAlertServiceServer()
 }
 
@@ -134,6 +153,9 @@ func (UnimplementedAlertServiceServer) ListReceivers(context.Context, *ListRecei
 }
 func (UnimplementedAlertServiceServer) TestReceivers(context.Context, *TestReceiversRequest) (*TestReceiversResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method TestReceivers not implemented")
+}
+func (UnimplementedAlertServiceServer) DeleteReceiver(context.Context, *DeleteReceiverRequest) (*DeleteReceiverResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method DeleteReceiver not implemented")
 }
 func (UnimplementedAlertServiceServer) mustEmbedUnimplementedAlertServiceServer() {}
 func (UnimplementedAlertServiceServer) testEmbeddedByValue()                      {}
@@ -228,6 +250,24 @@ func _AlertService_TestReceivers_Handler(srv interface{}, ctx context.Context, d
 	return interceptor(ctx, in, info, handler)
 }
 
+func _AlertService_DeleteReceiver_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DeleteReceiverRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AlertServiceServer).DeleteReceiver(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AlertService_DeleteReceiver_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AlertServiceServer).DeleteReceiver(ctx, req.(*DeleteReceiverRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // AlertService_ServiceDesc is the grpc.ServiceDesc for AlertService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -250,6 +290,10 @@ var AlertService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "TestReceivers",
 			Handler:    _AlertService_TestReceivers_Handler,
+		},
+		{
+			MethodName: "DeleteReceiver",
+			Handler:    _AlertService_DeleteReceiver_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

@@ -55,6 +55,7 @@ var Receiver = declareReadOnly(readOnly[*receiverProto]{
 			}
 			return display.Age(r.GetSuccessTime())
 		}},
+		{"COORDINATORS", always, func(r *receiverProto) string { return display.OrNone(strings.Join(r.GetCoordinators(), ",")) }},
 		{"ERROR", always, (*receiverProto).GetError},
 	},
 })
