@@ -241,7 +241,13 @@ type GetStatusResponse struct {
 	PodNetwork string `protobuf:"bytes,22,opt,name=pod_network,json=podNetwork,proto3" json:"pod_network,omitempty"`
 	// Which settings of checks the leader knows. From 3 on, it knows exec.exit_codes. Version 0.1.0
 	// sends 0, and ignores that setting.
-	CheckVersion  int32 `protobuf:"varint,23,opt,name=check_version,json=checkVersion,proto3" json:"check_version,omitempty"`
+	CheckVersion int32 `protobuf:"varint,23,opt,name=check_version,json=checkVersion,proto3" json:"check_version,omitempty"`
+	// The time between two automatic snapshots. It is 0 if they are off. Version 0.1.0 does not set
+	// it.
+	SnapshotInterval *durationpb.Duration `protobuf:"bytes,24,opt,name=snapshot_interval,json=snapshotInterval,proto3" json:"snapshot_interval,omitempty"`
+	// The age of the leader's newest automatic snapshot. It is not set if there is none, or if they
+	// are off.
+	SnapshotAge   *durationpb.Duration `protobuf:"bytes,25,opt,name=snapshot_age,json=snapshotAge,proto3" json:"snapshot_age,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -435,6 +441,20 @@ func (x *GetStatusResponse) GetCheckVersion() int32 {
 		return x.CheckVersion
 	}
 	return 0
+}
+
+func (x *GetStatusResponse) GetSnapshotInterval() *durationpb.Duration {
+	if x != nil {
+		return x.SnapshotInterval
+	}
+	return nil
+}
+
+func (x *GetStatusResponse) GetSnapshotAge() *durationpb.Duration {
+	if x != nil {
+		return x.SnapshotAge
+	}
+	return nil
 }
 
 // Member is an agent or coordinator that takes part in the gossip protocol.
@@ -1445,7 +1465,7 @@ var File_muster_v1_cluster_proto protoreflect.FileDescriptor
 const file_muster_v1_cluster_proto_rawDesc = "" +
 	"\n" +
 	"\x17muster/v1/cluster.proto\x12\tmuster.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x15muster/v1/alert.proto\x1a\x1bmuster/v1/coordinator.proto\x1a\x14muster/v1/meta.proto\x1a\x14muster/v1/node.proto\x1a\x17muster/v1/records.proto\"\x12\n" +
-	"\x10GetStatusRequest\"\xc5\v\n" +
+	"\x10GetStatusRequest\"\xcb\f\n" +
 	"\x11GetStatusResponse\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\tR\aversion\x12\x1d\n" +
 	"\n" +
@@ -1473,7 +1493,9 @@ const file_muster_v1_cluster_proto_rawDesc = "" +
 	"\x0fwarning_details\x18\x15 \x03(\v2\x18.muster.v1.WarningDetailR\x0ewarningDetails\x12\x1f\n" +
 	"\vpod_network\x18\x16 \x01(\tR\n" +
 	"podNetwork\x12#\n" +
-	"\rcheck_version\x18\x17 \x01(\x05R\fcheckVersion\x1a8\n" +
+	"\rcheck_version\x18\x17 \x01(\x05R\fcheckVersion\x12F\n" +
+	"\x11snapshot_interval\x18\x18 \x01(\v2\x19.google.protobuf.DurationR\x10snapshotInterval\x12<\n" +
+	"\fsnapshot_age\x18\x19 \x01(\v2\x19.google.protobuf.DurationR\vsnapshotAge\x1a8\n" +
 	"\n" +
 	"NodesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
@@ -1648,42 +1670,44 @@ var file_muster_v1_cluster_proto_depIdxs = []int32{
 	31, // 7: muster.v1.GetStatusResponse.coordinators:type_name -> muster.v1.Coordinator
 	32, // 8: muster.v1.GetStatusResponse.receivers:type_name -> muster.v1.Receiver
 	33, // 9: muster.v1.GetStatusResponse.warning_details:type_name -> muster.v1.WarningDetail
-	34, // 10: muster.v1.Member.state:type_name -> muster.v1.MemberState
-	0,  // 11: muster.v1.Member.role:type_name -> muster.v1.MemberRole
-	35, // 12: muster.v1.Member.since:type_name -> google.protobuf.Timestamp
-	4,  // 13: muster.v1.ListMembersResponse.members:type_name -> muster.v1.Member
-	36, // 14: muster.v1.ListFailoversResponse.failovers:type_name -> muster.v1.Failover
-	1,  // 15: muster.v1.Token.role:type_name -> muster.v1.Role
-	35, // 16: muster.v1.Token.expire_time:type_name -> google.protobuf.Timestamp
-	35, // 17: muster.v1.Token.create_time:type_name -> google.protobuf.Timestamp
-	28, // 18: muster.v1.Token.labels:type_name -> muster.v1.Token.LabelsEntry
-	1,  // 19: muster.v1.CreateTokenRequest.role:type_name -> muster.v1.Role
-	30, // 20: muster.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
-	29, // 21: muster.v1.CreateTokenRequest.labels:type_name -> muster.v1.CreateTokenRequest.LabelsEntry
-	11, // 22: muster.v1.ListTokensResponse.tokens:type_name -> muster.v1.Token
-	2,  // 23: muster.v1.ClusterService.GetStatus:input_type -> muster.v1.GetStatusRequest
-	5,  // 24: muster.v1.ClusterService.ListMembers:input_type -> muster.v1.ListMembersRequest
-	7,  // 25: muster.v1.ClusterService.ListFailovers:input_type -> muster.v1.ListFailoversRequest
-	9,  // 26: muster.v1.ClusterService.Resume:input_type -> muster.v1.ResumeRequest
-	12, // 27: muster.v1.ClusterService.CreateToken:input_type -> muster.v1.CreateTokenRequest
-	14, // 28: muster.v1.ClusterService.ListTokens:input_type -> muster.v1.ListTokensRequest
-	16, // 29: muster.v1.ClusterService.RevokeToken:input_type -> muster.v1.RevokeTokenRequest
-	18, // 30: muster.v1.ClusterService.Login:input_type -> muster.v1.LoginRequest
-	20, // 31: muster.v1.ClusterService.SaveSnapshot:input_type -> muster.v1.SaveSnapshotRequest
-	3,  // 32: muster.v1.ClusterService.GetStatus:output_type -> muster.v1.GetStatusResponse
-	6,  // 33: muster.v1.ClusterService.ListMembers:output_type -> muster.v1.ListMembersResponse
-	8,  // 34: muster.v1.ClusterService.ListFailovers:output_type -> muster.v1.ListFailoversResponse
-	10, // 35: muster.v1.ClusterService.Resume:output_type -> muster.v1.ResumeResponse
-	13, // 36: muster.v1.ClusterService.CreateToken:output_type -> muster.v1.CreateTokenResponse
-	15, // 37: muster.v1.ClusterService.ListTokens:output_type -> muster.v1.ListTokensResponse
-	17, // 38: muster.v1.ClusterService.RevokeToken:output_type -> muster.v1.RevokeTokenResponse
-	19, // 39: muster.v1.ClusterService.Login:output_type -> muster.v1.LoginResponse
-	21, // 40: muster.v1.ClusterService.SaveSnapshot:output_type -> muster.v1.SaveSnapshotResponse
-	32, // [32:41] is the sub-list for method output_type
-	23, // [23:32] is the sub-list for method input_type
-	23, // [23:23] is the sub-list for extension type_name
-	23, // [23:23] is the sub-list for extension extendee
-	0,  // [0:23] is the sub-list for field type_name
+	30, // 10: muster.v1.GetStatusResponse.snapshot_interval:type_name -> google.protobuf.Duration
+	30, // 11: muster.v1.GetStatusResponse.snapshot_age:type_name -> google.protobuf.Duration
+	34, // 12: muster.v1.Member.state:type_name -> muster.v1.MemberState
+	0,  // 13: muster.v1.Member.role:type_name -> muster.v1.MemberRole
+	35, // 14: muster.v1.Member.since:type_name -> google.protobuf.Timestamp
+	4,  // 15: muster.v1.ListMembersResponse.members:type_name -> muster.v1.Member
+	36, // 16: muster.v1.ListFailoversResponse.failovers:type_name -> muster.v1.Failover
+	1,  // 17: muster.v1.Token.role:type_name -> muster.v1.Role
+	35, // 18: muster.v1.Token.expire_time:type_name -> google.protobuf.Timestamp
+	35, // 19: muster.v1.Token.create_time:type_name -> google.protobuf.Timestamp
+	28, // 20: muster.v1.Token.labels:type_name -> muster.v1.Token.LabelsEntry
+	1,  // 21: muster.v1.CreateTokenRequest.role:type_name -> muster.v1.Role
+	30, // 22: muster.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
+	29, // 23: muster.v1.CreateTokenRequest.labels:type_name -> muster.v1.CreateTokenRequest.LabelsEntry
+	11, // 24: muster.v1.ListTokensResponse.tokens:type_name -> muster.v1.Token
+	2,  // 25: muster.v1.ClusterService.GetStatus:input_type -> muster.v1.GetStatusRequest
+	5,  // 26: muster.v1.ClusterService.ListMembers:input_type -> muster.v1.ListMembersRequest
+	7,  // 27: muster.v1.ClusterService.ListFailovers:input_type -> muster.v1.ListFailoversRequest
+	9,  // 28: muster.v1.ClusterService.Resume:input_type -> muster.v1.ResumeRequest
+	12, // 29: muster.v1.ClusterService.CreateToken:input_type -> muster.v1.CreateTokenRequest
+	14, // 30: muster.v1.ClusterService.ListTokens:input_type -> muster.v1.ListTokensRequest
+	16, // 31: muster.v1.ClusterService.RevokeToken:input_type -> muster.v1.RevokeTokenRequest
+	18, // 32: muster.v1.ClusterService.Login:input_type -> muster.v1.LoginRequest
+	20, // 33: muster.v1.ClusterService.SaveSnapshot:input_type -> muster.v1.SaveSnapshotRequest
+	3,  // 34: muster.v1.ClusterService.GetStatus:output_type -> muster.v1.GetStatusResponse
+	6,  // 35: muster.v1.ClusterService.ListMembers:output_type -> muster.v1.ListMembersResponse
+	8,  // 36: muster.v1.ClusterService.ListFailovers:output_type -> muster.v1.ListFailoversResponse
+	10, // 37: muster.v1.ClusterService.Resume:output_type -> muster.v1.ResumeResponse
+	13, // 38: muster.v1.ClusterService.CreateToken:output_type -> muster.v1.CreateTokenResponse
+	15, // 39: muster.v1.ClusterService.ListTokens:output_type -> muster.v1.ListTokensResponse
+	17, // 40: muster.v1.ClusterService.RevokeToken:output_type -> muster.v1.RevokeTokenResponse
+	19, // 41: muster.v1.ClusterService.Login:output_type -> muster.v1.LoginResponse
+	21, // 42: muster.v1.ClusterService.SaveSnapshot:output_type -> muster.v1.SaveSnapshotResponse
+	34, // [34:43] is the sub-list for method output_type
+	25, // [25:34] is the sub-list for method input_type
+	25, // [25:25] is the sub-list for extension type_name
+	25, // [25:25] is the sub-list for extension extendee
+	0,  // [0:25] is the sub-list for field type_name
 }
 
 func init() { file_muster_v1_cluster_proto_init() }
