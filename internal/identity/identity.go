@@ -105,6 +105,9 @@ type Principal struct {
 	Series int64
 	// CA is the number of CA rotations that had started when the certificate was issued.
 	CA int
+	// Ephemeral is true for a node that has joined with an ephemeral token, which is for machines
+	// that come and go.
+	Ephemeral bool
 	// Token is the public ID of the API token that identifies a user. It is empty if a certificate
 	// does.
 	Token string
@@ -137,6 +140,9 @@ func (p Principal) URI() *url.URL {
 	}
 	if p.Token != "" {
 		query.Set("token", p.Token)
+	}
+	if p.Ephemeral {
+		query.Set("ephemeral", "true")
 	}
 	for key, n := range map[string]int64{"series": p.Series, "ca": int64(p.CA)} {
 		if n != 0 {
@@ -171,6 +177,7 @@ func FromURI(u *url.URL) (Principal, error) {
 	switch p.Kind {
 	case KindCoordinator:
 	case KindNode:
+		p.Ephemeral = u.Query().Get("ephemeral") == "true"
 		p.Role = RoleNode
 		if Role(u.Query().Get("role")) == RoleOutpost {
 			p.Role = RoleOutpost

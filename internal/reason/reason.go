@@ -19,6 +19,8 @@ const (
 	SessionStale    = "SESSION_STALE"
 	// NodeExists means that a join token was rejected because the node already exists.
 	NodeExists = "NODE_EXISTS"
+	// TokenFull means that nodes occupy all uses of an ephemeral token, until one is deleted.
+	TokenFull = "TOKEN_FULL"
 	// Revoked means that a certificate was rejected because its node was deleted, or its user was
 	// revoked.
 	Revoked = "CERTIFICATE_REVOKED"

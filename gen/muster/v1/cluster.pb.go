@@ -973,9 +973,10 @@ type CreateTokenRequest struct {
 	Uses int32 `protobuf:"varint,3,opt,name=uses,proto3" json:"uses,omitempty"`
 	// The labels of an outpost that joins with the token. Only the role OUTPOST may have them.
 	Labels map[string]string `protobuf:"bytes,4,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	// The token is for outposts without a lasting disk. It may replace an Unreachable outpost that
-	// has joined with an ephemeral token and the same labels. Each name counts as one use, and the
-	// lifetime may be 10 years. Only the role OUTPOST may have this.
+	// The token is for machines that come and go, and its lifetime may be 10 years. Each node
+	// occupies one use until its deletion. A new machine may take the name of an ephemeral node that
+	// is gone, if both have the same role and their tokens have the same labels. Only the roles NODE
+	// and OUTPOST may have this.
 	Ephemeral     bool `protobuf:"varint,5,opt,name=ephemeral,proto3" json:"ephemeral,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -1274,7 +1274,10 @@ type NodeInfo struct {
 	TestsPaths bool `protobuf:"varint,52,opt,name=tests_paths,json=testsPaths,proto3" json:"tests_paths,omitempty"`
 	// What the agent's build can do. Each number includes the lower ones. It is 0 for version 0.1.0,
 	// and 1 adds the VXLAN tunnel.
-	Capability    int32 `protobuf:"varint,54,opt,name=capability,proto3" json:"capability,omitempty"`
+	Capability int32 `protobuf:"varint,54,opt,name=capability,proto3" json:"capability,omitempty"`
+	// Whether the node has joined with an ephemeral token. The coordinator sets it. The leader
+	// deletes such a node when its machine is gone, unless it is an outpost.
+	Ephemeral     bool `protobuf:"varint,62,opt,name=ephemeral,proto3" json:"ephemeral,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1587,6 +1590,13 @@ func (x *NodeInfo) GetCapability() int32 {
 		return x.Capability
 	}
 	return 0
+}
+
+func (x *NodeInfo) GetEphemeral() bool {
+	if x != nil {
+		return x.Ephemeral
+	}
+	return false
 }
 
 // SharedStorage describes how a node sees the directory of the storage class "shared".
@@ -2768,7 +2778,10 @@ func (x *DeleteNodeRequest) GetForce() bool {
 
 // DeleteNodeResponse is empty.
 type DeleteNodeResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The ID of the ephemeral token with which the node had joined, or empty. The machine can join
+	// again while that token is valid.
+	TokenId       string `protobuf:"bytes,1,opt,name=token_id,json=tokenId,proto3" json:"token_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2801,6 +2814,13 @@ func (x *DeleteNodeResponse) ProtoReflect() protoreflect.Message {
 // Deprecated: Use DeleteNodeResponse.ProtoReflect.Descriptor instead.
 func (*DeleteNodeResponse) Descriptor() ([]byte, []int) {
 	return file_muster_v1_node_proto_rawDescGZIP(), []int{26}
+}
+
+func (x *DeleteNodeResponse) GetTokenId() string {
+	if x != nil {
+		return x.TokenId
+	}
+	return ""
 }
 
 // NodeLease is the stored state of a node's lease. It is written when a session opens and during
@@ -2994,7 +3014,7 @@ const file_muster_v1_node_proto_rawDesc = "" +
 	"\bend_time\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\aendTime\x12.\n" +
 	"\x05steps\x18\x05 \x03(\v2\x18.muster.v1.DiagnosisStepR\x05steps\x12\x14\n" +
 	"\x05notes\x18\x06 \x03(\tR\x05notes\x12.\n" +
-	"\x04time\x18\a \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\xfd\r\n" +
+	"\x04time\x18\a \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\x9b\x0e\n" +
 	"\bNodeInfo\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12#\n" +
 	"\rguard_address\x18\x02 \x01(\tR\fguardAddress\x12%\n" +
@@ -3041,7 +3061,8 @@ const file_muster_v1_node_proto_rawDesc = "" +
 	"testsPaths\x12\x1e\n" +
 	"\n" +
 	"capability\x186 \x01(\x05R\n" +
-	"capability\x1a9\n" +
+	"capability\x12\x1c\n" +
+	"\tephemeral\x18> \x01(\bR\tephemeral\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a:\n" +
@@ -3126,8 +3147,9 @@ const file_muster_v1_node_proto_rawDesc = "" +
 	"\x0edrain_end_time\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\fdrainEndTime\"=\n" +
 	"\x11DeleteNodeRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
-	"\x05force\x18\x02 \x01(\bR\x05force\"\x14\n" +
-	"\x12DeleteNodeResponse\"\x99\x03\n" +
+	"\x05force\x18\x02 \x01(\bR\x05force\"/\n" +
+	"\x12DeleteNodeResponse\x12\x19\n" +
+	"\btoken_id\x18\x01 \x01(\tR\atokenId\"\x99\x03\n" +
 	"\tNodeLease\x12+\n" +
 	"\x05state\x18\x01 \x01(\x0e2\x15.muster.v1.LeaseStateR\x05state\x12\x18\n" +
 	"\agrantor\x18\x02 \x01(\tR\agrantor\x12\x18\n" +

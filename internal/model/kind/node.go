@@ -38,6 +38,7 @@ var Node = declare(declaration[*spec.Node, *musterv1.Node]{
 		{"SINCE", wide, func(n *musterv1.Node) string { return display.Age(n.GetStatus().GetSince()) }},
 		{"CAUSE", wide, func(n *musterv1.Node) string { return display.OrNone(display.NodeCause(n)) }},
 		{"VERSION", wide, func(n *musterv1.Node) string { return display.OrNone(n.GetInfo().GetVersion()) }},
+		{"EPHEMERAL", wide, func(n *musterv1.Node) string { return fmt.Sprint(n.GetInfo().GetEphemeral()) }},
 	},
 })
 

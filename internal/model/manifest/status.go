@@ -181,7 +181,7 @@ func (n *NodeState) musterStatus(drainEnd time.Time) JSON {
 		"since": timestamp(n.Status.Since), "cause": n.Status.Cause, "lease_ttl_ms": n.Lease.TTL.Milliseconds(),
 		"images": info.Images, "no_images": info.NoImages, "no_space_for": info.NoSpaceFor,
 		"network": info.Network, "version": info.Version, "guard": info.GuardAddress, "gossip": info.GossipAddress, "http": info.HTTPAddress,
-		"drain_end": timestamp(drainEnd),
+		"drain_end": timestamp(drainEnd), "ephemeral": info.Ephemeral,
 	})
 }
 

@@ -12,6 +12,8 @@ const (
 	CapabilityImports Capability = 1
 	// CapabilityExitCodes adds the setting exec.exitCodes of checks.
 	CapabilityExitCodes Capability = 2
+	// CapabilityEphemeralNodes adds ephemeral tokens for the role node.
+	CapabilityEphemeralNodes Capability = 2
 	// OwnCapability is the number of this build.
 	OwnCapability = CapabilityExitCodes
 )

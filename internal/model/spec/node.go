@@ -107,6 +107,9 @@ type NodeInfo struct {
 	// Outpost is true if the node only probes the targets of checks. Such a node runs no pods, and
 	// the leader ignores it when deciding about the failover of other nodes.
 	Outpost bool
+	// Ephemeral is true if the node has joined with an ephemeral token, which is for machines that
+	// come and go. The coordinator sets it, and ignores what the agent reports.
+	Ephemeral bool `json:",omitempty"`
 	// ReservedPorts lists the node's ports that pods and Services can't use. Each of its lists has
 	// at most MaxReservedPorts ports.
 	ReservedPorts ReservedPorts

@@ -620,6 +620,7 @@ func (c *decoding) nodeInfo(context *parser, source *v11.NodeInfo) *spec.NodeInf
 		specNodeInfo.CheckTrace = (*source).CheckTrace
 		specNodeInfo.Capability = spec.Capability((*source).Capability)
 		specNodeInfo.Outpost = (*source).Outpost
+		specNodeInfo.Ephemeral = (*source).Ephemeral
 		specNodeInfo.ReservedPorts = c.pMusterv1ReservedPortsToSpecReservedPorts((*source).ReservedPorts)
 		specNodeInfo.CannotStart = (*source).CannotStart
 		specNodeInfo.NetworkUnavailable = (*source).NetworkUnavailable
@@ -3682,6 +3683,7 @@ func (c *encoding) nodeInfo(source *spec.NodeInfo) *v11.NodeInfo {
 		musterv1NodeInfo.CheckTrace = (*source).CheckTrace
 		musterv1NodeInfo.TestsPaths = hasGossipPort((*source).GossipAddress)
 		musterv1NodeInfo.Capability = int32((*source).Capability)
+		musterv1NodeInfo.Ephemeral = (*source).Ephemeral
 		pMusterv1NodeInfo = &musterv1NodeInfo
 	}
 	return pMusterv1NodeInfo

@@ -232,7 +232,8 @@ func (x *GetNetworkReportResponse) GetWarnings() []string {
 type JoinRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The token's ID. A token admits only new nodes. For an existing node, Join fails with
-	// FailedPrecondition (NODE_EXISTS).
+	// FailedPrecondition (NODE_EXISTS), unless an ephemeral token may replace it. If nodes occupy all
+	// uses of an ephemeral token, Join fails with ResourceExhausted (TOKEN_FULL).
 	TokenId string `protobuf:"bytes,1,opt,name=token_id,json=tokenId,proto3" json:"token_id,omitempty"`
 	// The token's secret.
 	Secret string `protobuf:"bytes,2,opt,name=secret,proto3" json:"secret,omitempty"`
@@ -247,7 +248,10 @@ type JoinRequest struct {
 	// with the role OUTPOST only outposts.
 	Outpost bool `protobuf:"varint,6,opt,name=outpost,proto3" json:"outpost,omitempty"`
 	// What the agent's build can do, as in muster.v1.NodeInfo.capability.
-	Capability    int32 `protobuf:"varint,7,opt,name=capability,proto3" json:"capability,omitempty"`
+	Capability int32 `protobuf:"varint,7,opt,name=capability,proto3" json:"capability,omitempty"`
+	// Whether the machine's last certificate was revoked. Such a machine never takes its name back
+	// from another node that runs pods.
+	Revoked       bool `protobuf:"varint,8,opt,name=revoked,proto3" json:"revoked,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -329,6 +333,13 @@ func (x *JoinRequest) GetCapability() int32 {
 		return x.Capability
 	}
 	return 0
+}
+
+func (x *JoinRequest) GetRevoked() bool {
+	if x != nil {
+		return x.Revoked
+	}
+	return false
 }
 
 // JoinResponse is the response of Join.
@@ -6472,7 +6483,7 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\vpods_tested\x18\x06 \x01(\bR\n" +
 	"podsTested\x12\x1a\n" +
 	"\bfailures\x18\a \x03(\tR\bfailures\x12\x1a\n" +
-	"\bwarnings\x18\b \x03(\tR\bwarnings\"\xc2\x01\n" +
+	"\bwarnings\x18\b \x03(\tR\bwarnings\"\xdc\x01\n" +
 	"\vJoinRequest\x12\x19\n" +
 	"\btoken_id\x18\x01 \x01(\tR\atokenId\x12\x16\n" +
 	"\x06secret\x18\x02 \x01(\tR\x06secret\x12\x12\n" +
@@ -6482,7 +6493,8 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\aoutpost\x18\x06 \x01(\bR\aoutpost\x12\x1e\n" +
 	"\n" +
 	"capability\x18\a \x01(\x05R\n" +
-	"capability\"@\n" +
+	"capability\x12\x18\n" +
+	"\arevoked\x18\b \x01(\bR\arevoked\"@\n" +
 	"\fJoinResponse\x12 \n" +
 	"\vcertificate\x18\x01 \x01(\fR\vcertificate\x12\x0e\n" +
 	"\x02ca\x18\x02 \x01(\fR\x02ca\",\n" +
