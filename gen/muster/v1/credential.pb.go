@@ -647,7 +647,9 @@ func (*StartRotationRequest) Descriptor() ([]byte, []int) {
 
 // StartRotationResponse is empty.
 type StartRotationResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The sorted IDs of the ephemeral tokens that stop working when the rotation finishes.
+	TokenIds      []string `protobuf:"bytes,1,rep,name=token_ids,json=tokenIds,proto3" json:"token_ids,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -680,6 +682,13 @@ func (x *StartRotationResponse) ProtoReflect() protoreflect.Message {
 // Deprecated: Use StartRotationResponse.ProtoReflect.Descriptor instead.
 func (*StartRotationResponse) Descriptor() ([]byte, []int) {
 	return file_muster_v1_credential_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *StartRotationResponse) GetTokenIds() []string {
+	if x != nil {
+		return x.TokenIds
+	}
+	return nil
 }
 
 // FinishRotationRequest is the request of FinishRotation.
@@ -805,8 +814,9 @@ const file_muster_v1_credential_proto_rawDesc = "" +
 	"\astarted\x18\x01 \x01(\bR\astarted\x121\n" +
 	"\x14pending_coordinators\x18\x02 \x03(\tR\x13pendingCoordinators\x12#\n" +
 	"\rpending_nodes\x18\x03 \x03(\tR\fpendingNodes\"\x16\n" +
-	"\x14StartRotationRequest\"\x17\n" +
-	"\x15StartRotationResponse\"-\n" +
+	"\x14StartRotationRequest\"4\n" +
+	"\x15StartRotationResponse\x12\x1b\n" +
+	"\ttoken_ids\x18\x01 \x03(\tR\btokenIds\"-\n" +
 	"\x15FinishRotationRequest\x12\x14\n" +
 	"\x05force\x18\x01 \x01(\bR\x05force\"\x18\n" +
 	"\x16FinishRotationResponse2\xbe\x04\n" +
