@@ -71,6 +71,7 @@ linters:
             - "${base-path}/coordinator/leader/departure/*.go"
             - "${base-path}/coordinator/failover/*.go"
             - "${base-path}/coordinator/placement/*.go"
+            - "${base-path}/coordinator/problems/*.go"
             - "${base-path}/coordinator/network/podnet/*.go"
             - "${base-path}/coordinator/api/disruption/*.go"
             - "${base-path}/coordinator/restarts/restartlimit/*.go"
@@ -97,6 +98,7 @@ linters:
             - github.com/musterhq/muster/coordinator/checks/paths
             - github.com/musterhq/muster/coordinator/checks/push
             - github.com/musterhq/muster/coordinator/checks/series
+            - github.com/musterhq/muster/coordinator/problems
             - github.com/musterhq/muster/coordinator/uptime
             - github.com/musterhq/muster/coordinator/checks/verdict
             - github.com/musterhq/muster/coordinator/checks/voters

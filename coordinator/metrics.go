@@ -11,6 +11,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/checks"
 	"github.com/musterhq/muster/coordinator/metrics"
+	"github.com/musterhq/muster/coordinator/problems"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/etcd"
 	"github.com/musterhq/muster/internal/model/spec"
@@ -107,6 +108,7 @@ func (r *run) reportOwn(report telemetry.Report) {
 
 // termHelp has the metrics that only the leader reports, in addition to those of package metrics.
 var termHelp = telemetry.Help{
+	"muster_problems":                       "muster's own problems, as in \"muster status\".",
 	"muster_failover_frozen":                "1 while the circuit breaker has frozen failover.",
 	"muster_restarts_deferred":              "Deployments and pods whose liveness restarts are deferred by the restart limiter.",
 	"muster_alert_receivers_failing":        "Receivers of notifications whose last delivery has failed.",
@@ -122,6 +124,7 @@ func (r *run) reportTerm(report telemetry.Report) {
 		return
 	}
 	report("muster_failover_frozen", telemetry.Bool(t.leader.Frozen() != ""))
+	reportProblems(report, t.api.Problems(r.work))
 	failing := 0.0
 	for _, receiver := range t.alerter.Receivers() {
 		failing += telemetry.Bool(receiver.Error != "")
@@ -136,6 +139,18 @@ func (r *run) reportTerm(report telemetry.Report) {
 	for _, c := range list.GetCoordinators() {
 		report("muster_coordinator_reachable", telemetry.Bool(c.GetReachable()), "coordinator", c.GetName())
 		report("muster_coordinator_lag_revisions", float64(c.GetLag()), "coordinator", c.GetName())
+	}
+}
+
+// reportProblems reports the number of problems that have each set of labels.
+func reportProblems(report telemetry.Report, list []problems.Problem) {
+	type labels struct{ name, subject, severity, coordinator string }
+	counts := map[labels]float64{}
+	for _, p := range list {
+		counts[labels{p.Name, p.Subject, p.Severity.String(), p.Coordinator}]++
+	}
+	for l, count := range counts {
+		report("muster_problems", count, "name", l.name, "subject", l.subject, "severity", l.severity, "coordinator", l.coordinator)
 	}
 }
 

@@ -122,6 +122,7 @@ type run struct {
 	// alertConfig contains the receivers of the alert NoLeader.
 	alertConfig atomic.Pointer[alert.Config]
 
+	local   localProblems
 	meters  *telemetry.Metrics
 	traces  *traces
 	metrics *failoverMetrics
@@ -184,6 +185,7 @@ func newRun(ctx context.Context, cfg *Config, dir *datadir.Dir) *run {
 	starting, cancel := context.WithCancel(ctx)
 	context.AfterFunc(r.work, cancel)
 	r.starting = starting
+	r.local.spawn = r.spawn
 	return r
 }
 
@@ -222,7 +224,7 @@ func (r *run) buildPeers() error {
 	r.fleet = fleet.NewSharedIndex(r.cache)
 	r.users = trust.NewUsers(r.cache.View)
 	r.several = r.known.several()
-	deps := peers.Deps{Cache: r.cache, Memory: r.leaderMemory, Relay: r.serveRelay, Log: r.log}
+	deps := peers.Deps{Cache: r.cache, Memory: r.leaderMemory, Relay: r.serveRelay, Problems: r.local.list, Log: r.log}
 	if raft := r.db.Member(); raft != nil {
 		deps.Raft = raft
 		r.id = peers.RaftID(raft.ID())

@@ -32,7 +32,6 @@ import (
 	"github.com/musterhq/muster/coordinator/restarts"
 	"github.com/musterhq/muster/coordinator/router"
 	"github.com/musterhq/muster/coordinator/store"
-	"github.com/musterhq/muster/coordinator/store/etcd"
 	"github.com/musterhq/muster/coordinator/store/fleet"
 	"github.com/musterhq/muster/coordinator/troubles"
 	"github.com/musterhq/muster/coordinator/trust"
@@ -297,12 +296,7 @@ func (t *term) controlFacts(ctx context.Context) rules.Control {
 	}
 	control.Frozen = t.leader.Frozen()
 	control.SplitGroups, control.SplitNodes = t.leader.Split()
-	control.CAExpiry = t.authority.CA().NotAfter
-	control.StoreError = t.db.Writable(ctx)
-	if t.cfg.Etcd == nil {
-		control.StoreError = cmp.Or(control.StoreError, t.alive.checkDisk())
-		control.StoreShare = float64(t.db.UsedBytes()) / etcd.DefaultQuota
-	}
+	control.Problems = t.problems(ctx)
 	return control
 }
 
@@ -378,7 +372,7 @@ func (t *term) buildAPI() *api.API {
 		Sessions: t.dispatch, Leader: t.leader, ResumeRestarts: t.restarts.Resume, Tokens: tokenAdapter{t.tokens, t.cache, t.users},
 		Members: t.gossip.Members, MemberState: t.gossip.State, Coordinators: t.followers.List, Alerter: t.alerter,
 		PodNetwork: t.podNetwork.Status, Troubles: t.troubles, Capabilities: t.coordinatorCapabilities,
-		AgentsReturning: t.leases.Returning, Warnings: t.warnings, Snapshot: t.writeSnapshot, Now: time.Now, Log: t.log,
+		AgentsReturning: t.leases.Returning, Problems: t.problems, Snapshot: t.writeSnapshot, Now: time.Now, Log: t.log,
 	})
 	users.Register(t.services)
 	agentv1.RegisterAgentServiceServer(t.services, t.dispatch)
@@ -390,24 +384,4 @@ func (t *term) buildAPI() *api.API {
 	})
 	peerv1.RegisterPeerServiceServer(t.services, t.followers)
 	return users
-}
-
-// warnings returns the problems that "muster status" shows in addition to those in the store and
-// those of the alerter.
-func (t *term) warnings() []string {
-	warnings := append(t.followers.ClockWarnings(), t.facts.Warnings()...)
-	warnings = append(warnings, t.followers.DistanceWarnings()...)
-	if distant := t.leader.DistanceWarning(); distant != "" {
-		warnings = append(warnings, distant)
-	}
-	if notice := t.restoreNotice(); notice != "" {
-		warnings = append(warnings, notice)
-	}
-	if groups, _ := t.leader.Split(); groups != "" {
-		warnings = append(warnings, groups)
-	}
-	if t.authority.Rotating() {
-		warnings = append(warnings, `the old CA is still valid: "muster rotate finish" ends the rotation`)
-	}
-	return warnings
 }

@@ -48,6 +48,7 @@ import (
 	"github.com/musterhq/muster/coordinator/placement"
 	"github.com/musterhq/muster/coordinator/podresults/probes"
 	"github.com/musterhq/muster/coordinator/podresults/usage"
+	"github.com/musterhq/muster/coordinator/problems"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/fleet"
 	"github.com/musterhq/muster/coordinator/troubles"
@@ -128,6 +129,8 @@ type Leader interface {
 	// ColocationWarnings describes the workloads whose ready replicas all share a node, although
 	// another node could take one.
 	ColocationWarnings() []string
+	// DistanceWarning describes the nodes that are too far away, or returns "".
+	DistanceWarning() string
 }
 
 // Tokens manages join and login tokens. It is backed by trust.Authority.
@@ -162,8 +165,8 @@ type Deps struct {
 	AgentsReturning func() bool
 	// PodNetwork describes the pod network. It may be nil.
 	PodNetwork func() podnet.Status
-	// Warnings returns the problems of other components, for GetStatus.
-	Warnings func() []string
+	// Problems returns the problems that the rules for alerts read. API.Problems adds to them.
+	Problems func(context.Context) []problems.Problem
 	// Snapshot writes a snapshot file to out. It is nil if the store does not support snapshots.
 	Snapshot func(ctx context.Context, out io.Writer) error
 	// Coordinators describes the coordinators, for GetStatus. It may be nil.

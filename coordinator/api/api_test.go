@@ -31,6 +31,7 @@ import (
 	"github.com/musterhq/muster/coordinator/placement"
 	"github.com/musterhq/muster/coordinator/podresults/probes"
 	"github.com/musterhq/muster/coordinator/podresults/usage"
+	"github.com/musterhq/muster/coordinator/problems"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/fleet"
 	"github.com/musterhq/muster/coordinator/store/memory"
@@ -139,6 +140,7 @@ func (w *fixture) Forget(_ context.Context, n spec.ObjectName) error {
 }
 
 func (w *fixture) ColocationWarnings() []string { return nil }
+func (w *fixture) DistanceWarning() string      { return "" }
 
 func (w *fixture) ExplainMove(*fleet.Pod) string { return w.explainMove }
 
@@ -205,7 +207,7 @@ func serve(t *testing.T) *fixture {
 		Checks: verdicts, Troubles: past,
 		MemberState: func(string) membership.State { return "alive" },
 		Members:     func() []membership.Member { return []membership.Member{{Name: "n1", State: "alive"}} },
-		Warnings:    func() []string { return nil },
+		Problems:    func(context.Context) []problems.Problem { return nil },
 		Log:         w.log, Now: time.Now,
 	})
 	w.api.Register(server)

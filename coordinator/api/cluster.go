@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -16,9 +15,7 @@ import (
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/fleet"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
-	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/model/check"
-	"github.com/musterhq/muster/internal/model/kind/display"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/model/wire"
 )
@@ -45,7 +42,7 @@ func (s *clusterService) GetStatus(ctx context.Context, _ *musterv1.GetStatusReq
 		resp.Coordinators, resp.FailuresTolerated = list.GetCoordinators(), list.GetFailuresTolerated()
 	}
 	s.deps.Checks.Do(func(t *verdict.Table, _ time.Time) { resp.CheckTargets = t.Verdicts() })
-	resp.TargetsWithoutHistory, resp.Warnings = s.deps.Checks.HistoryStatus()
+	resp.TargetsWithoutHistory, _ = s.deps.Checks.HistoryStatus()
 	s.deps.Fleet.Read(func(f *fleet.Index) {
 		resp.Revision = f.View.Revision()
 		if l, _, ok := store.Get[*spec.Leadership](f.View, store.Key{Family: store.Leader, Name: "leader"}); ok {
@@ -54,112 +51,18 @@ func (s *clusterService) GetStatus(ctx context.Context, _ *musterv1.GetStatusReq
 		for _, n := range f.NodesAndOutposts() {
 			resp.Nodes[cmp.Or(string(n.Verdict()), "Unknown")]++
 		}
-		resp.Warnings = slices.Concat(resp.Warnings,
-			nodeWarning(f.Nodes, "the pod network is unavailable", func(i *spec.NodeInfo) string { return i.NetworkUnavailable }),
-			nodeWarning(f.Nodes, "no pod can start", func(i *spec.NodeInfo) string { return i.CannotStart }),
-			partitionWarning(f.Nodes), blockedWarnings(f.Nodes))
 		resp.PodStates, resp.Pods = f.CountPods()
 	})
 	if why := s.deps.Leader.Frozen(); why != "" {
 		resp.Frozen, resp.FrozenReason = true, why
 	}
-	// explainLast gives the latest warning a reason.
-	explainLast := func(reason musterv1.WarningReason) {
-		resp.WarningDetails = append(resp.WarningDetails, &musterv1.WarningDetail{Index: int32(len(resp.Warnings) - 1), Reason: reason})
-	}
-	for _, w := range s.deps.Alerter.Warnings() {
-		resp.Warnings = append(resp.Warnings, w.Text)
-		if w.ReceiverFails {
-			explainLast(musterv1.WarningReason_WARNING_REASON_RECEIVER_FAILS)
-		}
-	}
-	resp.Warnings = append(resp.Warnings, s.deps.Warnings()...)
 	if s.deps.PodNetwork != nil {
-		network := s.deps.PodNetwork()
-		resp.PodNetwork = string(network.Mode)
-		resp.Warnings = append(resp.Warnings, network.Problems...)
-		for _, w := range network.Exposures {
-			resp.Warnings = append(resp.Warnings, w)
-			explainLast(musterv1.WarningReason_WARNING_REASON_POD_NETWORK_EXPOSED)
-		}
+		resp.PodNetwork = string(s.deps.PodNetwork().Mode)
 	}
-	if s.lacksReceiver() {
-		resp.Warnings = append(resp.Warnings, display.NoReceiver)
-		explainLast(musterv1.WarningReason_WARNING_REASON_NO_RECEIVER)
-	}
-	for secret := range store.AllOf[*spec.Secret](s.deps.Cache.View(), store.Secrets) {
-		if secret.Unreadable != "" {
-			resp.Warnings = append(resp.Warnings, `some Secrets can't be read: check secrets.key; "muster get secrets -A" names them`)
-			break
-		}
-	}
-	for _, w := range s.deps.Leader.ColocationWarnings() {
-		resp.Warnings = append(resp.Warnings, w)
-		explainLast(musterv1.WarningReason_WARNING_REASON_REPLICAS_ON_ONE_NODE)
-	}
-	if err := s.deps.Store.Writable(ctx); err != nil {
-		resp.Writable = false
-		resp.Warnings = append(resp.Warnings, fmt.Sprintf("the store is read-only: %v", err))
+	for _, p := range s.Problems(ctx) {
+		addProblem(resp, p)
 	}
 	return resp, nil
-}
-
-// nodeWarning returns one warning about all nodes that have a problem, or nil if there are none. A
-// node has the problem if the function cause returns a text for it. The warning has the number of
-// these nodes, and the cause for the first one. Nodes that don't renew their lease are skipped.
-func nodeWarning(nodes []*fleet.Node, problem string, cause func(*spec.NodeInfo) string) []string {
-	affected := slices.DeleteFunc(slices.Clone(nodes), func(n *fleet.Node) bool {
-		return !n.Verdict().Renews() || n.Info == nil || cause(n.Info) == ""
-	})
-	if len(affected) == 0 {
-		return nil
-	}
-	first := affected[0]
-	return []string{fmt.Sprintf("%s on %d of %d nodes; on %s, %s", problem, len(affected), len(nodes), first.Name, cause(first.Info))}
-}
-
-// partitionWarning returns a warning about the Partitioned nodes, or nil if there are none. Such a
-// node reaches the coordinator, but the other nodes can't reach it. The warning names the nodes,
-// and gives the cause for the first one.
-func partitionWarning(nodes []*fleet.Node) []string {
-	affected := slices.DeleteFunc(slices.Clone(nodes), func(n *fleet.Node) bool { return n.Verdict() != spec.VerdictPartitioned })
-	if len(affected) == 0 {
-		return nil
-	}
-	first := affected[0]
-	remedy := fmt.Sprintf(`. Check the network and the firewalls between the nodes; "muster describe node %s" names the ports`, first.Name)
-	return []string{"the other nodes can't reach " + describeNodes(affected, first.Status.Cause) + remedy}
-}
-
-// blockedWarnings returns one warning for each cause of the condition NetworkBlocked. It omits
-// nodes that are not Ready, because their verdict is the greater problem.
-func blockedWarnings(nodes []*fleet.Node) (warnings []string) {
-	byCause := map[string][]*fleet.Node{}
-	for _, n := range nodes {
-		if n.Verdict() != spec.VerdictReady {
-			continue
-		}
-		if cause := n.Status.Paths.Cause(); cause != "" {
-			byCause[cause] = append(byCause[cause], n)
-		}
-	}
-	for _, cause := range slices.Sorted(maps.Keys(byCause)) {
-		affected := byCause[cause]
-		warnings = append(warnings, "the network is blocked for "+describeNodes(affected, affected[0].Status.Paths.Message))
-	}
-	return warnings
-}
-
-// describeNodes names some of the nodes, and adds a detail about the first.
-func describeNodes(nodes []*fleet.Node, detail string) string {
-	if len(nodes) == 1 {
-		return "node " + nodes[0].Name + ": " + detail
-	}
-	var names []string
-	for _, n := range nodes {
-		names = append(names, n.Name)
-	}
-	return fmt.Sprintf("the nodes %s; on %s: %s", excerpt.List(names), names[0], detail)
 }
 
 func (s *clusterService) ListMembers(context.Context, *musterv1.ListMembersRequest) (*musterv1.ListMembersResponse, error) {

@@ -24,9 +24,9 @@ func (d *distance) measure(sent time.Time) {
 	}
 }
 
-// DistanceWarnings describes the coordinators that are further from the leader than muster
+// distanceWarnings describes the coordinators that are further from the leader than muster
 // supports.
-func (f *Followers) DistanceWarnings() (warnings []string) {
+func (f *Followers) distanceWarnings() (warnings []string) {
 	for _, s := range f.statuses() {
 		warning := spec.DistanceWarning("coordinator "+s.Name, "the leader", s.distance.roundTrips.Confirmed(), spec.MaxCoordinatorRoundTrip)
 		if warning != "" && s.reachable {

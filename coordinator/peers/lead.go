@@ -347,17 +347,9 @@ func (f *Followers) Facts() rules.Control {
 	voters, spare := f.count(all)
 	facts := rules.Control{FailuresTolerated: spare}
 	for _, s := range all {
-		c := rules.Coordinator{Name: s.Name, DiskFull: s.GetDiskFull()}
+		c := rules.Coordinator{Name: s.Name}
 		c.Host, _, _ = net.SplitHostPort(s.Address)
-		expiry := s.GetCertificateExpiry()
-		if s.self {
-			c.DiskFull = f.deps.Raft != nil && f.deps.Raft.DiskFull()
-			expiry = f.certificateExpiry()
-		}
-		if expiry != nil {
-			c.Expiry = expiry.AsTime()
-		}
-		if stalled := !s.ready() && !c.DiskFull; stalled || !s.reachable {
+		if stalled := !s.ready() && !s.GetDiskFull(); stalled || !s.reachable {
 			c.Absence = f.problem(s, voters)
 		}
 		facts.Coordinators = append(facts.Coordinators, c)
@@ -383,8 +375,8 @@ func (f *Followers) problem(s status, voters int) string {
 	return ""
 }
 
-// ClockWarnings describes the coordinators whose clocks differ from the leader's.
-func (f *Followers) ClockWarnings() (warnings []string) {
+// clockWarnings describes the coordinators whose clocks differ from the leader's.
+func (f *Followers) clockWarnings() (warnings []string) {
 	for _, s := range f.statuses() {
 		offset := s.GetTime().AsTime().Sub(s.at)
 		direction := "ahead of"

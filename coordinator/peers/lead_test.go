@@ -207,14 +207,14 @@ func TestALeaderWithAFullDiskHandsOverAtALimitedRate(t *testing.T) {
 func TestLeaderWarnsWhileClocksDiffer(t *testing.T) {
 	inCluster(t, "30m -5s 3s -3s ok", func(w *world) {
 		f := w.lead()
-		w.equal("warnings", f.ClockWarnings(), []string{
+		w.equal("warnings", f.clockWarnings(), []string{
 			"the clock of c2 is 30m0s ahead of that of c1: check the time service on both",
 			"the clock of c3 is 5s behind that of c1: check the time service on both",
 		})
 		w.states.Store(2, "0s")
 		w.states.Store(3, "dead")
 		sleep(2 * maxSilence)
-		w.equal("later warnings", f.ClockWarnings(), "[]")
+		w.equal("later warnings", f.clockWarnings(), "[]")
 	})
 }
 

@@ -31,6 +31,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/clock"
 	"github.com/musterhq/muster/coordinator/election"
+	"github.com/musterhq/muster/coordinator/problems"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/trust"
 	peerv1 "github.com/musterhq/muster/gen/muster/peer/v1"
@@ -102,7 +103,10 @@ type Deps struct {
 	Memory *clock.Memory
 	// Relay delivers an alert notification on behalf of the leader.
 	Relay func(context.Context, *peerv1.RelayRequest) (*peerv1.RelayResponse, error)
-	Log   *slog.Logger
+	// Problems returns the problems that only this coordinator can see. It must not block, and may
+	// be nil.
+	Problems func() []problems.Problem
+	Log      *slog.Logger
 }
 
 // Leader is what a coordinator knows about the leader. Each new period of leadership (term) gets a
@@ -315,13 +319,7 @@ func (p *Peers) RegisterServices(s grpc.ServiceRegistrar) {
 
 // Heartbeat implements PeerService.
 func (p *Peers) Heartbeat(_ context.Context, req *peerv1.HeartbeatRequest) (*peerv1.HeartbeatResponse, error) {
-	resp := &peerv1.HeartbeatResponse{
-		Id: p.cfg.ID, Revision: p.deps.Cache.View().Revision(), DiskFull: p.deps.Raft != nil && p.deps.Raft.DiskFull(),
-		Time: timestamppb.Now(), CertificateExpiry: p.certificateExpiry(), Capability: int32(spec.OwnCapability),
-		// A leader of version 0.1.0 stores the verdict Partitioned only if all followers set this
-		// field.
-		ReadsPartitioned: true,
-	}
+	resp := p.describeSelf()
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	resp.KeepsTerm = p.leader != nil && p.leader.Self && !p.handingOver.Load() && time.Since(p.contact) < maxAnswerGap
@@ -349,6 +347,17 @@ func (p *Peers) Heartbeat(_ context.Context, req *peerv1.HeartbeatRequest) (*pee
 		p.deps.Log.Info("following", "term", next.term)
 	}
 	return resp, nil
+}
+
+// describeSelf returns the fields of the response to a heartbeat that do not depend on the leader.
+func (p *Peers) describeSelf() *peerv1.HeartbeatResponse {
+	return &peerv1.HeartbeatResponse{
+		Id: p.cfg.ID, Revision: p.deps.Cache.View().Revision(), DiskFull: p.deps.Raft != nil && p.deps.Raft.DiskFull(),
+		Time: timestamppb.Now(), CertificateExpiry: p.certificateExpiry(), Capability: int32(spec.OwnCapability), Problems: p.ownProblems(),
+		// A leader of version 0.1.0 stores the verdict Partitioned only if all followers set this
+		// field.
+		ReadsPartitioned: true,
+	}
 }
 
 // hearLocked records a heartbeat of the current leader.

@@ -168,6 +168,7 @@ type statusJSON struct {
 	Coordinators      []any `json:"coordinators"`
 	FailuresTolerated int32 `json:"failures_tolerated"`
 	Receivers         []any `json:"receivers"`
+	Problems          []any `json:"problems,omitempty"`
 
 	TargetsWithoutHistory int32  `json:"targets_without_history,omitempty"`
 	PodNetwork            string `json:"pod_network,omitempty"`
@@ -181,6 +182,7 @@ func statusValue(s *musterv1.GetStatusResponse) statusJSON {
 		append([]any{}, output.Map(s.GetCoordinators(), func(c *musterv1.Coordinator) any { return object.JSONValue(kind.Coordinator, c) })...),
 		s.GetFailuresTolerated(),
 		append([]any{}, output.Map(s.GetReceivers(), func(r *musterv1.Receiver) any { return kind.ProtoJSON(r) })...),
+		output.Map(s.GetProblems(), func(p *musterv1.Problem) any { return kind.ProtoJSON(p) }),
 		s.GetTargetsWithoutHistory(), s.GetPodNetwork(),
 	}
 }

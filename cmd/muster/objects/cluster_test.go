@@ -33,6 +33,7 @@ import (
 	"github.com/musterhq/muster/coordinator/network/endpoints"
 	"github.com/musterhq/muster/coordinator/podresults/probes"
 	"github.com/musterhq/muster/coordinator/podresults/usage"
+	"github.com/musterhq/muster/coordinator/problems"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/fleet"
 	"github.com/musterhq/muster/coordinator/store/memory"
@@ -120,9 +121,11 @@ func clusterWithAlerter(t testing.TB, alerter fixedAlerter) *cluster {
 		ResumeRestarts: func(uid string) bool { return uid == "uid-site" },
 		MemberState:    func(string) membership.State { return "" },
 		Members:        func() []membership.Member { return nil },
-		Warnings:       func() []string { return get(c, &c.warnings) },
-		Coordinators:   func() *musterv1.ListCoordinatorsResponse { return get(c, &c.coordinators) },
-		Log:            log, Now: time.Now, Troubles: past,
+		Problems: func(context.Context) []problems.Problem {
+			return problems.FromTexts(problems.ClockOffset, problems.Info, get(c, &c.warnings)...)
+		},
+		Coordinators: func() *musterv1.ListCoordinatorsResponse { return get(c, &c.coordinators) },
+		Log:          log, Now: time.Now, Troubles: past,
 	}).Register(server)
 	musterv1.RegisterCoordinatorServiceServer(server, coordinatorServer{})
 	c.wg.Go(func() { _ = server.Serve(l) })

@@ -9,6 +9,7 @@ import (
 	"github.com/musterhq/muster/coordinator/alert"
 	"github.com/musterhq/muster/coordinator/alert/rules"
 	"github.com/musterhq/muster/coordinator/checks/verdict"
+	"github.com/musterhq/muster/coordinator/problems"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/model/silence"
 	"github.com/musterhq/muster/internal/model/spec"
@@ -108,7 +109,7 @@ func TestAckTakesOnlyTheAlertsOfItsSubject(t *testing.T) {
 	s := alertedShell(t,
 		firingAlert(rules.CheckDown, "00000000000000a1", "Down: a", map[string]string{"namespace": "default", "check": "a"}),
 		firingAlert(rules.CheckDown, "00000000000000b1", "Down: b", map[string]string{"namespace": "default", "check": "b"}),
-		firingAlert(rules.StoreAlmostFull, "00000000000000c1", "Full", nil))
+		firingAlert(problems.StoreAlmostFull, "00000000000000c1", "Full", nil))
 	s.shows("ack check/a --reason mine", `^silence/\S+: "Down: a" is acknowledged .*until .* \(mine\)\nexit 0`)
 	s.shows("ack check/a --reason other", `\(mine\)\nwarning: the alert was already acknowledged`)
 	s.shows("ack alert/storealmostfull", `^silence/\S+: "Full" is .*\nexit 0`)

@@ -25,6 +25,7 @@ type leaderStub struct{ c *cluster }
 
 func (l leaderStub) Frozen() string                              { return get(l.c, &l.c.frozen) }
 func (leaderStub) Resume() bool                                  { return false }
+func (leaderStub) DistanceWarning() string                       { return "" }
 func (leaderStub) ColocationWarnings() []string                  { return nil }
 func (leaderStub) ExplainMove(*fleet.Pod) string                 { return "" }
 func (leaderStub) ExplainWait(*fleet.Pod) string                 { return "" }

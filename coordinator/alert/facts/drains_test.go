@@ -35,7 +35,7 @@ var machineFaults = map[string]struct {
 		coordinatorFault(rules.Coordinator{Name: "c1", Host: "c1.test", IPs: []string{"host-n1"}, Absence: "no answer"}),
 		"+CoordinatorUnreachable",
 	},
-	"full disk": {coordinatorFault(rules.Coordinator{Name: "c1", Host: "host-n1", DiskFull: true}), "+StoreAlmostFull"},
+	"full disk": {func(f *fixture) { problemFault(fullDisk)(f, true) }, "+StoreAlmostFull"},
 }
 
 func TestADrainedMachineIsQuietUntilItsDrainEnds(t *testing.T) {

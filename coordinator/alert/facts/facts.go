@@ -21,6 +21,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/alert/rules"
 	"github.com/musterhq/muster/coordinator/clock"
+	"github.com/musterhq/muster/coordinator/problems"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/uptime"
 	"github.com/musterhq/muster/internal/excerpt"
@@ -274,6 +275,9 @@ func (c *Collector) Rule(e *rules.Evaluation) {
 	if !slices.ContainsFunc(facts.SplitNodes, o.getsAlerts) {
 		facts.SplitGroups = ""
 	}
+	facts.Problems = slices.DeleteFunc(slices.Clone(facts.Problems), func(p problems.Problem) bool {
+		return len(p.Nodes) > 0 && !slices.ContainsFunc(p.Nodes, o.getsAlerts)
+	})
 	if o.simulatedLoss && len(o.nodes) == 0 {
 		facts.Frozen = ""
 	}

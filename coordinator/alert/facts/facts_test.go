@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/coordinator/alert/rules"
+	"github.com/musterhq/muster/coordinator/problems"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/tools/testenv"
@@ -31,8 +32,15 @@ func podFault(status spec.PodStatus) func(*fixture, bool) {
 	}
 }
 
-// soon is two days after the start of fake time.
-var soon = time.Date(2000, 1, 3, 0, 0, 0, 0, time.UTC)
+func problemFault(list ...problems.Problem) func(*fixture, bool) {
+	return controlFault(rules.Control{Coordinators: []rules.Coordinator{{Name: "c1", Host: "host-n1"}}, Problems: list})
+}
+
+var (
+	readOnly   = problems.Problem{Name: problems.StoreAlmostFull, Subject: problems.StoreReadOnly.Subject, Severity: problems.Critical}
+	almostFull = problems.Problem{Name: problems.StoreAlmostFull, Cause: problems.StoreReadOnly}
+	fullDisk   = problems.Problem{Name: problems.StoreAlmostFull, Coordinator: "c1", Cause: problems.StoreReadOnly}
+)
 
 var faults = []struct {
 	alert string
@@ -53,11 +61,11 @@ var faults = []struct {
 	}},
 	{rules.CoordinatorUnreachable, controlFault(absentCoordinator)},
 	{rules.FailoverFrozen, controlFault(rules.Control{Frozen: "too many"})},
-	{rules.StoreAlmostFull, controlFault(rules.Control{StoreShare: 0.9})},
-	{rules.StoreAlmostFull, controlFault(rules.Control{StoreShare: 1.1, StoreError: store.ErrFull})},
-	{rules.StoreAlmostFull, controlFault(rules.Control{Coordinators: []rules.Coordinator{{Name: "c1", DiskFull: true}}})},
-	{rules.CertificateExpiring, controlFault(rules.Control{CAExpiry: soon, Coordinators: []rules.Coordinator{{Name: "c1", Expiry: soon}}})},
-	{rules.CertificateExpiring, controlFault(rules.Control{Coordinators: []rules.Coordinator{{Name: "c1", Expiry: soon}}})},
+	{problems.StoreAlmostFull, problemFault(almostFull)},
+	{problems.StoreAlmostFull, problemFault(almostFull, readOnly)},
+	{problems.StoreAlmostFull, problemFault(fullDisk)},
+	{problems.CertificateExpiring, problemFault(problems.Problem{Name: problems.CertificateExpiring, Subject: "user/ada"})},
+	{problems.SettingsDisagree, problemFault(problems.FromTexts(problems.SettingsDisagree, problems.Warning, "one", "two")...)},
 }
 
 func TestAProblemGivesOneAlertAndOneEndDespiteFlappingAndTakeovers(t *testing.T) {

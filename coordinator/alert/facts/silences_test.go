@@ -6,7 +6,6 @@ import (
 
 	"github.com/musterhq/muster/coordinator/alert/rules"
 	"github.com/musterhq/muster/coordinator/checks/verdict"
-	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/model/silence"
 	"github.com/musterhq/muster/internal/model/spec"
 )
@@ -62,13 +61,8 @@ func TestAnAlertThatWasNeverDeliveredCoversNoOther(t *testing.T) {
 	}
 	inCluster(t, "a store that accepts no writes", func(f *fixture) {
 		f.silence(silence.Matcher{Name: "severity", MatchType: silence.Equal, Value: rules.Critical})
-		f.control.Store(&rules.Control{StoreShare: 1.1, StoreError: store.ErrFull})
+		problemFault(almostFull, readOnly)(f, true)
 		f.expect(someMinutes, "+StoreAlmostFull +StoreAlmostFull")
-	})
-	inCluster(t, "a CA that expires", func(f *fixture) {
-		f.silence(silence.Matcher{Name: "coordinator", MatchType: silence.Equal})
-		f.control.Store(&rules.Control{CAExpiry: soon, Coordinators: []rules.Coordinator{{Name: "c1", Expiry: soon}}})
-		f.expect(someMinutes, "+CertificateExpiring +CertificateExpiring")
 	})
 }
 

@@ -8,7 +8,8 @@
 // run.go the rule for the runs of jobs.
 // cluster.go, absence.go, network.go and terms.go have the rules about machines, and drain.go their
 // planned work. workload.go and pods.go have the rules about pods. wait.go has the waits of the
-// rules about machines and pods. silence.go has what silences change.
+// rules about machines and pods. silence.go has what silences change. problems.go has the rule
+// for the list of muster's own problems.
 package rules
 
 import (
@@ -24,7 +25,7 @@ import (
 // NAME=. Such receivers get the alerts that name no receiver.
 const DefaultReceiver = "default"
 
-// The names of the alerts.
+// The names of the alerts. Package problems has more.
 const (
 	CheckDown              = "CheckDown"
 	CheckWarning           = "CheckWarning"
@@ -39,14 +40,12 @@ const (
 	CoordinatorFlapping    = "CoordinatorFlapping"
 	LeaderFlapping         = "LeaderFlapping"
 	NoLeader               = "NoLeader"
-	StoreAlmostFull        = "StoreAlmostFull"
 	NotificationsFailing   = "NotificationsFailing"
 	MonitoringGap          = "MonitoringGap"
 	PodCrashLooping        = "PodCrashLooping"
 	WorkloadUnavailable    = "WorkloadUnavailable"
 	FailoverWaiting        = "FailoverWaiting"
 	FailoverFrozen         = "FailoverFrozen"
-	CertificateExpiring    = "CertificateExpiring"
 	JobFailed              = "JobFailed"
 	CronJobMissed          = "CronJobMissed"
 	ProbeErrored           = "ProbeErrored"

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/musterhq/muster/coordinator/problems"
 	"github.com/musterhq/muster/coordinator/uptime"
 )
 
@@ -22,12 +23,6 @@ const (
 	// effectWait is how long a problem must last before its alert begins, if a lost node could be
 	// the cause. It is longer than clusterWait, so that the alert NodeLost comes first.
 	effectWait = 65 * time.Second
-	// fullShare is the share of its quota at which the store is almost full.
-	fullShare = 0.8
-	// caNotice is how long before the expiry of the cluster's CA an alert begins. coordinatorNotice
-	// is the same for a coordinator's certificate. A coordinator normally renews its certificate 30
-	// days before the expiry, so that alert means that the renewal fails.
-	caNotice, coordinatorNotice = 180 * 24 * time.Hour, 7 * 24 * time.Hour
 	// maxNamedPods limits how many waiting pods, and how many moved pods, an alert about a node
 	// lists.
 	maxNamedPods = 5
@@ -38,7 +33,7 @@ const TurnedOff = "turned off"
 
 var clusterAlerts = []string{
 	NodeFlapping, CoordinatorFlapping, LeaderFlapping,
-	NodeLost, NodePartitioned, NodeNetworkBlocked, CoordinatorUnreachable, StoreAlmostFull, FailoverFrozen, CertificateExpiring,
+	NodeLost, NodePartitioned, NodeNetworkBlocked, CoordinatorUnreachable, FailoverFrozen,
 	PodCrashLooping, WorkloadUnavailable, FailoverWaiting, JobFailed, CronJobMissed, ProbeErrored, DaemonSetPodNotReady, RolloutStuck,
 }
 
@@ -46,13 +41,11 @@ var clusterAlerts = []string{
 type Control struct {
 	Coordinators      []Coordinator
 	FailuresTolerated int
-	// StoreShare is the used share of the quota. StoreError is why the store accepts no writes.
-	StoreShare float64
-	StoreError error
+	// Problems is the list of muster's own problems.
+	Problems []problems.Problem
 	// Frozen is the reason why the leader has paused moving pods off lost nodes, or "" if failover
 	// is not paused.
-	Frozen   string
-	CAExpiry time.Time
+	Frozen string
 	// SplitGroups is a sentence that lists the groups of nodes that can't reach each other. It is
 	// set only for a split in which no node gets the verdict Partitioned. SplitNodes has the nodes
 	// of all groups.
@@ -68,10 +61,10 @@ type Coordinator struct {
 	IPs []string `json:"IPs"`
 	// Absence explains why the coordinator does not count for the quorum. It is "" for a healthy
 	// coordinator.
-	Absence  string `json:"Absence"`
-	DiskFull bool   `json:"DiskFull"`
-	// Expiry is when the coordinator's certificate expires, or zero if that is unknown.
-	Expiry time.Time `json:"Expiry"`
+	Absence string `json:"Absence"`
+	// DiskFull and Expiry are never set. They are part of the stored format of Terms.
+	DiskFull bool      `json:"DiskFull"`
+	Expiry   time.Time `json:"Expiry"`
 }
 
 // runsAt reports whether the coordinator runs on the machine of a node with this address.
@@ -151,7 +144,7 @@ func (c *Cluster) Evaluate(e *Evaluation, facts ClusterFacts) {
 	c.step = min(e.Now.Sub(c.evaluated), e.Now.Sub(e.TermStart), maxStep)
 	c.evaluated = e.Now
 	for key, alert := range e.Firing {
-		if !slices.Contains(clusterAlerts, key.Name) {
+		if !slices.Contains(clusterAlerts, key.Name) && !comesFromList(key) {
 			continue
 		}
 		if resolution := facts.Resolution(key, alert); resolution != "" {
@@ -169,7 +162,10 @@ func (c *Cluster) Evaluate(e *Evaluation, facts ClusterFacts) {
 	for cause, nodes := range facts.Blocked {
 		c.judgeBlocked(cause, nodes)
 	}
-	c.judgeControl()
+	c.judgeFreeze()
+	for _, p := range facts.Problems {
+		c.judgeProblem(p)
+	}
 	c.judgeTerms()
 	for _, coordinator := range facts.Coordinators {
 		c.judgeCoordinator(coordinator)
@@ -294,65 +290,37 @@ func (c *Cluster) quorumText() string {
 	return "The quorum is at risk: one more lost coordinator stops the cluster"
 }
 
-func (c *Cluster) judgeControl() {
+func (c *Cluster) judgeFreeze() {
 	f := c.facts
 	frozen := problem{key: keyOf(FailoverFrozen, ""), wait: clusterWait, covered: c.onlyDrainedNodesAreAway()}
 	if f.Frozen != "" && c.due(frozen) {
 		c.begin(frozen.key, Critical, "Failover frozen", "Failover is frozen, so pods stay on lost nodes",
 			f.Frozen+`. Run "muster resume" only if the nodes are really down.`).Page = "/nodes"
 	}
-	if key := keyOf(StoreAlmostFull, "/writes"); f.StoreError != nil && c.due(problem{key: key, wait: clusterWait}) {
-		c.begin(key, Critical, "Store is read-only", "The store accepts no writes", f.StoreError.Error())
-	}
-	space := problem{key: keyOf(StoreAlmostFull, ""), wait: effectWait, covered: c.covers(StoreAlmostFull, "/writes")}
-	if f.StoreShare > fullShare && c.due(space) {
-		c.begin(space.key, Warning, "Store almost full", "The store is almost full",
-			fmt.Sprintf("It uses %.0f%% of its quota. Delete objects that you don't need.", 100*f.StoreShare))
-	}
-	if key := keyOf(CertificateExpiring, ""); c.expires(f.CAExpiry, caNotice) && c.due(problem{key: key, wait: clusterWait}) {
-		c.begin(key, Warning, "CA expires", "The cluster's CA expires on "+f.CAExpiry.Format(time.DateOnly), `"muster rotate" replaces it.`)
-	}
-}
-
-func (c *Cluster) expires(expiry time.Time, notice time.Duration) bool {
-	return !expiry.IsZero() && expiry.Sub(c.Now) < notice
 }
 
 func (c *Cluster) judgeCoordinator(coordinator Coordinator) {
+	if coordinator.Absence == "" {
+		return
+	}
 	name := coordinator.Name
 	drained := c.facts.Drains.hasCoordinator(coordinator)
-	report := func(alertName string, covered bool, severity, state, description string) {
-		if key := keyOf(alertName, name); c.due(problem{key: key, wait: effectWait, covered: covered || drained}) {
-			summary := "Coordinator " + name + " " + state
-			c.begin(key, severity, summary, summary, description).Labels["coordinator"] = name
+	w := c.waits[keyOf(CoordinatorUnreachable, name)]
+	named := w != nil && c.covers(NodeLost, w.NamedBy)
+	var lostWithIt []string
+	for nodeName, node := range c.facts.Nodes {
+		if !coordinator.runsAt(node.Host) {
+			continue
 		}
+		lostWithIt = append(lostWithIt, nodeName)
+		willBeNamed := !c.lossIsCovered(nodeName) && !c.fires(NodeLost, nodeName)
+		named = named || willBeNamed
 	}
-	if coordinator.Absence != "" {
-		w := c.waits[keyOf(CoordinatorUnreachable, name)]
-		named := w != nil && c.covers(NodeLost, w.NamedBy)
-		var lostWithIt []string
-		for nodeName, node := range c.facts.Nodes {
-			if !coordinator.runsAt(node.Host) {
-				continue
-			}
-			lostWithIt = append(lostWithIt, nodeName)
-			willBeNamed := !c.lossIsCovered(nodeName) && !c.fires(NodeLost, nodeName)
-			named = named || willBeNamed
-		}
-		if key := keyOf(CoordinatorUnreachable, name); c.isLost(problem{key: key, wait: effectWait, covered: named || drained}) {
-			summary := "Coordinator " + name + " is unreachable"
-			alert := c.beginLoss(key, summary, summary, coordinator.Absence+". "+c.quorumText())
-			alert.Labels["coordinator"] = name
-			alert.Nodes = lostWithIt
-		}
-	}
-	if coordinator.DiskFull {
-		report(StoreAlmostFull, c.covers(StoreAlmostFull, "/writes"), Critical, "has a full disk", "Free some space for its data directory.")
-	}
-	if c.expires(coordinator.Expiry, coordinatorNotice) {
-		expiresWithCA := coordinator.Expiry.Equal(c.facts.CAExpiry) && !c.withholds(CertificateExpiring, "")
-		report(CertificateExpiring, expiresWithCA, Warning, "has not renewed its certificate",
-			"It expires on "+coordinator.Expiry.Format(time.DateOnly)+". The coordinator's log has the cause.")
+	if key := keyOf(CoordinatorUnreachable, name); c.isLost(problem{key: key, wait: effectWait, covered: named || drained}) {
+		summary := "Coordinator " + name + " is unreachable"
+		alert := c.beginLoss(key, summary, summary, coordinator.Absence+". "+c.quorumText())
+		alert.Labels["coordinator"] = name
+		alert.Nodes = lostWithIt
 	}
 }
 

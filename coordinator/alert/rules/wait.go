@@ -86,6 +86,8 @@ type Wait struct {
 	start time.Time
 	// seen is the time of the last evaluation in which the problem was present.
 	seen time.Time
+	// reworded is the steady time at which Cluster.reword last updated the alert.
+	reworded time.Time
 }
 
 // waitState is the state of a [Wait].

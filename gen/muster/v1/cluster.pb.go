@@ -247,7 +247,10 @@ type GetStatusResponse struct {
 	SnapshotInterval *durationpb.Duration `protobuf:"bytes,24,opt,name=snapshot_interval,json=snapshotInterval,proto3" json:"snapshot_interval,omitempty"`
 	// The age of the leader's newest automatic snapshot. It is not set if there is none, or if they
 	// are off.
-	SnapshotAge   *durationpb.Duration `protobuf:"bytes,25,opt,name=snapshot_age,json=snapshotAge,proto3" json:"snapshot_age,omitempty"`
+	SnapshotAge *durationpb.Duration `protobuf:"bytes,25,opt,name=snapshot_age,json=snapshotAge,proto3" json:"snapshot_age,omitempty"`
+	// muster's own problems, the most severe first. Each is also in warnings, at the same position.
+	// Version 0.1.0 sends only those.
+	Problems      []*Problem `protobuf:"bytes,30,rep,name=problems,proto3" json:"problems,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -457,6 +460,104 @@ func (x *GetStatusResponse) GetSnapshotAge() *durationpb.Duration {
 	return nil
 }
 
+func (x *GetStatusResponse) GetProblems() []*Problem {
+	if x != nil {
+		return x.Problems
+	}
+	return nil
+}
+
+// Problem is something that is wrong with muster itself.
+type Problem struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The kind of problem, such as CertificateExpiring. Its alert has the same name.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// Distinguishes problems of the same name, such as user/ada. It may be empty.
+	Subject string `protobuf:"bytes,2,opt,name=subject,proto3" json:"subject,omitempty"`
+	// "critical", "warning", or "info", which raises no alert.
+	Severity string `protobuf:"bytes,3,opt,name=severity,proto3" json:"severity,omitempty"`
+	// What is wrong.
+	Summary string `protobuf:"bytes,4,opt,name=summary,proto3" json:"summary,omitempty"`
+	// What to do. It is empty if the summary includes that.
+	Remedy string `protobuf:"bytes,5,opt,name=remedy,proto3" json:"remedy,omitempty"`
+	// The coordinator that the problem is about, if any.
+	Coordinator   string `protobuf:"bytes,6,opt,name=coordinator,proto3" json:"coordinator,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Problem) Reset() {
+	*x = Problem{}
+	mi := &file_muster_v1_cluster_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Problem) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Problem) ProtoMessage() {}
+
+func (x *Problem) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_v1_cluster_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Problem.ProtoReflect.Descriptor instead.
+func (*Problem) Descriptor() ([]byte, []int) {
+	return file_muster_v1_cluster_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *Problem) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *Problem) GetSubject() string {
+	if x != nil {
+		return x.Subject
+	}
+	return ""
+}
+
+func (x *Problem) GetSeverity() string {
+	if x != nil {
+		return x.Severity
+	}
+	return ""
+}
+
+func (x *Problem) GetSummary() string {
+	if x != nil {
+		return x.Summary
+	}
+	return ""
+}
+
+func (x *Problem) GetRemedy() string {
+	if x != nil {
+		return x.Remedy
+	}
+	return ""
+}
+
+func (x *Problem) GetCoordinator() string {
+	if x != nil {
+		return x.Coordinator
+	}
+	return ""
+}
+
 // Member is an agent or coordinator that takes part in the gossip protocol.
 type Member struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -478,7 +579,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_muster_v1_cluster_proto_msgTypes[2]
+	mi := &file_muster_v1_cluster_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -490,7 +591,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_cluster_proto_msgTypes[2]
+	mi := &file_muster_v1_cluster_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -503,7 +604,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_muster_v1_cluster_proto_rawDescGZIP(), []int{2}
+	return file_muster_v1_cluster_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *Member) GetName() string {
@@ -557,7 +658,7 @@ type ListMembersRequest struct {
 
 func (x *ListMembersRequest) Reset() {
 	*x = ListMembersRequest{}
-	mi := &file_muster_v1_cluster_proto_msgTypes[3]
+	mi := &file_muster_v1_cluster_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -569,7 +670,7 @@ func (x *ListMembersRequest) String() string {
 func (*ListMembersRequest) ProtoMessage() {}
 
 func (x *ListMembersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_cluster_proto_msgTypes[3]
+	mi := &file_muster_v1_cluster_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -582,7 +683,7 @@ func (x *ListMembersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMembersRequest.ProtoReflect.Descriptor instead.
 func (*ListMembersRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_cluster_proto_rawDescGZIP(), []int{3}
+	return file_muster_v1_cluster_proto_rawDescGZIP(), []int{4}
 }
 
 // ListMembersResponse is the response of ListMembers.
@@ -596,7 +697,7 @@ type ListMembersResponse struct {
 
 func (x *ListMembersResponse) Reset() {
 	*x = ListMembersResponse{}
-	mi := &file_muster_v1_cluster_proto_msgTypes[4]
+	mi := &file_muster_v1_cluster_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -608,7 +709,7 @@ func (x *ListMembersResponse) String() string {
 func (*ListMembersResponse) ProtoMessage() {}
 
 func (x *ListMembersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_cluster_proto_msgTypes[4]
+	mi := &file_muster_v1_cluster_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -621,7 +722,7 @@ func (x *ListMembersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMembersResponse.ProtoReflect.Descriptor instead.
 func (*ListMembersResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_cluster_proto_rawDescGZIP(), []int{4}
+	return file_muster_v1_cluster_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *ListMembersResponse) GetMembers() []*Member {
@@ -648,7 +749,7 @@ type ListFailoversRequest struct {
 
 func (x *ListFailoversRequest) Reset() {
 	*x = ListFailoversRequest{}
-	mi := &file_muster_v1_cluster_proto_msgTypes[5]
+	mi := &file_muster_v1_cluster_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -660,7 +761,7 @@ func (x *ListFailoversRequest) String() string {
 func (*ListFailoversRequest) ProtoMessage() {}
 
 func (x *ListFailoversRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_cluster_proto_msgTypes[5]
+	mi := &file_muster_v1_cluster_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -673,7 +774,7 @@ func (x *ListFailoversRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListFailoversRequest.ProtoReflect.Descriptor instead.
 func (*ListFailoversRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_cluster_proto_rawDescGZIP(), []int{5}
+	return file_muster_v1_cluster_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *ListFailoversRequest) GetNamespace() string {
@@ -717,7 +818,7 @@ type ListFailoversResponse struct {
 
 func (x *ListFailoversResponse) Reset() {
 	*x = ListFailoversResponse{}
-	mi := &file_muster_v1_cluster_proto_msgTypes[6]
+	mi := &file_muster_v1_cluster_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -729,7 +830,7 @@ func (x *ListFailoversResponse) String() string {
 func (*ListFailoversResponse) ProtoMessage() {}
 
 func (x *ListFailoversResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_cluster_proto_msgTypes[6]
+	mi := &file_muster_v1_cluster_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -742,7 +843,7 @@ func (x *ListFailoversResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListFailoversResponse.ProtoReflect.Descriptor instead.
 func (*ListFailoversResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_cluster_proto_rawDescGZIP(), []int{6}
+	return file_muster_v1_cluster_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ListFailoversResponse) GetFailovers() []*Failover {
@@ -774,7 +875,7 @@ type ResumeRequest struct {
 
 func (x *ResumeRequest) Reset() {
 	*x = ResumeRequest{}
-	mi := &file_muster_v1_cluster_proto_msgTypes[7]
+	mi := &file_muster_v1_cluster_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -786,7 +887,7 @@ func (x *ResumeRequest) String() string {
 func (*ResumeRequest) ProtoMessage() {}
 
 func (x *ResumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_cluster_proto_msgTypes[7]
+	mi := &file_muster_v1_cluster_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -799,7 +900,7 @@ func (x *ResumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeRequest.ProtoReflect.Descriptor instead.
 func (*ResumeRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_cluster_proto_rawDescGZIP(), []int{7}
+	return file_muster_v1_cluster_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *ResumeRequest) GetTarget() string {
@@ -825,7 +926,7 @@ type ResumeResponse struct {
 
 func (x *ResumeResponse) Reset() {
 	*x = ResumeResponse{}
-	mi := &file_muster_v1_cluster_proto_msgTypes[8]
+	mi := &file_muster_v1_cluster_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -837,7 +938,7 @@ func (x *ResumeResponse) String() string {
 func (*ResumeResponse) ProtoMessage() {}
 
 func (x *ResumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_cluster_proto_msgTypes[8]
+	mi := &file_muster_v1_cluster_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -850,7 +951,7 @@ func (x *ResumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeResponse.ProtoReflect.Descriptor instead.
 func (*ResumeResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_cluster_proto_rawDescGZIP(), []int{8}
+	return file_muster_v1_cluster_proto_rawDescGZIP(), []int{9}
 }
 
 // Token describes a token for nodes or users, without its secret.
@@ -878,7 +979,7 @@ type Token struct {
 
 func (x *Token) Reset() {
 	*x = Token{}
-	mi := &file_muster_v1_cluster_proto_msgTypes[9]
+	mi := &file_muster_v1_cluster_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -890,7 +991,7 @@ func (x *Token) String() string {
 func (*Token) ProtoMessage() {}
 
 func (x *Token) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_cluster_proto_msgTypes[9]
+	mi := &file_muster_v1_cluster_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -903,7 +1004,7 @@ func (x *Token) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Token.ProtoReflect.Descriptor instead.
 func (*Token) Descriptor() ([]byte, []int) {
-	return file_muster_v1_cluster_proto_rawDescGZIP(), []int{9}
+	return file_muster_v1_cluster_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Token) GetId() string {
@@ -984,7 +1085,7 @@ type CreateTokenRequest struct {
 
 func (x *CreateTokenRequest) Reset() {
 	*x = CreateTokenRequest{}
-	mi := &file_muster_v1_cluster_proto_msgTypes[10]
+	mi := &file_muster_v1_cluster_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -996,7 +1097,7 @@ func (x *CreateTokenRequest) String() string {
 func (*CreateTokenRequest) ProtoMessage() {}
 
 func (x *CreateTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_cluster_proto_msgTypes[10]
+	mi := &file_muster_v1_cluster_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1009,7 +1110,7 @@ func (x *CreateTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTokenRequest.ProtoReflect.Descriptor instead.
 func (*CreateTokenRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_cluster_proto_rawDescGZIP(), []int{10}
+	return file_muster_v1_cluster_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *CreateTokenRequest) GetRole() Role {
@@ -1058,7 +1159,7 @@ type CreateTokenResponse struct {
 
 func (x *CreateTokenResponse) Reset() {
 	*x = CreateTokenResponse{}
-	mi := &file_muster_v1_cluster_proto_msgTypes[11]
+	mi := &file_muster_v1_cluster_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1070,7 +1171,7 @@ func (x *CreateTokenResponse) String() string {
 func (*CreateTokenResponse) ProtoMessage() {}
 
 func (x *CreateTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_cluster_proto_msgTypes[11]
+	mi := &file_muster_v1_cluster_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1083,7 +1184,7 @@ func (x *CreateTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTokenResponse.ProtoReflect.Descriptor instead.
 func (*CreateTokenResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_cluster_proto_rawDescGZIP(), []int{11}
+	return file_muster_v1_cluster_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *CreateTokenResponse) GetToken() string {
@@ -1102,7 +1203,7 @@ type ListTokensRequest struct {
 
 func (x *ListTokensRequest) Reset() {
 	*x = ListTokensRequest{}
-	mi := &file_muster_v1_cluster_proto_msgTypes[12]
+	mi := &file_muster_v1_cluster_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1114,7 +1215,7 @@ func (x *ListTokensRequest) String() string {
 func (*ListTokensRequest) ProtoMessage() {}
 
 func (x *ListTokensRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_cluster_proto_msgTypes[12]
+	mi := &file_muster_v1_cluster_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1127,7 +1228,7 @@ func (x *ListTokensRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTokensRequest.ProtoReflect.Descriptor instead.
 func (*ListTokensRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_cluster_proto_rawDescGZIP(), []int{12}
+	return file_muster_v1_cluster_proto_rawDescGZIP(), []int{13}
 }
 
 // ListTokensResponse is the response of ListTokens.
@@ -1141,7 +1242,7 @@ type ListTokensResponse struct {
 
 func (x *ListTokensResponse) Reset() {
 	*x = ListTokensResponse{}
-	mi := &file_muster_v1_cluster_proto_msgTypes[13]
+	mi := &file_muster_v1_cluster_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1153,7 +1254,7 @@ func (x *ListTokensResponse) String() string {
 func (*ListTokensResponse) ProtoMessage() {}
 
 func (x *ListTokensResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_cluster_proto_msgTypes[13]
+	mi := &file_muster_v1_cluster_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1166,7 +1267,7 @@ func (x *ListTokensResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTokensResponse.ProtoReflect.Descriptor instead.
 func (*ListTokensResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_cluster_proto_rawDescGZIP(), []int{13}
+	return file_muster_v1_cluster_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ListTokensResponse) GetTokens() []*Token {
@@ -1187,7 +1288,7 @@ type RevokeTokenRequest struct {
 
 func (x *RevokeTokenRequest) Reset() {
 	*x = RevokeTokenRequest{}
-	mi := &file_muster_v1_cluster_proto_msgTypes[14]
+	mi := &file_muster_v1_cluster_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1199,7 +1300,7 @@ func (x *RevokeTokenRequest) String() string {
 func (*RevokeTokenRequest) ProtoMessage() {}
 
 func (x *RevokeTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_cluster_proto_msgTypes[14]
+	mi := &file_muster_v1_cluster_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1212,7 +1313,7 @@ func (x *RevokeTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokenRequest.ProtoReflect.Descriptor instead.
 func (*RevokeTokenRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_cluster_proto_rawDescGZIP(), []int{14}
+	return file_muster_v1_cluster_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *RevokeTokenRequest) GetId() string {
@@ -1231,7 +1332,7 @@ type RevokeTokenResponse struct {
 
 func (x *RevokeTokenResponse) Reset() {
 	*x = RevokeTokenResponse{}
-	mi := &file_muster_v1_cluster_proto_msgTypes[15]
+	mi := &file_muster_v1_cluster_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1243,7 +1344,7 @@ func (x *RevokeTokenResponse) String() string {
 func (*RevokeTokenResponse) ProtoMessage() {}
 
 func (x *RevokeTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_cluster_proto_msgTypes[15]
+	mi := &file_muster_v1_cluster_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1256,7 +1357,7 @@ func (x *RevokeTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokenResponse.ProtoReflect.Descriptor instead.
 func (*RevokeTokenResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_cluster_proto_rawDescGZIP(), []int{15}
+	return file_muster_v1_cluster_proto_rawDescGZIP(), []int{16}
 }
 
 // LoginRequest is the request of Login.
@@ -1274,7 +1375,7 @@ type LoginRequest struct {
 
 func (x *LoginRequest) Reset() {
 	*x = LoginRequest{}
-	mi := &file_muster_v1_cluster_proto_msgTypes[16]
+	mi := &file_muster_v1_cluster_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1286,7 +1387,7 @@ func (x *LoginRequest) String() string {
 func (*LoginRequest) ProtoMessage() {}
 
 func (x *LoginRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_cluster_proto_msgTypes[16]
+	mi := &file_muster_v1_cluster_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1299,7 +1400,7 @@ func (x *LoginRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoginRequest.ProtoReflect.Descriptor instead.
 func (*LoginRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_cluster_proto_rawDescGZIP(), []int{16}
+	return file_muster_v1_cluster_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *LoginRequest) GetTokenId() string {
@@ -1336,7 +1437,7 @@ type LoginResponse struct {
 
 func (x *LoginResponse) Reset() {
 	*x = LoginResponse{}
-	mi := &file_muster_v1_cluster_proto_msgTypes[17]
+	mi := &file_muster_v1_cluster_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1348,7 +1449,7 @@ func (x *LoginResponse) String() string {
 func (*LoginResponse) ProtoMessage() {}
 
 func (x *LoginResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_cluster_proto_msgTypes[17]
+	mi := &file_muster_v1_cluster_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1361,7 +1462,7 @@ func (x *LoginResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoginResponse.ProtoReflect.Descriptor instead.
 func (*LoginResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_cluster_proto_rawDescGZIP(), []int{17}
+	return file_muster_v1_cluster_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *LoginResponse) GetCertificate() []byte {
@@ -1387,7 +1488,7 @@ type SaveSnapshotRequest struct {
 
 func (x *SaveSnapshotRequest) Reset() {
 	*x = SaveSnapshotRequest{}
-	mi := &file_muster_v1_cluster_proto_msgTypes[18]
+	mi := &file_muster_v1_cluster_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1399,7 +1500,7 @@ func (x *SaveSnapshotRequest) String() string {
 func (*SaveSnapshotRequest) ProtoMessage() {}
 
 func (x *SaveSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_cluster_proto_msgTypes[18]
+	mi := &file_muster_v1_cluster_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1412,7 +1513,7 @@ func (x *SaveSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SaveSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*SaveSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_cluster_proto_rawDescGZIP(), []int{18}
+	return file_muster_v1_cluster_proto_rawDescGZIP(), []int{19}
 }
 
 // SaveSnapshotResponse contains a chunk of the snapshot file.
@@ -1426,7 +1527,7 @@ type SaveSnapshotResponse struct {
 
 func (x *SaveSnapshotResponse) Reset() {
 	*x = SaveSnapshotResponse{}
-	mi := &file_muster_v1_cluster_proto_msgTypes[19]
+	mi := &file_muster_v1_cluster_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1438,7 +1539,7 @@ func (x *SaveSnapshotResponse) String() string {
 func (*SaveSnapshotResponse) ProtoMessage() {}
 
 func (x *SaveSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_cluster_proto_msgTypes[19]
+	mi := &file_muster_v1_cluster_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1451,7 +1552,7 @@ func (x *SaveSnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SaveSnapshotResponse.ProtoReflect.Descriptor instead.
 func (*SaveSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_cluster_proto_rawDescGZIP(), []int{19}
+	return file_muster_v1_cluster_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *SaveSnapshotResponse) GetData() []byte {
@@ -1466,7 +1567,7 @@ var File_muster_v1_cluster_proto protoreflect.FileDescriptor
 const file_muster_v1_cluster_proto_rawDesc = "" +
 	"\n" +
 	"\x17muster/v1/cluster.proto\x12\tmuster.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x15muster/v1/alert.proto\x1a\x1bmuster/v1/coordinator.proto\x1a\x14muster/v1/meta.proto\x1a\x14muster/v1/node.proto\x1a\x17muster/v1/records.proto\"\x12\n" +
-	"\x10GetStatusRequest\"\xcb\f\n" +
+	"\x10GetStatusRequest\"\xfb\f\n" +
 	"\x11GetStatusResponse\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\tR\aversion\x12\x1d\n" +
 	"\n" +
@@ -1496,7 +1597,8 @@ const file_muster_v1_cluster_proto_rawDesc = "" +
 	"podNetwork\x12#\n" +
 	"\rcheck_version\x18\x17 \x01(\x05R\fcheckVersion\x12F\n" +
 	"\x11snapshot_interval\x18\x18 \x01(\v2\x19.google.protobuf.DurationR\x10snapshotInterval\x12<\n" +
-	"\fsnapshot_age\x18\x19 \x01(\v2\x19.google.protobuf.DurationR\vsnapshotAge\x1a8\n" +
+	"\fsnapshot_age\x18\x19 \x01(\v2\x19.google.protobuf.DurationR\vsnapshotAge\x12.\n" +
+	"\bproblems\x18\x1e \x03(\v2\x12.muster.v1.ProblemR\bproblems\x1a8\n" +
 	"\n" +
 	"NodesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
@@ -1515,7 +1617,14 @@ const file_muster_v1_cluster_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\x05R\x05value:\x028\x01\x1a?\n" +
 	"\x11CheckTargetsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\x05R\x05value:\x028\x01\"\xda\x01\n" +
+	"\x05value\x18\x02 \x01(\x05R\x05value:\x028\x01\"\xa7\x01\n" +
+	"\aProblem\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
+	"\asubject\x18\x02 \x01(\tR\asubject\x12\x1a\n" +
+	"\bseverity\x18\x03 \x01(\tR\bseverity\x12\x18\n" +
+	"\asummary\x18\x04 \x01(\tR\asummary\x12\x16\n" +
+	"\x06remedy\x18\x05 \x01(\tR\x06remedy\x12 \n" +
+	"\vcoordinator\x18\x06 \x01(\tR\vcoordinator\"\xda\x01\n" +
 	"\x06Member\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12,\n" +
 	"\x05state\x18\a \x01(\x0e2\x16.muster.v1.MemberStateR\x05state\x12\x18\n" +
@@ -1620,95 +1729,97 @@ func file_muster_v1_cluster_proto_rawDescGZIP() []byte {
 }
 
 var file_muster_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_muster_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 28)
+var file_muster_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 29)
 var file_muster_v1_cluster_proto_goTypes = []any{
 	(MemberRole)(0),               // 0: muster.v1.MemberRole
 	(Role)(0),                     // 1: muster.v1.Role
 	(*GetStatusRequest)(nil),      // 2: muster.v1.GetStatusRequest
 	(*GetStatusResponse)(nil),     // 3: muster.v1.GetStatusResponse
-	(*Member)(nil),                // 4: muster.v1.Member
-	(*ListMembersRequest)(nil),    // 5: muster.v1.ListMembersRequest
-	(*ListMembersResponse)(nil),   // 6: muster.v1.ListMembersResponse
-	(*ListFailoversRequest)(nil),  // 7: muster.v1.ListFailoversRequest
-	(*ListFailoversResponse)(nil), // 8: muster.v1.ListFailoversResponse
-	(*ResumeRequest)(nil),         // 9: muster.v1.ResumeRequest
-	(*ResumeResponse)(nil),        // 10: muster.v1.ResumeResponse
-	(*Token)(nil),                 // 11: muster.v1.Token
-	(*CreateTokenRequest)(nil),    // 12: muster.v1.CreateTokenRequest
-	(*CreateTokenResponse)(nil),   // 13: muster.v1.CreateTokenResponse
-	(*ListTokensRequest)(nil),     // 14: muster.v1.ListTokensRequest
-	(*ListTokensResponse)(nil),    // 15: muster.v1.ListTokensResponse
-	(*RevokeTokenRequest)(nil),    // 16: muster.v1.RevokeTokenRequest
-	(*RevokeTokenResponse)(nil),   // 17: muster.v1.RevokeTokenResponse
-	(*LoginRequest)(nil),          // 18: muster.v1.LoginRequest
-	(*LoginResponse)(nil),         // 19: muster.v1.LoginResponse
-	(*SaveSnapshotRequest)(nil),   // 20: muster.v1.SaveSnapshotRequest
-	(*SaveSnapshotResponse)(nil),  // 21: muster.v1.SaveSnapshotResponse
-	nil,                           // 22: muster.v1.GetStatusResponse.NodesEntry
-	nil,                           // 23: muster.v1.GetStatusResponse.PodsEntry
-	nil,                           // 24: muster.v1.GetStatusResponse.AddressesEntry
-	nil,                           // 25: muster.v1.GetStatusResponse.ProbesEntry
-	nil,                           // 26: muster.v1.GetStatusResponse.PodStatesEntry
-	nil,                           // 27: muster.v1.GetStatusResponse.CheckTargetsEntry
-	nil,                           // 28: muster.v1.Token.LabelsEntry
-	nil,                           // 29: muster.v1.CreateTokenRequest.LabelsEntry
-	(*durationpb.Duration)(nil),   // 30: google.protobuf.Duration
-	(*Coordinator)(nil),           // 31: muster.v1.Coordinator
-	(*Receiver)(nil),              // 32: muster.v1.Receiver
-	(*WarningDetail)(nil),         // 33: muster.v1.WarningDetail
-	(MemberState)(0),              // 34: muster.v1.MemberState
-	(*timestamppb.Timestamp)(nil), // 35: google.protobuf.Timestamp
-	(*Failover)(nil),              // 36: muster.v1.Failover
+	(*Problem)(nil),               // 4: muster.v1.Problem
+	(*Member)(nil),                // 5: muster.v1.Member
+	(*ListMembersRequest)(nil),    // 6: muster.v1.ListMembersRequest
+	(*ListMembersResponse)(nil),   // 7: muster.v1.ListMembersResponse
+	(*ListFailoversRequest)(nil),  // 8: muster.v1.ListFailoversRequest
+	(*ListFailoversResponse)(nil), // 9: muster.v1.ListFailoversResponse
+	(*ResumeRequest)(nil),         // 10: muster.v1.ResumeRequest
+	(*ResumeResponse)(nil),        // 11: muster.v1.ResumeResponse
+	(*Token)(nil),                 // 12: muster.v1.Token
+	(*CreateTokenRequest)(nil),    // 13: muster.v1.CreateTokenRequest
+	(*CreateTokenResponse)(nil),   // 14: muster.v1.CreateTokenResponse
+	(*ListTokensRequest)(nil),     // 15: muster.v1.ListTokensRequest
+	(*ListTokensResponse)(nil),    // 16: muster.v1.ListTokensResponse
+	(*RevokeTokenRequest)(nil),    // 17: muster.v1.RevokeTokenRequest
+	(*RevokeTokenResponse)(nil),   // 18: muster.v1.RevokeTokenResponse
+	(*LoginRequest)(nil),          // 19: muster.v1.LoginRequest
+	(*LoginResponse)(nil),         // 20: muster.v1.LoginResponse
+	(*SaveSnapshotRequest)(nil),   // 21: muster.v1.SaveSnapshotRequest
+	(*SaveSnapshotResponse)(nil),  // 22: muster.v1.SaveSnapshotResponse
+	nil,                           // 23: muster.v1.GetStatusResponse.NodesEntry
+	nil,                           // 24: muster.v1.GetStatusResponse.PodsEntry
+	nil,                           // 25: muster.v1.GetStatusResponse.AddressesEntry
+	nil,                           // 26: muster.v1.GetStatusResponse.ProbesEntry
+	nil,                           // 27: muster.v1.GetStatusResponse.PodStatesEntry
+	nil,                           // 28: muster.v1.GetStatusResponse.CheckTargetsEntry
+	nil,                           // 29: muster.v1.Token.LabelsEntry
+	nil,                           // 30: muster.v1.CreateTokenRequest.LabelsEntry
+	(*durationpb.Duration)(nil),   // 31: google.protobuf.Duration
+	(*Coordinator)(nil),           // 32: muster.v1.Coordinator
+	(*Receiver)(nil),              // 33: muster.v1.Receiver
+	(*WarningDetail)(nil),         // 34: muster.v1.WarningDetail
+	(MemberState)(0),              // 35: muster.v1.MemberState
+	(*timestamppb.Timestamp)(nil), // 36: google.protobuf.Timestamp
+	(*Failover)(nil),              // 37: muster.v1.Failover
 }
 var file_muster_v1_cluster_proto_depIdxs = []int32{
-	22, // 0: muster.v1.GetStatusResponse.nodes:type_name -> muster.v1.GetStatusResponse.NodesEntry
-	23, // 1: muster.v1.GetStatusResponse.pods:type_name -> muster.v1.GetStatusResponse.PodsEntry
-	30, // 2: muster.v1.GetStatusResponse.lease_ttl:type_name -> google.protobuf.Duration
-	24, // 3: muster.v1.GetStatusResponse.addresses:type_name -> muster.v1.GetStatusResponse.AddressesEntry
-	25, // 4: muster.v1.GetStatusResponse.probes:type_name -> muster.v1.GetStatusResponse.ProbesEntry
-	26, // 5: muster.v1.GetStatusResponse.pod_states:type_name -> muster.v1.GetStatusResponse.PodStatesEntry
-	27, // 6: muster.v1.GetStatusResponse.check_targets:type_name -> muster.v1.GetStatusResponse.CheckTargetsEntry
-	31, // 7: muster.v1.GetStatusResponse.coordinators:type_name -> muster.v1.Coordinator
-	32, // 8: muster.v1.GetStatusResponse.receivers:type_name -> muster.v1.Receiver
-	33, // 9: muster.v1.GetStatusResponse.warning_details:type_name -> muster.v1.WarningDetail
-	30, // 10: muster.v1.GetStatusResponse.snapshot_interval:type_name -> google.protobuf.Duration
-	30, // 11: muster.v1.GetStatusResponse.snapshot_age:type_name -> google.protobuf.Duration
-	34, // 12: muster.v1.Member.state:type_name -> muster.v1.MemberState
-	0,  // 13: muster.v1.Member.role:type_name -> muster.v1.MemberRole
-	35, // 14: muster.v1.Member.since:type_name -> google.protobuf.Timestamp
-	4,  // 15: muster.v1.ListMembersResponse.members:type_name -> muster.v1.Member
-	36, // 16: muster.v1.ListFailoversResponse.failovers:type_name -> muster.v1.Failover
-	1,  // 17: muster.v1.Token.role:type_name -> muster.v1.Role
-	35, // 18: muster.v1.Token.expire_time:type_name -> google.protobuf.Timestamp
-	35, // 19: muster.v1.Token.create_time:type_name -> google.protobuf.Timestamp
-	28, // 20: muster.v1.Token.labels:type_name -> muster.v1.Token.LabelsEntry
-	1,  // 21: muster.v1.CreateTokenRequest.role:type_name -> muster.v1.Role
-	30, // 22: muster.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
-	29, // 23: muster.v1.CreateTokenRequest.labels:type_name -> muster.v1.CreateTokenRequest.LabelsEntry
-	11, // 24: muster.v1.ListTokensResponse.tokens:type_name -> muster.v1.Token
-	2,  // 25: muster.v1.ClusterService.GetStatus:input_type -> muster.v1.GetStatusRequest
-	5,  // 26: muster.v1.ClusterService.ListMembers:input_type -> muster.v1.ListMembersRequest
-	7,  // 27: muster.v1.ClusterService.ListFailovers:input_type -> muster.v1.ListFailoversRequest
-	9,  // 28: muster.v1.ClusterService.Resume:input_type -> muster.v1.ResumeRequest
-	12, // 29: muster.v1.ClusterService.CreateToken:input_type -> muster.v1.CreateTokenRequest
-	14, // 30: muster.v1.ClusterService.ListTokens:input_type -> muster.v1.ListTokensRequest
-	16, // 31: muster.v1.ClusterService.RevokeToken:input_type -> muster.v1.RevokeTokenRequest
-	18, // 32: muster.v1.ClusterService.Login:input_type -> muster.v1.LoginRequest
-	20, // 33: muster.v1.ClusterService.SaveSnapshot:input_type -> muster.v1.SaveSnapshotRequest
-	3,  // 34: muster.v1.ClusterService.GetStatus:output_type -> muster.v1.GetStatusResponse
-	6,  // 35: muster.v1.ClusterService.ListMembers:output_type -> muster.v1.ListMembersResponse
-	8,  // 36: muster.v1.ClusterService.ListFailovers:output_type -> muster.v1.ListFailoversResponse
-	10, // 37: muster.v1.ClusterService.Resume:output_type -> muster.v1.ResumeResponse
-	13, // 38: muster.v1.ClusterService.CreateToken:output_type -> muster.v1.CreateTokenResponse
-	15, // 39: muster.v1.ClusterService.ListTokens:output_type -> muster.v1.ListTokensResponse
-	17, // 40: muster.v1.ClusterService.RevokeToken:output_type -> muster.v1.RevokeTokenResponse
-	19, // 41: muster.v1.ClusterService.Login:output_type -> muster.v1.LoginResponse
-	21, // 42: muster.v1.ClusterService.SaveSnapshot:output_type -> muster.v1.SaveSnapshotResponse
-	34, // [34:43] is the sub-list for method output_type
-	25, // [25:34] is the sub-list for method input_type
-	25, // [25:25] is the sub-list for extension type_name
-	25, // [25:25] is the sub-list for extension extendee
-	0,  // [0:25] is the sub-list for field type_name
+	23, // 0: muster.v1.GetStatusResponse.nodes:type_name -> muster.v1.GetStatusResponse.NodesEntry
+	24, // 1: muster.v1.GetStatusResponse.pods:type_name -> muster.v1.GetStatusResponse.PodsEntry
+	31, // 2: muster.v1.GetStatusResponse.lease_ttl:type_name -> google.protobuf.Duration
+	25, // 3: muster.v1.GetStatusResponse.addresses:type_name -> muster.v1.GetStatusResponse.AddressesEntry
+	26, // 4: muster.v1.GetStatusResponse.probes:type_name -> muster.v1.GetStatusResponse.ProbesEntry
+	27, // 5: muster.v1.GetStatusResponse.pod_states:type_name -> muster.v1.GetStatusResponse.PodStatesEntry
+	28, // 6: muster.v1.GetStatusResponse.check_targets:type_name -> muster.v1.GetStatusResponse.CheckTargetsEntry
+	32, // 7: muster.v1.GetStatusResponse.coordinators:type_name -> muster.v1.Coordinator
+	33, // 8: muster.v1.GetStatusResponse.receivers:type_name -> muster.v1.Receiver
+	34, // 9: muster.v1.GetStatusResponse.warning_details:type_name -> muster.v1.WarningDetail
+	31, // 10: muster.v1.GetStatusResponse.snapshot_interval:type_name -> google.protobuf.Duration
+	31, // 11: muster.v1.GetStatusResponse.snapshot_age:type_name -> google.protobuf.Duration
+	4,  // 12: muster.v1.GetStatusResponse.problems:type_name -> muster.v1.Problem
+	35, // 13: muster.v1.Member.state:type_name -> muster.v1.MemberState
+	0,  // 14: muster.v1.Member.role:type_name -> muster.v1.MemberRole
+	36, // 15: muster.v1.Member.since:type_name -> google.protobuf.Timestamp
+	5,  // 16: muster.v1.ListMembersResponse.members:type_name -> muster.v1.Member
+	37, // 17: muster.v1.ListFailoversResponse.failovers:type_name -> muster.v1.Failover
+	1,  // 18: muster.v1.Token.role:type_name -> muster.v1.Role
+	36, // 19: muster.v1.Token.expire_time:type_name -> google.protobuf.Timestamp
+	36, // 20: muster.v1.Token.create_time:type_name -> google.protobuf.Timestamp
+	29, // 21: muster.v1.Token.labels:type_name -> muster.v1.Token.LabelsEntry
+	1,  // 22: muster.v1.CreateTokenRequest.role:type_name -> muster.v1.Role
+	31, // 23: muster.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
+	30, // 24: muster.v1.CreateTokenRequest.labels:type_name -> muster.v1.CreateTokenRequest.LabelsEntry
+	12, // 25: muster.v1.ListTokensResponse.tokens:type_name -> muster.v1.Token
+	2,  // 26: muster.v1.ClusterService.GetStatus:input_type -> muster.v1.GetStatusRequest
+	6,  // 27: muster.v1.ClusterService.ListMembers:input_type -> muster.v1.ListMembersRequest
+	8,  // 28: muster.v1.ClusterService.ListFailovers:input_type -> muster.v1.ListFailoversRequest
+	10, // 29: muster.v1.ClusterService.Resume:input_type -> muster.v1.ResumeRequest
+	13, // 30: muster.v1.ClusterService.CreateToken:input_type -> muster.v1.CreateTokenRequest
+	15, // 31: muster.v1.ClusterService.ListTokens:input_type -> muster.v1.ListTokensRequest
+	17, // 32: muster.v1.ClusterService.RevokeToken:input_type -> muster.v1.RevokeTokenRequest
+	19, // 33: muster.v1.ClusterService.Login:input_type -> muster.v1.LoginRequest
+	21, // 34: muster.v1.ClusterService.SaveSnapshot:input_type -> muster.v1.SaveSnapshotRequest
+	3,  // 35: muster.v1.ClusterService.GetStatus:output_type -> muster.v1.GetStatusResponse
+	7,  // 36: muster.v1.ClusterService.ListMembers:output_type -> muster.v1.ListMembersResponse
+	9,  // 37: muster.v1.ClusterService.ListFailovers:output_type -> muster.v1.ListFailoversResponse
+	11, // 38: muster.v1.ClusterService.Resume:output_type -> muster.v1.ResumeResponse
+	14, // 39: muster.v1.ClusterService.CreateToken:output_type -> muster.v1.CreateTokenResponse
+	16, // 40: muster.v1.ClusterService.ListTokens:output_type -> muster.v1.ListTokensResponse
+	18, // 41: muster.v1.ClusterService.RevokeToken:output_type -> muster.v1.RevokeTokenResponse
+	20, // 42: muster.v1.ClusterService.Login:output_type -> muster.v1.LoginResponse
+	22, // 43: muster.v1.ClusterService.SaveSnapshot:output_type -> muster.v1.SaveSnapshotResponse
+	35, // [35:44] is the sub-list for method output_type
+	26, // [26:35] is the sub-list for method input_type
+	26, // [26:26] is the sub-list for extension type_name
+	26, // [26:26] is the sub-list for extension extendee
+	0,  // [0:26] is the sub-list for field type_name
 }
 
 func init() { file_muster_v1_cluster_proto_init() }
@@ -1727,7 +1838,7 @@ func file_muster_v1_cluster_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_muster_v1_cluster_proto_rawDesc), len(file_muster_v1_cluster_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   28,
+			NumMessages:   29,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

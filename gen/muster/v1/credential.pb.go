@@ -31,7 +31,7 @@ type User struct {
 	// The highest role among the certificates and tokens that are not revoked. It is not set if all
 	// are revoked.
 	Role Role `protobuf:"varint,2,opt,name=role,proto3,enum=muster.v1.Role" json:"role,omitempty"`
-	// When the last certificate or token expires.
+	// When the last certificate or token expires, or has expired.
 	ExpireTime *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=expire_time,json=expireTime,proto3" json:"expire_time,omitempty"`
 	// True if all of the user's valid certificates, or all of the valid tokens, are older than the
 	// newest CA.

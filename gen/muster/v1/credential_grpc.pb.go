@@ -36,7 +36,8 @@ const (
 // CA and gossip key. All methods but GetCaller need the role ADMIN.
 type CredentialServiceClient interface {
 	// Lists the users who got a certificate from Login in the last year, were revoked in that time,
-	// or have a valid named token.
+	// or have a valid named token. A user whose certificate or lasting token has expired stays in
+	// the list until it is replaced or revoked.
 	ListUsers(ctx context.Context, in *ListUsersRequest, opts ...grpc.CallOption) (*ListUsersResponse, error)
 	// Revokes all certificates and named tokens that were issued for a name so far. The open streams
 	// of a certificate end with PermissionDenied (CERTIFICATE_REVOKED), and those of a token with
@@ -149,7 +150,8 @@ func (c *credentialServiceClient) FinishRotation(ctx context.Context, in *Finish
 // CA and gossip key. All methods but GetCaller need the role ADMIN.
 type CredentialServiceServer interface {
 	// Lists the users who got a certificate from Login in the last year, were revoked in that time,
-	// or have a valid named token.
+	// or have a valid named token. A user whose certificate or lasting token has expired stays in
+	// the list until it is replaced or revoked.
 	ListUsers(context.Context, *ListUsersRequest) (*ListUsersResponse, error)
 	// Revokes all certificates and named tokens that were issued for a name so far. The open streams
 	// of a certificate end with PermissionDenied (CERTIFICATE_REVOKED), and those of a token with

@@ -7,6 +7,7 @@
 package peerv1
 
 import (
+	v1 "github.com/musterhq/muster/gen/muster/v1"
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	durationpb "google.golang.org/protobuf/types/known/durationpb"
@@ -436,7 +437,9 @@ type HeartbeatResponse struct {
 	// The time since leader_steady_time, including any time in which its machine was suspended.
 	LeaderSteadyAge *durationpb.Duration `protobuf:"bytes,11,opt,name=leader_steady_age,json=leaderSteadyAge,proto3" json:"leader_steady_age,omitempty"`
 	// What its build can do, as in muster.v1.NodeInfo.capability.
-	Capability    int32 `protobuf:"varint,12,opt,name=capability,proto3" json:"capability,omitempty"`
+	Capability int32 `protobuf:"varint,12,opt,name=capability,proto3" json:"capability,omitempty"`
+	// The problems that it has found itself, such as those of its disk. There are at most 50.
+	Problems      []*v1.Problem `protobuf:"bytes,20,rep,name=problems,proto3" json:"problems,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -555,11 +558,18 @@ func (x *HeartbeatResponse) GetCapability() int32 {
 	return 0
 }
 
+func (x *HeartbeatResponse) GetProblems() []*v1.Problem {
+	if x != nil {
+		return x.Problems
+	}
+	return nil
+}
+
 var File_muster_peer_v1_peer_proto protoreflect.FileDescriptor
 
 const file_muster_peer_v1_peer_proto_rawDesc = "" +
 	"\n" +
-	"\x19muster/peer/v1/peer.proto\x12\x0emuster.peer.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x81\x03\n" +
+	"\x19muster/peer/v1/peer.proto\x12\x0emuster.peer.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x17muster/v1/cluster.proto\"\x81\x03\n" +
 	"\vJoinRequest\x12\x19\n" +
 	"\btoken_id\x18\x01 \x01(\tR\atokenId\x12\x16\n" +
 	"\x06secret\x18\x02 \x01(\tR\x06secret\x12\x10\n" +
@@ -594,7 +604,7 @@ const file_muster_peer_v1_peer_proto_rawDesc = "" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\x12\x18\n" +
 	"\aaddress\x18\x03 \x01(\tR\aaddress\x12;\n" +
 	"\vsteady_time\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
-	"steadyTime\"\xb7\x04\n" +
+	"steadyTime\"\xe7\x04\n" +
 	"\x11HeartbeatResponse\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\x12#\n" +
@@ -611,7 +621,8 @@ const file_muster_peer_v1_peer_proto_rawDesc = "" +
 	"\x11leader_steady_age\x18\v \x01(\v2\x19.google.protobuf.DurationR\x0fleaderSteadyAge\x12\x1e\n" +
 	"\n" +
 	"capability\x18\f \x01(\x05R\n" +
-	"capability2\xe8\x01\n" +
+	"capability\x12.\n" +
+	"\bproblems\x18\x14 \x03(\v2\x12.muster.v1.ProblemR\bproblems2\xe8\x01\n" +
 	"\vPeerService\x12A\n" +
 	"\x04Join\x12\x1b.muster.peer.v1.JoinRequest\x1a\x1c.muster.peer.v1.JoinResponse\x12P\n" +
 	"\tHeartbeat\x12 .muster.peer.v1.HeartbeatRequest\x1a!.muster.peer.v1.HeartbeatResponse\x12D\n" +
@@ -640,6 +651,7 @@ var file_muster_peer_v1_peer_proto_goTypes = []any{
 	nil,                           // 6: muster.peer.v1.JoinRequest.SettingsEntry
 	(*timestamppb.Timestamp)(nil), // 7: google.protobuf.Timestamp
 	(*durationpb.Duration)(nil),   // 8: google.protobuf.Duration
+	(*v1.Problem)(nil),            // 9: muster.v1.Problem
 }
 var file_muster_peer_v1_peer_proto_depIdxs = []int32{
 	6,  // 0: muster.peer.v1.JoinRequest.settings:type_name -> muster.peer.v1.JoinRequest.SettingsEntry
@@ -649,17 +661,18 @@ var file_muster_peer_v1_peer_proto_depIdxs = []int32{
 	7,  // 4: muster.peer.v1.HeartbeatResponse.certificate_expiry:type_name -> google.protobuf.Timestamp
 	7,  // 5: muster.peer.v1.HeartbeatResponse.leader_steady_time:type_name -> google.protobuf.Timestamp
 	8,  // 6: muster.peer.v1.HeartbeatResponse.leader_steady_age:type_name -> google.protobuf.Duration
-	0,  // 7: muster.peer.v1.PeerService.Join:input_type -> muster.peer.v1.JoinRequest
-	4,  // 8: muster.peer.v1.PeerService.Heartbeat:input_type -> muster.peer.v1.HeartbeatRequest
-	2,  // 9: muster.peer.v1.PeerService.Relay:input_type -> muster.peer.v1.RelayRequest
-	1,  // 10: muster.peer.v1.PeerService.Join:output_type -> muster.peer.v1.JoinResponse
-	5,  // 11: muster.peer.v1.PeerService.Heartbeat:output_type -> muster.peer.v1.HeartbeatResponse
-	3,  // 12: muster.peer.v1.PeerService.Relay:output_type -> muster.peer.v1.RelayResponse
-	10, // [10:13] is the sub-list for method output_type
-	7,  // [7:10] is the sub-list for method input_type
-	7,  // [7:7] is the sub-list for extension type_name
-	7,  // [7:7] is the sub-list for extension extendee
-	0,  // [0:7] is the sub-list for field type_name
+	9,  // 7: muster.peer.v1.HeartbeatResponse.problems:type_name -> muster.v1.Problem
+	0,  // 8: muster.peer.v1.PeerService.Join:input_type -> muster.peer.v1.JoinRequest
+	4,  // 9: muster.peer.v1.PeerService.Heartbeat:input_type -> muster.peer.v1.HeartbeatRequest
+	2,  // 10: muster.peer.v1.PeerService.Relay:input_type -> muster.peer.v1.RelayRequest
+	1,  // 11: muster.peer.v1.PeerService.Join:output_type -> muster.peer.v1.JoinResponse
+	5,  // 12: muster.peer.v1.PeerService.Heartbeat:output_type -> muster.peer.v1.HeartbeatResponse
+	3,  // 13: muster.peer.v1.PeerService.Relay:output_type -> muster.peer.v1.RelayResponse
+	11, // [11:14] is the sub-list for method output_type
+	8,  // [8:11] is the sub-list for method input_type
+	8,  // [8:8] is the sub-list for extension type_name
+	8,  // [8:8] is the sub-list for extension extendee
+	0,  // [0:8] is the sub-list for field type_name
 }
 
 func init() { file_muster_peer_v1_peer_proto_init() }

@@ -1,0 +1,64 @@
+package problems
+
+// The names of the problems whose alerts come from the list. Each needs a title below, and a row in
+// docs/reference/alerts.md.
+const (
+	CertificateExpiring = "CertificateExpiring"
+	EtcdMemberUnhealthy = "EtcdMemberUnhealthy"
+	NodeNotDeleted      = "NodeNotDeleted"
+	ReceiverOverridden  = "ReceiverOverridden"
+	RotationUnfinished  = "RotationUnfinished"
+	SettingsDisagree    = "SettingsDisagree"
+	SnapshotsFailing    = "SnapshotsFailing"
+	StoreAlmostFull     = "StoreAlmostFull"
+	StoreDiskSlow       = "StoreDiskSlow"
+)
+
+var titles = map[string]string{
+	CertificateExpiring: "Certificate expires",
+	EtcdMemberUnhealthy: "etcd member unhealthy",
+	NodeNotDeleted:      "Node not deleted",
+	ReceiverOverridden:  "Receiver overridden",
+	RotationUnfinished:  "Rotation unfinished",
+	SettingsDisagree:    "Settings disagree",
+	SnapshotsFailing:    "Snapshots fail",
+	StoreAlmostFull:     "Store almost full",
+	StoreDiskSlow:       "Slow disk",
+}
+
+// The names of the problems whose alerts have rules of their own, because they depend on the past
+// or on other alerts.
+const (
+	LeaderFlapping       = "LeaderFlapping"
+	NodeNetworkBlocked   = "NodeNetworkBlocked"
+	NodePartitioned      = "NodePartitioned"
+	NotificationsFailing = "NotificationsFailing"
+)
+
+// The names of the problems that always have the severity Info.
+const (
+	ClockOffset            = "ClockOffset"
+	HeartbeatStopped       = "HeartbeatStopped"
+	HistoryNotStored       = "HistoryNotStored"
+	NoReceiver             = "NoReceiver"
+	NodeDiskPressure       = "NodeDiskPressure"
+	NodeNetworkUnavailable = "NodeNetworkUnavailable"
+	PodNetworkExposed      = "PodNetworkExposed"
+	PodNetworkIncomplete   = "PodNetworkIncomplete"
+	ReplicasOnOneNode      = "ReplicasOnOneNode"
+	RestorePending         = "RestorePending"
+	SecretsUnreadable      = "SecretsUnreadable"
+	TooFarAway             = "TooFarAway"
+)
+
+// StoreReadOnly is the key of the problem that the store accepts no writes.
+var StoreReadOnly = Key{StoreAlmostFull, "/writes"}
+
+// Title returns a few words for the alert about a problem. It returns "" unless that alert comes
+// from the list.
+func (k Key) Title() string {
+	if k == StoreReadOnly {
+		return "Store is read-only"
+	}
+	return titles[k.Name]
+}
