@@ -85,35 +85,35 @@ func (m *machine) checkAddress(ctx context.Context) *problem {
 	const remedy = `pass --advertise with an address that "ip -brief address" shows, or with the outer address of 1:1 NAT`
 	ip, err := m.findAddress(ctx)
 	isChosen := m.fixedAddress() == ""
-	seenElsewhere := m.seenAt.IsValid() && isOuter(m.seenAt)
+	seenElsewhere := m.contact.seenAt.IsValid() && isOuter(m.contact.seenAt)
 	switch {
 	case err != nil && !isChosen:
 		return fails(remedy, "%q is neither an IP address nor a host name that resolves", m.fixedAddress())
 	case isChosen && m.isFirst() && spec.IsPublic(ip):
 		return suggestPrivateAddress(ip)
-	case err != nil, ip == m.seenAt:
+	case err != nil, ip == m.contact.seenAt:
 		return nil
-	case !isOuter(ip) && seenElsewhere && m.Join != "":
-		return warns(fmt.Sprintf("behind 1:1 NAT, pass --advertise %s", m.seenAt),
-			"this machine's address is %s, but its request to the coordinator came from %s", ip, m.seenAt)
+	case !isOuter(ip) && seenElsewhere && m.joins():
+		return warns(fmt.Sprintf("behind 1:1 NAT, pass --advertise %s", m.contact.seenAt),
+			"this machine's address is %s, but its request to the coordinator came from %s", ip, m.contact.seenAt)
 	case !isOuter(ip), m.Advertise == "", reachesItself(ctx, ip):
 		return nil
 	}
 	// Within one provider, a request to a private address does not pass the NAT. Its source then
 	// says nothing about the public address.
-	mayBypassNAT := !seenElsewhere && m.seenAt.IsPrivate() && !ip.IsPrivate()
+	mayBypassNAT := !seenElsewhere && m.contact.seenAt.IsPrivate() && !ip.IsPrivate()
 	networks, _ := readNetworks() // checkCIDR reports the error
 	isNeighbour := slices.ContainsFunc(networks, func(n network) bool { return n.attached && n.prefix.Contains(ip) })
 	switch {
-	case m.seenAt.IsValid():
-		p := fails(fmt.Sprintf("pass --advertise %s, unless the other machines reach this one at %s", m.seenAt, ip),
-			"this machine does not have the address %s, and its request to the coordinator came from %s", ip, m.seenAt)
+	case m.contact.seenAt.IsValid():
+		p := fails(fmt.Sprintf("pass --advertise %s, unless the other machines reach this one at %s", m.contact.seenAt, ip),
+			"this machine does not have the address %s, and its request to the coordinator came from %s", ip, m.contact.seenAt)
 		p.warning = mayBypassNAT
 		return p
 	case isNeighbour, !ip.IsGlobalUnicast():
 		return fails(remedy, "this machine does not have the address %s", ip)
 	}
-	return warns("that is normal behind 1:1 NAT; after a typo, repeat this command with the right --advertise",
+	return warns("that is normal behind 1:1 NAT; after a typo, repeat this command with --reconfigure and the right --advertise",
 		"this machine does not have the address %s, and does not reach itself there", ip)
 }
 
@@ -130,7 +130,7 @@ func suggestPrivateAddress(public netip.Addr) *problem {
 		ip, _ := netip.AddrFromSlice(a.IP.To4())
 		isForContainers := link.Type() == "bridge" || strings.HasPrefix(link.Attrs().Name, nft.BridgePrefix)
 		if ip.IsGlobalUnicast() && !spec.IsPublic(ip) && !isForContainers {
-			return warns(fmt.Sprintf(`if the other machines reach %s, run "muster init --advertise %[1]s" before they join`, ip),
+			return warns(fmt.Sprintf(`if the other machines reach %s, run "muster init --advertise %[1]s --reconfigure" before they join`, ip),
 				"%s is a public address, and the traffic between pods is not encrypted", public)
 		}
 	}
@@ -169,7 +169,7 @@ func reachesItself(ctx context.Context, ip netip.Addr) bool {
 // After a reboot, the agent adds the route again.
 func (m *machine) prepareNAT(ctx context.Context) error {
 	// Without the flag, a machine that has joined keeps what it has.
-	keepsAddress := m.Advertise == "" && m.joined(m.mainServer())
+	keepsAddress := m.given[m.mainServer()]["advertise"] == nil && m.joined(m.mainServer())
 	if m.Outpost || keepsAddress || m.fixedAddress() == "" {
 		return nil
 	}

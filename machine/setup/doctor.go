@@ -3,13 +3,10 @@ package setup
 import (
 	"cmp"
 	"context"
-	"crypto/tls"
-	"crypto/x509"
 	"errors"
 	"fmt"
 	"io"
 	"net"
-	"net/netip"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -20,18 +17,11 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	node "github.com/musterhq/muster/agent"
 	"github.com/musterhq/muster/agent/container/cgroup"
-	musterv1 "github.com/musterhq/muster/gen/muster/v1"
-	"github.com/musterhq/muster/internal/apicall"
 	"github.com/musterhq/muster/internal/clientconfig"
-	"github.com/musterhq/muster/internal/identity"
-	"github.com/musterhq/muster/internal/locator"
 	"github.com/musterhq/muster/internal/membership"
-	"github.com/musterhq/muster/internal/sys/datadir"
 	"github.com/musterhq/muster/internal/sys/localaddr"
 )
 
@@ -54,6 +44,11 @@ func Doctor(ctx context.Context, cfg Config, verbose bool) (fit bool, err error)
 	if err := m.load(); err != nil {
 		return false, err
 	}
+	m.tokenOptional = m.Token == "" && m.TokenFile == ""
+	if err := m.loadToken(); err != nil {
+		return false, err
+	}
+	m.Outpost = m.Outpost || m.joinedAsOutpost()
 	m.assumeRole()
 	if m.runsPods() && os.Geteuid() != 0 {
 		m.NoPods = true
@@ -69,7 +64,7 @@ func Doctor(ctx context.Context, cfg Config, verbose bool) (fit bool, err error)
 // that "muster init" would start.
 func (m *machine) assumeRole() {
 	switch {
-	case m.Join != "":
+	case m.joins():
 	case m.joined(agent):
 		m.loadKnown()
 		m.Coordinator = m.Coordinator || m.joined(coordinator)
@@ -87,16 +82,17 @@ func (m *machine) loadKnown() {
 	if own, err := clientconfig.Load(m.dataFile(coordinator, "client.yaml")); err == nil && len(own.Contexts) > 0 {
 		m.known = slices.Concat(m.known, own.Contexts[0].Coordinators, []string{own.Contexts[0].Server})
 	}
-	if m.Join == "" {
-		given := strings.TrimSuffix(strings.TrimPrefix(m.settings[agent]["join"], "["), "]")
-		m.known = append(m.known, strings.Fields(strings.ReplaceAll(given, ",", " "))...)
-	}
+	given := strings.TrimSuffix(strings.TrimPrefix(m.settings[agent]["join"], "["), "]")
+	m.known = unique(append(m.known, strings.Split(given, ",")...))
 }
 
-// coordinators returns the addresses of the cluster's coordinators, the one from the command line
+// coordinators returns the addresses of the cluster's coordinators, those from the command line
 // first.
-func (m *machine) coordinators() (all []string) {
-	for _, address := range append([]string{m.Join}, m.known...) {
+func (m *machine) coordinators() []string { return unique(slices.Concat(m.Join, m.known)) }
+
+// unique returns the addresses without empty and repeated ones.
+func unique(addresses []string) (all []string) {
+	for _, address := range addresses {
 		if address != "" && !slices.Contains(all, address) {
 			all = append(all, address)
 		}
@@ -163,7 +159,6 @@ func (m *machine) report(ctx context.Context, out io.Writer, verbose bool) bool 
 	const podChecks = 4
 	pods := m.runsPods()
 	ok := true
-	var remote time.Time // the coordinator's time, if it is known
 	for i, c := range []check{
 		{"kernel", pods, checkKernel},
 		{"cgroups", pods, checkCgroups},
@@ -171,17 +166,9 @@ func (m *machine) report(ctx context.Context, out io.Writer, verbose bool) bool 
 		{"images", pods && slices.Contains([]string{"", "run"}, m.settings[agent]["images"]), m.checkImages},
 		{"ports", !m.Outpost, m.checkPorts},
 		{"firewall", !m.Outpost, m.checkFirewall},
-		{"coordinator", m.Join != "" || len(m.known) > 0, func(ctx context.Context) (p *problem) {
-			for _, address := range m.coordinators() {
-				p = m.checkCoordinator(ctx, address, &remote)
-				if p == nil {
-					break
-				}
-			}
-			return p
-		}},
+		{"coordinator", len(m.coordinators()) > 0, func(ctx context.Context) *problem { return m.findCoordinator(ctx, m.coordinators()) }},
 		{"address", !m.Outpost, m.checkAddress},
-		{"clock", true, func(context.Context) *problem { return checkClock(time.Now(), remote) }},
+		{"clock", true, func(context.Context) *problem { return checkClock(time.Now(), m.contact.time) }},
 	} {
 		// The check of images works only if all earlier checks have passed.
 		earlierFailed := !ok || m.NoPods
@@ -208,7 +195,7 @@ func (m *machine) report(ctx context.Context, out io.Writer, verbose bool) bool 
 }
 
 // isFirst reports whether the machine neither has a cluster nor joins one.
-func (m *machine) isFirst() bool { return m.Join == "" && !m.joined(agent) && !m.joined(coordinator) }
+func (m *machine) isFirst() bool { return !m.joins() && !m.joined(agent) && !m.joined(coordinator) }
 
 // reportNetwork is like report, for the checks that depend on the cluster.
 func (m *machine) reportNetwork(ctx context.Context, out io.Writer, verbose bool) bool {
@@ -352,66 +339,6 @@ func (m *machine) checkPorts(ctx context.Context) *problem {
 		}
 	}
 	return nil
-}
-
-// checkCoordinator checks that a coordinator of the right cluster answers at the address, and sets
-// *remote to its time.
-// It does not verify the coordinator's certificate, because the verification would fail if the
-// local clock is wrong.
-// Skipping the verification is safe, because the request contains no secret.
-func (m *machine) checkCoordinator(ctx context.Context, address string, remote *time.Time) *problem {
-	if _, port, err := net.SplitHostPort(address); err != nil || port == "" {
-		return fails("add the port, which is 7700 by default", "%q is not HOST:PORT", address)
-	}
-	chains := make(chan []*x509.Certificate, 1)
-	cfg := &tls.Config{InsecureSkipVerify: true, VerifyConnection: func(s tls.ConnectionState) error {
-		select {
-		case chains <- s.PeerCertificates:
-		default:
-		}
-		return nil
-	}}
-	resp := &musterv1.GetTimeResponse{}
-	err := locator.Join(ctx, address, cfg, musterv1.CoordinatorService_GetTime_FullMethodName, &musterv1.GetTimeRequest{}, resp)
-	// The error Unimplemented comes from a gRPC server that lacks the method GetTime, so that
-	// server is reachable. The code below finds out whether the server is muster.
-	answered := err == nil || status.Code(err) == codes.Unimplemented
-	if len(chains) == 0 || !answered {
-		return fails(`check the address, "systemctl status muster-coordinator" on that machine, and the firewalls on the way; `+
-			`if "muster init" has chosen the wrong address, repeat it with --advertise`,
-			"cannot reach %s: %s", address, apicall.TransportCause(status.Convert(err).Message()))
-	}
-	chain := <-chains
-	if _, err := identity.FromCertificate(chain[0]); err != nil {
-		return fails("use the address of a coordinator's API", "the server at %s is not muster", address)
-	}
-	m.seenAt, _ = netip.ParseAddr(resp.GetCallerIp()) // version 0.1.0 sends none
-	if resp.GetTime() != nil {
-		*remote = resp.GetTime().AsTime()
-	}
-	// The error can be ignored, because the method load has already validated the token.
-	token, _ := identity.ParseToken(m.Token)
-	if m.Token != "" && !slices.ContainsFunc(chain, func(c *x509.Certificate) bool { return identity.CAHash(c) == token.CAHash }) {
-		return fails(`create a token with "muster token create" in that cluster`, "the token is not from the CA of %s", address)
-	}
-	return m.checkCluster(address, chain[len(chain)-1])
-}
-
-// checkCluster fails if a server on this machine has already joined a cluster other than the one
-// with this CA. Such a server would ignore the token, and stay in its old cluster.
-func (m *machine) checkCluster(address string, ca *x509.Certificate) *problem {
-	var dirs []string
-	for _, server := range []string{agent, coordinator} {
-		own, err := identity.Load(m.dataFile(server, "identity.pem"))
-		if err == nil && m.joined(server) && identity.ClusterHash(own.CA) != identity.ClusterHash(ca) {
-			dirs = append(dirs, m.settings[server]["data-dir"])
-		}
-	}
-	if len(dirs) == 0 {
-		return nil
-	}
-	return fails(`run "muster reset", and `+datadir.MoveAway(strings.Join(dirs, " and ")),
-		"this machine belongs to another cluster than %s", address)
 }
 
 // checkClock compares the local time with the coordinator's time, which is zero if it is unknown.

@@ -176,8 +176,8 @@ func (m *machine) checkPaths(cluster *agentv1.GetNetworkReportResponse, err erro
 		return warns(remedy, "%s: %s", unknown, status.Convert(err).Message())
 	case len(cluster.GetFailures()) > 0:
 		p := fails("", "%s", strings.Join(cluster.GetFailures(), "; "))
-		if own := m.runningHost(agent); m.seenAt.IsValid() && m.seenAt.String() != own && !m.Coordinator {
-			p.remedy = fmt.Sprintf("if the other machines can't reach %s, join again with --advertise %s", own, m.seenAt)
+		if own := m.runningHost(agent); m.contact.seenAt.IsValid() && m.contact.seenAt.String() != own && !m.Coordinator {
+			p.remedy = fmt.Sprintf("if the other machines can't reach %s, join again with --advertise %s --reconfigure", own, m.contact.seenAt)
 		}
 		return p
 	case !cluster.GetTested():

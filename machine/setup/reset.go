@@ -16,7 +16,7 @@ import (
 // Reset stops and disables muster's units, stops the pods, and removes what they have left in the
 // kernel. The data stays. It needs root.
 // grace is the time between SIGTERM and SIGKILL for the processes of pods. Reset uses only the
-// outputs of cfg, and ReadSettings.
+// outputs of cfg, and Settings.
 func Reset(ctx context.Context, cfg Config, grace time.Duration) error {
 	if os.Geteuid() != 0 {
 		return errors.New("this command needs root: run it with sudo")
@@ -39,7 +39,7 @@ func Reset(ctx context.Context, cfg Config, grace time.Duration) error {
 			return stopErr
 		}
 	}
-	settings, err := cfg.unitSettings(agent)
+	settings, err := cfg.unitSettings(agent, nil)
 	// Removing the package runs this command. A typo in the config file must not block that, so
 	// continue after an error.
 	if err != nil {

@@ -70,20 +70,23 @@ func votes(c *musterv1.Coordinator) bool {
 }
 
 // keepsCoordinator reports whether a running coordinator must be left alone. The cluster may need
-// its vote for the quorum, so a second try restarts it only if it has not finished its join, or to
-// correct an address on which no other voter relies.
+// its vote for the quorum, so it restarts only if it has not finished its join, or for other
+// settings. If other voters rely on it, it keeps its address, and restarts only if it may stop.
 func (m *machine) keepsCoordinator(ctx context.Context) bool {
 	if systemctl(ctx, "is-active", unit(coordinator)) != nil || !exists(m.dataFile(coordinator, "client.yaml")) {
 		return false
 	}
-	if m.Advertise == "" || m.Advertise == m.runningHost(coordinator) {
+	changes := m.changes[coordinator]
+	if len(changes) == 0 {
 		return true
 	}
 	own, voters, err := m.ownStatus(ctx)
 	if err != nil {
 		return true
 	}
-	return voters > 1 && own.GetReachable() && votes(own)
+	othersRelyOnIt := voters > 1 && own.GetReachable() && votes(own)
+	moves := slices.Contains(changes, "advertise") || slices.Contains(changes, "listen")
+	return othersRelyOnIt && (moves || !own.GetMayStop())
 }
 
 // awaitAddress waits until this machine's coordinator serves. It creates its cluster first, and

@@ -4,6 +4,10 @@
 // The commands never change /etc/muster/SERVER.yaml, which belongs to the package and the
 // administrator. They write to the directory SERVER.yaml.d next to it.
 //
+// Tools such as Ansible repeat a command. A run that finds its servers joined, enabled and running
+// changes nothing. It compares only the settings that its command line names. The addresses and
+// the token only identify the cluster, because both change during a machine's life.
+//
 // A user who only monitors external services needs no cgroups. So if a new machine lacks only what
 // pods need, "muster init" and "muster join" continue, and give its agent the setting no-pods. The
 // agent then reports a pod limit of 0. A machine that has already joined may have pods, so the
@@ -23,19 +27,16 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"maps"
 	"net/netip"
 	"os"
 	"os/exec"
-	"os/user"
 	"path/filepath"
 	"regexp"
-	"strconv"
+	"slices"
 	"strings"
 	"time"
 
 	"google.golang.org/protobuf/types/known/durationpb"
-	"sigs.k8s.io/yaml"
 
 	"github.com/musterhq/muster/client"
 	control "github.com/musterhq/muster/coordinator"
@@ -47,6 +48,7 @@ import (
 	"github.com/musterhq/muster/internal/sys/atomicfile"
 	"github.com/musterhq/muster/internal/sys/datadir"
 	"github.com/musterhq/muster/internal/sys/localaddr"
+	"github.com/musterhq/muster/internal/sys/smallfile"
 	"github.com/musterhq/muster/internal/telemetry"
 	"github.com/musterhq/muster/internal/wake"
 )
@@ -57,6 +59,9 @@ const agent, coordinator, page = "agent", "coordinator", "ui"
 // pollInterval is the pause between two looks at a starting server.
 const pollInterval = 250 * time.Millisecond
 
+// maxTokenFile limits the size of --token-file, in bytes. A token has about 130.
+const maxTokenFile = 4096
+
 func unit(server string) string { return "muster-" + server + ".service" }
 
 // configDir is the directory of the config files that the systemd units pass to the servers.
@@ -66,9 +71,16 @@ func configFile(server string) string { return filepath.Join(configDir, server+"
 
 // Config describes what this machine should run. Errors name each setting by its flag.
 type Config struct {
-	// Join is HOST:PORT of a coordinator, or empty for the first machine. With Join, Token may be
-	// empty only for [Doctor].
-	Join, Token string
+	// Join has HOST:PORT of coordinators. It is empty for the first machine.
+	Join []string
+	// Token is the join token, and TokenFile is a file that has it. They exclude each other. Only a
+	// server that has yet to join needs one.
+	Token, TokenFile string
+	// Set has further settings, as SERVER.NAME=VALUE. VALUE is an argument of the server's flag
+	// NAME.
+	Set []string
+	// Reconfigure lets [Run] change the settings of servers that have joined.
+	Reconfigure bool
 	// Coordinator and Outpost exclude each other. NoAgent requires Coordinator.
 	Coordinator, Outpost, NoAgent bool
 	// NoPods is the agent's setting no-pods.
@@ -80,14 +92,13 @@ type Config struct {
 	Advertise string
 	// SkipDoctor lets [Run] continue without the checks of [Doctor].
 	SkipDoctor bool
-	// Timeout is the time that each server may take to start.
+	// Timeout limits the wait for a coordinator, and the start of each server.
 	Timeout time.Duration
 	// ClientConfig is the path of the user's default client config, or "". If the file is missing,
 	// it becomes a link to the admin's.
 	ClientConfig string
-	// ReadSettings returns the settings that "agent" or "coordinator" would have with a config file
-	// and an environment, by the names of their flags. It returns a map even with an error.
-	ReadSettings func(server, file string, environ []string) (map[string]string, error)
+	// Settings is required.
+	Settings Settings
 	// Stdout gets the results, and Stderr the warnings.
 	Stdout, Stderr io.Writer
 }
@@ -95,8 +106,12 @@ type Config struct {
 // machine has the config, and what the setup has found out.
 type machine struct {
 	Config
-	// seenAt is the address from which a coordinator got this machine's request, if that is known.
-	seenAt netip.Addr
+	// contact is the result of findCoordinator, or zero.
+	contact contact
+	// tokenOptional is true if the setup continues without a valid token.
+	tokenOptional bool
+	// established is the result of establishedServers before any change.
+	established []string
 	// behindNAT is the agent's setting behind-nat.
 	behindNAT bool
 	// podsOptional is true if the setup may continue on a machine that can't run pods. The method
@@ -105,61 +120,95 @@ type machine struct {
 	// known has the addresses of the coordinators that this machine knows from an earlier
 	// join. "muster doctor" tests them if --join is not given.
 	known []string
-	// settings has the settings of the agent and the coordinator, by the names of their flags.
+	// settings has the settings of each server, by the names of their flags. After plan, it
+	// includes those of the command line.
 	settings map[string]map[string]string
+	// kept has each server's settings from earlier runs, and given those from the command line.
+	kept, given map[string]values
+	// changes has the names of the given settings that differ from each server's current ones.
+	changes map[string][]string
+	// overridden has the given settings that would have no effect, as SERVER.NAME.
+	overridden []string
 	// leader is the connection of askLeader, or nil.
 	leader locator.Conn
 	// firewall caches the rules that checkRules has listed, by the name of the program.
 	firewall map[string]string
 }
 
-// load validates the config, and reads the settings of the servers. A missing file gives the
-// defaults.
-func (m *machine) load() (err error) {
-	switch _, tokenErr := identity.ParseToken(m.Token); {
-	case m.Token != "" && tokenErr != nil:
-		return validation.BadSettingf("--token: %v", tokenErr)
-	case m.Outpost && m.Coordinator:
+func (c Config) checkFlags() error {
+	switch {
+	case c.Outpost && c.Coordinator:
 		return validation.BadSettingf("--outpost and --coordinator exclude each other")
-	case m.NoAgent && !m.Coordinator:
+	case c.NoAgent && !c.Coordinator:
 		return validation.BadSettingf("--no-agent requires --coordinator")
 	}
-	m.settings = map[string]map[string]string{}
-	for _, name := range []string{agent, coordinator} {
-		if m.settings[name], err = m.unitSettings(name); err != nil {
-			return err
-		}
-		m.dropOldAddress(name)
-	}
-	joinedAsOutpost := m.joined(agent) && m.settings[agent]["outpost"] == "true"
-	m.Outpost = m.Outpost || joinedAsOutpost
 	return nil
 }
 
-// dropOldAddress ignores an address that the setup of an earlier installation has left behind.
-// mergeSettings drops it too.
-func (m *machine) dropOldAddress(server string) {
-	text, _ := os.ReadFile(filepath.Join(configFile(server)+".d", "setup.yaml")) // the file is optional
-	var old struct{ Advertise string }
-	if yaml.Unmarshal(text, &old) == nil && !m.joined(server) && m.settings[server]["advertise"] == old.Advertise {
-		m.settings[server]["advertise"] = ""
+// joins reports whether the command names a cluster.
+func (c Config) joins() bool { return len(c.Join) > 0 }
+
+// servers returns the members of the cluster that the command starts, in that order.
+func (c Config) servers() (names []string) {
+	if c.Coordinator {
+		names = append(names, coordinator)
 	}
+	if !c.NoAgent {
+		names = append(names, agent)
+	}
+	return names
 }
 
-// variable matches an assignment in a unit's EnvironmentFile.
-var variable = regexp.MustCompile(`(?m)^\s*(MUSTER_\w+)=["']?(.*?)["']?\s*$`)
-
-// unitSettings returns the settings with which a server's unit would start it. Even after an
-// error, the result has at least the default data directory.
-func (c Config) unitSettings(name string) (map[string]string, error) {
-	text, _ := os.ReadFile(filepath.Join(configDir, name+".env")) // the file is optional
-	var environ []string
-	for _, m := range variable.FindAllStringSubmatch(string(text), -1) {
-		environ = append(environ, m[1]+"="+m[2])
+// load validates the config, and reads the settings of the servers. A missing file gives the
+// defaults.
+func (m *machine) load() error {
+	if err := m.checkFlags(); err != nil {
+		return err
 	}
-	settings, err := c.ReadSettings(name, configFile(name), environ)
-	settings["data-dir"] = cmp.Or(settings["data-dir"], "/var/lib/muster/"+name)
-	return settings, err
+	if m.Token != "" && m.TokenFile != "" {
+		return validation.BadSettingf("--token and --token-file exclude each other")
+	}
+	m.settings = map[string]map[string]string{}
+	m.kept = map[string]values{}
+	for _, server := range []string{agent, coordinator} {
+		if err := m.loadSettings(server); err != nil {
+			return err
+		}
+	}
+	_ = m.loadSettings(page) // the cluster works without its page, and plan reports the error for --set
+	return nil
+}
+
+func (m *machine) joinedAsOutpost() bool {
+	return m.joined(agent) && m.settings[agent]["outpost"] == "true"
+}
+
+// loadToken sets m.Token to a well-formed token. If the token is optional, it may be "" instead.
+func (m *machine) loadToken() (err error) {
+	m.Token, err = m.readToken()
+	if m.tokenOptional {
+		return nil
+	}
+	return validation.BadSetting(err)
+}
+
+func (c Config) readToken() (string, error) {
+	flag, token := "--token", c.Token
+	switch {
+	case token != "":
+	case c.TokenFile == "":
+		return "", errors.New(`--token is required, or --token-file: "muster token create" prints a token`)
+	default:
+		text, err := smallfile.Read(c.TokenFile, maxTokenFile)
+		if err != nil {
+			return "", fmt.Errorf("--token-file: %w", err)
+		}
+		flag, token = "--token-file", string(text)
+	}
+	if _, err := identity.ParseToken(token); err != nil {
+		return "", fmt.Errorf("%s: %w", flag, err)
+	}
+	return strings.TrimSpace(token), nil
 }
 
 func (m *machine) dataFile(server, name string) string {
@@ -177,7 +226,7 @@ func (m *machine) joined(server string) bool {
 // refuseSecondCluster fails if "muster init" would create a new cluster on a machine that is
 // already a node of another cluster.
 func (m *machine) refuseSecondCluster() error {
-	if m.Join != "" || !m.joined(agent) || m.joined(coordinator) {
+	if m.joins() || !m.joined(agent) || m.joined(coordinator) {
 		return nil
 	}
 	return fmt.Errorf(`this machine is a node of a cluster already: to add a coordinator to that cluster, use "muster join --coordinator"; `+
@@ -185,11 +234,48 @@ func (m *machine) refuseSecondCluster() error {
 		datadir.MoveAway(m.settings[agent]["data-dir"]))
 }
 
-// Run checks the machine and starts its servers. It needs root and systemd. An invalid cfg gives a
-// [validation.SettingError].
+// Run checks the machine and starts its servers, unless an earlier run has done that. It needs root
+// and systemd. An invalid cfg gives a [validation.SettingError].
 func Run(ctx context.Context, cfg Config) error {
 	m := &machine{Config: cfg}
+	if err := m.prepare(ctx); err != nil {
+		return err
+	}
+	done, err := m.isDone(ctx)
+	if err != nil {
+		return err
+	}
+	if done {
+		fmt.Fprintln(m.Stdout, "nothing was changed: this machine has already joined the cluster with these settings")
+		return nil
+	}
+	if !m.SkipDoctor && !m.isFit(ctx) {
+		return errors.New("nothing was changed: fix these problems, or pass --skip-doctor")
+	}
+	return m.setUp(ctx)
+}
+
+// prepare finds out what the command asks for, and fails if the machine's past forbids that.
+func (m *machine) prepare(ctx context.Context) error {
+	for _, address := range m.Join {
+		if p := checkHostPort(address); p != nil {
+			return validation.BadSettingf("%s: %s", p.cause, p.remedy)
+		}
+	}
 	if err := m.load(); err != nil {
+		return err
+	}
+	m.established = m.establishedServers(ctx) // plan may change the data directories
+	if err := m.plan(); err != nil {
+		return err
+	}
+	m.Outpost = m.Outpost || m.joinedAsOutpost()
+	if err := m.refuseChanges(); err != nil {
+		return err
+	}
+	// Only the first server uses the token, because a coordinator creates another for its agent.
+	m.tokenOptional = !m.joins() || m.joined(m.servers()[0])
+	if err := m.loadToken(); err != nil {
 		return err
 	}
 	if err := needSystemd(ctx); err != nil {
@@ -206,30 +292,47 @@ func Run(ctx context.Context, cfg Config) error {
 		return fmt.Errorf(`this machine has joined as node %s: pass --node %[1]s, or delete that node, run "muster reset", and %s`,
 			joinedAs, datadir.MoveAway(m.settings[agent]["data-dir"]))
 	}
-	if err := m.refuseSecondCluster(); err != nil {
-		return err
+	return m.refuseSecondCluster()
+}
+
+// isFit waits for a coordinator, runs the checks of the doctor, and reports whether all have
+// passed.
+func (m *machine) isFit(ctx context.Context) bool {
+	if m.joins() {
+		if p := m.awaitCoordinator(ctx); p != nil {
+			p.print(m.Stderr, "coordinator")
+			return false
+		}
 	}
 	// A node that has joined before may have pods, so it must not be switched to no-pods
 	// automatically.
-	m.podsOptional = !m.joined(agent)
+	m.podsOptional = !m.joined(agent) && m.given[agent]["no-pods"] == nil
+	fit := m.report(ctx, m.Stderr, false)
+	if m.isFirst() {
+		fit = m.reportNetwork(ctx, m.Stderr, false) && fit
+	}
+	return fit
+}
+
+// setUp starts the servers, and tests their network.
+func (m *machine) setUp(ctx context.Context) error {
 	isFirst := m.isFirst()
-	if !m.SkipDoctor {
-		fit := m.report(ctx, m.Stderr, false)
-		if isFirst {
-			fit = m.reportNetwork(ctx, m.Stderr, false) && fit
-		}
-		if !fit {
-			return errors.New("nothing was changed: fix these problems, or pass --skip-doctor")
-		}
+	wasUnfinished := exists(unfinishedFile)
+	if err := errors.Join(os.MkdirAll(configDir, 0o755), atomicfile.WriteDurable(unfinishedFile, nil, 0o644)); err != nil {
+		return err
 	}
 	if err := m.startServers(ctx); err != nil {
+		isAsBefore := slices.Equal(m.established, m.establishedServers(context.WithoutCancel(ctx)))
+		if isAsBefore && !wasUnfinished {
+			err = errors.Join(err, os.Remove(unfinishedFile))
+		}
 		if m.behindNAT && !m.joined(agent) && !m.joined(coordinator) {
 			err = errors.Join(err, localaddr.SetHairpin(netip.Addr{}))
 		}
 		return err
 	}
 	if ip, _ := netip.ParseAddr(m.runningHost(m.mainServer())); ip.IsLoopback() && !m.Outpost {
-		p := warns("repeat this command with --advertise and an IPv4 address, because the pod network does not work with IPv6",
+		p := warns("repeat this command with --reconfigure, --advertise and an IPv4 address, because the pod network does not work with IPv6",
 			"other machines can't reach %s, and pods get no network of their own", ip)
 		p.print(m.Stderr, "address")
 	}
@@ -241,7 +344,7 @@ func Run(ctx context.Context, cfg Config) error {
 			return err
 		}
 	}
-	if m.Join == "" {
+	if !m.joins() {
 		fmt.Fprint(m.Stdout, `To add two coordinators with agents, or another node, run the output of these commands on those machines:
   muster token create --role coordinator --uses 2 --print-join-command
   muster token create --print-join-command
@@ -250,7 +353,7 @@ To get alerts, set notify and heartbeat in /etc/muster/coordinator.yaml.d/alerts
   muster notify test
 `)
 	}
-	return nil
+	return errors.Join(os.Remove(unfinishedFile), atomicfile.SyncParent(unfinishedFile))
 }
 
 func exists(path string) bool {
@@ -280,18 +383,33 @@ func systemctl(ctx context.Context, args ...string) error {
 }
 
 // startServers starts the machine's servers, and prints their addresses.
-func (m *machine) startServers(ctx context.Context) error {
+func (m *machine) startServers(ctx context.Context) (err error) {
 	keep := m.Coordinator && m.keepsCoordinator(ctx)
-	if host := m.runningHost(coordinator); keep && m.Advertise != "" && m.Advertise != host {
-		return fmt.Errorf(`nothing was changed: the coordinator runs at %s, and the cluster may need its vote: `+
-			`to move it, see "Address changes" in docs/reference/operations.md`, host)
+	if changes := m.changes[coordinator]; keep && len(changes) > 0 {
+		return fmt.Errorf(`nothing was changed: the coordinator must restart for %s, and the cluster may need its vote: `+
+			`see "Coordinators" and "Address changes" in docs/reference/operations.md`, strings.Join(changes, ", "))
+	}
+	// An interrupted run may have left its token.
+	for _, server := range m.servers() {
+		if err := atomicfile.Remove(dropIn(server, tokenFile)); err != nil {
+			return err
+		}
 	}
 	if err := m.prepareNAT(ctx); err != nil {
 		return err
 	}
+	if err := m.prepareDirectories(); err != nil {
+		return err
+	}
+	undoPage := func() error { return nil }
+	if len(m.given[page]) > 0 {
+		if undoPage, err = m.writeSettings(page, nil); err != nil {
+			return err
+		}
+	}
 	if m.Coordinator {
 		if err := m.startCoordinator(ctx, keep); err != nil {
-			return err
+			return errors.Join(err, undoPage())
 		}
 	}
 	if m.NoAgent {
@@ -306,14 +424,14 @@ func (m *machine) startCoordinator(ctx context.Context, keep bool) (err error) {
 		fmt.Fprintln(m.Stdout, "the coordinator was already running, and keeps its settings")
 		err = systemctl(ctx, "enable", unit(coordinator))
 	} else {
-		err = m.start(ctx, coordinator, m.Token, map[string]any{"advertise": m.advertiseFor(coordinator), "join": m.Join})
+		err = m.start(ctx, coordinator, m.Token, values{"advertise": m.advertiseFor(coordinator), "join": strings.Join(m.Join, ",")})
 	}
 	if err != nil {
 		return err
 	}
 	// The coordinator is a member now, and may have a vote. It keeps running after any later
 	// failure.
-	if m.Join == "" {
+	if !m.joins() {
 		err = m.awaitAddress(ctx)
 	} else {
 		err = m.awaitLeader(ctx)
@@ -339,9 +457,11 @@ func (m *machine) startCoordinator(ctx context.Context, keep bool) (err error) {
 func (m *machine) startAgent(ctx context.Context) (err error) {
 	join, token := m.Join, m.Token
 	if m.Coordinator {
-		if join, token, err = m.localToken(ctx); err != nil {
+		var own string
+		if own, token, err = m.localToken(ctx); err != nil {
 			return fmt.Errorf("create a token for the agent: %w", err)
 		}
+		join = unique(append([]string{own}, join...))
 	}
 	if m.joined(agent) {
 		fmt.Fprintln(m.Stdout, "this machine has joined before: restarting its agent")
@@ -349,8 +469,9 @@ func (m *machine) startAgent(ctx context.Context) (err error) {
 	if err := m.releaseName(); err != nil {
 		return err
 	}
-	settings := map[string]any{
-		"node": m.Node, "join": join, "advertise": m.advertiseFor(agent), "behind-nat": m.behindNAT, "outpost": m.Outpost, "no-pods": m.NoPods,
+	settings := values{
+		"node": m.Node, "join": strings.Join(join, ","), "advertise": m.advertiseFor(agent),
+		"behind-nat": m.behindNAT, "outpost": m.Outpost, "no-pods": m.NoPods,
 	}
 	if err := m.start(ctx, agent, token, settings); err != nil {
 		return err
@@ -397,67 +518,40 @@ func (m *machine) localToken(ctx context.Context) (address, token string, err er
 	}
 }
 
-// mergeSettings returns a server's new setup.yaml, from the old one and the non-empty settings.
-func (m *machine) mergeSettings(server string, old []byte, settings map[string]any) ([]byte, error) {
-	merged := map[string]any{}
-	if err := yaml.Unmarshal(old, &merged); err != nil {
-		return nil, err
+// start writes the settings, and enables and starts a server. The token is in its settings only
+// until it has started. If the start fails, the old settings are restored, and the server restarts
+// with them. A server that was not established is stopped and disabled instead.
+func (m *machine) start(ctx context.Context, server, token string, found values) (err error) {
+	undo, err := m.writeSettings(server, found)
+	if err != nil {
+		return err
 	}
-	// If the server has not joined a cluster, any old settings belong to an installation whose data
-	// is gone. Drop them.
-	if !m.joined(server) {
-		clear(merged)
-	}
-	// Don't keep an old value of the setting "join". A coordinator that was restored from a
-	// snapshot refuses to start if "join" is set.
-	delete(merged, "join")
-	maps.DeleteFunc(settings, func(_ string, value any) bool { return value == "" || value == false })
-	maps.Copy(merged, settings)
-	return yaml.Marshal(merged)
-}
-
-// start writes the non-empty settings, and enables and starts a server. The token is on disk only
-// until the server has started. If the start fails, the old settings are restored. The server is
-// then also stopped and disabled, unless it was enabled before the call.
-func (m *machine) start(ctx context.Context, server, token string, settings map[string]any) (err error) {
-	dir := configFile(server) + ".d"
-	file, tokenFile := filepath.Join(dir, "setup.yaml"), filepath.Join(dir, "token.yaml")
-	// The error is ignored, because the file does not exist before the first setup.
-	old, _ := os.ReadFile(file)
-	text, err := m.mergeSettings(server, old, settings)
-	if err := errors.Join(err, os.MkdirAll(dir, 0o755), os.Chmod(dir, 0o755)); err != nil {
-		return fmt.Errorf("%s: %w", dir, err)
-	}
-	wasEnabled := systemctl(ctx, "is-enabled", unit(server)) == nil
 	began := time.Now()
 	explained := false
 	defer func() {
-		os.Remove(tokenFile)
+		os.Remove(dropIn(server, tokenFile))
 		if err == nil {
 			return
 		}
 		// The rollback must also run after Ctrl-C.
 		ctx := context.WithoutCancel(ctx)
-		os.Remove(file)
-		if len(old) > 0 {
-			err = errors.Join(err, atomicfile.Write(file, old, 0o644))
+		if !explained {
+			log, _ := exec.CommandContext(ctx, "journalctl", "--quiet", "--output=cat", "--lines=3", fmt.Sprint("--since=@", began.Unix()),
+				"SYSLOG_IDENTIFIER=muster", "_SYSTEMD_UNIT="+unit(server)).Output() // if this fails, the user still sees err
+			fmt.Fprint(m.Stderr, string(log))
 		}
-		if !wasEnabled {
+		err = errors.Join(err, undo())
+		switch {
+		case !slices.Contains(m.established, server):
 			err = errors.Join(err, systemctl(ctx, "disable", "--now", unit(server)))
+		case len(m.changes[server]) > 0:
+			err = errors.Join(err, systemctl(ctx, "restart", "--no-block", unit(server)))
 		}
-		if explained {
-			return
-		}
-		log, _ := exec.CommandContext(ctx, "journalctl", "--quiet", "--output=cat", "--lines=3", fmt.Sprint("--since=@", began.Unix()),
-			"SYSLOG_IDENTIFIER=muster", "_SYSTEMD_UNIT="+unit(server)).Output() // if this fails, the user still sees err
-		fmt.Fprint(m.Stderr, string(log))
 	}()
-	header := fmt.Sprintf("# Written by \"muster init\" or \"muster join\". These settings override %s.\n", configFile(server))
-	if err := errors.Join(atomicfile.WriteDurable(file, append([]byte(header), text...), 0o644), os.Chmod(file, 0o644)); err != nil {
-		return err
-	}
-	if err := writeToken(tokenFile, server, token); err != nil {
-		return err
+	if token != "" {
+		if err := writeDropIn(server, tokenFile, fmt.Appendf(nil, "token: %q\n", token)); err != nil {
+			return err
+		}
 	}
 	if err := systemctl(ctx, "enable", unit(server)); err != nil {
 		return err
@@ -502,21 +596,4 @@ func (m *machine) awaitJoin(ctx context.Context, server string) bool {
 			return server == coordinator && m.joined(coordinator)
 		}
 	}
-}
-
-// writeToken writes a config file that only root and the server can read. It does nothing if the
-// token is empty.
-func writeToken(path, server, token string) error {
-	if token == "" {
-		return nil
-	}
-	if err := identity.WriteKeyFile(path, fmt.Appendf(nil, "token: %q\n", strings.TrimSpace(token))); err != nil || server != coordinator {
-		return err
-	}
-	owner, err := user.Lookup("muster")
-	if err != nil {
-		return fmt.Errorf("the coordinator's unit needs a user: %w", err)
-	}
-	uid, _ := strconv.Atoi(owner.Uid) // it is a number on Linux
-	return os.Chown(path, uid, -1)
 }

@@ -3,6 +3,7 @@ package setup
 import (
 	"bytes"
 	"log/slog"
+	"maps"
 	"os"
 	"path/filepath"
 	"strings"
@@ -55,8 +56,8 @@ func TestInitAndDoctorRecognizeACoordinatorThatHasACluster(t *testing.T) {
 		if err := m.refuseSecondCluster(); err != nil {
 			t.Errorf("%s: %v", name, err)
 		}
-		got, err := m.mergeSettings(coordinator, []byte(oldSettings), map[string]any{"advertise": "", "join": ""})
-		if want := "advertise: 10.9.0.2\n"; err != nil || string(got) != want {
+		got, err := m.keptSettings(coordinator, []byte(oldSettings))
+		if want := (values{"advertise": "10.9.0.2"}); err != nil || !maps.Equal(got, want) {
 			t.Errorf("%s: the settings are %q, %v, want %q", name, got, err, want)
 		}
 		m.assumeRole()
@@ -75,11 +76,10 @@ func TestNodeMayJoinAsCoordinatorButNotCreateACluster(t *testing.T) {
 		if err == nil || strings.Contains(err.Error(), "delete") || !strings.Contains(err.Error(), "volumes") {
 			t.Errorf("%s: init gives %v, want the advice to keep the volumes", name, err)
 		}
-		m.Join = "10.9.0.3:7700"
+		m.Join = []string{"10.9.0.3:7700"}
 		must(t, m.refuseSecondCluster())
-		got, err := m.mergeSettings(coordinator, []byte(oldSettings), map[string]any{"advertise": "", "join": m.Join})
-		if want := "join: 10.9.0.3:7700\n"; err != nil || string(got) != want {
-			t.Errorf("%s: the settings are %q, %v, want %q", name, got, err, want)
+		if got, err := m.keptSettings(coordinator, []byte(oldSettings)); err != nil || len(got) > 0 {
+			t.Errorf("%s: the kept settings are %q, %v, want none", name, got, err)
 		}
 	}
 }

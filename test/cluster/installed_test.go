@@ -29,6 +29,7 @@ type installed struct{ *Cluster }
 // repository.
 const installScript = `mkdir -p /run/bin /run/units /run/etc/upper /run/etc/work "$HOME/lib"
 cp "$3/test/cluster/testdata/systemctl" /run/bin
+ln -s "$HOME" /run/logs
 touch /run/bin/muster /run/bin/test-binary
 mount --bind "$1" /run/bin/muster
 mount --bind "$2" /run/bin/test-binary
@@ -137,6 +138,7 @@ func runUnit(server string) error {
 		cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) }
 		cmd.WaitDelay = 20 * time.Second
 		err := cmd.Run()
+		_ = replace(state+"/exited", nil) // without the file, "systemctl start" only waits longer
 		if cmd.ProcessState.ExitCode() == restartPreventExitStatus || !wake.Sleep(ctx, time.Second) {
 			return err
 		}

@@ -82,6 +82,10 @@ func TestJoinTakesTheNetworkOfTheClusterAfterATryWithAnUnreachableAddress(t *tes
 	if out := m.sh("m2", "muster doctor"); out != healthyMachine {
 		t.Errorf("the doctor finds:\n%s", out)
 	}
+	m.mustContain(m.command("node"), []string{m.net.Address("m1") + ":7700", private + ":7700"})
+	m.changesNothing("m1", "muster init"+m.advertise("m1"), 0, alreadyJoined)
+	m.changesNothing("m2", join, 0, alreadyJoined)
+	m.changesNothing("m2", join+" --advertise "+public, 1, "coordinator.advertise, agent.advertise")
 }
 
 func TestASecondInitCorrectsAnAddressThatAJoiningMachineCannotReach(t *testing.T) {
@@ -93,7 +97,7 @@ func TestASecondInitCorrectsAnAddressThatAJoiningMachineCannotReach(t *testing.T
 	m.succeeds("m1", "muster init", public+" is a public address", "muster init --advertise 10.9.0.1")
 	join := strings.Replace(m.command("coordinator"), public, private, 1)
 	m.fails("m2", join+" --timeout 30s", "must reach the addresses that the coordinators advertise ("+public)
-	m.succeeds("m1", "muster init"+m.advertise("m1"), "node m1 at the address "+private)
+	m.succeeds("m1", "muster init --reconfigure"+m.advertise("m1"), "node m1 at the address "+private)
 	m.succeeds("m2", join, pathsPassed)
 }
 
@@ -105,7 +109,7 @@ func TestJoinWorksBehindNATWithoutHairpinAndNamesWrongAddresses(t *testing.T) {
 	}
 	const typo = "203.0.113.99"
 	m.succeeds("m1", "muster init --advertise "+typo, "WARNING address: this machine does not have the address "+typo)
-	m.succeeds("m1", "muster init"+m.advertise("m1"), "coordinator is running at the address "+m.net.Address("m1"))
+	m.succeeds("m1", "muster init --reconfigure"+m.advertise("m1"), "coordinator is running at the address "+m.net.Address("m1"))
 
 	join := m.command("coordinator")
 	m.fails("m2", join, "the leader can't connect", m.advertise("m2"))
@@ -114,7 +118,7 @@ func TestJoinWorksBehindNATWithoutHairpinAndNamesWrongAddresses(t *testing.T) {
 	join = m.command("node")
 	m.fails("m3", join+" --advertise "+typo, "does not have the address", m.advertise("m3"))
 	m.succeeds("m3", join, "WARNING paths", "join again with"+m.advertise("m3"))
-	m.succeeds("m3", join+m.advertise("m3"), pathsPassed)
+	m.succeeds("m3", join+" --reconfigure"+m.advertise("m3"), pathsPassed)
 
 	// A reboot removes the local route.
 	m.sh("m1", "ip route flush table local proto 79; systemctl restart muster-agent")
@@ -214,5 +218,6 @@ func TestJoinWorksWithALeaderOfTheBaselineAndAnUpgradeKeepsTheAddress(t *testing
 	public := m.net.PublicAddress("m3")
 	m.succeeds("m3", m.command("coordinator")+" --no-agent; "+awaitCoordinatorAddress, public)
 	m.install("m3", m.bin)
+	m.changesNothing("m3", join+" --no-agent", 0, alreadyJoined)
 	m.succeeds("m3", "systemctl restart muster-coordinator; "+awaitCoordinatorAddress, public)
 }

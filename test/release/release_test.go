@@ -300,6 +300,18 @@ func TestPackageFormsAClusterThatSurvivesRebootAndUpgradeAndLeavesOnlyData(t *te
 		}
 	}
 
+	t.Log("a second run changes nothing without --reconfigure")
+	m1.awaitLines(step(t, 2), 1, "^nothing was changed")
+	m3.awaitLines(join, 1, "^nothing was changed")
+	const set = " --set coordinator.snapshot-dir=/var/lib/snapshots"
+	if out, err := m3.try(join + set); err == nil || !strings.Contains(err.Error(), "other values of coordinator.snapshot-dir") {
+		t.Errorf("a join with other settings gives %v: %s", err, out)
+	}
+	m3.sh(join + set + " --reconfigure")
+	m3.awaitLines("stat -c '%U %a' /etc/muster/coordinator.yaml.d/setup.yaml /var/lib/snapshots", 2, "^muster [67]00$")
+	m3.sh("nsenter --mount --target $(systemctl show --value --property MainPID muster-coordinator) test -w /var/lib/snapshots")
+	m3.awaitHealthy()
+
 	t.Log("a deleted node comes back only with a valid token")
 	m1.sh("muster drain m2")
 	all[1].sh("systemctl stop muster-agent")

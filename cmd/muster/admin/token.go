@@ -142,12 +142,17 @@ func createAPIToken(cmd *cobra.Command, o *command.Options, req *musterv1.Create
 // joinCommand returns the command with which a machine joins in the given role. The caller appends
 // the token.
 func joinCommand(ctx context.Context, c *object.Client, role musterv1.Role) (string, error) {
-	s, err := c.Cluster.GetStatus(ctx, &musterv1.GetStatusRequest{})
-	command := "muster join " + s.GetAddresses()["listen"]
-	// An IPv6 address needs quotes, because a shell would read its brackets as a file pattern.
-	if strings.Contains(command, "[") {
-		command = "muster join '" + s.GetAddresses()["listen"] + "'"
+	list, err := c.Coordinators.ListCoordinators(ctx, &musterv1.ListCoordinatorsRequest{})
+	var all []string
+	for _, coordinator := range list.GetCoordinators() {
+		all = append(all, coordinator.GetAddress())
 	}
+	addresses := strings.Join(all, ",")
+	// An IPv6 address needs quotes, because a shell would read its brackets as a file pattern.
+	if strings.Contains(addresses, "[") {
+		addresses = "'" + addresses + "'"
+	}
+	command := "muster join " + addresses
 	if role != musterv1.Role_ROLE_NODE {
 		command += " --" + wire.Text(role)
 	}

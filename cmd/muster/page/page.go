@@ -7,6 +7,7 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"net"
 	"net/url"
@@ -15,6 +16,7 @@ import (
 	"strings"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 
 	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/cmd/muster/cli/config"
@@ -53,19 +55,7 @@ of the selected checks, and their public notices. The same is at status.json, an
   muster ui --public --listen :8080 -l public=true --title "Example Shop" --logo logo.svg`,
 	}
 	f := cmd.Flags()
-	f.StringVar(&s.cluster.File, "config", "", "client config file (default: $MUSTER_CONFIG or ~/.config/muster/config.yaml)")
-	f.StringVar(&s.cluster.Context, "context", "", "context to use (default: $MUSTER_CONTEXT or the file's current context)")
-	f.StringVar(&s.Listen, "listen", "", "HOST:PORT of the page; port 0 picks a free port (default: "+ui.DefaultAddress+" if it is free)")
-	f.StringVar(&s.externalURL, "external-url", "", "URL under which browsers reach the page, if it has another host name or a path")
-	f.StringVar(&s.tokenFile, "token-file", "", "file that keeps the token across restarts; it is created if missing (default: a new token)")
-	f.StringVar(&s.certFile, "tls-cert-file", "", "serve HTTPS with this PEM certificate chain; a renewal needs no restart")
-	f.StringVar(&s.keyFile, "tls-key-file", "", "PEM key of --tls-cert-file")
-	f.StringVar(&s.Site, "title", "", `name at the top of the page (default: the context's name, or "Status" with --public)`)
-	f.StringVar(&s.logoFile, "logo", "", "picture at the top of the page: an SVG, PNG, JPEG, GIF or WebP file of at most 256 KiB")
-	f.BoolVar(&s.Public, "public", false, "serve the public status page; needs -l")
-	f.StringVarP(&s.Selector, "selector", "l", "", "with --public: label selector for the checks to show")
-	f.StringVarP(&s.Namespace, "namespace", "n", "", "with --public: show only the checks of this namespace (default: all namespaces)")
-	s.log.AddFlags(f)
+	s.add(f)
 	settings := config.Add(cmd.Name(), f)
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		if err := settings.Resolve(env.Environ()); err != nil {
@@ -84,6 +74,35 @@ of the selected checks, and their public notices. The same is at status.json, an
 		return s.run(cmd.Context(), env, log)
 	}
 	return cmd
+}
+
+func (s *flags) add(f *pflag.FlagSet) {
+	f.StringVar(&s.cluster.File, "config", "", "client config file (default: $MUSTER_CONFIG or ~/.config/muster/config.yaml)")
+	f.StringVar(&s.cluster.Context, "context", "", "context to use (default: $MUSTER_CONTEXT or the file's current context)")
+	f.StringVar(&s.Listen, "listen", "", "HOST:PORT of the page; port 0 picks a free port (default: "+ui.DefaultAddress+" if it is free)")
+	f.StringVar(&s.externalURL, "external-url", "", "URL under which browsers reach the page, if it has another host name or a path")
+	f.StringVar(&s.tokenFile, "token-file", "", "file that keeps the token across restarts; it is created if missing (default: a new token)")
+	f.StringVar(&s.certFile, "tls-cert-file", "", "serve HTTPS with this PEM certificate chain; a renewal needs no restart")
+	f.StringVar(&s.keyFile, "tls-key-file", "", "PEM key of --tls-cert-file")
+	f.StringVar(&s.Site, "title", "", `name at the top of the page (default: the context's name, or "Status" with --public)`)
+	f.StringVar(&s.logoFile, "logo", "", "picture at the top of the page: an SVG, PNG, JPEG, GIF or WebP file of at most 256 KiB")
+	f.BoolVar(&s.Public, "public", false, "serve the public status page; needs -l")
+	f.StringVarP(&s.Selector, "selector", "l", "", "with --public: label selector for the checks to show")
+	f.StringVarP(&s.Namespace, "namespace", "n", "", "with --public: show only the checks of this namespace (default: all namespaces)")
+	s.log.AddFlags(f)
+}
+
+// Declare declares the page's settings. The function check validates their values without starting
+// a page.
+func Declare(f *pflag.FlagSet) (check func() error) {
+	var s flags
+	s.add(f)
+	return func() error {
+		if _, err := telemetry.NewLogger(io.Discard, s.log); err != nil {
+			return err
+		}
+		return s.check()
+	}
 }
 
 // check validates the flags, and parses --external-url.

@@ -163,6 +163,29 @@ func (s *agentFlags) agentConfig() (cfg agent.Config, err error) {
 	return cfg, err
 }
 
+// DeclareAgent declares the agent's settings. The function check validates their values without
+// starting an agent. It ignores node and join, which "muster join" sets later.
+func DeclareAgent(f *pflag.FlagSet) (check func() error) {
+	var s agentFlags
+	s.add(f)
+	return func() error {
+		cfg, err := s.agentConfig()
+		if err != nil {
+			return err
+		}
+		if cfg.Log, err = s.checkUnstarted(); err != nil {
+			return err
+		}
+		if faults := spec.ValidateLabels("--labels", cfg.Labels); len(faults) > 0 {
+			return cli.Usagef("%s", faults[0].String())
+		}
+		cfg.Node = "node"
+		cfg.Join = []string{"coordinator:7700"}
+		_, err = agent.New(cfg)
+		return err
+	}
+}
+
 // AgentCommand returns "muster agent".
 func AgentCommand(env cli.Env) *cobra.Command {
 	var s agentFlags

@@ -166,6 +166,60 @@ func (s *coordinatorFlags) awaitJoin(ctx context.Context, log *slog.Logger) erro
 	return nil
 }
 
+// coordinatorConfig validates the flags and converts them to the coordinator's configuration,
+// except for --join and --token.
+func (s *coordinatorFlags) coordinatorConfig(log *slog.Logger) (cfg coordinator.Config, err error) {
+	external, err := s.externalEtcd()
+	if err != nil {
+		return cfg, err
+	}
+	if s.settings.AllowProbeHosts, err = parseNetworks("allow-probe-host", s.allowProbeHost); err != nil {
+		return cfg, err
+	}
+	if s.settings.PodNetwork.AccessFrom, err = parseNetworks("pod-access-from", s.podAccessFrom); err != nil {
+		return cfg, err
+	}
+	if s.settings.PodCIDR, err = netip.ParsePrefix(s.podCIDR); err != nil {
+		return cfg, cli.Usagef("--pod-cidr %s: want a network such as %s", s.podCIDR, podnet.Default)
+	}
+	if s.settings.ServiceCIDR, err = ParseServiceCIDR(s.serviceCIDR); err != nil {
+		return cfg, err
+	}
+	if _, err := exec.LookPath(s.storageFence); err != nil && s.storageFence != "" {
+		return cfg, cli.Usagef("--storage-fence-command: %w", err)
+	}
+	pingTLS, err := s.pingTLS(log)
+	if err != nil {
+		return cfg, err
+	}
+	return coordinator.Config{
+		DataDir: s.dataDir, Listen: s.listen, HTTPListen: s.httpListen, GossipListen: s.gossipListen, Advertise: s.advertise,
+		Name: s.name, Settings: s.settings, Etcd: external, OpenMetrics: s.metricsAuth == "none",
+		OpenHealth:   s.metricsAuth == "except-health",
+		PlannedStart: s.plannedStart, Replace: s.kubernetesSecret != "", PingListen: s.pingListen, PingTLS: pingTLS,
+		ForwardRenewalsFrom: s.forwardRenewalsFrom,
+		StorageFenceCommand: s.storageFence, Log: log,
+	}, nil
+}
+
+// DeclareCoordinator is like [DeclareAgent], for the coordinator.
+func DeclareCoordinator(f *pflag.FlagSet) (check func() error) {
+	var s coordinatorFlags
+	s.add(f)
+	return func() error {
+		log, err := s.checkUnstarted()
+		if err != nil {
+			return err
+		}
+		cfg, err := s.coordinatorConfig(log)
+		if err != nil {
+			return err
+		}
+		_, err = coordinator.New(cfg)
+		return err
+	}
+}
+
 // CoordinatorCommand returns "muster coordinator".
 func CoordinatorCommand(env cli.Env) *cobra.Command {
 	var s coordinatorFlags
@@ -184,26 +238,7 @@ receivers of alerts. To change one for all, change it on any coordinator and res
 	}
 	s.add(cmd.Flags())
 	s.setRun(cmd, env, func(ctx context.Context, log *slog.Logger) error {
-		external, err := s.externalEtcd()
-		if err != nil {
-			return err
-		}
-		if s.settings.AllowProbeHosts, err = parseNetworks("allow-probe-host", s.allowProbeHost); err != nil {
-			return err
-		}
-		if s.settings.PodNetwork.AccessFrom, err = parseNetworks("pod-access-from", s.podAccessFrom); err != nil {
-			return err
-		}
-		if s.settings.PodCIDR, err = netip.ParsePrefix(s.podCIDR); err != nil {
-			return cli.Usagef("--pod-cidr %s: want a network such as %s", s.podCIDR, podnet.Default)
-		}
-		if s.settings.ServiceCIDR, err = ParseServiceCIDR(s.serviceCIDR); err != nil {
-			return err
-		}
-		if _, err := exec.LookPath(s.storageFence); err != nil && s.storageFence != "" {
-			return cli.Usagef("--storage-fence-command: %w", err)
-		}
-		pingTLS, err := s.pingTLS(log)
+		cfg, err := s.coordinatorConfig(log)
 		if err != nil {
 			return err
 		}
@@ -212,14 +247,9 @@ receivers of alerts. To change one for all, change it on any coordinator and res
 				return err
 			}
 		}
-		c, err := coordinator.New(coordinator.Config{
-			DataDir: s.dataDir, Listen: s.listen, HTTPListen: s.httpListen, GossipListen: s.gossipListen, Advertise: s.advertise,
-			Name: s.name, Join: s.join, Token: s.token, Settings: s.settings, Etcd: external, OpenMetrics: s.metricsAuth == "none",
-			OpenHealth:   s.metricsAuth == "except-health",
-			PlannedStart: s.plannedStart, Replace: s.kubernetesSecret != "", PingListen: s.pingListen, PingTLS: pingTLS,
-			ForwardRenewalsFrom: s.forwardRenewalsFrom,
-			StorageFenceCommand: s.storageFence, Heap: &tuning.Heap{Getenv: env.Getenv}, Log: log,
-		})
+		cfg.Join, cfg.Token = s.join, s.token
+		cfg.Heap = &tuning.Heap{Getenv: env.Getenv}
+		c, err := coordinator.New(cfg)
 		if err != nil {
 			return cli.Usage(err)
 		}

@@ -5,10 +5,8 @@ package server
 
 import (
 	"context"
-	"errors"
-	"io/fs"
+	"io"
 	"log/slog"
-	"os"
 	"slices"
 
 	"github.com/spf13/cobra"
@@ -72,23 +70,11 @@ func (s *serverFlags) setRun(cmd *cobra.Command, env cli.Env, run func(context.C
 	}
 }
 
-// ReadSettings returns the settings that a server would have if it were started with the given
-// config file and environment. The parameter server is "agent" or "coordinator". The keys of the
-// result are the names of that server's flags. The file may be missing. After an error, the result
-// has the settings that were read up to that point.
-func ReadSettings(server, file string, environ []string) (map[string]string, error) {
-	flags := pflag.NewFlagSet(server, pflag.ContinueOnError)
-	if server == "agent" {
-		new(agentFlags).add(flags)
-	} else {
-		new(coordinatorFlags).add(flags)
+// checkUnstarted validates the shared flags of a server that does not start. It returns a logger
+// without output.
+func (s *serverFlags) checkUnstarted() (*slog.Logger, error) {
+	if err := s.check(); err != nil {
+		return nil, err
 	}
-	settings := config.Add(server, flags)
-	if _, err := os.Stat(file); !errors.Is(err, fs.ErrNotExist) {
-		_ = flags.Set("config-file", file) // never fails
-	}
-	err := settings.Resolve(environ)
-	values := map[string]string{}
-	flags.VisitAll(func(f *pflag.Flag) { values[f.Name] = f.Value.String() })
-	return values, err
+	return telemetry.NewLogger(io.Discard, s.log)
 }

@@ -21,6 +21,8 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"unicode"
+	"unicode/utf8"
 
 	"github.com/liggitt/tabwriter"
 	"github.com/spf13/pflag"
@@ -49,6 +51,9 @@ var serviceLink = regexp.MustCompile(`(^|_)(SERVICE_HOST|SERVICE_PORT_\w+|PORT(_
 
 // Settings tracks the flags of one command and the source of each value.
 type Settings struct {
+	// Planned has files of FILE.d by their names. Resolve uses them as if they had been written.
+	Planned map[string][]byte
+
 	command string
 	flags   *pflag.FlagSet
 	file    string
@@ -89,20 +94,8 @@ func (s *Settings) Resolve(environ []string) error {
 	if from, ok := env[fileFlag]; ok && s.source[fileFlag] == "" {
 		s.file = from
 	}
-	if s.file != "" {
-		more, err := os.ReadDir(s.file + ".d")
-		if err != nil && !errors.Is(err, fs.ErrNotExist) {
-			return err
-		}
-		err = s.fromFile(s.file, env)
-		for _, entry := range more {
-			if err == nil && filepath.Ext(entry.Name()) == ".yaml" {
-				err = s.fromFile(filepath.Join(s.file+".d", entry.Name()), env)
-			}
-		}
-		if err != nil {
-			return err
-		}
+	if err := s.fromFiles(env); err != nil {
+		return err
 	}
 	for _, name := range slices.Sorted(maps.Keys(env)) {
 		if s.source[name] == "flag" {
@@ -141,21 +134,49 @@ func (s *Settings) environment(environ []string) (map[string]string, error) {
 	return values, nil
 }
 
-// fromFile applies the settings in a config file. It skips settings that are overridden by the
-// environment or the command line, but still checks their names and types.
-func (s *Settings) fromFile(path string, env map[string]string) error {
-	b, err := smallfile.Read(path, maxFileSize)
-	if err != nil {
-		return fmt.Errorf("--%s: %w", fileFlag, err)
+// fromFiles applies FILE and FILE.d/*.yaml.
+func (s *Settings) fromFiles(env map[string]string) error {
+	dropIns := map[string][]byte{}
+	if s.file != "" {
+		entries, err := os.ReadDir(s.file + ".d")
+		if err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
+		for _, entry := range entries {
+			if filepath.Ext(entry.Name()) == ".yaml" {
+				dropIns[entry.Name()] = nil
+			}
+		}
+		if err := s.fromFile(s.file, nil, env); err != nil {
+			return err
+		}
 	}
-	values, err := decode(b)
+	maps.Copy(dropIns, s.Planned)
+	for _, name := range slices.Sorted(maps.Keys(dropIns)) {
+		if err := s.fromFile(filepath.Join(s.file+".d", name), dropIns[name], env); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// fromFile applies the settings in a config file, which it reads if content is nil. It skips
+// settings that are overridden by the environment or the command line, but still checks their names
+// and types.
+func (s *Settings) fromFile(path string, content []byte, env map[string]string) (err error) {
+	if content == nil {
+		if content, err = smallfile.Read(path, maxFileSize); err != nil {
+			return fmt.Errorf("--%s: %w", fileFlag, err)
+		}
+	}
+	values, err := decode(content)
 	if err != nil {
 		return fmt.Errorf("%s: %s", path, strings.ReplaceAll(err.Error(), "\n", " "))
 	}
 	for _, name := range slices.Sorted(maps.Keys(values)) {
-		flag := s.flags.Lookup(name)
-		if flag == nil || name == fileFlag || name == printFlag || name == "help" {
-			return fmt.Errorf("%s: %s: no such setting%s", path, name, s.suggest(name, func(n string) string { return n }))
+		flag, err := s.fileSetting(name)
+		if err != nil {
+			return fmt.Errorf("%s: %s: %w", path, name, err)
 		}
 		list, err := flagValues(values[name], flag.Value.Type())
 		if err != nil {
@@ -177,6 +198,37 @@ func (s *Settings) fromFile(path string, env map[string]string) error {
 		s.source[name] = "file " + path
 	}
 	return nil
+}
+
+// fileSetting returns the flag for a key of a config file.
+func (s *Settings) fileSetting(name string) (*pflag.Flag, error) {
+	flag := s.flags.Lookup(name)
+	if flag == nil || name == fileFlag || name == printFlag || name == "help" {
+		return nil, fmt.Errorf("no such setting%s", s.suggest(name, func(n string) string { return n }))
+	}
+	return flag, nil
+}
+
+// FileValue sets a flag once for each argument. It returns the string or list of strings that has
+// the same effect in a config file. It fails for an unknown name, and for an argument that the flag
+// refuses or that is not one line of text.
+func (s *Settings) FileValue(name string, args []string) (any, error) {
+	flag, err := s.fileSetting(name)
+	if err != nil {
+		return nil, err
+	}
+	for _, arg := range args {
+		if !utf8.ValidString(arg) || strings.ContainsFunc(arg, unicode.IsControl) {
+			return nil, errors.New("want UTF-8 without line breaks or other control characters")
+		}
+		if err := s.flags.Set(name, arg); err != nil {
+			return nil, s.cause(name, err)
+		}
+	}
+	if list, ok := flag.Value.(pflag.SliceValue); ok {
+		return list.GetSlice(), nil
+	}
+	return flag.Value.String(), nil
 }
 
 // cause removes pflag's prefix from a parse error. For a secret flag, it also hides the value.
