@@ -108,7 +108,7 @@ func (s credentialService) StartRotation(ctx context.Context, _ *musterv1.StartR
 	if err == nil && !progress.GetStarted() {
 		err = s.advance(ctx, progress)
 	}
-	return &musterv1.StartRotationResponse{}, err
+	return &musterv1.StartRotationResponse{TokenIds: s.tokens.TokensToReplace()}, err
 }
 
 func (s credentialService) FinishRotation(ctx context.Context, req *musterv1.FinishRotationRequest) (

@@ -154,6 +154,10 @@ func (r *run) lead(ctx context.Context, elected *election.Term) (err error) {
 	}
 	spawn(ctx, g, t.leader.Run, t.leader.MeasureLag, t.facts.Run, t.api.LogMissingReceiver, t.api.BeginDrains)
 	spawn(ctx, g, t.podNetwork.Run, t.podNetwork.FollowCoordinators, t.troubles.Run)
+	g.Go(func() error {
+		t.tokens.SweepNodes(ctx, t.log)
+		return nil
+	})
 	r.term.Store(t)
 	wake.Notify(r.firstTerm)
 	close(indexed)

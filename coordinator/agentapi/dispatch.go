@@ -116,6 +116,8 @@ type Authority interface {
 	// Join redeems a join token and signs the node's certificate request. cert and ca are
 	// DER-encoded.
 	Join(ctx context.Context, tokenID, secret, node string, role identity.Role, csr []byte) (cert, ca []byte, err error)
+	// Rejoin is like Join, for a machine whose certificate was revoked.
+	Rejoin(ctx context.Context, tokenID, secret, node string, role identity.Role, csr []byte) (cert, ca []byte, err error)
 	// Readmit issues a new certificate to a node that has joined before. The node must prove that
 	// it has the private key of its last certificate.
 	Readmit(ctx context.Context, node string, last, csr []byte) (cert, ca []byte, err error)
@@ -511,7 +513,11 @@ func (d *Dispatch) Join(ctx context.Context, req *agentv1.JoinRequest) (resp *ag
 		} else if !d.deps.PodNetwork().Admits(spec.Capability(req.GetCapability())) {
 			return nil, errTooOld
 		}
-		cert, ca, err = d.deps.Authority.Join(ctx, req.GetTokenId(), req.GetSecret(), req.GetNode(), role, req.GetCsr())
+		join := d.deps.Authority.Join
+		if req.GetRevoked() {
+			join = d.deps.Authority.Rejoin
+		}
+		cert, ca, err = join(ctx, req.GetTokenId(), req.GetSecret(), req.GetNode(), role, req.GetCsr())
 	}
 	if err != nil {
 		return nil, fmt.Errorf("node %s: join: %w", req.GetNode(), err)

@@ -73,6 +73,9 @@ type authority struct{ revoked atomic.Bool }
 func (*authority) Join(context.Context, string, string, string, identity.Role, []byte) (cert, ca []byte, err error) {
 	return nil, nil, errors.New("no")
 }
+func (*authority) Rejoin(context.Context, string, string, string, identity.Role, []byte) (cert, ca []byte, err error) {
+	return nil, nil, errors.New("no")
+}
 func (*authority) TokenLabels(context.Context, string) (map[string]string, error) {
 	return map[string]string{"site": "token"}, nil
 }

@@ -20,6 +20,7 @@ import (
 	"github.com/musterhq/muster/coordinator/podresults/probes"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/fleet"
+	"github.com/musterhq/muster/coordinator/trust"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/fence"
@@ -401,6 +402,7 @@ func (d *Dispatch) handleInfo(s *session, pb *musterv1.NodeInfo) error {
 // If the stored info was restored from a snapshot, Register writes it even without a change, so
 // that the leader can tell which nodes have connected since the restore.
 func (d *Dispatch) Register(ctx context.Context, node string, info *spec.NodeInfo) (err error) {
+	info.Ephemeral = trust.Principal(ctx).Ephemeral // only the caller's certificate decides this
 	key := store.Key{Family: store.NodeInfo, Name: node}
 	var rec store.Record
 	if known := d.deps.Cache.View().Lookup(key); known != nil {

@@ -131,6 +131,14 @@ func (s *clusterService) CreateToken(ctx context.Context, req *musterv1.CreateTo
 	if req.GetTtl() != nil {
 		ttl = req.GetTtl().AsDuration()
 	}
+	if req.GetEphemeral() && role == musterv1.Role_ROLE_NODE && s.deps.Capabilities != nil {
+		// An older leader would give away the name of a node that is only Unreachable.
+		for _, peer := range s.deps.Capabilities() {
+			if peer.Answered && peer.Capability < spec.CapabilityEphemeralNodes {
+				return nil, invalid("ephemeral", "the coordinator "+peer.Name+" does not support ephemeral nodes: upgrade it first")
+			}
+		}
+	}
 	token, err := s.deps.Tokens.Create(ctx, role, ttl, uses, req.GetLabels(), req.GetEphemeral())
 	return &musterv1.CreateTokenResponse{Token: token}, err
 }

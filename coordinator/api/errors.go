@@ -126,6 +126,7 @@ var errorTable = []struct {
 	{lease.ErrSealed, codes.Unavailable, reason.LeaseSealed},
 	{lease.ErrSessionStale, codes.FailedPrecondition, reason.SessionStale},
 	{trust.ErrTokenUsed, codes.Unauthenticated, "TOKEN_USED"},
+	{trust.ErrTokenFull, codes.ResourceExhausted, reason.TokenFull},
 	{trust.ErrTokenExpired, codes.Unauthenticated, "TOKEN_EXPIRED"},
 	{trust.ErrTokenUnknown, codes.Unauthenticated, "TOKEN_UNKNOWN"},
 	{trust.ErrTokenRevoked, codes.Unauthenticated, "TOKEN_REVOKED"},

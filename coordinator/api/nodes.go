@@ -247,7 +247,11 @@ func (s *nodeService) DeleteNode(ctx context.Context, req *musterv1.DeleteNodeRe
 		if _, err := s.deps.Store.Commit(ctx, store.Txn{Then: []store.Write{revocation}}); err != nil {
 			return nil, fmt.Errorf("revoke the certificate of node %s: %w", name, err)
 		}
-		return nil, fmt.Errorf("certificate revoked, but the %w: %s still has pods (%d)", ErrNodeInUse, name, pods)
+		err := fmt.Errorf("certificate revoked, but the %w: %s still has pods (%d)", ErrNodeInUse, name, pods)
+		if token := trust.EphemeralToken(v, name); token != "" {
+			err = fmt.Errorf(`%w; it can return until its token is revoked: "muster token revoke %s"`, err, token)
+		}
+		return nil, err
 	case pods > 0:
 		return nil, fmt.Errorf("%w: %s still has pods (%d)", ErrNodeInUse, name, pods)
 	}
@@ -279,7 +283,7 @@ func (s *nodeService) DeleteNode(ctx context.Context, req *musterv1.DeleteNodeRe
 		}
 		return nil, s.undelete(ctx, &n, undo)
 	}
-	return &musterv1.DeleteNodeResponse{}, s.deleteOldBindings(ctx, name)
+	return &musterv1.DeleteNodeResponse{TokenId: trust.EphemeralToken(v, name)}, s.deleteOldBindings(ctx, name)
 }
 
 // deleteOldBindings deletes the old bindings of Deployment pods on a deleted node, so that no new

@@ -1,8 +1,10 @@
 package trust
 
 import (
+	"context"
 	"crypto/x509"
 	"errors"
+	"fmt"
 	"strings"
 	"testing"
 	"time"
@@ -33,6 +35,8 @@ func (c *cluster) joinAs(role identity.Role, tok identity.Token, node string) (m
 	m.cert, _ = x509.ParseCertificate(der)
 	m.principal, err = identity.FromCertificate(m.cert)
 	c.register(node)
+	info := &spec.NodeInfo{Outpost: role == identity.RoleOutpost, Ephemeral: m.principal.Ephemeral}
+	c.commit(store.Write{Key: store.Key{Family: store.NodeInfo, Name: node}, Value: info})
 	return m, err
 }
 
@@ -85,12 +89,12 @@ func TestEphemeralTokenReplacesOnlyAnUnreachableOutpostOfItsKind(t *testing.T) {
 	}
 }
 
-func TestEphemeralTokenAdmitsNoAgent(t *testing.T) {
+func TestEphemeralTokenKeepsToItsRoleAndBounds(t *testing.T) {
 	c := newCluster(t)
 	if _, err := c.joinAs(identity.RoleNode, c.ephemeralToken(1, nil), "n1"); !errors.Is(err, ErrTokenRole) {
 		t.Errorf("got %v, want ErrTokenRole", err)
 	}
-	for _, role := range []identity.Role{identity.RoleNode, identity.RoleCoordinator, identity.RoleAdmin} {
+	for _, role := range []identity.Role{identity.RoleCoordinator, identity.RoleAdmin} {
 		if _, err := c.Create(t.Context(), role, 0, 0, nil, true); err == nil || !strings.Contains(err.Error(), "ephemeral") {
 			t.Errorf("role %s: got %v, want an error that names the field", role, err)
 		}
@@ -128,8 +132,8 @@ func TestEphemeralTokenCountsNamesAndNotJoins(t *testing.T) {
 	if _, _, err := c.Join(t.Context(), tok.ID, tok.Secret, "n1", identity.RoleOutpost, newRequest(t, "n1")); !errors.Is(err, ErrNodeExists) {
 		t.Errorf("without a pause: got %v, want ErrNodeExists", err)
 	}
-	if _, err := c.joinAs(identity.RoleOutpost, tok, "n2"); !errors.Is(err, ErrTokenUsed) {
-		t.Errorf("a second name: got %v, want ErrTokenUsed", err)
+	if _, err := c.joinAs(identity.RoleOutpost, tok, "n2"); !errors.Is(err, ErrTokenFull) {
+		t.Errorf("a second name: got %v, want ErrTokenFull", err)
 	}
 	if list, err := c.List(t.Context()); err != nil || len(list) != 1 || !list[0].Ephemeral {
 		t.Errorf("got %v, %v; want the token, because it still works", list, err)
@@ -139,5 +143,141 @@ func TestEphemeralTokenCountsNamesAndNotJoins(t *testing.T) {
 	}
 	if _, err := c.joinAs(identity.RoleOutpost, tok, "n1"); !errors.Is(err, ErrTokenRevoked) {
 		t.Errorf("got %v, want ErrTokenRevoked", err)
+	}
+}
+
+// groupToken returns an ephemeral token for nodes. The leader of the cluster then releases the name
+// of each node that is Lost.
+func (c *cluster) groupToken(uses int) identity.Token {
+	c.t.Helper()
+	c.ReleaseNamesWith(func(_ context.Context, node string) error {
+		if status, ok := c.cache.View().NodeStatus(node); !ok || status.Verdict != spec.VerdictLost {
+			return errors.New("it may still run")
+		}
+		c.delete(node)
+		return nil
+	})
+	text, err := c.Create(c.t.Context(), identity.RoleNode, MaxEphemeralTTL, uses, nil, true)
+	expect(c.t, "the token", err, nil)
+	tok, _ := identity.ParseToken(text)
+	return tok
+}
+
+func (c *cluster) mustSweepNodes() {
+	c.t.Helper()
+	expect(c.t, "the sweep", c.sweepNodes(c.t.Context()), nil)
+	c.sync()
+}
+
+func TestOnlyAnEphemeralNodeTakesTheNameOfOneThatIsGone(t *testing.T) {
+	const node, outpost = identity.RoleNode, identity.RoleOutpost
+	type arrival struct {
+		token string
+		role  identity.Role
+	}
+	ephemeral := arrival{"group", node}
+	for _, row := range []struct {
+		first, second arrival
+		verdict       spec.Verdict
+		want          error
+	}{
+		{ephemeral, ephemeral, spec.VerdictLost, nil},
+		{ephemeral, ephemeral, spec.VerdictUnreachable, ErrNodeExists},
+		{ephemeral, arrival{"lasting", node}, spec.VerdictLost, ErrNodeExists},
+		{ephemeral, arrival{"forged", node}, spec.VerdictLost, ErrTokenUnknown},
+		{ephemeral, arrival{"outposts", node}, spec.VerdictLost, ErrTokenRole},
+		{ephemeral, arrival{"outposts", outpost}, spec.VerdictUnreachable, ErrNodeExists},
+		{arrival{"lasting", node}, ephemeral, spec.VerdictLost, ErrNodeExists},
+		{arrival{"outposts", outpost}, ephemeral, spec.VerdictUnreachable, ErrNodeExists},
+	} {
+		c := newCluster(t)
+		group := c.groupToken(1)
+		tokens := map[string]identity.Token{
+			"group": group, "forged": {ID: group.ID}, "lasting": token(t, c.Authority, node, 0, 1), "outposts": c.ephemeralToken(1, nil),
+		}
+		old, err := c.joinAs(row.first.role, tokens[row.first.token], "n1")
+		expect(t, "the first join", err, nil)
+		c.judge("n1", row.verdict)
+		_, err = c.joinAs(row.second.role, tokens[row.second.token], "n1")
+		expect(t, fmt.Sprint(row), err, row.want)
+		if isRevoked := c.caller(old) != nil; isRevoked != (row.want == nil) {
+			t.Errorf("%v: the old certificate gets %v", row, c.caller(old))
+		}
+	}
+}
+
+func TestTwoMachinesDoNotTakeOneNameInTurns(t *testing.T) {
+	c := newCluster(t)
+	tok := c.groupToken(1)
+	csr := newRequest(t, "n1")
+	rejoin := func() error {
+		_, _, err := c.Rejoin(t.Context(), tok.ID, tok.Secret, "n1", identity.RoleNode, csr)
+		return err
+	}
+	_, err := c.join(tok, "n1")
+	expect(t, "the successor", err, nil)
+	c.clock.add(rejoinPause)
+	expect(t, "while the successor starts", rejoin(), errSuccessor)
+	_, err = c.joinAs(identity.RoleNode, tok, "n1")
+	expect(t, "a new machine", err, nil)
+	c.judge("n1", spec.VerdictLost)
+	expect(t, "while the successor reboots", rejoin(), errSuccessor)
+	c.delete("n1")
+	expect(t, "after the successor's deletion", rejoin(), nil)
+	expect(t, "after a lost response", rejoin(), nil)
+}
+
+func TestOneTokenServesAYearOfMachinesWithBoundedRecords(t *testing.T) {
+	const uses, day = 3, 24 * time.Hour
+	c := newCluster(t)
+	tok := c.groupToken(uses)
+	for i := range 365 {
+		name := fmt.Sprint("n", i)
+		if i >= uses {
+			_, err := c.join(tok, name)
+			expect(t, "a machine too many", err, ErrTokenFull)
+			c.delete(fmt.Sprint("n", i-uses))
+			if list, err := c.List(t.Context()); err != nil || list[0].UsesLeft != 1 {
+				t.Fatalf("day %d: got %+v, %v; want one free use", i, list, err)
+			}
+		}
+		if i%10 == 0 {
+			_, err := c.join(tok, name+"-never-connects")
+			expect(t, "a machine that dies at once", err, nil)
+			c.clock.add(connectTimeout)
+			c.mustSweepNodes()
+		}
+		if _, err := c.joinAs(identity.RoleNode, tok, name); err != nil {
+			t.Fatalf("day %d: %v", i, err)
+		}
+		c.clock.add(day)
+		c.mustSweepNodes()
+	}
+	if n := c.cache.View().Len(store.Config); n > int(nodeLife/day)+10 {
+		t.Errorf("%d records, want only those of the last 30 days", n)
+	}
+}
+
+func TestALaggingCacheFreesNoUse(t *testing.T) {
+	c := newCluster(t)
+	tok := c.groupToken(1)
+	c.sync()
+	old := c.cache.View()
+	c.Follow(NewUsers(func() *store.View { return old }))
+	_, err := c.join(tok, "n1")
+	expect(t, "the first", err, nil)
+	_, err = c.join(tok, "n2")
+	expect(t, "the second", err, ErrTokenFull)
+}
+
+func TestRotationNamesOnlyTheOldEphemeralTokens(t *testing.T) {
+	c := newCluster(t)
+	old := c.groupToken(1)
+	token(t, c.Authority, identity.RoleNode, 0, 1)
+	c.step++
+	c.groupToken(1)
+	c.sync()
+	if got := c.TokensToReplace(); len(got) != 1 || got[0] != old.ID {
+		t.Errorf("got %q, want %q", got, old.ID)
 	}
 }

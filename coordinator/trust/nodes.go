@@ -7,14 +7,12 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
-	"maps"
 	"strings"
 	"sync"
 	"time"
 
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/identity"
-	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // Errors about the certificates of nodes.
@@ -23,15 +21,10 @@ var (
 	ErrNodeExists = errors.New("a node with this name already exists")
 	// ErrRevoked means that a certificate is revoked, because its node was deleted or has joined
 	// again.
-	ErrRevoked = errors.New("its certificate was revoked by \"muster delete node\", or by another machine that joined under this name")
+	ErrRevoked = errors.New("its certificate was revoked by the deletion of the node, or by another machine that joined under this name")
 )
 
 const nodePrefix = "node."
-
-// rejoinPause is the minimum time between two joins under the same name with ephemeral tokens.
-// These tokens are for outposts (agents that only probe checks) without a persistent disk. The
-// pause gives the first outpost time to connect before a second outpost can replace it.
-const rejoinPause = 10 * time.Second
 
 func nodeKey(node string) store.Key { return store.Key{Family: store.Config, Name: nodePrefix + node} }
 
@@ -62,9 +55,25 @@ type nodeRecord struct {
 	// Labels has the labels of the node's join token. Only the tokens of outposts (agents that only
 	// probe checks) have labels.
 	Labels map[string]string `json:"labels,omitempty"`
-	// Ephemeral is true if the node has joined with an ephemeral token, which is a token for
-	// outposts without a persistent disk.
+	// Ephemeral is true if the node has joined with an ephemeral token, and is not revoked.
 	Ephemeral bool `json:"ephemeral,omitempty"`
+	// Token is the ID of that token.
+	Token string `json:"token,omitempty"`
+	// KeyHash is SHA-256 of the public key with which an ephemeral node has joined. It tells a
+	// retry from the join of another machine.
+	KeyHash []byte `json:"key_hash,omitempty"`
+}
+
+// isRevocation reports whether no valid certificate has the node's name.
+func (r nodeRecord) isRevocation() bool { return !r.Expires.IsZero() }
+
+// joinTime returns when the node has joined, unless r is a revocation.
+func (r nodeRecord) joinTime() time.Time { return time.UnixMilli(r.Series) }
+
+// revocation returns the record that revokes all certificates of the node.
+func (r nodeRecord) revocation(now time.Time) nodeRecord {
+	series := nextSeries(r.Series, now)
+	return nodeRecord{Series: series, Deleted: series, Expires: now.Add(nodeLife), Token: r.Token}
 }
 
 // nextSeries returns a series number that is higher than the given one. Each certificate contains
@@ -90,8 +99,7 @@ func Revocation(v *store.View, node string, now time.Time) (store.Write, error) 
 	if err != nil {
 		return store.Write{}, err
 	}
-	series := nextSeries(r.Series, now)
-	return nodeRecord{Series: series, Deleted: series, Expires: now.Add(nodeLife)}.write(node), nil
+	return r.revocation(now).write(node), nil
 }
 
 // Follow sets the source of the revoked certificates. Call it before serving requests.
@@ -106,7 +114,7 @@ func (u *Users) CheckRevoked(p identity.Principal) error {
 	}
 	series, err := u.nodeSeries(p.Name)
 	if err == nil && p.Series < series {
-		err = revoked(p.Name)
+		err = revoked(p)
 	}
 	return err
 }
@@ -140,8 +148,11 @@ func (u *Users) nodeSeries(node string) (int64, error) {
 	return r.Series, nil
 }
 
-func revoked(node string) error {
-	return fmt.Errorf("node %s: %w: to join again, pass its agent a new token", node, ErrRevoked)
+func revoked(node identity.Principal) error {
+	if node.Ephemeral {
+		return fmt.Errorf("node %s: %w", node.Name, ErrRevoked)
+	}
+	return fmt.Errorf("node %s: %w: to join again, pass its agent a new token", node.Name, ErrRevoked)
 }
 
 // VerifyConnection rejects a connection whose certificate is revoked. Call it for each request,
@@ -189,62 +200,54 @@ func nodeObjects(name string) []store.Key {
 	return []store.Key{{Family: store.Nodes, Name: name}, {Family: store.NodeInfo, Name: name}}
 }
 
+// nodeIsAbsent returns the conditions that a node does not exist.
+func nodeIsAbsent(name string) (conditions []store.Cond) {
+	for _, k := range nodeObjects(name) {
+		conditions = append(conditions, store.Cond{Key: k})
+	}
+	return conditions
+}
+
+func nameInUse(node string) error {
+	return fmt.Errorf("%w: to replace it, run \"muster delete node %s\"; otherwise choose another name", ErrNodeExists, node)
+}
+
 // startSeries adds a write to t that increases the series number of the node's certificates. This
 // revokes all older certificates of the node. startSeries returns the new number, or ErrNodeExists
 // if the node name is in use. If a node has missed a rotation of the CA, it has no valid
 // certificate left. Its name then counts as free, so that the node can join again.
-func (a *Authority) startSeries(ctx context.Context, node string, token *tokenRecord, t *store.Txn) (series int64, err error) {
-	r, revision, exists, err := a.readNode(ctx, node)
+func (a *Authority) startSeries(ctx context.Context, j *joiner, token *tokenRecord, t *store.Txn) (series int64, err error) {
+	r, revision, exists, err := a.readNode(ctx, j.name)
 	if err != nil {
 		return 0, err
 	}
-	// An outpost without a persistent disk joins again at each start, with an ephemeral token. It
-	// may replace the old outpost of that name only if both tokens have the same labels. Otherwise
-	// the new outpost would gain the labels of the old outpost.
-	replaces := token.Ephemeral && r.Ephemeral && maps.Equal(token.Labels, r.Labels)
 	missedRotation := !a.Rotating() && r.CA != a.generation()
-	mayRejoin := missedRotation && !token.Ephemeral
 	switch {
-	case replaces && a.now().Sub(time.UnixMilli(r.Series)).Abs() < rejoinPause:
-		return 0, fmt.Errorf("%w: it has just joined", ErrNodeExists)
-	case replaces && exists:
-		if err := a.requireUnreachable(ctx, node, t); err != nil {
+	case token.Ephemeral:
+		if err := a.checkEphemeralJoin(ctx, j, token, r, exists, t); err != nil {
 			return 0, err
 		}
-	case exists && !mayRejoin:
-		return 0, fmt.Errorf("%w: to replace it, run \"muster delete node %s\"; otherwise choose another name", ErrNodeExists, node)
+	case exists && !missedRotation:
+		return 0, nameInUse(j.name)
 	}
 	// If the node joins again after it has missed a CA rotation, keep the old CA in its record for
 	// now. The response to this join may be lost.
 	// The record then still shows the missed rotation, so the node can join once more.
 	next := nodeRecord{Series: nextSeries(r.Series, a.now()), CA: r.CA, Deleted: r.Deleted, Labels: token.Labels, Ephemeral: token.Ephemeral}
-	if !exists || replaces {
+	if token.Ephemeral {
+		next.Token = j.tokenID
+		next.KeyHash = j.keyHash
+	}
+	if !exists || token.Ephemeral {
 		next.CA = a.generation()
 	}
 	if !exists {
-		for _, k := range nodeObjects(node) {
-			t.If = append(t.If, store.Cond{Key: k})
-		}
+		t.If = append(t.If, nodeIsAbsent(j.name)...)
 	}
-	w := next.write(node)
+	w := next.write(j.name)
 	t.If = append(t.If, store.Cond{Key: w.Key, Revision: revision})
 	t.Then = append(t.Then, w)
 	return next.Series, nil
-}
-
-// requireUnreachable returns ErrNodeExists unless the node's stored status is Unreachable. It adds
-// a condition to t, so that t fails if that status changes. The list of connected agents can't
-// replace the stored status, because the list is empty just after a leader change.
-func (a *Authority) requireUnreachable(ctx context.Context, node string, t *store.Txn) error {
-	rec, err := a.store.Get(ctx, store.Key{Family: store.NodeStatus, Name: node})
-	if err != nil && !errors.Is(err, store.ErrNotFound) {
-		return err
-	}
-	if status, ok := rec.Value.(*spec.NodeStatus); !ok || status.Verdict != spec.VerdictUnreachable {
-		return fmt.Errorf("%w: this outpost can replace it when it is Unreachable", ErrNodeExists)
-	}
-	t.If = append(t.If, store.Cond{Key: rec.Key, Revision: rec.Revision})
-	return nil
 }
 
 // Readmit replaces a node's expired certificate without a token. csr must be signed with the key of
@@ -268,7 +271,7 @@ func (a *Authority) Readmit(ctx context.Context, node string, old, csr []byte) (
 		return nil, nil, err
 	}
 	if !exists || p.Series < r.Series {
-		return nil, nil, revoked(node)
+		return nil, nil, revoked(p)
 	}
 	cert, err = a.signNode(p, req)
 	return cert, a.chain(), err

@@ -68,7 +68,8 @@ func (c *cluster) delete(node string) {
 	if err != nil {
 		c.t.Fatal(err)
 	}
-	c.commit(w, store.Write{Key: store.Key{Family: store.Nodes, Name: node}})
+	objects := nodeObjects(node)
+	c.commit(w, store.Write{Key: objects[0]}, store.Write{Key: objects[1]})
 }
 
 // machine has the credentials of a node that has joined.
@@ -250,7 +251,7 @@ func TestCertificateWithoutSeriesIsValidUntilNodeIsDeleted(t *testing.T) {
 func TestRevocationIsKeptUntilCertificateExpires(t *testing.T) {
 	c := newCluster(t)
 	kept := func() bool {
-		token(t, c.Authority, identity.RoleNode, 0, 1) // creating a token deletes expired records
+		c.mustSweepNodes()
 		_, err := c.store.Get(t.Context(), nodeKey("n1"))
 		return err == nil
 	}

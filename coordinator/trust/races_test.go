@@ -104,8 +104,7 @@ func TestNoWriteUndoesAConcurrentRevocationOfANode(t *testing.T) {
 
 	c.clock.add(nodeLife)
 	c.beforeNextWrite(func() { c.delete("n") })
-	token(t, c.Authority, identity.RoleNode, 0, 1)
-	c.sync()
+	c.mustSweepNodes()
 	expect(t, "after the deletion of expired records", c.caller(m), ErrRevoked)
 }
 

@@ -24,9 +24,8 @@ import (
 const (
 	MinTTL, MaxTTL, DefaultTTL = time.Minute, identity.MaxTokenTTL, time.Hour
 	MaxUses, DefaultUses       = identity.MaxTokenUses, 1
-	// MaxEphemeralTTL is the longest TTL of an ephemeral token. Such a token is for outposts
-	// (agents that only probe checks) without a persistent disk. They need the token at each start,
-	// so the limit is longer than MaxTTL.
+	// MaxEphemeralTTL is the longest TTL of an ephemeral token. Such a token stays in a launch
+	// template for years.
 	MaxEphemeralTTL = caLife
 	// MaxTokens limits the number of unexpired tokens.
 	MaxTokens = 1000
@@ -45,6 +44,8 @@ var (
 	ErrTokenUnknown = errors.New("token is unknown to this cluster")
 	// ErrTokenUsed means that a token has no uses left.
 	ErrTokenUsed = errors.New("token has been used already")
+	// ErrTokenFull means that nodes occupy all uses of an ephemeral token.
+	ErrTokenFull = errors.New("token has no uses left until one of its nodes is deleted")
 	// ErrTokenExpired means that a token's TTL has passed.
 	ErrTokenExpired = errors.New("token has expired")
 	// ErrTokenRevoked means that an admin has revoked the token.
@@ -99,8 +100,8 @@ type tokenRecord struct {
 	Joins int `json:"joins,omitempty"`
 	// Labels are given to each outpost that joins with the token.
 	Labels map[string]string `json:"labels,omitempty"`
-	// Ephemeral is true if the token is for outposts without a persistent disk; see Create. Such an
-	// outpost has a new key at each start, so the entries of Users are hashes of only the name.
+	// Ephemeral is true if the token is for machines that come and go; see Create. The entries of
+	// Users then don't depend on the key. Those of deleted nodes stay until the token is full.
 	Ephemeral bool `json:"ephemeral,omitempty"`
 }
 
@@ -113,10 +114,9 @@ func tokenKey(id string) store.Key { return store.Key{Family: store.Config, Name
 // Create returns a new token, including its secret. Only a hash of the secret is stored. If the TTL
 // or the number of uses is zero, the default applies. Create also deletes expired tokens.
 //
-// An ephemeral token is for outposts (agents that only probe checks) without a persistent disk. A
-// new outpost with such a token may replace an Unreachable outpost of the same name. The old
-// outpost must have joined with an ephemeral token that has the same labels. Each name counts as
-// one use of the token, even if it joins many times.
+// An ephemeral token is for nodes and outposts that come and go. Each occupies one use until its
+// deletion. A new machine may take the name of an ephemeral node that is gone, if both have the
+// same role and their tokens have the same labels.
 func (a *Authority) Create(
 	ctx context.Context, role identity.Role, ttl time.Duration, uses int, labels map[string]string, ephemeral bool,
 ) (string, error) {
@@ -135,8 +135,8 @@ func (a *Authority) Create(
 		return "", fmt.Errorf("%w: uses %d: want 1 to %d", ErrTokenBounds, uses, MaxUses)
 	case len(labels) > 0 && role != identity.RoleOutpost:
 		return "", fmt.Errorf("%w: labels: only for the role outpost", ErrTokenBounds)
-	case ephemeral && role != identity.RoleOutpost:
-		return "", fmt.Errorf("%w: ephemeral: only for the role outpost", ErrTokenBounds)
+	case ephemeral && role != identity.RoleNode && role != identity.RoleOutpost:
+		return "", fmt.Errorf("%w: ephemeral: only for the roles node and outpost", ErrTokenBounds)
 	case len(labels) > maxLabels:
 		return "", fmt.Errorf("%w: labels: at most %d", ErrTokenBounds, maxLabels)
 	}
@@ -189,13 +189,16 @@ func (a *Authority) List(ctx context.Context) ([]Token, error) {
 	for _, t := range named {
 		tokens = append(tokens, Token{ID: apiTokenID(t.Hash), Name: t.Name, Role: t.Role, ExpireTime: t.Expires})
 	}
+	nodes := occupantsIn(eachRecord(recs))
 	for _, rec := range recs {
 		id, r, err := parseToken(rec)
 		if err != nil || r == nil {
 			continue
 		}
-		// An ephemeral token stays usable when it has no uses left: an agent that has already
-		// joined with it may join again under the same name.
+		if r.Ephemeral {
+			nodes.freeUses(id, r)
+		}
+		// An ephemeral token without a free use can still replace one of its nodes.
 		admits := r.usesLeft() > 0 || r.Ephemeral
 		if admits && !a.tokenRevoked(r) && a.now().Before(r.Expires) {
 			tokens = append(tokens, Token{
@@ -233,36 +236,68 @@ func (a *Authority) Revoke(ctx context.Context, id string) error {
 // Join counts the use of the token before it signs, so concurrent joins can't use the token too
 // often. A client may retry with the same private key.
 func (a *Authority) Join(ctx context.Context, tokenID, secret, node string, role identity.Role, csr []byte) (cert, ca []byte, err error) {
-	if err := checkNodeName(node); err != nil {
+	return a.joinNode(ctx, &joiner{tokenID: tokenID, secret: secret, name: node, role: role}, csr)
+}
+
+// Rejoin is like Join, for a machine whose certificate was revoked. It never takes the name back
+// from another ephemeral node that runs pods.
+func (a *Authority) Rejoin(ctx context.Context, tokenID, secret, node string, role identity.Role, csr []byte) (cert, ca []byte, err error) {
+	return a.joinNode(ctx, &joiner{tokenID: tokenID, secret: secret, name: node, role: role, revoked: true}, csr)
+}
+
+// joiner is a machine that joins as a node or an outpost.
+type joiner struct {
+	tokenID, secret string
+	name            string
+	role            identity.Role
+	// revoked is true if the machine's last certificate was revoked.
+	revoked bool
+	// keyHash is SHA-256 of its public key.
+	keyHash []byte
+	// deleted is nodeRecord.Deleted of its name, according to the cache.
+	deleted int64
+}
+
+// nodeClient identifies a node as the client of a token, so that its retry does not consume another
+// use. The result changes when the node is deleted. So a deleted node that joins again does consume
+// another use.
+func nodeClient(role identity.Role, node string, deleted int64) string {
+	return fmt.Sprint(role, "/", node, "/", deleted)
+}
+
+func (a *Authority) joinNode(ctx context.Context, j *joiner, csr []byte) (cert, ca []byte, err error) {
+	if err := checkNodeName(j.name); err != nil {
 		return nil, nil, err
 	}
 	req, err := parseCSR(csr)
 	if err != nil {
 		return nil, nil, err
 	}
-	if a.isCoordinator(node) {
-		return nil, nil, fmt.Errorf("%w: %s is the name of a coordinator: choose another one", ErrRequest, node)
+	if a.isCoordinator(j.name) {
+		return nil, nil, fmt.Errorf("%w: %s is the name of a coordinator: choose another one", ErrRequest, j.name)
 	}
-	p := identity.Principal{Kind: identity.KindNode, Name: node, Role: role}
+	if err := a.deletePredecessor(ctx, j); err != nil {
+		return nil, nil, err
+	}
+	p := identity.Principal{Kind: identity.KindNode, Name: j.name, Role: j.role}
 	begin := func(token *tokenRecord, t *store.Txn) (err error) {
 		token.Joins++
-		// Limit the retries, except for an ephemeral token. An agent without a persistent disk uses
-		// such a token again at each start, so rejoinPause limits the rate of its joins instead.
+		// Limit the retries, except for an ephemeral token, which serves any number of machines.
 		if token.Joins > maxJoinsPerUse*token.Uses && !token.Ephemeral {
 			return ErrTokenUsed
 		}
-		p.Series, err = a.startSeries(ctx, node, token, t)
+		p.Ephemeral = token.Ephemeral
+		p.Series, err = a.startSeries(ctx, j, token, t)
 		return err
 	}
-	fits := func(r identity.Role) bool { return r == identity.RoleNode || r == role }
+	fits := func(r identity.Role) bool { return r == identity.RoleNode || r == j.role }
 	// An error is ignored here. The function begin reads the same record again, and then returns
 	// the error.
-	known, _ := parseNode(a.users.view().Lookup(nodeKey(node)))
-	// who identifies the client, so that its retry does not consume another use of the token. who
-	// changes when the node is deleted. So a deleted node that joins again does consume another
-	// use.
-	who := fmt.Sprint(role, "/", node, "/", known.Deleted)
-	if err := a.redeem(ctx, tokenID, secret, who, req, fits, begin); err != nil {
+	known, _ := parseNode(a.users.view().Lookup(nodeKey(j.name)))
+	j.deleted = known.Deleted
+	keyHash := sha256.Sum256(req.RawSubjectPublicKeyInfo)
+	j.keyHash = keyHash[:]
+	if err := a.redeem(ctx, j.tokenID, j.secret, nodeClient(j.role, j.name, j.deleted), req, fits, begin); err != nil {
 		return nil, nil, err
 	}
 	cert, err = a.signNode(p, req)
@@ -411,19 +446,44 @@ func (a *Authority) redeem(
 		if !fits(r.Role) {
 			return false, fmt.Errorf("%w: it is for the role %s", ErrTokenRole, r.Role)
 		}
-		client := []byte(who + "\x00")
-		if !r.Ephemeral {
-			client = append(client, csr.RawSubjectPublicKeyInfo...)
+		entry := useEntry(who, csr.RawSubjectPublicKeyInfo)
+		if r.Ephemeral {
+			entry = useEntry(who, nil)
 		}
-		sum := sha256.Sum256(client)
-		if user := base64.RawURLEncoding.EncodeToString(sum[:16]); !slices.Contains(r.Users, user) {
-			if r.usesLeft() <= 0 {
-				return false, ErrTokenUsed
+		if !slices.Contains(r.Users, entry) {
+			if err := a.requireFreeUse(ctx, id, r); err != nil {
+				return false, err
 			}
-			r.Users = append(r.Users, user)
+			r.Users = append(r.Users, entry)
 		}
 		return true, extend(r, t)
 	})
+}
+
+// useEntry returns a client's entry in tokenRecord.Users.
+func useEntry(who string, publicKey []byte) string {
+	sum := sha256.Sum256(append([]byte(who+"\x00"), publicKey...))
+	return base64.RawURLEncoding.EncodeToString(sum[:16])
+}
+
+// requireFreeUse returns ErrTokenUsed or ErrTokenFull unless the token admits another client. It
+// may remove the entries of deleted nodes from r.
+func (a *Authority) requireFreeUse(ctx context.Context, id string, r *tokenRecord) error {
+	if r.usesLeft() > 0 {
+		return nil
+	}
+	if !r.Ephemeral {
+		return ErrTokenUsed
+	}
+	nodes, err := a.readOccupants(ctx, id, r)
+	if err != nil {
+		return err
+	}
+	nodes.freeUses(id, r)
+	if r.usesLeft() <= 0 {
+		return ErrTokenFull
+	}
+	return nil
 }
 
 // checkToken verifies the secret, and then checks whether the token is revoked or expired. The
@@ -491,8 +551,7 @@ func (a *Authority) putToken(ctx context.Context, id string, revision int64, r *
 	return err
 }
 
-// sweep deletes expired and damaged tokens. It also deletes the revocations of certificates that
-// have expired. It returns the number of remaining tokens.
+// sweep deletes expired and damaged tokens. It returns the number of remaining tokens.
 func (a *Authority) sweep(ctx context.Context) (left int, err error) {
 	recs, _, err := a.store.List(ctx, store.Config)
 	if err != nil {
@@ -503,11 +562,6 @@ func (a *Authority) sweep(ctx context.Context) (left int, err error) {
 		obsolete := err != nil
 		if token != nil {
 			obsolete = !a.now().Before(token.Expires)
-		} else if _, ok := NodeOf(rec.Key); ok {
-			// Never delete a damaged node record. It may revoke certificates, and these would
-			// become valid again.
-			node, err := parseNode(&rec)
-			obsolete = err == nil && !node.Expires.IsZero() && !a.now().Before(node.Expires)
 		}
 		switch {
 		case obsolete:

@@ -1,8 +1,8 @@
 // Package trust is the cluster's certificate authority and access control. It issues certificates
-// to coordinators, nodes and users (trust.go), manages tokens (tokens.go, apitokens.go), revokes
-// certificates (nodes.go, users.go), replaces the CA (rotation.go), authorizes and logs calls
-// (access.go, audit.go), and encrypts Secrets (secretkey.go). internal/identity defines how a
-// certificate encodes an identity.
+// to coordinators, nodes and users (trust.go), manages tokens (tokens.go, ephemeral.go,
+// apitokens.go), revokes certificates (nodes.go, sweep.go, users.go), replaces the CA
+// (rotation.go), authorizes and logs calls (access.go, audit.go), and encrypts Secrets
+// (secretkey.go). internal/identity defines how a certificate encodes an identity.
 //
 // The package stores these records under store.Config:
 //   - "ca" has the CA's certificate and key, and the gossip key.
@@ -111,6 +111,8 @@ type Authority struct {
 	// isCoordinator reports whether a name belongs to a coordinator. A node can't join under
 	// such a name, because gossip members need unique names.
 	isCoordinator func(name string) bool
+	// releaseName is the argument of ReleaseNamesWith.
+	releaseName func(ctx context.Context, node string) error
 }
 
 var caKey = store.Key{Family: store.Config, Name: "ca"}
@@ -159,6 +161,7 @@ func CheckFormat(ctx context.Context, s Store) error {
 // but issue certificates. If now is nil, time.Now is used.
 func New(now func() time.Time) (*Authority, error) {
 	a := &Authority{now: now, gossip: newGossipKey(), isCoordinator: func(string) bool { return false }}
+	a.releaseName = func(context.Context, string) error { return errors.New("only the leader can replace it") }
 	if now == nil {
 		a.now = time.Now
 	}

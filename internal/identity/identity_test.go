@@ -84,8 +84,9 @@ var (
 func TestPrincipalRoundTrip(t *testing.T) {
 	a := newAuthority(t)
 	for _, p := range []Principal{
-		coordinator, node, {KindUser, "ada@example.org", RoleAdmin, 0, 0, ""}, {KindUser, "grace+1", RoleViewer, 7, 2, ""},
-		{KindNode, "a.b.c", RoleNode, 0, 1, ""}, {KindNode, "n1", RoleNode, 1 << 50, 0, ""},
+		coordinator, node, {KindUser, "ada@example.org", RoleAdmin, 0, 0, false, ""}, {KindUser, "grace+1", RoleViewer, 7, 2, false, ""},
+		{KindNode, "a.b.c", RoleNode, 0, 1, false, ""}, {KindNode, "n1", RoleNode, 1 << 50, 0, false, ""},
+		{Kind: KindNode, Name: "n", Role: RoleNode, Ephemeral: true},
 	} {
 		c := a.issue(p, time.Hour, time.Hour)
 		if got := c.Principal(); got != p {

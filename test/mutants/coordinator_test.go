@@ -38,9 +38,9 @@ var coordinatorMutants = []mutant{
 	// A used token admits more nodes if they have the same key.
 	{"trust", tokensGo, `role, "/", node, `, `role, `},
 	// A damaged record of a node is deleted, and its revoked certificates are valid again.
-	{"trust", tokensGo, `obsolete = err == nil && !node.Expires.IsZero()`, `obsolete = err != nil || !node.Expires.IsZero()`},
+	{"trust", "coordinator/trust/sweep.go", `case err == nil && r.isRevocation()`, `case err != nil || r.isRevocation()`},
 	// A join takes the name of a node that registers during the call.
-	{"trust", "coordinator/trust/nodes.go", `t.If = append(t.If, store.Cond{Key: k})`, `_ = k`},
+	{"trust", "coordinator/trust/nodes.go", `t.If = append(t.If, nodeIsAbsent(j.name)...)`, ``},
 	// An API token of a revoked user stays valid.
 	{"trust", "coordinator/trust/apitokens.go", `case t.Series < revoked[t.Name]:`, `case false:`},
 	// An API token outlives the CA that was current at its creation.
