@@ -126,14 +126,17 @@ func (o *connection) reportRestarts(ctx context.Context) error {
 	}
 }
 
+func infoMessage(info spec.NodeInfo) *agentv1.ConnectRequest {
+	return &agentv1.ConnectRequest{Message: &agentv1.ConnectRequest_Info{Info: wire.NodeInfoToProto(&info)}}
+}
+
 // reportNodeInfo sends the node info whenever it changes.
 func (o *connection) reportNodeInfo(ctx context.Context) error {
 	for {
 		if !wake.Wait(ctx, o.cfg.NodeInfoChanged) {
 			return ctx.Err()
 		}
-		info := o.cfg.NodeInfo()
-		if err := o.push(ctx, &agentv1.ConnectRequest{Message: &agentv1.ConnectRequest_Info{Info: wire.NodeInfoToProto(&info)}}); err != nil {
+		if err := o.push(ctx, infoMessage(o.cfg.NodeInfo())); err != nil {
 			return err
 		}
 	}

@@ -650,10 +650,21 @@ func (o *connection) run(ctx, streamCtx context.Context, welcome *agentv1.Welcom
 
 // bye tells the coordinator that the agent is stopping and expects to restart soon. It waits up to
 // 1.5 s for the message to be delivered.
+//
+// At a shutdown of the machine, an agent without pods stops before reportNodeInfo has run. So bye
+// then sends the node info first, and waits up to 5 s, because the coordinator must store it.
 func (o *connection) bye() {
+	info := o.cfg.NodeInfo()
+	patience := 500 * time.Millisecond
+	if info.ShuttingDown {
+		patience = 4 * time.Second
+	}
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
+		if info.ShuttingDown && o.send(infoMessage(info)) != nil {
+			return
+		}
 		bye := &agentv1.Bye{Restart: durationpb.New(restartTime)}
 		if o.send(&agentv1.ConnectRequest{Message: &agentv1.ConnectRequest_Bye{Bye: bye}}) != nil {
 			return
@@ -665,7 +676,7 @@ func (o *connection) bye() {
 	select {
 	case <-done:
 		// The coordinator closes the stream after it has read Bye.
-		wake.Sleep(o.stream.Context(), 500*time.Millisecond)
+		wake.Sleep(o.stream.Context(), patience)
 	case <-time.After(time.Second):
 	}
 }

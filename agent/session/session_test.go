@@ -57,6 +57,8 @@ type world struct {
 
 	t *testing.T
 	s *Session
+	// shuttingDown is part of the node info.
+	shuttingDown atomic.Bool
 
 	// opening handles each Hello. If it is nil, the coordinator sends Welcome and an empty list of
 	// assignments.
@@ -300,7 +302,7 @@ func withSession(t *testing.T, prepare, f func(w *world)) {
 		coordinators := locator.New(locator.Config{Given: []string{"bufconn"}, LeaderOnly: true, Dial: dial})
 		w.s = New(Config{
 			Node: "node-1", Incarnation: fence.Incarnation{DataDirID: "i", Boot: "b"}, Version: "1.2.3",
-			NodeInfo: func() spec.NodeInfo { return spec.NodeInfo{Address: "192.0.2.1"} },
+			NodeInfo: func() spec.NodeInfo { return spec.NodeInfo{Address: "192.0.2.1", ShuttingDown: w.shuttingDown.Load()} },
 			Dial: func(ctx context.Context, lastErr error) (locator.Conn, error) {
 				if w.successor.Load() == nil {
 					return dial("bufconn")
@@ -1173,6 +1175,17 @@ func TestChangedStatusesAndEventsAreReportedAndAcknowledged(t *testing.T) {
 			t.Errorf("committed %v, not yours %v", w.committed, w.notYours)
 		}
 	})
+}
+
+func TestAnAgentThatStopsAtOnceStillAnnouncesTheShutdownOfItsMachine(t *testing.T) {
+	var l *link
+	withSession(t, nil, func(w *world) {
+		l = w.link(1)
+		w.shuttingDown.Store(true)
+	})
+	if !slices.ContainsFunc(l.got, func(m *agentv1.ConnectRequest) bool { return m.GetInfo().GetShuttingDown() }) {
+		t.Errorf("the messages are %v", l.got)
+	}
 }
 
 func TestShutdownSendsByeLast(t *testing.T) {
