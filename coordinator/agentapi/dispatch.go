@@ -377,6 +377,9 @@ func (d *Dispatch) bindLocked(name spec.ObjectName, node string) {
 		delete(d.byNode[old], name)
 		if len(d.byNode[old]) == 0 {
 			delete(d.byNode, old)
+			if _, exists := d.routes[old]; !exists {
+				d.turns.awaited.Delete(old)
+			}
 		}
 		delete(d.bound, name)
 		d.wakeLocked(old)

@@ -38,6 +38,7 @@ type routeInfo struct{ address, network string }
 func (d *Dispatch) routeChangedLocked(node string, rec *store.Record) bool {
 	if rec == nil {
 		delete(d.routes, node)
+		d.turns.awaited.Delete(node)
 		return true
 	}
 	info := rec.Value.(*spec.NodeInfo)

@@ -17,6 +17,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"sync"
 	"time"
 
@@ -151,7 +152,8 @@ type Leases struct {
 
 	mu       sync.Mutex
 	slots    map[string]*slot
-	lastOpen time.Duration // when the last session opened; initially, when this coordinator became the leader
+	opening  map[string]int // the running calls of Open, by node
+	lastOpen time.Duration  // when the last session opened; initially, when this coordinator became the leader
 	// returned counts the nodes that have opened or directly resumed a lease here. lastReturn is
 	// when it last grew. Initially, that is when this coordinator became the leader.
 	returned   int
@@ -174,7 +176,7 @@ func New(cfg Config, s store.Store, c *store.Cache, log *slog.Logger) (*Leases, 
 	return &Leases{
 		cfg: cfg, store: s, cache: c, log: log, start: cfg.Now() + cfg.Wait, wake: make(chan struct{}, 1), slots: map[string]*slot{},
 		writes: store.NewBatcher(s), lastOpen: cfg.Now(), arrival: cfg.Now(), lastReturn: cfg.Now(),
-		takeoverEnd: cfg.Now() + takeoverTime(c.View().Len(store.NodeLeases)),
+		opening: map[string]int{}, takeoverEnd: cfg.Now() + takeoverTime(c.View().Len(store.NodeLeases)),
 	}, nil
 }
 
@@ -237,6 +239,8 @@ func (l *Leases) reload(ctx context.Context, node string, s *slot) error {
 // agent's Hello message counts as the first renewal.
 func (l *Leases) Open(ctx context.Context, h Hello) (Opened, error) {
 	received := l.cfg.Now()
+	l.countOpening(h.Node, 1)
+	defer l.countOpening(h.Node, -1)
 	s := l.slot(h.Node)
 	// The first attempt uses the lease in memory, which may be out of date. That is safe, because
 	// the write is conditional.
@@ -544,6 +548,9 @@ func (l *Leases) Run(ctx context.Context) error {
 			if c.Key.Family == store.NodeLeases && c.Record != nil {
 				l.observe(ctx, c.Record)
 			}
+		}
+		if slices.ContainsFunc(changes.Changes, deletesLease) {
+			l.forgetDeletedNodes()
 		}
 	})
 	return nil

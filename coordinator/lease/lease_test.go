@@ -576,3 +576,26 @@ func TestOnlyANodesFirstSessionDelaysAHandOverForLonger(t *testing.T) {
 		}
 	})
 }
+
+func TestADeletedNodeIsForgottenOnlyWithoutAValidLease(t *testing.T) {
+	bubble(t, func(b *bench) {
+		expectSlots := func(when string, want int) {
+			if got := len(b.allSlots()); got != want {
+				b.t.Errorf("%s: %d slots, want %d", when, got, want)
+			}
+		}
+		b.open(hello(1))
+		b.delete()
+		expectSlots("with a valid lease", 1)
+		time.Sleep(time.Minute)
+		b.store.fail = append(b.store.fail, func(commit func() (int64, error)) (int64, error) {
+			b.forgetDeletedNodes()
+			expectSlots("while a lease opens", 1)
+			return commit()
+		})
+		b.open(hello(2))
+		time.Sleep(time.Minute)
+		b.delete()
+		expectSlots("after the expiry", 0)
+	})
+}

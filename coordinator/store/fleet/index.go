@@ -10,6 +10,10 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
+// maxDeletedDirtyNodes limits the names of deleted nodes in Index.DirtyNodes, if no reader empties
+// it.
+const maxDeletedDirtyNodes = 1000
+
 // Index contains all pods and nodes, each combined from its records in the store. It is updated
 // incrementally, and Update modifies its pods and nodes in place. The zero value is an empty index.
 // An Index is not safe for concurrent use.
@@ -62,6 +66,9 @@ func (s *Index) Update(v *store.View) (changed bool) {
 			DirtyOwners: map[string]bool{}, DirtyNodes: map[string]bool{},
 			OldBindings: map[spec.ObjectName][]OldBinding{}, oldByOwner: map[string]map[store.Key]OldBinding{},
 		}
+	}
+	if len(s.DirtyNodes) > len(s.Nodes)+len(s.Outposts)+maxDeletedDirtyNodes {
+		s.ClearDirtyNodes()
 	}
 	list := PodFamilies
 	if len(s.Pods) == 0 {
