@@ -69,6 +69,7 @@ linters:
             - "${base-path}/coordinator/leader/claims/*.go"
             - "${base-path}/coordinator/leader/connectivity/*.go"
             - "${base-path}/coordinator/leader/departure/*.go"
+            - "${base-path}/coordinator/leader/ephemeral/*.go"
             - "${base-path}/coordinator/failover/*.go"
             - "${base-path}/coordinator/placement/*.go"
             - "${base-path}/coordinator/problems/*.go"
@@ -319,7 +320,7 @@ linters:
     rules:
       # Only the pure packages are forbidden to read the clock.
       - linters: [forbidigo]
-        path-except: ^(agent/pod|agent/probing/health|coordinator/api/disruption|coordinator/alert/(delivery|rules)|coordinator/checks/(paths|push|series|verdict|voters)|coordinator/uptime|coordinator/troubles/trouble|coordinator/leader/claims|coordinator/leader/connectivity|coordinator/leader/departure|coordinator/failover|coordinator/placement|coordinator/network/podnet|coordinator/restarts/restartlimit|coordinator/workload|internal/probelint|integrations/operator/failover/plan|internal/model/(check|schedule|silence|spec|validation)|internal/diagnosis|internal/fence)/
+        path-except: ^(agent/pod|agent/probing/health|coordinator/api/disruption|coordinator/alert/(delivery|rules)|coordinator/checks/(paths|push|series|verdict|voters)|coordinator/uptime|coordinator/troubles/trouble|coordinator/leader/claims|coordinator/leader/connectivity|coordinator/leader/departure|coordinator/leader/ephemeral|coordinator/failover|coordinator/placement|coordinator/network/podnet|coordinator/restarts/restartlimit|coordinator/workload|internal/probelint|integrations/operator/failover/plan|internal/model/(check|schedule|silence|spec|validation)|internal/diagnosis|internal/fence)/
       - linters: [forbidigo]
         path: _test\.go$
       # Errors from Close only matter for written files, and that code checks them explicitly.

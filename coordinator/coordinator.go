@@ -93,6 +93,8 @@ type Config struct {
 	// followers, while this coordinator leads.
 	// 0 means 200. Only tests need another value.
 	ForwardRenewalsFrom int
+	// DeletionSpeedup is leader.Config.DeletionSpeedup. Only tests set it.
+	DeletionSpeedup int
 	// Heap is notified when start-up begins and ends. It may be nil.
 	Heap Heap
 	Log  *slog.Logger

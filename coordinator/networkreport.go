@@ -100,6 +100,6 @@ func podCIDRShortage(view *store.View, pool netip.Prefix, name string) string {
 		}
 		nodes = append(nodes, node)
 	}
-	_, shortage := podnet.Decide(pool, nodes)
+	_, shortage := podnet.Decide(pool, nodes, podnet.Freed{})
 	return shortage
 }

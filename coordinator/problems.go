@@ -25,6 +25,7 @@ func (t *term) problems(ctx context.Context) []problems.Problem {
 		t.storeProblems(ctx),
 		t.followers.Problems(t.authority.CA().NotAfter),
 		t.authority.Problems(),
+		t.leader.Problems(),
 		problems.FromTexts(problems.LeaderFlapping, problems.Critical, t.facts.Warnings()...),
 		problems.FromTexts(problems.NodePartitioned, problems.Critical, groups),
 		problems.FromTexts(problems.RestorePending, problems.Info, t.restoreNotice()),

@@ -130,6 +130,7 @@ func (r *run) lead(ctx context.Context, elected *election.Term) (err error) {
 		return nil
 	})
 	t.buildLeader()
+	t.tokens.ReleaseNamesWith(t.leader.ReleaseName)
 	t.buildSessions()
 	t.buildAlerter()
 	t.api = t.buildAPI()
@@ -312,6 +313,7 @@ func (t *term) buildLeader() {
 		Cache: t.cache, Events: t.recorder, Wake: t.sessions.Wake, Changed: wakeup.Notify, Now: t.now, Log: t.log,
 	})
 	cfg := leader.Config{AgentGrace: t.settings.AgentGrace, LeaseTTL: t.settings.LeaseTTL, PodCIDR: t.settings.PodCIDR, Now: t.now}
+	cfg.DeletionSpeedup = t.cfg.DeletionSpeedup
 	if !t.lastLeader.IsZero() {
 		cfg.LastLeader = t.now() - time.Since(t.lastLeader)
 	}

@@ -75,8 +75,7 @@ func (a *API) podsOn(node string) (n int32) {
 func (a *API) podsThatNeed(node string) (n int) {
 	a.deps.Fleet.Read(func(f *fleet.Index) {
 		for _, p := range f.ByNode[node] {
-			finishedInWorkload := p.Owner != nil && p.Phase().Final()
-			if !p.EndsWithNode() && !finishedInWorkload {
+			if p.KeepsNode() {
 				n++
 			}
 		}
@@ -297,7 +296,7 @@ func (s *nodeService) deleteOldBindings(ctx context.Context, node string) error 
 	s.deps.Fleet.Read(func(f *fleet.Index) {
 		for _, old := range f.OldBindings {
 			for _, o := range old {
-				if o.Node == node && o.Owner != "" {
+				if o.Node == node && o.EndsWithNode() {
 					gone = append(gone, store.Write{Key: o.Key})
 				}
 			}

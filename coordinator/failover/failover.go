@@ -173,6 +173,9 @@ type Plan struct {
 	// Evacuate contains the nodes whose pods may move. The value is the reason. Pods that must
 	// never run twice still wait until their old instance is certainly dead.
 	Evacuate map[string]string
+	// Lost contains the nodes that this leader has found Lost, with or without pods, also while
+	// failover is frozen.
+	Lost map[string]bool
 	// Flapping contains the nodes that were lost repeatedly and are now the last choice for
 	// placement.
 	Flapping map[string]bool
@@ -241,7 +244,7 @@ func (t *Tracker) Timing(name string) (lastSeen, suspected, judged time.Duration
 func (t *Tracker) Decide(in Input) Plan {
 	p := Plan{
 		Status: map[string]spec.NodeStatus{}, Poll: map[string]int{}, Evacuate: map[string]string{}, Flapping: map[string]bool{},
-		Recheck: in.Now + time.Second,
+		Lost: map[string]bool{}, Recheck: in.Now + time.Second,
 	}
 	if t.nodes == nil {
 		t.startedAt = in.Now
@@ -274,6 +277,9 @@ func (t *Tracker) Decide(in Input) Plan {
 		}
 		if n.present(s, &in) {
 			p.Recheck = min(p.Recheck, max(n.lastSeen+s.maxRenewalAge(), in.Now+time.Millisecond))
+		}
+		if n.certainlyLost(&in) {
+			p.Lost[s.Node] = true
 		}
 		if why := n.evacuationCause(s, &in); why != "" {
 			lost[s.Node] = why

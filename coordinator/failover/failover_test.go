@@ -1247,3 +1247,23 @@ func TestManyLateNodesGetLimitedExtraTimeUnlessGossipReportsThemDead(t *testing.
 		}
 	}
 }
+
+func TestAScaleInDoesNotFreezeTheFailoverOfAnotherNode(t *testing.T) {
+	for _, retiring := range []bool{true, false} {
+		f := newFleet(20, 1)
+		for i := 3; i < len(f.nodes); i++ {
+			f.nodes[i].Retiring = retiring
+			f.cut(f.nodes[i].Node, GuardSilent, "")
+		}
+		// No witness answers, so only the expiry of its lease shows the loss of this node.
+		f.cut("n1", GuardSilent)
+		for range 30 {
+			f.tick(sec)
+		}
+		f.node("n1").LeaseExpired = true
+		f.tick(sec)
+		if moves := f.plan.Evacuate["n1"] != ""; moves != retiring {
+			t.Errorf("retiring %v: pods move: %v, frozen: %q", retiring, moves, f.plan.Frozen)
+		}
+	}
+}

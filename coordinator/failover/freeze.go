@@ -66,6 +66,9 @@ func (t *Tracker) countNodes(in *Input) nodeCounts {
 	for i := range in.Nodes {
 		s := &in.Nodes[i]
 		n := s.state
+		if s.Retiring && n.verdict != spec.VerdictReady {
+			continue
+		}
 		if n.verdict == spec.VerdictReady {
 			c.readyNow++
 		}

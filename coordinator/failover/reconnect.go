@@ -23,7 +23,7 @@ func (t *Tracker) observeFleet(in *Input) (reconnected bool) {
 		}
 		readyAndAlive := n.verdict == spec.VerdictReady && s.Member != "dead"
 		seemsAlive := readyAndAlive || n.reason == spec.CutOff
-		if seemsAlive && n.reconnected && in.Now-n.lastSeen > overloadAge {
+		if seemsAlive && !s.Retiring && n.reconnected && in.Now-n.lastSeen > overloadAge {
 			late++
 		}
 		settled := n.present(s, in) && !s.Resumed
@@ -40,6 +40,7 @@ func (t *Tracker) observeFleet(in *Input) (reconnected bool) {
 		case inTime, s.Guard == GuardRefused, s.Guard == GuardAgentDown, s.Guard == GuardNothingLeft:
 			in.machines++
 			in.reachable++
+		case s.Retiring:
 		case n.wasReady() && (n.verdict != spec.VerdictLost || t.countsAsRecent(s.Node, n, in.Now)):
 			in.machines++
 		}

@@ -99,6 +99,9 @@ type Signals struct {
 	// session. Both show that the machine was still running when the session ended. After a loss of
 	// power, neither would happen.
 	AgentExited bool
+	// Retiring is true if the node is ephemeral and has announced its shutdown. Its silence then
+	// says nothing about the coordinator's network, so it never counts toward a freeze.
+	Retiring bool
 	// Member is the node's gossip state: "alive", "dead", "left", or empty if unknown.
 	Member string
 	// Guard is the result of the leader's own attempt to contact the node's guard. It is reset to

@@ -302,12 +302,17 @@ func (n *node) status() spec.NodeStatus {
 	return status
 }
 
+// certainlyLost reports whether this leader has found the node Lost, and no longer expects it to
+// reconnect.
+func (n *node) certainlyLost(in *Input) bool {
+	mayStillReconnect := n.lostInOutage && n.awaited(in)
+	return n.verdict == spec.VerdictLost && !n.staleVerdict && !mayStillReconnect
+}
+
 // evacuationCause returns why pods may move off the node, or "" if they must stay.
 func (n *node) evacuationCause(s *Signals, in *Input) string {
-	mayStillReconnect := n.lostInOutage && n.awaited(in)
 	switch {
-	case !s.HasPods || n.staleVerdict || n.verdict != spec.VerdictLost || mayStillReconnect:
-
+	case !s.HasPods || !n.certainlyLost(in):
 		return ""
 	case n.graceExpired:
 		return string(spec.VerdictAgentDown)

@@ -15,7 +15,8 @@
 // seals the leases of lost nodes (refuses further renewals). polls.go polls silent nodes, and
 // paths.go tests healthy ones. pods.go decides which pods need a node, and bind.go writes the
 // bindings. commands.go, dryrun.go and waits.go serve API requests. lag.go measures the
-// coordinator's own delay.
+// coordinator's own delay. ephemeral.go deletes the ephemeral nodes that are gone, and leftovers.go
+// the last records of deleted nodes.
 //
 // # Old bindings
 //
@@ -64,6 +65,7 @@ import (
 	"github.com/musterhq/muster/coordinator/failover"
 	"github.com/musterhq/muster/coordinator/leader/departure"
 	"github.com/musterhq/muster/coordinator/lease"
+	"github.com/musterhq/muster/coordinator/problems"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/fleet"
 	"github.com/musterhq/muster/internal/model/spec"
@@ -125,6 +127,9 @@ type Config struct {
 	LeaseTTL time.Duration
 	// PodCIDR is the pool from which nodes get their pod CIDRs. See package podnet.
 	PodCIDR netip.Prefix
+	// DeletionSpeedup divides the waits before nodes and their leases are deleted, for tests.
+	// Values below 2 have no effect.
+	DeletionSpeedup int
 	// LastLeader is when the previous leader was last heard from, on the clock that Config.Now
 	// reads. It is 0 if that is unknown.
 	LastLeader time.Duration
@@ -250,7 +255,10 @@ type Leader struct {
 	splitNodes  []string
 	// writeError is the error of a write that has failed in the last call of reconcile, or nil.
 	// Conflicts don't count.
-	writeError error
+	writeError   error
+	nameRequests map[*nameRequest]bool
+	// undeleted is the result of Problems.
+	undeleted []problems.Problem
 }
 
 type avoided struct {
@@ -265,8 +273,8 @@ func New(cfg Config, deps Deps) *Leader {
 	return &Leader{
 		cfg: cfg, deps: deps, wake: cmp.Or(deps.Wakeup, NewWakeup()), tracker: &failover.Tracker{},
 		delivered: map[int64]time.Duration{}, riskAccepted: map[int64]bool{}, avoid: map[spec.ObjectName]avoided{},
-		suspects: map[string]string{},
-		dryRun:   dryRunner{fleet: deps.Fleet, now: cfg.Now}, lag: lagMeter{now: cfg.Now, resumed: make(chan struct{}, 1)},
+		suspects: map[string]string{}, nameRequests: map[*nameRequest]bool{},
+		dryRun: dryRunner{fleet: deps.Fleet, now: cfg.Now}, lag: lagMeter{now: cfg.Now, resumed: make(chan struct{}, 1)},
 	}
 }
 

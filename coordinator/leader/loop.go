@@ -70,6 +70,12 @@ type loop struct {
 	// taintedSince tracks the pods that a NoExecute taint will evict. It maps each pod's epoch to
 	// the time at which the pod was first seen on the tainted node.
 	taintedSince map[int64]time.Duration
+	// goneSince has the time at which each ephemeral node was lost or has shut down.
+	goneSince map[string]time.Duration
+	// leftoverLeases has the time at which each lease without a node may be deleted.
+	leftoverLeases map[store.Cond]time.Duration
+	// nextSweep is the time from which sweepLeftovers works again.
+	nextSweep time.Duration
 }
 
 func (l *Leader) newLoop(ctx context.Context) *loop {
@@ -195,6 +201,7 @@ func (t *loop) reconcile(now time.Duration, v *store.View) {
 		}
 	}
 	t.due = min(t.due, t.reconcileDepartures(now, v))
+	t.due = min(t.due, t.deleteEphemeralNodes(now))
 	t.evictStuck(nodes, perNode)
 	t.evictShutDown(nodes, perNode)
 	t.due = min(t.due, t.sealLeases(now, nodes, perNode))
@@ -207,6 +214,7 @@ func (t *loop) reconcile(now time.Duration, v *store.View) {
 	t.releaseClaims(v)
 	t.warnAboutEarlierData(v)
 	t.trackMoves(now)
+	t.sweepLeftovers(now, v)
 }
 
 // afterRestore runs while the cluster recovers from a snapshot. If an agent has not reported a

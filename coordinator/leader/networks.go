@@ -10,6 +10,9 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
+// freedCIDRsKey is the key of a podnet.Freed, which is stored as JSON.
+var freedCIDRsKey = store.Key{Family: store.Config, Name: "freedcidrs"}
+
 // cidrAllocation is a pod CIDR that this leader has reserved for a node. The leader reserves a CIDR
 // before storing it. So no other node gets that CIDR, even if the write's outcome is unknown or the
 // cache is out of date.
@@ -52,7 +55,7 @@ func (t *loop) allocatePodCIDRs(v *store.View, nodes []*fleet.Node) {
 		}
 		in = append(in, node)
 	}
-	given, refused := podnet.Decide(t.cfg.PodCIDR, in)
+	given, refused := podnet.Decide(t.cfg.PodCIDR, in, t.freedCIDRs(v))
 	for _, g := range given {
 		t.podCIDRs[g.Node] = cidrAllocation{cidr: g.CIDR}
 	}
@@ -83,4 +86,29 @@ func (t *loop) writePodCIDR(n *fleet.Node, cidr netip.Prefix) {
 	}
 	t.podCIDRs[n.Name] = cidrAllocation{cidr: cidr, revision: revision}
 	t.deps.Log.Info("pod CIDR allocated", "node", n.Name, "pod_cidr", cidr.String())
+}
+
+func (t *loop) freedCIDRs(v *store.View) (freed podnet.Freed) {
+	if err := v.Lookup(freedCIDRsKey).DecodeJSON(&freed); err != nil {
+		t.deps.Log.Warn("the order of the freed pod CIDRs is lost", "err", err)
+		return podnet.Freed{}
+	}
+	return freed
+}
+
+// recordFreedCIDRs stores the pod CIDRs of nodes that are about to be deleted. If a node then
+// stays, its entry has no effect.
+func (t *loop) recordFreedCIDRs(nodes []*fleet.Node) error {
+	var cidrs []netip.Prefix
+	for _, n := range nodes {
+		if n.Network != nil {
+			cidrs = append(cidrs, n.Network.PodCIDR)
+		}
+	}
+	if len(cidrs) == 0 {
+		return nil
+	}
+	freed := t.freedCIDRs(t.index.View).With(cidrs)
+	_, err := t.commit(t.ctx, store.Txn{Then: []store.Write{{Key: freedCIDRsKey, Value: store.EncodeJSON(freed)}}})
+	return err
 }

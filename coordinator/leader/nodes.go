@@ -203,6 +203,7 @@ func (t *loop) describe(now time.Duration, n *fleet.Node) failover.Signals {
 		sealer.Missing()
 	}
 	s := failover.Signals{Node: n.Name, Domain: n.Label(labelZone), Local: n.Info != nil && t.deps.IsLocal(n.Info.GuardAddress)}
+	s.Retiring = n.Retiring()
 	if st := n.Status; st != nil {
 		s.Stored = st.Verdict
 		s.StoredCause = st.Cause

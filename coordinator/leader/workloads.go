@@ -175,6 +175,7 @@ func (t *loop) workloadInput(v *store.View, w *storedWorkload) workload.Input {
 				continue
 			}
 			one := workload.Node{Name: n.Name, Labels: n.Meta().Labels, Ready: n.Verdict() == spec.VerdictReady && !n.Info.ShuttingDown}
+			one.Retiring = n.Retiring()
 			if n.Status != nil {
 				one.Since = n.Status.Since
 			}

@@ -28,6 +28,9 @@ func decideDaemonSet(d *spec.DaemonSet, in Input) Decision {
 	for _, n := range c.Nodes() {
 		pods := byNode[n.Name]
 		switch start, stay := selects(&d.Spec.Template.Spec, &n); {
+		case start && n.Retiring:
+			// The node keeps its pod for the case of a reboot. It is not counted, and halts no
+			// update.
 		case start:
 			switch one := c.survey(&n, pods); {
 			case n.Ready:

@@ -70,6 +70,8 @@ type Node struct {
 	Taints []spec.Taint
 	// Ready is true if the node can start and stop pods now.
 	Ready bool
+	// Retiring is true if the node is ephemeral and has announced its shutdown.
+	Retiring bool
 	// Since is the time at which the node got its current verdict, such as Ready or Lost.
 	Since time.Time
 }

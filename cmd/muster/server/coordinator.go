@@ -41,6 +41,7 @@ type coordinatorFlags struct {
 	settings                coordinator.Settings
 	plannedStart            time.Time
 	forwardRenewalsFrom     int
+	deletionSpeedup         int
 	storageFence            string
 	allowProbeHost          []string
 	podAccessFrom           []string
@@ -86,6 +87,8 @@ func (s *coordinatorFlags) add(f *pflag.FlagSet) {
 	f.Lookup("planned-start").Hidden = true
 	f.IntVar(&s.forwardRenewalsFrom, "forward-renewals-from", 0, "for tests: number of nodes from which agents renew through followers")
 	f.Lookup("forward-renewals-from").Hidden = true
+	f.IntVar(&s.deletionSpeedup, "deletion-speedup", 0, "for tests: divisor of the waits before ephemeral nodes are deleted")
+	f.Lookup("deletion-speedup").Hidden = true
 	ServiceCIDRFlag(f, &s.serviceCIDR)
 	AlertFlags(f, &s.settings.Alerts)
 	HistoryFlags(f, &s.settings.CheckHistory)
@@ -198,6 +201,7 @@ func (s *coordinatorFlags) coordinatorConfig(log *slog.Logger) (cfg coordinator.
 		OpenHealth:   s.metricsAuth == "except-health",
 		PlannedStart: s.plannedStart, Replace: s.kubernetesSecret != "", PingListen: s.pingListen, PingTLS: pingTLS,
 		ForwardRenewalsFrom: s.forwardRenewalsFrom,
+		DeletionSpeedup:     s.deletionSpeedup,
 		StorageFenceCommand: s.storageFence, Log: log,
 	}, nil
 }

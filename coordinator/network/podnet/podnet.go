@@ -61,9 +61,27 @@ type Allocation struct {
 	CIDR netip.Prefix
 }
 
+// maxFreed limits Freed to about 20 kB. An older CIDR counts as never used.
+const maxFreed = 1024
+
+// Freed has the pod CIDRs of the ephemeral nodes that were deleted. They are reused last, because a
+// machine that is only cut off still has pods with these addresses.
+type Freed struct {
+	// CIDRs is sorted by the time of the deletion, oldest first. An entry may be in use again.
+	CIDRs []netip.Prefix `json:"cidrs"`
+}
+
+// With returns a copy in which the given CIDRs are the newest.
+func (f Freed) With(cidrs []netip.Prefix) Freed {
+	all := slices.DeleteFunc(slices.Clone(f.CIDRs), func(p netip.Prefix) bool { return slices.Contains(cidrs, p) })
+	all = append(all, cidrs...)
+	return Freed{CIDRs: all[max(0, len(all)-maxFreed):]}
+}
+
 // Decide allocates a CIDR to each node that needs one. It visits the nodes in name order and takes
-// the lowest free CIDR. If the pool runs out, the second result is a message for the user.
-func Decide(pool netip.Prefix, nodes []Node) (allocated []Allocation, shortage string) {
+// the lowest free CIDR that is not in freed, or else the oldest one that is. If the pool runs out,
+// the second result is a message for the user.
+func Decide(pool netip.Prefix, nodes []Node, freed Freed) (allocated []Allocation, shortage string) {
 	var wanting []string
 	var large []netip.Prefix         // used ranges larger than a /24
 	taken := map[netip.Prefix]bool{} // the /24 ranges that are partly or fully in use
@@ -88,10 +106,25 @@ func Decide(pool netip.Prefix, nodes []Node) (allocated []Allocation, shortage s
 		return nil, ""
 	}
 	slices.Sort(wanting)
-	for at := netip.PrefixFrom(pool.Addr(), Bits); len(wanting) > 0 && pool.Contains(at.Addr()); at = next(at) {
+	offer := func(at netip.Prefix) {
 		if !taken[at] && !slices.ContainsFunc(large, at.Overlaps) {
+			taken[at] = true
 			allocated = append(allocated, Allocation{wanting[0], at})
 			wanting = wanting[1:]
+		}
+	}
+	wasFreed := map[netip.Prefix]bool{}
+	for _, at := range freed.CIDRs {
+		wasFreed[at] = true
+	}
+	for at := netip.PrefixFrom(pool.Addr(), Bits); len(wanting) > 0 && pool.Contains(at.Addr()); at = next(at) {
+		if !wasFreed[at] {
+			offer(at)
+		}
+	}
+	for _, at := range freed.CIDRs {
+		if len(wanting) > 0 && pool.Contains(at.Addr()) {
+			offer(at)
 		}
 	}
 	if len(wanting) > 0 {

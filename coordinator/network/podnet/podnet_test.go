@@ -69,7 +69,7 @@ func TestNodesGetTheLowestFreeNetworks(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			given, refused := Decide(cidr(c.pool), c.nodes)
+			given, refused := Decide(cidr(c.pool), c.nodes, Freed{})
 			if got := fmt.Sprint(given); got != c.given {
 				t.Errorf("given %s, want %s", got, c.given)
 			}
@@ -123,9 +123,9 @@ func TestNoTwoNodesEverOverlap(t *testing.T) {
 			for _, n := range nodes {
 				in = append(in, n)
 			}
-			given, refused := Decide(pool, in)
+			given, refused := Decide(pool, in, Freed{})
 			slices.Reverse(in)
-			if again, also := Decide(pool, in); fmt.Sprint(again) != fmt.Sprint(given) || also != refused {
+			if again, also := Decide(pool, in, Freed{}); fmt.Sprint(again) != fmt.Sprint(given) || also != refused {
 				t.Fatalf("in another order: %v, %q; was %v, %q", again, also, given, refused)
 			}
 			for _, g := range given {
@@ -150,7 +150,7 @@ func TestNoTwoNodesEverOverlap(t *testing.T) {
 			if (lacking > 0) != (refused != "") {
 				t.Fatalf("%d nodes lack a network, refused %q", lacking, refused)
 			}
-			if given, _ := Decide(pool, values(nodes)); len(given) != 0 {
+			if given, _ := Decide(pool, values(nodes), Freed{}); len(given) != 0 {
 				t.Fatalf("deciding again gives %v", given)
 			}
 		}
@@ -175,7 +175,7 @@ func BenchmarkDecideOneOf5000(b *testing.B) {
 	}
 	nodes = append(nodes, Node{Name: "new", NeedsCIDR: true})
 	for b.Loop() {
-		if given, _ := Decide(cidr("10.0.0.0/8"), nodes); len(given) != 1 {
+		if given, _ := Decide(cidr("10.0.0.0/8"), nodes, Freed{}); len(given) != 1 {
 			b.Fatal(given)
 		}
 	}
