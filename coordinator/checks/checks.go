@@ -362,6 +362,11 @@ func (c *Checks) syncNode(view *store.View, name string, now time.Time) {
 	} else {
 		update.Lost = node.Verdict() == spec.VerdictLost
 	}
+	// The services of a machine stop during its shutdown, while the agent still probes them.
+	if node.Retiring() {
+		update.Ready = false
+		update.Lost = true
+	}
 	c.table.SetNode(update, now)
 }
 

@@ -61,6 +61,21 @@ func TestNextLeaderKeepsTheRecordsOfPairsAndDeletesThoseOfDeletedNodes(t *testin
 	})
 }
 
+func TestAnEphemeralNodeStopsVotingWhenItsShutdownBegins(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := start(t, "n1", "n2")
+		f.apply(eachNode)
+		f.put(store.Key{Family: store.NodeInfo, Name: "n2"}, &spec.NodeInfo{
+			CheckHandlers: []spec.CheckHandler{check.HandlerHTTP}, CheckVersion: check.Version, Ephemeral: true, ShuttingDown: true,
+		})
+		f.sleep(time.Second)
+		f.fail(true)
+		if status := verdict.Summarize(f.Targets(shop)); status.Down != 1 {
+			t.Errorf("got %+v, want only the pair of n1 Down", status)
+		}
+	})
+}
+
 func TestEachSeriesOfAPairHasTheLabelNodeOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := start(t, "n1", "n2")

@@ -10,6 +10,7 @@ import (
 
 // Agents serves the agents' metrics addresses in the format of Prometheus' HTTP service discovery.
 // A lost node stays in the list until it is deleted, so that Prometheus reports it as down.
+// An ephemeral node leaves the list when it shuts down.
 func Agents(cache *store.Cache) http.HandlerFunc {
 	type group struct {
 		Targets []string          `json:"targets"`
@@ -24,7 +25,7 @@ func Agents(cache *store.Cache) http.HandlerFunc {
 		}
 		groups := []group{}
 		for _, n := range fleet.Nodes(cache.View()) {
-			if n.Info != nil && n.Info.HTTPAddress != "" {
+			if n.Info != nil && n.Info.HTTPAddress != "" && !n.Retiring() {
 				groups = append(groups, group{[]string{n.Info.HTTPAddress}, map[string]string{"node": n.Name}})
 			}
 		}

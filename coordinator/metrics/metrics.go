@@ -96,6 +96,9 @@ func reportNodes(report telemetry.Report, nodes []fleet.Node) {
 		spec.VerdictReady: 0, spec.VerdictUnreachable: 0, spec.VerdictAgentDown: 0, spec.VerdictPartitioned: 0, spec.VerdictLost: 0,
 	}
 	for _, n := range nodes {
+		if n.Retiring() { // the rules for Prometheus would alert about it
+			continue
+		}
 		verdict := cmp.Or(n.Verdict(), "Unknown")
 		counts[verdict]++
 		report("muster_node_status", 1, "node", n.Name, "verdict", string(verdict))
@@ -155,7 +158,7 @@ func reportPods(report telemetry.Report, v *store.View, pods []fleet.Pod) {
 		state := p.State(v)
 		phases[phase]++
 		states[state]++
-		if state == fleet.Ready || phase.Final() {
+		if state == fleet.Ready || phase.Final() || p.RetiresWithNode(v) {
 			continue
 		}
 		stages[failoverStage(v, p)]++

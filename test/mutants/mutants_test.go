@@ -36,6 +36,7 @@ var mutants = slices.Concat(
 	partitionMutants,
 	renewalMutants,
 	deadlineMutants,
+	ephemeralMutants,
 )
 
 // selections has a pattern for "go test -run" for the packages with slow tests. Other packages run

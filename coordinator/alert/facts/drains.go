@@ -5,13 +5,20 @@ import (
 
 	"github.com/musterhq/muster/coordinator/alert/rules"
 	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/coordinator/store/fleet"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// drainsAt returns the drains that have not ended at the given time. It includes the nodes whose
-// alerts are turned off, because their drains still cover their coordinators.
+// drainsAt returns the drains that have not ended at the given time, and the retiring nodes. It
+// includes the nodes whose alerts are turned off, because their drains still cover their
+// coordinators.
 func drainsAt(view *store.View, now time.Time) rules.Drains {
 	drains := rules.Drains{}
+	for record := range view.All(store.NodeInfo) {
+		if node := (fleet.Node{Info: record.Value.(*spec.NodeInfo)}); node.Retiring() {
+			drains[record.Key.Name] = rules.Retiring
+		}
+	}
 	for record := range view.All(store.Nodes) {
 		if node := record.Value.(*spec.Node); !node.Unschedulable || !now.Before(node.DrainEndTime) {
 			continue

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/coordinator/alert/rules"
+	"github.com/musterhq/muster/coordinator/problems"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/model/spec"
 )
@@ -146,4 +147,36 @@ func TestADrainEndsNoAlertThatAlreadyFires(t *testing.T) {
 			f.expect(2*someMinutes, "")
 		})
 	}
+}
+
+func TestOnlyTheShutdownOfAnEphemeralNodeIsQuiet(t *testing.T) {
+	for name, c := range map[string]struct {
+		info spec.NodeInfo
+		want string
+	}{
+		"ephemeral":  {spec.NodeInfo{Ephemeral: true, ShuttingDown: true}, ""},
+		"fixed":      {spec.NodeInfo{ShuttingDown: true}, "+NodeLost"},
+		"power loss": {spec.NodeInfo{Ephemeral: true}, "+NodeLost"},
+	} {
+		inCluster(t, name, func(f *fixture) {
+			f.setDaemons(map[string]*spec.PodStatus{"n1": &ready, "n2": &unready})
+			f.put(store.NodeInfo, "n2", &c.info)
+			f.setLost("n2", true)
+			f.expect(4*time.Minute, c.want)
+		})
+	}
+}
+
+func TestTheShutdownOfAnEphemeralNodeHidesNoOutage(t *testing.T) {
+	inCluster(t, "with a coordinator and the only pod", func(f *fixture) {
+		f.put(store.NodeInfo, "n1", &spec.NodeInfo{Address: "host-n1", Ephemeral: true, ShuttingDown: true})
+		f.loseMachine()
+		f.expect(4*time.Minute, "+CoordinatorUnreachable +WorkloadUnavailable")
+	})
+	inCluster(t, "that can't be deleted", func(f *fixture) {
+		f.put(store.NodeInfo, "n2", &spec.NodeInfo{Ephemeral: true, ShuttingDown: true})
+		f.setLost("n2", true)
+		problemFault(problems.Problem{Name: problems.NodeNotDeleted, Subject: "n2", Nodes: []string{"n2"}, Summary: "a reason"})(f, true)
+		f.expect(70*time.Second, "+NodeNotDeleted", "A reason")
+	})
 }

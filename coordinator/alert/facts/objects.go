@@ -240,6 +240,9 @@ func (o *objects) addPod(p *fleet.Pod, now time.Time) bool {
 	if state == fleet.Succeeded || p.Labels[loadTestLabel] != "" {
 		return false
 	}
+	if p.RetiresWithNode(o.view) {
+		return true
+	}
 	pod := rules.Pod{Name: p.Key(), Node: p.Node(), Created: p.CreateTime, Failed: state == fleet.Failed}
 	pod.NodeIsAway = o.unready[pod.Node] != nil
 	probeError := p.ProbeError()

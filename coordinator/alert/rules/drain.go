@@ -4,6 +4,11 @@ package rules
 // planned work on a machine.
 type Drains map[string]string
 
+// Retiring takes the place of the address for an ephemeral node that shuts down without a drain. It
+// is as quiet as a drained node. But no user has accepted an outage, so it covers neither a
+// coordinator nor a workload without a ready pod.
+const Retiring = "(retiring)"
+
 func (d Drains) hasNode(name string) bool {
 	_, drained := d[name]
 	return drained

@@ -45,6 +45,10 @@ func (c *Cluster) isDrained(p problems.Problem) bool {
 			return c.facts.Drains.hasCoordinator(coordinator)
 		}
 	}
+	// A drain postpones the deletion itself, and a node that is only Retiring must not hide it.
+	if p.Name == problems.NodeNotDeleted {
+		return false
+	}
 	inService := func(node string) bool { return !c.facts.Drains.hasNode(node) }
 	return len(p.Nodes) > 0 && !slices.ContainsFunc(p.Nodes, inService)
 }

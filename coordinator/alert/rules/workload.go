@@ -122,7 +122,8 @@ func (c *Cluster) judgeWorkload(subject string, w *Workload) {
 		loops := p.Restarted && critical(PodCrashLooping)
 		waits := p.Waits && critical(FailoverWaiting)
 		blocked := p.BlockedByProbe && critical(ProbeErrored)
-		return !loops && !waits && !blocked && !c.explainsPodsOn(p.Node)
+		nodeExplains := c.explainsPodsOn(p.Node) && c.facts.Drains[p.Node] != Retiring
+		return !loops && !waits && !blocked && !nodeExplains
 	}
 	allMuted := w.HasMutedPod && len(w.Pods) == 0
 	if w.Unavailable && !allMuted {
