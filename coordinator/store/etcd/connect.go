@@ -11,19 +11,18 @@ import (
 	"net/url"
 	"os"
 	"strings"
-	"sync/atomic"
+	"sync"
 	"time"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
-	"go.uber.org/zap/zapcore"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/musterhq/muster/internal/wake"
+	"github.com/musterhq/muster/coordinator/store/etcd/pool"
 )
 
 // ClientConfig configures the connection to an external etcd cluster.
@@ -130,80 +129,75 @@ func isEndpoint(u *url.URL) bool {
 	return knownScheme && u.Hostname() != "" && u.Port() != "" && strings.Trim(u.Path, "/") == ""
 }
 
-// Connect returns a store on an external etcd cluster. It retries until the cluster responds,
-// because etcd may start later than the coordinator. Authentication errors are returned
-// immediately.
+// Connect returns a store on an external etcd cluster. It retries until one member works,
+// because etcd may start later than the coordinator. Authentication errors end the wait.
 func Connect(ctx context.Context, cfg ClientConfig) (*Store, error) {
 	cc, err := cfg.client()
 	if err != nil {
 		return nil, err
 	}
-	stopping := &atomic.Bool{}
-	cc.Logger = zap.New(zapToSlog{handler: cfg.Log.Handler(), min: zapcore.ErrorLevel, stopping: stopping})
+	// The client logs calls that a change of the member has canceled. Each error also reaches its
+	// caller.
+	cc.Logger = zap.NewNop()
+	s := newStore(cfg.Codec, cfg.Log)
+	s.pool = pool.New(pool.Config{
+		Client: cc, Key: root, Lookup: net.DefaultResolver.LookupNetIP, OnVersion: versionWarner(cfg.Log), Log: cfg.Log,
+	})
+	s.running.Go(func() { s.pool.Run(s.closed) })
+	if err := s.awaitMember(ctx, cc); err != nil {
+		return nil, errors.Join(err, s.Close())
+	}
+	return s, nil
+}
+
+// awaitMember blocks until a member works, or until one refuses the user.
+func (s *Store) awaitMember(ctx context.Context, cc clientv3.Config) error {
 	var warned time.Time
 	for {
-		c, err := tryConnect(ctx, cc)
-		if err == nil {
-			s := NewFromClient(c, cfg.Codec, cfg.Log)
-			s.stopping = stopping
-			s.warnOfVersions(ctx)
-			return s, nil
+		select {
+		case <-s.pool.Ready():
+			return nil
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-time.After(retryPause):
 		}
-		if isAuthError(err) {
-			return nil, fmt.Errorf("etcd at %s: %w", strings.Join(cfg.Endpoints, ", "), err)
+		failures := s.pool.Failures()
+		for _, f := range failures {
+			if isAuthError(f.Cause) {
+				return fmt.Errorf("etcd at %s: %w", f.Member, f.Cause)
+			}
 		}
-		if ctx.Err() == nil && time.Since(warned) > warnInterval {
+		if len(failures) > 0 && time.Since(warned) > warnInterval {
 			warned = time.Now()
-			cfg.Log.Warn("etcd does not answer: waiting for it", "endpoints", cfg.Endpoints, "err", err)
-		}
-		if !wake.Sleep(ctx, retryPause) {
-			return nil, ctx.Err()
+			s.log.Warn("etcd does not answer: waiting for it", "endpoints", cc.Endpoints, "err", findCause(ctx, cc, failures[0].Cause))
 		}
 	}
 }
 
-// warnOfVersions logs a warning for each server whose version can return stale reads.
-func (s *Store) warnOfVersions(ctx context.Context) {
-	for _, endpoint := range s.client.Endpoints() {
-		version, err := s.version(ctx, endpoint)
-		if err == nil && !freshReads.in(version) {
-			s.log.Warn("this version of etcd can answer reads with old records: upgrade it to 3.4.42, 3.5.28, 3.6.9 or later",
-				"endpoint", endpoint, "version", version)
+// versionWarner returns a function that logs one warning for each member whose version can return
+// stale reads.
+func versionWarner(log *slog.Logger) func(member, version string) {
+	var warned sync.Map
+	return func(member, version string) {
+		if freshReads.in(version) {
+			return
+		}
+		if last, _ := warned.Swap(member, version); last != version {
+			log.Warn("this version of etcd can answer reads with old records: upgrade it to 3.4.42, 3.5.28, 3.6.9 or later",
+				"endpoint", member, "version", version)
 		}
 	}
 }
 
-func (s *Store) version(ctx context.Context, endpoint string) (string, error) {
-	ctx, cancel := context.WithTimeout(ctx, time.Second)
-	defer cancel()
-	r, err := s.client.Status(ctx, endpoint)
-	if err != nil {
-		return "", err
-	}
-	return r.Version, nil
-}
-
-// tryConnect connects and performs one read. The etcd client reports most failures as timeouts, so
-// tryConnect then dials the endpoints itself to find the cause.
-func tryConnect(ctx context.Context, cc clientv3.Config) (*clientv3.Client, error) {
-	ctx, cancel := context.WithTimeout(ctx, tryTimeout)
-	defer cancel()
-	c, err := clientv3.New(cc) // authenticates immediately if a user is set
-	if err == nil {
-		if _, err = c.Get(ctx, root, clientv3.WithCountOnly(), clientv3.WithPrefix()); err == nil {
-			return c, nil
-		}
-		_ = c.Close()
-	}
-	if isAuthError(err) {
-		return nil, err
-	}
+// findCause returns why an endpoint can't be dialed, or else err. The etcd client reports most
+// failures of a login as timeouts.
+func findCause(ctx context.Context, cc clientv3.Config, err error) error {
 	for _, e := range cc.Endpoints {
 		if why := dial(ctx, e, cc.TLS); why != nil {
-			return nil, why
+			return why
 		}
 	}
-	return nil, err
+	return err
 }
 
 // dial checks that an endpoint accepts a TCP or TLS connection.
@@ -212,7 +206,7 @@ func dial(ctx context.Context, endpoint string, cfg *tls.Config) error {
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second)
+	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
 	connect := (&net.Dialer{}).DialContext
 	if cfg != nil {

@@ -40,25 +40,33 @@ func connect(t *testing.T, cfg ClientConfig) *Store {
 	return s
 }
 
+// rawClient returns the client that the store uses now.
+func (s *Store) rawClient() *clientv3.Client {
+	if s.pool == nil {
+		return s.client
+	}
+	return s.pool.Current().Client
+}
+
 // withUser enables authentication on a server and returns the path of the password file.
 func withUser(t *testing.T, s *etcdtest.Server) string {
 	t.Helper()
 	root := connect(t, configFor(s))
 	for _, step := range []func() error{
 		func() error {
-			_, err := root.client.UserAdd(t.Context(), "root", "secret")
+			_, err := root.rawClient().UserAdd(t.Context(), "root", "secret")
 			return err
 		},
 		func() error {
-			_, err := root.client.RoleAdd(t.Context(), "root")
+			_, err := root.rawClient().RoleAdd(t.Context(), "root")
 			return err
 		},
 		func() error {
-			_, err := root.client.UserGrantRole(t.Context(), "root", "root")
+			_, err := root.rawClient().UserGrantRole(t.Context(), "root", "root")
 			return err
 		},
 		func() error {
-			_, err := root.client.AuthEnable(t.Context())
+			_, err := root.rawClient().AuthEnable(t.Context())
 			return err
 		},
 	} {
@@ -86,12 +94,12 @@ func TestExternalEtcdConforms(t *testing.T) {
 					cfg, compacted = start(outer), false
 				}
 				s := connect(t, cfg)
-				if _, err := s.client.Delete(t.Context(), root, clientv3.WithPrefix()); err != nil { // remove the keys of the previous case
+				if _, err := s.rawClient().Delete(t.Context(), root, clientv3.WithPrefix()); err != nil { // remove the keys of the previous case
 					t.Fatal(err)
 				}
 				return storetest.Harness{Store: s, Compact: func(t *testing.T, revision int64) {
 					compacted = true
-					if _, err := s.client.Compact(t.Context(), revision); err != nil {
+					if _, err := s.rawClient().Compact(t.Context(), revision); err != nil {
 						t.Fatal(err)
 					}
 				}}
@@ -107,24 +115,10 @@ func TestExternalEtcdConforms(t *testing.T) {
 	}))
 }
 
-// oldVersion makes a server report an older version.
-type oldVersion struct {
-	clientv3.Maintenance
-	version string
-}
-
-func (a oldVersion) Status(ctx context.Context, endpoint string) (*clientv3.StatusResponse, error) {
-	r, err := a.Maintenance.Status(ctx, endpoint)
-	if err == nil {
-		r.Version = a.version
-	}
-	return r, err
-}
-
 func TestCacheWaitIgnoresForeignWritesOnOldEtcd(t *testing.T) {
 	t.Parallel()
 	s := connect(t, configFor(etcdtest.Start(t, etcdtest.Config{})))
-	s.client.Maintenance = oldVersion{s.client.Maintenance, "3.5.12"}
+	s.pool.Current().Version = "3.5.12"
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	cache := follow(ctx, t, s)
@@ -133,17 +127,14 @@ func TestCacheWaitIgnoresForeignWritesOnOldEtcd(t *testing.T) {
 	}
 }
 
-func TestConnectWarnsAboutVersionWithStaleReads(t *testing.T) {
-	t.Parallel()
-	server := etcdtest.Start(t, etcdtest.Config{})
-	s := connect(t, configFor(server))
-	for version, want := range map[string]string{"3.4.23": "version=3.4.23", "3.6.9": ""} {
-		s.client.Maintenance = oldVersion{s.client.Maintenance, version}
+func TestAVersionWithStaleReadsGivesOneWarning(t *testing.T) {
+	for version, want := range map[string]int{"3.4.23": 1, "3.6.9": 0} {
 		var log strings.Builder
-		s.log = slog.New(slog.NewTextHandler(&log, nil))
-		s.warnOfVersions(t.Context())
-		if got := log.String(); !strings.Contains(got, want) || want == "" && got != "" {
-			t.Errorf("%s: the log says %q", version, got)
+		warn := versionWarner(slog.New(slog.NewTextHandler(&log, nil)))
+		warn("http://a:2379", version)
+		warn("http://a:2379", version)
+		if strings.Count(log.String(), "version="+version) != want {
+			t.Errorf("%s: the log says %q", version, log.String())
 		}
 	}
 }
@@ -241,12 +232,14 @@ func TestFullExternalEtcdReturnsErrFull(t *testing.T) {
 			Then: []store.Write{{Key: store.Key{Family: store.Config, Name: "a"}, Value: &spec.Blob{Data: make([]byte, 512<<10)}}},
 		})
 	}
+	db.ReclaimIfFull(t.Context()) // an external etcd is not compacted
 	if !errors.Is(err, store.ErrFull) || !errors.Is(db.Writable(t.Context()), store.ErrFull) {
 		t.Errorf("%v, want ErrFull", err)
 	}
 	if _, err := db.Get(t.Context(), store.Key{Family: store.Config, Name: "a"}); err != nil {
 		t.Errorf("read: %v", err)
 	}
+	changeMember(t, db) // the barrier can't be written now
 	absent := store.Key{Family: store.Config, Name: "absent"}
 	if _, err := db.Commit(t.Context(), store.Txn{If: []store.Cond{{Key: absent}}, Then: []store.Write{{Key: absent}}}); err != nil {
 		t.Errorf("the no-op transaction that proves a coordinator's claim failed: %v", err)

@@ -214,7 +214,8 @@ func Open(ctx context.Context, cfg Config) (_ *Store, err error) {
 	if err != nil {
 		return nil, fmt.Errorf("start the embedded store in %s: %w", cfg.Dir, err)
 	}
-	s := NewFromClient(v3client.New(e.Server), cfg.Codec, cfg.Log)
+	s := newStore(cfg.Codec, cfg.Log)
+	s.client = v3client.New(e.Server)
 	s.server = e
 	s.quota = cfg.QuotaBytes
 	s.stopping = stopping

@@ -1,6 +1,7 @@
 // Package etcd implements store.Store on etcd. Open runs an embedded etcd, which can grow into a
-// cluster (member.go). Connect uses an external cluster. All keys are under /muster/v1/, and a
-// Codec encodes the values. Copy and Fill read and write raw records for snapshots.
+// cluster (member.go). Connect uses an external cluster (external.go). All keys are under
+// /muster/v1/, and a Codec encodes the values. Copy and Fill read and write raw records for
+// snapshots.
 // quota.go and reserve.go keep room for the most important writes. compact.go drops old revisions.
 //
 // # Damaged records
@@ -42,6 +43,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/coordinator/store/etcd/pool"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/model/wire"
 )
@@ -78,35 +80,38 @@ type Codec interface {
 
 // Store is a store.Store on etcd.
 type Store struct {
-	client *clientv3.Client
-	codec  Codec
-	log    *slog.Logger
-	page   int // largest page size of List
+	codec Codec
+	log   *slog.Logger
+	page  int // largest page size of List
 
-	server   *embed.Etcd   // nil for an external etcd
-	reserve  *reserve      // nil for an external etcd
-	quota    int64         // in bytes; 0 for an external etcd
-	full     atomic.Bool   // true if the last call of checkQuota found no room for users' objects
-	unused   chan struct{} // closed when the embedded etcd may close its database
+	pool       *pool.Pool // nil for the embedded etcd
+	barrier    barrier
+	lastStatus atomic.Pointer[etcdserverpb.StatusResponse] // has the last known size of an external etcd
+
+	client   *clientv3.Client // nil for an external etcd
+	server   *embed.Etcd      // nil for an external etcd
+	reserve  *reserve         // nil for an external etcd
+	quota    int64            // in bytes; 0 for an external etcd
+	full     atomic.Bool      // true if the last call of checkQuota found no room for users' objects
+	unused   chan struct{}    // closed when the embedded etcd may close its database
 	stopping *atomic.Bool
 	closed   context.Context
 	close    context.CancelFunc
-	inOrder  atomic.Bool // true if all servers are known to send progress notifications in order
 
 	unconfirmed atomic.Bool               // true if the last write is still running, or has failed
 	failed      atomic.Pointer[time.Time] // when the last write failed; nil after a success
 	probes      singleflight.Group
 
-	mu      sync.Mutex // keeps watches from starting during Close
-	watches sync.WaitGroup
-	preload *preload // records read at start-up, for the first List of the whole store; guarded by mu
+	mu      sync.Mutex     // keeps watches from starting during Close
+	running sync.WaitGroup // the watches and the pool
+	preload *preload       // records read at start-up, for the first List of the whole store; guarded by mu
 }
 
 var _ store.Store = (*Store)(nil)
 
-// NewFromClient returns a store that uses the client c. Closing the store also closes the client.
-func NewFromClient(c *clientv3.Client, codec Codec, log *slog.Logger) *Store {
-	s := &Store{client: c, codec: codec, log: log, page: listPage, stopping: &atomic.Bool{}}
+// newStore returns a store that still needs a client or a pool.
+func newStore(codec Codec, log *slog.Logger) *Store {
+	s := &Store{codec: codec, log: log, page: listPage}
 	s.closed, s.close = context.WithCancel(context.Background())
 	return s
 }
@@ -122,8 +127,8 @@ func (s *Store) Close() error {
 	if unread != nil {
 		unread.stop()
 	}
-	s.watches.Wait()
-	if was {
+	s.running.Wait()
+	if was || s.server == nil {
 		return nil
 	}
 	s.stopping.Store(true)
@@ -131,16 +136,14 @@ func (s *Store) Close() error {
 	if errors.Is(err, context.Canceled) {
 		err = nil // an in-process client returns context.Canceled after a normal close
 	}
-	if s.server != nil {
-		close(s.unused)
-		// Stop the server first. Otherwise etcd's Close would try for seconds to hand over Raft's
-		// leadership. The caller is responsible for that handover.
-		s.server.Server.HardStop()
-		s.server.Close()
-		// While stopping, etcd has deleted the file that it had prepared for its next WAL segment.
-		// Allocate that space again for the next start, even if no free space remains on the disk.
-		_ = s.reserve.renewWAL(0)
-	}
+	close(s.unused)
+	// Stop the server first. Otherwise etcd's Close would try for seconds to hand over Raft's
+	// leadership. The caller is responsible for that handover.
+	s.server.Server.HardStop()
+	s.server.Close()
+	// While stopping, etcd has deleted the file that it had prepared for its next WAL segment.
+	// Allocate that space again for the next start, even if no free space remains on the disk.
+	_ = s.reserve.renewWAL(0)
 	return err
 }
 
@@ -199,7 +202,7 @@ func (s *Store) mapError(ctx context.Context, err error, write bool) error {
 // ambiguous reports whether the outcome of a write that failed with err is unknown. Such a write
 // may have been applied already, or may be applied later.
 func ambiguous(err error) bool {
-	if errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {
+	if errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) || errors.Is(err, errAbandoned) {
 		return true
 	}
 	if e, ok := errors.AsType[rpctypes.EtcdError](err); ok {
@@ -249,9 +252,12 @@ func placeholder(k store.Key, why string) store.Value {
 func (s *Store) get(ctx context.Context, key string, opts ...clientv3.OpOption) (*clientv3.GetResponse, error) {
 	bctx, cancel := s.requestContext(ctx)
 	defer cancel()
-	resp, err := s.client.Get(bctx, key, opts...)
+	get := func(ctx context.Context, c *clientv3.Client) (*clientv3.GetResponse, error) {
+		return c.Get(ctx, key, opts...)
+	}
+	resp, err := repeatable(bctx, s, get)
 	for errors.Is(err, rpctypes.ErrLeaderChanged) && bctx.Err() == nil {
-		resp, err = s.client.Get(bctx, key, opts...)
+		resp, err = repeatable(bctx, s, get)
 	}
 	if err == nil {
 		err = ctx.Err() // the embedded etcd may respond although ctx is canceled
@@ -462,7 +468,7 @@ func (s *Store) write(
 	}
 	s.unconfirmed.Store(true)
 	if err == nil {
-		resp, err = s.client.Txn(bctx).If(conds...).Then(ops...).Commit()
+		resp, err = s.txn(bctx, conds, ops)
 	}
 	s.unconfirmed.Store(err != nil)
 	if err != nil {
@@ -489,101 +495,6 @@ func (s *Store) admit(ctx context.Context, p priority, bytes int) error {
 	case <-time.After(time.Until(deadline)):
 		return context.DeadlineExceeded
 	}
-}
-
-// Watch implements store.Store.
-func (s *Store) Watch(ctx context.Context, after int64) store.Watch {
-	w := &store.Feed{Out: make(chan store.Changes)}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.closed.Err() != nil {
-		w.End(store.ErrClosed)
-		return w
-	}
-	s.watches.Go(func() { w.End(s.follow(ctx, w, after)) }) // exits when ctx is canceled or the store is closed
-	return w
-}
-
-func (s *Store) follow(ctx context.Context, w *store.Feed, after int64) error {
-	wctx, cancel := context.WithCancel(clientv3.WithRequireLeader(ctx))
-	defer cancel()
-	defer context.AfterFunc(s.closed, cancel)()
-	for resp := range s.client.Watch(wctx, root, clientv3.WithPrefix(), clientv3.WithRev(after+1)) {
-		if resp.CompactRevision != 0 {
-			return fmt.Errorf("watch after revision %d: %w: the oldest known is %d", after, store.ErrCompacted, resp.CompactRevision)
-		}
-		if err := resp.Err(); err != nil {
-			return s.mapError(ctx, err, false)
-		}
-		var changes store.Changes
-		if resp.IsProgressNotify() {
-			changes.Revision = resp.Header.Revision
-		}
-		for _, e := range resp.Events {
-			k, ok := parse(string(e.Kv.Key))
-			if !ok {
-				continue
-			}
-			c := store.Change{Key: k, Revision: e.Kv.ModRevision, Size: len(e.Kv.Value)}
-			if e.Type == clientv3.EventTypePut {
-				r, err := decode(s.codec, k, e.Kv.Value, e.Kv.ModRevision, e.Kv.CreateRevision)
-				if err != nil {
-					return err
-				}
-				c.Key, c.Record = r.Key, &r
-			}
-			changes.Changes = append(changes.Changes, c)
-			changes.Revision = e.Kv.ModRevision
-		}
-		if changes.Revision == 0 {
-			continue
-		}
-		select {
-		case w.Out <- changes:
-		case <-wctx.Done():
-		}
-	}
-	if s.closed.Err() != nil {
-		return store.ErrClosed
-	}
-	if ctx.Err() != nil {
-		return nil
-	}
-	return errors.New("the watch ended")
-}
-
-// markKey is the key of an empty record that is never read. Progress and refreshSize write it for
-// the side effects of a write.
-var markKey = store.Key{Family: store.Config, Name: "watch-mark"}
-
-// Progress implements store.Store. Old etcd versions can send a progress notification ahead of
-// earlier events. With those versions, Progress does not request a notification, but writes a dummy
-// key. Watches always receive writes in order.
-func (s *Store) Progress(ctx context.Context) error {
-	bctx, cancel := s.requestContext(ctx)
-	defer cancel()
-	if s.server == nil && !s.inOrder.Load() {
-		all := true
-		for _, endpoint := range s.client.Endpoints() {
-			version, err := s.version(bctx, endpoint)
-			switch {
-			case err != nil: // skip an unreachable server, because it cannot send progress notifications
-				all = false
-			case !progressInOrder.in(version):
-				if _, err := s.Commit(ctx, store.Txn{Then: []store.Write{{Key: markKey, Value: &spec.Blob{}}}}); err != nil {
-					return fmt.Errorf("write %s: %w", markKey, err)
-				}
-				return nil
-			}
-		}
-		s.inOrder.Store(all)
-	}
-	// The etcd client selects the watch stream by its metadata, so use the same metadata as
-	// Store.follow.
-	if err := s.client.RequestProgress(clientv3.WithRequireLeader(bctx)); err != nil {
-		return fmt.Errorf("ask for the progress of watches: %w", s.mapError(ctx, err, false))
-	}
-	return nil
 }
 
 // fix describes which etcd versions contain a certain bug fix. It maps each minor version of etcd 3
@@ -620,7 +531,9 @@ func (s *Store) Grant(ctx context.Context, ttl time.Duration) (store.LeaseID, er
 	bctx, cancel := s.requestContext(ctx)
 	defer cancel()
 	seconds := int64(max(2*time.Second, ttl)+time.Second-1) / int64(time.Second)
-	resp, err := s.client.Grant(bctx, seconds)
+	resp, err := repeatable(bctx, s, func(ctx context.Context, c *clientv3.Client) (*clientv3.LeaseGrantResponse, error) {
+		return c.Grant(ctx, seconds) // a second lease has no keys, and expires
+	})
 	if err != nil {
 		return 0, fmt.Errorf("grant a lease: %w", s.mapError(ctx, err, false))
 	}
@@ -631,7 +544,10 @@ func (s *Store) Grant(ctx context.Context, ttl time.Duration) (store.LeaseID, er
 func (s *Store) KeepAlive(ctx context.Context, id store.LeaseID) error {
 	bctx, cancel := s.requestContext(ctx)
 	defer cancel()
-	if _, err := s.client.KeepAliveOnce(bctx, clientv3.LeaseID(id)); err != nil {
+	_, err := repeatable(bctx, s, func(ctx context.Context, c *clientv3.Client) (*clientv3.LeaseKeepAliveResponse, error) {
+		return c.KeepAliveOnce(ctx, clientv3.LeaseID(id))
+	})
+	if err != nil {
 		return fmt.Errorf("keep lease %d alive: %w", id, s.mapError(ctx, err, false))
 	}
 	return nil
@@ -641,7 +557,10 @@ func (s *Store) KeepAlive(ctx context.Context, id store.LeaseID) error {
 func (s *Store) Revoke(ctx context.Context, id store.LeaseID) error {
 	bctx, cancel := s.requestContext(ctx)
 	defer cancel()
-	if _, err := s.client.Revoke(bctx, clientv3.LeaseID(id)); err != nil {
+	_, err := repeatable(bctx, s, func(ctx context.Context, c *clientv3.Client) (*clientv3.LeaseRevokeResponse, error) {
+		return c.Revoke(ctx, clientv3.LeaseID(id))
+	})
+	if err != nil {
 		return fmt.Errorf("revoke lease %d: %w", id, s.mapError(ctx, err, true))
 	}
 	return nil
@@ -654,7 +573,9 @@ func (s *Store) alarms(ctx context.Context) ([]*etcdserverpb.AlarmMember, error)
 	if s.server != nil {
 		return s.server.Server.Alarms(), s.closed.Err()
 	}
-	resp, err := s.client.AlarmList(ctx)
+	resp, err := repeatable(ctx, s, func(ctx context.Context, c *clientv3.Client) (*clientv3.AlarmResponse, error) {
+		return c.AlarmList(ctx)
+	})
 	if err != nil {
 		return nil, err
 	}

@@ -18,7 +18,6 @@ import (
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"go.etcd.io/etcd/server/v3/etcdserver/api/v3client"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
@@ -181,23 +180,6 @@ func TestAFullStoreStillReadsAndDeletes(t *testing.T) {
 	}
 	if _, err := s.Commit(t.Context(), store.Txn{Then: []store.Write{{Key: key(0)}}}); err != nil {
 		t.Errorf("delete: %v", err)
-	}
-}
-
-func TestExternalEtcdIsNotReclaimed(t *testing.T) {
-	t.Parallel()
-	inner := open(t, t.TempDir(), 0)
-	s := NewFromClient(v3client.New(inner.server.Server), jsonCodec{}, slog.New(slog.DiscardHandler))
-	if _, err := s.Commit(t.Context(),
-		store.Txn{Then: []store.Write{{Key: store.Key{Family: store.Config, Name: "a"}, Value: &spec.Blob{}}}}); err != nil {
-		t.Fatal(err)
-	}
-	s.ReclaimIfFull(t.Context())
-	if err := s.Close(); err != nil {
-		t.Fatal(err)
-	}
-	if _, err := inner.Get(t.Context(), store.Key{Family: store.Config, Name: "a"}); err != nil {
-		t.Errorf("closing the client stopped etcd: %v", err)
 	}
 }
 
@@ -501,7 +483,7 @@ func follow(ctx context.Context, t *testing.T, s *Store) *store.Cache {
 // reaches the revision of that write.
 func waitForForeignWrite(ctx context.Context, t *testing.T, s *Store, cache *store.Cache) {
 	t.Helper()
-	if _, err := s.client.Put(ctx, "/other", "x"); err != nil {
+	if _, err := s.rawClient().Put(ctx, "/other", "x"); err != nil {
 		t.Fatal(err)
 	}
 	_, revision, err := s.List(ctx, store.Pods)

@@ -90,12 +90,9 @@ func (s *Store) checkQuota(ctx context.Context, p priority) error {
 	var used, quota int64
 	if s.server != nil && p < leadership {
 		used, quota = s.UsedBytes(), s.quota
-	} else if conn := s.client.ActiveConnection(); conn != nil && p < clusterState {
-		ctx, cancel := context.WithTimeout(ctx, sizeTimeout)
-		defer cancel()
-		// If the request fails, the write is allowed. etcd's own quota still applies.
-		status, _ := etcdserverpb.NewMaintenanceClient(conn).Status(ctx, &etcdserverpb.StatusRequest{})
-		used, quota = status.GetDbSizeInUse(), status.GetDbSizeQuota()/5*4
+	} else if s.server == nil && p < clusterState {
+		status := s.externalStatus(ctx)
+		used, quota = status.GetDbSizeInUse(), externalQuota(status)
 		// Also check the size of the whole file, because etcd's own quota applies to that size. The
 		// file can grow although it has free pages, if they are too scattered for a large value.
 		// Latencies and users' objects are refused when the file reaches 85% of etcd's quota, and
@@ -123,6 +120,39 @@ func (s *Store) checkQuota(ctx context.Context, p priority) error {
 		return nil
 	}
 	return fmt.Errorf("%w: it has reached its quota of %d MiB", store.ErrFull, quota>>20)
+}
+
+// externalStatus returns the status of an external etcd. If the request fails, it returns the last
+// known status, or nil. A full store must not accept writes just because it responds slowly.
+func (s *Store) externalStatus(ctx context.Context) *etcdserverpb.StatusResponse {
+	ctx, cancel := context.WithTimeout(ctx, sizeTimeout)
+	defer cancel()
+	status, err := repeatable(ctx, s, func(ctx context.Context, c *clientv3.Client) (*etcdserverpb.StatusResponse, error) {
+		return etcdserverpb.NewMaintenanceClient(c.ActiveConnection()).Status(ctx, &etcdserverpb.StatusRequest{})
+	})
+	if err != nil {
+		return s.lastStatus.Load()
+	}
+	s.lastStatus.Store(status)
+	return status
+}
+
+// externalQuota returns the bytes that users' objects may fill in an external etcd, or 0 if that is
+// unknown.
+func externalQuota(status *etcdserverpb.StatusResponse) int64 { return status.GetDbSizeQuota() / 5 * 4 }
+
+// UsedShare returns the used part of the quota, where 1 is all of it. It does no I/O: for an
+// external etcd it uses the last known size, which Writable refreshes. It returns 0 if the quota is
+// unknown.
+func (s *Store) UsedShare() float64 {
+	if s.server != nil {
+		return float64(s.UsedBytes()) / float64(s.quota)
+	}
+	status := s.lastStatus.Load()
+	if externalQuota(status) <= 0 {
+		return 0
+	}
+	return float64(status.GetDbSizeInUse()) / float64(externalQuota(status))
 }
 
 // UsedBytes returns how much of its quota an embedded store uses. Free space inside the database

@@ -92,12 +92,12 @@ func TestAnExternalEtcdWithALargeFileKeepsRoomForElections(t *testing.T) {
 	s := connect(t, configFor(server))
 	// commit compacts, because etcd measures its size only at a commit.
 	commit := func(op clientv3.Op) *clientv3.StatusResponse {
-		resp, err := s.client.Txn(t.Context()).Then(op).Commit()
+		resp, err := s.rawClient().Txn(t.Context()).Then(op).Commit()
 		if err != nil {
 			t.Fatal(err)
 		}
-		_, compactErr := s.client.Compact(t.Context(), resp.Header.Revision, clientv3.WithCompactPhysical())
-		status, err := s.client.Status(t.Context(), server.URL)
+		_, compactErr := s.rawClient().Compact(t.Context(), resp.Header.Revision, clientv3.WithCompactPhysical())
+		status, err := s.rawClient().Status(t.Context(), server.URL)
 		if err := errors.Join(compactErr, err); err != nil {
 			t.Fatal(err)
 		}
@@ -105,6 +105,9 @@ func TestAnExternalEtcdWithALargeFileKeepsRoomForElections(t *testing.T) {
 	}
 	for i, size := 0, int64(0); size < quota/100*86; i++ {
 		size = commit(clientv3.OpPut(fmt.Sprint("foreign/", i), strings.Repeat("x", 64<<10))).DbSize
+	}
+	if err := s.Writable(t.Context()); err == nil || s.UsedShare() < 0.8 {
+		t.Errorf("a full store uses %v of its quota, and Writable returns %v", s.UsedShare(), err)
 	}
 	commit(clientv3.OpDelete("foreign/", clientv3.WithPrefix()))
 	for commit(clientv3.OpPut("foreign", "")).DbSizeInUse > quota/2 {
@@ -119,7 +122,12 @@ func TestAnExternalEtcdWithALargeFileKeepsRoomForElections(t *testing.T) {
 	if _, err := s.Commit(t.Context(), store.Txn{Then: []store.Write{frame}}); !errors.Is(err, store.ErrFull) {
 		t.Error("a frame:", err)
 	}
-	if _, err := s.client.Defragment(t.Context(), server.URL); err != nil {
+	server.Stop()
+	if err := s.checkQuota(t.Context(), userObjects); !errors.Is(err, store.ErrFull) {
+		t.Error("while etcd does not report its size:", err)
+	}
+	server.Continue()
+	if _, err := s.rawClient().Defragment(t.Context(), server.URL); err != nil {
 		t.Fatal(err)
 	}
 	if err := s.Writable(t.Context()); err != nil {

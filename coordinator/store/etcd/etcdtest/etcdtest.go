@@ -36,6 +36,10 @@ const serverEnv = "MUSTER_TEST_ETCD"
 
 // Main must be called from TestMain. In a server process, it runs etcd and never returns.
 func Main() {
+	if file := os.Getenv(memberEnv); file != "" {
+		fmt.Fprintln(os.Stderr, serveMember(file))
+		os.Exit(1)
+	}
 	line := os.Getenv(serverEnv)
 	if line == "" {
 		return
@@ -171,11 +175,13 @@ func (s *Server) Restart() {
 }
 
 // Stop suspends the server with SIGSTOP and waits until all its threads have stopped.
-func (s *Server) Stop() {
-	s.t.Helper()
-	_ = s.cmd.Process.Signal(syscall.SIGSTOP)
-	Until(s.t.Context(), s.t, "all threads have stopped", func() bool {
-		threads := proc.Numbered(fmt.Sprintf("/proc/%d/task", s.cmd.Process.Pid))
+func (s *Server) Stop() { suspend(s.t, s.cmd.Process) }
+
+func suspend(t *testing.T, p *os.Process) {
+	t.Helper()
+	_ = p.Signal(syscall.SIGSTOP)
+	Until(t.Context(), t, "all threads have stopped", func() bool {
+		threads := proc.Numbered(fmt.Sprintf("/proc/%d/task", p.Pid))
 		return len(threads) > 0 && !slices.ContainsFunc(threads, func(id int) bool {
 			stat, err := proc.ReadStat(id)
 			return err != nil || !stat.Stopped()
