@@ -4,12 +4,14 @@ import (
 	"cmp"
 	"iter"
 	"slices"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/fleet"
 	"github.com/musterhq/muster/coordinator/store/fleet/fleettest"
+	"github.com/musterhq/muster/coordinator/store/storetest"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
@@ -94,6 +96,32 @@ func TestProgressDeadlineIsReportedOnceWhenDue(t *testing.T) {
 		time.Sleep(time.Minute)
 		if _, now := progressing(); now != rev {
 			t.Error("the status was written again")
+		}
+	})
+}
+
+func TestAWriteWithAnUnknownOutcomeCreatesNoPodTwice(t *testing.T) {
+	leadWithLag(t, 1, 2*time.Second, func(w *world) {
+		var created atomic.Int64
+		faults := storetest.NewFaults(w.store)
+		faults.On(func(c storetest.Call) storetest.Fault {
+			write := c.Txns[0].Then[0]
+			if write.Key.Family == store.Pods {
+				created.Add(1)
+			}
+			return storetest.Fault{Unanswered: write.Value != nil}
+		})
+		w.endTerm()
+		w.leader.deps.Store = faults
+		w.nextTerm()
+		d := &spec.Deployment{Meta: spec.Meta{Namespace: "default", Name: "a", UID: "a", Generation: 1}}
+		d.Spec.Replicas = 1
+		d.Spec.Template.Spec.Containers = []spec.Container{{Name: "c", Command: []string{"x"}}}
+		spec.DefaultDeployment(d)
+		w.put(store.Deployments.Key(d.Key()), d)
+		time.Sleep(time.Minute)
+		if got := created.Load(); got != 1 {
+			t.Errorf("pods were written %d times, want 1", got)
 		}
 	})
 }

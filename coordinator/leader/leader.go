@@ -233,6 +233,8 @@ type Leader struct {
 	pathResults pathResults
 	// lastWrite is the revision of this leader's latest write.
 	lastWrite atomic.Int64
+	// unsettled means that a write has had an unknown outcome, so lastWrite may be too low.
+	unsettled atomic.Bool
 	// departureLog is the result of Departures.
 	departureLog atomic.Pointer[departure.Log]
 	// mayStartEmpty has the UIDs of the unbound pods that a user has allowed to start with empty
@@ -307,6 +309,9 @@ func (l *Leader) Delivered(_ string, epoch int64) {
 // commit writes t, and records its revision in l.lastWrite.
 func (l *Leader) commit(ctx context.Context, t store.Txn) (int64, error) {
 	rev, err := l.deps.Store.Commit(ctx, t)
+	if errors.Is(err, store.ErrUnknown) {
+		l.unsettled.Store(true)
+	}
 	if err != nil {
 		return rev, err
 	}
@@ -317,6 +322,26 @@ func (l *Leader) commit(ctx context.Context, t store.Txn) (int64, error) {
 			return rev, nil
 		}
 	}
+}
+
+// settle waits until the cache shows which of the writes with an unknown outcome were applied. It
+// learns a later revision from a write that changes nothing. A read would not do, because only a
+// write makes the store refuse abandoned ones.
+func (l *Leader) settle(ctx context.Context) error {
+	const timeout = 10 * time.Second
+	if !l.unsettled.Swap(false) {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	rev, err := l.deps.Store.Commit(ctx, store.Txn{Then: []store.Write{{Key: store.Key{Family: store.Config, Name: "absent"}}}})
+	if err == nil {
+		err = l.deps.Cache.Wait(ctx, rev)
+	}
+	if err != nil {
+		l.unsettled.Store(true)
+	}
+	return err
 }
 
 type writeResult struct {

@@ -146,6 +146,7 @@ func (t *loop) hasNothingToWatch() bool {
 // always updates the verdicts of the nodes. It calls reconcile only if something has changed or a
 // deadline has passed.
 func (t *loop) pass(notified bool) time.Duration {
+	settled := t.settle(t.ctx) == nil
 	v := t.deps.Cache.View()
 	// Read the clock after the cache. v may show that a node's lease was just sealed (closed to
 	// further renewals). The wait for that lease to expire then starts at this time. With a time
@@ -165,7 +166,7 @@ func (t *loop) pass(notified bool) time.Duration {
 	}
 	// Wait until the cache includes the leader's own writes. Otherwise the leader would create pods
 	// twice and overcommit nodes.
-	if v.Revision() < t.lastWrite.Load() {
+	if !settled || v.Revision() < t.lastWrite.Load() {
 		t.reconciled = nil
 		return now + minPause
 	}
