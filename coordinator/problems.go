@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/coordinator/problems"
-	"github.com/musterhq/muster/coordinator/store/etcd"
 	"github.com/musterhq/muster/internal/wake"
 )
 
@@ -44,10 +43,7 @@ func (t *term) storeProblems(ctx context.Context) (list []problems.Problem) {
 			Summary: "the store accepts no writes", Remedy: err.Error(),
 		})
 	}
-	if t.cfg.Etcd != nil {
-		return list
-	}
-	if share := float64(t.db.UsedBytes()) / etcd.DefaultQuota; share > problems.FullShare {
+	if share := t.db.UsedShare(); share > problems.FullShare {
 		list = append(list, problems.Problem{
 			Name: problems.StoreAlmostFull, Cause: problems.StoreReadOnly, Summary: "the store is almost full",
 			Remedy: fmt.Sprintf("it uses %.0f%% of its quota, so delete objects that you don't need", 100*share),

@@ -229,6 +229,8 @@ func (r *run) buildPeers() error {
 		deps.Raft = raft
 		r.id = peers.RaftID(raft.ID())
 		r.several = r.several || !raft.Alone()
+	} else {
+		r.local.add(r.etcdProblems)
 	}
 	r.peers = peers.New(peers.Config{
 		ID: r.id, Name: r.cfg.Name, Address: r.addresses.Listen, Known: r.known.Coordinators, Certificate: &r.certificate,

@@ -17,6 +17,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/backup/restore"
 	"github.com/musterhq/muster/coordinator/backup/snapshot"
+	"github.com/musterhq/muster/coordinator/problems"
 	"github.com/musterhq/muster/coordinator/store/etcd"
 	"github.com/musterhq/muster/coordinator/store/fleet"
 	"github.com/musterhq/muster/internal/identity"
@@ -132,6 +133,18 @@ func (r *run) openStore(ctx context.Context, join []string) (err error) {
 		}
 	})
 	return nil
+}
+
+// etcdProblems names the members of an external etcd that this coordinator can't use.
+func (r *run) etcdProblems() (list []problems.Problem) {
+	for _, f := range r.db.UnhealthyMembers() {
+		list = append(list, problems.Problem{
+			Name: problems.EtcdMemberUnhealthy, Subject: f.Member,
+			Summary: fmt.Sprintf("the etcd member %s is unhealthy, as seen from %s (%v)", f.Member, r.cfg.Name, f.Cause),
+			Remedy:  "check its process, its disk and its network, or correct --etcd-endpoints",
+		})
+	}
+	return list
 }
 
 // tolerantCodec decodes a record of an unknown kind as an empty value, if the cluster has several
