@@ -375,7 +375,10 @@ func (c *Cluster) Muster(args ...string) string {
 // the error includes the command's stderr.
 func (c *Cluster) Try(args ...string) (string, error) { return c.run("", args...) }
 
-var interruptedByElection = regexp.MustCompile(`no quorum|not the leader|outcome unknown|another coordinator may have taken over`)
+// A call also breaks if it goes through a coordinator that exits, for example because the call
+// deletes it.
+var interruptedByElection = regexp.MustCompile(
+	`no quorum|not the leader|outcome unknown|broke during the call|another coordinator may have taken over`)
 
 func (c *Cluster) run(stdin string, args ...string) (string, error) {
 	start := time.Now()
