@@ -6,7 +6,7 @@
 # PostgreSQL for shared volumes, PgBouncer and MariaDB for checks of databases,
 # Prometheus for the alert rules, blackbox_exporter, tinyproxy and Squid to compare verdicts,
 # nginx, Postfix, dnsmasq, monitoring plugins, Alertmanager, ntfy, iproute2, traceroute, OpenSSL, curl and borgmatic for checks
-# and alerts, WireGuard for simulated networks,
+# and alerts, WireGuard for simulated networks, etcd as an old external store,
 # Chromium and axe-core for the page and for load tests' reports, grpcurl, Python and protoc for the examples of the API,
 # openapi-typescript for its description, actionlint for the workflows, and Helm for the chart.
 set -eu
@@ -29,6 +29,7 @@ need redis-server redis-server
 [ -n "$(find /usr/lib/postgresql -name initdb 2>/dev/null)" ] || packages="$packages postgresql"
 need /usr/sbin/pgbouncer pgbouncer
 need mariadb-install-db mariadb-server
+need etcd etcd-server
 need node nodejs
 [ -e /usr/share/nodejs/ws ] || packages="$packages node-ws"
 need npm npm
@@ -123,6 +124,7 @@ for package in $packages; do
 	case $package in
 	nginx | ntfy | pgbouncer | postfix | postgresql | prometheus* | redis-server | squid) systemctl disable "$package" ;;
 	mariadb-server) systemctl disable mariadb ;;
+	etcd-server) systemctl disable etcd ;;
 	esac
 done
 install_from_npm

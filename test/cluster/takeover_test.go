@@ -607,28 +607,33 @@ func contestServiceAddresses(r *faultRound) {
 
 // With etcd 3.7.5, a commit of the database that hangs blocks all reads. No write then reaches
 // Raft's log, so Raft keeps its leader.
-//
-// A shell thaws the file system when its input ends. So it also does that if the test's process is
-// killed.
 func freezeLeaderDisk(r *faultRound) {
-	needProgram(r.t.(*testing.T), "fsfreeze")
+	r.repair = freezeDisk(r.t.(*testing.T), r.disks[r.leader])
+	r.began = time.Now()
+}
+
+// freezeDisk blocks all writes to a file system. A shell thaws it when its input ends. So it also
+// does that if the test's process is killed.
+func freezeDisk(t *testing.T, mountPoint string) (thaw func()) {
+	needProgram(t, "fsfreeze")
 	const script = `trap '' PIPE; fsfreeze --freeze "$0" || exit; echo; read -r _; fsfreeze --unfreeze "$0"`
-	cmd := exec.Command("sh", "-c", script, r.disks[r.leader])
-	cmd.Stderr, cmd.SysProcAttr = r.t.Output(), &syscall.SysProcAttr{Setsid: true}
-	in, err := cmd.StdinPipe()
-	r.noError(err)
-	out, err := cmd.StdoutPipe()
-	r.noError(err)
-	r.noError(cmd.Start())
-	r.repair = sync.OnceFunc(func() {
+	cmd := exec.Command("sh", "-c", script, mountPoint)
+	cmd.Stderr, cmd.SysProcAttr = t.Output(), &syscall.SysProcAttr{Setsid: true}
+	in, inErr := cmd.StdinPipe()
+	out, outErr := cmd.StdoutPipe()
+	if err := errors.Join(inErr, outErr, cmd.Start()); err != nil {
+		t.Fatal(err)
+	}
+	thaw = sync.OnceFunc(func() {
 		if err := errors.Join(in.Close(), cmd.Wait()); err != nil {
-			r.t.Errorf("freeze and thaw the disk: %v", err)
+			t.Errorf("freeze and thaw the disk: %v", err)
 		}
 	})
-	r.t.Cleanup(r.repair)
-	_, err = bufio.NewReader(out).ReadByte()
-	r.noError(err)
-	r.began = time.Now()
+	t.Cleanup(thaw)
+	if _, err := bufio.NewReader(out).ReadByte(); err != nil {
+		t.Fatal(err)
+	}
+	return thaw
 }
 
 // The store has a reserve, so the fault begins with the large write after which the leader can't

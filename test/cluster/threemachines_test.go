@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"io"
 	"net"
 	"net/http"
 	"os"
@@ -62,6 +61,8 @@ type machines struct {
 	counters []*Writers
 	// disks has the mount point of each coordinator's own file system, if cfg.ownDisks is set.
 	disks []string
+	// etcdEndpoints has the URL on etcdHost for each member of the external etcd.
+	etcdEndpoints []string
 	// lastFlags has the flags with which each server was last started.
 	lastFlags map[string][]string
 }
@@ -77,6 +78,8 @@ type machinesConfig struct {
 	ownDisks bool
 	// externalEtcd replaces the embedded store.
 	externalEtcd bool
+	// etcdMembers has the URLs of the external etcd. Without them, the test starts a single member.
+	etcdMembers []string
 	// etcdQuota is the quota of the external etcd in bytes, or 0 for its default.
 	etcdQuota int64
 	// forwarded makes the agents renew their leases through followers, as those of a large fleet
@@ -158,7 +161,8 @@ func startFirstCoordinator(t *testing.T, cfg machinesConfig) *machines {
 		flags = []string{"--notify", "generic+" + receivers + "/chat"}
 	}
 	if cfg.externalEtcd {
-		flags = append(flags, "--etcd-endpoints", m.startEtcd(t))
+		m.connectEtcd(t)
+		flags = append(flags, "--etcd-endpoints", strings.Join(m.etcdEndpoints, ","))
 	}
 	first := m.runCoordinator(0, append(flags, m.coordinatorFlags...)...)
 	m.await("the first coordinator has written client.yaml", func() bool {
@@ -316,21 +320,15 @@ func (m *machines) serveHTTP(handler http.Handler) string {
 	return "http://" + l.Addr().String()
 }
 
-// startEtcd starts an etcd and returns its URL on etcdHost. The server itself listens on loopback,
-// so the test relays to it.
-func (m *machines) startEtcd(t *testing.T) string {
-	address := strings.TrimPrefix(etcdtest.Start(t, etcdtest.Config{QuotaBytes: m.cfg.etcdQuota}).URL, "http://")
-	return "http://" + m.serve(etcdHost, func(in net.Conn) {
-		out, err := net.Dial("tcp", address)
-		if err != nil {
-			return
-		}
-		go func() {
-			_, _ = io.Copy(out, in) // an error only means that one side has gone
-			out.Close()
-		}()
-		_, _ = io.Copy(in, out)
-	})
+// connectEtcd sets m.etcdEndpoints. The servers listen on loopback, so the test relays to them.
+func (m *machines) connectEtcd(t *testing.T) {
+	members := m.cfg.etcdMembers
+	if members == nil {
+		members = []string{etcdtest.Start(t, etcdtest.Config{QuotaBytes: m.cfg.etcdQuota}).URL}
+	}
+	for _, url := range members {
+		m.etcdEndpoints = append(m.etcdEndpoints, "http://"+m.serve(etcdHost, func(in net.Conn) { etcdtest.Relay(in, url) }))
+	}
 }
 
 func (m *machines) startSimulatedAgents() {
