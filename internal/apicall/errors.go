@@ -31,6 +31,9 @@ func (e *ServerError) Error() string              { return status.Convert(e.Err)
 func (e *ServerError) Unwrap() error              { return e.Err }
 func (e *ServerError) GRPCStatus() *status.Status { return status.Convert(e.Err) }
 
+// RenewalHint is the next step for a user whose certificate expires.
+const RenewalHint = `ask an admin for a new one from "muster config export", or use the client.yaml in a coordinator's data directory`
+
 // hints maps the reason of an API error to the next step for the user.
 var hints = map[string]string{
 	"REVISION_CONFLICT": "the object was modified concurrently; run the command again",
@@ -111,6 +114,9 @@ func Explain(err error) string {
 	}
 	switch s.Code() {
 	case codes.Unavailable:
+		if expired, ok := errors.AsType[clientconfig.ExpiredError](err); ok {
+			return fmt.Sprintf("cannot connect to %s: %v: %s", server, expired, RenewalHint)
+		}
 		if errors.Is(err, clientconfig.ErrCertificate) {
 			return fmt.Sprintf("%s does not accept this context's certificates, or is another cluster (%s): "+
 				"ask an admin for a new client.yaml, or use the one in its data directory", server, TransportCause(s.Message()))

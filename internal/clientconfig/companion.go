@@ -20,7 +20,7 @@ func (c *Connection) WithoutCertificate() (*grpc.ClientConn, error) {
 	renewable := c.switcher.creds.renewable
 	conf := renewable.tls()
 	conf.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &tls.Certificate{}, nil }
-	creds := &observedTLS{TransportCredentials: credentials.NewTLS(conf), renewable: renewable}
+	creds := &observedTLS{TransportCredentials: credentials.NewTLS(conf), renewable: renewable, anonymous: true}
 	return newConn(c.server, &companion{of: c.switcher, creds: creds}, creds, c.opts)
 }
 

@@ -25,6 +25,7 @@ var ErrCertificate = errors.New("certificate rejected")
 type observedTLS struct {
 	credentials.TransportCredentials
 	renewable *renewable
+	anonymous bool // the connection presents no certificate
 	rejected  atomic.Bool
 	latest    atomic.Pointer[net.Conn] // the TCP connection of the latest successful handshake
 	lastRead  atomic.Pointer[time.Time]
@@ -90,7 +91,12 @@ func (o *observedTLS) interceptors() []grpc.DialOption {
 // user may have renewed them.
 func (o *observedTLS) annotate(err error) error {
 	rejected := o.rejected.Load() && status.Code(err) == codes.Unavailable
-	needsNewCredentials := rejected || reason.Of(err) == reason.Revoked
+	// A server that rejects a certificate closes the connection, so the client may see only a
+	// reset.
+	// The date is a more reliable sign.
+	disconnected := status.Code(err) == codes.Unavailable && reason.Of(err) == ""
+	expired := disconnected && o.expiryError() != nil
+	needsNewCredentials := rejected || expired || reason.Of(err) == reason.Revoked
 	if needsNewCredentials && o.renewable.reload() {
 		if old := o.latest.Load(); old != nil {
 			// Close the connection that uses the old credentials. gRPC then connects again with the
@@ -98,11 +104,36 @@ func (o *observedTLS) annotate(err error) error {
 			(*old).Close()
 		}
 	}
+	// A reload may have replaced the expired certificate.
+	if expired {
+		if cause := o.expiryError(); cause != nil {
+			return certificateError{cause}
+		}
+	}
 	if rejected {
 		return certificateError{err}
 	}
 	return err
 }
+
+// expiryError returns an ExpiredError if the connection presents an expired certificate.
+func (o *observedTLS) expiryError() error {
+	if end := o.renewable.expiry(); !o.anonymous && !end.IsZero() && time.Now().After(end) {
+		return ExpiredError{end}
+	}
+	return nil
+}
+
+// ExpiredError means that a call has failed, and that the client's certificate has expired. Its
+// gRPC code is Unavailable.
+type ExpiredError struct{ At time.Time }
+
+func (e ExpiredError) Error() string {
+	return "the client's certificate expired on " + e.At.UTC().Format(time.DateOnly)
+}
+
+// GRPCStatus returns the error as a status.
+func (e ExpiredError) GRPCStatus() *status.Status { return status.New(codes.Unavailable, e.Error()) }
 
 // certificateError is a gRPC error that also matches ErrCertificate.
 type certificateError struct{ error }

@@ -96,3 +96,24 @@ func TestOnlyARejectedCertificateMatchesErrCertificate(t *testing.T) {
 		})
 	}
 }
+
+func TestAnExpiredCertificateIsNamedAlsoIfTheServerOnlyCloses(t *testing.T) {
+	expired := selfSigned(t, time.Unix(1, 0))
+	key, err := x509.MarshalPKCS8PrivateKey(expired.PrivateKey)
+	if err != nil {
+		t.Fatal(err)
+	}
+	target := withCertificates(t)
+	target.Server = serve(t, func(net.Conn) {})
+	target.Certificate = string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: expired.Certificate[0]}))
+	target.Key = string(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: key}))
+	conn, err := target.Dial()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
+	err = conn.Invoke(t.Context(), "/any/Get", &emptypb.Empty{}, &emptypb.Empty{})
+	if _, named := errors.AsType[ExpiredError](err); !named || !errors.Is(err, ErrCertificate) || status.Code(err) != codes.Unavailable {
+		t.Errorf("got %v, want an ExpiredError", err)
+	}
+}

@@ -2,7 +2,10 @@ package clientconfig
 
 import (
 	"crypto/tls"
+	"crypto/x509"
+	"encoding/pem"
 	"sync"
+	"time"
 )
 
 // renewable holds the credentials of a connection. They are replaced if their file gets a new
@@ -50,4 +53,26 @@ func (r *renewable) reload() bool {
 	}
 	r.context, r.conf = next, conf
 	return true
+}
+
+// expiry returns when the current certificate expires, or zero if there is none.
+func (r *renewable) expiry() time.Time {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	_, end := r.context.Validity()
+	return end
+}
+
+// Validity returns when the context's certificate is valid. It returns zeros if the context uses no
+// certificate, or has a damaged one.
+func (c *Context) Validity() (start, end time.Time) {
+	block, _ := pem.Decode([]byte(c.Certificate))
+	if block == nil || c.NoCertificate {
+		return time.Time{}, time.Time{}
+	}
+	certificate, err := x509.ParseCertificate(block.Bytes)
+	if err != nil {
+		return time.Time{}, time.Time{}
+	}
+	return certificate.NotBefore, certificate.NotAfter
 }

@@ -4,10 +4,12 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"time"
 
 	"github.com/spf13/cobra"
 
 	"github.com/musterhq/muster/cmd/muster/cli"
+	"github.com/musterhq/muster/internal/apicall"
 	"github.com/musterhq/muster/internal/apicall/object"
 	"github.com/musterhq/muster/internal/clientconfig"
 	"github.com/musterhq/muster/internal/excerpt"
@@ -28,6 +30,9 @@ func (o *Options) connect() (*object.Client, error) {
 	return object.Dial(target)
 }
 
+// expiryNotice is how long before the end of its certificate a command warns.
+const expiryNotice = 30 * 24 * time.Hour
+
 // WithClient calls f with a client and a context that expires after --timeout. It closes the client
 // afterwards.
 func (o *Options) WithClient(ctx context.Context, f func(context.Context, *object.Client) error) error {
@@ -45,6 +50,12 @@ func (o *Options) WithClient(ctx context.Context, f func(context.Context, *objec
 		defer cancel()
 	}
 	err = f(ctx, c)
+	// The cluster knows only the newest certificate of each name, and this may be an older one.
+	start, end := c.Target.Validity()
+	isLasting := end.Sub(start) > expiryNotice
+	if isLasting && time.Now().Before(end) && time.Until(end) < expiryNotice {
+		c.Warnings = append(c.Warnings, "your certificate expires on "+end.UTC().Format(time.DateOnly)+": "+apicall.RenewalHint)
+	}
 	for _, warning := range c.Warnings {
 		fmt.Fprintln(o.Env.Stderr, "warning:", excerpt.OneLine(warning))
 	}
