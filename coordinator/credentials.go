@@ -125,7 +125,9 @@ func (r *run) issueCertificate(by *trust.Authority) (*identity.Credentials, erro
 // coordinator may run for years.
 func (r *run) renewCredentials() error {
 	_, err := r.issueCertificate(r.authority)
-	return errors.Join(err, r.writeClientConfig(r.peers.Addresses()))
+	err = errors.Join(err, r.writeClientConfig(r.peers.Addresses()))
+	r.renewalError.Store(&err)
+	return err
 }
 
 func (r *run) serverTLS() *tls.Config {
@@ -151,13 +153,10 @@ func rotateCertificate(ctx context.Context, h *identity.Holder, log *slog.Logger
 	}
 }
 
-// adminName is the user in client.yaml.
-const adminName = "admin"
-
 // writeClientConfig writes client.yaml, which has an admin's credentials and the addresses of all
 // coordinators.
 func (r *run) writeClientConfig(coordinators []string) error {
-	admin, err := r.authority.IssueUser(adminName, identity.RoleAdmin)
+	admin, err := r.authority.IssueUser(trust.AdminName, identity.RoleAdmin)
 	if err != nil {
 		return err
 	}

@@ -3,12 +3,15 @@ package coordinator
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"sync"
 	"time"
 
 	"github.com/musterhq/muster/coordinator/problems"
+	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/wake"
 )
 
@@ -25,6 +28,10 @@ func (t *term) problems(ctx context.Context) []problems.Problem {
 		t.followers.Problems(t.authority.CA().NotAfter),
 		t.authority.Problems(),
 		t.leader.Problems(),
+		t.checkLimitProblems(),
+		rangeProblems(t.cache.View(), t.settings.PodCIDR, t.settings.ServiceCIDR),
+		nodeDiskProblems(t.cache.View()),
+		secretProblems(t.cache.View()),
 		problems.FromTexts(problems.LeaderFlapping, problems.Critical, t.facts.Warnings()...),
 		problems.FromTexts(problems.NodePartitioned, problems.Critical, groups),
 		problems.FromTexts(problems.RestorePending, problems.Info, t.restoreNotice()),
@@ -36,6 +43,9 @@ func (t *term) storeProblems(ctx context.Context) (list []problems.Problem) {
 	err := t.db.Writable(ctx)
 	if t.cfg.Etcd == nil {
 		err = cmp.Or(err, t.alive.checkDisk())
+	}
+	if errors.Is(err, store.ErrFull) {
+		err = fmt.Errorf("%w; free some disk space, or delete objects", err)
 	}
 	if err != nil {
 		list = append(list, problems.Problem{
@@ -50,6 +60,19 @@ func (t *term) storeProblems(ctx context.Context) (list []problems.Problem) {
 		})
 	}
 	return list
+}
+
+// secretProblems reports that the leader's key does not decrypt all Secrets.
+func secretProblems(view *store.View) []problems.Problem {
+	for secret := range store.AllOf[*spec.Secret](view, store.Secrets) {
+		if secret.Unreadable != "" {
+			return []problems.Problem{{
+				Name: problems.SecretsUnreadable, Summary: "some Secrets can't be read",
+				Remedy: `check secrets.key; "muster get secrets -A" names them`,
+			}}
+		}
+	}
+	return nil
 }
 
 // localProblems has the problems that only this coordinator can see, such as those of its files.

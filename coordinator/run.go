@@ -98,6 +98,8 @@ type run struct {
 	credentials *identity.Credentials
 	certificate identity.Holder
 	users       *trust.Users
+	// renewalError is the result of the last call of renewCredentials.
+	renewalError atomic.Pointer[error]
 	// lastGossipKey is the previous gossip key if this coordinator has just restarted for a CA
 	// rotation, and otherwise nil. Other gossip members may still use that key for a short time.
 	lastGossipKey []byte
@@ -309,7 +311,9 @@ func (r *run) startWorkers() error {
 	}
 	if raft := r.db.Member(); raft != nil {
 		r.spawn(raft.Maintain, func(ctx context.Context) error { return watchDisk(ctx, r.dir.Free, r.log) })
+		r.local.add(r.diskProblems)
 	}
+	r.local.add(r.certificateProblems)
 	r.spawn(r.cache.Run, r.peers.Run, r.keepAliveFile, r.followRotation, func(ctx context.Context) error {
 		return rotateCertificate(ctx, &r.certificate, r.log, r.renewCredentials)
 	})
@@ -394,7 +398,7 @@ func (r *run) campaign() error {
 // announce reports to clients, systemd and the log that the coordinator is serving.
 func (r *run) announce() error {
 	state, changed := r.peers.State()
-	series := r.users.All()[adminName].Series
+	series := r.users.All()[trust.AdminName].Series
 	usersChanged := make(chan struct{}, 1)
 	if err := errors.Join(r.writeClientConfig(state.GetCoordinators()), r.dir.WriteAddresses(r.addresses)); err != nil {
 		return err
@@ -405,7 +409,7 @@ func (r *run) announce() error {
 		written := state.GetCoordinators()
 		for {
 			err := r.saveCluster(state.GetCoordinators())
-			if now := r.users.All()[adminName].Series; now != series || !slices.Equal(written, state.GetCoordinators()) {
+			if now := r.users.All()[trust.AdminName].Series; now != series || !slices.Equal(written, state.GetCoordinators()) {
 				series = now
 				written = state.GetCoordinators()
 				err = errors.Join(err, r.writeClientConfig(state.GetCoordinators()))

@@ -29,19 +29,26 @@ const (
 func (s credentialService) ListUsers(context.Context, *musterv1.ListUsersRequest) (*musterv1.ListUsersResponse, error) {
 	users := map[string]*musterv1.User{}
 	for name, u := range s.users.All() {
-		if u.Expires.After(time.Now()) {
+		if u.Expires.After(time.Now()) || s.tokens.NeedsCertificate(u) {
 			users[name] = &musterv1.User{
 				Name: name, Role: wire.Enum[musterv1.Role](u.Role), ExpireTime: timestamppb.New(u.Expires), OldCa: s.hasOnlyOldCertificates(u),
 			}
 		}
 	}
 	for name, tokens := range s.users.APITokens() {
-		// A revoked name is in use again if it has a valid token. The time of its revocation no
-		// longer matters then.
-		if users[name].GetRole() == musterv1.Role_ROLE_UNSPECIFIED {
+		// A name is in use again if it has a valid token. Its revoked or expired certificates no
+		// longer matter then.
+		if users[name].GetRole() == musterv1.Role_ROLE_UNSPECIFIED || users[name].GetExpireTime().AsTime().Before(time.Now()) {
 			users[name] = &musterv1.User{Name: name}
 		}
 		s.addTokens(users[name], tokens)
+	}
+	for _, token := range s.tokens.ExpiringAPITokens() {
+		if users[token.Name].GetRole() == musterv1.Role_ROLE_UNSPECIFIED {
+			users[token.Name] = &musterv1.User{
+				Name: token.Name, Role: wire.Enum[musterv1.Role](token.Role), ExpireTime: timestamppb.New(token.Expires),
+			}
+		}
 	}
 	resp := &musterv1.ListUsersResponse{}
 	for _, name := range slices.Sorted(maps.Keys(users)) {
@@ -81,7 +88,7 @@ func (s credentialService) addTokens(user *musterv1.User, tokens []trust.APIToke
 
 func (s credentialService) RevokeUser(ctx context.Context, req *musterv1.RevokeUserRequest) (*musterv1.RevokeUserResponse, error) {
 	_, listed := s.users.All()[req.GetName()]
-	known := listed || s.users.HasAPITokens(req.GetName()) || req.GetName() == adminName
+	known := listed || s.users.HasAPITokens(req.GetName()) || req.GetName() == trust.AdminName
 	revision, err := s.tokens.RevokeUser(ctx, req.GetName())
 	if err != nil {
 		return nil, err

@@ -7,7 +7,6 @@ import (
 	"slices"
 
 	"github.com/musterhq/muster/coordinator/problems"
-	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/fleet"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/excerpt"
@@ -24,10 +23,7 @@ func (a *API) Problems(ctx context.Context) []problems.Problem {
 		list = append(list, problems.FromTexts(name, severity, texts...)...)
 	}
 	a.deps.Fleet.Read(func(f *fleet.Index) {
-		add(problems.NodeNetworkUnavailable, problems.Info,
-			nodeWarning(f.Nodes, "the pod network is unavailable", func(i *spec.NodeInfo) string { return i.NetworkUnavailable })...)
-		add(problems.NodeDiskPressure, problems.Info,
-			nodeWarning(f.Nodes, "no pod can start", func(i *spec.NodeInfo) string { return i.CannotStart })...)
+		add(problems.NodeNetworkUnavailable, problems.Info, unavailableWarning(f.Nodes)...)
 		add(problems.NodePartitioned, problems.Critical, partitionWarning(f.Nodes)...)
 		add(problems.NodeNetworkBlocked, problems.Warning, blockedWarnings(f.Nodes)...)
 	})
@@ -45,12 +41,6 @@ func (a *API) Problems(ctx context.Context) []problems.Problem {
 		network := a.deps.PodNetwork()
 		add(problems.PodNetworkIncomplete, problems.Info, network.Problems...)
 		add(problems.PodNetworkExposed, problems.Info, network.Exposures...)
-	}
-	for secret := range store.AllOf[*spec.Secret](a.deps.Cache.View(), store.Secrets) {
-		if secret.Unreadable != "" {
-			add(problems.SecretsUnreadable, problems.Info, `some Secrets can't be read: check secrets.key; "muster get secrets -A" names them`)
-			break
-		}
 	}
 	_, history := a.deps.Checks.HistoryStatus()
 	add(problems.HistoryNotStored, problems.Info, history...)
@@ -81,18 +71,19 @@ func addProblem(resp *musterv1.GetStatusResponse, p problems.Problem) {
 	}
 }
 
-// nodeWarning returns one warning about all nodes that have a problem, or nil if there are none. A
-// node has the problem if the function cause returns a text for it. The warning has the number of
-// these nodes, and the cause for the first one. Nodes that don't renew their lease are skipped.
-func nodeWarning(nodes []*fleet.Node, problem string, cause func(*spec.NodeInfo) string) []string {
+// unavailableWarning returns one warning about all nodes whose pod network is unavailable, or nil
+// if there are none. It has the cause for the first one. Nodes that don't renew their lease are
+// skipped.
+func unavailableWarning(nodes []*fleet.Node) []string {
 	affected := slices.DeleteFunc(slices.Clone(nodes), func(n *fleet.Node) bool {
-		return !n.Verdict().Renews() || n.Info == nil || cause(n.Info) == ""
+		return !n.Verdict().Renews() || n.Info == nil || n.Info.NetworkUnavailable == ""
 	})
 	if len(affected) == 0 {
 		return nil
 	}
 	first := affected[0]
-	return []string{fmt.Sprintf("%s on %d of %d nodes; on %s, %s", problem, len(affected), len(nodes), first.Name, cause(first.Info))}
+	return []string{fmt.Sprintf("the pod network is unavailable on %d of %d nodes; on %s, %s",
+		len(affected), len(nodes), first.Name, first.Info.NetworkUnavailable)}
 }
 
 // partitionWarning returns a warning about the Partitioned nodes, or nil if there are none. Such a

@@ -327,3 +327,25 @@ func TestTheFirstFollowerEndsTheRestOfALoneLeaderAtOnce(t *testing.T) {
 		w.equal("Raft", w.raft.history(), "hand over to 2")
 	})
 }
+
+func TestLeaderListsTheProblemsOfItsFollowers(t *testing.T) {
+	inCluster(t, "troubled troubled full unrenewed", func(w *world) {
+		f := w.lead()
+		summaries := func() (all []string) {
+			for _, p := range f.Problems(time.Time{}) {
+				all = append(all, p.Summary)
+			}
+			return all
+		}
+		w.equal("problems", summaries(), []string{
+			"coordinator c4 has a full disk", "c2 fails", "e1 is sick", "c3 fails",
+			"coordinator c5 has not renewed its certificate, which expires on 2000-01-20",
+		})
+		w.states.Store(2, "dead")
+		for n := 3; n <= 5; n++ {
+			w.states.Store(n, "ok")
+		}
+		sleep(2 * maxSilence)
+		w.equal("later problems", summaries(), []string{"c2 fails"})
+	})
+}

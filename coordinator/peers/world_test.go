@@ -21,6 +21,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/clock"
 	"github.com/musterhq/muster/coordinator/election"
+	"github.com/musterhq/muster/coordinator/problems"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/memory"
 	"github.com/musterhq/muster/coordinator/store/storetest"
@@ -175,6 +176,16 @@ func (w *world) respond(ctx context.Context, n int, resp *peerv1.HeartbeatRespon
 			resp.Revision = 1
 		case "full":
 			resp.DiskFull = true
+		case "troubled":
+			own := &Peers{deps: Deps{Problems: func() []problems.Problem {
+				return []problems.Problem{
+					{Name: problems.SnapshotsFailing, Coordinator: member(n).Name, Summary: member(n).Name + " fails"},
+					{Name: problems.EtcdMemberUnhealthy, Subject: "e1", Summary: "e1 is sick"},
+				}
+			}}}
+			resp.Problems = own.ownProblems()
+		case "unrenewed":
+			resp.CertificateExpiry = timestamppb.New(time.Date(2000, 1, 20, 0, 0, 0, 0, time.UTC))
 		case "keeps":
 			resp.KeepsTerm = true
 		case "jerky": // it answers only at full seconds

@@ -1,6 +1,9 @@
 package problems
 
-import "time"
+import (
+	"crypto/x509"
+	"time"
+)
 
 const (
 	day = 24 * time.Hour
@@ -16,6 +19,9 @@ const (
 
 // Lifetime is the time in which a credential is valid.
 type Lifetime struct{ Issued, Expires time.Time }
+
+// LifetimeOf returns the lifetime of a certificate.
+func LifetimeOf(c *x509.Certificate) Lifetime { return Lifetime{c.NotBefore, c.NotAfter} }
 
 // Warns reports whether the credential is a problem at the given time, unless it is replaced or
 // revoked. A credential that was issued for more than 30 days warns from 30 days before its end, or

@@ -4,26 +4,36 @@ package problems
 // docs/reference/alerts.md.
 const (
 	CertificateExpiring = "CertificateExpiring"
+	DiskAlmostFull      = "DiskAlmostFull"
 	EtcdMemberUnhealthy = "EtcdMemberUnhealthy"
+	LimitAlmostReached  = "LimitAlmostReached"
+	NodeDiskPressure    = "NodeDiskPressure"
 	NodeNotDeleted      = "NodeNotDeleted"
 	ReceiverOverridden  = "ReceiverOverridden"
 	RotationUnfinished  = "RotationUnfinished"
+	SecretsUnreadable   = "SecretsUnreadable"
 	SettingsDisagree    = "SettingsDisagree"
 	SnapshotsFailing    = "SnapshotsFailing"
 	StoreAlmostFull     = "StoreAlmostFull"
 	StoreDiskSlow       = "StoreDiskSlow"
+	TokenExpiring       = "TokenExpiring"
 )
 
 var titles = map[string]string{
 	CertificateExpiring: "Certificate expires",
+	DiskAlmostFull:      "Disk almost full",
 	EtcdMemberUnhealthy: "etcd member unhealthy",
+	LimitAlmostReached:  "Limit almost reached",
+	NodeDiskPressure:    "No pod can start",
 	NodeNotDeleted:      "Node not deleted",
 	ReceiverOverridden:  "Receiver overridden",
 	RotationUnfinished:  "Rotation unfinished",
+	SecretsUnreadable:   "Secrets unreadable",
 	SettingsDisagree:    "Settings disagree",
 	SnapshotsFailing:    "Snapshots fail",
 	StoreAlmostFull:     "Store almost full",
 	StoreDiskSlow:       "Slow disk",
+	TokenExpiring:       "Token expires",
 }
 
 // The names of the problems whose alerts have rules of their own, because they depend on the past
@@ -41,13 +51,11 @@ const (
 	HeartbeatStopped       = "HeartbeatStopped"
 	HistoryNotStored       = "HistoryNotStored"
 	NoReceiver             = "NoReceiver"
-	NodeDiskPressure       = "NodeDiskPressure"
 	NodeNetworkUnavailable = "NodeNetworkUnavailable"
 	PodNetworkExposed      = "PodNetworkExposed"
 	PodNetworkIncomplete   = "PodNetworkIncomplete"
 	ReplicasOnOneNode      = "ReplicasOnOneNode"
 	RestorePending         = "RestorePending"
-	SecretsUnreadable      = "SecretsUnreadable"
 	TooFarAway             = "TooFarAway"
 )
 

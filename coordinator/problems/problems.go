@@ -3,8 +3,8 @@
 // belongs in it.
 //
 // A component only reports what is wrong now. coordinator/problems.go collects the entries, and
-// package rules adds the waits of their alerts. names.go has the kinds of problems, and expiry.go
-// the rule for credentials.
+// package rules adds the waits of their alerts. names.go has the kinds of problems, expiry.go
+// the rule for credentials, and limit.go the rule for tables and ranges.
 //
 // The package has no clock, I/O or goroutines.
 package problems
@@ -13,9 +13,6 @@ import (
 	"cmp"
 	"slices"
 )
-
-// FullShare is the used share above which a store, a table or a range is almost full.
-const FullShare = 0.8
 
 // Severity decides whether a problem raises an alert.
 type Severity int

@@ -322,6 +322,9 @@ func authorize(ctx context.Context, method string, users *Users) (context.Contex
 	if err != nil {
 		return ctx, err
 	}
+	if p.Kind == identity.KindUser && p.Name == AdminName && p.Token == "" {
+		users.renewals.noteAdmin(ctx)
+	}
 	if named := metadata.ValueFromIncomingContext(ctx, callerKey); len(named) > 0 {
 		if p.Kind != identity.KindCoordinator {
 			return ctx, fmt.Errorf("%s: %w: only a coordinator may name another caller", method, ErrDenied)

@@ -20,7 +20,7 @@ const (
 	// defaultAPITokenTTL is the lifetime of an API token whose request has none.
 	defaultAPITokenTTL = 90 * 24 * time.Hour
 	// minAPITokenTTL and maxAPITokenTTL limit the lifetime of an API token. The revocation of a
-	// user is stored only for userLife, so a token must not live longer.
+	// user may be dropped after userLife, so a token must not live longer.
 	minAPITokenTTL, maxAPITokenTTL = time.Second, userLife
 	// maxAPITokens limits the stored API tokens, because all of them are in one record.
 	maxAPITokens = 1000
@@ -51,6 +51,8 @@ type APIToken struct {
 	Name    string        `json:"name"`
 	Role    identity.Role `json:"role"`
 	Expires time.Time     `json:"expires"`
+	// Created is zero if version 0.1.0 has created the token, or has written the record since.
+	Created time.Time `json:"created,omitzero"`
 	// Hash is the SHA-256 of the token's text.
 	Hash []byte `json:"hash"`
 	// Series and CA are as in a certificate (see identity.Principal). So a token is revoked
@@ -149,7 +151,8 @@ func (a *Authority) CreateAPIToken(ctx context.Context, name string, role identi
 	}
 	text = identity.NewAPIToken()
 	hash := sha256.Sum256([]byte(text))
-	token = APIToken{Name: name, Role: role, Expires: a.now().Add(ttl), Hash: hash[:], CA: a.generation()}
+	now := a.now()
+	token = APIToken{Name: name, Role: role, Created: now, Expires: now.Add(ttl), Hash: hash[:], CA: a.generation()}
 	for range maxAttempts {
 		revision, err = a.addAPIToken(ctx, &token)
 		if !errors.Is(err, store.ErrConflict) {
@@ -212,10 +215,11 @@ func (a *Authority) revokeAPIToken(ctx context.Context, id string) error {
 type apiTokenTable struct {
 	// revision is the higher revision of the two records from which the table was made: the tokens
 	// and the CA.
-	revision int64
-	byID     map[string]APIToken
-	oldestCA int
-	err      error
+	revision    int64
+	byID        map[string]APIToken
+	oldestFirst []APIToken
+	oldestCA    int
+	err         error
 }
 
 // apiTokens returns the current table.
@@ -239,6 +243,7 @@ func (u *Users) apiTokens() *apiTokenTable {
 	var tokens []APIToken
 	err := rec.DecodeJSON(&tokens)
 	t := &apiTokenTable{revision: revision, byID: map[string]APIToken{}, oldestCA: stored.step / 2, err: errors.Join(caErr, err)}
+	t.oldestFirst = tokens
 	for _, token := range tokens {
 		t.byID[apiTokenID(token.Hash)] = token
 	}

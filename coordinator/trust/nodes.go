@@ -273,6 +273,7 @@ func (a *Authority) Readmit(ctx context.Context, node string, old, csr []byte) (
 	if !exists || p.Series < r.Series {
 		return nil, nil, revoked(p)
 	}
+	a.users.renewals.noteRequest(node, a.now())
 	cert, err = a.signNode(p, req)
 	return cert, a.chain(), err
 }

@@ -385,6 +385,7 @@ func (a *Authority) Rotate(ctx context.Context, csr []byte) (cert, ca []byte, er
 	if err != nil {
 		return nil, nil, err
 	}
+	a.users.renewals.noteRequest(principal(ctx).Name, a.now())
 	cert, err = a.signNode(principal(ctx), req)
 	return cert, a.chain(), err
 }
@@ -551,7 +552,8 @@ func (a *Authority) putToken(ctx context.Context, id string, revision int64, r *
 	return err
 }
 
-// sweep deletes expired and damaged tokens. It returns the number of remaining tokens.
+// sweep deletes damaged tokens, and expired ones that cause no warning. It returns the number of
+// remaining tokens.
 func (a *Authority) sweep(ctx context.Context) (left int, err error) {
 	recs, _, err := a.store.List(ctx, store.Config)
 	if err != nil {
@@ -561,7 +563,7 @@ func (a *Authority) sweep(ctx context.Context) (left int, err error) {
 		_, token, err := parseToken(rec)
 		obsolete := err != nil
 		if token != nil {
-			obsolete = !a.now().Before(token.Expires)
+			obsolete = !a.now().Before(token.Expires) && !a.joinTokenWarns(token, a.now())
 		}
 		switch {
 		case obsolete:

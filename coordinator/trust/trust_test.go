@@ -345,8 +345,8 @@ func TestTokensAreBounded(t *testing.T) {
 func TestTheNumberOfTokensIsBoundedAndExpiredOnesMakeRoom(t *testing.T) {
 	a, c := authority(t, memory.New())
 	for i := range MaxTokens - 1 {
-		if err := a.putToken(t.Context(), fmt.Sprint(i), 0, &tokenRecord{Role: identity.RoleNode, Expires: c.now().Add(time.Hour), Uses: 1},
-			store.Txn{}); err != nil {
+		record := &tokenRecord{Role: identity.RoleNode, Created: c.now(), Expires: c.now().Add(time.Hour), Uses: 1}
+		if err := a.putToken(t.Context(), fmt.Sprint(i), 0, record, store.Txn{}); err != nil {
 			t.Fatal(err)
 		}
 	}

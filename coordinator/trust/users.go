@@ -2,6 +2,7 @@ package trust
 
 import (
 	"context"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"maps"
@@ -71,10 +72,12 @@ type Users struct {
 	// By default, it always returns true. Set it before the first call is served.
 	HasLeader func() bool
 
-	view         func() *store.View
-	latest       atomic.Pointer[userTable]
-	latestTokens atomic.Pointer[apiTokenTable]
-	latestSeries atomic.Pointer[seriesCache]
+	view             func() *store.View
+	latest           atomic.Pointer[userTable]
+	latestTokens     atomic.Pointer[apiTokenTable]
+	latestSeries     atomic.Pointer[seriesCache]
+	latestJoinTokens atomic.Pointer[joinTokenTable]
+	renewals         renewals
 	// streams has an entry for each open stream of a user. The key is a channel, and an error sent
 	// to it ends the stream. The value is the caller's identity.Principal.
 	streams sync.Map
@@ -84,7 +87,10 @@ type Users struct {
 
 // NewUsers returns Users that read the given view of the store.
 func NewUsers(view func() *store.View) *Users {
-	return &Users{HasLeader: func() bool { return true }, view: view, tokenStreamOpened: make(chan struct{}, 1)}
+	return &Users{
+		HasLeader: func() bool { return true }, view: view, tokenStreamOpened: make(chan struct{}, 1),
+		renewals: renewals{requests: map[string]requestSeries{}, adminCopies: map[string]*x509.Certificate{}},
+	}
 }
 
 // Load reads the users directly from a store. Users uses the result until its view (the cached copy
@@ -224,15 +230,20 @@ func (u *Users) endStreams() {
 }
 
 // updateUser lets the callback modify the named user, and adds a write of the result to t. The
-// callback gets the zero User for an unknown name. The write also drops the users whose
-// certificates have expired.
+// callback gets the zero User for an unknown name. Users whose certificates have expired stay
+// until the table is full.
 func (a *Authority) updateUser(ctx context.Context, name string, t *store.Txn, change func(*User)) error {
 	table, err := readUsers(ctx, a.store)
 	if err != nil {
 		return err
 	}
-	maps.DeleteFunc(table.byName, func(_ string, u User) bool { return u.Expires.Before(a.now()) })
+	if len(table.byName) >= maxUsers {
+		maps.DeleteFunc(table.byName, func(_ string, u User) bool { return u.Expires.Before(a.now()) })
+	}
 	u, known := table.byName[name]
+	if u.Expires.Before(a.now()) {
+		u.Role = ""
+	}
 	change(&u)
 	if !known && u.Role != "" && len(table.byName) >= maxUsers {
 		return fmt.Errorf("%w: the cluster has certificates for %d user names, which is the limit: use one of those names", ErrRequest, maxUsers)

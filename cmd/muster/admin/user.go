@@ -41,6 +41,8 @@ The certificates in the coordinators' client.yaml are not listed. Their name is 
 				left := display.Duration(time.Until(u.GetExpireTime().AsTime()))
 				if u.GetRole() == musterv1.Role_ROLE_UNSPECIFIED {
 					left = "-"
+				} else if u.GetExpireTime().AsTime().Before(time.Now()) {
+					left = "(expired)"
 				} else if u.GetOldCa() {
 					left = "(old CA)"
 				}
