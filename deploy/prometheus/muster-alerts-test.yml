@@ -6,10 +6,11 @@ tests:
   - name: slow faults
     interval: 1m
     input_series: # healthy for 20 minutes, then faulty
-      - {series: muster_store_size_bytes, values: 70x20 90x20}
+      - {series: 'muster_problems{name="StoreAlmostFull"}', values: _x21 1x20}
       - {series: muster_node_network_unavailable, values: 0x25 1x15}
-      - {series: muster_store_quota_bytes, values: 100x41}
-      - {series: muster_ca_not_after_timestamp_seconds, values: 300000000x20 10000000x20}
+      - {series: 'muster_problems{name="NoReceiver", severity="info"}', values: 1x41}
+      - {series: 'muster_problems{name="CertificateExpiring", subject="user/ada"}', values: _x30 1x11}
+      - {series: 'muster_problems{name="CertificateExpiring"}', values: _x21 1x20}
       - {series: 'muster_prober_lag_seconds_bucket{le="0.25"}', values: 0+60x20 1200x20}
       - {series: 'muster_prober_lag_seconds_bucket{le="1"}', values: 0+60x41}
       - {series: 'muster_prober_lag_seconds_bucket{le="+Inf"}', values: 0+60x41}
@@ -27,6 +28,7 @@ tests:
         exp_samples:
           - {labels: '{alertname="MusterStoreAlmostFull"}', value: 1}
           - {labels: '{alertname="MusterNodeNetworkUnavailable"}', value: 1}
+          - {labels: '{alertname="MusterProblem"}', value: 1}
           - {labels: '{alertname="MusterCAExpiring"}', value: 1}
           - {labels: '{alertname="MusterProbesLate"}', value: 1}
           - {labels: '{alertname="MusterAgentsNotDiscovered"}', value: 1}

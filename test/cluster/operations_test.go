@@ -85,6 +85,8 @@ spec:
 	noNodes := strings.Replace(daemonSetOf("logs"), "      containers:", "      nodeName: none\n      containers:", 1)
 	c.Apply(noNodes + cronJobOf("yearly", `schedule: "@yearly",`) +
 		jobOf("name: late", "activeDeadlineSeconds: 0,", "true") + jobOf("name: waiting", "suspend: true,", "true"))
+	// A check without a receiver is an entry of muster_problems.
+	c.Apply(checkManifest("self", quickly, "tcp://"+c.Address("coordinator", "http")))
 	c.KillMachine("node-2")
 	// This metric appears only if the scraper has a client certificate, which this test does not
 	// use. TestAlertsFireInPrometheus checks the metric.

@@ -69,24 +69,25 @@ groups:
           runbook_url: https://github.com/musterhq/muster/blob/main/docs/reference/monitoring.md#musterfailoverfrozen
 
       - alert: MusterStoreAlmostFull
-        expr: max without (instance) (muster_store_size_bytes / muster_store_quota_bytes) > 0.8
+        expr: max without (instance, name, subject, severity, coordinator) (muster_problems{name="StoreAlmostFull"})
         for: 10m
         keep_firing_for: 30s
         labels:
           severity: critical
         annotations:
           summary: The store is almost full.
-          description: "The embedded etcd uses {{ $value | humanizePercentage }} of its quota, and becomes read-only at 100%."
+          description: "The store accepts no writes when its quota or its disk is used up."
           runbook_url: https://github.com/musterhq/muster/blob/main/docs/reference/monitoring.md#musterstorealmostfull
 
       - alert: MusterSnapshotTooOld
-        expr: time() - muster_snapshot_last_success_timestamp_seconds > 2 * muster_snapshot_interval_seconds
+        expr: max without (instance) (muster_problems{name="SnapshotsFailing"})
         for: 5m
+        keep_firing_for: 30s
         labels:
           severity: warning
         annotations:
           summary: Scheduled snapshots are failing.
-          description: "Coordinator {{ $labels.instance }} has no snapshot from the last two intervals."
+          description: "Coordinator {{ $labels.coordinator }} has no snapshot from the last two intervals."
           runbook_url: https://github.com/musterhq/muster/blob/main/docs/reference/monitoring.md#mustersnapshottooold
 
       - alert: MusterDiskAlmostFull
@@ -120,15 +121,28 @@ groups:
           runbook_url: https://github.com/musterhq/muster/blob/main/docs/reference/monitoring.md#musterscrapercertificateexpiring
 
       - alert: MusterCAExpiring
-        expr: min without (instance) (muster_ca_not_after_timestamp_seconds) - time() < 180 * 86400
+        expr: max without (instance) (muster_problems{name="CertificateExpiring", subject="", coordinator=""})
         for: 10m
         keep_firing_for: 30s
         labels:
           severity: warning
         annotations:
           summary: The cluster's CA expires soon.
-          description: "All connections in the cluster will fail in {{ $value | humanizeDuration }}."
+          description: "All connections in the cluster will fail within 180 days."
           runbook_url: https://github.com/musterhq/muster/blob/main/docs/reference/monitoring.md#mustercaexpiring
+
+      # This rule has all of muster's own problems that no other rule has.
+      - alert: MusterProblem
+        expr: >-
+          max without (instance) (
+            muster_problems{severity!="info", name!~"StoreAlmostFull|SnapshotsFailing|DiskAlmostFull|LeaderFlapping|NotificationsFailing|Node(Partitioned|NetworkBlocked|DiskPressure)"}
+            unless muster_problems{name="CertificateExpiring", subject="", coordinator=""})
+        for: 1m
+        keep_firing_for: 30s
+        annotations:
+          summary: muster has a problem of its own.
+          description: "{{ $labels.name }} {{ $labels.coordinator }} {{ $labels.subject }}: muster status has the remedy."
+          runbook_url: https://github.com/musterhq/muster/blob/main/docs/reference/monitoring.md#musterproblem
 
   - name: muster-nodes
     rules:
