@@ -114,7 +114,7 @@ data-dir: /var/lib/muster/coordinator
 # new cluster)
 #pod-network: ""
 
-# time between reminders of critical alerts, at least 10s; 0 turns them off
+# time between reminders of critical alerts, at least 10s; 0 turns off all reminders
 #repeat-interval: 4h0m0s
 
 # IPv4 range for the virtual addresses of Services, /12 to /30; can be enlarged later (default:

@@ -50,8 +50,10 @@ type health struct {
 	Unanswered time.Time `json:"Unanswered,omitzero"`
 	// NotBefore is the end of the latest pause that the receiver has asked for.
 	NotBefore time.Time `json:"NotBefore,omitzero"`
-	// Reminded is when a chat or a webhook last accepted a reminder.
+	// Reminded is when a chat or a webhook last accepted the reminder of a critical alert, and
+	// Warned that of a warning.
 	Reminded time.Time `json:"Reminded,omitzero"`
+	Warned   time.Time `json:"Warned,omitzero"`
 }
 
 // ReceiverStatus describes a receiver or a heartbeat.
@@ -73,7 +75,7 @@ func (a *Alerter) noteResult(q *queue, failure *receiver.Error) {
 		if q.Error != "" || q.LastSuccess.IsZero() {
 			a.backlog.MarkLocked(healthKey)
 		}
-		q.health = health{LastSuccess: a.now(), Reminded: q.Reminded}
+		q.health = health{LastSuccess: a.now(), Reminded: q.Reminded, Warned: q.Warned}
 		return
 	}
 	if q.Error == "" {

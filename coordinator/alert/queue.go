@@ -227,7 +227,8 @@ func (a *Alerter) due(q *queue) (changes, reminders []notification, next time.Ti
 		// Routing allocates, and an outage can have 100,000 records. Skip it for the notifications
 		// that never get a reminder.
 		mayRemind := !state.Waiting && !to.Alertmanager
-		n.WantsReminders = mayRemind && r.isCritical() && !r.Alert.Paused && a.routed(r, q)
+		n.WantsReminders = mayRemind && !r.Alert.Paused && a.routed(r, q)
+		n.Warning = !r.isCritical()
 		records = append(records, r)
 		open = append(open, n)
 	}

@@ -83,6 +83,29 @@ func TestRemindersShareOneMessageAndKeepTheirSchedule(t *testing.T) {
 	})
 }
 
+func TestAWarningIsRepeatedDailyAmongCriticalRemindersAndRestarts(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.cfg = Config{Webhooks: []string{hookURL}, RepeatInterval: DefaultRepeatInterval}
+		f.restart()
+		f.fire("a")
+		f.fireWith("mild", func(a *rules.Alert) { a.Labels["severity"] = rules.Warning })
+		f.want(time.Minute, "hook", "a", "mild")
+		for hour := 1; hour <= 50; hour++ {
+			f.stop()
+			f.sleep(time.Hour)
+			f.restart()
+			var want []string
+			if hour%4 == 0 {
+				want = append(want, "a")
+			}
+			if hour%24 == 0 {
+				want = append(want, "mild")
+			}
+			f.want(2*time.Second, "hook", want...)
+		}
+	})
+}
+
 func TestAnAlertGetsNoReminderInARecurringWindow(t *testing.T) {
 	run(t, func(f *fixture) {
 		f.cfg.RepeatInterval = 20 * time.Second

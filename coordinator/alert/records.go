@@ -45,8 +45,8 @@ type record struct {
 	match *match
 }
 
-// isCritical reports whether the alert is important enough for reminders. CheckDown always is,
-// whatever severity its check has set.
+// isCritical reports whether the alert is important enough for frequent reminders. CheckDown always
+// is, whatever severity its check has set.
 func (r *record) isCritical() bool {
 	return r.Key.Name == rules.CheckDown || r.Alert.Labels["severity"] == rules.Critical
 }

@@ -20,8 +20,7 @@ func (a *Alerter) attempt(ctx context.Context, q *queue, all []notification, rem
 	}
 	return a.sendAll(ctx, q, all, reminder, func(batch []notification) {
 		if reminder {
-			q.schedule.Reminded = a.now()
-			a.setHealthTime(&q.Reminded, q.schedule.Reminded)
+			a.recordReminder(q, batch)
 		} else {
 			a.recordAcceptance(q, batch)
 		}
@@ -104,6 +103,20 @@ func (a *Alerter) sendBatch(ctx context.Context, q *queue, batch []notification,
 		a.noteDoubt(q, batch)
 	}
 	return failure
+}
+
+// recordReminder records that a chat or a webhook has accepted a reminder.
+func (a *Alerter) recordReminder(q *queue, accepted []notification) {
+	now := a.now()
+	for _, n := range accepted {
+		if n.isCritical() {
+			q.schedule.Reminded = now
+		} else {
+			q.schedule.Warned = now
+		}
+	}
+	a.setHealthTime(&q.Reminded, q.schedule.Reminded)
+	a.setHealthTime(&q.Warned, q.schedule.Warned)
 }
 
 // recordAcceptance records that a receiver has accepted changes of alerts.

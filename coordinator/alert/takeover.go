@@ -27,6 +27,7 @@ func (q *queue) resume(previous health, now time.Time) {
 	q.Unanswered = time.Time{}
 	q.FailingSince = spec.Earlier(q.FailingSince, now)
 	q.schedule.Reminded = spec.Earlier(q.Reminded, now)
+	q.schedule.Warned = spec.Earlier(q.Warned, now)
 	if q.Retried {
 		// The backoff doubles with each attempt, so it is about as long as the receiver has failed.
 		q.backoff = min(now.Sub(q.FailingSince), delivery.MaxRetry)

@@ -286,7 +286,7 @@ func AlertFlags(f *pflag.FlagSet, to *alert.Config) {
 	f.StringArrayVar(&to.Heartbeats, "heartbeat", nil, "URL of an outside watchdog that gets a GET every minute (may be repeated)")
 	f.StringVar(&to.ExternalURL, "external-url", "", "address of the cluster's page, for links in notifications")
 	f.DurationVar(&to.RepeatInterval, "repeat-interval", alert.DefaultRepeatInterval,
-		"time between reminders of critical alerts, at least 10s; 0 turns them off")
+		"time between reminders of critical alerts, at least 10s; 0 turns off all reminders")
 	f.BoolVar(&to.ClusterAlerts, "cluster-alerts", true, "also send alerts about nodes, coordinators, the store, receivers, pods and Jobs")
 	config.Secret(f, "notify", "webhook", "alertmanager", "heartbeat")
 }

@@ -87,8 +87,10 @@ type Notification struct {
 	// Silenced means that silences match the whole alert. Acknowledged means that one of them is an
 	// acknowledgement.
 	Silenced, Acknowledged bool
-	// WantsReminders means that the alert is critical, and is still routed to this receiver.
+	// WantsReminders means that the alert is not paused, and is still routed to this receiver.
 	WantsReminders bool
+	// Warning means that the alert is not critical.
+	Warning bool
 	// Changed is when the alert last changed.
 	Changed time.Time
 }
@@ -101,7 +103,8 @@ type Receiver struct {
 	// Collects is true if a person reads each message, as in a chat. Several changes of alerts are
 	// then collected into one message.
 	Collects bool
-	// RepeatInterval is the time between two reminders. 0 turns them off.
+	// RepeatInterval is the time between two reminders of a critical alert. 0 turns all reminders
+	// off.
 	RepeatInterval time.Duration
 	// Failing means that the last request has failed. That may have been a test, or a request of an
 	// earlier leader.

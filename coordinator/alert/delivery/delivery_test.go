@@ -85,6 +85,8 @@ func TestRemindersAreDueAfterTheirInterval(t *testing.T) {
 	}
 	overdue := with(due, func(s *single) { s.Since = ago(2*interval + 5*time.Minute) })
 	mild := with(due, func(s *single) { s.WantsReminders = false })
+	warning := with(due, func(s *single) { s.Warning = true })
+	dayOld := with(warning, func(s *single) { s.Since = ago(warningInterval) })
 	manager := with(mild, func(s *single) { s.Alertmanager = true })
 	fresh := with(manager, func(s *single) { s.Since = ago(10 * time.Second) })
 	ended := with(fresh, func(s *single) { s.Firing = false })
@@ -97,7 +99,11 @@ func TestRemindersAreDueAfterTheirInterval(t *testing.T) {
 		"accepted later":       {with(due, func(s *single) { s.Since = s.Since.Add(1) }), UpToDate, 1},
 		"reminded later":       {with(due, func(s *single) { s.Reminded = s.Since.Add(1) }), UpToDate, 1},
 		"reminders are off":    {with(due, func(s *single) { s.RepeatInterval = 0 }), UpToDate, time.Hour},
-		"not critical":         {mild, UpToDate, time.Hour},
+		"new warning":          {warning, UpToDate, time.Hour},
+		"old warning":          {dayOld, SendReminder, 0},
+		"warning, all off":     {with(dayOld, func(s *single) { s.RepeatInterval = 0 }), UpToDate, time.Hour},
+		"warning, all rare":    {with(dayOld, func(s *single) { s.RepeatInterval = 2 * warningInterval }), UpToDate, time.Hour},
+		"paused":               {mild, UpToDate, time.Hour},
 		"changed":              {with(due, func(s *single) { s.Waiting = true }), SendChange, 0},
 		"overdue":              {overdue, SendReminder, -25 * time.Minute},
 		"Alertmanager":         {manager, SendReminder, -19 * time.Minute},

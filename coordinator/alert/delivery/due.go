@@ -19,6 +19,8 @@ const (
 	// sent while changes keep coming.
 	MaxDoublings = 2
 
+	// warningInterval is the shortest time between two reminders of a warning.
+	warningInterval = 24 * time.Hour
 	// refreshInterval is how often Alertmanager gets all alerts again. It forgets an alert that is
 	// not repeated.
 	refreshInterval = time.Minute
@@ -32,10 +34,11 @@ const (
 )
 
 // Schedule is what [Due] needs to know about a receiver's earlier messages. A new leader knows only
-// Reminded.
+// Reminded and Warned.
 type Schedule struct {
-	// Reminded is when the receiver last accepted a reminder.
-	Reminded time.Time
+	// Reminded is when the receiver last accepted a reminder. The reminders of warnings to a chat
+	// or a webhook set Warned instead.
+	Reminded, Warned time.Time
 	// Doublings is how often the waiting times CollectQuiet and maxCollect are doubled for the next
 	// message. It goes back to 0 if the first change for that message comes after QuietAt.
 	Doublings int
@@ -69,11 +72,12 @@ type Plan struct {
 // Due decides which notifications a receiver gets now. The caller must leave out the notifications
 // that [Expire] has reported as finished.
 //
-// All changes are sent together. So are all reminders: when the first one is due, the others are
-// sent early.
+// All changes are sent together. So are the reminders of critical alerts, and those of warnings:
+// when the first one is due, the others of its kind are sent early.
 func Due(r Receiver, s Schedule, notifications []Notification, now time.Time) Plan {
 	idleUntil := now.Add(maxIdle)
 	remindAt := idleUntil
+	warnAt := idleUntil
 	releaseAt := idleUntil
 	anyChange := false
 	firstChange := now
@@ -86,6 +90,8 @@ func Due(r Receiver, s Schedule, notifications []Notification, now time.Time) Pl
 			anyChange = true
 			firstChange = spec.Earlier(firstChange, n.Since)
 			lastChange = spec.Later(lastChange, n.Changed)
+		} else if repeatsDaily(r, n) {
+			warnAt = spec.Earlier(warnAt, spec.Later(n.Since, s.Warned).Add(max(warningInterval, r.RepeatInterval)))
 		} else if interval := reminderInterval(r, s, n); interval > 0 {
 			remindAt = spec.Earlier(remindAt, spec.Later(n.Since, s.Reminded).Add(interval))
 		}
@@ -96,7 +102,7 @@ func Due(r Receiver, s Schedule, notifications []Notification, now time.Time) Pl
 		sendAt, s = collect(r, s, firstChange, lastChange, now)
 	}
 
-	next := spec.Earlier(releaseAt, spec.Earlier(sendAt, remindAt))
+	next := spec.Earlier(spec.Earlier(releaseAt, sendAt), spec.Earlier(remindAt, warnAt))
 	plan := Plan{Reasons: make([]Reason, len(notifications)), Next: next, Schedule: s}
 	for i, n := range notifications {
 		switch {
@@ -106,6 +112,8 @@ func Due(r Receiver, s Schedule, notifications []Notification, now time.Time) Pl
 			plan.Reasons[i] = SendChange
 		case !remindAt.After(now) && reminderInterval(r, s, n) > 0:
 			plan.Reasons[i] = SendReminder
+		case !warnAt.After(now) && repeatsDaily(r, n):
+			plan.Reasons[i] = SendReminder
 		default:
 			plan.Reasons[i] = UpToDate
 		}
@@ -113,8 +121,13 @@ func Due(r Receiver, s Schedule, notifications []Notification, now time.Time) Pl
 	return plan
 }
 
+// repeatsDaily reports whether an alert gets the rare reminders of a warning.
+func repeatsDaily(r Receiver, n Notification) bool {
+	return n.Warning && n.WantsReminders && r.RepeatInterval > 0
+}
+
 // reminderInterval returns the time after which an alert is sent again to a receiver that has
-// already accepted it. It returns 0 if the alert is not repeated.
+// already accepted it. It returns 0 if the alert is not repeated, or only daily.
 func reminderInterval(r Receiver, s Schedule, n Notification) time.Duration {
 	if r.Alertmanager {
 		repeated := n.Since.Before(s.Reminded)
@@ -123,7 +136,7 @@ func reminderInterval(r Receiver, s Schedule, n Notification) time.Duration {
 		}
 		return refreshInterval
 	}
-	if n.WantsReminders {
+	if n.WantsReminders && !n.Warning {
 		return r.RepeatInterval
 	}
 	return 0
