@@ -6,7 +6,7 @@
 // objects.go finds the nodes and workloads with problems, network.go the nodes with blocked paths,
 // and drains.go the planned work.
 // daemons.go finds the nodes that lack the pod of a DaemonSet, and rollouts.go the rollouts that
-// may be stuck. terms.go keeps the history of the leadership.
+// may be stuck. shortages.go finds missing replicas. terms.go keeps the history of the leadership.
 package facts
 
 import (

@@ -83,6 +83,7 @@ func (o *objects) collect(view *store.View, e *rules.Evaluation, failures iter.S
 	o.suspects = unwell
 	o.collectUnservedNodes()
 	o.collectRollouts()
+	o.collectShortages()
 	byName := func(a, b rules.Pod) int { return cmp.Compare(a.Name.Name, b.Name.Name) }
 	for _, node := range o.nodes {
 		slices.SortFunc(node.Pods, byName)
@@ -188,6 +189,8 @@ func (o *objects) collectStatuses() {
 					w := o.workload(kind.Name, o.lookup(kind.Name, key.ObjectName()))
 					w.MissedSince = status.MissedSince
 					w.Waiting = status.Waiting
+				} else {
+					o.addBlockedRun(key.ObjectName(), status)
 				}
 			case *spec.JobStatus:
 				// Treat a Job whose pods keep failing as unavailable while it waits for a retry.
@@ -205,6 +208,28 @@ func (o *objects) collectStatuses() {
 			if w, _, ok := store.Get[spec.Workload](o.view, key); ok {
 				o.workload(kind.Name, w).Unavailable = w.Replicas() == nil || *w.Replicas() > 0
 			}
+		}
+	}
+}
+
+// addBlockedRun notes a Job that keeps a due run of a CronJob from starting, if there is one.
+func (o *objects) addBlockedRun(name spec.ObjectName, status *spec.CronJobStatus) {
+	cronJob, ok := o.lookup(spec.KindCronJob, name).(*spec.CronJob)
+	if !ok || cronJob.Spec.ConcurrencyPolicy == spec.AllowConcurrent || status.Suspended {
+		return
+	}
+	for _, active := range status.Active {
+		job, ok := o.lookup(spec.KindJob, spec.ObjectName{Namespace: name.Namespace, Name: active}).(*spec.Job)
+		if !ok {
+			continue
+		}
+		// A due run waits until its startingDeadlineSeconds have passed, and is then skipped.
+		blocks := status.Waiting != "" || status.SkippedUntil.After(job.CreateTime)
+		if blocks {
+			w := o.workload(spec.KindCronJob, cronJob)
+			w.BlockedSince = cronJob.Spec.Timetable()(job.CreateTime)
+			w.BlockedBy = job.Name
+			return
 		}
 	}
 }

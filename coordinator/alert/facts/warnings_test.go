@@ -323,3 +323,89 @@ func TestOtherRolloutsAreStuckAfterTenMinutesWithoutProgress(t *testing.T) {
 		f.expect(pastDeadline, "")
 	})
 }
+
+func TestMissingReplicasAreOneWarningAfterFifteenMinutes(t *testing.T) {
+	scale := func(f *fixture, desired, ready, updated int32) {
+		d := web()
+		d.Spec.Replicas = desired
+		f.put(store.Deployments, "web", d)
+		f.put(store.DeployState, "web", &spec.DeploymentStatus{Ready: ready, UpdatedReplicas: updated})
+	}
+	inCluster(t, "across a takeover and a scaling", func(f *fixture) {
+		f.setNewPod(unready)
+		scale(f, 4, 1, 4)
+		f.run(10 * time.Minute)
+		f.takeOver(0)
+		scale(f, 5, 1, 5)
+		f.expect(5*time.Minute-time.Second, "")
+		f.expect(15*time.Second, "+ReplicasMissing", "severity:warning", "1 of 5", "cause of web-new")
+		f.exceedDeadline(1)
+		f.expect(time.Minute, "")
+		scale(f, 1, 1, 1)
+		f.expect(31*time.Second, "-ReplicasMissing")
+	})
+	inCluster(t, "a StatefulSet", func(f *fixture) {
+		f.put(store.StatefulSets, "db", &spec.StatefulSet{Meta: meta("db"), Spec: spec.StatefulSetSpec{Replicas: 3}})
+		f.put(store.StatefulSetState, "db", &spec.StatefulSetStatus{ReadyReplicas: 2, UpdatedReplicas: 3})
+		f.expect(16*time.Minute, "+ReplicasMissing", "workload:db")
+	})
+	inCluster(t, "a slow rollout", func(f *fixture) {
+		for updated := range int32(3) {
+			scale(f, 5, 4, updated)
+			f.expect(6*time.Minute, "")
+		}
+	})
+	inCluster(t, "a series of evictions", func(f *fixture) {
+		for range 8 {
+			scale(f, 5, 4, 5)
+			f.run(20 * time.Second)
+			scale(f, 5, 5, 5)
+			f.expect(20*time.Second, "")
+		}
+	})
+	for want, cause := range map[string]func(*fixture){
+		"+PodCrashLooping":     func(f *fixture) { f.setNewPod(crashing) },
+		"+NodeLost":            func(f *fixture) { f.setLost("n2", true) },
+		"+RolloutStuck":        func(f *fixture) { f.exceedDeadline(1) },
+		"+WorkloadUnavailable": func(f *fixture) { f.setPod("web-1", "n1", unready) },
+	} {
+		inCluster(t, want, func(f *fixture) {
+			f.setNewPod(unready)
+			scale(f, 2, 1, 2)
+			cause(f)
+			f.expect(16*time.Minute, want)
+		})
+	}
+}
+
+func TestAJobThatBlocksADueRunIsOneWarning(t *testing.T) {
+	// start begins a Job at midnight. The next run is due two minutes later.
+	start := func(f *fixture, status spec.CronJobStatus) {
+		cronJob := &spec.CronJob{Meta: meta("backup"), Spec: spec.CronJobSpec{Schedule: "*/2 * * * *", ConcurrencyPolicy: spec.ForbidConcurrent}}
+		job := &spec.Job{Meta: meta("backup-1")}
+		job.CreateTime = time.Now()
+		status.Active = []string{job.Name}
+		f.put(store.CronJobs, cronJob.Name, cronJob)
+		f.put(store.Jobs, job.Name, job)
+		f.run(2 * time.Minute)
+		f.put(store.CronJobState, cronJob.Name, &status)
+	}
+	for name, status := range map[string]spec.CronJobStatus{
+		"the run waits":      {Waiting: "the run waits"},
+		"the run is skipped": {SkippedUntil: time.Date(2000, 1, 1, 0, 2, 0, 0, time.UTC)},
+	} {
+		inCluster(t, name, func(f *fixture) {
+			start(f, status)
+			f.run(2 * time.Minute)
+			f.takeOver(0)
+			f.expect(175*time.Second, "")
+			f.expect(10*time.Second, "+CronJobMissed", "severity:warning", "muster delete job backup-1")
+			f.put(store.CronJobState, "backup", &spec.CronJobStatus{})
+			f.expect(31*time.Second, "-CronJobMissed")
+		})
+	}
+	inCluster(t, "suspended", func(f *fixture) {
+		start(f, spec.CronJobStatus{Waiting: "it is suspended", Suspended: true})
+		f.expect(6*time.Minute, "")
+	})
+}

@@ -50,6 +50,7 @@ const (
 	CronJobMissed          = "CronJobMissed"
 	ProbeErrored           = "ProbeErrored"
 	DaemonSetPodNotReady   = "DaemonSetPodNotReady"
+	ReplicasMissing        = "ReplicasMissing"
 	RolloutStuck           = "RolloutStuck"
 )
 

@@ -35,6 +35,7 @@ var clusterAlerts = []string{
 	NodeFlapping, CoordinatorFlapping, LeaderFlapping,
 	NodeLost, NodePartitioned, NodeNetworkBlocked, CoordinatorUnreachable, FailoverFrozen,
 	PodCrashLooping, WorkloadUnavailable, FailoverWaiting, JobFailed, CronJobMissed, ProbeErrored, DaemonSetPodNotReady, RolloutStuck,
+	ReplicasMissing,
 }
 
 // Control has the facts about the coordinators and their store. The zero value is healthy.

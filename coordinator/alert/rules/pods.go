@@ -1,7 +1,7 @@
 package rules
 
 // This file has the rules for trouble that can leave a workload with ready pods: a probe that can't
-// run, a node without its DaemonSet's pod, and a stuck rollout.
+// run, a node without its DaemonSet's pod, a stuck rollout, and missing replicas.
 
 import (
 	"cmp"
@@ -19,6 +19,9 @@ const (
 	// RolloutStuck begins. The deadline also passes while the cluster has no leader, so the next
 	// leader needs a moment to notice the progress.
 	deadlineWait = 10 * time.Second
+	// shortageWait is how long a workload must lack replicas before the alert ReplicasMissing
+	// begins. It is longer than the default deadline of a rollout, so RolloutStuck comes first.
+	shortageWait = 15 * time.Minute
 	// daemonNode is the Key.Name of the Wait for one node of a DaemonSet. No alert has this name.
 	// It sorts after the names of all alerts, so [Cluster.Waits] drops these waits first if there
 	// are too many.
@@ -37,6 +40,15 @@ type Rollout struct {
 	Deadline time.Duration
 }
 
+// Shortage describes a workload that has fewer ready pods than replicas.
+type Shortage struct {
+	Ready, Desired int32
+	// Revision identifies the newest template.
+	Revision string
+	// Progress grows while a healthy workload starts or replaces its pods one by one.
+	Progress int32
+}
+
 // reportsCause reports whether a firing alert already names the reason why a pod is not ready.
 func (c *Cluster) reportsCause(subject string, p Pod) bool {
 	crashes := p.Restarted && c.covers(PodCrashLooping, subject)
@@ -45,11 +57,12 @@ func (c *Cluster) reportsCause(subject string, p Pod) bool {
 	return crashes || waits || blocked || c.explainsPodsOn(p.Node)
 }
 
-// warnsAboutPod reports whether DaemonSetPodNotReady or RolloutStuck fires, and explains a pod for
-// which hasProblem is true. These alerts can begin before the alert about the pod's own problem.
+// warnsAboutPod reports whether DaemonSetPodNotReady, RolloutStuck or ReplicasMissing fires, and
+// explains a pod for which hasProblem is true. These alerts can begin before the alert about the
+// pod's own problem.
 // That second alert would only repeat the cause.
 func (c *Cluster) warnsAboutPod(subject string, w *Workload, hasProblem func(Pod) bool) bool {
-	for _, name := range []string{DaemonSetPodNotReady, RolloutStuck} {
+	for _, name := range []string{DaemonSetPodNotReady, RolloutStuck, ReplicasMissing} {
 		alert := c.Firing[keyOf(name, subject)]
 		isNamed := func(p Pod) bool { return p.Name.Name == alert.Labels["pod"] && hasProblem(p) }
 		if c.covers(name, subject) && slices.ContainsFunc(w.Pods, isNamed) {
@@ -160,15 +173,11 @@ func (c *Cluster) judgeRollout(subject string, w *Workload) {
 			delete(c.waits, key)
 		}
 	}
-	// The newest pod is the one with the new template, if there is such a pod.
-	var cause *Pod
-	for i, p := range w.Pods {
-		isNewest := cause == nil || p.Created.After(cause.Created)
-		if isNewest && !c.reportsCause(subject, p) {
-			cause = &w.Pods[i]
-		}
-	}
+	cause := c.newestUnreported(subject, w)
 	podsAreReported := len(w.Pods) > 0 && cause == nil
+	if cause != nil && c.covers(ReplicasMissing, subject) {
+		podsAreReported = c.Firing[keyOf(ReplicasMissing, subject)].Labels["pod"] == cause.Name.Name
+	}
 	covered := podsAreReported || c.covers(WorkloadUnavailable, subject) || c.covers(DaemonSetPodNotReady, subject)
 	due := c.due(problem{key: key, wait: cmp.Or(r.Deadline, deadlineWait), covered: covered, version: r.Revision})
 	c.waits[key].Updated = max(c.waits[key].Updated, r.Updated)
@@ -181,4 +190,39 @@ func (c *Cluster) judgeRollout(subject string, w *Workload) {
 		severity = Critical
 	}
 	c.beginWithCause(key, w, severity, "is stuck in a rollout", cause)
+}
+
+// judgeShortage is the rule for the alert ReplicasMissing.
+func (c *Cluster) judgeShortage(subject string, w *Workload) {
+	s := w.Shortage
+	if s == nil {
+		return
+	}
+	key := keyOf(ReplicasMissing, subject)
+	// A long rollout always lacks some pod. So the Wait begins again with each of its steps.
+	if wait := c.waits[key]; wait != nil && !c.fires(ReplicasMissing, subject) {
+		if wait.Version != s.Revision || s.Progress > wait.Updated {
+			delete(c.waits, key)
+		}
+	}
+	cause := c.newestUnreported(subject, w)
+	podsAreReported := len(w.Pods) > 0 && cause == nil
+	covered := podsAreReported || w.Unavailable || c.covers(RolloutStuck, subject)
+	due := c.due(problem{key: key, wait: shortageWait, covered: covered, version: s.Revision, oftenBrief: true})
+	c.waits[key].Updated = max(c.waits[key].Updated, s.Progress)
+	if due {
+		c.beginWithCause(key, w, Warning, fmt.Sprintf("has only %d of %d replicas ready", s.Ready, s.Desired), cause)
+	}
+}
+
+// newestUnreported returns the newest unready pod whose cause no alert names, or nil. In a rollout,
+// that is a pod with the new template, if there is one.
+func (c *Cluster) newestUnreported(subject string, w *Workload) (newest *Pod) {
+	for i, p := range w.Pods {
+		isNewest := newest == nil || p.Created.After(newest.Created)
+		if isNewest && !c.reportsCause(subject, p) {
+			newest = &w.Pods[i]
+		}
+	}
+	return newest
 }

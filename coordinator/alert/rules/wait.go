@@ -69,8 +69,8 @@ type Wait struct {
 	// Version is the value of problem.version when the problem was last present. It changes with
 	// each rollout of a workload.
 	Version string `json:"Version"`
-	// Updated is used only for the alert RolloutStuck. It is the highest value of Rollout.Updated
-	// that the rollout has reached.
+	// Updated is used only for the alerts RolloutStuck and ReplicasMissing. It is the highest value
+	// of Rollout.Updated or Shortage.Progress so far.
 	Updated int32 `json:"Updated,omitempty"`
 	// NamedBy is used only for the alert CoordinatorUnreachable. It is the name of a lost node
 	// whose alert NodeLost already mentions the unreachable coordinator.
@@ -133,6 +133,9 @@ type problem struct {
 	// restarts means that the wait begins again with each relapse. isLost sets it, and adds up the
 	// earlier times itself.
 	restarts bool
+	// oftenBrief means that ordinary work causes the problem for short times. A relapse then adds
+	// nothing to the time that it lasts.
+	oftenBrief bool
 }
 
 // due records that a problem is present in this evaluation. It reports whether the problem's alert
@@ -153,7 +156,7 @@ func (c *Cluster) due(p problem) bool {
 			w.Bad = 0
 			w.Drained = false
 			w.start = time.Time{}
-		} else {
+		} else if !p.oftenBrief {
 			step += p.wait / maxRelapses
 		}
 	}

@@ -44,7 +44,12 @@ type Workload struct {
 	// MissedSince is set for a CronJob whose due run has not started. It is when the first missed
 	// run was due.
 	MissedSince time.Time
-	// Waiting is copied from the workload's status if MissedSince, Rollout or UnservedNodes is set.
+	// BlockedSince is set for a CronJob whose running Job keeps due runs from starting. It is when
+	// the first of them was due. BlockedBy is the name of that Job.
+	BlockedSince time.Time
+	BlockedBy    string
+	// Waiting is copied from the workload's status if MissedSince, Rollout, Shortage or
+	// UnservedNodes is set.
 	// It says what blocks the workload.
 	Waiting string
 	// ErroredPods has the pods with a probe that can't run, sorted by name. They may be ready.
@@ -54,6 +59,8 @@ type Workload struct {
 	UnservedNodes []string
 	// Rollout is nil unless a rollout may be stuck.
 	Rollout *Rollout
+	// Shortage is nil unless a Deployment or a StatefulSet lacks ready pods.
+	Shortage *Shortage
 }
 
 // Pod is a pod with a problem.
@@ -112,6 +119,8 @@ func (c *Cluster) judgeWorkload(subject string, w *Workload) {
 	c.judgeProbes(subject, w)
 	c.judgeDaemonPods(subject, w)
 	c.judgeRollout(subject, w)
+	c.judgeShortage(subject, w)
+	c.judgeBlockedRun(subject, w)
 
 	// The alert WorkloadUnavailable is left out if another alert already reports the cause, but
 	// only if that alert is critical. A warning about some pods must not hide the loss of all pods.
@@ -131,6 +140,28 @@ func (c *Cluster) judgeWorkload(subject string, w *Workload) {
 		covered := allReported || c.covers(JobFailed, subject) || critical(RolloutStuck)
 		report(WorkloadUnavailable, problem{wait: unavailableWait, covered: covered}, "has no ready pod", unreported)
 	}
+}
+
+// judgeBlockedRun is the rule for the alert CronJobMissed while a Job runs.
+//
+// If each Job outlasts the schedule's period, the next one soon blocks a run too. So a short delay
+// begins no alert, but it keeps a firing alert from ending.
+func (c *Cluster) judgeBlockedRun(subject string, w *Workload) {
+	if w.BlockedSince.IsZero() {
+		return
+	}
+	key := keyOf(CronJobMissed, subject)
+	isShort := c.Now.Sub(w.BlockedSince) <= maxRunDelay-catchUpWait
+	if isShort && !c.fires(CronJobMissed, subject) {
+		return
+	}
+	reported := c.covers(PodCrashLooping, subject) || c.covers(WorkloadUnavailable, subject)
+	if !c.due(problem{key: key, wait: catchUpWait, covered: reported, version: w.Version}) {
+		return
+	}
+	alert := c.beginWithCause(key, w, Warning, "has missed a run", nil)
+	alert.Annotations["description"] = fmt.Sprintf(`Job %s still runs, and blocks it. "muster delete job %[1]s -n %s" ends that job.`,
+		w.BlockedBy, w.Namespace)
 }
 
 // beginWorkload fires an alert about a workload. The alert's description explains why the pod
