@@ -18,6 +18,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	agentchecks "github.com/musterhq/muster/agent/checks"
+	recovery "github.com/musterhq/muster/coordinator/backup/restore"
 	"github.com/musterhq/muster/coordinator/checks"
 	"github.com/musterhq/muster/coordinator/clock"
 	"github.com/musterhq/muster/coordinator/store"
@@ -217,6 +218,7 @@ func (c *cluster) stepFault(f fault, at time.Duration) {
 		if at == f.from {
 			c.restore(c.snapshots[f.from])
 			c.lastLeader = c.start.Add(f.from - f.offset) // the gap of a restore begins with its snapshot
+			c.put(recovery.Key, store.EncodeJSON(recovery.State{Time: c.lastLeader, RestoreTime: time.Now(), Unreported: true}))
 			c.memory = c.newMemory()
 		}
 	case wrongClock:

@@ -183,14 +183,15 @@ func (j *judge) requireNodeNamed(n node) {
 	})
 }
 
-func (j *judge) requireGapsNamed() {
+// requireEventsNamed requires an alert after the end of each selected fault.
+func (j *judge) requireEventsNamed(alert, rule string, selected func(fault) bool) {
 	for _, f := range j.faults {
 		limit := f.to + someMinutes
-		if f.isGap() && f.length() > 2*minute && !j.hasGap(f.to, limit) && j.accepts("default", limit) {
+		if selected(f) && !j.hasGap(f.to, limit) && j.accepts("default", limit) {
 			named := slices.ContainsFunc(j.to("default", f.to, limit), func(m message) bool {
-				return slices.ContainsFunc(m.Alerts, func(n notification) bool { return n.name() == "MonitoringGap" && n.Status == "firing" })
+				return slices.ContainsFunc(m.Alerts, func(n notification) bool { return n.name() == alert && n.Status == "firing" })
 			})
-			j.require(named, "3, a gap is named", "", f.to)
+			j.require(named, rule, "", f.to)
 		}
 	}
 }

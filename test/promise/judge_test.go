@@ -62,8 +62,10 @@ type span struct {
 
 func (n notification) name() string { return n.Labels["alertname"] }
 
-// isOver is also true for the start of a gap, which comes together with its end.
-func (n notification) isOver() bool { return n.Status == "resolved" || n.name() == "MonitoringGap" }
+// isOver is also true for the start of a gap or a restore, which comes together with its end.
+func (n notification) isOver() bool {
+	return n.Status == "resolved" || n.name() == "MonitoringGap" || n.name() == "ClusterRestored"
+}
 
 // subjects returns what a person reads in a notification as still wrong, or as just ended.
 func (n notification) subjects() (subjects []string) {
@@ -127,7 +129,9 @@ func judgeMessages(w *world, messages []message) *judge {
 	}
 	j.requireCauses("NotificationsFailing", noCheck, j.causes(func(f fault) int { return oneIf(slices.Contains(receiverFaults, f.kind)) }))
 	j.requireCauses("MonitoringGap", noCheck, j.causes(func(f fault) int { return oneIf(f.isGap()) }))
-	j.requireGapsNamed()
+	j.requireCauses("ClusterRestored", noCheck, j.causes(func(f fault) int { return oneIf(f.kind == restore) }))
+	j.requireEventsNamed("MonitoringGap", "3, a gap is named", func(f fault) bool { return f.isGap() && f.length() > 2*minute })
+	j.requireEventsNamed("ClusterRestored", "3, a restore is named", func(f fault) bool { return f.kind == restore })
 	j.requireShortTermsNamed()
 	j.requireCauses("LeaderFlapping", noCheck, j.shortTermCauses())
 	j.requireChat()

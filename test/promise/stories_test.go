@@ -83,7 +83,7 @@ func TestEachCauseGivesOneMessageAndOneAtItsEnd(t *testing.T) {
 		},
 		"restore after a recovery": {
 			"aaa", nil, []fault{outage, during(6, 20, "a3", noPower), leaderChange(25, restore, 10*minute)},
-			"CheckDown web1, MonitoringGap MonitoringGap, NodeLost a3", 5,
+			"CheckDown web1, ClusterRestored ClusterRestored, MonitoringGap MonitoringGap, NodeLost a3", 5,
 		},
 		"short loss of a site": {
 			"aab", nil, []fault{newFault("b", noPower, 6*minute, 6*minute+150*second)},

@@ -6,7 +6,8 @@
 // objects.go finds the nodes and workloads with problems, network.go the nodes with blocked paths,
 // and drains.go the planned work.
 // daemons.go finds the nodes that lack the pod of a DaemonSet, and rollouts.go the rollouts that
-// may be stuck. shortages.go finds missing replicas. terms.go keeps the history of the leadership.
+// may be stuck. shortages.go finds missing replicas. terms.go keeps the history of the leadership,
+// and restore.go reports a restore.
 package facts
 
 import (
@@ -20,6 +21,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/coordinator/alert/rules"
+	"github.com/musterhq/muster/coordinator/backup/restore"
 	"github.com/musterhq/muster/coordinator/clock"
 	"github.com/musterhq/muster/coordinator/problems"
 	"github.com/musterhq/muster/coordinator/store"
@@ -85,10 +87,13 @@ type Collector struct {
 	// keepTerms.
 	terms  rules.Terms
 	ending chan chan struct{}
+	// restoreReported wakes markRestoreReported.
+	restoreReported chan struct{}
 
 	// Only Rule uses these fields.
 	rules            *rules.Cluster
 	objects          objects
+	restored         restore.State
 	firedGaps        map[rules.Key]bool
 	collected, saved time.Time
 
@@ -122,9 +127,10 @@ func New(deps Deps) *Collector {
 	if deps.Clock.Read().Steady().Sub(deps.PlannedStart) < time.Minute {
 		waits = nil
 	}
+	restored, _, _, _ := restore.Load(deps.Cache.View()) // no term begins with an unreadable record
 	return &Collector{
 		deps: deps, questions: make(chan spec.ObjectName, maxQuestions), unsaved: make(chan []rules.Wait, 1),
-		terms: beginTerm(deps), ending: make(chan chan struct{}),
+		terms: beginTerm(deps), ending: make(chan chan struct{}), restored: restored, restoreReported: make(chan struct{}, 1),
 		rules: rules.NewCluster(waits), firedGaps: map[rules.Key]bool{}, saved: time.Now(),
 		objects: objects{view: &store.View{}, suspects: map[spec.ObjectName]bool{}},
 		causes:  map[spec.ObjectName]cause{}, failures: map[*spec.Job]time.Time{},
@@ -143,6 +149,7 @@ func (c *Collector) Run(ctx context.Context) error {
 	var workers sync.WaitGroup
 	defer workers.Wait()
 	workers.Go(func() { c.keepTerms(ctx) })
+	workers.Go(func() { c.markRestoreReported(ctx) })
 	if c.deps.Off {
 		return nil
 	}
@@ -254,6 +261,7 @@ func (c *Collector) Rule(e *rules.Evaluation) {
 		}
 		return done
 	})
+	c.reportRestore(e)
 	drains := drainsAt(c.deps.Cache.View(), e.Now)
 	e.LeaderFlaps = c.terms.ChangesTooOften(e.SteadyNow())
 	if c.deps.Off {
@@ -293,9 +301,12 @@ func (c *Collector) Rule(e *rules.Evaluation) {
 	}
 }
 
-// Delivered marks a monitoring gap (a time without a leader) as reported when a receiver has
-// accepted its alert. Until then, each new leader reports the gap again. Pass it as
+// Delivered marks a monitoring gap (a time without a leader) or a restore as reported when a
+// receiver has accepted its alert. Until then, each new leader reports it again. Pass it as
 // alert.Deps.Delivered.
 func (c *Collector) Delivered(alerts map[rules.Key]*rules.Alert) {
 	c.deps.ReportGaps(func(gap uptime.Gap) bool { return alerts[rules.GapKey(gap)] != nil })
+	if alerts[rules.RestoreKey] != nil {
+		wake.Notify(c.restoreReported)
+	}
 }

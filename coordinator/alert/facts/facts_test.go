@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/coordinator/alert/rules"
+	"github.com/musterhq/muster/coordinator/backup/restore"
 	"github.com/musterhq/muster/coordinator/problems"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/model/spec"
@@ -353,6 +354,27 @@ func TestEachLeaderReportsAGapUntilItIsDelivered(t *testing.T) {
 		f.expect(time.Second, "-MonitoringGap")
 		f.collector.Delivered(f.e.Changed)
 		f.takeOver(30 * time.Second)
+		f.expect(time.Minute, "")
+	})
+}
+
+func TestEachLeaderReportsARestoreUntilItIsDelivered(t *testing.T) {
+	inCluster(t, "restore", func(f *fixture) {
+		state := restore.State{Time: time.Now().Add(-time.Hour), RestoreTime: time.Now(), Unreported: true}
+		if _, err := f.deps.Store.Commit(f.Context(), store.Swap(restore.Key, 0, store.EncodeJSON(state))); err != nil {
+			f.Fatal(err)
+		}
+		route := f.e.Route
+		f.e.Route = func([]string) []string { return nil }
+		f.takeOver(0)
+		f.expect(time.Minute, "")
+		f.e.Route = route
+		f.takeOver(0)
+		f.expect(time.Minute, "-ClusterRestored", "revocations since the snapshot of 1999-12-31 23:00:01")
+		f.takeOver(0)
+		f.expect(time.Second, "-ClusterRestored")
+		f.collector.Delivered(f.e.Changed)
+		f.takeOver(0)
 		f.expect(time.Minute, "")
 	})
 }

@@ -57,9 +57,13 @@ func pastLead(alert *rules.Alert) string {
 
 // isReport reports whether an alert is about a past event. Such an alert has already ended when it
 // is first sent.
-func isReport(alert *rules.Alert) bool { return alert.Unseen || isGap(alert) }
+func isReport(alert *rules.Alert) bool { return alert.Unseen || isEvent(alert) }
 
-func isGap(alert *rules.Alert) bool { return alert.Labels["alertname"] == rules.MonitoringGap }
+// isEvent reports whether an alert is of a kind that always ends at once.
+func isEvent(alert *rules.Alert) bool {
+	name := alert.Labels["alertname"]
+	return name == rules.MonitoringGap || name == rules.ClusterRestored
+}
 
 // newFirst sorts a new alert before one that the receiver already has.
 func newFirst(a, b *rules.Alert) int {
@@ -247,7 +251,7 @@ func titleOf(alert *rules.Alert, reminder bool) string {
 		title = "Still open: " + title
 	case urgencyOf(alert) == acknowledged:
 		title = "Acknowledged by " + alert.Annotations[rules.AcknowledgedBy] + ": " + title
-	case alert.Unseen && !isGap(alert):
+	case alert.Unseen && !isEvent(alert):
 		title += " (ended)"
 	case urgencyOf(alert) != ended:
 	case alert.Annotations["resolution"] == rules.NowUp && alert.Labels["check"] != "":
@@ -333,7 +337,7 @@ func headlineOf(alert *rules.Alert, reminder bool) string {
 	switch {
 	case reminder:
 		return fmt.Sprintf("%s (%s, still firing, for %s)", summary, name, length)
-	case alert.Unseen && !isGap(alert):
+	case alert.Unseen && !isEvent(alert):
 		return fmt.Sprintf("%s (%s, %s after %s)", summary, name, resolution, length)
 	case hasRecovered(alert):
 		return fmt.Sprintf("Resolved: %s (%s, %s after %s)", summary, name, resolution, length)

@@ -42,6 +42,7 @@ const (
 	NoLeader               = "NoLeader"
 	NotificationsFailing   = "NotificationsFailing"
 	MonitoringGap          = "MonitoringGap"
+	ClusterRestored        = "ClusterRestored"
 	PodCrashLooping        = "PodCrashLooping"
 	WorkloadUnavailable    = "WorkloadUnavailable"
 	FailoverWaiting        = "FailoverWaiting"

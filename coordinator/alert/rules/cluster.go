@@ -9,6 +9,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/problems"
 	"github.com/musterhq/muster/coordinator/uptime"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 const (
@@ -341,4 +342,19 @@ func ReportGap(e *Evaluation, gap uptime.Gap) {
 	alert.Labels["until"] = to.UTC().Format(time.RFC3339)
 	e.Fire(key, alert)
 	e.End(key, "resolved", to)
+}
+
+// RestoreKey is the key of the alert about a restore.
+var RestoreKey = keyOf(ClusterRestored, "")
+
+// ReportRestore reports what a restore has undone. The parameters are the wall times of the
+// snapshot and of the restore. The alert begins and ends in the same evaluation.
+func ReportRestore(e *Evaluation, taken, restored time.Time) {
+	summary := "The cluster was restored, so alerts, silences and revocations since the snapshot of " +
+		spec.FormatUTC(taken) + " are forgotten"
+	alert := New(ClusterRestored, Warning, spec.Earlier(taken, e.Now), "Cluster restored", summary,
+		`Those alerts may get no end: "muster get alerts" lists what fires now. Revoke users and tokens again, and delete nodes again.`)
+	alert.Labels["restored_at"] = restored.UTC().Format(time.RFC3339)
+	e.Fire(RestoreKey, alert)
+	e.End(RestoreKey, "resolved", spec.Earlier(restored, e.Now))
 }

@@ -78,7 +78,7 @@ func CreateDataDir(ctx context.Context, file, dir string, o Options) (*snapshot.
 	}
 	state := &restore.State{
 		Generation: restore.BaseRevision(sum.Revision, sum.Time, o.Now), Snapshot: sum.Revision, Time: sum.Time, RestoreTime: o.Now,
-		Longest: max(longest, sum.LeaseTTL), Pending: true,
+		Longest: max(longest, sum.LeaseTTL), Pending: true, Unreported: true,
 	}
 	if err := os.MkdirAll(filepath.Dir(dir), 0o755); err != nil {
 		return nil, nil, err

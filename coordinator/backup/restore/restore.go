@@ -54,6 +54,8 @@ type State struct {
 	// leader that has ended the period began.
 	// Leases up to this revision are never resumed (see fence.Grantor.Resume).
 	RecoveryTermStart int64 `json:"recovery,omitempty"`
+	// Unreported is true until a receiver has accepted the alert about the restore.
+	Unreported bool `json:"unreported,omitempty"`
 }
 
 // Load reads the State. ok is false if the store was never restored.
