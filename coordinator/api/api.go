@@ -188,9 +188,8 @@ type API struct {
 	allocator *servicenet.Allocator
 	// snapshotSlots is a semaphore that limits concurrent snapshots.
 	snapshotSlots chan struct{}
-	// responderSlot is a semaphore with one slot, for the writes of responders; see
-	// serializeResponders.
-	responderSlot chan struct{}
+	// limitedSlot is a semaphore with one slot; see resource.serializeLimited.
+	limitedSlot chan struct{}
 	// versions lets all watches of a kind share the objects that they send, which saves memory.
 	versions map[*kind.Kind]*versions
 }
@@ -198,7 +197,7 @@ type API struct {
 // New returns an API. Call Register to serve it.
 func New(cfg Config, deps Deps) *API {
 	a := &API{cfg: cfg, deps: deps, allocator: servicenet.New(cfg.ServiceCIDR, deps.Cache), snapshotSlots: make(chan struct{}, maxSnapshots)}
-	a.responderSlot = make(chan struct{}, 1)
+	a.limitedSlot = make(chan struct{}, 1)
 	a.versions = map[*kind.Kind]*versions{}
 	for _, k := range kind.All() {
 		a.versions[k] = &versions{latest: map[spec.ObjectName]weak.Pointer[version]{}}

@@ -1,7 +1,10 @@
 package api
 
 import (
+	"cmp"
+	"context"
 	"fmt"
+	"slices"
 
 	"google.golang.org/protobuf/proto"
 
@@ -25,7 +28,7 @@ func (a *API) notices() *resource {
 			pb.Status = wire.NoticeStatusToProto(&status)
 			return pb
 		},
-		authorize: a.authorizeNotice,
+		authorize: a.authorizeNotice, makeRoom: a.makeRoomForNotice,
 	}
 }
 
@@ -53,6 +56,73 @@ func (a *API) prepareNotice(req kind.Request, old, object spec.Object, _ *kind.R
 	n.Spec.Updates = check.DateUpdates(n.Spec.Updates, stored.Updates, a.deps.Now())
 }
 
+// noticeLimit limits the number of some notices.
+type noticeLimit struct {
+	most   int
+	counts func(*check.Notice) bool
+	// refusal is the error for a notice that finds no room.
+	refusal error
+}
+
+// noticeLimits returns the limits for a new notice of the caller, the narrowest first.
+func noticeLimits(ctx context.Context, added *check.Notice) []noticeLimit {
+	inNamespace := func(n *check.Notice) bool { return n.Namespace == added.Namespace }
+	forAll := noticeLimit{check.MaxNotices, inNamespace, &InvalidError{Object: "notice/" + added.Name, Fields: []validation.FieldError{{
+		Path: "metadata.namespace", Kind: validation.Forbidden,
+		Message: fmt.Sprintf("a namespace has at most %d notices, and none has ended; end or delete one", check.MaxNotices),
+	}}}}
+	if !isResponder(ctx) {
+		return []noticeLimit{forAll}
+	}
+	isIncident := func(n *check.Notice) bool { return n.Spec.Type == check.NoticeIncident }
+	denied := needsEditor("metadata.namespace",
+		fmt.Sprintf("going beyond %d open Incidents in a namespace or %d in the cluster", maxNamespaceIncidents, maxClusterIncidents))
+	return []noticeLimit{
+		{maxNamespaceIncidents, func(n *check.Notice) bool { return isIncident(n) && inNamespace(n) }, denied},
+		forAll,
+		{maxClusterIncidents, isIncident, denied},
+	}
+}
+
+// makeRoomForNotice implements resource.makeRoom. At a limit, the notice that has ended first goes.
+//
+// A directory may have more ended notices than fit. Each apply would then bring back the deleted
+// ones, and delete others. So an applied notice can itself be the one that goes.
+func (a *API) makeRoomForNotice(ctx context.Context, req kind.Request, object spec.Object) (deleted []spec.ObjectName, err error) {
+	added := object.(*check.Notice)
+	now := a.deps.Now()
+	hasEnded := func(n *check.Notice) bool { return !n.Spec.EndTime.IsZero() && !n.Spec.EndTime.After(now) }
+	for _, limit := range noticeLimits(ctx, added) {
+		var counted []*check.Notice
+		for n := range store.AllOf[*check.Notice](a.deps.Cache.View(), store.Notices) {
+			if n.Key() == added.Key() {
+				return nil, nil // the write fails, because the name is taken
+			}
+			if limit.counts(n) && !slices.Contains(deleted, n.Key()) {
+				counted = append(counted, n)
+			}
+		}
+		if len(counted) < limit.most {
+			continue
+		}
+		if req.AllowMissing {
+			counted = append(counted, added)
+		}
+		ended := slices.DeleteFunc(counted, func(n *check.Notice) bool { return !hasEnded(n) })
+		if len(ended) == 0 {
+			return nil, limit.refusal
+		}
+		oldest := slices.MinFunc(ended, func(a, b *check.Notice) int {
+			return cmp.Or(a.Spec.EndTime.Compare(b.Spec.EndTime), a.Key().Compare(b.Key()))
+		})
+		if oldest == added {
+			return nil, errObsolete
+		}
+		deleted = append(deleted, oldest.Key())
+	}
+	return deleted, nil
+}
+
 func countSelected(v *store.View, n *check.Notice) (count int32) {
 	for c := range store.AllOf[*check.Check](v, store.Checks) {
 		if n.Selects(c) {
@@ -67,15 +137,7 @@ func countSelected(v *store.View, n *check.Notice) (count int32) {
 func (a *API) noticeProblems(object spec.Object) (problems []validation.FieldError) {
 	n := object.(*check.Notice)
 	v := a.deps.Cache.View()
-	count := 0
-	for range v.ByNamespace(store.Notices, n.Namespace) {
-		count++
-	}
-	if count >= check.MaxNotices && v.Lookup(a.notices().key(n.Key())) == nil {
-		message := fmt.Sprintf("a namespace has at most %d notices; delete those that have ended", check.MaxNotices)
-		problems = append(problems, validation.FieldError{Path: "metadata.namespace", Kind: validation.Forbidden, Message: message})
-	}
-	problems = append(problems, missingChecks(v, n)...)
+	problems = missingChecks(v, n)
 	if end := n.Spec.EndTime; n.Spec.Type == check.NoticeMaintenance && !end.IsZero() && end.Before(a.deps.Now()) {
 		problems = append(problems, validation.FieldError{
 			Path: "spec.endTime", Warning: true, Message: "has passed; past uptime does not change",

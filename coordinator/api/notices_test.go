@@ -1,6 +1,7 @@
 package api
 
 import (
+	"fmt"
 	"slices"
 	"testing"
 	"time"
@@ -42,5 +43,34 @@ func TestStoredNoticeThatIsNoLongerValidCanBeResumed(t *testing.T) {
 	}
 	if err := w.applyNotice(scheduledNotice("old", "0 20 ? * 3")); !slices.Contains(violations(err), "spec.schedule") {
 		t.Errorf("with a changed schedule: got %v, want an error in the schedule", err)
+	}
+}
+
+func TestOnlyEndedNoticesMakeRoomAndTheOldestGoesFirst(t *testing.T) {
+	w := serve(t)
+	for i := range check.MaxNotices - 2 {
+		w.putOldNotice(fmt.Sprint("weekly-", i), "0 19 * * 3")
+	}
+	apply := func(n *check.Notice) {
+		t.Helper()
+		if err := w.applyNotice(n); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for name, year := range map[string]int{"a": 1999, "b": 1998} {
+		n := scheduledNotice(name, "")
+		n.Spec.Duration = 0
+		n.Spec.EndTime = time.Date(year, 1, 1, 0, 0, 0, 0, time.UTC)
+		apply(n)
+	}
+	for _, name := range []string{"b", "a"} {
+		apply(scheduledNotice("after-"+name, "0 19 * * 3"))
+		request := &musterv1.GetNoticeRequest{Namespace: "default", Name: name}
+		if _, err := musterv1.NewNoticeServiceClient(w.conn).GetNotice(t.Context(), request); err == nil {
+			t.Errorf("the notice %s has stayed", name)
+		}
+	}
+	if err := w.applyNotice(scheduledNotice("more", "0 19 * * 3")); !slices.Contains(violations(err), "metadata.namespace") {
+		t.Errorf("without an ended notice: got %v", err)
 	}
 }

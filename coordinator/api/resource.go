@@ -19,6 +19,9 @@ import (
 	"github.com/musterhq/muster/internal/model/validation"
 )
 
+// errObsolete is a result of resource.makeRoom. The client gets its text as a warning.
+var errObsolete = errors.New("not stored, because it has ended, and newer ones need the room")
+
 // resource implements the standard API methods for one kind of object. The optional fields add
 // behaviour that is specific to the kind.
 type resource struct {
@@ -34,6 +37,10 @@ type resource struct {
 	// part. For a new object, old is nil. For a deletion, object is nil. The write succeeds only if
 	// old is still the stored version. It is also called in a dry run.
 	authorize func(ctx context.Context, old, object spec.Object) error
+	// makeRoom returns the objects that are deleted together with the creation of a new one. It
+	// returns errObsolete if the new object is not worth their room. It is also called in a dry
+	// run.
+	makeRoom func(ctx context.Context, req kind.Request, object spec.Object) ([]spec.ObjectName, error)
 	// beforeWrite may modify a validated object before it is stored. It is also called in a dry
 	// run. For a new object, old is nil.
 	beforeWrite func(req kind.Request, old, object spec.Object, resp *kind.Response)
@@ -64,11 +71,29 @@ type resource struct {
 
 func (r *resource) handlers() kind.Handlers {
 	h := kind.Handlers{Get: r.get, List: r.list, Watch: r.watch, Create: r.create, Update: r.update, Delete: r.delete}
-	if r.authorize != nil {
-		h.Create = r.serializeResponders(h.Create)
-		h.Update = r.serializeResponders(h.Update)
+	if r.authorize != nil || r.makeRoom != nil {
+		h.Create = r.serializeLimited(h.Create)
+		h.Update = r.serializeLimited(h.Update)
 	}
 	return h
+}
+
+// serializeLimited returns a handler that runs the calls of responders, and all calls for a kind
+// with makeRoom, one after the other.
+// Their limits count the stored objects, so concurrent calls could exceed a limit together.
+func (r *resource) serializeLimited(handle kind.Handler) kind.Handler {
+	return func(ctx context.Context, req kind.Request) (kind.Response, error) {
+		if !isResponder(ctx) && r.makeRoom == nil {
+			return handle(ctx, req)
+		}
+		select {
+		case r.limitedSlot <- struct{}{}:
+			defer func() { <-r.limitedSlot }()
+			return handle(ctx, req)
+		case <-ctx.Done():
+			return kind.Response{}, ctx.Err()
+		}
+	}
 }
 
 // authorizeChange calls r.authorize, if the kind has that function.
@@ -287,7 +312,17 @@ func (r *resource) insert(
 	if r.beforeWrite != nil {
 		r.beforeWrite(req, nil, object, &resp)
 	}
-	revision, err := r.write(ctx, object, 0, req.ValidateOnly)
+	deletions, err := r.deletionsFor(ctx, req, object, &resp)
+	if errors.Is(err, errObsolete) {
+		resp.Result = musterv1.WriteResult_WRITE_RESULT_UNCHANGED
+		resp.Warnings = append(resp.Warnings, err.Error())
+		r.respond(req, nil, object, 0, &resp)
+		return resp, nil
+	}
+	if err != nil {
+		return resp, err
+	}
+	revision, err := r.write(ctx, object, 0, req.ValidateOnly, deletions...)
 	if errors.Is(err, store.ErrConflict) {
 		err = fmt.Errorf("%s: %w", r.describe(m.Key()), ErrExists)
 	}
@@ -295,6 +330,20 @@ func (r *resource) insert(
 		r.respond(req, nil, object, revision, &resp)
 	}
 	return resp, err
+}
+
+// deletionsFor returns the writes that make room for a new object, and adds a warning for each.
+func (r *resource) deletionsFor(ctx context.Context, req kind.Request, object spec.Object, resp *kind.Response) ([]store.Write, error) {
+	if r.makeRoom == nil {
+		return nil, nil
+	}
+	names, err := r.makeRoom(ctx, req, object)
+	var deletions []store.Write
+	for _, name := range names {
+		deletions = append(deletions, store.Write{Key: r.key(name)})
+		resp.Warnings = append(resp.Warnings, "takes the room of the ended "+r.describe(name))
+	}
+	return deletions, err
 }
 
 func (r *resource) update(ctx context.Context, req kind.Request) (kind.Response, error) {
@@ -391,8 +440,11 @@ func (r *resource) read(ctx context.Context, name spec.ObjectName, uid string) (
 }
 
 // write stores an object and returns the new revision. It fails unless the stored object still has
-// the given revision, which is 0 for a new object. With validateOnly, it stores nothing.
-func (r *resource) write(ctx context.Context, object spec.Object, revision int64, validateOnly bool) (_ int64, err error) {
+// the given revision, which is 0 for a new object. With validateOnly, it stores nothing. The other
+// writes are part of the same commit.
+func (r *resource) write(
+	ctx context.Context, object spec.Object, revision int64, validateOnly bool, others ...store.Write,
+) (_ int64, err error) {
 	if r.reserve != nil {
 		done, refused := r.reserve(object)
 		if refused != nil {
@@ -403,7 +455,8 @@ func (r *resource) write(ctx context.Context, object spec.Object, revision int64
 	if validateOnly {
 		return revision, nil
 	}
-	return r.commit(ctx, revision, store.Write{Key: r.key(object.ObjectMeta().Key()), Value: object})
+	own := store.Write{Key: r.key(object.ObjectMeta().Key()), Value: object}
+	return r.commit(ctx, revision, slices.Insert(others, 0, own)...)
 }
 
 func (r *resource) delete(ctx context.Context, req kind.Request) (kind.Response, error) {

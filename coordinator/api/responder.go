@@ -30,8 +30,8 @@ const (
 	maxResponderTargets = check.MaxClusterTargets / 100
 	// maxResponderCheckBytes limits the encoded size of such a check.
 	maxResponderCheckBytes = 64 << 10
-	// A responder can post no further Incident if the namespace or the cluster has this many. A
-	// quarter of a namespace's notices is left for Maintenances.
+	// A responder can post no further Incident if the namespace or the cluster has this many open
+	// ones. A quarter of a namespace's notices is left for Maintenances.
 	maxNamespaceIncidents, maxClusterIncidents = check.MaxNotices * 3 / 4, 500
 	// maxResponderNoticeBytes limits the encoded size of a responder's Incident. It is enough for
 	// the longest message and updates.
@@ -46,23 +46,6 @@ func isResponder(ctx context.Context) bool {
 // field, and what is the subject of the sentence "… needs the role editor".
 func needsEditor(path, what string) error {
 	return fmt.Errorf("%s: %w to a responder: %s needs the role editor", path, trust.ErrDenied, what)
-}
-
-// serializeResponders returns a handler that runs the calls of responders one after the other.
-// Their limits count the stored objects, so concurrent calls could exceed a limit together.
-func (a *API) serializeResponders(handle kind.Handler) kind.Handler {
-	return func(ctx context.Context, req kind.Request) (kind.Response, error) {
-		if !isResponder(ctx) {
-			return handle(ctx, req)
-		}
-		select {
-		case a.responderSlot <- struct{}{}:
-			defer func() { <-a.responderSlot }()
-			return handle(ctx, req)
-		case <-ctx.Done():
-			return kind.Response{}, ctx.Err()
-		}
-	}
 }
 
 // authorizeCheck implements resource.authorize. It also records which responder has created the
@@ -225,32 +208,8 @@ func (a *API) authorizeNotice(ctx context.Context, old, object spec.Object) erro
 			return needsEditor("spec.type", "a "+string(n.Spec.Type))
 		}
 	}
-	switch {
-	case updated == nil:
-		return nil
-	case proto.Size(kind.Notice.ToProto(updated)) > maxResponderNoticeBytes:
+	if updated != nil && proto.Size(kind.Notice.ToProto(updated)) > maxResponderNoticeBytes {
 		return needsEditor("notice", fmt.Sprintf("a notice of more than %d KiB", maxResponderNoticeBytes>>10))
-	case stored == nil:
-		return mayAddIncident(a.deps.Cache.View(), updated.Namespace)
 	}
 	return nil
-}
-
-// mayAddIncident returns an error if a responder may add no further Incident to a namespace.
-func mayAddIncident(v *store.View, namespace string) error {
-	inNamespace, inCluster := 0, 0
-	for n := range store.AllOf[*check.Notice](v, store.Notices) {
-		if n.Spec.Type != check.NoticeIncident {
-			continue
-		}
-		inCluster++
-		if n.Namespace == namespace {
-			inNamespace++
-		}
-	}
-	if inNamespace < maxNamespaceIncidents && inCluster < maxClusterIncidents {
-		return nil
-	}
-	what := fmt.Sprintf("going beyond %d Incidents in a namespace or %d in the cluster", maxNamespaceIncidents, maxClusterIncidents)
-	return fmt.Errorf("%w; delete those that have ended", needsEditor("metadata.namespace", what))
 }

@@ -404,4 +404,7 @@ func TestResponderLeavesRoomForMaintenances(t *testing.T) {
 		responder.mustApply(kind.Notice, named(fmt.Sprint("n", i), 0))
 	}
 	wantDenied(t, "metadata.namespace", map[string]error{"in a new namespace": responder.apply(kind.Notice, named("last", 0))})
+	ended := strings.Replace(named("default", 0), `'spec': {`, `'spec': {'endTime': '1999-01-01T00:00:00Z', `, 1)
+	responder.mustApply(kind.Notice, ended)
+	responder.mustApply(kind.Notice, named("last", 0))
 }

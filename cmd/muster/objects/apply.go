@@ -328,7 +328,8 @@ func serverDryRun(ctx context.Context, x object.Manifest, live kind.Message, c *
 // the object that it replaces, or nil.
 func dryRunCreate(ctx context.Context, x object.Manifest, old *musterv1.ObjectMeta, c *object.Client) (outcome, kind.Message) {
 	req := kind.Request{Object: apply.Create(x.Kind, x.Value, old), AllowMissing: true, ValidateOnly: true}
-	if x.Kind.FullMethod(kind.Create) == "" {
+	// Only an update can answer that an ended notice would not be stored.
+	if x.Kind.FullMethod(kind.Create) == "" || x.Kind == kind.Notice {
 		return sendUpdate(ctx, x.Kind, c, req)
 	}
 	r, err := x.Kind.Call(ctx, c, kind.Create, req)

@@ -170,7 +170,9 @@ func compare(ctx context.Context, x object.Manifest, c *object.Client, replace, 
 		r.warnings = nil
 	}
 	r.warnings = append(warnings, r.warnings...)
-	if r.err == nil {
+	// The coordinator does not store an ended notice for which it has no room.
+	staysAbsent := live == nil && r.done == "unchanged"
+	if r.err == nil && !staysAbsent {
 		*out, r.err = newComparison(object.Ref{Kind: x.Kind, Namespace: x.Namespace, Name: x.Name}, live, stored)
 	}
 	return r

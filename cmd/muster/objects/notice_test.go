@@ -81,20 +81,27 @@ func TestDurationAfterAStartTimeSetsTheEndOfANotice(t *testing.T) {
 	}
 }
 
-func TestNamespaceHasALimitOfNotices(t *testing.T) {
+func TestEndedNoticesMakeRoomAndTheirDirectoryStaysApplied(t *testing.T) {
 	testenv.Slow(t, "creates as many notices as a namespace may have")
 	t.Parallel()
 	s, _, _ := checkShell(t)
 	var all strings.Builder
-	for i := range check.MaxNotices {
+	for i := range check.MaxNotices + 20 {
 		all.WriteString(noticeManifest(fmt.Sprint("n", i), "endTime: 2020-01-01T00:00:00+01:00"))
 	}
 	if a := s.runWith(all.String(), "apply", "-f", "-"); a.status != 0 || !strings.Contains(a.stderr, "spec.endTime: has passed") {
 		t.Fatalf("status %d: %.500s", a.status, a.stderr)
 	}
-	s.shows("create notice more -l a --for 1h", `(?s)at most 200 notices.*exit 1`)
-	s.shows("create notice more -l a --for 1h -n other", `(?s)created.*exit 0`)
-	s.shows("label notice/n1 a=b", `exit 0`)
+	s.shows("create notice more -l a --for 1h", `(?s)takes the room of the ended notice.*exit 0`)
+	if a := s.runWith(all.String(), "apply", "-f", "-"); a.status != 0 || strings.Contains(a.stdout, "created") {
+		t.Errorf("the second apply: status %d: %.500s", a.status, a.stdout)
+	}
+	if a := s.runWith(all.String(), "diff", "-f", "-"); a.status != 0 {
+		t.Errorf("diff: status %d: %.500s%.500s", a.status, a.stdout, a.stderr)
+	}
+	if a := s.runWith("", "get", "notices", "-o", "name"); strings.Count(a.stdout, "\n") != check.MaxNotices {
+		t.Errorf("got the notices %s", a.stdout)
+	}
 }
 
 func TestEachWayToWriteAScheduleOffersThePlainFormOnce(t *testing.T) {
