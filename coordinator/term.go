@@ -256,7 +256,7 @@ func (t *term) forwardEvents(ctx context.Context) error {
 func (t *term) buildChecks() {
 	deps := checks.Deps{
 		Store: t.store, Cache: t.cache, Changed: t.endpoints.ChecksChanged, History: t.settings.CheckHistory, Log: t.log,
-		Clock: t.clock, LastRun: t.lastRun,
+		Clock: t.clock, LastRun: t.lastRun, ConfirmTerm: t.elected.Confirm,
 		Returning: func(node string) bool {
 			activity := t.leases.Activity(node)
 			return activity.Resumed && activity.Connected && !activity.Expired

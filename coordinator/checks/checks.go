@@ -62,6 +62,9 @@ type Deps struct {
 	// Returning reports whether a node is about to reconnect. Such a node still renews its lease,
 	// but must wait for its turn to open a new session. Returning may be nil.
 	Returning func(node string) bool
+	// ConfirmTerm returns nil if no other coordinator has taken over. It must not write. It may be
+	// nil if there is no other coordinator.
+	ConfirmTerm func(context.Context) error
 	// Clock is the clock of the term, which the Alerter must share. If it is nil, Checks uses
 	// [clock.Runtime].
 	Clock *clock.Clock
@@ -91,6 +94,9 @@ type Checks struct {
 	// backlog writes the changed records of targets to the store. It also writes the list of gaps
 	// (times in which no coordinator ran).
 	backlog *backlog.Writer[recordID]
+	// unstoredSince is when the first commit of backlog began after the last one that succeeded, or
+	// nil.
+	unstoredSince atomic.Pointer[time.Time]
 	// frames writes the latency history to the store. One frame has the latencies of all targets
 	// for one interval. skipping is true while the store has no room for frames.
 	frames   *backlog.Writer[int]
@@ -136,6 +142,9 @@ func New(deps Deps) *Checks {
 	if deps.Returning == nil {
 		deps.Returning = func(string) bool { return false }
 	}
+	if deps.ConfirmTerm == nil {
+		deps.ConfirmTerm = func(context.Context) error { return nil }
+	}
 	if deps.Clock == nil {
 		deps.Clock = clock.New(clock.Runtime(), 0)
 	}
@@ -155,7 +164,7 @@ func New(deps Deps) *Checks {
 		trials:         map[uint64]*trial{},
 	}
 	c.backlog = backlog.New(backlog.Owner[recordID]{
-		Mutex: &c.mu, Record: c.recordLocked, Companion: c.archiveRemovedLocked, Commit: deps.Store.Commit,
+		Mutex: &c.mu, Record: c.recordLocked, Companion: c.archiveRemovedLocked, Commit: c.commitRecords,
 		Log: deps.Log.With("records", "verdicts of checks"),
 	})
 	c.recordedURLs = recordedURLs(deps.Cache.View())

@@ -21,6 +21,10 @@ import (
 // maxEvidence is the number of bytes that are kept from the end of a ping's body.
 const maxEvidence = 256
 
+// maxWriteWait limits how long a ping waits for its write. It is half of the time after which
+// package ping gives up a call.
+const maxWriteWait = time.Second
+
 // Evidence returns the end of a ping's body, which is often the job's log. It replaces the secret
 // token in the text, because a log often contains the ping URL, and users with read-only access can
 // see the result.
@@ -81,8 +85,9 @@ func pingOf(req *musterv1.PingCheckRequest, now time.Time) push.Ping {
 	return ping
 }
 
-// Ping applies a valid request, and waits until its effect is stored. It does not wait while the
-// job alternates between failure and success, because such a record is written only once a minute.
+// Ping applies a valid request, and waits up to 1 s until its effect is stored. It does not wait
+// while the job alternates between failure and success, because such a record is written only once
+// a minute.
 // It fails with store.ErrNotFound for an unknown token, or with ErrMethodNotAllowed.
 func (c *Checks) Ping(ctx context.Context, req *musterv1.PingCheckRequest) (err error) {
 	ping := pingOf(req, c.deps.Clock.Read().Steady())
@@ -107,15 +112,33 @@ func (c *Checks) Ping(ctx context.Context, req *musterv1.PingCheckRequest) (err 
 	if err != nil {
 		return err
 	}
-	// Wait until the changed records of all push checks are stored. Pings that arrive together then
-	// share one commit.
-	err = c.backlog.FlushSome(ctx, func(id recordID) bool { return check.HandlerOf(id.target.URL) == check.HandlerPush })
-	// If the store is full, still report success to the job. The ping has already been applied in
-	// memory, and the verdict is computed from there.
-	if errors.Is(err, store.ErrFull) {
-		return nil
+	return c.awaitPingWrites(ctx)
+}
+
+// awaitPingWrites waits until the changed records of all push checks are stored. Pings that arrive
+// together then share one commit.
+//
+// A job's later pings queue behind one that is not confirmed, so a store that is full or hangs
+// would make a healthy job Late. Verdicts and alerts need only the memory. So a ping is also
+// confirmed without its write, provided that this coordinator still leads.
+func (c *Checks) awaitPingWrites(ctx context.Context) error {
+	if since := c.unstoredSince.Load(); since != nil && time.Since(*since) >= maxWriteWait {
+		return c.deps.ConfirmTerm(ctx)
 	}
-	return err
+	// Write in a goroutine, because the embedded etcd may ignore ctx while its disk hangs.
+	written := make(chan error, 1)
+	go func() {
+		written <- c.backlog.FlushSome(ctx, func(id recordID) bool { return check.HandlerOf(id.target.URL) == check.HandlerPush })
+	}()
+	select {
+	case err := <-written:
+		if errors.Is(err, store.ErrFull) {
+			return nil
+		}
+		return err
+	case <-time.After(maxWriteWait):
+		return c.deps.ConfirmTerm(ctx)
+	}
 }
 
 func (c *Checks) observePingLocked(id verdict.TargetID, ping push.Ping, now time.Time) {

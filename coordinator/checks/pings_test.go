@@ -17,6 +17,7 @@ import (
 	"github.com/musterhq/muster/coordinator/alert/rules"
 	"github.com/musterhq/muster/coordinator/checks/verdict"
 	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/coordinator/store/storetest"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
@@ -551,5 +552,38 @@ func TestFailureAfterTheEndOfAnAlertIsStoredAtOnce(t *testing.T) {
 		if stored.LastPing.PendingFailures != 1 {
 			t.Errorf("the store has %d pending failures", stored.LastPing.PendingFailures)
 		}
+	})
+}
+
+func TestJobIsJudgedByItsPingsWhileTheStoreHangs(t *testing.T) {
+	testJob(t, pushing(5*time.Second, 5*time.Second, ""), func(t *testing.T, f *jobFixture) {
+		// send gives up after the same time as package ping.
+		send := func(signal musterv1.PingSignal) error {
+			ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
+			defer cancel()
+			return f.Ping(ctx, &musterv1.PingCheckRequest{Token: jobToken, Signal: signal})
+		}
+		f.faults.On(func(storetest.Call) storetest.Fault {
+			return storetest.Fault{Delay: 10 * time.Second, Refuse: store.ErrUnknown}
+		})
+		for range 40 {
+			if err := send(succeeded); err != nil {
+				t.Fatal(err)
+			}
+			f.wait(5 * time.Second)
+			f.expect("Up")
+		}
+		f.ping(failed)
+		f.wait(2 * time.Second)
+		f.expect("Down Exit", "CheckDown")
+
+		f.deps.ConfirmTerm = func(context.Context) error { return store.ErrUnknown }
+		if send(started) == nil {
+			t.Error("a leader that may be cut off has confirmed a ping without its write")
+		}
+		f.faults.On(func(storetest.Call) storetest.Fault { return storetest.Fault{} })
+		f.wait(15 * time.Second)
+		f.restart(time.Second)
+		f.expect("Down Exit")
 	})
 }

@@ -84,6 +84,16 @@ func recordedURLs(view *store.View) map[string][]string {
 // Flush writes the changed records now. It gives up at the first error.
 func (c *Checks) Flush(ctx context.Context) { c.backlog.Flush(ctx) }
 
+// commitRecords implements backlog.Owner.Commit.
+func (c *Checks) commitRecords(ctx context.Context, txn store.Txn) (int64, error) {
+	c.unstoredSince.CompareAndSwap(nil, new(time.Now()))
+	revision, err := c.deps.Store.Commit(ctx, txn)
+	if err == nil {
+		c.unstoredSince.Store(nil)
+	}
+	return revision, err
+}
+
 // recordLocked implements backlog.Owner.Record.
 func (c *Checks) recordLocked(id recordID) (write *store.Write, rest time.Duration) {
 	write = &store.Write{Key: id.key}
