@@ -111,15 +111,10 @@ func New(cfg Config) (*Coordinator, error) {
 	if len(cfg.Join) == 0 && cfg.Token != "" {
 		return nil, errors.New("--token requires --join")
 	}
-	own := cfg.Settings
-	// Clear the snapshot directory before the validation. The validation refuses a directory
-	// without a snapshot interval, but the interval may come from the cluster's stored settings and
-	// not from these flags.
-	own.Snapshots.Dir = ""
-	if err := own.check(); err != nil {
+	if err := cfg.check(); err != nil {
 		return nil, err
 	}
-	if err := own.Alerts.Check(); err != nil {
+	if err := cfg.Alerts.Check(); err != nil {
 		return nil, err
 	}
 	for _, address := range cfg.Join {

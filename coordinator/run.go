@@ -16,6 +16,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/agentapi"
 	"github.com/musterhq/muster/coordinator/alert"
+	"github.com/musterhq/muster/coordinator/backup/snapshot"
 	"github.com/musterhq/muster/coordinator/clock"
 	"github.com/musterhq/muster/coordinator/election"
 	"github.com/musterhq/muster/coordinator/peers"
@@ -123,6 +124,9 @@ type run struct {
 	hasPeers atomic.Bool
 	// alertConfig contains the receivers of the alert NoLeader.
 	alertConfig atomic.Pointer[alert.Config]
+
+	// snapshots is nil while periodic snapshots are off.
+	snapshots atomic.Pointer[snapshot.Scheduler]
 
 	local   localProblems
 	meters  *telemetry.Metrics

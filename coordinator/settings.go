@@ -10,6 +10,7 @@ import (
 	"maps"
 	"net/netip"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -70,7 +71,8 @@ type Settings struct {
 func DefaultSettings() Settings {
 	return Settings{
 		LeaseTTL: fence.DefaultTTL, AgentGrace: 10 * time.Second, PodCIDR: netip.MustParsePrefix(podnet.Default),
-		Snapshots: snapshot.Schedule{Keep: 24}, Alerts: alert.Config{RepeatInterval: alert.DefaultRepeatInterval, ClusterAlerts: true},
+		Snapshots:    snapshot.Schedule{Every: snapshot.DefaultEvery, Keep: snapshot.DefaultKeep},
+		Alerts:       alert.Config{RepeatInterval: alert.DefaultRepeatInterval, ClusterAlerts: true},
 		CheckHistory: series.Defaults,
 	}
 }
@@ -247,7 +249,22 @@ func (r *run) openSettings(data []byte, revision int64) (storedSettings, error) 
 	if err != nil {
 		return stored, fmt.Errorf("the record %s can't be read: %w", trust.SettingsKey, err)
 	}
+	stored.pinSnapshotKeep(oldSnapshotKeep)
 	return stored, nil
+}
+
+// oldSnapshotKeep is the default of --snapshot-keep in version 0.1.0.
+const oldSnapshotKeep = 24
+
+// pinSnapshotKeep sets the number of snapshots if the settings have only their interval.
+//
+// An upgrade must not delete the snapshots of a user who has relied on oldSnapshotKeep. So this
+// version always stores an interval together with a number, and an interval alone comes from 0.1.0.
+func (s *storedSettings) pinSnapshotKeep(keep int) {
+	every := s.Values["snapshot-every"]
+	if every != "" && every != "0" && s.Values["snapshot-keep"] == "" {
+		s.Values["snapshot-keep"] = strconv.Itoa(keep)
+	}
 }
 
 // settings returns the default settings, overwritten by the stored values.
@@ -289,18 +306,13 @@ func (r *run) storeSettings(ctx context.Context) error {
 	}
 	before, _ := json.Marshal(stored) // never fails
 	changed, inherited, dropped := stored.merge(r.directory, r.cfg.Settings.changed(), r.peers.Members())
+	stored.pinSnapshotKeep(snapshot.DefaultKeep)
 	if len(inherited) > 0 {
 		r.log.Info("the cluster's settings replace this coordinator's values", FlagsKey, inherited)
 	}
 	s, err := r.decode(stored)
 	if err != nil {
 		return err
-	}
-	// Clear this coordinator's snapshot directory before the validation, which refuses a directory
-	// while snapshots are off. Another coordinator may have turned snapshots off, and that must not
-	// keep this coordinator from starting.
-	if r.othersListed() {
-		s.Snapshots.Dir = ""
 	}
 	err = s.check()
 	if err == nil {

@@ -91,14 +91,6 @@ func TestOwnFlagsMeetTheSettingsOfOtherCoordinators(t *testing.T) {
 	if s, _, _ := r.clusterSettings(); err != nil || s.LeaseTTL != defaultTTL.LeaseTTL {
 		t.Errorf("after a start with the default as a flag, the cluster has %v: %v", s.LeaseTTL, err)
 	}
-
-	withDir := func(s *Settings) { s.Snapshots.Dir = t.TempDir() }
-	if err := start("d", withDir); err != nil {
-		t.Errorf("--snapshot-dir on one of several, while snapshots are off: %v", err)
-	}
-	if start(r.id, withDir) == nil {
-		t.Error("a lone coordinator accepts --snapshot-dir while snapshots are off")
-	}
 }
 
 func TestStartWarnsIfItReplacesTheReceiversOfAnotherCoordinator(t *testing.T) {

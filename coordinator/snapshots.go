@@ -6,12 +6,15 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"sync/atomic"
+	"math"
+	"os"
 	"syscall"
+	"time"
 
 	"golang.org/x/sync/errgroup"
 
 	"github.com/musterhq/muster/coordinator/backup/snapshot"
+	"github.com/musterhq/muster/coordinator/problems"
 	"github.com/musterhq/muster/internal/sys/datadir"
 	"github.com/musterhq/muster/internal/telemetry"
 )
@@ -19,7 +22,13 @@ import (
 // startSnapshots starts the periodic snapshots and registers their metrics. Every coordinator saves
 // its own, so each machine has a backup.
 func (r *run) startSnapshots() error {
-	var current atomic.Pointer[snapshot.Scheduler]
+	// The age of the data directory survives restarts, so they can't hide that no snapshot has ever
+	// succeeded.
+	id, err := os.Stat(r.path(directoryIDFile))
+	if err != nil {
+		return err
+	}
+	r.local.add(func() []problems.Problem { return r.snapshotProblems(id.ModTime()) })
 	r.spawn(func(ctx context.Context) error {
 		for ctx.Err() == nil {
 			settings, awaitChange, err := r.clusterSettings()
@@ -28,9 +37,10 @@ func (r *run) startSnapshots() error {
 			}
 			g, ctx := errgroup.WithContext(ctx)
 			spawn(ctx, g, awaitChange)
-			current.Store(r.newScheduler(settings.Snapshots))
-			if current.Load() != nil {
-				spawn(ctx, g, current.Load().Run)
+			scheduler := r.newScheduler(settings.Snapshots)
+			r.snapshots.Store(scheduler)
+			if scheduler != nil {
+				spawn(ctx, g, scheduler.Run)
 			}
 			_ = g.Wait() // the only error is errSettingsChanged
 		}
@@ -41,7 +51,7 @@ func (r *run) startSnapshots() error {
 		"muster_snapshot_interval_seconds":               "Value of --snapshot-every.",
 		"muster_snapshot_failures_total":                 "Failed attempts to save or prune scheduled snapshots.",
 	}, func(report telemetry.Report) {
-		if scheduler := current.Load(); scheduler != nil {
+		if scheduler := r.snapshots.Load(); scheduler != nil {
 			last, failures := scheduler.Status()
 			report("muster_snapshot_last_success_timestamp_seconds", float64(last))
 			report("muster_snapshot_interval_seconds", scheduler.Interval().Seconds())
@@ -50,39 +60,85 @@ func (r *run) startSnapshots() error {
 	})
 }
 
+// snapshotProblems reports two missed intervals. Without any snapshot, they count from the given
+// time.
+func (r *run) snapshotProblems(since time.Time) []problems.Problem {
+	scheduler := r.snapshots.Load()
+	if scheduler == nil {
+		return nil
+	}
+	cause := scheduler.Overdue(since)
+	if cause == nil {
+		return nil
+	}
+	return []problems.Problem{{
+		Name: problems.SnapshotsFailing, Coordinator: r.cfg.Name,
+		Summary: "coordinator " + r.cfg.Name + " has saved no snapshot for two intervals",
+		Remedy:  fmt.Sprintf("%v; repair that, or set another --snapshot-dir", cause),
+	}}
+}
+
+// snapshotStatus implements api.Deps.SnapshotStatus.
+func (r *run) snapshotStatus() (interval time.Duration, newest time.Time) {
+	scheduler := r.snapshots.Load()
+	if scheduler == nil {
+		return 0, newest
+	}
+	if last, _ := scheduler.Status(); last != 0 {
+		newest = time.Unix(last, 0)
+	}
+	return scheduler.Interval(), newest
+}
+
 // newScheduler returns nil if periodic snapshots are off.
 func (r *run) newScheduler(schedule snapshot.Schedule) *snapshot.Scheduler {
-	if schedule.Every == 0 {
+	if schedule.Off() {
 		return nil
 	}
 	schedule.Dir = cmp.Or(schedule.Dir, r.path("snapshots"))
 	return snapshot.NewScheduler(schedule, r.authority.ClusterID(), func(ctx context.Context, w io.Writer) error {
-		if r.cfg.Etcd == nil {
-			if err := checkSnapshotSpace(schedule.Dir, r.etcdDir(), r.db.UsedBytes()); err != nil {
-				return err
-			}
+		space, err := datadir.SpaceOf(schedule.Dir)
+		if err != nil {
+			return fmt.Errorf("check the free disk space: %w", err)
 		}
-		return r.writeSnapshot(ctx, w)
+		hasData := onSameDisk(schedule.Dir, r.dir.Path()) || onSameDisk(schedule.Dir, r.etcdDir())
+		return r.writeSnapshot(ctx, &boundedWriter{out: w, room: snapshotRoom(space, hasData)})
 	}, r.log)
 }
 
-// checkSnapshotSpace fails if a snapshot of the given size, in bytes, would leave less than
-// minFreeBytes on the store's disk. The store would refuse writes if that disk filled up. If dir is
-// on another disk, its free space is not checked.
-func checkSnapshotSpace(dir, storeDir string, size int64) error {
+// onSameDisk reports whether two paths exist on one file system.
+func onSameDisk(path, other string) bool {
 	var a, b syscall.Stat_t
-	space, err := datadir.SpaceOf(dir)
-	if err == nil {
-		err = syscall.Stat(dir, &a)
+	return syscall.Stat(path, &a) == nil && syscall.Stat(other, &b) == nil && a.Dev == b.Dev
+}
+
+// snapshotRoom returns the largest size of a snapshot, in bytes. hasData is true if the disk also
+// has the coordinator's data, which needs minFreeBytes.
+//
+// An agent evicts pods when less than a tenth of its disk is free, so a snapshot leaves that much.
+// But a large disk may be fuller for other reasons, and a small snapshot does no harm there. So it
+// may always use a tenth of the free space.
+func snapshotRoom(space datadir.Space, hasData bool) int64 {
+	if space.Bytes == 0 {
+		return math.MaxInt64
 	}
-	if err == nil {
-		err = syscall.Stat(storeDir, &b)
+	room := max(space.FreeBytes-space.Bytes/10, space.FreeBytes/10)
+	if hasData {
+		return min(room, space.FreeBytes-minFreeBytes)
 	}
-	if err != nil {
-		return fmt.Errorf("check the free disk space: %w", err)
+	return room
+}
+
+// boundedWriter refuses to write more than room bytes.
+type boundedWriter struct {
+	out  io.Writer
+	room int64
+}
+
+func (w *boundedWriter) Write(data []byte) (int, error) {
+	w.room -= int64(len(data))
+	if w.room < 0 {
+		return 0, errors.New("the disk is almost full, and has no space for a snapshot")
 	}
-	if a.Dev == b.Dev && space.Bytes > 0 && space.FreeBytes-size < minFreeBytes {
-		return errors.New("the store's disk is almost full: free some space, or set --snapshot-dir to another disk")
-	}
-	return nil
+	return w.out.Write(data)
 }

@@ -378,7 +378,8 @@ func (t *term) buildAPI() *api.API {
 		Sessions: t.dispatch, Leader: t.leader, ResumeRestarts: t.restarts.Resume, Tokens: tokenAdapter{t.tokens, t.cache, t.users},
 		Members: t.gossip.Members, MemberState: t.gossip.State, Coordinators: t.followers.List, Alerter: t.alerter,
 		PodNetwork: t.podNetwork.Status, Troubles: t.troubles, Capabilities: t.coordinatorCapabilities,
-		AgentsReturning: t.leases.Returning, Problems: t.problems, Snapshot: t.writeSnapshot, Now: time.Now, Log: t.log,
+		AgentsReturning: t.leases.Returning, Problems: t.problems, Snapshot: t.writeSnapshot, SnapshotStatus: t.snapshotStatus,
+		Now: time.Now, Log: t.log,
 	})
 	users.Register(t.services)
 	agentv1.RegisterAgentServiceServer(t.services, t.dispatch)

@@ -25,7 +25,6 @@ services:
       - --data-dir=/var/lib/muster/coordinator
       - --name=coordinator
       - --advertise=coordinator
-      - --snapshot-every=24h
     volumes: ["coordinator:/var/lib/muster/coordinator"]
     # For outposts on other machines, add: ports: ["7700:7700"]
     healthcheck: {test: [CMD, muster, status], interval: 10s}

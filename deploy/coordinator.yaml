@@ -125,10 +125,10 @@ data-dir: /var/lib/muster/coordinator
 #snapshot-dir: ""
 
 # interval between automatic snapshots of the store, at least 1s; 0 disables them
-#snapshot-every: 0s
+#snapshot-every: 24h0m0s
 
 # number of automatic snapshots to keep, at least 1
-#snapshot-keep: 24
+#snapshot-keep: 3
 
 # program that takes a lost node's access to --shared-volume-dir away; it gets the node's name and
 # address

@@ -169,6 +169,9 @@ type Deps struct {
 	Problems func(context.Context) []problems.Problem
 	// Snapshot writes a snapshot file to out. It is nil if the store does not support snapshots.
 	Snapshot func(ctx context.Context, out io.Writer) error
+	// SnapshotStatus describes this coordinator's automatic snapshots. The interval is 0 if they
+	// are off, and the time is zero if there is none. It may be nil.
+	SnapshotStatus func() (interval time.Duration, newest time.Time)
 	// Coordinators describes the coordinators, for GetStatus. It may be nil.
 	Coordinators func() *musterv1.ListCoordinatorsResponse
 	// Capabilities returns what each coordinator can do. It may be nil.

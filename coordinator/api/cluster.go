@@ -37,6 +37,13 @@ func (s *clusterService) GetStatus(ctx context.Context, _ *musterv1.GetStatusReq
 			resp.Probes[verdict.String()] = int32(n)
 		}
 	}
+	if s.deps.SnapshotStatus != nil {
+		interval, newest := s.deps.SnapshotStatus()
+		resp.SnapshotInterval = durationpb.New(interval)
+		if !newest.IsZero() {
+			resp.SnapshotAge = durationpb.New(max(0, s.deps.Now().Sub(newest)))
+		}
+	}
 	if s.deps.Coordinators != nil {
 		list := s.deps.Coordinators()
 		resp.Coordinators, resp.FailuresTolerated = list.GetCoordinators(), list.GetFailuresTolerated()

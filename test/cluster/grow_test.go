@@ -280,7 +280,7 @@ func TestFollowersSnapshotIsRestoredAndGrowsToThreeAgain(t *testing.T) {
 	g.Muster("snapshot", "restore", strings.Replace(file, g.coordinatorDir(2), old, 1), "--data-dir", g.coordinatorDir(2),
 		"--secrets-key", filepath.Join(old, "secrets.key"))
 	g.mustFail(g.launchCoordinator(2), "leave out --join")
-	g.launchCoordinator(2, "--snapshot-keep=24") // a default value, in place of the flags of the join
+	g.launchCoordinator(2, "--snapshot-keep=3") // a default value, in place of the flags of the join
 	g.awaitVoters(2)
 	lease = g.awaitSession("node-1", lease)
 

@@ -78,6 +78,9 @@ func printStatus(out io.Writer, server string, s *musterv1.GetStatusResponse, al
 	if several {
 		rows = slices.Insert(rows, 2, [2]string{"others", otherCoordinators(s)}, [2]string{"quorum", display.Quorum(s.GetFailuresTolerated())})
 	}
+	if s.GetSnapshotInterval() != nil {
+		rows = append(rows, [2]string{"snapshot", snapshotLine(s)})
+	}
 	if network := networkLine(s); network != "" {
 		rows = append(rows, [2]string{"network", network})
 	}
@@ -99,6 +102,19 @@ func printStatus(out io.Writer, server string, s *musterv1.GetStatusResponse, al
 		rows = append(rows, [2]string{"warning", w})
 	}
 	return output.Fields(out, 10, rows)
+}
+
+// snapshotLine describes the leader's automatic snapshots.
+func snapshotLine(s *musterv1.GetStatusResponse) string {
+	interval := s.GetSnapshotInterval().AsDuration()
+	if interval == 0 {
+		return "off (see --snapshot-every)"
+	}
+	newest := "none yet"
+	if age := s.GetSnapshotAge(); age != nil {
+		newest = display.Duration(age.AsDuration()) + " ago"
+	}
+	return newest + ", every " + display.Duration(interval)
 }
 
 // networkLine describes the pod network, or returns "". A leader of version 0.1.0 reports no mode,
@@ -172,6 +188,9 @@ type statusJSON struct {
 
 	TargetsWithoutHistory int32  `json:"targets_without_history,omitempty"`
 	PodNetwork            string `json:"pod_network,omitempty"`
+
+	SnapshotIntervalMS *float64 `json:"snapshot_interval_ms,omitempty"`
+	SnapshotAgeMS      *float64 `json:"snapshot_age_ms,omitempty"`
 }
 
 func statusValue(s *musterv1.GetStatusResponse) statusJSON {
@@ -183,6 +202,6 @@ func statusValue(s *musterv1.GetStatusResponse) statusJSON {
 		s.GetFailuresTolerated(),
 		append([]any{}, output.Map(s.GetReceivers(), func(r *musterv1.Receiver) any { return kind.ProtoJSON(r) })...),
 		output.Map(s.GetProblems(), func(p *musterv1.Problem) any { return kind.ProtoJSON(p) }),
-		s.GetTargetsWithoutHistory(), s.GetPodNetwork(),
+		s.GetTargetsWithoutHistory(), s.GetPodNetwork(), display.Millis(s.GetSnapshotInterval()), display.Millis(s.GetSnapshotAge()),
 	}
 }

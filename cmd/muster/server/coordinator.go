@@ -76,7 +76,7 @@ func (s *coordinatorFlags) add(f *pflag.FlagSet) {
 		"how pods reach other nodes: vxlan (UDP port 7708) or direct (default: the current mode; vxlan in a new cluster)")
 	f.StringSliceVar(&s.podAccessFrom, "pod-access-from", nil,
 		"IPv4 CIDR ranges that may reach pods and cluster IPs, in addition to nodes and coordinators; may be empty")
-	f.DurationVar(&s.settings.Snapshots.Every, "snapshot-every", 0,
+	f.DurationVar(&s.settings.Snapshots.Every, "snapshot-every", s.settings.Snapshots.Every,
 		"interval between automatic snapshots of the store, at least 1s; 0 disables them")
 	f.IntVar(&s.settings.Snapshots.Keep, "snapshot-keep", s.settings.Snapshots.Keep,
 		"number of automatic snapshots to keep, at least 1")

@@ -25,6 +25,15 @@ const (
 	// abandonedAfter is the age at which a temporary file is deleted. A newer one is kept, because
 	// another coordinator may still be writing it.
 	abandonedAfter = 10 * time.Minute
+	// retryFactor is how many times longer than a failed attempt the pause after it is, up to the
+	// interval. It limits the load from a large snapshot that never fits.
+	retryFactor = 20
+)
+
+// The defaults of a Schedule.
+const (
+	DefaultEvery = 24 * time.Hour
+	DefaultKeep  = 3
 )
 
 // Schedule configures periodic snapshots.
@@ -37,14 +46,20 @@ type Schedule struct {
 	Keep int
 }
 
+// Off reports whether the schedule takes no snapshots. Version 0.1.0 accepted Keep 0 without an
+// interval, so that also turns off the default interval.
+func (s Schedule) Off() bool {
+	keepsNone := s.Every == DefaultEvery && s.Keep == 0
+	return s.Every == 0 || keepsNone
+}
+
 // Check validates the schedule. An error names the invalid flag.
 func (s Schedule) Check() error {
 	switch {
-	case s.Every == 0 && s.Dir != "":
-		return errors.New("--snapshot-dir requires --snapshot-every")
-	case s.Every != 0 && s.Every < time.Second:
+	case s.Off():
+	case s.Every < time.Second:
 		return fmt.Errorf("--snapshot-every %v: must be 0 or at least 1s", s.Every)
-	case s.Every != 0 && s.Keep < 1:
+	case s.Keep < 1:
 		return fmt.Errorf("--snapshot-keep %d: must be at least 1", s.Keep)
 	}
 	return nil
@@ -59,6 +74,10 @@ type Scheduler struct {
 	write          func(context.Context, io.Writer) error
 	log            *slog.Logger
 	last, failures atomic.Int64
+	// failure is the error of the last attempt, or nil. busySince is when the running attempt
+	// began, or nil.
+	failure   atomic.Pointer[error]
+	busySince atomic.Pointer[time.Time]
 }
 
 // NewScheduler returns a scheduler for the cluster with the given ID. The callback produces the
@@ -74,18 +93,46 @@ func (s *Scheduler) Status() (last, failures int64) { return s.last.Load(), s.fa
 // Interval returns the time between two snapshots.
 func (s *Scheduler) Interval() time.Duration { return s.schedule.Every }
 
+// Overdue returns the cause if there has been no snapshot for two intervals. Without any snapshot,
+// they count from the given time.
+//
+// A coordinator that was off, or whose clock has stepped, is about to catch up. So Overdue returns
+// nil unless an attempt has failed or hangs.
+func (s *Scheduler) Overdue(since time.Time) error {
+	if last := s.last.Load(); last != 0 {
+		since = time.Unix(last, 0)
+	}
+	limit := 2 * s.schedule.Every
+	if time.Since(since) <= limit {
+		return nil
+	}
+	if failure := s.failure.Load(); failure != nil {
+		return *failure
+	}
+	if began := s.busySince.Load(); began != nil && time.Since(*began) > min(limit, abandonedAfter) {
+		return fmt.Errorf("the write to %s does not finish", s.schedule.Dir)
+	}
+	return nil
+}
+
 // Run saves a snapshot whenever the newest one is older than the interval, until ctx is canceled.
 // It logs and retries failures.
 func (s *Scheduler) Run(ctx context.Context) error {
 	for {
+		began := time.Now()
+		s.busySince.Store(&began)
 		err := s.saveIfDue(ctx)
-		delay := time.Until(s.due())
-		if err != nil && ctx.Err() == nil {
+		s.busySince.Store(nil)
+		delay := min(time.Until(s.due()), maxSleep)
+		if err == nil {
+			s.failure.Store(nil)
+		} else if ctx.Err() == nil {
+			s.failure.Store(&err)
 			s.failures.Add(1)
-			s.log.Error("scheduled snapshot failed", "dir", s.schedule.Dir, "err", err)
-			delay = s.schedule.Every
+			s.log.Warn("scheduled snapshot failed", "dir", s.schedule.Dir, "err", err)
+			delay = min(s.schedule.Every, max(maxSleep, retryFactor*time.Since(began)))
 		}
-		if !wake.Sleep(ctx, min(delay, maxSleep)) {
+		if !wake.Sleep(ctx, delay) {
 			return nil
 		}
 	}

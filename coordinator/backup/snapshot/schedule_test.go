@@ -99,9 +99,48 @@ func TestDamagedSnapshotsNeverReplaceGoodOnes(t *testing.T) {
 }
 
 func TestInvalidScheduleNamesTheFlag(t *testing.T) {
-	for flag, s := range map[string]Schedule{"dir": {Dir: "d"}, "every": {Every: -1, Keep: 1}, "keep": {Every: time.Hour}} {
+	for flag, s := range map[string]Schedule{"every": {Every: -1, Keep: 1}, "keep": {Every: time.Hour}} {
 		if err := s.Check(); err == nil || !strings.HasPrefix(err.Error(), "--snapshot-"+flag) {
 			t.Errorf("%+v: got %v", s, err)
 		}
+	}
+}
+
+func TestRestartsNeitherSkipNorAddSnapshots(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		dir := t.TempDir()
+		for range 150 {
+			runFor(t, time.Minute-time.Second, dir, writeEmpty)
+		}
+		expectFiles(t, dir, "muster-c1-20000101T010000Z.snapshot", "muster-c1-20000101T020000Z.snapshot")
+	})
+}
+
+func TestSnapshotsAreOverdueAfterTwoIntervalsOfFailuresOrHangs(t *testing.T) {
+	for name, write := range map[string]func(context.Context, io.Writer) error{
+		"works": writeEmpty,
+		"fails": func(context.Context, io.Writer) error { return os.ErrPermission },
+		"hangs": func(ctx context.Context, _ io.Writer) error {
+			<-ctx.Done()
+			return ctx.Err()
+		},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			dir := t.TempDir()
+			runFor(t, 0, dir, writeEmpty)
+			s := NewScheduler(Schedule{Dir: dir, Every: time.Hour, Keep: 2}, "c1", write, slog.New(slog.DiscardHandler))
+			if err := s.Overdue(time.Time{}); err != nil {
+				t.Errorf("%s, before the first attempt: %v", name, err)
+			}
+			go s.Run(t.Context())
+			time.Sleep(119 * time.Minute)
+			if err := s.Overdue(time.Time{}); err != nil {
+				t.Errorf("%s, within two intervals: %v", name, err)
+			}
+			time.Sleep(2 * time.Minute)
+			if err := s.Overdue(time.Time{}); (err == nil) != (name == "works") {
+				t.Errorf("%s, after two intervals: %v", name, err)
+			}
+		})
 	}
 }
