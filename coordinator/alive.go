@@ -43,8 +43,8 @@ const (
 )
 
 // aliveFile carries the last time at which the cluster had a leader across a restart. After the
-// next start, it shows since when no leader has evaluated the checks. Only the method checkDisk is
-// safe for concurrent use.
+// next start, it shows since when no leader has evaluated the checks. Only wasSlow and the method
+// checkDisk are safe for concurrent use.
 type aliveFile struct {
 	dir    string
 	source clock.Source
@@ -55,6 +55,9 @@ type aliveFile struct {
 	warnings telemetry.Repeats
 	// savingSince is when the current write began, on the boot clock. It is nil between two writes.
 	savingSince atomic.Pointer[time.Duration]
+	// wasSlow is true after a sync that took slowSync. It tells the diskTimer of an idle store to
+	// test the disk.
+	wasSlow atomic.Bool
 }
 
 // knownBootID returns the ID of the machine's current boot, or "" if that is unknown.
@@ -159,7 +162,9 @@ func (a *aliveFile) save(written func()) {
 	}
 	if err == nil {
 		written()
+		began := time.Now()
 		err = os.NewSyscallError("fdatasync", unix.Fdatasync(int(file.Fd())))
+		a.wasSlow.Store(time.Since(began) >= slowSync)
 	}
 	if err != nil && a.warnings.Due(err.Error()) {
 		a.log.Warn("cannot record that the coordinator runs: after its next start, uptime counts less time as measured", "err", err)

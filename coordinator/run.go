@@ -160,7 +160,7 @@ func (r *run) startAndServe(ctx context.Context) error {
 	defer r.cleanUp()
 	r.spawn(r.gate.Run)
 	err := runSteps(r.loadCluster, r.loadAliveFile, r.listen, r.chooseAddresses, r.listenForPings, r.loadCredentials, r.joinAndOpenStore,
-		r.buildPeers, r.servePings)
+		r.buildPeers, r.timeDisk, r.servePings)
 	if err == nil && r.several {
 		err = runSteps(r.serve, r.loadAuthority, r.buildGossip, r.buildTelemetry, r.startWorkers, r.announce, r.register, r.campaign)
 	} else if err == nil {

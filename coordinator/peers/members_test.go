@@ -265,3 +265,13 @@ func TestErrorNamesWhatPreventsAnElection(t *testing.T) {
 		})
 	}
 }
+
+func TestErrorWithoutALeaderNamesTheSlowDisksOfOthers(t *testing.T) {
+	inCluster(t, "slowdisk dead", func(w *world) {
+		go w.FindSlowDisks(w.t.Context())
+		sleep(2 * electionTime)
+		if _, err := w.Leader(); !strings.Contains(fmt.Sprint(err), "c2 has a slow disk") {
+			w.t.Errorf("got %v", err)
+		}
+	})
+}

@@ -149,6 +149,8 @@ type Peers struct {
 	changed       chan struct{} // closed and replaced when leader or addresses change
 	// storeFull is when the store last had no room for an election.
 	storeFull time.Time
+	// slowDisks is the result of FindSlowDisks.
+	slowDisks []string
 	// waiting counts the calls of each node that wait in GetLeader for another leader.
 	waiting map[string]int
 	conns   map[string]*grpc.ClientConn
@@ -269,6 +271,9 @@ func (p *Peers) Leader() (*Leader, error) {
 	needs := "its external etcd must answer and have a quorum"
 	if p.deps.Raft != nil {
 		needs = "more than half of the coordinators must run and reach each other (" + strings.Join(p.addresses, ", ") + ")"
+	}
+	if len(p.slowDisks) > 0 {
+		needs = strings.Join(p.slowDisks, "; ") + ". An election needs fast disks, and " + needs
 	}
 	return nil, fmt.Errorf("%w: %s has had no leader for %v: %s", ErrNoQuorum, p.cfg.Name, without.Round(time.Second), needs)
 }

@@ -1,12 +1,17 @@
 package peers
 
 import (
+	"context"
 	"fmt"
+	"slices"
+	"sync"
 	"time"
 
 	"github.com/musterhq/muster/coordinator/problems"
+	peerv1 "github.com/musterhq/muster/gen/muster/peer/v1"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/excerpt"
+	"github.com/musterhq/muster/internal/wake"
 )
 
 // maxProblems limits the problems in the response to a heartbeat, and maxProblemText each of their
@@ -74,4 +79,46 @@ func (s status) problems(caExpiry time.Time) (list []problems.Problem) {
 		})
 	}
 	return list
+}
+
+// FindSlowDisks asks all coordinators about their disks while there is no leader, so that the error
+// of Leader can name the slow ones. It returns when ctx ends.
+func (p *Peers) FindSlowDisks(ctx context.Context) error {
+	for ctx.Err() == nil {
+		state, changed := p.State()
+		if state.GetTerm() != "" {
+			p.setSlowDisks(nil)
+			wake.Wait(ctx, changed)
+		} else {
+			p.setSlowDisks(p.askForSlowDisks(ctx))
+		}
+		// Most elections end within this time, and need no explanation.
+		wake.Sleep(ctx, electionTime/2)
+	}
+	return nil
+}
+
+func (p *Peers) setSlowDisks(summaries []string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.slowDisks = summaries
+}
+
+func (p *Peers) askForSlowDisks(ctx context.Context) (summaries []string) {
+	all := p.ownProblems()
+	var mu sync.Mutex
+	var asking sync.WaitGroup
+	p.ask(ctx, &asking, &peerv1.HeartbeatRequest{}, func(resp *peerv1.HeartbeatResponse) {
+		mu.Lock()
+		defer mu.Unlock()
+		all = append(all, resp.GetProblems()...)
+	})
+	asking.Wait()
+	for _, problem := range all {
+		if problem.GetName() == problems.StoreDiskSlow {
+			summaries = append(summaries, problem.GetSummary())
+		}
+	}
+	slices.Sort(summaries)
+	return summaries
 }

@@ -26,6 +26,7 @@ import (
 	"github.com/musterhq/muster/coordinator/store/memory"
 	"github.com/musterhq/muster/coordinator/store/storetest"
 	peerv1 "github.com/musterhq/muster/gen/muster/peer/v1"
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 )
 
 var errBroken = errors.New("broken")
@@ -169,6 +170,8 @@ func (w *world) respond(ctx context.Context, n int, resp *peerv1.HeartbeatRespon
 			resp.Time = timestamppb.New(time.Now().Add(offset))
 		}
 		switch state {
+		case "slowdisk":
+			resp.Problems = []*musterv1.Problem{{Name: problems.StoreDiskSlow, Summary: member(n).Name + " has a slow disk"}}
 		case "dead":
 			<-ctx.Done()
 			return ctx.Err()
