@@ -51,7 +51,8 @@ func (r *renewable) reload() bool {
 	if err != nil || next.Certificate == r.context.Certificate {
 		return false
 	}
-	r.context, r.conf = next, conf
+	r.context.Certificate = next.Certificate
+	r.conf = conf
 	return true
 }
 
