@@ -166,7 +166,7 @@ func LoadToken(path string) (string, error) {
 	text, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		text = []byte(rand.Text() + "\n")
-		err = atomicfile.Write(path, text, 0o600)
+		err = atomicfile.WriteDurable(path, text, 0o600)
 	}
 	token := strings.TrimSpace(string(text))
 	if err == nil && !validToken.MatchString(token) {
