@@ -86,6 +86,9 @@ type Config struct {
 	// StorageFenceCommand is a program that revokes a lost node's access to the shared directory,
 	// or "". Its arguments are the node's name and address.
 	StorageFenceCommand string
+	// PageConfig is the path of the client config that the coordinator renews for the page on its
+	// machine, or "". Package pageviewer has the rules.
+	PageConfig string
 	// PlannedStart is when "muster dev" started the whole cluster, or zero. The cluster was stopped
 	// on purpose before that time, so the pause does not raise the alert MonitoringGap.
 	PlannedStart time.Time

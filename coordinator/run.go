@@ -335,6 +335,9 @@ func (r *run) register() error {
 	if r.several {
 		r.db.ReclaimIfFull(r.starting)
 	}
+	// A step of a CA rotation counts as applied once this coordinator has registered. The page must
+	// have its new certificate by then, or it would block the next step.
+	r.startPageViewer()
 	self := peers.Member{
 		ID: r.id, Directory: r.directory, Name: r.cfg.Name, Address: r.addresses.Listen, Gossip: r.addresses.Gossip, Version: version.Version,
 		RotationStep: r.authority.Step(),
@@ -367,6 +370,10 @@ func (r *run) register() error {
 	}
 	r.spawn(r.copySettings)
 	return r.startSnapshots()
+}
+
+func (r *run) isCoordinator(name string) bool {
+	return slices.ContainsFunc(r.peers.Members(), func(m peers.Member) bool { return m.Name == name })
 }
 
 // othersListed reports whether the stored list of coordinators has another coordinator.

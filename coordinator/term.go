@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"slices"
 	"sync"
 	"time"
 
@@ -201,11 +200,10 @@ func (t *term) restoreNotice() string {
 
 // buildFollowers builds the parts that admit and watch other coordinators.
 func (t *term) buildFollowers() {
-	t.tokens = t.authority.With(t.store, func(name string) bool {
-		return slices.ContainsFunc(t.peers.Members(), func(m peers.Member) bool { return m.Name == name })
-	})
+	t.tokens = t.authority.With(t.store, t.isCoordinator)
 	t.followers = t.peers.Followers(t.elected, peers.TermDeps{
 		SteadyTime: func() time.Time { return t.clock.Read().Steady() },
+		Revoke:     func(ctx context.Context, name string) error { return t.tokens.RevokePage(ctx, trust.PageUser(name)) },
 		Admit:      t.admit, Reach: peers.ReachJoining, HandingOver: t.announceTermEnd, Nodes: func() (int, bool) {
 			queued := time.Now()
 			// If this coordinator is busy, lease renewals wait in the queue for reads from agents

@@ -84,6 +84,8 @@ type TermDeps struct {
 	// Admit checks the token of a joining coordinator, and returns its credentials. It calls the
 	// callback before it uses up the token, and fails if the callback does.
 	Admit func(ctx context.Context, req *peerv1.JoinRequest, check func() error) (*peerv1.JoinResponse, error)
+	// Revoke ends the credentials that belong to a removed coordinator.
+	Revoke func(ctx context.Context, name string) error
 	// Reach tests the address of a joining coordinator, as ReachJoining does.
 	Reach func(ctx context.Context, address string) error
 	// Nodes returns the number of nodes that renew their leases on time, and reports whether more

@@ -219,6 +219,10 @@ func (f *Followers) remove(ctx context.Context, name string, force bool) error {
 			return fmt.Errorf("%w: %w", store.ErrUnknown, err)
 		}
 	}
+	// The roster changes last, so the call can be repeated after a failure.
+	if err := f.termDeps.Revoke(ctx, name); err != nil {
+		return err
+	}
 	return f.updateRoster(ctx, f.term.Store(), func(r *Roster) error {
 		r.remove(gone.ID)
 		return nil

@@ -212,6 +212,7 @@ func (w *world) lead() *Followers {
 		cfg.Raft = w.Peers
 	}
 	deps := TermDeps{Admit: admit, SteadyTime: time.Now, Nodes: func() (int, bool) { return int(w.onTime.Load()), w.arriving.Load() }}
+	deps.Revoke = func(context.Context, string) error { return nil }
 	deps.Reach = func(_ context.Context, address string) error {
 		if strings.HasSuffix(address, ":9") {
 			return errBroken

@@ -238,7 +238,12 @@ func (a *Authority) updateUser(ctx context.Context, name string, t *store.Txn, c
 		return err
 	}
 	if len(table.byName) >= maxUsers {
-		maps.DeleteFunc(table.byName, func(_ string, u User) bool { return u.Expires.Before(a.now()) })
+		maps.DeleteFunc(table.byName, func(name string, u User) bool {
+			// A coordinator also renews an expired certificate of its page, so that revocation must
+			// stay.
+			isRevokedPage := IsPage(name) && u.Role == ""
+			return u.Expires.Before(a.now()) && !isRevokedPage
+		})
 	}
 	u, known := table.byName[name]
 	if u.Expires.Before(a.now()) {
@@ -260,7 +265,7 @@ func (a *Authority) updateUser(ctx context.Context, name string, t *store.Txn, c
 // reason is that the list is incomplete. It lacks the admin certificates that coordinators write to
 // client.yaml. After a restore, it also lacks the certificates that were issued since the snapshot.
 func (a *Authority) RevokeUser(ctx context.Context, name string) (revision int64, err error) {
-	if err := checkUserName(name); err != nil {
+	if err := checkUserName(name); err != nil && !IsPage(name) {
 		return 0, err
 	}
 	for range maxAttempts {

@@ -89,6 +89,21 @@ func TestRevokedUserLosesStreamsCallsAndMetrics(t *testing.T) {
 	}
 }
 
+func TestViewerOfAPageEndsWithItsCoordinator(t *testing.T) {
+	g := startLocalGroup(t)
+	config := filepath.Join(g.Dir, "page.yaml")
+	g.noError(os.WriteFile(config, nil, 0o600))
+	g.startServing(1, append(g.joinFlags(0, 1), "--page-config", config)...)
+	g.await("the viewer is listed", func() bool { return strings.Contains(g.Muster("user", "list"), "page:"+coordinatorName(1)) })
+	g.kill(1)
+	g.Muster("get", "pods", "--config", config)
+	g.Muster("delete", "coordinator", coordinatorName(1))
+	g.await("the viewer is revoked", func() bool {
+		_, err := g.Try("get", "pods", "--config", config)
+		return err != nil && strings.Contains(err.Error(), "revoked")
+	})
+}
+
 func TestRotationDisturbsNothingAndLocksOutTheOldCA(t *testing.T) {
 	t.Parallel()
 	t.Run("OneCoordinator", func(t *testing.T) {

@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -24,7 +25,8 @@ func userCommand(o *command.Options) *cobra.Command {
 		Long: `List the names that have certificates from "muster config export --role" or tokens from "muster token create --api".
 Each name has its highest role, and the time until its last certificate or token expires.
 If anyone has a valid token, the column TOKENS has their number.
-The certificates in the coordinators' client.yaml are not listed. Their name is admin.`,
+The certificates in the coordinators' client.yaml are not listed. Their name is admin.
+page:NAME is the page on the machine of the coordinator NAME, which renews its certificate.`,
 		Example: "  muster user list",
 		RunE: o.Run(func(ctx context.Context, c *object.Client, _ []string) error {
 			r, err := c.Credentials.ListUsers(ctx, &musterv1.ListUsersRequest{})
@@ -69,6 +71,9 @@ Later ones with this name are valid. After "muster user revoke admin", each coor
 				return fmt.Errorf(`the name %q is revoked, but no certificate or token was known for it: "muster user list" shows the names`, args[0])
 			}
 			fmt.Fprintf(o.Env.Stdout, "user %s revoked\n", args[0])
+			if strings.HasPrefix(args[0], "page:") {
+				fmt.Fprintln(o.Env.Stderr, "to give that page new credentials, run on its machine: install /dev/null /var/lib/muster/page/client.yaml")
+			}
 			return nil
 		}),
 	}

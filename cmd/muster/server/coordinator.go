@@ -43,6 +43,7 @@ type coordinatorFlags struct {
 	forwardRenewalsFrom     int
 	deletionSpeedup         int
 	storageFence            string
+	pageConfig              string
 	allowProbeHost          []string
 	podAccessFrom           []string
 	podCIDR, serviceCIDR    string
@@ -83,6 +84,8 @@ func (s *coordinatorFlags) add(f *pflag.FlagSet) {
 	f.StringVar(&s.settings.Snapshots.Dir, "snapshot-dir", "", "directory for automatic snapshots (default: snapshots in the data directory)")
 	f.StringVar(&s.storageFence, "storage-fence-command", "",
 		"program that takes a lost node's access to --shared-volume-dir away; it gets the node's name and address")
+	f.StringVar(&s.pageConfig, "page-config", "", "for the systemd unit: client config to renew for the page on this machine")
+	f.Lookup("page-config").Hidden = true
 	f.TimeVar(&s.plannedStart, "planned-start", time.Time{}, []string{time.RFC3339}, `when "muster dev" started the cluster`)
 	f.Lookup("planned-start").Hidden = true
 	f.IntVar(&s.forwardRenewalsFrom, "forward-renewals-from", 0, "for tests: number of nodes from which agents renew through followers")
@@ -202,7 +205,7 @@ func (s *coordinatorFlags) coordinatorConfig(log *slog.Logger) (cfg coordinator.
 		PlannedStart: s.plannedStart, Replace: s.kubernetesSecret != "", PingListen: s.pingListen, PingTLS: pingTLS,
 		ForwardRenewalsFrom: s.forwardRenewalsFrom,
 		DeletionSpeedup:     s.deletionSpeedup,
-		StorageFenceCommand: s.storageFence, Log: log,
+		StorageFenceCommand: s.storageFence, PageConfig: s.pageConfig, Log: log,
 	}, nil
 }
 
