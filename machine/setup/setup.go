@@ -420,6 +420,7 @@ func (m *machine) startServers(ctx context.Context) (err error) {
 
 // startCoordinator enables the coordinator, and starts it unless keep is true.
 func (m *machine) startCoordinator(ctx context.Context, keep bool) (err error) {
+	isNew := !m.joined(coordinator)
 	if keep {
 		fmt.Fprintln(m.Stdout, "the coordinator was already running, and keeps its settings")
 		err = systemctl(ctx, "enable", unit(coordinator))
@@ -451,6 +452,7 @@ func (m *machine) startCoordinator(ctx context.Context, keep bool) (err error) {
 	if target, _ := os.Readlink(own); target != admin {
 		fmt.Fprintf(m.Stdout, "to manage the cluster from this machine, run: export MUSTER_CONFIG=%s\n", admin)
 	}
+	m.startPage(ctx, isNew)
 	return nil
 }
 

@@ -28,18 +28,19 @@ type installed struct{ *Cluster }
 // installScript does the work of the package. Its arguments are muster, the test binary and the
 // repository.
 const installScript = `mkdir -p /run/bin /run/units /run/etc/upper /run/etc/work "$HOME/lib"
-cp "$3/test/cluster/testdata/systemctl" /run/bin
+cp "$3/test/cluster/testdata/systemctl" "$3/test/cluster/testdata/journalctl" /run/bin
 ln -s "$HOME" /run/logs
 touch /run/bin/muster /run/bin/test-binary
 mount --bind "$1" /run/bin/muster
 mount --bind "$2" /run/bin/test-binary
 mount -t overlay -o lowerdir=/etc,upperdir=/run/etc/upper,workdir=/run/etc/work overlay /etc
 rm -rf /etc/muster /etc/resolv.conf
-install -D -m 644 -t /etc/muster "$3/deploy/agent.yaml" "$3/deploy/coordinator.yaml"
+install -D -m 644 -t /etc/muster "$3/deploy/agent.yaml" "$3/deploy/coordinator.yaml" "$3/deploy/ui.yaml"
 echo nameserver 127.0.0.53 >/etc/resolv.conf
 echo muster:x:0:0::/:/bin/false >>/etc/passwd
+echo muster-ui:x:0:0::/:/bin/false >>/etc/passwd
 mount --bind "$HOME/lib" /var/lib
-mkdir /var/lib/muster
+mkdir -p /var/lib/muster/page
 ln -s /var/lib/muster/coordinator/client.yaml "$HOME"`
 
 // installMachines boots the named hosts with a default route, and installs muster on them. It
@@ -133,7 +134,7 @@ func runUnit(server string) error {
 	go recordNotifications(notifications, state)
 	for {
 		cmd := exec.CommandContext(ctx, "muster", server, "--config-file", "/etc/muster/"+server+".yaml")
-		cmd.Env = append(os.Environ(), "NOTIFY_SOCKET="+state+"/notify")
+		cmd.Env = append(os.Environ(), "NOTIFY_SOCKET="+state+"/notify", "MUSTER_COORDINATOR_PAGE_CONFIG=/var/lib/muster/page/client.yaml")
 		cmd.Stdout, cmd.Stderr = os.Stdout, os.Stderr
 		cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) }
 		cmd.WaitDelay = 20 * time.Second

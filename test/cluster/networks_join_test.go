@@ -72,7 +72,7 @@ func TestJoinTakesTheNetworkOfTheClusterAfterATryWithAnUnreachableAddress(t *tes
 	m := startJoining(t, simhost.Fabric{Shape: simhost.TwoNICs}, "m2")
 	private, public := m.net.Address("m2"), m.net.PublicAddress("m2")
 	m.dropIncoming("m2", "ip daddr "+public)
-	m.succeeds("m1", "muster init"+m.advertise("m1"), "at the address "+m.net.Address("m1"))
+	m.succeeds("m1", "muster init"+m.advertise("m1"), "at the address "+m.net.Address("m1"), "http://127.0.0.1:7707/?token=")
 	join := m.command("coordinator")
 	m.fails("m2", join+" --advertise "+public, "the leader can't connect to "+public, "came from "+private)
 	if out := m.sh("m1", "muster get coordinators"); strings.Contains(out, "m2") {

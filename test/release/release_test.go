@@ -167,6 +167,16 @@ func (m *machine) halt(how string) {
 		m.nspawn.Process.Signal(syscall.SIGTERM)
 	}
 	defer time.AfterFunc(2*time.Minute, func() { run(exec.Command("kill", "-KILL", m.init)) }).Stop()
+	m.awaitOff()
+}
+
+// losePower ends all processes of the machine at once. The other machines get no packet about it.
+func (m *machine) losePower() {
+	sh(m.T, "ip link delete vb-"+m.name+"; kill -KILL "+m.init)
+	m.awaitOff()
+}
+
+func (m *machine) awaitOff() {
 	m.nspawn.Wait()
 	m.nspawn = nil
 	m.await("its cgroups are gone", func() error {
@@ -258,6 +268,7 @@ func (m *machine) awaitHealthy() {
 	m.awaitLines("muster get nodes", 3, `^m\d +Ready `)
 	m.awaitLines("muster get pods", 3, `^web-\S+ +1/1 +Running`)
 	m.awaitLines("muster get checks", 1, `^shop +Up .* 3/3 `)
+	m.awaitPage(m.pageLink(), "shop")
 }
 
 // awaitBoot ignores failed units, because some of Debian's can't work in a container.

@@ -140,6 +140,13 @@ func exportContext(o *command.Options, target clientconfig.Context, dir string) 
 	if err != nil {
 		return err
 	}
+	// In the page's directory, "muster init" makes client.yaml a link. An export replaces that
+	// link.
+	if _, err := root.Readlink("client.yaml"); err == nil {
+		if err := root.Remove("client.yaml"); err != nil {
+			return fmt.Errorf("export to %s: %w", dir, err)
+		}
+	}
 	for _, f := range []struct{ name, text string }{
 		{"ca.pem", target.CA}, {"cert.pem", target.Certificate}, {"key.pem", target.Key}, {"client.yaml", string(conf)},
 	} {

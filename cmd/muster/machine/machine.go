@@ -46,7 +46,7 @@ func addFlags(cmd *cobra.Command, cfg *setup.Config) {
 	f.StringVar(&cfg.Node, "node", "", "name of the node (default: the setting in agent.yaml, or else the host name)")
 	f.StringVar(&cfg.Advertise, "advertise", "",
 		"address at which other machines reach this one, also behind 1:1 NAT (default: from the route to the cluster, or the default route)")
-	f.BoolVar(&cfg.NoAgent, "no-agent", false, "start only the coordinator")
+	f.BoolVar(&cfg.NoAgent, "no-agent", false, "start only the coordinator and its page")
 	f.BoolVar(&cfg.SkipDoctor, "skip-doctor", false, `continue without the checks of "muster doctor"`)
 	f.DurationVar(&cfg.Timeout, "timeout", 2*time.Minute, "time to wait for a coordinator, and for the start of each server")
 	f.StringArrayVar(&cfg.Set, "set", nil,
@@ -64,7 +64,7 @@ func initCommand(env cli.Env) *cobra.Command {
 	cfg.Coordinator = true
 	cmd := &cobra.Command{
 		Use: "init", Args: cobra.NoArgs, Short: "Make this machine the first of a new cluster",
-		Long: `Check this machine, and start a coordinator and an agent as systemd services. They also start after a reboot.
+		Long: `Check this machine, and start a coordinator, its page and an agent as systemd services. They also start after a reboot.
 If the machine can't run pods, its agent only probes the targets of checks.` + repeatHelp,
 		Example: "  muster init\n  muster init --advertise 10.0.0.1 --set coordinator.pod-cidr=10.80.0.0/16",
 		RunE:    func(cmd *cobra.Command, _ []string) error { return run(cmd, env, cfg) },
@@ -98,7 +98,7 @@ func addJoinFlags(cmd *cobra.Command, cfg *setup.Config) {
 	f := cmd.Flags()
 	f.StringVar(&cfg.Token, "token", "", `join token from "muster token create"`)
 	f.StringVar(&cfg.TokenFile, "token-file", "", "file with the join token, which keeps it out of the list of processes")
-	f.BoolVar(&cfg.Coordinator, "coordinator", false, "the machine runs a coordinator too; needs a token with that role")
+	f.BoolVar(&cfg.Coordinator, "coordinator", false, "the machine runs a coordinator and its page too; needs a token with that role")
 	f.BoolVar(&cfg.Outpost, "outpost", false, "the machine only probes the targets of checks")
 }
 
