@@ -19,6 +19,7 @@ import (
 	"github.com/musterhq/muster/coordinator/store/etcd"
 	"github.com/musterhq/muster/coordinator/store/memory"
 	"github.com/musterhq/muster/coordinator/trust"
+	"github.com/musterhq/muster/coordinator/trust/pageviewer"
 	"github.com/musterhq/muster/internal/clientconfig"
 	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/sys/datadir"
@@ -162,12 +163,19 @@ func (c *agingCluster) endOfConfig(path string) time.Time {
 // selfRenewing returns the credentials that need no person. Each function renews its credential if
 // that is due, and returns its end.
 func (c *agingCluster) selfRenewing() map[string]func() time.Time {
+	pagePath := c.path("page.yaml")
+	c.must(os.WriteFile(pagePath, nil, 0o600))
 	all := map[string]func() time.Time{
 		"coordinator": func() time.Time {
 			c.renewIfDue()
 			return c.certificate.Get().Leaf.NotAfter
 		},
 		"admin": func() time.Time { return c.endOfConfig(c.path(clientFile)) },
+		"page": func() time.Time {
+			page := pageviewer.File{Path: pagePath, Coordinator: "m1", Authority: c.authority, Users: c.users}
+			c.must(page.Update(c.t.Context(), c.addresses.Listen, nil))
+			return c.endOfConfig(pagePath)
+		},
 	}
 	for _, role := range []identity.Role{identity.RoleNode, identity.RoleOutpost} {
 		certificate := c.joinAgent(role)

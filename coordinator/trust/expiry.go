@@ -64,6 +64,9 @@ func (a *Authority) userProblems(now time.Time) (list []problems.Problem) {
 			continue
 		}
 		remedy := fmt.Sprintf(`replace it with "muster config export --role %s --user %s DIR"`, u.Role, name)
+		if IsPage(name) {
+			remedy = "look in the log of its coordinator, which fails to renew it"
+		}
 		list = append(list, problems.Problem{
 			Name: problems.CertificateExpiring, Subject: "user/" + name,
 			Summary: "the certificate of user " + name + " " + problems.Expiry(u.Expires, now),
