@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -145,6 +146,8 @@ func (r *run) join(ctx context.Context) error {
 	}
 	if !r.cfg.Replace {
 		req.Settings = hashes(r.cfg.Settings.changed())
+		// Its receivers are added to those of the cluster, so they may differ.
+		maps.DeleteFunc(req.Settings, func(flag, _ string) bool { return isReceiverFlag(flag) })
 	}
 	var repeats telemetry.Repeats
 	for try := 0; ; try++ {

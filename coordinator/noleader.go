@@ -5,6 +5,7 @@ import (
 	"errors"
 	"io/fs"
 	"os"
+	"slices"
 	"time"
 
 	"github.com/musterhq/muster/coordinator/alert"
@@ -49,7 +50,8 @@ func (r *run) watchLeader() {
 }
 
 // savedSettings returns the cluster's settings from settingsFile. If a flag of this coordinator has
-// changed since the file was written, the flag's new value replaces the saved one.
+// changed since the file was written, the flag's new value replaces the saved one. New receivers
+// are added to the saved ones.
 func (r *run) savedSettings() (Settings, error) {
 	data, err := os.ReadFile(r.path(settingsFile))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -61,11 +63,18 @@ func (r *run) savedSettings() (Settings, error) {
 	}
 	own := r.cfg.Settings.changed()
 	for flag, hash := range hashes(own) {
-		if hash != stored.Flags[r.directory][flag] {
+		if hash != stored.Flags[r.directory][flag] && !isReceiverFlag(flag) {
 			stored.Values[flag] = own[flag]
 		}
 	}
-	return stored.settings()
+	settings, err := stored.settings()
+	previous := receiversIn(stored.Own[r.directory])
+	for _, s := range receiversIn(own) {
+		if !slices.Contains(previous, s) {
+			settings.Alerts.Add(s)
+		}
+	}
+	return settings, err
 }
 
 // copySettings copies the cluster's settings to r.alertConfig and to settingsFile after each

@@ -4,13 +4,14 @@ import (
 	"encoding/json"
 	"os"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/musterhq/muster/coordinator/trust"
 	"github.com/musterhq/muster/internal/sys/datadir"
 )
 
-func TestOnlyNewFlagsReplaceTheSavedSettings(t *testing.T) {
+func TestOnlyNewReceiversAreAddedToTheSavedSettings(t *testing.T) {
 	check := func(err error) {
 		t.Helper()
 		if err != nil {
@@ -28,13 +29,13 @@ func TestOnlyNewFlagsReplaceTheSavedSettings(t *testing.T) {
 	key, err := trust.FindSecretKey(dir.Path())
 	check(err)
 	r := &run{cfg: &Config{}, dir: dir, secretKey: key, directory: "own"}
-	want := func(url string, flags ...string) {
+	want := func(urls string, flags ...string) {
 		t.Helper()
 		r.cfg.Settings = withWebhooks(flags...)
 		got, err := r.savedSettings()
 		check(err)
-		if !slices.Equal(got.Alerts.Webhooks, []string{url}) || !got.Alerts.ClusterAlerts {
-			t.Errorf("with the flags %q: got %+v, want %s", flags, got.Alerts, url)
+		if !slices.Equal(got.Alerts.Webhooks, strings.Fields(urls)) || !got.Alerts.ClusterAlerts {
+			t.Errorf("with the flags %q: got %+v, want %s", flags, got.Alerts, urls)
 		}
 	}
 	want("http://first", "http://first")
@@ -42,6 +43,7 @@ func TestOnlyNewFlagsReplaceTheSavedSettings(t *testing.T) {
 	plain, err := json.Marshal(storedSettings{
 		Values: withWebhooks("http://cluster").changed(),
 		Flags:  map[string]map[string]string{r.directory: hashes(withWebhooks("http://first").changed())},
+		Own:    map[string]map[string]string{r.directory: withWebhooks("http://first").changed()},
 	})
 	check(err)
 	var sealed trust.SealedSettings
@@ -52,5 +54,5 @@ func TestOnlyNewFlagsReplaceTheSavedSettings(t *testing.T) {
 	check(os.WriteFile(r.path(settingsFile), data, 0o600))
 	want("http://cluster")
 	want("http://cluster", "http://first")
-	want("http://corrected", "http://corrected")
+	want("http://cluster http://corrected", "http://corrected")
 }

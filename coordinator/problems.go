@@ -32,6 +32,7 @@ func (t *term) problems(ctx context.Context) []problems.Problem {
 		rangeProblems(t.cache.View(), t.settings.PodCIDR, t.settings.ServiceCIDR),
 		nodeDiskProblems(t.cache.View()),
 		secretProblems(t.cache.View()),
+		t.settingsProblems(),
 		problems.FromTexts(problems.LeaderFlapping, problems.Critical, t.facts.Warnings()...),
 		problems.FromTexts(problems.NodePartitioned, problems.Critical, groups),
 		problems.FromTexts(problems.RestorePending, problems.Info, t.restoreNotice()),

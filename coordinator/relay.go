@@ -53,6 +53,9 @@ func (r *run) serveRelay(ctx context.Context, req *peerv1.RelayRequest) (*peerv1
 	if err := json.Unmarshal(req.GetMessage(), &message); err != nil {
 		return nil, err
 	}
+	for _, removed := range (receiverStore{r}).Read().LastMessages {
+		settings.Alerts.Add(removed.Setting)
+	}
 	failure, err := json.Marshal(settings.Alerts.Send(ctx, req.GetReceiver(), message))
 	return &peerv1.RelayResponse{Failure: failure}, err
 }

@@ -368,7 +368,7 @@ func (r *run) register() error {
 	if _, taken := fleet.LookupNode(r.cache.View(), r.cfg.Name); taken {
 		r.log.Warn("a node has the name of this coordinator, and gossip will confuse them: choose another --name", "name", r.cfg.Name)
 	}
-	r.spawn(r.copySettings)
+	r.spawn(r.copySettings, r.repairReceivers)
 	return r.startSnapshots()
 }
 

@@ -15,12 +15,14 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/coordinator/alert"
+	"github.com/musterhq/muster/coordinator/alert/receiverlist"
 	"github.com/musterhq/muster/coordinator/backup/snapshot"
 	"github.com/musterhq/muster/coordinator/checks/series"
 	"github.com/musterhq/muster/coordinator/network/netmode"
 	"github.com/musterhq/muster/coordinator/network/podnet"
 	"github.com/musterhq/muster/coordinator/network/servicenet"
 	"github.com/musterhq/muster/coordinator/peers"
+	"github.com/musterhq/muster/coordinator/problems"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/trust"
 	"github.com/musterhq/muster/internal/fence"
@@ -41,6 +43,8 @@ const podNetworkFlag, podAccessFlag = "pod-network", "pod-access-from"
 //   - If it has a flag for which the cluster has no value yet, it stores that value too.
 //   - If it starts without a flag that it had before, and no other coordinator has that flag, the
 //     setting goes back to its default. Only pod-network keeps its value.
+//
+// These rules do not apply to receivers. Package receiverlist has theirs.
 type Settings struct {
 	// LeaseTTL is the duration of node leases, from 3 s to 10 min.
 	LeaseTTL time.Duration
@@ -113,6 +117,12 @@ func (s *Settings) byFlag() map[string]any {
 	}
 }
 
+// singleValueFlags returns the sorted flags for which the cluster uses the value of one
+// coordinator.
+func singleValueFlags() []string {
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(new(Settings).byFlag())), isReceiverFlag)
+}
+
 // changed returns the settings that the user has set, or that differ from their defaults.
 // Each key is the name of a flag, and each value is JSON.
 func (s Settings) changed() map[string]string {
@@ -159,16 +169,30 @@ type storedSettings struct {
 	// field.
 	Own map[string]map[string]string `json:"Own"`
 
+	// receivers is the record receiversKey.
+	receivers *receiverlist.List
+	// revision and original are the revision and the result of encode for the records in the store.
 	revision int64
+	original encodedSettings
+}
+
+// encodedSettings has the JSON of the records trust.SettingsKey and receiversKey.
+type encodedSettings struct{ settings, receivers string }
+
+func (s *storedSettings) encode() encodedSettings {
+	settings, _ := json.Marshal(s)            // never fails
+	receivers, _ := json.Marshal(s.receivers) // never fails
+	return encodedSettings{string(settings), string(receivers)}
 }
 
 // merge adds the flags of a starting coordinator to s, by the rules on Settings. directory is the
-// ID of that coordinator's data directory, and own has its flags. The results are the names of
-// flags:
+// ID of that coordinator's data directory, and own has its flags. members must include it. The
+// results are the names of flags other than receivers:
 //   - changed: the cluster gets a new value.
 //   - inherited: the cluster keeps a value that differs from the coordinator's own.
 //   - dropped: the setting goes back to its default.
 func (s *storedSettings) merge(directory string, own map[string]string, members []peers.Member) (changed, inherited, dropped []string) {
+	s.syncReceivers(members)
 	previous, current := s.Flags[directory], hashes(own)
 	// Keep only the values of current members, so that a removed coordinator no longer affects the
 	// settings.
@@ -178,7 +202,8 @@ func (s *storedSettings) merge(directory string, own map[string]string, members 
 	}
 	s.Own = listed
 	s.Own[directory], s.Flags[directory] = own, current
-	for _, flag := range slices.Sorted(maps.Keys(new(Settings).byFlag())) {
+	s.syncReceivers(members)
+	for _, flag := range singleValueFlags() {
 		edited := previous[flag] != current[flag]
 		if flag == podNetworkFlag && own[flag] == "" {
 			edited = false
@@ -214,25 +239,79 @@ func (s *storedSettings) remaining(flag string, members []peers.Member) (value s
 	return value
 }
 
-// overridden returns those of the flags, such as "--notify", for which a coordinator passes a value
-// that is not the cluster's.
-func (s *storedSettings) overridden(m peers.Member, flags []string) (found []string) {
+// disagreements returns a problem for each setting for which a coordinator has another value than
+// the cluster. That is normal while a change is rolled out, so it raises no alert.
+func (s *storedSettings) disagreements(members []peers.Member) (all []problems.Problem) {
 	current := hashes(s.Values)
-	for _, flag := range flags {
-		name := strings.TrimPrefix(flag, "--")
-		hash, isPassed := s.Flags[m.Directory][name]
-		if isPassed && hash != current[name] {
-			found = append(found, flag)
+	for _, flag := range singleValueFlags() {
+		var agreeing, differing []string
+		for _, m := range members {
+			switch s.Flags[m.Directory][flag] {
+			case "":
+			case current[flag]:
+				agreeing = append(agreeing, m.Name)
+			default:
+				differing = append(differing, m.Name)
+			}
 		}
+		if len(differing) == 0 {
+			continue
+		}
+		all = append(all, problems.Problem{
+			Name: problems.SettingsDisagree, Subject: flag, Severity: problems.Info,
+			Summary: fmt.Sprintf("the coordinators disagree on --%s, and the cluster uses the value of %s instead of that of %s",
+				flag, cmp.Or(strings.Join(agreeing, ", "), "a deleted coordinator"), strings.Join(differing, ", ")),
+			Remedy: "remove or correct the wrong value, and restart its coordinator",
+		})
 	}
-	return found
+	return all
 }
 
-// readSettings returns the stored settings from the cache. After an error, the result has no
-// values. It still has the record's revision, so that the caller can replace the record.
+// settingsProblems returns the settings of coordinators that the cluster does not use.
+func (r *run) settingsProblems() []problems.Problem {
+	stored, _ := r.readSettings() // an error ends the term
+	return append(stored.receivers.Problems(), stored.disagreements(r.peers.Members())...)
+}
+
+// readSettings returns the stored settings and receivers from the cache. After an error, the result
+// has no values. It still has the record's revision, so that the caller can replace the record.
 func (r *run) readSettings() (storedSettings, error) {
-	blob, revision, _ := store.Get[*spec.Blob](r.cache.View(), trust.SettingsKey)
-	return r.openSettings(cmp.Or(blob, &spec.Blob{}).Data, revision)
+	view := r.cache.View()
+	blob, revision, _ := store.Get[*spec.Blob](view, trust.SettingsKey)
+	stored, err := r.openSettings(cmp.Or(blob, &spec.Blob{}).Data, revision)
+	stored.receivers = r.openReceivers(view)
+	stored.original = stored.encode()
+	roster, _ := peers.ReadRoster(view) // peers.Peers.Run reports the error
+	stored.syncReceivers(roster.Members)
+	return stored, err
+}
+
+// writeSettings stores a result of readSettings if it has changed, and waits for the cache. It
+// fails with store.ErrConflict if another write came first.
+func (r *run) writeSettings(ctx context.Context, stored storedSettings) error {
+	plain := stored.encode()
+	if plain == stored.original {
+		return nil
+	}
+	txn := store.Txn{If: []store.Cond{{Key: trust.SettingsKey, Revision: stored.revision}}}
+	for key, text := range map[store.Key]string{trust.SettingsKey: plain.settings, receiversKey: plain.receivers} {
+		data, keyID, err := r.secretKey.Seal(trust.SettingsKey.String(), []byte(text))
+		if err != nil {
+			return err
+		}
+		sealed := trust.SealedSettings{KeyID: keyID, Sealed: data, OnlyDefaults: len(stored.Values) == 0}
+		txn.Then = append(txn.Then, store.Write{Key: key, Value: store.EncodeJSON(sealed)})
+	}
+	revision, err := r.db.Commit(ctx, txn)
+	if err != nil {
+		return fmt.Errorf("store the settings: %w", err)
+	}
+	return r.cache.Wait(ctx, revision)
+}
+
+func settingsRevision(view *store.View) int64 {
+	_, revision, _ := store.Get[*spec.Blob](view, trust.SettingsKey)
+	return revision
 }
 
 // openSettings decrypts the data of the record trust.SettingsKey. If data is nil, it returns empty
@@ -291,21 +370,29 @@ func (r *run) decode(stored storedSettings) (Settings, error) {
 }
 
 // FlagsKey is the attribute of a log record that lists flags. At the level WARN, they are settings
-// of the cluster that a restart has removed or replaced. "muster dev" shows such a record on the
+// of the cluster that a restart has removed. "muster dev" shows such a record on the
 // terminal.
 const FlagsKey = "flags"
 
 // storeSettings merges this coordinator's flags into the cluster's settings, and stores the result.
 // It fails if the result is invalid, or if the Service CIDR does not fit the stored objects.
 func (r *run) storeSettings(ctx context.Context) error {
+	// A deleted coordinator can still reach an external etcd. It must change nothing before it
+	// exits.
+	if roster, _ := peers.ReadRoster(r.cache.View()); slices.Contains(roster.Removed, r.id) {
+		return nil
+	}
 	stored, err := r.readSettings()
 	if err != nil && r.othersListed() {
 		return &RepairError{err, "copy " + r.secretKey.Path() + " from another coordinator, or restore a snapshot"}
 	} else if err != nil {
 		r.log.Warn("the stored settings are replaced with this coordinator's flags", "err", err)
 	}
-	before, _ := json.Marshal(stored) // never fails
-	changed, inherited, dropped := stored.merge(r.directory, r.cfg.Settings.changed(), r.peers.Members())
+	// At its first start, this coordinator may not be listed yet.
+	members := slices.DeleteFunc(r.peers.Members(), func(m peers.Member) bool { return m.Directory == r.directory })
+	members = append(members, peers.Member{Directory: r.directory, Name: r.cfg.Name})
+	earlierReceivers := receiversIn(stored.Values)
+	changed, inherited, dropped := stored.merge(r.directory, r.cfg.Settings.changed(), members)
 	stored.pinSnapshotKeep(snapshot.DefaultKeep)
 	if len(inherited) > 0 {
 		r.log.Info("the cluster's settings replace this coordinator's values", FlagsKey, inherited)
@@ -321,18 +408,8 @@ func (r *run) storeSettings(ctx context.Context) error {
 	if err != nil {
 		return &RepairError{errors.New("cannot start"), err.Error()}
 	}
-	plain, _ := json.Marshal(stored) // never fails
-	if slices.Equal(plain, before) {
-		return nil
-	}
-	sealed := trust.SealedSettings{OnlyDefaults: len(stored.Values) == 0}
-	if sealed.Sealed, sealed.KeyID, err = r.secretKey.Seal(trust.SettingsKey.String(), plain); err != nil {
+	if err := r.writeSettings(ctx, stored); err != nil {
 		return err
-	}
-	data, _ := json.Marshal(sealed) // never fails
-	revision, err := r.db.Commit(ctx, store.Swap(trust.SettingsKey, stored.revision, &spec.Blob{Data: data}))
-	if err != nil {
-		return fmt.Errorf("store the settings: %w", err)
 	}
 	if len(dropped) > 0 {
 		r.log.Warn("flags of the previous start are missing, so the cluster goes back to their defaults", FlagsKey, dropped)
@@ -340,13 +417,10 @@ func (r *run) storeSettings(ctx context.Context) error {
 	if len(changed) > 0 && r.othersListed() {
 		r.log.Info("set flags for all coordinators", FlagsKey, changed)
 	}
-	for _, m := range r.peers.Members() {
-		if flags := stored.overridden(m, changed); len(flags) > 0 {
-			r.log.Warn("this start replaces the values of another coordinator; set each flag on only one, or to the same value on all",
-				"coordinator", m.Name, FlagsKey, flags)
-		}
+	if flags := stored.flagsThatLost(earlierReceivers); len(flags) > 0 {
+		r.log.Warn("receivers of the previous start are missing, so they are removed from the cluster", FlagsKey, flags)
 	}
-	return r.cache.Wait(ctx, revision)
+	return nil
 }
 
 var errSettingsChanged = errors.New("the cluster's settings have changed")
@@ -363,7 +437,7 @@ func (r *run) clusterSettings() (Settings, func(context.Context) error, error) {
 		seen := stored.revision
 		for {
 			changed := r.cache.Changed()
-			if _, revision, _ := store.Get[*spec.Blob](r.cache.View(), trust.SettingsKey); revision != seen {
+			if settingsRevision(r.cache.View()) != seen {
 				// The error is ignored here. The next call of clusterSettings returns it.
 				now, _ := r.readSettings()
 				seen = now.revision

@@ -60,7 +60,7 @@ func TestNewDirectoryReplacesOnlyAStoppedLoneCoordinatorOfAnExternalEtcd(t *test
 // default settings.
 func (r *run) startingPeer(directory string) *run {
 	return &run{
-		cfg: &Config{Settings: DefaultSettings()}, log: r.log, directory: directory, id: directory, db: r.db, cache: r.cache,
+		cfg: &Config{Name: directory, Settings: DefaultSettings()}, log: r.log, directory: directory, id: directory, db: r.db, cache: r.cache,
 		peers: r.peers, authority: r.authority, secretKey: r.secretKey,
 	}
 }
@@ -93,35 +93,26 @@ func TestOwnFlagsMeetTheSettingsOfOtherCoordinators(t *testing.T) {
 	}
 }
 
-func TestStartWarnsIfItReplacesTheReceiversOfAnotherCoordinator(t *testing.T) {
-	r := startInProcess(t, "a", nil)
-	r.nextTerm(t, nil)
-	for _, start := range []struct {
-		situation, directory, topic string
-		wantWarning                 bool
-	}{
-		{"the first receiver", r.directory, "one", false},
-		{"a change of its own receiver", r.directory, "two", false},
-		{"the same receiver on a second coordinator", "b", "two", false},
-		{"another receiver on the second coordinator", "b", "three", true},
-		{"the first coordinator follows", r.directory, "three", false},
+func TestSettingIsNamedWhileCoordinatorsDisagreeOnIt(t *testing.T) {
+	stored := storedSettings{Values: map[string]string{}, Flags: map[string]map[string]string{}}
+	members := []peers.Member{{Directory: "a", Name: "a"}, {Directory: "b", Name: "b"}}
+	for _, start := range []struct{ directory, value, want string }{
+		{"a", "1", "[]"},
+		{"b", "1", "[]"},
+		{"b", "2", "--lease-ttl, and the cluster uses the value of b instead of that of a"},
+		{"a", "1", "--lease-ttl, and the cluster uses the value of b instead of that of a"},
+		{"a", "2", "[]"},
 	} {
-		var warnings strings.Builder
-		starting := r.startingPeer(start.directory)
-		starting.log = slog.New(slog.NewTextHandler(&warnings, &slog.HandlerOptions{Level: slog.LevelWarn}))
-		starting.cfg.Settings.Alerts.Chats = []string{"ntfy://127.0.0.1:1/" + start.topic}
-		if err := starting.storeSettings(t.Context()); err != nil {
-			t.Fatal(err)
-		}
-		if warned := strings.Contains(warnings.String(), "coordinator=a flags=[--notify]"); warned != start.wantWarning {
-			t.Errorf("%s: got the warnings %q, want one: %v", start.situation, warnings.String(), start.wantWarning)
+		stored.merge(start.directory, map[string]string{"lease-ttl": start.value, "notify": `["` + start.directory + `"]`}, members)
+		if got := fmt.Sprint(stored.disagreements(members)); !strings.Contains(got, start.want) {
+			t.Errorf("%+v: got %s", start, got)
 		}
 	}
 }
 
 func TestClusterHasASettingAsLongAsACoordinatorHasIt(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		flag := rapid.SampledFrom(slices.Sorted(maps.Keys(new(Settings).byFlag()))).Draw(t, "flag")
+		flag := rapid.SampledFrom(singleValueFlags()).Draw(t, "flag")
 		stored := storedSettings{Values: map[string]string{}, Flags: map[string]map[string]string{}}
 		members := []peers.Member{{Directory: "a"}, {Directory: "b"}, {Directory: "c"}}
 		files := make([]string, len(members))
@@ -157,7 +148,7 @@ func TestClusterHasASettingAsLongAsACoordinatorHasIt(t *testing.T) {
 }
 
 func TestRecordOfAnOlderBuildKeepsOrRegainsASetting(t *testing.T) {
-	own := map[string]string{"webhook": `["http://127.0.0.1/"]`}
+	own := map[string]string{"external-url": `"http://127.0.0.1/"`}
 	members := []peers.Member{{Directory: "a"}, {Directory: "b"}}
 	stored := storedSettings{Values: maps.Clone(own), Flags: map[string]map[string]string{"a": hashes(own), "b": hashes(own)}}
 	stored.merge("a", nil, members)

@@ -289,6 +289,7 @@ func (t *term) buildAlerter() {
 			t.checks.Do(func(table *verdict.Table, now time.Time) { rules.MarkNotified(table, alerts, now) })
 		},
 		Flush: t.checks.Flush, Store: t.store, Cache: t.cache, Clock: t.clock, Generation: t.generation, Relay: t.relay, Log: t.log,
+		List: receiverStore{t.run},
 	})
 }
 

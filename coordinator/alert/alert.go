@@ -8,7 +8,7 @@
 // an alert, and the heartbeat stops (health.go). Alertmanager needs further steps, so that it
 // passes each alert on to a person (alertmanager.go). A new leader continues the waits for each
 // receiver (takeover.go). Silences and acknowledgements stop some messages (silences.go,
-// withhold.go).
+// withhold.go). A removed chat or mail address gets a last message (removal.go).
 //
 // The leader's Alerter can't report that there is no leader. So each coordinator runs a second
 // Alerter for the alert NoLeader, also while it does not lead (local.go).
@@ -53,6 +53,8 @@ type Deps struct {
 	Store Committer
 	// Cache is nil for the Alerter of RunLocal, which knows no silences.
 	Cache *store.Cache
+	// List is nil for the Alerter of RunLocal, which sends no last messages.
+	List ListStore
 	// Clock is the clock of the term, which the sources of the rules must share. If it is nil, the
 	// Alerter uses [clock.Runtime].
 	Clock *clock.Clock
@@ -119,7 +121,7 @@ func newAlerter(cfg Config, deps Deps, records iter.Seq[*spec.Blob]) *Alerter {
 	})
 	for _, q := range a.queues {
 		if q.Kind != receiver.Heartbeat {
-			a.names = append(a.names, q.names...)
+			a.names = append(a.names, q.names()...)
 		}
 	}
 	a.load(records)
@@ -149,6 +151,9 @@ func (a *Alerter) Run(ctx context.Context) error {
 	workers.Go(func() { a.backlog.Run(ctx) })
 	if a.deps.Cache != nil {
 		workers.Go(func() { a.tidySilences(ctx) })
+	}
+	if a.deps.List != nil {
+		workers.Go(func() { a.sendLastMessages(ctx) })
 	}
 	for _, q := range a.queues {
 		work := a.deliver

@@ -34,6 +34,19 @@ type Config struct {
 	ClusterAlerts bool
 }
 
+// list returns the field for a kind of receiver.
+func (c *Config) list(kind receiver.Kind) *[]string {
+	return map[receiver.Kind]*[]string{
+		receiver.Notify: &c.Chats, receiver.Webhook: &c.Webhooks, receiver.Alertmanager: &c.Alertmanagers, receiver.Heartbeat: &c.Heartbeats,
+	}[kind]
+}
+
+// Add adds a receiver. Its kind must be one of receiver.Kinds.
+func (c *Config) Add(s receiver.Setting) {
+	list := c.list(s.Kind)
+	*list = append(*list, s.Text())
+}
+
 // Check validates the settings. Its errors name the flags of "muster coordinator".
 func (c *Config) Check() error {
 	if c.RepeatInterval != 0 && c.RepeatInterval < minRepeatInterval {
@@ -72,7 +85,8 @@ func (c *Config) Receivers() (valid []*receiver.Receiver, err error) {
 // Such a URL also gets a queue, so that it shows up as a failing receiver.
 func (c *Config) queues() (all []*queue) {
 	byID := map[string]*queue{}
-	add := func(kind receiver.Kind, settings []string) {
+	for _, kind := range receiver.Kinds {
+		settings := *c.list(kind)
 		for i, setting := range settings {
 			parsed, err := receiver.Parse(kind, setting)
 			if err != nil {
@@ -87,16 +101,12 @@ func (c *Config) queues() (all []*queue) {
 			for _, r := range parsed {
 				id := string(kind) + "/" + r.ID
 				if byID[id] == nil {
-					byID[id] = &queue{Receiver: r, id: id, invalid: err, woken: make(chan struct{}, 1)}
+					byID[id] = &queue{Receiver: r, id: id, invalid: err, settings: map[string]receiver.Setting{}, woken: make(chan struct{}, 1)}
 					all = append(all, byID[id])
 				}
-				byID[id].names = append(byID[id].names, r.Name)
+				byID[id].settings[r.Name] = receiver.NewSetting(kind, setting)
 			}
 		}
 	}
-	add(receiver.Notify, c.Chats)
-	add(receiver.Webhook, c.Webhooks)
-	add(receiver.Alertmanager, c.Alertmanagers)
-	add(receiver.Heartbeat, c.Heartbeats)
 	return all
 }

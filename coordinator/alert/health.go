@@ -65,6 +65,8 @@ type ReceiverStatus struct {
 	// set if the last attempt has failed.
 	LastSuccess, FailingSince time.Time
 	Error                     string
+	// Coordinators has the sorted names of the coordinators that name the receiver.
+	Coordinators []string
 }
 
 // noteResult records the result of an attempt.
@@ -211,21 +213,36 @@ func (a *Alerter) heartbeatProblem() stopReason {
 // Receivers describes all receivers and heartbeats. A URL with several names is listed once for
 // each.
 func (a *Alerter) Receivers() (all []ReceiverStatus) {
+	namedBy := a.namedBy()
 	for _, q := range a.queues {
-		for _, name := range sortedSet(q.names) {
-			all = append(all, a.status(q, name))
+		for _, name := range q.names() {
+			// A receiver that was just removed still has its queue, until the term ends.
+			if _, listed := namedBy[q.settings[name]]; listed || a.deps.List == nil {
+				all = append(all, a.status(q, name, namedBy))
+			}
 		}
 	}
 	return all
 }
 
-func (a *Alerter) status(q *queue, name string) ReceiverStatus {
+// namedBy returns ReceiverStatus.Coordinators for each receiver in Deps.List.
+func (a *Alerter) namedBy() map[receiver.Setting][]string {
+	names := map[receiver.Setting][]string{}
+	if a.deps.List != nil {
+		for _, e := range a.deps.List.Read().Entries {
+			names[e.Setting] = e.Coordinators()
+		}
+	}
+	return names
+}
+
+func (a *Alerter) status(q *queue, name string, namedBy map[receiver.Setting][]string) ReceiverStatus {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	named := *q.Receiver
 	named.Name = name
 	toWall := check.MoveBy(a.clockOffset())
-	return ReceiverStatus{&named, a.pendingLocked(q), toWall(q.LastSuccess), toWall(q.FailingSince), q.Error}
+	return ReceiverStatus{&named, a.pendingLocked(q), toWall(q.LastSuccess), toWall(q.FailingSince), q.Error, namedBy[q.settings[name]]}
 }
 
 func (a *Alerter) pendingLocked(q *queue) (count int) {
@@ -278,7 +295,7 @@ func (a *Alerter) Test(ctx context.Context, name string) []ReceiverStatus {
 	for i, q := range queues {
 		tests.Go(func() {
 			problem := a.test(ctx, q)
-			results[i] = a.status(q, cmp.Or(name, q.Name))
+			results[i] = a.status(q, cmp.Or(name, q.Name), a.namedBy())
 			results[i].Error = problem
 		})
 	}

@@ -30,8 +30,8 @@ const (
 type queue struct {
 	*receiver.Receiver
 	id string
-	// names has several items if the same URL was given with several names.
-	names []string
+	// settings has the queue's URL by each name with which it was given.
+	settings map[string]receiver.Setting
 	// invalid is the reason why this build refuses the URL, or nil.
 	invalid error
 	// woken is notified when an alert has changed, or a test of the receiver has succeeded.
@@ -65,7 +65,12 @@ type queue struct {
 	dropped int
 }
 
-func (q *queue) hasName(name string) bool { return slices.Contains(q.names, name) }
+func (q *queue) hasName(name string) bool {
+	_, found := q.settings[name]
+	return found
+}
+
+func (q *queue) names() []string { return slices.Sorted(maps.Keys(q.settings)) }
 
 // String describes the receiver without secrets.
 func (q *queue) String() string {

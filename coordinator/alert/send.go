@@ -151,11 +151,17 @@ func (a *Alerter) recordAcceptance(q *queue, accepted []notification) {
 	}
 }
 
-// send sends one message. If the leader can't connect to the receiver, it sends the message through
-// another coordinator. Later messages go through a coordinator at once, until that fails too.
-// Otherwise each of them would first wait for a dial to time out.
+// send sends one message with a link to the page.
 func (a *Alerter) send(ctx context.Context, q *queue, message receiver.Message) *receiver.Error {
 	message.ExternalURL = a.cfg.ExternalURL
+	return a.sendOrRelay(ctx, q, message)
+}
+
+// sendOrRelay sends one message. If the leader can't connect to the receiver, it sends the message
+// through another coordinator. Later messages go through a coordinator at once, until that fails
+// too.
+// Otherwise each of them would first wait for a dial to time out.
+func (a *Alerter) sendOrRelay(ctx context.Context, q *queue, message receiver.Message) *receiver.Error {
 	var direct *receiver.Error
 	if !q.relayed.Load() {
 		direct = q.sendDirectly(ctx, message)

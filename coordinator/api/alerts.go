@@ -30,6 +30,7 @@ type Alerter interface {
 	Select(ctx context.Context, id string, matchers []silence.Matcher) []alert.Status
 	Silenced(name string) int
 	Receivers() []alert.ReceiverStatus
+	DeleteReceiver(ctx context.Context, name string) error
 	Test(ctx context.Context, name string) []alert.ReceiverStatus
 	Warnings() []alert.Warning
 }
@@ -90,11 +91,18 @@ func (s *alertService) TestReceivers(ctx context.Context, req *musterv1.TestRece
 	return &musterv1.TestReceiversResponse{Receivers: receiversToProto(s.Test(ctx, req.GetName()))}, nil
 }
 
+func (s *alertService) DeleteReceiver(ctx context.Context, req *musterv1.DeleteReceiverRequest) (*musterv1.DeleteReceiverResponse, error) {
+	if err := s.Alerter.DeleteReceiver(ctx, req.GetName()); err != nil {
+		return nil, err
+	}
+	return &musterv1.DeleteReceiverResponse{}, nil
+}
+
 func receiversToProto(receivers []alert.ReceiverStatus) (all []*musterv1.Receiver) {
 	for _, r := range receivers {
 		pb := &musterv1.Receiver{
 			Name: r.Name, Kind: string(r.Kind), Service: r.Service, Destination: excerpt.OneLine(r.Destination),
-			State: "Untested", Pending: int32(r.Pending), Error: excerpt.OneLine(r.Error),
+			State: "Untested", Pending: int32(r.Pending), Error: excerpt.OneLine(r.Error), Coordinators: r.Coordinators,
 		}
 		if !r.LastSuccess.IsZero() {
 			pb.State, pb.SuccessTime = "OK", timestamppb.New(r.LastSuccess)

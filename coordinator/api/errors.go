@@ -14,6 +14,7 @@ import (
 	"google.golang.org/protobuf/protoadapt"
 
 	"github.com/musterhq/muster/coordinator/agentapi"
+	"github.com/musterhq/muster/coordinator/alert/receiverlist"
 	"github.com/musterhq/muster/coordinator/checks"
 	"github.com/musterhq/muster/coordinator/election"
 	"github.com/musterhq/muster/coordinator/leader"
@@ -118,6 +119,8 @@ var errorTable = []struct {
 	{lease.ErrUncertain, codes.Unavailable, reason.NotLeader},
 	{peers.ErrNoQuorum, codes.Unavailable, "NO_QUORUM"},
 	{peers.ErrQuorumRisk, codes.FailedPrecondition, "QUORUM_RISK"},
+	{receiverlist.ErrNotFound, codes.NotFound, "NOT_FOUND"},
+	{receiverlist.ErrInUse, codes.FailedPrecondition, "RECEIVER_IN_USE"},
 	{peers.ErrRefused, codes.InvalidArgument, reason.Invalid},
 	{peers.ErrUnreachable, codes.Unavailable, "PEER_UNREACHABLE"},
 	{peers.ErrBusy, codes.ResourceExhausted, "TOO_MANY_REQUESTS"},

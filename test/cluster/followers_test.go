@@ -110,8 +110,8 @@ func testJoinRefusals(t *testing.T, g *localGroup) {
 	refused("--token", "--token", nodeToken)
 	refused("--name "+coordinatorName(0)+" belongs to the coordinator at", "--name", coordinatorName(0))
 	refused("--name node-1 is the name of a node", "--name", "node-1")
-	refused("--lease-ttl differs", "--lease-ttl=13s")
-	refused("--heartbeat differs", "--heartbeat=http://127.0.0.1:1/")
+	// A refusal names the first flag in alphabetical order, but receivers may differ.
+	refused("--lease-ttl differs", "--lease-ttl=13s", "--heartbeat=http://127.0.0.1:1/")
 	refused("leave out --etcd-endpoints", "--etcd-endpoints=http://127.0.0.1:1")
 	refused("--advertise", "--advertise=192.0.2.1")
 

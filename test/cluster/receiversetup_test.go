@@ -46,6 +46,8 @@ func TestMistypedOrForgottenReceiverIsFoundBeforeAnyOutage(t *testing.T) {
 		prints(s, "muster status", cause+"exit 0")
 		prints(s, "muster get receivers -o json", "connection refused")
 		prints(s, "muster notify test good", `^good .*OK\nexit 0`)
+		prints(s, "muster get receivers", `good .* coordinator\b`)
+		prints(s, "muster delete receiver good", `(?s)\(coordinator\).*restart.*exit 1`)
 
 		link := regexp.MustCompile(`its page is at (\S+)/\?token=(\S+)`).FindStringSubmatch(log())
 		if got := fmt.Sprint(message.Load()); !strings.Contains(got, link[1]) || strings.Contains(got, link[2]) {

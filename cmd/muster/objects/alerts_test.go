@@ -45,6 +45,8 @@ func (f fixedAlerter) Warnings() (warnings []alert.Warning) {
 	return warnings
 }
 
+func (fixedAlerter) DeleteReceiver(context.Context, string) error { return nil }
+
 func (f fixedAlerter) Test(ctx context.Context, name string) []alert.ReceiverStatus {
 	if end, ok := ctx.Deadline(); ok && time.Until(end) <= receiver.Timeout { // one slow receiver would hide all answers
 		return nil
@@ -96,6 +98,12 @@ func TestOnlyUnknownNamesOfReceiversGiveAWarning(t *testing.T) {
 	if got := s.applyChecks(`annotations: {muster.dev/alert: "off"}`, ""); !strings.Contains(got, "annotations[muster.dev/alert]") {
 		t.Errorf("an invalid annotation gives %q", got)
 	}
+}
+
+func TestReceiversAreDeletedOnlyByName(t *testing.T) {
+	s := shellWithAlerter(t, fixedAlerter{})
+	s.shows("delete receiver ops", `^receiver/ops deleted\nexit 0`)
+	s.shows("delete receivers --all", `(?s)by their names.*exit 2`)
 }
 
 func TestEachReceiverHasOneLineWithItsState(t *testing.T) {

@@ -36,6 +36,7 @@ func deleteCommand(o *command.Options) *cobra.Command {
 		Short: "Delete objects and wait until they are gone",
 		Long: `Delete objects and wait until they are gone. Deleting a workload also deletes its pods, but not their volume claims.
 Deleting a claim deletes its data, once no pod uses the claim.
+Deleting a receiver removes those of its URLs that no coordinator has in its settings.
 
 --grace-period 0 kills containers immediately, even if their deletion is already in progress.
 A pod on an unreachable node is removed only when it is guaranteed to have stopped.`,
@@ -90,6 +91,8 @@ func runDelete(ctx context.Context, o *command.Options, d deleteFlags, args []st
 				return cli.Usagef("%s cannot be deleted", n.Kind.Plural())
 			case n.Kind == kind.Coordinator && !isOneName:
 				return cli.Usagef("delete one coordinator at a time, by its name")
+			case n.Kind == kind.Receiver && n.Name == "":
+				return cli.Usagef("delete receivers by their names")
 			case d.secondCopy && !isPodName:
 				return cli.Usagef("--allow-second-copy requires pod names")
 			}
@@ -142,9 +145,8 @@ func deleteAll(ctx context.Context, o *command.Options, c *object.Client, d dele
 		return true
 	})
 	for _, w := range waiting {
-		// There is no need to wait for a coordinator, because it is already removed when
-		// DeleteCoordinator returns.
-		if d.wait && w.Kind != kind.Coordinator {
+		// A coordinator or a receiver is already removed when the call returns.
+		if d.wait && w.Kind != kind.Coordinator && w.Kind != kind.Receiver {
 			if err := waitForDeletion(ctx, c, w.Ref, w.uid); err != nil {
 				if errors.Is(err, context.DeadlineExceeded) {
 					err = fmt.Errorf("%s/%s is still being deleted after --timeout %v: \"muster describe %s %s\" shows what it waits for",
@@ -175,6 +177,9 @@ func deleteOne(ctx context.Context, o *command.Options, c *object.Client, d dele
 		return r.GetPod().GetMeta().GetUid(), err
 	case kind.Node:
 		_, err := c.Nodes.DeleteNode(ctx, &musterv1.DeleteNodeRequest{Name: t.Name, Force: d.force})
+		return "", err
+	case kind.Receiver:
+		_, err := c.Alerts.DeleteReceiver(ctx, &musterv1.DeleteReceiverRequest{Name: t.Name})
 		return "", err
 	case kind.Coordinator:
 		_, err := c.Coordinators.DeleteCoordinator(ctx, &musterv1.DeleteCoordinatorRequest{Name: t.Name, Force: d.force})

@@ -237,7 +237,7 @@ It uses an embedded etcd unless --etcd-endpoints is set. It writes an admin clie
 
 With three coordinators, any one may fail. They share these flags, so a coordinator that joins needs none of them: --lease-ttl,
 --agent-grace, --pod-*, --service-cidr, --allow-probe-host, --snapshot-every, --snapshot-keep, --check-history-* and the
-receivers of alerts. To change one for all, change it on any coordinator and restart that one.`,
+settings of alerts. To change one for all, change it on any coordinator and restart that one. The cluster uses the receivers of all.`,
 		Example: `  muster coordinator --data-dir /var/lib/muster/coordinator --advertise 10.0.0.1
   MUSTER_CONFIG=/var/lib/muster/coordinator/client.yaml muster status
   # On two more machines; the token is from "muster token create --role coordinator --uses 2"

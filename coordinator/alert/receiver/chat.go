@@ -72,6 +72,7 @@ func parseChats(template Receiver, text string) (all []*Receiver, _ error) {
 		r.url = address
 		r.Service = scheme
 		r.Destination = strings.TrimPrefix(to+" at "+server.Host, " at ")
+		r.Address = service.addressOf(address, to)
 		r.Collects = true
 		r.dialMail = new(net.Dialer).DialContext
 		r.MaxBatch = math.MaxInt32
@@ -87,4 +88,22 @@ func parseChats(template Receiver, text string) (all []*Receiver, _ error) {
 		all = append(all, &r)
 	}
 	return all, nil
+}
+
+// neutralParameter matches the parameters of a URL that have credentials, or only change how a
+// message looks.
+var neutralParameter = regexp.MustCompile(`(?i)token|key|secret|pass|auth|title|priority|icon|tags|color`)
+
+// addressOf returns Receiver.Address. The parameter to is one of the URL's destinations, or "".
+func (s service) addressOf(u *url.URL, to string) string {
+	parts := []string{u.Scheme, u.Host, strings.Trim(u.Path, "/"), to}
+	if s.credentialsSelectChat != nil && s.credentialsSelectChat(u) {
+		parts = append(parts, u.User.String())
+	}
+	if to == "" {
+		query := u.Query()
+		maps.DeleteFunc(query, func(name string, _ []string) bool { return neutralParameter.MatchString(name) })
+		parts = append(parts, query.Encode())
+	}
+	return ShortHash(strings.Join(parts, "\n"))
 }

@@ -39,6 +39,9 @@ const (
 	Heartbeat    Kind = "heartbeat"
 )
 
+// Kinds lists all kinds.
+var Kinds = []Kind{Notify, Webhook, Alertmanager, Heartbeat}
+
 const (
 	// Timeout limits one call of [Receiver.Send]. It is long, to avoid duplicates. A slow receiver
 	// may still accept a message after the call has timed out, and the retry then delivers the
@@ -62,6 +65,9 @@ type Receiver struct {
 	// Destination is the host of the server. If the URL lists mail addresses or chats, Destination
 	// also has this receiver's address or chat.
 	Destination string
+	// Address is a hash that identifies the chat or mail address of a receiver from --notify. It is
+	// the same for URLs that differ only in their credentials, as far as the URLs show that.
+	Address string
 	// Collects means that a person reads each message. Changes then wait for a short time, so that
 	// several can share one message.
 	Collects bool
@@ -131,19 +137,40 @@ var (
 	validName  = regexp.MustCompile(`^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$`)
 )
 
+// Setting is one value of a flag for receivers. Its URL is secret.
+type Setting struct {
+	Kind Kind   `json:"Kind"`
+	Name string `json:"Name"`
+	URL  string `json:"URL"`
+}
+
+// NewSetting splits a text of the form [NAME=]URL, without validating it.
+func NewSetting(kind Kind, text string) Setting {
+	parts := nameAndURL.FindStringSubmatch(text)
+	return Setting{Kind: kind, Name: cmp.Or(parts[1], rules.DefaultReceiver), URL: parts[2]}
+}
+
+// Text returns the shortest text from which NewSetting makes this setting.
+func (s Setting) Text() string {
+	if NewSetting(s.Kind, s.URL) == s {
+		return s.URL
+	}
+	return s.Name + "=" + s.URL
+}
+
 // Parse parses a setting of the form [NAME=]URL, without using the network. It returns one receiver
 // for each mail address or chat, so that the failure of one does not affect the others. An error
 // names the flag and has an example. It quotes no part of the setting, which may contain secrets.
 func Parse(kind Kind, setting string) ([]*Receiver, error) {
-	parts := nameAndURL.FindStringSubmatch(setting)
-	r := Receiver{Name: cmp.Or(parts[1], rules.DefaultReceiver), Kind: kind, ID: ShortHash(parts[2]), Service: string(kind), MaxBatch: 500}
+	s := NewSetting(kind, setting)
+	r := Receiver{Name: s.Name, Kind: kind, ID: ShortHash(s.URL), Service: string(kind), MaxBatch: 500}
 	if !validName.MatchString(r.Name) {
 		return nil, fmt.Errorf("--%s: a name has up to 63 lower-case letters, digits and hyphens, for example ops=URL", kind)
 	}
 	if kind == Notify {
-		return parseChats(r, parts[2])
+		return parseChats(r, s.URL)
 	}
-	r.url = parseHTTP(parts[2])
+	r.url = parseHTTP(s.URL)
 	if r.url == nil {
 		return nil, fmt.Errorf("--%s: want a URL with http:// or https://, for example https://%[1]s.example.test:8443/", kind)
 	}

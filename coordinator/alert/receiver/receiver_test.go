@@ -210,3 +210,32 @@ func TestGroupTimeIsTheLongestOfAllRoutes(t *testing.T) {
 		})
 	}
 }
+
+func TestAddressChangesWithTheReadersAndNotWithTheCredentials(t *testing.T) {
+	const slackToken = "T00000000-B00000000-aaaaaaaaaaaaaaaaaaaaaaa*"
+	// Each URL is parsed with two different digits in place of the star.
+	for template, wantSame := range map[string]bool{
+		"ntfy://:token*@ntfy.test/ops":                              true,
+		"ntfy://ntfy.test/ops*":                                     false,
+		"ntfy://ntfy*.test/ops":                                     false,
+		"smtp://user:password*@mx.test/?from=m*@x.test&to=a@x.test": true,
+		"smtp://mx.test/?from=m@x.test&to=a*@x.test":                false,
+		"telegram://123456:token*@telegram?chats=1":                 true,
+		"telegram://123456:token@telegram?chats=*":                  false,
+		"discord://token*@123":                                      true,
+		"slack://xoxb:" + slackToken + "@C1":                        true,
+		"slack://hook:" + slackToken + "@webhook":                   false,
+		"bark://:key*@bark.test":                                    false,
+	} {
+		address := func(digit string) string {
+			parsed, err := Parse(Notify, strings.ReplaceAll(template, "*", digit))
+			if err != nil {
+				t.Fatalf("%s: %v", template, err)
+			}
+			return parsed[0].Address
+		}
+		if same := address("1") == address("2"); same != wantSame {
+			t.Errorf("%s: the address stays the same: %v", template, same)
+		}
+	}
+}

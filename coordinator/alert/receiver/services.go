@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"mime"
 	"net/http"
+	"net/url"
 	"regexp"
 	"strings"
 
@@ -60,6 +61,8 @@ type service struct {
 	// allowsEmptyDestination is true if "" is a valid item in the list that the field destinations
 	// returns.
 	allowsEmptyDestination bool
+	// credentialsSelectChat reports whether the URL's user and password decide who gets a message.
+	credentialsSelectChat func(*url.URL) bool
 
 	// complete reports whether the URL has the parts that the library needs but does not check.
 	complete func(*delivery) bool
@@ -93,7 +96,8 @@ var incidentServices = []string{"opsgenie", "pagerduty"}
 var services = map[string]service{
 	"bark": {
 		library: new(bark.Service), example: ":KEY@api.day.app", successPattern: `"code": *200`,
-		complete: func(d *delivery) bool { return d.config.(*bark.Config).DeviceKey != "" },
+		credentialsSelectChat: func(*url.URL) bool { return true },
+		complete:              func(d *delivery) bool { return d.config.(*bark.Config).DeviceKey != "" },
 		adapt: func(d *delivery, _ types.Params) {
 			c := d.config.(*bark.Config)
 			c.URL = cmp.Or(c.URL, d.link)
@@ -173,6 +177,7 @@ var services = map[string]service{
 	},
 	"slack": {
 		library: new(slack.Service), example: "hook:T00000000-B00000000-TOKEN@webhook", style: markdown, successPattern: `^(ok)?$`,
+		credentialsSelectChat: func(u *url.URL) bool { return !strings.HasPrefix(u.User.Username(), "xox") },
 		adapt: func(d *delivery, _ types.Params) {
 			d.text = escapeTags(d.text)
 			if d.config.(*slack.Config).Token.IsAPIToken() {
