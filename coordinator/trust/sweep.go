@@ -28,7 +28,11 @@ const (
 // ends. It also revokes the ephemeral machines that have joined but never connected, which frees
 // their uses of the token.
 func (a *Authority) SweepNodes(ctx context.Context, log *slog.Logger) {
-	for last := a.now(); wake.Sleep(ctx, sweepInterval); last = a.now() {
+	for {
+		last := a.now()
+		if !wake.Sleep(ctx, sweepInterval) {
+			return
+		}
 		// A clock that has jumped ahead may be set back. A certificate without its revocation would
 		// then be valid again.
 		if a.now().Round(0).Sub(last) > maxClockStep {
