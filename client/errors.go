@@ -73,6 +73,7 @@ const (
 	ErrStopping           Reason = "STOPPING"             // the coordinator is stopping
 	ErrStoreFull          Reason = "STORE_FULL"           // etcd has reached its quota, or its disk is full
 	ErrTokenExpired       Reason = "TOKEN_EXPIRED"        // the token has expired
+	ErrTokenFull          Reason = "TOKEN_FULL"           // nodes occupy all uses of an ephemeral token
 	ErrTokenRevoked       Reason = "TOKEN_REVOKED"        // the token was revoked
 	ErrTokenRole          Reason = "TOKEN_ROLE"           // the token is for another role
 	ErrTokenUnknown       Reason = "TOKEN_UNKNOWN"        // the token does not exist

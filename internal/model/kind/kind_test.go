@@ -61,7 +61,9 @@ func TestEveryKindSurvivesTheStore(t *testing.T) {
 // the other standard methods. A missing field would be dropped silently during conversion.
 func TestStandardMethodsCarryEveryField(t *testing.T) {
 	since := &durationpb.Duration{Seconds: 1}
-	typedOnly := []string{"DeletePodRequest.grace", "DeletePodRequest.allow_second_copy", "DeleteNodeRequest.force"}
+	typedOnly := []string{
+		"DeletePodRequest.grace", "DeletePodRequest.allow_second_copy", "DeleteNodeRequest.force", "DeleteNodeResponse.token_id",
+	}
 	var checkFilled func(m protoreflect.Message)
 	checkFilled = func(m protoreflect.Message) {
 		for i := range m.Descriptor().Fields().Len() {
