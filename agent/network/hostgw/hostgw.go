@@ -326,6 +326,9 @@ func (n *Network) replace(c Cluster) error {
 	s.Cluster = c
 	switch {
 	case c.Own != n.state.Cluster.Own:
+		// The last self-test says nothing about the new pod CIDR.
+		n.unavailable = spec.NetworkUntested
+		n.forwarding = forwardingUntested
 		wake.Notify(n.newCIDR)
 		// Save the new pod CIDR immediately. It must be on disk before any pod gets an address from
 		// it.

@@ -117,8 +117,7 @@ func (n *Network) RunSelfTest(ctx context.Context, changed func()) error {
 			if ctx.Err() != nil {
 				break
 			}
-			n.recordSelfTest(result)
-			if n.Unavailable() != last {
+			if n.recordSelfTest(result) {
 				changed()
 			}
 		}
@@ -127,13 +126,15 @@ func (n *Network) RunSelfTest(ctx context.Context, changed func()) error {
 	return nil
 }
 
-func (n *Network) recordSelfTest(result selfTestResult) {
+// recordSelfTest stores a result, and reports whether that changes n.unavailable.
+func (n *Network) recordSelfTest(result selfTestResult) bool {
 	n.kernelMu.Lock()
 	defer n.kernelMu.Unlock()
 	n.testFailure = result.failure
 	n.reportProblems(n.planProblems)
 	n.mu.Lock()
 	defer n.mu.Unlock()
+	before := n.unavailable
 	n.unavailable = ""
 	n.forwarding = result.forwarding
 	if result.failure != "" {
@@ -141,6 +142,7 @@ func (n *Network) recordSelfTest(result selfTestResult) {
 		// problems, which may explain the failure.
 		n.unavailable = n.problems
 	}
+	return n.unavailable != before
 }
 
 // repairAndTest attaches the two test namespaces (the parameter ends) like pods, updates the
