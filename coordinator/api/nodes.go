@@ -11,6 +11,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/musterhq/muster/coordinator/leader"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/fleet"
 	"github.com/musterhq/muster/coordinator/trust"
@@ -262,6 +263,9 @@ func (s *nodeService) DeleteNode(ctx context.Context, req *musterv1.DeleteNodeRe
 	}
 	for _, f := range []store.Family{store.Nodes, store.NodeInfo, store.NodeStatus, store.NodeNetworks} {
 		t.Then = append(t.Then, store.Write{Key: store.Key{Family: f, Name: name}})
+	}
+	if n.Ephemeral() && n.Network != nil {
+		t.Then = append(t.Then, leader.ReuseLast(v, n.Network.PodCIDR))
 	}
 	rev, err := s.deps.Store.Commit(ctx, t)
 	if errors.Is(err, store.ErrConflict) {

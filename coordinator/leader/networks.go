@@ -108,7 +108,14 @@ func (t *loop) recordFreedCIDRs(nodes []*fleet.Node) error {
 	if len(cidrs) == 0 {
 		return nil
 	}
-	freed := t.freedCIDRs(t.index.View).With(cidrs)
-	_, err := t.commit(t.ctx, store.Txn{Then: []store.Write{{Key: freedCIDRsKey, Value: store.EncodeJSON(freed)}}})
+	_, err := t.commit(t.ctx, store.Txn{Then: []store.Write{ReuseLast(t.index.View, cidrs...)}})
 	return err
+}
+
+// ReuseLast returns a write that puts the pod CIDRs of deleted nodes behind all other free ones.
+// The order is only a preference, so the write needs no condition.
+func ReuseLast(v *store.View, cidrs ...netip.Prefix) store.Write {
+	var freed podnet.Freed
+	_ = v.Lookup(freedCIDRsKey).DecodeJSON(&freed) // the write replaces a damaged record
+	return store.Write{Key: freedCIDRsKey, Value: store.EncodeJSON(freed.With(cidrs))}
 }
