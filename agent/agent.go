@@ -330,7 +330,7 @@ func (a *Agent) bindGossip(context.Context) error {
 	a.onStop(func() { sockets.Close() })
 	a.gossip = &gossip{
 		cfg: a.cfg, address: a.address, advertised: a.advertised, log: a.log, sockets: sockets, bound: sockets.Address(),
-		keyReceived: make(chan struct{}), moved: make(chan struct{}, 1),
+		keyReceived: make(chan struct{}, 1), moved: make(chan struct{}, 1),
 	}
 	return nil
 }

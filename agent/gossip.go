@@ -29,22 +29,29 @@ type gossip struct {
 	// restarts, it binds this address again.
 	bound   string
 	sockets *membership.Sockets
-	moved   chan struct{} // notified when the node's address changes
+	moved   chan struct{} // notified when the node's address changes, and by pause
 
 	welcome     atomic.Pointer[session.Welcome] // from the latest session
-	keyReceived chan struct{}
+	keyReceived chan struct{}                   // notified by each session
+	paused      atomic.Bool
 
 	mu     sync.Mutex
-	member *membership.Membership // nil until the first key has arrived
+	member *membership.Membership // nil while no member runs
 }
 
 // welcomed stores the gossip key and the addresses of the initial peers. The coordinator sends them
 // at the start of each session.
 func (g *gossip) welcomed(w session.Welcome) {
-	if g.welcome.Swap(&w) == nil {
-		close(g.keyReceived)
-	}
+	g.welcome.Store(&w)
+	g.paused.Store(false)
+	wake.Notify(g.keyReceived)
 	g.updateKeys()
+}
+
+// pause ends the node's membership until the next session opens.
+func (g *gossip) pause() {
+	g.paused.Store(true)
+	wake.Notify(g.moved)
 }
 
 // updateKeys passes the gossip keys of the latest session to the running gossip member. It does
@@ -61,7 +68,13 @@ func (g *gossip) updateKeys() {
 	}
 }
 
-// current returns the running member, or nil before the first key has arrived.
+func (g *gossip) setMember(m *membership.Membership) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.member = m
+}
+
+// current returns the running member, or nil.
 func (g *gossip) current() *membership.Membership {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -109,9 +122,6 @@ const rebindInterval = 10 * time.Second
 // Run waits for the encryption key, and then runs gossip until ctx ends. A gossip member cannot
 // change its address. Run therefore starts a new member whenever the node's address changes.
 func (g *gossip) Run(ctx context.Context) error {
-	if !wake.Wait(ctx, g.keyReceived) {
-		return nil
-	}
 	for {
 		if err := g.runMember(ctx); err != nil || ctx.Err() != nil {
 			return err
@@ -129,11 +139,19 @@ func (g *gossip) Run(ctx context.Context) error {
 	}
 }
 
-// runMember takes part in the gossip cluster until ctx ends or the node's address changes.
+// runMember takes part in the gossip cluster until ctx ends, the node's address changes or
+// pause is called.
 func (g *gossip) runMember(ctx context.Context) error {
 	// Discard any pending notification of an address change. The code below reads the node's
 	// current address anyway.
 	wake.Clear(g.moved)
+	for g.welcome.Load() == nil || g.paused.Load() {
+		if !wake.Wait(ctx, g.keyReceived) {
+			g.sockets.Close()
+			return nil
+		}
+		wake.Clear(g.moved)
+	}
 	welcome := g.welcome.Load()
 	m, err := membership.New(membership.Config{
 		Name: g.cfg.Node, Cluster: welcome.ClusterID, Key: welcome.GossipKey, Sockets: g.sockets, Advertise: g.address.String(),
@@ -146,9 +164,8 @@ func (g *gossip) runMember(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	g.mu.Lock()
-	g.member = m
-	g.mu.Unlock()
+	g.setMember(m)
+	defer g.setMember(nil)
 	g.updateKeys()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()

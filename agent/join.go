@@ -50,6 +50,7 @@ const (
 type certificate struct {
 	cfg    *Config
 	path   string
+	token  string // the join token, or ""
 	holder identity.Holder
 	creds  atomic.Pointer[identity.Credentials]
 	// otherCAs is notified when a TLS handshake shows that the coordinator has a different set of
@@ -73,10 +74,14 @@ type certificate struct {
 
 // openCertificate loads the node's certificate. If the node has no certificate yet, it requests one
 // with the join token. It retries while no coordinator is reachable. It also retries while the node
-// name is taken, because an administrator may free the name. It returns nil, nil if ctx ends.
+// name or all uses of an ephemeral token are taken, because a node's deletion frees them. It
+// returns nil, nil if ctx ends.
 func openCertificate(ctx context.Context, cfg *Config, dir string, names *dnscache.Cache) (*certificate, error) {
 	c := &certificate{cfg: cfg, path: filepath.Join(dir, identityFile), otherCAs: make(chan struct{}, 1)}
 	c.locator = newLocator(cfg, dir, names, c.dial)
+	if err := c.loadToken(); err != nil {
+		return nil, err
+	}
 	creds, err := identity.Load(c.path)
 	switch {
 	case err == nil:
@@ -87,16 +92,20 @@ func openCertificate(ctx context.Context, cfg *Config, dir string, names *dnscac
 			return nil, fmt.Errorf("--outpost=%t, but %s has joined with the role %s: to change that, delete the node, and %s",
 				cfg.Outpost, cfg.Node, role, datadir.MoveAway(dir))
 		}
+		// A full disk must not prevent the start.
+		if err := c.keepToken(creds); err != nil {
+			cfg.Log.Warn("cannot save the join token", "err", err)
+		}
 		c.use(creds)
 		return c, nil
 	case !errors.Is(err, fs.ErrNotExist):
 		return nil, err
-	case cfg.Token == "":
+	case c.token == "":
 		return nil, fmt.Errorf("node %s has no certificate yet: pass --token with the output of \"muster token create\"", cfg.Node)
 	}
 	var repeats telemetry.Repeats
 	for {
-		err := c.join(ctx)
+		err := c.join(ctx, nil)
 		switch {
 		case err == nil:
 			return c, nil
@@ -116,9 +125,10 @@ func openCertificate(ctx context.Context, cfg *Config, dir string, names *dnscac
 	}
 }
 
-// join makes one attempt to get a certificate with the join token.
-func (c *certificate) join(ctx context.Context) error {
-	token, err := identity.ParseToken(c.cfg.Token)
+// join makes one attempt to get a certificate with the join token. refusal is the error with which
+// the cluster has refused the previous certificate, or nil.
+func (c *certificate) join(ctx context.Context, refusal error) error {
+	token, err := identity.ParseToken(c.token)
 	if err != nil {
 		return err
 	}
@@ -128,7 +138,7 @@ func (c *certificate) join(ctx context.Context) error {
 		}
 	}
 	return c.request(ctx, identity.JoinTLS(token), c.key,
-		&agentv1.JoinRequest{TokenId: token.ID, Secret: token.Secret, Outpost: c.cfg.Outpost})
+		&agentv1.JoinRequest{TokenId: token.ID, Secret: token.Secret, Outpost: c.cfg.Outpost, Revoked: reason.Of(refusal) == reason.Revoked})
 }
 
 func (c *certificate) joinKeyPath() string { return filepath.Join(filepath.Dir(c.path), joinKeyFile) }
@@ -177,6 +187,9 @@ func (c *certificate) request(ctx context.Context, cfg *tls.Config, key *ecdsa.P
 func (c *certificate) install(key *ecdsa.PrivateKey, cert, ca []byte) error {
 	creds, err := identity.NewCredentials(key, cert, ca)
 	if err != nil {
+		return err
+	}
+	if err := c.keepToken(creds); err != nil {
 		return err
 	}
 	if err := creds.Save(c.path); err != nil {
@@ -246,9 +259,9 @@ func (c *certificate) replace(ctx context.Context, last error) error {
 	defer c.mu.Unlock()
 	creds := c.creds.Load()
 	// Ignore a parse error here. c.join parses the token again and reports the error.
-	token, _ := identity.ParseToken(c.cfg.Token)
+	token, _ := identity.ParseToken(c.token)
 	rejoins := func(err error) bool {
-		if c.cfg.Token == "" {
+		if c.token == "" {
 			return false
 		}
 		if reason.Of(err) == reason.Revoked {
@@ -262,6 +275,9 @@ func (c *certificate) replace(ctx context.Context, last error) error {
 	if !rejoin && reason.Of(last) != reason.Revoked && time.Now().After(creds.Certificate.NotAfter) {
 		req := &agentv1.JoinRequest{Certificate: creds.Certificate.Raw}
 		err := c.request(ctx, c.noticeRotation(identity.ClientTLS(nil, creds.Roots()...)), creds.Key, req)
+		if reason.Of(err) == reason.Revoked && c.ephemeral() {
+			return err // the agent stops its pods, and then calls replace with this error
+		}
 		rejoin = rejoins(err)
 		if err != nil && !rejoin {
 			return status.Errorf(status.Code(err), "replace the certificate, which expired at %s: %s",
@@ -269,7 +285,7 @@ func (c *certificate) replace(ctx context.Context, last error) error {
 		}
 	}
 	if rejoin {
-		if err := c.join(ctx); err != nil {
+		if err := c.join(ctx, last); err != nil {
 			return status.Errorf(status.Code(err), "join again: %s", status.Convert(err).Message())
 		}
 		if !c.creds.Load().CA.Equal(creds.CA) {

@@ -75,6 +75,8 @@ type coordinator struct {
 	ca      *x509.Certificate
 	key     *ecdsa.PrivateKey
 	address string
+	// ephemeral is true if the token is ephemeral.
+	ephemeral bool
 
 	mu       sync.Mutex
 	requests []*agentv1.JoinRequest
@@ -106,7 +108,7 @@ func (c *coordinator) Join(_ context.Context, req *agentv1.JoinRequest) (*agentv
 	if err != nil {
 		return nil, err
 	}
-	is := identity.Principal{Kind: identity.KindNode, Name: req.GetNode(), Role: identity.RoleNode}
+	is := identity.Principal{Kind: identity.KindNode, Name: req.GetNode(), Role: identity.RoleNode, Ephemeral: c.ephemeral}
 	return &agentv1.JoinResponse{Certificate: c.sign(csr.PublicKey, is, time.Now().Add(time.Hour)), Ca: c.ca.Raw}, nil
 }
 

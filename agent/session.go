@@ -54,15 +54,11 @@ func (a *Agent) buildSession(context.Context) error {
 }
 
 // dialSession is like dialCoordinator. If lastErr shows that the node was deleted from the cluster,
-// dialSession first removes the node's Service proxy rules and leaves the pod network.
+// dialSession first calls leaveCluster.
 func (a *Agent) dialSession(ctx context.Context, lastErr error) (locator.Conn, error) {
 	if reason.Of(lastErr) == reason.Revoked {
-		a.services.leave()
-		if a.closer != nil {
-			a.closer.Leave()
-		}
-		if a.podNet != nil {
-			a.podNet.Leave()
+		if err := a.leaveCluster(ctx); err != nil {
+			return nil, err
 		}
 	}
 	return a.dialCoordinator(ctx, lastErr)

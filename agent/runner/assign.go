@@ -2,6 +2,7 @@ package runner
 
 import (
 	"cmp"
+	"context"
 	"maps"
 	"slices"
 	"time"
@@ -81,6 +82,37 @@ func (r *Runner) Assign(set Assignments) {
 		r.syncLocked(pe)
 	}
 	wake.Notify(r.volumesChanged) // the pods' labels may have changed, so refresh downward API volumes
+}
+
+// RemoveAll withdraws all assignments, because the node was deleted. It waits until the pods have
+// stopped, each within its grace period, and fails only if ctx ends. No session may be open.
+func (r *Runner) RemoveAll(ctx context.Context) error {
+	// The runtime may have pods without a state file.
+	if !wake.Wait(ctx, r.listedOnce) {
+		return ctx.Err()
+	}
+	for r.unassignAll() > 0 {
+		if !wake.Sleep(ctx, stopPollInterval) {
+			return ctx.Err()
+		}
+	}
+	return nil
+}
+
+// unassignAll begins to stop all pods, and returns how many are left.
+func (r *Runner) unassignAll() int {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, pe := range r.pods {
+		if !pe.removed {
+			r.deps.Log.Info("stopping a pod of the deleted node", "pod_uid", pe.ref.UID, "epoch", pe.ref.Epoch)
+			pe.removed = true
+			pe.spared = false
+			r.saveLocked(pe)
+			r.syncLocked(pe)
+		}
+	}
+	return len(r.pods)
 }
 
 func (r *Runner) assignLocked(ref container.PodRef, a *Assignment) *podEntry {

@@ -22,6 +22,8 @@ const (
 	// removeTimeout is added to the grace period. It gives sidecars time to exit, and the runtime
 	// time to remove the sandboxes.
 	removeTimeout = 10 * time.Second
+	// stopPollInterval is the pause between two tests whether all pods have stopped.
+	stopPollInterval = 50 * time.Millisecond
 	// ShutdownOverhead is the longest time that Shutdown takes in addition to the grace period.
 	ShutdownOverhead = 3*reportTimeout + drainDelay + moveDelay + removeTimeout
 )
@@ -75,7 +77,7 @@ func (r *Runner) awaitAll(ctx context.Context, timeout time.Duration, done func(
 			all = all && (pe.machine == nil || done(pe))
 		}
 		r.mu.Unlock()
-		if all || !wake.Sleep(ctx, 50*time.Millisecond) {
+		if all || !wake.Sleep(ctx, stopPollInterval) {
 			return all
 		}
 	}

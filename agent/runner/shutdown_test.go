@@ -107,3 +107,22 @@ func TestShutdownIsFinalOnlyOnRequestOrWithRestartPolicyNever(t *testing.T) {
 		}
 	})
 }
+
+func TestRemoveAllReturnsOnlyWhenNoPodRuns(t *testing.T) {
+	withFixture(t, func(t *testing.T, b *fixture) {
+		b.fake.Behave = func(container.PodRef, container.ContainerConfig) containertest.Behaviour {
+			return containertest.Behaviour{TermTakes: -1}
+		}
+		b.fullSync(1, fast(pod("a"), 1), fast(pod("b"), 2))
+		b.settle(time.Second)
+		b.r.Disconnected()
+		if err := b.r.RemoveAll(t.Context()); err != nil || len(b.running()) != 0 {
+			t.Errorf("got %v, and %v still run", err, b.running())
+		}
+		b.fullSync(2, fast(pod("a"), 3))
+		b.settle(time.Second)
+		if len(b.running()) != 1 {
+			t.Errorf("running %v, want the newly assigned pod", b.running())
+		}
+	})
+}
