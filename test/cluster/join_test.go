@@ -51,6 +51,10 @@ func TestNodeNameIsReusableOnlyAfterDeletion(t *testing.T) {
 		t.Fatal(err)
 	}
 	fresh.Wait(t, 10*time.Second)
-	c.StartAgent("node-2", "--token", strings.TrimSpace(c.Muster("token", "create")))
+	c.StartAgent("node-2", "--token", strings.TrimSpace(c.Muster("token", "create", "--ephemeral")))
 	c.Eventually(30*time.Second, "the agent rejoins with a new token", func() bool { return len(c.ReadyNodes()) == 2 })
+
+	c.Muster("delete", "node", "node-2", "--force")
+	c.Eventually(30*time.Second, "an ephemeral node returns by itself", func() bool { return len(c.ReadyNodes()) == 2 })
+	c.eventuallyPrints("Ephemeral", "describe", "node", "node-2")
 }

@@ -3,6 +3,7 @@ package admin
 import (
 	"context"
 	"fmt"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -29,8 +30,13 @@ The old CA stays valid until "muster rotate finish". In between, give new certif
 The command fails if a server makes no progress for 30s. The rotation continues, and you can run the command again.`,
 		Example: "  muster rotate start",
 		RunE: o.Run(func(ctx context.Context, c *object.Client, _ []string) error {
-			if _, err := c.Credentials.StartRotation(ctx, &musterv1.StartRotationRequest{}); err != nil {
+			r, err := c.Credentials.StartRotation(ctx, &musterv1.StartRotationRequest{})
+			if err != nil {
 				return err
+			}
+			if ids := r.GetTokenIds(); len(ids) > 0 {
+				fmt.Fprintf(o.Env.Stdout, "these ephemeral tokens end with the old CA: %s: create new ones for your launch templates, "+
+					"and for the machines that should be able to join again\n", strings.Join(ids, ", "))
 			}
 			return awaitRotation(ctx, o, c, "all servers use the new CA: replace the certificates of users and programs "+
 				`with "muster config export --role ROLE --user NAME DIR", replace their tokens, and then run "muster rotate finish"`)

@@ -35,6 +35,7 @@ With --api, the token names a person or program, who can use it for the API, the
 Without --api, the token lets a server join. With a user's role, it is only for the exchange for a certificate.`,
 		Example: `  muster token create   # lets one agent join within an hour
   muster token create --role coordinator --uses 2 --print-join-command
+  muster token create --ephemeral --ttl 3650d --uses 100   # for an autoscaling group
   muster token create --role outpost --labels topology.kubernetes.io/zone=home
   muster token create --api --role responder --name ada   # for the API and the page, for 90 days`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -86,8 +87,8 @@ Without --api, the token lets a server join. With a user's role, it is only for 
 	create.Flags().StringVar(&name, "name", "", "with --api: the user's name, which the log and acknowledgements show")
 	create.Flags().Int32Var(&uses, "uses", uses, "number of times that the token can be used, 1 to 1000")
 	create.Flags().StringSliceVar(&labelPairs, "labels", nil, "labels (KEY=VALUE) of each outpost that joins with the token")
-	create.Flags().BoolVar(&ephemeral, "ephemeral", false, "for outposts without a lasting disk: the token may replace an Unreachable "+
-		"outpost that has joined with such a token and the same labels; each name is one use")
+	create.Flags().BoolVar(&ephemeral, "ephemeral", false, "for nodes and outposts that come and go: each occupies one use until its "+
+		"deletion, and a new machine may take the name of one that is gone; a node that is gone is deleted, but no outpost")
 	create.Flags().BoolVar(&command, "print-join-command", false, "print the whole command for the new machine, and not only the token")
 	list := &cobra.Command{
 		Use: "list", Short: "List the tokens without their secrets", Args: cobra.NoArgs,

@@ -28,6 +28,9 @@ func (d *description) node(n *musterv1.Node, pods []*musterv1.Pod, late *musterv
 	d.optional(0, "Drain End", display.LocalTime(n.GetDrainEndTime()))
 	handlers := output.Map(f.GetCheckHandlers(), func(h musterv1.CheckHandler) string { return wire.Text(h) })
 	d.optional(0, "Check Handlers", strings.Join(handlers, ", "))
+	if f.GetEphemeral() {
+		d.line(0, "Ephemeral", "true")
+	}
 	if f.GetOutpost() {
 		d.line(0, "Outpost", "only probes the targets of checks")
 		d.line(0, "Version", f.GetVersion())

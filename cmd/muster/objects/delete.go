@@ -176,7 +176,10 @@ func deleteOne(ctx context.Context, o *command.Options, c *object.Client, d dele
 			&musterv1.DeletePodRequest{Namespace: t.Namespace, Name: t.Name, Grace: grace, AllowSecondCopy: d.secondCopy})
 		return r.GetPod().GetMeta().GetUid(), err
 	case kind.Node:
-		_, err := c.Nodes.DeleteNode(ctx, &musterv1.DeleteNodeRequest{Name: t.Name, Force: d.force})
+		r, err := c.Nodes.DeleteNode(ctx, &musterv1.DeleteNodeRequest{Name: t.Name, Force: d.force})
+		if id := r.GetTokenId(); id != "" {
+			fmt.Fprintf(o.Env.Stderr, "node/%s is ephemeral, and can return until its token is revoked: \"muster token revoke %s\"\n", t.Name, id)
+		}
 		return "", err
 	case kind.Receiver:
 		_, err := c.Alerts.DeleteReceiver(ctx, &musterv1.DeleteReceiverRequest{Name: t.Name})
