@@ -375,8 +375,7 @@ func (c *Cluster) Muster(args ...string) string {
 // the error includes the command's stderr.
 func (c *Cluster) Try(args ...string) (string, error) { return c.run("", args...) }
 
-// A call also breaks if it goes through a coordinator that exits, for example because the call
-// deletes it.
+// A call also breaks when the client leaves a coordinator that stalls or has no leader.
 var interruptedByElection = regexp.MustCompile(
 	`no quorum|not the leader|outcome unknown|broke during the call|another coordinator may have taken over`)
 

@@ -40,6 +40,7 @@ func needRoomForFullStores(t *testing.T) {
 }
 
 func testFullStore(m *machines, coordinators ...int) {
+	m.repeatCommands = true
 	var down atomic.Bool
 	url := m.serveHTTP(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		if down.Load() {
@@ -90,7 +91,7 @@ spec: {targets: [%q], periodSeconds: 2, alertAfterSeconds: 1}
 		return slices.ContainsFunc(m.inbox.alerts("webhook", "shop"), func(a string) bool { return strings.HasPrefix(a, "firing CheckDown") })
 	})
 	m.mustHaveSamePods(pods)
-	m.Muster("delete", "configmap", "large-0")
-	m.Muster("delete", "pod", "fenced-node-1")
-	m.Muster("delete", "deployment", "fast-node-1")
+	m.Muster("delete", "configmap", "large-0", "--ignore-not-found")
+	m.Muster("delete", "pod", "fenced-node-1", "--ignore-not-found")
+	m.Muster("delete", "deployment", "fast-node-1", "--ignore-not-found")
 }
