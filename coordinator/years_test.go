@@ -23,6 +23,7 @@ import (
 	"github.com/musterhq/muster/internal/clientconfig"
 	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/sys/datadir"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 const (
@@ -287,6 +288,7 @@ func (c *agingCluster) passYears(attended bool) {
 }
 
 func TestInElevenYearsEachCredentialIsRenewedOrNamedInTime(t *testing.T) {
+	testenv.Slow(t, "takes too many steps for the race detector")
 	t.Parallel()
 	for name, attended := range map[string]bool{"with an admin": true, "without a person": false} {
 		t.Run(name, func(t *testing.T) { inAgingCluster(t, func(c *agingCluster) { c.passYears(attended) }) })
