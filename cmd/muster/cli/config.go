@@ -31,9 +31,15 @@ func (f ConfigFlags) ContextName(env Env) string {
 // errNoCluster means that the user has not configured any cluster.
 var errNoCluster = errors.New(`no cluster: start one with "muster dev" or "muster init", or pass --context`)
 
+// errNoHome means that the default client config can't be found, as in a script of cloud-init.
+var errNoHome = errors.New("no cluster: HOME is not set: set it, or MUSTER_CONFIG")
+
 // Target loads the client config and returns the selected context.
 func (f ConfigFlags) Target(env Env) (clientconfig.Context, error) {
 	path, named := f.Path(env)
+	if path == "" {
+		return clientconfig.Context{}, errNoHome
+	}
 	conf, err := clientconfig.Load(path)
 	switch {
 	case errors.Is(err, fs.ErrNotExist) && !named:
