@@ -81,7 +81,7 @@ type CheckServiceClient interface {
 	// needs the role responder. It fails with FailedPrecondition (CANNOT_PROBE) if no node may probe
 	// the check, or if that needs more than 1,000 attempts.
 	RunCheck(ctx context.Context, in *RunCheckRequest, opts ...grpc.CallOption) (*RunCheckResponse, error)
-	// Passes on a ping of a push check, and responds after its write. It fails with NotFound
+	// Passes on a ping of a push check, and waits up to 1 s for its write. It fails with NotFound
 	// (NOT_FOUND) for an unknown token.
 	// Repeat a call with maybe_repeated. It needs the certificate of a coordinator, or the role
 	// editor.
@@ -327,7 +327,7 @@ type CheckServiceServer interface {
 	// needs the role responder. It fails with FailedPrecondition (CANNOT_PROBE) if no node may probe
 	// the check, or if that needs more than 1,000 attempts.
 	RunCheck(context.Context, *RunCheckRequest) (*RunCheckResponse, error)
-	// Passes on a ping of a push check, and responds after its write. It fails with NotFound
+	// Passes on a ping of a push check, and waits up to 1 s for its write. It fails with NotFound
 	// (NOT_FOUND) for an unknown token.
 	// Repeat a call with maybe_repeated. It needs the certificate of a coordinator, or the role
 	// editor.
