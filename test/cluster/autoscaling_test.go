@@ -123,8 +123,8 @@ func startScalingGroup(t *testing.T) *scalingGroup {
 	g.joinToken = g.token("--ephemeral", "--uses", "200")
 	g.keeper = g.boot(keeperNode)
 	g.writers = g.NewWriters("counter")
-	// The fenced pod and the Deployment lose all their machines twice in each round. These short
-	// outages are real, and would add up to WorkloadUnavailable.
+	// In each round, the keeper is lost with all pods of these workloads. Such relapses rightly add
+	// up to WorkloadUnavailable.
 	const muted = spec.AnnotationAlert + `: "false"`
 	mute := strings.NewReplacer("fenced}", "fenced, "+muted+"}", "{name: web}", "{name: web, annotations: {"+muted+"}}")
 	g.Apply(strings.Replace(mute.Replace(g.writers.Manifest("writer")), "spec:\n", "spec:\n  nodeSelector: {pool: real}\n", 1))

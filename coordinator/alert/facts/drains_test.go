@@ -180,3 +180,20 @@ func TestTheShutdownOfAnEphemeralNodeHidesNoOutage(t *testing.T) {
 		f.expect(70*time.Second, "+NodeNotDeleted", "A reason")
 	})
 }
+
+func TestMovesOffEphemeralNodesCountOnlyWithTheirDuration(t *testing.T) {
+	for start, want := range map[time.Duration]string{3 * time.Second: "", 30 * time.Second: "+WorkloadUnavailable"} {
+		inCluster(t, start.String(), func(f *fixture) {
+			f.put(store.NodeInfo, "n1", &spec.NodeInfo{Ephemeral: true, ShuttingDown: true})
+			for range 10 {
+				f.setPod("web-1", "n1", unready)
+				f.run(2 * time.Second)
+				f.setPod("web-1", "n2", unready)
+				f.run(start)
+				f.setPod("web-1", "n2", ready)
+				f.run(time.Minute)
+			}
+			f.expect(0, want)
+		})
+	}
+}

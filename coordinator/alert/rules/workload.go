@@ -127,18 +127,21 @@ func (c *Cluster) judgeWorkload(subject string, w *Workload) {
 	critical := func(name string) bool {
 		return c.covers(name, subject) && c.Firing[keyOf(name, subject)].Labels["severity"] == Critical
 	}
+	onRetiringNode := func(p Pod) bool { return c.facts.Drains[p.Node] == Retiring }
 	unreported := func(p Pod) bool {
 		loops := p.Restarted && critical(PodCrashLooping)
 		waits := p.Waits && critical(FailoverWaiting)
 		blocked := p.BlockedByProbe && critical(ProbeErrored)
-		nodeExplains := c.explainsPodsOn(p.Node) && c.facts.Drains[p.Node] != Retiring
+		nodeExplains := c.explainsPodsOn(p.Node) && !onRetiringNode(p)
 		return !loops && !waits && !blocked && !nodeExplains
 	}
 	allMuted := w.HasMutedPod && len(w.Pods) == 0
 	if w.Unavailable && !allMuted {
 		allReported := len(w.Pods) > 0 && !slices.ContainsFunc(w.Pods, unreported)
 		covered := allReported || c.covers(JobFailed, subject) || critical(RolloutStuck)
-		report(WorkloadUnavailable, problem{wait: unavailableWait, covered: covered}, "has no ready pod", unreported)
+		// When a group replaces its machines one by one, a pod may have to move with each of them.
+		scalesIn := slices.ContainsFunc(w.Pods, onRetiringNode)
+		report(WorkloadUnavailable, problem{wait: unavailableWait, covered: covered, oftenBrief: scalesIn}, "has no ready pod", unreported)
 	}
 }
 
