@@ -86,6 +86,13 @@ func (s *scaling) strand(node string) {
 	s.put(store.PodKey(p.Key()), p)
 }
 
+// putClaim stores a local claim with data in a data directory of the node e.
+func (s *scaling) putClaim(dataDirID string) {
+	claim := &spec.PersistentVolumeClaim{Meta: spec.Meta{Namespace: "default", Name: "data", UID: "data"}}
+	s.put(store.ClaimKey(claim.Key()), claim)
+	s.put(store.VolumeKey("data"), &spec.PersistentVolume{Node: "e", DataDirID: dataDirID})
+}
+
 // leaveInstance stores an old binding on e.
 func (s *scaling) leaveInstance(pod, owner string, epoch int64) store.Key {
 	key := store.OldBindingKey(spec.ObjectName{Namespace: "default", Name: pod}, epoch)
@@ -142,11 +149,7 @@ func TestAnEphemeralNodeWithAnObstacleStaysAndIsReported(t *testing.T) {
 	for reason, obstruct := range map[string]func(*scaling){
 		"lease has not expired": func(s *scaling) { s.leasesLast.Store(true) },
 		"pod default/db":        func(s *scaling) { s.strand("e") },
-		"claim default/data": func(s *scaling) {
-			claim := &spec.PersistentVolumeClaim{Meta: spec.Meta{Namespace: "default", Name: "data", UID: "data"}}
-			s.put(store.ClaimKey(claim.Key()), claim)
-			s.put(store.VolumeKey("data"), &spec.PersistentVolume{Node: "e"})
-		},
+		"claim default/data":    func(s *scaling) { s.putClaim("e") },
 		"claim default/unrecorded": func(s *scaling) {
 			s.setInfo("e", func(info *spec.NodeInfo) { info.Volumes = map[string]string{"uid": "default/unrecorded"} })
 		},
@@ -174,6 +177,15 @@ func TestAnEphemeralNodeWithAnObstacleStaysAndIsReported(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestAClaimThatWasLostWithAnEarlierMachineKeepsNoEphemeralNode(t *testing.T) {
+	scale(t, "of the same name", func(s *scaling) {
+		s.putClaim("earlier")
+		if err := s.release(); err != nil {
+			s.t.Error(err)
+		}
+	})
 }
 
 func TestOnlyAnEphemeralNodeWithASealedLeaseGivesUpItsName(t *testing.T) {
@@ -219,6 +231,16 @@ func TestAnEphemeralNodeLeavesOnlyTheRecordsThatProtectAPod(t *testing.T) {
 		s.expectAfter(time.Minute, leaseOfE, true)
 		s.leasesLast.Store(false)
 		s.expectAfter(30*time.Second, leaseOfE, false)
+	})
+	scale(t, "lease of a fixed node that a user has deleted", func(s *scaling) {
+		s.kill("n0")
+		time.Sleep(time.Minute)
+		for _, family := range []store.Family{store.Nodes, store.NodeInfo, store.NodeStatus} {
+			s.put(store.Key{Family: family, Name: "n0"}, nil)
+		}
+		key := store.Key{Family: store.NodeLeases, Name: "n0"}
+		s.expectAfter(140*time.Second, key, true)
+		s.expectAfter(time.Minute, key, false)
 	})
 	scale(t, "pod of a Deployment", func(s *scaling) {
 		key := s.leaveInstance("web-1", "web", 1)

@@ -82,8 +82,9 @@ func (s *Index) Remains() map[string]Remains {
 		all[node] = remains
 	}
 	for claim := range store.AllOf[*spec.PersistentVolumeClaim](s.View, store.Claims) {
-		if node := ClaimStatus(s.View, claim.UID).Node; node != "" {
-			addClaim(node, claim.Key().String())
+		// The data of a Lost claim was on an earlier machine of that name.
+		if status := ClaimStatus(s.View, claim.UID); status.Node != "" && status.Phase != spec.ClaimLost {
+			addClaim(status.Node, claim.Key().String())
 		}
 	}
 	// After a restore, a node may have data of which the store has no record.
