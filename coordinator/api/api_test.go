@@ -982,6 +982,9 @@ func TestNodeIsUpdatedAndDeletedOnlyWhenUnused(t *testing.T) {
 	if w.cache.View().Lookup(cidr) != nil {
 		t.Error("the deleted node still has a pod CIDR")
 	}
+	if w.cache.View().Lookup(store.Key{Family: store.Config, Name: "freedcidrs"}) == nil {
+		t.Error("its pod CIDR is not reused last")
+	}
 	_, err = w.nodes.GetNode(ctx, &musterv1.GetNodeRequest{Name: "n1"})
 	wantStatus(t, "get after deletion", err, codes.NotFound, "NOT_FOUND")
 }

@@ -264,7 +264,7 @@ func (s *nodeService) DeleteNode(ctx context.Context, req *musterv1.DeleteNodeRe
 	for _, f := range []store.Family{store.Nodes, store.NodeInfo, store.NodeStatus, store.NodeNetworks} {
 		t.Then = append(t.Then, store.Write{Key: store.Key{Family: f, Name: name}})
 	}
-	if n.Ephemeral() && n.Network != nil {
+	if n.Network != nil {
 		t.Then = append(t.Then, leader.ReuseLast(v, n.Network.PodCIDR))
 	}
 	rev, err := s.deps.Store.Commit(ctx, t)
@@ -298,12 +298,8 @@ func (s *nodeService) DeleteNode(ctx context.Context, req *musterv1.DeleteNodeRe
 func (s *nodeService) deleteOldBindings(ctx context.Context, node string) error {
 	var gone []store.Write
 	s.deps.Fleet.Read(func(f *fleet.Index) {
-		for _, old := range f.OldBindings {
-			for _, o := range old {
-				if o.Node == node && o.EndsWithNode() {
-					gone = append(gone, store.Write{Key: o.Key})
-				}
-			}
+		for _, old := range f.Remains()[node].OldBindings {
+			gone = append(gone, store.Write{Key: old.Key})
 		}
 	})
 	for part := range slices.Chunk(gone, store.MaxOps) {

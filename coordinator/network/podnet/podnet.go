@@ -64,7 +64,7 @@ type Allocation struct {
 // maxFreed limits Freed to about 20 kB. An older CIDR counts as never used.
 const maxFreed = 1024
 
-// Freed has the pod CIDRs of the ephemeral nodes that were deleted. They are reused last, because a
+// Freed has the pod CIDRs of the nodes that were deleted. They are reused last, because a
 // machine that is only cut off still has pods with these addresses.
 type Freed struct {
 	// CIDRs is sorted by the time of the deletion, oldest first. An entry may be in use again.
