@@ -171,6 +171,7 @@ func New(deps Deps) *Checks {
 	c.table = verdict.New()
 	c.loadFrames()
 	c.loadArchive()
+	c.loadGroups()
 	now := c.loadClock().Steady()
 	c.loadGaps(now)
 	c.lastRun = spec.Earlier(deps.LastRun.Round(0), now)
@@ -311,6 +312,9 @@ func (c *Checks) syncLocked(now time.Time) {
 	// Reassign visits all nodes, so skip it if nothing has changed.
 	if nodesChanged || len(checks) > 0 {
 		c.table.Reassign(now)
+		if c.table.UpdateGroups() {
+			c.backlog.MarkLocked(recordID{key: groupsKey})
+		}
 	}
 	if last == nil {
 		c.finishRemovalsLocked(view, now)
@@ -357,7 +361,7 @@ func (c *Checks) syncNode(view *store.View, name string, now time.Time) {
 	}
 	update := voters.Node{
 		Name: name, Labels: node.Meta().Labels, Handlers: node.Info.CheckHandlers, Version: node.Info.CheckVersion, Outpost: node.Outpost(),
-		Trace: node.Info.CheckTrace,
+		Trace: node.Info.CheckTrace, Ephemeral: node.Ephemeral(), Retiring: node.Retiring(),
 	}
 	healthy := node.Status == nil || node.Verdict().Renews()
 	if !healthy {

@@ -3,6 +3,7 @@ package checks
 import (
 	"bytes"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -73,7 +74,39 @@ func TestAnEphemeralNodeStopsVotingWhenItsShutdownBegins(t *testing.T) {
 		if status := verdict.Summarize(f.Targets(shop)); status.Down != 1 {
 			t.Errorf("got %+v, want only the pair of n1 Down", status)
 		}
+		if ids := f.exportedTargets(); len(ids) != 1 || ids[0].Node != "n1" {
+			t.Errorf("%v have metrics, want only the pair of n1", ids)
+		}
 	})
+}
+
+func TestACheckWithoutNodesIsQuietOnlyIfItsGroupHasScaledToZero(t *testing.T) {
+	for _, ephemeral := range []bool{true, false} {
+		synctest.Test(t, func(t *testing.T) {
+			f := start(t)
+			expect := func(when string, quiet bool) {
+				t.Helper()
+				f.sleep(3 * time.Second)
+				var unwell []*verdict.Facts
+				f.Do(func(table *verdict.Table, _ time.Time) { unwell = slices.Collect(table.Unwell()) })
+				if exported := f.exportedTargets(); (len(unwell) == 0) != quiet || len(exported) != len(unwell) {
+					t.Errorf("ephemeral %t, %s: %d targets are unwell, and %d have metrics", ephemeral, when, len(unwell), len(exported))
+				}
+			}
+			f.apply(eachNode)
+			expect("before the first node", false)
+			node := store.Key{Family: store.NodeInfo, Name: "n1"}
+			f.put(node, &spec.NodeInfo{Ephemeral: ephemeral})
+			expect("with a node that can't probe", false)
+			f.put(node, nil)
+			expect("after the last node", ephemeral)
+			f.stop()
+			f.startCoordinator()
+			expect("after a takeover", ephemeral)
+			f.apply(eachNode, func(c *check.Check) { c.Spec.From.NodeSelector = map[string]string{"pool": "typo"} })
+			expect("with another selector", false)
+		})
+	}
 }
 
 func TestEachSeriesOfAPairHasTheLabelNodeOnce(t *testing.T) {

@@ -134,17 +134,25 @@ func formatLabels(check *check.Check) string {
 	return text.String()
 }
 
+// exportedTargets returns the targets that have metrics. Those that were scaled in have none,
+// because the rules for Prometheus would alert about them.
+func (c *Checks) exportedTargets() (ids []verdict.TargetID) {
+	c.Do(func(table *verdict.Table, _ time.Time) {
+		all := table.IDs(func(spec.ObjectName) bool { return true })
+		ids = slices.DeleteFunc(all, table.ScaledIn)
+	})
+	return ids
+}
+
 // writeMetrics writes the metrics of all targets in Prometheus' text format. It streams the
 // samples, because a registry of client_golang would first build all of them in memory, and there
 // can be two million.
 func (c *Checks) writeMetrics(body io.Writer) {
-	var ids []verdict.TargetID
-	c.Do(func(table *verdict.Table, _ time.Time) { ids = table.IDs(func(spec.ObjectName) bool { return true }) })
 	var targets []*check.TargetStatus
 	var labels []string
 	checkLabels := map[spec.ObjectName]string{} // the targets of a check share this text
 	// Take the lock for one target at a time, so that votes don't wait for the whole scrape.
-	for _, id := range ids {
+	for _, id := range c.exportedTargets() {
 		if target, check := c.Target(id); target != nil {
 			if checkLabels[id.Check] == "" {
 				checkLabels[id.Check] = formatLabels(check)

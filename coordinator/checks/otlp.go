@@ -2,9 +2,7 @@ package checks
 
 import (
 	"context"
-	"time"
 
-	"github.com/musterhq/muster/coordinator/checks/verdict"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/telemetry"
 )
@@ -22,11 +20,9 @@ func MetricHelp() telemetry.Help {
 // time. It stops when ctx ends. It holds no lock while it calls report, which may wait for the
 // network.
 func (c *Checks) ReportMetrics(ctx context.Context, report telemetry.Report) {
-	var ids []verdict.TargetID
-	c.Do(func(table *verdict.Table, _ time.Time) { ids = table.IDs(func(spec.ObjectName) bool { return true }) })
 	checkLabels := map[spec.ObjectName][]string{} // the targets of a check share these
 	var labels []string
-	for _, id := range ids {
+	for _, id := range c.exportedTargets() {
 		if ctx.Err() != nil {
 			return
 		}

@@ -43,10 +43,13 @@ const (
 // coordinator ran.
 var gapsKey = store.Key{Family: store.Config, Name: "checkgaps"}
 
+// groupsKey is the key of verdict.Table.Groups, as JSON.
+var groupsKey = store.Key{Family: store.Config, Name: "checkgroups"}
+
 // recordID names a record in Checks.backlog. Exactly one field is set.
 type recordID struct {
 	target verdict.TargetID
-	// key is gapsKey, clockKey, lackingKey, or the archiveKey of a check.
+	// key is gapsKey, groupsKey, clockKey, lackingKey, or the archiveKey of a check.
 	key store.Key
 }
 
@@ -102,6 +105,8 @@ func (c *Checks) recordLocked(id recordID) (write *store.Write, rest time.Durati
 		return c.targetWriteLocked(id.target)
 	case gapsKey:
 		write.Value = store.EncodeJSON(c.gaps)
+	case groupsKey:
+		write.Value = store.EncodeJSON(c.table.Groups)
 	case clockKey:
 		write.Value = store.EncodeJSON(c.clock)
 	case lackingKey:
@@ -178,6 +183,12 @@ func fit(record *check.TargetRecord) *check.TargetRecord {
 		}
 	}
 	return record
+}
+
+func (c *Checks) loadGroups() {
+	if err := c.deps.Cache.View().Lookup(groupsKey).DecodeJSON(&c.table.Groups); err != nil {
+		c.deps.Log.Warn("cannot read which checks select ephemeral nodes: those without a node alert", "err", err)
+	}
 }
 
 // loadGaps reads the stored gaps. now is in steady time.

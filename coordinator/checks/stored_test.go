@@ -14,6 +14,7 @@ import (
 func TestStoredFormatIsUnchanged(t *testing.T) {
 	storedtest.JSON[clockRecord](t, "clock.json")
 	storedtest.JSON[[]uptime.Gap](t, "gaps.json")
+	storedtest.JSON[[]uint64](t, "groups.json")
 	storedtest.JSON[[]check.Month](t, "lacking.json")
 }
 

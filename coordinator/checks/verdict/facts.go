@@ -58,13 +58,14 @@ type Facts struct {
 	Dependencies []*check.Check
 }
 
-// Unwell returns the targets that are not Up, or have no passing vote.
+// Unwell returns the targets that are not Up, or have no passing vote. It skips those that have
+// nothing to observe.
 func (t *Table) Unwell() iter.Seq[*Facts] {
 	return func(yield func(*Facts) bool) {
 		for target := range t.active {
 			hasEvidence := target.has((*voteState).passes) || target.push != nil
 			provenUp := target.current().Verdict == check.Up && hasEvidence
-			well := provenUp || target.reason == check.ReasonNoPing
+			well := provenUp || target.reason == check.ReasonNoPing || t.scaledToZero(target.check)
 			if !well && !yield(t.factsOf(target)) {
 				return
 			}

@@ -16,7 +16,7 @@ import (
 //
 // Such a check may select no node, or the limit of targets may leave nodes out. Each URL then also
 // has a target without a node, which is called a placeholder. It is Unknown and names the cause, so
-// users see the problem and get an alert.
+// users see the problem and get an alert. groups.go has the exception.
 
 // noNode is the node of each target that is not a pair.
 const noNode = ""

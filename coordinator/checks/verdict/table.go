@@ -36,6 +36,9 @@ type Table struct {
 	// has maxTargets targets.
 	eachNodeChecks map[spec.ObjectName]*checkState
 	maxTargets     int
+	// Groups has the sorted IDs of those checks whose latest nodes were all ephemeral. The caller
+	// stores it; see UpdateGroups.
+	Groups []uint64
 
 	// tokenUsers has the targets of push checks by the hash of their token, oldest first. Only the
 	// oldest gets the pings.

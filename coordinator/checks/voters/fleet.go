@@ -38,6 +38,9 @@ type Node struct {
 	// Version is the node's check.Version.
 	Version int32
 	Outpost bool
+	// Ephemeral means that the node comes and goes with its group. Retiring means that such a node
+	// has announced its shutdown.
+	Ephemeral, Retiring bool
 	// Trace means that the node traces paths on request.
 	Trace bool
 	// Ready is true if the node is connected and healthy. The votes of a node that is not Ready
@@ -104,7 +107,8 @@ func (f *Fleet) Set(update Node, now time.Time) *Candidate {
 		f.move(node)
 	}
 	sameAbilities := node.Version == update.Version && slices.Equal(node.Handlers, update.Handlers)
-	if node.Outpost != update.Outpost || !maps.Equal(node.Labels, update.Labels) || !sameAbilities {
+	sameKind := node.Outpost == update.Outpost && node.Ephemeral == update.Ephemeral
+	if !sameKind || !maps.Equal(node.Labels, update.Labels) || !sameAbilities {
 		f.move(node)
 	}
 	if node.Ready && !update.Ready {
