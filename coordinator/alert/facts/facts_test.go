@@ -63,7 +63,7 @@ var faults = []struct {
 	{rules.CoordinatorUnreachable, controlFault(absentCoordinator)},
 	{rules.FailoverFrozen, controlFault(rules.Control{Frozen: "too many"})},
 	{problems.StoreAlmostFull, problemFault(almostFull)},
-	{problems.StoreAlmostFull, problemFault(almostFull, readOnly)},
+	{problems.StoreAlmostFull, problemFault(readOnly, almostFull)},
 	{problems.StoreAlmostFull, problemFault(fullDisk)},
 	{problems.CertificateExpiring, problemFault(problems.Problem{Name: problems.CertificateExpiring, Subject: "user/ada"})},
 	{problems.SettingsDisagree, problemFault(problems.FromTexts(problems.SettingsDisagree, problems.Warning, "one", "two")...)},
