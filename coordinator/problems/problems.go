@@ -12,6 +12,7 @@ package problems
 import (
 	"cmp"
 	"slices"
+	"time"
 )
 
 // Severity decides whether a problem raises an alert.
@@ -66,6 +67,10 @@ type Problem struct {
 	// Cause is a problem whose alert, while it fires, makes an alert about this one unnecessary.
 	// Only the leader's problems can set it.
 	Cause Key
+	// DetectionTime is how long a new leader may need to find the problem again, if that is more
+	// than a few seconds. The alert outlasts the problem by this time. Only the leader's problems
+	// can set it.
+	DetectionTime time.Duration
 }
 
 // Key identifies a problem and its alert.

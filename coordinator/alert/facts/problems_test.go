@@ -40,3 +40,36 @@ func TestAdviceAndProblemsOfQuietNodesRaiseNoAlert(t *testing.T) {
 		f.expect(2*time.Minute, "+NodeDiskPressure")
 	})
 }
+
+func TestTheProblemOfADeadLeaderDoesNotResolve(t *testing.T) {
+	inCluster(t, "", func(f *fixture) {
+		problemFault(problems.Problem{Name: problems.SnapshotsFailing, Coordinator: "c1"})(f, true)
+		f.expect(2*time.Minute, "+SnapshotsFailing")
+		f.control.Store(&absentCoordinator)
+		f.replaceLeader(time.Second)
+		f.expect(someMinutes, "+CoordinatorUnreachable")
+		problemFault()(f, true)
+		f.expect(someMinutes, "-CoordinatorUnreachable -SnapshotsFailing")
+	})
+}
+
+func TestANewLeaderGetsTimeToFindAProblemAgain(t *testing.T) {
+	inCluster(t, "", func(f *fixture) {
+		set := problemFault(problems.Problem{Name: problems.CertificateExpiring, DetectionTime: someMinutes})
+		set(f, true)
+		f.expect(2*time.Minute, "+CertificateExpiring")
+		set(f, false)
+		f.replaceLeader(time.Second)
+		f.expect(someMinutes-time.Minute, "")
+		f.expect(2*time.Minute, "-CertificateExpiring")
+	})
+}
+
+func TestAProblemThatReachesAnotherNodeUpdatesItsAlert(t *testing.T) {
+	inCluster(t, "", func(f *fixture) {
+		problemFault(problems.Problem{Name: problems.NodeDiskPressure, Summary: "on 1 of 2 nodes", Nodes: []string{"n1"}})(f, true)
+		f.expect(2*time.Minute, "+NodeDiskPressure")
+		problemFault(problems.Problem{Name: problems.NodeDiskPressure, Summary: "on 2 of 2 nodes", Nodes: []string{"n1", "n2"}})(f, true)
+		f.expect(time.Minute, "+NodeDiskPressure", "2 of 2")
+	})
+}

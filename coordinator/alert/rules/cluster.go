@@ -165,9 +165,7 @@ func (c *Cluster) Evaluate(e *Evaluation, facts ClusterFacts) {
 		c.judgeBlocked(cause, nodes)
 	}
 	c.judgeFreeze()
-	for _, p := range facts.Problems {
-		c.judgeProblem(p)
-	}
+	c.judgeProblems()
 	c.judgeTerms()
 	for _, coordinator := range facts.Coordinators {
 		c.judgeCoordinator(coordinator)

@@ -17,6 +17,26 @@ const rewordPause = time.Hour
 // comesFromList reports whether judgeProblem is the rule for an alert.
 func comesFromList(key Key) bool { return problems.Key{Name: key.Name}.Title() != "" }
 
+// judgeProblems runs the rule for each of muster's own problems.
+//
+// A new leader can't learn the problems of a coordinator that is away. That does not show their
+// end, so their alerts stay until the coordinator answers or is deleted.
+func (c *Cluster) judgeProblems() {
+	for _, p := range c.facts.Problems {
+		c.judgeProblem(p)
+	}
+	for key := range c.waits {
+		alert := c.Firing[key]
+		if alert == nil || !comesFromList(key) {
+			continue
+		}
+		isAway := func(about Coordinator) bool { return about.Name == alert.Labels["coordinator"] && about.Absence != "" }
+		if slices.ContainsFunc(c.facts.Coordinators, isAway) {
+			c.due(problem{key: key, covered: true})
+		}
+	}
+}
+
 // judgeProblem is the rule for an entry in the list of muster's own problems.
 func (c *Cluster) judgeProblem(p problems.Problem) {
 	key := keyOf(p.Name, p.Key().Subject)
@@ -31,7 +51,8 @@ func (c *Cluster) judgeProblem(p problems.Problem) {
 	if p.Cause.Name != "" {
 		wait = effectWait
 	}
-	if c.due(problem{key: key, wait: wait, covered: c.covers(p.Cause.Name, p.Cause.Subject) || c.isDrained(p)}) {
+	covered := c.covers(p.Cause.Name, p.Cause.Subject) || c.isDrained(p)
+	if c.due(problem{key: key, wait: wait, hold: p.DetectionTime, covered: covered}) {
 		c.beginProblem(key, p)
 	} else if c.Firing[key] != nil {
 		c.reword(key, p)
@@ -73,13 +94,16 @@ func (c *Cluster) beginProblem(key Key, p problems.Problem) {
 }
 
 // reword updates a firing alert if the words of its summary have changed, as from "expires" to
-// "expired". A new number alone is not worth a message.
+// "expired". A new number alone is not worth a message. A further node is, because a silence of
+// the earlier nodes must not hide it.
 func (c *Cluster) reword(key Key, p problems.Problem) {
 	alert := *c.Firing[key]
 	w := c.waits[key]
 	summary := asSentence(p.Summary)
 	sameWords := slices.Equal(wordsOf(summary), wordsOf(alert.Annotations["summary"]))
-	if sameWords || c.SteadyNow().Sub(w.reworded) < rewordPause {
+	isNew := func(node string) bool { return node != alert.Labels["node"] && !slices.Contains(alert.Nodes, node) }
+	unchanged := sameWords && !slices.ContainsFunc(p.Nodes, isNew)
+	if unchanged || c.SteadyNow().Sub(w.reworded) < rewordPause {
 		return
 	}
 	w.reworded = c.SteadyNow()
