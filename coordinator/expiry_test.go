@@ -70,6 +70,7 @@ func TestOnlyASuccessorReplacesAToken(t *testing.T) {
 		c.must(c.authority.Revoke(c.t.Context(), c.apiToken("ci", year).Principal().Token))
 		c.joinToken(identity.RoleOutpost, 30*day)
 		c.expect("user ci", first.ID)
+		c.expect("user ci", `"muster token create --ephemeral --role outpost --ttl 90d --uses 1"`)
 		c.apiToken("ci", year)
 		c.joinToken(identity.RoleOutpost, year)
 		c.expect()
@@ -96,6 +97,9 @@ func TestAnAgentThatCannotSaveItsCertificateIsNamed(t *testing.T) {
 			time.Sleep(time.Minute)
 		}
 		c.expect("outpost-1 fails to renew")
+		if got := c.authority.Problems()[0].DetectionTime; got < 11*time.Minute {
+			c.t.Errorf("a new leader would end the alert after %v", got)
+		}
 		time.Sleep(5 * time.Minute)
 		c.expect()
 	})
@@ -139,6 +143,9 @@ func TestAnExpiringCopyOfTheAdminsConfigIsNamed(t *testing.T) {
 		c.expect("10.0.0.2 expires", "10.0.0.3 expires")
 		call("10.0.0.2", copyConfig())
 		c.expect("10.0.0.3 expires")
+		time.Sleep(week + day)
+		call("10.0.0.4", old)
+		c.expect("10.0.0.4 expires")
 		c.revokeUser(trust.AdminName)
 		c.expect()
 	})

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/musterhq/muster/coordinator/problems"
@@ -187,9 +188,19 @@ func (a *Authority) joinTokenProblems(now time.Time) (list []problems.Problem) {
 			list = append(list, problems.Problem{
 				Name: problems.TokenExpiring, Subject: "token/" + id,
 				Summary: fmt.Sprintf("the join token %s for ephemeral %ss %s", id, token.Role, problems.Expiry(token.Expires, now)),
-				Remedy:  fmt.Sprintf(`give the machines a new one from "muster token create --ephemeral", or run "muster token revoke %s"`, id),
+				Remedy:  fmt.Sprintf(`give the machines a new one from "%s", or run "muster token revoke %s"`, token.createCommand(), id),
 			})
 		}
 	}
 	return append(list, problems.AlmostReached(stored)...)
+}
+
+// createCommand returns the command for a token that replaces this lasting one.
+func (r *tokenRecord) createCommand() string {
+	days := r.Expires.Sub(r.Created).Hours() / 24
+	words := []string{fmt.Sprintf("muster token create --ephemeral --role %s --ttl %.0fd --uses %d", r.Role, days, r.Uses)}
+	for _, key := range slices.Sorted(maps.Keys(r.Labels)) {
+		words = append(words, "--labels", key+"="+r.Labels[key])
+	}
+	return strings.Join(words, " ")
 }

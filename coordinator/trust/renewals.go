@@ -27,6 +27,9 @@ const (
 	failingAfter, maxRetryPause = 10 * time.Minute, 3 * time.Minute
 	// maxAdminCopies limits the reported copies of client.yaml.
 	maxAdminCopies = 20
+	// adminCopyMemory is how long a copy is reported after its last call. Its replacement may call
+	// another coordinator, or from another address.
+	adminCopyMemory = 7 * 24 * time.Hour
 )
 
 // renewals tracks the certificates that the store does not list, and that their holders fail to
@@ -36,7 +39,12 @@ type renewals struct {
 	// requests has the latest series of requests for a certificate, by node.
 	requests map[string]requestSeries
 	// adminCopies has the expiring certificates of AdminName, by the IP address of their client.
-	adminCopies map[string]*x509.Certificate
+	adminCopies map[string]adminCopy
+}
+
+type adminCopy struct {
+	*x509.Certificate
+	lastCall time.Time
 }
 
 type requestSeries struct{ first, last time.Time }
@@ -72,7 +80,7 @@ func (r *renewals) nodeProblems(now time.Time) []problems.Problem {
 	}
 	slices.Sort(nodes)
 	return []problems.Problem{{
-		Name: problems.CertificateExpiring, Subject: "node/*", Nodes: nodes,
+		Name: problems.CertificateExpiring, Subject: "node/*", Nodes: nodes, DetectionTime: failingAfter + maxRetryPause,
 		Summary: "the agent on " + excerpt.List(nodes) + " fails to renew its certificate",
 		Remedy:  "check its log, its clock, and that its data directory is writable",
 	}}
@@ -96,19 +104,19 @@ func (r *renewals) noteAdmin(ctx context.Context) {
 	defer r.mu.Unlock()
 	delete(r.adminCopies, ip)
 	if problems.LifetimeOf(certificate).Warns(time.Now()) && len(r.adminCopies) < maxAdminCopies {
-		r.adminCopies[ip] = certificate
+		r.adminCopies[ip] = adminCopy{certificate, time.Now()}
 	}
 }
 
 // AdminCopyProblems reports the expiring copies of client.yaml with which other machines have
-// called this coordinator since its start.
+// called this coordinator in the last week, and since its start.
 func (u *Users) AdminCopyProblems() (list []problems.Problem) {
 	r := &u.renewals
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	maps.DeleteFunc(r.adminCopies, func(_ string, certificate *x509.Certificate) bool {
-		admin, err := identity.FromCertificate(certificate)
-		return err != nil || u.check(admin) != nil
+	maps.DeleteFunc(r.adminCopies, func(_ string, c adminCopy) bool {
+		admin, err := identity.FromCertificate(c.Certificate)
+		return err != nil || u.check(admin) != nil || time.Since(c.lastCall) > adminCopyMemory
 	})
 	for _, ip := range slices.Sorted(maps.Keys(r.adminCopies)) {
 		list = append(list, problems.Problem{

@@ -2,7 +2,6 @@ package trust
 
 import (
 	"context"
-	"crypto/x509"
 	"errors"
 	"fmt"
 	"maps"
@@ -89,7 +88,7 @@ type Users struct {
 func NewUsers(view func() *store.View) *Users {
 	return &Users{
 		HasLeader: func() bool { return true }, view: view, tokenStreamOpened: make(chan struct{}, 1),
-		renewals: renewals{requests: map[string]requestSeries{}, adminCopies: map[string]*x509.Certificate{}},
+		renewals: renewals{requests: map[string]requestSeries{}, adminCopies: map[string]adminCopy{}},
 	}
 }
 
