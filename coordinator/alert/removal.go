@@ -73,7 +73,7 @@ func (a *Alerter) sendLastMessage(ctx context.Context, m *receiverlist.LastMessa
 			continue
 		}
 		senders.Go(func() {
-			if a.sendUntil(ctx, q, lastMessage(q, remaining), m.Deadline) {
+			if a.sendUntil(ctx, q, lastMessage(q), m.Deadline) {
 				a.updateList(ctx, func(l *receiverlist.List) { l.AcceptLastMessage(m.URL, q.ID) })
 			}
 		})
@@ -92,13 +92,9 @@ func chatQueues(settings ...receiver.Setting) []*queue {
 
 // lastMessage returns the message for a removed receiver. Its readers may have left the team, so it
 // names no alert and has no link.
-func lastMessage(q *queue, remaining []*queue) receiver.Message {
-	effect := "This is its last message. It gets no more alerts, and no ends of earlier ones."
-	// With many services, a URL does not show which chat it belongs to.
-	mayReplace := func(other *queue) bool { return other.Service == q.Service && other.Destination == q.Destination }
-	if slices.ContainsFunc(remaining, mayReplace) {
-		effect = "This is its last message. Alerts still arrive here only if another URL leads to the same place."
-	}
+func lastMessage(q *queue) receiver.Message {
+	// URLs that look unrelated may have the same readers, as after a change of the mail server.
+	const effect = "This is its last message. You get no more alerts, and no ends of earlier ones, unless another URL leads here."
 	alert := rules.New("ReceiverRemoved", rules.Warning, time.Now(), "Receiver removed: "+q.Name,
 		"This URL of the receiver "+q.Name+" was removed from muster", effect)
 	return receiver.Message{Alerts: []*rules.Alert{alert}}
