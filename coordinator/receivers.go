@@ -108,16 +108,21 @@ func (s receiverStore) Read() *receiverlist.List {
 }
 
 func (s receiverStore) Update(ctx context.Context, change func(*receiverlist.List) error) error {
+	return s.updateSettings(ctx, func(stored *storedSettings) error { return change(stored.receivers) })
+}
+
+// updateSettings stores a change, unless that fails. It calls change again after a conflict.
+func (r *run) updateSettings(ctx context.Context, change func(*storedSettings) error) error {
 	for {
-		stored, err := s.readSettings()
+		stored, err := r.readSettings()
 		if err != nil {
 			return err
 		}
-		if err := change(stored.receivers); err != nil {
+		if err := change(&stored); err != nil {
 			return err
 		}
 		stored.publishReceivers()
-		if err := s.writeSettings(ctx, stored); !errors.Is(err, store.ErrConflict) {
+		if err := r.writeSettings(ctx, stored); !errors.Is(err, store.ErrConflict) {
 			return err
 		}
 		if !wake.Sleep(ctx, joinRetry) {
@@ -132,7 +137,14 @@ func (s receiverStore) Update(ctx context.Context, change func(*receiverlist.Lis
 func (r *run) repairReceivers(ctx context.Context) error {
 	for ctx.Err() == nil {
 		seen := settingsRevision(r.cache.View())
-		err := receiverStore{r}.Update(ctx, func(*receiverlist.List) error { return nil })
+		err := r.updateSettings(ctx, func(stored *storedSettings) error {
+			// With an external etcd, a new coordinator stores its flags before it is listed.
+			// Another one that starts in between drops them, like those of a deleted coordinator.
+			if stored.Own != nil && stored.Own[r.directory] == nil {
+				stored.Own[r.directory] = r.cfg.Settings.changed()
+			}
+			return nil
+		})
 		if err != nil && ctx.Err() == nil {
 			r.log.Warn("cannot store the list of receivers", "err", err)
 			wake.Sleep(ctx, repairRetry)

@@ -275,3 +275,17 @@ func TestReceiverOfADeletedCoordinatorStaysUntilItIsDeleted(t *testing.T) {
 	wantDeletion("other", client.ErrNotFound)
 	eventually(t, "the last message has arrived", func() bool { return messages.Load() > 0 })
 }
+
+func TestACoordinatorNamesItsReceiversAfterASimultaneousFirstStart(t *testing.T) {
+	r := startInProcess(t, "a", nil)
+	r.nextTerm(t, nil)
+	eventually(t, "a coordinator that does not know this one has started", func() bool {
+		stored := must(r.readSettings())
+		stored.merge("b", map[string]string{}, []peers.Member{{Name: "b", Directory: "b"}})
+		return r.writeSettings(t.Context(), stored) == nil
+	})
+	eventually(t, "the receivers of this coordinator are known", func() bool {
+		stored := must(r.readSettings())
+		return len(stored.coordinators(r.peers.Members())) == 1
+	})
+}
