@@ -26,12 +26,16 @@ const (
 	requestTimeout = 2 * time.Second
 	// launchTimeout is how long a new guard may take to become ready.
 	launchTimeout = 10 * time.Second
+	// maxRelaunches is how often a guard is started again if it dies before it is ready.
+	maxRelaunches = 3
 	// pingInterval is how often Run checks that the guard responds.
 	pingInterval = 5 * time.Second
 	// idlePingInterval replaces pingInterval on a node without pods. No pod's failover depends on
 	// the guard there.
 	idlePingInterval = 30 * time.Second
 )
+
+var errExited = errors.New("guard exited during startup")
 
 // Config configures a Client and the guard that it starts.
 type Config struct {
@@ -93,6 +97,7 @@ func Ensure(ctx context.Context, cfg Config) (*Client, error) {
 func (c *Client) ensure(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, launchTimeout)
 	defer cancel()
+	relaunches := 0
 	for {
 		err := c.connect(ctx)
 		if _, refused := errors.AsType[*refusedError](err); err == nil || refused {
@@ -105,7 +110,10 @@ func (c *Client) ensure(ctx context.Context) error {
 				return kerr
 			}
 		}
-		if lerr := c.launch(ctx); lerr != nil && !errors.Is(lerr, errBusy) {
+		switch lerr := c.launch(ctx); {
+		case errors.Is(lerr, errExited) && relaunches < maxRelaunches:
+			relaunches++
+		case lerr != nil && !errors.Is(lerr, errBusy):
 			return lerr
 		}
 		if !wake.Sleep(ctx, 5*time.Millisecond) {
@@ -247,7 +255,7 @@ func (c *Client) launch(ctx context.Context) error {
 	case string(reply) == "ok":
 		return nil
 	case len(reply) == 0:
-		return errors.New("guard exited during startup")
+		return errExited
 	}
 	return decodeError(string(reply))
 }

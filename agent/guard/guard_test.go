@@ -623,3 +623,19 @@ func TestStuckGuardIsReplacedWhenTheFirstPodArrives(t *testing.T) {
 		t.Errorf("the stuck guard was not killed: %v", err)
 	}
 }
+
+func TestGuardThatIsKilledWhileItStartsIsStartedAgain(t *testing.T) {
+	t.Parallel()
+	const dieOnce = `[ -e "$0" ] && exec "$@"; : >"$0"; kill -9 $$`
+	ensure(t, t.TempDir(), func(cfg *guard.Config) {
+		cfg.Argv = []string{"/bin/sh", "-c", dieOnce, filepath.Join(t.TempDir(), "died"), cfg.Argv[0]}
+	})
+}
+
+func TestGuardThatNeverStartsGivesItsError(t *testing.T) {
+	t.Parallel()
+	_, err := guard.Ensure(t.Context(), guard.Config{DataDir: t.TempDir(), Argv: []string{"/bin/sh", "-c", "exit 1"}})
+	if err == nil || err.Error() != "guard exited during startup" {
+		t.Errorf("got %v", err)
+	}
+}
