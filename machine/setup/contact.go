@@ -117,6 +117,9 @@ func (m *machine) findCoordinator(ctx context.Context, addresses []string) *prob
 
 // checkHostPort fails unless the address is HOST:PORT.
 func checkHostPort(address string) *problem {
+	if containsToken(address) {
+		return fails("pass it with --token", "a token is not HOST:PORT")
+	}
 	if _, port, err := net.SplitHostPort(address); err != nil || port == "" {
 		return fails("add the port, which is 7700 by default", "%q is not HOST:PORT", address)
 	}

@@ -62,12 +62,52 @@ func (m *machine) refuseChanges() error {
 	return nil
 }
 
+// refuseCoordinatorOnOutpost fails if --coordinator contradicts the --outpost of an earlier run.
+func (m *machine) refuseCoordinatorOnOutpost() error {
+	if !m.Coordinator || m.NoAgent || m.joined(coordinator) || !m.joinedAsOutpost() {
+		return nil
+	}
+	return errors.New(`nothing was changed: this machine has joined with --outpost, which excludes --coordinator: ` +
+		`to remove the outpost, see "Nodes" in docs/reference/operations.md`)
+}
+
+// refuseNoAgent fails if --no-agent is the only difference to the machine, because no run removes
+// an agent. A run that has other work continues: a restore starts a coordinator next to an agent.
+func (m *machine) refuseNoAgent(ctx context.Context) error {
+	if !m.NoAgent || !slices.Contains(m.established, agent) {
+		return nil
+	}
+	hasChanges := len(m.changes[coordinator]) > 0 || len(m.changes[page]) > 0
+	if hasChanges || exists(unfinishedFile) || !m.isUp(ctx, coordinator) {
+		return nil
+	}
+	return fmt.Errorf(`nothing was changed: this machine has an agent, which --no-agent does not remove: leave the flag out; `+
+		`to remove the agent, run "muster drain %s", "muster reset" (it stops all of muster here), `+
+		`this command again, and "muster delete node %[1]s"`, m.joinedName())
+}
+
+// printKeptRoles prints the machine's roles that the command line leaves out. They stay, like
+// omitted settings.
+func (m *machine) printKeptRoles(given Config) {
+	for _, server := range []string{coordinator, agent} {
+		if slices.Contains(m.established, server) && !slices.Contains(given.servers(), server) {
+			fmt.Fprintln(m.Stdout, "this machine keeps its", server)
+		}
+	}
+	if m.joinedAsOutpost() && !given.Outpost {
+		fmt.Fprintln(m.Stdout, "this machine stays an outpost")
+	}
+}
+
+// isUp reports whether a server is established and running.
+func (m *machine) isUp(ctx context.Context, server string) bool {
+	return slices.Contains(m.established, server) && systemctl(ctx, "is-active", unit(server)) == nil
+}
+
 // isDone reports whether an earlier run has done all that this one would do. It fails if the
 // command is for another cluster. It needs no coordinator.
 func (m *machine) isDone(ctx context.Context) (bool, error) {
-	needsStart := func(server string) bool {
-		return !slices.Contains(m.established, server) || systemctl(ctx, "is-active", unit(server)) != nil
-	}
+	needsStart := func(server string) bool { return !m.isUp(ctx, server) }
 	if m.mayChange() || slices.ContainsFunc(m.servers(), needsStart) {
 		return false, nil
 	}

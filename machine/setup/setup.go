@@ -198,6 +198,8 @@ func (c Config) readToken() (string, error) {
 	case token != "":
 	case c.TokenFile == "":
 		return "", errors.New(`--token is required, or --token-file: "muster token create" prints a token`)
+	case containsToken(c.TokenFile):
+		return "", errors.New("--token-file: want the path of a file: pass the token itself with --token")
 	default:
 		text, err := smallfile.Read(c.TokenFile, maxTokenFile)
 		if err != nil {
@@ -209,6 +211,11 @@ func (c Config) readToken() (string, error) {
 		return "", fmt.Errorf("%s: %w", flag, err)
 	}
 	return strings.TrimSpace(token), nil
+}
+
+// containsToken reports whether an argument seems to have a token, which no error may repeat.
+func containsToken(argument string) bool {
+	return strings.Contains(argument, "muster:v1:") || strings.HasPrefix(argument, identity.APITokenPrefix)
 }
 
 func (m *machine) dataFile(server, name string) string {
@@ -245,12 +252,18 @@ func Run(ctx context.Context, cfg Config) error {
 	if err != nil {
 		return err
 	}
+	if err := m.refuseNoAgent(ctx); err != nil {
+		return err
+	}
+	m.printKeptRoles(cfg)
 	if done {
 		fmt.Fprintln(m.Stdout, "nothing was changed: this machine has already joined the cluster with these settings")
 		return nil
 	}
-	if !m.SkipDoctor && !m.isFit(ctx) {
-		return errors.New("nothing was changed: fix these problems, or pass --skip-doctor")
+	if !m.SkipDoctor {
+		if err := m.checkFitness(ctx); err != nil {
+			return err
+		}
 	}
 	return m.setUp(ctx)
 }
@@ -292,16 +305,20 @@ func (m *machine) prepare(ctx context.Context) error {
 		return fmt.Errorf(`this machine has joined as node %s: pass --node %[1]s, or delete that node, run "muster reset", and %s`,
 			joinedAs, datadir.MoveAway(m.settings[agent]["data-dir"]))
 	}
-	return m.refuseSecondCluster()
+	return cmp.Or(m.refuseSecondCluster(), m.refuseCoordinatorOnOutpost())
 }
 
-// isFit waits for a coordinator, runs the checks of the doctor, and reports whether all have
-// passed.
-func (m *machine) isFit(ctx context.Context) bool {
+var errUnfit = errors.New("nothing was changed: fix these problems, or pass --skip-doctor")
+
+// checkFitness waits for a coordinator, runs the checks of the doctor, and prints their problems.
+func (m *machine) checkFitness(ctx context.Context) error {
 	if m.joins() {
 		if p := m.awaitCoordinator(ctx); p != nil {
 			p.print(m.Stderr, "coordinator")
-			return false
+			if p.permanent {
+				return errors.New("nothing was changed: fix this problem first")
+			}
+			return errUnfit
 		}
 	}
 	// A node that has joined before may have pods, so it must not be switched to no-pods
@@ -311,7 +328,10 @@ func (m *machine) isFit(ctx context.Context) bool {
 	if m.isFirst() {
 		fit = m.reportNetwork(ctx, m.Stderr, false) && fit
 	}
-	return fit
+	if !fit {
+		return errUnfit
+	}
+	return nil
 }
 
 // setUp starts the servers, and tests their network.

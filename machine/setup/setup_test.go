@@ -12,6 +12,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/backup/rebuild"
 	"github.com/musterhq/muster/coordinator/backup/snapshot"
+	"github.com/musterhq/muster/internal/identity"
 )
 
 func must(t *testing.T, err error) {
@@ -84,10 +85,14 @@ func TestNodeMayJoinAsCoordinatorButNotCreateACluster(t *testing.T) {
 	}
 }
 
-func TestInitWaitsForTheAddressOfItsCoordinator(t *testing.T) {
+func replaceSystemctl(t *testing.T, program string) {
 	bin := t.TempDir()
-	must(t, os.Symlink("/bin/true", filepath.Join(bin, "systemctl")))
+	must(t, os.Symlink(program, filepath.Join(bin, "systemctl")))
 	t.Setenv("PATH", bin)
+}
+
+func TestInitWaitsForTheAddressOfItsCoordinator(t *testing.T) {
+	replaceSystemctl(t, "/bin/true")
 	m := joinedNode(t, "client.yaml")
 	var out bytes.Buffer
 	m.Stdout = &out
@@ -96,4 +101,57 @@ func TestInitWaitsForTheAddressOfItsCoordinator(t *testing.T) {
 	}
 	must(t, os.WriteFile(m.dataFile(coordinator, "addresses.json"), []byte(`{"http":"10.9.0.2:7701"}`), 0o600))
 	must(t, m.awaitAddress(t.Context()))
+}
+
+func TestNoAgentIsRefusedOnlyIfItIsTheOnlyDifference(t *testing.T) {
+	both := []string{coordinator, agent}
+	for name, c := range map[string]struct {
+		systemctl            string
+		established, changes []string
+		refused              bool
+	}{
+		"both run":             {"/bin/true", both, nil, true},
+		"removed agent":        {"/bin/true", []string{coordinator}, nil, false},
+		"other settings":       {"/bin/true", both, []string{"notify"}, false},
+		"init after a restore": {"/bin/false", both, nil, false},
+		"join after a restore": {"/bin/false", []string{agent}, nil, false},
+	} {
+		replaceSystemctl(t, c.systemctl)
+		m := joinedNode(t)
+		m.Config = Config{Coordinator: true, NoAgent: true}
+		m.established = c.established
+		m.changes = map[string][]string{coordinator: c.changes}
+		if err := m.refuseNoAgent(t.Context()); (err != nil) != c.refused {
+			t.Errorf("%s: got %v", name, err)
+		}
+	}
+}
+
+func TestOmittedRolesAreNamedAndAnOutpostGetsNoCoordinator(t *testing.T) {
+	m := joinedNode(t)
+	m.Coordinator = true
+	must(t, m.refuseCoordinatorOnOutpost())
+	m.settings[agent]["outpost"] = "true"
+	if m.refuseCoordinatorOnOutpost() == nil {
+		t.Error("an outpost accepts --coordinator")
+	}
+	var out bytes.Buffer
+	m.Stdout = &out
+	m.established = []string{coordinator, agent}
+	m.printKeptRoles(Config{})
+	if out.String() != "this machine keeps its coordinator\nthis machine stays an outpost\n" {
+		t.Errorf("got %q", &out)
+	}
+}
+
+func TestErrorsDoNotRepeatAMisplacedToken(t *testing.T) {
+	for _, token := range []string{identity.Token{Secret: "s3cret"}.String(), identity.APITokenPrefix + "id:s3cret"} {
+		_, asFile := Config{TokenFile: token}.readToken()
+		asAddress := Run(t.Context(), Config{Join: []string{token}})
+		for _, err := range []error{asFile, asAddress} {
+			if err == nil || strings.Contains(err.Error(), "s3cret") {
+				t.Errorf("got %v", err)
+			}
+		}
+	}
 }

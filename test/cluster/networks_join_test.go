@@ -84,6 +84,8 @@ func TestJoinTakesTheNetworkOfTheClusterAfterATryWithAnUnreachableAddress(t *tes
 	}
 	m.mustContain(m.command("node"), []string{m.net.Address("m1") + ":7700", private + ":7700"})
 	m.changesNothing("m1", "muster init"+m.advertise("m1"), 0, alreadyJoined)
+	m.changesNothing("m1", "muster init --no-agent", 1, "has an agent", "muster delete node m1")
+	m.changesNothing("m2", join+" --no-agent --reconfigure", 1, "has an agent")
 	m.changesNothing("m2", join, 0, alreadyJoined)
 	m.changesNothing("m2", join+" --advertise "+public, 1, "coordinator.advertise, agent.advertise")
 }

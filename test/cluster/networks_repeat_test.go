@@ -79,6 +79,7 @@ func TestARepeatedJoinTellsItsClusterFromOthersAndReturnsADeletedNode(t *testing
 	m.sh("m2", join+" --set agent.check-deny=10.1.0.0/16,10.2.0.0/16")
 	m.changesNothing("m2", join+" --set agent.check-deny=10.2.0.0/16 --set agent.check-deny=10.1.0.0/16", 0, alreadyJoined)
 	m.changesNothing("m2", other, 1, "another cluster")
+	m.changesNothing("m2", other+" --reconfigure", 1, "another cluster", "fix this problem first")
 	m.changesNothing("m2", join+otherToken, 1, "another cluster")
 	m.changesNothing("m2", join+"2 --reconfigure", 1, "agent.data-dir")
 	m.sh("m2", "echo 'log-level: warn' >/etc/muster/agent.yaml.d/z.yaml")
