@@ -257,11 +257,16 @@ func (s *storedSettings) disagreements(members []peers.Member) (all []problems.P
 		if len(differing) == 0 {
 			continue
 		}
+		remedy := "remove or correct the wrong value, and restart its coordinator"
+		if len(agreeing) == 0 {
+			remedy = fmt.Sprintf("a restart stores only an edited value: restart %s once with another value, such as the one in use, "+
+				"and then with the value that you want", differing[0])
+		}
 		all = append(all, problems.Problem{
 			Name: problems.SettingsDisagree, Subject: flag, Severity: problems.Info,
 			Summary: fmt.Sprintf("the coordinators disagree on --%s, and the cluster uses the value of %s instead of that of %s",
 				flag, cmp.Or(strings.Join(agreeing, ", "), "a deleted coordinator"), strings.Join(differing, ", ")),
-			Remedy: "remove or correct the wrong value, and restart its coordinator",
+			Remedy: remedy,
 		})
 	}
 	return all

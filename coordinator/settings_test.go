@@ -110,6 +110,26 @@ func TestSettingIsNamedWhileCoordinatorsDisagreeOnIt(t *testing.T) {
 	}
 }
 
+func TestTheRemedyReplacesTheValueOfADeletedCoordinator(t *testing.T) {
+	for _, flag := range singleValueFlags() {
+		stored := storedSettings{Values: map[string]string{}, Flags: map[string]map[string]string{}}
+		members := []peers.Member{{Directory: "a", Name: "a"}, {Directory: "b", Name: "b"}}
+		start := func(directory, value string) { stored.merge(directory, map[string]string{flag: value}, members) }
+		start("a", "1")
+		start("b", "2")
+		members = members[:1]
+		start("a", "1")
+		if got := stored.disagreements(members); len(got) != 1 || !strings.Contains(got[0].Remedy, "restart a once with another value") {
+			t.Errorf("%s: got %v", flag, got)
+		}
+		start("a", "2")
+		start("a", "1")
+		if got := stored.disagreements(members); len(got) > 0 || stored.Values[flag] != "1" {
+			t.Errorf("%s is %s after the remedy, with the problems %v", flag, stored.Values[flag], got)
+		}
+	}
+}
+
 func TestClusterHasASettingAsLongAsACoordinatorHasIt(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		flag := rapid.SampledFrom(singleValueFlags()).Draw(t, "flag")
