@@ -54,7 +54,7 @@ var hints = map[string]string{
 	"NOT_LEADER":           "the cluster has no leader at the moment; run the command again",
 	"NO_QUORUM":            "nothing was changed, so you can run the command again",
 	"QUORUM_RISK":          `add or start another coordinator first; --force allows two voters`,
-	"RECEIVER_IN_USE":      "remove it from the settings there, and restart each of these coordinators",
+	"RECEIVER_IN_USE":      `remove it there, and restart each; if one is gone, run "muster delete coordinator NAME", and try again`,
 	"STOPPING":             "the coordinator is stopping; run the command again",
 	"TOKEN_USED":           `create a new one with "muster token create"`,
 	"TOKEN_EXPIRED":        `create a new one with "muster token create"`,

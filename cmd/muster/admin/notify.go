@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -31,7 +32,7 @@ Receivers are settings of the coordinator: --notify, --webhook, --alertmanager a
 			}
 			failed := false
 			for _, r := range tested.GetReceivers() {
-				fmt.Fprintln(o.Env.Stdout, receiverLine(r))
+				fmt.Fprintln(o.Env.Stdout, receiverLine(r, tested.GetReceivers()))
 				failed = failed || r.GetError() != ""
 			}
 			if name == "" && len(display.ReceiverNames(tested.GetReceivers())) == 0 {
@@ -49,9 +50,18 @@ Receivers are settings of the coordinator: --notify, --webhook, --alertmanager a
 	return cli.Parent("notify", "Test the receivers of alerts", test)
 }
 
-// receiverLine returns a text such as "ops (ntfy ntfy.example.com): OK".
-func receiverLine(r *musterv1.Receiver) string {
-	line := fmt.Sprintf("%s (%s %s): %s", r.GetName(), r.GetService(), r.GetDestination(), r.GetState())
+// receiverLine returns a text such as "ops (ntfy ntfy.example.com): OK". If another receiver in all
+// would look the same, the text includes the coordinators that name r.
+func receiverLine(r *musterv1.Receiver, all []*musterv1.Receiver) string {
+	looksTheSame := func(other *musterv1.Receiver) bool {
+		return other != r && other.GetName() == r.GetName() &&
+			other.GetService() == r.GetService() && other.GetDestination() == r.GetDestination()
+	}
+	details := r.GetService() + " " + r.GetDestination()
+	if len(r.GetCoordinators()) > 0 && slices.ContainsFunc(all, looksTheSame) {
+		details += ", named by " + strings.Join(r.GetCoordinators(), ", ")
+	}
+	line := fmt.Sprintf("%s (%s): %s", r.GetName(), details, r.GetState())
 	switch {
 	case r.GetError() != "":
 		return line + ": " + r.GetError()

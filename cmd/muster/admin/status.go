@@ -88,7 +88,7 @@ func printStatus(out io.Writer, server string, s *musterv1.GetStatusResponse, al
 		rows = append(rows, [2]string{"alerts", `FIRING: see "muster get alerts"`})
 	}
 	for _, r := range s.GetReceivers() {
-		rows = append(rows, [2]string{"receiver", receiverLine(r)})
+		rows = append(rows, [2]string{"receiver", receiverLine(r, s.GetReceivers())})
 	}
 	if len(s.GetReceivers()) == 0 {
 		rows = append(rows, [2]string{"receiver", "none"})

@@ -109,7 +109,11 @@ func Run(ctx context.Context, root *cobra.Command, args []string, env Env) int {
 	switch _, usage := errors.AsType[validation.SettingError](err); {
 	case errors.Is(err, ErrReported):
 	case usage:
-		fmt.Fprintf(env.Stderr, "%v: see %q\n", err, cmd.CommandPath()+" --help")
+		see := ": see"
+		if strings.HasSuffix(err.Error(), "?") {
+			see = " See"
+		}
+		fmt.Fprintf(env.Stderr, "%v%s %q\n", err, see, cmd.CommandPath()+" --help")
 		if cmd.GroupID == GroupServers && env.UnderSystemd() {
 			return ExitConfig
 		}

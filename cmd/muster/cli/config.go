@@ -29,7 +29,8 @@ func (f ConfigFlags) ContextName(env Env) string {
 }
 
 // errNoCluster means that the user has not configured any cluster.
-var errNoCluster = errors.New(`no cluster: start one with "muster dev" or "muster init", or pass --context`)
+var errNoCluster = errors.New(`no cluster: start one with "muster dev" or "muster init"; if you have one, ` +
+	`run this as root on a coordinator's machine, or pass --config with a client.yaml from "muster config export"`)
 
 // errNoHome means that the default client config can't be found, as in a script of cloud-init.
 var errNoHome = errors.New("no cluster: HOME is not set: set it, or MUSTER_CONFIG")

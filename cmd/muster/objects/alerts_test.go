@@ -10,6 +10,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/alert"
 	"github.com/musterhq/muster/coordinator/alert/receiver"
+	"github.com/musterhq/muster/coordinator/alert/receiverlist"
 	"github.com/musterhq/muster/coordinator/alert/rules"
 	"github.com/musterhq/muster/coordinator/checks/verdict"
 	"github.com/musterhq/muster/internal/model/silence"
@@ -45,7 +46,12 @@ func (f fixedAlerter) Warnings() (warnings []alert.Warning) {
 	return warnings
 }
 
-func (fixedAlerter) DeleteReceiver(context.Context, string) error { return nil }
+func (fixedAlerter) DeleteReceiver(_ context.Context, name string) error {
+	if name == "in-use" {
+		return receiverlist.ErrInUse
+	}
+	return nil
+}
 
 func (f fixedAlerter) Test(ctx context.Context, name string) []alert.ReceiverStatus {
 	if end, ok := ctx.Deadline(); ok && time.Until(end) <= receiver.Timeout { // one slow receiver would hide all answers
@@ -104,6 +110,21 @@ func TestReceiversAreDeletedOnlyByName(t *testing.T) {
 	s := shellWithAlerter(t, fixedAlerter{})
 	s.shows("delete receiver ops", `^receiver/ops deleted\nexit 0`)
 	s.shows("delete receivers --all", `(?s)by their names.*exit 2`)
+}
+
+func TestDeletingAReceiverInUseHasAdviceForADeadCoordinator(t *testing.T) {
+	shellWithAlerter(t, fixedAlerter{}).shows("delete receiver in-use", `restart.*"muster delete coordinator NAME".*\nexit 1`)
+}
+
+func TestReceiversThatLookTheSameShowTheirCoordinators(t *testing.T) {
+	receivers := working(receiver.Webhook, "ops", "ops", "ops", "db")
+	receivers[0].Coordinators = []string{"a", "b"}
+	receivers[1].Coordinators = []string{"c"}
+	receivers[3].Coordinators = []string{"c"}
+	s := shellWithAlerter(t, fixedAlerter{receivers: receivers})
+	for _, command := range []string{"status", "notify test"} {
+		s.shows(command, `host, named by a, b\): OK\n.*named by c\): OK\n.*ops \(webhook host\): OK\n.*db \(webhook host\): OK`)
+	}
 }
 
 func TestEachReceiverHasOneLineWithItsState(t *testing.T) {

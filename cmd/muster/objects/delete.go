@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -15,6 +16,7 @@ import (
 	api "github.com/musterhq/muster/client"
 	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/cmd/muster/cli/command"
+	"github.com/musterhq/muster/cmd/muster/cli/output"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/apicall"
 	"github.com/musterhq/muster/internal/apicall/object"
@@ -43,7 +45,7 @@ A pod on an unreachable node is removed only when it is guaranteed to have stopp
 		Example: `  muster delete pod web
   muster delete -f web.yaml
   muster delete pods -l app=web --grace-period 0
-  muster delete coordinator m3`,
+  muster delete coordinator coordinator-m3`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			d.graceSet = cmd.Flags().Changed("grace-period")
 			return runDelete(cmd.Context(), o, d, args)
@@ -139,7 +141,7 @@ func deleteAll(ctx context.Context, o *command.Options, c *object.Client, d dele
 		if r.err == nil {
 			waiting = append(waiting, r)
 		} else if !d.ignoreMissing || status.Code(r.err) != codes.NotFound {
-			fmt.Fprintln(o.Env.Stderr, apicall.Explain(r.WrapNotFound(r.err)))
+			fmt.Fprintln(o.Env.Stderr, explainFailedDeletion(ctx, c, r.Ref, r.err))
 			failed = true
 		}
 		return true
@@ -158,6 +160,18 @@ func deleteAll(ctx context.Context, o *command.Options, c *object.Client, d dele
 		fmt.Fprintf(o.Env.Stdout, "%s/%s deleted\n", w.Kind.Singular(), w.Name)
 	}
 	return cli.ReportedIf(failed)
+}
+
+// explainFailedDeletion returns the message for an error of deleteOne. Users confuse the name of a
+// coordinator with that of its node, so the message for an unknown one lists the names.
+func explainFailedDeletion(ctx context.Context, c *object.Client, t object.Ref, failure error) string {
+	if t.Kind == kind.Coordinator && status.Code(failure) == codes.NotFound {
+		if list, err := c.Coordinators.ListCoordinators(ctx, &musterv1.ListCoordinatorsRequest{}); err == nil {
+			names := output.Map(list.GetCoordinators(), (*musterv1.Coordinator).GetName)
+			return fmt.Sprintf("coordinator %q not found: want one of %s", t.Name, strings.Join(names, ", "))
+		}
+	}
+	return apicall.Explain(t.WrapNotFound(failure))
 }
 
 func deleteOne(ctx context.Context, o *command.Options, c *object.Client, d deleteFlags, t object.Ref) (uid string, err error) {
