@@ -78,6 +78,7 @@ linters:
             - "${base-path}/coordinator/restarts/restartlimit/*.go"
             - "${base-path}/coordinator/workload/*.go"
             - "${base-path}/internal/model/check/*.go"
+            - "${base-path}/internal/model/scalein/*.go"
             - "${base-path}/internal/model/schedule/*.go"
             - "${base-path}/internal/model/silence/*.go"
             - "${base-path}/internal/model/spec/*.go"
@@ -92,6 +93,7 @@ linters:
           allow:
             - $gostd
             - github.com/musterhq/muster/internal/model/check
+            - github.com/musterhq/muster/internal/model/scalein
             - github.com/musterhq/muster/internal/model/schedule
             - github.com/musterhq/muster/internal/model/spec
             - github.com/musterhq/muster/internal/model/validation
@@ -320,7 +322,7 @@ linters:
     rules:
       # Only the pure packages are forbidden to read the clock.
       - linters: [forbidigo]
-        path-except: ^(agent/pod|agent/probing/health|coordinator/api/disruption|coordinator/alert/(delivery|rules)|coordinator/checks/(paths|push|series|verdict|voters)|coordinator/uptime|coordinator/troubles/trouble|coordinator/leader/claims|coordinator/leader/connectivity|coordinator/leader/departure|coordinator/leader/ephemeral|coordinator/failover|coordinator/placement|coordinator/network/podnet|coordinator/restarts/restartlimit|coordinator/workload|internal/probelint|integrations/operator/failover/plan|internal/model/(check|schedule|silence|spec|validation)|internal/diagnosis|internal/fence)/
+        path-except: ^(agent/pod|agent/probing/health|coordinator/api/disruption|coordinator/alert/(delivery|rules)|coordinator/checks/(paths|push|series|verdict|voters)|coordinator/uptime|coordinator/troubles/trouble|coordinator/leader/claims|coordinator/leader/connectivity|coordinator/leader/departure|coordinator/leader/ephemeral|coordinator/failover|coordinator/placement|coordinator/network/podnet|coordinator/restarts/restartlimit|coordinator/workload|internal/probelint|integrations/operator/failover/plan|internal/model/(check|scalein|schedule|silence|spec|validation)|internal/diagnosis|internal/fence)/
       - linters: [forbidigo]
         path: _test\.go$
       # Errors from Close only matter for written files, and that code checks them explicitly.

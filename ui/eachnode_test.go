@@ -8,6 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/model/scalein"
 )
 
 func TestEachPairHasItsOwnViewAndThePublicPageNamesNoNode(t *testing.T) {
@@ -35,4 +36,27 @@ func TestEachPairHasItsOwnViewAndThePublicPageNamesNoNode(t *testing.T) {
 			}
 		}
 	})
+}
+
+func TestOnlyACleanScaleInLeavesThePageWell(t *testing.T) {
+	for _, c := range []struct{ info, cause, owner, want string }{
+		{"ephemeral: true shutting_down: true", scalein.Cause, "DaemonSet", "Nothing is wrong"},
+		{"ephemeral: true shutting_down: true", scalein.Cause, "Deployment", "1 pod is not ready"},
+		{"ephemeral: true", "", "DaemonSet", "1 node is lost"},
+		{"shutting_down: true", "", "DaemonSet", "1 node is lost"},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			f := newCluster(0, "")
+			f.responses["WatchNodes"] = []proto.Message{parse[musterv1.WatchNodesResponse](`type: 1 node {meta {name: "m2"} info {%s}
+				status {verdict: NODE_VERDICT_LOST cause: %q troubles {verdict: NODE_VERDICT_LOST cause: "has not answered"}}}`, c.info, c.cause)}
+			f.responses["WatchPods"] = []proto.Message{parse[musterv1.WatchPodsResponse](`type: 1 pod {meta {name: "p" owner {kind: %q}}
+				node: "m2" status {phase: POD_PHASE_RUNNING conditions {type: "Ready" reason: "NodeUnreachable"}}}`, c.owner)}
+			f.responses["WatchCheckTargets"] = []proto.Message{parse[musterv1.WatchCheckTargetsResponse](`type: 1 target {check: "disk"
+				node: "m2" verdict: CHECK_VERDICT_UNKNOWN reason: CHECK_REASON_NO_NODES message: "its ephemeral node is gone"}`)}
+			body := get(f.start(t, Config{}), "").Body.String()
+			if !strings.Contains(body, c.want) || strings.Contains(body, "has not answered") != strings.Contains(c.want, "lost") {
+				t.Errorf("%+v:\n%s", c, body)
+			}
+		})
+	}
 }

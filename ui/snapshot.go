@@ -17,6 +17,7 @@ import (
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/kind"
 	"github.com/musterhq/muster/internal/model/kind/display"
+	"github.com/musterhq/muster/internal/model/scalein"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/ui/health"
 	"github.com/musterhq/muster/ui/places"
@@ -278,11 +279,17 @@ func newSnapshot(c *copied, public bool, now time.Time) *snapshot {
 		return &node{Node: n, row: newRow(n.GetMeta(), health.OfNode(n)), Usage: c.usages[n.GetMeta().GetName()]}
 	})
 	s.pods, s.Pods = rows(c.pods, func(p *musterv1.Pod) *pod {
+		host := c.nodes[key("", cmp.Or(p.GetNode(), p.GetSpec().GetNodeName()), "")]
+		// Pods stop while their node is still Ready, and therefore not yet retired.
+		retiring := host.GetInfo().GetEphemeral() && host.GetInfo().GetShuttingDown()
+		if retiring && p.GetMeta().GetOwner().GetKind() == spec.KindDaemonSet {
+			return &pod{p, newRow(p.GetMeta(), health.State{Level: health.Neutral, Word: scalein.Status, Reason: "it ends with its ephemeral node"})}
+		}
 		state := health.OfPod(p, now)
 		// The pod may have been unready before its node went silent. The status is as old as the
 		// node's.
 		if state.Word == "Unreachable" {
-			state.Since = c.nodes[key("", p.GetNode(), "")].GetStatus().GetSince()
+			state.Since = host.GetStatus().GetSince()
 		}
 		if d := c.diagnoses[p.GetMeta().GetUid()]; d.word == state.Word && d.summary != "" {
 			state.Reason = d.summary

@@ -91,7 +91,8 @@ func (s *snapshot) troublesSince(from time.Time) (list []*trouble) {
 	}
 	for _, n := range s.Nodes {
 		for _, t := range n.GetStatus().GetTroubles() {
-			if state := health.OfNodeTrouble(t); state.IsProblem() {
+			isScaleIn := health.IsRetired(n.Node) && t.GetEndTime() == nil
+			if state := health.OfNodeTrouble(t); state.IsProblem() && !isScaleIn {
 				cause := &musterv1.TroubleCause{Reason: state.Word, Message: state.Word + ": " + t.GetCause()}
 				list = append(list, &trouble{
 					row: row{Title: "node/" + n.Title, State: state}, Link: n.Link(), Filter: "node=" + n.Title,

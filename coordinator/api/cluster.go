@@ -16,6 +16,7 @@ import (
 	"github.com/musterhq/muster/coordinator/store/fleet"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/model/check"
+	"github.com/musterhq/muster/internal/model/scalein"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/model/wire"
 )
@@ -56,7 +57,11 @@ func (s *clusterService) GetStatus(ctx context.Context, _ *musterv1.GetStatusReq
 			resp.Leader = l.Owner
 		}
 		for _, n := range f.NodesAndOutposts() {
-			resp.Nodes[cmp.Or(string(n.Verdict()), "Unknown")]++
+			shown := cmp.Or(string(n.Verdict()), "Unknown")
+			if n.Retired() {
+				shown = scalein.Status
+			}
+			resp.Nodes[shown]++
 		}
 		resp.PodStates, resp.Pods = f.CountPods()
 	})

@@ -16,6 +16,7 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/diagnosis"
 	"github.com/musterhq/muster/internal/model/kind/display"
+	"github.com/musterhq/muster/internal/model/scalein"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/model/wire"
 )
@@ -55,6 +56,10 @@ func (s *podService) diagnosisInput(ctx context.Context, req *musterv1.GetPodDia
 	}
 	f := &diagnosis.Input{Now: s.deps.Now(), Pod: p.Pod, Node: p.Node(), Status: fleet.PodStatus(v, &p), Container: req.GetContainer()}
 	f.NodeStatus, _, _ = store.Get[*spec.NodeStatus](v, store.Key{Family: store.NodeStatus, Name: p.Node()})
+	if node, ok := fleet.LookupNode(v, p.Node()); ok && node.Retired() {
+		f.NodeStatus = new(*node.Status)
+		f.NodeStatus.Cause = scalein.Cause
+	}
 	f.Moves = findMoves(v, func(m *spec.Failover) bool { return m.PodUID == p.UID })
 	f.Epoch = p.Epoch
 	f.Changes = s.deps.Probes.Changes(s.deps.Cache, p.Pod)

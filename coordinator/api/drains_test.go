@@ -178,3 +178,30 @@ func TestSetDrainEndReplacesTheEndOfACordonedNode(t *testing.T) {
 		}
 	})
 }
+
+func TestStatusCountsARetiredNodeAndItsDaemonsAsShutdown(t *testing.T) {
+	withNode(t, "lost", func(w *fixture) {
+		w.put(store.Key{Family: store.NodeInfo, Name: "n1"}, &spec.NodeInfo{Ephemeral: true, ShuttingDown: true})
+		w.setVerdict(spec.VerdictLost)
+		meta := spec.Meta{Namespace: "default", Name: "a", Owner: &spec.OwnerRef{Kind: spec.KindDaemonSet}}
+		w.put(store.PodKey(meta.Key()), &spec.Pod{Meta: meta, Spec: &spec.PodSpec{NodeName: "n1"}})
+		got, err := w.cluster.GetStatus(w.t.Context(), &musterv1.GetStatusRequest{})
+		if got.GetNodes()["Shutdown"] != 1 || got.GetPodStates()["Shutdown"] != 1 {
+			w.t.Errorf("got %v, %v", got, err)
+		}
+	})
+}
+
+func TestRefusedDeletionNamesTheFreezeAndTheTokenOfTheGroup(t *testing.T) {
+	withNode(t, "frozen", func(w *fixture) {
+		w.putPod("", spec.PhaseRunning)
+		w.put(store.Key{Family: store.Config, Name: "node.n1"}, store.EncodeJSON(map[string]string{"token": "id"}))
+		w.frozen = "too many"
+		for _, force := range []bool{false, true} {
+			_, err := w.nodes.DeleteNode(w.t.Context(), &musterv1.DeleteNodeRequest{Name: "n1", Force: force})
+			if err == nil || !strings.Contains(err.Error(), "muster resume") || strings.Contains(err.Error(), "whole group") != force {
+				w.t.Errorf("force is %t: %v", force, err)
+			}
+		}
+	})
+}

@@ -10,6 +10,7 @@ import (
 	"github.com/musterhq/muster/coordinator/store/fleet"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/diagnosis"
+	"github.com/musterhq/muster/internal/model/scalein"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/model/wire"
 )
@@ -45,6 +46,9 @@ func (s *nodeService) GetNodeDiagnosis(
 	})
 	slices.SortFunc(input.Pods, func(a, b diagnosis.PlacedPod) int { return strings.Compare(a.Name, b.Name) })
 	result := diagnosis.DiagnoseNode(input)
+	if node.Retired() {
+		result.Summary = scalein.Cause
+	}
 	if why := s.deps.Leader.Frozen(); why != "" && node.Verdict() != spec.VerdictReady {
 		result.Notes = append(result.Notes, "failover is frozen: "+why)
 	}

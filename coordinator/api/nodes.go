@@ -18,6 +18,7 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/model/kind"
+	"github.com/musterhq/muster/internal/model/scalein"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/model/validation"
 	"github.com/musterhq/muster/internal/model/wire"
@@ -42,6 +43,9 @@ func (s *nodeService) toProto(n *fleet.Node, pods int32) *musterv1.Node {
 	}
 	if n.Status != nil {
 		pb.Status = wire.NodeStatusToProto(n.Status)
+		if n.Retired() {
+			pb.Status.Cause = scalein.Cause
+		}
 		// Prefer the live gossip state, because the stored one is updated only when the verdict
 		// changes.
 		pb.Status.Member = cmp.Or(wire.Enum[musterv1.MemberState](s.deps.MemberState(n.Name)), pb.GetStatus().GetMember())
@@ -242,18 +246,19 @@ func (s *nodeService) DeleteNode(ctx context.Context, req *musterv1.DeleteNodeRe
 	}
 	switch pods := s.podsThatNeed(name); {
 	case s.connected(&n) && !req.GetForce():
-		return nil, fmt.Errorf("%w: %s has a connected agent (--force disconnects it)", ErrNodeInUse, name)
+		return nil, fmt.Errorf("%w: %s has a connected agent (--force disconnects it): "+
+			"stop its agent, let its pods move if it has any, and delete it again", ErrNodeInUse, name)
 	case pods > 0 && req.GetForce():
 		if _, err := s.deps.Store.Commit(ctx, store.Txn{Then: []store.Write{revocation}}); err != nil {
 			return nil, fmt.Errorf("revoke the certificate of node %s: %w", name, err)
 		}
-		err := fmt.Errorf("certificate revoked, but the %w: %s still has pods (%d)", ErrNodeInUse, name, pods)
+		err := fmt.Errorf("certificate revoked, but the %w", s.stillHasPods(name, pods))
 		if token := trust.EphemeralToken(v, name); token != "" {
-			err = fmt.Errorf(`%w; it can return until its token is revoked: "muster token revoke %s"`, err, token)
+			err = fmt.Errorf("%w. %s", err, scalein.ReturnNote(token))
 		}
 		return nil, err
 	case pods > 0:
-		return nil, fmt.Errorf("%w: %s still has pods (%d)", ErrNodeInUse, name, pods)
+		return nil, s.stillHasPods(name, pods)
 	}
 	// Keep the node's lease record, because the lease may still be valid. Until it expires, another
 	// machine must not use the node's name.
@@ -269,7 +274,7 @@ func (s *nodeService) DeleteNode(ctx context.Context, req *musterv1.DeleteNodeRe
 	}
 	rev, err := s.deps.Store.Commit(ctx, t)
 	if errors.Is(err, store.ErrConflict) {
-		return nil, fmt.Errorf("%w: the agent of %s has just connected", ErrNodeInUse, name)
+		return nil, fmt.Errorf("%w: the agent of %s has just connected: stop it, and delete the node again", ErrNodeInUse, name)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("delete node %s: %w", name, err)
@@ -287,6 +292,17 @@ func (s *nodeService) DeleteNode(ctx context.Context, req *musterv1.DeleteNodeRe
 		return nil, s.undelete(ctx, &n, undo)
 	}
 	return &musterv1.DeleteNodeResponse{TokenId: trust.EphemeralToken(v, name)}, s.deleteOldBindings(ctx, name)
+}
+
+// stillHasPods returns the ErrNodeInUse for a node with pods, with the user's next step.
+func (s *nodeService) stillHasPods(name string, pods int) error {
+	err := fmt.Errorf("%w: %s still has pods (%d)", ErrNodeInUse, name, pods)
+	if why := s.deps.Leader.Frozen(); why != "" {
+		return fmt.Errorf(`%w, which can't move while failover is frozen (%s). `+
+			`If the nodes are really down, run "muster resume", and delete it again`, err, why)
+	}
+	return fmt.Errorf(`%w. Delete it again when they have moved: `+
+		`"muster describe node %s" lists them, and "muster why POD" says how to free one`, err, name)
 }
 
 // deleteOldBindings deletes the old bindings of Deployment pods on a deleted node, so that no new
@@ -342,5 +358,5 @@ func (s *nodeService) undelete(ctx context.Context, n *fleet.Node, t store.Txn) 
 	if err != nil && !errors.Is(err, store.ErrConflict) {
 		return fmt.Errorf("restore node %s: %w", n.Name, err)
 	}
-	return fmt.Errorf("%w: a pod was just bound to %s", ErrNodeInUse, n.Name)
+	return fmt.Errorf("%w: a pod was just bound to %s: let it move, and delete the node again", ErrNodeInUse, n.Name)
 }

@@ -33,7 +33,7 @@ func stateOf(index *fleet.Index, w *workload, jobs []string) *trouble.Workload {
 	}
 	for _, owner := range append([]string{meta.UID}, jobs...) {
 		for _, p := range index.ByOwner[owner] {
-			if !p.Deleting() {
+			if !p.Deleting() && !p.RetiresWithNode(v) {
 				state.Pods = append(state.Pods, podOf(v, p))
 			}
 		}

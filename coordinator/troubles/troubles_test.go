@@ -135,6 +135,20 @@ func TestCrashLoopIsOneTroubleWithBoundedWritesAndSteadyStateHasNone(t *testing.
 	})
 }
 
+func TestDaemonSetHasNoTroubleFromARetiringNode(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture(t, spec.KindDaemonSet)
+		owner := &spec.OwnerRef{Kind: spec.KindDaemonSet, UID: "owner"}
+		f.put(store.PodKey(web), &spec.Pod{Meta: metaOf("pod", owner), Spec: &spec.PodSpec{NodeName: "n1"}})
+		f.put(store.DaemonSets.Key(web), &spec.DaemonSet{Meta: metaOf("owner", nil)})
+		f.put(store.Key{Family: store.NodeInfo, Name: "n1"}, &spec.NodeInfo{Ephemeral: true, ShuttingDown: true})
+		f.exit(spec.PhaseRunning, 0)
+		if r := f.record(); len(r.Troubles) != 0 {
+			t.Errorf("got %+v", r)
+		}
+	})
+}
+
 func TestRecordEndsWithItsWorkload(t *testing.T) {
 	for _, olderLeader := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {

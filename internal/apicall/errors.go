@@ -38,9 +38,8 @@ const RenewalHint = `ask an admin for a new one from "muster config export", or 
 var hints = map[string]string{
 	"REVISION_CONFLICT": "the object was modified concurrently; run the command again",
 	"OUTCOME_UNKNOWN":   "check whether the change was made before you run the command again",
-	"STORE_FULL":        "free disk space, or delete objects and wait 10 minutes or restart a coordinator; compact and defrag your own etcd",
-	"NODE_IN_USE": "stop its agent, let its pods move if it has any, and delete it again. " +
-		`"muster describe node NAME" lists the pods, and "muster why POD" says how to free one`,
+	"STORE_FULL": "free disk space, or delete objects and wait 10 minutes or restart a coordinator; " +
+		"compact and defrag your own etcd",
 	"NOT_BOUND":            `"muster describe pod NAME" shows why it is not scheduled`,
 	"NOT_CORDONED":         `the node was uncordoned during the drain: run "muster drain" again`,
 	"NOT_FROZEN":           `there is nothing to resume: "muster status" shows the state of the cluster`,

@@ -59,7 +59,7 @@ func TestOnHostsEphemeralMachineStopsItsPodsAndJoinsAgain(t *testing.T) {
 	deleteNode := func() {
 		c.Eventually(time.Minute, "the node is deleted, with a note about its token", func() bool {
 			code, _, note := c.runWithStatus("", "delete", "node", name)
-			return code == 0 && strings.Contains(note, "until its token is revoked")
+			return code == 0 && strings.Contains(note, "muster token revoke")
 		})
 	}
 	mustReturnWithout := func(old []int) {

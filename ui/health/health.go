@@ -10,6 +10,7 @@ import (
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/model/kind/display"
+	"github.com/musterhq/muster/internal/model/scalein"
 	"github.com/musterhq/muster/internal/model/wire"
 )
 
@@ -71,6 +72,9 @@ func OfVerdict(v musterv1.CheckVerdict, isPaused bool) State {
 
 // OfTarget returns the state of a target. A flapping target has at least a warning.
 func OfTarget(t *musterv1.CheckTarget) State {
+	if t.GetReason() == musterv1.CheckReason_CHECK_REASON_NO_NODES && t.GetMessage() == scalein.TargetMessage {
+		return State{Level: Neutral, Word: scalein.Status, Reason: t.GetMessage(), Since: t.GetSince()}
+	}
 	s := OfVerdict(t.GetVerdict(), t.GetPaused())
 	s.Since, s.Until = t.GetSince(), t.GetPausedUntil()
 	if s.Level != OK {
@@ -151,8 +155,14 @@ func OfProbe(p *musterv1.ProbeState) State {
 // NetworkBlocked.
 const ClaimBlocked = "has a blocked network path"
 
+// IsRetired reports whether the coordinator says that an ephemeral node has shut down.
+func IsRetired(n *musterv1.Node) bool { return n.GetStatus().GetCause() == scalein.Cause }
+
 // OfNode returns the state of a node.
 func OfNode(n *musterv1.Node) State {
+	if IsRetired(n) {
+		return State{Level: Neutral, Word: scalein.Status, Reason: scalein.Cause, Since: n.GetStatus().GetSince()}
+	}
 	s := State{Level: Failing, Word: display.NodeStatus(n), Reason: display.NodeCause(n), Since: n.GetStatus().GetSince()}
 	switch info := n.GetInfo(); n.GetStatus().GetVerdict() {
 	case musterv1.NodeVerdict_NODE_VERDICT_LOST:

@@ -178,10 +178,11 @@ func listTokens(ctx context.Context, o *command.Options, c *object.Client) error
 		if t.GetName() != "" {
 			uses = "unlimited"
 		}
-		rows = append(rows,
-			[]string{t.GetId(), wire.Text(t.GetRole()), uses, left, display.Age(t.GetCreateTime()), display.OrNone(t.GetName())})
+		rows = append(rows, []string{
+			t.GetId(), wire.Text(t.GetRole()), uses, left, display.Age(t.GetCreateTime()), display.OrNone(t.GetName()), fmt.Sprint(t.GetEphemeral()),
+		})
 	}
-	return output.Table(o.Env.Stdout, []string{"ID", "ROLE", "USES LEFT", "EXPIRES IN", "AGE", "NAME"}, rows)
+	return output.Table(o.Env.Stdout, []string{"ID", "ROLE", "USES LEFT", "EXPIRES IN", "AGE", "NAME", "EPHEMERAL"}, rows)
 }
 
 type tokenJSON struct {

@@ -16,6 +16,7 @@ import (
 	"github.com/musterhq/muster/internal/model/kind"
 	"github.com/musterhq/muster/internal/model/kind/display"
 	"github.com/musterhq/muster/internal/model/manifest"
+	"github.com/musterhq/muster/internal/model/scalein"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/model/wire"
 )
@@ -23,7 +24,12 @@ import (
 func (d *description) node(n *musterv1.Node, pods []*musterv1.Pod, late *musterv1.ProbeLateness) {
 	f, s, l := n.GetInfo(), n.GetStatus(), n.GetLease()
 	d.meta(n.GetMeta())
-	d.line(0, "Verdict", fmt.Sprintf("%s since %s", display.NodeVerdict(s.GetVerdict()), timeAndAge(s.GetSince())))
+	verdict := display.NodeVerdict(s.GetVerdict())
+	retired := s.GetCause() == scalein.Cause
+	if retired {
+		verdict = scalein.Status
+	}
+	d.line(0, "Verdict", fmt.Sprintf("%s since %s", verdict, timeAndAge(s.GetSince())))
 	d.optional(0, "Cause", s.GetCause())
 	d.optional(0, "Drain End", display.LocalTime(n.GetDrainEndTime()))
 	handlers := output.Map(f.GetCheckHandlers(), func(h musterv1.CheckHandler) string { return wire.Text(h) })
@@ -41,7 +47,7 @@ func (d *description) node(n *musterv1.Node, pods []*musterv1.Pod, late *musterv
 	}
 	d.optional(0, "NetworkUnavailable", f.GetNetworkUnavailable())
 	d.optional(0, "NetworkBlocked", display.NetworkBlocked(n))
-	if f.GetShuttingDown() {
+	if f.GetShuttingDown() && !retired {
 		d.line(0, "Shutdown", "node is shutting down")
 	}
 	d.line(0, "Unschedulable", fmt.Sprint(n.GetUnschedulable()))

@@ -426,10 +426,25 @@ func TestTokenCreatePrintsOnlyTheToken(t *testing.T) {
 		c[1].GetUses() != 3 || c[1].GetTtl().AsDuration() != 5*time.Minute {
 		t.Errorf("unexpected request %v", c[1])
 	}
-	sameWords(t, "token list", s.ok("token", "list"), "ID ROLE USES LEFT EXPIRES IN AGE NAME",
-		"id node 1 59m 13m <none>", "named viewer unlimited 59m <unknown> ada")
+	sameWords(t, "token list", s.ok("token", "list"), "ID ROLE USES LEFT EXPIRES IN AGE NAME EPHEMERAL",
+		"id node 1 59m 13m <none> true", "named viewer unlimited 59m <unknown> ada false")
 	if got := s.ok("token", "revoke", "id"); got != "token id revoked\n" {
 		t.Errorf("token revoke: %q", got)
+	}
+}
+
+func TestCleanScaleInIsNotShownAsALoss(t *testing.T) {
+	f := aCluster(t)
+	n := readyNode()
+	n.Info.Ephemeral, n.Info.ShuttingDown = true, true
+	n.Status.Verdict, n.Status.Cause = musterv1.NodeVerdict_NODE_VERDICT_LOST, "n1 has not answered"
+	f.setNode(n)
+	s := newShell(t, f)
+	for _, command := range []string{"describe", "why"} {
+		got := s.ok(command, "node/n1")
+		if !strings.Contains(got, "will be deleted") || strings.Contains(got, "not answered") || strings.Contains(got, "Lost since") {
+			t.Errorf("%s:\n%s", command, got)
+		}
 	}
 }
 

@@ -21,6 +21,7 @@ import (
 	"github.com/musterhq/muster/internal/apicall"
 	"github.com/musterhq/muster/internal/apicall/object"
 	"github.com/musterhq/muster/internal/model/kind"
+	"github.com/musterhq/muster/internal/model/scalein"
 )
 
 type deleteFlags struct {
@@ -192,7 +193,7 @@ func deleteOne(ctx context.Context, o *command.Options, c *object.Client, d dele
 	case kind.Node:
 		r, err := c.Nodes.DeleteNode(ctx, &musterv1.DeleteNodeRequest{Name: t.Name, Force: d.force})
 		if id := r.GetTokenId(); id != "" {
-			fmt.Fprintf(o.Env.Stderr, "node/%s is ephemeral, and can return until its token is revoked: \"muster token revoke %s\"\n", t.Name, id)
+			fmt.Fprintf(o.Env.Stderr, "node/%s is ephemeral. %s\n", t.Name, scalein.ReturnNote(id))
 		}
 		return "", err
 	case kind.Receiver:

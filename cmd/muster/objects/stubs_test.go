@@ -171,6 +171,7 @@ func (tokenStub) Create(context.Context, musterv1.Role, time.Duration, int, map[
 func (tokenStub) List(context.Context) ([]*musterv1.Token, error) {
 	return []*musterv1.Token{{
 		Id: "id", Role: musterv1.Role_ROLE_NODE, UsesLeft: 1, ExpireTime: timestamppb.New(time.Now().Add(time.Hour)), CreateTime: minutesAgo(13),
+		Ephemeral: true,
 	}, {
 		Id: "named", Name: "ada", Role: musterv1.Role_ROLE_VIEWER, ExpireTime: timestamppb.New(time.Now().Add(time.Hour)),
 	}}, nil

@@ -7,6 +7,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/uptime"
 	"github.com/musterhq/muster/internal/model/check"
+	"github.com/musterhq/muster/internal/model/scalein"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
@@ -246,6 +247,8 @@ func (t *targetState) commonest(verdict check.Verdict, selected func(*voteState)
 func (t *Table) unknown(target *targetState, now time.Time) conclusion {
 	explain := func(vote *voteState) string { return vote.node.Name + ": " + vote.missing(target.check, now) }
 	switch errored := target.find((*voteState).errored); {
+	case t.ScaledIn(target.id()):
+		return conclusion{check.Unknown, check.ReasonNoNodes, scalein.TargetMessage}
 	case target.has((*voteState).fails):
 		return conclusion{check.Unknown, check.ReasonUnconfirmed, target.whyUnconfirmed()}
 	case errored != nil:

@@ -292,3 +292,26 @@ func TestTargetsAndRecordsFollowAnyChangesOfNodesAndTheCheck(t *testing.T) {
 		})
 	})
 }
+
+func TestPairOfARetiringNodeDoesNotDecideItsCheck(t *testing.T) {
+	w := newWorld(t, "a", "b")
+	w.apply("disk", 1, eachNode)
+	w.run(time.Minute)
+	retire := func(node string) {
+		w.changeNode(node, func(n *voters.Node) { n.Ephemeral, n.Retiring = true, true })
+		w.setReady(node, false)
+		w.run(3 * time.Minute)
+	}
+	retire("n2")
+	if got := Summarize(w.wantPairs("disk", "n1=Up n2=Unknown")); got.Verdict != check.Up {
+		t.Errorf("got %+v, want Up", got)
+	}
+	retire("n1")
+	w.table.UpdateGroups()
+	w.deleteNode("n1")
+	w.deleteNode("n2")
+	w.run(time.Minute)
+	if got := Summarize(w.wantPairs("disk", "=Unknown")); got.Verdict != check.Unknown || got.Message != "its ephemeral node is gone" {
+		t.Errorf("without nodes, got %+v", got)
+	}
+}

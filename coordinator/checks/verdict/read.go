@@ -9,6 +9,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/uptime"
 	"github.com/musterhq/muster/internal/model/check"
+	"github.com/musterhq/muster/internal/model/scalein"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
@@ -240,21 +241,27 @@ func (t *Table) Results(id TargetID, limit int) (results []check.Result) {
 	return results
 }
 
-// Summarize returns the status of a check with these targets.
+// Summarize returns the status of a check with these targets. Targets that are scaled in decide
+// its verdict only if it has no others.
 func Summarize(targets []*check.TargetStatus) (status check.Status) {
 	bestToWorst := []check.Verdict{check.Up, check.Unknown, check.Warning, check.Down}
 	counts := []*int32{&status.Up, &status.Unknown, &status.Warning, &status.Down}
 	var oldest time.Time
 	// The measured times of 100,000 targets would overflow a time.Duration.
 	var uptimeSum, measured, measuredSeconds float64
+	observes := func(target *check.TargetStatus) bool {
+		return target.Reason != check.ReasonNoNodes || target.Message != scalein.TargetMessage
+	}
+	allScaledIn := !slices.ContainsFunc(targets, observes)
 	for i, target := range targets {
+		decides := allScaledIn || observes(target)
 		rank := slices.Index(bestToWorst, target.Verdict)
 		*counts[rank]++
-		if rank > slices.Index(bestToWorst, status.Verdict) {
+		if decides && rank > slices.Index(bestToWorst, status.Verdict) {
 			status.Verdict, status.Since = target.Verdict, target.Since
 			oldest = target.Since
 		}
-		if target.Verdict == status.Verdict {
+		if decides && target.Verdict == status.Verdict {
 			status.Since = spec.Later(status.Since, target.Since)
 			if !target.Since.After(oldest) {
 				status.Reason, status.Message, status.Target = target.Reason, target.Message, target.Target

@@ -16,6 +16,9 @@ func (n *Node) Ephemeral() bool { return n.Info != nil && n.Info.Ephemeral && !n
 // Its absence is then no failure.
 func (n *Node) Retiring() bool { return n.Ephemeral() && n.Info.ShuttingDown }
 
+// Retired reports whether the node is Retiring, and its agent has stopped renewing its lease.
+func (n *Node) Retired() bool { return n.Retiring() && n.Status != nil && !n.Verdict().Renews() }
+
 // RetiresWithNode reports whether the pod belongs to a DaemonSet, and its node is Retiring.
 func (p *Pod) RetiresWithNode(v *store.View) bool {
 	if !p.OwnerRules().PerNode {

@@ -7,6 +7,7 @@ import (
 	"sort"
 
 	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/internal/model/scalein"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
@@ -138,13 +139,17 @@ func (s *Index) Update(v *store.View) (changed bool) {
 	return len(pods)+len(nodes) > 0
 }
 
-// CountPods returns the number of pods in each [PodState] and in each phase. The caller must not
-// modify the maps.
+// CountPods returns the number of pods in each [PodState] and in each phase. A pod that retires
+// with its node counts as scalein.Status. The caller must not modify the maps.
 func (s *Index) CountPods() (states, phases map[string]int32) {
 	if s.states == nil {
 		s.states, s.phases = map[string]int32{}, map[string]int32{}
 		for _, p := range s.Pods {
-			s.states[string(p.State(s.View))]++
+			state := string(p.State(s.View))
+			if p.RetiresWithNode(s.View) {
+				state = scalein.Status
+			}
+			s.states[state]++
 			s.phases[string(p.Phase())]++
 		}
 	}
