@@ -274,11 +274,12 @@ func (m *machine) awaitHealthy() {
 // awaitBoot ignores failed units, because some of Debian's can't work in a container.
 const awaitBoot = "systemctl is-system-running --wait || true"
 
-// kernelState lists what a purge must remove.
+// kernelState lists what a purge must remove. A machine shares the cpuset hierarchy with its host,
+// so it also sees the simulated hosts of other tests.
 const kernelState = `ps -e -o comm= | grep -Ev '^(systemd|dbus|agetty|\(|ps$|grep$|sh$|sort$|nsenter$)' || true
 ip -br link | cut -d @ -f 1 | cut -d ' ' -f 1; ip route; ip rule; nft list ruleset
 findmnt -n -l -o TARGET | grep -v ^/run/credentials | sort
-find /sys/fs/cgroup -name '*muster*'; find /etc /usr /run -name '*muster*'`
+find /sys/fs/cgroup -name 'muster-host-*' -prune -o -name '*muster*' -print; find /etc /usr /run -name '*muster*'`
 
 func TestPackageFormsAClusterThatSurvivesRebootAndUpgradeAndLeavesOnlyData(t *testing.T) {
 	newer := dist(t, "new", "*.deb")
