@@ -33,7 +33,7 @@ func TestFollowerStartsWithAnInvalidStoredURLAndSendsForTheLeader(t *testing.T) 
 	older.cfg.Alerts.Chats = []string{"pagerduty:///key"}
 	older.cfg.Alerts.Webhooks = []string{hook.URL}
 	older.cfg.Alerts.ClusterAlerts = false
-	if err := older.storeSettings(t.Context()); err != nil {
+	if err := older.storeSettingsAsAtStart(t); err != nil {
 		t.Fatal(err)
 	}
 	a.nextTerm(t, first)

@@ -72,7 +72,7 @@ func TestOwnFlagsMeetTheSettingsOfOtherCoordinators(t *testing.T) {
 	start := func(directory string, flags func(*Settings)) error {
 		other := r.startingPeer(directory)
 		flags(&other.cfg.Settings)
-		return other.storeSettings(t.Context())
+		return other.storeSettingsAsAtStart(t)
 	}
 	defaultTTL := DefaultSettings()
 	defaultTTL.Given = func(flag string) bool { return flag == "lease-ttl" }
@@ -221,4 +221,15 @@ func TestANewClusterGetsVXLANInTheSameWriteAsItsCA(t *testing.T) {
 	if want := (netmode.Record{Mode: spec.PodNetworkVXLAN, Restricted: true}); got != want || revision != ca.Revision {
 		t.Errorf("got %+v at revision %d, and the CA at %d: %v", got, revision, ca.Revision, err)
 	}
+}
+
+// storeSettingsAsAtStart tries again after a conflict, as a real start does. A running coordinator
+// writes the same record in repairReceivers.
+func (r *run) storeSettingsAsAtStart(t *testing.T) (err error) {
+	t.Helper()
+	eventually(t, "the settings meet no concurrent write", func() bool {
+		err = r.storeSettings(t.Context())
+		return !errors.Is(err, store.ErrConflict)
+	})
+	return err
 }

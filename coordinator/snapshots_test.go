@@ -40,7 +40,7 @@ func TestOnlyAnIntervalOfTheFirstReleaseKeepsItsOldNumberOfSnapshots(t *testing.
 		t.Helper()
 		other := r.startingPeer("b")
 		flags(&other.cfg.Snapshots)
-		if err := other.storeSettings(t.Context()); err != nil {
+		if err := other.storeSettingsAsAtStart(t); err != nil {
 			t.Fatal(err)
 		}
 		if s, _, _ := r.clusterSettings(); s.Snapshots.Every != every || s.Snapshots.Keep != keep {
