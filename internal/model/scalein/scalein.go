@@ -5,9 +5,9 @@ package scalein
 const (
 	// Status is shown for the node, its DaemonSet pods and its targets. It is never stored.
 	Status = "Shutdown"
-	// Cause is shown instead of the cause of the node's verdict. Clients recognize a retired node
-	// by
-	// this text, so it must stay the same between versions.
+	// Cause is shown instead of the cause of the node's verdict.
+	//
+	// Clients recognize a retired node by this text, so it must stay the same between versions.
 	Cause = "it is ephemeral and has shut down, so it will be deleted unless a pod or a claim needs it"
 	// TargetMessage is the message of a target that has nothing to observe. The page recognizes
 	// such a target by this text, so it must stay the same between versions.
