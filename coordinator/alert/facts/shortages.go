@@ -38,8 +38,11 @@ func (o *objects) addShortage(kind string, name spec.ObjectName, status replicaS
 		return
 	}
 	w.Waiting = status.waiting
+	// More Pending pods are no progress. But in its last step, a rollout has one more updated pod
+	// than ready ones.
+	progress := min(status.ready+1, status.updated)
 	w.Shortage = &rules.Shortage{
-		Ready: status.ready, Desired: *object.Replicas(), Progress: min(status.ready, status.updated),
+		Ready: status.ready, Desired: *object.Replicas(), Progress: progress,
 		Revision: fmt.Sprint(object.ObjectMeta().UID, status.revision),
 	}
 }
