@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/coordinator/problems"
+	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/sys/smallfile"
 )
 
@@ -52,7 +53,7 @@ func (r *run) certificateProblems() []problems.Problem {
 // only after its end.
 func (r *run) fileProblems(setting string, certificate *x509.Certificate, remedy string) []problems.Problem {
 	now := time.Now()
-	if now.Before(certificate.NotAfter) && !problems.LifetimeOf(certificate).Warns(now.Add(-issuerTime)) {
+	if now.Before(certificate.NotAfter) && !identity.LifetimeOf(certificate).Warns(now.Add(-issuerTime)) {
 		return nil
 	}
 	return []problems.Problem{{

@@ -11,6 +11,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/problems"
 	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/internal/identity"
 )
 
 // rotationTime is how long a rotation of the CA may last without an alert.
@@ -49,7 +50,7 @@ func (a *Authority) caProblems(now time.Time) (list []problems.Problem) {
 // is false if a revocation or a rotation of the CA has ended that certificate.
 func (a *Authority) NeedsCertificate(u User) bool {
 	revoked := u.Role == "" || u.CA < a.step/2
-	return !revoked && problems.Lifetime{Issued: u.Expires.Add(-userLife), Expires: u.Expires}.Warns(a.now())
+	return !revoked && identity.Lifetime{Issued: u.Expires.Add(-userLife), Expires: u.Expires}.Warns(a.now())
 }
 
 func (a *Authority) userProblems(now time.Time) (list []problems.Problem) {
@@ -110,11 +111,11 @@ func (a *Authority) ExpiringAPITokens() (expiring []APIToken) {
 // apiTokenWarns applies the rule for credentials to an API token.
 func (a *Authority) apiTokenWarns(token APIToken, now time.Time) bool {
 	if !token.Created.IsZero() {
-		return problems.Lifetime{Issued: token.Created, Expires: token.Expires}.Warns(now)
+		return identity.Lifetime{Issued: token.Created, Expires: token.Expires}.Warns(now)
 	}
 	// The token may be as old as the CA. But it may also be a short one, so its warning ends with
 	// it.
-	longest := problems.Lifetime{Issued: cmp.Or(a.previous, a.ca).NotBefore.Add(backdate), Expires: token.Expires}
+	longest := identity.Lifetime{Issued: cmp.Or(a.previous, a.ca).NotBefore.Add(backdate), Expires: token.Expires}
 	return longest.Warns(now) && now.Before(token.Expires)
 }
 
@@ -162,7 +163,7 @@ func (u *Users) joinTokens() map[string]*tokenRecord {
 // revoked nor replaced. Join tokens have no names, and two alike may serve two groups of machines.
 // So a token replaces another only if it was created during the warning.
 func (a *Authority) joinTokenWarns(token *tokenRecord, now time.Time) bool {
-	life := problems.Lifetime{Issued: token.Created, Expires: token.Expires}
+	life := identity.Lifetime{Issued: token.Created, Expires: token.Expires}
 	if a.tokenRevoked(token) || !life.Warns(now) {
 		return false
 	}

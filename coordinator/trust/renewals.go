@@ -103,7 +103,7 @@ func (r *renewals) noteAdmin(ctx context.Context) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	delete(r.adminCopies, ip)
-	if problems.LifetimeOf(certificate).Warns(time.Now()) && len(r.adminCopies) < maxAdminCopies {
+	if identity.LifetimeOf(certificate).Warns(time.Now()) && len(r.adminCopies) < maxAdminCopies {
 		r.adminCopies[ip] = adminCopy{certificate, time.Now()}
 	}
 }

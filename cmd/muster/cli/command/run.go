@@ -13,6 +13,7 @@ import (
 	"github.com/musterhq/muster/internal/apicall/object"
 	"github.com/musterhq/muster/internal/clientconfig"
 	"github.com/musterhq/muster/internal/excerpt"
+	"github.com/musterhq/muster/internal/identity"
 )
 
 // Target loads the client config and returns the selected context.
@@ -29,9 +30,6 @@ func (o *Options) connect() (*object.Client, error) {
 	o.Namespace = cmp.Or(o.Namespace, target.Namespace, "default")
 	return object.Dial(target)
 }
-
-// expiryNotice is how long before the end of its certificate a command warns.
-const expiryNotice = 30 * 24 * time.Hour
 
 // WithClient calls f with a client and a context that expires after --timeout. It closes the client
 // afterwards.
@@ -52,8 +50,8 @@ func (o *Options) WithClient(ctx context.Context, f func(context.Context, *objec
 	err = f(ctx, c)
 	// The cluster knows only the newest certificate of each name, and this may be an older one.
 	start, end := c.Target.Validity()
-	isLasting := end.Sub(start) > expiryNotice
-	if isLasting && time.Now().Before(end) && time.Until(end) < expiryNotice {
+	life := identity.Lifetime{Issued: start, Expires: end}
+	if now := time.Now(); now.Before(end) && life.Warns(now) {
 		c.Warnings = append(c.Warnings, "your certificate expires on "+end.UTC().Format(time.DateOnly)+": "+apicall.RenewalHint)
 	}
 	for _, warning := range c.Warnings {
