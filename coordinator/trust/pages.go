@@ -9,16 +9,12 @@ import (
 	"github.com/musterhq/muster/internal/identity"
 )
 
-// pagePrefix begins the name of a page's viewer. checkUserName refuses its colon, so no call of the
-// API can get a certificate or a token with such a name.
-const pagePrefix = "page:"
-
 // PageUser returns the name of the viewer for the page on a coordinator's machine.
-func PageUser(coordinator string) string { return pagePrefix + coordinator }
+func PageUser(coordinator string) string { return identity.PagePrefix + coordinator }
 
 // IsPage reports whether a name is a result of PageUser.
 func IsPage(user string) bool {
-	coordinator, found := strings.CutPrefix(user, pagePrefix)
+	coordinator, found := strings.CutPrefix(user, identity.PagePrefix)
 	return found && checkNodeName(coordinator) == nil
 }
 

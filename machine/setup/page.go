@@ -16,9 +16,6 @@ import (
 )
 
 const (
-	// viewerFile is the client config that the coordinator renews for the page. The coordinator's
-	// unit names it, and creates its directory. Package pageviewer has the rules.
-	viewerFile = "/var/lib/muster/page/client.yaml"
 	// pageConfig is the client config that the package's ui.yaml names.
 	pageConfig = "/var/lib/muster/ui/client.yaml"
 	// pageTimeout limits how long a page that can't start delays the setup.
@@ -59,37 +56,37 @@ func (m *machine) tryPage(ctx context.Context, isNew bool) (link string, err err
 // pageHasOwnCredentials reports whether an administrator has given the page a client config.
 func (m *machine) pageHasOwnCredentials() bool {
 	switch m.settings[page]["config"] {
-	case viewerFile:
+	case identity.PageViewerFile:
 		return false
 	case pageConfig, "": // the setting is empty if ui.yaml is damaged
 		target, _ := os.Readlink(pageConfig) // it fails for a regular file
-		return exists(pageConfig) && target != viewerFile
+		return exists(pageConfig) && target != identity.PageViewerFile
 	}
 	return true
 }
 
-// provideViewer links the page's client config to viewerFile, and waits until the coordinator has
-// written that. Only a new coordinator replaces an existing viewer, so a repeated setup does not
-// undo a revocation.
+// provideViewer links the page's client config to identity.PageViewerFile, and waits until the
+// coordinator has written that. Only a new coordinator replaces an existing viewer, so a repeated
+// setup does not undo a revocation.
 func provideViewer(ctx context.Context, isNew bool) error {
 	// systemd gives the directory to the page's user at the page's start.
 	if err := os.MkdirAll(filepath.Dir(pageConfig), 0o700); err != nil {
 		return err
 	}
-	if err := os.Symlink(viewerFile, pageConfig); err != nil && !errors.Is(err, os.ErrExist) {
+	if err := os.Symlink(identity.PageViewerFile, pageConfig); err != nil && !errors.Is(err, os.ErrExist) {
 		return err
 	}
-	if isNew || !exists(viewerFile) {
-		if err := identity.WriteKeyFile(viewerFile, nil); err != nil {
+	if isNew || !exists(identity.PageViewerFile) {
+		if err := identity.WriteKeyFile(identity.PageViewerFile, nil); err != nil {
 			return err
 		}
 	}
 	for {
-		if info, err := os.Stat(viewerFile); err == nil && info.Size() > 0 {
+		if info, err := os.Stat(identity.PageViewerFile); err == nil && info.Size() > 0 {
 			return nil
 		}
 		if !wake.Sleep(ctx, pollInterval) {
-			return fmt.Errorf("the coordinator has not written %s", viewerFile)
+			return fmt.Errorf("the coordinator has not written %s", identity.PageViewerFile)
 		}
 	}
 }

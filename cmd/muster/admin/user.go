@@ -15,6 +15,7 @@ import (
 	"github.com/musterhq/muster/cmd/muster/cli/output"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/apicall/object"
+	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/model/kind/display"
 	"github.com/musterhq/muster/internal/model/wire"
 )
@@ -71,8 +72,8 @@ Later ones with this name are valid. After "muster user revoke admin", each coor
 				return fmt.Errorf(`the name %q is revoked, but no certificate or token was known for it: "muster user list" shows the names`, args[0])
 			}
 			fmt.Fprintf(o.Env.Stdout, "user %s revoked\n", args[0])
-			if strings.HasPrefix(args[0], "page:") {
-				fmt.Fprintln(o.Env.Stderr, "to give that page new credentials, run on its machine: install /dev/null /var/lib/muster/page/client.yaml")
+			if strings.HasPrefix(args[0], identity.PagePrefix) {
+				fmt.Fprintln(o.Env.Stderr, "to give that page new credentials, run on its machine: install /dev/null", identity.PageViewerFile)
 			}
 			return nil
 		}),
