@@ -156,7 +156,7 @@ func (x *Silence) GetStatus() *SilenceStatus {
 type SilenceSpec struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// 1 to 32 conditions, all of which the labels of an alert must meet. At least one must refuse a
-	// missing label, and may not accept all values of "alertname" or "severity". Each target of an
+	// missing label. It may not be about "severity", or accept each "alertname". Each target of an
 	// alert is matched on its own, with all labels of its check.
 	Matchers []*Matcher `protobuf:"bytes,1,rep,name=matchers,proto3" json:"matchers,omitempty"`
 	// Why the alerts are silenced, as plain text of at most 1 KiB. It may be empty.

@@ -150,21 +150,17 @@ func (c condition) accepts(value string) bool {
 	return (value == c.Value) == (c.MatchType == Equal)
 }
 
-// typicalValues has values of the labels that all alerts have. A matcher that accepts all values of
-// its label excludes almost nothing.
-var typicalValues = map[string][]string{
-	"alertname": {"CheckDown", "CheckWarning", "NodeLost", "StoreAlmostFull", "WorkloadUnavailable"},
-	"severity":  {"critical", "warning"},
-}
+// typicalNames has names of alerts. A matcher that accepts all of them excludes almost nothing.
+var typicalNames = []string{"CheckDown", "CheckWarning", "NodeLost", "StoreAlmostFull", "WorkloadUnavailable"}
 
 // selects reports whether a condition keeps its silence from matching everything. As in
-// Alertmanager, it must refuse a missing label.
+// Alertmanager, it must refuse a missing label. A severity selects nothing, because nearly all
+// outages have the same one.
 func (c condition) selects() bool {
-	if c.accepts("") {
+	if c.accepts("") || c.Name == "severity" {
 		return false
 	}
-	values, isUniversal := typicalValues[c.Name]
-	return !isUniversal || slices.ContainsFunc(values, func(value string) bool { return !c.accepts(value) })
+	return c.Name != "alertname" || slices.ContainsFunc(typicalNames, func(name string) bool { return !c.accepts(name) })
 }
 
 // ValidateMatchers validates matchers whose defaults have been applied. The errors are at the given
@@ -193,7 +189,8 @@ func ValidateMatchers(path string, matchers []Matcher) (errs validation.List) {
 	if err != nil {
 		errs.Add(path, validation.Invalid, nil, err.Error())
 	} else if !slices.ContainsFunc(filter, condition.selects) {
-		errs.Add(path, validation.Forbidden, nil, "may not match everything: name a check, a node, a workload or the value of a label")
+		errs.Add(path, validation.Forbidden, nil,
+			"may not match everything: name a check, a node, a workload or the value of a label other than severity")
 	}
 	return errs
 }

@@ -30,6 +30,7 @@ func TestNoSilenceMatchesEverything(t *testing.T) {
 		{"check", Equal, ""}, {"check", NotEqual, "shop"}, {"check", Regexp, ".*"}, {"check", NotRegexp, "x"}, {"check", Regexp, "x|"},
 		{"alertname", Regexp, ".+"}, {"alertname", NotEqual, ""}, {"alertname", NotRegexp, "^$"}, {"alertname", Regexp, `[A-Z]\w+`},
 		{"severity", NotEqual, ""}, {"severity", Regexp, "critical|warning"}, {"severity", Regexp, "..+"},
+		{"severity", Equal, "critical"}, {"severity", Equal, "warning"}, {"severity", Regexp, "crit.*"},
 	}
 	for _, matcher := range everything {
 		if errs := ValidateMatchers("m", []Matcher{matcher}); len(errs) == 0 {
@@ -39,7 +40,7 @@ func TestNoSilenceMatchesEverything(t *testing.T) {
 	if errs := ValidateMatchers("m", everything); len(errs) == 0 {
 		t.Error("all together are accepted")
 	}
-	for _, matcher := range []Matcher{{"check", Regexp, ".+"}, {"alertname", Regexp, "Check.*"}, {"severity", Equal, "warning"}} {
+	for _, matcher := range []Matcher{{"check", Regexp, ".+"}, {"alertname", Regexp, "Check.*"}} {
 		if errs := ValidateMatchers("m", append(everything, matcher)); len(errs) > 0 {
 			t.Errorf("%v: %v", matcher, errs)
 		}
