@@ -78,11 +78,11 @@ func checkReason(c *checkProto) string {
 	if text != "" && countTargets(c) > 1 {
 		text += " (" + display.Target(s) + ")"
 	}
-	if left := time.Until(s.GetPausedUntil().AsTime()); left > 0 {
-		pause := "Paused for " + display.Duration(left)
+	if until := s.GetPausedUntil(); until != nil {
+		pause := "Paused for " + display.Duration(time.Until(until.AsTime()))
 		if s.GetPausedBy() != "" {
 			pause += " (notice/" + s.GetPausedBy() + ")"
-		} else if absence := check.ReadAbsence(c.GetMeta().GetAnnotations(), nil); absence.Until.Equal(s.GetPausedUntil().AsTime()) {
+		} else if absence := check.ReadAbsence(c.GetMeta().GetAnnotations(), nil); absence.Until.Equal(until.AsTime()) {
 			pause += " (absent from its source)"
 		} else if reason := c.GetMeta().GetAnnotations()[spec.AnnotationPauseReason]; reason != "" {
 			pause += " (" + excerpt.Truncate(reason, check.MaxMessage) + ")"
