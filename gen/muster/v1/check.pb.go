@@ -376,8 +376,8 @@ const (
 	CheckReason_CHECK_REASON_NO_PING CheckReason = 21
 	// Unknown: a ping is missing, and may have been lost in a takeover or a restart of a coordinator.
 	CheckReason_CHECK_REASON_GAP CheckReason = 22
-	// The OAuth server is unreachable or too slow, or has responded with neither a token nor a
-	// refusal.
+	// The credentials were refused, or the OAuth server has given no token. The target keeps its last
+	// state in a Service.
 	CheckReason_CHECK_REASON_LOGIN CheckReason = 23
 )
 
@@ -3040,7 +3040,12 @@ type CheckAttempt struct {
 	// the check requires a body or a header.
 	PassedElsewhere bool `protobuf:"varint,18,opt,name=passed_elsewhere,json=passedElsewhere,proto3" json:"passed_elsewhere,omitempty"`
 	// The steps that the attempt has begun, in order. Only the attempts of RunCheck have them.
-	Steps         []*StepResult `protobuf:"bytes,19,rep,name=steps,proto3" json:"steps,omitempty"`
+	Steps []*StepResult `protobuf:"bytes,19,rep,name=steps,proto3" json:"steps,omitempty"`
+	// Whether a FAILURE came after the start of the target's answer, such as its HTTP headers. It
+	// matters for the reasons TIMEOUT and REFUSED, which otherwise mean that there was no answer.
+	Responded bool `protobuf:"varint,20,opt,name=responded,proto3" json:"responded,omitempty"`
+	// Whether the FAILURE is a database's error in answer to the check's own query.
+	QueryError    bool `protobuf:"varint,21,opt,name=query_error,json=queryError,proto3" json:"query_error,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3206,6 +3211,20 @@ func (x *CheckAttempt) GetSteps() []*StepResult {
 		return x.Steps
 	}
 	return nil
+}
+
+func (x *CheckAttempt) GetResponded() bool {
+	if x != nil {
+		return x.Responded
+	}
+	return false
+}
+
+func (x *CheckAttempt) GetQueryError() bool {
+	if x != nil {
+		return x.QueryError
+	}
+	return false
 }
 
 // StepResult is one step of an attempt.
@@ -4186,7 +4205,10 @@ type TargetRecord struct {
 	// The start of the time that the months count. They end with the last transition.
 	MonthsSince *timestamppb.Timestamp `protobuf:"bytes,17,opt,name=months_since,json=monthsSince,proto3" json:"months_since,omitempty"`
 	// The wall time minus the steady time, for the clock whose months these are.
-	MonthsOffset  *durationpb.Duration `protobuf:"bytes,18,opt,name=months_offset,json=monthsOffset,proto3" json:"months_offset,omitempty"`
+	MonthsOffset *durationpb.Duration `protobuf:"bytes,18,opt,name=months_offset,json=monthsOffset,proto3" json:"months_offset,omitempty"`
+	// Whether a Service may send traffic to the target. Only the store has this field. If it is
+	// unset, the last verdict other than UNKNOWN decides.
+	Ready         *bool `protobuf:"varint,40,opt,name=ready,proto3,oneof" json:"ready,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4338,6 +4360,13 @@ func (x *TargetRecord) GetMonthsOffset() *durationpb.Duration {
 		return x.MonthsOffset
 	}
 	return nil
+}
+
+func (x *TargetRecord) GetReady() bool {
+	if x != nil && x.Ready != nil {
+		return *x.Ready
+	}
+	return false
 }
 
 // WatchedTime sums up consecutive states of a target. It leaves out pauses and the times in which
@@ -7772,7 +7801,7 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\x04node\x18\x13 \x01(\tR\x04node\x12=\n" +
 	"\fuptime_start\x18\x14 \x01(\v2\x1a.google.protobuf.TimestampR\vuptimeStart\x125\n" +
 	"\bmeasured\x18\x15 \x01(\v2\x19.google.protobuf.DurationR\bmeasuredB\t\n" +
-	"\a_uptime\"\x96\x06\n" +
+	"\a_uptime\"\xd5\x06\n" +
 	"\fCheckAttempt\x12.\n" +
 	"\x04time\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x125\n" +
 	"\bduration\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\bduration\x121\n" +
@@ -7796,7 +7825,10 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"redirected\x12\x19\n" +
 	"\blast_url\x18\x11 \x01(\tR\alastUrl\x12)\n" +
 	"\x10passed_elsewhere\x18\x12 \x01(\bR\x0fpassedElsewhere\x12+\n" +
-	"\x05steps\x18\x13 \x03(\v2\x15.muster.v1.StepResultR\x05steps\"x\n" +
+	"\x05steps\x18\x13 \x03(\v2\x15.muster.v1.StepResultR\x05steps\x12\x1c\n" +
+	"\tresponded\x18\x14 \x01(\bR\tresponded\x12\x1f\n" +
+	"\vquery_error\x18\x15 \x01(\bR\n" +
+	"queryError\"x\n" +
 	"\n" +
 	"StepResult\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x125\n" +
@@ -7879,7 +7911,7 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\aoutages\x18\x02 \x01(\x05R\aoutages\x12-\n" +
 	"\x04down\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x04down\x121\n" +
 	"\x06paused\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x06paused\x123\n" +
-	"\aunknown\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\aunknown\"\xd8\x06\n" +
+	"\aunknown\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\aunknown\"\xfd\x06\n" +
 	"\fTargetRecord\x12\x1b\n" +
 	"\tcheck_uid\x18\x01 \x01(\tR\bcheckUid\x12\x16\n" +
 	"\x06target\x18\x02 \x01(\tR\x06target\x12;\n" +
@@ -7899,7 +7931,9 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\x04node\x18\x0f \x01(\tR\x04node\x12-\n" +
 	"\x06months\x18\x10 \x03(\v2\x15.muster.v1.CheckMonthR\x06months\x12=\n" +
 	"\fmonths_since\x18\x11 \x01(\v2\x1a.google.protobuf.TimestampR\vmonthsSince\x12>\n" +
-	"\rmonths_offset\x18\x12 \x01(\v2\x19.google.protobuf.DurationR\fmonthsOffsetJ\x04\b\x06\x10\aR\x0eunsteady_since\"\x9a\x01\n" +
+	"\rmonths_offset\x18\x12 \x01(\v2\x19.google.protobuf.DurationR\fmonthsOffset\x12\x19\n" +
+	"\x05ready\x18( \x01(\bH\x00R\x05ready\x88\x01\x01B\b\n" +
+	"\x06_readyJ\x04\b\x06\x10\aR\x0eunsteady_since\"\x9a\x01\n" +
 	"\vWatchedTime\x12/\n" +
 	"\x05total\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\x05total\x12+\n" +
 	"\x03bad\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x03bad\x12-\n" +
@@ -8585,6 +8619,7 @@ func file_muster_v1_check_proto_init() {
 	file_muster_v1_check_proto_msgTypes[16].OneofWrappers = []any{}
 	file_muster_v1_check_proto_msgTypes[24].OneofWrappers = []any{}
 	file_muster_v1_check_proto_msgTypes[31].OneofWrappers = []any{}
+	file_muster_v1_check_proto_msgTypes[35].OneofWrappers = []any{}
 	file_muster_v1_check_proto_msgTypes[42].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{

@@ -53,6 +53,9 @@ type TargetRecord struct {
 	// LastPing is set only for a push check, in which a job reports to muster. It has the state of
 	// that job.
 	LastPing *PingRecord
+	// Ready says whether a Service may send traffic to the target. If it is nil, as in the records
+	// of version 0.1.0, the last verdict other than Unknown decides.
+	Ready *bool
 }
 
 // WatchedTime sums up consecutive states of a target. The API's message of the same name explains

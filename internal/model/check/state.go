@@ -102,10 +102,32 @@ type Attempt struct {
 	// of a login page does. That host differs from the target's by more than "www.". It is false if
 	// an assertion of the check requires a body or a header.
 	PassedElsewhere bool
+	// Responded is true if the attempt has failed after the start of the target's answer, such as
+	// its HTTP headers. Agents of version 0.1.0 never set it, so use Answered.
+	Responded bool
+	// QueryError is true if the failure is a database's error in answer to the user's query.
+	QueryError bool
 	// Steps has the steps that the attempt has begun, in order. It is nil unless the check has
 	// steps, and agents report it only for trials. It is a pointer, so that attempts can be
 	// compared with ==.
 	Steps *[]StepResult
+}
+
+// Answered reports whether the attempt has failed although the target has answered. Such a failure
+// can't come from the way to the target. A refused connection is no answer, because a tunnel or a
+// firewall also refuses. An error of the node's proxy has ReasonUnreachable, or is errored.
+func (a *Attempt) Answered() bool {
+	if a.Outcome != spec.OutcomeFailure {
+		return false
+	}
+	switch a.Reason {
+	case ReasonStatus, ReasonContent, ReasonTLS, ReasonCertificate, ReasonExit:
+		return true
+	case ReasonLogin:
+		// After a fault of the token server, the attempt has neither a status nor a phase.
+		return a.StatusCode != 0 || a.FailedPhase == PhaseExchange
+	}
+	return a.Responded || a.StatusCode != 0
 }
 
 // StepResult is one step of an attempt.

@@ -797,6 +797,8 @@ func (c *decoding) pMusterv1CheckAttemptToPCheckAttempt(source *v11.CheckAttempt
 		checkAttempt.Redirected = (*source).Redirected
 		checkAttempt.LastURL = (*source).LastUrl
 		checkAttempt.PassedElsewhere = (*source).PassedElsewhere
+		checkAttempt.Responded = (*source).Responded
+		checkAttempt.QueryError = (*source).QueryError
 		checkAttempt.Steps = decodeStepResults((*source).Steps)
 		pCheckAttempt = &checkAttempt
 	}
@@ -2592,6 +2594,7 @@ func (c *decoding) targetRecord(context *parser, source *v11.TargetRecord) *chec
 		checkTargetRecord.Slot = (*source).Slot
 		checkTargetRecord.SlotTime = decodeTime(context, (*source).SlotTime)
 		checkTargetRecord.LastPing = c.pingRecord(context, (*source).LastPing)
+		checkTargetRecord.Ready = (*source).Ready
 		pCheckTargetRecord = &checkTargetRecord
 	}
 	return pCheckTargetRecord
@@ -2776,6 +2779,8 @@ func (c *encoding) checkAttempt(source *check.Attempt) *v11.CheckAttempt {
 		musterv1CheckAttempt.LastUrl = (*source).LastURL
 		musterv1CheckAttempt.PassedElsewhere = (*source).PassedElsewhere
 		musterv1CheckAttempt.Steps = encodeStepResults((*source).Steps)
+		musterv1CheckAttempt.Responded = (*source).Responded
+		musterv1CheckAttempt.QueryError = (*source).QueryError
 		pMusterv1CheckAttempt = &musterv1CheckAttempt
 	}
 	return pMusterv1CheckAttempt
@@ -5130,6 +5135,7 @@ func (c *encoding) targetRecord(source *check.TargetRecord) *v11.TargetRecord {
 		}
 		musterv1TargetRecord.MonthsSince = encodeTime((*source).MonthsSince)
 		musterv1TargetRecord.MonthsOffset = durationpb.New((*source).MonthsOffset)
+		musterv1TargetRecord.Ready = (*source).Ready
 		pMusterv1TargetRecord = &musterv1TargetRecord
 	}
 	return pMusterv1TargetRecord
