@@ -51,7 +51,7 @@ func Try(ctx context.Context, o *command.Options, c *object.Client, req *musterv
 			return err
 		}
 	}
-	warnOfOtherHosts(o, r.GetResults())
+	warnOfLoginPages(o, r.GetResults())
 	outcomes := output.Map(r.GetResults(), func(r *musterv1.CheckResult) string { return wire.Text(r.GetAttempt().GetOutcome()) })
 	passed := slices.Contains(outcomes, "success") || slices.Contains(outcomes, "warning")
 	return cli.ReportedIf(!passed || slices.Contains(outcomes, "failure"))

@@ -260,7 +260,7 @@ func (r *createFlags) send(ctx context.Context, o *command.Options, c *object.Cl
 		verdict, passed = firstResults(ctx, c, created.Object.(*musterv1.Check))
 		return ": " + verdict
 	})
-	warnOfOtherHosts(o, passed)
+	warnOfLoginPages(o, passed)
 	if token != "" {
 		printPingPath(ctx, o, c, token)
 	}

@@ -31,12 +31,12 @@ func firstResults(ctx context.Context, c *object.Client, check *musterv1.Check) 
 	return verdict, passed
 }
 
-// warnOfOtherHosts prints one warning for each target that has passed only by the status of another
-// host.
-func warnOfOtherHosts(o *command.Options, results []*musterv1.CheckResult) {
+// warnOfLoginPages prints one warning for each target that has passed only by the status of what
+// may be a login page.
+func warnOfLoginPages(o *command.Options, results []*musterv1.CheckResult) {
 	warned := map[string]bool{}
 	for _, r := range results {
-		warning := display.OtherHostWarning(r.GetTarget(), r.GetAttempt())
+		warning := display.LoginPageWarning(r.GetTarget(), r.GetAttempt())
 		if warning != "" && !warned[r.GetTarget()] {
 			warned[r.GetTarget()] = true
 			fmt.Fprintln(o.Env.Stderr, "warning:", warning)

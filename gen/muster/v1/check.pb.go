@@ -1243,8 +1243,8 @@ func (x *HttpStep) GetExtract() []*Extraction {
 	return nil
 }
 
-// Extraction sets a variable from the response of a step. Exactly one of json, header and regexp is
-// set.
+// Extraction sets a variable from the responses of a step. It has one of json, cookie, header and
+// regexp, or both header and regexp.
 type Extraction struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The variable's name. It must not be in env, but a later step may set it again.
@@ -1252,11 +1252,15 @@ type Extraction struct {
 	// A path in a JSON body, written like JsonAssertion.path. The value is the first that the path
 	// selects and that is not null.
 	Json string `protobuf:"bytes,2,opt,name=json,proto3" json:"json,omitempty"`
-	// The name of a header. The value is its first line.
+	// The name of a header, also of a redirect. The latest response with a value counts. Without
+	// regexp, the value is the header's first line.
 	Header string `protobuf:"bytes,3,opt,name=header,proto3" json:"header,omitempty"`
-	// An RE2 pattern for the body. The value is its first group, or the whole match if it has no
-	// group.
-	Regexp        string `protobuf:"bytes,4,opt,name=regexp,proto3" json:"regexp,omitempty"`
+	// An RE2 pattern for the body, or for each line of header. The value is its first group, or the
+	// whole match if it has no group. HTML entities are decoded, and so is a parameter of Location.
+	Regexp string `protobuf:"bytes,4,opt,name=regexp,proto3" json:"regexp,omitempty"`
+	// The name of a cookie that the attempt has for the step's URLs or for the target. Percent
+	// escapes in its value are decoded.
+	Cookie        string `protobuf:"bytes,5,opt,name=cookie,proto3" json:"cookie,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1319,9 +1323,16 @@ func (x *Extraction) GetRegexp() string {
 	return ""
 }
 
+func (x *Extraction) GetCookie() string {
+	if x != nil {
+		return x.Cookie
+	}
+	return ""
+}
+
 // BasicAuth is a login with a name and a password (RFC 7617). Both may use variables, and have up
 // to 4 KiB without control characters.
-// An attempt is errored if the server responds with 401.
+// An attempt fails with the reason LOGIN if the server responds with 401 or 403.
 type BasicAuth struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The user's name, without a colon. It may be empty if the password is set.
@@ -1377,9 +1388,8 @@ func (x *BasicAuth) GetPassword() string {
 }
 
 // OAuth2 is a login with client credentials (RFC 6749, section 4.4). Its values may use variables,
-// and have up to 4 KiB each. A node reuses a token until it expires or gets the status 401. An
-// attempt is errored if the token server refuses the request. It fails with the reason LOGIN if it
-// gets no token for another cause.
+// and have up to 4 KiB each. A node reuses a token until it expires, or until a target no longer
+// accepts it. An attempt fails with the reason LOGIN if the token server gives no token.
 type OAuth2 struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The http:// or https:// URL of the token endpoint, in up to 1,024 bytes. Only its path and its
@@ -3035,9 +3045,9 @@ type CheckAttempt struct {
 	// value, it has no path except that of a step. It is then empty unless its host is the target's
 	// or is in a verified certificate.
 	LastUrl string `protobuf:"bytes,17,opt,name=last_url,json=lastUrl,proto3" json:"last_url,omitempty"`
-	// Whether only the status of another host has made the attempt pass, as that of a login page
-	// does. That host differs from the target's by more than "www.". It is false if an assertion of
-	// the check requires a body or a header.
+	// Whether the attempt has passed after a redirect to what may be a login page: the page of a
+	// step, or a host that differs from the target's by more than "www.". It is false if an assertion
+	// of the check requires a body or a header.
 	PassedElsewhere bool `protobuf:"varint,18,opt,name=passed_elsewhere,json=passedElsewhere,proto3" json:"passed_elsewhere,omitempty"`
 	// The steps that the attempt has begun, in order. Only the attempts of RunCheck have them.
 	Steps []*StepResult `protobuf:"bytes,19,rep,name=steps,proto3" json:"steps,omitempty"`
@@ -7637,13 +7647,14 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03url\x18\x02 \x01(\tR\x03url\x12(\n" +
 	"\x04http\x18\x03 \x01(\v2\x14.muster.v1.HttpCheckR\x04http\x12/\n" +
-	"\aextract\x18\x04 \x03(\v2\x15.muster.v1.ExtractionR\aextract\"d\n" +
+	"\aextract\x18\x04 \x03(\v2\x15.muster.v1.ExtractionR\aextract\"|\n" +
 	"\n" +
 	"Extraction\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04json\x18\x02 \x01(\tR\x04json\x12\x16\n" +
 	"\x06header\x18\x03 \x01(\tR\x06header\x12\x16\n" +
-	"\x06regexp\x18\x04 \x01(\tR\x06regexp\"C\n" +
+	"\x06regexp\x18\x04 \x01(\tR\x06regexp\x12\x16\n" +
+	"\x06cookie\x18\x05 \x01(\tR\x06cookie\"C\n" +
 	"\tBasicAuth\x12\x1a\n" +
 	"\busername\x18\x01 \x01(\tR\busername\x12\x1a\n" +
 	"\bpassword\x18\x02 \x01(\tR\bpassword\"\xc7\x02\n" +

@@ -98,9 +98,9 @@ type Attempt struct {
 	// no query, and "*" replaces what looks like a token. It is empty without a redirect, and if
 	// its host could repeat a Secret of the check.
 	LastURL string
-	// PassedElsewhere is true if only the status of another host has made the attempt pass, as that
-	// of a login page does. That host differs from the target's by more than "www.". It is false if
-	// an assertion of the check requires a body or a header.
+	// PassedElsewhere is true if the attempt has passed after a redirect to what may be a login
+	// page: the page of a step, or a host that differs from the target's by more than "www.". It is
+	// false if an assertion of the check requires a body or a header.
 	PassedElsewhere bool
 	// Responded is true if the attempt has failed after the start of the target's answer, such as
 	// its HTTP headers. Agents of version 0.1.0 never set it, so use Answered.

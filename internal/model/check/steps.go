@@ -27,6 +27,9 @@ const (
 // of a request.
 const SampleValue = "1"
 
+// cookieName matches the names that browsers accept, which are more than RFC 6265 allows.
+var cookieName = regexp.MustCompile(`^[^=;[:cntrl:]]{1,256}$`)
+
 // Step is a request that an attempt sends before the target's own.
 type Step struct {
 	// Name names the step in messages.
@@ -37,17 +40,22 @@ type Step struct {
 	Extract []Extraction
 }
 
-// Extraction sets a variable from the response of a Step. Exactly one of JSON, Header and Regexp is
-// set.
+// Extraction sets a variable from the responses of a Step. It has one of JSON, Cookie, Header and
+// Regexp, or both Header and Regexp.
 type Extraction struct {
 	Name string
 	// JSON is a path in a JSON body, like JSONAssertion.Path.
 	JSON   string
 	Header string
-	// Regexp is a pattern for the body. The value is its first group, or the whole match if it has
-	// no group.
+	// Regexp is a pattern for the body, or for each line of Header. The value is its first group,
+	// or the whole match if it has no group.
 	Regexp string
+	// Cookie is the name of a cookie.
+	Cookie string
 }
+
+// ReadsBody reports whether the value comes from the response's body.
+func (e Extraction) ReadsBody() bool { return e.Header == "" && e.Cookie == "" }
 
 // requests returns the settings of the probe's HTTP requests: those of the steps, and then the
 // target's own, if it has settings.
@@ -120,7 +128,36 @@ func validateHTTP(at string, p *Probe) validation.List {
 			known = append(known, e.Name)
 		}
 	}
-	return append(errs, validateRequest(at, p, cmp.Or(p.HTTP, &HTTP{}), known)...)
+	errs = append(errs, validateRequest(at, p, cmp.Or(p.HTTP, &HTTP{}), known)...)
+	if !errs.HasErrors() && p.hasUnverifiedForm() {
+		errs.Warn(at+".failIfBodyNotMatchesRegexp", "the flow sends a form, and no assertion follows. After a wrong password, "+
+			"it may end on the login page and stay Up: require a text that only a user sees")
+	}
+	return errs
+}
+
+// hasUnverifiedForm reports whether a flow sends a form, and then accepts any page with the status
+// 200.
+func (p *Probe) hasUnverifiedForm() bool {
+	if len(p.HTTPSteps) == 0 {
+		return false
+	}
+	isFormType := func(header Header) bool {
+		return strings.EqualFold(header.Name, "Content-Type") && BodyFormatOf(header.Value) == FormBody
+	}
+	readsJSON := func(e Extraction) bool { return e.JSON != "" }
+	sentForm := false
+	for i, h := range p.requests() {
+		sentForm = sentForm || slices.ContainsFunc(h.Headers, isFormType)
+		hasAssertion := h.NeedsBody() || len(h.FailIfHeaderMatches)+len(h.FailIfHeaderNotMatches) > 0
+		needsOtherStatus := len(h.ValidStatusCodes) > 0 && !slices.Contains(h.ValidStatusCodes, 200)
+		needsJSON := i < len(p.HTTPSteps) && slices.ContainsFunc(p.HTTPSteps[i].Extract, readsJSON)
+		verifies := hasAssertion || needsOtherStatus || needsJSON || h.NoRedirects
+		if sentForm && verifies {
+			return false
+		}
+	}
+	return sentForm
 }
 
 func validateStepName(at, name string, earlier []Step) validation.List {
@@ -196,7 +233,7 @@ func (p *Probe) validateBody(at string, h *HTTP, known []string) validation.List
 
 // ExtractsFromBody reports whether an extraction of the step reads the response's body.
 func (s *Step) ExtractsFromBody() bool {
-	return slices.ContainsFunc(s.Extract, func(e Extraction) bool { return e.Header == "" })
+	return slices.ContainsFunc(s.Extract, Extraction.ReadsBody)
 }
 
 // validateExtractions validates the field extract of a step. A later step may set a variable again,
@@ -225,16 +262,18 @@ func (p *Probe) validateExtractions(stepAt string, step *Step) validation.List {
 // meaning of a path.
 func validateSource(at string, e Extraction) validation.List {
 	var errs validation.List
-	sources := slices.DeleteFunc([]string{e.JSON, e.Header, e.Regexp}, func(source string) bool { return source == "" })
+	sources := slices.DeleteFunc([]string{e.JSON, e.Cookie, cmp.Or(e.Header, e.Regexp)}, func(source string) bool { return source == "" })
 	switch {
 	case len(sources) != 1:
-		errs.Add(at, validation.Invalid, nil, "must have exactly one of json, header and regexp")
+		errs.Add(at, validation.Invalid, nil, "must have one of json, cookie, header and regexp, or both header and regexp")
 	case e.JSON != "":
 		return validateJSONPath(at+".json", e.JSON)
+	case e.Cookie != "" && !cookieName.MatchString(e.Cookie):
+		errs.Add(at+".cookie", validation.Invalid, nil, "must be the name of a cookie")
+	case e.Header != "" && !responseHeaderName.MatchString(e.Header):
+		errs.Add(at+".header", validation.Invalid, e.Header, "must be the name of a header")
 	case e.Regexp != "":
 		return validateExtractingPattern(at+".regexp", e.Regexp)
-	case !responseHeaderName.MatchString(e.Header):
-		errs.Add(at+".header", validation.Invalid, e.Header, "must be the name of a header")
 	}
 	return errs
 }

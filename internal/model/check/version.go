@@ -1,6 +1,10 @@
 package check
 
-import "github.com/musterhq/muster/internal/model/spec"
+import (
+	"fmt"
+
+	"github.com/musterhq/muster/internal/model/spec"
+)
 
 // Version is the version of the check settings that this build understands. Raise Version when you
 // add a setting that an older server would ignore.
@@ -24,6 +28,15 @@ type NewSetting struct {
 func (c *Check) NewestSetting() (NewSetting, bool) {
 	if exec := c.Spec.Probe.Exec; exec != nil && exec.ExitCodes == ExitCodesCommand {
 		return NewSetting{Path: "spec.exec.exitCodes", Version: 3, Capability: spec.CapabilityExitCodes}, true
+	}
+	for i, step := range c.Spec.Probe.HTTPSteps {
+		for j, e := range step.Extract {
+			searchesHeader := e.Header != "" && e.Regexp != ""
+			if e.Cookie != "" || searchesHeader {
+				path := fmt.Sprintf("spec.http.steps[%d].extract[%d]", i, j)
+				return NewSetting{Path: path, Version: 3, Capability: spec.CapabilityCookies}, true
+			}
+		}
 	}
 	return NewSetting{}, false
 }

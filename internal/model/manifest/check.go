@@ -146,6 +146,7 @@ func mapStep(m *Mapper, step *check.Step) {
 	List(m, "extract", &step.Extract, func(m *Mapper, e *check.Extraction) {
 		m.Field("name", &e.Name)
 		m.Field("json", &e.JSON)
+		m.Field("cookie", &e.Cookie)
 		m.Field("header", &e.Header)
 		m.Field("regexp", &e.Regexp)
 	})

@@ -44,6 +44,11 @@ func TestStepsThatCannotWorkAreRefusedByField(t *testing.T) {
 
 		extracting(`name: U`):                                             "http.steps[1].extract[0]",
 		extracting(`name: U, json: .u, header: X`):                        "http.steps[1].extract[0]",
+		extracting(`name: U, cookie: "a[b]"`):                             "",
+		extracting(`name: U, header: X, regexp: a`):                       "",
+		extracting(`name: U, header: X, regexp: "("`):                     "http.steps[1].extract[0].regexp",
+		extracting(`name: U, cookie: a, regexp: a`):                       "http.steps[1].extract[0]",
+		extracting(`name: U, cookie: a=b`):                                "http.steps[1].extract[0].cookie",
 		extracting(`name: 1U, json: .u`):                                  "http.steps[1].extract[0].name",
 		extracting(`name: U, json: ..u`):                                  "http.steps[1].extract[0].json",
 		extracting(`name: U, json: ".u[" `):                               "http.steps[1].extract[0].json",

@@ -10,6 +10,8 @@ const (
 	CapabilityTunnel Capability = 1
 	// CapabilityImports adds NodeImage.ImportedNames. It came with the same version.
 	CapabilityImports Capability = 1
+	// CapabilityCookies lets the steps of checks extract a cookie, or a part of a header.
+	CapabilityCookies Capability = 2
 	// CapabilityExitCodes adds the setting exec.exitCodes of checks.
 	CapabilityExitCodes Capability = 2
 	// CapabilityEphemeralNodes adds ephemeral tokens for the role node.

@@ -1227,6 +1227,7 @@ func (c *decoding) pMusterv1ExtractionToCheckExtraction(source *v11.Extraction) 
 		checkExtraction.JSON = (*source).Json
 		checkExtraction.Header = (*source).Header
 		checkExtraction.Regexp = (*source).Regexp
+		checkExtraction.Cookie = (*source).Cookie
 	}
 	return checkExtraction
 }
@@ -2805,6 +2806,7 @@ func (c *encoding) checkExtractionToPMusterv1Extraction(source check.Extraction)
 	musterv1Extraction.Json = source.JSON
 	musterv1Extraction.Header = source.Header
 	musterv1Extraction.Regexp = source.Regexp
+	musterv1Extraction.Cookie = source.Cookie
 	return &musterv1Extraction
 }
 func (c *encoding) checkFromToPMusterv1CheckFrom(source check.From) *v11.CheckFrom {

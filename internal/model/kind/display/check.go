@@ -145,7 +145,7 @@ func TargetNotes(t *musterv1.CheckTarget) (notes []string) {
 		list := func(set map[string]bool) string { return strings.Join(slices.Sorted(maps.Keys(set)), ", ") }
 		notes = append(notes, fmt.Sprintf("The failing nodes used %s. The passing nodes used %s.", list(failing), list(passing)))
 	}
-	if warning := OtherHostWarning(t.GetTarget(), PassingAttempts(t)...); warning != "" {
+	if warning := LoginPageWarning(t.GetTarget(), PassingAttempts(t)...); warning != "" {
 		notes = append(notes, "Warning: "+warning)
 	}
 	if lastHop := LastHopNote(t.GetVotes()); lastHop != nil {

@@ -18,13 +18,13 @@ func Redirect(a *musterv1.CheckAttempt) string {
 	return check.RedirectNote(excerpt.OneLine(a.GetLastUrl()))
 }
 
-// OtherHostWarning returns a warning with its remedies if one of a target's attempts has passed
-// only by the status of another host.
-// Otherwise it returns "".
-func OtherHostWarning(target string, attempts ...*musterv1.CheckAttempt) string {
+// LoginPageWarning returns a warning with its remedies if one of a target's attempts has passed
+// only by the status of what may be a login page. Otherwise it returns "".
+func LoginPageWarning(target string, attempts ...*musterv1.CheckAttempt) string {
 	for _, a := range attempts {
 		if a.GetPassedElsewhere() {
-			return fmt.Sprintf("%s passes only after a redirect to %s. If that is a login page, the check stays Up while the service is dead. "+
+			return fmt.Sprintf("%s passes only after a redirect to %s. If that is a login page, "+
+				"the check stays Up while the service is dead or the password is wrong. "+
 				"Probe a path that needs no login, require a text that only the service has (--keyword, or http.failIfBodyNotMatchesRegexp), "+
 				"or set http.followRedirects: false.",
 				target, cmp.Or(excerpt.OneLine(a.GetLastUrl()), "another host"))
