@@ -3,7 +3,7 @@
 # It also installs the missing system dependencies of CI: a C compiler for the race detector, musl as a second resolver, git for
 # fresh clones, setpriv to run as a non-root user, systemd-analyze to verify the units, BusyBox for test images,
 # mkfs.ext4 and fsfreeze for a small disk, nft and iptables for rules, redis for the shop example, Node and ws as servers for probes,
-# PostgreSQL for shared volumes, PgBouncer and MariaDB for checks of databases,
+# PostgreSQL for shared volumes, PgBouncer, MariaDB and twemproxy for checks of databases,
 # Prometheus for the alert rules, blackbox_exporter, tinyproxy and Squid to compare verdicts,
 # nginx, Postfix, dnsmasq, monitoring plugins, Alertmanager, ntfy, iproute2, traceroute, OpenSSL, curl and borgmatic for checks
 # and alerts, WireGuard for simulated networks, etcd as an old external store,
@@ -28,6 +28,7 @@ need busybox busybox-static
 need redis-server redis-server
 [ -n "$(find /usr/lib/postgresql -name initdb 2>/dev/null)" ] || packages="$packages postgresql"
 need /usr/sbin/pgbouncer pgbouncer
+need /usr/sbin/nutcracker nutcracker
 need mariadb-install-db mariadb-server
 need etcd etcd-server
 need node nodejs
@@ -122,7 +123,7 @@ DEBIAN_FRONTEND=noninteractive apt-get install -q -y --no-install-recommends $pa
 # Keep the newly installed servers from starting at the next boot.
 for package in $packages; do
 	case $package in
-	nginx | ntfy | pgbouncer | postfix | postgresql | prometheus* | redis-server | squid) systemctl disable "$package" ;;
+	nginx | ntfy | nutcracker | pgbouncer | postfix | postgresql | prometheus* | redis-server | squid) systemctl disable "$package" ;;
 	mariadb-server) systemctl disable mariadb ;;
 	etcd-server) systemctl disable etcd ;;
 	esac

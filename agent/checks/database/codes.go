@@ -1,23 +1,35 @@
 package database
 
 import (
+	"cmp"
 	"errors"
 	"regexp"
 	"strconv"
 	"strings"
 )
 
-// ServerError is an error that a server has reported.
+// ServerError is an error that a server has reported. The server has not served, whatever the code
+// is.
 type ServerError struct {
-	// Code and Meaning come from the tables in this file, so they never repeat a secret. Code is
-	// empty if the tables lack the error.
+	// Code is a number, an SQLSTATE or a known word of Redis, and otherwise empty. Meaning comes
+	// from this file. So neither repeats a secret.
 	Code, Meaning string
-	// IsOutage is true if the server can't serve its clients. It is false if the server refuses the
-	// check's credentials or its query.
-	IsOutage bool
+	Refused       Refused
 	// Text is the server's own message. If Code is empty, Text includes the server's code.
 	Text string
 }
+
+// Refused names what a server has refused. It is 0 if the error does not say that.
+type Refused int
+
+const (
+	// RefusedCredentials means the user, its password, or the way in which it connects.
+	RefusedCredentials Refused = iota + 1
+	// RefusedRequest means the database or the query.
+	RefusedRequest
+	// refusedCommand means that the server does not know a statement or a command.
+	refusedCommand
+)
 
 // Error returns the meaning and the code, without the server's text.
 func (e *ServerError) Error() string {
@@ -27,75 +39,79 @@ func (e *ServerError) Error() string {
 	return e.Meaning + " (" + e.Code + ")"
 }
 
+func isServerError(err error) bool { return errors.As(err, new(*ServerError)) }
+
 // hasCode reports whether err is a *ServerError with the code.
 func hasCode(err error, code string) bool {
 	response, isResponse := errors.AsType[*ServerError](err)
 	return isResponse && response.Code == code
 }
 
-// condition is the meaning of an error code.
-type condition struct {
-	meaning  string
-	isOutage bool
+// isUnknownCommand reports whether err says that the server does not know a statement or a command.
+func isUnknownCommand(err error) bool {
+	response, isResponse := errors.AsType[*ServerError](err)
+	return isResponse && response.Refused == refusedCommand
 }
 
-func outage(meaning string) condition  { return condition{meaning, true} }
-func refusal(meaning string) condition { return condition{meaning, false} }
+// condition explains an error. The zero value stands for an unknown one.
+type condition struct {
+	meaning string
+	refused Refused
+}
 
-// These conditions occur in several tables.
+func (c condition) newError(code, text string) *ServerError {
+	return &ServerError{Code: code, Meaning: cmp.Or(c.meaning, "the server reports an error"), Refused: c.refused, Text: text}
+}
+
+// These conditions occur several times.
 var (
-	full          = outage("the server has too many connections")
-	shuttingDown  = outage("the server is shutting down")
-	outOfMemory   = outage("the server is out of memory")
-	diskFull      = outage("the server's disk is full")
-	canceled      = outage("the server has canceled the statement")
-	lockTimeout   = outage("the statement has waited too long for a lock")
-	otherOutage   = outage("the server reports an error")
-	wrongPassword = refusal("the user or the password is wrong")
-	noDatabase    = refusal("the database does not exist")
-	noPermission  = refusal("the user lacks a permission")
-	noTable       = refusal("a table does not exist")
-	noColumn      = refusal("a column does not exist")
-	noFunction    = refusal("a function does not exist")
-	syntaxError   = refusal("the query is not one valid statement")
-	writes        = refusal("the query writes, but the transaction is read-only")
-	needsTLS      = refusal("the server requires TLS: set database.tls")
-	expired       = refusal("the password has expired")
-	locked        = refusal("the account is locked")
-	otherOwner    = refusal("another node of the cluster has the key")
-	otherRefusal  = refusal("the server refuses the request")
+	full          = condition{meaning: "the server has too many connections"}
+	shuttingDown  = condition{meaning: "the server is shutting down"}
+	outOfMemory   = condition{meaning: "the server is out of memory"}
+	diskFull      = condition{meaning: "the server's disk is full"}
+	canceled      = condition{meaning: "the server has canceled the statement"}
+	lockTimeout   = condition{meaning: "the statement has waited too long for a lock"}
+	noTable       = condition{meaning: "a table does not exist"}
+	noColumn      = condition{meaning: "a column does not exist"}
+	noFunction    = condition{meaning: "a function does not exist"}
+	writes        = condition{meaning: "the query writes, but the transaction is read-only"}
+	otherOwner    = condition{meaning: "another node of the cluster has the key"}
+	wrongPassword = condition{"the user or the password is wrong", RefusedCredentials}
+	noPassword    = condition{"the server asks for a password: set database.password", RefusedCredentials}
+	needsTLS      = condition{"the server requires TLS: set database.tls", RefusedCredentials}
+	expired       = condition{"the password has expired", RefusedCredentials}
+	locked        = condition{"the account is locked", RefusedCredentials}
+	noDatabase    = condition{"the database does not exist", RefusedRequest}
+	noPermission  = condition{"the user lacks a permission", RefusedRequest}
+	syntaxError   = condition{"the query is not one valid statement", refusedCommand}
+	noCommand     = condition{"the server lacks the command", refusedCommand}
 )
 
-// lookUp returns the error for a code. If the table lacks the code, the error has the condition
-// other.
-func lookUp(table map[string]condition, code, text string, other condition) *ServerError {
-	if known, isKnown := table[code]; isKnown {
-		return &ServerError{Code: code, Meaning: known.meaning, IsOutage: known.isOutage, Text: text}
-	}
-	return &ServerError{Meaning: other.meaning, IsOutage: other.isOutage, Text: code + " " + text}
+// phrase explains the errors whose text matches a pattern.
+type phrase struct {
+	pattern *regexp.Regexp
+	condition
 }
 
-// refusalClass matches the classes of SQLSTATE that blame the request: an unsupported feature,
-// invalid data, a constraint (in MySQL also an ambiguous name), a forbidden transaction state, the
-// login, an unknown database or schema, and the syntax or the permissions.
-var refusalClass = regexp.MustCompile(`^(0A|2[12358]|3[DF]|42)`)
-
-func conditionOfClass(sqlState string) condition {
-	if refusalClass.MatchString(sqlState) {
-		return otherRefusal
+// explainText returns the condition of the first phrase that matches the text, or else other.
+func explainText(phrases []phrase, text string, other condition) condition {
+	for _, p := range phrases {
+		if p.pattern.MatchString(text) {
+			return p.condition
+		}
 	}
-	return otherOutage
+	return other
 }
 
 // postgresCodes has codes from the appendix "PostgreSQL Error Codes".
 var postgresCodes = map[string]condition{
-	"08006": outage("the connection to the backend has failed"),
-	"08P01": outage("the pooler has no backend or no free connection, or the protocol was violated"),
+	"08006": {meaning: "the connection to the backend has failed"},
+	"08P01": {meaning: "the pooler has no backend or no free connection, or the protocol was violated"},
 	"25006": writes,
-	"28000": refusal("pg_hba.conf rejects the user, the address or a login without TLS, or the role may not log in"),
+	"28000": {"pg_hba.conf rejects the user, the address or a login without TLS, or the role may not log in", RefusedCredentials},
 	"28P01": wrongPassword,
 	"3D000": noDatabase,
-	"42501": noPermission,
+	"42501": {meaning: "the user lacks a permission, or the server can't read its files"},
 	"42601": syntaxError,
 	"42703": noColumn,
 	"42883": noFunction,
@@ -103,78 +119,85 @@ var postgresCodes = map[string]condition{
 	"53100": diskFull,
 	"53200": outOfMemory,
 	"53300": full,
-	"55000": outage("the database refuses connections, or an object is not in the state that the query needs"),
+	"55000": {meaning: "the database refuses connections, or an object is not in the state that the query needs"},
 	"55P03": lockTimeout,
 	"57014": canceled,
 	"57P01": shuttingDown,
-	"57P02": outage("the server restarts after a crash"),
-	"57P03": outage("the server is starting, is shutting down, or is a standby that refuses connections"),
+	"57P02": {meaning: "the server restarts after a crash"},
+	"57P03": {meaning: "the server is starting, is shutting down, or is a standby that refuses connections"},
+	"58P01": {meaning: "a file of the server is missing"},
 }
 
-// poolerRefusal matches the messages with which PgBouncer or its backend refuses the check's
-// settings. PgBouncer 1.18 gives all these errors the code 08P01, so only the text separates a
-// wrong password from a dead backend.
-var poolerRefusal = regexp.MustCompile(`^(\S+ authentication failed|no such (database|user)|database ".*" does not exist|` +
-	`login rejected|no authentication method|SSL required|` +
-	`pg_hba.conf rejects|no pg_hba.conf entry|permission denied for database|role ".*" (does not exist|is not permitted to log in))`)
+// postgresPhrases explains errors whose code says too little. PgBouncer 1.18 gives all its errors
+// the code 08P01, also those of its backend's login. Pgpool-II 4.3 uses XX000.
+var postgresPhrases = []phrase{
+	{regexp.MustCompile(`authentication (with pgpool )?failed|^failed to authenticate|^no such user`), wrongPassword},
+	{
+		regexp.MustCompile(`^(login rejected|not allowed|no authentication method|(no )?pg_hba.conf|role ".*" (does not exist|is not permitted))`),
+		condition{"the server rejects the user or the address", RefusedCredentials},
+	},
+	{regexp.MustCompile(`^SSL required`), needsTLS},
+	{regexp.MustCompile(`^(no such database|database ".*" does not exist)`), noDatabase},
+	{regexp.MustCompile(`^permission denied for`), noPermission},
+	{regexp.MustCompile(`^invalid command|admin console`), noCommand},
+	{regexp.MustCompile(`^bind message supplies`), condition{meaning: "the query must not have parameters such as $1"}},
+	// A failed query leaves its transaction open. In the pool mode "statement", PgBouncer's error
+	// about that can replace the server's.
+	{regexp.MustCompile(`^transaction blocks not allowed`), condition{meaning: "the query has failed, and the pooler hides the cause"}},
+}
+
+var sqlState = regexp.MustCompile(`^[0-9A-Z]{5}$`)
 
 func postgresError(code, text string) *ServerError {
+	known := postgresCodes[code]
 	switch {
-	case code != "08P01":
-	case poolerRefusal.MatchString(text):
-		return &ServerError{Code: code, Meaning: "the pooler refuses the user, the password, the database or a login without TLS", Text: text}
-	case strings.HasPrefix(text, "bind message supplies"):
-		return &ServerError{Code: code, Meaning: "the query must not have parameters such as $1", Text: text}
-	case strings.HasSuffix(text, "not supported by admin console"):
-		return &ServerError{Code: code, Meaning: "muster can't query the pooler's admin console", Text: text}
-	case strings.HasPrefix(text, "transaction blocks not allowed"):
-		// A failed query leaves its transaction open. In the pool mode "statement", PgBouncer's
-		// error about that can replace the server's.
-		return &ServerError{Code: code, Meaning: "the query has failed, and the pooler hides the cause", Text: text}
+	case !sqlState.MatchString(code):
+		return known.newError("", code+" "+text)
+	case code == "08P01", code == "XX000", code == "42501":
+		known = explainText(postgresPhrases, text, known)
 	}
-	return lookUp(postgresCodes, code, text, conditionOfClass(code))
+	return known.newError(code, text)
 }
 
-// mysqlCodes has numbers from the error references of MySQL and MariaDB. Many mistakes in a query
-// have the general SQLSTATE HY000, so only this table separates them from outages.
+// mysqlCodes has numbers from the error references of MySQL and MariaDB.
 var mysqlCodes = map[string]condition{
 	"1021": diskFull,
+	"1030": {meaning: "the storage engine reports an error"},
 	"1037": outOfMemory,
 	"1040": full,
-	"1044": refusal("the database does not exist, or the user may not use it"),
+	"1044": {"the database does not exist, or the user may not use it", RefusedRequest},
 	"1045": wrongPassword,
-	"1046": refusal("the target's URL names no database"),
-	"1047": outage("the server is not ready for queries"),
+	"1046": {"the target's URL names no database", RefusedRequest},
+	"1047": {meaning: "the server is not ready for queries"},
 	"1049": noDatabase,
-	"1052": refusal("a column's name is ambiguous"),
+	"1052": {meaning: "a column's name is ambiguous"},
 	"1053": shuttingDown,
 	"1054": noColumn,
 	"1064": syntaxError,
 	"1096": syntaxError,
-	"1111": otherRefusal,
-	"1129": refusal("the server has blocked the node's address: run FLUSH HOSTS"),
-	"1130": refusal("no account may connect from the node's address"),
+	"1129": {"the server has blocked the node's address: run FLUSH HOSTS", RefusedCredentials},
+	"1130": {"no account may connect from the node's address", RefusedCredentials},
 	"1142": noPermission,
 	"1143": noPermission,
 	"1146": noTable,
-	"1193": refusal("a system variable does not exist"),
-	"1203": outage("the user has too many connections"),
+	"1193": {meaning: "a system variable does not exist"},
+	"1203": {meaning: "the user has too many connections"},
 	"1205": lockTimeout,
-	"1226": outage("the user has reached a limit of its account"),
+	"1226": {meaning: "the user has reached a limit of its account"},
 	"1227": noPermission,
-	"1238": refusal("a system variable has another scope"),
-	"1251": refusal(string(errMethod)),
-	"1267": refusal("the query compares texts with different collations"),
+	"1235": noCommand,
+	"1238": {meaning: "a system variable has another scope"},
+	"1267": {meaning: "the query compares texts with different collations"},
 	"1305": noFunction,
 	"1317": canceled,
-	"1356": refusal("a view is invalid, or the user may not use it"),
-	"1449": refusal("the definer of a view or a function does not exist"),
-	"1524": refusal("the server lacks the account's login method"),
+	"1356": {meaning: "a view is invalid, or the user may not use it"},
+	"1449": {meaning: "the definer of a view or a function does not exist"},
+	"1524": {"the server lacks the account's login method", RefusedCredentials},
 	"1698": wrongPassword,
 	"1792": writes,
 	"1820": expired,
 	"1862": expired,
-	"1927": outage("the server has ended the connection"),
+	"1927": {meaning: "the server has ended the connection"},
 	"1969": canceled,
 	"3024": canceled,
 	"3118": locked,
@@ -184,34 +207,47 @@ var mysqlCodes = map[string]condition{
 	"4151": locked,
 }
 
-func mysqlError(number uint16, sqlState, text string) *ServerError {
-	return lookUp(mysqlCodes, strconv.Itoa(int(number)), text, conditionOfClass(sqlState))
+func mysqlError(number uint16, text string) *ServerError {
+	code := strconv.Itoa(int(number))
+	return mysqlCodes[code].newError(code, text)
 }
 
 // redisCodes has the first words of error replies.
 var redisCodes = map[string]condition{
 	"ASK":         otherOwner,
-	"BUSY":        outage("a script blocks the server"),
-	"CLUSTERDOWN": outage("the cluster is down"),
-	"CROSSSLOT":   refusal("the keys are in different slots of the cluster"),
-	"DENIED":      refusal("the server is in protected mode"),
-	"ERR":         refusal("the server refuses the command, its arguments or the database's number, or it has no password"),
-	"LOADING":     outage("the server is loading its data"),
-	"MASTERDOWN":  outage("the replica has lost its primary"),
-	"MISCONF":     outage("the server can't save its data"),
+	"BUSY":        {meaning: "a script blocks the server"},
+	"CLUSTERDOWN": {meaning: "the cluster is down"},
+	"CROSSSLOT":   {meaning: "the keys are in different slots of the cluster"},
+	"DENIED":      {meaning: "the server is in protected mode"},
+	"LOADING":     {meaning: "the server is loading its data"},
+	"MASTERDOWN":  {meaning: "the replica has lost its primary"},
+	"MISCONF":     {meaning: "the server can't save its data"},
 	"MOVED":       otherOwner,
-	"NOAUTH":      refusal(string(errNoPassword)),
+	"NOAUTH":      noPassword,
 	"NOPERM":      noPermission,
 	"OOM":         outOfMemory,
 	"WRONGPASS":   wrongPassword,
-	"WRONGTYPE":   refusal("the key has another type"),
+	"WRONGTYPE":   {meaning: "the key has another type"},
+}
+
+// redisPhrases explains replies with the general code ERR, or without a code.
+var redisPhrases = []phrase{
+	{regexp.MustCompile(`max number of clients`), full},
+	{regexp.MustCompile(`Connection (refused|timed out|reset)`), condition{meaning: "the proxy can't reach its backend"}},
+	{regexp.MustCompile(`invalid password`), wrongPassword},
+	{regexp.MustCompile(`(?i)(^ERR |sent |command .|for .)auth\b`), condition{"the server takes no password, or no user", RefusedCredentials}},
+	{regexp.MustCompile(`(?i)DB index|(^ERR |command .)select\b`), noDatabase},
+	{regexp.MustCompile(`(?i)(unknown|unsupported) command`), noCommand},
 }
 
 func redisError(reply string) *ServerError {
 	code, text, _ := strings.Cut(reply, " ")
-	// A full server uses the general code, so only the text separates it from a wrong command.
-	if code == "ERR" && strings.HasPrefix(text, "max number of clients") {
-		return &ServerError{Code: code, Meaning: full.meaning, IsOutage: true, Text: text}
+	known, isKnown := redisCodes[code]
+	switch {
+	case isKnown:
+		return known.newError(code, text)
+	case code == "ERR":
+		return explainText(redisPhrases, reply, known).newError(code, text)
 	}
-	return lookUp(redisCodes, code, text, otherOutage)
+	return explainText(redisPhrases, reply, known).newError("", reply)
 }

@@ -3,7 +3,7 @@
 // The caller opens the only connection, sets its deadline and makes the TLS handshake. So no driver
 // resolves a name, dials, or reads a file or an environment variable. Drivers trust the sizes that
 // a server announces, so stream.go and each protocol's file test these sizes before a driver sees
-// them. codes.go says which errors of a server are outages.
+// them. codes.go explains the errors of servers.
 package database
 
 import (
@@ -32,7 +32,7 @@ type Request struct {
 	Query string
 	// TLS is true if the login must wait for a successful call of Conn.StartTLS.
 	TLS bool
-	// Timeout is the time after which an SQL server cancels the statement. Without it, slow
+	// Timeout is the time after which an SQL server cancels Query. Without it, slow
 	// statements would pile up on the server.
 	Timeout time.Duration
 }
@@ -82,11 +82,15 @@ type Limitation string
 func (l Limitation) Error() string { return string(l) }
 
 const (
-	errTooLarge   Limitation = "muster reads only the first 64 KiB: select less data"
-	errNoPassword Limitation = "the server asks for a password: set database.password"
-	errClearText  Limitation = "the server asks for the password in clear text, which muster sends only with database.tls"
-	errMethod     Limitation = "muster lacks the login method that the server asks for"
+	errTooLarge  Limitation = "muster reads only the first 64 KiB: select less data"
+	errClearText Limitation = "the server asks for the password in clear text, which muster sends only with database.tls"
+	errMethod    Limitation = "muster lacks the login method that the server asks for"
+	errNoGuard   Limitation = "the server lacks read-only transactions with a timeout, so muster does not send database.query"
 )
+
+// ErrNoDefaultQuery means that the server works, but the default query does not apply to it.
+// Examples are Redis Sentinel, PgBouncer's console, and all nodes but one of a Redis cluster.
+const ErrNoDefaultQuery Limitation = "the server responds, but the default query does not apply to it"
 
 // defaultStatement is the default query for SQL servers.
 const defaultStatement = "SELECT 1"
@@ -94,7 +98,12 @@ const defaultStatement = "SELECT 1"
 // session is the client's side of one protocol.
 type session interface {
 	logIn() error
-	query() (Value, error)
+	// guard prepares the session for the user's query, which must neither write nor outlast the
+	// timeout.
+	guard() error
+	// query runs the user's query after guard has succeeded. An empty text means the default query,
+	// which needs no guard.
+	query(text string) (Value, error)
 	// logOut ends a session whose login has succeeded, so that the server logs no lost connection.
 	logOut()
 }
@@ -125,6 +134,41 @@ func Run(conn Conn, request Request) (Result, error) {
 	}
 	s.loggedIn = true
 	defer client.logOut()
-	first, err := client.query()
+	first, err := runQuery(client, request.Query)
 	return Result{LoggedIn: true, First: first}, s.cause(err)
+}
+
+// runQuery runs the user's query with its guard, or the default query if text is empty.
+func runQuery(client session, text string) (none Value, _ error) {
+	if text == "" {
+		result, err := client.query("")
+		if isUnknownCommand(err) {
+			return none, ErrNoDefaultQuery
+		}
+		return result, err
+	}
+	if err := client.guard(); err != nil {
+		if lacksGuard(client, err) {
+			return none, errNoGuard
+		}
+		return none, err
+	}
+	result, err := client.query(text)
+	if response, isResponse := errors.AsType[*ServerError](err); isResponse {
+		response.Refused = RefusedRequest
+	}
+	return result, err
+}
+
+// lacksGuard reports whether the guard has failed on a server that works. A server that serves no
+// client refuses the guard too, with any code. So the default query decides.
+func lacksGuard(client session, guardErr error) bool {
+	if isUnknownCommand(guardErr) {
+		return true
+	}
+	if !isServerError(guardErr) {
+		return false
+	}
+	_, err := client.query("")
+	return err == nil || isUnknownCommand(err)
 }

@@ -16,6 +16,9 @@ import (
 // this name.
 const placeholderUser = "muster-tls-failed"
 
+// unsupportedMethod is the error with which a server says that the client lacks a login method.
+const unsupportedMethod = 1251
+
 // mysqlConn is the part of the driver's connection that a session uses.
 type mysqlConn interface {
 	driver.Conn
@@ -43,6 +46,8 @@ func (m *mysqlSession) logIn() (err error) {
 		return m.wire.stream.override(errClearText)
 	case errors.Is(err, mysql.ErrUnknownPlugin), errors.Is(err, mysql.ErrOldPassword):
 		m.wire.sendEmptyPasswords()
+		return m.wire.stream.override(errMethod)
+	case errors.Is(err, &mysql.MySQLError{Number: unsupportedMethod}):
 		return m.wire.stream.override(errMethod)
 	}
 	return convertMySQLError(err)
@@ -89,14 +94,8 @@ func (m *mysqlSession) connect(request Request, greeting []byte) (mysqlConn, err
 	return conn.(mysqlConn), nil
 }
 
-func (m *mysqlSession) query() (Value, error) {
-	first, err := m.runTransaction()
-	return first, convertMySQLError(err)
-}
-
-// runTransaction leaves the transaction open. The server rolls it back at the end of the session.
-func (m *mysqlSession) runTransaction() (Value, error) {
-	ctx := context.Background()
+// guard leaves a transaction open. The server rolls it back at the end of the session.
+func (m *mysqlSession) guard() error {
 	// The two servers have different names for the timeout. Only MariaDB runs the first comment,
 	// and only MySQL runs the second.
 	limits := fmt.Sprintf("SET sql_select_limit = 1 /*M!100101 , max_statement_time = %.3f */ /*!50708 , max_execution_time = %d */",
@@ -104,11 +103,20 @@ func (m *mysqlSession) runTransaction() (Value, error) {
 	// A statement such as DROP TABLE first commits the open transaction. So the whole session must
 	// be read-only, and not just one transaction.
 	for _, statement := range []string{limits, "SET SESSION TRANSACTION READ ONLY", "START TRANSACTION"} {
-		if _, err := m.driver.ExecContext(ctx, statement, nil); err != nil {
-			return Value{}, err
+		if _, err := m.driver.ExecContext(context.Background(), statement, nil); err != nil {
+			return convertMySQLError(err)
 		}
 	}
-	rows, err := m.driver.QueryContext(ctx, cmp.Or(m.request.Query, defaultStatement), nil)
+	return nil
+}
+
+func (m *mysqlSession) query(text string) (Value, error) {
+	first, err := m.runStatement(cmp.Or(text, defaultStatement))
+	return first, convertMySQLError(err)
+}
+
+func (m *mysqlSession) runStatement(statement string) (Value, error) {
+	rows, err := m.driver.QueryContext(context.Background(), statement, nil)
 	if err != nil {
 		return Value{}, err
 	}
@@ -125,7 +133,7 @@ func (m *mysqlSession) runTransaction() (Value, error) {
 
 func convertMySQLError(err error) error {
 	if response, isResponse := errors.AsType[*mysql.MySQLError](err); isResponse {
-		return mysqlError(response.Number, string(response.SQLState[:]), response.Message)
+		return mysqlError(response.Number, response.Message)
 	}
 	return err
 }

@@ -23,6 +23,8 @@ const (
 	maxIterations = 100_000
 	// boolType is the OID of PostgreSQL's type boolean.
 	boolType = 16
+	// noTransaction is the status of a session outside a transaction.
+	noTransaction = 'I'
 
 	errIterations Limitation = "the server asks for more than 100,000 iterations of SCRAM"
 )
@@ -114,7 +116,7 @@ func (p *postgresSession) authenticate(challenge pgproto3.BackendMessage) error 
 		return errMethod
 	case pgproto3.AuthenticationResponseMessage:
 		if password == "" {
-			return errNoPassword
+			return noPassword.newError("", "")
 		}
 	}
 	switch challenge := challenge.(type) {
@@ -212,25 +214,76 @@ func unexpected(message pgproto3.BackendMessage) error {
 	return fmt.Errorf("unexpected message %T", message)
 }
 
-// query sends the whole transaction at once, with a single Sync. So it takes one round trip, and
-// works in each pool mode of PgBouncer. In the extended protocol, the server refuses a text with
-// several statements.
-func (p *postgresSession) query() (Value, error) {
-	statements := []string{
-		"BEGIN READ ONLY",
-		fmt.Sprint("SET LOCAL statement_timeout = ", p.request.Timeout.Milliseconds()),
-		cmp.Or(p.request.Query, defaultStatement),
-		"ROLLBACK",
-	}
-	var messages []pgproto3.FrontendMessage
+// queue adds a statement to the next call of send. It uses the extended protocol, in which the
+// server refuses a text with several statements.
+func (p *postgresSession) queue(statement string) {
+	p.frontend.Send(&pgproto3.Parse{Query: statement})
+	p.frontend.Send(&pgproto3.Bind{})
+	p.frontend.Send(&pgproto3.Describe{ObjectType: 'P'})
+	p.frontend.Send(&pgproto3.Execute{MaxRows: 1})
+}
+
+// guard begins the transaction that query ends. The whole transaction has a single Sync, so it
+// works in each pool mode of PgBouncer.
+func (p *postgresSession) guard() error {
+	statements := []string{"BEGIN READ ONLY", fmt.Sprint("SET LOCAL statement_timeout = ", p.request.Timeout.Milliseconds())}
 	for _, statement := range statements {
-		messages = append(messages,
-			&pgproto3.Parse{Query: statement}, &pgproto3.Bind{}, &pgproto3.Describe{ObjectType: 'P'}, &pgproto3.Execute{MaxRows: 1})
+		p.queue(statement)
 	}
-	if err := p.send(append(messages, &pgproto3.Sync{})...); err != nil {
+	if err := p.send(&pgproto3.Flush{}); err != nil {
+		return err
+	}
+	for range statements {
+		_, err := await[*pgproto3.CommandComplete](p)
+		if isServerError(err) {
+			p.rollBack()
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// rollBack makes the session usable again after an error in the extended protocol. If that fails,
+// the next query fails too.
+func (p *postgresSession) rollBack() {
+	_ = p.send(&pgproto3.Sync{})
+	ready, err := await[*pgproto3.ReadyForQuery](p)
+	if err == nil && ready.TxStatus != noTransaction {
+		_ = p.send(&pgproto3.Query{String: "ROLLBACK"})
+		_, _ = p.awaitReady()
+	}
+}
+
+// await returns the next message of the type M, and skips all others.
+func await[M pgproto3.BackendMessage](p *postgresSession) (none M, _ error) {
+	for {
+		received, err := p.receive()
+		if err != nil {
+			return none, err
+		}
+		if message, isWanted := received.(M); isWanted {
+			return message, nil
+		}
+	}
+}
+
+func (p *postgresSession) query(text string) (Value, error) {
+	if err := p.sendQuery(text); err != nil {
 		return Value{}, err
 	}
 	return p.awaitReady()
+}
+
+func (p *postgresSession) sendQuery(text string) error {
+	if text == "" {
+		// Some servers have only the simple protocol, which psql uses.
+		return p.send(&pgproto3.Query{String: defaultStatement})
+	}
+	p.queue(text)
+	p.queue("ROLLBACK")
+	return p.send(&pgproto3.Sync{})
 }
 
 // awaitReady reads messages until the server is ready for a query. It returns the first value of

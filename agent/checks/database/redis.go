@@ -19,8 +19,6 @@ const (
 	defaultCommand = "GET muster"
 	// itemBytes is the memory that redigo allocates for each item of an array.
 	itemBytes = 16
-
-	errNoPing Limitation = "the user may not run PING, which shows failed saves: add +ping to its ACL"
 )
 
 type redisSession struct {
@@ -98,12 +96,7 @@ func (r *redisSession) logIn() (err error) {
 	if err != nil {
 		return err
 	}
-	// After a failed save, Redis still serves reads. PING is the only command that gets the error
-	// MISCONF without being a write.
-	_, err = r.do("PING")
-	if hasCode(err, "NOPERM") {
-		return errNoPing
-	}
+	err = r.ping()
 	// A new connection uses the database 0. Selecting it would need another permission.
 	if err == nil && cmp.Or(r.request.Database, "0") != "0" {
 		_, err = r.do("SELECT", r.request.Database)
@@ -111,17 +104,39 @@ func (r *redisSession) logIn() (err error) {
 	return err
 }
 
-func (r *redisSession) query() (Value, error) {
-	words, err := check.RedisCommand(cmp.Or(r.request.Query, defaultCommand))
+// ping looks for a failed save, after which Redis still serves reads. PING is the only command that
+// gets the error MISCONF without being a write.
+func (r *redisSession) ping() error {
+	_, err := r.do("PING")
+	switch {
+	case !isServerError(err), hasCode(err, "MISCONF"):
+		return err
+	case isUnknownCommand(err), hasCode(err, "NOPERM"):
+		return nil
+	}
+	// A server can refuse PING and still serve the query, such as ROLE while it loads its data.
+	if _, queryErr := r.query(r.request.Query); queryErr == nil {
+		return nil
+	}
+	return err
+}
+
+// guard does nothing, because query sends only commands that read.
+func (*redisSession) guard() error { return nil }
+
+func (r *redisSession) query(text string) (Value, error) {
+	words, err := check.RedisCommand(cmp.Or(text, defaultCommand))
 	if err != nil {
 		return Value{}, Limitation("database.query " + err.Error())
 	}
 	reply, err := r.do(words...)
-	// In a healthy Redis Cluster, all nodes but one redirect the default command to the owner of
-	// its key.
+	// In a healthy Redis Cluster, all nodes but one redirect a command to the owner of its key.
 	isRedirect := hasCode(err, "MOVED") || hasCode(err, "ASK")
-	if isRedirect && r.request.Query == "" {
-		return Value{}, nil
+	switch {
+	case isRedirect && text == "":
+		err = ErrNoDefaultQuery
+	case isRedirect:
+		err = Limitation(err.Error())
 	}
 	return firstItem(reply), err
 }

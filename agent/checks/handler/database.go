@@ -33,6 +33,9 @@ func compileDatabase(p *Probe) (runFunc, error) {
 		switch {
 		case err == nil:
 			return a.judgeValue(result.First, settings.Equals)
+		case errors.Is(err, database.ErrNoDefaultQuery) && settings.Equals == nil:
+			a.passed = err.Error()
+			return nil
 		case result.LoggedIn:
 			return a.explainDatabase("query", err)
 		}
@@ -81,10 +84,11 @@ func (a *attempt) judgeValue(first database.Value, want *string) error {
 func (a *attempt) explainDatabase(phase string, err error) *problem {
 	response, isResponse := errors.AsType[*database.ServerError](err)
 	switch {
-	case isResponse && response.IsOutage:
-		return failure(check.ReasonStatus, "%s: %v%s", phase, response, a.evidence(response.Text))
+	case isResponse && response.Refused == database.RefusedCredentials:
+		return failure(check.ReasonLogin, "%s: %v%s", phase, response, a.evidence(response.Text))
 	case isResponse:
-		return errored("%s: %v%s", phase, response, a.evidence(response.Text))
+		a.result.QueryError = response.Refused == database.RefusedRequest
+		return failure(check.ReasonStatus, "%s: %v%s", phase, response, a.evidence(response.Text))
 	case errors.As(err, new(database.Limitation)):
 		return errored("%s: %v", phase, err)
 	case errors.Is(err, database.ErrNoTLS):

@@ -68,8 +68,10 @@ var (
 	// mysqlGreeting offers local files and TLS.
 	mysqlGreeting = mysqlPacket(0, "\x0a8.0\x00"+"1234"+"12345678\x00"+"\x89\xaa"+"\x2d\x02\x00"+"\x08\x00"+"\x15"+strings.Repeat("\x00", 10)+
 		"123456789012\x00mysql_native_password\x00")
-	// mysqlLogin has all responses before that to the check's query.
-	mysqlLogin = mysqlGreeting + mysqlPacket(2, mysqlOK) + strings.Repeat(mysqlPacket(1, mysqlOK), 3)
+	mysqlLogin = mysqlGreeting + mysqlPacket(2, mysqlOK)
+	// mysqlGuard and postgresGuard have the responses between the login and a user's query.
+	mysqlGuard    = strings.Repeat(mysqlPacket(1, mysqlOK), 3)
+	postgresGuard = postgresMessages(&pgproto3.CommandComplete{}, &pgproto3.CommandComplete{})
 )
 
 // Without their tests, these sizes would make a driver allocate up to 16 MiB and wait for the data.
@@ -202,7 +204,7 @@ func TestDatabaseIgnoresEnvironmentAndFiles(t *testing.T) {
 	}
 	t.Setenv("HOME", home)
 	t.Setenv("PGHOST", home)
-	scripted(t, "postgres", postgresMessages(&pgproto3.AuthenticationMD5Password{})).want(t, "errored: login: the server asks for a password…")
+	scripted(t, "postgres", postgresMessages(&pgproto3.AuthenticationMD5Password{})).want(t, "Login: login: the server asks for a password…")
 	for scheme, script := range map[string]string{
 		"postgres": postgresLogin + postgresLogin, "mysql": mysqlLogin + mysqlPacket(1, mysqlOK), "redis": redisLogin + "$-1\r\n",
 	} {
@@ -222,11 +224,11 @@ func TestDatabaseWithPasswordShowsNoTextOfServer(t *testing.T) {
 	for _, tc := range []struct{ scheme, script, want string }{
 		{"postgres", postgresLogin + postgresMessages(&pgproto3.ErrorResponse{Code: markedPassword, Message: markedPassword}), unknown},
 		{"postgres", postgresLogin + row + postgresLogin, `Content: the first value is not "1"`},
-		{"mysql", mysqlLogin + mysqlPacket(1, "\xffma#"+markedPassword), unknown},
+		{"mysql", mysqlLogin + mysqlPacket(1, "\xff\x0f\x27#"+markedPassword), unknown + " (9999)"},
 		{"mysql", mysqlGreeting + mysqlPacket(2, "\xfe"+markedPassword+"\x00") + mysqlPacket(4, "\xff\x15\x04"),
 			"errored: login: muster lacks the login method that the server asks for"},
 		{"redis", redisLogin + "-" + markedPassword + "\r\n", unknown},
-		{"redis", "-WRONGPASS " + markedPassword + "\r\n", "errored: login: the user or the password is wrong (WRONGPASS)"},
+		{"redis", "-WRONGPASS " + markedPassword + "\r\n", "Login: login: the user or the password is wrong (WRONGPASS)"},
 	} {
 		c, _ := recorded(t, tc.scheme, tc.script)
 		c.querying("", "1").want(t, tc.want)

@@ -22,7 +22,11 @@ import (
 // These tests use real servers: PostgreSQL 15, PgBouncer 1.18, MariaDB 10.11, MySQL 9.6 and Redis
 // 7.0.
 
-const queryPasses = "ok: the query succeeds"
+const (
+	queryPasses    = "ok: the query succeeds"
+	noDefaultQuery = "ok: the server responds, but the default query does not apply to it"
+	noGuard        = "errored: query: the server lacks read-only transactions…"
+)
 
 // withLogin returns a check of a database whose password comes from a Secret.
 func withLogin(target, password string) testCheck {
@@ -69,6 +73,22 @@ func (c testCheck) await(t *testing.T, want string) {
 		}
 	}
 	c.want(t, want)
+}
+
+// wantQueryError is like want, for a failure that must not take a Service's last endpoint.
+func (c testCheck) wantQueryError(t *testing.T, want string) {
+	t.Helper()
+	if r := c.want(t, want); !r.QueryError {
+		t.Errorf("%s: QueryError is false", summary(r))
+	}
+}
+
+// wantOutage is like want, for a failure that may take a Service's last endpoint.
+func (c testCheck) wantOutage(t *testing.T, want string) {
+	t.Helper()
+	if r := c.want(t, want); r.QueryError {
+		t.Errorf("%s: QueryError is true", summary(r))
+	}
 }
 
 // occupy makes an attempt that runs until the returned function is called.
@@ -131,15 +151,15 @@ func wantSQL(t *testing.T, c testCheck) {
 	c.querying("SELECT 1 FROM information_schema.columns a, information_schema.character_sets b, information_schema.schemata c", "1").
 		want(t, "ok: …")
 	c.querying("SELECT repeat('x', 40000), repeat('x', 40000)").want(t, "errored: query: muster reads only the first 64 KiB…")
-	c.querying("SELECT * FROM missing").want(t, "errored: query: a table does not exist (…)")
+	c.querying("SELECT * FROM missing").wantQueryError(t, "Status: query: a table does not exist (…)")
 	for _, mistake := range []string{"SELECT id FROM orders a, orders b", "SELECT $1", "SELECT *"} {
-		c.querying(mistake).want(t, "errored: query: …")
+		c.querying(mistake).wantQueryError(t, "Status: query: …")
 	}
-	c.querying("DELETE FROM orders").want(t, "errored: query: the query writes, but the transaction is read-only (…)")
+	c.querying("DELETE FROM orders").want(t, "Status: query: the query writes, but the transaction is read-only (…)")
 	// MariaDB 10.11 and MySQL 9.6 run this statement after START TRANSACTION READ ONLY, because it
 	// first commits the transaction.
-	c.querying("DROP TABLE orders").want(t, "errored: query: the query writes, but the transaction is read-only (…)")
-	c.querying("SELECT 1; COMMIT; DELETE FROM orders").want(t, "errored: query: the query is not one valid statement (…)")
+	c.querying("DROP TABLE orders").want(t, "Status: query: the query writes, but the transaction is read-only (…)")
+	c.querying("SELECT 1; COMMIT; DELETE FROM orders").want(t, "Status: query: the query is not one valid statement (…)")
 	c.querying("SELECT count(*) FROM orders", "1").want(t, "ok: …")
 }
 
@@ -176,7 +196,7 @@ func TestPostgresLoginsAndQueries(t *testing.T) {
 	c.querying("SELECT pg_is_in_recovery()", "false").want(t, "ok: …")
 	c.querying("SELECT pg_is_in_recovery()", "f").want(t, "ok: …")
 	c.querying("SELECT 'f'", "false").want(t, "Content: …")
-	c.querying("WITH d AS (DELETE FROM orders RETURNING id) SELECT * FROM d").want(t, "errored: … (25006)")
+	c.querying("WITH d AS (DELETE FROM orders RETURNING id) SELECT * FROM d").want(t, "Status: … (25006)")
 
 	// PostgreSQL 15 and 18 differ from RFC 4013 for these passwords: see pg_saslprep in
 	// src/common/saslprep.c.
@@ -184,16 +204,16 @@ func TestPostgresLoginsAndQueries(t *testing.T) {
 		s.Admin("ALTER USER wide PASSWORD '" + password + "'")
 		as("wide", password).want(t, queryPasses)
 	}
-	as("monitor", "wrong").want(t, "errored: login: the user or the password is wrong (28P01)")
-	as("rejected", "a").want(t, "errored: login: pg_hba.conf rejects … (28000)")
+	as("monitor", "wrong").want(t, "Login: login: the user or the password is wrong (28P01)")
+	as("rejected", "a").want(t, "Login: login: pg_hba.conf rejects … (28000)")
 	as("clear", "a").want(t, "errored: login: the server asks for the password in clear text…")
-	c.replacing("shop", "missing").want(t, "errored: login: the database does not exist (3D000)")
-	testCheck{target: c.target}.want(t, "errored: login: the server asks for a password: set database.password")
-	certified.want(t, "errored: login: … (28000): connection requires a valid client certificate")
+	c.replacing("shop", "missing").wantQueryError(t, "Status: login: the database does not exist (3D000)")
+	testCheck{target: c.target}.want(t, "Login: login: the server asks for a password: set database.password")
+	certified.want(t, "Login: login: … (28000): connection requires a valid client certificate")
 	// Only a check without a password or a Secret shows the server's text.
 	trusted.querying("SELECT 'seen'", "other").want(t, `Content: the first value is not "other": it is "seen"`)
-	trusted.querying("SELECT 'seen'::int").want(t, `errored: query: the server refuses the request: 22P02 invalid input … "seen"`)
-	c.querying("SELECT 'seen'::int").want(t, "errored: query: the server refuses the request")
+	trusted.querying("SELECT 'seen'::int").want(t, `Status: query: the server reports an error (22P02): invalid input … "seen"`)
+	c.querying("SELECT 'seen'::int").want(t, "Status: query: the server reports an error (22P02)")
 }
 
 func TestPostgresThatCannotServeIsDown(t *testing.T) {
@@ -203,6 +223,11 @@ func TestPostgresThatCannotServeIsDown(t *testing.T) {
 	c.requiringTLS().want(t, "TLS: login: the server does not offer TLS")
 	s.Admin("ALTER DATABASE shop SET default_transaction_read_only = on")
 	c.await(t, queryPasses)
+
+	must(0, os.Chmod(s.Dir+"/data/base", 0))
+	c.await(t, "Status: login: …the server can't read its files (42501)")
+	c.querying("SELECT 2").wantOutage(t, "Status: login: …")
+	must(0, os.Chmod(s.Dir+"/data/base", 0o700))
 
 	// The client's start can lose the only connection to a backend that is about to end, so it is
 	// repeated.
@@ -241,14 +266,16 @@ func TestPgBouncerIsDownOnlyIfItCannotServe(t *testing.T) {
 		c = ofShop("postgres", s)
 		wantNoLog(t, s, c, c.querying("SELECT generate_series(7, 100)", "7"))
 		wantNoLog(t, backend, c, c)
-		c.querying("DELETE FROM orders").want(t, "errored: query: …")
+		c.querying("DELETE FROM orders").wantQueryError(t, "Status: query: …")
 	}
-	const refuses = "errored: login: the pooler refuses … (08P01)"
+	const refuses = "Login: login: the user or the password is wrong (08P01)"
 	withLogin(c.target, "wrong").want(t, refuses)
-	c.replacing("shop", "missing").want(t, refuses)
+	c.replacing("shop", "missing").wantQueryError(t, "Status: login: the database does not exist (08P01)")
 	c.replacing("monitor", "stranger").want(t, refuses)
 	admin := databasetest.PgBouncer(t, backend, "stats_users = monitor")
-	ofShop("postgres", admin).replacing("shop", "pgbouncer").want(t, "errored: query: muster can't query the pooler's admin console (08P01)")
+	console := ofShop("postgres", admin).replacing("shop", "pgbouncer")
+	console.want(t, noDefaultQuery)
+	console.querying("SHOW POOLS").want(t, noGuard)
 
 	full := databasetest.PgBouncer(t, backend, "max_client_conn = 1", "tcp_defer_accept = 0")
 	defer must(net.Dial("tcp", full.Address)).Close()
@@ -265,24 +292,25 @@ func TestPgBouncerIsDownOnlyIfItCannotServe(t *testing.T) {
 }
 
 // If its backend refuses a login, PgBouncer 1.18 passes on the backend's text, but not its code.
-func TestRefusalOfBackendBehindPgBouncerIsErrored(t *testing.T) {
+func TestRefusalOfBackendBehindPgBouncerIsExplained(t *testing.T) {
 	t.Parallel()
 	backend := databasetest.Postgres(t, nil)
 	const anyClient = "host all all all scram-sha-256"
+	const rejects = "Login: login: the server rejects the user or the address (08P01)"
 	// The backend tests these causes from the last to the first, so each one hides those before it.
-	for _, cause := range []struct{ statement, hba string }{
-		{"REVOKE CONNECT ON DATABASE shop FROM public", anyClient},
-		{"ALTER USER monitor NOLOGIN", anyClient},
-		{"DROP OWNED BY monitor; DROP USER monitor", "host all all all trust"},
-		{"", "host all all all reject"},
-		{"", ""},
+	for _, cause := range []struct{ statement, hba, want string }{
+		{"REVOKE CONNECT ON DATABASE shop FROM public", anyClient, "Status: login: the user lacks a permission (08P01)"},
+		{"ALTER USER monitor NOLOGIN", anyClient, rejects},
+		{"DROP OWNED BY monitor; DROP USER monitor", "host all all all trust", rejects},
+		{"", "host all all all reject", rejects},
+		{"", "", rejects},
 	} {
 		backend.Admin(cause.statement)
 		backend.Stop()
 		backend.WriteFile("data/pg_hba.conf", "local all all trust\n"+cause.hba)
 		backend.Start()
 		backend.AwaitLog("ready to accept connections")
-		ofShop("postgres", databasetest.PgBouncer(t, backend)).want(t, "errored: login: the pooler refuses … (08P01)")
+		ofShop("postgres", databasetest.PgBouncer(t, backend)).want(t, cause.want)
 	}
 }
 
@@ -303,12 +331,12 @@ func wantMySQL(t *testing.T, s *databasetest.Server) {
 	for _, mistake := range []string{
 		"SELECT @@session.max_connections", "SELECT 'a' COLLATE utf8mb4_bin = 'a' COLLATE utf8mb4_general_ci", "SELECT * FROM orphan",
 	} {
-		c.querying(mistake).want(t, "errored: query: …")
+		c.querying(mistake).wantQueryError(t, "Status: query: …")
 	}
 	c.querying("SELECT 1 INTO @a").want(t, queryPasses)
-	withLogin(c.target, "wrong").want(t, "errored: login: the user or the password is wrong (1045)")
-	testCheck{target: c.target}.want(t, "errored: login: the user or the password is wrong (1045): Access denied …")
-	c.replacing("shop", "missing").want(t, "errored: login: the database does not exist, or the user may not use it (1044)")
+	withLogin(c.target, "wrong").want(t, "Login: login: the user or the password is wrong (1045)")
+	testCheck{target: c.target}.want(t, "Login: login: the user or the password is wrong (1045): Access denied …")
+	c.replacing("shop", "missing").wantQueryError(t, "Status: login: the database does not exist, or the user may not use it (1044)")
 
 	s.Admin("SET GLOBAL max_connections = 10")
 	for range 9 {
@@ -361,8 +389,8 @@ func TestFailingLoginsDoNotLockOutTheNode(t *testing.T) {
 		}
 		c.want(t, queryPasses)
 	}
-	wantNoLockout(withLogin(c.target, "wrong"), "errored: … (1045)")
-	wantNoLockout(c.replacing("shop", "missing"), "errored: … (1044)")
+	wantNoLockout(withLogin(c.target, "wrong"), "Login: … (1045)")
+	wantNoLockout(c.replacing("shop", "missing"), "Status: … (1044)")
 	wantNoLockout(c.replacing("monitor", "old"), "errored: login: muster lacks the login method…")
 	wantNoLockout(c.requiringTLS(), "TLS: login: the server does not offer TLS")
 
@@ -389,7 +417,7 @@ func TestFailingLoginsDoNotLockOutTheNode(t *testing.T) {
 		must(io.ReadAll(aborted))
 		aborted.Close()
 	}
-	c.want(t, "errored: login: the server has blocked the node's address… (1129)")
+	c.want(t, "Login: login: the server has blocked the node's address… (1129)")
 }
 
 func TestRedisLoginsAndCommands(t *testing.T) {
@@ -405,13 +433,13 @@ func TestRedisLoginsAndCommands(t *testing.T) {
 		c.replacing(s.Address, s.Address+"/3").querying("LLEN jobs", "2"), c.querying("INFO everything"), c.querying("PING", "PONG"))
 	c.querying("GET missing", "").want(t, "Content: the result is empty or null…")
 	c.querying("DEL 'a key'").want(t, "errored: query: database.query must begin with one of …")
-	c.querying("LLEN 'a key'").want(t, "errored: query: the key has another type (WRONGTYPE)")
-	c.replacing(s.Address, s.Address+"/99").want(t, "errored: login: the server refuses … (ERR)")
-	withLogin(c.target, "wrong").want(t, "errored: login: the user or the password is wrong (WRONGPASS)")
-	testCheck{target: c.target}.want(t, "errored: login: the server asks for a password: set database.password (NOAUTH): …")
-	testCheck{target: "redis://reader@" + s.Address}.want(t, "errored: login: the user may not run PING…")
+	c.querying("LLEN 'a key'").wantQueryError(t, "Status: query: the key has another type (WRONGTYPE)")
+	c.replacing(s.Address, s.Address+"/99").wantQueryError(t, "Status: login: the database does not exist (ERR)")
+	withLogin(c.target, "wrong").want(t, "Login: login: the user or the password is wrong (WRONGPASS)")
+	testCheck{target: c.target}.want(t, "Login: login: the server asks for a password: set database.password (NOAUTH): …")
+	testCheck{target: "redis://reader@" + s.Address}.want(t, queryPasses)
 	// This shows that the default command reads a key.
-	testCheck{target: "redis://pinger@" + s.Address}.want(t, "errored: query: the user lacks a permission (NOPERM): …'get'…")
+	testCheck{target: "redis://pinger@" + s.Address}.wantQueryError(t, "Status: query: the user lacks a permission (NOPERM): …'get'…")
 
 	s.Admin("CONFIG", "SET", "tls-cert-file", "cert", "tls-key-file", "key", "tls-auth-clients", "no")
 	s.Admin("CONFIG", "SET", "port", "0")
@@ -435,6 +463,7 @@ func TestRedisThatCannotServeIsDown(t *testing.T) {
 	c.want(t, queryPasses)
 	s.Admin("CONFIG", "SET", "replica-serve-stale-data", "no")
 	c.want(t, "Status: …: the replica has lost its primary (MASTERDOWN)")
+	c.querying("ROLE", "slave").want(t, "ok: …")
 	s.Admin("REPLICAOF", "NO", "ONE")
 
 	// Redis 7.0 still serves GET after a failed save.
@@ -451,7 +480,7 @@ func TestRedisThatCannotServeIsDown(t *testing.T) {
 	s.Stop()
 	s.Start("--key-load-delay", "20000", "--loading-process-events-interval-bytes", "1024")
 	s.AwaitLog("Loading RDB")
-	c.want(t, "Status: login: the server is loading its data (LOADING)")
+	c.querying("GET a").wantOutage(t, "Status: login: the server is loading its data (LOADING)")
 }
 
 func TestRedisClusterIsDownOnlyWithoutSlots(t *testing.T) {
@@ -468,6 +497,39 @@ func TestRedisClusterIsDownOnlyWithoutSlots(t *testing.T) {
 	c.want(t, "Status: query: the cluster is down (CLUSTERDOWN)")
 	nodes[1].Admin("CLUSTER", "ADDSLOTSRANGE", "0", "16383")
 	nodes[0].Admin("CLUSTER", "MEET", "127.0.0.1", nodes[1].Port, busPorts[1])
-	c.await(t, queryPasses)
+	c.await(t, noDefaultQuery)
+	c.replacing(nodes[0].Address, nodes[0].Address+"/1").wantQueryError(t, "Status: login: the database does not exist (ERR)")
 	c.querying("GET a").want(t, "errored: query: another node of the cluster has the key (MOVED)")
+}
+
+func TestRedisThatLacksACommandIsNotDown(t *testing.T) {
+	t.Parallel()
+	without := func(command string) testCheck {
+		return withLogin("redis://"+databasetest.Redis(t, nil, "--rename-command", command, "").Address, databasetest.Password)
+	}
+	without("PING").want(t, queryPasses)
+	without("AUTH").want(t, "Login: login: the server takes no password, or no user (ERR)")
+	noSelect := without("SELECT")
+	noSelect.target += "/0"
+	noSelect.want(t, queryPasses)
+	noSelect.replacing("/0", "/1").wantQueryError(t, "Status: login: the database does not exist (ERR)")
+	for _, c := range []testCheck{without("GET"), withLogin("redis://"+databasetest.Sentinel(t).Address, databasetest.Password)} {
+		c.want(t, noDefaultQuery)
+		c.querying("PING", "PONG").want(t, "ok: …")
+		c.querying("", "1").want(t, "errored: query: … the default query does not apply to it")
+		c.querying("GET auth").wantQueryError(t, "Status: query: the server lacks the command (ERR)")
+		testCheck{target: c.target}.want(t, "Login: … (NOAUTH): …")
+	}
+}
+
+// twemproxy 0.5.0 responds to AUTH and PING itself, and gives its errors the general code ERR.
+func TestTwemproxyWithoutBackendIsDown(t *testing.T) {
+	t.Parallel()
+	backend := databasetest.Redis(t, nil)
+	c := withLogin("redis://"+databasetest.Twemproxy(t, backend).Address, databasetest.Password)
+	c.want(t, queryPasses)
+	withLogin(c.target, "wrong").want(t, "Login: login: the user or the password is wrong (ERR)")
+	backend.Stop()
+	c.await(t, "Status: query: the proxy can't reach its backend (ERR)")
+	c.wantOutage(t, "Status: …")
 }

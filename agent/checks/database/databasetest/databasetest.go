@@ -280,3 +280,33 @@ func Redis(t *testing.T, files Files, arguments ...string) *Server {
 	s.client = []string{"redis-cli", "-e", "-s", "socket", "--no-auth-warning", "-a", Password}
 	return s.startAndWait()
 }
+
+// Sentinel starts Redis Sentinel, which watches no server. It has only the default user, with
+// Password.
+func Sentinel(t *testing.T) *Server {
+	t.Helper()
+	s := newServer(t, Files{"sentinel.conf": ""})
+	s.server = []string{"redis-server", "sentinel.conf", "--sentinel", "--bind", "127.0.0.1", "--port", s.Port, "--requirepass", Password}
+	s.readyLine = "Sentinel ID is"
+	return s.startAndWait()
+}
+
+// Twemproxy starts twemproxy in front of a Redis server. It has no users, and asks for Password.
+func Twemproxy(t *testing.T, backend *Server) *Server {
+	t.Helper()
+	s := newServer(t, nil)
+	s.WriteFile("pools.yml", fmt.Sprintf("pool:\n  listen: %s\n  redis: true\n  redis_auth: %q\n  servers:\n  - %s:1\n",
+		s.Address, Password, backend.Address))
+	// The statistics can't be turned off, so they get the same port on another address.
+	s.server = []string{"nutcracker", "--conf-file=pools.yml", "--stats-addr=127.0.0.2", "--stats-port=" + s.Port}
+	s.Start()
+	// twemproxy logs nothing when it begins to listen.
+	for end := time.Now().Add(patience); time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
+		if conn, err := net.Dial("tcp", s.Address); err == nil {
+			conn.Close()
+			return s
+		}
+	}
+	t.Fatalf("twemproxy does not listen:\n%s", s.Log())
+	return nil
+}
