@@ -10,6 +10,7 @@ package client
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"os"
@@ -208,4 +209,15 @@ func newClient(conn *grpc.ClientConn, connection *clientconfig.Connection) *Clie
 		CronJobs:               musterv1.NewCronJobServiceClient(conn),
 		Usage:                  musterv1.NewUsageServiceClient(conn),
 	}
+}
+
+// Now returns the time on the coordinator's clock. Base the times that you send on it, such as the
+// end of a notice, because the local clock may differ. Each call makes one request, which needs no
+// leader and no role.
+func (c *Client) Now(ctx context.Context) (time.Time, error) {
+	r, err := c.Coordinators.GetTime(ctx, &musterv1.GetTimeRequest{})
+	if err != nil {
+		return time.Time{}, err
+	}
+	return r.GetTime().AsTime().Local(), nil
 }

@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 )
@@ -22,6 +23,10 @@ const (
 // has three coordinators, and m3 is away.
 type coordinatorServer struct {
 	musterv1.UnimplementedCoordinatorServiceServer
+}
+
+func (coordinatorServer) GetTime(context.Context, *musterv1.GetTimeRequest) (*musterv1.GetTimeResponse, error) {
+	return &musterv1.GetTimeResponse{Time: timestamppb.Now()}, nil
 }
 
 func threeCoordinators() []*musterv1.Coordinator {

@@ -105,7 +105,7 @@ type Attempt struct {
 	// Responded is true if the attempt has failed after the start of the target's answer, such as
 	// its HTTP headers. Agents of version 0.1.0 never set it, so use Answered.
 	Responded bool
-	// QueryError is true if the failure is a database's error in answer to the user's query.
+	// QueryError is true if a database has refused the user's query, or the database in the URL.
 	QueryError bool
 	// Steps has the steps that the attempt has begun, in order. It is nil unless the check has
 	// steps, and agents report it only for trials. It is a pointer, so that attempts can be
