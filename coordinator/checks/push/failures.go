@@ -166,7 +166,9 @@ func (j *Job) disproves(ping Ping, miss check.RunFailure) bool {
 }
 
 // deadlineAfter returns the deadline that follows from a run that ends at the given time.
-func (j *Job) deadlineAfter(end time.Time) time.Time { return j.nextDue(end).Add(*j.probe.Push.Grace) }
+func (j *Job) deadlineAfter(end time.Time) time.Time {
+	return j.graceStart(j.nextDue(end)).Add(*j.probe.Push.Grace)
+}
 
 // endOfBlame returns until when a miss was the only cause of the state Late. The record no longer
 // has that miss.

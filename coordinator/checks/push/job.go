@@ -60,6 +60,8 @@ type Job struct {
 	probe  *check.Probe
 	// nextDue returns when the next ping is due after a ping at the given time.
 	nextDue func(time.Time) time.Time
+	// graceStart returns when the grace begins for a result of nextDue.
+	graceStart func(due time.Time) time.Time
 	// lostPingGrace is extra time that is added to the deadline. It is separate from the grace that
 	// the user sets in the check. It allows for a ping that a leader had only in memory, and that
 	// was lost with that leader.
@@ -80,14 +82,14 @@ type Job struct {
 // New returns the job of a new check. Its first deadline counts from now. The parameter probe must
 // come from a valid push check.
 func New(probe *check.Probe, now time.Time) *Job {
-	return &Job{record: check.PingRecord{Since: now.Round(0)}, probe: probe, nextDue: probe.Timetable()}
+	return &Job{record: check.PingRecord{Since: now.Round(0)}, probe: probe, nextDue: probe.Timetable(), graceStart: probe.GraceStart()}
 }
 
 // Restore returns the job that an earlier leader has stored. lastGap is the time between that
 // leader and this one. step is the argument of AllowFor, which must apply before the gap is
 // compared with the job's deadline.
 func Restore(probe *check.Probe, stored check.PingRecord, lastGap Gap, step ClockStep) *Job {
-	job := &Job{record: stored, probe: probe, nextDue: probe.Timetable(), lostPingGrace: writePause}
+	job := &Job{record: stored, probe: probe, nextDue: probe.Timetable(), graceStart: probe.GraceStart(), lostPingGrace: writePause}
 	job.AllowFor(step)
 	// A leader stores a job that becomes Late. If the record still waits although its deadline had
 	// passed before the gap, it is out of date: the last leader could not write, or it comes from a
@@ -110,6 +112,7 @@ func (j *Job) Edit(probe *check.Probe, now time.Time) (store bool) {
 	retimed := rescheduled || probe.Period != j.probe.Period || *probe.Push.Grace != *j.probe.Push.Grace
 	j.probe = probe
 	j.nextDue = probe.Timetable()
+	j.graceStart = probe.GraceStart()
 	if rescheduled {
 		j.CountFrom(now)
 		j.forgetGaps()
@@ -221,16 +224,17 @@ func (j *Job) window() (from, deadline time.Time) {
 	due := j.nextDue(j.record.Since)
 	grace := *j.probe.Push.Grace
 	from = due.Add(-j.earlyMargin())
+	graceStart := j.graceStart(due)
 	// If a run has started, its end may arrive at any moment, and must arrive within the grace.
 	if start := j.record.StartTime; !start.Before(j.record.Since) {
 		from = spec.Earlier(from, start)
-		due = spec.Earlier(due, start)
+		graceStart = spec.Earlier(graceStart, start)
 	}
 	// A run with an ID has a deadline of its own; see expireRuns.
 	for _, run := range j.record.OpenRuns {
 		from = spec.Earlier(from, run.StartTime)
 	}
-	return from, spec.Later(due.Add(grace+j.lostPingGrace), j.record.OriginalDeadline.Add(minUnsure))
+	return from, spec.Later(graceStart.Add(grace+j.lostPingGrace), j.record.OriginalDeadline.Add(minUnsure))
 }
 
 // earlyMargin returns how long before its due time a ping may arrive.

@@ -367,3 +367,39 @@ func TestGapMayLoseThePingOfAJobThatHasKeptItsRhythm(t *testing.T) {
 		})
 	}
 }
+
+// If a time occurs twice, node-cron 4.6.0 starts a job at the second occurrence in Berlin and
+// Sydney. Debian's cron 3.0pl1 starts it at the first.
+func TestPingMayComeAtEitherOccurrenceOfARepeatedTime(t *testing.T) {
+	for _, c := range []struct {
+		zone, schedule, first string
+		repeat                time.Duration
+	}{
+		{"Europe/Berlin", "30 2 * * *", "2027-10-31T02:30:00+02:00", hour},
+		{"Europe/Berlin", "0 2 * * *", "2027-10-31T02:00:00+02:00", hour},
+		{"Europe/Berlin", "59 1 * * *", "2027-10-31T01:59:00+02:00", 0},
+		{"Europe/Berlin", "0 3 * * *", "2027-10-31T03:00:00+01:00", 0},
+		{"Europe/Berlin", "30 1 * * *", "2027-03-28T01:30:00+01:00", 0},
+		{"America/New_York", "30 1 * * *", "2027-11-07T01:30:00-04:00", hour},
+		{"Australia/Lord_Howe", "45 1 * * *", "2027-04-04T01:45:00+11:00", 30 * minute},
+	} {
+		probe := scheduled(c.schedule)
+		probe.Push.TimeZone = c.zone
+		parsed, _ := time.Parse(time.RFC3339, c.first)
+		first := parsed.Sub(at(0))
+		deadline := first + c.repeat + 10*minute
+		waiting := func() *Job { return New(probe, at(first-3*hour)) }
+		wantDeadline(t, c.first, waiting(), deadline)
+		for _, run := range []time.Duration{first, first + c.repeat} {
+			j := waiting()
+			receive(j, Ping{Time: at(run), Start: true})
+			wantDeadline(t, "after a start", j, run+10*minute)
+			receive(j, Ping{Time: at(run + second)})
+			wantState(t, j, first+20*hour, Healthy)
+
+			j = waiting()
+			j.NoteGap(gap(run, run+second))
+			wantState(t, j, deadline+second, Unsure)
+		}
+	}
+}

@@ -231,3 +231,14 @@ func (p *Probe) Timetable() func(t time.Time) time.Time {
 	}
 	return func(t time.Time) time.Time { return crontab.Next(t.Add(EarlyPing), zone) }
 }
+
+// GraceStart returns a function that computes when the grace begins for a result of Timetable. If
+// a scheduled time is repeated, some schedulers run the job only at its second occurrence. So the
+// grace begins there. In all other cases, it begins at the due time.
+func (p *Probe) GraceStart() func(due time.Time) time.Time {
+	zone, err := time.LoadLocation(p.Push.TimeZone)
+	if err != nil || p.Push.Schedule == "" {
+		zone = time.UTC
+	}
+	return func(due time.Time) time.Time { return schedule.LastOccurrence(due, zone) }
+}

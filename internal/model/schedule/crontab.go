@@ -93,12 +93,12 @@ func (c *Crontab) fields() [len(units)]*field {
 	return [...]*field{&c.minute, &c.hour, &c.date, &c.month, &c.weekday}
 }
 
-// Next returns the first time after t at which every cron program runs the job. If there is none
+// Next returns the first time after t for which every cron program runs the job. If there is none
 // within SearchLimit, it returns t plus SearchLimit.
 //
 // When the clocks of the zone go back, some local times occur twice. Next returns only the first
-// occurrence. When the clocks go forward, some local times do not occur at all. Next skips a
-// scheduled time in that gap.
+// occurrence; see LastOccurrence. When the clocks go forward, some local times do not occur at all.
+// Next skips a scheduled time in that gap.
 func (c *Crontab) Next(t time.Time, zone *time.Location) time.Time {
 	limit := t.Add(SearchLimit)
 	for clock := c.nextMatch(readClock(t, zone)); !clock.IsZero() && clock.Before(limit); clock = c.nextMatch(clock) {
@@ -109,6 +109,18 @@ func (c *Crontab) Next(t time.Time, zone *time.Location) time.Time {
 		}
 	}
 	return limit
+}
+
+// LastOccurrence returns the last moment at which the clocks of the zone show the same date and
+// time as at t. That is t itself, unless the clocks go back and repeat that time.
+func LastOccurrence(t time.Time, zone *time.Location) time.Time {
+	_, before := t.In(zone).Zone()
+	_, after := t.Add(day).In(zone).Zone()
+	again := t.Add(time.Duration(before-after) * time.Second)
+	if readClock(again, zone).Equal(readClock(t, zone)) {
+		return again
+	}
+	return t
 }
 
 // Timetable returns a function that finds the first time after t at which Debian's cron runs the

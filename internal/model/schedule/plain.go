@@ -70,7 +70,7 @@ func (c *Crontab) describeDayRule() string {
 	if c.needsBothDays {
 		return "both day fields are set and one begins with *, so a day must match both, but other cron programs may need only one match"
 	}
-	return "both day fields are set, so a day needs to match only one of them"
+	return "both day fields are set, so a day needs to match only one of them, but other cron programs may need both"
 }
 
 // withOneDayField returns day fields that select the same days, and of which at least one is "*".
