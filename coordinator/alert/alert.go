@@ -28,6 +28,7 @@ import (
 	"github.com/musterhq/muster/coordinator/clock"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/backlog"
+	"github.com/musterhq/muster/internal/model/kind/display"
 	"github.com/musterhq/muster/internal/model/silence"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/wake"
@@ -259,13 +260,14 @@ func (a *Alerter) unsent(key rules.Key) bool {
 type Status struct {
 	*rules.Alert
 	Key rules.Key
-	// Delivered lists the receivers that have accepted this state of the alert. Waiting lists those
-	// that still have to get it, and each Alertmanager that has never passed it on because of a
-	// silence or an inhibition.
-	Delivered, Waiting []string
+	// Delivered lists the chats and webhooks that have accepted this state of the alert. HandedOver
+	// lists such Alertmanagers and mail servers, which may still not pass it on. Waiting lists the
+	// receivers that still have to get it, and each Alertmanager that has never passed it on
+	// because of a silence or an inhibition.
+	Delivered, HandedOver, Waiting []string
 	// Silences has the silences that match the alert or some of its targets, with its
 	// acknowledgement first. Silenced is true if they match the whole alert. A receiver that lacks
-	// such an alert is in neither of the lists above.
+	// such an alert is in none of the lists above.
 	Silences []*silence.Silence
 	Silenced bool
 }
@@ -293,6 +295,10 @@ func (a *Alerter) alerts(selected func(*record) bool) (all []Status) {
 				status.Waiting = append(status.Waiting, q.String())
 			case d.Suppressed:
 				status.Waiting = append(status.Waiting, q.String()+", which has silenced or inhibited it")
+			case d.RoutedTo != "":
+				status.HandedOver = append(status.HandedOver, q.String()+": Alertmanager has it, for its receiver "+d.RoutedTo)
+			case ok && display.PassesOn(q.Service):
+				status.HandedOver = append(status.HandedOver, q.String())
 			case ok:
 				status.Delivered = append(status.Delivered, q.String())
 			}

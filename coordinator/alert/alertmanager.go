@@ -81,7 +81,7 @@ func (a *Alerter) readStandings(ctx context.Context, q *queue, accepted []notifi
 	}
 	list, ok := q.Manager.Standings(ctx, alerts)
 	if !ok && !q.unlisted && ctx.Err() == nil {
-		a.deps.Log.Warn("cannot list the alerts of an Alertmanager: dropped and silenced alerts count as delivered", "receiver", q.String())
+		a.deps.Log.Warn("cannot list the alerts of an Alertmanager: dropped and silenced alerts stay unnoticed", "receiver", q.String())
 	}
 	q.unlisted = !ok
 	standings := map[*record]receiver.Standing{}
@@ -91,7 +91,7 @@ func (a *Alerter) readStandings(ctx context.Context, q *queue, accepted []notifi
 	return standings
 }
 
-// applyStandings queues the dropped alerts again, and notes which alerts are suppressed. It returns
+// applyStandings queues the dropped alerts again, and notes the standing of the others. It returns
 // the notifications that were not dropped.
 func (a *Alerter) applyStandings(q *queue, accepted []notification, standings map[*record]receiver.Standing) (kept []notification) {
 	a.mu.Lock()
@@ -104,13 +104,15 @@ func (a *Alerter) applyStandings(q *queue, accepted []notification, standings ma
 		}
 		before, open := n.source.Deliveries[q.id]
 		state := before
-		if standing == receiver.Dropped {
+		if !standing.Listed {
 			state = state.Forget(a.now())
 		} else {
-			// A person often silences an alert after its message. That alert stays delivered.
+			// A person often silences an alert after its message. That alert stays handed over.
 			neverActive := !n.Begun || n.Suppressed
-			n.Suppressed = neverActive && standing == receiver.Suppressed
+			n.Suppressed = neverActive && standing.Suppressed
 			state.Suppressed = n.Suppressed
+			n.RoutedTo = standing.RoutedTo
+			state.RoutedTo = n.RoutedTo
 			kept = append(kept, n)
 		}
 		if open && state != before {

@@ -113,14 +113,14 @@ func TestHoldDoesNotDelayTheEndWithAlertmanagersDefaultsOrShortTimes(t *testing.
 	}
 }
 
-func (f *fixture) wantDelivered(want int) {
+func (f *fixture) wantHandedOver(want int) {
 	f.t.Helper()
 	got := 0
 	for _, alert := range f.Alerts() {
-		got += len(alert.Delivered)
+		got += len(alert.HandedOver)
 	}
 	if got != want {
-		f.t.Fatalf("%d alerts count as delivered, want %d", got, want)
+		f.t.Fatalf("%d alerts count as handed over, want %d", got, want)
 	}
 }
 
@@ -135,12 +135,12 @@ func TestAlertThatAlertmanagerDropsIsNotDeliveredAndComesWhenThereIsRoom(t *test
 			f.fireMany("a", 12)
 			if limitedLater {
 				f.sleep(10 * time.Second)
-				f.wantDelivered(12)
+				f.wantHandedOver(12)
 				m.loseAlerts()
 			}
 			m.locked(func() { m.limit = 10 })
 			f.sleep(5 * time.Minute)
-			f.wantDelivered(10)
+			f.wantHandedOver(10)
 			f.wantWarning("has dropped 2 alerts")
 			f.wantWarning("the heartbeat is stopped")
 			for i := range 12 {
@@ -166,9 +166,29 @@ func TestSilencedAlertIsDeliveredOnlyIfItHasOnceBeenActive(t *testing.T) {
 				m.locked(func() { m.silenced = silenced })
 				f.restart()
 				f.sleep(5 * time.Minute)
-				f.wantDelivered(delivered)
+				f.wantHandedOver(delivered)
 				f.wantWarning("")
 			}
 		}
+	})
+}
+
+// Alertmanager 0.25.0 lists an alert as active even if its receiver has no integration.
+func TestAlertInAlertmanagerIsOnlyHandedOver(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.cfg = Config{Alertmanagers: f.cfg.Alertmanagers}
+		f.restart()
+		want := func(detail string) {
+			got := f.Alerts()[0]
+			if got.Delivered != nil || !slices.Equal(got.HandedOver, []string{f.queues[0].String() + detail}) {
+				t.Errorf("got %q and %q, want only a handover with %q", got.Delivered, got.HandedOver, detail)
+			}
+		}
+		f.fire("a")
+		f.sleep(time.Minute)
+		want("") // the alerts can't be listed yet
+		f.startManager(time.Second, time.Second)
+		f.sleep(2 * time.Minute)
+		want(`: Alertmanager has it, for its receiver "null"`)
 	})
 }

@@ -109,7 +109,9 @@ func (m *managerModel) listLocked() []any {
 	list := []any{}
 	for _, alert := range m.alerts {
 		if alert.EndsAt.After(time.Now()) {
-			list = append(list, map[string]any{"labels": alert.Labels, "status": map[string]string{"state": state}})
+			list = append(list, map[string]any{
+				"labels": alert.Labels, "status": map[string]string{"state": state}, "receivers": []map[string]string{{"name": "null"}},
+			})
 		}
 	}
 	return list

@@ -76,7 +76,7 @@ func TestTakeoverRepeatsOnlyUndeliveredNotifications(t *testing.T) {
 		f.fire("a")
 		f.fire("b")
 		f.wantMessages(time.Minute, "chat", 1)
-		if got := f.Alerts(); len(got) != 2 || len(got[0].Delivered) != 2 || len(got[0].Waiting) != 1 {
+		if got := f.Alerts(); len(got) != 2 || len(got[0].Delivered) != 1 || len(got[0].HandedOver) != 1 || len(got[0].Waiting) != 1 {
 			t.Errorf("alerts: %+v", got)
 		}
 		f.end("b")

@@ -164,7 +164,7 @@ func TestASentAlertGetsNoReminderUnderASilenceButItsEnd(t *testing.T) {
 		if got := len(f.take("manager")); got < 10 {
 			t.Errorf("Alertmanager got the alert %d times in 11 minutes", got)
 		}
-		if got := f.Alerts()[0].Delivered; len(got) != 3 {
+		if got := f.Alerts()[0]; len(got.Delivered) != 2 || len(got.HandedOver) != 1 {
 			t.Errorf("the alert is delivered to %v", got)
 		}
 		f.end("a")

@@ -69,7 +69,7 @@ func (s *alertService) ListAlerts(_ context.Context, req *musterv1.ListAlertsReq
 		}
 		return &musterv1.Alert{
 			Name: a.Key.Name, Labels: a.Labels, Annotations: texts, StartTime: timestamppb.New(a.StartsAt),
-			Delivered: a.Delivered, Waiting: a.Waiting, Page: a.Page,
+			Delivered: a.Delivered, HandedOver: a.HandedOver, Waiting: a.Waiting, Page: a.Page,
 			Id: a.ID, Silences: silencesOfAlert(a), Silenced: a.Silenced, Targets: targetsOfAlert(a),
 		}
 	})

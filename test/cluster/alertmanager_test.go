@@ -48,7 +48,7 @@ func TestThousandsOfOutagesAreOneMessageOfAlertmanagerThatWasAway(t *testing.T) 
 	time.Sleep(45 * time.Second) // longer than group_wait
 	m.start()
 	m.awaitFirstMessage(5000)
-	m.await(time.Minute, "all alerts count as delivered", func() bool { return m.delivered() == 5000 })
+	m.await(time.Minute, "all alerts count as delivered", func() bool { return m.handedOver() == 5000 })
 }
 
 func TestAlertmanagerPassesOnAlertsThatEndAtOnce(t *testing.T) {
@@ -79,7 +79,7 @@ func TestAlertThatAlertmanagerSilencesIsNotDelivered(t *testing.T) {
 	m.startAlerter()
 	m.fire(0, 3)
 	m.awaitFirstMessage(2)
-	if got := m.delivered(); got != 2 {
+	if got := m.handedOver(); got != 2 {
 		t.Errorf("%d alerts count as delivered, want 2", got)
 	}
 }
@@ -93,7 +93,7 @@ func TestAlertsAboveAlertmanagersLimitAreNotDeliveredAndComeLater(t *testing.T) 
 	m.startAlerter()
 	m.fire(0, 12)
 	m.awaitFirstMessage(10)
-	if got, warnings := m.delivered(), fmt.Sprint(m.alerter.Warnings()); got != 10 || !strings.Contains(warnings, "dropped 2 alerts") {
+	if got, warnings := m.handedOver(), fmt.Sprint(m.alerter.Warnings()); got != 10 || !strings.Contains(warnings, "dropped 2 alerts") {
 		t.Errorf("%d alerts count as delivered, and the warnings are %s", got, warnings)
 	}
 	m.end(0, 12)
@@ -199,9 +199,9 @@ func (m *realManager) end(first, end int) {
 	}
 }
 
-func (m *realManager) delivered() (count int) {
+func (m *realManager) handedOver() (count int) {
 	for _, status := range m.alerter.Alerts() {
-		count += len(status.Delivered)
+		count += len(status.HandedOver)
 	}
 	return count
 }

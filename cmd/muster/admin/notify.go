@@ -34,6 +34,10 @@ Receivers are settings of the coordinator: --notify, --webhook, --alertmanager a
 			for _, r := range tested.GetReceivers() {
 				fmt.Fprintln(o.Env.Stdout, receiverLine(r, tested.GetReceivers()))
 				failed = failed || r.GetError() != ""
+				if r.GetError() == "" && display.PassesOn(r.GetService()) {
+					fmt.Fprintf(o.Env.Stderr, "muster can't see whether %s (%s) passes the message on: check that it arrives\n",
+						r.GetName(), r.GetService())
+				}
 			}
 			if name == "" && len(display.ReceiverNames(tested.GetReceivers())) == 0 {
 				return errors.New(display.NoReceiver)

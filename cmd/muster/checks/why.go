@@ -166,6 +166,10 @@ func deliveryNotes(ctx context.Context, c *object.Client, t *musterv1.CheckTarge
 		when = " at " + clockTime(history[n-1].GetNotifyTime())
 	}
 	for _, a := range r.GetAlerts() {
+		for _, receiver := range a.GetHandedOver() {
+			notes = append(notes, fmt.Sprintf("%s was handed over to %s. muster can't see whether it is passed on.", a.GetName(), receiver))
+			when = "" // the time may be that of the handover
+		}
 		if names := strings.Join(a.GetDelivered(), ", "); names != "" {
 			notes = append(notes, fmt.Sprintf("A notification was delivered%s. %s has reached %s.", when, a.GetName(), names))
 		}

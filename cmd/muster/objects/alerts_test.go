@@ -154,17 +154,21 @@ func TestAlertsAreListedInFullAndWhyShowsThoseOfItsTarget(t *testing.T) {
 	several := status(rules.ChecksUnknown, verdict.TargetID{})
 	several.Targets = []verdict.TargetID{target("other", "a"), target("default", "b")}
 	several.Annotations["targets"] = strings.Repeat("http://x/\n", 999) + "http://last/"
+	several.HandedOver = []string{"manager"}
 	alerts := []alert.Status{several, status(rules.CheckDown, target("default", "a"), "chat")}
 	for i := range 2500 {
 		alerts = append(alerts, status(rules.CheckWarning, target(fmt.Sprint("n", i), "a"), "chat"))
 	}
 	s := shellWithAlerter(t, fixedAlerter{alerts, working(receiver.Webhook, "default")})
 	table := s.run("get", "alerts").stdout
-	if rows := strings.Count(table, "\nCheck"); rows != len(alerts) || !strings.Contains(table, "; http://last/\n") {
+	if rows := strings.Count(table, "\nCheck"); rows != len(alerts) || !strings.Contains(table, "; http://last/; handed over to manager\n") {
 		t.Errorf("got %d rows, want %d and all targets:\n%.500s", rows, len(alerts), table)
 	}
 	s.shows("status", `alerts: +FIRING`)
 	s.applyChecks("", "")
 	s.shows("why check/a", `\)\nA notification was delivered. CheckDown has reached chat.\nCheckDown still waits for mail.*\nexit 0`)
-	s.shows("why check/b", `\)\nChecksUnknown still waits for mail.*\nexit 0`)
+	s.shows("why check/b", `\)\nChecksUnknown was handed over to manager.*\nChecksUnknown still waits for mail.*\nexit 0`)
+	if !strings.Contains(table, " 0/1,handed-over ") {
+		t.Error("the column SENT lacks the handover")
+	}
 }

@@ -52,6 +52,8 @@ type State struct {
 	// Suppressed means that Alertmanager has silenced or inhibited the alert ever since it has got
 	// it.
 	Suppressed bool `json:"Suppressed,omitempty"`
+	// RoutedTo names Alertmanager's own receivers for the alert. It is empty if they are unknown.
+	RoutedTo string `json:"RoutedTo,omitempty"`
 
 	// InDoubt means that the receiver may have the alert although Begun is false, for example after
 	// a request without a response.

@@ -7,6 +7,7 @@ import (
 	"maps"
 	"net/url"
 	"slices"
+	"strconv"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -15,6 +16,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/musterhq/muster/coordinator/alert/rules"
+	"github.com/musterhq/muster/internal/excerpt"
 )
 
 const (
@@ -153,17 +155,15 @@ func (m *Manager) Status(ctx context.Context) ManagerStatus {
 }
 
 // Standing is what Alertmanager has done with a firing alert that it has accepted.
-type Standing int
-
-// The results of [Manager.Standings].
-const (
-	// Dropped means that Alertmanager does not have the alert.
-	Dropped Standing = iota
-	// Active means that Alertmanager passes the alert on, as its routes say.
-	Active
+type Standing struct {
+	// Listed is false if Alertmanager has dropped the alert.
+	Listed bool
 	// Suppressed means that a silence or an inhibition covers the alert.
-	Suppressed
-)
+	Suppressed bool
+	// RoutedTo has the quoted names of Alertmanager's own receivers for the alert, in at most 200
+	// bytes. Such a receiver may fail or discard the alert, and the API does not report that.
+	RoutedTo string
+}
 
 // Standings returns the standing of each firing alert, in the same order. It blocks for at most 10
 // s. ok is false if Alertmanager's alerts can't be listed.
@@ -183,19 +183,24 @@ func (m *Manager) Standings(ctx context.Context, alerts []*rules.Alert) (standin
 	address.RawQuery = query.Encode()
 	answer, err := request{method: "GET", url: address.String(), maxBody: maxListBytes}.exchange(ctx)
 	var listed []struct {
-		Labels map[string]string
-		Status struct{ State string }
+		Labels    map[string]string
+		Status    struct{ State string }
+		Receivers []struct{ Name string }
 	}
 	if err != nil || json.Unmarshal(answer.body, &listed) != nil {
 		return nil, false
 	}
 	byLabels := map[string]Standing{}
 	for _, alert := range listed {
-		standing := Active
-		if alert.Status.State == "suppressed" {
-			standing = Suppressed
+		var names []string
+		for _, r := range alert.Receivers {
+			names = append(names, strconv.Quote(r.Name))
 		}
-		byLabels[identityOf(alert.Labels)] = standing
+		slices.Sort(names)
+		byLabels[identityOf(alert.Labels)] = Standing{
+			Listed: true, Suppressed: alert.Status.State == "suppressed",
+			RoutedTo: excerpt.Truncate(strings.Join(slices.Compact(names), " and "), 200),
+		}
 	}
 	for _, alert := range alerts {
 		standings = append(standings, byLabels[identityOf(alert.Labels)])

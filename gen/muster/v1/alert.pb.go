@@ -34,7 +34,7 @@ type Alert struct {
 	Annotations map[string]string `protobuf:"bytes,3,rep,name=annotations,proto3" json:"annotations,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// When the problem began.
 	StartTime *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=start_time,json=startTime,proto3" json:"start_time,omitempty"`
-	// The receivers that have accepted the alert.
+	// The chats and webhooks that have accepted the alert.
 	Delivered []string `protobuf:"bytes,5,rep,name=delivered,proto3" json:"delivered,omitempty"`
 	// The receivers that have not accepted it yet, without those that a silence keeps it from.
 	Waiting []string `protobuf:"bytes,6,rep,name=waiting,proto3" json:"waiting,omitempty"`
@@ -49,7 +49,10 @@ type Alert struct {
 	// Whether the silences match the whole alert, so that its messages and reminders stop.
 	Silenced bool `protobuf:"varint,10,opt,name=silenced,proto3" json:"silenced,omitempty"`
 	// The targets that the alert is about. It is empty for other subjects.
-	Targets       []*AlertTarget `protobuf:"bytes,11,rep,name=targets,proto3" json:"targets,omitempty"`
+	Targets []*AlertTarget `protobuf:"bytes,11,rep,name=targets,proto3" json:"targets,omitempty"`
+	// The Alertmanagers and mail servers that have accepted the alert, each with what muster knows,
+	// as text for people. They don't report whether they pass it on.
+	HandedOver    []string `protobuf:"bytes,12,rep,name=handed_over,json=handedOver,proto3" json:"handed_over,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -157,6 +160,13 @@ func (x *Alert) GetSilenced() bool {
 func (x *Alert) GetTargets() []*AlertTarget {
 	if x != nil {
 		return x.Targets
+	}
+	return nil
+}
+
+func (x *Alert) GetHandedOver() []string {
+	if x != nil {
+		return x.HandedOver
 	}
 	return nil
 }
@@ -876,7 +886,7 @@ var File_muster_v1_alert_proto protoreflect.FileDescriptor
 
 const file_muster_v1_alert_proto_rawDesc = "" +
 	"\n" +
-	"\x15muster/v1/alert.proto\x12\tmuster.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x17muster/v1/silence.proto\"\xa6\x04\n" +
+	"\x15muster/v1/alert.proto\x12\tmuster.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x17muster/v1/silence.proto\"\xc7\x04\n" +
 	"\x05Alert\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x124\n" +
 	"\x06labels\x18\x02 \x03(\v2\x1c.muster.v1.Alert.LabelsEntryR\x06labels\x12C\n" +
@@ -890,7 +900,9 @@ const file_muster_v1_alert_proto_rawDesc = "" +
 	"\bsilences\x18\t \x03(\v2\x12.muster.v1.SilenceR\bsilences\x12\x1a\n" +
 	"\bsilenced\x18\n" +
 	" \x01(\bR\bsilenced\x120\n" +
-	"\atargets\x18\v \x03(\v2\x16.muster.v1.AlertTargetR\atargets\x1a9\n" +
+	"\atargets\x18\v \x03(\v2\x16.muster.v1.AlertTargetR\atargets\x12\x1f\n" +
+	"\vhanded_over\x18\f \x03(\tR\n" +
+	"handedOver\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +

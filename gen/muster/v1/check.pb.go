@@ -3933,8 +3933,8 @@ type CheckTransition struct {
 	// The votes at that time. They are kept for the last five transitions, and the last five that a
 	// pause has not caused or covered.
 	Votes []*NodeVote `protobuf:"bytes,6,rep,name=votes,proto3" json:"votes,omitempty"`
-	// When the alert about this transition was first delivered. It is unset if none was, and for the
-	// verdict Up.
+	// When a receiver first accepted the alert about this transition. It is unset if none has, and
+	// for the verdict Up.
 	NotifyTime *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=notify_time,json=notifyTime,proto3" json:"notify_time,omitempty"`
 	// Whether an edit has replaced the target's URL at this time. Earlier transitions are those of
 	// the previous URL.

@@ -267,7 +267,7 @@ type Transition struct {
 	// it. It is kept in the last five transitions, and also in the last five transitions that are
 	// not related to a pause.
 	Votes []NodeVote
-	// NotifyTime is when the alert about the transition was first delivered, or zero.
+	// NotifyTime is when a receiver first accepted the alert about the transition, or zero.
 	NotifyTime time.Time
 	// URLChanged means that an edit has replaced the target's URL. Earlier transitions belong to
 	// the previous URL.

@@ -24,18 +24,33 @@ var Alert = declareReadOnly(readOnly[*alertProto]{
 		{"NAME", always, (*alertProto).GetName},
 		{"SEVERITY", always, func(a *alertProto) string { return a.GetLabels()["severity"] }},
 		{"SINCE", always, func(a *alertProto) string { return display.Age(a.GetStartTime()) }},
-		{"SENT", always, func(a *alertProto) string {
-			return fmt.Sprintf("%d/%d", len(a.GetDelivered()), len(a.GetDelivered())+len(a.GetWaiting()))
-		}},
+		{"SENT", always, sentText},
 		{"ID", wide, (*alertProto).GetId},
 		{"MESSAGE", always, func(a *alertProto) string {
 			texts := a.GetAnnotations()
 			lines := texts["summary"] + ": " + texts["description"] + "\n" + texts["targets"]
 			message := strings.ReplaceAll(strings.TrimRight(lines, ": \n"), "\n", "; ")
+			for _, receiver := range a.GetHandedOver() {
+				message += "; handed over to " + receiver
+			}
 			return strings.Join(append(display.SilenceNotes(a), message), " ")
 		}},
 	},
 })
+
+// sentText returns how many receivers have an alert, such as "1/2". The fate of an alert that was
+// only handed over is unknown, so such a receiver counts in neither number.
+func sentText(a *alertProto) string {
+	total := len(a.GetDelivered()) + len(a.GetWaiting())
+	count := fmt.Sprintf("%d/%d", len(a.GetDelivered()), total)
+	switch {
+	case len(a.GetHandedOver()) == 0:
+		return count
+	case total == 0:
+		return "handed-over"
+	}
+	return count + ",handed-over"
+}
 
 // Receiver is one destination of notifications.
 var Receiver = declareReadOnly(readOnly[*receiverProto]{

@@ -22,3 +22,7 @@ func ReceiverNames(receivers []*musterv1.Receiver) (names []string) {
 	slices.Sort(names)
 	return slices.Compact(names)
 }
+
+// PassesOn reports whether a receiver of this service only passes messages on. Its acceptance then
+// does not prove a delivery.
+func PassesOn(service string) bool { return service == "alertmanager" || service == "smtp" }
