@@ -47,7 +47,10 @@ type JoinRequest struct {
 	// Whether it replaces an unreachable coordinator that has the same name and address.
 	Replace bool `protobuf:"varint,9,opt,name=replace,proto3" json:"replace,omitempty"`
 	// What its build can do, as in muster.v1.NodeInfo.capability.
-	Capability    int32 `protobuf:"varint,10,opt,name=capability,proto3" json:"capability,omitempty"`
+	Capability int32 `protobuf:"varint,10,opt,name=capability,proto3" json:"capability,omitempty"`
+	// Describes each of its receivers' URLs that has a part without effect, by the URL's hash. The
+	// join fails unless the cluster already has these URLs.
+	FlawedUrls    map[string]string `protobuf:"bytes,11,rep,name=flawed_urls,json=flawedUrls,proto3" json:"flawed_urls,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -150,6 +153,13 @@ func (x *JoinRequest) GetCapability() int32 {
 		return x.Capability
 	}
 	return 0
+}
+
+func (x *JoinRequest) GetFlawedUrls() map[string]string {
+	if x != nil {
+		return x.FlawedUrls
+	}
+	return nil
 }
 
 // JoinResponse is the response of Join.
@@ -569,7 +579,7 @@ var File_muster_peer_v1_peer_proto protoreflect.FileDescriptor
 
 const file_muster_peer_v1_peer_proto_rawDesc = "" +
 	"\n" +
-	"\x19muster/peer/v1/peer.proto\x12\x0emuster.peer.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x17muster/v1/cluster.proto\"\x81\x03\n" +
+	"\x19muster/peer/v1/peer.proto\x12\x0emuster.peer.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x17muster/v1/cluster.proto\"\x8e\x04\n" +
 	"\vJoinRequest\x12\x19\n" +
 	"\btoken_id\x18\x01 \x01(\tR\atokenId\x12\x16\n" +
 	"\x06secret\x18\x02 \x01(\tR\x06secret\x12\x10\n" +
@@ -583,8 +593,13 @@ const file_muster_peer_v1_peer_proto_rawDesc = "" +
 	"\n" +
 	"capability\x18\n" +
 	" \x01(\x05R\n" +
-	"capability\x1a;\n" +
+	"capability\x12L\n" +
+	"\vflawed_urls\x18\v \x03(\v2+.muster.peer.v1.JoinRequest.FlawedUrlsEntryR\n" +
+	"flawedUrls\x1a;\n" +
 	"\rSettingsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a=\n" +
+	"\x0fFlawedUrlsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xac\x01\n" +
 	"\fJoinResponse\x12 \n" +
@@ -640,7 +655,7 @@ func file_muster_peer_v1_peer_proto_rawDescGZIP() []byte {
 	return file_muster_peer_v1_peer_proto_rawDescData
 }
 
-var file_muster_peer_v1_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
+var file_muster_peer_v1_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
 var file_muster_peer_v1_peer_proto_goTypes = []any{
 	(*JoinRequest)(nil),           // 0: muster.peer.v1.JoinRequest
 	(*JoinResponse)(nil),          // 1: muster.peer.v1.JoinResponse
@@ -649,30 +664,32 @@ var file_muster_peer_v1_peer_proto_goTypes = []any{
 	(*HeartbeatRequest)(nil),      // 4: muster.peer.v1.HeartbeatRequest
 	(*HeartbeatResponse)(nil),     // 5: muster.peer.v1.HeartbeatResponse
 	nil,                           // 6: muster.peer.v1.JoinRequest.SettingsEntry
-	(*timestamppb.Timestamp)(nil), // 7: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),   // 8: google.protobuf.Duration
-	(*v1.Problem)(nil),            // 9: muster.v1.Problem
+	nil,                           // 7: muster.peer.v1.JoinRequest.FlawedUrlsEntry
+	(*timestamppb.Timestamp)(nil), // 8: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 9: google.protobuf.Duration
+	(*v1.Problem)(nil),            // 10: muster.v1.Problem
 }
 var file_muster_peer_v1_peer_proto_depIdxs = []int32{
 	6,  // 0: muster.peer.v1.JoinRequest.settings:type_name -> muster.peer.v1.JoinRequest.SettingsEntry
-	7,  // 1: muster.peer.v1.HeartbeatRequest.steady_time:type_name -> google.protobuf.Timestamp
-	8,  // 2: muster.peer.v1.HeartbeatResponse.since_leader:type_name -> google.protobuf.Duration
-	7,  // 3: muster.peer.v1.HeartbeatResponse.time:type_name -> google.protobuf.Timestamp
-	7,  // 4: muster.peer.v1.HeartbeatResponse.certificate_expiry:type_name -> google.protobuf.Timestamp
-	7,  // 5: muster.peer.v1.HeartbeatResponse.leader_steady_time:type_name -> google.protobuf.Timestamp
-	8,  // 6: muster.peer.v1.HeartbeatResponse.leader_steady_age:type_name -> google.protobuf.Duration
-	9,  // 7: muster.peer.v1.HeartbeatResponse.problems:type_name -> muster.v1.Problem
-	0,  // 8: muster.peer.v1.PeerService.Join:input_type -> muster.peer.v1.JoinRequest
-	4,  // 9: muster.peer.v1.PeerService.Heartbeat:input_type -> muster.peer.v1.HeartbeatRequest
-	2,  // 10: muster.peer.v1.PeerService.Relay:input_type -> muster.peer.v1.RelayRequest
-	1,  // 11: muster.peer.v1.PeerService.Join:output_type -> muster.peer.v1.JoinResponse
-	5,  // 12: muster.peer.v1.PeerService.Heartbeat:output_type -> muster.peer.v1.HeartbeatResponse
-	3,  // 13: muster.peer.v1.PeerService.Relay:output_type -> muster.peer.v1.RelayResponse
-	11, // [11:14] is the sub-list for method output_type
-	8,  // [8:11] is the sub-list for method input_type
-	8,  // [8:8] is the sub-list for extension type_name
-	8,  // [8:8] is the sub-list for extension extendee
-	0,  // [0:8] is the sub-list for field type_name
+	7,  // 1: muster.peer.v1.JoinRequest.flawed_urls:type_name -> muster.peer.v1.JoinRequest.FlawedUrlsEntry
+	8,  // 2: muster.peer.v1.HeartbeatRequest.steady_time:type_name -> google.protobuf.Timestamp
+	9,  // 3: muster.peer.v1.HeartbeatResponse.since_leader:type_name -> google.protobuf.Duration
+	8,  // 4: muster.peer.v1.HeartbeatResponse.time:type_name -> google.protobuf.Timestamp
+	8,  // 5: muster.peer.v1.HeartbeatResponse.certificate_expiry:type_name -> google.protobuf.Timestamp
+	8,  // 6: muster.peer.v1.HeartbeatResponse.leader_steady_time:type_name -> google.protobuf.Timestamp
+	9,  // 7: muster.peer.v1.HeartbeatResponse.leader_steady_age:type_name -> google.protobuf.Duration
+	10, // 8: muster.peer.v1.HeartbeatResponse.problems:type_name -> muster.v1.Problem
+	0,  // 9: muster.peer.v1.PeerService.Join:input_type -> muster.peer.v1.JoinRequest
+	4,  // 10: muster.peer.v1.PeerService.Heartbeat:input_type -> muster.peer.v1.HeartbeatRequest
+	2,  // 11: muster.peer.v1.PeerService.Relay:input_type -> muster.peer.v1.RelayRequest
+	1,  // 12: muster.peer.v1.PeerService.Join:output_type -> muster.peer.v1.JoinResponse
+	5,  // 13: muster.peer.v1.PeerService.Heartbeat:output_type -> muster.peer.v1.HeartbeatResponse
+	3,  // 14: muster.peer.v1.PeerService.Relay:output_type -> muster.peer.v1.RelayResponse
+	12, // [12:15] is the sub-list for method output_type
+	9,  // [9:12] is the sub-list for method input_type
+	9,  // [9:9] is the sub-list for extension type_name
+	9,  // [9:9] is the sub-list for extension extendee
+	0,  // [0:9] is the sub-list for field type_name
 }
 
 func init() { file_muster_peer_v1_peer_proto_init() }
@@ -686,7 +703,7 @@ func file_muster_peer_v1_peer_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_muster_peer_v1_peer_proto_rawDesc), len(file_muster_peer_v1_peer_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   7,
+			NumMessages:   8,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
