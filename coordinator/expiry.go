@@ -13,13 +13,8 @@ import (
 	"github.com/musterhq/muster/internal/sys/smallfile"
 )
 
-const (
-	// issuerTime delays the warning about a certificate of another issuer. Tools such as certbot
-	// and cert-manager begin to renew just when that warning would begin.
-	issuerTime = 2 * 24 * time.Hour
-	// maxCertificateFile limits a file with certificates, in bytes.
-	maxCertificateFile = 1 << 20
-)
+// maxCertificateFile limits a file with certificates, in bytes.
+const maxCertificateFile = 1 << 20
 
 // certificateProblems reports the certificates of this coordinator that the leader can't see.
 func (r *run) certificateProblems() []problems.Problem {
@@ -49,11 +44,10 @@ func (r *run) certificateProblems() []problems.Problem {
 	return list
 }
 
-// fileProblems reports that the certificate of a setting expires. A short-lived one is reported
-// only after its end.
+// fileProblems reports that the certificate of a setting expires.
 func (r *run) fileProblems(setting string, certificate *x509.Certificate, remedy string) []problems.Problem {
 	now := time.Now()
-	if now.Before(certificate.NotAfter) && !identity.LifetimeOf(certificate).Warns(now.Add(-issuerTime)) {
+	if !identity.LifetimeOf(certificate).RenewalIsLate(now) {
 		return nil
 	}
 	return []problems.Problem{{

@@ -27,6 +27,7 @@ func (t *term) problems(ctx context.Context) []problems.Problem {
 		t.storeProblems(ctx),
 		t.followers.Problems(t.authority.CA().NotAfter),
 		t.authority.Problems(),
+		t.pages.Problems(time.Now()),
 		t.leader.Problems(),
 		t.checkLimitProblems(),
 		rangeProblems(t.cache.View(), t.settings.PodCIDR, t.settings.ServiceCIDR),

@@ -75,6 +75,7 @@ type credentialService struct {
 	tokens    *trust.Authority
 	peers     *peers.Peers
 	followers *peers.Followers
+	pages     *trust.PageCertificates
 }
 
 func (s credentialService) GetRotation(context.Context, *musterv1.GetRotationRequest) (*musterv1.GetRotationResponse, error) {

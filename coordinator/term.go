@@ -82,6 +82,7 @@ type term struct {
 	alerter   *alert.Alerter
 	facts     *facts.Collector
 	api       *api.API
+	pages     trust.PageCertificates
 	restarts  *restarts.Table
 	leader    *leader.Leader
 	dispatch  *agentapi.Dispatch
@@ -386,7 +387,7 @@ func (t *term) buildAPI() *api.API {
 	agentv1.RegisterVoterServiceServer(t.services, t.checks)
 	musterv1.RegisterCoordinatorServiceServer(t.services, t.followers)
 	musterv1.RegisterCredentialServiceServer(t.services, credentialService{
-		id: t.id, cache: t.cache, users: t.users, tokens: t.tokens, peers: t.peers, followers: t.followers,
+		id: t.id, cache: t.cache, users: t.users, tokens: t.tokens, peers: t.peers, followers: t.followers, pages: &t.pages,
 	})
 	peerv1.RegisterPeerServiceServer(t.services, t.followers)
 	return users

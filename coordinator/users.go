@@ -154,3 +154,14 @@ func (s credentialService) GetCaller(ctx context.Context, _ *musterv1.GetCallerR
 	resp.ExpireTime = timestamppb.New(token.Expires)
 	return resp, nil
 }
+
+func (s credentialService) ReportPageCertificate(ctx context.Context, req *musterv1.ReportPageCertificateRequest) (
+	*musterv1.ReportPageCertificateResponse, error,
+) {
+	if !req.GetStartTime().IsValid() || !req.GetExpireTime().IsValid() {
+		return nil, status.Error(codes.InvalidArgument, "start_time and expire_time: must be valid times")
+	}
+	life := identity.Lifetime{Issued: req.GetStartTime().AsTime(), Expires: req.GetExpireTime().AsTime()}
+	s.pages.Report(trust.Principal(ctx).Name, life, time.Now())
+	return &musterv1.ReportPageCertificateResponse{}, nil
+}

@@ -13,6 +13,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"google.golang.org/protobuf/types/known/timestamppb"
+
 	"github.com/musterhq/muster/coordinator/peers"
 	"github.com/musterhq/muster/coordinator/problems"
 	"github.com/musterhq/muster/coordinator/store"
@@ -20,6 +22,7 @@ import (
 	"github.com/musterhq/muster/coordinator/store/memory"
 	"github.com/musterhq/muster/coordinator/trust"
 	"github.com/musterhq/muster/coordinator/trust/pageviewer"
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/clientconfig"
 	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/sys/datadir"
@@ -37,6 +40,9 @@ type agingCluster struct {
 	*run
 	t     *testing.T
 	store store.Store
+	// pageCertificate is nil if no page serves HTTPS.
+	pageCertificate *x509.Certificate
+	pages           trust.PageCertificates
 }
 
 func inAgingCluster(t *testing.T, test func(*agingCluster)) {
@@ -73,13 +79,24 @@ func (c *agingCluster) must(err error) {
 
 // warnings returns the problems that raise an alert, one on each line.
 func (c *agingCluster) warnings() string {
+	if c.pageCertificate != nil {
+		c.reportPageCertificate()
+	}
 	var lines []string
-	for _, p := range slices.Concat(c.authority.Problems(), c.certificateProblems()) {
+	for _, p := range slices.Concat(c.authority.Problems(), c.certificateProblems(), c.pages.Problems(time.Now())) {
 		if p.Severity != problems.Info && p.Key().Title() != "" {
 			lines = append(lines, p.String())
 		}
 	}
 	return strings.Join(lines, "\n")
+}
+
+func (c *agingCluster) reportPageCertificate() {
+	ctx := trust.WithPrincipal(c.t.Context(), identity.Principal{Name: "page:m1"})
+	_, err := credentialService{pages: &c.pages}.ReportPageCertificate(ctx, &musterv1.ReportPageCertificateRequest{
+		StartTime: timestamppb.New(c.pageCertificate.NotBefore), ExpireTime: timestamppb.New(c.pageCertificate.NotAfter),
+	})
+	c.must(err)
 }
 
 // expect checks that there is exactly one warning with each text.
@@ -224,6 +241,10 @@ func (c *agingCluster) manualCredentials() []*manualCredential {
 		{mention: "ping-tls-cert-file", issue: func() time.Time {
 			ping.Leaf = c.writeCertificate(c.path("ping.pem"), 90*day)
 			return ping.Leaf.NotAfter
+		}},
+		{mention: "page with the user page:m1", issue: func() time.Time {
+			c.pageCertificate = c.writeCertificate(c.path("page.pem"), 45*day)
+			return c.pageCertificate.NotAfter
 		}},
 	}
 	issueOthers := func() {

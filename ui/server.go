@@ -83,7 +83,7 @@ type Config struct {
 	// ExternalURL is the address that browsers use, if it differs from Listen. Its path ends with a
 	// slash. It may be nil.
 	ExternalURL *url.URL
-	// TLS is nil for plain HTTP.
+	// TLS is nil for plain HTTP. Otherwise, it must have GetCertificate.
 	TLS *tls.Config
 	// Token is the secret of the shared link, which opens the team's page for reading.
 	Token string
@@ -217,6 +217,7 @@ func (s *Server) Run(ctx context.Context) error {
 	listener := (&connlimit.Limit{Total: maxConns, PerConn: 1}).Listener(s.listener)
 	if s.cfg.TLS != nil {
 		listener = tls.NewListener(listener, s.cfg.TLS)
+		mirroring.Go(func() { s.reportCertificates(ctx) })
 	}
 	if err := server.Serve(listener); !errors.Is(err, http.ErrServerClosed) {
 		return err

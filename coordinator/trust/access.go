@@ -86,8 +86,9 @@ var methods = map[string]class{
 	"/muster.v1.CoordinatorService/ListCoordinators":  read,
 	"/muster.v1.CoordinatorService/DeleteCoordinator": administer,
 
-	"/muster.v1.CredentialService/GetCaller": read,
-	"/muster.v1.CredentialService/*":         administer,
+	"/muster.v1.CredentialService/GetCaller":             read,
+	"/muster.v1.CredentialService/ReportPageCertificate": read,
+	"/muster.v1.CredentialService/*":                     administer,
 
 	"/muster.v1.AlertService/ListAlerts":        read,
 	"/muster.v1.AlertService/AcknowledgeAlerts": respond,

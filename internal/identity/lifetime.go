@@ -22,3 +22,11 @@ func (l Lifetime) Warns(now time.Time) bool {
 	life := l.Expires.Sub(l.Issued)
 	return life > maxNotice && l.Expires.Sub(now) <= min(maxNotice, life/3)
 }
+
+// RenewalIsLate is like Warns for a certificate that another issuer renews, but begins two days
+// later. For a short-lived one, it begins at its end.
+func (l Lifetime) RenewalIsLate(now time.Time) bool {
+	// Tools such as certbot and cert-manager begin to renew just when the warning would begin.
+	const issuerTime = 2 * 24 * time.Hour
+	return !now.Before(l.Expires) || l.Warns(now.Add(-issuerTime))
+}

@@ -608,6 +608,98 @@ func (x *GetRotationResponse) GetPendingNodes() []string {
 	return nil
 }
 
+// ReportPageCertificateRequest is the request of ReportPageCertificate.
+type ReportPageCertificateRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// When the certificate became valid.
+	StartTime *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=start_time,json=startTime,proto3" json:"start_time,omitempty"`
+	// When the certificate expires.
+	ExpireTime    *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=expire_time,json=expireTime,proto3" json:"expire_time,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReportPageCertificateRequest) Reset() {
+	*x = ReportPageCertificateRequest{}
+	mi := &file_muster_v1_credential_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReportPageCertificateRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReportPageCertificateRequest) ProtoMessage() {}
+
+func (x *ReportPageCertificateRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_v1_credential_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReportPageCertificateRequest.ProtoReflect.Descriptor instead.
+func (*ReportPageCertificateRequest) Descriptor() ([]byte, []int) {
+	return file_muster_v1_credential_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *ReportPageCertificateRequest) GetStartTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.StartTime
+	}
+	return nil
+}
+
+func (x *ReportPageCertificateRequest) GetExpireTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.ExpireTime
+	}
+	return nil
+}
+
+// ReportPageCertificateResponse is empty.
+type ReportPageCertificateResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReportPageCertificateResponse) Reset() {
+	*x = ReportPageCertificateResponse{}
+	mi := &file_muster_v1_credential_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReportPageCertificateResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReportPageCertificateResponse) ProtoMessage() {}
+
+func (x *ReportPageCertificateResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_v1_credential_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReportPageCertificateResponse.ProtoReflect.Descriptor instead.
+func (*ReportPageCertificateResponse) Descriptor() ([]byte, []int) {
+	return file_muster_v1_credential_proto_rawDescGZIP(), []int{12}
+}
+
 // StartRotationRequest is empty.
 type StartRotationRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -617,7 +709,7 @@ type StartRotationRequest struct {
 
 func (x *StartRotationRequest) Reset() {
 	*x = StartRotationRequest{}
-	mi := &file_muster_v1_credential_proto_msgTypes[11]
+	mi := &file_muster_v1_credential_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -629,7 +721,7 @@ func (x *StartRotationRequest) String() string {
 func (*StartRotationRequest) ProtoMessage() {}
 
 func (x *StartRotationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_credential_proto_msgTypes[11]
+	mi := &file_muster_v1_credential_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -642,7 +734,7 @@ func (x *StartRotationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartRotationRequest.ProtoReflect.Descriptor instead.
 func (*StartRotationRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_credential_proto_rawDescGZIP(), []int{11}
+	return file_muster_v1_credential_proto_rawDescGZIP(), []int{13}
 }
 
 // StartRotationResponse is empty.
@@ -656,7 +748,7 @@ type StartRotationResponse struct {
 
 func (x *StartRotationResponse) Reset() {
 	*x = StartRotationResponse{}
-	mi := &file_muster_v1_credential_proto_msgTypes[12]
+	mi := &file_muster_v1_credential_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -668,7 +760,7 @@ func (x *StartRotationResponse) String() string {
 func (*StartRotationResponse) ProtoMessage() {}
 
 func (x *StartRotationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_credential_proto_msgTypes[12]
+	mi := &file_muster_v1_credential_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -681,7 +773,7 @@ func (x *StartRotationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartRotationResponse.ProtoReflect.Descriptor instead.
 func (*StartRotationResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_credential_proto_rawDescGZIP(), []int{12}
+	return file_muster_v1_credential_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *StartRotationResponse) GetTokenIds() []string {
@@ -703,7 +795,7 @@ type FinishRotationRequest struct {
 
 func (x *FinishRotationRequest) Reset() {
 	*x = FinishRotationRequest{}
-	mi := &file_muster_v1_credential_proto_msgTypes[13]
+	mi := &file_muster_v1_credential_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -715,7 +807,7 @@ func (x *FinishRotationRequest) String() string {
 func (*FinishRotationRequest) ProtoMessage() {}
 
 func (x *FinishRotationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_credential_proto_msgTypes[13]
+	mi := &file_muster_v1_credential_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -728,7 +820,7 @@ func (x *FinishRotationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishRotationRequest.ProtoReflect.Descriptor instead.
 func (*FinishRotationRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_credential_proto_rawDescGZIP(), []int{13}
+	return file_muster_v1_credential_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *FinishRotationRequest) GetForce() bool {
@@ -747,7 +839,7 @@ type FinishRotationResponse struct {
 
 func (x *FinishRotationResponse) Reset() {
 	*x = FinishRotationResponse{}
-	mi := &file_muster_v1_credential_proto_msgTypes[14]
+	mi := &file_muster_v1_credential_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -759,7 +851,7 @@ func (x *FinishRotationResponse) String() string {
 func (*FinishRotationResponse) ProtoMessage() {}
 
 func (x *FinishRotationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_credential_proto_msgTypes[14]
+	mi := &file_muster_v1_credential_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -772,7 +864,7 @@ func (x *FinishRotationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishRotationResponse.ProtoReflect.Descriptor instead.
 func (*FinishRotationResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_credential_proto_rawDescGZIP(), []int{14}
+	return file_muster_v1_credential_proto_rawDescGZIP(), []int{16}
 }
 
 var File_muster_v1_credential_proto protoreflect.FileDescriptor
@@ -813,19 +905,26 @@ const file_muster_v1_credential_proto_rawDesc = "" +
 	"\x13GetRotationResponse\x12\x18\n" +
 	"\astarted\x18\x01 \x01(\bR\astarted\x121\n" +
 	"\x14pending_coordinators\x18\x02 \x03(\tR\x13pendingCoordinators\x12#\n" +
-	"\rpending_nodes\x18\x03 \x03(\tR\fpendingNodes\"\x16\n" +
+	"\rpending_nodes\x18\x03 \x03(\tR\fpendingNodes\"\x96\x01\n" +
+	"\x1cReportPageCertificateRequest\x129\n" +
+	"\n" +
+	"start_time\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\tstartTime\x12;\n" +
+	"\vexpire_time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
+	"expireTime\"\x1f\n" +
+	"\x1dReportPageCertificateResponse\"\x16\n" +
 	"\x14StartRotationRequest\"4\n" +
 	"\x15StartRotationResponse\x12\x1b\n" +
 	"\ttoken_ids\x18\x01 \x03(\tR\btokenIds\"-\n" +
 	"\x15FinishRotationRequest\x12\x14\n" +
 	"\x05force\x18\x01 \x01(\bR\x05force\"\x18\n" +
-	"\x16FinishRotationResponse2\xbe\x04\n" +
+	"\x16FinishRotationResponse2\xaa\x05\n" +
 	"\x11CredentialService\x12F\n" +
 	"\tListUsers\x12\x1b.muster.v1.ListUsersRequest\x1a\x1c.muster.v1.ListUsersResponse\x12I\n" +
 	"\n" +
 	"RevokeUser\x12\x1c.muster.v1.RevokeUserRequest\x1a\x1d.muster.v1.RevokeUserResponse\x12U\n" +
 	"\x0eCreateApiToken\x12 .muster.v1.CreateApiTokenRequest\x1a!.muster.v1.CreateApiTokenResponse\x12F\n" +
-	"\tGetCaller\x12\x1b.muster.v1.GetCallerRequest\x1a\x1c.muster.v1.GetCallerResponse\x12L\n" +
+	"\tGetCaller\x12\x1b.muster.v1.GetCallerRequest\x1a\x1c.muster.v1.GetCallerResponse\x12j\n" +
+	"\x15ReportPageCertificate\x12'.muster.v1.ReportPageCertificateRequest\x1a(.muster.v1.ReportPageCertificateResponse\x12L\n" +
 	"\vGetRotation\x12\x1d.muster.v1.GetRotationRequest\x1a\x1e.muster.v1.GetRotationResponse\x12R\n" +
 	"\rStartRotation\x12\x1f.muster.v1.StartRotationRequest\x1a .muster.v1.StartRotationResponse\x12U\n" +
 	"\x0eFinishRotation\x12 .muster.v1.FinishRotationRequest\x1a!.muster.v1.FinishRotationResponseB3Z1github.com/musterhq/muster/gen/muster/v1;musterv1b\x06proto3"
@@ -842,55 +941,61 @@ func file_muster_v1_credential_proto_rawDescGZIP() []byte {
 	return file_muster_v1_credential_proto_rawDescData
 }
 
-var file_muster_v1_credential_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
+var file_muster_v1_credential_proto_msgTypes = make([]protoimpl.MessageInfo, 17)
 var file_muster_v1_credential_proto_goTypes = []any{
-	(*User)(nil),                   // 0: muster.v1.User
-	(*ListUsersRequest)(nil),       // 1: muster.v1.ListUsersRequest
-	(*ListUsersResponse)(nil),      // 2: muster.v1.ListUsersResponse
-	(*RevokeUserRequest)(nil),      // 3: muster.v1.RevokeUserRequest
-	(*RevokeUserResponse)(nil),     // 4: muster.v1.RevokeUserResponse
-	(*CreateApiTokenRequest)(nil),  // 5: muster.v1.CreateApiTokenRequest
-	(*CreateApiTokenResponse)(nil), // 6: muster.v1.CreateApiTokenResponse
-	(*GetCallerRequest)(nil),       // 7: muster.v1.GetCallerRequest
-	(*GetCallerResponse)(nil),      // 8: muster.v1.GetCallerResponse
-	(*GetRotationRequest)(nil),     // 9: muster.v1.GetRotationRequest
-	(*GetRotationResponse)(nil),    // 10: muster.v1.GetRotationResponse
-	(*StartRotationRequest)(nil),   // 11: muster.v1.StartRotationRequest
-	(*StartRotationResponse)(nil),  // 12: muster.v1.StartRotationResponse
-	(*FinishRotationRequest)(nil),  // 13: muster.v1.FinishRotationRequest
-	(*FinishRotationResponse)(nil), // 14: muster.v1.FinishRotationResponse
-	(Role)(0),                      // 15: muster.v1.Role
-	(*timestamppb.Timestamp)(nil),  // 16: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),    // 17: google.protobuf.Duration
+	(*User)(nil),                          // 0: muster.v1.User
+	(*ListUsersRequest)(nil),              // 1: muster.v1.ListUsersRequest
+	(*ListUsersResponse)(nil),             // 2: muster.v1.ListUsersResponse
+	(*RevokeUserRequest)(nil),             // 3: muster.v1.RevokeUserRequest
+	(*RevokeUserResponse)(nil),            // 4: muster.v1.RevokeUserResponse
+	(*CreateApiTokenRequest)(nil),         // 5: muster.v1.CreateApiTokenRequest
+	(*CreateApiTokenResponse)(nil),        // 6: muster.v1.CreateApiTokenResponse
+	(*GetCallerRequest)(nil),              // 7: muster.v1.GetCallerRequest
+	(*GetCallerResponse)(nil),             // 8: muster.v1.GetCallerResponse
+	(*GetRotationRequest)(nil),            // 9: muster.v1.GetRotationRequest
+	(*GetRotationResponse)(nil),           // 10: muster.v1.GetRotationResponse
+	(*ReportPageCertificateRequest)(nil),  // 11: muster.v1.ReportPageCertificateRequest
+	(*ReportPageCertificateResponse)(nil), // 12: muster.v1.ReportPageCertificateResponse
+	(*StartRotationRequest)(nil),          // 13: muster.v1.StartRotationRequest
+	(*StartRotationResponse)(nil),         // 14: muster.v1.StartRotationResponse
+	(*FinishRotationRequest)(nil),         // 15: muster.v1.FinishRotationRequest
+	(*FinishRotationResponse)(nil),        // 16: muster.v1.FinishRotationResponse
+	(Role)(0),                             // 17: muster.v1.Role
+	(*timestamppb.Timestamp)(nil),         // 18: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),           // 19: google.protobuf.Duration
 }
 var file_muster_v1_credential_proto_depIdxs = []int32{
-	15, // 0: muster.v1.User.role:type_name -> muster.v1.Role
-	16, // 1: muster.v1.User.expire_time:type_name -> google.protobuf.Timestamp
+	17, // 0: muster.v1.User.role:type_name -> muster.v1.Role
+	18, // 1: muster.v1.User.expire_time:type_name -> google.protobuf.Timestamp
 	0,  // 2: muster.v1.ListUsersResponse.users:type_name -> muster.v1.User
-	15, // 3: muster.v1.CreateApiTokenRequest.role:type_name -> muster.v1.Role
-	17, // 4: muster.v1.CreateApiTokenRequest.ttl:type_name -> google.protobuf.Duration
-	16, // 5: muster.v1.CreateApiTokenResponse.expire_time:type_name -> google.protobuf.Timestamp
-	15, // 6: muster.v1.GetCallerResponse.role:type_name -> muster.v1.Role
-	16, // 7: muster.v1.GetCallerResponse.expire_time:type_name -> google.protobuf.Timestamp
-	1,  // 8: muster.v1.CredentialService.ListUsers:input_type -> muster.v1.ListUsersRequest
-	3,  // 9: muster.v1.CredentialService.RevokeUser:input_type -> muster.v1.RevokeUserRequest
-	5,  // 10: muster.v1.CredentialService.CreateApiToken:input_type -> muster.v1.CreateApiTokenRequest
-	7,  // 11: muster.v1.CredentialService.GetCaller:input_type -> muster.v1.GetCallerRequest
-	9,  // 12: muster.v1.CredentialService.GetRotation:input_type -> muster.v1.GetRotationRequest
-	11, // 13: muster.v1.CredentialService.StartRotation:input_type -> muster.v1.StartRotationRequest
-	13, // 14: muster.v1.CredentialService.FinishRotation:input_type -> muster.v1.FinishRotationRequest
-	2,  // 15: muster.v1.CredentialService.ListUsers:output_type -> muster.v1.ListUsersResponse
-	4,  // 16: muster.v1.CredentialService.RevokeUser:output_type -> muster.v1.RevokeUserResponse
-	6,  // 17: muster.v1.CredentialService.CreateApiToken:output_type -> muster.v1.CreateApiTokenResponse
-	8,  // 18: muster.v1.CredentialService.GetCaller:output_type -> muster.v1.GetCallerResponse
-	10, // 19: muster.v1.CredentialService.GetRotation:output_type -> muster.v1.GetRotationResponse
-	12, // 20: muster.v1.CredentialService.StartRotation:output_type -> muster.v1.StartRotationResponse
-	14, // 21: muster.v1.CredentialService.FinishRotation:output_type -> muster.v1.FinishRotationResponse
-	15, // [15:22] is the sub-list for method output_type
-	8,  // [8:15] is the sub-list for method input_type
-	8,  // [8:8] is the sub-list for extension type_name
-	8,  // [8:8] is the sub-list for extension extendee
-	0,  // [0:8] is the sub-list for field type_name
+	17, // 3: muster.v1.CreateApiTokenRequest.role:type_name -> muster.v1.Role
+	19, // 4: muster.v1.CreateApiTokenRequest.ttl:type_name -> google.protobuf.Duration
+	18, // 5: muster.v1.CreateApiTokenResponse.expire_time:type_name -> google.protobuf.Timestamp
+	17, // 6: muster.v1.GetCallerResponse.role:type_name -> muster.v1.Role
+	18, // 7: muster.v1.GetCallerResponse.expire_time:type_name -> google.protobuf.Timestamp
+	18, // 8: muster.v1.ReportPageCertificateRequest.start_time:type_name -> google.protobuf.Timestamp
+	18, // 9: muster.v1.ReportPageCertificateRequest.expire_time:type_name -> google.protobuf.Timestamp
+	1,  // 10: muster.v1.CredentialService.ListUsers:input_type -> muster.v1.ListUsersRequest
+	3,  // 11: muster.v1.CredentialService.RevokeUser:input_type -> muster.v1.RevokeUserRequest
+	5,  // 12: muster.v1.CredentialService.CreateApiToken:input_type -> muster.v1.CreateApiTokenRequest
+	7,  // 13: muster.v1.CredentialService.GetCaller:input_type -> muster.v1.GetCallerRequest
+	11, // 14: muster.v1.CredentialService.ReportPageCertificate:input_type -> muster.v1.ReportPageCertificateRequest
+	9,  // 15: muster.v1.CredentialService.GetRotation:input_type -> muster.v1.GetRotationRequest
+	13, // 16: muster.v1.CredentialService.StartRotation:input_type -> muster.v1.StartRotationRequest
+	15, // 17: muster.v1.CredentialService.FinishRotation:input_type -> muster.v1.FinishRotationRequest
+	2,  // 18: muster.v1.CredentialService.ListUsers:output_type -> muster.v1.ListUsersResponse
+	4,  // 19: muster.v1.CredentialService.RevokeUser:output_type -> muster.v1.RevokeUserResponse
+	6,  // 20: muster.v1.CredentialService.CreateApiToken:output_type -> muster.v1.CreateApiTokenResponse
+	8,  // 21: muster.v1.CredentialService.GetCaller:output_type -> muster.v1.GetCallerResponse
+	12, // 22: muster.v1.CredentialService.ReportPageCertificate:output_type -> muster.v1.ReportPageCertificateResponse
+	10, // 23: muster.v1.CredentialService.GetRotation:output_type -> muster.v1.GetRotationResponse
+	14, // 24: muster.v1.CredentialService.StartRotation:output_type -> muster.v1.StartRotationResponse
+	16, // 25: muster.v1.CredentialService.FinishRotation:output_type -> muster.v1.FinishRotationResponse
+	18, // [18:26] is the sub-list for method output_type
+	10, // [10:18] is the sub-list for method input_type
+	10, // [10:10] is the sub-list for extension type_name
+	10, // [10:10] is the sub-list for extension extendee
+	0,  // [0:10] is the sub-list for field type_name
 }
 
 func init() { file_muster_v1_credential_proto_init() }
@@ -905,7 +1010,7 @@ func file_muster_v1_credential_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_muster_v1_credential_proto_rawDesc), len(file_muster_v1_credential_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   15,
+			NumMessages:   17,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

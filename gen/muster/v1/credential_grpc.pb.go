@@ -19,13 +19,14 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	CredentialService_ListUsers_FullMethodName      = "/muster.v1.CredentialService/ListUsers"
-	CredentialService_RevokeUser_FullMethodName     = "/muster.v1.CredentialService/RevokeUser"
-	CredentialService_CreateApiToken_FullMethodName = "/muster.v1.CredentialService/CreateApiToken"
-	CredentialService_GetCaller_FullMethodName      = "/muster.v1.CredentialService/GetCaller"
-	CredentialService_GetRotation_FullMethodName    = "/muster.v1.CredentialService/GetRotation"
-	CredentialService_StartRotation_FullMethodName  = "/muster.v1.CredentialService/StartRotation"
-	CredentialService_FinishRotation_FullMethodName = "/muster.v1.CredentialService/FinishRotation"
+	CredentialService_ListUsers_FullMethodName             = "/muster.v1.CredentialService/ListUsers"
+	CredentialService_RevokeUser_FullMethodName            = "/muster.v1.CredentialService/RevokeUser"
+	CredentialService_CreateApiToken_FullMethodName        = "/muster.v1.CredentialService/CreateApiToken"
+	CredentialService_GetCaller_FullMethodName             = "/muster.v1.CredentialService/GetCaller"
+	CredentialService_ReportPageCertificate_FullMethodName = "/muster.v1.CredentialService/ReportPageCertificate"
+	CredentialService_GetRotation_FullMethodName           = "/muster.v1.CredentialService/GetRotation"
+	CredentialService_StartRotation_FullMethodName         = "/muster.v1.CredentialService/StartRotation"
+	CredentialService_FinishRotation_FullMethodName        = "/muster.v1.CredentialService/FinishRotation"
 )
 
 // CredentialServiceClient is the client API for CredentialService service.
@@ -33,7 +34,7 @@ const (
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
 // CredentialService manages the certificates and named tokens of users, and replaces the cluster's
-// CA and gossip key. All methods but GetCaller need the role ADMIN.
+// CA and gossip key. All methods but GetCaller and ReportPageCertificate need the role ADMIN.
 type CredentialServiceClient interface {
 	// Lists the users who got a certificate from Login in the last year, were revoked in that time,
 	// or have a valid named token. A user whose certificate or lasting token has expired stays in
@@ -49,6 +50,10 @@ type CredentialServiceClient interface {
 	CreateApiToken(ctx context.Context, in *CreateApiTokenRequest, opts ...grpc.CallOption) (*CreateApiTokenResponse, error)
 	// Returns the user who makes the call. Every user may call it.
 	GetCaller(ctx context.Context, in *GetCallerRequest, opts ...grpc.CallOption) (*GetCallerResponse, error)
+	// Tells the leader the lifetime of the certificate with which "muster ui" serves HTTPS. If its
+	// renewal is late, the problem CertificateExpiring names the caller for the next minute. Every
+	// user may call it. It fails with InvalidArgument if a time is missing or invalid.
+	ReportPageCertificate(ctx context.Context, in *ReportPageCertificateRequest, opts ...grpc.CallOption) (*ReportPageCertificateResponse, error)
 	// Returns the progress of a rotation.
 	GetRotation(ctx context.Context, in *GetRotationRequest, opts ...grpc.CallOption) (*GetRotationResponse, error)
 	// Creates a new CA and a new gossip key. The old ones stay valid until FinishRotation. The
@@ -112,6 +117,16 @@ func (c *credentialServiceClient) GetCaller(ctx context.Context, in *GetCallerRe
 	return out, nil
 }
 
+func (c *credentialServiceClient) ReportPageCertificate(ctx context.Context, in *ReportPageCertificateRequest, opts ...grpc.CallOption) (*ReportPageCertificateResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ReportPageCertificateResponse)
+	err := c.cc.Invoke(ctx, CredentialService_ReportPageCertificate_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *credentialServiceClient) GetRotation(ctx context.Context, in *GetRotationRequest, opts ...grpc.CallOption) (*GetRotationResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(GetRotationResponse)
@@ -147,7 +162,7 @@ func (c *credentialServiceClient) FinishRotation(ctx context.Context, in *Finish
 // for forward compatibility.
 //
 // CredentialService manages the certificates and named tokens of users, and replaces the cluster's
-// CA and gossip key. All methods but GetCaller need the role ADMIN.
+// CA and gossip key. All methods but GetCaller and ReportPageCertificate need the role ADMIN.
 type CredentialServiceServer interface {
 	// Lists the users who got a certificate from Login in the last year, were revoked in that time,
 	// or have a valid named token. A user whose certificate or lasting token has expired stays in
@@ -163,6 +178,10 @@ type CredentialServiceServer interface {
 	CreateApiToken(context.Context, *CreateApiTokenRequest) (*CreateApiTokenResponse, error)
 	// Returns the user who makes the call. Every user may call it.
 	GetCaller(context.Context, *GetCallerRequest) (*GetCallerResponse, error)
+	// Tells the leader the lifetime of the certificate with which "muster ui" serves HTTPS. If its
+	// renewal is late, the problem CertificateExpiring names the caller for the next minute. Every
+	// user may call it. It fails with InvalidArgument if a time is missing or invalid.
+	ReportPageCertificate(context.Context, *ReportPageCertificateRequest) (*ReportPageCertificateResponse, error)
 	// Returns the progress of a rotation.
 	GetRotation(context.Context, *GetRotationRequest) (*GetRotationResponse, error)
 	// Creates a new CA and a new gossip key. The old ones stay valid until FinishRotation. The
@@ -197,6 +216,9 @@ func (UnimplementedCredentialServiceServer) CreateApiToken(context.Context, *Cre
 }
 func (UnimplementedCredentialServiceServer) GetCaller(context.Context, *GetCallerRequest) (*GetCallerResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetCaller not implemented")
+}
+func (UnimplementedCredentialServiceServer) ReportPageCertificate(context.Context, *ReportPageCertificateRequest) (*ReportPageCertificateResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ReportPageCertificate not implemented")
 }
 func (UnimplementedCredentialServiceServer) GetRotation(context.Context, *GetRotationRequest) (*GetRotationResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetRotation not implemented")
@@ -300,6 +322,24 @@ func _CredentialService_GetCaller_Handler(srv interface{}, ctx context.Context, 
 	return interceptor(ctx, in, info, handler)
 }
 
+func _CredentialService_ReportPageCertificate_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ReportPageCertificateRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(CredentialServiceServer).ReportPageCertificate(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: CredentialService_ReportPageCertificate_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(CredentialServiceServer).ReportPageCertificate(ctx, req.(*ReportPageCertificateRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _CredentialService_GetRotation_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(GetRotationRequest)
 	if err := dec(in); err != nil {
@@ -376,6 +416,10 @@ var CredentialService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "GetCaller",
 			Handler:    _CredentialService_GetCaller_Handler,
+		},
+		{
+			MethodName: "ReportPageCertificate",
+			Handler:    _CredentialService_ReportPageCertificate_Handler,
 		},
 		{
 			MethodName: "GetRotation",
