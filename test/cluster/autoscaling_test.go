@@ -37,6 +37,10 @@ const (
 	lostPrefix = "lost-"
 	// keeperNode has the pods between two rounds.
 	keeperNode = lostPrefix + "keeper"
+	// apiReplicas is more than the fixed machines that may run that workload.
+	apiReplicas = 4
+	// podsAtRest counts the pods between two rounds: of writer, web, logs and api.
+	podsAtRest = 1 + 2 + 1 + apiReplicas
 )
 
 // scalingGroup starts machines from one token, as an autoscaling group does.
@@ -104,8 +108,8 @@ func TestOnHostsSixHundredEphemeralMachinesNeedNoCommand(t *testing.T) {
 		total, g.booted, g.instances(), alerts, before, g.countRecords())
 }
 
-// startScalingGroup starts the fixed machines and the keeper. The group runs a fenced pod, a
-// Deployment, a DaemonSet and a check with eachNode.
+// startScalingGroup starts the fixed machines and the keeper. The group runs a fenced pod, two
+// Deployments, a DaemonSet and a check with eachNode.
 func startScalingGroup(t *testing.T) *scalingGroup {
 	const hosts = fixedMachines + realPerRound + 2
 	g := &scalingGroup{machines: startThreeMachines(t, machinesConfig{spare: hosts - 3, timed: true}), systemd: newFakeSystemd(t)}
@@ -115,7 +119,7 @@ func startScalingGroup(t *testing.T) *scalingGroup {
 	g.systemd.setState("stopping")
 	go io.Copy(io.Discard, g.systemd.socket)
 	for i := 3; i < fixedMachines; i++ {
-		g.runAgent(i, "--join", g.join, "--token", g.token())
+		g.runAgent(i, "--join", g.join, "--token", g.token(), "--labels", "orderly=true")
 	}
 	for i := fixedMachines; i < hosts; i++ {
 		g.freeHosts = append(g.freeHosts, machineName(i))
@@ -131,10 +135,12 @@ func startScalingGroup(t *testing.T) *scalingGroup {
 	inGroup := strings.NewReplacer("    spec:\n", "    spec:\n      nodeSelector: {pool: real}\n")
 	g.Apply(inGroup.Replace(mute.Replace(sleepers("web", 2))))
 	g.Apply(strings.NewReplacer("Deployment", "DaemonSet", "  replicas: 1\n", "").Replace(inGroup.Replace(sleepers("logs", 1))))
+	// This workload sees only orderly shutdowns, so it must raise no alert.
+	g.Apply(strings.Replace(sleepers("api", apiReplicas), "    spec:\n", "    spec:\n      nodeSelector: {orderly: \"true\"}\n", 1))
 	site := g.serveHTTP(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
 	g.Apply(fmt.Sprintf(`{apiVersion: muster.dev/v1, kind: Check, metadata: {name: site},
   spec: {targets: [%q], from: {eachNode: true, nodeSelector: {pool: real}}}}`, site))
-	g.awaitState("everything is ready", func() bool { return len(g.ReadyNodes()) == fixedMachines+1 && g.running("", 4) })
+	g.awaitState("everything is ready", func() bool { return len(g.ReadyNodes()) == fixedMachines+1 && g.running("", podsAtRest) })
 	return g
 }
 
@@ -145,7 +151,8 @@ func (g *scalingGroup) boot(node string) string {
 	g.hostOf[server] = g.freeHosts[0]
 	g.freeHosts = g.freeHosts[1:]
 	g.noError(os.Mkdir(g.dataDir(server), 0o711)) // otherwise StartAgent creates a token
-	g.systemd.startAgent(g.Cluster, server, "--node", node, "--token", g.joinToken, "--labels", "pool=real")
+	labels := fmt.Sprint("pool=real,orderly=", node != keeperNode)
+	g.systemd.startAgent(g.Cluster, server, "--node", node, "--token", g.joinToken, "--labels", labels)
 	return server
 }
 
@@ -167,6 +174,11 @@ func (g *scalingGroup) playRound(round int) {
 	}
 	daemonsRun := func() bool { return g.running("app=logs", realPerRound+1) }
 	g.awaitState("the new machines run the DaemonSet", daemonsRun)
+	g.Muster("rollout", "restart", "deployment/api")
+	g.Muster("rollout", "status", "deployment/api")
+	if pods := g.Muster("get", "pods", "-l", "app=api", "-o", "wide"); !strings.Contains(pods, "orderly-real-") {
+		g.t.Errorf("no pod of api is on a machine that will shut down:\n%s", pods)
+	}
 	var simulation errgroup.Group
 	simulation.Go(func() error { return g.simulateRound(round) })
 
@@ -218,7 +230,7 @@ func (g *scalingGroup) awaitState(what string, cond func() bool) {
 }
 
 func (g *scalingGroup) awaitDeletions() {
-	g.awaitState("only the keeper is left", func() bool { return len(g.groupNodes()) == 1 && g.running("", 4) })
+	g.awaitState("only the keeper is left", func() bool { return len(g.groupNodes()) == 1 && g.running("", podsAtRest) })
 }
 
 // restartCoordinators restarts one coordinator after the other, with an environment variable.
