@@ -13,6 +13,7 @@ import (
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/fleet"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/tools/testenv"
 )
 
 // scaling is a world with three fixed nodes and the ephemeral node e. Its leases expire, and it
@@ -146,6 +147,7 @@ func TestAnEphemeralNodeIsDeletedAfterItsWaitDespiteATakeover(t *testing.T) {
 }
 
 func TestAnEphemeralNodeWithAnObstacleStaysAndIsReported(t *testing.T) {
+	testenv.Slow(t, "takes too many steps for the race detector")
 	for reason, obstruct := range map[string]func(*scaling){
 		"lease has not expired": func(s *scaling) { s.leasesLast.Store(true) },
 		"pod default/db":        func(s *scaling) { s.strand("e") },

@@ -13,6 +13,8 @@ untimed="$untimed|coordinator/(alert|api/disruption|backup/snapshot|checks|elect
 untimed="$untimed|coordinator/(network/(podnet|servicenet)|podresults|renewals|restarts|router|store/(backlog|fleet)|uptime|workload)"
 untimed="$untimed|internal/(apply|diagnosis|event|excerpt|feed|fence|locator|model|probelint|wake)"
 untimed="$untimed|test/(guest|kubernetes|mutants|partition|promise|release|structure|workloads)"
+# They run at the lowest priority, and may get almost no CPU time for many minutes.
+untimed_timeout=30m
 # The tests of these packages are slow under the race detector. They start no goroutines, or only those that other tests race.
 not_raced='alert/rules|checks/verdict|coordinator/(failover|leader/connectivity|placement|uptime)|internal/(fence|model/manifest)'
 # Only the suite "race" has time for the code that is no part of a server.
@@ -23,10 +25,6 @@ long_tests="$long_tests|CronJobThatALostNodeBlocks|OutpostsOnlyProbe|NodeWhoseDi
 
 raced_packages() {
 	packages | grep -vE "$not_raced"
-}
-
-test_with_race_detector() {
-	CGO_ENABLED=1 GORACE=atexit_sleep_ms=0 test_packages -race -short "$@"
 }
 
 step_tools() { # as root: install the programs that the tests need, from Debian and conda-forge
@@ -42,7 +40,7 @@ step_unit() { # all tests of the packages that use real time, without -short
 }
 
 step_unit_untimed() { # all tests of the other packages, and the simulations below test/
-	test_packages $(packages | grep -E "$untimed")
+	test_packages -timeout $untimed_timeout $(packages | grep -E "$untimed")
 }
 
 step_cluster() { # the other tests with real processes (those on simulated hosts need root)
@@ -103,11 +101,11 @@ step_arm64() { # check that the supervisor and the agent compile for arm64
 
 step_race_untimed() { # the short tests on fake time under the race detector; it also compiles the stage "race"
 	CGO_ENABLED=1 go list -race -export -test $(raced_packages) >/dev/null
-	test_with_race_detector $(raced_packages | grep -E "$untimed")
+	test_with_race_detector -short -timeout $untimed_timeout $(raced_packages | grep -E "$untimed")
 }
 
 step_race() { # the other short tests under the race detector (needs a C compiler)
-	test_with_race_detector $(raced_packages | grep -vE "$untimed")
+	test_with_race_detector -short $(raced_packages | grep -vE "$untimed")
 }
 
 # run_stages NICENESS STAGE... runs stages in order, and records how long each took.
